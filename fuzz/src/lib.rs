@@ -215,6 +215,8 @@ fn message(kind: Kind, payload: &[u8]) {
         Kind::StatusReply => drop(admin::StatusReply::decode(payload)),
         Kind::TimelineDelete => drop(admin::TimelineDelete::decode(payload)),
         Kind::TimelineDeleted => drop(admin::TimelineDeleted::decode(payload)),
+        Kind::CleanStopRead => drop(ironpage_layout::wire::clean_stop::CleanStopRead::decode(payload)),
+        Kind::CleanStopWrite | Kind::CleanStopRemove | Kind::CleanStopReply => {}
         Kind::TimelinePrefix => drop(admin::TimelinePrefix::decode_prefix(payload)),
     }
 }

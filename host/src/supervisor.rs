@@ -34,7 +34,7 @@ use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket};
 use crate::user::Owner;
 use crate::vigil::Vigil;
 use crate::wal;
-use ironpage_client::Peer;
+use ironpage_client::{Identity, Peer};
 use ironpage_layout::Term;
 use ironpage_layout::file::known::KnownFiles;
 use ironpage_layout::wire::ErrorCode;
@@ -109,6 +109,7 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         unkept: None,
         reset: if let Begin::Start { reset } = &begin { reset.clone() } else { Vec::new() },
         clearing: None,
+        primary: None,
     };
     let mut rule = Rule::TakeOver;
     if let (Begin::Resume, Some(previous)) = (begin, &previous) {
@@ -218,6 +219,16 @@ struct Supervisor {
     reset: Vec<String>,
     /// Removes the caches of earlier starts.
     clearing: Option<JoinHandle<()>>,
+    /// `None` for a read-only endpoint.
+    primary: Option<Primary>,
+}
+
+/// What the end of a primary needs to know about its start.
+#[derive(Clone, Copy)]
+struct Primary {
+    identity: Identity,
+    /// Whether the data directory got the files of a clean stop.
+    took_over: bool,
 }
 
 impl Supervisor {
@@ -451,13 +462,14 @@ impl Supervisor {
                 Err(Error::Daemon(ironpage_client::Error::Remote { peer, source })) if source.code == ErrorCode::Fenced => {
                     return Err(Error::Fenced(format!("{peer}: {source}")));
                 }
+                Err(Error::Interrupted) => return Err(Error::Interrupted),
                 Err(error) => self.wait_out_unless_gone(&error, place, &mut attempts)?,
                 done => return done,
             }
         }
     }
 
-    fn try_fill_data_dir(&self, place: &Place, won: &Won, members: &[Peer], data_dir: &DataDir) -> Result<Settings> {
+    fn try_fill_data_dir(&mut self, place: &Place, won: &Won, members: &[Peer], data_dir: &DataDir) -> Result<Settings> {
         let (lsn, system_id, identity) = (won.start_lsn, place.branch.system_id, place.identity());
         data_dir.create()?;
         basebackup::create_tree(data_dir)?;
@@ -483,13 +495,15 @@ impl Supervisor {
             subscriptions: if is_own { Subscriptions::Own } else { Subscriptions::Inherited },
         };
         ticket.write(&data_dir.path, &self.owner)?;
-        match clean_stop::take_over(data_dir, &self.endpoint.paths, place.branch.id, lsn) {
-            Ok(true) => log::line("INFO", "statistics, free space maps and unlogged tables are as the last stop left them"),
-            Ok(false) => {}
-            Err(error) => log::line("WARN", &clean_stop::in_words(&error)),
-        }
+        let took_over = self.clean_stop(data_dir, identity).take_over(lsn)?;
+        self.primary = Some(Primary { identity, took_over });
         data_dir.hand_over()?;
         Ok(settings)
+    }
+
+    fn clean_stop<'a>(&'a self, data_dir: &'a DataDir, identity: Identity) -> clean_stop::Run<'a> {
+        let Specification { paths, pageserver, .. } = &self.endpoint;
+        clean_stop::Run { data_dir, paths, pageserver, identity, term: Term(self.state.term), signals: &self.signals }
     }
 
     /// Completes the files that belong to the branch. `received` came with the base backup.
@@ -588,11 +602,11 @@ impl Supervisor {
             shared_memory.iter().for_each(SharedMemory::remove);
         }
         // A Postgres that could not start, for example because of a setting, has left the files as the last stop did.
-        if (stopping || ready_since.is_none())
-            && let (None, Some(timeline)) = (self.endpoint.at, self.state.timeline)
-            && let Err(error) = clean_stop::keep(data_dir, &self.endpoint.paths, timeline)
+        // If it got none, its empty tables must not outrank the copy that another machine may have.
+        if let Some(Primary { identity, took_over }) = self.primary.take()
+            && (if ready_since.is_some() { stopping } else { took_over })
         {
-            log::line("WARN", &clean_stop::in_words(&error));
+            stopping |= self.clean_stop(data_dir, identity).keep();
         }
         if stopping {
             log::line("INFO", &format!("stopped: postgres {}", in_words(status)));

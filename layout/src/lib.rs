@@ -2,8 +2,9 @@
 //!
 //! `postgres` reads the formats of Postgres (pages, WAL, pg_control). `key` and `value` define what a pageserver stores, `file`
 //! the files of a data directory that belong to a branch, `layer` is the pageserver's file format, `metadata` the journal of tenants
-//! and branches, and `wire` has the frames that the processes exchange.
+//! and branches, `bundle` what a clean stop keeps, and `wire` has the frames that the processes exchange.
 
+pub mod bundle;
 pub mod crc;
 pub mod file;
 pub mod history;

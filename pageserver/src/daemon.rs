@@ -108,6 +108,7 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
         branches.timelines().all().len(),
         config.dir.display()
     );
+    branches.clean_stops().remove_leftovers(branches.timelines()).await;
     branches.start();
     let service = Service::new(config.node, branches);
     let api = http.map(|listener| {

@@ -7,6 +7,7 @@
 
 pub mod api;
 pub mod branches;
+pub mod clean_stops;
 pub mod daemon;
 pub mod fault;
 pub mod ingest;

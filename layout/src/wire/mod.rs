@@ -15,6 +15,7 @@
 pub mod admin;
 pub mod append;
 pub mod basebackup;
+pub mod clean_stop;
 pub mod hello;
 pub mod pages;
 pub mod walstream;
@@ -76,12 +77,17 @@ pub enum Kind {
     TimelineDelete = 0x56,
     TimelineDeleted = 0x57,
     TimelinePrefix = 0x58,
+    // the files of a clean stop, at a pageserver
+    CleanStopWrite = 0x60,
+    CleanStopRead = 0x61,
+    CleanStopRemove = 0x62,
+    CleanStopReply = 0x63,
 }
 
 impl Kind {
     pub fn from_number(number: u16) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 30] = [
+        const ALL: [Kind; 34] = [
             Hello,
             HelloReply,
             Error,
@@ -112,6 +118,10 @@ impl Kind {
             TimelineDelete,
             TimelineDeleted,
             TimelinePrefix,
+            CleanStopWrite,
+            CleanStopRead,
+            CleanStopRemove,
+            CleanStopReply,
         ];
         ALL.into_iter().find(|kind| *kind as u16 == number)
     }

@@ -185,7 +185,8 @@ impl Branches {
         let what = format!("branch '{}' ({})", branch.name, branch.timeline);
         until_done(&what, async || {
             let _permit = self.shared.file_removals.take().await;
-            Ok(self.shared.timelines.delete(branch.tenant, branch.timeline).await?)
+            self.shared.timelines.delete(tenant, timeline).await?;
+            Ok(self.clean_stops().remove(tenant, timeline).await.map_err(MetadataError::from)?)
         })
         .await;
         self.shared.removed.notify_all();

@@ -29,6 +29,7 @@ pub use history::to_postgres_us;
 pub use import::{Admission, Ending, ImportRequest};
 pub use replace::{Children, Restored};
 
+use crate::clean_stops::CleanStops;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Journal, MetadataError, Record, State, TenantRecord};
 use crate::receiver;
 use crate::store::MANIFEST_NAME;
@@ -174,6 +175,10 @@ impl Branches {
 
     pub fn timelines(&self) -> &Timelines {
         &self.shared.timelines
+    }
+
+    pub fn clean_stops(&self) -> CleanStops {
+        CleanStops::below(&self.shared.dir)
     }
 
     pub fn state(&self) -> Rc<State> {

@@ -1,9 +1,10 @@
 //! Serves connections of the command line.
 
 use super::error::Failure;
-use super::{Service, basebackup, import};
+use super::{Service, basebackup, clean_stop, import};
 use ironpage_daemon::frames::{Accepted, FrameError};
 use ironpage_daemon::warn;
+use ironpage_io::IoBuf;
 use ironpage_io::time::timeout;
 use ironpage_layout::Term;
 use ironpage_layout::wire::Kind;
@@ -33,9 +34,11 @@ impl From<FrameError> for Refused {
 /// Serves one request after the other until the client disconnects.
 pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameError> {
     let Accepted { hello, mut reader, writer, .. } = accepted;
-    const EXPECTED: &str = "Status, BaseBackup or TimelineCreate";
+    const EXPECTED: &str = "Status, BaseBackup, TimelineCreate or a CleanStop request";
+    const KINDS: &[Kind] =
+        &[Kind::Status, Kind::BaseBackup, Kind::TimelineCreate, Kind::CleanStopWrite, Kind::CleanStopRead, Kind::CleanStopRemove];
     loop {
-        let frame = match reader.expect(&[Kind::Status, Kind::BaseBackup, Kind::TimelineCreate], EXPECTED).await {
+        let frame = match reader.expect(KINDS, EXPECTED).await {
             Ok(frame) => frame,
             Err(error) => {
                 if let Some(reply) = error.reply() {
@@ -60,6 +63,10 @@ pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameErr
                 },
                 Err(error) => Err(Refused::Last(error.into())),
             },
+            Kind::CleanStopWrite | Kind::CleanStopRead | Kind::CleanStopRemove => {
+                let request = clean_stop::Request { service, writer: &writer, header: frame.header };
+                request.serve(&hello, IoBuf::copy_of(frame.payload), &mut reader).await
+            }
             _ => match TimelineCreate::decode(frame.payload) {
                 Ok(request) => import::receive(service, &mut reader, &writer, id, request).await,
                 Err(error) => Err(Refused::Last(error.into())),

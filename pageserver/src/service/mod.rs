@@ -2,6 +2,7 @@
 
 mod admin;
 mod basebackup;
+mod clean_stop;
 mod error;
 mod import;
 mod lanes;

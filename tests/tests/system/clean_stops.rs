@@ -1,14 +1,26 @@
 //! After a clean stop an endpoint continues like a stock server.
 
 use crate::time_travel::beside::kill_supervisor;
-use ironpage_tests::{Cluster, eventually};
+use ironpage_tests::{Cluster, eventually, signal, wait_until};
+use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn restart(cluster: &Cluster) {
-    cluster.must(&["endpoint", "stop", "main"]);
-    cluster.must(&["endpoint", "start", "main"]);
+/// The directory with everything that a running endpoint has on its machine.
+fn local_dir(cluster: &Cluster, endpoint: &str) -> PathBuf {
+    let dir = cluster.process("postgres", endpoint).data_dir.parent().unwrap().to_path_buf();
+    assert!(dir.ends_with(format!("endpoints/{endpoint}")), "{dir:?}");
+    dir
+}
+
+fn bundles(cluster: &Cluster) -> Vec<PathBuf> {
+    fs::read_dir(cluster.dir.join("pageserver-1/clean-stops")).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+fn times_logged(cluster: &Cluster, endpoint: &str, text: &str) -> usize {
+    fs::read_to_string(cluster.dir.join(format!("logs/postgres-{endpoint}.log"))).unwrap().matches(text).count()
 }
 
 #[test]
@@ -28,7 +40,16 @@ fn a_clean_stop_keeps_what_wal_does_not_have() {
     let before = eventually("dead rows are counted", MINUTE, || Some(cluster.sql(dead)).filter(|dead| dead != "0"));
     let size = cluster.sql("select pg_relation_size('t')");
 
-    restart(&cluster);
+    // The files pass through the local copy first, and then through the pageserver's disk.
+    let local = local_dir(&cluster, "main");
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.must(&["endpoint", "start", "main"]);
+    assert_eq!((times_logged(&cluster, "main", "fetched statistics"), bundles(&cluster).len()), (0, 0));
+    cluster.must(&["down"]);
+    fs::remove_dir_all(&local).unwrap();
+    fs::write(bundles(&cluster)[0].with_extension("0.tmp"), "an unfinished upload").unwrap();
+    cluster.start();
+    assert_eq!((times_logged(&cluster, "main", "fetched statistics"), bundles(&cluster).len()), (1, 0));
     assert_eq!(cluster.sql("select nextval('s')"), "2");
     assert_eq!(cluster.sql("select count(*) from u"), "1000");
     assert_eq!(cluster.sql(dead), before);
@@ -41,6 +62,7 @@ fn a_clean_stop_keeps_what_wal_does_not_have() {
     cluster.sql("alter system set shared_buffers = '7000GB'");
     cluster.must(&["endpoint", "stop", "main"]);
     assert!(!cluster.ironpage(&["endpoint", "start", "main"]).status.success());
+    fs::remove_dir_all(&local).unwrap();
     cluster.must(&["endpoint", "start", "main", "--reset-setting", "shared_buffers"]);
     assert_eq!(cluster.sql("select count(*) from u"), "1000");
 
@@ -53,13 +75,71 @@ fn a_clean_stop_keeps_what_wal_does_not_have() {
 }
 
 #[test]
-fn what_a_stop_left_is_dropped_once_another_endpoint_wrote() {
-    let cluster = Cluster::up("stale-stop");
-    cluster.sql("create unlogged table u as select 1 i");
+fn any_endpoint_of_the_branch_gets_what_a_stop_left_but_only_once() {
+    let cluster = Cluster::up("moved-stop");
+    let rows = |endpoint| cluster.sql_on(endpoint, "select count(*) from u");
+    // Several pieces of a bundle.
+    cluster.sql("create unlogged table u(i int primary key); insert into u select generate_series(1, 100000)");
     cluster.must(&["endpoint", "stop", "main"]);
+    let bundle = bundles(&cluster).remove(0);
+    let first = fs::read(&bundle).unwrap();
+
+    // A child does not inherit the bundle, and its own is deleted with it.
+    cluster.must(&["branch", "create", "child"]);
+    cluster.must(&["endpoint", "start", "child"]);
+    assert_eq!(rows("child"), "0");
+    cluster.must(&["endpoint", "stop", "child"]);
+    assert_eq!(bundles(&cluster).len(), 2);
+    cluster.must(&["branch", "delete", "child"]);
+    wait_until("the child's bundle is gone", MINUTE, || bundles(&cluster).len() == 1);
+
     cluster.must(&["endpoint", "start", "other", "--branch", "main"]);
-    assert_eq!(cluster.sql_on("other", "select count(*) from u"), "0");
-    cluster.sql_on("other", "create table t()");
+    assert_eq!(rows("other"), "100000");
+    cluster.sql_on("other", "delete from u where i = 77777");
+    cluster.must(&["endpoint", "stop", "other"]);
     cluster.must(&["endpoint", "start", "main"]);
-    assert_eq!(cluster.sql("select count(*) from u"), "0");
+    assert_eq!(rows("main"), "99999", "main's own copy is outdated");
+
+    // After a crash, neither a local copy nor an old bundle brings rows back.
+    kill_supervisor(&cluster, "main");
+    fs::write(&bundle, first).unwrap();
+    cluster.must(&["endpoint", "start", "other"]);
+    assert_eq!(rows("other"), "0");
+    assert!(!bundle.exists());
+
+    // No part of a damaged bundle is used.
+    cluster.sql_on("other", "insert into u values (1)");
+    cluster.must(&["endpoint", "stop", "other"]);
+    let mut bytes = fs::read(&bundle).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&bundle, bytes).unwrap();
+    cluster.must(&["endpoint", "start", "main"]);
+    assert_eq!(rows("main"), "0");
+    assert_eq!((times_logged(&cluster, "main", "the copy is damaged"), bundle.exists()), (1, false));
+}
+
+#[test]
+fn the_files_stay_local_if_the_pageserver_is_full_or_hangs_or_is_down() {
+    let cluster = Cluster::up("local-stop");
+    cluster.sql("create unlogged table u as select generate_series(1, 100000) i");
+    let pageserver = cluster.nth("pageserver", 0);
+    let pid = pageserver.pid.unwrap();
+    let limit_files = |bytes: &str| {
+        let arguments = [format!("--pid={pid}"), format!("--fsize={bytes}:unlimited")];
+        assert!(std::process::Command::new("prlimit").args(arguments).status().unwrap().success());
+    };
+    let restart = |warnings: usize, repair: &dyn Fn()| {
+        let stopped = cluster.ironpage(&["endpoint", "stop", "main"]);
+        repair();
+        assert!(stopped.status.success(), "{stopped:?}");
+        assert_eq!((times_logged(&cluster, "main", "stay on this machine"), bundles(&cluster).len()), (warnings, 0));
+        cluster.must(&["endpoint", "start", "main"]);
+        assert_eq!(cluster.sql("select count(*) from u"), "100000");
+    };
+    limit_files("2097152");
+    restart(1, &|| limit_files("unlimited"));
+    signal(pid, libc::SIGSTOP);
+    restart(2, &|| signal(pid, libc::SIGCONT));
+    cluster.kill(&pageserver);
+    restart(3, &|| cluster.start());
 }

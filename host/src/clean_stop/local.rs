@@ -1,20 +1,15 @@
-//! Keeps what only the data directory of a cleanly stopped server has, because WAL does not: statistics, free space
-//! maps, and the rows of unlogged tables.
-//!
-//! A stop keeps these files beside the data directories. The next start takes them over if the branch's WAL still ends
-//! where the server stopped. After a takeover, a reset or a crash, the transaction and relation numbers in them may
-//! mean something else, so the files are dropped. They stay on this machine.
+//! This machine's copy of the files: hard links beside the data directories, and a note that describes them.
 //!
 //! Nothing in a data directory is flushed while its server runs. The stop flushes what it keeps, so that it survives a
 //! boot of the machine. The next start durably removes the note before the server changes these files.
 
-use crate::error::{AtPath, Error, Result};
+use crate::error::{AtPath, Result};
 use crate::files::{self, Lasting};
 use crate::paths::{DataDir, Paths};
 use crate::user::Owner;
 use ironpage_layout::postgres::control::{ControlFile, state};
 use ironpage_layout::rel::TABLESPACE_VERSION_DIRECTORY;
-use ironpage_layout::{Lsn, TimelineId};
+use ironpage_layout::{Lsn, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
@@ -26,31 +21,59 @@ const NOTE: &str = "flushed.json";
 const FILES: &str = "files";
 /// Where Postgres writes statistics at a shutdown, and reads and removes them at the next start (PGSTAT_STAT_PERMANENT_DIRECTORY,
 /// pgstat.h). pg_stat_statements does the same.
-const STATISTICS: &str = "pg_stat";
+pub const STATISTICS: &str = "pg_stat";
 /// Number of files that are flushed at the same time. A file system combines such flushes.
 const FLUSHERS: usize = 32;
 
 /// Describes the files that a stop kept.
 #[derive(Debug, Serialize, Deserialize)]
-struct Note {
+pub struct Note {
     #[serde(with = "crate::api::text")]
-    timeline: TimelineId,
+    pub timeline: TimelineId,
     /// Where the branch's WAL ended for this server.
     #[serde(with = "crate::api::text")]
-    end: Lsn,
+    pub end: Lsn,
+    /// The server's term; 0 in notes of earlier releases.
+    #[serde(default)]
+    pub term: u64,
+    /// Whether the pageserver has confirmed its copy.
+    #[serde(default)]
+    pub is_sent: bool,
     /// Lengths of the files that free space maps describe. Postgres extends tables by several empty blocks at once and
     /// logs none of them (RelationAddExtraBlocks, hio.c), but the maps know these blocks.
-    lengths: BTreeMap<PathBuf, u64>,
+    pub lengths: BTreeMap<PathBuf, u64>,
+}
+
+impl Note {
+    /// Reads the note, if there is one that fits a start of `timeline` at `start`.
+    pub fn read(paths: &Paths, timeline: TimelineId, start: Lsn) -> Result<Option<Note>> {
+        Ok(files::read_json::<Note>(&paths.kept().join(NOTE))?.filter(|note| note.timeline == timeline && note.end == start))
+    }
+
+    pub fn write(&self, paths: &Paths) -> Result<()> {
+        files::write_json(&paths.kept().join(NOTE), self, Lasting::Durable)
+    }
+}
+
+/// The directory of the kept files, which is laid out like a data directory.
+pub fn files_dir(paths: &Paths) -> PathBuf {
+    paths.kept().join(FILES)
+}
+
+/// The kept files, relative to their directory `root`.
+pub fn files_below(root: &Path) -> Vec<PathBuf> {
+    let below = |directory: PathBuf| names(&root.join(&directory)).into_iter().map(move |name| directory.join(name));
+    database_directories(root).into_iter().chain([STATISTICS.into()]).flat_map(below).collect()
 }
 
 /// Keeps the files of a server that just ended. Does nothing if it did not shut down cleanly.
-pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId) -> Result<()> {
+pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, term: Term) -> Result<Option<Note>> {
     let kept = paths.kept();
     files::remove_if_there(&kept)?;
     let path = data_dir.path.join("global/pg_control");
     let control = ControlFile::read(&fs::read(&path).at("read", &path)?)?;
     if control.state.get() != state::SHUTDOWNED {
-        return Ok(());
+        return Ok(None);
     }
     DirBuilder::new().mode(0o700).create(&kept).at("create directory", &kept)?;
     let mut lengths = BTreeMap::new();
@@ -63,8 +86,10 @@ pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId) -> Result<(
     // The branch's WAL ends before the last checkpoint, which no safekeeper gets (compute-ext/shim/drain.c).
     let end = Lsn(control.checkpoint.get()).to_record_end();
     flush_all(&kept)?;
-    files::write_json(&kept.join(NOTE), &Note { timeline, end, lengths }, Lasting::Durable)?;
-    files::sync_parent(&kept)
+    let note = Note { timeline, end, term: term.0, is_sent: false, lengths };
+    note.write(paths)?;
+    files::sync_parent(&kept)?;
+    Ok(Some(note))
 }
 
 /// Makes the files and directories below `directory` durable.
@@ -147,19 +172,23 @@ fn link(from: &Path, to: &Path, path: &Path, owner: &Owner) -> Result<()> {
     if is_theirs { Ok(()) } else { files::remove_if_there(&to) }
 }
 
-/// Moves what the last stop kept into a new data directory, if it fits a server that starts at `start`. Returns whether
-/// it did. Afterwards nothing is kept any more, because the server changes these files.
-pub fn take_over(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, start: Lsn) -> Result<bool> {
-    let kept = paths.kept();
-    let note_file = kept.join(NOTE);
-    let Some(note) = files::read_json::<Note>(&note_file)? else { return Ok(false) };
-    // Without its note, a crash of the machine cannot bring back files that the server has changed.
-    files::remove_if_there(&note_file)?;
-    files::sync_parent(&note_file)?;
-    let fits = note.timeline == timeline && note.end == start;
-    let taken = if fits { take(data_dir, &kept.join(FILES), &note) } else { Ok(()) };
-    files::remove_if_there(&kept)?;
-    taken.map(|()| fits)
+/// Moves the kept files into a new data directory, or drops them if `note` is `None`. Afterwards nothing is kept any more,
+/// because the server changes these files.
+pub fn take_over(data_dir: &DataDir, paths: &Paths, note: Option<&Note>) -> Result<()> {
+    remove_note(paths)?;
+    let taken = note.map_or(Ok(()), |note| take(data_dir, &files_dir(paths), note));
+    files::remove_if_there(&paths.kept())?;
+    taken
+}
+
+/// Durably removes the note. Without it, a crash of the machine cannot bring back files that have changed since.
+pub fn remove_note(paths: &Paths) -> Result<()> {
+    let path = paths.kept().join(NOTE);
+    if !path.exists() {
+        return Ok(());
+    }
+    files::remove_if_there(&path)?;
+    files::sync_parent(&path)
 }
 
 fn take(data_dir: &DataDir, kept: &Path, note: &Note) -> Result<()> {
@@ -169,7 +198,10 @@ fn take(data_dir: &DataDir, kept: &Path, note: &Note) -> Result<()> {
     for directory in database_directories(kept) {
         let there = data_dir.path.join(&directory);
         for name in names(&kept.join(&directory)) {
-            let is_known = relation_of(&name).is_some_and(|(relation, _)| there.join(relation).is_file());
+            // Of a logged relation, only the free space map may be replaced.
+            let is_known = relation_of(&name).is_some_and(|(relation, fork)| {
+                there.join(relation).is_file() && (fork == "fsm" || there.join(format!("{relation}_init")).is_file())
+            });
             if is_known {
                 replace(kept, &data_dir.path, &directory.join(name))?;
             }
@@ -202,11 +234,6 @@ fn lengthen(data_dir: &DataDir, path: &Path, length: u64) -> Result<()> {
         file.set_len(length).at("set the size of", path)?;
     }
     Ok(())
-}
-
-/// An error only costs what would have been kept.
-pub fn in_words(error: &Error) -> String {
-    format!("statistics, free space maps and rows of unlogged tables are lost with this stop: {error}")
 }
 
 #[cfg(test)]
@@ -243,7 +270,13 @@ mod tests {
             control.checkpoint = U64::new(END.0);
             fs::create_dir_all(data_dir.path.join("global")).unwrap();
             fs::write(data_dir.path.join("global/pg_control"), control.to_file()).unwrap();
-            keep(data_dir, &self.0, BRANCH).unwrap();
+            keep(data_dir, &self.0, BRANCH, Term(1)).unwrap();
+        }
+
+        fn start(&self, data_dir: &DataDir, timeline: TimelineId, start: Lsn) -> bool {
+            let note = Note::read(&self.0, timeline, start).unwrap();
+            take_over(data_dir, &self.0, note.as_ref()).unwrap();
+            note.is_some()
         }
     }
 
@@ -271,15 +304,17 @@ mod tests {
         let old = endpoint.data_dir("t1", &OLD);
         endpoint.stop(&old, state::SHUTDOWNED);
         fs::remove_dir_all(&old.path).unwrap();
+        fs::write(files_dir(&endpoint.0).join("base/5/100"), "forged").unwrap();
         let new = endpoint.data_dir("t2", &NEW);
-        assert!(take_over(&new, &endpoint.0, BRANCH, END).unwrap());
+        assert!(endpoint.start(&new, BRANCH, END));
         let read = |path: &str| fs::read_to_string(new.path.join(path)).ok();
+        assert!(read("base/5/100").unwrap().starts_with("a table"), "a logged table is never replaced");
         assert_eq!(read("base/5/100_fsm").as_deref(), Some("its map"));
         assert_eq!(read("base/5/200").as_deref(), Some("rows of an unlogged table"));
         assert_eq!(read("pg_stat/pgstat.stat").as_deref(), Some("counts"));
         assert_eq!((read("base/5/300_fsm"), read("base/5/t3_400")), (None, None));
         assert_eq!(fs::metadata(new.path.join("base/5/100")).unwrap().len(), OLD[0].1.len() as u64);
-        assert!(!take_over(&new, &endpoint.0, BRANCH, END).unwrap(), "once, because the server changes the files");
+        assert!(!endpoint.start(&new, BRANCH, END), "once, because the server changes the files");
     }
 
     #[test]
@@ -293,7 +328,7 @@ mod tests {
             let old = endpoint.data_dir("t1", &OLD);
             endpoint.stop(&old, how);
             let new = endpoint.data_dir("t2", &NEW);
-            assert!(!take_over(&new, &endpoint.0, branch, start).unwrap());
+            assert!(!endpoint.start(&new, branch, start));
             assert_eq!(fs::read_to_string(new.path.join("base/5/200")).unwrap(), "init");
             assert!(!endpoint.0.kept().exists());
         }

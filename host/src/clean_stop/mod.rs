@@ -1,0 +1,146 @@
+//! Keeps what only the data directory of a cleanly stopped server has, because WAL does not: statistics, free space
+//! maps, and the rows of unlogged tables (decision 25).
+//!
+//! A stop keeps these files on its machine (`local`), and sends them as one `bundle` to the pageserver (`remote`). The
+//! branch's next start takes them over if the WAL still ends where the server stopped. Otherwise the transaction and
+//! relation numbers in them may mean something else. In both cases, that start removes its own copy and the pageserver's.
+
+mod bundle;
+mod local;
+mod remote;
+
+use crate::error::{Error, Result};
+use crate::paths::{DataDir, Paths};
+use crate::sys::{Signals, Woken};
+use crate::{files, log};
+use ironpage_client::{Identity, Peer};
+use ironpage_layout::wire::clean_stop::PIECE_BYTES_MAX;
+use ironpage_layout::{Lsn, Term};
+use local::Note;
+use remote::Remote;
+use std::cell::Cell;
+use std::io::{self, BufReader, BufWriter, Write};
+use std::time::{Duration, Instant};
+
+const WHAT: &str = "statistics, free space maps and unlogged tables";
+/// How long a stop sends its bundle. `ironpage down` waits a minute for the whole stop.
+const SENDING_MAX: Duration = Duration::from_secs(40);
+/// How often a start without a local copy tries to get the bundle. The pageserver may be restarting.
+const FETCH_ATTEMPTS: u32 = 3;
+const FETCH_PAUSE: Duration = Duration::from_secs(1);
+
+/// One run of a primary, from its start to its stop.
+pub struct Run<'a> {
+    pub data_dir: &'a DataDir,
+    pub paths: &'a Paths,
+    pub pageserver: &'a Peer,
+    pub identity: Identity,
+    pub term: Term,
+    pub signals: &'a Signals,
+}
+
+impl Run<'_> {
+    /// Keeps the files of a server that just ended, if it shut down cleanly. Failures are only logged. Returns whether a
+    /// signal asked the supervisor to stop meanwhile.
+    pub fn keep(&self) -> bool {
+        let (began, signalled) = (Instant::now(), Cell::new(false));
+        let give_up = || {
+            let signal = self.signals.take();
+            signalled.set(signalled.get() || signal.is_some());
+            if signal == Some(libc::SIGQUIT) {
+                return Some("the endpoint must stop at once");
+            }
+            (began.elapsed() > SENDING_MAX).then_some("sending them takes too long")
+        };
+        match local::keep(self.data_dir, self.paths, self.identity.timeline, self.term) {
+            Ok(None) => {}
+            Ok(Some(note)) => match self.send(&note, &give_up) {
+                Ok(()) => {
+                    log::line("INFO", &format!("the pageserver has {WHAT} for the branch's next start"));
+                    if let Err(error) = (Note { is_sent: true, ..note }).write(self.paths) {
+                        log::line("WARN", &error.to_string());
+                    }
+                }
+                Err(error) => log::line("WARN", &format!("{WHAT} stay on this machine, for this endpoint only: {error}")),
+            },
+            Err(error) => log::line("WARN", &format!("{WHAT} are lost with this stop: {error}")),
+        }
+        signalled.get()
+    }
+
+    fn send(&self, note: &Note, give_up: remote::GiveUp) -> io::Result<()> {
+        let mut out = BufWriter::with_capacity(PIECE_BYTES_MAX, Remote::connect(self, give_up)?);
+        let sent = bundle::pack(note, &local::files_dir(self.paths), &mut out).and_then(|()| out.flush());
+        // Dropping the writer would repeat a write that has failed.
+        let (remote, _) = out.into_parts();
+        sent.and_then(|()| remote.finish())
+    }
+
+    /// Moves the files of the branch's last stop into the new data directory, if they fit a server that starts at `start`.
+    /// Returns whether it did. The only error is [`Error::Interrupted`], which leaves the files for the next start.
+    pub fn take_over(&self, start: Lsn) -> Result<bool> {
+        let note = self.find(start)?;
+        if let Err(error) = Remote::connect(self, &|| None).and_then(Remote::remove) {
+            log::line("WARN", &format!("the pageserver may keep an outdated copy of {WHAT} until the next stop: {error}"));
+        }
+        if let Err(error) = local::take_over(self.data_dir, self.paths, note.as_ref()) {
+            log::line("WARN", &format!("{WHAT} of the last stop are lost: {error}"));
+            return Ok(false);
+        }
+        if note.is_some() {
+            log::line("INFO", &format!("{WHAT} are as the last stop left them"));
+        }
+        Ok(note.is_some())
+    }
+
+    /// Returns the note of the files to take over, once they are on this machine.
+    fn find(&self, start: Lsn) -> Result<Option<Note>> {
+        let mut note = Note::read(self.paths, self.identity.timeline, start).unwrap_or_else(|error| {
+            log::line("WARN", &format!("this machine's copy of {WHAT} is unusable: {error}"));
+            None
+        });
+        // Without a term in between, no other server has run since that stop.
+        if note.as_ref().is_some_and(|note| note.term.checked_add(1) == Some(self.term.0)) {
+            return Ok(note);
+        }
+        let signalled = Cell::new(false);
+        let give_up = || self.signals.take().inspect(|_| signalled.set(true)).map(|_| "interrupted");
+        for attempt in 1..=FETCH_ATTEMPTS {
+            let Err(error) = self.fetch(&mut note, start, &give_up) else { break };
+            if signalled.get() {
+                return Err(Error::Interrupted);
+            }
+            if note.is_some() || attempt == FETCH_ATTEMPTS || error.kind() != remote::NO_ANSWER {
+                let instead = if note.is_some() { "this machine's copy is used" } else { "they start empty" };
+                log::line("WARN", &format!("cannot get {WHAT} from the pageserver, so {instead}: {error}"));
+                break;
+            }
+            if let Woken::Signal(_) = self.signals.wait(None, FETCH_PAUSE) {
+                return Err(Error::Interrupted);
+            }
+        }
+        Ok(note)
+    }
+
+    /// Brings the local copy, which `note` describes, in line with the pageserver's. The end of the WAL does not tell
+    /// whether the local copy is current, because a server can run without getting any WAL to a quorum.
+    fn fetch(&self, note: &mut Option<Note>, start: Lsn, give_up: remote::GiveUp) -> io::Result<()> {
+        let mut remote = Remote::connect(self, give_up)?;
+        let head = bundle::head(&mut remote)?;
+        match head.filter(|head| head.timeline == self.identity.timeline.0 && head.end_lsn.get() == start.0) {
+            // If the bundle was sent and is gone, another start has used it.
+            None => drop(note.take_if(|note| note.is_sent)),
+            Some(head) if note.as_ref().is_some_and(|note| note.term >= head.term.get()) => {}
+            Some(head) => {
+                *note = None;
+                local::remove_note(self.paths)
+                    .and_then(|()| files::remove_if_there(&self.paths.kept()))
+                    .map_err(io::Error::other)?;
+                let rest = BufReader::with_capacity(PIECE_BYTES_MAX, remote);
+                *note = Some(bundle::unpack(&head, rest, &local::files_dir(self.paths), &self.data_dir.owner)?);
+                log::line("INFO", &format!("fetched {WHAT} from the pageserver"));
+            }
+        }
+        Ok(())
+    }
+}

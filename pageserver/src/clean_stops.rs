@@ -1,0 +1,109 @@
+//! Stores what the last clean stop of each timeline kept, as one opaque file: `DIR/clean-stops/<tenant>-<timeline>`.
+//!
+//! These bundles are no part of a timeline's history, so branches do not inherit them. The host that reads a bundle verifies its
+//! checksum, and decides whether it still fits the WAL (decision 25).
+
+use crate::timeline::{Timeline, Timelines};
+use ironpage_daemon::warn;
+use ironpage_io::fs::{self, File, Options};
+use ironpage_io::sched::Class;
+use ironpage_io::{IoBuf, IoError};
+use ironpage_layout::{TenantId, TimelineId};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// The directory of the bundles. It is created with the first one.
+pub struct CleanStops {
+    dir: PathBuf,
+}
+
+/// A bundle that is being written under a temporary name.
+pub struct Upload {
+    file: File,
+    length: u64,
+}
+
+impl CleanStops {
+    pub fn below(data_dir: &Path) -> CleanStops {
+        CleanStops { dir: data_dir.join("clean-stops") }
+    }
+
+    fn path(&self, tenant: TenantId, timeline: TimelineId) -> PathBuf {
+        self.dir.join(format!("{tenant}-{timeline}"))
+    }
+
+    pub async fn begin(&self, timeline: &Timeline) -> Result<Upload, IoError> {
+        fs::create_dir_all(&self.dir).await?;
+        let path = self.path(timeline.tenant(), timeline.id()).with_extension(format!("{:016x}.tmp", ironpage_io::random()));
+        let options = Options { write: true, create_new: true, class: Class::Flush, ..Options::default() };
+        Ok(Upload { file: File::open(path, options).await?, length: 0 })
+    }
+
+    /// Durably replaces the timeline's bundle with an upload that has been flushed.
+    pub async fn put_in_place(&self, upload: &Upload, timeline: &Timeline) -> Result<(), IoError> {
+        fs::rename(upload.file.path(), self.path(timeline.tenant(), timeline.id())).await?;
+        // A deletion of the branch may have looked for the bundle before it was there.
+        if timeline.is_deleted() {
+            return self.remove(timeline.tenant(), timeline.id()).await;
+        }
+        fs::sync_dir(&self.dir).await?;
+        // The directory itself may be new.
+        fs::sync_dir(self.dir.parent().unwrap_or(&self.dir)).await
+    }
+
+    /// Reads a part of a bundle. Returns fewer bytes at its end, and none if the timeline has no bundle.
+    pub async fn read(&self, timeline: &Timeline, offset: u64, length: usize) -> Result<IoBuf, IoError> {
+        let path = self.path(timeline.tenant(), timeline.id());
+        if !fs::exists(&path).await? {
+            return Ok(IoBuf::default());
+        }
+        let file = File::open(path, Options { read: true, ..Options::default() }).await?;
+        let length = file.size().await?.saturating_sub(offset).min(length as u64);
+        let (result, bytes) = file.read_exact_at(IoBuf::zeroed(length as usize), offset).await;
+        result.map(|()| bytes)
+    }
+
+    /// Durably removes a timeline's bundle, if it has one.
+    pub async fn remove(&self, tenant: TenantId, timeline: TimelineId) -> Result<(), IoError> {
+        let path = self.path(tenant, timeline);
+        if fs::exists(&path).await? {
+            fs::remove_file(&path).await?;
+            fs::sync_dir(&self.dir).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes unfinished uploads, and bundles of timelines that are gone. Must run before requests are served.
+    pub async fn remove_leftovers(&self, timelines: &Timelines) {
+        let wanted: BTreeSet<_> = timelines.all().iter().map(|timeline| self.path(timeline.tenant(), timeline.id())).collect();
+        for name in fs::read_dir(&self.dir).await.unwrap_or_default() {
+            let path = self.dir.join(name);
+            if !wanted.contains(&path) {
+                remove_leftover(&path).await;
+            }
+        }
+    }
+}
+
+impl Upload {
+    pub async fn append(&mut self, piece: IoBuf) -> Result<(), IoError> {
+        let (result, piece) = self.file.write_all_at(piece, self.length).await;
+        self.length += piece.len() as u64;
+        result
+    }
+
+    pub async fn flush(&self) -> Result<(), IoError> {
+        self.file.sync_data().await
+    }
+
+    /// Gives the space back.
+    pub async fn abandon(self) {
+        remove_leftover(self.file.path()).await;
+    }
+}
+
+async fn remove_leftover(path: &Path) {
+    if let Err(error) = fs::remove_file(path).await {
+        warn!("{error}; the next start of the pageserver tries again");
+    }
+}
