@@ -14,7 +14,7 @@
  *
  * A subscription's workers tell its publisher how far WAL is flushed here, whatever synchronous_commit is
  * (get_flush_position, replication/logical/worker.c), and the publisher does not send that part again. So each of their
- * commits waits for the quorum to the end, even while the server stops.
+ * commits waits for the quorum to the end, even while the server stops. Their messages wait too (publisher.c).
  *
  * In the extended protocol, the client's CommandComplete is already in the output buffer while a transaction without
  * BEGIN commits, and any message to the client sends it too (send_message_to_frontend, utils/error/elog.c). So whatever
@@ -269,6 +269,9 @@ transaction_event(XactEvent event, void *arg)
 	{
 		case XACT_EVENT_PRE_COMMIT:
 		case XACT_EVENT_PRE_PREPARE:
+			/* A worker reads its subscription in a transaction before it connects to the publisher (ApplyWorkerMain). */
+			if (IsLogicalWorker())
+				ironpage_publisher_gate();
 			if (!wrote)
 				break;
 			if (event == XACT_EVENT_PRE_COMMIT && ironpage_ticket.read_only)

@@ -1,5 +1,5 @@
 /*
- * commit.h: what utility.c needs from commit.c.
+ * commit.h: waits for the quorum, in commit.c and publisher.c.
  */
 #ifndef IRONPAGE_COMMIT_H
 #define IRONPAGE_COMMIT_H
@@ -26,5 +26,8 @@ extern void ironpage_commit_force(void);
 extern void ironpage_commit_hold_cancels(void);
 extern void ironpage_commit_release_cancels(void);
 extern void ironpage_commit_end_command(void);
+
+/* From now on, this process's messages to publishers wait for the quorum. May raise an error. */
+extern void ironpage_publisher_gate(void);
 
 #endif							/* IRONPAGE_COMMIT_H */

@@ -281,6 +281,7 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 		case T_DropSubscriptionStmt:
 			/* Dropping an inherited subscription would drop the original's slot. */
 			ironpage_subscriptions_wait();
+			ironpage_publisher_gate();
 			break;
 		case T_DropdbStmt:
 			dropped = get_database_oid(((DropdbStmt *) statement)->dbname, true);

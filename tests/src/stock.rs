@@ -1,8 +1,11 @@
 //! A stock Postgres beside the cluster: the source of an import, or a server on an exported directory.
 
+use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::{Mutex, PoisonError};
+use std::thread::{self, ThreadId};
 
 const BIN: &str = "/usr/lib/postgresql/15/bin";
 
@@ -26,8 +29,13 @@ impl Stock {
         Stock { dir: dir.to_path_buf(), port: 5432 }
     }
 
-    /// A directory for tests, to which the user that Postgres runs as may write.
+    /// A directory for tests, to which the user that Postgres runs as may write. Panics if another test has used `name`: side by
+    /// side, the two would talk to each other's servers.
     pub fn scratch(name: &str) -> PathBuf {
+        static USERS: Mutex<BTreeMap<String, ThreadId>> = Mutex::new(BTreeMap::new());
+        let test = thread::current().id();
+        let first = *USERS.lock().unwrap_or_else(PoisonError::into_inner).entry(name.to_string()).or_insert(test);
+        assert_eq!(first, test, "two tests use the directory '{name}'");
         let base = std::env::var_os("IRONPAGE_TEST_DIR").map_or_else(|| PathBuf::from("/var/tmp/ironpage-tests"), PathBuf::from);
         let dir = base.join(format!("stock-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);

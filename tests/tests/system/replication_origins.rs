@@ -1,6 +1,6 @@
 //! The progress of replication origins outlives a data directory. A subscriber that forgot it would apply transactions twice.
 
-use ironpage_tests::{Cluster, Stock, eventually};
+use ironpage_tests::{Cluster, Stock, eventually, signal, wait_until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -66,48 +66,143 @@ fn a_start_knows_how_far_replication_origins_have_come() {
     assert_eq!(progress(&cluster, "main"), "b 0/AB0");
 }
 
-#[test]
-fn a_publisher_is_told_of_what_a_quorum_has_and_of_nothing_else() {
-    let dir = Stock::scratch("publisher");
-    let publisher = Stock::init(&dir.join("data"), &[]);
-    let conf = publisher.dir.join("postgresql.auto.conf");
-    std::fs::write(&conf, "wal_level = logical\n").unwrap();
-    publisher.start();
-    publisher.sql("create table t(i int primary key)");
-    publisher.sql("create publication p for table t");
+/// A stock publisher and a cluster, both with a table t. The publisher's has one row.
+struct Pair {
+    cluster: Cluster,
+    publisher: Stock,
+}
 
-    let cluster = Cluster::up("subscriber");
-    cluster.set_and_restart(&[("ironpage.fence_after_ms", "600000")]);
-    cluster.sql("create table t(i int primary key)");
-    let source = format!("host={} port=5432 user=postgres dbname=postgres", dir.display());
-    cluster.sql(&format!("create subscription s connection '{source}' publication p"));
-    let count = || cluster.try_sql("select count(*) from t").ok();
-    publisher.sql("insert into t values (1)");
-    eventually("the first row is here", MINUTE, || count().filter(|count| count == "1"));
-
-    let both = [cluster.nth("safekeeper", 0), cluster.nth("safekeeper", 1)];
-    both.iter().for_each(|safekeeper| cluster.kill(safekeeper));
-    publisher.sql("insert into t values (2)");
-    // WAL before the row may be confirmed at any time, because the publisher writes records of its own.
-    let end = publisher.sql("select pg_current_wal_flush_lsn()");
-    eventually("the second row is applied", MINUTE, || count().filter(|count| count == "2"));
-    // The subscriber reports what it has flushed whenever it has nothing else to do, and perhaps once more when it is ended.
-    let told = format!("select confirmed_flush_lsn >= '{end}' from pg_replication_slots");
-    for end in ["select 1", "select pg_terminate_backend(pid) from pg_stat_subscription where pid is not null"] {
-        cluster.sql(end);
-        // Nothing is going to happen, so there is no condition to wait for. An endpoint that reports too early does so within a
-        // second.
-        std::thread::sleep(Duration::from_secs(3));
-        assert_eq!(publisher.sql(&told), "f", "the publisher was told of a row that no quorum has");
+impl Pair {
+    fn new(name: &str) -> Pair {
+        let publisher = Stock::init(&Stock::scratch(name).join("data"), &[]);
+        std::fs::write(publisher.dir.join("postgresql.auto.conf"), "wal_level = logical\n").unwrap();
+        publisher.start();
+        publisher.sql("create table t(i int primary key); insert into t values (1); create publication p for table t");
+        let cluster = Cluster::up(name);
+        cluster.set_and_restart(&[("ironpage.fence_after_ms", "600000"), ("wal_retrieve_retry_interval", "500ms")]);
+        cluster.sql("create table t(i int primary key)");
+        Pair { cluster, publisher }
     }
 
-    cluster.kill(&cluster.process("postgres", "main"));
-    cluster.start();
-    eventually("both rows are here", MINUTE, || count().filter(|count| count == "2"));
-    cluster.sql("alter subscription s disable");
-    cluster.sql("alter subscription s set (slot_name = none)");
-    cluster.sql("drop subscription s");
-    drop(cluster);
-    publisher.stop_in("immediate");
-    std::fs::remove_dir_all(dir).unwrap();
+    fn subscribe(&self) {
+        self.cluster.sql(&format!("create subscription s connection '{}' publication p", self.publisher.url()));
+    }
+
+    fn wait_for(&self, sql: &str, answer: &str) {
+        wait_until(&format!("'{sql}' gives {answer}"), MINUTE, || self.cluster.try_sql(sql).as_deref() == Ok(answer));
+    }
+
+    fn wait_for_end_of_copy(&self) {
+        self.wait_for("select srsubstate from pg_subscription_rel", "r");
+    }
+
+    /// Waits until a process of the subscriber has this wait event, and returns its pid.
+    fn waiting_in(&self, event: &str) -> i32 {
+        let sql = format!("select min(pid) from pg_stat_activity where wait_event = '{event}'");
+        eventually(&format!("a process waits in {event}"), MINUTE, || self.cluster.sql(&sql).parse().ok())
+    }
+
+    /// Kills all three, because a survivor could hand its unacknowledged WAL to the next start.
+    fn kill_safekeepers(&self) {
+        (0..3).for_each(|number| self.cluster.kill(&self.cluster.nth("safekeeper", number)));
+    }
+
+    /// Subscribes, and holds the first copy between its commit and its catch-up, which the apply worker has to order. Returns the
+    /// pid of the apply worker, which goes on at SIGCONT.
+    fn subscribe_and_hold_copy(&self) -> i32 {
+        let mut session = self.cluster.session();
+        session.must("begin");
+        session.must("lock table t in share mode");
+        self.subscribe();
+        self.waiting_in("relation");
+        let apply_worker = self.waiting_in("LogicalApplyMain");
+        signal(apply_worker, libc::SIGSTOP);
+        session.must("rollback");
+        self.waiting_in("LogicalSyncStateChange");
+        apply_worker
+    }
+
+    /// Publishes row 2. Returns a query for the number of slots that would still send it.
+    fn publish_second_row(&self) -> String {
+        self.publisher.sql("insert into t values (2)");
+        let end = self.publisher.sql("select pg_current_wal_flush_lsn()");
+        format!("select count(*) from pg_replication_slots where confirmed_flush_lsn < '{end}'")
+    }
+
+    /// Loses all WAL that no quorum has. The subscription must then deliver every row, and leave no extra slot.
+    fn crash_and_compare(self) {
+        self.cluster.kill(&self.cluster.process("postgres", "main"));
+        self.publisher.sql("insert into t values (3)");
+        self.cluster.start();
+        let rows = "select array_agg(i order by i) from t";
+        self.wait_for(rows, &self.publisher.sql(rows));
+        self.wait_for_end_of_copy();
+        assert_eq!(self.publisher.sql("select slot_name from pg_replication_slots"), "s");
+        self.cluster.sql("drop subscription s");
+        self.publisher.stop_in("immediate");
+        std::fs::remove_dir_all(self.publisher.dir.parent().unwrap()).unwrap();
+    }
+}
+
+/// Nothing is going to happen, so there is no condition to wait for. A worker that reports too early does so within a second.
+fn give_workers_time() {
+    std::thread::sleep(Duration::from_secs(3));
+}
+
+#[test]
+fn a_publisher_is_told_of_what_a_quorum_has_and_of_nothing_else() {
+    let pair = Pair::new("subscriber");
+    pair.subscribe();
+    pair.wait_for_end_of_copy();
+    pair.kill_safekeepers();
+    let keeping = pair.publish_second_row();
+    pair.waiting_in("SyncRep");
+    // The subscriber reports what it has flushed whenever it has nothing else to do, and perhaps once more when it is ended.
+    for end in ["select 1", "select pg_terminate_backend(pid) from pg_stat_subscription where pid is not null"] {
+        pair.cluster.sql(end);
+        give_workers_time();
+        assert_eq!(pair.publisher.sql(&keeping), "1", "the publisher was told of a row that no quorum has");
+    }
+    pair.crash_and_compare();
+}
+
+/// The apply worker leaves the row to the worker that copies the table, and may confirm it. The slot of the copy must keep it.
+#[test]
+fn a_first_copy_that_catches_up_without_a_quorum_confirms_no_row() {
+    let pair = Pair::new("copy-catches-up");
+    let apply_worker = pair.subscribe_and_hold_copy();
+    pair.kill_safekeepers();
+    let keeping = pair.publish_second_row();
+    signal(apply_worker, libc::SIGCONT);
+    pair.waiting_in("SyncRep");
+    give_workers_time();
+    let slots = pair.publisher.sql("select slot_name, confirmed_flush_lsn from pg_replication_slots");
+    assert_eq!(pair.publisher.sql(&format!("{keeping} and slot_name <> 's'")), "1", "{slots}");
+    pair.crash_and_compare();
+}
+
+/// With no row to catch up on, the worker commits nothing before it drops its slot.
+#[test]
+fn a_first_copy_that_ends_without_a_quorum_keeps_its_slot() {
+    let pair = Pair::new("copy-ends");
+    let apply_worker = pair.subscribe_and_hold_copy();
+    pair.kill_safekeepers();
+    signal(apply_worker, libc::SIGCONT);
+    pair.waiting_in("SyncRep");
+    pair.crash_and_compare();
+}
+
+#[test]
+fn a_subscription_that_is_dropped_without_a_quorum_keeps_its_slot() {
+    let pair = Pair::new("subscription-dropped");
+    pair.subscribe();
+    pair.wait_for_end_of_copy();
+    // A worker that waits in a commit would hold up the command. This commit comes after the worker's last one.
+    pair.cluster.sql("create table later()");
+    pair.kill_safekeepers();
+    let mut session = pair.cluster.session();
+    session.send("drop subscription s");
+    pair.wait_for("select wait_event from pg_stat_activity where query like 'drop subscription%'", "SyncRep");
+    assert_eq!(pair.publisher.sql("select slot_name from pg_replication_slots"), "s");
+    pair.crash_and_compare();
 }
