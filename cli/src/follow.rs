@@ -12,14 +12,18 @@ use crate::cluster::{Cluster, MAIN, check_name, random};
 use crate::conninfo;
 use crate::error::{AtPath, Error, HostError, Result, log_tail};
 use crate::files::{self, Lasting};
+use crate::import::collation_versions;
 use crate::place::Place;
 use crate::process::{Process, spawn_detached};
+use crate::programs::Programs;
 use crate::progress;
 use crate::source;
 use crate::sys::{Signals, Woken};
+use crate::template::Template;
+use crate::user::Owner;
 use serde::{Deserialize, Serialize};
 pub use status::{FollowerStatus, StoppedIngest};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
@@ -44,6 +48,9 @@ struct Settings {
     branch: String,
     /// The variables for libpq, from the environment of the `follow` command: a later `ironpage up` may run in another one.
     environment: BTreeMap<String, String>,
+    /// Versions of this machine's ICU collations, which the follower compares with the source's before the first copy.
+    #[serde(default)]
+    icu_versions: BTreeSet<String>,
 }
 
 /// What a follower reports about itself (`Progress` of the crate `follow`).
@@ -397,6 +404,8 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
     if !fits {
         return Err(Error::Refused(format!("'{slot}' cannot be a slot name: use 1 to 63 lower-case letters, digits and '_'")));
     }
+    let template = Template::of(cluster, &Programs::find()?, &Owner::of_postgres()?)?;
+    let icu_versions = collation_versions(&template.directory.dir)?.icu;
     let api = cluster.api();
     let there = match api.find_tenant(tenant)? {
         // An interrupted attempt left this tenant.
@@ -416,6 +425,7 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
         tenant_id: there.id.to_string(),
         branch: MAIN.to_string(),
         environment: BTreeMap::new(),
+        icu_versions,
     })
 }
 
@@ -582,6 +592,7 @@ mod tests {
     #[test]
     fn a_known_follower_keeps_its_slot_and_may_be_told_a_new_address() {
         let known = Settings {
+            icu_versions: BTreeSet::new(),
             source: "host=a".into(),
             slot: "s".into(),
             slot_is_unique: false,

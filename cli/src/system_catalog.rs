@@ -11,6 +11,7 @@ pub use row::{Column, Row};
 use crate::error::{AtPath, Result};
 use Column::{Byte, Name, Variable, Word};
 use ironpage_layout::Oid;
+use ironpage_layout::postgres::collation::Provider;
 use ironpage_layout::rel::{PAGE_SIZE, TABLESPACE_VERSION_DIRECTORY};
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,24 +32,6 @@ const RELFILENODE: usize = 7;
 /// pg_database (catalog/pg_database.h) up to datcollversion.
 const DATABASE: [Column; 15] =
     [Word, Name, Word, Word, Byte, Byte, Byte, Word, Word, Word, Word, Variable, Variable, Variable, Variable];
-
-/// The library that a database uses to sort and classify characters.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Provider {
-    Libc,
-    Icu,
-}
-
-impl Provider {
-    /// collprovider and datlocprovider (catalog/pg_collation.h).
-    pub fn of(byte: &[u8]) -> Option<Provider> {
-        match byte {
-            b"c" => Some(Provider::Libc),
-            b"i" => Some(Provider::Icu),
-            _ => None,
-        }
-    }
-}
 
 /// A row of pg_database.
 #[derive(Clone, PartialEq, Eq, Debug)]

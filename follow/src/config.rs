@@ -4,6 +4,7 @@ use crate::error::{AtPath, Error, Result};
 use ironpage_client::Peer;
 use ironpage_layout::TenantId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +24,9 @@ pub struct Settings {
     pub tenant_id: String,
     /// Name of the branch.
     pub branch: String,
+    /// Versions of this machine's ICU collations, which the follower compares with the source's before the first copy.
+    #[serde(default)]
+    pub icu_versions: BTreeSet<String>,
 }
 
 /// The settings, and where the cluster listens.

@@ -4,6 +4,7 @@ use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::locale;
 use crate::pq::Connection;
+use ironpage_layout::postgres::collation::{Provider, Used, Versions};
 use std::collections::BTreeSet;
 
 /// Refuses a source that cannot be followed, or whose branches could not be used here. Returns warnings about the
@@ -20,7 +21,8 @@ pub fn check(config: &Config) -> Result<Vec<String>> {
     check_privilege(&mut connection)?;
     check_resource_managers(&mut connection)?;
     check_locales(&mut connection)?;
-    collations(conninfo, &mut connection)
+    let here = Versions { libc: locale::libc_version(), icu: config.settings.icu_versions.clone() };
+    collations(conninfo, &mut connection, &here)
 }
 
 fn text(row: &[Option<String>], column: usize) -> &str {
@@ -87,52 +89,38 @@ fn check_locales(connection: &mut Connection) -> Result<()> {
     )))
 }
 
-/// Returns warnings about collations. Indexes on text have the order of the C library that made them. If this machine
-/// has another version, they may miss rows.
-fn collations(conninfo: &str, connection: &mut Connection) -> Result<Vec<String>> {
-    let here = locale::libc_version();
+/// Returns a warning for each database whose indexes were sorted by a version of glibc or ICU that this machine does not have.
+fn collations(conninfo: &str, connection: &mut Connection, here: &Versions) -> Result<Vec<String>> {
     // The version is null if pg_upgrade took the database over from a release that noted none.
     let rows = connection.ask(
-        "SELECT datname, pg_catalog.quote_ident(datname),
-            CASE datlocprovider WHEN 'c' THEN coalesce(datcollversion, pg_catalog.pg_database_collation_actual_version(oid)) END
+        "SELECT datlocprovider, coalesce(datcollversion, pg_catalog.pg_database_collation_actual_version(oid)),
+            datname, pg_catalog.quote_ident(datname)
          FROM pg_catalog.pg_database WHERE datallowconn ORDER BY datname",
         &[],
     )?;
     let mut warnings = Vec::new();
     for row in &rows {
-        let (name, quoted, version) = (text(row, 0), text(row, 1), text(row, 2));
-        let mut versions = BTreeSet::new();
-        let mut refreshes = Vec::new();
-        if !version.is_empty() && version != here {
-            versions.insert(version.to_string());
-            refreshes.push(format!("ALTER DATABASE {quoted} REFRESH COLLATION VERSION"));
-        }
+        let mut sorted_by = Vec::from_iter(used(row, None));
         // Of a database that the role may not enter, only its own collation is known.
-        for (collation, version) in other_collations(conninfo, name, &here).unwrap_or_default() {
-            versions.insert(version);
-            refreshes.push(format!("ALTER COLLATION {collation} REFRESH VERSION"));
-        }
-        if !versions.is_empty() {
-            warnings.push(format!(
-                "database {quoted}: its indexes on text were sorted by glibc {}, and this machine has {here}. On a branch they may miss \
-                 rows until you connect to the database there and run: REINDEX DATABASE {quoted}; {}",
-                versions.into_iter().collect::<Vec<_>>().join(" and "),
-                refreshes.join("; "),
-            ));
-        }
+        sorted_by.extend(other_collations(conninfo, text(row, 2)).unwrap_or_default());
+        warnings.extend(here.warning(text(row, 3), &sorted_by));
     }
     Ok(warnings)
 }
 
-/// Collations of the C library, with their versions, by which indexes of a database are sorted besides the database's own.
-fn other_collations(conninfo: &str, database: &str, here: &str) -> Result<Vec<(String, String)>> {
+/// The collations by which indexes of a database are sorted, besides the database's own.
+fn other_collations(conninfo: &str, database: &str) -> Result<Vec<Used>> {
     let rows = Connection::database(conninfo, database)?.ask(
-        "SELECT pg_catalog.format('%I.%I', nspname, collname), version
-         FROM (SELECT *, coalesce(collversion, pg_catalog.pg_collation_actual_version(oid)) AS version FROM pg_catalog.pg_collation
-                WHERE collprovider = 'c' AND oid IN (SELECT unnest(indcollation) FROM pg_catalog.pg_index)) AS used
-            JOIN pg_catalog.pg_namespace ON pg_namespace.oid = collnamespace
-         WHERE version <> $1 ORDER BY 1",
-        &[here],
+        "SELECT collprovider, coalesce(collversion, pg_catalog.pg_collation_actual_version(used.oid)),
+            pg_catalog.format('%I.%I', nspname, collname)
+         FROM pg_catalog.pg_collation AS used JOIN pg_catalog.pg_namespace ON pg_namespace.oid = collnamespace
+         WHERE collprovider <> 'd' AND used.oid IN (SELECT unnest(indcollation) FROM pg_catalog.pg_index) ORDER BY 3",
+        &[],
     )?;
-    Ok(rows.iter().map(|row| (text(row, 0).to_string(), text(row, 1).to_string())).collect())
+    Ok(rows.iter().filter_map(|row| used(row, Some(text(row, 2).to_string()))).collect())
+}
+
+/// Reads a row that begins with a provider and a version. `None` for a collation without versions, such as C.
+fn used(row: &[Option<String>], name: Option<String>) -> Option<Used> {
+    Some(Used { name, provider: Provider::of(text(row, 0).as_bytes())?, version: row.get(1)?.clone()? })
 }

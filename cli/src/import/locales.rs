@@ -6,7 +6,8 @@
 use super::data_dir::{is_unrecovered_backup, refuse};
 use crate::error::{Error, Result};
 use crate::sys;
-use crate::system_catalog::{Column, Database, PG_COLLATION, PG_INDEX, PG_NAMESPACE, Provider, Row, SystemCatalog};
+use crate::system_catalog::{Column, Database, PG_COLLATION, PG_INDEX, PG_NAMESPACE, Row, SystemCatalog};
+use ironpage_layout::postgres::collation::{Provider, Used, Versions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -91,38 +92,16 @@ fn listed(names: &[&str]) -> String {
     }
 }
 
-/// Versions of this machine's collations.
-pub struct Versions {
-    libc: String,
-    /// Versions of ICU's collations, as initdb noted them here, because only Postgres knows its ICU library. There are few.
-    icu: BTreeSet<String>,
-}
-
-impl Versions {
-    /// `template` is a database cluster that this machine's initdb has made.
-    pub fn of_this_machine(template: &Path) -> Result<Versions> {
-        let catalog = SystemCatalog::of(template)?;
-        let mut icu = BTreeSet::new();
-        for database in catalog.databases()?.iter().take(1) {
-            let all = collations(&catalog, database)?.into_values();
-            icu.extend(all.filter(|one| one.provider == Provider::Icu).map(|one| one.version));
-        }
-        Ok(Versions { libc: sys::libc_version(), icu })
+/// Versions of this machine's collations. Only Postgres knows its ICU library, so those of ICU come from `template`, a database
+/// cluster that this machine's initdb has made.
+pub fn collation_versions(template: &Path) -> Result<Versions> {
+    let catalog = SystemCatalog::of(template)?;
+    let mut icu = BTreeSet::new();
+    for database in catalog.databases()?.iter().take(1) {
+        let all = collations(&catalog, database)?.into_values();
+        icu.extend(all.filter(|one| one.provider == Provider::Icu).map(|one| one.version));
     }
-
-    fn has(&self, provider: Provider, version: &str) -> bool {
-        match provider {
-            Provider::Libc => self.libc == version,
-            Provider::Icu => self.icu.contains(version),
-        }
-    }
-
-    fn in_words(&self, provider: Provider) -> String {
-        match provider {
-            Provider::Libc => format!("glibc {}", self.libc),
-            Provider::Icu => format!("ICU collations {}", self.icu.iter().cloned().collect::<Vec<_>>().join(" and ")),
-        }
-    }
+    Ok(Versions { libc: sys::libc_version(), icu })
 }
 
 /// A collation that has a version.
@@ -149,42 +128,23 @@ pub fn to_rebuild(data_dir: &Path, here: &Versions) -> Result<Vec<String>> {
     let catalog = SystemCatalog::of(data_dir)?;
     let mut lines = Vec::new();
     for database in catalog.databases()? {
-        let name = quoted(&database.name);
-        let mut sorted_by = BTreeSet::new();
-        let mut refreshes = Vec::new();
-        if let Some(version) = database.version.as_ref().filter(|version| !here.has(database.provider, version)) {
-            sorted_by.insert(difference(here, database.provider, version));
-            refreshes.push(format!("ALTER DATABASE {name} REFRESH COLLATION VERSION"));
-        }
+        let default = database.version.clone().map(|version| Used { name: None, provider: database.provider, version });
+        let mut sorted_by = Vec::from_iter(default);
         let mut others = collations(&catalog, &database)?;
         others.retain(|_, collation| !here.has(collation.provider, &collation.version));
         // Every database has hundreds of collations. Only those of its indexes matter.
         let used = if others.is_empty() { BTreeSet::new() } else { of_indexes(&catalog, &database)? };
         others.retain(|oid, _| used.contains(oid));
         let schemas = if others.is_empty() { Vec::new() } else { catalog.rows_of(database.oid, PG_NAMESPACE)? };
-        for collation in others.values() {
-            sorted_by.insert(difference(here, collation.provider, &collation.version));
+        for collation in others.into_values() {
             let schema = schemas.iter().find(|row| row.number(&NAMESPACE, 0) == Some(collation.schema));
             let schema = schema.and_then(|row| row.text(&NAMESPACE, 1)).unwrap_or_default();
-            refreshes.push(format!("ALTER COLLATION {}.{} REFRESH VERSION", quoted(&schema), quoted(&collation.name)));
+            let name = Some(format!("{}.{}", quoted(&schema), quoted(&collation.name)));
+            sorted_by.push(Used { name, provider: collation.provider, version: collation.version });
         }
-        if !sorted_by.is_empty() {
-            let sorted_by = sorted_by.into_iter().collect::<Vec<_>>().join(", ");
-            lines.push(format!(
-                "database {name}: text was sorted by {sorted_by}. Its indexes may miss rows until you connect to it and run REINDEX DATABASE {name}; {}",
-                refreshes.join("; ")
-            ));
-        }
+        lines.extend(here.warning(&quoted(&database.name), &sorted_by));
     }
     Ok(lines)
-}
-
-fn difference(here: &Versions, provider: Provider, version: &str) -> String {
-    let kind = match provider {
-        Provider::Libc => "glibc",
-        Provider::Icu => "ICU collations",
-    };
-    format!("{kind} {version}, and this machine has {}", here.in_words(provider))
 }
 
 /// Oids of the collations that a database's indexes are sorted by.

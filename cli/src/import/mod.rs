@@ -14,6 +14,7 @@ mod settings;
 mod walk;
 
 pub use data_dir::DataDirectory;
+pub use locales::collation_versions;
 pub use settings::Settings;
 pub use walk::Report;
 
@@ -31,7 +32,6 @@ use ironpage_client::{Identity, Peer};
 use ironpage_layout::postgres::settings::Setting;
 use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
 use ironpage_layout::{Lsn, TimelineId};
-use locales::Versions;
 use replication::Server;
 use scratch::Scratch;
 use sender::Sender;
@@ -130,7 +130,7 @@ impl Prepared {
         }
         let template = Template::of(cluster, programs, &owner)?.directory.dir;
         let usual = Settings::of_directory(&template, None)?.all;
-        let rebuilds = locales::to_rebuild(&directory.dir, &Versions::of_this_machine(&template)?)?;
+        let rebuilds = locales::to_rebuild(&directory.dir, &collation_versions(&template)?)?;
         Ok(Prepared { directory, scratch, settings: settings::divide(&settings, &usual, programs), rebuilds })
     }
 

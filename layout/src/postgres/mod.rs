@@ -2,6 +2,7 @@
 
 pub mod bytes;
 pub mod checksum;
+pub mod collation;
 pub mod control;
 pub mod logical_message;
 pub mod mask;

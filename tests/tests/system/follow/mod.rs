@@ -1,6 +1,7 @@
 //! Follow mode: a stock server elsewhere, its copy here, and what goes wrong between them.
 
 mod branches;
+mod collations;
 mod failures;
 mod passwords;
 mod promotions;
