@@ -10,9 +10,11 @@ pub mod http;
 pub mod secrets;
 mod session;
 pub mod stock;
+mod tenant;
 mod wait;
 
 pub use cluster::{Branch, Cluster, Process, Status, alive, signal};
 pub use session::{Outcome, Session};
 pub use stock::Stock;
+pub use tenant::Tenant;
 pub use wait::{eventually, keeps_within, wait_until};

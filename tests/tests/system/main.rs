@@ -1,5 +1,6 @@
-//! Whole-system tests. Each makes its own cluster. `./dev test` runs two at a time. The tests in its list `alone` run by
-//! themselves, because they measure something, or give the system only seconds for it.
+//! Whole-system tests. Tests of refusals and names take a `Tenant` in a shared cluster, unless they stop daemons or need tenant
+//! main. All others make their own `Cluster`. `./dev test` runs two at a time. The tests in its list `alone` run by themselves,
+//! because they measure something, or give the system only seconds for it.
 //!
 //! `IRONPAGE_SOAK=1` gives the long form: more rounds, more time.
 

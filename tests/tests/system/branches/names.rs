@@ -1,11 +1,11 @@
 //! Names that are invalid, that are taken, or that mean something special elsewhere.
 
 use super::stop;
-use ironpage_tests::Cluster;
+use ironpage_tests::{Cluster, Tenant};
 
 #[test]
 fn bad_names_are_refused_and_nothing_is_made() {
-    let cluster = Cluster::up("branch-names");
+    let tenant = Tenant::create("branch-names");
     let long = "x".repeat(64);
     let bad = [
         "",
@@ -33,46 +33,46 @@ fn bad_names_are_refused_and_nothing_is_made() {
         long.as_str(),
     ];
     for name in bad {
-        let said = cluster.must_fail(1, &["branch", "create", name]);
+        let said = tenant.must_fail(1, &["branch", "create", name]);
         assert!(said.contains("cannot be a name"), "{name:?}: {said}");
-        let said = cluster.must_fail(1, &["branch", "rename", "main", name]);
+        let said = tenant.must_fail(1, &["branch", "rename", "main", name]);
         assert!(said.contains("cannot be a name"), "{name:?}: {said}");
-        cluster.must_fail(1, &["tenant", "create", name]);
+        tenant.cluster.must_fail(1, &["tenant", "create", name]);
         // Where the name of an existing branch is expected, they reach the pageserver unchanged, and do nothing else.
         for arguments in
             [&["branch", "delete", name] as &[&str], &["branch", "create", "ok", "--from", name], &["branch", "reset", name]]
         {
-            let said = cluster.must_fail(1, arguments);
+            let said = tenant.must_fail(1, arguments);
             assert!(!said.contains("unusable answer"), "{name:?}: {said}");
         }
     }
-    cluster.must_fail(2, &["branch", "create", "-a"]);
-    assert_eq!(cluster.status().branches.len(), 1);
+    tenant.must_fail(2, &["branch", "create", "-a"]);
+    assert_eq!(tenant.branches().len(), 1);
 
     let longest = "x".repeat(63);
     for name in ["a", "0", "A-b_9", longest.as_str()] {
-        cluster.must(&["branch", "create", name]);
-        let said = cluster.must_fail(1, &["branch", "create", name]);
+        tenant.must(&["branch", "create", name]);
+        let said = tenant.must_fail(1, &["branch", "create", name]);
         assert!(said.contains(name) && said.contains("exists") || said.contains("already"), "{said}");
     }
     // Upper and lower case make different names.
-    cluster.must(&["branch", "create", "a-B_9"]);
-    let said = cluster.must_fail(1, &["branch", "create", "b", "--from", "nowhere"]);
+    tenant.must(&["branch", "create", "a-B_9"]);
+    let said = tenant.must_fail(1, &["branch", "create", "b", "--from", "nowhere"]);
     assert!(said.contains("nowhere"), "{said}");
-    let said = cluster.must_fail(1, &["--tenant", "nobody", "branch", "create", "b"]);
+    let said = tenant.cluster.must_fail(1, &["--tenant", "nobody", "branch", "create", "b"]);
     assert!(said.contains("nobody"), "{said}");
-    let said = cluster.must_fail(1, &["branch", "rename", "a", "0"]);
+    let said = tenant.must_fail(1, &["branch", "rename", "a", "0"]);
     assert!(said.contains("'0'"), "{said}");
 }
 
 #[test]
 fn of_creates_of_one_name_at_once_one_wins() {
-    let cluster = Cluster::up("branch-race");
+    let tenant = Tenant::create("branch-race");
     for round in 0..3 {
         let name = format!("wanted{round}");
         let won = std::thread::scope(|scope| {
-            let (cluster, name) = (&cluster, name.as_str());
-            let threads: Vec<_> = (0..8).map(|_| scope.spawn(move || cluster.ironpage(&["branch", "create", name]))).collect();
+            let (tenant, name) = (&tenant, name.as_str());
+            let threads: Vec<_> = (0..8).map(|_| scope.spawn(move || tenant.ironpage(&["branch", "create", name]))).collect();
             let outcomes: Vec<_> = threads.into_iter().map(|thread| thread.join().unwrap()).collect();
             for lost in outcomes.iter().filter(|output| !output.status.success()) {
                 let said = String::from_utf8_lossy(&lost.stderr);
@@ -82,7 +82,7 @@ fn of_creates_of_one_name_at_once_one_wins() {
         });
         assert_eq!(won, 1);
     }
-    assert_eq!(cluster.status().branches.len(), 4);
+    assert_eq!(tenant.branches().len(), 4);
 }
 
 /// Endpoints are stored under the names of their tenant and branch. A command that is given an id must find them, too.

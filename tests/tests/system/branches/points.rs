@@ -3,7 +3,7 @@
 use super::{Ledger, Load, assert_ledger, check_on, start, stop, with_pgbench};
 use crate::amount;
 use crate::crash::lsn;
-use ironpage_tests::{Cluster, wait_until};
+use ironpage_tests::{Cluster, Tenant, wait_until};
 use std::time::Duration;
 
 #[test]
@@ -139,34 +139,33 @@ fn times_and_lsns_lead_to_each_other() {
 
 #[test]
 fn points_that_are_none_are_rounded_or_refused_with_the_range() {
-    let cluster = Cluster::up("branch-rounding");
-    let mut ledger = Ledger::on(&cluster, "main");
+    let tenant = Tenant::create("branch-rounding");
+    let mut ledger = Ledger::on(tenant.cluster, &tenant.start("main"));
     ledger.commits(20);
     let commit = ledger.commits[10].clone();
-    let exact = cluster.json(&["branch", "create", "exact", "--at", &commit.lsn]);
+    let exact = tenant.json(&["branch", "create", "exact", "--at", &commit.lsn]);
     let point = lsn(exact["lsn"].as_str().unwrap());
     // Every position inside the next record leads back to the same place.
     for offset in [1, 7, 8, 23, 30] {
         let name = format!("inside-{offset}");
         let at = format!("{:X}/{:X}", (point + offset) >> 32, (point + offset) & 0xFFFF_FFFF);
-        let created = cluster.json(&["branch", "create", &name, "--at", &at]);
+        let created = tenant.json(&["branch", "create", &name, "--at", &at]);
         assert_eq!(lsn(created["lsn"].as_str().unwrap()), point, "{created}");
         assert_eq!(created["rounded"], true, "{created}");
     }
     let said =
-        cluster.must(&["branch", "create", "said", "--at", &format!("{:X}/{:X}", (point + 8) >> 32, (point + 8) & 0xFFFF_FFFF)]);
+        tenant.must(&["branch", "create", "said", "--at", &format!("{:X}/{:X}", (point + 8) >> 32, (point + 8) & 0xFFFF_FFFF)]);
     assert!(said.contains("rounded down") && said.contains(exact["lsn"].as_str().unwrap()), "{said}");
-    start(&cluster, "inside-8");
-    assert_ledger(&cluster, "inside-8", commit.number);
+    assert_ledger(tenant.cluster, &tenant.start("inside-8"), commit.number);
 
-    let range = cluster.branch("main");
+    let range = tenant.branches().into_iter().find(|branch| branch.name == "main").unwrap();
     for beyond in ["0/1", "0/1000000", "FFFF/0"] {
-        let said = cluster.must_fail(1, &["branch", "create", "beyond", "--at", beyond]);
+        let said = tenant.must_fail(1, &["branch", "create", "beyond", "--at", beyond]);
         assert!(said.matches('/').count() >= 2, "the range that exists is to be named: {said} (head {})", range.last_record_lsn);
     }
     // There is nothing before the first commit. Text that is no moment is an error of usage.
-    cluster.must_fail(1, &["branch", "create", "before", "--at", "2001-01-01T00:00:00Z"]);
+    tenant.must_fail(1, &["branch", "create", "before", "--at", "2001-01-01T00:00:00Z"]);
     for (code, at) in [(2, "yesterday"), (2, "0/"), (2, "")] {
-        cluster.must_fail(code, &["branch", "create", "bad", "--at", at]);
+        tenant.must_fail(code, &["branch", "create", "bad", "--at", at]);
     }
 }

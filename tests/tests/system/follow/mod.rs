@@ -119,9 +119,9 @@ fn wait_state(cluster: &Cluster, tenant: &str, state: &str) -> Follower {
 }
 
 /// Waits until the follower says that it was refused, and has ended.
-fn wait_refused(cluster: &Cluster) -> Follower {
+fn wait_refused(cluster: &Cluster, tenant: &str) -> Follower {
     eventually("the follower has refused and stopped", LONG, || {
-        let follower = follower(cluster, "prod");
+        let follower = follower(cluster, tenant);
         (follower.state == "refused" && follower.pid.is_none()).then_some(follower)
     })
 }

@@ -1,8 +1,8 @@
 //! Histories never mix: a server that does not continue the followed one is refused, and the user is told why.
 
-use super::{LONG, branch, follower, number, source, wait_level, wait_refused, wait_state};
+use super::{LONG, follower, number, source, wait_level, wait_refused, wait_state};
 use ironpage_tests::stock::{Stock, dump};
-use ironpage_tests::{Cluster, eventually};
+use ironpage_tests::{Tenant, eventually};
 use std::path::Path;
 use std::process::Command;
 
@@ -15,9 +15,10 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn another_history_is_refused() {
     let stock = source("follow-histories", &[]);
-    let cluster = Cluster::up("follow-histories");
-    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
-    wait_state(&cluster, "prod", "streaming");
+    let tenant = Tenant::named("follow-histories");
+    let cluster = tenant.cluster;
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
+    wait_state(cluster, tenant.name, "streaming");
     stock.stop();
     let (data, older, other, newest) = (
         stock.dir.clone(),
@@ -28,7 +29,7 @@ fn another_history_is_refused() {
     copy(&data, &older);
     stock.start();
     stock.sql("create table newer as select generate_series(1, 20000) i");
-    wait_level(&cluster, &stock, "prod");
+    wait_level(cluster, &stock, tenant.name);
     let right = dump(stock.client("pg_dumpall"));
     stock.stop();
     std::fs::rename(&data, &newest).unwrap();
@@ -36,13 +37,13 @@ fn another_history_is_refused() {
     // A copy of an earlier day takes the place of the source.
     std::fs::rename(&older, &data).unwrap();
     stock.start();
-    let said = wait_refused(&cluster).message;
+    let said = wait_refused(cluster, tenant.name).message;
     assert!(said.contains("restored to an earlier state") && said.contains("follow it anew"), "{said}");
     // The same copy, after it has written more than was received.
     stock.sql("create table others as select repeat('z', 900), generate_series(1, 60000)");
-    let output = cluster.ironpage(&["follow", "--tenant", "prod"]);
+    let output = cluster.ironpage(&["follow", "--tenant", tenant.name]);
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    let said = wait_refused(&cluster).message + &told;
+    let said = wait_refused(cluster, tenant.name).message + &told;
     assert!(said.contains("restored or replaced") || said.contains("does not continue"), "{said}");
     stock.stop();
     std::fs::remove_dir_all(&data).unwrap();
@@ -52,11 +53,11 @@ fn another_history_is_refused() {
     drop(stranger);
     std::fs::rename(&other, &data).unwrap();
     stock.start();
-    let _ = cluster.ironpage(&["follow", "--tenant", "prod"]);
-    let said = wait_refused(&cluster).message;
+    let _ = cluster.ironpage(&["follow", "--tenant", tenant.name]);
+    let said = wait_refused(cluster, tenant.name).message;
     assert!(said.contains("another cluster"), "{said}");
     // The slot is not at this server. If the follower forgot the slot, the right server would keep its WAL for good.
-    let said = cluster.must_fail(1, &["follow", "--stop", "prod", "--drop-slot"]);
+    let said = cluster.must_fail(1, &["follow", "--stop", tenant.name, "--drop-slot"]);
     assert!(said.contains("another server than the one that was followed"), "{said}");
     stock.stop();
     std::fs::remove_dir_all(&data).unwrap();
@@ -64,10 +65,10 @@ fn another_history_is_refused() {
     // The right server is back, and nothing is lost.
     std::fs::rename(&newest, &data).unwrap();
     stock.start();
-    cluster.must(&["follow", "--tenant", "prod"]);
-    wait_state(&cluster, "prod", "streaming");
-    branch(&cluster, "right", None);
-    assert_eq!(dump(cluster.client("pg_dumpall", "right")), right);
+    cluster.must(&["follow", "--tenant", tenant.name]);
+    wait_state(cluster, tenant.name, "streaming");
+    tenant.must(&["branch", "create", "right"]);
+    assert_eq!(dump(cluster.client("pg_dumpall", &tenant.start("right"))), right);
 
     // After its promotion the server continues on another timeline, and is followed there.
     stock.stop();
@@ -75,18 +76,19 @@ fn another_history_is_refused() {
     stock.start();
     stock.sql("select pg_promote()");
     stock.sql("create table promoted as select 1 i");
-    wait_level(&cluster, &stock, "prod");
-    branch(&cluster, "still", None);
-    assert_eq!(cluster.sql_on("still", "select count(*) from newer, promoted"), "20000");
+    wait_level(cluster, &stock, tenant.name);
+    tenant.must(&["branch", "create", "still"]);
+    assert_eq!(cluster.sql_on(&tenant.start("still"), "select count(*) from newer, promoted"), "20000");
 }
 
 #[test]
 fn wal_that_the_source_has_removed_is_not_waited_for() {
     let stock = source("follow-removed", &[]);
-    let cluster = Cluster::up("follow-removed");
-    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
-    wait_state(&cluster, "prod", "streaming");
-    cluster.must(&["follow", "--stop", "prod"]);
+    let tenant = Tenant::named("follow-removed");
+    let cluster = tenant.cluster;
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
+    wait_state(cluster, tenant.name, "streaming");
+    cluster.must(&["follow", "--stop", tenant.name]);
     stock.sql("alter system set max_slot_wal_keep_size = '16MB'");
     stock.sql("select pg_reload_conf()");
     eventually("the source gives up its slot", LONG, || {
@@ -95,8 +97,8 @@ fn wal_that_the_source_has_removed_is_not_waited_for() {
         stock.sql("checkpoint");
         (stock.sql("select wal_status from pg_replication_slots") == "lost").then_some(())
     });
-    let _ = cluster.ironpage(&["follow", "--tenant", "prod"]);
-    let said = wait_refused(&cluster).message;
+    let _ = cluster.ironpage(&["follow", "--tenant", tenant.name]);
+    let said = wait_refused(cluster, tenant.name).message;
     assert!(said.contains("has removed WAL") && said.contains("follow it anew"), "{said}");
 }
 
@@ -105,9 +107,10 @@ fn wal_that_the_source_has_removed_is_not_waited_for() {
 #[test]
 fn another_history_behind_a_segment_switch_is_refused() {
     let stock = source("follow-switched", &[]);
-    let cluster = Cluster::up("follow-switched");
-    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
-    wait_state(&cluster, "prod", "streaming");
+    let tenant = Tenant::named("follow-switched");
+    let cluster = tenant.cluster;
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
+    wait_state(cluster, tenant.name, "streaming");
     stock.stop();
     let older = stock.dir.with_extension("older");
     copy(&stock.dir, &older);
@@ -118,10 +121,10 @@ fn another_history_behind_a_segment_switch_is_refused() {
     let received = eventually("the follower has a whole segment", LONG, || {
         // Now and then the source writes something by itself. Then another segment has to do.
         stock.sql("select pg_switch_wal()");
-        let committed = number(&follower(&cluster, "prod").committed_lsn);
+        let committed = number(&follower(cluster, tenant.name).committed_lsn);
         (committed > 0 && committed.is_multiple_of(16 << 20)).then_some(committed)
     });
-    cluster.must(&["follow", "--stop", "prod"]);
+    cluster.must(&["follow", "--stop", tenant.name]);
     stock.stop();
     std::fs::remove_dir_all(&stock.dir).unwrap();
 
@@ -134,16 +137,17 @@ fn another_history_behind_a_segment_switch_is_refused() {
         stock.sql("select pg_switch_wal()");
     }
     stock.sql("create table others as select generate_series(1, 20000) i");
-    let output = cluster.ironpage(&["follow", "--tenant", "prod"]);
+    let output = cluster.ironpage(&["follow", "--tenant", tenant.name]);
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    let said = wait_refused(&cluster).message + &told;
+    let said = wait_refused(cluster, tenant.name).message + &told;
     assert!(said.contains("restored or replaced") || said.contains("does not continue"), "{said}");
 }
 
 #[test]
 fn what_cannot_be_followed_is_refused_at_once() {
     let stock = source("follow-refusals", &[]);
-    let cluster = Cluster::up("follow-refusals");
+    let tenant = Tenant::named("follow-refusals");
+    let cluster = tenant.cluster;
     let refuse = |arguments: &[&str], wanted: &str| {
         let output = cluster.ironpage(arguments);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -151,36 +155,36 @@ fn what_cannot_be_followed_is_refused_at_once() {
     };
     let url = stock.url();
     refuse(&["follow", &url, "--tenant", "main"], "choose another tenant");
-    refuse(&["follow", "--tenant", "prod"], "does not follow a server yet");
+    refuse(&["follow", "--tenant", tenant.name], "does not follow a server yet");
     refuse(&["follow"], "name the server to follow");
     refuse(&["follow", &url, "--tenant", "pr/od"], "cannot be a name");
-    refuse(&["follow", &url, "--tenant", "prod", "--slot", "Slot"], "cannot be a slot");
-    refuse(&["follow", "host=/nowhere", "--tenant", "prod"], "/nowhere");
-    refuse(&["follow", "what is this", "--tenant", "prod"], "connection string");
+    refuse(&["follow", &url, "--tenant", tenant.name, "--slot", "Slot"], "cannot be a slot");
+    refuse(&["follow", "host=/nowhere", "--tenant", tenant.name], "/nowhere");
+    refuse(&["follow", "what is this", "--tenant", tenant.name], "connection string");
     stock.sql("select pg_create_physical_replication_slot('taken')");
-    refuse(&["follow", &url, "--tenant", "prod", "--slot", "taken"], "--slot");
+    refuse(&["follow", &url, "--tenant", tenant.name, "--slot", "taken"], "--slot");
     // The attempts that failed have left nothing behind.
-    cluster.must(&["follow", &url, "--tenant", "prod", "--slot", "mine"]);
-    wait_state(&cluster, "prod", "streaming");
-    refuse(&["follow", &url, "--tenant", "prod"], "already");
-    cluster.must(&["follow", "--stop", "prod"]);
-    refuse(&["follow", "--tenant", "prod", "--slot", "other"], "mine");
+    cluster.must(&["follow", &url, "--tenant", tenant.name, "--slot", "mine"]);
+    wait_state(cluster, tenant.name, "streaming");
+    refuse(&["follow", &url, "--tenant", tenant.name], "already");
+    cluster.must(&["follow", "--stop", tenant.name]);
+    refuse(&["follow", "--tenant", tenant.name, "--slot", "other"], "mine");
     assert_eq!(stock.sql("select count(*) from pg_replication_slots"), "2");
 
     // Without --tenant, a known source goes on in its tenant, and the tenant of a new source is named after its host.
     cluster.must(&["follow", &url]);
-    wait_state(&cluster, "prod", "streaming");
-    cluster.must(&["follow", "--stop", "prod"]);
+    wait_state(cluster, tenant.name, "streaming");
+    cluster.must(&["follow", "--stop", tenant.name]);
     let again = format!("{url}&application_name=again");
     cluster.must(&["follow", &again]);
-    wait_state(&cluster, "localhost", "streaming");
+    wait_state(cluster, "localhost", "streaming");
     refuse(&["follow", &format!("{again}2")], "--tenant localhost");
     cluster.must(&["follow", "--stop", "localhost", "--drop-slot"]);
     refuse(&["follow", &again], "--tenant");
 
     // If the slot is gone, the message says so.
     stock.sql("select pg_drop_replication_slot('mine')");
-    let _ = cluster.ironpage(&["follow", "--tenant", "prod"]);
-    let said = wait_state(&cluster, "prod", "refused").message;
+    let _ = cluster.ironpage(&["follow", "--tenant", tenant.name]);
+    let said = wait_state(cluster, tenant.name, "refused").message;
     assert!(said.contains("dropped"), "{said}");
 }

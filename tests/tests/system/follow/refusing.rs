@@ -21,7 +21,7 @@ fn a_quorum_that_refuses_for_good_stops_the_follower_with_its_reason() {
     wait_state(&cluster, "prod", "waiting");
     lost.iter().for_each(|(here, there)| std::fs::rename(here, there).unwrap());
     cluster.start();
-    let refused = wait_refused(&cluster);
+    let refused = wait_refused(&cluster, "prod");
     for part in ["safekeeper-1", "safekeeper-2", "2 of 3", "ironpage follow"] {
         assert!(refused.message.contains(part), "no '{part}' in: {}", refused.message);
     }

@@ -3,7 +3,7 @@
 use super::proxy::Proxy;
 use super::{Follower, LONG, follower, source, wait_level, wait_state};
 use ironpage_tests::stock::{Stock, resource_manager};
-use ironpage_tests::{Cluster, eventually};
+use ironpage_tests::{Cluster, Tenant, eventually};
 use std::os::unix::fs::PermissionsExt;
 
 const MEBIBYTE: u64 = 1 << 20;
@@ -37,29 +37,31 @@ fn a_first_copy_may_take_longer_than_the_wal_sender_timeout() {
 #[test]
 fn a_source_that_gives_up_the_copy_says_why() {
     let stock = small("follow-aborted", &[]);
-    let cluster = Cluster::up("follow-aborted");
+    let tenant = Tenant::named("follow-aborted");
+    let cluster = tenant.cluster;
     let unreadable = stock.dir.join("base/5/99999");
     std::fs::write(&unreadable, "").unwrap();
     std::fs::set_permissions(&unreadable, std::fs::Permissions::from_mode(0o0)).unwrap();
-    let _ = cluster.ironpage(&["follow", &stock.url(), "--tenant", "prod"]);
+    let _ = cluster.ironpage(&["follow", &stock.url(), "--tenant", tenant.name]);
     let said = eventually("the reason is told", LONG, || {
-        Some(follower(&cluster, "prod").message).filter(|message| message.contains("the source says"))
+        Some(follower(cluster, tenant.name).message).filter(|message| message.contains("the source says"))
     });
     assert!(said.contains("base/5/99999") && said.contains("Permission denied"), "{said}");
     std::fs::remove_file(&unreadable).unwrap();
-    wait_state(&cluster, "prod", "streaming");
+    wait_state(cluster, tenant.name, "streaming");
 }
 
 #[test]
 fn a_source_that_cannot_be_followed_is_refused_before_anything_is_copied() {
-    let cluster = Cluster::up("follow-unsuitable");
+    let tenant = Tenant::named("follow-unsuitable");
+    let cluster = tenant.cluster;
     let refused = |stock: &Stock, url: &str, parts: &[&str]| {
-        let said = cluster.must_fail(1, &["follow", url, "--tenant", "prod"]);
+        let said = cluster.must_fail(1, &["follow", url, "--tenant", tenant.name]);
         for part in parts {
             assert!(said.contains(part), "no '{part}' in: {said}");
         }
         assert_eq!(stock.sql("select count(*) from pg_replication_slots"), "0");
-        assert!(!cluster.dir.join("follow/prod").exists());
+        assert!(!cluster.dir.join("follow").join(tenant.name).exists());
     };
     let segments = small("follow-segments", &["--wal-segsize=64"]);
     refused(&segments, &segments.url(), &["initdb --wal-segsize", "64MB", "pg_resetwal --wal-segsize=16"]);
@@ -83,7 +85,7 @@ fn a_source_that_cannot_be_followed_is_refused_before_anything_is_copied() {
     std::fs::write(&path, format!("local replication \"Joe\" trust\nlocal all \"Joe\" reject\n{hba}")).unwrap();
     stock.sql("select pg_reload_conf()");
     eventually("the setting is taken", LONG, || {
-        let said = cluster.must_fail(1, &["follow", &joe, "--tenant", "prod"]);
+        let said = cluster.must_fail(1, &["follow", &joe, "--tenant", tenant.name]);
         said.contains("pg_hba.conf beside the one for replication").then_some(())
     });
     std::fs::write(&path, hba).unwrap();
@@ -92,13 +94,13 @@ fn a_source_that_cannot_be_followed_is_refused_before_anything_is_copied() {
     // A server that sorts text differently is followed, and the user is told what to do.
     stock.sql("create database sorted");
     stock.sql("update pg_database set datcollversion = '2.1', datcollate = 'C.UTF-8' where datname = 'sorted'");
-    let output = cluster.ironpage(&["follow", &joe, "--tenant", "prod"]);
+    let output = cluster.ironpage(&["follow", &joe, "--tenant", tenant.name]);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{said}");
     for part in ["WARNING", "database sorted", "glibc 2.1", "REINDEX DATABASE sorted", "REFRESH COLLATION VERSION"] {
         assert!(said.contains(part), "no '{part}' in: {said}");
     }
-    wait_state(&cluster, "prod", "streaming");
+    wait_state(cluster, tenant.name, "streaming");
 }
 
 #[test]

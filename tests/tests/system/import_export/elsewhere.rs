@@ -3,13 +3,13 @@
 use super::backups::basebackup;
 use super::endpoint_sql;
 use ironpage_tests::stock::{dump, must, tool};
-use ironpage_tests::{Cluster, Stock};
+use ironpage_tests::{Cluster, Stock, Tenant};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Checks what a refused import says. If it had copied anything, there would be a line about the space that it needs.
-fn refused(cluster: &Cluster, source: &str, wanted: &[&str]) {
-    let said = cluster.must_fail(1, &["import", source, "--tenant", "shop"]);
+fn refused(tenant: &Tenant, source: &str, wanted: &[&str]) {
+    let said = tenant.must_fail(1, &["import", source]);
     for wanted in wanted {
         assert!(said.contains(wanted), "{source}: no '{wanted}' in: {said}");
     }
@@ -26,16 +26,15 @@ fn configure(stock: &Stock, lines: &str) {
 fn wal_segments_of_another_size_are_refused_with_the_command_that_resizes_them() {
     let dir = Stock::scratch("segment-size");
     let stock = Stock::init(&dir.join("source"), &["--wal-segsize=4"]);
-    let cluster = Cluster::up("import-segment-size");
+    let tenant = Tenant::named("import-segment-size");
     let path = stock.dir.to_string_lossy().into_owned();
     let wanted = ["WAL segments have 4 MiB", "pg_resetwal --wal-segsize=16"];
-    refused(&cluster, &path, &wanted);
+    refused(&tenant, &path, &wanted);
     stock.start();
-    refused(&cluster, &stock.url(), &wanted);
+    refused(&tenant, &stock.url(), &wanted);
     stock.stop();
     must(tool("pg_resetwal").arg("--wal-segsize=16").arg(&stock.dir));
-    cluster.must(&["import", &path, "--tenant", "shop"]);
-    drop(cluster);
+    tenant.must(&["import", &path]);
     std::fs::remove_dir_all(dir).unwrap();
 }
 
@@ -54,10 +53,10 @@ fn an_extension_with_wal_of_its_own_kind_is_refused_by_its_name() {
     let library = library(&dir).to_string_lossy().into_owned();
     let stock = Stock::init(&dir.join("source"), &[]);
     configure(&stock, &format!("shared_preload_libraries = 'auto_explain, {library}'\nwal_keep_size = '1GB'\n"));
-    let cluster = Cluster::up("import-own-wal");
+    let tenant = Tenant::named("import-own-wal");
     let wanted = ["extension 'own_wal'", "WAL of its own kind", "shared_preload_libraries", "pg_dump"];
     stock.start();
-    refused(&cluster, &stock.url(), &wanted);
+    refused(&tenant, &stock.url(), &wanted);
     // The backup does not say what its server preloads, but it has such WAL.
     let backup = dir.join("backup");
     basebackup(&stock, &backup, &["-X", "stream"]);
@@ -67,9 +66,8 @@ fn an_extension_with_wal_of_its_own_kind_is_refused_by_its_name() {
     stock.stop();
     must(tool("../../../../bin/sh").args(["-c", "cp -f \"$0\"/pg_wal/0* \"$1\"/pg_wal/"]).arg(&stock.dir).arg(&backup));
     std::fs::write(backup.join("postgresql.conf"), "").unwrap();
-    refused(&cluster, &backup.to_string_lossy(), &["WAL of its own kind", "resource manager 128, at 0/"]);
-    refused(&cluster, &stock.dir.to_string_lossy(), &wanted);
-    drop(cluster);
+    refused(&tenant, &backup.to_string_lossy(), &["WAL of its own kind", "resource manager 128, at 0/"]);
+    refused(&tenant, &stock.dir.to_string_lossy(), &wanted);
     std::fs::remove_dir_all(dir).unwrap();
 }
 
@@ -81,24 +79,23 @@ fn a_locale_that_this_machine_lacks_is_named_before_anything_is_copied() {
     stock.sql("create database ventas");
     // As on a machine that has this locale.
     stock.sql("update pg_database set datcollate = 'es_XX.UTF-8', datctype = 'es_XX.UTF-8' where datname = 'ventas'");
-    let cluster = Cluster::up("import-locales");
+    let tenant = Tenant::named("import-locales");
     let wanted = ["es_XX.UTF-8 (database 'ventas')", "localedef -i es_XX -f UTF-8 es_XX.UTF-8"];
-    refused(&cluster, &stock.url(), &wanted);
+    refused(&tenant, &stock.url(), &wanted);
     let backup = dir.join("backup");
     basebackup(&stock, &backup, &["-X", "stream"]);
-    refused(&cluster, &backup.to_string_lossy(), &wanted);
+    refused(&tenant, &backup.to_string_lossy(), &wanted);
     let tars = dir.join("tars");
     basebackup(&stock, &tars, &["-Ft", "-X", "stream"]);
-    refused(&cluster, &tars.to_string_lossy(), &wanted);
+    refused(&tenant, &tars.to_string_lossy(), &wanted);
     stock.stop();
-    refused(&cluster, &stock.dir.to_string_lossy(), &wanted);
+    refused(&tenant, &stock.dir.to_string_lossy(), &wanted);
     // The same for a setting with which the endpoint's Postgres would not start.
     stock.start();
     stock.sql("drop database ventas");
     stock.stop();
     configure(&stock, "timezone = 'Atlantis/Harbour'\n");
-    refused(&cluster, &stock.dir.to_string_lossy(), &["\"TimeZone\": \"Atlantis/Harbour\"", "--config FILE"]);
-    drop(cluster);
+    refused(&tenant, &stock.dir.to_string_lossy(), &["\"TimeZone\": \"Atlantis/Harbour\"", "--config FILE"]);
     std::fs::remove_dir_all(dir).unwrap();
 }
 

@@ -1,7 +1,7 @@
 //! What cannot be imported or exported, and what the user is told about it.
 
 use ironpage_tests::stock::{must, tool};
-use ironpage_tests::{Cluster, Stock};
+use ironpage_tests::{Cluster, Stock, Tenant};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -28,85 +28,86 @@ fn what_cannot_be_imported_is_refused_with_the_way_out() {
     let dir = Stock::scratch("refusals");
     let stock = Stock::init(&dir.join("source"), &["-k"]);
     let path = |name: &str| dir.join(name).to_string_lossy().into_owned();
-    let import = |cluster: &Cluster, what: &str, wanted: &[&str]| refused(cluster, &["import", what, "--tenant", "shop"], wanted);
-    let cluster = Cluster::up("import-refusals");
+    let tenant = Tenant::named("import-refusals");
+    let cluster = tenant.cluster;
+    let import = |what: &str, wanted: &[&str]| refused(cluster, &["import", what, "--tenant", tenant.name], wanted);
 
-    import(&cluster, &path("nowhere"), &["no such directory"]);
-    import(&cluster, &path(""), &["PG_VERSION", "SHOW data_directory"]);
+    import(&path("nowhere"), &["no such directory"]);
+    import(&path(""), &["PG_VERSION", "SHOW data_directory"]);
     stock.start();
-    import(&cluster, &path("source"), &["a server runs on it", "pg_ctl stop", "postgres://"]);
+    import(&path("source"), &["a server runs on it", "pg_ctl stop", "postgres://"]);
     stock.sql("create table damaged as select g, md5(g::text) from generate_series(1, 5000) g");
     let file = stock.sql("select pg_relation_filepath('damaged')");
     must(stock.client("pg_basebackup").arg("-D").arg(dir.join("tars")).args(["-Ft", "-X", "fetch", "--no-sync", "-c", "fast"]));
     stock.sql("select pg_switch_wal()");
     must(tool("pg_ctl").arg("-D").arg(&stock.dir).args(["stop", "-m", "immediate"]));
-    import(&cluster, &path("source"), &["was not shut down cleanly", "pg_ctl stop -m fast"]);
+    import(&path("source"), &["was not shut down cleanly", "pg_ctl stop -m fast"]);
     stock.start();
     stock.stop();
 
     // Another release, according to PG_VERSION, and then according to pg_control.
     copy(&stock.dir, &dir.join("old"));
     std::fs::write(dir.join("old/PG_VERSION"), "14\n").unwrap();
-    import(&cluster, &path("old"), &["Postgres 14", "pg_upgrade"]);
+    import(&path("old"), &["Postgres 14", "pg_upgrade"]);
     std::fs::write(dir.join("old/PG_VERSION"), "15\n").unwrap();
     patch(&dir.join("old/global/pg_control"), 12, &202_107_181u32.to_le_bytes());
-    import(&cluster, &path("old"), &["catalog version 202107181", "only Postgres 15"]);
+    import(&path("old"), &["catalog version 202107181", "only Postgres 15"]);
     copy(&stock.dir, &dir.join("torn-control"));
     patch(&dir.join("torn-control/global/pg_control"), 100, &[0x55]);
-    import(&cluster, &path("torn-control"), &["pg_control", "CRC"]);
+    import(&path("torn-control"), &["pg_control", "CRC"]);
 
     copy(&stock.dir, &dir.join("damaged"));
     patch(&dir.join("damaged").join(&file), 3 * 8192 + 5000, &[0x55; 4]);
-    import(&cluster, &path("damaged"), &["block 3", &file, "checksum", "pg_checksums"]);
+    import(&path("damaged"), &["block 3", &file, "checksum", "pg_checksums"]);
     copy(&stock.dir, &dir.join("no-wal"));
     for segment in std::fs::read_dir(dir.join("no-wal/pg_wal")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
         std::fs::OpenOptions::new().write(true).open(segment.path()).unwrap().set_len(0).unwrap();
     }
-    import(&cluster, &path("no-wal"), &["checkpoint", "is not in its WAL"]);
+    import(&path("no-wal"), &["checkpoint", "is not in its WAL"]);
 
     // Tars that are cut off, at the end and within a file, and a file that is no tar.
     let base = dir.join("tars/base.tar");
     let length = std::fs::metadata(&base).unwrap().len();
     let cut = |length: u64| std::fs::OpenOptions::new().write(true).open(&base).unwrap().set_len(length).unwrap();
     cut(length - 1024);
-    import(&cluster, &path("tars"), &["base.tar", "read to its end", "take a new backup"]);
+    import(&path("tars"), &["base.tar", "read to its end", "take a new backup"]);
     cut(length / 2 + 100);
-    import(&cluster, &path("tars/base.tar"), &["base.tar", "read to its end"]);
+    import(&path("tars/base.tar"), &["base.tar", "read to its end"]);
     std::fs::write(&base, "no tar at all").unwrap();
-    import(&cluster, &path("tars/base.tar"), &["base.tar"]);
+    import(&path("tars/base.tar"), &["base.tar"]);
 
-    import(&cluster, "postgres://127.0.0.1:1/postgres", &["127.0.0.1:1", "psql failed"]);
-    refused(&cluster, &["import", &path("source"), "--tenant", "a/b"], &["a/b", "cannot be a name"]);
+    import("postgres://127.0.0.1:1/postgres", &["127.0.0.1:1", "psql failed"]);
+    refused(cluster, &["import", &path("source"), "--tenant", "a/b"], &["a/b", "cannot be a name"]);
 
     // All that has left nothing behind, so the name is free.
-    cluster.must(&["import", &path("source"), "--tenant", "shop"]);
+    cluster.must(&["import", &path("source"), "--tenant", tenant.name]);
     // Without --tenant, the tenant is named after the source. Only a second source of the same name needs the option.
     cluster.must(&["import", &path("source")]);
     assert!(cluster.must(&["tenant", "list"]).contains("\nsource "));
-    refused(&cluster, &["import", &path("source")], &["'source' already", "--tenant"]);
-    import(&cluster, &path("source"), &["'shop' has a branch 'main' already"]);
+    refused(cluster, &["import", &path("source")], &["'source' already", "--tenant"]);
+    import(&path("source"), &["'import-refusals' has a branch 'main' already"]);
 
-    refused(&cluster, &["export", "main", &path("source"), "--tenant", "shop"], &["not empty"]);
-    refused(&cluster, &["export", "nothing", &path("out"), "--tenant", "shop"], &["nothing"]);
+    refused(cluster, &["export", "main", &path("source"), "--tenant", tenant.name], &["not empty"]);
+    refused(cluster, &["export", "nothing", &path("out"), "--tenant", tenant.name], &["nothing"]);
     assert!(!dir.join("out").exists());
-    drop(cluster);
     std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Another server would read the pages that these files lack as empty ones.
 #[test]
 fn the_files_of_an_endpoint_pass_for_no_servers() {
-    let cluster = Cluster::up("endpoint-files");
-    let said = cluster.try_sql("select pg_backup_start('copy')").expect_err("a backup of a cache");
+    let tenant = Tenant::create("endpoint-files");
+    let (cluster, main) = (tenant.cluster, tenant.start("main"));
+    let said = cluster.try_sql_on(&main, "postgres", "select pg_backup_start('copy')").expect_err("a backup of a cache");
     assert!(said.contains("ironpage export"), "{said}");
     // Override the only setting in the directory that names the extension.
-    cluster.sql("alter system set shared_preload_libraries = 'auto_explain'");
-    let dir = cluster.process("postgres", "main").data_dir;
-    cluster.must(&["endpoint", "stop", "main"]);
+    tenant.sql("alter system set shared_preload_libraries = 'auto_explain'");
+    let dir = cluster.process("postgres", &main).data_dir;
+    tenant.must(&["endpoint", "stop", &main]);
     let output = tool("postgres").args(["--single", "-D"]).arg(&dir).arg("postgres").output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains("backup_label"), "{said}");
     let wanted = ["data directory of an Ironpage endpoint", "ironpage export"];
-    refused(&cluster, &["import", &dir.to_string_lossy(), "--tenant", "copied"], &wanted);
-    cluster.must(&["endpoint", "start", "main"]);
+    refused(cluster, &["import", &dir.to_string_lossy(), "--tenant", "copied"], &wanted);
+    tenant.must(&["endpoint", "start", &main]);
 }

@@ -1,18 +1,21 @@
 //! What a read-only endpoint refuses to do, and moments that no endpoint can show.
 
 use super::{lsn, start_at};
-use ironpage_tests::{Cluster, eventually};
+use ironpage_tests::{Cluster, Tenant, eventually};
 use std::time::Duration;
 
 #[test]
 fn writes_are_refused_in_the_words_of_postgres() {
-    let cluster = Cluster::up("refused-writes");
-    cluster.sql("create table t as select 1 i; create sequence s");
-    cluster.sql("create tablespace space location '/x'");
-    cluster.sql("begin; insert into t values (2); prepare transaction 'p'");
-    let at = lsn(&cluster);
-    cluster.sql("insert into t values (3)");
-    start_at(&cluster, "past", &at);
+    let tenant = Tenant::create("refused-writes");
+    let cluster = tenant.cluster;
+    tenant.start("main");
+    tenant.sql("create table t as select 1 i; create sequence s");
+    tenant.sql("create tablespace space location '/x'");
+    tenant.sql("begin; insert into t values (2); prepare transaction 'p'");
+    let at = tenant.sql("select pg_current_wal_insert_lsn()");
+    tenant.sql("insert into t values (3)");
+    let past = tenant.endpoint("past");
+    tenant.must(&["endpoint", "start", &past, "--branch", "main", "--at", &at]);
     let cases = [
         ("insert into t values (4)", "cannot execute INSERT in a read-only transaction"),
         ("update t set i = 4", "cannot execute UPDATE in a read-only transaction"),
@@ -42,34 +45,37 @@ fn writes_are_refused_in_the_words_of_postgres() {
         ("do $$ begin perform pg_promote(false); end $$", "a read-only endpoint cannot be promoted"),
     ];
     for (sql, wanted) in cases {
-        let said = cluster.try_sql_on("past", "postgres", sql).expect_err(sql);
+        let said = cluster.try_sql_on(&past, "postgres", sql).expect_err(sql);
         assert!(said.contains(wanted), "{sql}: {said}");
         assert!(!said.contains("NOTICE"), "{sql}: {said}");
     }
-    assert_eq!(cluster.sql_on("past", "select i from t"), "1");
-    assert_eq!(cluster.sql("select string_agg(i::text, ',' order by i) from t"), "1,3");
+    assert_eq!(cluster.sql_on(&past, "select i from t"), "1");
+    assert_eq!(tenant.sql("select string_agg(i::text, ',' order by i) from t"), "1,3");
 }
 
 #[test]
 fn a_promotion_by_other_means_ends_in_a_fresh_start() {
-    let cluster = Cluster::up("promotion");
-    cluster.sql("create table t as select 1 i");
-    let at = lsn(&cluster);
-    cluster.sql("update t set i = 2");
-    start_at(&cluster, "past", &at);
-    let before = cluster.process("postgres", "past");
+    let tenant = Tenant::create("promotion");
+    let cluster = tenant.cluster;
+    tenant.start("main");
+    tenant.sql("create table t as select 1 i");
+    let at = tenant.sql("select pg_current_wal_insert_lsn()");
+    tenant.sql("update t set i = 2");
+    let past = tenant.endpoint("past");
+    tenant.must(&["endpoint", "start", &past, "--branch", "main", "--at", &at]);
+    let before = cluster.process("postgres", &past);
     // `pg_ctl promote` does the same.
     std::fs::write(before.data_dir.join("promote"), "").unwrap();
     ironpage_tests::signal(before.pid.unwrap(), libc::SIGUSR1);
     eventually("it starts anew", Duration::from_secs(60), || {
-        let now = cluster.process("postgres", "past");
+        let now = cluster.process("postgres", &past);
         (now.pid.is_some() && now.pid != before.pid && now.state == "running").then_some(())
     });
-    eventually("it answers", Duration::from_secs(60), || cluster.try_sql_on("past", "postgres", "select 1").ok());
-    assert_eq!(cluster.sql_on("past", "select pg_is_in_recovery(), i from t"), "t|1");
+    eventually("it answers", Duration::from_secs(60), || cluster.try_sql_on(&past, "postgres", "select 1").ok());
+    assert_eq!(cluster.sql_on(&past, "select pg_is_in_recovery(), i from t"), "t|1");
     let log = std::fs::read_to_string(&before.log).unwrap();
     assert!(log.contains("a read-only endpoint was promoted"), "{log}");
-    assert_eq!(cluster.sql("select i from t"), "2", "the primary took no notice");
+    assert_eq!(tenant.sql("select i from t"), "2", "the primary took no notice");
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Tests the program as a user runs it: its output, the files that it leaves behind, and its exit code.
 
-#![allow(clippy::disallowed_methods)]
-
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
