@@ -34,10 +34,7 @@ extern int	ironpage_rs_files_look(BranchFiles *files, uint32 last);
 extern int	ironpage_rs_files_next(BranchFiles *files, const uint8 **message, size_t *length);
 extern int	ironpage_rs_files_warning(BranchFiles *files, uint8 *text, size_t size);
 
-/*
- * An error ends the worker. Postgres then starts it again, and it compares the files with what the branch had when the
- * server started.
- */
+/* An error ends the worker. Postgres starts a new one, which sends again the files that this one has sent. */
 static int
 check(int status)
 {

@@ -16,6 +16,7 @@
 #include "storage/bufmgr.h"
 #include "storage/bufpage.h"
 #include "utils/resowner.h"
+#include "utils/wait_event.h"
 
 #define SEQ_MAGIC 0x1717		/* commands/sequence.c */
 
@@ -84,12 +85,46 @@ log_if_sequence(RelFileNode node, XLogRecPtr last)
 	return end == InvalidXLogRecPtr ? last : end;
 }
 
+/* Like log_if_sequence(), but a page that cannot be read costs only its own sequence some values. */
+static XLogRecPtr
+log_or_warn(RelFileNode node, XLogRecPtr last)
+{
+	MemoryContext context = CurrentMemoryContext;
+	volatile XLogRecPtr end = last;
+
+	PG_TRY();
+	{
+		end = log_if_sequence(node, last);
+	}
+	PG_CATCH();
+	{
+		ErrorData  *error;
+
+		MemoryContextSwitchTo(context);
+		error = CopyErrorData();
+		FlushErrorState();
+		/* There is no transaction whose abort would release these (compare BackgroundWriterMain, postmaster/bgwriter.c). */
+		LWLockReleaseAll();
+		ConditionVariableCancelSleep();
+		pgstat_report_wait_end();
+		AbortBufferIO();
+		UnlockBuffers();
+		ReleaseAuxProcessResources(false);
+		ereport(WARNING,
+				(errmsg("could not save the state of the sequence in file %u of database %u: %s",
+						node.relNode, node.dbNode, error->message),
+				 errdetail("The sequence may skip some values after the next start.")));
+		FreeErrorData(error);
+	}
+	PG_END_TRY();
+	return end;
+}
+
 void
 ironpage_sequences_log(void)
 {
 	XLogRecPtr	last = InvalidXLogRecPtr;
 
-	/* Also releases the buffer if an error ends this process. */
 	CreateAuxProcessResourceOwner();
 
 	/* Sequences that were used since the last checkpoint have dirty pages in shared buffers. */
@@ -101,7 +136,7 @@ ironpage_sequences_log(void)
 
 		UnlockBufHdr(buffer, state);
 		if ((state & BM_VALID) != 0 && (state & BM_DIRTY) != 0 && tag.forkNum == MAIN_FORKNUM && tag.blockNum == 0)
-			last = log_if_sequence(tag.rnode, last);
+			last = log_or_warn(tag.rnode, last);
 	}
 	/* The pages of all others that this server has changed are in the local files, pinned. */
 	for (uint32 bucket = 0; bucket < ironpage_rs_map_buckets(ironpage_map); bucket++)
@@ -117,7 +152,7 @@ ironpage_sequences_log(void)
 		{
 			const IronpageKey *key = &entries[i].key;
 
-			last = log_if_sequence((RelFileNode) {key->tablespace, key->database, key->relation}, last);
+			last = log_or_warn((RelFileNode) {key->tablespace, key->database, key->relation}, last);
 		}
 	}
 	if (last != InvalidXLogRecPtr)

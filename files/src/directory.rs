@@ -68,7 +68,7 @@ impl Directory {
     }
 
     /// A path to `name` in this directory. Only its last part can be a link.
-    fn below(&self, name: &OsStr) -> PathBuf {
+    pub(crate) fn below(&self, name: &OsStr) -> PathBuf {
         Path::new("/proc/self/fd").join(self.handle.as_raw_fd().to_string()).join(name)
     }
 

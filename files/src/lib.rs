@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod directory;
+mod sent;
 pub mod unsaved;
 pub mod watch;
 

@@ -32,8 +32,10 @@ pub fn unsaved<E>(
         let is_in = |files: &KnownFiles, only_made: bool| {
             files.get(&found.path).is_some_and(|known| known.is_same(&file) && !(only_made && known.is_stored))
         };
-        // Skip unchanged files that a start made. Another version of Ironpage may make them differently.
-        if !is_in(branch, false) && !is_in(noted, true) {
+        // Skip unchanged files that a start made. Another version of Ironpage may make them differently. But if the
+        // branch stores such a file, it was changed and then changed back.
+        let is_untouched = is_in(noted, true) && !branch.get(&found.path).is_some_and(|known| known.is_stored);
+        if !is_in(branch, false) && !is_untouched {
             each(Unsaved::Written { path: found.path.clone(), mode: stamp.mode, bytes })?;
         }
     }
@@ -57,8 +59,13 @@ mod tests {
     fn changes_that_the_branch_did_not_hear_of_are_found() {
         let root = std::env::temp_dir().join(format!("ironpage-files-unsaved-{}", std::process::id()));
         fs::create_dir_all(root.join("log")).unwrap();
-        for (path, text) in [("pg_hba.conf", "scram"), ("postgresql.conf", "old default"), ("same", "same"), ("log/new", "line")]
-        {
+        for (path, text) in [
+            ("pg_hba.conf", "scram"),
+            ("postgresql.conf", "old default"),
+            ("same", "same"),
+            ("log/new", "line"),
+            ("undone", "made"),
+        ] {
             fs::write(root.join(path), text).unwrap();
             fs::set_permissions(root.join(path), fs::Permissions::from_mode(0o600)).unwrap();
         }
@@ -66,12 +73,14 @@ mod tests {
         let noted = KnownFiles::from([
             (b"pg_hba.conf".to_vec(), file("trust", false)),
             (b"postgresql.conf".to_vec(), file("old default", false)),
+            (b"undone".to_vec(), file("made", false)),
         ]);
         let branch = KnownFiles::from([
             (b"pg_hba.conf".to_vec(), file("trust", false)),
             (b"postgresql.conf".to_vec(), file("new default", false)),
             (b"pg_ident.conf".to_vec(), file("made", false)),
             (b"same".to_vec(), file("same", true)),
+            (b"undone".to_vec(), file("edited", true)),
             (b"removed".to_vec(), file("was there", true)),
         ]);
         let mut found = Vec::new();
@@ -85,7 +94,15 @@ mod tests {
         let Ok(()) = unsaved(&Directory::open(&root).unwrap(), &noted, &branch, each);
         found.sort();
         let written = |path: &str, text: &str| (path.as_bytes().to_vec(), 0o600, text.as_bytes().to_vec());
-        assert_eq!(found, [written("log/new", "line"), written("pg_hba.conf", "scram"), (b"removed".to_vec(), 0, Vec::new())]);
+        assert_eq!(
+            found,
+            [
+                written("log/new", "line"),
+                written("pg_hba.conf", "scram"),
+                (b"removed".to_vec(), 0, Vec::new()),
+                written("undone", "made")
+            ]
+        );
         fs::remove_dir_all(root).unwrap();
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::Directory;
 use crate::directory::{Found, Stamp};
+use crate::sent::Sent;
 use ironpage_layout::file::known::{KnownFile, KnownFiles, NOTE, decode_note};
 use ironpage_layout::file::{CHUNK_BYTES, FileChange, FilePath};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,9 @@ pub enum Look {
 pub struct Watch {
     directory: Directory,
     files: BTreeMap<Vec<u8>, Seen>,
+    /// The paths in the note of the start.
+    noted: BTreeSet<Vec<u8>>,
+    sent: Sent,
     /// Files that the last look found changed or gone, and of which the branch was not told yet.
     changed: Vec<Found>,
     gone: Vec<Vec<u8>>,
@@ -37,8 +41,10 @@ pub struct Watch {
 
 #[derive(Default)]
 struct Seen {
-    /// `None`: the branch does not have it.
+    /// `None`: the branch does not have it, or it is in doubt.
     known: Option<KnownFile>,
+    /// An earlier worker sent a change, so the branch may have any version of the file, or none.
+    is_in_doubt: bool,
     /// As long as the file has this stamp, it is the one that the branch knows.
     stamp: Option<Stamp>,
     /// The last look left the file to the next one.
@@ -52,17 +58,24 @@ impl Watch {
         let bytes = directory.read_note(NOTE, NOTE_BYTES_MAX)?;
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it is damaged");
         let (_, files) = decode_note(&bytes).ok_or_else(damaged)?;
-        Ok(Watch::of(directory, files))
+        Watch::of(directory, files)
     }
 
-    fn of(directory: Directory, files: KnownFiles) -> Watch {
-        let files = files.into_iter().map(|(path, known)| (path, Seen { known: Some(known), ..Seen::default() }));
+    fn of(directory: Directory, note: KnownFiles) -> io::Result<Watch> {
+        let sent = Sent::read(&directory)?;
+        let noted = note.keys().cloned().collect();
+        let mut files = BTreeMap::new();
+        files.extend(note.into_iter().map(|(path, known)| (path, Seen { known: Some(known), ..Seen::default() })));
+        files.extend(sent.paths().map(|path| (path.clone(), Seen { is_in_doubt: true, ..Seen::default() })));
         let (changed, gone, warnings) = (Vec::new(), Vec::new(), Vec::new());
-        Watch { directory, files: files.collect(), changed, gone, left_out: BTreeMap::new(), warnings }
+        Ok(Watch { directory, files, noted, sent, changed, gone, left_out: BTreeMap::new(), warnings })
     }
 
     /// Looks at all files. [`Watch::next_change`] then returns what changed, and [`Watch::next_warning`] what is not kept.
     pub fn look(&mut self, look: Look) {
+        if let Err(error) = self.sent.prune(&self.directory, |path| self.files.contains_key(path) || self.noted.contains(path)) {
+            self.warnings.push(format!("could not shorten the list of files that were sent to the branch: {error}"));
+        }
         let mut listing = self.directory.list();
         listing.keep_limits();
         self.gone.clear();
@@ -90,16 +103,27 @@ impl Watch {
     pub fn next_change(&mut self) -> Option<Vec<u8>> {
         while let Some(found) = self.changed.pop() {
             if let Some(message) = self.examine(&found) {
+                self.note_sent(&found.path);
                 return Some(message);
             }
         }
         while let Some(path) = self.gone.pop() {
-            let was_stored = self.files.remove(&path).and_then(|seen| seen.known).is_some_and(|known| known.is_stored);
+            let seen = self.files.remove(&path).unwrap_or_default();
+            let was_stored = seen.is_in_doubt || seen.known.is_some_and(|known| known.is_stored);
             if let Some(path) = FilePath::new(&path).filter(|_| was_stored) {
+                self.note_sent(path.as_bytes());
                 return Some(FileChange::Removed { path }.encode());
             }
         }
         None
+    }
+
+    /// The change is sent even if this fails, as on a full disk: only a restarted worker needs the list.
+    fn note_sent(&mut self, path: &[u8]) {
+        if let Err(error) = self.sent.add(&self.directory, path) {
+            let path = String::from_utf8_lossy(path);
+            self.warnings.push(format!("could not note that \"{path}\" was sent to the branch: {error}"));
+        }
     }
 
     /// Compares a file with what the branch has of it.
@@ -132,6 +156,7 @@ impl Watch {
         let chunks = (0..).zip(bytes.chunks(CHUNK_BYTES)).filter(|(chunk, _)| is_new(*chunk)).collect();
         let message = FileChange::Written { path, head: file.head, chunks }.encode();
         seen.known = Some(file);
+        seen.is_in_doubt = false;
         Some(message)
     }
 
@@ -177,7 +202,7 @@ mod tests {
         fn new(name: &str, known: KnownFiles) -> Fixture {
             let root = std::env::temp_dir().join(format!("ironpage-files-{name}-{}", std::process::id()));
             fs::create_dir_all(root.join("log")).unwrap();
-            Fixture { watch: Watch::of(Directory::open(&root).unwrap(), known), root }
+            Fixture { watch: Watch::of(Directory::open(&root).unwrap(), known).unwrap(), root }
         }
 
         /// What the branch is told: path, length, and the chunks that came; -1 for a file that went.
@@ -231,6 +256,37 @@ mod tests {
         fs::remove_file(root.join("log/audit")).unwrap();
         fs::remove_file(root.join("pg_ident.conf")).unwrap();
         assert_eq!(fixture.told(), [told("log/audit", -1, &[])]);
+    }
+
+    #[test]
+    fn a_restarted_watch_repairs_the_files_that_the_previous_one_sent() {
+        let old = KnownFile::of(0o644, b"old", true).unwrap();
+        let note = KnownFiles::from(["back", "reverted", "same"].map(|path| (path.as_bytes().to_vec(), old.clone())));
+        let mut fixture = Fixture::new("restart", note.clone());
+        let root = fixture.root.clone();
+        let write = |path: &str, text: &str| {
+            fs::write(root.join(path), text).unwrap();
+            fs::set_permissions(root.join(path), std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
+        };
+        write("same", "old");
+        write("reverted", "new");
+        write("removed", "new");
+        assert_eq!(fixture.told().len(), 3);
+        // So many logs came and went that the next look prunes the list.
+        for number in 0..20_000 {
+            fixture.watch.note_sent(format!("log/{number}").as_bytes());
+        }
+        assert_eq!(fixture.told(), []);
+
+        write("back", "old");
+        write("reverted", "old");
+        fs::remove_file(root.join("removed")).unwrap();
+        fixture.watch = Watch::of(Directory::open(&root).unwrap(), note).unwrap();
+        assert_eq!(
+            fixture.told(),
+            [("back".into(), 3, vec![0]), ("removed".into(), -1, vec![]), ("reverted".into(), 3, vec![0])]
+        );
+        assert_eq!(fixture.told(), []);
     }
 
     #[test]

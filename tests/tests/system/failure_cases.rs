@@ -264,6 +264,25 @@ fn damage(file: &std::path::Path, block: u64) -> bool {
 /// A pageserver with an empty directory is a new one. In a cluster that had a pageserver, its empty database would pass for the
 /// old one.
 #[test]
+fn a_damaged_sequence_makes_no_other_skip_values_after_a_clean_stop() {
+    let cluster = Cluster::up("damaged-sequence");
+    cluster.set_and_restart(&[("shared_buffers", "1MB")]);
+    cluster.sql("do $$ begin for i in 1..20 loop execute 'create sequence s' || i; end loop; end $$");
+    cluster.sql("select nextval('s' || i) from generate_series(1, 20) i");
+    // Push the sequences out of the buffers, so that the stop reads their files.
+    cluster.sql("create table filler(pad text); insert into filler select repeat('y', 500) from generate_series(1, 30000)");
+    let postgres = cluster.process("postgres", "main");
+    // The stop takes sequences in no particular order, so damage every second one.
+    for path in cluster.sql("select pg_relation_filepath('s' || i) from generate_series(1, 20, 2) i").lines() {
+        assert!(damage(&postgres.data_dir.join(path), 0), "{path} is a hole");
+    }
+    cluster.set_and_restart(&[]);
+    assert_eq!(cluster.sql("select distinct nextval('s' || i) from generate_series(2, 20, 2) i"), "2");
+    assert_eq!(cluster.sql("select distinct nextval('s' || i) from generate_series(1, 20, 2) i"), "34");
+    assert_eq!(std::fs::read_to_string(&postgres.log).unwrap().matches("could not save the state of the sequence").count(), 10);
+}
+
+#[test]
 fn a_pageserver_that_lost_its_directory_is_no_new_cluster() {
     let cluster = Cluster::up("lost-pageserver");
     cluster.sql("create table t as select 1 as i");
