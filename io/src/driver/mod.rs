@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use crate::error::Errno;
-use crate::fs::Options;
+use crate::fs::{Options, Space};
 use crate::sched::Kind;
 use crate::time::Instant;
 
@@ -271,6 +271,7 @@ pub trait Names {
     /// Names of the entries, sorted.
     fn read_dir(&mut self, path: &Path) -> Result<Vec<String>, Errno>;
     fn exists(&mut self, path: &Path) -> Result<bool, Errno>;
+    fn space(&mut self, path: &Path) -> Result<Space, Errno>;
     /// Name of the file system that `path` or its directory lies on.
     fn filesystem(&mut self, path: &Path) -> String;
 }

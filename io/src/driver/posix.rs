@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Handle, Names};
 use crate::error::Errno;
-use crate::fs::Options;
+use crate::fs::{Options, Space};
 
 pub(crate) struct Posix;
 
@@ -102,6 +102,12 @@ impl Names for Posix {
         Ok(std::fs::exists(path)?)
     }
 
+    fn space(&mut self, path: &Path) -> Result<Space, Errno> {
+        let stat = statfs(path)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize as u64);
+        Ok(Space { free_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) })
+    }
+
     fn filesystem(&mut self, path: &Path) -> String {
         filesystem(path).or_else(|| filesystem(path.parent()?)).unwrap_or_else(|| "an unknown file system".into())
     }
@@ -127,17 +133,21 @@ fn open(path: &Path, flags: libc::c_int) -> Result<Handle, Errno> {
     }
 }
 
-fn filesystem(path: &Path) -> Option<String> {
+fn statfs(path: &Path) -> Result<libc::statfs, Errno> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    let path = c_path(path).ok()?;
+    let path = c_path(path)?;
     // SAFETY: all zeros is a valid statfs.
     let mut stat: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: path is NUL-terminated and stat a valid place to write to.
     if unsafe { libc::statfs(path.as_ptr(), &mut stat) } < 0 {
-        return None;
+        return Err(Errno::last());
     }
+    Ok(stat)
+}
+
+fn filesystem(path: &Path) -> Option<String> {
     // Numbers from linux/magic.h.
-    Some(match stat.f_type as u32 {
+    Some(match statfs(path).ok()?.f_type as u32 {
         0xef53 => "ext4".into(),
         0x5846_5342 => "xfs".into(),
         0x9123_683e => "btrfs".into(),

@@ -17,8 +17,8 @@ pub(crate) use directories::Directories;
 pub use durability::{Choice, Durability, Source, choose_durability};
 pub use file::{File, Options};
 pub use names::{
-    create_dir_all, create_durable_dir, exists, put_in_place, read, read_dir, remove_dir_all, remove_file, rename, sync_dir,
-    sync_dir_anew, write_atomic, write_atomic_as, write_beside,
+    Space, create_dir_all, create_durable_dir, exists, put_in_place, read, read_dir, remove_dir_all, remove_file, rename, space,
+    sync_dir, sync_dir_anew, write_atomic, write_atomic_as, write_beside,
 };
 
 #[cfg(test)]

@@ -97,6 +97,20 @@ pub async fn exists(path: impl AsRef<Path>) -> Result<bool, IoError> {
     named("look up", path, |names| names.exists(path))
 }
 
+/// The size of a file system.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Space {
+    /// Without the blocks that are reserved for root (`f_bavail` of statfs(2)).
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+}
+
+/// Asks the file system that `path` lies on. Quotas of users and groups do not show.
+pub async fn space(path: impl AsRef<Path>) -> Result<Space, IoError> {
+    let path = path.as_ref();
+    named("look up the free space of", path, |names| names.space(path))
+}
+
 /// Reads a whole file into memory.
 pub async fn read(path: impl AsRef<Path>) -> Result<Vec<u8>, IoError> {
     let file = File::open(path, Options { read: true, ..Options::default() }).await?;

@@ -47,6 +47,9 @@ pub(super) enum Needs {
 pub(super) type Gate<'a> = &'a mut dyn FnMut(Needs) -> Result<(), Errno>;
 
 impl Disk {
+    /// The size that every disk reports. Writes fail only because of [`super::Faults`], never because of this.
+    pub const BYTES: u64 = 1 << 40;
+
     /// An empty disk.
     pub fn new() -> Self {
         Self::default()
@@ -72,6 +75,13 @@ impl Disk {
     /// Whether a power loss could lose anything now.
     pub fn has_unsynced(&self) -> bool {
         self.root().has_unsynced()
+    }
+
+    /// The lengths of all files that have a name.
+    pub fn used_bytes(&self) -> u64 {
+        let mut files = Vec::new();
+        list(&self.root(), Path::new("/"), &mut files);
+        files.iter().map(|(_, inode)| inode.borrow().current.len() as u64).sum()
     }
 
     /// Replaces this disk with a new, empty one.

@@ -11,7 +11,7 @@ use super::disk::{Disk, Gate};
 use super::world::World;
 use crate::driver::{Handle, Names};
 use crate::error::Errno;
-use crate::fs::Options;
+use crate::fs::{Options, Space};
 
 #[derive(Clone)]
 pub(super) struct OpenFile {
@@ -129,6 +129,11 @@ impl Names for Simulator {
 
     fn exists(&mut self, path: &Path) -> Result<bool, Errno> {
         self.look(|disk| Ok(disk.exists(path)))
+    }
+
+    fn space(&mut self, _path: &Path) -> Result<Space, Errno> {
+        let used = self.disk()?.used_bytes();
+        Ok(Space { free_bytes: Disk::BYTES.saturating_sub(used), total_bytes: Disk::BYTES })
     }
 
     fn filesystem(&mut self, _path: &Path) -> String {
