@@ -182,7 +182,8 @@ fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Resu
             }
         }
         // If a timeline begins before the branch point, it has the WAL up to there, and its ancestors have different WAL.
-        let ancestor = source.ancestor_id.filter(|_| source.start_lsn == until);
+        // So may the ancestor of a written branch, if it has taken the place of a deleted one.
+        let ancestor = source.ancestor_id.filter(|_| source.start_lsn == until && peers.is_empty());
         let Some(ancestor) = ancestor else { break };
         source = api(specification).branch(&tenant, &ancestor.to_string())?;
     }

@@ -96,6 +96,15 @@ impl<'a> Value<'a> {
         matches!(bytes, [TAG_RECORD | TAG_RECORD_INIT, ..])
     }
 
+    pub fn encoded_is_tombstone(bytes: &[u8]) -> bool {
+        bytes == [TAG_TOMBSTONE]
+    }
+
+    /// The page, if the encoded value is an image.
+    pub fn encoded_image(bytes: &[u8]) -> Option<&[u8]> {
+        bytes.strip_prefix(&[TAG_IMAGE]).filter(|page| page.len() == PAGE_SIZE)
+    }
+
     /// Appends the encoded value to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let words = |out: &mut Vec<u8>, xids: &[u32]| xids.iter().for_each(|xid| out.extend_from_slice(&xid.to_le_bytes()));

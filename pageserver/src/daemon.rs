@@ -32,6 +32,8 @@ pub struct Config {
     pub redo_library: PathBuf,
     /// Bytes of WAL kept in memory before they go to layer files.
     pub memory_layer_bytes: usize,
+    /// With fewer free bytes on the disk, history is dropped early. `None` for the default.
+    pub free_bytes_min: Option<u64>,
     /// File that describes the disk's performance. If it is missing, a built-in model is used.
     pub device_model: Option<PathBuf>,
 }
@@ -95,7 +97,11 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
     let version = check_version(&worker.program.postgres).await?;
     let worker = Worker::new(worker);
     worker.check().await?;
-    let store = StoreConfig { memory_bytes_max: config.memory_layer_bytes, ..StoreConfig::default() };
+    let store = StoreConfig {
+        memory_bytes_max: config.memory_layer_bytes,
+        free_bytes_min: config.free_bytes_min,
+        ..StoreConfig::default()
+    };
     let timelines = TimelinesConfig { dir: config.dir.clone(), store };
     let branches = Branches::open(timelines, worker.clone(), config.safekeepers)
         .await

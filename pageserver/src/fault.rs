@@ -4,7 +4,7 @@
 
 /// All fault points, in the order in which an operation passes them. Each lies between two steps of a change. After the next
 /// start, the change must be either complete or absent.
-pub const POINTS: [&str; 21] = [
+pub const POINTS: [&str; 25] = [
     "import-journalled",
     "import-made",
     "import-active",
@@ -26,6 +26,10 @@ pub const POINTS: [&str; 21] = [
     "metadata-unwritten",
     "metadata-written",
     "metadata-rewritten",
+    "compaction-written",
+    "compaction-published",
+    "ancestor-copied",
+    "ancestor-left",
 ];
 
 /// Aborts the process if the test chose this point.

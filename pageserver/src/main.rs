@@ -35,6 +35,10 @@ struct Arguments {
     /// Memory for WAL that is not yet in layer files, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(8..=65_536))]
     memory_layer_mib: u32,
+    /// With less free space on the disk of --dir, the oldest history is dropped early; 0 never does that. A twentieth of the disk
+    /// if not given, but at most 5 GiB.
+    #[arg(long, value_name = "MIB")]
+    min_free_mib: Option<u32>,
     /// What the disk of --dir can do, as `ironpage-bench hw` writes it.
     #[arg(long, value_name = "FILE")]
     device_model: Option<PathBuf>,
@@ -75,6 +79,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         postgres: arguments.postgres_bindir.join("postgres"),
         redo_library: library,
         memory_layer_bytes: arguments.memory_layer_mib as usize * (1 << 20),
+        free_bytes_min: arguments.min_free_mib.map(|mib| u64::from(mib) << 20),
         device_model: arguments.device_model,
     })
     .map_err(|error| anyhow::Error::msg(exit::chain(&error)))

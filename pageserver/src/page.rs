@@ -30,6 +30,10 @@ impl PageBuf {
         (buf.len() == PAGE_SIZE).then_some(PageBuf { buf, crc: Cell::new(Some(crc)) })
     }
 
+    pub fn into_buf(self) -> IoBuf {
+        self.buf
+    }
+
     pub fn crc(&self) -> u32 {
         let crc = self.crc.get().unwrap_or_else(|| crc32c(&self.buf));
         self.crc.set(Some(crc));

@@ -2,7 +2,7 @@
 
 use super::filter::{Filter, hash};
 use super::index::{Entry, IndexBlock};
-use super::{BLOCK_SIZE, Body, Fences, Header, ImageRef, LayerError, run};
+use super::{BLOCK_SIZE, Body, Fences, Header, ImageRef, LayerError, run, unpack};
 use crate::lsn::Lsn;
 use crate::rel::PAGE_SIZE;
 
@@ -53,26 +53,25 @@ fn check_entry(file: &[u8], header: &Header, entry: &Entry, seen: &mut Seen) -> 
         return wrong("it points outside the runs");
     }
     let bytes = part(file, "run", entry.run, u64::from(entry.run_length))?;
-    let (head, tail) = bytes.split_at_checked(entry.head_length as usize).ok_or(malformed("run", entry.run, "cut short"))?;
-    let key = entry.key.encode();
-    let mut versions = run::decode(header.salt(), &key, entry.run, head)?;
-    let before = versions.iter().filter(|(_, body)| body.is_state()).count();
-    versions.extend(entry.image.map(|image| (entry.state_lsn, Body::Image(image))));
-    let state = versions.last().filter(|(_, body)| body.is_state()).map_or(Lsn::INVALID, |version| version.0);
-    versions.extend(run::decode(header.salt(), &key, entry.run + head.len() as u64, tail)?);
-    if before + usize::from(entry.image.is_some()) > 1 || state != entry.state_lsn {
+    let head = bytes.get(..entry.head_length as usize).ok_or(malformed("run", entry.run, "cut short"))?;
+    let decode = |bytes| run::decode(header.salt(), entry, bytes).collect::<Result<Vec<_>, _>>();
+    let (head, versions) = (decode(head)?, decode(bytes)?);
+    let state = head.last().filter(|(_, body)| body.is_state()).map_or(Lsn::INVALID, |version| version.0);
+    if head.iter().rev().skip(1).any(|(_, body)| body.is_state()) || state != entry.state_lsn {
         return wrong("its head does not end with the newest state");
     }
     if versions.len() as u64 != u64::from(entry.versions) || versions.first().map(|version| version.0) != Some(entry.last_lsn) {
         return wrong("its count or newest LSN is not that of the run");
     }
-    let in_range = |lsn| (header.lsn_min..=header.lsn_max).contains(&lsn);
-    if !versions.is_sorted_by(|a, b| a.0 >= b.0) || !versions.iter().all(|version| in_range(version.0)) {
-        return wrong("its versions are out of order, or outside the layer's LSNs");
+    let in_range = |lsn| (header.lsn_min.max(entry.first_lsn)..=header.lsn_max).contains(&lsn);
+    if !versions.iter().all(|version| in_range(version.0)) {
+        return wrong("its versions are outside its LSNs, or the layer's");
     }
     for (_, body) in &versions {
-        if let Body::Image(image) = body {
-            check_image(file, header, image)?;
+        match body {
+            Body::Inline(_) => {}
+            Body::Packed(packed) => unpack(packed, entry.run, &mut [0; PAGE_SIZE])?,
+            Body::Image(image) => check_image(file, header, image)?,
         }
     }
     seen.keys += 1;
@@ -82,10 +81,10 @@ fn check_entry(file: &[u8], header: &Header, entry: &Entry, seen: &mut Seen) -> 
 }
 
 fn check_image(file: &[u8], header: &Header, image: &ImageRef) -> Result<(), LayerError> {
-    if image.offset() < BLOCK_SIZE as u64 || image.offset() + PAGE_SIZE as u64 > header.runs {
+    if image.offset() < BLOCK_SIZE as u64 || image.offset() + image.length() > header.runs {
         return Err(malformed("image", image.offset(), "it lies outside the images"));
     }
-    image.check(part(file, "page image", image.offset(), PAGE_SIZE as u64)?)
+    image.decode(part(file, "page image", image.offset(), image.length())?, &mut [0; PAGE_SIZE])
 }
 
 fn malformed(what: &'static str, offset: u64, why: &'static str) -> LayerError {

@@ -1,164 +1,139 @@
-//! Encodes a layer file, front to back.
+//! Encodes a layer file in one pass over its keys.
 
 use super::filter::{Filter, hash};
+use super::image::pack;
 use super::index::{ENTRIES_PER_BLOCK, Entry, RawEntry, encode_block};
-use super::run::encode_version;
-use super::{BLOCK_SIZE, Header, ImageRef, LayerId, Salt, block_align_up};
+use super::run::{VERSION_HEADER_SIZE, encode_inline, encode_packed};
+use super::{BLOCK_SIZE, Header, ImageRef, LAYER_VERSION, LayerId, Salt};
 use crate::crc::crc32c;
 use crate::key::{KEY_SIZE, Key};
 use crate::lsn::Lsn;
-use crate::rel::PAGE_SIZE;
 use crate::value::Value;
 
-/// The value of a version: either its encoded bytes, or a reference to a page image elsewhere in the file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Body<'a> {
-    Inline(&'a [u8]),
-    Image(ImageRef),
-}
-
-impl Body<'_> {
-    /// As [`Value::is_state`].
-    pub fn is_state(&self) -> bool {
-        match self {
-            Body::Inline(bytes) => Value::encoded_is_state(bytes),
-            Body::Image(_) => true,
-        }
-    }
-}
-
-/// Encodes a layer: first all images, then all keys in order, then [`Encoder::finish`]. The bytes that it appends to `out` belong
-/// at file offset 4096 and on, without gaps; the caller may write `out` to the file and clear it between calls.
+/// Encodes a layer. The image section leaves the encoder as it is made. The sections after it stay in memory until
+/// [`Encoder::finish`].
 pub struct Encoder {
     id: LayerId,
+    slot_bits: u8,
     salt: Salt,
-    /// Offset in the file of the next byte.
-    position: u64,
-    /// Offset of the runs, once the first key was added.
-    runs: Option<u64>,
-    entries: Vec<RawEntry>,
-    lsn_min: Lsn,
-    lsn_max: Lsn,
-    versions: u64,
+    /// Offset in the file of the next image.
+    images_end: u64,
+    runs: Vec<u8>,
+    /// The offsets of their runs count from the start of `runs`.
+    entries: Vec<Entry>,
+    /// Uncompressed bytes of the last key's versions.
+    key_bytes: u64,
+    key_bytes_max: u64,
+    packing_room: Vec<u8>,
 }
 
 impl Encoder {
-    pub fn new(id: LayerId) -> Encoder {
+    pub fn new(id: LayerId, slot_bits: u8) -> Encoder {
         Encoder {
             id,
+            slot_bits,
             salt: id.salt(),
-            position: BLOCK_SIZE as u64,
-            runs: None,
+            images_end: BLOCK_SIZE as u64,
+            runs: Vec::new(),
             entries: Vec::new(),
-            lsn_min: Lsn::MAX,
-            lsn_max: Lsn::INVALID,
-            versions: 0,
+            key_bytes: 0,
+            key_bytes_max: 0,
+            packing_room: Vec::new(),
         }
     }
 
-    /// Whether no key has been added yet.
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+    /// About how long the file would be if it were finished now.
+    pub fn bytes(&self) -> u64 {
+        self.images_end + (self.runs.len() + self.entries.len() * size_of::<RawEntry>()) as u64
     }
 
-    fn append(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-        let start = out.len();
-        write(out);
-        self.position += (out.len() - start) as u64;
-    }
-
-    /// Pads with zeros up to a multiple of `BLOCK_SIZE`, and returns the offset of the section that starts there.
-    fn pad(&mut self, out: &mut Vec<u8>) -> u64 {
-        let padding = (block_align_up(self.position) - self.position) as usize;
-        self.append(out, |out| out.resize(out.len() + padding, 0));
-        self.position
-    }
-
-    /// Adds an image. All images must be added before the first key.
-    pub fn image(&mut self, page: &[u8], out: &mut Vec<u8>) -> ImageRef {
-        assert!(self.runs.is_none(), "images come before keys");
-        assert_eq!(page.len(), PAGE_SIZE, "an image is one page");
-        let block = u32::try_from(self.position / BLOCK_SIZE as u64).expect("a layer is far below 16 TiB");
-        self.append(out, |out| out.extend_from_slice(page));
-        ImageRef { block, crc: crc32c(page) }
-    }
-
-    /// Adds a key, which must sort after the last one, with its versions: at least one, newest first.
-    pub fn key<'a>(&mut self, key: Key, versions: impl IntoIterator<Item = (Lsn, Body<'a>)>, out: &mut Vec<u8>) {
-        if self.runs.is_none() {
-            self.runs = Some(self.pad(out));
+    /// Adds a version with an encoded value. Keys must come in order, and the versions of a key newest first. The blocks that this
+    /// appends to `images` belong at file offset 4096 and on, without gaps.
+    pub fn version(&mut self, key: Key, lsn: Lsn, value: &[u8], images: &mut Vec<u8>) {
+        if self.entries.last().is_none_or(|last| last.key != key) {
+            self.begin_key(key, lsn);
         }
-        let encoded = key.encode();
-        assert!(self.entries.last().is_none_or(|last| last.key < encoded), "keys come in order");
-        let run = self.position;
-        let (salt, start) = (self.salt, out.len());
-        let mut entry = Entry {
+        let Some(entry) = self.entries.last_mut() else { unreachable!("the key was just begun") };
+        assert!(lsn <= entry.first_lsn && lsn.is_valid(), "versions come newest first");
+        let page = Value::encoded_image(value);
+        let packed = page.and_then(|page| pack(page, &mut self.packing_room));
+        match (page.filter(|_| entry.versions == 0), packed) {
+            (Some(page), _) => {
+                let block = u32::try_from(self.images_end / BLOCK_SIZE as u64).expect("a layer is far below 16 TiB");
+                let packed_length = packed.map_or(0, |packed| packed.len() as u16);
+                entry.image = Some(ImageRef { block, crc: crc32c(page), packed_length });
+                let (start, stored) = (images.len(), packed.unwrap_or(page));
+                images.extend_from_slice(stored);
+                images.resize(start + stored.len().next_multiple_of(BLOCK_SIZE), 0);
+                self.images_end += (images.len() - start) as u64;
+            }
+            (None, Some(packed)) => encode_packed(self.salt, &key.encode(), lsn, packed, &mut self.runs),
+            (None, None) => encode_inline(self.salt, &key.encode(), lsn, value, &mut self.runs),
+        }
+        entry.versions += 1;
+        entry.first_lsn = lsn;
+        entry.run_length = u32::try_from(self.runs.len() as u64 - entry.run).expect("a memory layer is far below 4 GiB");
+        if !entry.state_lsn.is_valid() {
+            entry.head_length = entry.run_length;
+            if Value::encoded_is_state(value) {
+                entry.state_lsn = lsn;
+            }
+        }
+        self.key_bytes += (VERSION_HEADER_SIZE + value.len()) as u64;
+        self.key_bytes_max = self.key_bytes_max.max(self.key_bytes);
+    }
+
+    fn begin_key(&mut self, key: Key, lsn: Lsn) {
+        assert!(self.entries.last().is_none_or(|last| last.key < key), "keys come in order");
+        self.key_bytes = 0;
+        self.entries.push(Entry {
             key,
             versions: 0,
-            last_lsn: Lsn::INVALID,
+            first_lsn: lsn,
+            last_lsn: lsn,
             state_lsn: Lsn::INVALID,
-            run,
+            run: self.runs.len() as u64,
             run_length: 0,
             head_length: 0,
             image: None,
-        };
-        let mut head = None;
-        let mut last = Lsn::MAX;
-        for (lsn, body) in versions {
-            assert!(lsn <= last && lsn.is_valid(), "versions come newest first");
-            last = lsn;
-            entry.versions += 1;
-            entry.last_lsn = entry.last_lsn.max(lsn);
-            self.lsn_min = self.lsn_min.min(lsn);
-            let newest_state = head.is_none() && body.is_state();
-            match body {
-                Body::Image(image) if newest_state => entry.image = Some(image),
-                _ => encode_version(salt, &encoded, lsn, &body, out),
-            }
-            if newest_state {
-                entry.state_lsn = lsn;
-                head = Some(out.len() - start);
-            }
-        }
-        assert!(entry.versions > 0, "a key has versions");
-        let length = |bytes| u32::try_from(bytes).expect("a memory layer is far below 4 GiB");
-        entry.run_length = length(out.len() - start);
-        entry.head_length = length(head.unwrap_or(out.len() - start));
-        self.position += u64::from(entry.run_length);
-        self.lsn_max = self.lsn_max.max(entry.last_lsn);
-        self.versions += u64::from(entry.versions);
-        self.entries.push(entry.encode());
+        });
     }
 
-    /// Appends index, fences and filter, and returns the header, which the caller writes at offset 0. At least one key must have
+    /// Returns the header, which belongs at offset 0, and the rest of the file after the images. At least one version must have
     /// been added.
-    pub fn finish(mut self, out: &mut Vec<u8>) -> Header {
-        let index = self.pad(out);
-        let entries = std::mem::take(&mut self.entries);
-        let (salt, mut fences, mut filter) = (self.salt, Vec::new(), Filter::new(entries.len()));
+    pub fn finish(self) -> (Header, Vec<u8>) {
+        let Encoder { entries, runs: mut out, images_end: runs, .. } = self;
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { panic!("a layer has keys") };
+        // Pads to a whole block, and returns the offset of what comes next.
+        let pad = |out: &mut Vec<u8>| {
+            out.resize(out.len().next_multiple_of(BLOCK_SIZE), 0);
+            runs + out.len() as u64
+        };
+        let index = pad(&mut out);
+        let (mut fences, mut filter) = (Vec::new(), Filter::new(entries.len()));
         for block in entries.chunks(ENTRIES_PER_BLOCK) {
+            let block: Vec<_> = block.iter().map(|entry| Entry { run: runs + entry.run, ..*entry }.encode()).collect();
             fences.extend_from_slice(&block[0].key);
             block.iter().for_each(|entry| filter.insert(hash(&entry.key)));
-            let offset = self.position;
-            self.append(out, |out| encode_block(salt, offset, block, out));
+            encode_block(self.salt, pad(&mut out), &block, &mut out);
         }
-        let fences_offset = self.pad(out);
-        self.append(out, |out| out.extend_from_slice(&fences));
-        let filter_offset = self.pad(out);
+        let fences_offset = pad(&mut out);
+        out.extend_from_slice(&fences);
+        let filter_offset = pad(&mut out);
         let filter_bytes = filter.encode();
-        self.append(out, |out| out.extend_from_slice(&filter_bytes));
-        let file_length = self.pad(out);
-
-        let key = |entry: Option<&RawEntry>| entry.and_then(|entry| Key::decode(&entry.key)).expect("a layer has keys");
-        Header {
+        out.extend_from_slice(&filter_bytes);
+        let header = Header {
+            version: LAYER_VERSION,
             id: self.id,
-            lsn_min: self.lsn_min,
-            lsn_max: self.lsn_max,
-            key_min: key(entries.first()),
-            key_max: key(entries.last()),
+            slot_bits: self.slot_bits,
+            lsn_min: entries.iter().map(|entry| entry.first_lsn).fold(Lsn::MAX, Lsn::min),
+            lsn_max: entries.iter().map(|entry| entry.last_lsn).fold(Lsn::INVALID, Lsn::max),
+            key_min: first.key,
+            key_max: last.key,
             keys: entries.len() as u64,
-            versions: self.versions,
-            runs: self.runs.unwrap_or(index),
+            versions: entries.iter().map(|entry| u64::from(entry.versions)).sum(),
+            key_bytes_max: self.key_bytes_max,
+            runs,
             index,
             index_blocks: (fences.len() / KEY_SIZE) as u32,
             fences: fences_offset,
@@ -166,7 +141,8 @@ impl Encoder {
             filter: filter_offset,
             filter_words: filter.words() as u32,
             filter_crc: crc32c(&filter_bytes),
-            file_length,
-        }
+            file_length: pad(&mut out),
+        };
+        (header, out)
     }
 }

@@ -26,7 +26,8 @@ struct RawHeader {
     slot: U16,
     key_min: [u8; KEY_SIZE],
     key_max: [u8; KEY_SIZE],
-    reserved: [u8; 2],
+    slot_bits: u8,
+    reserved: u8,
     keys: U64,
     versions: U64,
     runs: U64,
@@ -38,13 +39,18 @@ struct RawHeader {
     fences_crc: U32,
     filter_words: U32,
     filter_crc: U32,
+    key_bytes_max: U64,
 }
-const _: () = assert!(size_of::<RawHeader>() == 184);
+const _: () = assert!(size_of::<RawHeader>() == 192);
 
 /// The identity of a layer, the range of its contents, and the offsets of its sections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
+    /// Version of the file's format.
+    pub version: u32,
     pub id: LayerId,
+    /// The layer's slot is one of 2^`slot_bits`. 0 in version 1.
+    pub slot_bits: u8,
     /// Lowest and highest LSN among the layer's versions.
     pub lsn_min: Lsn,
     pub lsn_max: Lsn,
@@ -53,6 +59,8 @@ pub struct Header {
     pub key_max: Key,
     pub keys: u64,
     pub versions: u64,
+    /// Uncompressed bytes of the key with the most. 0 in version 1.
+    pub key_bytes_max: u64,
     /// Offset of the runs; the images lie between the header and here.
     pub runs: u64,
     /// Offset of the index; the runs end at or before it.
@@ -90,7 +98,9 @@ impl Header {
     pub fn encode(&self) -> [u8; BLOCK_SIZE] {
         let mut raw = RawHeader::new_zeroed();
         raw.magic = MAGIC;
-        raw.version = U32::new(LAYER_VERSION);
+        raw.version = U32::new(self.version);
+        raw.slot_bits = self.slot_bits;
+        raw.key_bytes_max = U64::new(self.key_bytes_max);
         raw.tenant = self.id.tenant.0;
         raw.timeline = self.id.timeline.0;
         raw.sequence = U64::new(self.id.sequence);
@@ -131,12 +141,15 @@ impl Header {
         if found != expected {
             return Err(LayerError::BadCrc { what: WHAT, offset: 0, expected, found });
         }
-        if version != LAYER_VERSION {
+        if !(1..=LAYER_VERSION).contains(&version) {
             return Err(LayerError::BadVersion { what: WHAT, expected: LAYER_VERSION, found: version });
         }
         let malformed = |why| LayerError::Malformed { what: WHAT, offset: 0, why };
         let key = |bytes| Key::decode(bytes).ok_or(malformed("a key of unknown kind"));
         let header = Header {
+            version,
+            slot_bits: raw.slot_bits,
+            key_bytes_max: raw.key_bytes_max.get(),
             id: LayerId {
                 tenant: TenantId(raw.tenant),
                 timeline: TimelineId(raw.timeline),

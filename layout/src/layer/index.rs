@@ -1,6 +1,6 @@
 //! Index blocks: one entry per key.
 
-use super::{BLOCK_SIZE, ImageRef, LayerError, Salt};
+use super::{BLOCK_SIZE, ImageRef, LayerError, Salt, block_align_up};
 use crate::key::{KEY_SIZE, Key, rank};
 use crate::lsn::Lsn;
 use zerocopy::little_endian::{U16, U32, U64};
@@ -9,21 +9,23 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligne
 /// Entries of an index block.
 pub const ENTRIES_PER_BLOCK: usize = 63;
 const WHAT: &str = "index block";
+/// In place of a compressed length: the entry has the LSN of its oldest version instead of an image.
+const NO_IMAGE: u16 = u16::MAX;
 
 /// An entry as it lies in the file.
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned, Clone, Copy, Debug)]
 #[repr(C)]
 pub(super) struct RawEntry {
     pub key: [u8; KEY_SIZE],
-    pub reserved: U16,
+    pub packed_length: U16,
     pub versions: U32,
     pub last_lsn: U64,
     pub state_lsn: U64,
     pub run: U64,
     pub run_length: U32,
     pub head_length: U32,
-    pub image_block: U32,
-    pub image_crc: U32,
+    /// The image's block in the lower half and its CRC in the upper one, or an LSN.
+    pub image_or_first_lsn: U64,
 }
 const _: () = assert!(size_of::<RawEntry>() == 64);
 
@@ -45,6 +47,8 @@ pub struct Entry {
     pub key: Key,
     /// Number of versions, counting those in the run and the image.
     pub versions: u32,
+    /// No version is older than this. `Lsn::INVALID` if the file does not say.
+    pub first_lsn: Lsn,
     /// LSN of the newest version.
     pub last_lsn: Lsn,
     /// LSN of the newest version that is a state; `Lsn::INVALID` if none is.
@@ -52,34 +56,48 @@ pub struct Entry {
     /// Offset of the run in the file.
     pub run: u64,
     pub run_length: u32,
-    /// Length in bytes of the run's head: the versions newer than the newest state, and that state itself unless it is an image.
+    /// Length in bytes of the run's head: the versions newer than the newest state, and that state itself unless it is `image`.
     pub head_length: u32,
-    /// The newest state, if it is an image. The run does not repeat it.
+    /// The newest state, if it lies in the image section. The run does not repeat it.
     pub image: Option<ImageRef>,
 }
 
 impl Entry {
+    /// Bytes that the key takes in the file.
+    pub fn bytes(&self) -> u64 {
+        size_of::<RawEntry>() as u64 + u64::from(self.run_length) + self.image.map_or(0, |image| block_align_up(image.length()))
+    }
+
     pub(super) fn encode(&self) -> RawEntry {
         RawEntry {
             key: self.key.encode(),
-            reserved: U16::ZERO,
+            packed_length: U16::new(self.image.map_or(NO_IMAGE, |image| image.packed_length)),
             versions: U32::new(self.versions),
             last_lsn: U64::new(self.last_lsn.0),
             state_lsn: U64::new(self.state_lsn.0),
             run: U64::new(self.run),
             run_length: U32::new(self.run_length),
             head_length: U32::new(self.head_length),
-            image_block: U32::new(self.image.map_or(0, |image| image.block)),
-            image_crc: U32::new(self.image.map_or(0, |image| image.crc)),
+            image_or_first_lsn: U64::new(
+                self.image.map_or(self.first_lsn.0, |image| u64::from(image.crc) << 32 | u64::from(image.block)),
+            ),
         }
     }
 
     /// `None` if no encoder writes such an entry.
     fn decode(raw: &RawEntry) -> Option<Entry> {
-        let image = Some(ImageRef { block: raw.image_block.get(), crc: raw.image_crc.get() }).filter(|image| image.block != 0);
+        let (packed_length, word) = (raw.packed_length.get(), raw.image_or_first_lsn.get());
+        let image = ImageRef { block: word as u32, crc: (word >> 32) as u32, packed_length };
+        let image = Some(image).filter(|image| packed_length != NO_IMAGE && image.block != 0);
+        let first_lsn = match (packed_length, raw.versions.get()) {
+            (NO_IMAGE, _) => Lsn(word),
+            (_, 1) => Lsn(raw.last_lsn.get()),
+            _ => Lsn::INVALID,
+        };
         let entry = Entry {
             key: Key::decode(&raw.key)?,
             versions: raw.versions.get(),
+            first_lsn,
             last_lsn: Lsn(raw.last_lsn.get()),
             state_lsn: Lsn(raw.state_lsn.get()),
             run: raw.run.get(),
@@ -88,6 +106,8 @@ impl Entry {
             image,
         };
         let sound = entry.versions > 0
+            && entry.first_lsn <= entry.last_lsn
+            && image.is_none_or(|image| usize::from(image.packed_length) <= BLOCK_SIZE)
             && entry.state_lsn <= entry.last_lsn
             && entry.head_length <= entry.run_length
             && (image.is_none() || entry.state_lsn.is_valid())

@@ -1,24 +1,24 @@
 //! The manifest: the properties of a timeline, and the list of its layers.
 //!
 //! ```text
-//! 0                                           160            160 + name
-//! | properties and progress of the timeline   | name        | layers, 96 bytes each |
+//! 0                           160
+//! | properties and progress   | name | base and past, 48 | pins, 8 each | stamps, 16 each | layers, 144 each |
 //! ```
 //!
 //! Little-endian. One CRC covers the whole file, and the head has the file's length, so that a truncated file can be told from a
-//! damaged one. Writers always replace the whole file.
+//! damaged one. Writers always replace the whole file. In version 1, the name is followed only by layers of 96 bytes.
 
-use super::{Header, LayerError, LayerId};
+use super::record::{RawContents, RawLayer};
+use super::{LayerError, LayerRecord};
 use crate::crc::{crc32c, crc32c_append};
-use crate::id::{Slot, TenantId, TimelineId};
-use crate::key::{KEY_SIZE, Key};
+use crate::id::{TenantId, TimelineId};
 use crate::lsn::Lsn;
-use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 const MAGIC: [u8; 8] = *b"IPMANIF\0";
-/// Version of the manifest format. No other is read.
-pub const MANIFEST_VERSION: u32 = 1;
+/// Version of the manifest format. All earlier ones are read too.
+pub const MANIFEST_VERSION: u32 = 2;
 const WHAT: &str = "manifest";
 
 /// The properties that a timeline gets when it is created.
@@ -38,7 +38,7 @@ pub struct TimelineRecord {
     /// Nothing below this LSN can be read or branched from. In an import it may be above `start_lsn`, because a base backup
     /// copies its pages at different moments.
     pub readable_lsn: Lsn,
-    /// The timeline that this one branched from; `None` for an import.
+    /// The timeline that this one branched from; `None` for an import. It may have been deleted since.
     pub ancestor: Option<Ancestor>,
 }
 
@@ -52,62 +52,64 @@ pub struct Ancestor {
     pub lsn: Lsn,
 }
 
-/// A layer as the manifest names it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LayerRecord {
-    pub slot: Slot,
-    pub sequence: u64,
-    pub lsn_min: Lsn,
-    pub lsn_max: Lsn,
-    pub key_min: Key,
-    pub key_max: Key,
-    pub keys: u64,
-    pub versions: u64,
-    pub file_length: u64,
-    /// CRC of the file's first block, so that another file under the same name is not mistaken for this layer.
-    pub header_crc: u32,
+/// The LSNs at which a timeline's own files can be read. Collection drops only versions that none of these LSNs needs.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Retained {
+    /// A mark, from which on every LSN is retained. `Lsn::INVALID` retains everything, and `Lsn::MAX` only the pins.
+    pub cutoff: Lsn,
+    /// Single LSNs below the cutoff, in ascending order.
+    pub pins: Vec<Lsn>,
 }
 
-impl LayerRecord {
-    pub fn of(header: &Header) -> LayerRecord {
-        LayerRecord {
-            slot: header.id.slot,
-            sequence: header.id.sequence,
-            lsn_min: header.lsn_min,
-            lsn_max: header.lsn_max,
-            key_min: header.key_min,
-            key_max: header.key_max,
-            keys: header.keys,
-            versions: header.versions,
-            file_length: header.file_length,
-            header_crc: crc32c(&header.encode()),
-        }
+impl Retained {
+    pub fn contains(&self, lsn: Lsn) -> bool {
+        self.next(lsn) == Some(lsn)
     }
 
-    pub fn file_name(&self) -> String {
-        format!("{:04x}-{:016X}-{:016X}-{:08x}.layer", self.slot.0, self.lsn_min.0, self.lsn_max.0, self.sequence)
+    /// The first retained LSN at or after `lsn`.
+    pub fn next(&self, lsn: Lsn) -> Option<Lsn> {
+        let pin = self.pins.get(self.pins.partition_point(|pin| *pin < lsn)).copied();
+        pin.or((self.cutoff != Lsn::MAX).then_some(self.cutoff.max(lsn)))
     }
+}
 
-    pub fn id(&self, timeline: &TimelineRecord) -> LayerId {
-        LayerId { tenant: timeline.tenant, timeline: timeline.timeline, slot: self.slot, sequence: self.sequence }
-    }
+/// Says that the pageserver had ingested all WAL up to `lsn` at a time of its own clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stamp {
+    pub lsn: Lsn,
+    /// Microseconds since 1970 UTC.
+    pub time_us: i64,
+}
 
-    /// Decodes the first block of the file that this record names, and checks that it is that layer.
-    pub fn decode_header(&self, timeline: &TimelineRecord, block: &[u8]) -> Result<Header, LayerError> {
-        let header = Header::decode(block)?;
-        header.check_id(&self.id(timeline))?;
-        if LayerRecord::of(&header) != *self {
-            return Err(LayerError::Malformed { what: "layer header", offset: 0, why: "it differs from the manifest" });
-        }
-        Ok(header)
-    }
+/// Whether a timeline comes from a release that kept all history for ever.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Inherited {
+    #[default]
+    No,
+    /// It does, and no pageserver has noted the time yet.
+    Undated,
+    /// It does, and counts as ingested at this time, in microseconds since 1970 UTC.
+    At(i64),
+}
+
+/// How much of its past a timeline has, and how old that is.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Past {
+    pub retained: Retained,
+    /// In ascending order of LSN.
+    pub stamps: Vec<Stamp>,
+    pub inherited: Inherited,
 }
 
 /// The state of a timeline on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Manifest {
     pub timeline: TimelineRecord,
-    /// There are 2^`slot_bits` slots.
+    /// Where reads continue. At first this is the timeline's ancestor. Once the timeline has copied what it read there, it is an
+    /// older ancestor, or none.
+    pub base: Option<Ancestor>,
+    pub past: Past,
+    /// Flushes write 2^`slot_bits` slots.
     pub slot_bits: u8,
     /// The layers hold everything up to this LSN.
     pub disk_consistent_lsn: Lsn,
@@ -148,26 +150,32 @@ const _: () = assert!(size_of::<RawManifest>() == HEAD_SIZE);
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned, Clone, Copy)]
 #[repr(C)]
-struct RawLayer {
-    sequence: U64,
-    lsn_min: U64,
-    lsn_max: U64,
-    keys: U64,
-    versions: U64,
-    file_length: U64,
-    header_crc: U32,
-    slot: U16,
-    key_min: [u8; KEY_SIZE],
-    key_max: [u8; KEY_SIZE],
-    reserved: [u8; 6],
+struct RawPast {
+    base: [u8; 16],
+    /// 0 if there is no base.
+    base_lsn: U64,
+    cutoff: U64,
+    /// A time, `NOT_INHERITED` or `UNDATED`.
+    inherited: I64,
+    pins: U32,
+    stamps: U32,
 }
-const LAYER_SIZE: usize = 96;
-const _: () = assert!(size_of::<RawLayer>() == LAYER_SIZE);
+const _: () = assert!(size_of::<RawPast>() == 48);
+const NOT_INHERITED: i64 = i64::MIN;
+const UNDATED: i64 = i64::MAX;
+
+#[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned, Clone, Copy)]
+#[repr(C)]
+struct RawStamp {
+    lsn: U64,
+    time_us: I64,
+}
 
 impl Manifest {
     pub fn encode(&self) -> Vec<u8> {
         let name = self.timeline.name.as_bytes();
-        let length = HEAD_SIZE + name.len() + self.layers.len() * LAYER_SIZE;
+        let rest = self.encode_rest();
+        let length = HEAD_SIZE + name.len() + rest.len();
         let mut raw = RawManifest::new_zeroed();
         raw.magic = MAGIC;
         raw.version = U32::new(MANIFEST_VERSION);
@@ -181,7 +189,7 @@ impl Manifest {
         raw.prev_record_lsn = U64::new(self.prev_record_lsn.0);
         raw.next_sequence = U64::new(self.next_sequence);
         raw.postgres_version = U32::new(self.timeline.postgres_version);
-        raw.layers = U32::new(u32::try_from(self.layers.len()).expect("mappings end far below 2^32 layers"));
+        raw.layers = count(&self.layers);
         raw.slot_bits = self.slot_bits;
         raw.name_length = u8::try_from(name.len()).expect("a branch's name has at most 63 bytes");
         if let Some(ancestor) = self.timeline.ancestor {
@@ -189,28 +197,62 @@ impl Manifest {
             raw.ancestor_lsn = U64::new(ancestor.lsn.0);
         }
         raw.readable_lsn = U64::new(self.timeline.readable_lsn.0);
-        let mut bytes = Vec::with_capacity(length);
-        bytes.extend_from_slice(raw.as_bytes());
-        bytes.extend_from_slice(name);
-        for layer in &self.layers {
-            let raw = RawLayer {
-                sequence: U64::new(layer.sequence),
-                lsn_min: U64::new(layer.lsn_min.0),
-                lsn_max: U64::new(layer.lsn_max.0),
-                keys: U64::new(layer.keys),
-                versions: U64::new(layer.versions),
-                file_length: U64::new(layer.file_length),
-                header_crc: U32::new(layer.header_crc),
-                slot: U16::new(layer.slot.0),
-                key_min: layer.key_min.encode(),
-                key_max: layer.key_max.encode(),
-                reserved: [0; 6],
-            };
-            bytes.extend_from_slice(raw.as_bytes());
-        }
+        let mut bytes = [raw.as_bytes(), name, &rest].concat();
         let crc = crc32c(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         bytes
+    }
+
+    /// Encodes what follows the name.
+    fn encode_rest(&self) -> Vec<u8> {
+        let Past { retained, stamps, inherited } = &self.past;
+        let past = RawPast {
+            base: self.base.map_or([0; 16], |base| base.timeline.0),
+            base_lsn: self.base.map_or(0, |base| base.lsn.0).into(),
+            cutoff: retained.cutoff.0.into(),
+            inherited: I64::new(match inherited {
+                Inherited::No => NOT_INHERITED,
+                Inherited::Undated => UNDATED,
+                Inherited::At(time_us) => *time_us,
+            }),
+            pins: count(&retained.pins),
+            stamps: count(stamps),
+        };
+        let mut bytes = past.as_bytes().to_vec();
+        bytes.extend(retained.pins.iter().flat_map(|pin| pin.0.to_le_bytes()));
+        for stamp in stamps {
+            bytes.extend_from_slice(RawStamp { lsn: stamp.lsn.0.into(), time_us: stamp.time_us.into() }.as_bytes());
+        }
+        self.layers.iter().for_each(|layer| bytes.extend_from_slice(RawLayer::of(layer).as_bytes()));
+        bytes
+    }
+
+    /// Decodes what follows the name. `None` if it is malformed.
+    fn decode_rest(&mut self, version: u32, rest: &[u8]) -> Option<()> {
+        if version == 1 {
+            let layers = <[RawContents]>::ref_from_bytes(rest).ok()?;
+            self.layers = layers.iter().map(|layer| layer.decode(self.slot_bits)).collect::<Option<_>>()?;
+            (self.base, self.past.inherited) = (self.timeline.ancestor, Inherited::Undated);
+            return Some(());
+        }
+        let (past, rest) = RawPast::read_from_prefix(rest).ok()?;
+        let (pins, rest) = <[U64]>::ref_from_prefix_with_elems(rest, past.pins.get() as usize).ok()?;
+        let (stamps, rest) = <[RawStamp]>::ref_from_prefix_with_elems(rest, past.stamps.get() as usize).ok()?;
+        self.layers = <[RawLayer]>::ref_from_bytes(rest).ok()?.iter().map(RawLayer::decode).collect::<Option<_>>()?;
+        let base = Ancestor { timeline: TimelineId(past.base), lsn: Lsn(past.base_lsn.get()) };
+        self.base = base.lsn.is_valid().then_some(base);
+        self.past = Past {
+            retained: Retained { cutoff: Lsn(past.cutoff.get()), pins: pins.iter().map(|pin| Lsn(pin.get())).collect() },
+            stamps: stamps.iter().map(|stamp| Stamp { lsn: Lsn(stamp.lsn.get()), time_us: stamp.time_us.get() }).collect(),
+            inherited: match past.inherited.get() {
+                NOT_INHERITED => Inherited::No,
+                UNDATED => Inherited::Undated,
+                time_us => Inherited::At(time_us),
+            },
+        };
+        let Past { retained, stamps, .. } = &self.past;
+        let are_pins_sorted = retained.pins.iter().chain([&retained.cutoff]).is_sorted_by(|a, b| a < b);
+        (are_pins_sorted && stamps.is_sorted_by(|a, b| a.lsn < b.lsn)).then_some(())
     }
 
     /// Decodes a manifest; `bytes` is the whole file.
@@ -228,21 +270,17 @@ impl Manifest {
         if crc != expected {
             return Err(LayerError::BadCrc { what: WHAT, offset: 0, expected, found: crc });
         }
-        if raw.version.get() != MANIFEST_VERSION {
+        if !(1..=MANIFEST_VERSION).contains(&raw.version.get()) {
             return Err(LayerError::BadVersion { what: WHAT, expected: MANIFEST_VERSION, found: raw.version.get() });
         }
         let malformed = |offset, why| LayerError::Malformed { what: WHAT, offset, why };
         let (name, rest) = rest.split_at_checked(usize::from(raw.name_length)).ok_or(malformed(0, "the name is cut short"))?;
         let name = std::str::from_utf8(name).map_err(|_| malformed(HEAD_SIZE as u64, "the name is not UTF-8"))?;
-        let (layers, rest) = rest.as_chunks::<LAYER_SIZE>();
-        if layers.len() != raw.layers.get() as usize || !rest.is_empty() || raw.slot_bits > 16 {
-            return Err(malformed(0, "its length does not fit its layers, or it has too many slots"));
-        }
         let (start_lsn, readable_lsn, ancestor_lsn) = (raw.start_lsn.get(), raw.readable_lsn.get(), raw.ancestor_lsn.get());
         if readable_lsn < start_lsn || ancestor_lsn > start_lsn || (ancestor_lsn == 0 && raw.ancestor != [0; 16]) {
             return Err(malformed(0, "where it starts, is readable and came off its ancestor does not fit together"));
         }
-        let manifest = Manifest {
+        let mut manifest = Manifest {
             timeline: TimelineRecord {
                 tenant: TenantId(raw.tenant),
                 timeline: TimelineId(raw.timeline),
@@ -258,25 +296,24 @@ impl Manifest {
             disk_consistent_lsn: Lsn(raw.disk_consistent_lsn.get()),
             prev_record_lsn: Lsn(raw.prev_record_lsn.get()),
             next_sequence: raw.next_sequence.get(),
-            layers: layers.iter().map(decode_layer).collect::<Option<_>>().ok_or(malformed(0, "a key of unknown kind"))?,
+            base: None,
+            past: Past::default(),
+            layers: Vec::new(),
         };
-        let known = |layer: &LayerRecord| layer.sequence < manifest.next_sequence && u32::from(layer.slot.0) < 1 << raw.slot_bits;
-        if manifest.layers.iter().all(known) { Ok(manifest) } else { Err(malformed(0, "a layer of no flush or slot")) }
+        manifest.decode_rest(raw.version.get(), rest).ok_or(malformed(0, "its past or its layers do not decode"))?;
+        if manifest.layers.len() != raw.layers.get() as usize || raw.slot_bits > 16 {
+            return Err(malformed(0, "its length does not fit its layers, or it has too many slots"));
+        }
+        let known = |layer: &LayerRecord| {
+            layer.sequence < manifest.next_sequence
+                && layer.slot_bits <= 16
+                && u32::from(layer.slot.0) < 1 << layer.slot_bits
+                && (layer.key_min..=layer.key_max).contains(&layer.key_from)
+        };
+        if manifest.layers.iter().all(known) { Ok(manifest) } else { Err(malformed(0, "a layer of no flush, slot or keys")) }
     }
 }
 
-fn decode_layer(bytes: &[u8; LAYER_SIZE]) -> Option<LayerRecord> {
-    let raw: RawLayer = zerocopy::transmute!(*bytes);
-    Some(LayerRecord {
-        slot: Slot(raw.slot.get()),
-        sequence: raw.sequence.get(),
-        lsn_min: Lsn(raw.lsn_min.get()),
-        lsn_max: Lsn(raw.lsn_max.get()),
-        key_min: Key::decode(&raw.key_min)?,
-        key_max: Key::decode(&raw.key_max)?,
-        keys: raw.keys.get(),
-        versions: raw.versions.get(),
-        file_length: raw.file_length.get(),
-        header_crc: raw.header_crc.get(),
-    })
+fn count<T>(items: &[T]) -> U32 {
+    U32::new(u32::try_from(items.len()).expect("a manifest has far fewer than 2^32 entries"))
 }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 0          4096                      runs           index           fences       filter        end
-//! | header   | page images, 8192 each  | runs         | index blocks  | fences     | filter      |
+//! | header   | page images             | runs         | index blocks  | fences     | filter      |
 //! | 4096     | in key order            | in key order | 4096 each     | 18 each    | 8 each      |
 //! ```
 //!
@@ -15,11 +15,11 @@
 //! **Header** ([`Header`]): the layer's identity, the range of its contents and the offsets of its sections. Its CRC covers the
 //! whole block.
 //!
-//! **Page images** are the plain 8192 bytes. Their CRCs are stored in the index entries and versions that refer to them.
+//! **Page images** ([`ImageRef`]): each image that is the newest version of its key. It takes two blocks, or one if lz4 makes it
+//! fit. The index entry has its place, its compressed length and the CRC of the page.
 //!
-//! **Runs** ([`run`]): the versions of each key, newest first. A run's *head* ends with the newest state, so a read at the newest
-//! LSN needs the head alone. If a version is an image, its page lies in the image section. The image that is a key's newest state
-//! is referenced only by the index entry, so that a reader can fetch the image and the deltas at the same time.
+//! **Runs** ([`run`]): all other versions of each key, newest first, images among them. A run's *head* ends with the newest state.
+//! So a read at the newest LSN needs one read of the device: either the image, or the head.
 //!
 //! ```text
 //! 0               8         12        16        20 (packed, no alignment)
@@ -30,29 +30,40 @@
 //!
 //! ```text
 //! 0      18  20         24         32          40         48           52            56       60       64
-//! | key  | 0 | versions | last_lsn | state_lsn | run      | run_length | head_length | image  | crc    |
+//! | key  | p | versions | last_lsn | state_lsn | run      | run_length | head_length | image  | crc    |
 //! ```
 //!
-//! **Fences**: the first key of each index block; kept in memory while the layer is in use.
+//! `p` is the compressed length of the image, or 0. If it is 0xFFFF, the key has no image in the image section, and the last 8
+//! bytes are the LSN of its oldest version.
+//!
+//! **Fences**: the first key of each index block.
 //! **Filter** ([`filter`]): a Bloom filter of the keys, so that a read can skip most layers that do not have its key.
 //!
 //! All CRCs are CRC-32C. Those of index blocks start from the layer's identity and the block's offset, those of versions from the
 //! layer's identity and the key. So a check also catches an intact block that belongs to another layer, place or key.
+//!
+//! **Version 1** compresses nothing, and has all images in the image section: the index entry refers to the newest state, and
+//! versions in the run refer to older images. `p` is always 0, and the header has no slot bits.
 
 mod check;
 mod encoder;
 mod fences;
 pub mod filter;
 mod header;
+mod image;
 pub mod index;
 pub mod manifest;
+mod record;
 pub mod run;
 mod slot;
 
 pub use check::check;
-pub use encoder::{Body, Encoder};
+pub use encoder::Encoder;
 pub use fences::Fences;
 pub use header::Header;
+pub use image::{ImageRef, unpack};
+pub use record::{LayerRecord, Role, Tier};
+pub use run::Body;
 pub use slot::{SLOT_STRIPE_BLOCKS, slot_of};
 
 use crate::crc::{crc32c, crc32c_append};
@@ -60,8 +71,8 @@ use crate::id::{Slot, TenantId, TimelineId};
 
 /// The unit of direct I/O, and the size of an index block.
 pub const BLOCK_SIZE: usize = 4096;
-/// Version of the layer format. No other is read.
-pub const LAYER_VERSION: u32 = 1;
+/// Version of the layer format. All earlier ones are read too.
+pub const LAYER_VERSION: u32 = 2;
 
 /// The identity of a layer: whose it is, and which one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -69,8 +80,7 @@ pub struct LayerId {
     pub tenant: TenantId,
     pub timeline: TimelineId,
     pub slot: Slot,
-    /// Grows with every flush of the timeline. If two layers have versions with the same LSN, the one in the layer with the
-    /// higher sequence is newer.
+    /// Grows with every file of the timeline. No two files of a slot have the same.
     pub sequence: u64,
 }
 
@@ -94,30 +104,6 @@ impl Salt {
     }
 }
 
-/// The place of a page image in the file, and its CRC.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ImageRef {
-    /// In units of `BLOCK_SIZE` from the start of the file; never 0.
-    pub block: u32,
-    pub crc: u32,
-}
-
-impl ImageRef {
-    /// Offset in the file.
-    pub fn offset(&self) -> u64 {
-        u64::from(self.block) * BLOCK_SIZE as u64
-    }
-
-    /// Checks the 8192 bytes that were read at [`ImageRef::offset`].
-    pub fn check(&self, page: &[u8]) -> Result<(), LayerError> {
-        let found = crc32c(page);
-        if page.len() != crate::rel::PAGE_SIZE || found != self.crc {
-            return Err(LayerError::BadCrc { what: "page image", offset: self.offset(), expected: self.crc, found });
-        }
-        Ok(())
-    }
-}
-
 /// The bytes are not a valid layer or manifest, or belong to another one than expected. Offsets are file offsets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -126,7 +112,9 @@ pub enum LayerError {
     Truncated { what: &'static str, offset: u64, needed: u64, found: u64 },
     #[error("not {what}: it starts with {found:02x?}")]
     BadMagic { what: &'static str, found: [u8; 8] },
-    #[error("{what} has version {found}, this build reads version {expected} only")]
+    #[error(
+        "{what} has version {found}, this build reads versions up to {expected}: use the release that wrote it, or a newer one"
+    )]
     BadVersion { what: &'static str, expected: u32, found: u32 },
     #[error("{what} at offset {offset} is damaged: its CRC is {found:#010x}, {expected:#010x} is on record")]
     BadCrc { what: &'static str, offset: u64, expected: u32, found: u32 },

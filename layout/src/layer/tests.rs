@@ -1,7 +1,7 @@
 //! Builds whole layers in memory, reads them back, compares them with the golden files, and damages them bit by bit.
 
 use super::index::IndexBlock;
-use super::manifest::{Ancestor, LayerRecord, Manifest, TimelineRecord};
+use super::manifest::{Ancestor, Inherited, Manifest, Past, Retained, Stamp, TimelineRecord};
 use super::*;
 use crate::key::Key;
 use crate::lsn::Lsn;
@@ -9,8 +9,9 @@ use crate::rel::PAGE_SIZE;
 use crate::value::Value;
 use std::borrow::Cow;
 
-const LAYER_GOLDEN: &[u8] = include_bytes!("golden/layer-v1.bin");
-const MANIFEST_GOLDEN: &[u8] = include_bytes!("golden/manifest-v1.bin");
+const LAYER_GOLDEN: &[u8] = include_bytes!("golden/layer-v2.bin");
+const MANIFEST_GOLDEN: &[u8] = include_bytes!("golden/manifest-v2.bin");
+const ROLE: Role = Role::Fresh(Tier(9));
 
 type Versions = Vec<(Lsn, Vec<u8>)>;
 
@@ -65,26 +66,14 @@ fn content() -> Vec<(Key, Versions)> {
     content
 }
 
-fn page_of(bytes: &[u8]) -> Option<Vec<u8>> {
-    match Value::decode(bytes) {
-        Ok(Value::Image(page)) => Some(page.into_owned()),
-        _ => None,
-    }
-}
-
 fn build(content: &[(Key, Versions)]) -> (Header, Vec<u8>) {
-    let mut encoder = Encoder::new(id());
+    let mut encoder = Encoder::new(id(), 2);
     let mut out = vec![0; BLOCK_SIZE];
-    let pages = content.iter().flat_map(|(_, versions)| versions).filter_map(|version| page_of(&version.1));
-    let mut images = pages.map(|page| encoder.image(&page, &mut out)).collect::<Vec<_>>().into_iter();
     for (key, versions) in content {
-        let bodies = versions.iter().map(|(lsn, bytes)| match page_of(bytes) {
-            Some(_) => (*lsn, Body::Image(images.next().unwrap())),
-            None => (*lsn, Body::Inline(bytes)),
-        });
-        encoder.key(*key, bodies, &mut out);
+        versions.iter().for_each(|(lsn, value)| encoder.version(*key, *lsn, value, &mut out));
     }
-    let header = encoder.finish(&mut out);
+    let (header, rest) = encoder.finish();
+    out.extend(rest);
     out[..BLOCK_SIZE].copy_from_slice(&header.encode());
     assert_eq!(out.len() as u64, header.file_length);
     (header, out)
@@ -108,25 +97,46 @@ fn read(file: &[u8], record: &LayerRecord, key: Key) -> Result<Option<Versions>,
     let offset = header.index_block(block);
     let index = IndexBlock::decode(header.salt(), offset, slice(file, offset, BLOCK_SIZE as u64)?)?;
     let Some(entry) = index.find(&encoded)? else { return Ok(None) };
-    let page = |image: ImageRef| {
-        let page = slice(file, image.offset(), PAGE_SIZE as u64)?;
-        image.check(page)?;
-        Ok(super::tests::encoded(Value::Image(Cow::Borrowed(page))))
+    let version = |version: Result<(Lsn, Body<'_>), LayerError>| {
+        let ((lsn, body), mut page) = (version?, [0; PAGE_SIZE]);
+        match body {
+            Body::Inline(bytes) => return Ok((lsn, bytes.to_vec())),
+            Body::Packed(packed) => unpack(packed, entry.run, &mut page)?,
+            Body::Image(image) => image.decode(slice(file, image.offset(), image.length())?, &mut page)?,
+        }
+        Ok((lsn, super::tests::encoded(Value::Image(Cow::Borrowed(&page)))))
     };
     let run = slice(file, entry.run, u64::from(entry.run_length))?;
-    let (head, tail) = run.split_at(entry.head_length as usize);
-    let mut versions = Vec::new();
-    let decoded = |offset, bytes| run::decode(header.salt(), &encoded, offset, bytes);
-    for (lsn, body) in decoded(entry.run, head)? {
-        versions.push((lsn, body));
+    run::decode(header.salt(), &entry, run).map(version).collect::<Result<_, _>>().map(Some)
+}
+
+#[test]
+fn reads_layers_and_manifests_of_version_1() {
+    let file = include_bytes!("golden/layer-v1.bin");
+    let old = Manifest::decode(include_bytes!("golden/manifest-v1.bin")).unwrap();
+    assert_eq!((old.base, old.past.inherited), (timeline().ancestor, Inherited::Undated));
+    assert_eq!((old.layers[0].role, old.layers[0].slot_bits, check(file).unwrap().version), (ROLE, 2, 1));
+    // The next flush names the old file in a new manifest.
+    let new = Manifest::decode(&old.encode()).unwrap();
+    assert_eq!(new, old);
+    for (key, versions) in content() {
+        assert_eq!(read(file, &new.layers[0], key), Ok(Some(versions)), "{key}");
     }
-    versions.extend(entry.image.map(|image| (entry.state_lsn, Body::Image(image))));
-    versions.extend(decoded(entry.run + head.len() as u64, tail)?);
-    let bytes = |(lsn, body)| match body {
-        Body::Inline(bytes) => Ok((lsn, bytes.to_vec())),
-        Body::Image(image) => Ok((lsn, page(image)?)),
-    };
-    versions.into_iter().map(bytes).collect::<Result<_, _>>().map(Some)
+}
+
+#[test]
+fn compresses_an_image_only_if_that_saves_a_block() {
+    for (noise_bytes, blocks) in [(0, 1), (3900, 1), (4200, 2), (PAGE_SIZE, 2)] {
+        let mut page: Vec<u8> =
+            (0..noise_bytes as u32).map(|block| filter::hash(&Key { block, ..Key::MIN }.encode()) as u8).collect();
+        page.resize(PAGE_SIZE, 0);
+        let value = encoded(Value::Image(Cow::Owned(page)));
+        let versions = vec![(Lsn(16), value.clone()), (Lsn(8), value)];
+        let (header, file) = build(&[(Key::MIN, versions.clone())]);
+        assert_eq!(header.runs, (1 + blocks) * BLOCK_SIZE as u64, "{noise_bytes} bytes of noise");
+        assert_eq!(read(&file, &LayerRecord::of(&header, ROLE), Key::MIN), Ok(Some(versions)));
+        assert_eq!(check(&file), Ok(header));
+    }
 }
 
 #[test]
@@ -135,7 +145,7 @@ fn a_layer_gives_back_what_went_in() {
     let (header, file) = build(&content);
     assert_eq!((header.lsn_min, header.lsn_max), (Lsn(0x150), Lsn(0x500)));
     assert_eq!((header.keys, header.index_blocks), (75, 2));
-    let record = LayerRecord::of(&header);
+    let record = LayerRecord::of(&header, ROLE);
     for (key, versions) in &content {
         assert_eq!(read(&file, &record, *key).unwrap().as_ref(), Some(versions), "{key}");
     }
@@ -151,9 +161,9 @@ fn a_whole_layer_is_checked() {
     for length in (0..file.len()).step_by(333) {
         assert!(check(&file[..length]).is_err(), "cut to {length}");
     }
-    // The zeros that pad a section are not covered by any CRC. Runs end in the block before the index.
+    // The zeros that pad a section or an image are not covered by any CRC.
     let used = |at: u64| {
-        at < header.index - BLOCK_SIZE as u64
+        at < BLOCK_SIZE as u64
             || (header.index..header.fences + header.fences_length()).contains(&at)
             || (header.filter..header.filter + header.filter_length()).contains(&at)
     };
@@ -180,7 +190,7 @@ fn nonsense_with_right_sums_is_an_error_or_a_sound_layer() {
     for round in 0..20_000 {
         let mut bad = file.clone();
         let block = if round % 2 == 0 { 0 } else { header.index as usize };
-        let at = block + (next() as usize) % if block == 0 { 184 } else { 400 };
+        let at = block + (next() as usize) % if block == 0 { 192 } else { 400 };
         bad[at] = if next() % 2 == 0 { next() as u8 } else { 0xff };
         let (crc_at, salt) =
             if block == 0 { (12, crc32c(&[])) } else { (block, header.salt().crc(&[&(block as u64).to_le_bytes()])) };
@@ -201,9 +211,9 @@ fn heads_end_with_the_newest_state() {
     };
     // A version with a value of one byte takes its header, the tag and that byte.
     let one = (run::VERSION_HEADER_SIZE + 2) as u32;
-    let image_version = (run::VERSION_HEADER_SIZE + 4) as u32;
-    assert_eq!((entry(1).head_length, entry(1).run_length, entry(1).state_lsn), (2 * one, 2 * one, Lsn(0x200)));
-    assert_eq!((entry(2).head_length, entry(2).run_length), (one, 2 * one + image_version));
+    let image = (run::VERSION_HEADER_SIZE as u64 + entry(4).image.unwrap().length()) as u32;
+    assert_eq!((entry(1).head_length, entry(1).run_length, entry(1).state_lsn), (2 * one + image, 2 * one + image, Lsn(0x200)));
+    assert_eq!((entry(2).head_length, entry(2).run_length, entry(2).first_lsn), (one + image, 2 * (one + image), Lsn(0x200)));
     assert_eq!((entry(3).head_length, entry(3).state_lsn, entry(3).image), (2 * one, Lsn::INVALID, None));
     assert_eq!((entry(4).run_length, entry(4).versions, entry(4).state_lsn), (0, 1, Lsn(0x500)));
     assert_eq!((entry(100).head_length, entry(100).state_lsn), (one, Lsn(0x150)));
@@ -224,7 +234,17 @@ fn manifest(header: &Header) -> Manifest {
         disk_consistent_lsn: Lsn(0x500),
         prev_record_lsn: Lsn(0x400),
         next_sequence: 10,
-        layers: vec![LayerRecord::of(header)],
+        base: Some(Ancestor { timeline: TimelineId([4; 16]), lsn: Lsn(0x40) }),
+        past: Past {
+            retained: Retained { cutoff: Lsn(0x300), pins: vec![Lsn(0x150), Lsn(0x200)] },
+            stamps: vec![Stamp { lsn: Lsn(0x400), time_us: 77 }],
+            inherited: Inherited::At(55),
+        },
+        layers: vec![
+            LayerRecord::of(header, ROLE),
+            LayerRecord { sequence: 8, key_from: Key::control(), ..LayerRecord::of(header, Role::Current(Tier(-1))) },
+            LayerRecord { sequence: 7, unswept: true, ..LayerRecord::of(header, Role::History { until: Lsn(0x508) }) },
+        ],
     }
 }
 
@@ -232,7 +252,7 @@ fn manifest(header: &Header) -> Manifest {
 fn any_flipped_bit_of_a_layer_gives_an_error_or_the_right_value() {
     let content = content();
     let (header, file) = build(&content);
-    let record = LayerRecord::of(&header);
+    let record = LayerRecord::of(&header, ROLE);
     let keys: Vec<&(Key, Versions)> = content.iter().take(5).chain(content.last()).collect();
     let mut errors = 0;
     // Flipping every bit of the long, similar page images would take too long, so they get every 97th bit.
@@ -255,7 +275,7 @@ fn any_flipped_bit_of_a_layer_gives_an_error_or_the_right_value() {
 fn a_cut_layer_is_an_error() {
     let content = content();
     let (header, file) = build(&content);
-    let record = LayerRecord::of(&header);
+    let record = LayerRecord::of(&header, ROLE);
     for length in (0..file.len()).step_by(61) {
         if let Ok(found) = read(&file[..length], &record, content[0].0) {
             assert_eq!(found.as_ref(), Some(&content[0].1));
@@ -268,9 +288,9 @@ fn a_cut_layer_is_an_error() {
 fn a_layer_of_another_tenant_is_named_as_such() {
     let (header, file) = build(&content());
     let other = TimelineRecord { tenant: TenantId([9; 16]), ..timeline() };
-    let error = LayerRecord::of(&header).decode_header(&other, &file).unwrap_err();
+    let error = LayerRecord::of(&header, ROLE).decode_header(&other, &file).unwrap_err();
     assert!(matches!(error, LayerError::Foreign { what: "tenant", .. }), "{error}");
-    let renamed = LayerRecord { sequence: 10, ..LayerRecord::of(&header) };
+    let renamed = LayerRecord { sequence: 10, ..LayerRecord::of(&header, ROLE) };
     assert!(matches!(renamed.decode_header(&timeline(), &file), Err(LayerError::Foreign { what: "flush", .. })));
 }
 
@@ -297,6 +317,6 @@ fn any_flipped_bit_or_cut_of_a_manifest_is_an_error() {
 fn write_golden_files() {
     let (header, file) = build(&content());
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/layer/golden");
-    std::fs::write(format!("{directory}/layer-v1.bin"), file).unwrap();
-    std::fs::write(format!("{directory}/manifest-v1.bin"), manifest(&header).encode()).unwrap();
+    std::fs::write(format!("{directory}/layer-v2.bin"), file).unwrap();
+    std::fs::write(format!("{directory}/manifest-v2.bin"), manifest(&header).encode()).unwrap();
 }

@@ -3,6 +3,7 @@
 use super::{MetadataError, NAME_BYTES};
 use crate::id::{NodeId, TenantId, TimelineId};
 use crate::lsn::Lsn;
+use std::time::Duration;
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -10,6 +11,8 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub const MAX_MEMBERS: usize = 64;
 /// Most earlier timelines that a branch remembers.
 pub const MAX_FORMERS: usize = 1000;
+/// The history window of a tenant that has not set one: a week.
+const HISTORY_SECONDS_DEFAULT: u32 = 7 * 86_400;
 
 /// Whether `name` is valid. Names become parts of paths, settings and URLs, so they consist of ASCII letters, digits, `_` and
 /// `-`, and begin with a letter or digit. 32 hexadecimal digits are not a valid name: they could be an id, and a name must never
@@ -38,6 +41,15 @@ pub struct TenantRecord {
     pub state: TenantState,
     /// Microseconds since 1970 UTC.
     pub created_at_us: i64,
+    /// The history window, if the tenant has set one.
+    pub history_seconds: Option<u32>,
+}
+
+impl TenantRecord {
+    /// How long the past of the tenant's branches stays readable.
+    pub fn history(&self) -> Duration {
+        Duration::from_secs(self.history_seconds.unwrap_or(HISTORY_SECONDS_DEFAULT).into())
+    }
 }
 
 /// What a branch is for.
@@ -59,7 +71,7 @@ pub enum BranchState {
     /// Not announced to anyone yet. If the pageserver restarts now, it removes the branch.
     Creating,
     Active,
-    /// No longer visible to anyone. The pageserver is removing its files.
+    /// No longer visible to anyone. The pageserver removes its files and its WAL once no other branch needs them.
     Deleting,
 }
 
@@ -93,9 +105,11 @@ pub struct BranchRecord {
     /// The branch that this one was made from, and that a reset returns to. If that branch is itself reset or restored, this
     /// field changes to its new timeline, so it keeps naming the same branch.
     pub parent: Option<TimelineId>,
-    /// The timeline whose pages this branch reads, and whose history it continues from `start_lsn` on. It never changes. `None`
-    /// for a root.
+    /// The timeline whose pages this branch reads, and whose history it continues from `start_lsn` on. `None` for a root. Once a
+    /// deleted ancestor is gone, its own ancestor takes its place.
     pub ancestor: Option<TimelineId>,
+    /// The mark at which the branch reads its ancestor. `None` for a root, and in records of earlier releases.
+    pub mark: Option<Lsn>,
     /// The end of a record. The branch's own WAL begins here.
     pub start_lsn: Lsn,
     /// Nothing below this LSN can be read. Equals `start_lsn`, except for a base backup of a running server: then it is the
@@ -169,11 +183,13 @@ struct RawTenant {
     created_at_us: I64,
     state: u8,
     name_length: u8,
-    reserved: [u8; 6],
+    has_history: u8,
+    reserved: u8,
+    history_seconds: U32,
 }
 const _: () = assert!(size_of::<RawTenant>() == 32);
 
-/// The name follows, then the ids of the safekeepers, 8 bytes each, then the earlier timelines.
+/// The name follows, then the mark if there is one, then the ids of the safekeepers, 8 bytes each, then the earlier timelines.
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 struct RawBranch {
@@ -197,7 +213,8 @@ struct RawBranch {
     name_length: u8,
     /// Always 0 in version 1.
     formers: U16,
-    reserved: [u8; 2],
+    has_mark: u8,
+    reserved: u8,
 }
 const _: () = assert!(size_of::<RawBranch>() == 128);
 
@@ -231,7 +248,9 @@ impl Record {
                     created_at_us: I64::new(tenant.created_at_us),
                     state: tenant.state.code(),
                     name_length: length_of(&tenant.name),
-                    reserved: [0; 6],
+                    has_history: u8::from(tenant.history_seconds.is_some()),
+                    reserved: 0,
+                    history_seconds: U32::new(tenant.history_seconds.unwrap_or_default()),
                 };
                 out.extend_from_slice(raw.as_bytes());
                 out.extend_from_slice(tenant.name.as_bytes());
@@ -264,10 +283,12 @@ impl Record {
                     state: branch.state.code(),
                     name_length: length_of(&branch.name),
                     formers: U16::new(branch.formers.len() as u16),
-                    reserved: [0; 2],
+                    has_mark: u8::from(branch.mark.is_some()),
+                    reserved: 0,
                 };
                 out.extend_from_slice(raw.as_bytes());
                 out.extend_from_slice(branch.name.as_bytes());
+                out.extend(branch.mark.iter().flat_map(|mark| mark.0.to_le_bytes()));
                 branch.safekeepers.iter().for_each(|id| out.extend_from_slice(&id.0.to_le_bytes()));
                 for former in &branch.formers {
                     let raw = RawFormer {
@@ -332,12 +353,15 @@ fn decode_tenant(body: &[u8]) -> Result<TenantRecord, &'static str> {
         name,
         state: TenantState::from_code(raw.state).ok_or("a tenant's state")?,
         created_at_us: raw.created_at_us.get(),
+        history_seconds: (raw.has_history != 0).then_some(raw.history_seconds.get()),
     })
 }
 
 fn decode_branch(body: &[u8]) -> Result<BranchRecord, &'static str> {
     let (raw, rest) = RawBranch::read_from_prefix(body).map_err(|_| "a branch")?;
     let (name, rest) = decode_name(rest, raw.name_length)?;
+    let (mark, rest) =
+        <[U64]>::ref_from_prefix_with_elems(rest, usize::from(raw.has_mark != 0)).map_err(|_| "a branch's mark")?;
     let members = usize::from(raw.safekeepers.get());
     let (members, rest) =
         rest.split_at_checked(members * 8).filter(|_| members <= MAX_MEMBERS).ok_or("a branch's safekeepers")?;
@@ -351,6 +375,7 @@ fn decode_branch(body: &[u8]) -> Result<BranchRecord, &'static str> {
         state: BranchState::from_code(raw.state).ok_or("a branch's state")?,
         parent: (raw.has_parent != 0).then_some(TimelineId(raw.parent)),
         ancestor: (raw.has_ancestor != 0).then_some(TimelineId(raw.ancestor)),
+        mark: mark.first().map(|mark| Lsn(mark.get())),
         start_lsn: Lsn(raw.start_lsn.get()),
         readable_lsn: Lsn(raw.readable_lsn.get()),
         prev_record_lsn: Lsn(raw.prev_record_lsn.get()),

@@ -5,7 +5,13 @@ use crate::id::{NodeId, TenantId, TimelineId};
 use crate::lsn::Lsn;
 
 fn tenant() -> TenantRecord {
-    TenantRecord { id: TenantId([1; 16]), name: "main".into(), state: TenantState::Active, created_at_us: 1_795_345_200_123_456 }
+    TenantRecord {
+        id: TenantId([1; 16]),
+        name: "main".into(),
+        state: TenantState::Active,
+        created_at_us: 1_795_345_200_123_456,
+        history_seconds: Some(3600),
+    }
 }
 
 fn branch(number: u8, kind: BranchKind, state: BranchState) -> BranchRecord {
@@ -25,6 +31,7 @@ fn branch(number: u8, kind: BranchKind, state: BranchState) -> BranchRecord {
         created_at_us: -5,
         expires_at_us: number.is_multiple_of(2).then_some(i64::from(number)),
         safekeepers: (1..=u64::from(number % 4)).map(NodeId).collect(),
+        mark: (number > 2).then_some(Lsn(0x1000)),
         formers: (1..number).map(former).collect(),
     }
 }
@@ -58,25 +65,31 @@ fn journal() -> (Vec<u8>, Vec<usize>) {
 }
 
 #[test]
-fn the_bytes_are_those_of_version_2() {
-    let golden = include_bytes!("golden/metadata-v2.bin");
+fn the_bytes_are_those_of_version_3() {
+    let golden = include_bytes!("golden/metadata-v3.bin");
     let (bytes, _) = journal();
     assert!(bytes == golden, "the metadata journal's bytes changed: that is a new format version");
 }
 
-/// Earlier releases wrote it. Its branches remember no earlier timelines.
 #[test]
-fn a_journal_of_version_1_is_read() {
-    let mut reading = Batches::new(include_bytes!("golden/metadata-v1.bin")).unwrap();
-    for mut records in batches() {
-        for record in &mut records {
-            if let Record::Branch(branch) = record {
-                branch.formers.clear();
+fn journals_of_earlier_versions_are_read() {
+    for (version, bytes) in [(1, &include_bytes!("golden/metadata-v1.bin")[..]), (2, include_bytes!("golden/metadata-v2.bin"))] {
+        let mut reading = Batches::new(bytes).unwrap();
+        for mut records in batches() {
+            for record in &mut records {
+                match record {
+                    Record::Tenant(tenant) => tenant.history_seconds = None,
+                    Record::Branch(branch) => {
+                        branch.mark = None;
+                        branch.formers.retain(|_| version > 1);
+                    }
+                    _ => {}
+                }
             }
+            assert_eq!(reading.next_batch().unwrap().unwrap().records, records);
         }
-        assert_eq!(reading.next_batch().unwrap().unwrap().records, records);
+        assert!(reading.next_batch().unwrap().is_none() && reading.torn().is_none());
     }
-    assert!(reading.next_batch().unwrap().is_none() && reading.torn().is_none());
 }
 
 #[test]
@@ -140,12 +153,12 @@ fn every_damaged_bit_is_found() {
 #[test]
 fn other_versions_and_other_files_are_named() {
     let mut head = FileHead { first_sequence: 1 }.encode();
-    head[8] = 3;
-    // Make the CRC right for a head of version 3.
+    head[8] = 4;
+    // Make the CRC right for a head of version 4.
     head[12..16].fill(0);
     let crc = crate::crc::crc32c(&head);
     head[12..16].copy_from_slice(&crc.to_le_bytes());
-    assert_eq!(read(&head), Err(MetadataError::BadVersion { found: 3 }));
+    assert_eq!(read(&head), Err(MetadataError::BadVersion { found: 4 }));
     assert!(matches!(read(&[7; 100]), Err(MetadataError::BadMagic { .. })));
 }
 
@@ -178,4 +191,12 @@ fn garbage_is_refused_without_a_panic() {
         moved.extend_from_slice(&bytes[at..]);
         let _ = read(&moved);
     }
+}
+
+/// Rewrites the golden file, for a new version of the format: `cargo test -p ironpage-layout -- --ignored write_golden`.
+#[test]
+#[ignore = "writes a file"]
+#[allow(clippy::disallowed_methods)] // A tool, not the library.
+fn write_golden_file() {
+    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/src/metadata/golden/metadata-v3.bin"), journal().0).unwrap();
 }

@@ -177,6 +177,11 @@ pub struct Trouble {
     pub since: u64,
 }
 
+impl Trouble {
+    /// The pageserver has so little free space that it drops history early.
+    pub const LOW_DISK: &str = "disk running low";
+}
+
 /// A timeline as one daemon sees it. Fields that do not apply to that daemon are 0.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TimelineStatus {

@@ -115,12 +115,19 @@ fn branch(number: u8) -> BranchRecord {
         expires_at_us: (number > 1).then_some(7),
         safekeepers: vec![NodeId(1)],
         formers: Vec::new(),
+        mark: None,
     }
 }
 
 #[test]
 fn answers_have_the_fields_of_their_description() {
-    let tenant = TenantRecord { id: TenantId([1; 16]), name: "t".into(), state: TenantState::Active, created_at_us: 1 };
+    let tenant = TenantRecord {
+        id: TenantId([1; 16]),
+        name: "t".into(),
+        state: TenantState::Active,
+        created_at_us: 1,
+        history_seconds: None,
+    };
     let branches = [1, 2, 3].map(|number| Record::Branch(branch(number)));
     let records: Vec<_> = std::iter::once(Record::Tenant(tenant.clone())).chain(branches).collect();
     let state = State::default().with(&records).unwrap();

@@ -107,6 +107,7 @@ impl Branches {
             // A snapshot only serves reads, so it belongs to the branch whose data it reads.
             parent: Some(if kind == BranchKind::Snapshot { point.ancestor } else { from.timeline }),
             ancestor: Some(point.ancestor),
+            mark: Some(point.mark),
             start_lsn: point.lsn,
             readable_lsn: from.readable_lsn,
             prev_record_lsn: point.prev_record_lsn,
@@ -156,7 +157,12 @@ impl Branches {
         let state = self.state();
         let read = from.ancestor.and_then(|ancestor| state.branch(from.tenant, ancestor));
         let read = read.ok_or_else(|| BranchError::not_active(from))?;
-        let there = timelines.branch_point(&self.timeline(read)?, self.keepers(read), At::Lsn(point.lsn)).await?;
+        let timeline = self.timeline(read)?;
+        let there = if point.lsn == from.start_lsn && point.lsn < timeline.first_readable_lsn() {
+            self.timeline(from)?.origin().await?
+        } else {
+            timelines.branch_point(&timeline, self.keepers(read), At::Lsn(point.lsn)).await?
+        };
         let requested = point.requested.filter(|_| at != At::Head);
         Ok((read.clone(), BranchPoint { requested, ..there }))
     }

@@ -1,8 +1,8 @@
 //! Deletes branches and tenants.
 //!
 //! For its users, a branch is gone once the journal says that it is being deleted. The rest is removed in the background. Its
-//! directory goes first, but not before the directories of all branches that read it. Then the safekeepers delete its WAL, which
-//! can take until the last of them is up again. Finally its record is removed from the journal.
+//! directory goes first, but not while other branches read it; until then it shrinks to what they read. Then the safekeepers
+//! delete its WAL, which can take until the last of them is up again. Finally its record is removed from the journal.
 
 use super::replace::Children;
 use super::retry::until_done;
@@ -11,21 +11,24 @@ use crate::fault;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, MetadataError, Record, State, TenantRecord, TenantState};
 use ironpage_daemon::{info, warn};
 use ironpage_io::fs;
+use ironpage_io::futures::race;
 use ironpage_io::time::timeout;
-use ironpage_layout::TenantId;
+use ironpage_layout::{Lsn, TenantId};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a request waits for the removal, which then goes on in the background.
 const REMOVAL_WAIT: Duration = Duration::from_secs(5);
+/// How often a removal looks whether other branches still need what it removes.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// How far a deletion is when its request is answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deletion {
     Done,
-    /// The branch is gone for its users, but some of its files or WAL are not removed yet, for example because a safekeeper is
-    /// down.
+    /// The branch is gone for its users, but some of its files or WAL are not removed yet, because other branches need them or
+    /// a safekeeper is down.
     GoesOn,
 }
 
@@ -38,9 +41,8 @@ pub(super) enum Going {
     Timeline,
 }
 
-/// Lists the branches that are deleted together with `branch`: first the branch itself, then its children, and theirs. It is an
-/// error if any other branch reads one of them. For example, after a restore, the restored branch and its older children read the
-/// backup.
+/// Lists the branches that are deleted together with `branch`: first the branch itself, then its children, and theirs. Branches that
+/// only read one of them stay. For example, the restored branch and its older children read the backup of a restore.
 pub(super) fn subtree(
     state: &State,
     branch: &Rc<BranchRecord>,
@@ -55,21 +57,18 @@ pub(super) fn subtree(
             child.state != BranchState::Deleting
                 && child.parent == Some(above.timeline)
                 && (at > 0 || going == Going::Branch || child.ancestor == Some(above.timeline))
+                && (children != Children::Keep || child.kind == BranchKind::Snapshot)
                 && seen.insert(child.timeline)
         };
         all.extend(state.children(above.tenant, above.timeline).filter(goes_too).cloned());
         at += 1;
     }
-    if let Some(unfinished) = all.iter().find(|branch| branch.state == BranchState::Creating) {
+    let readers = all.iter().flat_map(|above| state.readers(above.tenant, above.timeline));
+    if let Some(unfinished) = all.iter().chain(readers).find(|branch| branch.state == BranchState::Creating) {
         return Err(BranchError::not_active(unfinished));
     }
-    let readers = all.iter().flat_map(|above| state.readers(above.tenant, above.timeline));
-    let readers: Vec<_> = readers.filter(|reader| reader.state != BranchState::Deleting).cloned().collect();
-    if readers.iter().any(|reader| !seen.contains(&reader.timeline)) {
-        return Err(BranchError::is_read(branch, &readers));
-    }
-    if children == Children::Refuse && all.len() > 1 {
-        return Err(BranchError::has_children(branch, all.get(1..).unwrap_or_default()));
+    if children != Children::Include && all.len() > 1 {
+        return Err(BranchError::has_children(branch, all.get(1..).unwrap_or_default(), going));
     }
     Ok(all)
 }
@@ -78,10 +77,47 @@ pub(super) fn deleting(branches: &[Rc<BranchRecord>]) -> Vec<Record> {
     branches.iter().map(|branch| Record::Branch(BranchRecord { state: BranchState::Deleting, ..(**branch).clone() })).collect()
 }
 
+/// Takes the parent from the branches that were made from `branch`.
+fn orphans(state: &State, branch: &BranchRecord) -> Result<Vec<Record>, BranchError> {
+    let children = state.children(branch.tenant, branch.timeline).filter(|child| child.parent == Some(branch.timeline));
+    let orphan = |child: &Rc<BranchRecord>| match child.state {
+        BranchState::Creating => Err(BranchError::not_active(child)),
+        _ => Ok(Record::Branch(BranchRecord { parent: None, ..(**child).clone() })),
+    };
+    children.map(orphan).collect()
+}
+
+/// Removes the record of a branch. Its ancestor becomes that of the branches that came off it.
+fn gone(state: &State, branch: &BranchRecord) -> Vec<Record> {
+    let Some(BranchRecord { ancestor, mark, .. }) = state.branch(branch.tenant, branch.timeline).map(|now| &**now) else {
+        return Vec::new();
+    };
+    let readers = state.readers(branch.tenant, branch.timeline);
+    let readers = readers.map(|reader| Record::Branch(BranchRecord { ancestor: *ancestor, mark: *mark, ..(**reader).clone() }));
+    readers.chain([Record::BranchGone(branch.tenant, branch.timeline)]).collect()
+}
+
+/// Whether a branch that is not deleted descends from `branch`, through deleted ones only, and all of these fulfil `counts`.
+fn has_heir(state: &State, branch: &BranchRecord, counts: impl Fn(&BranchRecord) -> bool) -> bool {
+    let mut deleted = vec![branch.timeline];
+    while let Some(timeline) = deleted.pop() {
+        for reader in state.readers(branch.tenant, timeline).filter(|reader| counts(reader)) {
+            if reader.state != BranchState::Deleting {
+                return true;
+            }
+            deleted.push(reader.timeline);
+        }
+    }
+    false
+}
+
 impl Branches {
     /// Deletes a branch, and also everything below it if `children` allows that.
     pub async fn delete(&self, tenant: &str, branch: &str, children: Children) -> Result<Deletion, BranchError> {
         let all = self.begin_delete(tenant, branch, children, |_| true).await?;
+        if all.first().is_some_and(|top| has_heir(&self.state(), top, |_| true)) {
+            return Ok(Deletion::GoesOn);
+        }
         Ok(self.wait_for_removal(|state| all.iter().all(|branch| state.branch(branch.tenant, branch.timeline).is_none())).await)
     }
 
@@ -104,7 +140,8 @@ impl Branches {
                 return Ok((Vec::new(), vec![branch]));
             }
             let all = subtree(state, &branch, Going::Branch, children)?;
-            Ok::<_, BranchError>((deleting(&all), all))
+            let kept = if children == Children::Keep { orphans(state, &branch)? } else { Vec::new() };
+            Ok::<_, BranchError>(([deleting(&all), kept].concat(), all))
         };
         let (_, all) = self.shared.journal.change(make).await?;
         fault::point("branch-delete-journalled");
@@ -124,7 +161,7 @@ impl Branches {
             if let Some(unfinished) = all.iter().find(|branch| branch.state == BranchState::Creating) {
                 return Err(BranchError::not_active(unfinished));
             }
-            if children == Children::Refuse && !all.is_empty() {
+            if children != Children::Include && !all.is_empty() {
                 return Err(BranchError::tenant_has_branches(&tenant, &all));
             }
             let mut records = vec![Record::Tenant(TenantRecord { state: TenantState::Deleting, ..(*tenant).clone() })];
@@ -145,14 +182,14 @@ impl Branches {
         }
     }
 
-    /// Waits until `is_done` returns true, which is checked after each removal of a branch or tenant.
+    /// Waits until `is_done` returns true, which is checked after each removal of a branch or tenant, and now and then.
     async fn wait_until(&self, is_done: impl Fn(&State) -> bool) {
         loop {
             let removed = self.shared.removed.notified();
             if is_done(&self.state()) {
                 return;
             }
-            removed.await;
+            let _ = timeout(LOOK_AGAIN, removed).await;
         }
     }
 
@@ -178,10 +215,7 @@ impl Branches {
     /// Removes what is left of a branch, however long that takes.
     async fn remove(&self, branch: &BranchRecord) {
         let (tenant, timeline) = (branch.tenant, branch.timeline);
-        // Wait only until the files of the branches that read this one are gone. Their records may stay much longer, until every
-        // safekeeper has answered.
-        let is_there = |reader: &Rc<BranchRecord>| self.shared.timelines.is_there(tenant, reader.timeline);
-        self.wait_until(|state| !state.readers(tenant, timeline).any(is_there)).await;
+        self.wait_for_readers(branch).await;
         let what = format!("branch '{}' ({})", branch.name, branch.timeline);
         until_done(&what, async || {
             let _permit = self.shared.file_removals.take().await;
@@ -191,17 +225,38 @@ impl Branches {
         .await;
         self.shared.removed.notify_all();
         fault::point("branch-delete-removed");
+        self.wait_until(|state| !self.is_wal_needed(state, branch)).await;
         // Safekeepers never hear of snapshots.
         if branch.kind != BranchKind::Snapshot {
             safekeepers::forget(branch, &self.shared.safekeepers, &self.shared.forgettings).await;
         }
         fault::point("branch-delete-forgotten");
-        self.wait_until(|state| state.readers(tenant, timeline).next().is_none()).await;
-        let gone = [Record::BranchGone(branch.tenant, branch.timeline)];
-        until_done(&what, async || Ok(self.shared.journal.commit(&gone).await.map(drop)?)).await;
+        until_done(&what, async || self.shared.journal.change(|state| Ok((gone(state, branch), ()))).await.map(drop)).await;
         fault::point("branch-delete-gone");
         info!("branch '{}' ({}) is gone", branch.name, branch.timeline);
         self.forget_tenant_at_last(branch.tenant).await;
+    }
+
+    /// Waits until no other store reads that of a deleted branch. That may be never, so the branch's WAL goes meanwhile.
+    async fn wait_for_readers(&self, branch: &BranchRecord) {
+        let Some(timeline) = self.shared.timelines.get(branch.tenant, branch.timeline) else { return };
+        timeline.retire();
+        let store = timeline.store();
+        let forget_wal = async {
+            // With this cutoff, the files have everything that others read.
+            self.wait_until(|state| store.retained().cutoff == Lsn::MAX && !self.is_wal_needed(state, branch)).await;
+            safekeepers::forget(branch, &self.shared.safekeepers, &self.shared.forgettings).await;
+            std::future::pending::<()>().await;
+        };
+        race(self.wait_until(|_| store.readers() == 0), forget_wal).await;
+    }
+
+    /// The first start of an endpoint on a branch reads the WAL before the branch's start from its ancestors (docs/decisions/0009).
+    fn is_wal_needed(&self, state: &State, branch: &BranchRecord) -> bool {
+        has_heir(state, branch, |heir| {
+            let timeline = self.shared.timelines.get(heir.tenant, heir.timeline);
+            heir.safekeepers.is_empty() || timeline.is_some_and(|timeline| timeline.store().last_record_lsn() == heir.start_lsn)
+        })
     }
 
     async fn forget_tenant_at_last(&self, id: TenantId) {

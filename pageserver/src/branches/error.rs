@@ -1,8 +1,9 @@
 //! Why a request about tenants or branches is refused.
 
+use super::delete::Going;
 use super::history::to_postgres_us;
 use super::lease::length_of;
-use crate::metadata::{BranchRecord, BranchState, Former, Invalid, MetadataError, Replacement, TenantRecord};
+use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, Invalid, MetadataError, Replacement, TenantRecord};
 use crate::store::StoreError;
 use crate::timeline::{HeadError, TimelineError, utc};
 use ironpage_layout::Lsn;
@@ -41,14 +42,9 @@ pub enum BranchError {
     #[error("tenant '{tenant}' already has a branch '{name}'")]
     Exists { tenant: String, name: String },
     #[error(
-        "branches were made from '{name}': {children}. Delete them first, or all together with `--recursive` (over HTTP: recursive=true)"
+        "branches were made from '{name}': {children}. Delete them first, or all together with `--recursive` (over HTTP: recursive=true){keep}"
     )]
-    HasChildren { name: String, children: String },
-    /// Branches that would stay read data that would be removed.
-    #[error(
-        "'{name}' cannot be deleted or reset: {readers} still read data from it, because they continue from its past. Keep it for as long as you need them"
-    )]
-    IsRead { name: String, readers: String },
+    HasChildren { name: String, children: String, keep: &'static str },
     /// `range` says which history exists: "begins at ...".
     #[error("{wanted} is outside the history: {name} {range}{hint}")]
     OutOfRange { name: String, wanted: String, range: String, hint: String },
@@ -75,6 +71,10 @@ pub enum BranchError {
     Conflict { why: String },
     #[error("the data of branch '{name}' is missing: there is no {}. Nothing was removed; put it back, or restore its directory from a copy", path.display())]
     Missing { name: String, path: PathBuf },
+    #[error(
+        "branch '{name}' came off its ancestor at {journal} according to the journal, but at {manifest} according to its manifest. One of the files is from another cluster; restore the right one"
+    )]
+    OtherMark { name: String, journal: Lsn, manifest: Lsn },
 }
 
 impl From<Invalid> for BranchError {
@@ -88,12 +88,10 @@ impl BranchError {
         BranchError::NotActive { name: branch.name.clone(), state: branch.state }
     }
 
-    pub(super) fn has_children(branch: &BranchRecord, children: &[Rc<BranchRecord>]) -> BranchError {
-        BranchError::HasChildren { name: branch.name.clone(), children: names(children) }
-    }
-
-    pub(super) fn is_read(branch: &BranchRecord, readers: &[Rc<BranchRecord>]) -> BranchError {
-        BranchError::IsRead { name: branch.name.clone(), readers: names(readers) }
+    pub(super) fn has_children(branch: &BranchRecord, children: &[Rc<BranchRecord>], going: Going) -> BranchError {
+        let can_stay = going == Going::Branch && children.iter().all(|child| child.kind != BranchKind::Snapshot);
+        let keep = if can_stay { ". `--keep-children` (keep_children=true) deletes this branch alone" } else { "" };
+        BranchError::HasChildren { name: branch.name.clone(), children: names(children), keep }
     }
 
     pub(super) fn tenant_has_branches(tenant: &TenantRecord, branches: &[Rc<BranchRecord>]) -> BranchError {
@@ -110,11 +108,11 @@ impl BranchError {
                 _ => Refusal::Conflict,
             },
             BranchError::Metadata(MetadataError::InDoubt { .. } | MetadataError::Refused { .. }) => Refusal::Unavailable,
-            BranchError::Metadata(_) | BranchError::Missing { .. } => Refusal::Internal,
+            BranchError::Metadata(_) | BranchError::Missing { .. } | BranchError::OtherMark { .. } => Refusal::Internal,
             BranchError::Timeline(error) => match error {
                 TimelineError::NotFound { .. } => Refusal::NotFound,
                 TimelineError::Exists { .. } => Refusal::Exists,
-                TimelineError::OutOfRange { .. } => Refusal::OutOfRange,
+                TimelineError::OutOfRange { .. } | TimelineError::Store(StoreError::Collected { .. }) => Refusal::OutOfRange,
                 TimelineError::HasChildren { .. } => Refusal::HasChildren,
                 TimelineError::Unavailable { .. } | TimelineError::Busy { .. } | TimelineError::Wait(_) => Refusal::Unavailable,
                 TimelineError::Head(HeadError::Ancestor(_)) | TimelineError::Store(StoreError::Delayed { .. }) => {
@@ -130,9 +128,7 @@ impl BranchError {
             },
             BranchError::NoTenant { .. } | BranchError::NoBranch { .. } => Refusal::NotFound,
             BranchError::Exists { .. } => Refusal::Exists,
-            BranchError::HasChildren { .. } | BranchError::IsRead { .. } | BranchError::HasBranches { .. } => {
-                Refusal::HasChildren
-            }
+            BranchError::HasChildren { .. } | BranchError::HasBranches { .. } => Refusal::HasChildren,
             BranchError::NoCommit { .. }
             | BranchError::OutOfRange { .. }
             | BranchError::Elsewhere { .. }

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Time between two searches for expired branches. A branch may be deleted this much too late.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Time for NTP or a person to correct a clock that is ahead.
-const DOUBT: Duration = Duration::from_secs(3600);
+pub const DOUBT: Duration = Duration::from_secs(3600);
 
 /// What both clocks say about the dates of branches.
 #[derive(Default)]

@@ -69,6 +69,7 @@ impl Branches {
             state: BranchState::Creating,
             parent: None,
             ancestor: None,
+            mark: None,
             start_lsn: request.start_lsn,
             readable_lsn: request.readable_lsn.max(request.start_lsn),
             prev_record_lsn: request.prev_record_lsn,

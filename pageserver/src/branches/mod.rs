@@ -6,6 +6,7 @@
 //! completes deletions.
 
 mod change;
+mod clock;
 mod create;
 mod delete;
 mod error;
@@ -13,13 +14,16 @@ mod expiry;
 mod history;
 mod import;
 mod lease;
+mod notices;
 mod past;
 mod replace;
+mod retention;
 mod retry;
 mod safekeepers;
 mod tenants;
 #[cfg(test)]
 pub(crate) mod tests;
+mod upkeep;
 
 pub use change::{Change, Expiry};
 pub use create::{CreateBranch, Created};
@@ -45,7 +49,7 @@ use ironpage_io::sync::Permits;
 use ironpage_io::time::wall_clock;
 use ironpage_layout::{TenantId, TimelineId};
 use lease::Leases;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -62,6 +66,8 @@ struct Shared {
     troubles: Troubles,
     leases: Leases,
     dates: Dates,
+    /// History up to this time was given up because the disk ran low. Microseconds since 1970 UTC.
+    squeezed_us: Cell<Option<i64>>,
     timelines: Timelines,
     safekeepers: Vec<Address>,
     dir: PathBuf,
@@ -109,6 +115,7 @@ impl Branches {
             troubles,
             leases: Leases::default(),
             dates: Dates::default(),
+            squeezed_us: Cell::new(None),
             timelines,
             safekeepers,
             dir,
@@ -122,6 +129,7 @@ impl Branches {
         };
         let branches = Branches { shared: Rc::new(shared) };
         branches.roll_back(&state).await?;
+        branches.check_marks().await?;
         branches.remove_dirs_of_gone_tenants().await?;
         Ok(branches)
     }
@@ -133,16 +141,37 @@ impl Branches {
             warn!("branch '{}' ({}) was being made when the process ended; it is undone", branch.name, branch.timeline);
         }
         let gone: Vec<_> = creating.iter().map(|branch| Record::BranchGone(branch.tenant, branch.timeline)).collect();
-        match self.shared.journal.commit(&gone).await {
+        self.commit_at_start(&gone).await
+    }
+
+    /// Compares the marks in the journal with those that the stores have pinned, and adds those that earlier releases left out.
+    async fn check_marks(&self) -> Result<(), BranchError> {
+        let (state, mut completed) = (self.state(), Vec::new());
+        for branch in state.branches() {
+            let ancestor = self.timeline(branch).ok().and_then(|timeline| timeline.record().ancestor);
+            let Some(ancestor) = ancestor.filter(|ancestor| Some(ancestor.timeline) == branch.ancestor) else { continue };
+            match branch.mark {
+                None => completed.push(Record::Branch(BranchRecord { mark: Some(ancestor.lsn), ..(**branch).clone() })),
+                Some(mark) if mark == ancestor.lsn => {}
+                Some(journal) => {
+                    return Err(BranchError::OtherMark { name: branch.name.clone(), journal, manifest: ancestor.lsn });
+                }
+            }
+        }
+        self.commit_at_start(&completed).await
+    }
+
+    async fn commit_at_start(&self, records: &[Record]) -> Result<(), BranchError> {
+        match self.shared.journal.commit(records).await {
             // On a full disk, existing branches can still be read. The journal gets this change with its next write, and if there
-            // is none, the next start undoes these branches again.
-            Err(MetadataError::Refused { .. } | MetadataError::InDoubt { .. }) => self.shared.journal.pretend(&gone)?,
+            // is none, the next start makes it again.
+            Err(MetadataError::Refused { .. } | MetadataError::InDoubt { .. }) => self.shared.journal.pretend(records)?,
             committed => drop(committed?),
         }
         Ok(())
     }
 
-    /// Starts the WAL receivers of all branches, continues deletions, and lets branches expire.
+    /// Starts the WAL receivers of all branches, continues deletions, lets branches expire, and begins to collect and compact.
     pub fn start(&self) {
         for timeline in self.shared.timelines.all() {
             self.start_receiver(timeline);
@@ -152,6 +181,8 @@ impl Branches {
         let branches = self.clone();
         drop(ironpage_io::spawn(async move { branches.shared.journal.recover().await }));
         drop(ironpage_io::spawn(self.clone().expire()));
+        drop(ironpage_io::spawn(self.clone().keep_up()));
+        drop(ironpage_io::spawn(self.clone().leave_ancestors()));
     }
 
     fn start_receiver(&self, timeline: Rc<Timeline>) {

@@ -32,6 +32,8 @@ pub enum Children {
     Refuse,
     /// Delete them too.
     Include,
+    /// Keep them, without a parent. Snapshots cannot be kept, and are refused.
+    Keep,
 }
 
 impl Children {

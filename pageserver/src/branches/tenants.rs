@@ -1,7 +1,8 @@
 //! Tenants.
 
-use super::{BranchError, Branches, now_us, random_id};
+use super::{BranchError, Branches, find_tenant, now_us, random_id};
 use crate::metadata::{Record, State, TenantRecord, TenantState};
+use ironpage_daemon::info;
 use ironpage_layout::TenantId;
 
 impl Branches {
@@ -11,7 +12,13 @@ impl Branches {
             Some(id) => id,
             None => TenantId(random_id()),
         };
-        let tenant = TenantRecord { id, name: name.to_string(), state: TenantState::Active, created_at_us: now_us() };
+        let tenant = TenantRecord {
+            id,
+            name: name.to_string(),
+            state: TenantState::Active,
+            created_at_us: now_us(),
+            history_seconds: None,
+        };
         let make = |state: &State| match state.tenant(id) {
             Some(there) if there.name == name && there.state == TenantState::Active => Ok((Vec::new(), Some((**there).clone()))),
             Some(there) => {
@@ -29,5 +36,16 @@ impl Branches {
             // A tenant with this id was just deleted, and its directory still exists.
             removed.await;
         }
+    }
+
+    /// Sets how long the past of a tenant's branches stays readable. A longer window does not bring back what is gone.
+    pub async fn set_history(&self, tenant: &str, seconds: u32) -> Result<TenantRecord, BranchError> {
+        let make = |state: &State| {
+            let tenant = TenantRecord { history_seconds: Some(seconds), ..(*find_tenant(state, tenant)?).clone() };
+            Ok::<_, BranchError>((vec![Record::Tenant(tenant.clone())], tenant))
+        };
+        let (_, tenant) = self.shared.journal.change(make).await?;
+        info!("tenant '{}' keeps {seconds} s of history", tenant.name);
+        Ok(tenant)
     }
 }

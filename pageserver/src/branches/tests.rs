@@ -543,7 +543,7 @@ fn a_branch_keeps_its_parent_when_one_of_the_two_is_restored_or_reset() {
         let said = branches.delete("main", "dev", Children::Refuse).await.unwrap_err().to_string();
         assert!(said.contains("'child'") && !said.contains("at-past"), "{said}");
         let said = branches.delete("main", &dev, Children::Refuse).await.unwrap_err().to_string();
-        assert!(said.contains("'child'") && said.contains("'at-past'"), "{said}");
+        assert!(!said.contains("'child'") && said.contains("'at-past'"), "{said}");
         branches.reset("main", "child", Children::Refuse).await.unwrap();
         assert_eq!(above(&branches, "child"), of("dev", "dev"));
         let said = branches.reset("main", "dev", Children::Refuse).await.unwrap_err();
@@ -556,27 +556,26 @@ fn a_branch_keeps_its_parent_when_one_of_the_two_is_restored_or_reset() {
 
 /// Both branches continue from the backup's past. Neither is its child, so a recursive deletion does not include them.
 #[test]
-fn a_backup_cannot_be_deleted_while_the_restored_branch_or_an_older_child_reads_it() {
+fn deleting_a_backup_leaves_the_restored_branch_and_its_older_children() {
     simulate(1, &Disk::new(), Faults::default(), || async {
         let branches = open().await.unwrap();
         import(&branches).await;
         branches.create("main", request("dev")).await.unwrap();
         let backup = branches.restore("main", "main", At::Lsn(START)).await.unwrap().backup.name.clone();
         branches.create("main", CreateBranch { from: backup.clone(), ..request("copy") }).await.unwrap();
-        for children in [Children::Refuse, Children::Include] {
-            let error = branches.delete("main", &backup, children).await.unwrap_err();
-            assert_eq!(error.refusal(), Refusal::HasChildren);
-            let said = error.to_string();
-            assert!(said.contains("'main'") && said.contains("'dev'") && said.contains("still read"), "{said}");
+        assert_eq!(branches.delete("main", &backup, Children::Refuse).await.unwrap_err().refusal(), Refusal::HasChildren);
+        assert_eq!(branches.delete("main", &backup, Children::Include).await.unwrap(), Deletion::GoesOn);
+        assert!(branches.branch("main", &backup).is_err() && branches.branch("main", "copy").is_err());
+        for name in ["main", "dev"] {
+            branches.timeline(&branches.branch("main", name).unwrap()).unwrap().load_head().await.unwrap();
         }
-        assert_eq!(branches.state().branches().filter(|branch| branch.state == BranchState::Active).count(), 4);
 
         // The backup of a deleted branch can be deleted like any other branch, with its children.
         let old = branches.restore("main", "dev", At::Lsn(START)).await.unwrap().backup.name.clone();
         branches.create("main", CreateBranch { from: old.clone(), ..request("child") }).await.unwrap();
         branches.delete("main", "dev", Children::Refuse).await.unwrap();
         branches.delete("main", &old, Children::Include).await.unwrap();
-        assert!(branches.branch("main", "child").is_err() && branches.branch("main", "copy").is_ok());
+        assert!(branches.branch("main", "child").is_err() && branches.branch("main", "main").is_ok());
     });
 }
 

@@ -1,57 +1,62 @@
-//! Index blocks in memory, bounded in bytes. Eviction is second chance (CLOCK).
+//! A cache that is bounded in bytes. Eviction is second chance (CLOCK).
 
-use super::LayerKey;
-use ironpage_io::IoBuf;
 use ironpage_io::collections::Map;
-use ironpage_layout::layer::BLOCK_SIZE;
+use std::collections::VecDeque;
+use std::hash::Hash;
 use std::rc::Rc;
 
-/// A layer, and a block's number in it.
-pub type BlockKey = (LayerKey, u32);
-
-struct Entry {
-    key: BlockKey,
-    block: Rc<IoBuf>,
-    /// Whether the block was used since the clock hand last passed it.
+struct Entry<V> {
+    value: Rc<V>,
+    bytes: usize,
+    /// Whether the value was used since the clock hand last passed it.
     used: bool,
 }
 
-/// Holds verified index blocks.
-pub struct BlockCache {
-    entries: Vec<Entry>,
-    places: Map<BlockKey, usize>,
-    hand: usize,
-    entries_max: usize,
+/// Holds values that never change. A single value that is larger than the bound is kept until the next one comes.
+pub struct Cache<K, V> {
+    entries: Map<K, Entry<V>>,
+    /// All keys. The clock hand points at the first.
+    clock: VecDeque<K>,
+    bytes: usize,
+    bytes_max: usize,
 }
 
-impl BlockCache {
-    pub fn new(bytes_max: usize) -> BlockCache {
-        let entries_max = (bytes_max / BLOCK_SIZE).max(1);
-        BlockCache { entries: Vec::new(), places: Map::default(), hand: 0, entries_max }
+impl<K: Copy + Eq + Hash, V> Cache<K, V> {
+    pub fn new(bytes_max: usize) -> Cache<K, V> {
+        Cache { entries: Map::default(), clock: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    pub fn get(&mut self, key: BlockKey) -> Option<Rc<IoBuf>> {
-        let entry = &mut self.entries[*self.places.get(&key)?];
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn get(&mut self, key: K) -> Option<Rc<V>> {
+        let entry = self.entries.get_mut(&key)?;
         entry.used = true;
-        Some(entry.block.clone())
+        Some(entry.value.clone())
     }
 
-    pub fn insert(&mut self, key: BlockKey, block: Rc<IoBuf>) {
-        let entry = Entry { key, block, used: false };
-        if let Some(place) = self.places.get(&key) {
-            self.entries[*place] = entry;
-        } else if self.entries.len() < self.entries_max {
-            self.places.insert(key, self.entries.len());
-            self.entries.push(entry);
-        } else {
-            while std::mem::take(&mut self.entries[self.hand].used) {
-                self.hand = (self.hand + 1) % self.entries.len();
-            }
-            self.places.remove(&self.entries[self.hand].key);
-            self.places.insert(key, self.hand);
-            self.entries[self.hand] = entry;
-            self.hand = (self.hand + 1) % self.entries.len();
+    pub fn insert(&mut self, key: K, value: Rc<V>, bytes: usize) {
+        if self.entries.contains_key(&key) {
+            return;
         }
+        while self.bytes + bytes > self.bytes_max
+            && let Some(next) = self.clock.pop_front()
+        {
+            if self.entries.get_mut(&next).is_some_and(|entry| std::mem::take(&mut entry.used)) {
+                self.clock.push_back(next);
+            } else {
+                self.bytes -= self.entries.remove(&next).map_or(0, |entry| entry.bytes);
+            }
+        }
+        self.entries.insert(key, Entry { value, bytes, used: false });
+        self.clock.push_back(key);
+        self.bytes += bytes;
+    }
+
+    pub fn remove_if(&mut self, is_gone: impl Fn(&K) -> bool) {
+        self.clock.retain(|key| !is_gone(key));
+        self.bytes -= self.entries.extract_if(|key, _| is_gone(key)).map(|(_, entry)| entry.bytes).sum::<usize>();
     }
 }
 
@@ -61,17 +66,14 @@ mod tests {
 
     #[test]
     fn stays_within_its_bound_and_keeps_what_is_used() {
-        let mut cache = BlockCache::new(4 * BLOCK_SIZE);
-        let block = |n: u8| Rc::new(IoBuf::copy_of(&[n]));
-        let key = |number: u32| ((0, 0), number);
-        for n in 0..100u8 {
-            cache.insert(key(u32::from(n)), block(n));
-            assert!(cache.entries.len() <= 4);
-            assert_eq!(cache.get(key(0)).map(|block| block[0]), Some(0), "the one used after every insert stays");
+        let mut cache = Cache::new(40);
+        for n in 0..100 {
+            cache.insert(n, Rc::new(n), 5 + n % 7);
+            assert!(cache.bytes() <= 40);
+            assert_eq!(cache.get(0), Some(Rc::new(0)), "the one used after every insert stays");
         }
-        assert_eq!(cache.get(key(99)).map(|block| block[0]), Some(99));
-        assert!(cache.get(key(1)).is_none() && cache.get(((1, 0), 0)).is_none() && cache.get(((0, 1), 0)).is_none());
-        cache.insert(key(0), block(7));
-        assert_eq!((cache.get(key(0)).map(|block| block[0]), cache.places.len()), (Some(7), 4));
+        assert_eq!((cache.get(99), cache.get(1)), (Some(Rc::new(99)), None));
+        cache.remove_if(|key| *key != 0);
+        assert_eq!((cache.bytes(), cache.clock.len()), (5, 1));
     }
 }

@@ -1,6 +1,6 @@
 //! A bounded number of open layer files. The least recently used one is closed first.
 
-use super::LayerKey;
+use super::context::LayerKey;
 use ironpage_io::collections::Map;
 use ironpage_io::fs::File;
 use std::rc::Rc;
@@ -10,11 +10,13 @@ pub struct OpenFiles {
     files: Map<LayerKey, (Rc<File>, u64)>,
     files_max: usize,
     tick: u64,
+    /// The tick at the last call of [`OpenFiles::close_unused`].
+    looked_at: u64,
 }
 
 impl OpenFiles {
     pub fn new(files_max: usize) -> OpenFiles {
-        OpenFiles { files: Map::default(), files_max: files_max.max(1), tick: 0 }
+        OpenFiles { files: Map::default(), files_max: files_max.max(1), tick: 0, looked_at: 0 }
     }
 
     pub fn get(&mut self, layer: LayerKey) -> Option<Rc<File>> {
@@ -33,7 +35,17 @@ impl OpenFiles {
         }
     }
 
-    pub fn close_store(&mut self, store: u64) {
-        self.files.retain(|layer, _| layer.0 != store);
+    pub fn count(&self) -> usize {
+        self.files.len()
+    }
+
+    pub fn close_if(&mut self, is_gone: impl Fn(&LayerKey) -> bool) {
+        self.files.retain(|layer, _| !is_gone(layer));
+    }
+
+    /// Closes the files that were not used since the last call.
+    pub fn close_unused(&mut self) {
+        let looked_at = std::mem::replace(&mut self.looked_at, self.tick);
+        self.files.retain(|_, (_, used)| *used > looked_at);
     }
 }

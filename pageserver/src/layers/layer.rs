@@ -1,48 +1,54 @@
-//! One layer file.
+//! Reads one layer file.
 
-use super::{LayerContext, LayerKey, count};
+use super::context::LayerKey;
+use super::{Access, Content, LayerContext, Piece, VERSIONS_PER_TURN, count};
 use crate::page::PageBuf;
 use crate::planted::planted;
 use crate::store::StoreError;
 use ironpage_io::fs::File;
-use ironpage_io::sync::Notify;
-use ironpage_io::{IoBuf, fs};
+use ironpage_io::futures::join;
+use ironpage_io::{IoBuf, fs, yield_now};
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::key::KEY_SIZE;
 use ironpage_layout::layer::filter::{Filter, hash};
 use ironpage_layout::layer::index::{Entry, IndexBlock};
-use ironpage_layout::layer::manifest::{LayerRecord, TimelineRecord};
-use ironpage_layout::layer::{BLOCK_SIZE, Body, Fences, Header, ImageRef, LayerError, block_align_up, run};
+use ironpage_layout::layer::{BLOCK_SIZE, Body, Fences, Header, ImageRef, LayerError, LayerRecord, block_align_up, run, unpack};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::{Key, Lsn, Value};
-use std::cell::{Cell, RefCell};
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// Longest stretch of runs a scan reads at once.
 const SCAN_SPAN_BYTES_MAX: u64 = 1 << 20;
 
-/// A layer file that the manifest names. Nothing is read from the file before it is needed.
-pub struct Layer {
-    path: PathBuf,
-    timeline: Rc<TimelineRecord>,
-    record: LayerRecord,
-    /// `None` until the layer is first used.
-    resident: RefCell<Option<Rc<Resident>>>,
-    /// True while a read loads `resident`, so that other reads wait instead of loading it too.
-    loading: Cell<bool>,
-    loaded: Notify,
+/// A layer file, as one reader uses it. Nothing is read from the file before it is needed.
+#[derive(Clone, Copy)]
+pub struct Layer<'a> {
+    pub context: &'a LayerContext,
+    pub record: &'a LayerRecord,
+    pub access: &'a Access,
 }
 
-/// The parts of a layer that stay in memory after its first use.
-struct Resident {
-    header: Header,
-    fences: Fences,
+/// The parts of a layer that every search in it needs.
+pub(super) struct Resident {
+    pub header: Header,
+    pub fences: Fences,
     filter: Filter,
 }
 
 impl Resident {
+    /// `bytes` are those of the file from the fences on.
+    fn decode(header: Header, bytes: &[u8]) -> Result<Resident, LayerError> {
+        let part = |offset, length| slice(bytes, header.fences, offset, length).unwrap_or_default();
+        let fences = Fences::decode(part(header.fences, header.fences_length()), header.fences, header.fences_crc)?;
+        let filter = Filter::decode(part(header.filter, header.filter_length()), header.filter, header.filter_crc)?;
+        Ok(Resident { header, fences, filter })
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Resident>() + (self.header.fences_length() + self.header.filter_length()) as usize
+    }
+
     /// The only index block that may have the key.
     fn block_of(&self, context: &LayerContext, key: &Wanted) -> Option<u32> {
         if !self.filter.may_hold(key.hash) {
@@ -50,10 +56,6 @@ impl Resident {
             return None;
         }
         self.fences.block_of(&key.encoded)
-    }
-
-    fn entry(&self, number: u32, block: &IoBuf, key: &Wanted) -> Result<Option<Entry>, LayerError> {
-        IndexBlock::trusted(self.header.index_block(number), block)?.find(&key.encoded)
     }
 }
 
@@ -70,70 +72,144 @@ impl Wanted {
     }
 }
 
-/// A version found in a layer or in memory.
-pub struct Piece {
-    pub lsn: Lsn,
-    /// Sequence of the memory layer or layer file in which the version was found. Of two versions with the same LSN, the one with
-    /// the higher sequence is newer.
-    pub sequence: u64,
-    pub content: Content,
-}
+impl Layer<'_> {
+    /// Finds the index entry of `key` without reading from disk. The outer `None` means that this is not possible.
+    pub fn find_in_memory(&self, key: &Wanted) -> Result<Option<Option<Entry>>, StoreError> {
+        let caches = &self.context.caches;
+        let Some(resident) = caches.residents.borrow_mut().get(self.key()) else { return Ok(None) };
+        let Some(number) = resident.block_of(self.context, key) else { return Ok(Some(None)) };
+        let Some(block) = caches.blocks.borrow_mut().get((self.key(), number)) else { return Ok(None) };
+        count(&self.context.counters.index_hits, 1);
+        self.entry(&resident.header, number, &block, key).map(Some)
+    }
 
-/// The value of a version.
-pub enum Content {
-    /// Encoded.
-    Bytes(Vec<u8>),
-    /// A page image not yet read.
-    Image { layer: Rc<Layer>, image: ImageRef },
-    /// A page image.
-    Page(PageBuf),
-}
+    /// Finds the index entry of `key`, if the layer has one.
+    pub async fn find(self, key: &Wanted) -> Result<Option<Entry>, StoreError> {
+        let resident = self.resident().await?;
+        let Some(number) = resident.block_of(self.context, key) else { return Ok(None) };
+        let block = self.index_block(&resident.header, number).await?;
+        self.entry(&resident.header, number, &block, key)
+    }
 
-impl Content {
-    pub fn is_state(&self) -> bool {
-        match self {
-            Content::Bytes(bytes) => Value::encoded_is_state(bytes),
-            Content::Image { .. } | Content::Page(_) => true,
+    /// The versions of an entry within `lsns`, newest first, up to and including the newest state.
+    pub async fn versions(self, entry: Entry, lsns: RangeInclusive<Lsn>) -> Result<Vec<Piece>, StoreError> {
+        let length = u64::from(if entry.state_lsn > *lsns.end() { entry.run_length } else { entry.head_length });
+        let (span, mut page) = match entry.image.filter(|_| lsns.contains(&entry.state_lsn)) {
+            Some(image) if length == 0 => return Ok(vec![self.piece(entry.state_lsn, Content::Page(self.image(image).await?))]),
+            Some(image) => join(self.runs(entry.run, length), self.image(image)).await.map(|(span, page)| (span, Some(page)))?,
+            None => (self.runs(entry.run, length).await?, None),
+        };
+        let mut pieces = Vec::new();
+        for (number, version) in (1..).zip(self.decode(&entry, span.get(entry.run, length).unwrap_or_default())) {
+            let (lsn, body) = version?;
+            if lsns.contains(&lsn) {
+                let content = match (body, page.take_if(|_| body.is_state())) {
+                    (Body::Inline(bytes), _) => Content::Bytes(bytes.to_vec()),
+                    (Body::Packed(packed), _) => Content::Page(self.unpack(packed, entry.run)?),
+                    (Body::Image(_), Some(page)) => Content::Page(page),
+                    (Body::Image(image), None) => Content::Page(self.image(image).await?),
+                };
+                pieces.push(self.piece(lsn, content));
+            }
+            if lsn < *lsns.start() || lsn <= *lsns.end() && body.is_state() {
+                break;
+            }
+            if number % VERSIONS_PER_TURN == 0 {
+                yield_now().await;
+            }
         }
+        Ok(pieces)
     }
-}
 
-impl Layer {
-    pub fn new(directory: &Path, timeline: Rc<TimelineRecord>, record: LayerRecord) -> Layer {
-        Layer {
-            path: directory.join(record.file_name()),
-            timeline,
-            record,
-            resident: RefCell::new(None),
-            loading: Cell::new(false),
-            loaded: Notify::new(),
+    /// The newest version up to `lsn` of each key in the range that has one, in key order. Images are not read: a `ZeroPage`
+    /// stands for each.
+    pub async fn scan(self, keys: &RangeInclusive<Key>, lsn: Lsn) -> Result<Vec<(Key, Piece)>, StoreError> {
+        let resident = self.resident().await?;
+        let mut entries = Vec::new();
+        for number in resident.fences.blocks_of(&keys.start().encode(), &keys.end().encode()) {
+            let block = self.index_block(&resident.header, number).await?;
+            let all = self.entries(&resident.header, number, &block)?;
+            entries.extend(all.into_iter().filter(|entry| keys.contains(&entry.key) && entry.first_lsn <= lsn));
         }
-    }
-
-    pub fn record(&self) -> &LayerRecord {
-        &self.record
-    }
-
-    /// Identifies the layer in the caches. This works because no sequence is used twice in a slot.
-    fn key(&self, context: &LayerContext) -> LayerKey {
-        (context.store, self.record.sequence << 16 | u64::from(self.record.slot.0))
-    }
-
-    fn damaged(&self, source: LayerError) -> StoreError {
-        StoreError::Layer { path: self.path.clone(), source }
-    }
-
-    async fn file(&self, context: &LayerContext) -> Result<Rc<File>, StoreError> {
-        if let Some(file) = context.caches.files.borrow_mut().get(self.key(context)) {
-            return Ok(file);
+        let length = |entry: &Entry| u64::from(if entry.state_lsn > lsn { entry.run_length } else { entry.head_length });
+        let mut found = Vec::new();
+        let mut rest = &entries[..];
+        while let Some(first) = rest.first() {
+            // Runs lie in key order, so neighbouring runs are read together.
+            let end = |entry: &Entry| entry.run + length(entry);
+            let near = |entry: &&Entry| entry.run >= first.run && end(entry) <= first.run + SCAN_SPAN_BYTES_MAX;
+            let (group, behind) = rest.split_at(rest.iter().take_while(near).count().max(1));
+            rest = behind;
+            let span = self.runs(first.run, group.iter().map(end).max().unwrap_or(first.run) - first.run).await?;
+            for entry in group {
+                let mut versions = self.decode(entry, span.get(entry.run, length(entry)).unwrap_or_default());
+                let newest = versions.find(|version| !version.as_ref().is_ok_and(|version| version.0 > lsn));
+                let Some((lsn, body)) = newest.transpose()? else { continue };
+                let mut bytes = Vec::new();
+                match body {
+                    Body::Inline(value) if Value::encoded_image(value).is_none() => bytes.extend_from_slice(value),
+                    _ => Value::ZeroPage.encode(&mut bytes),
+                }
+                found.push((entry.key, self.piece(lsn, Content::Bytes(bytes))));
+            }
         }
-        let file = Rc::new(File::open(&self.path, fs::Options { read: true, direct: true, ..Default::default() }).await?);
-        context.caches.files.borrow_mut().insert(self.key(context), file.clone());
-        Ok(file)
+        Ok(found)
+    }
+
+    /// The next entries after the key `after`, or the first ones: at most those of one index block. Empty at the layer's end.
+    pub async fn entries_after(self, after: Option<Key>) -> Result<Vec<Entry>, StoreError> {
+        let resident = self.resident().await?;
+        let from = after.unwrap_or(Key::MIN).max(self.record.key_from);
+        for number in resident.fences.blocks_of(&from.encode(), &self.record.key_max.encode()) {
+            let block = self.index_block(&resident.header, number).await?;
+            let mut entries = self.entries(&resident.header, number, &block)?;
+            entries.retain(|entry| Some(entry.key) > after);
+            if !entries.is_empty() {
+                return Ok(entries);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Puts the index of a layer that was just written into the caches. `bytes` are those of the file from the index on.
+    pub(super) fn remember(&self, header: Header, bytes: &[u8]) -> Result<(), StoreError> {
+        let (index, rest) = bytes.split_at((header.fences - header.index) as usize);
+        let mut blocks = self.context.caches.blocks.borrow_mut();
+        for (number, block) in (0..).zip(index.chunks(BLOCK_SIZE)) {
+            blocks.insert((self.key(), number), Rc::new(IoBuf::copy_of(block)), BLOCK_SIZE);
+        }
+        self.make_resident(header, rest).map(drop)
+    }
+
+    fn key(&self) -> LayerKey {
+        self.context.key(self.record)
+    }
+
+    pub(super) fn damaged(&self, source: LayerError) -> StoreError {
+        StoreError::Layer { path: self.context.path(self.record), source }
+    }
+
+    pub(super) fn piece(&self, lsn: Lsn, content: Content) -> Piece {
+        Piece { lsn, sequence: self.record.sequence, content }
+    }
+
+    async fn file(&self) -> Result<Rc<File>, StoreError> {
+        let files = &self.context.caches.files;
+        let open = files.borrow_mut().get(self.key());
+        let file = match open {
+            Some(file) => file,
+            None => {
+                let options = fs::Options { read: true, direct: true, ..Default::default() };
+                let file = Rc::new(File::open(self.context.path(self.record), options).await?);
+                files.borrow_mut().insert(self.key(), file.clone());
+                file
+            }
+        };
+        Ok(if file.class() == self.access.class { file } else { Rc::new(file.with_class(self.access.class)) })
     }
 
     /// Reads bytes of the file, in whole blocks. If the file ends too early, the error says that it was cut short.
-    async fn read(&self, context: &LayerContext, what: &'static str, offset: u64, length: u64) -> Result<Span, StoreError> {
+    pub(super) async fn read(&self, what: &'static str, offset: u64, length: u64) -> Result<Span, StoreError> {
         let block = BLOCK_SIZE as u64;
         let start = offset / block * block;
         let end = block_align_up(offset + length);
@@ -141,12 +217,13 @@ impl Layer {
         if end > self.record.file_length {
             return Err(self.damaged(cut(self.record.file_length.saturating_sub(offset))));
         }
-        let file = self.file(context).await?;
+        let file = self.file().await?;
         let mut buf = IoBuf::with_capacity((end - start) as usize);
         buf.set_len((end - start) as usize);
+        count(&self.access.device_reads, 1);
         let (result, mut buf) = file.read_at(buf, start).await;
         let got = result? as u64;
-        count(&context.counters.device_bytes, got);
+        count(&self.context.counters.device_bytes, got);
         if start + got < offset + length {
             return Err(self.damaged(cut((start + got).saturating_sub(offset))));
         }
@@ -154,206 +231,141 @@ impl Layer {
         Ok(Span { buf, start })
     }
 
-    async fn resident(&self, context: &LayerContext) -> Result<Rc<Resident>, StoreError> {
+    async fn runs(&self, offset: u64, length: u64) -> Result<Span, StoreError> {
+        if length == 0 {
+            return Ok(Span::default());
+        }
+        count(&self.context.counters.run_reads, 1);
+        self.read("run", offset, length).await
+    }
+
+    pub(super) async fn resident(&self) -> Result<Rc<Resident>, StoreError> {
+        let caches = &self.context.caches;
         loop {
-            if let Some(resident) = &*self.resident.borrow() {
-                return Ok(resident.clone());
+            if let Some(resident) = caches.residents.borrow_mut().get(self.key()) {
+                return Ok(resident);
             }
-            let loaded = self.loaded.notified();
-            if !self.loading.replace(true) {
+            if !caches.loading.borrow().contains(&self.key()) {
                 break;
             }
-            loaded.await;
+            caches.loaded.notified().await;
         }
-        let _end = EndOfLoading(self);
-        let block = self.read(context, "layer header", 0, BLOCK_SIZE as u64).await?;
-        let damaged = |error| self.damaged(error);
-        let header = self.record.decode_header(&self.timeline, &block.buf).map_err(damaged)?;
-        let (fences_length, filter_length) = (header.fences_length(), header.filter_length());
-        let fences = self.read(context, "fences", header.fences, fences_length).await?;
-        let fences =
-            Fences::decode(fences.get(header.fences, fences_length), header.fences, header.fences_crc).map_err(damaged)?;
-        let filter = self.read(context, "filter", header.filter, filter_length).await?;
-        let filter =
-            Filter::decode(filter.get(header.filter, filter_length), header.filter, header.filter_crc).map_err(damaged)?;
-        let resident = Rc::new(Resident { header, fences, filter });
-        *self.resident.borrow_mut() = Some(resident.clone());
+        // Nobody may wait for a read in the background, which can take long.
+        let _loading = (!self.access.class.is_background()).then(|| Loading::begin(*self));
+        let block = self.read("layer header", 0, BLOCK_SIZE as u64).await?;
+        let header = self.record.decode_header(&self.context.timeline, &block.buf).map_err(|error| self.damaged(error))?;
+        let rest = self.read("fences and filter", header.fences, header.filter + header.filter_length() - header.fences).await?;
+        self.make_resident(header, &rest.buf)
+    }
+
+    fn make_resident(&self, header: Header, bytes: &[u8]) -> Result<Rc<Resident>, StoreError> {
+        let resident = Rc::new(Resident::decode(header, bytes).map_err(|error| self.damaged(error))?);
+        self.context.caches.residents.borrow_mut().insert(self.key(), resident.clone(), resident.bytes());
         Ok(resident)
     }
 
-    async fn index_block(&self, context: &LayerContext, resident: &Resident, number: u32) -> Result<Rc<IoBuf>, StoreError> {
-        let key = (self.key(context), number);
+    async fn index_block(&self, header: &Header, number: u32) -> Result<Rc<IoBuf>, StoreError> {
+        let (context, key) = (self.context, (self.key(), number));
         if let Some(block) = context.caches.blocks.borrow_mut().get(key) {
             count(&context.counters.index_hits, 1);
             return Ok(block);
         }
         count(&context.counters.index_reads, 1);
-        let offset = resident.header.index_block(number);
-        let block = self.read(context, "index block", offset, BLOCK_SIZE as u64).await?.buf;
-        IndexBlock::decode(resident.header.salt(), offset, &block).map_err(|error| self.damaged(error))?;
+        let offset = header.index_block(number);
+        let block = self.read("index block", offset, BLOCK_SIZE as u64).await?.buf;
+        IndexBlock::decode(header.salt(), offset, &block).map_err(|error| self.damaged(error))?;
         let block = Rc::new(block);
-        context.caches.blocks.borrow_mut().insert(key, block.clone());
+        context.caches.blocks.borrow_mut().insert(key, block.clone(), BLOCK_SIZE);
         Ok(block)
     }
 
-    /// Bytes kept in memory while the layer is in use.
-    pub fn resident_bytes(&self) -> u64 {
-        self.resident.borrow().as_ref().map_or(0, |resident| resident.header.fences_length() + resident.header.filter_length())
+    fn entry(&self, header: &Header, number: u32, block: &[u8], key: &Wanted) -> Result<Option<Entry>, StoreError> {
+        let found = IndexBlock::trusted(header.index_block(number), block).and_then(|block| block.find(&key.encoded));
+        found.and_then(|entry| entry.map(|entry| checked(header, entry)).transpose()).map_err(|error| self.damaged(error))
     }
 
-    /// Finds the index entry of `key` without reading from disk. The outer `None` means that this is not possible.
-    pub fn find_in_memory(&self, context: &LayerContext, key: &Wanted) -> Result<Option<Option<Entry>>, StoreError> {
-        let resident = self.resident.borrow();
-        let Some(resident) = &*resident else { return Ok(None) };
-        let Some(number) = resident.block_of(context, key) else { return Ok(Some(None)) };
-        let Some(block) = context.caches.blocks.borrow_mut().get((self.key(context), number)) else { return Ok(None) };
-        count(&context.counters.index_hits, 1);
-        resident.entry(number, &block, key).map(Some).map_err(|error| self.damaged(error))
+    /// The entries of a verified index block, without those that compaction has moved elsewhere.
+    pub(super) fn entries(&self, header: &Header, number: u32, block: &[u8]) -> Result<Vec<Entry>, StoreError> {
+        let block = IndexBlock::trusted(header.index_block(number), block);
+        let entries = block.and_then(|block| block.entries().map(|entry| checked(header, entry?)).collect());
+        let mut entries: Vec<Entry> = entries.map_err(|error| self.damaged(error))?;
+        entries.retain(|entry| entry.key >= self.record.key_from);
+        Ok(entries)
     }
 
-    /// Finds the index entry of `key`, if the layer has one.
-    pub async fn find(&self, context: &LayerContext, key: &Wanted) -> Result<Option<Entry>, StoreError> {
-        let resident = self.resident(context).await?;
-        let Some(number) = resident.block_of(context, key) else { return Ok(None) };
-        let block = self.index_block(context, &resident, number).await?;
-        resident.entry(number, &block, key).map_err(|error| self.damaged(error))
+    /// `bytes` are the entry's run, or the run's head.
+    pub(super) fn decode<'b>(&self, entry: &Entry, bytes: &'b [u8]) -> impl Iterator<Item = Result<(Lsn, Body<'b>), StoreError>> {
+        let salt = self.record.id(&self.context.timeline).salt();
+        run::decode(salt, entry, bytes).map(|version| version.map_err(|error| self.damaged(error)))
     }
 
-    /// The versions that an index entry refers to, newest first: either all of them, or those in the run's head. The image is
-    /// always included.
-    pub async fn versions(self: &Rc<Layer>, context: &LayerContext, entry: &Entry, part: Part) -> Result<Vec<Piece>, StoreError> {
-        let length = match part {
-            Part::Head => entry.head_length,
-            Part::Whole => entry.run_length,
-        };
-        let resident = self.resident(context).await?;
-        if length == 0 {
-            return self.assemble(&resident, entry, &[]);
+    pub(super) fn unpack(&self, packed: &[u8], offset: u64) -> Result<PageBuf, StoreError> {
+        let mut page = PageBuf::zeros();
+        unpack(packed, offset, &mut page).map_err(|error| self.damaged(error))?;
+        Ok(page)
+    }
+
+    /// Reads and checks an image of the image section.
+    async fn image(&self, image: ImageRef) -> Result<PageBuf, StoreError> {
+        count(&self.context.counters.image_reads, 1);
+        // Images are aligned to blocks, so the buffer begins with the image.
+        let mut buf = self.read("page image", image.offset(), image.length()).await?.buf;
+        buf.truncate(image.length() as usize);
+        if image.is_packed() {
+            buf = self.unpack(&buf, image.offset())?.into_buf();
         }
-        count(&context.counters.run_reads, 1);
-        self.check_run(&resident, entry)?;
-        let span = self.read(context, "run", entry.run, u64::from(length)).await?;
-        self.assemble(&resident, entry, span.get(entry.run, u64::from(length)))
-    }
-
-    fn check_run(&self, resident: &Resident, entry: &Entry) -> Result<(), StoreError> {
-        let end = entry.run.checked_add(u64::from(entry.run_length));
-        if entry.run < resident.header.runs || end.is_none_or(|end| end > resident.header.index) {
-            let why = "it points outside the runs";
-            return Err(self.damaged(LayerError::Malformed { what: "index entry", offset: entry.run, why }));
-        }
-        Ok(())
-    }
-
-    /// `bytes` are the run's head, or the whole run.
-    fn assemble(self: &Rc<Layer>, resident: &Resident, entry: &Entry, bytes: &[u8]) -> Result<Vec<Piece>, StoreError> {
-        let key = entry.key.encode();
-        let head_length = (entry.head_length as usize).min(bytes.len());
-        let (head, tail) = bytes.split_at(head_length);
-        let decode = |offset, bytes| run::decode(resident.header.salt(), &key, offset, bytes);
-        let mut versions = decode(entry.run, head).map_err(|error| self.damaged(error))?;
-        versions.extend(entry.image.map(|image| (entry.state_lsn, Body::Image(image))));
-        versions.extend(decode(entry.run + head_length as u64, tail).map_err(|error| self.damaged(error))?);
-        let piece = |(lsn, body)| {
-            let content = match body {
-                Body::Inline(bytes) => Content::Bytes(bytes.to_vec()),
-                Body::Image(image) => Content::Image { layer: self.clone(), image },
-            };
-            Piece { lsn, sequence: self.record.sequence, content }
-        };
-        Ok(versions.into_iter().map(piece).collect())
-    }
-
-    /// Reads and checks a page image.
-    pub async fn image(&self, context: &LayerContext, image: ImageRef) -> Result<PageBuf, StoreError> {
-        count(&context.counters.image_reads, 1);
-        // Images are aligned to blocks, so the buffer contains the page and nothing else.
-        let buf = self.read(context, "page image", image.offset(), PAGE_SIZE as u64).await?.buf;
         let crc = if planted("image-not-checked") {
             crc32c(&buf)
         } else {
             image.check(&buf).map_err(|error| self.damaged(error))?;
             image.crc
         };
-        let why = "it is not 8192 bytes long";
+        let (needed, found) = (PAGE_SIZE as u64, buf.len() as u64);
         PageBuf::of_read(buf, crc)
-            .ok_or_else(|| self.damaged(LayerError::Malformed { what: "page image", offset: image.offset(), why }))
-    }
-
-    /// The newest version up to `lsn` of each key in the range that has one, in key order. Images are not read.
-    pub async fn scan(
-        self: &Rc<Layer>,
-        context: &LayerContext,
-        keys: &RangeInclusive<Key>,
-        lsn: Lsn,
-    ) -> Result<Vec<(Key, Piece)>, StoreError> {
-        let resident = self.resident(context).await?;
-        let mut entries = Vec::new();
-        for number in resident.fences.blocks_of(&keys.start().encode(), &keys.end().encode()) {
-            let block = self.index_block(context, &resident, number).await?;
-            let offset = resident.header.index_block(number);
-            let view = IndexBlock::trusted(offset, &block).map_err(|error| self.damaged(error))?;
-            for entry in view.entries() {
-                let entry = entry.map_err(|error| self.damaged(error))?;
-                if keys.contains(&entry.key) {
-                    self.check_run(&resident, &entry)?;
-                    entries.push(entry);
-                }
-            }
-        }
-        let mut found = Vec::new();
-        let mut rest = &entries[..];
-        while let Some(first) = rest.first() {
-            // Runs lie in key order, so neighbouring runs are read together.
-            let end = |entry: &Entry| entry.run + u64::from(entry.run_length);
-            let near = |entry: &&Entry| entry.run >= first.run && end(entry) <= first.run + SCAN_SPAN_BYTES_MAX;
-            let taken = rest.iter().take_while(near).count().max(1);
-            let (group, behind) = rest.split_at(taken);
-            rest = behind;
-            let last = group.iter().map(end).max().unwrap_or(first.run);
-            let span = match last - first.run {
-                0 => Span { buf: IoBuf::default(), start: first.run },
-                length => {
-                    count(&context.counters.run_reads, 1);
-                    self.read(context, "runs", first.run, length).await?
-                }
-            };
-            for entry in group {
-                let pieces = self.assemble(&resident, entry, span.get(entry.run, u64::from(entry.run_length)))?;
-                found.extend(pieces.into_iter().find(|piece| piece.lsn <= lsn).map(|piece| (entry.key, piece)));
-            }
-        }
-        Ok(found)
+            .ok_or_else(|| self.damaged(LayerError::Truncated { what: "page image", offset: image.offset(), needed, found }))
     }
 }
 
-/// Ends a load, whether it succeeded or not, so that other reads can load.
-struct EndOfLoading<'a>(&'a Layer);
+fn checked(header: &Header, entry: Entry) -> Result<Entry, LayerError> {
+    let end = entry.run.checked_add(u64::from(entry.run_length));
+    if entry.run < header.runs || end.is_none_or(|end| end > header.index) {
+        return Err(LayerError::Malformed { what: "index entry", offset: entry.run, why: "it points outside the runs" });
+    }
+    Ok(entry)
+}
 
-impl Drop for EndOfLoading<'_> {
+/// Makes other reads of the layer wait until this is dropped, whether the load succeeded or not.
+struct Loading<'a>(Layer<'a>);
+
+impl Loading<'_> {
+    fn begin(layer: Layer<'_>) -> Loading<'_> {
+        layer.context.caches.loading.borrow_mut().insert(layer.key());
+        Loading(layer)
+    }
+}
+
+impl Drop for Loading<'_> {
     fn drop(&mut self) {
-        self.0.loading.set(false);
-        self.0.loaded.notify_all();
+        self.0.context.caches.loading.borrow_mut().remove(&self.0.key());
+        self.0.context.caches.loaded.notify_all();
     }
-}
-
-/// How much of a run is read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
-    Head,
-    Whole,
 }
 
 /// Bytes of a file from `start` on.
-struct Span {
+#[derive(Default)]
+pub(super) struct Span {
     buf: IoBuf,
     start: u64,
 }
 
 impl Span {
-    /// Empty if the span does not contain the whole range. This cannot happen, because `read` has checked the length.
-    fn get(&self, offset: u64, length: u64) -> &[u8] {
-        let from = offset.saturating_sub(self.start) as usize;
-        self.buf.get(from..from + length as usize).unwrap_or(&[])
+    /// `None` unless the span contains the whole range.
+    pub fn get(&self, offset: u64, length: u64) -> Option<&[u8]> {
+        slice(&self.buf, self.start, offset, length)
     }
+}
+
+/// A part of `bytes`, which lie at `start` of their file.
+fn slice(bytes: &[u8], start: u64, offset: u64, length: u64) -> Option<&[u8]> {
+    bytes.get(offset.checked_sub(start)? as usize..)?.get(..length as usize)
 }

@@ -1,120 +1,94 @@
-//! Writes a slot's part of a memory layer as a layer file.
+//! Writes one layer file.
 
-use crate::memory::MemoryLayer;
+use super::{Access, Layer, LayerContext, VERSIONS_PER_TURN};
 use crate::store::StoreError;
 use ironpage_io::fs::{self, File};
 use ironpage_io::sched::Class;
 use ironpage_io::{IoBuf, yield_now};
-use ironpage_layout::layer::{BLOCK_SIZE, Body, Encoder, Header, ImageRef, LayerId};
-use ironpage_layout::rel::PAGE_SIZE;
+use ironpage_layout::layer::{BLOCK_SIZE, Encoder, LayerRecord, Role};
 use ironpage_layout::{Key, Lsn, Value};
-use std::borrow::Cow;
 use std::path::Path;
 
-/// Bytes of one write. Only one write is in flight at a time, so that reads stay fast during a flush.
+/// Bytes of one write. Only one write is in flight at a time, so that reads stay fast meanwhile.
 const WRITE_BYTES: usize = 256 << 10;
-/// Number of keys after which other tasks get a turn.
-const KEYS_PER_TURN: usize = 4096;
-/// Number of keys whose versions are fetched together. With the usual dozen versions each, they fit into a core's cache.
-const KEYS_FETCHED: usize = 64;
+/// A value costs about as much time as another version for each so many bytes.
+const BYTES_PER_VERSION: usize = 128;
 
-/// Writes the versions that `memory` has of `keys` to a new file at `path`, as the layer `id`. The keys must be in order. The
-/// caller must flush the file and its directory.
-pub async fn write_layer(path: &Path, id: LayerId, memory: &MemoryLayer, keys: &[Key]) -> Result<(File, Header), StoreError> {
-    let options = fs::Options { write: true, create_new: true, direct: true, class: Class::Flush, ..fs::Options::default() };
-    let mut sink = Sink { file: File::open(path, options).await?, position: BLOCK_SIZE as u64, pending: Vec::new() };
-    let mut encoder = Encoder::new(id);
+/// A layer file that is being written.
+pub struct LayerWriter {
+    sink: Sink,
+    encoder: Encoder,
+    /// Blocks of the image section that are not written yet.
+    images: Vec<u8>,
+    /// Work since other tasks last had a turn, in versions.
+    work: usize,
+}
 
-    let mut images: Vec<ImageRef> = Vec::new();
-    for turn in keys.chunks(KEYS_PER_TURN) {
-        for keys in turn.chunks(KEYS_FETCHED) {
-            memory.fetch(keys);
-            for key in keys {
-                for (_, bytes) in visible_versions(memory, key) {
-                    if let Some(page) = page_of(bytes) {
-                        images.push(encoder.image(page, &mut sink.pending));
-                    }
-                }
-                sink.write_full_pieces().await?;
+impl LayerWriter {
+    pub async fn create(path: &Path, encoder: Encoder, class: Class) -> Result<LayerWriter, StoreError> {
+        let options = fs::Options { write: true, create_new: true, direct: true, class, ..fs::Options::default() };
+        let sink = Sink { file: File::open(path, options).await?, position: BLOCK_SIZE as u64 };
+        Ok(LayerWriter { sink, encoder, images: Vec::new(), work: 0 })
+    }
+
+    /// About how long the file would be if it were finished now.
+    pub fn bytes(&self) -> u64 {
+        self.encoder.bytes()
+    }
+
+    /// Adds the next key with its versions, newest first. Leaves out those that no read can see, because a newer state has the
+    /// same LSN.
+    pub async fn put(&mut self, key: Key, versions: impl Iterator<Item = (Lsn, &[u8])>) -> Result<(), StoreError> {
+        let mut state = None;
+        for (lsn, value) in versions {
+            if state == Some(lsn) {
+                continue;
+            }
+            state = Value::encoded_is_state(value).then_some(lsn);
+            self.encoder.version(key, lsn, value, &mut self.images);
+            self.work += 1 + value.len() / BYTES_PER_VERSION;
+            if self.work >= VERSIONS_PER_TURN {
+                self.work = 0;
+                yield_now().await;
             }
         }
-        yield_now().await;
-    }
-    let mut images = images.into_iter();
-    for turn in keys.chunks(KEYS_PER_TURN) {
-        for keys in turn.chunks(KEYS_FETCHED) {
-            memory.fetch(keys);
-            for key in keys {
-                let versions = visible_versions(memory, key).map(|(lsn, bytes)| match page_of(bytes) {
-                    Some(_) => (lsn, Body::Image(images.next().expect("both passes see the same versions"))),
-                    None => (lsn, Body::Inline(bytes)),
-                });
-                encoder.key(*key, versions, &mut sink.pending);
-                sink.write_full_pieces().await?;
-            }
+        if self.images.len() >= WRITE_BYTES {
+            self.sink.write(&self.images[..WRITE_BYTES]).await?;
+            self.images.drain(..WRITE_BYTES);
         }
-        yield_now().await;
+        Ok(())
     }
-    let header = encoder.finish(&mut sink.pending);
-    sink.write_rest().await?;
-    assert_eq!(sink.position, header.file_length, "all of the layer was written");
-    let (result, _) = sink.file.write_all_at(IoBuf::copy_of(&header.encode()), 0).await;
-    result?;
-    Ok((sink.file, header))
-}
 
-/// Versions of a key, newest first, without those that no read can see because a newer state has the same LSN.
-fn visible_versions<'a>(memory: &'a MemoryLayer, key: &Key) -> impl Iterator<Item = (Lsn, &'a [u8])> {
-    let mut state = None;
-    memory.versions(key).filter(move |(lsn, bytes)| {
-        let visible = state != Some(*lsn);
-        if visible && Value::encoded_is_state(bytes) {
-            state = Some(*lsn);
+    /// Writes the rest. The caller must give the file the name in its record, and flush it and its directory.
+    pub async fn finish(mut self, context: &LayerContext, role: Role) -> Result<(File, LayerRecord), StoreError> {
+        let (header, rest) = self.encoder.finish();
+        self.sink.write(&self.images).await?;
+        self.sink.write(&rest).await?;
+        assert_eq!(self.sink.position, header.file_length, "all of the layer was written");
+        self.sink.file.write_all_at(IoBuf::copy_of(&header.encode()), 0).await.0?;
+        let record = LayerRecord::of(&header, role);
+        // Otherwise each flush and compaction would double the device reads of the page reads after it.
+        if record.tier().is_some() {
+            let layer = Layer { context, record: &record, access: &Access::default() };
+            layer.remember(header, &rest[(header.index - header.runs) as usize..])?;
         }
-        visible
-    })
-}
-
-/// The page, if the encoded value is an image.
-fn page_of(bytes: &[u8]) -> Option<&[u8]> {
-    if bytes.len() != 1 + PAGE_SIZE {
-        return None;
-    }
-    match Value::decode(bytes) {
-        Ok(Value::Image(Cow::Borrowed(page))) => Some(page),
-        _ => None,
+        Ok((self.sink.file, record))
     }
 }
 
-/// Writes bytes to the file in large pieces.
+/// Appends to a file.
 struct Sink {
     file: File,
-    /// Offset of the first pending byte.
     position: u64,
-    pending: Vec<u8>,
 }
 
 impl Sink {
-    async fn write_full_pieces(&mut self) -> Result<(), StoreError> {
-        if self.pending.len() < WRITE_BYTES {
-            return Ok(());
-        }
-        let full = self.pending.len() - self.pending.len() % WRITE_BYTES;
-        self.write(full).await
-    }
-
-    /// Writes all pending bytes, which must be a whole number of blocks.
-    async fn write_rest(&mut self) -> Result<(), StoreError> {
-        self.write(self.pending.len()).await
-    }
-
-    async fn write(&mut self, length: usize) -> Result<(), StoreError> {
-        for piece in self.pending[..length].chunks(WRITE_BYTES) {
-            let (result, _) = self.file.write_all_at(IoBuf::copy_of(piece), self.position).await;
-            result?;
+    /// `bytes` must be a whole number of blocks.
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+        for piece in bytes.chunks(WRITE_BYTES) {
+            self.file.write_all_at(IoBuf::copy_of(piece), self.position).await.0?;
             self.position += piece.len() as u64;
         }
-        self.pending.drain(..length);
         Ok(())
     }
 }

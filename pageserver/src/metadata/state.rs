@@ -181,6 +181,11 @@ impl State {
                 if let Some(what) = forbidden(&old, branch) {
                     return fixed(what);
                 }
+                let deleted =
+                    old.ancestor.and_then(|id| self.branch(tenant, id)).filter(|above| above.state == BranchState::Deleting);
+                if old.ancestor != branch.ancestor && deleted.is_none_or(|deleted| deleted.ancestor != branch.ancestor) {
+                    return fixed("its ancestor");
+                }
                 self.leave_parents(&old);
             }
             None => {
@@ -226,11 +231,12 @@ impl State {
         }
     }
 
-    /// A branch's ancestor must exist as long as the branch does. They can be deleted together.
+    /// A branch's ancestor must exist as long as the branch does. It may be deleted, but then gets no new branches.
     fn check_ancestor(&self, branch: &BranchRecord) -> Result<(), Invalid> {
         let Some(ancestor) = branch.ancestor else { return Ok(()) };
         match self.branch(branch.tenant, ancestor) {
             Some(above) if branch.state == BranchState::Deleting || above.state == BranchState::Active => Ok(()),
+            Some(above) if (branch.state, above.state) == (BranchState::Active, BranchState::Deleting) => Ok(()),
             _ => Err(Invalid::NoAncestor { timeline: branch.timeline, ancestor }),
         }
     }
@@ -239,8 +245,8 @@ impl State {
         if branch.state != BranchState::Deleting {
             return Ok(());
         }
-        let staying = self.readers(branch.tenant, branch.timeline).filter(|child| child.state != BranchState::Deleting);
-        match names(staying) {
+        let unfinished = self.readers(branch.tenant, branch.timeline).filter(|child| child.state == BranchState::Creating);
+        match names(unfinished) {
             None => Ok(()),
             Some(children) => Err(Invalid::HasChildren { name: branch.name.clone(), children }),
         }
@@ -272,7 +278,6 @@ fn forbidden(old: &BranchRecord, new: &BranchRecord) -> Option<&'static str> {
     );
     [
         ("its state", !is_forward),
-        ("its ancestor", old.ancestor != new.ancestor),
         ("its start", old.state != Creating && (old.start_lsn, old.prev_record_lsn) != (new.start_lsn, new.prev_record_lsn)),
         ("the server it belongs to", (old.system_id, old.postgres_version) != (new.system_id, new.postgres_version)),
         ("the list of its safekeepers", !old.safekeepers.iter().all(|member| new.safekeepers.contains(member))),

@@ -4,6 +4,7 @@
 //! by the redo worker, everything else here.
 
 mod error;
+mod fold;
 mod rebuild;
 
 pub use error::ReconstructError;

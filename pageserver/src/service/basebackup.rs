@@ -65,6 +65,7 @@ pub async fn send(
             format!("timeline {} is at {last}; a base backup at {lsn} is not possible, only one at {last} is", timeline.id());
         return Err(Refused::Request(refusal(ErrorCode::OutOfRange, text)));
     }
+    let _pin = timeline.store().pin(lsn).map_err(failed)?;
     let Plan { items, keys, files, forks } = plan(timeline, lsn, request.flags.get()).map_err(Refused::Request)?;
     let prev_record_lsn = timeline.store().prev_record_lsn();
     let mut sender = Sender { writer, id, term: timeline.term(), items: 0 };

@@ -62,6 +62,7 @@ impl From<ReconstructError> for Failure {
         let code = match &error {
             ReconstructError::Deleted { .. } => ErrorCode::NotFound,
             ReconstructError::Store(StoreError::AncestorBehind { .. }) => ErrorCode::Unavailable,
+            ReconstructError::Store(StoreError::Collected { .. }) => ErrorCode::OutOfRange,
             ReconstructError::Store(_) => ErrorCode::Storage,
             ReconstructError::Worker(WorkerError::Stopped) => ErrorCode::Unavailable,
             _ => ErrorCode::Corrupt,
@@ -76,7 +77,7 @@ impl From<TimelineError> for Failure {
             TimelineError::Exists { .. } => ErrorCode::Exists,
             TimelineError::Busy { .. } => ErrorCode::Unavailable,
             TimelineError::NotFound { .. } => ErrorCode::NotFound,
-            TimelineError::OutOfRange { .. } => ErrorCode::OutOfRange,
+            TimelineError::OutOfRange { .. } | TimelineError::Store(StoreError::Collected { .. }) => ErrorCode::OutOfRange,
             TimelineError::HasChildren { .. } => ErrorCode::Refused,
             TimelineError::Damaged { .. } => ErrorCode::Corrupt,
             TimelineError::Unavailable { .. } => ErrorCode::Unavailable,

@@ -116,7 +116,7 @@ impl Service {
     /// The timeline that a hello names, if the client belongs to the same cluster and major version.
     fn timeline_of(&self, hello: &Hello) -> Result<Rc<Timeline>, Failure> {
         let found = self.shared.branches.timelines().get(hello.tenant, hello.timeline);
-        let timeline = found.ok_or_else(|| {
+        let timeline = found.filter(|timeline| !timeline.is_deleted()).ok_or_else(|| {
             let text = format!("no timeline {} of tenant {} on pageserver {}", hello.timeline, hello.tenant, self.shared.node);
             refusal(ErrorCode::NotFound, text)
         })?;

@@ -4,6 +4,8 @@ use super::Service;
 use super::error::{Failure, refusal};
 use super::lanes::Lanes;
 use crate::page::PageBuf;
+use crate::reconstruct::ReconstructError;
+use crate::store::Pin;
 use crate::timeline::Timeline;
 use ironpage_daemon::frames::{Accepted, FrameError, FrameReader, FrameWriter};
 use ironpage_daemon::{debug, warn};
@@ -43,7 +45,7 @@ pub async fn serve(service: &Service, timeline: Rc<Timeline>, accepted: Accepted
         let (service, timeline, writer) = (service.clone(), timeline.clone(), writer.clone());
         async move |asked| answer(&service, &timeline, &writer, asked).await
     });
-    let Err(error) = take_requests(&mut reader, &mut lanes).await;
+    let Err(error) = take_requests(&timeline, &mut reader, &mut lanes).await;
     let last_words = async {
         if let Some(reply) = error.reply() {
             let _ = writer.send_error(0, timeline.term(), &reply).await;
@@ -58,9 +60,12 @@ pub async fn serve(service: &Service, timeline: Rc<Timeline>, accepted: Accepted
 }
 
 async fn take_requests<A: AsyncFn(Asked) + 'static>(
+    timeline: &Timeline,
     reader: &mut FrameReader,
     lanes: &mut Lanes<Asked, A>,
 ) -> Result<Infallible, FrameError> {
+    // A connection keeps the last LSN that it named, so a reader of the past can take longer than the history window.
+    let mut _kept: Option<Pin> = None;
     loop {
         lanes.ready().await;
         let frame = reader.expect(&[Kind::GetPages, Kind::IngestStatus], "GetPages or IngestStatus").await?;
@@ -68,6 +73,12 @@ async fn take_requests<A: AsyncFn(Asked) + 'static>(
             Kind::GetPages => Request::Pages(GetPages::decode(frame.payload)),
             _ => Request::Status(IngestStatus::decode(frame.payload)),
         };
+        if let Request::Pages(Ok(request)) = &request
+            && (1..=timeline.store().last_record_lsn().0).contains(&request.request_lsn.get())
+            && let Ok(pin) = timeline.store().pin(Lsn(request.request_lsn.get()))
+        {
+            _kept = Some(pin);
+        }
         lanes.give(Asked { id: frame.header.request_id, term: frame.header.term, request });
     }
 }
@@ -174,6 +185,7 @@ impl Service {
         let last = timeline.wait_for(wanted.not_modified_since.max(timeline.record().readable_lsn), wanted.wait).await?;
         // If the requested LSN is beyond the last record, the endpoint vouches that the pages did not change in between.
         let lsn = wanted.lsn.unwrap_or(last).min(last);
+        let _pin = timeline.store().pin(lsn).map_err(ReconstructError::from)?;
         let fork = Rc::new(timeline.fork(wanted.rel, wanted.fork, lsn).await?);
         let pages = if wanted.count == 1 {
             vec![timeline.page(&fork, BlockNumber(wanted.first)).await?]

@@ -33,6 +33,7 @@ impl Service {
         .map(|(name, value)| (name.to_string(), value))
         .into();
         counters.extend(ironpage_io::metrics::snapshot().counters());
+        counters.extend(self.shared.branches.timelines().caches().counters().map(|(name, value)| (name.to_string(), value)));
         let mut timelines = Vec::new();
         for timeline in self.shared.branches.timelines().all() {
             let (store, record) = (timeline.store(), timeline.record());
@@ -51,6 +52,9 @@ impl Service {
             let sums = sums.map(|(name, value)| (name.to_string(), value));
             for (name, value) in store.counters().into_iter().chain(sums) {
                 *counters.entry(name).or_default() += value;
+            }
+            if timeline.is_deleted() {
+                continue;
             }
             timelines.push(TimelineStatus {
                 tenant: record.tenant,

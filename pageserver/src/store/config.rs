@@ -12,6 +12,14 @@ pub struct StoreConfig {
     pub memory_age_max: Duration,
     /// Bytes of the cache of index blocks. Stores that share their limits have one cache.
     pub index_cache_bytes_max: usize,
+    /// Bytes of the cache of fences and filters, which is shared in the same way. A terabyte of pages has about 200 MiB of them.
+    pub filter_cache_bytes_max: usize,
+    /// The usual length of a full layer file. One step of compaction writes about one such file.
+    pub file_bytes: u64,
+    /// With fewer free bytes on the disk, history is dropped early. `None` means a twentieth of the disk, but at most 5 GiB.
+    pub free_bytes_min: Option<u64>,
+    /// Time between two rounds of looking for background work.
+    pub upkeep_period: Duration,
     /// Maximum number of open layer files. Stores that share their limits have this many together.
     pub open_files_max: usize,
     /// Where the store reports that it cannot flush. The daemon's status shows this.
@@ -24,6 +32,10 @@ impl Default for StoreConfig {
             memory_bytes_max: 256 << 20,
             memory_age_max: Duration::from_secs(600),
             index_cache_bytes_max: 64 << 20,
+            filter_cache_bytes_max: 256 << 20,
+            file_bytes: 32 << 20,
+            free_bytes_min: None,
+            upkeep_period: Duration::from_secs(1),
             open_files_max: 2048,
             troubles: Troubles::default(),
         }

@@ -1,4 +1,4 @@
-//! A flush that failed and is tried again.
+//! A flush, compaction or collection that failed and is tried again.
 
 use super::StoreError;
 use ironpage_daemon::troubles::{Ongoing, Troubles};
@@ -6,12 +6,12 @@ use ironpage_io::time::{Instant, now};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Pause after a failed flush, doubled after each further failure up to the maximum. Attempts must be rare, because each may fill
+/// Pause after a failure, doubled after each further failure up to the maximum. Attempts must be rare, because each may fill
 /// the rest of the disk for a moment.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// Exists from a failed flush until one succeeds.
+/// Exists from a failure until an attempt succeeds.
 pub struct Delay {
     reason: Rc<StoreError>,
     since: Instant,
@@ -26,6 +26,7 @@ impl Delay {
     pub fn after(before: Option<Delay>, reason: StoreError, troubles: &Troubles) -> Delay {
         let trouble = match &reason {
             StoreError::Io(error) => troubles.begin_with_disk(error),
+            StoreError::Layer { .. } => troubles.begin("a layer file is damaged"),
             _ => troubles.begin("disk fails"),
         };
         let pause = before.as_ref().map_or(RETRY_MIN, |before| (before.pause * 2).min(RETRY_MAX));
@@ -40,6 +41,10 @@ impl Delay {
     /// Time until the next attempt.
     pub fn left(&self) -> Duration {
         self.retry_at.saturating_duration_since(now())
+    }
+
+    pub fn reason(&self) -> &StoreError {
+        &self.reason
     }
 
     pub fn error(&self) -> StoreError {

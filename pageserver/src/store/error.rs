@@ -25,6 +25,10 @@ pub enum StoreError {
     /// Occurs after a restart, until the ancestor has ingested its WAL again.
     #[error("timeline {ancestor} is ingested up to {last}, its branch {timeline} needs it up to {needed}")]
     AncestorBehind { timeline: TimelineId, ancestor: TimelineId, last: Lsn, needed: Lsn },
+    #[error(
+        "timeline {timeline} no longer has its state at {lsn}: its history reaches from {first} to {last}. `ironpage tenant set NAME --history DURATION` keeps more from now on"
+    )]
+    Collected { timeline: TimelineId, lsn: Lsn, first: Lsn, last: Lsn },
     #[error("the store is closed: its timeline is being deleted")]
     Closed,
     #[error(transparent)]

@@ -1,20 +1,18 @@
 //! Flushes values from memory to layer files: freezes memory layers, writes them, and names the files in the manifest.
 
+use super::new_files::{NewFiles, Output};
+use super::publish::Change;
 use super::{Delay, Frozen, Inner, State, Store, StoreError};
-use crate::layers::{Layer, count, write_layer};
+use crate::layers::{SlotId, count};
 use crate::memory::MemoryLayer;
 use crate::planted::planted;
 use ironpage_daemon::{error, info};
-use ironpage_io::fs::{self, File, Options};
-use ironpage_io::futures::{join, try_join_all};
 use ironpage_io::sched::Class;
-use ironpage_io::{IoBuf, IoError, sync::Notify, time, yield_now};
-use ironpage_layout::layer::manifest::{LayerRecord, Manifest, TimelineRecord};
-use ironpage_layout::layer::{LayerId, slot_of};
+use ironpage_io::{sync::Notify, time, yield_now};
+use ironpage_layout::layer::{Role, Tier, slot_of};
 use ironpage_layout::{Key, KeyKind, Slot};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -22,6 +20,10 @@ use std::time::Duration;
 pub(super) const FROZEN_MAX: usize = 2;
 /// Number of keys that are sorted before other tasks get a turn.
 const SORTED_PER_TURN: usize = 16 << 10;
+/// Number of keys whose versions are fetched together. With the usual dozen versions each, they fit into a core's cache.
+const KEYS_FETCHED: usize = 64;
+/// How often the flusher looks whether files that wait for their removal can go.
+const REMOVAL_PERIOD: Duration = Duration::from_secs(1);
 /// How long the flusher waits if nothing is getting old.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
@@ -109,6 +111,15 @@ impl Store {
         }
     }
 
+    /// Begins a flush if the oldest change in memory is at least this old.
+    pub fn flush_if_older(&self, age: Duration) {
+        {
+            let state = &mut *self.inner.state.borrow_mut();
+            state.freeze_wanted |= state.frozen.is_empty() && state.changed_at.is_some_and(|changed| changed.elapsed() >= age);
+        }
+        self.freeze_if_due();
+    }
+
     /// Waits until there is room for more values, which takes no time unless flushes lag behind. To be called between records.
     /// Fails if the store cannot flush any more. On a full disk this waits until there is room, except for a store without a
     /// manifest, which belongs to a new branch or an import. Such a store gets [`StoreError::Delayed`], so that its caller can
@@ -168,17 +179,17 @@ impl Store {
         }
     }
 
-    /// Ends all flushing: no file of the store is written once this has returned. Reads still work.
+    /// Ends all flushing and compaction: no file of the store is written once this has returned. Reads still work.
     pub async fn close(&self) {
         {
             let state = &mut *self.inner.state.borrow_mut();
             state.failure.get_or_insert(StoreError::Closed);
-            state.delay = None;
+            (state.delay, state.collection_delay, state.compaction) = Default::default();
         }
         self.inner.changed.notify_all();
         loop {
             let notified = self.inner.changed.notified();
-            if !self.inner.state.borrow().flushing {
+            if self.inner.writers.get() == 0 {
                 return;
             }
             notified.await;
@@ -188,10 +199,11 @@ impl Store {
     /// Writes the oldest frozen layer and publishes it. After a failure the layer stays in memory, and the next attempt writes
     /// new files. There is no next attempt if the manifest on disk may be the old or the new one: that poisons the store.
     async fn flush_oldest(&self, frozen: Rc<Frozen>) {
-        self.inner.state.borrow_mut().flushing = true;
         let result = self.write_and_publish(&frozen).await;
+        if result.is_err() {
+            self.remove_unused_files().await;
+        }
         let state = &mut *self.inner.state.borrow_mut();
-        state.flushing = false;
         match result {
             Ok(()) => {
                 state.frozen.pop_front();
@@ -205,7 +217,7 @@ impl Store {
                 }
             }
             Err(_) if state.failure.is_some() => {}
-            Err(Unflushed::Unchanged(error)) if !matches!(error, StoreError::Io(IoError::Poisoned { .. })) => {
+            Err(error) => {
                 state.flush_failures += 1;
                 if state.delay.is_none() {
                     error!(
@@ -216,195 +228,48 @@ impl Store {
                 }
                 state.delay = Some(Delay::after(state.delay.take(), error, &self.inner.config.troubles));
             }
-            Err(Unflushed::Unchanged(error) | Unflushed::Unknown(error)) => {
-                state.delay = Some(Delay::after(state.delay.take(), error.clone(), &self.inner.config.troubles));
-                state.failure = Some(StoreError::Poisoned { reason: Rc::new(error) });
-            }
         }
     }
 
-    async fn write_and_publish(&self, frozen: &Frozen) -> Result<(), Unflushed> {
-        let inner = &*self.inner;
-        self.remove_strays().await;
-        let sequence = {
-            let state = &mut *inner.state.borrow_mut();
-            state.next_sequence += 1;
-            state.next_sequence - 1
-        };
-        let mut keys = sorted_keys(&frozen.memory, inner.slot_bits).await;
+    async fn write_and_publish(&self, frozen: &Frozen) -> Result<(), StoreError> {
+        let bits = self.inner.slot_bits;
+        let mut files = NewFiles::new(self, Class::Flush);
+        let mut keys = sorted_keys(&frozen.memory, bits).await;
         if planted("flush-loses-a-key") {
             keys.retain(|(_, key)| key.kind != KeyKind::Page || key.block != 1);
         }
-        let mut files = Vec::new();
-        let mut records = Vec::new();
-        let mut written = Ok(());
+        let role = Role::Fresh(Tier::of_flush(self.inner.state.borrow().next_sequence));
         for part in keys.chunk_by(|a, b| a.0 == b.0) {
-            written = self.write_part(frozen, sequence, part, &mut records).await.map(|file| files.extend(file));
-            if written.is_err() {
-                break;
+            let mut output = Output::new(SlotId { bits, slot: part[0].0 }, role);
+            for some in part.chunks(KEYS_FETCHED) {
+                let some: Vec<Key> = some.iter().map(|(_, key)| *key).collect();
+                frozen.memory.fetch(&some);
+                for key in &some {
+                    files.put(&mut output, *key, frozen.memory.versions(key)).await?;
+                }
             }
+            files.finish(&mut output).await?;
         }
-        if written.is_ok() {
-            written = self.make_durable(files).await;
-        }
-        if let Err(error) = written {
-            self.remove_unnamed(&records).await;
-            return Err(Unflushed::Unchanged(error));
-        }
-
-        let manifest = {
-            let state = inner.state.borrow();
-            state.publish.then(|| Manifest {
-                timeline: TimelineRecord { readable_lsn: inner.readable_lsn.get(), ..(*inner.timeline).clone() },
-                slot_bits: inner.slot_bits,
-                disk_consistent_lsn: if planted("manifest-claims-too-much") {
-                    state.last_record_lsn
-                } else {
-                    frozen.last_record_lsn
-                },
-                prev_record_lsn: if planted("manifest-claims-too-much") { state.prev_record_lsn } else { frozen.prev_record_lsn },
-                next_sequence: sequence + 1,
-                layers: state.layers.all().map(|layer| *layer.record()).chain(records.iter().copied()).collect(),
-            })
-        };
-        if let Some(manifest) = &manifest
-            && let Err(unflushed) = write_manifest(&inner.manifest_path, &manifest.encode()).await
-        {
-            // The new files must stay if the manifest on disk may name them.
-            if matches!(unflushed, Unflushed::Unchanged(_)) {
-                self.remove_unnamed(&records).await;
-            }
-            return Err(unflushed);
-        }
-        let state = &mut *inner.state.borrow_mut();
-        for record in records {
-            count(&inner.counters.layer_bytes_written, record.file_length);
-            state.layers.add(Layer::new(&inner.layers_dir, inner.timeline.clone(), record));
-        }
-        if let Some(manifest) = manifest {
-            state.published = true;
-            state.disk_consistent_lsn = manifest.disk_consistent_lsn;
-        }
-        Ok(())
-    }
-
-    /// Removes the layers of a failed flush, which no manifest names.
-    async fn remove_unnamed(&self, records: &[LayerRecord]) {
-        for path in records.iter().map(|record| self.inner.layers_dir.join(record.file_name())) {
-            self.remove_stray(path).await;
-        }
-    }
-
-    /// Removes a file of a failed flush. If that fails, the next flush tries again.
-    async fn remove_stray(&self, path: PathBuf) {
-        if let Err(error) = fs::remove_file(&path).await
-            && !error.is_not_found()
-        {
-            self.inner.state.borrow_mut().strays.push(path);
-        }
-    }
-
-    async fn remove_strays(&self) {
-        let strays = std::mem::take(&mut self.inner.state.borrow_mut().strays);
-        for path in strays {
-            self.remove_stray(path).await;
-        }
-    }
-
-    /// Flushes new layers, and all directory entries up to the timeline's own, at the same time. A journalling file system then
-    /// makes a single commit of them, and a request for a new branch waits for every commit. The timeline's own directory is
-    /// flushed together with the manifest.
-    async fn make_durable(&self, files: Vec<File>) -> Result<(), StoreError> {
-        let inner = &*self.inner;
-        let mut dirs: Vec<&Path> = Vec::new();
-        if !files.is_empty() {
-            dirs.push(&inner.layers_dir);
-        }
-        if planted("layer-not-flushed") {
-            return Ok(());
-        }
-        let is_new = !inner.state.borrow().published;
-        let timelines = inner.manifest_path.parent().and_then(Path::parent);
-        dirs.extend(timelines.filter(|dir| is_new && !dir.as_os_str().is_empty()));
-        join(try_join_all(files.iter().map(File::sync_data)), try_join_all(dirs.into_iter().map(fs::sync_dir))).await?;
-        Ok(())
-    }
-
-    /// Writes the layer of one slot, and adds its record to `records`. If this fails, the file is removed. The caller must flush
-    /// the file.
-    async fn write_part(
-        &self,
-        frozen: &Frozen,
-        sequence: u64,
-        part: &[(Slot, Key)],
-        records: &mut Vec<LayerRecord>,
-    ) -> Result<Option<File>, StoreError> {
-        let inner = &*self.inner;
-        let Some((slot, _)) = part.first() else { return Ok(None) };
-        let keys: Vec<Key> = part.iter().map(|(_, key)| *key).collect();
-        let id = LayerId { tenant: inner.timeline.tenant, timeline: inner.timeline.timeline, slot: *slot, sequence };
-        // The final name contains facts that are only known once the layer is written, so the file is renamed at the end.
-        let temporary = inner.layers_dir.join(format!("{:04x}-{sequence:08x}.tmp", slot.0));
-        let result = async {
-            let (file, header) = write_layer(&temporary, id, &frozen.memory, &keys).await?;
-            let record = LayerRecord::of(&header);
-            fs::rename(&temporary, inner.layers_dir.join(record.file_name())).await?;
-            Ok((file, record))
-        };
-        match result.await {
-            Ok((file, record)) => {
-                records.push(record);
-                Ok(Some(file))
-            }
-            Err(error) => {
-                self.remove_stray(temporary).await;
-                Err(error)
-            }
-        }
+        self.publish(files, Change { flushed: Some((frozen.last_record_lsn, frozen.prev_record_lsn)), ..Change::default() }).await
     }
 }
 
-/// Why a flush failed.
-enum Unflushed {
-    /// The manifest on disk is still the old one.
-    Unchanged(StoreError),
-    /// The manifest on disk is the old or the new one.
-    Unknown(StoreError),
-}
-
-async fn write_manifest(path: &Path, bytes: &[u8]) -> Result<(), Unflushed> {
-    let unknown = |error: IoError| Unflushed::Unknown(error.into());
-    let options = Options { write: true, create: true, truncate: true, ..Options::default() };
-    if planted("manifest-in-place") {
-        let file = File::open(path, options).await.map_err(unknown)?;
-        return file.write_durable_at(IoBuf::copy_of(bytes), 0).await.0.map_err(unknown);
-    }
-    if planted("manifest-name-not-durable") {
-        let new = path.with_extension("new");
-        let file = File::open(&new, options).await.map_err(unknown)?;
-        file.write_durable_at(IoBuf::copy_of(bytes), 0).await.0.map_err(unknown)?;
-        return fs::rename(&new, path).await.map_err(unknown);
-    }
-    fs::write_beside(Class::Wal, path, bytes).await.map_err(|error| Unflushed::Unchanged(error.into()))?;
-    fs::put_in_place(Class::Wal, path).await.map_err(|error| match error.is_refused_for_space() {
-        true => Unflushed::Unchanged(error.into()),
-        false => unknown(error),
-    })
-}
-
-/// Writes frozen layers, and freezes the open layer when it gets old. Ends when the store is dropped, or can no longer flush.
+/// Writes frozen layers, freezes the open layer when it gets old, and removes unused files. Ends when the store is dropped, or can
+/// no longer flush.
 pub(super) async fn flusher(store: Weak<Inner>, changed: Notify) {
     loop {
         let notified = changed.notified();
         let (frozen, wait) = {
             let Some(inner) = store.upgrade() else { return };
             let store = Store { inner };
+            store.remove_unused_files().await;
             let wait = store.age_out();
             store.freeze_if_due();
             let state = store.inner.state.borrow();
             if state.failure.is_some() {
                 return;
             }
+            let wait = if state.replaced.is_empty() && state.strays.is_empty() { wait } else { wait.min(REMOVAL_PERIOD) };
             match state.delay.as_ref().map(|delay| delay.left()).filter(|left| !left.is_zero()) {
                 Some(left) => (None, wait.min(left)),
                 None => (state.frozen.front().cloned(), wait),

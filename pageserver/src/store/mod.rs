@@ -1,45 +1,61 @@
 //! One timeline's versioned key-value store: memory layers in front of layer files, and the manifest that names these.
 //!
-//! Values are put into the open memory layer. At a record boundary, that layer is frozen, written as one layer file per slot, and
+//! Values are put into the open memory layer. At a record boundary, that layer is frozen, written as layer files by slot, and
 //! dropped once the manifest names these files. Values that a crash destroys are ingested again, from the manifest's
 //! `disk_consistent_lsn` on.
 //!
 //! The store of a branch has only versions from its branch point on. If a read does not find a whole state there, it continues in
-//! the ancestor's store at the branch point, and so on through all ancestors.
+//! the store's base, and so on through all bases.
+//!
+//! `collection` moves the cutoff, below which only `pins` stay readable. `compaction` rewrites files without what nobody can read
+//! any more. Both change the files through `publish`, as `flush` does. docs/store.md explains the whole.
 //!
 //! On disk, a timeline is a directory with the file `manifest`, and with `layers/` for the files that the manifest names. Other
-//! files in `layers/` are left over from an interrupted flush, and are removed when the store is opened.
+//! files in `layers/` are left over from interrupted work, and are removed when the store is opened.
 
-mod ancestor;
+mod base;
+mod collection;
+mod compaction;
 mod config;
+mod counters;
 mod delay;
 mod error;
 mod flush;
+mod new_files;
+mod pins;
+mod publish;
 mod read;
 mod scan;
 mod shared_limits;
+mod stamps;
 #[cfg(test)]
 mod tests;
 
+pub use compaction::{Backlog, Fold, Progress};
 pub use config::StoreConfig;
 pub use error::StoreError;
-pub use ironpage_layout::layer::manifest::{Ancestor, TimelineRecord};
-pub use read::{PageVersions, Read};
+pub use ironpage_layout::layer::manifest::{Ancestor, Inherited, Retained, Stamp, TimelineRecord};
+pub use pins::{Hold, Pin};
+pub use read::{Explanation, PageVersions, Read, Source};
 pub use shared_limits::SharedLimits;
 
-use crate::layers::{Layer, LayerCaches, LayerContext, LayerSet};
+use crate::layers::{LayerCaches, LayerContext, LayerSet, Piece, bytes_of};
 use crate::memory::MemoryLayer;
+use base::Below;
+use counters::Counters;
 use delay::Delay;
-use ironpage_io::sync::Notify;
+use ironpage_io::sync::{Notify, Permits};
 use ironpage_io::time::Instant;
 use ironpage_io::{fs, spawn, time};
-use ironpage_layout::layer::manifest::Manifest;
+use ironpage_layout::layer::LayerError;
+use ironpage_layout::layer::manifest::{Manifest, Past};
 use ironpage_layout::{Key, Lsn, Value};
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// A new timeline has 2^2 slots.
 const SLOT_BITS: u8 = 2;
@@ -64,7 +80,17 @@ pub struct VersionRef<'a> {
     sequence: u64,
 }
 
+impl From<Piece> for Version {
+    fn from(piece: Piece) -> Version {
+        Version { lsn: piece.lsn, bytes: piece.content.into_bytes() }
+    }
+}
+
 impl Version {
+    pub fn is_state(&self) -> bool {
+        Value::encoded_is_state(&self.bytes)
+    }
+
     pub fn borrowed(&self) -> VersionRef<'_> {
         VersionRef { lsn: self.lsn, bytes: &self.bytes, sequence: 0 }
     }
@@ -87,8 +113,17 @@ struct Inner {
     timeline: Rc<TimelineRecord>,
     /// The LSN for the next manifest.
     readable_lsn: Cell<Lsn>,
-    /// The store of the timeline's ancestor, if it has one.
-    ancestor: OnceCell<Store>,
+    pins: Rc<pins::Pins>,
+    /// The LSN for which collection last looked up a mark, and that mark.
+    last_mark: Cell<(Lsn, Lsn)>,
+    /// Number of stores whose base this one is.
+    readers: Cell<usize>,
+    /// Number of tasks that are writing files.
+    writers: Cell<usize>,
+    /// One permit, for replacing the manifest.
+    publisher: Permits,
+    /// One permit, for changing or removing files that the set has. Flushes only add files, and need none.
+    editor: Permits,
     config: StoreConfig,
     slot_bits: u8,
     layers_dir: PathBuf,
@@ -111,10 +146,24 @@ struct State {
     open: MemoryLayer,
     /// Oldest first.
     frozen: VecDeque<Rc<Frozen>>,
-    layers: LayerSet,
+    layers: Arc<LayerSet>,
+    /// Earlier sets that may still have readers, oldest first.
+    replaced: VecDeque<publish::Replaced>,
+    below: Below,
+    /// What is retained is durable. The stamps may be newer than the manifest's.
+    past: Past,
+    /// The last stamp of the manifest.
+    stamped_lsn: Lsn,
+    /// What reads may ask for. This shrinks before `past.retained` does, so that nobody pins an LSN that is being given up.
+    readable: Retained,
+    compaction: compaction::Compaction,
+    /// Set from a failed collection until one succeeds.
+    collection_delay: Option<Delay>,
     last_record_lsn: Lsn,
     prev_record_lsn: Lsn,
     disk_consistent_lsn: Lsn,
+    /// Start of the record that ends at `disk_consistent_lsn`.
+    disk_prev_record_lsn: Lsn,
     put_lsn_max: Lsn,
     /// When the open layer got its first change from WAL.
     changed_at: Option<Instant>,
@@ -132,10 +181,8 @@ struct State {
     /// Set from a failed flush until one succeeds.
     delay: Option<Delay>,
     flush_failures: u64,
-    /// Files of failed flushes that could not be removed yet.
+    /// Files that nobody needs, and that are not removed yet.
     strays: Vec<PathBuf>,
-    /// Whether files are being written.
-    flushing: bool,
     scratch: Vec<u8>,
 }
 
@@ -144,15 +191,6 @@ struct Frozen {
     memory: MemoryLayer,
     last_record_lsn: Lsn,
     prev_record_lsn: Lsn,
-}
-
-#[derive(Default)]
-struct Counters {
-    reads: Cell<u64>,
-    versions: Cell<u64>,
-    materialised: Cell<u64>,
-    write_waits: Cell<u64>,
-    layer_bytes_written: Cell<u64>,
 }
 
 impl Store {
@@ -185,10 +223,12 @@ impl Store {
             disk_consistent_lsn: begin.0,
             prev_record_lsn: begin.1,
             next_sequence: 1,
+            base: timeline.ancestor,
+            past: Past::default(),
             layers: Vec::new(),
             timeline,
         };
-        Ok(Store::start(dir, manifest, config, Published::No))
+        Store::start(dir, manifest, config, Published::No)
     }
 
     /// Opens the timeline whose manifest is in `dir`, and removes files there that the manifest does not name. Returns
@@ -206,22 +246,37 @@ impl Store {
         if let Some(missing) = named.difference(&present).next() {
             return Err(StoreError::MissingLayer { path: layers_dir.join(missing) });
         }
+        // The last process may have ended before this manifest was durable. Then a power loss would bring back the one before,
+        // which may need the files that are removed now, or an ancestor that is removed later.
+        if present.len() > named.len() || manifest.base != manifest.timeline.ancestor {
+            fs::sync_dir_anew(dir).await?;
+        }
         for unnamed in present.difference(&named) {
             fs::remove_file(layers_dir.join(unnamed)).await?;
         }
-        Ok(Store::start(dir, manifest, config, Published::Yes))
+        Store::start(dir, manifest, config, Published::Yes)
     }
 
-    fn start(dir: &Path, manifest: Manifest, config: StoreConfig, published: Published) -> Store {
+    fn start(dir: &Path, manifest: Manifest, config: StoreConfig, published: Published) -> Result<Store, StoreError> {
         let layers_dir = dir.join(LAYERS_NAME);
         let manifest_readable_lsn = manifest.timeline.readable_lsn;
         let timeline = Rc::new(manifest.timeline);
-        let mut layers = LayerSet::new(manifest.slot_bits);
-        manifest.layers.into_iter().for_each(|layer| layers.add(Layer::new(&layers_dir, timeline.clone(), layer)));
+        let layers = LayerSet::of(manifest.layers).ok_or_else(|| StoreError::Layer {
+            path: dir.join(MANIFEST_NAME),
+            source: LayerError::Malformed { what: "manifest", offset: 0, why: "it names a layer twice, or layers that overlap" },
+        })?;
         let state = State {
             open: MemoryLayer::default(),
             frozen: VecDeque::new(),
-            layers,
+            layers: Arc::new(layers),
+            replaced: VecDeque::new(),
+            below: manifest.base.map_or(Below::Nothing, Below::Named),
+            stamped_lsn: manifest.past.stamps.last().map_or(Lsn::INVALID, |stamp| stamp.lsn),
+            readable: manifest.past.retained.clone(),
+            past: manifest.past,
+            compaction: compaction::Compaction::default(),
+            collection_delay: None,
+            disk_prev_record_lsn: manifest.prev_record_lsn,
             last_record_lsn: manifest.disk_consistent_lsn,
             prev_record_lsn: manifest.prev_record_lsn,
             disk_consistent_lsn: manifest.disk_consistent_lsn,
@@ -237,13 +292,17 @@ impl Store {
             delay: None,
             flush_failures: 0,
             strays: Vec::new(),
-            flushing: false,
             scratch: Vec::new(),
         };
         let inner = Rc::new(Inner {
             timeline,
             readable_lsn: Cell::new(manifest_readable_lsn),
-            ancestor: OnceCell::new(),
+            pins: Rc::default(),
+            last_mark: Cell::default(),
+            readers: Cell::new(0),
+            writers: Cell::new(0),
+            publisher: Permits::new(1),
+            editor: Permits::new(1),
             slot_bits: manifest.slot_bits,
             layers_dir,
             manifest_path: dir.join(MANIFEST_NAME),
@@ -257,7 +316,12 @@ impl Store {
             changed: Notify::new(),
         });
         spawn(flush::flusher(Rc::downgrade(&inner), inner.changed.clone()));
-        Store { inner }
+        Ok(Store { inner })
+    }
+
+    /// The store's files. They stay on disk as long as somebody holds the result.
+    pub fn layers(&self) -> Arc<LayerSet> {
+        self.inner.state.borrow().layers.clone()
     }
 
     pub fn timeline(&self) -> &TimelineRecord {
@@ -325,7 +389,10 @@ impl Store {
     /// versions of the ancestor.
     pub fn materialise(&self, key: Key, lsn: Lsn, page: &[u8]) {
         let owner = self.owner_of(lsn);
-        owner.materialise_here(key, lsn, page);
+        // Collection may have dropped the tombstone that would hide the page from later reads.
+        if owner.check_readable(lsn).is_ok() {
+            owner.materialise_here(key, lsn, page);
+        }
     }
 
     fn materialise_here(&self, key: Key, lsn: Lsn, page: &[u8]) {
@@ -370,40 +437,17 @@ impl Store {
 
     /// Bytes of the store's own layer files, without those of its ancestors.
     pub fn disk_bytes(&self) -> u64 {
-        self.inner.state.borrow().layers.all().map(|layer| layer.record().file_length).sum()
-    }
-
-    /// Counters by name, for the status.
-    pub fn counters(&self) -> Vec<(String, u64)> {
-        let state = self.inner.state.borrow();
-        let (own, layers) = (&self.inner.counters, &self.inner.context().counters);
-        let counters = [
-            ("store_reads", own.reads.get()),
-            ("store_versions_read", own.versions.get()),
-            ("store_images_materialised", own.materialised.get()),
-            ("store_write_waits", own.write_waits.get()),
-            ("store_flushes", state.flushes),
-            ("store_layers", state.layers.all().count() as u64),
-            ("store_layer_bytes", state.layers.all().map(|layer| layer.record().file_length).sum()),
-            ("store_resident_bytes", state.layers.all().map(|layer| layer.resident_bytes()).sum()),
-            ("store_layer_bytes_written", own.layer_bytes_written.get()),
-            ("store_memory_bytes", state.memory_layers().map(|(memory, _)| memory.bytes() as u64).sum()),
-            ("store_frozen_layers", state.frozen.len() as u64),
-            ("store_index_cache_hits", layers.index_hits.get()),
-            ("store_index_reads", layers.index_reads.get()),
-            ("store_run_reads", layers.run_reads.get()),
-            ("store_image_reads", layers.image_reads.get()),
-            ("store_device_bytes_read", layers.device_bytes.get()),
-            ("store_layers_filtered", layers.filtered.get()),
-        ];
-        counters.map(|(name, value)| (name.to_string(), value)).into()
+        bytes_of(self.layers().all())
     }
 }
 
 impl Inner {
     fn context(&self) -> &LayerContext {
-        self.context
-            .get_or_init(|| LayerContext::new(LayerCaches::new(self.config.index_cache_bytes_max, self.config.open_files_max)))
+        self.context.get_or_init(|| self.context_with(LayerCaches::new(&self.config)))
+    }
+
+    fn context_with(&self, caches: Rc<LayerCaches>) -> LayerContext {
+        LayerContext::new(caches, self.timeline.clone(), self.layers_dir.clone())
     }
 }
 

@@ -1,23 +1,27 @@
 //! Reading one key at an LSN.
 //!
-//! A read begins in the timeline's own store. If that has no whole state of the key, the read continues in the ancestor's store,
-//! at the branch point.
+//! A read begins in the timeline's own store. If that has no whole state of the key, the read continues in the store's base, at
+//! the LSN where the branch left it.
 //!
 //! The versions of a key lie in the memory layers, and in any number of layer files. The LSN ranges of layer files may overlap,
 //! because an image that a read produced has an old LSN but lies in a new file. So a read asks all layers that may have the key,
-//! at first only for their index entries, and then takes the newest state. Of two versions with the same LSN, the one that was
-//! added later is newer. This is the one in the layer with the higher sequence.
+//! at first only for their index entries, and then takes the newest state.
 
+use super::base::Base;
 use super::{State, Store, StoreError, Values, Version, VersionRef};
-use crate::layers::{Content, Layer, Part, Piece, Wanted, count};
+use crate::layers::{Access, Content, Layer, Piece, Wanted, count, settle};
 use crate::memory::MemoryLayer;
 use crate::page::PageBuf;
 use crate::planted::planted;
-use ironpage_io::futures::{join, try_join_all};
+use ironpage_io::futures::try_join_all;
+use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::layer::index::Entry;
-use ironpage_layout::{Key, Lsn, Value};
+use ironpage_layout::{Key, KeyKind, Lsn, TimelineId, Value};
 use std::convert::Infallible;
 use std::rc::Rc;
+
+/// Number of layers whose indexes are read in parallel. A read of the past may have to ask thousands.
+pub(super) const LAYERS_AT_ONCE: usize = 32;
 
 /// The versions that make a page.
 #[derive(Default)]
@@ -36,14 +40,16 @@ pub enum Read<R> {
 }
 
 impl PageVersions {
+    fn into_values(mut self) -> Values {
+        self.above.extend(self.base.map(|(lsn, page)| Version { lsn, bytes: page.to_value() }));
+        self.above
+    }
+
     /// Whether a whole state was found, so that older versions do not matter.
     fn is_complete(&self) -> bool {
         self.base.is_some() || self.above.last().is_some_and(|version| Value::encoded_is_state(&version.bytes))
     }
 }
-
-/// The order of versions: by LSN, and then by the sequence of their layers.
-type Age = (Lsn, u64);
 
 impl State {
     /// The memory layers, newest first, with sequences above those of all files.
@@ -69,29 +75,47 @@ impl State {
         }
         // The versions of a single layer are in order already.
         if sources > 1 {
-            newest_until_state(&mut found, VersionRef::age, VersionRef::is_state);
+            found.sort_by_key(|version| std::cmp::Reverse((version.lsn, version.sequence)));
+            if let Some(state) = found.iter().position(VersionRef::is_state) {
+                found.truncate(state + 1);
+            }
         }
         found
     }
 }
 
-/// Sorts the versions, newest first, and removes those that are older than the newest state. Versions with the same age keep
-/// their order.
-fn newest_until_state<T>(versions: &mut Vec<T>, age: impl Fn(&T) -> Age, is_state: impl Fn(&T) -> bool) {
-    versions.sort_by_key(|version| std::cmp::Reverse(age(version)));
-    if let Some(state) = versions.iter().position(is_state) {
-        versions.truncate(state + 1);
-    }
-}
-
 impl VersionRef<'_> {
-    fn age(&self) -> Age {
-        (self.lsn, self.sequence)
+    fn to_piece(self) -> Piece {
+        Piece { lsn: self.lsn, sequence: self.sequence, content: Content::Bytes(self.bytes.to_vec()) }
     }
 
     fn is_state(&self) -> bool {
         Value::encoded_is_state(self.bytes)
     }
+}
+
+/// The versions of one key that a read wants.
+#[derive(Clone, Copy)]
+pub(super) struct Query {
+    pub key: Key,
+    pub lsn: Lsn,
+    /// Versions at or below this are left out.
+    pub floor: Lsn,
+}
+
+/// A version that a read needs, and where it lies.
+pub struct Source {
+    pub version: Version,
+    pub timeline: TimelineId,
+    /// `None` for memory.
+    pub file: Option<LayerRecord>,
+}
+
+/// How a read came to its result.
+pub struct Explanation {
+    /// Newest first.
+    pub sources: Vec<Source>,
+    pub device_reads: u64,
 }
 
 impl Store {
@@ -100,15 +124,12 @@ impl Store {
     pub async fn values(&self, key: Key, lsn: Lsn, floor: Lsn) -> Result<Values, StoreError> {
         match self.read(key, lsn, floor, |_| None::<Infallible>).await? {
             Read::Made(never) => match never {},
-            Read::Versions(PageVersions { base, mut above }) => {
-                above.extend(base.map(|(lsn, page)| Version { lsn, bytes: page.to_value() }));
-                Ok(above)
-            }
+            Read::Versions(versions) => Ok(versions.into_values()),
         }
     }
 
-    /// Like [`Store::values`], but avoids copies. If all versions are in memory, `make` gets references to them. It may return
-    /// `None` to get copies instead, and must not use the store. An image from a layer file is returned as it was read.
+    /// Like [`Store::values`], but avoids copies. If all versions are in memory, `make` gets references to them. It
+    /// may return `None` to get copies instead, and must not use the store. An image from a layer file is returned as it was read.
     pub async fn read<R>(
         &self,
         key: Key,
@@ -116,134 +137,121 @@ impl Store {
         floor: Lsn,
         mut make: impl FnMut(&[VersionRef<'_>]) -> Option<R>,
     ) -> Result<Read<R>, StoreError> {
-        count(&self.inner.counters.reads, 1);
-        let (mut store, mut lsn) = (self, lsn);
+        self.check_readable(lsn)?;
+        let (counters, access) = (&self.inner.counters, Access::default());
+        count(&counters.reads, 1);
+        let counting = |versions: &[VersionRef<'_>]| make(versions).inspect(|_| count(&counters.versions, versions.len() as u64));
+        let read = self.walk(Query { key, lsn, floor }, &access, counting, |_, _| ()).await?;
+        if let Read::Versions(found) = &read {
+            count(&counters.versions, (found.above.len() + usize::from(found.base.is_some())) as u64);
+        }
+        if key.kind == KeyKind::Page {
+            counters.count_page(access.device_reads.get());
+        }
+        Ok(read)
+    }
+
+    /// Like [`Store::values`], and says where each version lies.
+    pub async fn explain(&self, key: Key, lsn: Lsn, floor: Lsn) -> Result<Explanation, StoreError> {
+        self.check_readable(lsn)?;
+        let (access, mut places) = (Access::default(), Vec::new());
+        let note = |timeline, file: Option<&LayerRecord>| places.push((timeline, file.copied()));
+        let Read::Versions(found) = self.walk(Query { key, lsn, floor }, &access, |_| None::<Infallible>, note).await?;
+        let sources =
+            found.into_values().into_iter().zip(places).map(|(version, (timeline, file))| Source { version, timeline, file });
+        Ok(Explanation { sources: sources.collect(), device_reads: access.device_reads.get() })
+    }
+
+    /// Like [`Store::values`], but in the background, and also at an LSN that this store does not retain.
+    pub(super) async fn values_for_compaction(&self, query: Query) -> Result<Values, StoreError> {
+        let Read::Versions(found) = self.walk(query, &Access::of_compaction(), |_| None::<Infallible>, |_, _| ()).await?;
+        Ok(found.into_values())
+    }
+
+    /// Collects versions from this store and its bases until it has a state. Tells `note` where each of them lies.
+    async fn walk<R>(
+        &self,
+        mut query: Query,
+        access: &Access,
+        mut make: impl FnMut(&[VersionRef<'_>]) -> Option<R>,
+        mut note: impl FnMut(TimelineId, Option<&LayerRecord>),
+    ) -> Result<Read<R>, StoreError> {
+        let mut base: Option<Rc<Base>> = None;
         let mut found = PageVersions::default();
         loop {
-            // `make` needs references to all versions. If a branch had some of them, those were copied, so the others have to be
-            // copied too.
-            let alone = found.above.is_empty();
-            let own = store.own_versions(key, lsn, floor, |versions| if alone { make(versions) } else { None }).await?;
-            match own {
-                Read::Made(made) => return Ok(Read::Made(made)),
-                Read::Versions(own) => {
-                    found.above.extend(own.above);
-                    found.base = own.base;
+            let store = base.as_ref().map_or(self, |base| &base.store);
+            // Look at memory, layers and base at the same moment, because flushes and compaction move versions between them.
+            let (set, below) = (store.layers(), store.inner.state.borrow().below.clone());
+            let (mut pieces, floor, layers) = {
+                let state = store.inner.state.borrow();
+                let versions = state.memory_versions(&query.key, query.lsn, query.floor);
+                let newest_state = versions.last().filter(|version| version.is_state()).map(|version| version.lsn);
+                let floor = newest_state.unwrap_or(query.floor);
+                let layers: Vec<_> = set.of_key(query.key, floor, query.lsn).collect();
+                let has_all = newest_state.is_some() && layers.is_empty() && found.above.is_empty();
+                if has_all && let Some(made) = make(&versions) {
+                    return Ok(Read::Made(made));
+                }
+                (versions.into_iter().map(VersionRef::to_piece).collect::<Vec<_>>(), floor, layers)
+            };
+            if !layers.is_empty() {
+                pieces.extend(store.layer_pieces(Query { floor, ..query }, &layers, access).await?);
+                settle(&mut pieces);
+            }
+            for piece in pieces {
+                note(store.timeline().timeline, layers.iter().copied().find(|layer| layer.sequence == piece.sequence));
+                match piece.content {
+                    Content::Bytes(bytes) => found.above.push(Version { lsn: piece.lsn, bytes }),
+                    Content::Page(page) => found.base = Some((piece.lsn, page)),
+                }
+                if found.is_complete() {
+                    return Ok(Read::Versions(found));
                 }
             }
-            if found.is_complete() {
-                break;
+            let Some(next) = below.ready(store)? else { return Ok(Read::Versions(found)) };
+            query.lsn = if planted("branch-beyond-its-point") { next.store.last_record_lsn() } else { query.lsn.min(next.lsn) };
+            if query.lsn <= query.floor {
+                return Ok(Read::Versions(found));
             }
-            let Some((ancestor, left_at)) = store.below()? else { break };
-            let beyond = planted("branch-beyond-its-point");
-            (store, lsn) = (ancestor, if beyond { ancestor.last_record_lsn() } else { lsn.min(left_at) });
-            if lsn <= floor {
-                break;
-            }
+            next.store.check_readable(query.lsn)?;
+            base = Some(next);
         }
-        count(&self.inner.counters.versions, (found.above.len() + usize::from(found.base.is_some())) as u64);
-        Ok(Read::Versions(found))
     }
 
-    /// The versions that this store has itself, without its ancestors.
-    async fn own_versions<R>(
-        &self,
+    /// Reads the versions from the layers that may be needed. Once the index entries are known, all reads run in parallel.
+    async fn layer_pieces(&self, query: Query, layers: &[&LayerRecord], access: &Access) -> Result<Vec<Piece>, StoreError> {
+        let mut found = self.entries(query.key, layers.iter().copied(), access).await?;
+        // If the newest state of a run lies above the wanted LSN, the entry does not say whether the run has older states.
+        let states = found.iter().map(|(_, entry)| entry.state_lsn).filter(|state| *state <= query.lsn);
+        let oldest = states.fold(query.floor + 1, Lsn::max);
+        found.retain(|(_, entry)| entry.last_lsn >= oldest && entry.first_lsn <= query.lsn);
+        // Usually there is only one.
+        if let [(layer, entry)] = found[..] {
+            return layer.versions(entry, oldest..=query.lsn).await;
+        }
+        let reads = found.into_iter().map(|(layer, entry)| layer.versions(entry, oldest..=query.lsn));
+        Ok(try_join_all(reads).await?.into_iter().flatten().collect())
+    }
+
+    /// The index entries that `layers` have of `key`.
+    pub(super) async fn entries<'a>(
+        &'a self,
         key: Key,
-        lsn: Lsn,
-        floor: Lsn,
-        make: impl FnOnce(&[VersionRef<'_>]) -> Option<R>,
-    ) -> Result<Read<R>, StoreError> {
-        let inner = &*self.inner;
-        // Look at memory and the set of layers at the same moment, because a concurrent flush moves values from one to the other.
-        let (mut pieces, above, layers) = {
-            let state = inner.state.borrow();
-            let versions = state.memory_versions(&key, lsn, floor);
-            let newest_state = versions.last().filter(|version| version.is_state()).map(|version| version.lsn);
-            let above = newest_state.unwrap_or(floor);
-            let layers = state.layers.of_key(key, above, lsn);
-            if newest_state.is_some()
-                && layers.is_empty()
-                && let Some(made) = make(&versions)
-            {
-                count(&inner.counters.versions, versions.len() as u64);
-                return Ok(Read::Made(made));
-            }
-            let owned = |version: VersionRef<'_>| Piece {
-                lsn: version.lsn,
-                sequence: version.sequence,
-                content: Content::Bytes(version.bytes.to_vec()),
-            };
-            (versions.into_iter().map(owned).collect::<Vec<Piece>>(), above, layers)
-        };
-        if !layers.is_empty() {
-            pieces.extend(self.layer_pieces(key, lsn, above, layers).await?);
-            pieces.retain(|piece| piece.lsn <= lsn && piece.lsn > floor);
-            newest_until_state(&mut pieces, |piece| (piece.lsn, piece.sequence), |piece| piece.content.is_state());
-        }
-        let mut found = PageVersions::default();
-        for piece in pieces {
-            assert!(!found.is_complete(), "{key}: a version lies below its newest state");
-            match piece.content {
-                Content::Bytes(bytes) => found.above.push(Version { lsn: piece.lsn, bytes }),
-                Content::Page(page) => found.base = Some((piece.lsn, page)),
-                Content::Image { layer, image } => found.base = Some((piece.lsn, layer.image(inner.context(), image).await?)),
-            }
-        }
-        Ok(Read::Versions(found))
-    }
-
-    /// Reads the versions of `key` above `above` and up to `lsn` from the layers, as far as they may be needed. Once the index
-    /// entries are known, all reads run in parallel. The result may contain other versions too.
-    async fn layer_pieces(&self, key: Key, lsn: Lsn, above: Lsn, layers: Vec<Rc<Layer>>) -> Result<Vec<Piece>, StoreError> {
-        let context = self.inner.context();
-        let key = Wanted::of(key);
-        let mut found: Vec<(Rc<Layer>, Entry)> = Vec::with_capacity(layers.len());
-        let mut unknown = Vec::new();
-        for layer in layers {
-            match layer.find_in_memory(context, &key)? {
+        layers: impl Iterator<Item = &'a LayerRecord>,
+        access: &'a Access,
+    ) -> Result<Vec<(Layer<'a>, Entry)>, StoreError> {
+        let (context, key) = (self.inner.context(), Wanted::of(key));
+        let (mut found, mut unknown) = (Vec::new(), Vec::new());
+        for layer in layers.map(|record| Layer { context, record, access }) {
+            match layer.find_in_memory(&key)? {
                 Some(entry) => found.extend(entry.map(|entry| (layer, entry))),
                 None => unknown.push(layer),
             }
         }
-        let entries = try_join_all(unknown.iter().map(|layer| layer.find(context, &key))).await?;
-        found.extend(unknown.into_iter().zip(entries).filter_map(|(layer, entry)| Some((layer, entry?))));
-        // If the newest state of a run lies above `lsn`, the entry does not say whether the run has older states.
-        let state_of = |(layer, entry): &(Rc<Layer>, Entry)| -> Option<Age> {
-            (entry.state_lsn.is_valid() && entry.state_lsn <= lsn).then(|| (entry.state_lsn, layer.record().sequence))
-        };
-        let newest_state = found.iter().filter_map(state_of).max();
-        found.retain(|(layer, entry)| {
-            let newest = (entry.last_lsn, layer.record().sequence);
-            newest_state.is_none_or(|state| newest >= state) && entry.last_lsn > above
-        });
-        let read = |found: (Rc<Layer>, Entry)| {
-            let holds_state = newest_state.is_some() && state_of(&found) == newest_state && found.1.state_lsn > above;
-            self.run_pieces(found.0, found.1, lsn, holds_state)
-        };
-        // Usually there is only one.
-        if found.len() == 1
-            && let Some(only) = found.pop()
-        {
-            return read(only).await;
+        for some in unknown.chunks(LAYERS_AT_ONCE) {
+            let entries = try_join_all(some.iter().map(|layer| layer.find(&key))).await?;
+            found.extend(some.iter().zip(entries).filter_map(|(layer, entry)| Some((*layer, entry?))));
         }
-        Ok(try_join_all(found.into_iter().map(read)).await?.into_iter().flatten().collect())
-    }
-
-    /// Reads the versions from one layer, including the image if that is the newest state.
-    async fn run_pieces(&self, layer: Rc<Layer>, entry: Entry, lsn: Lsn, holds_state: bool) -> Result<Vec<Piece>, StoreError> {
-        let context = self.inner.context();
-        let part = if entry.state_lsn > lsn { Part::Whole } else { Part::Head };
-        let Some(image) = entry.image.filter(|_| holds_state) else { return layer.versions(context, &entry, part).await };
-        if part == Part::Head && entry.head_length == 0 {
-            // The layer has no versions after the image.
-            let content = Content::Page(layer.image(context, image).await?);
-            return Ok(vec![Piece { lsn: entry.state_lsn, sequence: layer.record().sequence, content }]);
-        }
-        let (mut pieces, page) = join(layer.versions(context, &entry, part), layer.image(context, image)).await?;
-        let here = |piece: &&mut Piece| matches!(piece.content, Content::Image { image: found, .. } if found == image);
-        if let Some(piece) = pieces.iter_mut().find(here) {
-            piece.content = Content::Page(page);
-        }
-        Ok(pieces)
+        Ok(found)
     }
 }

@@ -4,7 +4,7 @@
 //! WAL at the same time.
 
 use super::{Inner, State, Store, StoreConfig};
-use crate::layers::{LayerCaches, LayerContext};
+use crate::layers::LayerCaches;
 use ironpage_io::sync::Notified;
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -44,7 +44,11 @@ struct Taken {
 impl SharedLimits {
     /// For stores of this configuration.
     pub fn new(config: &StoreConfig) -> SharedLimits {
-        SharedLimits { stores: Rc::default(), caches: LayerCaches::new(config.index_cache_bytes_max, config.open_files_max) }
+        SharedLimits { stores: Rc::default(), caches: LayerCaches::new(config) }
+    }
+
+    pub fn caches(&self) -> &LayerCaches {
+        &self.caches
     }
 
     fn taken(&self) -> Taken {
@@ -79,7 +83,7 @@ impl Store {
         limits.stores.borrow_mut().push(Rc::downgrade(&self.inner));
         let set = self.inner.shared_limits.set(limits.clone());
         assert!(set.is_ok(), "a store shares its limits once");
-        let set = self.inner.context.set(LayerContext::new(limits.caches.clone()));
+        let set = self.inner.context.set(self.inner.context_with(limits.caches.clone()));
         assert!(set.is_ok(), "a store shares its limits before it is read");
     }
 

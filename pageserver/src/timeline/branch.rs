@@ -1,7 +1,7 @@
 //! Creates branches.
 
 use super::registry::{GOING_DOWN, Name, new_dir, remove_dir};
-use super::{BranchPoint, Timeline, TimelineError, Timelines, read_head};
+use super::{Above, BranchPoint, Timeline, TimelineError, Timelines, read_head};
 use crate::receiver::PastWal;
 use crate::store::{Ancestor, Store, TimelineRecord};
 use ironpage_daemon::cli::Address;
@@ -76,12 +76,11 @@ impl Timelines {
                 return Err(error.into());
             }
         };
-        store.set_ancestor(ancestor.store().clone());
         store.share_limits(&self.shared().limits);
-        let made = if point.mark == point.lsn {
-            self.begin_at_mark(&ancestor, &store, point).await
-        } else {
-            self.begin_behind_mark(&ancestor, &store, safekeepers, point).await
+        let made = match store.set_base(ancestor.store().clone()) {
+            Ok(()) if point.mark == point.lsn => self.begin_at_mark(&ancestor, &store, point).await,
+            Ok(()) => self.begin_behind_mark(&ancestor, &store, safekeepers, point).await,
+            Err(error) => Err(error.into()),
         };
         match made {
             Ok(timeline) => {
@@ -116,7 +115,7 @@ impl Timelines {
             store.put(key, point.mark, &value);
         }
         store.flush().await?;
-        let timeline = Timeline::start(store.clone(), self.worker().clone(), Some(ancestor.clone()), None)?;
+        let timeline = Timeline::start(store.clone(), self.worker().clone(), Above::of_new_branch(ancestor), (None, None))?;
         let size = ancestor.head().filter(|head| head.last_record_lsn() == point.mark).map(|head| head.logical_size());
         timeline.logical_size_at_start.set(size.or(ancestor.logical_size()));
         Ok(timeline)
@@ -131,7 +130,7 @@ impl Timelines {
         point: &BranchPoint,
     ) -> Result<Rc<Timeline>, TimelineError> {
         let head = read_head(store, point.mark, point.mark_prev_record_lsn).await?;
-        let timeline = Timeline::start(store.clone(), self.worker().clone(), Some(ancestor.clone()), Some(head))?;
+        let timeline = Timeline::start(store.clone(), self.worker().clone(), Above::of_new_branch(ancestor), (Some(head), None))?;
         let mut wal = PastWal::new(ancestor, safekeepers);
         let mut stream = timeline.wal_stream();
         while store.last_record_lsn() < point.lsn {

@@ -7,6 +7,7 @@
 use super::history::AtTime;
 use super::{Timeline, TimelineError, Timelines, WaitError};
 use crate::receiver::{PastWal, Position, acknowledged_at_most, positions};
+use crate::store::Pin;
 use ironpage_daemon::cli::Address;
 use ironpage_io::time::{now, wall_clock};
 use ironpage_layout::history::{History, bucket_of};
@@ -49,6 +50,8 @@ pub struct BranchPoint {
     pub mark_prev_record_lsn: Lsn,
     /// The LSN in the request, if it had one. If that is not the end of a record, `lsn` is lower.
     pub requested: Option<Lsn>,
+    /// Keeps the mark readable until the branch has a pin of its own.
+    pub pin: Rc<Pin>,
 }
 
 impl BranchPoint {
@@ -180,6 +183,7 @@ impl Timelines {
         };
         // After this, nothing waits before the head is used, so the head cannot move beyond the wanted LSN.
         parent.wait_for(Lsn::INVALID, COMMITTED_WAIT).await?;
+        let holds = parent.hold_history();
         let (first, last) = (parent.first_readable_lsn(), parent.store().last_record_lsn());
         if wanted < first || wanted.to_record_end() > last {
             return Err(parent.lsn_out_of_range(wanted));
@@ -190,6 +194,7 @@ impl Timelines {
         let owner = parent.owner_of(wanted);
         owner.wait_for(wanted, COMMITTED_WAIT).await?;
         let mut point = owner.last_mark(wanted).await?;
+        drop(holds);
         point.requested = requested;
         if point.mark < wanted {
             (point.lsn, point.prev_record_lsn) = last_record_end(&owner, safekeepers.addresses, &point, wanted).await?;
@@ -267,38 +272,11 @@ async fn last_record_end(
 }
 
 impl Timeline {
-    /// The timeline whose own WAL has this LSN: this one, or one of its ancestors.
-    pub fn owner_of(self: &Rc<Timeline>, lsn: Lsn) -> Rc<Timeline> {
-        let mut owner = self;
-        while let Some(parent) = owner.parent()
-            && lsn < owner.record().start_lsn
-        {
-            owner = parent;
-        }
-        owner.clone()
-    }
-
-    /// Whether both timelines have the same past up to `lsn`.
-    pub fn shares(&self, other: &Timeline, lsn: Lsn) -> bool {
-        let has = |timeline: &Timeline, id| timeline.lineage().any(|(its, end)| its == id && lsn <= end);
-        self.lineage().any(|(id, end)| lsn <= end && has(other, id))
-    }
-
-    /// This timeline and its ancestors, each with the LSN up to which its history is this one's.
-    fn lineage(&self) -> impl Iterator<Item = (TimelineId, Lsn)> {
-        let (mut next, mut end) = (Some(self), Lsn(u64::MAX));
-        std::iter::from_fn(move || {
-            let timeline = next?;
-            let found = (timeline.id(), end);
-            end = end.min(timeline.record().start_lsn);
-            next = timeline.parent().map(|parent| &**parent);
-            Some(found)
-        })
-    }
-
-    /// The first LSN at which the timeline can be read and branched. It may belong to an ancestor.
-    pub fn first_readable_lsn(&self) -> Lsn {
-        self.store().first_readable_lsn()
+    /// The point at which this timeline came off its parent, even if the parent's history no longer reaches back to it.
+    pub async fn origin(&self) -> Result<BranchPoint, TimelineError> {
+        let (lsn, prev_record_lsn) = (self.record().start_lsn, self.record().prev_record_lsn);
+        let parent = self.parent().ok_or_else(|| self.lsn_out_of_range(lsn))?;
+        Ok(BranchPoint { lsn, prev_record_lsn, ..parent.last_mark(self.mark()).await? })
     }
 
     pub(super) fn lsn_out_of_range(&self, lsn: Lsn) -> TimelineError {
@@ -320,14 +298,15 @@ impl Timeline {
         if lsn < self.first_readable_lsn() {
             return Err(self.lsn_out_of_range(lsn));
         }
-        let prev = self.store().prev_record_lsn();
-        Ok(BranchPoint { ancestor: self.id(), lsn, prev_record_lsn: prev, mark: lsn, mark_prev_record_lsn: prev, requested })
+        let (prev, pin) = (self.store().prev_record_lsn(), Rc::new(self.store().pin(lsn)?));
+        Ok(BranchPoint { ancestor: self.id(), lsn, prev_record_lsn: prev, mark: lsn, mark_prev_record_lsn: prev, requested, pin })
     }
 
     /// The last mark of this timeline at or before `lsn`, as a branch point.
     async fn last_mark(&self, lsn: Lsn) -> Result<BranchPoint, TimelineError> {
         let control = self.store().values(Key::control(), lsn, Lsn::INVALID).await?.into_iter().next();
         let mark = control.map(|version| version.lsn).ok_or_else(|| self.lsn_out_of_range(lsn))?;
+        let pin = Rc::new(self.store().pin(mark)?);
         let (at, history) = self.stored_history(bucket_of(mark), mark).await?.ok_or_else(|| self.lsn_out_of_range(lsn))?;
         if at != mark {
             return Err(self.damaged(mark, "no history stands beside pg_control"));
@@ -340,13 +319,25 @@ impl Timeline {
             mark,
             mark_prev_record_lsn: prev,
             requested: None,
+            pin,
         })
     }
 
     /// The newest history of a bucket at or before `lsn`, and its LSN.
-    pub(super) async fn stored_history(&self, bucket: u64, lsn: Lsn) -> Result<Option<(Lsn, History)>, TimelineError> {
+    pub(super) async fn stored_history(&self, bucket: u64, mut lsn: Lsn) -> Result<Option<(Lsn, History)>, TimelineError> {
         let key = Key::history(bucket);
-        let Some(version) = self.store().values(key, lsn, Lsn::INVALID).await?.into_iter().next() else { return Ok(None) };
+        // The history before a timeline's mark is not among what it copies from a base, so its parents are asked for that.
+        let mut owner: Option<Rc<Timeline>> = None;
+        while let timeline = owner.as_deref().unwrap_or(self)
+            && (lsn < timeline.mark() || bucket < bucket_of(timeline.mark()))
+        {
+            lsn = lsn.min(timeline.mark());
+            owner = Some(timeline.parent().ok_or_else(|| self.lsn_out_of_range(lsn))?);
+        }
+        let Some(version) = owner.as_deref().unwrap_or(self).store().values(key, lsn, Lsn::INVALID).await?.into_iter().next()
+        else {
+            return Ok(None);
+        };
         let history = match Value::decode(&version.bytes) {
             Ok(Value::Blob(blob)) => History::decode(&blob),
             _ => None,

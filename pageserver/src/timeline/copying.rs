@@ -74,7 +74,7 @@ impl Timeline {
     /// file as the backup has it, without the page (dbase_redo, dbcommands.c), so this returns zeros.
     async fn page_to_copy(&self, source: &ForkState, block: BlockNumber, end: Lsn) -> Result<PageBuf, ReconstructError> {
         match self.page(source, block).await {
-            Err(error) if error.lacks_base() && end <= self.store.first_readable_lsn() => Ok(PageBuf::zeros()),
+            Err(error) if error.lacks_base() && end <= self.store.consistent_from() => Ok(PageBuf::zeros()),
             page => page,
         }
     }

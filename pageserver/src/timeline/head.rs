@@ -48,6 +48,7 @@ impl Whole {
 pub async fn read_head(store: &Store, lsn: Lsn, prev: Lsn) -> Result<Head, HeadError> {
     let found = store.timeline().postgres_version;
     let postgres = Postgres::of(found).ok_or(HeadError::PostgresVersion { found })?;
+    let _pin = store.pin(lsn)?;
     let mut stored = Vec::new();
     for kind in KeyKind::ALL {
         match kind {
@@ -72,8 +73,17 @@ pub async fn read_head(store: &Store, lsn: Lsn, prev: Lsn) -> Result<Head, HeadE
         }
     }
     let mut head = Head::load(postgres, lsn, prev, stored)?;
-    head.set_consistent_from(store.first_readable_lsn());
+    head.set_consistent_from(store.consistent_from());
     Ok(head)
+}
+
+/// pg_control as of the last mark at or before `lsn`.
+pub async fn read_control(store: &Store, lsn: Lsn) -> Result<ControlFile, HeadError> {
+    let versions = store.values(Key::control(), lsn, Lsn::INVALID).await?;
+    let Some(Ok(Value::Blob(control))) = versions.first().map(|version| Value::decode(&version.bytes)) else {
+        return Err(IngestError::NoControl.into());
+    };
+    Ok(ControlFile::read(&control).map_err(IngestError::from)?)
 }
 
 impl Timeline {
@@ -92,7 +102,7 @@ impl Timeline {
                 continue;
             }
             let _end = EndOfLoading(self);
-            self.ancestors_there().await?;
+            self.bases_there().await?;
             let head = read_head(&self.store, self.store.last_record_lsn(), self.store.prev_record_lsn()).await?;
             self.whole.set(Some(Whole::of(&head)?));
             *self.head.borrow_mut() = Some(head);

@@ -23,6 +23,7 @@ impl Timeline {
     /// Times before the timeline's start are looked up in the history of its ancestors.
     pub async fn lsn_at(&self, time: i64) -> Result<AtTime, TimelineError> {
         let last = self.wait_for(Lsn::INVALID, super::branch_point::COMMITTED_WAIT).await?;
+        let _holds = self.hold_history();
         let (_, first) = self.first_history().await?;
         if time < first.commit_time_max {
             return Err(self.time_out_of_range(time).await?);
@@ -47,21 +48,24 @@ impl Timeline {
         Ok(AtTime { lsn, last_commit_time, is_head: false })
     }
 
-    /// Time of the first commit after `lsn` that is later than all commits up to `lsn`. `None` if there is none yet.
+    /// Time of the first commit after `lsn` that is later than all commits up to `lsn`. `None` if there is none yet. Commits
+    /// that have left the history do not count.
     pub async fn first_commit_after(&self, lsn: Lsn) -> Result<Option<i64>, TimelineError> {
         let last = self.wait_for(Lsn::INVALID, super::branch_point::COMMITTED_WAIT).await?;
-        let before = self.history_at(lsn).await?.commit_time_max;
+        let _holds = self.hold_history();
+        let before = self.history_at(lsn.max(self.beginning().mark)).await?.commit_time_max;
         Ok(self.first_later(before, last).await?.map(|history| history.commit_time_max))
     }
 
     /// Time of the latest commit so far.
     pub async fn last_commit_time(&self) -> Result<i64, TimelineError> {
+        let _holds = self.hold_history();
         Ok(self.history_at(self.store().last_record_lsn()).await?.commit_time_max)
     }
 
     /// The history at the first commit that is later than `time`. Only looks at commits up to `last`.
     async fn first_later(&self, time: i64, last: Lsn) -> Result<Option<History>, TimelineError> {
-        let start = self.root().record().start_lsn;
+        let start = self.beginning().mark;
         let is_later = |found: &Option<(Lsn, History)>| matches!(found, Some((_, history)) if history.commit_time_max > time);
         // Every bucket has a history, except perhaps the last one.
         let mut newest = self.stored_history(bucket_of(last), last).await?;
@@ -86,7 +90,7 @@ impl Timeline {
         }
         let damaged = || self.damaged(bucket_start(high), "its history has a gap");
         let (mut at, mut later) = newest.ok_or_else(damaged)?;
-        let mut below = bucket_start(high);
+        let mut below = bucket_start(high).max(start);
         while below < at {
             let middle = Lsn(below.0 + (at.0 - below.0) / 2);
             match self.stored_history(high, middle).await? {
@@ -100,6 +104,7 @@ impl Timeline {
     /// Time of the last commit at or before `lsn`, in microseconds since 2000-01-01 UTC. `None` if none is known.
     pub async fn time_at(&self, lsn: Lsn) -> Result<Option<i64>, TimelineError> {
         let last = self.wait_for(Lsn::INVALID, super::branch_point::COMMITTED_WAIT).await?;
+        let _holds = self.hold_history();
         if lsn < self.first_readable_lsn() || lsn.to_record_end() > last {
             return Err(self.lsn_out_of_range(lsn));
         }
@@ -115,24 +120,22 @@ impl Timeline {
             }
             // The bucket's first record ends after `lsn`, so the bucket before has the history.
             bucket = bucket.checked_sub(1).ok_or_else(|| self.damaged(lsn, "its history has a gap"))?;
-            if bucket_start(bucket + 1) <= self.root().record().start_lsn {
+            if bucket_start(bucket + 1) <= self.beginning().mark {
                 return Err(self.damaged(lsn, "its history has a gap"));
             }
         }
     }
 
-    /// The oldest ancestor, or this timeline if it has none.
-    pub(super) fn root(&self) -> &Timeline {
-        let mut timeline = self;
-        while let Some(parent) = timeline.parent() {
-            timeline = parent;
-        }
-        timeline
+    /// The earliest time that can be asked for, in microseconds since 2000-01-01 UTC.
+    pub async fn first_time(&self) -> Result<i64, TimelineError> {
+        let _holds = self.hold_history();
+        let (_, first) = self.first_history().await?;
+        Ok(if commit_time(&first).is_some() { first.commit_time_max } else { import_end(&first) })
     }
 
-    /// The history that an import stores at its start.
+    /// The history at the first mark that is left.
     async fn first_history(&self) -> Result<(Lsn, History), TimelineError> {
-        let start = self.root().record().start_lsn;
+        let start = self.beginning().mark;
         let found = self.stored_history(bucket_of(start), start).await?;
         found.ok_or_else(|| self.damaged(start, "its history does not begin at its start"))
     }
@@ -152,11 +155,10 @@ impl Timeline {
     }
 
     pub(super) async fn time_out_of_range(&self, time: i64) -> Result<TimelineError, TimelineError> {
-        let (_, first) = self.first_history().await?;
         Ok(TimelineError::OutOfRange {
             timeline: self.id(),
             wanted: utc(time),
-            range: format!("begins at {} ({})", utc(import_end(&first)), self.first_readable_lsn()),
+            range: format!("begins at {} ({})", utc(self.first_time().await?), self.first_readable_lsn()),
         })
     }
 

@@ -81,7 +81,7 @@ impl Import {
             self.store.share_limits(&self.timelines.shared().limits);
         }
         self.flush().await?;
-        let timeline = Timeline::open(self.store.clone(), self.timelines.worker().clone(), Above::Nothing).await?;
+        let timeline = Timeline::open(self.store.clone(), self.timelines.worker().clone(), Above::default()).await?;
         info!("timeline {} ({}) is imported at {}", self.name.1, timeline.record().name, timeline.store().last_record_lsn());
         self.timelines.add(timeline.clone());
         self.timelines.release(self.name);

@@ -7,6 +7,7 @@ mod error;
 mod head;
 mod history;
 mod import;
+mod lineage;
 mod registry;
 mod stop;
 
@@ -21,19 +22,20 @@ pub use registry::{Known, Timelines, TimelinesConfig};
 use crate::ingest::{Head, IngestAction, IngestError, PageValues, RedoShare};
 use crate::page::PageBuf;
 use crate::reconstruct::{self, ForkState, ReconstructError, Redo};
-use crate::store::{Store, TimelineRecord};
+use crate::store::{Progress, Store, StoreError, TimelineRecord};
 use crate::worker::{HintBits, Worker};
 use copying::Copying;
-use head::{Whole, read_head};
+use head::{Whole, read_control, read_head};
 use ironpage_daemon::info;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, timeout};
 use ironpage_layout::postgres::checksum;
+use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::{Next, Record, Verify, WalStream};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{BlockNumber, Fork, Key, KeyKind, Lsn, RelTag, TenantId, Term, TimelineId, Value};
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// Ingest gives way to other tasks after this long.
@@ -44,8 +46,10 @@ const RECORDS_PER_CLOCK: u32 = 64;
 /// One timeline, open for reading and ingest. Lives on one core.
 pub struct Timeline {
     store: Store,
-    /// The timeline's ancestor, if it has one.
-    parent: Option<Rc<Timeline>>,
+    /// The timeline that this one came off, while that exists.
+    parent: Weak<Timeline>,
+    /// The timeline of the store's base.
+    base: RefCell<Option<Rc<Timeline>>>,
     head: RefCell<Option<Head>>,
     /// Set while the head is loaded.
     whole: Cell<Option<Whole>>,
@@ -83,36 +87,42 @@ struct Taken {
     values: PageValues,
 }
 
-/// What a timeline needs besides its store.
-enum Above {
-    /// Nothing: the timeline was imported, so its own store has everything.
-    Nothing,
-    /// Its ancestor, because the timeline is a branch.
-    Parent(Rc<Timeline>),
+/// The timelines that a timeline comes from (see `lineage`). An import has none.
+#[derive(Default)]
+struct Above {
+    parent: Option<Rc<Timeline>>,
+    base: Option<Rc<Timeline>>,
+}
+
+impl Above {
+    fn of_new_branch(ancestor: &Rc<Timeline>) -> Above {
+        Above { parent: Some(ancestor.clone()), base: Some(ancestor.clone()) }
+    }
 }
 
 impl Timeline {
-    /// Opens a timeline whose store is complete up to its last record. The head of an imported timeline is loaded at once, and
-    /// that of a branch when it is needed.
+    /// Opens a timeline whose store is complete up to its last record. The head of a timeline without a base is loaded at once,
+    /// and that of a branch when it is needed. A deleted timeline that is only the base of others has no head any more.
     async fn open(store: Store, worker: Worker, above: Above) -> Result<Rc<Timeline>, TimelineError> {
-        match above {
-            Above::Parent(parent) => Ok(Timeline::start(store, worker, Some(parent), None)?),
-            Above::Nothing => {
-                let head = read_head(&store, store.last_record_lsn(), store.prev_record_lsn()).await?;
-                Ok(Timeline::start(store, worker, None, Some(head))?)
-            }
-        }
+        let retained = store.retained();
+        let (head, control) = match (&above.base, retained.pins.last()) {
+            (Some(_), _) => (None, None),
+            (None, Some(pin)) if retained.cutoff == Lsn::MAX => (None, Some(read_control(&store, *pin).await?)),
+            (None, _) => (Some(read_head(&store, store.last_record_lsn(), store.prev_record_lsn()).await?), None),
+        };
+        Ok(Timeline::start(store, worker, above, (head, control))?)
     }
 
+    /// Without a head and a base, the timeline needs a pg_control from any of its LSNs.
     fn start(
         store: Store,
         worker: Worker,
-        parent: Option<Rc<Timeline>>,
-        head: Option<Head>,
+        above: Above,
+        (head, control): (Option<Head>, Option<ControlFile>),
     ) -> Result<Rc<Timeline>, IngestError> {
         let whole = head.as_ref().map(Whole::of).transpose()?;
-        let own = whole.map(|whole| whole.control.data_checksum_version.get() != 0);
-        let checksums = own.or(parent.as_ref().map(|parent| parent.checksums)).unwrap_or_default();
+        let own = whole.map(|whole| whole.control).or(control).map(|control| control.data_checksum_version.get() != 0);
+        let checksums = own.or(above.base.as_ref().map(|base| base.checksums)).unwrap_or_default();
         let timeline = Rc::new(Timeline {
             checksums,
             head: RefCell::new(head),
@@ -120,12 +130,13 @@ impl Timeline {
             loading: Cell::new(false),
             copying: RefCell::new(None),
             logical_size_at_start: Cell::new(None),
-            parent,
+            parent: above.parent.as_ref().map_or_else(Weak::new, Rc::downgrade),
+            base: RefCell::new(above.base),
             redo: Redo::new(worker.for_hint_bits(if checksums { HintBits::Logged } else { HintBits::Unlogged })),
             term: Cell::new(Term(0)),
             stopped: RefCell::new(None),
             waits: RefCell::new(None),
-            deleted: Cell::new(false),
+            deleted: Cell::new(store.cutoff() == Lsn::MAX),
             moved: Notify::new(),
             ingest_records: Cell::new(0),
             ingest_bytes: Cell::new(0),
@@ -144,9 +155,9 @@ impl Timeline {
         Ok(timeline)
     }
 
-    /// The timeline's ancestor, if it has one.
-    pub fn parent(&self) -> Option<&Rc<Timeline>> {
-        self.parent.as_ref()
+    /// Does one step of compaction. See [`Store::compact`].
+    pub async fn compact(&self) -> Result<Progress, StoreError> {
+        self.store.compact(&self.redo).await
     }
 
     pub fn record(&self) -> &TimelineRecord {
@@ -208,7 +219,7 @@ impl Timeline {
         self.redo.native_deltas()
     }
 
-    /// Whether [`Timelines::delete`] was called for this timeline. Then nothing is served any more.
+    /// Whether the timeline is deleted. Then nothing is served any more, although other timelines may still read its store.
     pub fn is_deleted(&self) -> bool {
         self.deleted.get()
     }
@@ -256,7 +267,7 @@ impl Timeline {
         self.load_head().await?;
         self.finish_copy().await?;
         self.store.ready_for_writes().await?;
-        let mut turn_began = now();
+        let (mut turn_began, bytes_before) = (now(), self.ingest_bytes());
         for count in 1u32.. {
             match stream.next_record()? {
                 Next::NeedBytes => break,
@@ -271,6 +282,7 @@ impl Timeline {
             }
         }
         self.moved.notify_all();
+        self.store.pace(self.ingest_bytes() - bytes_before).await;
         Ok(())
     }
 
@@ -309,7 +321,7 @@ impl Timeline {
     /// end of the last record.
     pub async fn wait_for(&self, lsn: Lsn, wait_max: Duration) -> Result<Lsn, WaitError> {
         let there = async {
-            self.ancestors_there().await?;
+            self.bases_there().await?;
             self.there(lsn).await
         };
         timeout(wait_max, there).await.unwrap_or_else(|_| {
@@ -341,16 +353,6 @@ impl Timeline {
     /// Whether a task has waited for WAL that has not come yet.
     pub fn is_awaited(&self) -> bool {
         self.awaited.get() > self.store.last_record_lsn()
-    }
-
-    /// Waits until each ancestor has ingested its WAL up to the branch point. This takes time only after a restart.
-    async fn ancestors_there(&self) -> Result<(), WaitError> {
-        let mut timeline = self;
-        while let (Some(parent), Some(ancestor)) = (&timeline.parent, timeline.record().ancestor) {
-            parent.there(ancestor.lsn).await?;
-            timeline = parent;
-        }
-        Ok(())
     }
 
     /// A fork at `lsn`, which [`Timeline::page`] reads from.

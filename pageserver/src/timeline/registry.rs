@@ -1,7 +1,8 @@
 //! All timelines of a pageserver, and the directories they live in: `DIR/<tenant>/<timeline>/`.
 
 use super::{Above, Import, Timeline, TimelineError};
-use crate::store::{MANIFEST_NAME, SharedLimits, Store, StoreConfig, StoreError, TimelineRecord};
+use crate::layers::LayerCaches;
+use crate::store::{Ancestor, MANIFEST_NAME, SharedLimits, Store, StoreConfig, StoreError, TimelineRecord};
 use crate::worker::Worker;
 use ironpage_daemon::{info, warn};
 use ironpage_io::fs;
@@ -32,7 +33,7 @@ pub enum Known {
     /// The timelines that the metadata names.
     These {
         keep: BTreeSet<(TenantId, TimelineId)>,
-        /// These were being created or deleted when the last process ended, so they are removed.
+        /// These were being created or deleted when the last process ended, so they are removed unless others read them.
         remove: BTreeSet<(TenantId, TimelineId)>,
     },
 }
@@ -76,12 +77,11 @@ impl Timelines {
         let dir = &timelines.shared.config.dir;
         for tenant in ids::<TenantId>(dir).await? {
             let tenant_dir = dir.join(tenant.to_string());
-            let mut stores = BTreeMap::new();
+            let (mut stores, mut going) = (BTreeMap::new(), BTreeSet::new());
             for timeline in ids::<TimelineId>(&tenant_dir).await? {
                 let timeline_dir = tenant_dir.join(timeline.to_string());
                 if known.wants_gone(&(tenant, timeline)) {
-                    warn!("{}: it was being made or deleted when the process ended; removing it", timeline_dir.display());
-                    remove_dir(&timeline_dir).await?;
+                    going.insert(timeline);
                     continue;
                 }
                 // A complete timeline is never removed only because the metadata does not name it. The metadata itself may have
@@ -97,17 +97,32 @@ impl Timelines {
                     stores.insert(timeline, store);
                 }
             }
+            let mut bases: Vec<Ancestor> = stores.values().filter_map(Store::base).collect();
+            while let Some(Ancestor { timeline, .. }) = bases.pop() {
+                if going.remove(&timeline) {
+                    let store = timelines.open_complete_store(&timelines.dir_of((tenant, timeline))).await?;
+                    bases.extend(store.base());
+                    stores.insert(timeline, store);
+                }
+            }
+            for dir in going.into_iter().map(|timeline| timelines.dir_of((tenant, timeline))) {
+                warn!("{}: it was being made or deleted when the process ended; removing it", dir.display());
+                remove_dir(&dir).await?;
+            }
             timelines.open_stores(tenant, stores).await?;
         }
         Ok(timelines)
     }
 
+    async fn open_complete_store(&self, dir: &Path) -> Result<Store, StoreError> {
+        let store = Store::open(dir, self.shared.config.store.clone()).await?;
+        store.share_limits(&self.shared.limits);
+        Ok(store)
+    }
+
     async fn open_store(&self, dir: &Path) -> Result<Option<Store>, TimelineError> {
-        match Store::open(dir, self.shared.config.store.clone()).await {
-            Ok(store) => {
-                store.share_limits(&self.shared.limits);
-                Ok(Some(store))
-            }
+        match self.open_complete_store(dir).await {
+            Ok(store) => Ok(Some(store)),
             Err(StoreError::NoManifest { .. }) => {
                 warn!("{}: its creation never ended, or its deletion did not; removing it", dir.display());
                 remove_dir(dir).await?;
@@ -120,24 +135,24 @@ impl Timelines {
     /// Opens the timelines of a tenant's stores, ancestors first.
     async fn open_stores(&self, tenant: TenantId, mut stores: BTreeMap<TimelineId, Store>) -> Result<(), TimelineError> {
         while !stores.is_empty() {
-            let ancestor_of = |store: &Store| store.timeline().ancestor.map(|ancestor| ancestor.timeline);
-            let is_next = |store: &Store| ancestor_of(store).is_none_or(|ancestor| self.get(tenant, ancestor).is_some());
+            let open = |ancestor: Option<Ancestor>| self.get(tenant, ancestor?.timeline);
+            let is_next = |store: &Store| {
+                let waits_for_parent = store.timeline().ancestor.is_some_and(|parent| stores.contains_key(&parent.timeline));
+                !waits_for_parent && (store.base().is_none() || open(store.base()).is_some())
+            };
             let next: Vec<TimelineId> = stores.iter().filter(|(_, store)| is_next(store)).map(|(id, _)| *id).collect();
             if next.is_empty() {
                 // The ancestors of the remaining stores are missing, or form a circle.
                 let (timeline, store) = stores.pop_first().unwrap_or_else(|| unreachable!("the loop's condition"));
-                let ancestor = ancestor_of(&store).unwrap_or(timeline);
+                let ancestor = store.base().map_or(timeline, |base| base.timeline);
                 return Err(StoreError::NoAncestor { timeline, ancestor }.into());
             }
             for id in next {
                 let Some(store) = stores.remove(&id) else { continue };
-                let above = match ancestor_of(&store).and_then(|ancestor| self.get(tenant, ancestor)) {
-                    Some(parent) => {
-                        store.set_ancestor(parent.store().clone());
-                        Above::Parent(parent)
-                    }
-                    None => Above::Nothing,
-                };
+                let above = Above { parent: open(store.timeline().ancestor), base: open(store.base()) };
+                if let Some(base) = &above.base {
+                    store.set_base(base.store().clone())?;
+                }
                 let timeline = Timeline::open(store, self.shared.worker.clone(), above).await?;
                 info!("timeline {id} ({}) is open at {}", timeline.record().name, timeline.store().last_record_lsn());
                 self.add(timeline);
@@ -191,14 +206,22 @@ impl Timelines {
         &self.shared.worker
     }
 
-    /// The branches that come off this timeline, in order, including those that are being created.
+    pub fn store_config(&self) -> &StoreConfig {
+        &self.shared.config.store
+    }
+
+    pub fn caches(&self) -> &LayerCaches {
+        self.shared.limits.caches()
+    }
+
+    /// The branches whose base is this timeline, in order, including those that are being created.
     pub fn children(&self, tenant: TenantId, timeline: TimelineId) -> Vec<TimelineId> {
         let claimed = self.shared.claimed.borrow();
         let open = self.shared.open.borrow();
         let being_made = claimed.iter().filter(|(name, ancestor)| name.0 == tenant && **ancestor == Some(timeline));
-        let there = open.values().filter(|child| {
-            child.tenant() == tenant && child.record().ancestor.is_some_and(|ancestor| ancestor.timeline == timeline)
-        });
+        let there = open
+            .values()
+            .filter(|child| child.tenant() == tenant && child.store().base().is_some_and(|base| base.timeline == timeline));
         let children: BTreeSet<TimelineId> = being_made.map(|(name, _)| name.1).chain(there.map(|child| child.id())).collect();
         children.into_iter().collect()
     }
@@ -215,7 +238,7 @@ impl Timelines {
     }
 
     /// Deletes a timeline, and its directory durably. Waits and reads in progress fail, and the timeline's receiver stops. It is
-    /// no error if there is no such timeline, so that a deletion can be repeated. Refused while the timeline is the ancestor of
+    /// no error if there is no such timeline, so that a deletion can be repeated. Refused while the timeline is the base of
     /// others.
     pub async fn delete(&self, tenant: TenantId, timeline: TimelineId) -> Result<(), TimelineError> {
         let name = (tenant, timeline);
@@ -236,9 +259,10 @@ impl Timelines {
 
     async fn delete_claimed(&self, name: Name) -> Result<(), TimelineError> {
         let there = self.shared.open.borrow_mut().remove(&name);
-        if let Some(timeline) = there {
+        if let Some(timeline) = &there {
             timeline.set_deleted();
             timeline.store().close().await;
+            timeline.store().release();
             info!("timeline {} ({}) is deleted", name.1, timeline.record().name);
         }
         let dir = self.dir_of(name);

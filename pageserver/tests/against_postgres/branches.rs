@@ -475,10 +475,10 @@ async fn deletion(timelines: &Timelines, leaf: &Rc<Timeline>, dir: &Path) {
     assert!(timelines.get(TENANT, leaf.id()).is_none());
     timelines.delete(TENANT, leaf.id()).await.expect("a repeat is no error");
     // The ancestors can be deleted one by one, the youngest first.
-    let mut next = leaf.parent().cloned();
+    let mut next = leaf.parent();
     while let Some(timeline) = next {
         timelines.delete(TENANT, timeline.id()).await.unwrap();
-        next = timeline.parent().cloned();
+        next = timeline.parent();
     }
     assert!(timelines.all().is_empty());
     assert!(std::fs::read_dir(dir.join(TENANT.to_string())).unwrap().next().is_none());

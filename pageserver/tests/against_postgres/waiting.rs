@@ -132,6 +132,7 @@ fn the_first_wal_of_a_branch_waits_for_its_store() {
             mark: START,
             mark_prev_record_lsn: PREV,
             requested: None,
+            pin: Rc::new(root.store().pin(START).unwrap()),
         };
         let branch = NewBranch { timeline: TimelineId([3; 16]), name: "branch".into() };
         let branch = timelines.branch(&root, &[], branch, &point).await.unwrap();

@@ -7,7 +7,13 @@ use super::{BranchKind, BranchRecord, BranchState, Record, TenantRecord, TenantS
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 
 fn tenant(number: u8, name: &str) -> TenantRecord {
-    TenantRecord { id: TenantId([number; 16]), name: name.into(), state: TenantState::Active, created_at_us: 1 }
+    TenantRecord {
+        id: TenantId([number; 16]),
+        name: name.into(),
+        state: TenantState::Active,
+        created_at_us: 1,
+        history_seconds: None,
+    }
 }
 
 fn branch(number: u8, name: &str, state: BranchState) -> BranchRecord {
@@ -28,6 +34,7 @@ fn branch(number: u8, name: &str, state: BranchState) -> BranchRecord {
         expires_at_us: None,
         safekeepers: Vec::new(),
         formers: Vec::new(),
+        mark: None,
     }
 }
 

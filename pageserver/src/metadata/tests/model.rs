@@ -49,10 +49,14 @@ fn names_are_swapped_in_one_batch() {
 }
 
 #[test]
-fn what_is_read_is_not_deleted() {
+fn a_deleted_branch_stays_until_its_readers_have_another_ancestor() {
     let state = after(&[b(branch(1, "main", Active)), b(child(2, 1, Active)), b(child(3, 2, Creating))]);
-    let refused = state.with(&[b(branch(1, "main", Deleting))]).unwrap_err();
-    assert_eq!(refused, Invalid::HasChildren { name: "main".into(), children: "'b2'".into() });
+    let root = || b(BranchRecord { ancestor: None, ..child(2, 1, Active) });
+    assert!(matches!(state.with(&[root()]), Err(Invalid::Fixed { .. })), "only a deleted ancestor is replaced");
+    let deleted = state.with(&[b(branch(1, "main", Deleting))]).unwrap();
+    assert!(deleted.with(&[gone(1)]).is_err() && deleted.with(&[root(), gone(1)]).is_ok());
+    let refused = state.with(&[b(child(2, 1, Deleting))]).unwrap_err();
+    assert_eq!(refused, Invalid::HasChildren { name: "b2".into(), children: "'b3'".into() });
     let all = [b(branch(1, "main", Deleting)), b(child(2, 1, Deleting)), b(child(3, 2, Deleting))];
     let state = state.with(&all).unwrap();
     assert!(matches!(state.with(&[gone(2)]), Err(Invalid::HasChildren { .. })), "what is read goes after who reads it");
@@ -79,7 +83,7 @@ fn a_parent_may_change_and_an_ancestor_not() {
     };
     let state = state.with(&[b(BranchRecord { parent: Some(id(2)), ..child(3, 1, Active) })]).unwrap();
     assert_eq!((below(&state, 1), below(&state, 2)), ((vec![3], vec![3]), (vec![3], vec![])));
-    assert!(matches!(state.with(&[b(branch(1, "main", Deleting))]), Err(Invalid::HasChildren { .. })));
+    assert!(matches!(state.with(&[b(branch(1, "main", Deleting)), gone(1)]), Err(Invalid::HasChildren { .. })));
     let state = state.with(&[b(branch(2, "old", Deleting)), gone(2)]).unwrap();
     assert_eq!(below(&state, 1), (vec![3], vec![3]));
     assert!(matches!(state.with(&[b(child(3, 2, Active))]), Err(Invalid::NoAncestor { .. })));

@@ -112,7 +112,7 @@ impl World {
             ..record()
         };
         let store = Store::create_at(&self.path(node), record, (left_at, START), self.config.clone()).await.unwrap();
-        store.set_ancestor(self.stores[parent].clone());
+        store.set_base(self.stores[parent].clone()).unwrap();
         self.stores.push(store);
         self.model.nodes.push(Node { ancestor: Some((parent, left_at)), begin: left_at, versions: BTreeMap::new() });
         // Puts a value exactly at the branch point, like a branch that stores its own mark.
@@ -210,7 +210,7 @@ impl World {
             assert_eq!((store.last_record_lsn(), store.timeline().timeline), (last, id(node)));
             if let Some((ancestor, left_at)) = self.model.nodes[node].ancestor {
                 assert_eq!(store.timeline().ancestor, Some(Ancestor { timeline: id(ancestor), lsn: left_at }));
-                store.set_ancestor(self.stores[ancestor].clone());
+                store.set_base(self.stores[ancestor].clone()).unwrap();
             }
             self.stores.push(store);
         }
@@ -288,7 +288,7 @@ fn an_ancestor_that_is_behind_or_missing_is_said_and_never_read_past() {
             ..record()
         };
         let child = Store::create_at(&child_dir, branch, (left_at, START), config.clone()).await.unwrap();
-        child.set_ancestor(parent.clone());
+        child.set_base(parent.clone()).unwrap();
         child.flush().await.unwrap();
         // The child does not see what the parent gets later.
         ingest(&parent, START + 24, &[(page_key(1), image(3))]);
@@ -300,7 +300,7 @@ fn an_ancestor_that_is_behind_or_missing_is_said_and_never_read_past() {
             (Store::open(&parent_dir, config.clone()).await.unwrap(), Store::open(&child_dir, config.clone()).await.unwrap());
         let error = child.values(page_key(1), Lsn::MAX, Lsn::INVALID).await.unwrap_err();
         assert!(matches!(error, StoreError::NoAncestor { .. }), "{error}");
-        child.set_ancestor(parent.clone());
+        child.set_base(parent.clone()).unwrap();
         let error = child.values(page_key(1), Lsn::MAX, Lsn::INVALID).await.unwrap_err();
         assert!(matches!(error, StoreError::AncestorBehind { last, needed, .. } if (last, needed) == (START + 8, left_at)));
         assert!(child.live_keys(Key::kind_range(KeyKind::Page), Lsn::MAX).await.is_err());

@@ -225,6 +225,8 @@ fn a_read_touches_only_what_it_needs() {
         store.flush().await.unwrap();
         ingest(&store, START + 40, &[(page_key(0), delta(b"x")), (page_key(2), delta(b"y"))]);
         store.flush().await.unwrap();
+        // A store that has just written its files has their indexes in its caches.
+        let store = Store::open(&dir.timeline(), StoreConfig::default()).await.unwrap();
         for round in 0..2 {
             assert_eq!(store.values(page_key(1), Lsn::MAX, Lsn::INVALID).await.unwrap().len(), 3);
             let counters = &store.inner.context().counters;

@@ -1,0 +1,222 @@
+//! The background work on all stores: collection, compaction, and copies from ancestors. Stores log their own failures, and pause
+//! after them.
+
+use super::clock::{Clock, Now};
+use super::retention::{Facts, Link, bases_to_absorb, micros, retention, squeeze};
+use super::{Branches, now_us};
+use crate::metadata::{BranchKind, BranchState, State};
+use crate::store::{Progress, StoreConfig};
+use crate::timeline::Timeline;
+use ironpage_daemon::troubles::Ongoing;
+use ironpage_daemon::{info, warn};
+use ironpage_io::time::{now, sleep, sleep_until};
+use ironpage_io::{fs, yield_now};
+use ironpage_layout::Lsn;
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::{Rc, Weak};
+
+/// Every so many rounds the cutoffs move. Each move writes a manifest.
+const COLLECT_ROUNDS: u32 = 4;
+/// While the disk is low, more history goes every so many rounds. A disk that is full for some seconds costs little of it.
+const SQUEEZE_ROUNDS: u32 = 12;
+/// The history of the last so many rounds stays however low the disk is.
+const SQUEEZE_SPARED_ROUNDS: u32 = 30;
+/// A file is closed after one to two times so many rounds without a read.
+const CLOSE_ROUNDS: u32 = 15;
+/// Number of timelines after which other tasks get a turn.
+const TIMELINES_PER_TURN: usize = 64;
+/// By default the disk is low below this fraction of its size, but never above `FREE_BYTES_ENOUGH`.
+const FREE_SHARE: u64 = 20;
+const FREE_BYTES_ENOUGH: u64 = 5 << 30;
+
+/// The state of the task that collects and compacts.
+struct Upkeep {
+    branches: Branches,
+    clock: Clock,
+    round: u32,
+    /// Set while the disk is low.
+    low_disk: Option<Ongoing>,
+    /// The notices that the log has.
+    announced: Vec<String>,
+    /// Timelines that may have something to compact. They take turns, one step each.
+    queue: VecDeque<Weak<Timeline>>,
+}
+
+impl Branches {
+    /// Collects and compacts, for ever.
+    pub(super) async fn keep_up(self) {
+        let last_ingest_us =
+            self.timelines().all().iter().filter_map(|timeline| Some(timeline.store().stamps().last()?.time_us)).max();
+        let (clock, period) = (Clock::new(now_us(), now(), last_ingest_us), self.config().upkeep_period);
+        let mut upkeep =
+            Upkeep { branches: self, clock, round: 0, low_disk: None, announced: Vec::new(), queue: VecDeque::new() };
+        loop {
+            upkeep.look_at_all().await;
+            let next = now() + period;
+            while now() < next
+                && let Some(timeline) = upkeep.queue.pop_front()
+            {
+                let Some(timeline) = timeline.upgrade() else { continue };
+                if let Ok(Progress::Stepped) = timeline.compact().await {
+                    upkeep.queue.push_back(Rc::downgrade(&timeline));
+                } else if upkeep.queue.len().is_multiple_of(TIMELINES_PER_TURN) {
+                    yield_now().await;
+                }
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    /// Lets branches leave ancestors that are deleted or too many, for ever. A copy may take hours, so it has a task of its own.
+    pub(super) async fn leave_ancestors(self) {
+        let link = |timeline: &Timeline| Link {
+            bytes: timeline.store().disk_bytes(),
+            readers: timeline.store().readers(),
+            is_deleted: timeline.is_deleted(),
+        };
+        loop {
+            sleep(self.config().upkeep_period).await;
+            let mut all = self.timelines().all();
+            all.retain(|timeline| {
+                let may_leave = timeline.bases().next().is_some_and(|base| base.is_deleted() || timeline.store().readers() > 0);
+                if !may_leave {
+                    timeline.store().give_up_absorbing();
+                }
+                may_leave
+            });
+            // A branch that shortens its chain shortens those of its readers too.
+            all.sort_by_cached_key(|timeline| timeline.bases().count());
+            for timeline in all {
+                let bases: Vec<Link> = timeline.bases().map(|base| link(&base)).collect();
+                let count = bases_to_absorb(link(&timeline), &bases);
+                let branch = self.state().branch(timeline.tenant(), timeline.id()).cloned();
+                let branch = branch
+                    .filter(|branch| count > 0 && branch.state == BranchState::Active && branch.kind != BranchKind::Snapshot);
+                match branch {
+                    Some(branch) if self.has_room_for(bases[..count].iter().map(|base| base.bytes).sum()).await => {
+                        if let Ok(Progress::Stepped) = timeline.absorb(count).await {
+                            info!(
+                                "branch '{}' ({}) has copied what it read from {count} of its ancestors",
+                                branch.name, branch.timeline
+                            );
+                            self.shared.removed.notify_all();
+                        }
+                    }
+                    _ => timeline.store().give_up_absorbing(),
+                }
+                yield_now().await;
+            }
+        }
+    }
+
+    fn config(&self) -> &StoreConfig {
+        self.timelines().store_config()
+    }
+
+    /// Whether the disk would not be low with so many more bytes on it. A disk that does not say counts as large.
+    async fn has_room_for(&self, bytes: u64) -> bool {
+        let Ok(space @ fs::Space { total_bytes: 1.., .. }) = fs::space(&self.shared.dir).await else { return true };
+        let reserve = self.config().free_bytes_min.unwrap_or((space.total_bytes / FREE_SHARE).min(FREE_BYTES_ENOUGH));
+        space.free_bytes >= reserve.saturating_add(bytes)
+    }
+}
+
+impl Upkeep {
+    async fn look_at_all(&mut self) {
+        let all = self.branches.timelines().all();
+        for some in all.chunks(TIMELINES_PER_TURN) {
+            let present = self.clock.read(now_us(), now());
+            some.iter().for_each(|timeline| timeline.store().stamp(present.latest_us));
+            yield_now().await;
+        }
+        let present = self.clock.read(now_us(), now());
+        self.watch_disk(&all, present).await;
+        if self.round.is_multiple_of(COLLECT_ROUNDS) {
+            self.announce();
+            for some in all.chunks(TIMELINES_PER_TURN) {
+                for timeline in some {
+                    self.collect(&self.branches.state(), timeline, present).await;
+                }
+                yield_now().await;
+            }
+        }
+        if self.round.is_multiple_of(CLOSE_ROUNDS) {
+            self.branches.timelines().caches().close_unused_files();
+        }
+        let queued: BTreeSet<_> =
+            self.queue.iter().filter_map(Weak::upgrade).map(|timeline| (timeline.tenant(), timeline.id())).collect();
+        self.queue.extend(all.iter().filter(|timeline| !queued.contains(&(timeline.tenant(), timeline.id()))).map(Rc::downgrade));
+        self.round = self.round.wrapping_add(1);
+    }
+
+    async fn collect(&self, state: &State, timeline: &Timeline, present: Now) {
+        let store = timeline.store();
+        let Some((tenant, branch)) = state.tenant(timeline.tenant()).zip(state.branch(timeline.tenant(), timeline.id())) else {
+            return;
+        };
+        match branch.state {
+            BranchState::Creating => return,
+            BranchState::Active => {}
+            BranchState::Deleting => timeline.retire(),
+        }
+        let retention = retention(&Facts {
+            stamps: &store.stamps(),
+            now_us: present.earliest_us,
+            window: tenant.history(),
+            squeezed_us: self.branches.shared.squeezed_us.get(),
+            flushed: store.disk_consistent_lsn(),
+            is_deleted: timeline.is_deleted(),
+            last_pin: store.last_pin(),
+        });
+        if retention.wants_flush {
+            store.flush_if_older(self.branches.config().upkeep_period * COLLECT_ROUNDS);
+        }
+        let _ = store.collect_to_mark(retention.from).await;
+    }
+
+    /// Gives up the oldest history of all tenants, step by step, for as long as the disk is low.
+    async fn watch_disk(&mut self, all: &[Rc<Timeline>], present: Now) {
+        let shared = &self.branches.shared;
+        if self.branches.has_room_for(0).await {
+            if self.low_disk.take().is_some() {
+                info!("the disk has enough free space again");
+            }
+            return;
+        }
+        if self.low_disk.is_none() {
+            warn!("the disk of {} is running low; the oldest history is dropped until it has room again", shared.dir.display());
+            self.low_disk = Some(shared.troubles.begin(ironpage_layout::wire::admin::Trouble::LOW_DISK));
+            return;
+        }
+        // Space from the last step may still be coming back. And a store that cannot write would lose history and free nothing.
+        let is_settled = |timeline: &Rc<Timeline>| {
+            let backlog = timeline.store().backlog();
+            timeline.store().cutoff() == timeline.store().retained().cutoff
+                && (backlog.sweep_bytes == 0 || backlog.failure.is_some())
+        };
+        let working = all.iter().filter(|timeline| timeline.store().failure().is_none());
+        if !self.round.is_multiple_of(SQUEEZE_ROUNDS) || !working.clone().all(is_settled) {
+            return;
+        }
+        let oldest_us = working.filter_map(|timeline| oldest_history_us(timeline, shared.squeezed_us.get())).min();
+        let newest_us = present.latest_us - micros(self.branches.config().upkeep_period * SQUEEZE_SPARED_ROUNDS);
+        if let Some(time_us) = oldest_us.and_then(|oldest_us| squeeze(oldest_us, newest_us)) {
+            shared.squeezed_us.set(Some(time_us));
+        }
+    }
+
+    /// Writes new notices to the log.
+    fn announce(&mut self) {
+        let notices = self.branches.notices();
+        notices.iter().filter(|notice| !self.announced.contains(notice)).for_each(|notice| warn!("{notice}"));
+        self.announced = notices;
+    }
+}
+
+/// When the oldest history in a timeline's files was ingested, of that after `after_us`.
+fn oldest_history_us(timeline: &Timeline, after_us: Option<i64>) -> Option<i64> {
+    let store = timeline.store();
+    let first: Lsn = store.cutoff().max(timeline.record().readable_lsn);
+    let stamp = store.stamps().iter().find(|stamp| stamp.lsn > first && Some(stamp.time_us) > after_us).copied();
+    stamp.filter(|_| first < store.disk_consistent_lsn()).map(|stamp| stamp.time_us)
+}

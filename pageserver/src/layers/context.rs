@@ -1,0 +1,129 @@
+//! What reads of layer files share: caches, counters, and the place of the files.
+
+use super::cache::Cache;
+use super::files::OpenFiles;
+use super::layer::Resident;
+use crate::store::StoreConfig;
+use ironpage_io::IoBuf;
+use ironpage_io::sched::Class;
+use ironpage_io::sync::Notify;
+use ironpage_layout::layer::LayerRecord;
+use ironpage_layout::layer::manifest::TimelineRecord;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+/// A store's number in its caches, and a layer's in the store.
+pub(super) type LayerKey = (u64, u64);
+
+/// Caches that the layers of all stores share. Each has one limit for all stores together.
+pub struct LayerCaches {
+    /// Verified index blocks, by their numbers.
+    pub(super) blocks: RefCell<Cache<(LayerKey, u32), IoBuf>>,
+    pub(super) residents: RefCell<Cache<LayerKey, Resident>>,
+    /// Layers whose fences and filter are being read, so that other reads wait instead of reading them too.
+    pub(super) loading: RefCell<BTreeSet<LayerKey>>,
+    pub(super) loaded: Notify,
+    pub(super) files: RefCell<OpenFiles>,
+    /// Number of stores that have used the caches so far.
+    stores: Cell<u64>,
+}
+
+/// What all layers of a store share.
+pub struct LayerContext {
+    pub(super) caches: Rc<LayerCaches>,
+    /// The store's number in the caches. If a timeline is deleted and created again, it gets a new number.
+    store: u64,
+    pub(super) timeline: Rc<TimelineRecord>,
+    dir: PathBuf,
+    pub counters: LayerCounters,
+}
+
+/// What reads of layers have cost since the store was opened.
+#[derive(Default)]
+pub struct LayerCounters {
+    pub index_hits: Cell<u64>,
+    pub index_reads: Cell<u64>,
+    pub run_reads: Cell<u64>,
+    pub image_reads: Cell<u64>,
+    pub device_bytes: Cell<u64>,
+    pub filtered: Cell<u64>,
+}
+
+/// One use of layer files: how urgent it is, and how often it has read the device.
+#[derive(Default)]
+pub struct Access {
+    pub class: Class,
+    pub device_reads: Cell<u64>,
+}
+
+impl Access {
+    pub fn of_compaction() -> Access {
+        Access { class: Class::Compaction, ..Access::default() }
+    }
+}
+
+impl LayerCaches {
+    pub fn new(config: &StoreConfig) -> Rc<LayerCaches> {
+        Rc::new(LayerCaches {
+            blocks: RefCell::new(Cache::new(config.index_cache_bytes_max)),
+            residents: RefCell::new(Cache::new(config.filter_cache_bytes_max)),
+            loading: RefCell::default(),
+            loaded: Notify::new(),
+            files: RefCell::new(OpenFiles::new(config.open_files_max)),
+            stores: Cell::new(0),
+        })
+    }
+
+    /// Closes the files that nobody has used since the last call.
+    pub fn close_unused_files(&self) {
+        self.files.borrow_mut().close_unused();
+    }
+
+    /// Counters by name, for the status.
+    pub fn counters(&self) -> [(&'static str, u64); 3] {
+        [
+            ("store_resident_bytes", self.residents.borrow().bytes() as u64),
+            ("store_index_cache_bytes", self.blocks.borrow().bytes() as u64),
+            ("store_open_files", self.files.borrow().count() as u64),
+        ]
+    }
+}
+
+impl LayerContext {
+    /// For the layers of `timeline` in `dir`.
+    pub fn new(caches: Rc<LayerCaches>, timeline: Rc<TimelineRecord>, dir: PathBuf) -> LayerContext {
+        let store = caches.stores.get();
+        caches.stores.set(store + 1);
+        LayerContext { caches, store, timeline, dir, counters: LayerCounters::default() }
+    }
+
+    pub fn path(&self, record: &LayerRecord) -> PathBuf {
+        self.dir.join(record.file_name())
+    }
+
+    /// Identifies the layer in the caches. This works because no sequence is used twice in a slot.
+    pub(super) fn key(&self, record: &LayerRecord) -> LayerKey {
+        (self.store, record.sequence << 16 | u64::from(record.slot.0))
+    }
+
+    /// Takes layers that nobody reads any more out of the caches. A removed file occupies disk space as long as it is open.
+    pub fn forget(&self, records: &[LayerRecord]) {
+        let keys: BTreeSet<LayerKey> = records.iter().map(|record| self.key(record)).collect();
+        self.caches.files.borrow_mut().close_if(|key| keys.contains(key));
+        self.caches.residents.borrow_mut().remove_if(|key| keys.contains(key));
+        self.caches.blocks.borrow_mut().remove_if(|(key, _)| keys.contains(key));
+    }
+
+    /// Closes all files of the store. Its indexes can stay until the caches need their room.
+    pub fn close_files(&self) {
+        self.caches.files.borrow_mut().close_if(|key| key.0 == self.store);
+    }
+}
+
+impl Drop for LayerContext {
+    fn drop(&mut self) {
+        self.close_files();
+    }
+}

@@ -1,0 +1,112 @@
+//! A branch's base: the store of an ancestor, where reads continue that find no whole state in the branch's own store.
+
+use super::{Ancestor, Pin, Store, StoreError};
+use ironpage_layout::Lsn;
+use std::rc::Rc;
+
+/// Keeps a base readable at the LSN where the branch left it. A read holds it together with the branch's layers, so the base's
+/// files stay until the last read that needs them has ended.
+pub(super) struct Base {
+    pub store: Store,
+    pub lsn: Lsn,
+    _pin: Option<Pin>,
+}
+
+impl Base {
+    pub fn new(store: Store, lsn: Lsn) -> Result<Rc<Base>, StoreError> {
+        let pin = (!crate::planted::planted("branch-forgets-its-pin")).then(|| store.pin(lsn)).transpose()?;
+        store.inner.readers.update(|readers| readers + 1);
+        Ok(Rc::new(Base { store, lsn, _pin: pin }))
+    }
+
+    pub fn named(&self) -> Ancestor {
+        Ancestor { timeline: self.store.timeline().timeline, lsn: self.lsn }
+    }
+}
+
+impl Drop for Base {
+    fn drop(&mut self) {
+        self.store.inner.readers.update(|readers| readers - 1);
+    }
+}
+
+/// Where the reads of a store continue.
+#[derive(Clone)]
+pub(super) enum Below {
+    Nothing,
+    /// The manifest names a base, whose store was not given yet.
+    Named(Ancestor),
+    Base(Rc<Base>),
+}
+
+impl Below {
+    pub fn named(&self) -> Option<Ancestor> {
+        match self {
+            Below::Nothing => None,
+            Below::Named(named) => Some(*named),
+            Below::Base(base) => Some(base.named()),
+        }
+    }
+
+    /// The base of `store`, if it has one. Fails if the base cannot be read yet.
+    pub fn ready(&self, store: &Store) -> Result<Option<Rc<Base>>, StoreError> {
+        let timeline = store.timeline().timeline;
+        match self {
+            Below::Nothing => Ok(None),
+            Below::Named(named) => Err(StoreError::NoAncestor { timeline, ancestor: named.timeline }),
+            Below::Base(base) => match base.store.last_record_lsn() {
+                last if last < base.lsn => {
+                    Err(StoreError::AncestorBehind { timeline, ancestor: base.named().timeline, last, needed: base.lsn })
+                }
+                _ => Ok(Some(base.clone())),
+            },
+        }
+    }
+}
+
+impl Store {
+    /// The timeline where reads continue, and the LSN at which they read it. `None` if this store has everything.
+    pub fn base(&self) -> Option<Ancestor> {
+        self.inner.state.borrow().below.named()
+    }
+
+    /// Gives the store that [`Store::base`] names, and pins it. Call this once, before anything is read here or collected there.
+    pub fn set_base(&self, base: Store) -> Result<(), StoreError> {
+        let below = &mut self.inner.state.borrow_mut().below;
+        let Below::Named(named) = *below else { panic!("a base is given once, and only to a branch") };
+        assert_eq!(base.timeline().timeline, named.timeline, "the base is the one that the manifest names");
+        *below = Below::Base(Base::new(base, named.lsn)?);
+        Ok(())
+    }
+
+    /// Called before the files of a deleted store are removed. Frees its base and its disk space, even if a connection still has the store.
+    pub fn release(&self) {
+        let below = &mut self.inner.state.borrow_mut().below;
+        *below = below.named().map_or(Below::Nothing, Below::Named);
+        self.inner.context().close_files();
+    }
+
+    /// Number of stores that have this one as their base.
+    pub fn readers(&self) -> usize {
+        self.inner.readers.get()
+    }
+
+    /// The base, its base, and so on.
+    pub(super) fn bases(&self) -> impl Iterator<Item = Rc<Base>> + use<> {
+        let base_of = |store: &Store| match &store.inner.state.borrow().below {
+            Below::Base(base) => Some(base.clone()),
+            Below::Nothing | Below::Named(_) => None,
+        };
+        std::iter::successors(base_of(self), move |base| base_of(&base.store))
+    }
+
+    /// Below this LSN, pages may be missing or too new, because they come from a base backup that ended here.
+    pub fn consistent_from(&self) -> Lsn {
+        self.bases().last().map_or(self.timeline().readable_lsn, |base| base.store.timeline().readable_lsn)
+    }
+
+    /// The store to which versions at `lsn` belong: this one, or else the nearest base that does not begin after `lsn`.
+    pub(super) fn owner_of(&self, lsn: Lsn) -> Store {
+        self.bases().take_while(|base| lsn < base.lsn).last().map_or_else(|| self.clone(), |base| base.store.clone())
+    }
+}

@@ -1,0 +1,126 @@
+//! The layer files that one flush or one step of compaction writes, until a manifest names them.
+
+use super::{Store, StoreError};
+use crate::layers::{LayerWriter, SlotId, count};
+use crate::planted::planted;
+use ironpage_io::fs::{self, File};
+use ironpage_io::futures::{join, try_join_all};
+use ironpage_io::sched::Class;
+use ironpage_layout::layer::{Encoder, LayerId, LayerRecord, Role};
+use ironpage_layout::{Key, Lsn};
+use std::path::{Path, PathBuf};
+
+/// Number of finished files that stay open, so that they can be flushed together.
+const UNFLUSHED_MAX: usize = 16;
+
+/// Files that no manifest names yet. If this is dropped before [`NewFiles::keep`], they become strays, which the store removes.
+/// The store cannot be closed meanwhile.
+pub(super) struct NewFiles {
+    store: Store,
+    class: Class,
+    paths: Vec<PathBuf>,
+    unflushed: Vec<File>,
+    /// The finished files.
+    pub records: Vec<LayerRecord>,
+}
+
+/// Takes keys of one slot in order. It begins a new file whenever one is full.
+pub(super) struct Output {
+    slot: SlotId,
+    /// The role that the next finished file gets.
+    pub role: Role,
+    writer: Option<LayerWriter>,
+}
+
+impl Output {
+    pub fn new(slot: SlotId, role: Role) -> Output {
+        Output { slot, role, writer: None }
+    }
+
+    /// Bytes of the file that is being written.
+    pub fn bytes(&self) -> u64 {
+        self.writer.as_ref().map_or(0, LayerWriter::bytes)
+    }
+}
+
+impl NewFiles {
+    pub fn new(store: &Store, class: Class) -> NewFiles {
+        store.inner.writers.update(|writers| writers + 1);
+        NewFiles { store: store.clone(), class, paths: Vec::new(), unflushed: Vec::new(), records: Vec::new() }
+    }
+
+    /// Adds a key with at least one version, newest first.
+    pub async fn put(
+        &mut self,
+        output: &mut Output,
+        key: Key,
+        versions: impl Iterator<Item = (Lsn, &[u8])>,
+    ) -> Result<(), StoreError> {
+        self.store.check_open()?;
+        // Compaction ends a step a few keys after its file is full. These keys should not get a file of their own.
+        let bytes_max = self.store.inner.config.file_bytes;
+        if output.bytes() >= bytes_max + bytes_max / 4 {
+            self.finish(output).await?;
+        }
+        let writer = match &mut output.writer {
+            Some(writer) => writer,
+            none => none.insert(self.begin(output.slot).await?),
+        };
+        writer.put(key, versions).await
+    }
+
+    async fn begin(&mut self, SlotId { bits, slot }: SlotId) -> Result<LayerWriter, StoreError> {
+        let (sequence, timeline) = (self.store.take_sequence(), self.store.timeline());
+        let id = LayerId { tenant: timeline.tenant, timeline: timeline.timeline, slot, sequence };
+        // The final name contains facts that are only known once the layer is written.
+        let path = self.store.inner.layers_dir.join(format!("{:04x}-{sequence:08x}.tmp", slot.0));
+        self.paths.push(path.clone());
+        LayerWriter::create(&path, Encoder::new(id, bits), self.class).await
+    }
+
+    /// Finishes the file that `output` is writing, if there is one.
+    pub async fn finish(&mut self, output: &mut Output) -> Result<(), StoreError> {
+        let Some(writer) = output.writer.take() else { return Ok(()) };
+        let inner = &*self.store.inner;
+        let (file, record) = writer.finish(inner.context(), output.role).await?;
+        count(&inner.counters.layer_bytes_written, record.file_length);
+        let path = inner.context().path(&record);
+        self.paths.push(path.clone());
+        fs::rename(file.path(), path).await?;
+        self.records.push(record);
+        self.unflushed.push(file);
+        if self.unflushed.len() >= UNFLUSHED_MAX {
+            self.make_durable().await?;
+        }
+        Ok(())
+    }
+
+    /// Flushes the files, and all directory entries up to the timeline's own, at the same time. A journalling file system then
+    /// makes a single commit of them, and a request for a new branch waits for every commit. The timeline's own directory is
+    /// flushed together with the manifest.
+    pub async fn make_durable(&mut self) -> Result<(), StoreError> {
+        let (inner, files) = (&*self.store.inner, std::mem::take(&mut self.unflushed));
+        if planted("layer-not-flushed") {
+            return Ok(());
+        }
+        let is_new = !inner.state.borrow().published;
+        let timelines = inner.manifest_path.parent().and_then(Path::parent).filter(|dir| is_new && !dir.as_os_str().is_empty());
+        let dirs = (!files.is_empty()).then_some(&*inner.layers_dir).into_iter().chain(timelines);
+        join(try_join_all(files.iter().map(File::sync_data)), try_join_all(dirs.map(fs::sync_dir))).await?;
+        Ok(())
+    }
+
+    /// Leaves the files on disk, because a manifest may name them.
+    pub fn keep(&mut self) {
+        self.paths.clear();
+    }
+}
+
+impl Drop for NewFiles {
+    fn drop(&mut self) {
+        let inner = &self.store.inner;
+        inner.state.borrow_mut().strays.append(&mut self.paths);
+        inner.writers.update(|writers| writers - 1);
+        inner.changed.notify_all();
+    }
+}
