@@ -25,6 +25,12 @@ pub struct Now {
     pub latest_us: i64,
 }
 
+impl Now {
+    pub fn is_in_doubt(self) -> bool {
+        self.earliest_us < self.latest_us
+    }
+}
+
 impl Clock {
     /// `last_ingest_us` is the latest time that an earlier process noted.
     pub fn new(wall_us: i64, now: Instant, last_ingest_us: Option<i64>) -> Clock {

@@ -68,6 +68,8 @@ struct Shared {
     dates: Dates,
     /// History up to this time was given up because the disk ran low. Microseconds since 1970 UTC.
     squeezed_us: Cell<Option<i64>>,
+    /// Whether some history stays only because the time of day is in doubt.
+    waits_for_clock: Cell<bool>,
     timelines: Timelines,
     safekeepers: Vec<Address>,
     dir: PathBuf,
@@ -116,6 +118,7 @@ impl Branches {
             leases: Leases::default(),
             dates: Dates::default(),
             squeezed_us: Cell::new(None),
+            waits_for_clock: Cell::new(false),
             timelines,
             safekeepers,
             dir,

@@ -18,6 +18,13 @@ impl Branches {
                 shown(time_us)
             ));
         }
+        if self.shared.waits_for_clock.get() {
+            notices.push(
+                "history that is older than its window stays for up to one more hour, because the pageserver's clock has jumped or \
+                 the last writes before its start were more than a day ago. If the clock is wrong, correct it now"
+                    .into(),
+            );
+        }
         let mut inherited = BTreeMap::new();
         for timeline in self.timelines().all() {
             if let Inherited::At(time_us) = timeline.store().inherited()

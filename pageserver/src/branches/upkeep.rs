@@ -130,6 +130,7 @@ impl Upkeep {
             yield_now().await;
         }
         let present = self.clock.read(now_us(), now());
+        self.branches.shared.waits_for_clock.update(|waits| waits && present.is_in_doubt());
         self.watch_disk(&all, present).await;
         if self.round.is_multiple_of(COLLECT_ROUNDS) {
             self.announce();
@@ -159,15 +160,22 @@ impl Upkeep {
             BranchState::Active => {}
             BranchState::Deleting => timeline.retire(),
         }
-        let retention = retention(&Facts {
-            stamps: &store.stamps(),
-            now_us: present.earliest_us,
-            window: tenant.history(),
-            squeezed_us: self.branches.shared.squeezed_us.get(),
-            flushed: store.disk_consistent_lsn(),
-            is_deleted: timeline.is_deleted(),
-            last_pin: store.last_pin(),
-        });
+        let retention_at = |now_us| {
+            retention(&Facts {
+                stamps: &store.stamps(),
+                now_us,
+                window: tenant.history(),
+                squeezed_us: self.branches.shared.squeezed_us.get(),
+                flushed: store.disk_consistent_lsn(),
+                is_deleted: timeline.is_deleted(),
+                last_pin: store.last_pin(),
+            })
+        };
+        let retention = retention_at(present.earliest_us);
+        let if_believed = retention_at(now_us());
+        if present.is_in_doubt() && if_believed != retention && store.last_record_lsn() > store.cutoff().max(branch.start_lsn) {
+            self.branches.shared.waits_for_clock.set(true);
+        }
         if retention.wants_flush {
             store.flush_if_older(self.branches.config().upkeep_period * COLLECT_ROUNDS);
         }

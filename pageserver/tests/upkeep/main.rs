@@ -1,0 +1,7 @@
+//! Collection and compaction as a whole pageserver does them, mostly on a simulated machine where days pass in seconds.
+
+mod ancestors;
+mod failures;
+mod restart;
+mod window;
+mod world;
