@@ -1,7 +1,7 @@
-//! What keeps a daemon from its work, for its status.
+//! The problems that currently block a daemon's work, as shown in its status.
 //!
-//! Whatever cannot go on begins a trouble and holds it until it can: so the status tells what is wrong now, since when, and
-//! nothing that has passed.
+//! A blocked task registers a trouble, and holds its guard until it can continue. The status therefore lists only current
+//! problems, each with the time when it began.
 
 use ironpage_io::IoError;
 use ironpage_io::time::wall_clock;
@@ -12,18 +12,18 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::UNIX_EPOCH;
 
-/// The troubles of one daemon. Clones are the same.
+/// The troubles of one daemon. Clones share one list.
 #[derive(Clone, Default)]
 pub struct Troubles(Rc<RefCell<BTreeMap<String, State>>>);
 
-/// One that is there, however many meet it.
+/// One trouble, shared by all tasks that reported the same text.
 struct State {
     /// Unix time, seconds.
     since: u64,
     holders: usize,
 }
 
-/// A trouble lasts as long as somebody holds one of these.
+/// The guard of a trouble. The trouble ends when its last guard is dropped.
 #[must_use = "the trouble is over when this is dropped"]
 pub struct Ongoing {
     troubles: Troubles,
@@ -31,7 +31,7 @@ pub struct Ongoing {
 }
 
 impl Troubles {
-    /// Something is wrong, until what this gives is dropped. `what` is a few words: see [`Trouble`].
+    /// Reports a trouble until the returned guard is dropped. `what` describes it in a few words: see [`Trouble`].
     pub fn begin(&self, what: impl Into<String>) -> Ongoing {
         let what = what.into();
         let since = || wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
@@ -40,12 +40,12 @@ impl Troubles {
         Ongoing { troubles: self.clone(), what }
     }
 
-    /// The disk does not do what it should, as `error` says.
+    /// Like [`Troubles::begin`], with a description of the disk error.
     pub fn begin_with_disk(&self, error: &IoError) -> Ongoing {
         self.begin(disk_in_words(error))
     }
 
-    /// What is wrong now, the oldest first.
+    /// The current troubles, oldest first.
     pub fn all(&self) -> Vec<Trouble> {
         let all = self.0.borrow();
         let mut all: Vec<_> = all.iter().map(|(what, state)| Trouble { what: what.clone(), since: state.since }).collect();
@@ -66,7 +66,7 @@ impl Drop for Ongoing {
     }
 }
 
-/// What is the matter with the disk. Short, and the same for all files that meet it.
+/// Describes a disk error without its path, so that the same error on several files counts as one trouble.
 fn disk_in_words(error: &IoError) -> String {
     let Some(errno) = error.errno() else { return "disk fails".into() };
     match std::io::Error::from_raw_os_error(errno.0).kind() {
