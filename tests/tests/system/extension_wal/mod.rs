@@ -1,5 +1,7 @@
 //! Extensions that write WAL: generic records, which any extension may write, and records of a kind that only one library knows.
 
+mod suites;
+
 use ironpage_tests::stock::{must, tool};
 use ironpage_tests::{Cluster, wait_until};
 use std::os::unix::fs::PermissionsExt;
