@@ -5,11 +5,11 @@ use ironpage_tests::Cluster;
 use serde_json::Value;
 use std::process::{Command, Stdio};
 
-/// A subcommand that works below the cluster's directory and on its ports. The cluster itself is not started.
+/// A subcommand that works below the cluster's directory and on its ports. The cluster itself is not started. Without
+/// `--bin-dir` and outside the checkout, the benchmark has to find `ironpage` and the daemons next to itself.
 fn bench(cluster: &Cluster, subcommand: &str, arguments: &[&str]) -> Command {
-    let program = Cluster::program("ironpage-bench");
-    let mut command = Command::new(&program);
-    command.arg(subcommand).arg("--bin-dir").arg(program.parent().unwrap()).arg("--dir").arg(cluster.dir.join("bench"));
+    let mut command = Command::new(Cluster::program("ironpage-bench"));
+    command.current_dir("/").arg(subcommand).arg("--dir").arg(cluster.dir.join("bench"));
     command.args(["--json", "--port-base", &cluster.port_base.to_string()]).args(arguments).stdin(Stdio::null());
     command
 }

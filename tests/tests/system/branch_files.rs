@@ -1,9 +1,11 @@
 //! Files in the data directory belong to the branch: they survive every start, and are there in its branches and at past moments.
 
 use crate::time_travel::beside::kill_supervisor;
+use ironpage_tests::stock::{must, postgres_user};
 use ironpage_tests::{Cluster, eventually, wait_until};
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -43,10 +45,33 @@ fn ask_for_password(cluster: &Cluster) {
     wait_until("a password is asked for", MINUTE, || !lets_in_without_password(cluster, "main"));
 }
 
+/// Turns TLS on with a self-signed certificate in the data directory. Returns the path of a copy for clients.
+fn install_certificate(cluster: &Cluster) -> PathBuf {
+    let dir = data_dir(cluster, "main");
+    let mut openssl = Command::new("openssl");
+    openssl.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=endpoint"]);
+    if let Some((uid, gid)) = postgres_user() {
+        openssl.uid(uid).gid(gid);
+    }
+    must(openssl.args(["-out", "server.crt", "-keyout", "server.key"]).current_dir(&dir));
+    cluster.sql("alter system set ssl = on");
+    let copy = cluster.dir.join("trusted.crt");
+    fs::copy(dir.join("server.crt"), &copy).unwrap();
+    copy
+}
+
+/// Checks that a client that trusts only `certificate` can connect over TLS.
+fn assert_presents(cluster: &Cluster, endpoint: &str, certificate: &Path) {
+    let mut psql = cluster.client("psql", endpoint);
+    psql.env("PGSSLMODE", "verify-ca").env("PGSSLROOTCERT", certificate);
+    assert_eq!(must(psql.args(["-XAtq", "-c", "select ssl from pg_stat_ssl where pid = pg_backend_pid()"])), "t");
+}
+
 #[test]
 fn a_password_rule_and_other_files_hold_after_everything_was_killed() {
     let cluster = Cluster::up("branch-files");
     ask_for_password(&cluster);
+    let certificate = install_certificate(&cluster);
     append(&data_dir(&cluster, "main").join(HISTORY), "alice: 1");
     append(&data_dir(&cluster, "main").join(AUDIT), "one\n");
     cluster.sql("alter system set work_mem = '7MB'");
@@ -58,6 +83,7 @@ fn a_password_rule_and_other_files_hold_after_everything_was_killed() {
     }
     cluster.start();
     let all_there = |endpoint: &str, audit: &str| {
+        assert_presents(&cluster, endpoint, &certificate);
         assert!(!lets_in_without_password(&cluster, endpoint), "any password is accepted on {endpoint}");
         assert_eq!(read(&cluster, endpoint, HISTORY).as_deref(), Some("alice: 1"), "{endpoint}");
         assert_eq!(read(&cluster, endpoint, AUDIT).as_deref(), Some(audit), "{endpoint}");

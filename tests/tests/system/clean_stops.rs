@@ -26,8 +26,9 @@ fn times_logged(cluster: &Cluster, endpoint: &str, text: &str) -> usize {
 #[test]
 fn a_clean_stop_keeps_what_wal_does_not_have() {
     let cluster = Cluster::up("clean-stop");
-    cluster.set_and_restart(&[("shared_preload_libraries", "pg_stat_statements"), ("autovacuum", "off")]);
-    cluster.sql("create extension pg_stat_statements");
+    cluster.sql("alter system set shared_preload_libraries = pg_stat_statements, pg_prewarm");
+    cluster.sql("create extension pg_stat_statements; create extension pg_buffercache");
+    cluster.set_and_restart(&[("autovacuum", "off")]);
     cluster.sql("create sequence s");
     cluster.sql("create unlogged table u as select generate_series(1, 1000) i");
     cluster.sql("create table t(i int, filler text)");
@@ -40,16 +41,23 @@ fn a_clean_stop_keeps_what_wal_does_not_have() {
     let before = eventually("dead rows are counted", MINUTE, || Some(cluster.sql(dead)).filter(|dead| dead != "0"));
     let size = cluster.sql("select pg_relation_size('t')");
 
+    // No query reads t between a start and this check, so only autoprewarm can have loaded its blocks.
+    let buffered =
+        "select count(*) * 8192 from pg_buffercache where relfilenode = pg_relation_filenode('t') and relforknumber = 0";
+    let wait_prewarmed = || wait_until("autoprewarm has loaded the table", MINUTE, || cluster.sql(buffered) == size);
+
     // The files pass through the local copy first, and then through the pageserver's disk.
     let local = local_dir(&cluster, "main");
     cluster.must(&["endpoint", "stop", "main"]);
     cluster.must(&["endpoint", "start", "main"]);
     assert_eq!((times_logged(&cluster, "main", "fetched statistics"), bundles(&cluster).len()), (0, 0));
+    wait_prewarmed();
     cluster.must(&["down"]);
     fs::remove_dir_all(&local).unwrap();
     fs::write(bundles(&cluster)[0].with_extension("0.tmp"), "an unfinished upload").unwrap();
     cluster.start();
     assert_eq!((times_logged(&cluster, "main", "fetched statistics"), bundles(&cluster).len()), (1, 0));
+    wait_prewarmed();
     assert_eq!(cluster.sql("select nextval('s')"), "2");
     assert_eq!(cluster.sql("select count(*) from u"), "1000");
     assert_eq!(cluster.sql(dead), before);

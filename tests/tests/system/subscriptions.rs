@@ -1,46 +1,61 @@
 //! A branch inherits subscriptions, and does not take the publisher's changes away from the original.
 
+use ironpage_tests::stock::must;
 use ironpage_tests::{Cluster, Stock, wait_until};
 use std::fs::File;
 use std::io::Write;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
+const STATE: &str = "select subenabled, subslotname is null from pg_subscription";
 
 fn has_rows(cluster: &Cluster, endpoint: &str, rows: &str) -> bool {
     cluster.sql_on(endpoint, "select count(*) from t") == rows
 }
 
-#[test]
-fn a_branch_leaves_the_subscription_of_its_original_alone() {
-    let dir = Stock::scratch("publisher").join("data");
+/// Starts a server that publishes table t with one row. Also returns the statement that subscribes to it.
+fn publisher(name: &str) -> (Stock, String) {
+    let dir = Stock::scratch(name).join("data");
     let publisher = Stock::init(&dir, &[]);
     let mut settings = File::options().append(true).open(dir.join("postgresql.conf")).unwrap();
     writeln!(settings, "wal_level = logical").unwrap();
     publisher.start();
     publisher.sql("create table t(i int primary key); insert into t values (1); create publication p for table t");
-    let cluster = Cluster::up("subscriptions");
-    cluster.sql("create table t(i int primary key)");
     let socket = dir.parent().unwrap().display();
     let source = format!("host={socket} port=5432 user=postgres dbname=postgres");
-    cluster.sql(&format!("create subscription s connection '{source}' publication p"));
+    (publisher, format!("create subscription s connection '{source}' publication p"))
+}
+
+/// Checks that the endpoint's subscription is disabled, and that dropping it leaves the original's slot at the publisher.
+fn drop_inherited(cluster: &Cluster, endpoint: &str, publisher: &Stock) {
+    wait_until(&format!("the subscription is disabled on {endpoint}"), MINUTE, || cluster.sql_on(endpoint, STATE) == "f|t");
+    cluster.sql_on(endpoint, "drop subscription s");
+    assert_eq!(publisher.sql("select count(*) from pg_replication_slots where slot_name = 's'"), "1", "{endpoint}");
+}
+
+#[test]
+fn a_branch_leaves_the_subscription_of_its_original_alone() {
+    let (publisher, subscribe) = publisher("publisher");
+    let cluster = Cluster::up("subscriptions");
+    cluster.sql("create table t(i int primary key)");
+    cluster.sql(&subscribe);
     wait_until("the first row has come", MINUTE, || has_rows(&cluster, "main", "1"));
 
     // The branch could take the slot while main does not hold it.
     cluster.must(&["branch", "create", "dev"]);
     cluster.must(&["endpoint", "stop", "main"]);
     cluster.must(&["endpoint", "start", "dev"]);
-    let state = "select subenabled, subslotname is null from pg_subscription";
-    wait_until("it is disabled", MINUTE, || cluster.sql_on("dev", state) == "f|t");
+    wait_until("it is disabled", MINUTE, || cluster.sql_on("dev", STATE) == "f|t");
     publisher.sql("insert into t values (2)");
     cluster.must(&["endpoint", "start", "main"]);
     wait_until("main gets the row", MINUTE, || has_rows(&cluster, "main", "2"));
     assert!(has_rows(&cluster, "dev", "1"));
-    assert_eq!(cluster.sql(state), "t|f", "the original's own restart changes nothing");
+    assert_eq!(cluster.sql(STATE), "t|f", "the original's own restart changes nothing");
 
-    // If the branch drops its copy of the subscription, the slot stays.
-    cluster.sql_on("dev", "drop subscription s");
-    assert_eq!(publisher.sql("select count(*) from pg_replication_slots where slot_type = 'logical'"), "1");
+    drop_inherited(&cluster, "dev", &publisher);
+    // A reset inherits the subscription again.
+    cluster.must(&["branch", "reset", "dev"]);
+    drop_inherited(&cluster, "dev", &publisher);
     publisher.sql("insert into t values (3)");
     wait_until("main still gets rows", MINUTE, || has_rows(&cluster, "main", "3"));
 
@@ -54,4 +69,44 @@ fn a_branch_leaves_the_subscription_of_its_original_alone() {
     publisher.sql("insert into t values (4)");
     cluster.must(&["endpoint", "start", "second"]);
     wait_until("both get the row", MINUTE, || has_rows(&cluster, "second", "4") && has_rows(&cluster, "main", "4"));
+
+    // A restored branch must not use the slot either: the slot has moved past rows that only the backup has.
+    let before = cluster.sql("select pg_current_wal_flush_lsn()");
+    publisher.sql("insert into t values (5)");
+    wait_until("main gets the row", MINUTE, || has_rows(&cluster, "main", "5"));
+    cluster.must(&["branch", "restore", "main", "--at", &before]);
+    publisher.sql("insert into t values (6)");
+    drop_inherited(&cluster, "main", &publisher);
+    assert!(has_rows(&cluster, "main", "4"));
+}
+
+#[test]
+fn imported_and_followed_copies_leave_the_subscription_of_their_source_alone() {
+    let (publisher, subscribe) = publisher("publisher-of-source");
+    let source = Stock::init(&Stock::scratch("subscribed-source").join("data"), &[]);
+    source.start();
+    source.sql("create table t(i int primary key)");
+    source.sql(&subscribe);
+    wait_until("the table is copied", MINUTE, || source.sql("select srsubstate in ('s', 'r') from pg_subscription_rel") == "t");
+    let cluster = Cluster::up("copied-subscriptions");
+    cluster.must(&["follow", &source.url(), "--tenant", "followed"]);
+    cluster.must(&["branch", "create", "copy", "--tenant", "followed"]);
+    let backup = source.dir.with_file_name("backup");
+    must(source.client("pg_basebackup").arg("-D").arg(&backup).args(["-c", "fast", "--no-sync"]));
+
+    // The slot is free and has a row waiting while the import recovers the backup, and while the copies start.
+    source.stop();
+    publisher.sql("insert into t values (2)");
+    cluster.must(&["import", &backup.to_string_lossy(), "--tenant", "imported"]);
+    for (name, branch) in [("imported", "main"), ("followed", "copy")] {
+        cluster.must(&["endpoint", "start", name, "--tenant", name, "--branch", branch]);
+        drop_inherited(&cluster, name, &publisher);
+        assert!(has_rows(&cluster, name, "1"), "{name}");
+    }
+    source.start();
+    wait_until("the source gets the row", MINUTE, || source.sql("select count(*) from t") == "2");
+    for server in [source, publisher] {
+        server.stop_in("immediate");
+        std::fs::remove_dir_all(server.dir.parent().unwrap()).unwrap();
+    }
 }

@@ -80,6 +80,11 @@ impl Disk {
         }
     }
 
+    /// How `ironpage status` describes the full disk.
+    pub fn trouble(&self) -> &'static str {
+        if self.image.is_some() { "disk full" } else { "limit on the size of files reached" }
+    }
+
     /// What the kernel says when the disk is full.
     pub fn error(&self) -> &'static str {
         if self.image.is_some() { "No space left on device" } else { "File too large" }

@@ -4,7 +4,7 @@
 use super::disk::Disk;
 use super::{MINUTE, assert_no_panic, commits_survive, log_of, wait_logged};
 use crate::crash::{assert_all_there, commits_during};
-use ironpage_tests::{Cluster, Outcome, Process, eventually};
+use ironpage_tests::{Cluster, Outcome, Process, eventually, wait_until};
 use std::fs::OpenOptions;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -40,6 +40,11 @@ fn safekeepers_without_space_acknowledge_nothing_and_go_on_by_themselves_once_th
         cluster.sql(&bulk(48));
         wait_logged(&one, &["ERROR", "nothing more is acknowledged", disks[0].error()]);
     });
+    let problem = format!("{}: {} since ", one.name, disks[0].trouble());
+    wait_until(&format!("status --check exits with 1 and says '{problem}'"), MINUTE, || {
+        let output = cluster.ironpage(&["status", "--check"]);
+        output.status.code() == Some(1) && String::from_utf8_lossy(&output.stdout).contains(&problem)
+    });
     // When the second disk is full, there is no quorum any more.
     let mut waiting = cluster.session();
     told.append(&mut commits_survive(&cluster, 2, || {}));
@@ -58,6 +63,7 @@ fn safekeepers_without_space_acknowledge_nothing_and_go_on_by_themselves_once_th
     assert_eq!(later.answer(MINUTE), Outcome::Success(String::new()));
     cluster.wait_safekeepers_level(MINUTE);
     assert_eq!([one.pid, other.pid], safekeepers().map(|safekeeper| safekeeper.pid), "nobody restarted them");
+    wait_until("status --check passes again", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
     // The two safekeepers are a quorum by themselves, so they must have whatever only the third one had.
     cluster.kill(&cluster.nth("safekeeper", 2));
     cluster.must(&["endpoint", "stop", "main"]);
