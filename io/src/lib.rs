@@ -9,7 +9,7 @@
 //! - [`executor`]: tasks, the operation slab, timers, and the start and end of a core.
 //! - [`metrics`]: queue depths, latencies, and tasks that hold their core for too long.
 //! - [`sched`]: decides which file operation begins next.
-//! - [`fs`], [`net`], [`process`], [`signal`], [`time`]: what tasks use.
+//! - [`fs`], [`net`], [`process`], [`signal`], [`time`], [`backoff`]: what tasks use.
 //! - [`sync`]: queues and events between the tasks of a core, and the doorbell for other threads. [`futures`]: several at once in one
 //!   task.
 //! - [`buf`]: page-aligned buffers for direct I/O. [`collections`]: hash tables without random numbers.
@@ -19,6 +19,7 @@
 // In this crate, std's blocking calls are the implementation and not a mistake.
 #![allow(clippy::disallowed_methods)]
 
+pub mod backoff;
 pub mod buf;
 pub mod collections;
 pub mod driver;

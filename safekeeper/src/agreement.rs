@@ -13,6 +13,7 @@ use ironpage_consensus::{Recovery, Standing};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames;
 use ironpage_daemon::{debug, info};
+use ironpage_io::backoff::Backoff;
 use ironpage_io::spawn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep, timeout};
@@ -115,7 +116,7 @@ impl Timeline {
 /// Asks the peers until nothing is open, however long that takes. As long as a leader is heard, it only waits, because the leader
 /// will say what is committed.
 async fn look_after(timeline: Weak<Timeline>) {
-    let mut pause = ASK_PAUSE_MIN;
+    let mut backoff = Backoff::new(ASK_PAUSE_MIN, ASK_PAUSE_MAX);
     // If a leader is alive but cannot reach this safekeeper, something is open all the time. So only the first success is logged.
     let mut is_news = true;
     loop {
@@ -135,13 +136,14 @@ async fn look_after(timeline: Weak<Timeline>) {
         drop(there);
         sleep(ASK_PAUSE_MIN).await;
         if moved {
-            (pause, is_news) = (ASK_PAUSE_MIN, false);
+            backoff.reset();
+            is_news = false;
             continue;
         }
-        pause = match timeout(pause, hurry).await {
-            Ok(()) => ASK_PAUSE_MIN,
-            Err(_) => (pause * 2).min(ASK_PAUSE_MAX),
-        };
+        match timeout(backoff.pause(), hurry).await {
+            Ok(()) => backoff.reset(),
+            Err(_) => backoff.grow(),
+        }
     }
 }
 

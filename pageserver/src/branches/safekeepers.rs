@@ -4,8 +4,9 @@ use crate::metadata::{BranchKind, BranchRecord};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{FrameError, connect};
 use ironpage_daemon::warn;
+use ironpage_io::backoff::Backoff;
 use ironpage_io::sync::Permits;
-use ironpage_io::time::{sleep, timeout};
+use ironpage_io::time::timeout;
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{TimelineDelete, TimelineDeleted};
 use ironpage_layout::wire::hello::{Hello, Role};
@@ -25,7 +26,7 @@ pub async fn forget(branch: &BranchRecord, safekeepers: &[Address], permits: &Pe
     let mut members = branch.safekeepers.clone();
     // An import creates a root at the safekeepers before they are registered here, so all of them have to answer.
     let needs_all = branch.ancestor.is_none() && branch.kind != BranchKind::Follow;
-    let mut retry = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut asked = vec![false; safekeepers.len()];
     loop {
         let mut failure = None;
@@ -53,12 +54,11 @@ pub async fn forget(branch: &BranchRecord, safekeepers: &[Address], permits: &Pe
             warn!("branch '{name}' ({}): safekeepers {missing} are not configured here; its WAL there stays", branch.timeline);
             return;
         }
-        if retry == RETRY_MIN {
+        if !backoff.has_grown() {
             let why = failure.map_or_else(String::new, |error| error.to_string());
             warn!("branch '{}' ({}): its WAL is not removed everywhere: {why}; trying on", branch.name, branch.timeline);
         }
-        sleep(retry).await;
-        retry = (retry * 2).min(RETRY_MAX);
+        backoff.wait().await;
     }
 }
 

@@ -8,10 +8,10 @@ use super::{MetadataError, Record, State};
 use crate::fault;
 use ironpage_daemon::troubles::{Ongoing, Troubles};
 use ironpage_daemon::{error, info, warn};
+use ironpage_io::backoff::Backoff;
 use ironpage_io::fs::{self, File, Options};
 use ironpage_io::sched::Class;
 use ironpage_io::sync::Notify;
-use ironpage_io::time::sleep;
 use ironpage_io::{IoBuf, IoError};
 use ironpage_layout::metadata::{Batches, FileHead, JOURNAL_FILE, encode_batch};
 use std::cell::{Cell, Ref, RefCell};
@@ -169,16 +169,15 @@ impl Journal {
 
     /// Runs for ever, in a task of its own. After a failure it writes the file anew until that succeeds, with growing pauses.
     pub async fn recover(&self) {
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let failed = self.failed.notified();
             if self.failure().is_none() {
-                pause = RETRY_MIN;
+                backoff.reset();
                 failed.await;
                 continue;
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            backoff.wait().await;
             let _turn = self.turn().await;
             if self.failure().is_some() {
                 // `fail` and `is_well` log the beginning and the end of a failure.

@@ -17,6 +17,7 @@ use crate::timeline::{IngestStop, Timeline};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
 use ironpage_daemon::{debug, info, warn};
+use ironpage_io::backoff::Backoff;
 use ironpage_io::futures::{First, race};
 use ironpage_io::sync::{OneReceiver, oneshot};
 use ironpage_io::time::{Instant, now, sleep, timeout};
@@ -72,7 +73,7 @@ async fn feed(timeline: Rc<Timeline>, safekeepers: Vec<Address>) {
     if receiver.safekeepers.is_empty() {
         return;
     }
-    let mut retry = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut failures = 0;
     // Number of safekeepers in a row that did not know the timeline.
     let mut absent = 0;
@@ -87,7 +88,7 @@ async fn feed(timeline: Rc<Timeline>, safekeepers: Vec<Address>) {
             Err(left) => Ok(left),
         };
         if failures == 0 {
-            retry = RETRY_MIN;
+            backoff.reset();
         }
         absent = if matches!(left, Ok(Left::Absent)) { absent + 1 } else { 0 };
         match left {
@@ -113,11 +114,11 @@ async fn feed(timeline: Rc<Timeline>, safekeepers: Vec<Address>) {
         failures += 1;
         receiver.chosen = (receiver.chosen + 1) % receiver.safekeepers.len();
         if failures % receiver.safekeepers.len() == 0 {
-            let longest = if absent >= receiver.safekeepers.len() { ABSENT_MAX } else { RETRY_MAX };
-            if let First::Right(()) = race(sleep(retry.min(longest)), receiver.timeline.receiver_woken()).await {
-                retry = RETRY_MIN;
+            backoff.set_max(if absent >= receiver.safekeepers.len() { ABSENT_MAX } else { RETRY_MAX });
+            if let First::Right(()) = race(sleep(backoff.pause()), receiver.timeline.receiver_woken()).await {
+                backoff.reset();
             }
-            retry = (retry * 2).min(longest);
+            backoff.grow();
         }
     }
 }
@@ -183,7 +184,7 @@ impl Receiver {
                     if self.stream.record_end() > before {
                         self.refused.clear();
                         moved_at = now();
-                        probe.pause = STALL_MAX;
+                        probe.backoff.reset();
                     }
                 }
                 Event::Idle { commit_lsn, term } => {
@@ -192,7 +193,7 @@ impl Receiver {
                 }
                 Event::Ended(why) => return Ok(Left::Failed(why)),
             }
-            let pause = if self.timeline.is_awaited() { STALL_MAX } else { probe.pause };
+            let pause = if self.timeline.is_awaited() { STALL_MAX } else { probe.backoff.pause() };
             if moved_at.elapsed() > pause && self.safekeepers.len() > 1 {
                 moved_at = now();
                 self.start_probe(&mut probe, known_commit);
@@ -206,7 +207,7 @@ impl Receiver {
         let known = self.stream.position().since(begin);
         let new = usize::try_from(known).ok().and_then(|known| bytes.get(known..)).unwrap_or_default();
         self.stream.feed(begin + known, new)?;
-        let (mut pause, mut said) = (RETRY_MIN, None);
+        let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, WAIT_OUT_MAX), None);
         loop {
             match self.timeline.ingest(&mut self.stream).await {
                 Err(error) if error.may_pass() => {
@@ -216,8 +217,7 @@ impl Receiver {
                         warn!("timeline {id}: ingest waits at {last}, and tries again until this has passed: {error}");
                         said = Some(now());
                     }
-                    sleep(pause).await;
-                    pause = (pause * 2).min(WAIT_OUT_MAX);
+                    backoff.wait().await;
                 }
                 done => {
                     self.timeline.goes_on();
@@ -255,12 +255,12 @@ struct Probe {
     answer: Option<OneReceiver<Option<Source>>>,
     turn: usize,
     /// How long there must be no new WAL before the next question.
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Probe {
     fn new() -> Probe {
-        Probe { answer: None, turn: 0, pause: STALL_MAX }
+        Probe { answer: None, turn: 0, backoff: Backoff::new(STALL_MAX, IDLE_STALL_MAX) }
     }
 
     /// Waits for the answer. Returns the stream of the other safekeeper if that has more WAL, and `None` if it has not. If no
@@ -269,7 +269,7 @@ impl Probe {
         let Some(answer) = &mut self.answer else { return std::future::pending().await };
         let source = answer.await.flatten();
         self.answer = None;
-        self.pause = (self.pause * 2).min(IDLE_STALL_MAX);
+        self.backoff.grow();
         source
     }
 }
