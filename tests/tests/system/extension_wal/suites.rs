@@ -1,7 +1,7 @@
 //! The test suites of rum and contrib/bloom, whose indexes write generic WAL. `./dev fidelity extensions` provides their sources.
 
-use ironpage_tests::Cluster;
 use ironpage_tests::stock::{must, tool};
+use ironpage_tests::{Cluster, Stock};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -40,7 +40,7 @@ impl Suite {
             // A vacuum would change the pages that are compared.
             ("autovacuum", "off"),
         ]);
-        self.run("first");
+        self.run_regression_tests("first");
         cluster.try_sql_in("first", "create extension pageinspect").unwrap();
         let pages = self.index_pages("first");
         assert!(!pages.is_empty(), "the suite left no index to compare");
@@ -49,28 +49,53 @@ impl Suite {
         cluster.must(&["endpoint", "stop", "main"]);
         cluster.must(&["endpoint", "start", "main"]);
         assert_eq!(self.index_pages("first"), pages);
-        self.run("second");
+        self.run_regression_tests("second");
+        self.run_isolation_tests();
         self.assert_reads_matched();
     }
 
-    /// Runs the regression tests in a new `database`, and the isolation tests in another.
-    fn run(&self, database: &str) {
-        self.run_driver("regress/pg_regress", database, &self.expand("$(REGRESS)"));
-        let specifications = self.expand("$(ISOLATION) $(ISOLATIONCHECKS)");
-        if !specifications.is_empty() {
-            self.run_driver("isolation/pg_isolation_regress", "isolation", &specifications);
-        }
+    fn run_regression_tests(&self, database: &str) {
+        let mut command = self.driver("regress/pg_regress", &self.cluster.client("psql", "main"), database);
+        println!("{}", must(command.args(self.expand("$(REGRESS)").split_whitespace())));
     }
 
-    fn run_driver(&self, driver: &str, database: &str, tests: &str) {
+    /// Compares the output with a stock server's, because stock Postgres 15 does not match the expected files of rum 1.3.13.
+    fn run_isolation_tests(&self) {
+        let tests = self.expand("$(ISOLATION) $(ISOLATIONCHECKS)");
+        if tests.is_empty() {
+            return;
+        }
+        let dir = Stock::scratch(&format!("suite-{}", self.name));
+        let stock = Stock::init(&dir.join("data"), &[]);
+        stock.start();
+        for test in tests.split_whitespace() {
+            let run = |client: Command, database: &str| {
+                let path = self.output_dir(database).join(format!("results/{test}.out"));
+                let _ = std::fs::remove_file(&path);
+                let output = self.driver("isolation/pg_isolation_regress", &client, database).arg(test).output().unwrap();
+                assert!(!String::from_utf8_lossy(&output.stdout).contains("test process"), "{test} ended early: {output:?}");
+                std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}: {output:?}", path.display()))
+            };
+            let same = run(stock.client("psql"), "stock") == run(self.cluster.client("psql", "main"), "isolation");
+            assert!(same, "{test} differs between {:?} and {:?}", self.output_dir("stock"), self.output_dir("isolation"));
+        }
+        drop(stock);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    /// One of Postgres's test drivers. It creates `database` on the server that `client` connects to.
+    fn driver(&self, program: &str, client: &Command, database: &str) -> Command {
         let pgxs = must(tool("pg_config").arg("--pgxs"));
-        let results = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{database}", self.name));
-        let postgres = self.cluster.process("postgres", "main");
-        let (host, port) = postgres.listen[0].rsplit_once(':').unwrap();
-        let mut command = Command::new(Path::new(&pgxs).with_file_name("../test").join(driver));
-        command.args(["--host", host, "--port", port, "--user", "postgres", "--dbname", database]);
-        command.arg("--outputdir").arg(results).args(tests.split_whitespace()).current_dir(&self.sources);
-        println!("{}", must(&mut command));
+        let mut command = Command::new(Path::new(&pgxs).with_file_name("../test").join(program));
+        for (short, long) in [("-h", "--host"), ("-p", "--port"), ("-U", "--user")] {
+            command.arg(long).arg(client.get_args().skip_while(|argument| *argument != short).nth(1).unwrap());
+        }
+        command.args(["--dbname", database, "--outputdir"]).arg(self.output_dir(database)).current_dir(&self.sources);
+        command
+    }
+
+    fn output_dir(&self, database: &str) -> PathBuf {
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{database}", self.name))
     }
 
     /// Expands variables of the extension's Makefile, which lists the tests in the order that they need.
