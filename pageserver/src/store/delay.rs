@@ -2,6 +2,7 @@
 
 use super::StoreError;
 use ironpage_daemon::troubles::{Ongoing, Troubles};
+use ironpage_io::backoff::Backoff;
 use ironpage_io::time::{Instant, now};
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 pub struct Delay {
     reason: Rc<StoreError>,
     since: Instant,
-    pause: Duration,
+    backoff: Backoff,
     retry_at: Instant,
     /// Shows the trouble in the daemon's status until this is dropped.
     _trouble: Ongoing,
@@ -29,9 +30,11 @@ impl Delay {
             StoreError::Layer { .. } => troubles.begin("a layer file is damaged"),
             _ => troubles.begin("disk fails"),
         };
-        let pause = before.as_ref().map_or(RETRY_MIN, |before| (before.pause * 2).min(RETRY_MAX));
-        let since = before.map_or_else(now, |before| before.since);
-        Delay { reason: Rc::new(reason), since, pause, retry_at: now() + pause, _trouble: trouble }
+        let (since, mut backoff) =
+            before.map_or_else(|| (now(), Backoff::new(RETRY_MIN, RETRY_MAX)), |before| (before.since, before.backoff));
+        let retry_at = now() + backoff.pause();
+        backoff.grow();
+        Delay { reason: Rc::new(reason), since, backoff, retry_at, _trouble: trouble }
     }
 
     pub fn since(&self) -> Instant {
