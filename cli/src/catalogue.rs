@@ -73,6 +73,9 @@ fn from_record(catalogue: &Catalogue, record: &BranchRecord) -> Branch {
         parent_id: record.parent,
         ancestor: record.ancestor.and_then(name),
         ancestor_id: record.ancestor,
+        // Only the manifests know this.
+        reads_from: None,
+        reads_from_id: None,
         start_lsn: record.start_lsn,
         readable_lsn: record.readable_lsn,
         prev_record_lsn: record.prev_record_lsn,

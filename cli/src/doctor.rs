@@ -134,9 +134,12 @@ fn space(dir: &Path) -> Finding {
             let text = format!("{} GiB free in {}", bytes >> 30, dir.display());
             match bytes {
                 0..SPACE_FAIL_BYTES => fail("disk space", format!("{text}: free some space, WAL alone needs more")),
-                SPACE_FAIL_BYTES..SPACE_WARN_BYTES => {
-                    warn("disk space", format!("{text}: this release never deletes WAL, so the disk will fill up"))
-                }
+                SPACE_FAIL_BYTES..SPACE_WARN_BYTES => warn(
+                    "disk space",
+                    format!(
+                        "{text}: safekeepers keep all WAL of a branch until it is deleted, so the disk will fill up, and the pageserver will drop history early"
+                    ),
+                ),
                 _ => ok("disk space", text),
             }
         }

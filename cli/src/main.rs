@@ -15,11 +15,13 @@ mod doctor;
 mod down;
 mod endpoint;
 mod error;
+mod explain;
 mod export;
 mod follow;
 mod history;
 mod import;
 mod keeper;
+mod layers;
 mod moment;
 mod output;
 mod place;
@@ -131,10 +133,27 @@ enum Verb {
         #[command(subcommand)]
         verb: branch::Verb,
     },
-    /// Create, list and delete tenants
+    /// Create, list and delete tenants, and set how much history they keep
     Tenant {
         #[command(subcommand)]
         verb: tenant::Verb,
+    },
+    /// Show what the pageserver stores for a branch: files, live data, history and pending compaction
+    Layers {
+        /// Name or id of the branch
+        #[arg(default_value = MAIN)]
+        branch: String,
+        /// List all files instead of the largest
+        #[arg(long)]
+        all: bool,
+        /// Print JSON, with all files
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show how the pageserver answers a read
+    Explain {
+        #[command(subcommand)]
+        verb: explain::Verb,
     },
     /// Print the LSN of a branch just before the first commit after a time
     Lsn {
@@ -313,6 +332,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Verb::Endpoint { verb } => endpoint(dir, tenant, verb)?,
         Verb::Branch { verb } => return Ok(branch::run(dir, tenant, verb)?),
         Verb::Tenant { verb } => tenant::run(dir, verb)?,
+        Verb::Layers { branch, all, json } => {
+            let largest = (!all && !json).then_some(layers::LISTED_BY_DEFAULT);
+            layers::layers(&Cluster::open(dir)?, tenant, branch, largest, Format::of(*json))?;
+        }
+        Verb::Explain { verb: explain::Verb::Page(request) } => explain::page(&Cluster::open(dir)?, tenant, request)?,
         Verb::Lsn { branch, timestamp, json } => {
             history::lsn(&Cluster::open(dir)?, tenant, branch, *timestamp, Format::of(*json))?;
         }

@@ -71,6 +71,27 @@ pub fn parse_ttl(text: &str) -> Result<u64, String> {
     }
 }
 
+/// A history window in seconds: `7d`, `12h`, `1m`, `30s`, or `0`.
+pub fn parse_window(text: &str) -> Result<u32, String> {
+    if text.trim() == "0" {
+        return Ok(0);
+    }
+    // Jiff would read `6M` as minutes. A user who means months would lose nearly all history.
+    let span = text.trim().parse::<Span>().ok().filter(|_| !text.contains('M'));
+    match span.and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
+        Some(seconds) if seconds > f64::from(u32::MAX) => Err(format!("the longest window is {}d", u32::MAX / 86_400)),
+        Some(seconds) if seconds >= 0.0 && seconds.fract() == 0.0 => Ok(seconds as u32),
+        _ => Err("give weeks, days, hours, minutes or whole seconds, like 2w, 7d, 12h, 1m or 30s, or 0 for no history".into()),
+    }
+}
+
+/// A history window as [`parse_window`] reads it: `1d12h`.
+pub fn window(seconds: u64) -> String {
+    let parts = [(seconds / 86_400, 'd'), (seconds / 3600 % 24, 'h'), (seconds / 60 % 60, 'm'), (seconds % 60, 's')];
+    let parts: Vec<_> = parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
+    if parts.is_empty() { "0".into() } else { parts.concat() }
+}
+
 /// `2026-11-22 14:00:00.123456+01:00`, in this machine's zone; Postgres and `--at` read it.
 pub fn local(microseconds: i64) -> String {
     in_zone(microseconds, TimeZone::system())

@@ -27,6 +27,14 @@ pub fn answer<T: Serialize>(format: Format, value: &T, people: impl FnOnce() -> 
     }
 }
 
+/// The lines of a table whose columns are as wide as their content.
+pub fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> Vec<String> {
+    let rows: Vec<_> = std::iter::once(head.map(String::from)).chain(rows).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let cells = |row: &[String; N]| row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect::<Vec<_>>();
+    rows.iter().map(|row| cells(row).join("  ").trim_end().to_string()).collect()
+}
+
 pub fn line(text: &str) -> Result<()> {
     print(&format!("{text}\n"))
 }

@@ -2,7 +2,9 @@
 
 mod problems;
 
+use crate::api::storage::Report;
 use crate::api::{Api, Branch};
+use crate::branch::remains;
 use crate::catalogue;
 use crate::cluster::{Cluster, Endpoint, MAIN, branch_in_words, branch_label};
 use crate::connstr;
@@ -32,6 +34,9 @@ struct Status {
     branches: Vec<BranchStatus>,
     followers: Vec<FollowerStatus>,
     problems: Vec<Problem>,
+    /// Nothing in here fails `--check`.
+    #[serde(flatten)]
+    report: Report,
     /// Why the branches are not known. Not printed as JSON.
     #[serde(skip)]
     remark: String,
@@ -162,7 +167,8 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     }
     problems.extend(followers.iter().filter_map(problems::of_follower));
     problems.extend(problems::of_keeper(cluster));
-    Ok(Status { processes, branches, followers, problems, remark })
+    let report = pageserver.and_then(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT).report().ok());
+    Ok(Status { processes, branches, followers, problems, report: report.unwrap_or_default(), remark })
 }
 
 /// A daemon's own counters, and the position and term of each timeline as `flush_lsn:BRANCH` and `term:BRANCH` (TENANT/BRANCH if
@@ -270,6 +276,8 @@ fn tables(status: &Status) -> Vec<String> {
     for problem in &status.problems {
         lines.push(format!("! {problem}"));
     }
+    lines.extend(status.report.notices.iter().map(|notice| format!("note: {notice}")));
+    lines.extend(status.report.deleted_branches.iter().map(|left| format!("note: {}", remains::in_words(left))));
     lines.push(String::new());
     if !status.remark.is_empty() {
         lines.push(format!("cannot list the branches: {}", status.remark));
@@ -376,13 +384,15 @@ mod tests {
             branches: vec![branch],
             followers: Vec::new(),
             problems: Vec::new(),
+            report: Report::default(),
             remark: "not shown".into(),
         })
         .unwrap();
         let wanted = concat!(
             r#"{"processes":[{"kind":"postgres","name":"main","pid":1,"state":"running","phase":"running","listen":["127.0.0.1:5432"],"data_dir":"/d","log":"/l","counters":{"getpages":3}}],"#,
             r#""branches":[{"name":"main","tenant":"main","id":"00","parent":null,"parent_lsn":null,"last_record_lsn":"0/1","commit_lsn":"0/1","#,
-            r#""disk_consistent_lsn":"0/0","logical_size":1,"disk_size":2,"endpoint":"main"}],"followers":[],"problems":[]}"#
+            r#""disk_consistent_lsn":"0/0","logical_size":1,"disk_size":2,"endpoint":"main"}],"followers":[],"problems":[],"#,
+            r#""notices":[],"deleted_branches":[]}"#
         );
         assert_eq!(text, wanted);
     }

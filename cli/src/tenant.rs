@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, MAIN, branch_in_words, check_name};
 use crate::endpoint;
 use crate::error::{Error, Result};
 use crate::follow;
+use crate::moment;
 use crate::output::{self, Format};
 use crate::place::tenant_name;
 use crate::programs::Programs;
@@ -12,6 +13,7 @@ use crate::progress;
 use crate::template::Template;
 use crate::user::Owner;
 use clap::Subcommand;
+use std::cmp::Ordering;
 
 #[derive(Subcommand)]
 pub enum Verb {
@@ -25,6 +27,18 @@ pub enum Verb {
     },
     /// List all tenants
     List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Set how much history a tenant keeps
+    Set {
+        /// Name or id of the tenant
+        name: String,
+        /// How far back its branches can be read, branched and restored, like 7d, 12h, 1m (a minute), 30s or 0. A shorter window
+        /// deletes older history within seconds; a longer one brings nothing back
+        #[arg(long, value_name = "DURATION", value_parser = moment::parse_window, allow_hyphen_values = true)]
+        history: u32,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -49,6 +63,7 @@ pub fn run(dir: &std::path::Path, verb: &Verb) -> Result<()> {
             create(&cluster, name, Format::of(*json))
         }
         Verb::List { json } => list(&Cluster::open(dir)?, Format::of(*json)),
+        Verb::Set { name, history, json } => set(&Cluster::open(dir)?, name, *history, Format::of(*json)),
         Verb::Delete { name, recursive, json } => {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
             let name = &tenant_name(&cluster, name)?;
@@ -93,11 +108,31 @@ pub fn is_complete(tenant: &Tenant) -> bool {
 fn list(cluster: &Cluster, format: Format) -> Result<()> {
     let tenants = cluster.api().tenants()?;
     output::answer(format, &tenants, || {
-        let mut text = format!("{:<20} {:<32} {:>8} STATE", "NAME", "ID", "BRANCHES");
+        let mut text = format!("{:<20} {:<32} {:>8} {:<8} HISTORY", "NAME", "ID", "BRANCHES", "STATE");
         for tenant in &tenants {
-            text += &format!("\n{:<20} {} {:>8} {}", tenant.name, tenant.id, tenant.branches, tenant.state);
+            let (state, history) = (tenant.state.to_string(), tenant.history_seconds.map_or("all".into(), moment::window));
+            text += &format!("\n{:<20} {} {:>8} {state:<8} {history}", tenant.name, tenant.id, tenant.branches);
         }
         text
+    })
+}
+
+fn set(cluster: &Cluster, name: &str, history_seconds: u32, format: Format) -> Result<()> {
+    let api = cluster.api();
+    let before = api.tenant(name)?.history_seconds.unwrap_or(u64::MAX);
+    let tenant = api.set_history(name, history_seconds)?;
+    output::answer(format, &tenant, || {
+        let (now, earlier) = (u64::from(history_seconds), moment::window(before));
+        let kept = if now == 0 { "no history".into() } else { format!("{} of history", moment::window(now)) };
+        let effect = match now.cmp(&before) {
+            Ordering::Equal => ", as before".into(),
+            Ordering::Less => format!(
+                " (before: {earlier})\nolder moments are being deleted, and can no longer be read, branched or restored. Current \
+                 data, existing branches and running read-only endpoints are not affected"
+            ),
+            Ordering::Greater => format!(" (before: {earlier})\nhistory that is already deleted does not come back"),
+        };
+        format!("tenant '{}' keeps {kept}{effect}", tenant.name)
     })
 }
 

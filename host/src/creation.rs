@@ -162,7 +162,6 @@ fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Resu
     if from == until {
         return Ok(Vec::new());
     }
-    let tenant = place.tenant.to_string();
     let mut reasons = Vec::new();
     let mut source = branch.clone();
     let quorum = specification.safekeepers.len() / 2 + 1;
@@ -185,7 +184,7 @@ fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Resu
         // So may the ancestor of a written branch, if it has taken the place of a deleted one.
         let ancestor = source.ancestor_id.filter(|_| source.start_lsn == until && peers.is_empty());
         let Some(ancestor) = ancestor else { break };
-        source = api(specification).branch(&tenant, &ancestor.to_string())?;
+        source = api(specification).ancestor(place.tenant, ancestor)?;
     }
     Err(no_prefix(branch, from, &reasons))
 }

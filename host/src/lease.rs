@@ -75,7 +75,14 @@ pub fn obtain(endpoint: &Specification, point: Point) -> Result<Branch> {
         }
     }
     let from = point.timeline.to_string();
-    let made = create(&api, &endpoint.tenant, &endpoint.name, &from, Some(At::Lsn(point.lsn)))?;
+    let made = create(&api, &endpoint.tenant, &endpoint.name, &from, Some(At::Lsn(point.lsn))).map_err(|error| match error {
+        Error::Api { code: ApiCode::OutOfRange, message, .. } => Error::Endpoint(format!(
+            "the moment that it showed is gone, because a read-only endpoint keeps its moment only while it runs. {message}. \
+             `ironpage endpoint start {0} --at MOMENT` shows another moment, and `ironpage endpoint delete {0}` removes the endpoint",
+            endpoint.name
+        )),
+        other => other,
+    })?;
     if !is_of(&made.branch, point) {
         return Err(Error::Endpoint(format!(
             "the history of branch '{}' no longer contains {}: a snapshot would show {} instead",

@@ -529,7 +529,7 @@ impl Supervisor {
     /// are its own.
     fn is_first_of_branch(&self, place: &Place, won: &Won) -> Result<bool> {
         let Some(ancestor) = place.branch.ancestor_id.filter(|_| won.history.0.len() == 1) else { return Ok(false) };
-        Ok(self.endpoint.api().branch(&place.tenant.to_string(), &ancestor.to_string())?.kind != Kind::Backup)
+        Ok(self.endpoint.api().ancestor(place.tenant, ancestor)?.kind != Kind::Backup)
     }
 
     /// Waits until Postgres ends. Calls `on_ready` when it accepts connections. As soon as `pointless` returns a

@@ -1,14 +1,16 @@
 //! `branch list`.
 
+use super::remains;
 use crate::api::Branch;
 use crate::cluster::Cluster;
 use crate::connstr;
 use crate::error::Result;
 use crate::moment;
 use crate::output::{self, Format};
+use crate::progress;
 use ironpage_layout::TimelineId;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
@@ -34,7 +36,13 @@ pub fn list(cluster: &Cluster, tenant: &str, shape: Shape, format: Format) -> Re
     };
     let endpoint = |branch: &Branch| connstr::serving(cluster, tenant, &branch.name).map(|endpoint| endpoint.name.as_str());
     let listed: Vec<_> = order.iter().map(|(_, branch)| Listed { branch, endpoint: endpoint(branch) }).collect();
-    output::answer(format, &listed, || table(&order, shape, endpoint))
+    output::answer(format, &listed, || table(&order, shape, endpoint))?;
+    if format == Format::People {
+        // These lines go to standard error, because scripts search the table to see whether a branch exists.
+        let deleted = cluster.api().report().unwrap_or_default().deleted_branches;
+        deleted.iter().filter(|left| left.tenant == tenant).for_each(|left| progress::line(&remains::in_words(left)));
+    }
+    Ok(())
 }
 
 /// Puts children below their parents, each with the lines that connect them.
@@ -69,15 +77,20 @@ fn tree(branches: &[Branch]) -> Vec<(String, &Branch)> {
 }
 
 /// The branch that another one reads, if that is not the one it was made from.
-fn reads(branch: &Branch) -> &str {
-    branch.ancestor.as_deref().filter(|_| branch.ancestor_id != branch.parent_id).unwrap_or("-")
+fn reads(branch: &Branch, existing: &BTreeSet<TimelineId>) -> String {
+    match branch.reads_from.as_ref().zip(branch.reads_from_id) {
+        Some((name, id)) if !existing.contains(&id) => format!("{name} (deleted)"),
+        Some((name, id)) if Some(id) != branch.parent_id => name.clone(),
+        _ => "-".into(),
+    }
 }
 
 fn table<'a>(order: &[(String, &Branch)], shape: Shape, endpoint: impl Fn(&Branch) -> Option<&'a str>) -> String {
     let width = order.iter().map(|(lines, branch)| lines.chars().count() + branch.name.len()).max().unwrap_or(0).max(16);
     let parents = order.iter().filter_map(|(_, branch)| branch.parent.as_ref()).map(String::len).max().unwrap_or(0).max(12);
     // Only a tree shows which branch reads from which.
-    let read = order.iter().map(|(_, branch)| reads(branch).len()).max().unwrap_or(0).max(12);
+    let existing = order.iter().map(|(_, branch)| branch.id).collect();
+    let read = order.iter().map(|(_, branch)| reads(branch, &existing).len()).max().unwrap_or(0).max(12);
     let reads = |text: &str| if shape == Shape::Tree { format!("{text:<read$} ") } else { String::new() };
     let mut text = format!(
         "{:<width$} {:<8} {:<parents$} {}{:<14} {:<14} {:>14} {:<32} {:<32} ENDPOINT",
@@ -97,7 +110,7 @@ fn table<'a>(order: &[(String, &Branch)], shape: Shape, endpoint: impl Fn(&Branc
             format!("{lines}{}", branch.name),
             branch.kind,
             branch.parent.as_deref().unwrap_or("-"),
-            reads(self::reads(branch)),
+            reads(&self::reads(branch, &existing)),
             branch.branched_at().map_or("-".into(), |lsn| lsn.to_string()),
             branch.last_record_lsn.to_string(),
             branch.logical_size,

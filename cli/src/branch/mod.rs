@@ -5,6 +5,7 @@
 mod create;
 mod diff;
 mod list;
+pub mod remains;
 mod remove;
 mod rename;
 mod rewind;
@@ -47,13 +48,16 @@ pub enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a branch
+    /// Delete a branch or a backup, and its history
     Delete {
         /// Name or id of the branch
         name: String,
         /// Also delete the branches made from it, and those made from them
         #[arg(long)]
         recursive: bool,
+        /// Keep the branches made from it, with all their data; they have no parent to be reset to afterwards
+        #[arg(long, conflicts_with = "recursive")]
+        keep_children: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -123,9 +127,10 @@ pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<ExitCode> {
             let shape = if *tree { list::Shape::Tree } else { list::Shape::Flat };
             list::list(&Cluster::open(dir)?, tenant, shape, Format::of(*json))?;
         }
-        Verb::Delete { name, recursive, json } => {
+        Verb::Delete { name, recursive, keep_children, json } => {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
-            remove::delete(&mut cluster, tenant, name, Reach::of(*recursive), Format::of(*json))?;
+            let reach = if *keep_children { Reach::KeepChildren } else { Reach::of(*recursive) };
+            remove::delete(&mut cluster, tenant, name, reach, Format::of(*json))?;
         }
         Verb::Rename { old, new, json } => {
             check_name(new)?;

@@ -1,5 +1,6 @@
 //! `branch delete`: the branch, its endpoints and their directories.
 
+use super::remains;
 use crate::api::{Branch, Kind, Reach};
 use crate::catalogue;
 use crate::cluster::{Cluster, Endpoint, branch_in_words};
@@ -17,17 +18,16 @@ pub fn delete(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reac
     let Some(branch) = api.find_branch(tenant, name_or_id)? else {
         return finish_earlier(cluster, tenant, name_or_id, format);
     };
-    // Check first whether other branches read from it: no stopped endpoint would change that.
-    let below = goes_with(&branch, Going::Branch, &api.branches(tenant)?)?;
+    let all = api.branches(tenant)?;
     let mut doomed = vec![branch.clone()];
     if reach == Reach::Recursive {
-        doomed.extend(below);
+        doomed.extend(goes_with(&branch, Going::Branch, &all));
     }
     doomed.iter().try_for_each(|branch| refuse_if_running(cluster, branch))?;
     if doomed.iter().any(|branch| branch.kind == Kind::Follow) {
         follow::check_stopped(cluster, tenant)?;
     }
-    if reach == Reach::Alone {
+    if reach != Reach::Recursive {
         // Killed endpoints leave snapshots that would prevent the deletion. A recursive deletion removes them anyway.
         endpoint::release_leases_of_dead(cluster, tenant, branch.id)?;
     }
@@ -38,7 +38,22 @@ pub fn delete(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reac
         let below = doomed.get(1..).unwrap_or_default();
         let with =
             if below.is_empty() { String::new() } else { format!(", and so is what was made from it: {}", self::names(below)) };
-        format!("{} is deleted{with}", branch_in_words(tenant, &branch.name))
+        let mut lines = vec![format!("{} is deleted{with}", branch_in_words(tenant, &branch.name))];
+        let is_doomed = |id| doomed.iter().any(|branch| branch.id == id);
+        let is_heir =
+            |other: &&Branch| other.kind != Kind::Snapshot && !is_doomed(other.id) && other.ancestor_id.is_some_and(is_doomed);
+        let heirs = self::names(all.iter().filter(is_heir));
+        if !heirs.is_empty() {
+            lines
+                .push(format!("branches that continue from it keep their data, but not the history before their start: {heirs}"));
+        }
+        // The branch is deleted by now, so it does not matter if this request fails.
+        for left in api.report().unwrap_or_default().deleted_branches {
+            if left.id.parse().is_ok_and(is_doomed) {
+                lines.extend([remains::in_words(&left), remains::outlook(&left).into()]);
+            }
+        }
+        lines.join("\n")
     })
 }
 
@@ -84,10 +99,9 @@ pub enum Going {
     State,
 }
 
-/// The branches that go away with a branch: those made from it, and those made from them. An error if any other branch reads from
-/// these, as a restored branch reads from its backup. The pageserver decides the same (`subtree` there), but it does not know
-/// endpoints.
-pub fn goes_with(branch: &Branch, going: Going, all: &[Branch]) -> Result<Vec<Branch>> {
+/// The branches that go away with a branch: those made from it, and those made from them. Branches that only read these stay,
+/// as a restored branch outlives its backup. The pageserver decides the same (`subtree` there), but it does not know endpoints.
+pub fn goes_with(branch: &Branch, going: Going, all: &[Branch]) -> Vec<Branch> {
     let (mut ids, mut below) = (BTreeSet::from([branch.id]), Vec::new());
     let mut pending = vec![branch.id];
     while let Some(above) = pending.pop() {
@@ -99,21 +113,7 @@ pub fn goes_with(branch: &Branch, going: Going, all: &[Branch]) -> Result<Vec<Br
             }
         }
     }
-    let readers: Vec<_> =
-        all.iter().filter(|reader| reader.ancestor_id.is_some_and(|ancestor| ids.contains(&ancestor))).collect();
-    if readers.iter().all(|reader| ids.contains(&reader.id)) {
-        return Ok(below);
-    }
-    let verb = match going {
-        Going::Branch => "deleted",
-        Going::State => "reset",
-    };
-    Err(Error::Refused(format!(
-        "{} cannot be {verb}: {} still read data from it, because they continue from its past. Keep it for as long as you need \
-         them; `ironpage branch list --tree` shows which branch reads from which",
-        branch_in_words(&branch.tenant, &branch.name),
-        names(readers)
-    )))
+    below
 }
 
 /// `'a', 'b'`.
@@ -135,9 +135,8 @@ mod tests {
             sample(3, "dev", Some(2), Some(1)),
             sample(4, "child", Some(3), Some(3)),
         ];
-        let said = goes_with(&all[0], Going::Branch, &all).unwrap_err().to_string();
-        assert!(said.contains("'main', 'dev' still read"), "{said}");
-        let below = |index: usize, going| names(&goes_with(&all[index], going, &all).unwrap());
+        let below = |index: usize, going| names(&goes_with(&all[index], going, &all));
+        assert_eq!(below(0, Going::Branch), "");
         assert_eq!(below(1, Going::Branch), "'dev', 'child'");
         assert_eq!(below(1, Going::State), "", "dev does not read what main is now");
         assert_eq!(below(2, Going::State), "'child'");

@@ -19,8 +19,8 @@ pub fn reset(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reach
     let name = &old.name;
     let Some(parent) = &old.parent else {
         return Err(Error::Refused(format!(
-            "{} has no parent to be reset to, because it was not made from another branch. `ironpage branch restore {name} --at` takes \
-             it back to a moment of its own past",
+            "{} has no parent to be reset to, because it was not made from another branch, or that one was deleted. \
+             `ironpage branch restore {name} --at` takes it back to a moment of its own past",
             branch_in_words(tenant, name)
         )));
     };
@@ -29,7 +29,7 @@ pub fn reset(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reach
     // restarted.
     let reads = |endpoint: &&Endpoint| endpoint.at.is_some() && endpoint.is_on(&old);
     cluster.settings.endpoints.iter().filter(reads).try_for_each(|reader| refuse_running(cluster, reader, name))?;
-    let doomed = goes_with(&old, Going::State, &api.branches(tenant)?)?;
+    let doomed = goes_with(&old, Going::State, &api.branches(tenant)?);
     if !doomed.is_empty() && reach == Reach::Alone {
         return Err(Error::Refused(format!(
             "a reset of {} deletes data that branches made from it still need: {}. `--recursive` deletes these branches too",

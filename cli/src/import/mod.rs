@@ -5,7 +5,7 @@ mod archive;
 mod backup_wal;
 mod data_dir;
 mod locales;
-mod relation_file;
+pub mod relation_file;
 mod replication;
 mod resource_managers;
 mod scratch;

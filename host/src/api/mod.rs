@@ -4,6 +4,7 @@
 //! [`Error::Api`] with its code. If there is no valid answer, the error names the pageserver, the request and the way
 //! out.
 
+pub mod storage;
 pub mod text;
 mod types;
 
@@ -13,10 +14,11 @@ pub use types::{
 
 use crate::error::{Error, Result};
 use ironpage_client::Peer;
-use ironpage_layout::{Lsn, TenantId};
+use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, TenantId, TimelineId};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::time::Duration;
+use storage::{ExplainedPage, Layers, Report};
 use types::{Branches, Failure, Tenants};
 
 /// How long a connect may take. The pageserver is on this machine.
@@ -62,6 +64,16 @@ pub enum Reach {
     Alone,
     /// All descendants of a branch, or all branches of a tenant.
     Recursive,
+    /// Nothing, and the children of a deleted branch stay without a parent.
+    KeepChildren,
+}
+
+/// A page of a relation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Page {
+    pub rel: RelTag,
+    pub fork: Fork,
+    pub block: BlockNumber,
 }
 
 impl Reach {
@@ -73,6 +85,7 @@ impl Reach {
         match self {
             Reach::Alone => "",
             Reach::Recursive => "?recursive=true",
+            Reach::KeepChildren => "?keep_children=true",
         }
     }
 }
@@ -102,6 +115,10 @@ impl Api {
         self.tell(Method::Get, "/v1/status", None)
     }
 
+    pub fn report(&self) -> Result<Report> {
+        self.ask(Method::Get, "/v1/status", None)
+    }
+
     pub fn tenants(&self) -> Result<Vec<Tenant>> {
         self.ask(Method::Get, "/v1/tenants", None).map(|Tenants { tenants }| tenants)
     }
@@ -124,6 +141,10 @@ impl Api {
         self.ask(Method::Post, "/v1/tenants", Some(body))
     }
 
+    pub fn set_history(&self, tenant: &str, seconds: u32) -> Result<Tenant> {
+        self.ask(Method::Patch, &tenant_path(tenant), Some(json!({ "history_seconds": seconds })))
+    }
+
     pub fn delete_tenant(&self, tenant: &str, reach: Reach) -> Result<()> {
         self.tell(Method::Delete, &format!("{}{}", tenant_path(tenant), reach.query()), None)
     }
@@ -144,6 +165,11 @@ impl Api {
             return Err(Error::Api { peer: self.peer.name.clone(), code: ApiCode::NotFound, message });
         }
         Ok(found)
+    }
+
+    /// Finds the ancestor of a branch, even if it is deleted. Its record and its WAL stay until that branch has been written to.
+    pub fn ancestor(&self, tenant: TenantId, ancestor: TimelineId) -> Result<Branch> {
+        self.ask(Method::Get, &branch_path(&tenant.to_string(), &ancestor.to_string()), None)
     }
 
     /// `None` if there is no such branch, or no such tenant.
@@ -203,6 +229,21 @@ impl Api {
     /// The time of the last commit at or before `lsn`.
     pub fn time_of_lsn(&self, tenant: &str, branch: &str, lsn: Lsn) -> Result<TimeOfLsn> {
         self.ask(Method::Get, &format!("{}/timestamp?lsn={lsn}", branch_path(tenant, branch)), None)
+    }
+
+    /// What is stored for a branch. Lists all its files, or only so many of the largest.
+    pub fn layers(&self, tenant: &str, branch: &str, largest: Option<usize>) -> Result<Layers> {
+        let query = largest.map(|count| format!("?largest={count}")).unwrap_or_default();
+        self.ask(Method::Get, &format!("{}/layers{query}", branch_path(tenant, branch)), None)
+    }
+
+    /// The versions that produce a page at an LSN, or else after all acknowledged commits.
+    pub fn explain(&self, tenant: &str, branch: &str, page: Page, at: Option<Lsn>) -> Result<ExplainedPage> {
+        let Page { rel: RelTag { tablespace, database, relation }, fork, block: BlockNumber(block) } = page;
+        let fork = fork.suffix().strip_prefix('_').unwrap_or("main");
+        let at = at.map(|lsn| format!("&lsn={lsn}")).unwrap_or_default();
+        let query = format!("tablespace={tablespace}&database={database}&relation={relation}&fork={fork}&block={block}{at}");
+        self.ask(Method::Get, &format!("{}/explain?{query}", branch_path(tenant, branch)), None)
     }
 
     fn tell(&self, method: Method, path: &str, body: Option<Value>) -> Result<()> {

@@ -13,6 +13,9 @@ pub struct Tenant {
     pub state: BranchState,
     /// How many branches it has.
     pub branches: u64,
+    /// How long the past of its branches stays readable. A pageserver of an earlier release has no limit.
+    #[serde(default)]
+    pub history_seconds: Option<u64>,
 }
 
 /// A safekeeper's number.
@@ -30,10 +33,15 @@ pub struct Branch {
     pub parent: Option<String>,
     #[serde(default, with = "text::option")]
     pub parent_id: Option<TimelineId>,
-    /// The branch whose history it continues at `start_lsn`, and whose pages it reads; none for a root.
+    /// The branch whose history it continues at `start_lsn`; none for a root. It may be deleted.
     pub ancestor: Option<String>,
     #[serde(default, with = "text::option")]
     pub ancestor_id: Option<TimelineId>,
+    /// The branch in whose files its reads continue; none if it has all its data itself. It may be deleted.
+    #[serde(default)]
+    pub reads_from: Option<String>,
+    #[serde(default, with = "text::option")]
+    pub reads_from_id: Option<TimelineId>,
     /// The WAL that it began with ends here; its own WAL follows.
     #[serde(with = "text")]
     pub start_lsn: Lsn,
@@ -74,7 +82,7 @@ pub struct Branch {
 impl Branch {
     /// The LSN at which it left its ancestor's history.
     pub fn branched_at(&self) -> Option<Lsn> {
-        self.ancestor_id.map(|_| self.start_lsn)
+        self.ancestor_id.or(self.parent_id).map(|_| self.start_lsn)
     }
 }
 

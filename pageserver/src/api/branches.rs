@@ -19,7 +19,7 @@ impl Call<'_> {
         self.query.none()?;
         let branches = self.service.branches();
         let (tenant, state) = (branches.tenant(self.name(0))?, branches.state());
-        let shown = |branch: &Rc<BranchRecord>| Branch::of(&branches.shown(branch), &state, branches.timeline(branch).ok());
+        let shown = |branch: &Rc<BranchRecord>| self.shown(branch);
         Ok(Response::json(200, &BranchList { branches: state.branches_of(tenant.id).map(shown).collect() }))
     }
 
@@ -67,7 +67,12 @@ impl Call<'_> {
     }
 
     pub(super) async fn delete_branch(&self) -> Result<Response, ApiError> {
-        let children = self.children()?;
+        self.query.only(&["recursive", "keep_children"])?;
+        let children = match (self.query.flag("recursive")?, self.query.flag("keep_children")?) {
+            (true, true) => return Err(ApiError::BadRequest("give either recursive or keep_children, not both".into())),
+            (false, true) => Children::Keep,
+            (recursive, false) => Children::of(recursive),
+        };
         Ok(deleted(self.service.branches().delete(self.name(0), self.name(1), children).await?))
     }
 
@@ -92,7 +97,7 @@ impl Call<'_> {
 
     pub(super) fn shown(&self, branch: &BranchRecord) -> Branch {
         let branches = self.service.branches();
-        Branch::of(&branches.shown(branch), &branches.state(), branches.timeline(branch).ok())
+        Branch::of(&branches.shown(branch), &branches.state(), branches.timelines().get(branch.tenant, branch.timeline))
     }
 }
 

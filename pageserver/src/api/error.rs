@@ -1,6 +1,7 @@
 //! Errors as HTTP answers.
 
 use crate::branches::{BranchError, Refusal};
+use crate::reconstruct::ReconstructError;
 use ironpage_daemon::http::Response;
 
 /// Why a request was refused.
@@ -8,6 +9,8 @@ use ironpage_daemon::http::Response;
 pub enum ApiError {
     #[error(transparent)]
     Branch(#[from] BranchError),
+    #[error(transparent)]
+    Page(#[from] ReconstructError),
     #[error("{0}")]
     BadRequest(String),
     #[error("there is no {0} here: see /openapi.json")]
@@ -39,6 +42,9 @@ impl ApiError {
     fn status_and_code(&self) -> (u16, &'static str) {
         match self {
             ApiError::Branch(error) => status_and_code(error.refusal()),
+            ApiError::Page(ReconstructError::Deleted { .. }) => status_and_code(Refusal::Conflict),
+            ApiError::Page(error) if error.may_pass() => status_and_code(Refusal::Unavailable),
+            ApiError::Page(_) => status_and_code(Refusal::Internal),
             ApiError::BadRequest(_) => (400, "bad_request"),
             ApiError::NoRoute(_) => (404, "not_found"),
             ApiError::Method { .. } => (405, "bad_request"),

@@ -78,6 +78,11 @@ impl Query {
         text.parse().map_err(|_| bad(format!("{name}='{}' is not {form}", text.escape_debug())))
     }
 
+    /// Like [`Query::required`], but the parameter may be missing.
+    pub fn optional<T: std::str::FromStr>(&self, name: &str, form: &str) -> Result<Option<T>, ApiError> {
+        self.has(name).then(|| self.required(name, form)).transpose()
+    }
+
     /// Parses a boolean parameter. It is false if it is missing.
     pub fn flag(&self, name: &str) -> Result<bool, ApiError> {
         match self.0.get(name).map(String::as_str) {

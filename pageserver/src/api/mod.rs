@@ -1,10 +1,14 @@
-//! The HTTP API: tenants, branches, and conversion between times and LSNs. docs/openapi.json describes it.
+//! The HTTP API: tenants, branches, their storage, and conversion between times and LSNs. docs/openapi.json describes it.
 
 mod branches;
 mod error;
+mod explain;
 mod history;
 mod input;
+mod layers;
 mod route;
+mod status;
+mod storage_types;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -12,7 +16,7 @@ mod types;
 
 pub use route::{ROUTES, Route};
 
-use crate::branches::{Children, Deletion};
+use crate::branches::Deletion;
 use crate::service::Service;
 use error::ApiError;
 use ironpage_daemon::http::{Handler, Request, Response};
@@ -68,6 +72,7 @@ impl Call<'_> {
             Endpoint::Tenants => self.tenants(),
             Endpoint::CreateTenant => self.create_tenant().await,
             Endpoint::Tenant => self.tenant(),
+            Endpoint::PatchTenant => self.patch_tenant().await,
             Endpoint::DeleteTenant => self.delete_tenant().await,
             Endpoint::Branches => self.branches(),
             Endpoint::CreateBranch => self.create_branch().await,
@@ -79,28 +84,10 @@ impl Call<'_> {
             Endpoint::LsnOfTime => self.lsn_of_time().await,
             Endpoint::TimeOfLsn => self.time_of_lsn().await,
             Endpoint::Point => self.point().await,
+            Endpoint::Layers => self.layers().await,
+            Endpoint::ExplainPage => self.explain_page().await,
             Endpoint::AddSafekeepers => self.add_safekeepers().await,
         }
-    }
-
-    fn status(&self) -> Result<Response, ApiError> {
-        self.query.none()?;
-        let (branches, state) = (self.service.branches(), self.service.branches().state());
-        let status = types::Status {
-            node: self.service.node().0,
-            version: env!("CARGO_PKG_VERSION"),
-            tenants: state.tenants().count(),
-            branches: state.branches().count(),
-            metadata_failure: branches.failure().map(|failure| failure.to_string()),
-            counters: self.service.status().counters.into_iter().collect(),
-        };
-        Ok(Response::json(200, &status))
-    }
-
-    /// Reads the parameter `recursive` of a deletion.
-    fn children(&self) -> Result<Children, ApiError> {
-        self.query.only(&["recursive"])?;
-        Ok(Children::of(self.query.flag("recursive")?))
     }
 
     /// Value of a parameter in the path. Each route has as many parameters as its endpoint uses.

@@ -11,6 +11,7 @@ pub enum Endpoint {
     Tenants,
     CreateTenant,
     Tenant,
+    PatchTenant,
     DeleteTenant,
     Branches,
     CreateBranch,
@@ -23,6 +24,8 @@ pub enum Endpoint {
     LsnOfTime,
     TimeOfLsn,
     Point,
+    Layers,
+    ExplainPage,
 }
 
 /// A path with its method; parts in braces are parameters.
@@ -44,6 +47,7 @@ pub const ROUTES: &[Route] = &[
     route(Method::GET, "/v1/tenants", Endpoint::Tenants),
     route(Method::POST, "/v1/tenants", Endpoint::CreateTenant),
     route(Method::GET, "/v1/tenants/{tenant}", Endpoint::Tenant),
+    route(Method::PATCH, "/v1/tenants/{tenant}", Endpoint::PatchTenant),
     route(Method::DELETE, "/v1/tenants/{tenant}", Endpoint::DeleteTenant),
     route(Method::GET, "/v1/tenants/{tenant}/branches", Endpoint::Branches),
     route(Method::POST, "/v1/tenants/{tenant}/branches", Endpoint::CreateBranch),
@@ -56,6 +60,8 @@ pub const ROUTES: &[Route] = &[
     route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/lsn", Endpoint::LsnOfTime),
     route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/timestamp", Endpoint::TimeOfLsn),
     route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/point", Endpoint::Point),
+    route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/layers", Endpoint::Layers),
+    route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/explain", Endpoint::ExplainPage),
 ];
 
 #[derive(Debug)]

@@ -1,8 +1,9 @@
 //! `/v1/tenants`.
 
 use super::error::ApiError;
-use super::types::{NewTenant, Tenant, Tenants};
+use super::types::{NewTenant, PatchTenant, Tenant, Tenants};
 use super::{Call, deleted, input};
+use crate::branches::Children;
 use ironpage_daemon::http::Response;
 
 impl Call<'_> {
@@ -30,8 +31,17 @@ impl Call<'_> {
         Ok(Response::json(200, &Tenant::of(&tenant, &branches.state())))
     }
 
+    pub(super) async fn patch_tenant(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let PatchTenant { history_seconds: Some(seconds) } = input::body(self.body)? else { return self.tenant() };
+        let branches = self.service.branches();
+        let tenant = branches.set_history(self.name(0), seconds).await?;
+        Ok(Response::json(200, &Tenant::of(&tenant, &branches.state())))
+    }
+
     pub(super) async fn delete_tenant(&self) -> Result<Response, ApiError> {
-        let children = self.children()?;
+        self.query.only(&["recursive"])?;
+        let children = Children::of(self.query.flag("recursive")?);
         Ok(deleted(self.service.branches().delete_tenant(self.name(0), children).await?))
     }
 }

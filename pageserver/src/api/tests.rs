@@ -154,7 +154,11 @@ fn answers_have_the_fields_of_their_description() {
     fits(&Point { ancestor: "b1".into(), requested_lsn: None, lsn: lsn.clone(), rounded: false }, "Point");
     fits(&TimeOfLsn { timestamp_us: -1, lsn }, "TimeOfLsn");
     let counters = [("getpages".to_string(), 1)].into();
-    fits(&Status { node: 1, version: "0", tenants: 1, branches: 2, metadata_failure: None, counters }, "Status");
+    let (notices, deleted_branches) = (vec!["notice".to_string()], Vec::new());
+    fits(
+        &Status { node: 1, version: "0", tenants: 1, branches: 2, metadata_failure: None, counters, notices, deleted_branches },
+        "Status",
+    );
     let error = ApiError::BadRequest("why".into()).response();
     check(&serde_json::from_slice(&error.body).unwrap(), &openapi()["components"]["schemas"]["Error"], "Error");
 }
@@ -187,6 +191,7 @@ fn requests_have_the_fields_of_their_description() {
     let new = r#"{"name":"a","from":"b","at_lsn":"0/1","at_timestamp_us":1,"ttl_seconds":3,"kind":"branch"}"#;
     takes::<NewBranch>("NewBranch", new);
     takes::<PatchBranch>("PatchBranch", r#"{"name":"a","ttl_seconds":null}"#);
+    takes::<PatchTenant>("PatchTenant", r#"{"history_seconds":0}"#);
     takes::<ResetBranch>("ResetBranch", r#"{"recursive":true}"#);
     takes::<RestoreBranch>("RestoreBranch", r#"{"at_lsn":"0/1","at_timestamp_us":1}"#);
     takes::<AddSafekeepers>("AddSafekeepers", r#"{"members":[1,2]}"#);

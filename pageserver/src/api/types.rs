@@ -1,5 +1,6 @@
 //! Bodies of requests and responses. docs/openapi.json describes them too, and a test compares the two.
 
+use super::storage_types::DeletedBranch;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, State, TenantRecord, TenantState};
 use crate::timeline::Timeline;
 use ironpage_layout::Lsn;
@@ -16,6 +17,8 @@ pub struct Status {
     /// Why tenants and branches cannot be changed at present.
     pub metadata_failure: Option<String>,
     pub counters: BTreeMap<String, u64>,
+    pub notices: Vec<String>,
+    pub deleted_branches: Vec<DeletedBranch>,
 }
 
 #[derive(Serialize)]
@@ -30,6 +33,7 @@ pub struct Tenant {
     state: &'static str,
     /// Number of branches, without those that are being deleted.
     branches: usize,
+    history_seconds: u64,
 }
 
 impl Tenant {
@@ -42,6 +46,7 @@ impl Tenant {
                 TenantState::Deleting => "deleting",
             },
             branches: state.branches_of(tenant.id).filter(|branch| branch.state != BranchState::Deleting).count(),
+            history_seconds: tenant.history().as_secs(),
         }
     }
 }
@@ -51,6 +56,12 @@ impl Tenant {
 pub struct NewTenant {
     pub name: String,
     pub id: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PatchTenant {
+    pub history_seconds: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -68,6 +79,8 @@ pub struct Branch {
     parent_id: Option<String>,
     ancestor: Option<String>,
     ancestor_id: Option<String>,
+    reads_from: Option<String>,
+    reads_from_id: Option<String>,
     start_lsn: String,
     readable_lsn: String,
     prev_record_lsn: String,
@@ -87,11 +100,12 @@ pub struct Branch {
 }
 
 impl Branch {
-    /// `timeline` is `None` unless the branch is active.
+    /// `timeline` is `None` if the branch has no files.
     pub fn of(branch: &BranchRecord, state: &State, timeline: Option<Rc<Timeline>>) -> Branch {
         let tenant = state.tenant(branch.tenant).map_or_else(|| branch.tenant.to_string(), |tenant| tenant.name.clone());
         let name = |id| state.branch(branch.tenant, id).map(|branch| branch.name.clone());
         let lsn = |lsn: Option<Lsn>| lsn.unwrap_or(branch.start_lsn).to_string();
+        let base = timeline.as_ref().and_then(|timeline| timeline.store().base()).map(|base| base.timeline);
         Branch {
             id: branch.timeline.to_string(),
             tenant,
@@ -101,6 +115,8 @@ impl Branch {
             parent_id: branch.parent.map(|parent| parent.to_string()),
             ancestor: branch.ancestor.and_then(name),
             ancestor_id: branch.ancestor.map(|ancestor| ancestor.to_string()),
+            reads_from: base.and_then(name),
+            reads_from_id: base.map(|base| base.to_string()),
             start_lsn: branch.start_lsn.to_string(),
             readable_lsn: branch.readable_lsn.to_string(),
             prev_record_lsn: branch.prev_record_lsn.to_string(),

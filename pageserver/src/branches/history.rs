@@ -2,7 +2,8 @@
 
 use super::{BranchError, Branches};
 use crate::metadata::BranchRecord;
-use crate::timeline::{At, AtTime, BranchPoint, utc};
+use crate::store::Pin;
+use crate::timeline::{At, AtTime, BranchPoint, COMMITTED_WAIT, Timeline, TimelineError, utc};
 use ironpage_layout::Lsn;
 use std::rc::Rc;
 
@@ -15,7 +16,8 @@ pub fn to_postgres_us(unix_us: i64) -> Result<i64, BranchError> {
     unix_us.checked_sub(POSTGRES_EPOCH_US).ok_or_else(why)
 }
 
-pub(super) fn to_unix_us(postgres_us: i64) -> i64 {
+/// The reverse of [`to_postgres_us`].
+pub fn to_unix_us(postgres_us: i64) -> i64 {
     postgres_us.saturating_add(POSTGRES_EPOCH_US)
 }
 
@@ -52,6 +54,25 @@ impl Branches {
         let time = timeline.time_at(lsn).await.map_err(|error| self.named(&record, error))?;
         time.map(to_unix_us).ok_or_else(|| BranchError::NoCommit { name: record.name.clone(), lsn, start: record.readable_lsn })
     }
+
+    /// Keeps a branch readable at an LSN, or else after all acknowledged commits. Returns the timeline to read, and the LSN.
+    pub async fn pin(&self, tenant: &str, branch: &str, at: Option<Lsn>) -> Result<(Rc<Timeline>, Lsn, Pin), BranchError> {
+        let record = self.branch(tenant, branch)?;
+        let timeline = self.timeline(&record)?;
+        if at.is_none_or(|lsn| lsn > timeline.store().last_record_lsn()) {
+            self.shared.timelines.acknowledged_head(&timeline, self.keepers(&record)).await?;
+        }
+        let last = timeline.store().last_record_lsn();
+        let lsn = at.unwrap_or(last);
+        if lsn < timeline.first_readable_lsn() || lsn.to_record_end() > last {
+            return Err(self.named(&record, timeline.lsn_out_of_range(lsn)));
+        }
+        let (owner, lsn) = (timeline.owner_of(lsn), lsn.min(last));
+        let pin = owner.store().pin(lsn).map_err(TimelineError::from)?;
+        owner.wait_for(lsn, COMMITTED_WAIT).await.map_err(TimelineError::from)?;
+        Ok((owner, lsn, pin))
+    }
+
     /// Finds where a branch made from this one at `at` would begin, and the branch whose history contains that place. Creates
     /// nothing.
     pub async fn point(&self, tenant: &str, branch: &str, at: At) -> Result<(Rc<BranchRecord>, BranchPoint), BranchError> {

@@ -29,7 +29,7 @@ pub use change::{Change, Expiry};
 pub use create::{CreateBranch, Created};
 pub use delete::Deletion;
 pub use error::{BranchError, Refusal};
-pub use history::to_postgres_us;
+pub use history::{to_postgres_us, to_unix_us};
 pub use import::{Admission, Ending, ImportRequest};
 pub use replace::{Children, Restored};
 

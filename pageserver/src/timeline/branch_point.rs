@@ -22,7 +22,7 @@ const ACKNOWLEDGED_WAIT: Duration = Duration::from_secs(6);
 /// How long to wait for ingest before the safekeepers are asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// How long it may take to ingest committed WAL.
-pub(super) const COMMITTED_WAIT: Duration = Duration::from_secs(10);
+pub const COMMITTED_WAIT: Duration = Duration::from_secs(10);
 
 /// The moment at which a branch is wanted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -279,7 +279,7 @@ impl Timeline {
         Ok(BranchPoint { lsn, prev_record_lsn, ..parent.last_mark(self.mark()).await? })
     }
 
-    pub(super) fn lsn_out_of_range(&self, lsn: Lsn) -> TimelineError {
+    pub fn lsn_out_of_range(&self, lsn: Lsn) -> TimelineError {
         TimelineError::OutOfRange {
             timeline: self.id(),
             wanted: lsn.to_string(),

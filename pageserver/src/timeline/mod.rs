@@ -12,7 +12,7 @@ mod registry;
 mod stop;
 
 pub use branch::NewBranch;
-pub use branch_point::{At, BranchPoint, Keepers};
+pub use branch_point::{At, BranchPoint, COMMITTED_WAIT, Keepers};
 pub use error::{IngestStop, Stopped, TimelineError, WaitError};
 pub use head::HeadError;
 pub use history::{AtTime, utc};

@@ -160,21 +160,15 @@ fn deleting_a_backup_never_deletes_the_branches_that_read_it() {
     stop(&cluster, "main");
     let backup = backup_of(&cluster.json(&["branch", "restore", "main", "--at", &at]));
     cluster.must(&["branch", "create", "later"]);
-    for arguments in [&["branch", "delete", &backup][..], &["branch", "delete", &backup, "--recursive"]] {
-        let said = cluster.must_fail(1, arguments);
-        assert!(said.contains("'main'") && said.contains("'dev'") && said.contains("still read data from it"), "{said}");
-        assert!(!said.contains("'later'"), "it reads what main is now: {said}");
-    }
-    for query in ["", "?recursive=true"] {
-        let answer = cluster.http("DELETE", &format!("/v1/tenants/main/branches/{backup}{query}"), "");
-        assert!(answer.status == 409 && answer.body.contains("'main'") && answer.body.contains("'dev'"), "{answer:?}");
-    }
     let tree = cluster.must(&["branch", "list", "--tree"]);
     assert!(tree.lines().next().unwrap().contains("READS FROM"), "{tree}");
     for (name, reads) in [("main ", true), ("├─ dev ", true), ("└─ later ", false)] {
         let line = tree.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{name}: {tree}"));
         assert_eq!(line.contains(&backup), reads, "{tree}");
     }
+    assert_eq!(cluster.json(&["branch", "delete", &backup, "--recursive"])["deleted"], serde_json::json!([backup]));
+    start(&cluster, "later");
+    assert_ledger(&cluster, "later", 2);
     start(&cluster, "main");
     assert_ledger(&cluster, "main", 2);
     start(&cluster, "dev");

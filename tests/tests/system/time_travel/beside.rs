@@ -148,10 +148,9 @@ fn a_reader_keeps_what_it_reads_and_is_in_nobody_elses_way() {
     cluster.must(&["endpoint", "start", "past", "--branch", "dev", "--at", &at]);
     let restored = cluster.json(&["branch", "restore", "dev", "--at", &at]);
     let backup = restored["backup"]["name"].as_str().unwrap();
-    for doomed in [&[backup] as &[&str], &[backup, "--recursive"]] {
+    for doomed in [&[backup] as &[&str], &[backup, "--recursive"], &[backup, "--keep-children"]] {
         let said = cluster.must_fail(1, &[&["branch", "delete"][..], doomed].concat());
-        // The restored branch reads the backup too, whether an endpoint runs on it or not.
-        assert!(said.contains("'dev'") && said.contains("'at-past'") && said.contains("still read"), "{doomed:?}: {said}");
+        assert!(said.contains("endpoint stop past"), "{doomed:?}: {said}");
     }
     let said = cluster.must_fail(1, &["branch", "delete", "at-past"]);
     assert!(said.contains("endpoint stop past"), "{said}");
