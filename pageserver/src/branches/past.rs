@@ -69,15 +69,20 @@ impl Branches {
     /// Names the branch in an error instead of its timeline, which users do not know. After a restore, the user may have meant an
     /// LSN of the backup, so the error mentions that.
     pub(super) fn named(&self, branch: &BranchRecord, error: TimelineError) -> BranchError {
-        let TimelineError::OutOfRange { wanted, range, .. } = error else { return error.into() };
+        let TimelineError::OutOfRange { timeline, wanted, range } = error else { return error.into() };
         let state = self.state();
         let backup = branch.formers.last().and_then(|former| state.branch(branch.tenant, former.timeline));
-        let hint = match backup {
+        let mut hint = match backup.filter(|backup| backup.state == BranchState::Active) {
             Some(backup) if wanted.parse::<Lsn>().is_ok() => {
                 format!(". LSNs are those of the branch since its last restore; its state before that is in '{}'", backup.name)
             }
             _ => String::new(),
         };
+        if let Some((tenant, timeline)) = state.tenant(branch.tenant).zip(self.timelines().get(branch.tenant, timeline))
+            && wanted.parse::<Lsn>().map_or(range.starts_with("begins"), |lsn| lsn < timeline.first_readable_lsn())
+        {
+            hint.insert_str(0, &why_history_is_gone(&tenant.name, timeline));
+        }
         BranchError::OutOfRange { name: branch.name.clone(), wanted, range, hint }
     }
 
@@ -91,6 +96,20 @@ impl Branches {
         // Ignore errors, because a damaged branch can be reset and restored too.
         now_us().max(last_commit.map_or(i64::MIN, |time| to_unix_us(time).saturating_add(1)))
     }
+}
+
+/// A sentence to append to the refusal of a moment that is too early. Empty if the timeline has all history that it ever had.
+fn why_history_is_gone(tenant: &str, mut timeline: Rc<Timeline>) -> String {
+    while !timeline.store().cutoff().is_valid() {
+        match timeline.parent() {
+            Some(parent) => timeline = parent,
+            None if timeline.record().ancestor.is_some() => {
+                return ". Older history belonged to a branch that was deleted".into();
+            }
+            None => return String::new(),
+        }
+    }
+    format!(". Older history was deleted; `ironpage tenant set {tenant} --history DURATION` keeps more from now on")
 }
 
 /// Whether the timeline has a commit of its own at or before `time`.

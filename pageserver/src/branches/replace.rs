@@ -50,7 +50,10 @@ impl Branches {
         let old = find_branch(&state, tenant, branch)?;
         only_ordinary(&old, "reset")?;
         let parent = old.parent.and_then(|parent| state.branch(old.tenant, parent)).ok_or_else(|| BranchError::Conflict {
-            why: format!("branch '{}' has no parent to be reset to, because it was not made from another branch", old.name),
+            why: format!(
+                "branch '{}' has no parent to be reset to, because it was not made from another branch, or that one was deleted",
+                old.name
+            ),
         })?;
         subtree(&state, &old, Going::Timeline, children)?;
         let steps = Steps { journalled: || fault::point("branch-reset-journalled"), made: || fault::point("branch-reset-made") };
