@@ -1,19 +1,26 @@
 //! Branches and time, through the command line and SQL alone.
 
+mod deleted;
 mod depth;
 mod faults;
 mod gone;
 mod history;
+mod inspection;
 mod midst;
 mod names;
 mod points;
 mod rewind;
 mod tenants;
 mod verbs;
+mod window;
 
 use crate::load::check_on;
 use ironpage_tests::{Cluster, Session};
 use std::process::Child;
+use std::time::Duration;
+
+/// How long the pageserver's background work may take on a busy machine.
+const UPKEEP: Duration = Duration::from_secs(60);
 
 /// A commit of the ledger's session: its number, and a place and a time right after it.
 #[derive(Clone, Debug)]
@@ -63,6 +70,13 @@ fn assert_ledger(cluster: &Cluster, endpoint: &str, last: u64) {
         .sql_on(endpoint, "select count(*) || ' ' || coalesce(min(number), 0) || ' ' || coalesce(max(number), 0) from ledger");
     let first = u64::from(last > 0);
     assert_eq!(shown, format!("{last} {first} {last}"), "the ledger on endpoint {endpoint}");
+}
+
+#[track_caller]
+fn assert_says(said: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(said.contains(part), "no {part:?} in: {said}");
+    }
 }
 
 /// pgbench on endpoint main until dropped.
