@@ -146,6 +146,9 @@ enum Verb {
         /// List all files instead of the largest
         #[arg(long)]
         all: bool,
+        /// Verify every checksum in the files that the branch reads, also while the cluster is stopped
+        #[arg(long, conflicts_with = "all")]
+        check: bool,
         /// Print JSON, with all files
         #[arg(long)]
         json: bool,
@@ -332,7 +335,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Verb::Endpoint { verb } => endpoint(dir, tenant, verb)?,
         Verb::Branch { verb } => return Ok(branch::run(dir, tenant, verb)?),
         Verb::Tenant { verb } => tenant::run(dir, verb)?,
-        Verb::Layers { branch, all, json } => {
+        Verb::Layers { branch, check: true, json, .. } => layers::check(&Cluster::open(dir)?, tenant, branch, Format::of(*json))?,
+        Verb::Layers { branch, all, json, .. } => {
             let largest = (!all && !json).then_some(layers::LISTED_BY_DEFAULT);
             layers::layers(&Cluster::open(dir)?, tenant, branch, largest, Format::of(*json))?;
         }

@@ -69,6 +69,10 @@ pub use slot::{SLOT_STRIPE_BLOCKS, slot_of};
 use crate::crc::{crc32c, crc32c_append};
 use crate::id::{Slot, TenantId, TimelineId};
 
+/// The manifest in a timeline's directory. A directory without this file is not a timeline.
+pub const MANIFEST_NAME: &str = "manifest";
+/// The directory of the layer files, beside the manifest.
+pub const LAYERS_NAME: &str = "layers";
 /// The unit of direct I/O, and the size of an index block.
 pub const BLOCK_SIZE: usize = 4096;
 /// Version of the layer format. All earlier ones are read too.

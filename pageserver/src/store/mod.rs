@@ -34,6 +34,7 @@ mod tests;
 pub use compaction::{Backlog, Fold, Progress};
 pub use config::StoreConfig;
 pub use error::StoreError;
+pub use ironpage_layout::layer::MANIFEST_NAME;
 pub use ironpage_layout::layer::manifest::{Ancestor, Inherited, Retained, Stamp, TimelineRecord};
 pub use pins::{Hold, Pin};
 pub use read::{Explanation, PageVersions, Read, Source};
@@ -47,8 +48,8 @@ use delay::Delay;
 use ironpage_io::sync::{Notify, Permits};
 use ironpage_io::time::Instant;
 use ironpage_io::{fs, spawn, time};
-use ironpage_layout::layer::LayerError;
 use ironpage_layout::layer::manifest::{Manifest, Past};
+use ironpage_layout::layer::{LAYERS_NAME, LayerError};
 use ironpage_layout::{Key, Lsn, Value};
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -59,9 +60,6 @@ use std::sync::Arc;
 
 /// A new timeline has 2^2 slots.
 const SLOT_BITS: u8 = 2;
-/// A directory without this file is not a timeline.
-pub const MANIFEST_NAME: &str = "manifest";
-const LAYERS_NAME: &str = "layers";
 
 /// One version of a key, encoded as [`Value::decode`] reads it.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -47,6 +47,8 @@ fn layers(cluster: &Cluster) -> Vec<Kept> {
 
 /// Where the layers contain this page: numbers of layers, and offsets in them.
 fn find(layers: &[Kept], page: &[u8]) -> Vec<(usize, usize)> {
+    let packed = lz4_flex::block::compress(page);
+    let page = if packed.len() <= 4096 { &packed } else { page };
     let blocks = |bytes: &[u8]| (0..bytes.len().saturating_sub(page.len() - 1)).step_by(4096).collect::<Vec<_>>();
     let here = |(number, layer): (usize, &Kept)| {
         let at = blocks(&layer.bytes).into_iter().filter(|at| &layer.bytes[*at..*at + page.len()] == page);
@@ -80,7 +82,7 @@ fn a_flipped_page_of_a_layer_is_named_and_the_others_are_served() {
     assert!(!places.is_empty(), "block 3 of pg_description stands in no layer as it is");
     restart_pageserver(&cluster, || {
         for (number, layer) in layers.iter().enumerate() {
-            let here: Vec<_> = places.iter().filter(|place| place.0 == number).map(|place| place.1 + 5000).collect();
+            let here: Vec<_> = places.iter().filter(|place| place.0 == number).map(|place| place.1 + 500).collect();
             layer.flip(&here);
         }
     });
@@ -125,6 +127,7 @@ fn damaged_layers_are_named_wherever_the_damage_is() {
     cluster.sql("insert into acked select generate_series(1, 1000)");
     cluster.must(&["down"]);
     let layers = layers(&cluster);
+    assert_eq!(cluster.json(&["layers", "--check"])["files"], layers.len());
     for (number, layer) in layers.iter().enumerate() {
         let length = layer.bytes.len();
         // Damages every part of a layer: header and fences, runs, images, index, and the end. Also cuts it short, and empties it.
@@ -142,6 +145,7 @@ fn damaged_layers_are_named_wherever_the_damage_is() {
         ));
         for (what, damage) in damages {
             damage();
+            assert!(cluster.must_fail(1, &["layers", "--check"]).contains("has damaged files"), "{what}");
             assert_damage_is_named(&cluster, layer, &format!("{}: {what}", layer.name()));
             cluster.must(&["down"]);
             layer.restore();

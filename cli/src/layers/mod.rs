@@ -1,5 +1,9 @@
 //! `ironpage layers`: shows what the pageserver stores for a branch.
 
+mod check;
+
+pub use check::check;
+
 use crate::api::storage::{BranchName, Compaction, LayerFile, Layers};
 use crate::cluster::{Cluster, branch_in_words};
 use crate::error::Result;

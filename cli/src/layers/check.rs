@@ -1,0 +1,88 @@
+//! `ironpage layers --check`: verifies the files that a branch reads. It goes to the disk itself, so it also works while the
+//! pageserver is stopped.
+
+use crate::api::BranchState;
+use crate::cluster::{Cluster, branch_in_words};
+use crate::error::{AtPath, Error, Result};
+use crate::output::{self, Format};
+use crate::progress::bytes;
+use crate::{catalogue, daemons};
+use ironpage_layout::layer::manifest::Manifest;
+use ironpage_layout::layer::{self, LAYERS_NAME, LayerRecord, MANIFEST_NAME};
+use memmap2::Mmap;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+#[derive(Default, Serialize)]
+struct Report {
+    files: u64,
+    bytes: u64,
+    /// For each damaged or missing file, its path and what is wrong.
+    damaged: Vec<String>,
+}
+
+/// Checks the branch's own files, and those of the branches that it reads from.
+pub fn check(cluster: &Cluster, tenant: &str, branch: &str, format: Format) -> Result<()> {
+    let (mut report, mut seen, mut next) = (Report::default(), BTreeSet::new(), Some(directory(cluster, tenant, branch)?));
+    while let Some(dir) = next.filter(|dir| seen.insert(dir.clone())) {
+        let manifest = read_manifest(&dir)?;
+        for record in &manifest.layers {
+            match check_file(&dir.join(LAYERS_NAME).join(record.file_name()), &manifest, record) {
+                // Compaction has replaced the file meanwhile.
+                Err(error) if error.is_not_found() && !is_named(&read_manifest(&dir)?, record) => continue,
+                checked => report.damaged.extend(checked.err().map(|error| error.to_string())),
+            }
+            (report.files, report.bytes) = (report.files + 1, report.bytes + record.file_length);
+        }
+        next = manifest.base.map(|base| dir.with_file_name(base.timeline.to_string()));
+    }
+    output::answer(format, &report, || {
+        let summary = format!("checked {} files with {}: {} damaged", report.files, bytes(report.bytes), report.damaged.len());
+        [&report.damaged[..], &[summary]].concat().join("\n")
+    })?;
+    if report.damaged.is_empty() {
+        return Ok(());
+    }
+    let branch = branch_in_words(tenant, branch);
+    Err(Error::Refused(format!(
+        "{branch} has damaged files. Check the disk, then put them back from a copy and restart the cluster"
+    )))
+}
+
+fn directory(cluster: &Cluster, tenant: &str, branch: &str) -> Result<PathBuf> {
+    let mut all =
+        catalogue::branches(cluster)?.into_iter().filter(|found| found.tenant == tenant && found.state == BranchState::Active);
+    let named = branch_in_words(tenant, branch);
+    let found = all.find(|found| found.name == branch || found.id.to_string() == branch);
+    let id = found.ok_or_else(|| Error::Refused(format!("there is no {named}: `ironpage status` lists the branches")))?.id;
+    for pageserver in daemons::all(cluster).into_iter().filter(|daemon| daemon.kind == daemons::Kind::Pageserver) {
+        let tenants = fs::read_dir(&pageserver.dir).at("list", &pageserver.dir)?.flatten();
+        if let Some(dir) = tenants.map(|tenant| tenant.path().join(id.to_string())).find(|dir| dir.is_dir()) {
+            return Ok(dir);
+        }
+    }
+    Err(Error::Refused(format!("the pageserver has no directory {id} for {named}: put it back from a copy")))
+}
+
+fn read_manifest(dir: &Path) -> Result<Manifest> {
+    let path = dir.join(MANIFEST_NAME);
+    Manifest::decode(&fs::read(&path).at("read", &path)?).map_err(|error| Error::Refused(format!("{}: {error}", path.display())))
+}
+
+fn is_named(manifest: &Manifest, record: &LayerRecord) -> bool {
+    manifest.layers.iter().any(|layer| layer.id(&manifest.timeline) == record.id(&manifest.timeline))
+}
+
+fn check_file(path: &Path, manifest: &Manifest, record: &LayerRecord) -> Result<()> {
+    let file = File::open(path).at("open", path)?;
+    // SAFETY: a layer file never changes once a manifest names it. It is only unlinked, which leaves the mapping valid.
+    let mapped = unsafe { Mmap::map(&file) }.at("map", path)?;
+    // With this, a failing disk gives an error here instead of a SIGBUS later (MADV_POPULATE_READ, madvise(2)).
+    if !mapped.is_empty() {
+        mapped.advise(memmap2::Advice::PopulateRead).at("read", path)?;
+    }
+    let checked = record.decode_header(&manifest.timeline, &mapped).and_then(|_| layer::check(&mapped));
+    checked.map(drop).map_err(|error| Error::Refused(format!("{}: {error}", path.display())))
+}
