@@ -35,6 +35,9 @@ impl<'a> Sieve<'a> {
     /// The store's cutoff and pins must not change while this exists.
     pub fn new(store: &'a Store, step: &'a Step<'a>) -> Sieve<'a> {
         let mut retained = store.retained();
+        // Reads before a branch's mark need nothing of its files. A copy of its bases is incomplete there, so relations that it
+        // has would seem to be dropped.
+        retained.pins.retain(|pin| store.timeline().ancestor.is_none_or(|mark| *pin >= mark.lsn));
         if planted("compaction-ignores-pins") {
             retained.pins.clear();
         }
