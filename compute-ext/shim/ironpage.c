@@ -30,6 +30,7 @@ char	   *ironpage_pageserver;
 int			ironpage_cache_size_mb;
 bool		ironpage_paranoid;
 int			ironpage_max_lag_mb;
+int			ironpage_max_ingest_lag_ms;
 int			ironpage_laggard_wal_mb;
 int			ironpage_fence_after_ms;
 
@@ -52,6 +53,9 @@ define_settings(void)
 							 &ironpage_paranoid, false, PGC_SUSET, 0, NULL, NULL, NULL);
 	DefineCustomIntVariable("ironpage.max_lag_mb", "WAL without a quorum above which writers are slowed down.", NULL,
 							&ironpage_max_lag_mb, 512, 1, INT_MAX, PGC_SIGHUP, GUC_UNIT_MB, NULL, NULL, NULL);
+	DefineCustomIntVariable("ironpage.max_ingest_lag", "Lag of the pageserver at which writers are slowed down to its speed.",
+							"The lag is the time that it needs for the WAL written so far. 0 never slows writers down for it.",
+							&ironpage_max_ingest_lag_ms, 3000, 0, INT_MAX, PGC_SIGHUP, GUC_UNIT_MS, NULL, NULL, NULL);
 	DefineCustomIntVariable("ironpage.laggard_wal_size", "WAL kept for a safekeeper that is away or slow.",
 							"One that lacks more gets it from the other safekeepers.",
 							&ironpage_laggard_wal_mb, 1024, 1, INT_MAX, PGC_SIGHUP, GUC_UNIT_MB, NULL, NULL, NULL);

@@ -78,6 +78,7 @@ typedef enum IronpageCounter
 	IPC_PARANOID_CATALOG,
 	IPC_PARANOID_BUILD,
 	IPC_THROTTLED_US,
+	IPC_INGEST_THROTTLED_US,	/* the part of the above that was for the pageserver's ingest */
 	IPC_RECONNECTS,
 	IPC_COUNT
 } IronpageCounter;
@@ -102,6 +103,12 @@ typedef struct IronpageShared
 	pg_atomic_uint32 subscriptions_inherited;	/* 1 until subscriptions.c has disabled inherited subscriptions */
 	Latch	   *volatile janitor_latch;
 	pg_atomic_uint64 counters[IPC_COUNT];
+
+	/* The pace of writers while ingest lags (throttle.c). Times are those of ironpage_now_us(). */
+	pg_atomic_uint64 ingest_bytes_per_s;	/* recent average */
+	pg_atomic_uint64 ingest_heard_us;	/* the pageserver's last answer */
+	pg_atomic_uint64 ingest_alive_until_us; /* after this, ingest counts as down and slows no writer */
+	pg_atomic_uint64 turns_end_us;	/* the end of the last turn that a writer has taken */
 
 	/* Why the pageserver cannot take the next record of our WAL, in its words (throttle.c). */
 	pg_atomic_uint32 ingest_stopped;	/* 0: it can */
@@ -146,6 +153,7 @@ extern char *ironpage_pageserver;
 extern int	ironpage_cache_size_mb;
 extern bool ironpage_paranoid;
 extern int	ironpage_max_lag_mb;
+extern int	ironpage_max_ingest_lag_ms;
 extern int	ironpage_laggard_wal_mb;
 extern int	ironpage_fence_after_ms;
 
@@ -181,6 +189,22 @@ extern void ironpage_wal_throttle(void);
  * bulk load writes much WAL within one statement.
  */
 extern void ironpage_wal_throttle_extend(void);
+
+/*
+ * While the pageserver's ingest lags, pauses in proportion to the WAL that this process has written since its last
+ * pause. Does nothing while an LWLock or a critical section is held. A cancel ends the pause, but is not handled here.
+ */
+extern void ironpage_ingest_throttle(void);
+
+/* The same within a statement, before a block is read or added. Others may wait for that block, so the pause is short. */
+extern void ironpage_ingest_throttle_block(void);
+
+/* The janitor calls one of these after it has asked the pageserver how far ingest is. */
+extern void ironpage_note_ingested(XLogRecPtr ingested);
+extern void ironpage_note_no_answer(void);
+
+/* Returns whether ingest is running, and the pageserver's last answer is too old to pace writers by. */
+extern bool ironpage_ingested_is_stale(void);
 
 /* Raises an error if no quorum has answered for ironpage.fence_after_ms: another start of the branch may have taken over. */
 extern void ironpage_check_contact(void);

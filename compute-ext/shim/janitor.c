@@ -51,6 +51,8 @@ static TimestampTz flushed_at;
 static TimestampTz warned_at;
 static bool cannot_punch;
 
+static void ask_pageserver(void);
+
 /* ---- generations of vacuums ---- */
 
 static bool
@@ -381,6 +383,9 @@ make_room(void)
 			filled = 0;
 			if (ironpage_rs_map_count(ironpage_map) <= ironpage_cache_target() || ShutdownRequestPending)
 				break;
+			/* During a bulk load, one turn can take many seconds. */
+			if (ironpage_ingested_is_stale())
+				ask_pageserver();
 		}
 	}
 	for (int verdict = IPV_PIN_XID; verdict < IPV_UNACKNOWLEDGED; verdict++)
@@ -442,8 +447,11 @@ ask_pageserver(void)
 	char		stopped[IRONPAGE_REASON_SIZE];
 
 	if (!ironpage_ask_ingest(&ingested, &disk_consistent, stopped, sizeof(stopped)))
+	{
+		ironpage_note_no_answer();
 		return;
-	pg_atomic_write_u64(&ironpage_shared->ingested_lsn, ingested);
+	}
+	ironpage_note_ingested(ingested);
 	pg_atomic_write_u64(&ironpage_shared->disk_consistent_lsn, disk_consistent);
 	ironpage_note_ingest(stopped);
 }

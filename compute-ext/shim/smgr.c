@@ -142,6 +142,7 @@ ironpage_extend(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buf
 	{
 		ironpage_cache_throttle();
 		ironpage_wal_throttle_extend();
+		ironpage_ingest_throttle_block();
 		fill_gap(reln, fork, block);
 	}
 	if (!lock_remote_block(reln, &key, &lock))
@@ -327,6 +328,8 @@ ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffe
 		ironpage_poison(buffer);
 		return;
 	}
+	/* DELETE and VACUUM write much WAL without extending anything. */
+	ironpage_ingest_throttle_block();
 	for (;;)
 	{
 		LWLock	   *lock = ironpage_lock_of(&key);

@@ -36,6 +36,7 @@ static const char *const ironpage_counter_names[IPC_COUNT] = {
 	[IPC_PARANOID_CATALOG] = "paranoid_pinned_catalog",
 	[IPC_PARANOID_BUILD] = "paranoid_pinned_build",
 	[IPC_THROTTLED_US] = "throttled_us",
+	[IPC_INGEST_THROTTLED_US] = "ingest_throttled_us",
 	[IPC_RECONNECTS] = "reconnects",
 };
 
@@ -63,6 +64,7 @@ ironpage_stats(PG_FUNCTION_ARGS)
 	put(result, "start_lsn", pg_atomic_read_u64(&ironpage_shared->start_lsn));
 	put(result, "commit_lsn", pg_atomic_read_u64(&ironpage_shared->commit_lsn));
 	put(result, "ingested_lsn", pg_atomic_read_u64(&ironpage_shared->ingested_lsn));
+	put(result, "ingest_bytes_per_s", pg_atomic_read_u64(&ironpage_shared->ingest_bytes_per_s));
 	put(result, "disk_consistent_lsn", pg_atomic_read_u64(&ironpage_shared->disk_consistent_lsn));
 	put(result, "horizon", pg_atomic_read_u64(&ironpage_shared->horizon));
 	return (Datum) 0;
