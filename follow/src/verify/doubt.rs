@@ -96,6 +96,10 @@ impl Verification {
         if fork == Fork::Vm && self.heap_agrees(reading, block, [page, &now.page], end)? {
             return Ok(Doubt::Same);
         }
+        // The page's own moment is collected. A newer state proves nothing if the page may have changed in between.
+        if then.is_newer && (fork == Fork::Vm || !then.exists || written > at && lsn(&then.page) != written) {
+            return Ok(Doubt::Unsettled);
+        }
         // A page that was changed after `at` is compared as of its own LSN. Any other block may have been reused, which
         // its file does not show yet: it was truncated and extended again, or belongs to a copy or a new index, whose
         // pages keep older LSNs.

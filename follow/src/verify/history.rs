@@ -4,9 +4,9 @@ use crate::error::{Error, Result};
 use ironpage_client::{Client, Identity, Peer};
 use ironpage_layout::postgres::page::Page;
 use ironpage_layout::rel::PAGE_SIZE;
-use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::pages::{Class, GetPages, IngestStatus, IngestStatusReply, Pages};
+use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, Term};
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,14 @@ const ANSWER: Duration = Duration::from_secs(120);
 /// How long the pageserver's ingest may stand still while we wait for it.
 const STANDSTILL: Duration = Duration::from_secs(60);
 const WAIT_MS: u32 = 2_000;
+/// Without a history window, even the newest LSN can be collected before a request names it.
+const ATTEMPTS_MAX: u32 = 4;
 
 pub struct History {
-    client: Client,
+    /// The pageserver keeps the last LSN that a connection named. Runs of pages all name the source's checkpoint, so single pages
+    /// at other LSNs have their own connection.
+    runs: Client,
+    singles: Client,
     /// The pageserver has ingested all WAL up to here.
     known: Lsn,
 }
@@ -28,6 +33,8 @@ pub struct Redone {
     pub pages: Vec<Page>,
     /// Size of the fork then; 0 if there was none.
     pub blocks: u32,
+    /// Whether the LSN has left the history window, so that this is the newest state instead.
+    pub is_newer: bool,
 }
 
 /// One such page.
@@ -35,11 +42,21 @@ pub struct RedonePage {
     pub page: Box<Page>,
     /// Whether the fork was long enough to have this page.
     pub exists: bool,
+    pub is_newer: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Run {
+    rel: RelTag,
+    fork: Fork,
+    first: BlockNumber,
+    count: u32,
 }
 
 impl History {
     pub fn connect(pageserver: &Peer, identity: Identity) -> Result<History> {
-        Ok(History { client: Client::connect(pageserver, Role::PageReader, identity, ANSWER)?, known: Lsn::INVALID })
+        let connect = || Client::connect(pageserver, Role::PageReader, identity, ANSWER);
+        Ok(History { runs: connect()?, singles: connect()?, known: Lsn::INVALID })
     }
 
     /// Waits until pages can be requested as of `at`.
@@ -47,11 +64,7 @@ impl History {
         let at = at.to_record_end();
         let mut moved = Instant::now();
         while self.known < at {
-            let status = IngestStatus { wait_for: at.0.into(), wait_ms_max: WAIT_MS.into(), ask_why: 0.into() };
-            self.client.send(Kind::IngestStatus, 1, Term(0), |out| status.encode(out))?;
-            let (_, payload) = self.client.expect(Kind::IngestStatusReply, "IngestStatusReply")?;
-            let reply = IngestStatusReply::decode(&payload).map_err(|error| self.client.peer.wire(error))?;
-            let last = Lsn(reply.last_record_lsn.get());
+            let last = ingested(&mut self.runs, at)?;
             if last > self.known {
                 (self.known, moved) = (last, Instant::now());
             }
@@ -68,33 +81,59 @@ impl History {
 
     /// Returns `count` pages as of `at`. Call [`History::wait_for`] before.
     pub fn pages(&mut self, rel: RelTag, fork: Fork, first: BlockNumber, count: u32, at: Lsn) -> Result<Redone> {
-        let request = GetPages {
-            tablespace: rel.tablespace.into(),
-            database: rel.database.into(),
-            relation: rel.relation.into(),
-            fork: fork as u8,
-            class: Class::Background as u8,
-            reserved: [0; 2],
-            block: first.0.into(),
-            count: count.into(),
-            request_lsn: at.0.into(),
-            not_modified_since: 0.into(),
-            wait_ms_max: 0.into(),
-            reserved2: 0.into(),
-        };
-        self.client.send(Kind::GetPages, 1, Term(0), |out| request.encode(out))?;
-        let (_, payload) = self.client.expect(Kind::Pages, "Pages")?;
-        let (head, _, pages) = Pages::decode_with(&payload).map_err(|error| self.client.peer.wire(error))?;
-        let pages = pages.as_chunks::<PAGE_SIZE>().0.to_vec();
-        if pages.len() != count as usize {
-            return Err(Error::Source(format!("{} sent {} pages for {count}", self.client.peer.name, pages.len())));
-        }
-        Ok(Redone { pages, blocks: head.relation_blocks.get() })
+        pages_or_newer(&mut self.runs, Run { rel, fork, first, count }, at)
     }
 
     pub fn page(&mut self, rel: RelTag, fork: Fork, block: BlockNumber, at: Lsn) -> Result<RedonePage> {
-        let redone = self.pages(rel, fork, block, 1, at)?;
+        let redone = pages_or_newer(&mut self.singles, Run { rel, fork, first: block, count: 1 }, at)?;
         let page = redone.pages.first().map_or_else(|| Box::new([0; PAGE_SIZE]), |page| Box::new(*page));
-        Ok(RedonePage { page, exists: redone.blocks > block.0 })
+        Ok(RedonePage { page, exists: redone.blocks > block.0, is_newer: redone.is_newer })
     }
+}
+
+/// How far the pageserver has ingested WAL, after a short wait for `at`.
+fn ingested(client: &mut Client, at: Lsn) -> Result<Lsn> {
+    let status = IngestStatus { wait_for: at.0.into(), wait_ms_max: WAIT_MS.into(), ask_why: 0.into() };
+    client.send(Kind::IngestStatus, 1, Term(0), |out| status.encode(out))?;
+    let (_, payload) = client.expect(Kind::IngestStatusReply, "IngestStatusReply")?;
+    let reply = IngestStatusReply::decode(&payload).map_err(|error| client.peer.wire(error))?;
+    Ok(Lsn(reply.last_record_lsn.get()))
+}
+
+fn pages_or_newer(client: &mut Client, run: Run, at: Lsn) -> Result<Redone> {
+    let mut redone = pages_at(client, run, at);
+    for _ in 1..ATTEMPTS_MAX {
+        match &redone {
+            Err(Error::Daemon(ironpage_client::Error::Remote { source, .. })) if source.code == ErrorCode::OutOfRange => {}
+            _ => break,
+        }
+        let newest = ingested(client, Lsn::INVALID)?;
+        redone = pages_at(client, run, newest).map(|redone| Redone { is_newer: true, ..redone });
+    }
+    redone
+}
+
+fn pages_at(client: &mut Client, Run { rel, fork, first, count }: Run, at: Lsn) -> Result<Redone> {
+    let request = GetPages {
+        tablespace: rel.tablespace.into(),
+        database: rel.database.into(),
+        relation: rel.relation.into(),
+        fork: fork as u8,
+        class: Class::Background as u8,
+        reserved: [0; 2],
+        block: first.0.into(),
+        count: count.into(),
+        request_lsn: at.0.into(),
+        not_modified_since: 0.into(),
+        wait_ms_max: 0.into(),
+        reserved2: 0.into(),
+    };
+    client.send(Kind::GetPages, 1, Term(0), |out| request.encode(out))?;
+    let (_, payload) = client.expect(Kind::Pages, "Pages")?;
+    let (head, _, pages) = Pages::decode_with(&payload).map_err(|error| client.peer.wire(error))?;
+    let pages = pages.as_chunks::<PAGE_SIZE>().0.to_vec();
+    if pages.len() != count as usize {
+        return Err(Error::Source(format!("{} sent {} pages for {count}", client.peer.name, pages.len())));
+    }
+    Ok(Redone { pages, blocks: head.relation_blocks.get(), is_newer: false })
 }

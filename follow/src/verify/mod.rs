@@ -9,6 +9,9 @@
 //! past. C is where redo of the source's last checkpoint begins. All changes up to C are in the source's files. So a
 //! page whose LSN P lies before C must not have changed between P and C: if its WAL says that it did, the page has lost
 //! a write. The source is only read from.
+//!
+//! With a short history window, max(P, C) may be collected before the comparison begins. The page is then compared with
+//! its newest state, and counts as unsettled if it has changed again since.
 
 mod catalogue;
 mod comparison;
@@ -199,13 +202,15 @@ impl Verification {
             self.report.pages_copied += u64::from(lsn(page) < self.start_lsn);
             let is_sound = lsn(page) <= end && checksum::verify(page, block, self.disk.checksums).is_ok();
             let own;
-            let then = if is_sound && is_newer(page) {
+            let (then, is_collected) = if is_sound && is_newer(page) {
                 own = self.history.page(relation.rel, fork, block, lsn(page))?;
-                &*own.page
+                (&*own.page, own.is_newer)
             } else {
-                then
+                (then, redone.is_newer)
             };
-            if !is_sound || difference(relation.kind, fork, block, page, then).is_some() {
+            if is_sound && is_collected && lsn(then) > lsn(page).max(at) {
+                self.report.pages_unsettled += 1;
+            } else if !is_sound || difference(relation.kind, fork, block, page, then).is_some() {
                 doubtful.push((block, *page));
             }
         }
