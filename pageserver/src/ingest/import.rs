@@ -47,6 +47,10 @@ impl Head {
                 sink.put(Key::rel_map(tablespace, database), lsn, Value::Blob(Cow::Borrowed(map)));
             }
             Item::RelSize { rel, fork, blocks } => {
+                // Of several sizes at one LSN, the store takes the largest.
+                if self.relations.blocks(rel, fork).is_some_and(|known| blocks < known) {
+                    return refuse(format!("the size of {rel} fork {fork:?}"), "a larger one was sent before");
+                }
                 self.relations.restore(rel, fork, blocks);
                 sink.put(Key::rel_size(rel, fork), lsn, Value::Blob(Cow::Borrowed(&blocks.to_le_bytes())));
             }

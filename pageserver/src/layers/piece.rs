@@ -1,7 +1,7 @@
 //! Versions of one key from several layers, and their order.
 
 use crate::page::PageBuf;
-use ironpage_layout::{Lsn, Value};
+use ironpage_layout::{Key, KeyKind, Lsn, Value};
 use std::cmp::Reverse;
 
 /// A version found in a layer file or in memory.
@@ -46,20 +46,25 @@ impl Piece {
     ///
     /// This must not depend on the age of the files, because compaction moves old versions into new ones. A state beats deltas: it
     /// is an image that was made of them. Other states beat a tombstone: a record that copies a database removes the target first,
-    /// and may be flushed in between. In all other cases the versions are copies of each other.
-    fn claim(&self) -> impl Ord + use<> {
-        (self.content.is_state(), !self.content.is_tombstone(), self.sequence)
+    /// and may be flushed in between. The larger size of a fork beats the smaller: the import of a base backup raises it with each
+    /// segment, all at one LSN. In all other cases the versions are copies of each other.
+    pub fn claim(&self, key: Key) -> impl Ord + use<> {
+        let blocks = match &self.content {
+            Content::Bytes(bytes) if key.kind == KeyKind::RelSize => bytes.last_chunk().copied().map(u32::from_le_bytes),
+            _ => None,
+        };
+        (self.content.is_state(), !self.content.is_tombstone(), blocks, self.sequence)
     }
 }
 
 /// Sorts versions newest first. Those of each layer must be in that order already. At each LSN, only the versions of one layer
 /// remain (see [`Piece::claim`]), so no delta is applied twice.
-pub fn settle(pieces: &mut Vec<Piece>) {
+pub fn settle(key: Key, pieces: &mut Vec<Piece>) {
     pieces.sort_by_key(|piece| Reverse(piece.lsn));
     let mut counts = Vec::new();
     if pieces.windows(2).any(|pair| pair[0].lsn == pair[1].lsn && pair[0].sequence != pair[1].sequence) {
         for same in pieces.chunk_by(|a, b| a.lsn == b.lsn) {
-            let winner = same.iter().max_by_key(|piece| piece.claim()).map(|piece| piece.sequence);
+            let winner = same.iter().max_by_key(|piece| piece.claim(key)).map(|piece| piece.sequence);
             counts.extend(same.iter().map(|piece| Some(piece.sequence) == winner));
         }
         let mut counts = counts.into_iter();
@@ -88,7 +93,7 @@ mod tests {
             value.encode(&mut bytes);
             Piece { lsn: Lsn(lsn), sequence, content: Content::Bytes(bytes) }
         }));
-        settle(&mut pieces);
+        settle(Key::MIN, &mut pieces);
         assert_eq!(
             pieces.iter().map(|piece| (piece.lsn.0, piece.sequence)).collect::<Vec<_>>(),
             [(30, 9), (30, 9), (20, 4), (10, 4)]

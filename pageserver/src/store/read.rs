@@ -196,7 +196,7 @@ impl Store {
             };
             if !layers.is_empty() {
                 pieces.extend(store.layer_pieces(Query { floor, ..query }, &layers, access).await?);
-                settle(&mut pieces);
+                settle(query.key, &mut pieces);
             }
             for piece in pieces {
                 note(store.timeline().timeline, layers.iter().copied().find(|layer| layer.sequence == piece.sequence));

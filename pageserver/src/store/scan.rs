@@ -49,7 +49,7 @@ impl Store {
     ) -> Result<BTreeMap<Key, Piece>, StoreError> {
         let mut newest: BTreeMap<Key, Piece> = BTreeMap::new();
         let mut offer = |key: Key, piece: Piece| {
-            let rank = |piece: &Piece| (piece.lsn, !piece.content.is_tombstone(), piece.sequence);
+            let rank = |piece: &Piece| (piece.lsn, piece.claim(key));
             if newest.get(&key).is_none_or(|known| rank(&piece) > rank(known)) {
                 newest.insert(key, piece);
             }

@@ -2,6 +2,7 @@
 
 mod ancestors;
 mod failures;
+mod imports;
 mod restart;
 mod window;
 mod world;

@@ -96,7 +96,7 @@ impl World {
         World { branches, disk: Disk::new(), faults: Rc::default() }
     }
 
-    /// Imports a branch whose pages have this edition.
+    /// Imports a branch whose pages have this edition. The table's size grows as they come, as with the segments of a base backup.
     pub async fn import(&self, name: &str, edition: u64) {
         let (tenant, timeline, name) = (TENANT, TimelineId([edition as u8 + 1; 16]), name.to_string());
         let (start_lsn, prev_record_lsn, readable_lsn, system_id, postgres_version) = (START, PREV, START, 7, 150_018);
@@ -125,11 +125,18 @@ impl World {
             ancestor: None,
         };
         let mut import = self.branches.timelines().import(record).await.unwrap().unwrap();
-        let pages: Vec<u8> = (0..BLOCKS).flat_map(|block| page(edition, block)).collect();
         import.item(&Item::Control(&ControlFile::shut_down().to_bytes())).await.unwrap();
-        import.item(&Item::RelSize { rel: TABLE, fork: Fork::Main, blocks: BLOCKS }).await.unwrap();
-        import.item(&Item::RelPages { rel: TABLE, fork: Fork::Main, block: BlockNumber(0), pages: &pages }).await.unwrap();
-        self.branches.finish_import(*branch, import.finish(3, START).await.unwrap(), START).await.unwrap();
+        for block in 0..BLOCKS {
+            import.item(&Item::RelSize { rel: TABLE, fork: Fork::Main, blocks: block + 1 }).await.unwrap();
+            import
+                .item(&Item::RelPages { rel: TABLE, fork: Fork::Main, block: BlockNumber(block), pages: &page(edition, block) })
+                .await
+                .unwrap();
+        }
+        self.branches
+            .finish_import(*branch, import.finish(1 + 2 * u64::from(BLOCKS), START).await.unwrap(), START)
+            .await
+            .unwrap();
     }
 
     pub fn timeline(&self, name: &str) -> Rc<Timeline> {

@@ -86,7 +86,7 @@ impl Inputs<'_> {
                 self.bytes += entry.bytes();
                 cursor.advance().await?;
             }
-            settle(&mut pieces);
+            settle(key, &mut pieces);
             batch.push((key, pieces.into_iter().map(Version::from).collect()));
         }
         Ok(batch)
