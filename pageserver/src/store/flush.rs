@@ -111,6 +111,12 @@ impl Store {
         }
     }
 
+    /// Lets flushes go on although a record is only partly put. For a deleted timeline, which nobody reads beyond its last record.
+    pub fn give_up_record(&self) {
+        let state = &mut *self.inner.state.borrow_mut();
+        state.put_lsn_max = state.put_lsn_max.min(state.last_record_lsn);
+    }
+
     /// Begins a flush if the oldest change in memory is at least this old.
     pub fn flush_if_older(&self, age: Duration) {
         {

@@ -108,8 +108,17 @@ impl Timelines {
         store: &Store,
         point: &BranchPoint,
     ) -> Result<Rc<Timeline>, TimelineError> {
+        // So below the cutoff, the mark comes from the snapshot that has kept this point.
+        let begins_here = |other: &Rc<Timeline>| {
+            let record = other.record();
+            (record.tenant, record.ancestor, record.start_lsn) == (ancestor.tenant(), store.timeline().ancestor, point.mark)
+                && !other.is_deleted()
+                && !other.store().cutoff().is_valid()
+        };
+        let sibling = (point.mark < ancestor.store().cutoff()).then(|| self.all().into_iter().find(begins_here)).flatten();
+        let source = sibling.as_ref().unwrap_or(ancestor).store();
         for key in [Key::control(), Key::history(bucket_of(point.mark))] {
-            let newest = ancestor.store().values(key, point.mark, Lsn::INVALID).await?.into_iter().next();
+            let newest = source.values(key, point.mark, Lsn::INVALID).await?.into_iter().next();
             let value = newest.as_ref().filter(|version| version.lsn == point.mark).map(|version| Value::decode(&version.bytes));
             let Some(Ok(value)) = value else { return Err(ancestor.damaged(point.mark, "no mark stands there")) };
             store.put(key, point.mark, &value);

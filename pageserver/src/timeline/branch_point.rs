@@ -276,7 +276,10 @@ impl Timeline {
     pub async fn origin(&self) -> Result<BranchPoint, TimelineError> {
         let (lsn, prev_record_lsn) = (self.record().start_lsn, self.record().prev_record_lsn);
         let parent = self.parent().ok_or_else(|| self.lsn_out_of_range(lsn))?;
-        Ok(BranchPoint { lsn, prev_record_lsn, ..parent.last_mark(self.mark()).await? })
+        if self.mark() < lsn {
+            return Ok(BranchPoint { lsn, prev_record_lsn, ..parent.last_mark(self.mark()).await? });
+        }
+        Ok(BranchPoint { ancestor: parent.id(), pin: Rc::new(parent.store().pin(lsn)?), ..self.last_mark(lsn).await? })
     }
 
     pub fn lsn_out_of_range(&self, lsn: Lsn) -> TimelineError {

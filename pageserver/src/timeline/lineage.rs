@@ -81,7 +81,11 @@ impl Timeline {
         let mut named = self.store.base();
         for base in self.bases() {
             if let Some(named) = named.filter(|named| base.store.last_record_lsn() < named.lsn) {
-                base.there(named.lsn).await?;
+                // A deleted base retires as soon as it is there, which ends the wait with an error.
+                let waited = base.there(named.lsn).await;
+                if base.store.last_record_lsn() < named.lsn {
+                    waited?;
+                }
             }
             named = base.store.base();
         }
@@ -101,6 +105,7 @@ impl Timeline {
     pub fn retire(&self) {
         if !self.is_deleted() && self.store.last_pin().is_none_or(|pin| pin <= self.store.last_record_lsn()) {
             self.set_deleted();
+            self.store.give_up_record();
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Branches whose ancestors are deleted, or many.
 
-use crate::world::{BLOCKS, MINUTE, Machine, World};
+use crate::world::{BLOCKS, MINUTE, Machine, World, postgres_now};
 use ironpage_io::time::sleep;
+use ironpage_layout::{Key, Value};
 use ironpage_pageserver::branches::Children;
 use ironpage_pageserver::metadata::BranchKind::Branch;
 use ironpage_pageserver::timeline::At;
@@ -82,5 +83,18 @@ fn clones_of_old_imports_are_unharmed_and_all_other_space_is_freed() {
         assert_eq!(world.editions("b").await, [100, 2]);
         world.branches.delete_tenant("main", Children::Include).await.unwrap();
         assert!(world.disk.used_bytes() < 16 << 10);
+    });
+}
+
+#[test]
+fn a_backup_whose_ingest_stopped_within_a_record_can_be_deleted() {
+    Machine::new().run(async |world| {
+        world.import("main", 0).await;
+        let last = world.commit("main", 0..BLOCKS, 1, postgres_now()).await;
+        world.timeline("main").store().put(Key::two_phase(9), last + 64, &Value::Tombstone);
+        let backup = world.branches.restore("main", "main", At::Lsn(last)).await.unwrap().backup;
+        world.branches.delete("main", &backup.name, Children::Refuse).await.unwrap();
+        world.eventually("only main has files", || world.branches.timelines().all().len() == 1).await;
+        assert_eq!(world.editions("main").await, [1]);
     });
 }

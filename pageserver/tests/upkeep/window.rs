@@ -46,10 +46,16 @@ fn keeps_the_window_and_refuses_older_moments_with_the_range_that_exists() {
 #[test]
 fn a_snapshot_keeps_its_moment_and_can_be_branched_long_after_the_window() {
     let mut machine = Machine::new();
-    machine.run(async |world| {
+    let time = machine.run(async |world| {
         world.import("main", 0).await;
-        world.write("main", 0..BLOCKS, 1).await;
+        let time = postgres_now();
+        world.commit("main", 0..BLOCKS, 1, time).await;
         world.branch("old", "main", At::Head, Snapshot).await.unwrap();
+        time
+    });
+    machine.run(async move |world| {
+        // The commit is ingested again, but the mark that the snapshot put into main's memory is lost.
+        world.commit("main", 0..BLOCKS, 1, time).await;
         for edition in 2..6 {
             world.write("main", 0..BLOCKS, edition).await;
         }

@@ -21,10 +21,12 @@ use ironpage_layout::layer::{Role, Tier};
 use ironpage_layout::{Key, Slot, Value};
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 impl Store {
     /// Makes the store independent of its nearest `count` bases. Only one such call may run at a time among stores that read one
-    /// another, and its future must not be dropped while the store is in use.
+    /// another, and its future must not be dropped while the store is in use. If the bases must be flushed first, this only begins
+    /// their flushes.
     pub async fn absorb(&self, count: usize, fold: &impl Fold) -> Result<Progress, StoreError> {
         let bases: Vec<_> = self.bases().collect();
         let may_work = {
@@ -32,6 +34,12 @@ impl Store {
             state.may_work(state.compaction.absorb_delay.as_ref())
         };
         if !may_work || !(1..=bases.len()).contains(&count) || bases.iter().any(|base| base.store.last_record_lsn() < base.lsn) {
+            return Ok(Progress::Idle);
+        }
+        // Keys are listed from the indexes of files. A mark that is only in memory is no loss: the branch has its own.
+        let unflushed: Vec<_> = bases[..count].iter().filter(|base| base.store.disk_consistent_lsn() < base.lsn).collect();
+        if !unflushed.is_empty() {
+            unflushed.iter().for_each(|base| base.store.flush_if_older(Duration::ZERO));
             return Ok(Progress::Idle);
         }
         let copied = self.copy(&bases[..count], bases.get(count), fold).await.map(|()| Progress::Stepped);
@@ -45,10 +53,6 @@ impl Store {
 
     async fn copy(&self, bases: &[Rc<Base>], next: Option<&Rc<Base>>, fold: &impl Fold) -> Result<(), StoreError> {
         assert!(bases.iter().chain(next).is_sorted_by(|a, b| a.lsn >= b.lsn), "a branch comes off the timeline that has its LSN");
-        // Keys are listed from the indexes of files. A mark that is only in memory is no loss: the branch has its own.
-        for base in bases.iter().filter(|base| base.store.disk_consistent_lsn() < base.lsn) {
-            base.store.flush().await?;
-        }
         let (nearest, bits) = (&bases[0], self.inner.slot_bits);
         let (floors, mut files) = (Floors::new(&nearest.store), NewFiles::new(self, Class::Compaction));
         // Flushes count their tiers upwards from 1, so this one is older than all that exist or come.
