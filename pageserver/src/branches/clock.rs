@@ -1,5 +1,5 @@
 //! The time of day for the history window. A clock that is wrong for a while must not delete history, so a jump is believed only
-//! after an hour (docs/decisions/0019). Until then, new WAL gets the later of both times, and collection goes by the earlier.
+//! after an hour (docs/decisions/0019). Until then, new WAL gets no stamp, and collection goes by the earlier of both times.
 
 use super::expiry::DOUBT;
 use super::retention::micros;

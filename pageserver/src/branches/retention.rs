@@ -42,13 +42,16 @@ pub fn retention(facts: &Facts<'_>) -> Retention {
         let has_all = facts.last_pin.is_none_or(|pin| pin <= facts.flushed);
         return Retention { from: if has_all { Lsn::MAX } else { Lsn::INVALID }, wants_flush: true };
     }
-    let ingested_by = |time_us: i64| {
-        facts.stamps[..facts.stamps.partition_point(|stamp| stamp.time_us <= time_us)]
-            .last()
-            .map_or(Lsn::INVALID, |stamp| stamp.lsn)
-    };
     // Without a window, it does not matter whether the clock is right.
-    let expired = ingested_by(if facts.window.is_zero() { i64::MAX } else { facts.now_us.saturating_sub(micros(facts.window)) });
+    if facts.window.is_zero() {
+        return Retention { from: facts.flushed, wants_flush: true };
+    }
+    // A stamp from the future says nothing. One that is too old waits for the stamps before it.
+    let ingested_by = |time_us: i64| {
+        let past = facts.stamps.iter().filter(|stamp| stamp.time_us <= facts.now_us);
+        past.take_while(|stamp| stamp.time_us <= time_us).last().map_or(Lsn::INVALID, |stamp| stamp.lsn)
+    };
+    let expired = ingested_by(facts.now_us.saturating_sub(micros(facts.window)));
     let squeezed = facts.squeezed_us.map_or(Lsn::INVALID, ingested_by);
     Retention { from: expired.max(squeezed).min(facts.flushed), wants_flush: expired > facts.flushed }
 }
@@ -122,6 +125,15 @@ mod tests {
             [(0, false), (10, false), (20, false), (25, true)]
         );
         assert_eq!(decided(Facts { now_us: 0, window: Duration::ZERO, ..FACTS }), (25, true));
+    }
+
+    #[test]
+    fn stamps_of_a_wrong_clock_neither_block_collection_nor_take_earlier_history_along() {
+        let from = |times: [i64; 3]| {
+            let stamps: Vec<_> = STAMPS.iter().zip(times).map(|(stamp, time_us)| Stamp { time_us, ..*stamp }).collect();
+            decided(Facts { stamps: &stamps, ..FACTS }).0
+        };
+        assert_eq!((from([9000, 100, 300]), from([200, -9000, 300])), (20, 0));
     }
 
     #[test]

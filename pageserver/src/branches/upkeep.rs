@@ -2,6 +2,7 @@
 //! after them.
 
 use super::clock::{Clock, Now};
+use super::expiry::DOUBT;
 use super::retention::{Facts, Link, bases_to_absorb, micros, retention, squeeze};
 use super::{Branches, now_us};
 use crate::metadata::{BranchKind, BranchState, State};
@@ -126,7 +127,10 @@ impl Upkeep {
         let all = self.branches.timelines().all();
         for some in all.chunks(TIMELINES_PER_TURN) {
             let present = self.clock.read(now_us(), now());
-            some.iter().for_each(|timeline| timeline.store().stamp(present.latest_us));
+            // The next start would believe a stamp at once.
+            if !present.is_in_doubt() {
+                some.iter().for_each(|timeline| timeline.store().stamp(present.latest_us));
+            }
             yield_now().await;
         }
         let present = self.clock.read(now_us(), now());
@@ -165,15 +169,15 @@ impl Upkeep {
                 stamps: &store.stamps(),
                 now_us,
                 window: tenant.history(),
-                squeezed_us: self.branches.shared.squeezed_us.get(),
+                squeezed_us: self.squeezed_us(present),
                 flushed: store.disk_consistent_lsn(),
                 is_deleted: timeline.is_deleted(),
                 last_pin: store.last_pin(),
             })
         };
         let retention = retention_at(present.earliest_us);
-        let if_believed = retention_at(now_us());
-        if present.is_in_doubt() && if_believed != retention && store.last_record_lsn() > store.cutoff().max(branch.start_lsn) {
+        let would_differ = || retention_at(now_us()) != retention || (1..DOUBT.as_secs()).contains(&tenant.history().as_secs());
+        if present.is_in_doubt() && would_differ() && store.last_record_lsn() > store.cutoff().max(branch.start_lsn) {
             self.branches.shared.waits_for_clock.set(true);
         }
         if retention.wants_flush {
@@ -206,11 +210,16 @@ impl Upkeep {
         if !self.round.is_multiple_of(SQUEEZE_ROUNDS) || !working.clone().all(is_settled) {
             return;
         }
-        let oldest_us = working.filter_map(|timeline| oldest_history_us(timeline, shared.squeezed_us.get())).min();
-        let newest_us = present.latest_us - micros(self.branches.config().upkeep_period * SQUEEZE_SPARED_ROUNDS);
+        let oldest_us = working.filter_map(|timeline| oldest_history_us(timeline, self.squeezed_us(present))).min();
+        let newest_us = present.earliest_us - micros(self.branches.config().upkeep_period * SQUEEZE_SPARED_ROUNDS);
         if let Some(time_us) = oldest_us.and_then(|oldest_us| squeeze(oldest_us, newest_us)) {
             shared.squeezed_us.set(Some(time_us));
         }
+    }
+
+    /// While the disk is low, the time up to which history is given up, unless the clock has gone back since.
+    fn squeezed_us(&self, present: Now) -> Option<i64> {
+        self.branches.shared.squeezed_us.get().filter(|time_us| self.low_disk.is_some() && *time_us < present.earliest_us)
     }
 
     /// Writes new notices to the log.
@@ -225,6 +234,12 @@ impl Upkeep {
 fn oldest_history_us(timeline: &Timeline, after_us: Option<i64>) -> Option<i64> {
     let store = timeline.store();
     let first: Lsn = store.cutoff().max(timeline.record().readable_lsn);
-    let stamp = store.stamps().iter().find(|stamp| stamp.lsn > first && Some(stamp.time_us) > after_us).copied();
-    stamp.filter(|_| first < store.disk_consistent_lsn()).map(|stamp| stamp.time_us)
+    let oldest = store
+        .stamps()
+        .iter()
+        .filter(|stamp| stamp.lsn > first)
+        .map(|stamp| stamp.time_us)
+        .filter(|time_us| Some(*time_us) > after_us)
+        .min();
+    oldest.filter(|_| first < store.disk_consistent_lsn())
 }

@@ -20,7 +20,7 @@ impl Store {
         add(&mut state.past.stamps, Stamp { lsn: state.last_record_lsn, time_us }, state.past.retained.cutoff);
     }
 
-    /// In ascending order of both LSN and time. Must not be held across an await.
+    /// In ascending order of LSN. Times go back where a clock was wrong. Must not be held across an await.
     pub fn stamps(&self) -> Ref<'_, [Stamp]> {
         Ref::map(self.inner.state.borrow(), |state| &state.past.stamps[..])
     }
@@ -32,8 +32,6 @@ impl Store {
 
 /// Adds a stamp and thins out the older ones. Without its stamp, WAL counts as ingested at the next one, so it only stays longer.
 fn add(stamps: &mut Vec<Stamp>, new: Stamp, cutoff: Lsn) {
-    // Stamps from a clock that was ahead would block collection until their time comes.
-    stamps.iter_mut().rev().take_while(|stamp| stamp.time_us > new.time_us).for_each(|stamp| stamp.time_us = new.time_us);
     if stamps.last().is_some_and(|last| last.lsn >= new.lsn) {
         return;
     }
@@ -41,7 +39,10 @@ fn add(stamps: &mut Vec<Stamp>, new: Stamp, cutoff: Lsn) {
     let mut kept: Vec<Stamp> = Vec::with_capacity(stamps.len());
     for &[stamp, next] in stamps.array_windows() {
         let gap_max = new.time_us.saturating_sub(next.time_us) / PRECISION;
-        if stamp.lsn >= cutoff && kept.last().is_none_or(|before| next.time_us.saturating_sub(before.time_us) > gap_max) {
+        let is_close = |before: &Stamp| {
+            (before.time_us..=next.time_us).contains(&stamp.time_us) && next.time_us.saturating_sub(before.time_us) <= gap_max
+        };
+        if stamp.lsn >= cutoff && !kept.last().is_some_and(is_close) {
             kept.push(stamp);
         }
     }
@@ -62,9 +63,10 @@ mod tests {
     }
 
     #[test]
-    fn stamps_from_the_future_come_back_to_the_present() {
-        let mut stamps = vec![Stamp { lsn: Lsn(1), time_us: 10 }, Stamp { lsn: Lsn(2), time_us: 9000 }];
-        add(&mut stamps, Stamp { lsn: Lsn(2), time_us: 20 }, Lsn::INVALID);
-        assert_eq!(stamps, [Stamp { lsn: Lsn(1), time_us: 10 }, Stamp { lsn: Lsn(2), time_us: 20 }]);
+    fn a_clock_that_went_back_makes_no_stamp_older() {
+        let all: Vec<_> = (1..).zip([9000, 9001, 20, 21]).map(|(lsn, time_us)| Stamp { lsn: Lsn(lsn), time_us }).collect();
+        let mut stamps = Vec::new();
+        all.iter().for_each(|stamp| add(&mut stamps, *stamp, Lsn::INVALID));
+        assert_eq!(stamps, all);
     }
 }

@@ -104,6 +104,11 @@ fn a_pageserver_that_starts_a_year_ahead_waits_an_hour_before_it_collects() {
         lsn
     });
     machine.set_clock_ahead(YEAR);
+    // A restart does not make the clock more believable, even after writes.
+    machine.run(async |world| {
+        world.write("main", 0..1, 3).await;
+        sleep(MINUTE).await;
+    });
     machine.run(async move |world| {
         sleep(59 * MINUTE).await;
         assert!(world.branches.notices()[0].contains("If the clock is wrong"));
