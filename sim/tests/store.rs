@@ -44,6 +44,7 @@ fn a_pin_before_the_mark_does_not_cost_a_branch_its_copied_pages() {
             parent.put(Key::rel_size(REL, Fork::Main), lsn, &Value::Blob((block + 1).to_le_bytes().to_vec().into()));
             parent.set_last_record(lsn, parent.last_record_lsn());
         }
+        parent.flush().await?;
         let branch = create(2, Lsn(32), Some(&parent)).await?;
         let _pin = branch.pin(Lsn(24))?;
         assert_eq!(branch.absorb(1, &NoFold).await?, Progress::Stepped);
