@@ -13,6 +13,7 @@ mod branch_starts;
 mod branches;
 mod cache;
 mod clean_stops;
+mod collection;
 mod commits;
 mod crash;
 mod dependencies;

@@ -5,6 +5,7 @@
 
 use super::{start, stop};
 use crate::amount;
+use crate::released::faults::COMPACTION_POINTS;
 use ironpage_tests::{Cluster, Process, wait_until};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -314,6 +315,26 @@ impl World {
         self.assert_nothing_is_half(&what);
     }
 
+    /// Restores branch f and deletes the backup. The pageserver ends while f copies what it reads from the backup.
+    fn walk_leaving(&mut self, point: &str) {
+        eprintln!("deleting a backup to {point}");
+        let at = self.prepare(Change::Restore);
+        self.cluster.must(&["branch", "restore", "f", "--at", &at]);
+        self.f.as_mut().and_then(Vec::pop).expect("it had rows");
+        // The backup's record and WAL stay until f has been written to.
+        self.check_f(point);
+        self.kill();
+        self.start(Some(point));
+        // The copy runs in the background, so the pageserver may end before or after the command does.
+        let output = self.cluster.ironpage(&["branch", "delete", &self.names().remove(1)]);
+        assert!(matches!(output.status.code(), Some(0 | 1)), "{point}: {output:?}");
+        self.assert_ended_at(point);
+        self.start(None);
+        self.assert_nothing_is_half(point);
+        assert_eq!(self.names(), ["f", "main"], "{point}");
+        self.check_f(point);
+    }
+
     /// Prepares what the change needs. Returns an LSN of the past, if the change takes one.
     fn prepare(&mut self, change: Change) -> String {
         let lsn = |world: &World, endpoint: &str| world.cluster.sql_on(endpoint, "select pg_current_wal_insert_lsn()");
@@ -506,8 +527,11 @@ fn arguments(change: Change, at: &str) -> Vec<String> {
 
 #[test]
 fn a_change_is_made_or_not_wherever_the_pageserver_ends() {
-    let points = fault_points();
-    assert!(!points.is_empty());
+    let mut points = fault_points();
+    // The test beside that list interrupts compaction.
+    points.retain(|point| !COMPACTION_POINTS.contains(&point.as_str()));
+    let (leavings, points): (Vec<_>, Vec<_>) = points.into_iter().partition(|point| point.starts_with("ancestor-"));
+    assert!(!points.is_empty() && !leavings.is_empty());
     let mut world = World::new();
     for (number, point) in points.iter().enumerate() {
         let (changes, is_made) = passing(point);
@@ -522,5 +546,8 @@ fn a_change_is_made_or_not_wherever_the_pageserver_ends() {
     // The short form takes a reset that is made, and a restore that is not.
     for point in amount(&rewinds[2..4], &rewinds[..]) {
         world.walk_running(point);
+    }
+    for point in &leavings {
+        world.walk_leaving(point);
     }
 }

@@ -1,12 +1,16 @@
 //! Clusters that earlier releases made.
 
 use super::{read, releases};
-use ironpage_tests::Cluster;
+use ironpage_tests::{Cluster, wait_until};
 use ruzstd::decoding::StreamingDecoder;
 use ruzstd::io::Read;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// The releases that never deleted history.
+const WITHOUT_WINDOW: [&str; 2] = ["0.1.0", "2026-12-22"];
 
 #[test]
 fn clusters_of_earlier_releases_open_with_all_they_have() {
@@ -18,6 +22,7 @@ fn clusters_of_earlier_releases_open_with_all_they_have() {
         assert_eq!(branches(&cluster), read(&release.join("branches.txt")));
         start_endpoints(&cluster);
         check(&cluster, &release);
+        let notice = check_notice(&cluster, &release);
 
         // This build can write to all branches, and then reads both the new rows and the old ones.
         for endpoint in endpoints(&cluster) {
@@ -30,13 +35,29 @@ fn clusters_of_earlier_releases_open_with_all_they_have() {
         for endpoint in endpoints(&cluster) {
             assert_eq!(cluster.sql_on(&endpoint, "select sum(i) from written_since"), "500500", "endpoint {endpoint}");
         }
+        assert_eq!(check_notice(&cluster, &release), notice, "a restart must not move the date");
         cluster.sql("commit prepared 'held'");
         assert_eq!(cluster.sql("select t from shop.big where id = 1000"), "prepared");
     }
 }
 
+/// Checks that the status and the log say when the history of a release without a window will be deleted. Returns the notice.
+fn check_notice(cluster: &Cluster, release: &Path) -> Option<String> {
+    let status = cluster.must(&["status"]);
+    let notice = status.find("tenant 'main' has history from an earlier release").and_then(|at| status[at..].lines().next());
+    assert_eq!(notice.is_some(), WITHOUT_WINDOW.iter().any(|name| release.ends_with(name)), "{status}");
+    let notice = notice?;
+    assert!(notice.contains("ironpage tenant set main --history"), "{notice}");
+    let (_, rest) = notice.split_once("will be deleted at ").expect(notice);
+    let (time, _) = rest.split_once(';').expect(notice);
+    assert_eq!(cluster.sql(&format!("select round(extract(epoch from '{time}' - now()) / 3600)")), "168", "{notice}");
+    let log = cluster.nth("pageserver", 0).log;
+    wait_until("the log has the notice", Duration::from_secs(60), || read(&log).contains(notice));
+    Some(notice.to_string())
+}
+
 /// Unpacks `archive`, which holds a directory `cluster` or `c`, as `dir`.
-fn unpack(archive: &Path, dir: &Path) {
+pub fn unpack(archive: &Path, dir: &Path) {
     std::fs::create_dir(dir).unwrap();
     let mut command = Command::new("tar");
     let mut tar = command.args(["-xf", "-", "--strip-components=1", "-C"]).arg(dir).stdin(Stdio::piped()).spawn().unwrap();
@@ -56,7 +77,7 @@ fn unpack(archive: &Path, dir: &Path) {
 }
 
 /// All branches by the names that `status` shows, with their parents: a line for each, sorted.
-fn branches(cluster: &Cluster) -> String {
+pub fn branches(cluster: &Cluster) -> String {
     let label = |tenant: &str, name: &str| if tenant == "main" { name.to_string() } else { format!("{tenant}/{name}") };
     let status = cluster.status();
     let line = |branch: &ironpage_tests::Branch| {
@@ -73,7 +94,7 @@ fn endpoints(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Starts the endpoints that the cluster knows, and one on each branch that has none.
-fn start_endpoints(cluster: &Cluster) {
+pub fn start_endpoints(cluster: &Cluster) {
     for endpoint in endpoints(cluster) {
         cluster.must(&["endpoint", "start", &endpoint]);
     }
@@ -84,7 +105,7 @@ fn start_endpoints(cluster: &Cluster) {
 }
 
 /// Checks that each branch gives the same answers as when the release was recorded.
-fn check(cluster: &Cluster, release: &Path) {
+pub fn check(cluster: &Cluster, release: &Path) {
     let sql = release.join("check.sql");
     let mut checked = 0;
     for branch in cluster.status().branches {

@@ -2,6 +2,7 @@
 //! directory for each of those releases; `make.sh` there writes the next one.
 
 mod clusters;
+pub mod faults;
 mod interfaces;
 
 use std::path::{Path, PathBuf};
