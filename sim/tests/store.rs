@@ -1,9 +1,13 @@
-//! Bugs that the model of the stores has found, each reduced to the steps that cause it.
+//! Cases that random runs of the stores rarely reach.
 
-use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
+use ironpage_io::driver::simulator::{Cluster, Disk, Faults, Simulator};
+use ironpage_io::fs;
+use ironpage_io::time::sleep;
+use ironpage_layout::layer::manifest::Manifest;
 use ironpage_layout::{BlockNumber, Fork, Key, Lsn, RelTag, TenantId, TimelineId, Value};
 use ironpage_pageserver::page::PageBuf;
 use ironpage_pageserver::store::{Ancestor, Fold, Progress, Store, StoreConfig, StoreError, TimelineRecord, Version};
+use std::time::Duration;
 
 const REL: RelTag = RelTag { tablespace: 1663, database: 5, relation: 16384 };
 
@@ -53,4 +57,35 @@ fn a_pin_before_the_mark_does_not_cost_a_branch_its_copied_pages() {
     };
     let versions = ironpage_io::run_on(Box::new(Simulator::new(1, Disk::new(), Faults::default())), test).unwrap().unwrap();
     assert_eq!(versions.iter().map(|version| version.lsn).collect::<Vec<_>>(), [Lsn(24)]);
+}
+
+/// After a restart, the branch reads whichever base its manifest names. So both must stay.
+#[test]
+fn a_branch_keeps_both_bases_if_its_manifest_may_name_either() {
+    const PHASE: Duration = Duration::from_secs(10);
+    let test = async || {
+        let root = create(1, Lsn(16), None).await?;
+        let parent = create(2, Lsn(16), Some(&root)).await?;
+        let branch = create(3, Lsn(16), Some(&parent)).await?;
+        sleep(PHASE).await;
+        // From now on, the manifest can be renamed, but the new name cannot be flushed.
+        assert!(fs::sync_dir("/data/3").await.is_err());
+        sleep(PHASE).await;
+        assert!(matches!(branch.absorb(1, &NoFold).await, Err(StoreError::Poisoned { .. })));
+        assert_eq!(parent.absorb(1, &NoFold).await?, Progress::Stepped);
+        let on_disk = Manifest::decode(&fs::read("/data/3/manifest").await?).unwrap();
+        assert_eq!(on_disk.base.map(|base| base.timeline), Some(root.timeline().timeline));
+        assert_eq!((parent.readers(), root.readers(), root.last_pin()), (1, 1, Some(Lsn(16))));
+        branch.release();
+        assert_eq!((parent.readers(), root.readers()), (0, 0));
+        Ok::<_, StoreError>(())
+    };
+    let mut cluster = Cluster::new(1);
+    let machine = cluster.add_machine(Disk::new());
+    cluster.start(machine, || async move { test().await.unwrap() }).unwrap();
+    for failed_syncs in [0, 1000, 0] {
+        cluster.set_faults(machine, Faults { failed_syncs, ..Faults::default() });
+        cluster.run_for(PHASE);
+    }
+    assert!(!cluster.is_running(machine));
 }

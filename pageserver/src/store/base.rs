@@ -81,6 +81,7 @@ impl Store {
 
     /// Called before the files of a deleted store are removed. Frees its base and its disk space, even if a connection still has the store.
     pub fn release(&self) {
+        drop(self.inner.state.borrow_mut().possibly_below.take());
         let below = &mut self.inner.state.borrow_mut().below;
         *below = below.named().map_or(Below::Nothing, Below::Named);
         self.inner.context().close_files();

@@ -150,6 +150,8 @@ struct State {
     /// Earlier sets that may still have readers, oldest first.
     replaced: VecDeque<publish::Replaced>,
     below: Below,
+    /// The base of a manifest that may or may not have replaced the old one. A restart may need it, so it stays pinned.
+    possibly_below: Option<Below>,
     /// What is retained is durable. The stamps may be newer than the manifest's.
     past: Past,
     /// The last stamp of the manifest.
@@ -271,6 +273,7 @@ impl Store {
             layers: Arc::new(layers),
             replaced: VecDeque::new(),
             below: manifest.base.map_or(Below::Nothing, Below::Named),
+            possibly_below: None,
             stamped_lsn: manifest.past.stamps.last().map_or(Lsn::INVALID, |stamp| stamp.lsn),
             readable: manifest.past.retained.clone(),
             past: manifest.past,

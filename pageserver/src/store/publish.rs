@@ -45,6 +45,7 @@ impl Store {
     /// Adds `files` and makes `change`, durably and as a whole. After an error the store is unchanged. If the manifest on disk may
     /// be the old or the new one, the store is poisoned too. The future must not be dropped while the store is in use.
     pub(super) async fn publish(&self, mut files: NewFiles, change: Change) -> Result<(), StoreError> {
+        let below = change.below.clone();
         let reason = match self.try_to_publish(&mut files, change).await {
             Ok(()) => {
                 files.keep();
@@ -54,6 +55,7 @@ impl Store {
             Err(Unpublished::Unchanged(error)) => return Err(error),
             Err(Unpublished::Unknown(error)) => {
                 files.keep();
+                self.inner.state.borrow_mut().possibly_below = below;
                 error
             }
         };
