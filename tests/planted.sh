@@ -3,7 +3,8 @@
 #
 #   tests/planted.sh          all of them; builds nearly everything once more, in target/planted
 #   tests/planted.sh sim      those that the simulation of consensus finds: three quarters of a minute
-#   tests/planted.sh simulator  those that whole daemons on simulated machines find: one build, a few minutes
+#   tests/planted.sh simulator  those that daemons and stores on simulated machines find: one build, a few minutes
+#   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
 #   tests/planted.sh FEATURE  that one
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -63,11 +64,15 @@ wanted=${1:-all}
 # One build has all bugs. Each test plants one of them, and fails unless a seed finds it.
 simulator() {
     say "planted: in the simulator"
-    cargo test --locked --profile "$profile" --target-dir "$apart" -p ironpage-sim --features planted --test planted -- --nocapture
+    cargo test --locked --profile "$profile" --target-dir "$apart" -p ironpage-sim --features planted --test planted -- --nocapture "$@"
 }
 case $wanted in
     simulator)
         simulator
+        exit
+        ;;
+    store)
+        simulator store::
         exit
         ;;
     all) simulator ;;
@@ -89,7 +94,7 @@ while read -r feature crate kind test; do
     rows+=$(printf '\n%-28s %-80s %-8s %s' "$feature" "$test" "$sound" "$planted")
 done <<<"$bugs"
 if [ "$ran" -eq 0 ]; then
-    say "planted: there is no $wanted; there are: sim $(cut -d' ' -f1 <<<"$bugs" | xargs)"
+    say "planted: there is no $wanted; there are: sim simulator store $(cut -d' ' -f1 <<<"$bugs" | xargs)"
     exit 2
 fi
 say "$rows"

@@ -146,6 +146,7 @@ impl Leader {
                 _ => log.append_transaction(random),
             }
         }
+        self.shared.history.wrote(log.end());
         // Postgres only flushes up to ends of records or pages, which are all multiples of 8. A restarted safekeeper relies on
         // that: it expects zeros between the end of a record and the next multiple.
         Lsn(random.between(flushed.0, log.end().0) & !7).max(flushed)

@@ -10,16 +10,22 @@
 //!   readers.
 //! - `commit_lsn` is the end of a record.
 //! - A page read at any LSN has the tuples that were written until then, on branches as well as on their parent.
-//! - A branch that was created stays, and leaves its parent at the requested position.
+//! - A read is refused only if its LSN has left the history window, and neither a branch nor the connection keeps it.
+//! - The last branch gets independent of its deleted ancestors, and their stores go.
+//! - A branch that was created stays until it is deleted, and leaves its parent at the requested position.
 //! - Once the faults have stopped, WAL gets committed again, and all safekeepers end up with the same WAL.
 //! - One machine may have a disk that loses and changes data. Nobody ever takes damaged data for right.
 //!
 //! A failure reports its seed and the [`shrink`]ed plan: fewer faults and an earlier end that fail in the same way.
+//!
+//! [`store`] is a second, smaller simulation, of the pageserver's stores alone.
 
+mod branches;
 mod btree;
 mod compute;
 mod follower;
 mod heap;
+mod history;
 mod log;
 mod oracle;
 mod pages;
@@ -27,6 +33,7 @@ mod pageserver;
 pub mod plan;
 mod random;
 pub mod shrink;
+pub mod store;
 pub mod tally;
 mod watchdog;
 pub mod world;
@@ -63,15 +70,20 @@ impl std::fmt::Display for Failure {
 
 /// Runs a plan. A panic inside the run becomes an error. The programs' log lines go to `log`.
 pub fn run(plan: &Plan, log: impl Fn(&str) + 'static) -> Result<Outcome, Failure> {
+    caught(plan.seed, log, || world::run(plan)).map_err(|what| Failure { plan: plan.clone(), what })
+}
+
+/// Calls `run` under watch, and turns a panic into its message.
+fn caught<T>(seed: u64, log: impl Fn(&str) + 'static, run: impl FnOnce() -> T) -> Result<T, String> {
     hook();
     ironpage_daemon::log::set_sink(Some(Box::new(log)));
-    SAID.set(Some((plan.seed, String::new())));
-    let watched = watchdog::watch(plan.seed);
-    let result = catch_unwind(AssertUnwindSafe(|| world::run(plan)));
+    SAID.set(Some((seed, String::new())));
+    let watched = watchdog::watch(seed);
+    let result = catch_unwind(AssertUnwindSafe(run));
     drop(watched);
     ironpage_daemon::log::set_sink(None);
     let (_, said) = SAID.take().unwrap_or_default();
-    result.map_err(|_| Failure { plan: plan.clone(), what: said })
+    result.map_err(|_| said)
 }
 
 /// Installs a panic hook that records panics of a run instead of printing them.

@@ -6,13 +6,16 @@
 use clap::Parser;
 use ironpage_sim::shrink::shrink;
 use ironpage_sim::tally::Tally;
-use ironpage_sim::{Plan, run};
+use ironpage_sim::{Plan, run, store};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Simulates whole clusters, one for each seed.
+/// For each seed, simulates the stores of a pageserver alone, and then a whole cluster.
 #[derive(Parser)]
 struct Arguments {
+    /// Only the stores.
+    #[arg(long)]
+    store: bool,
     /// Only this seed, with the log of its programs.
     #[arg(long)]
     seed: Option<u64>,
@@ -33,9 +36,14 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(seed) = arguments.seed {
-        return match run(&Plan::new(seed), |line| print!("{line}")) {
+        let log = |line: &str| print!("{line}");
+        let result = store::run(seed, log).and_then(|stores| match arguments.store {
+            true => Ok(stores.to_string()),
+            false => run(&Plan::new(seed), log).map(|outcome| format!("{outcome:?}")).map_err(|failure| failure.to_string()),
+        });
+        return match result {
             Ok(outcome) => {
-                println!("seed {seed}: {outcome:?}");
+                println!("seed {seed}: {outcome}");
                 ExitCode::SUCCESS
             }
             Err(failure) => {
@@ -47,10 +55,20 @@ fn main() -> ExitCode {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
     let first = arguments.from.unwrap_or(clock);
     let (begin, time) = (Instant::now(), Duration::from_secs(arguments.seconds));
-    let (mut seeds, mut tally) = (0, Tally::default());
+    let (mut seeds, mut stores, mut tally) = (0, Tally::default(), Tally::default());
     while seeds == 0 || (seeds < arguments.seeds && begin.elapsed() < time) {
         let seed = first.wrapping_add(seeds);
         seeds += 1;
+        match store::run(seed, |_| {}) {
+            Ok(happened) => stores.merge(&happened),
+            Err(failure) => {
+                println!("seed {seed}, in the stores alone: {failure}");
+                return ExitCode::FAILURE;
+            }
+        }
+        if arguments.store {
+            continue;
+        }
         match run(&Plan::new(seed), |_| {}) {
             Ok(outcome) => tally.add(&outcome),
             Err(failure) => {
@@ -69,5 +87,6 @@ fn main() -> ExitCode {
         "{seeds} seeds from {first} on in {seconds:.1} s, {:.2} seeds a second, nothing found: {tally}",
         seeds as f64 / seconds
     );
+    println!("in the stores alone: {stores}");
     ExitCode::SUCCESS
 }

@@ -24,6 +24,22 @@ struct Question {
     timeline: TimelineId,
     /// On a branch, at most the point where it left its parent.
     lsn: Lsn,
+    /// Number of answers with pages on this connection.
+    answers: u32,
+}
+
+impl Question {
+    fn may_be_deleted(&self, shared: &Shared) -> bool {
+        match self.timeline {
+            TIMELINE => shared.main_goes.get(),
+            timeline => shared.branches.borrow().iter().all(|branch| branch.timeline != timeline),
+        }
+    }
+
+    /// A connection pins the LSN that it names, if that is ingested. So the second request does at the latest.
+    fn may_be_collected(&self, shared: &Shared) -> bool {
+        self.timeline == TIMELINE && self.answers < 2 && shared.history.may_be_gone(self.lsn)
+    }
 }
 
 /// Reads pages for ever.
@@ -41,36 +57,42 @@ pub async fn run(shared: Rc<Shared>, address: Address) {
 
 fn question(shared: &Shared, random: &mut Random) -> Option<Question> {
     let branches = shared.branches.borrow();
-    if !branches.is_empty() && random.chance(300) {
+    if !branches.is_empty() && (random.chance(300) || shared.main_goes.get()) {
         let branch = branches[random.below(branches.len() as u64) as usize];
-        return Some(Question { timeline: branch.timeline, lsn: branch.lsn });
+        return Some(Question { timeline: branch.timeline, lsn: branch.lsn, answers: 0 });
     }
     let oracle = shared.oracle.borrow();
     let (start, end) = (oracle.beginning().start, oracle.committed_end());
     let log = oracle.committed_log()?;
     // Prefer the newest LSN, because a pageserver that lags has problems there.
     let lsn = if random.chance(400) { end } else { log.last_end(Lsn(random.between(start.0, end.0))) };
-    Some(Question { timeline: TIMELINE, lsn })
+    Some(Question { timeline: TIMELINE, lsn, answers: 0 })
 }
 
-async fn ask(shared: &Shared, address: &Address, question: Question, random: &mut Random) -> Result<(), FrameError> {
+async fn ask(shared: &Shared, address: &Address, mut question: Question, random: &mut Random) -> Result<(), FrameError> {
     let hello = Hello { timeline: question.timeline, ..hello(Role::PageReader) };
     let (mut reader, writer, _) = match frames::connect(address, &hello).await {
-        Err(FrameError::Remote { error, .. }) if error.code == ErrorCode::NotFound && !shared.excuses(PAGESERVER) => {
+        Err(FrameError::Remote { error, .. })
+            if error.code == ErrorCode::NotFound && !question.may_be_deleted(shared) && !shared.excuses(PAGESERVER) =>
+        {
             panic!("timeline {} was there, and is gone: {}", question.timeline, error.message)
         }
         other => other?,
     };
     for _ in 0..random.between(1, 6) {
         let rel = random.below(u64::from(INDEX) + 1) as u32;
-        read(shared, &question, rel, random, &mut reader, &writer).await?;
+        read(shared, &mut question, rel, random, &mut reader, &writer).await?;
+        // Give the cutoff time to pass the connection's LSN.
+        if question.answers == 2 && random.chance(20) {
+            sleep(Duration::from_millis(random.below(1000))).await;
+        }
     }
     Ok(())
 }
 
 async fn read(
     shared: &Shared,
-    question: &Question,
+    question: &mut Question,
     rel: u32,
     random: &mut Random,
     reader: &mut FrameReader,
@@ -105,6 +127,11 @@ async fn read(
         Err(FrameError::Remote { error, .. }) => {
             let excused = match error.code {
                 ErrorCode::Unavailable => true,
+                ErrorCode::NotFound | ErrorCode::Storage if question.may_be_deleted(shared) => true,
+                ErrorCode::OutOfRange => {
+                    shared.history.upkeep.borrow_mut().refusals += 1;
+                    question.may_be_collected(shared) && first_lsn_in(&error.message) > Some(question.lsn)
+                }
                 // Storage errors are allowed while disks fail. After that, data that cannot be read is lost.
                 ErrorCode::Storage => !shared.peace.get() || shared.excuses(PAGESERVER),
                 ErrorCode::Corrupt => shared.excuses(PAGESERVER),
@@ -126,6 +153,7 @@ async fn read(
     for (index, page) in pages.chunks(PAGE_SIZE).enumerate() {
         expected.check(rel, first as usize + index, page).unwrap_or_else(|what| wrong(what));
     }
+    question.answers += 1;
     shared.pages_read.set(shared.pages_read.get() + u64::from(count));
     if question.timeline == TIMELINE {
         shared.read_up_to.set(shared.read_up_to.get().max(question.lsn));
@@ -133,4 +161,9 @@ async fn read(
         shared.branches_read.borrow_mut().insert(question.timeline);
     }
     Ok(())
+}
+
+/// Where the history begins, according to a refusal.
+fn first_lsn_in(message: &str) -> Option<Lsn> {
+    message.split_once("reaches from ")?.1.split(' ').next()?.parse().ok()
 }

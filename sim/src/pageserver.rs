@@ -1,39 +1,28 @@
-//! The pageserver of a run, and the task that creates branches on it.
+//! The pageserver of a run.
 
 use crate::heap::DATABASE;
 use crate::log::{Beginning, SYSTEM_ID};
-use crate::random::{Random, on_this_core};
+use crate::random::on_this_core;
 use crate::world::{DIR, POSTGRES_VERSION, Shared, TENANT, TIMELINE};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::warn;
 use ironpage_io::net::Listener;
 use ironpage_io::spawn;
-use ironpage_io::time::sleep;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
 use ironpage_layout::wire::basebackup::Item;
-use ironpage_layout::{Lsn, NodeId, TimelineId};
-use ironpage_pageserver::branches::{Admission, Branches, CreateBranch, Expiry};
-use ironpage_pageserver::metadata::BranchKind;
+use ironpage_layout::{Lsn, NodeId};
+use ironpage_pageserver::branches::{Admission, Branches};
 use ironpage_pageserver::service::Service;
 use ironpage_pageserver::store::{StoreConfig, TimelineRecord};
-use ironpage_pageserver::timeline::{At, TimelinesConfig};
+use ironpage_pageserver::timeline::TimelinesConfig;
 use ironpage_pageserver::worker::{Program, Worker, WorkerConfig};
 use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
 use zerocopy::little_endian::U64;
 
-const TENANT_NAME: &str = "main";
-/// Most branches in a run.
-const BRANCHES_MAX: usize = 8;
-
-/// A branch that was created, and the LSN at which it left its parent.
-#[derive(Clone, Copy, Debug)]
-pub struct Branch {
-    pub timeline: TimelineId,
-    pub lsn: Lsn,
-}
+pub const TENANT_NAME: &str = "main";
 
 /// Runs the pageserver for ever, or until it fails.
 pub async fn run(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>) {
@@ -52,6 +41,9 @@ async fn serve(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>) 
         memory_age_max: Duration::from_millis(random.between(500, 20_000)),
         index_cache_bytes_max: random.between(1, 40) as usize * 8192,
         open_files_max: random.between(2, 40) as usize,
+        filter_cache_bytes_max: random.pick(&[1000, 10_000, 1 << 20]),
+        file_bytes: random.pick(&[24_000, 64_000, 400_000]),
+        upkeep_period: Duration::from_millis(random.between(40, 250)),
         ..StoreConfig::default()
     };
     let config = TimelinesConfig { dir: DIR.into(), store };
@@ -60,10 +52,12 @@ async fn serve(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>) 
     if branches.state().branches().next().is_none() {
         let beginning = shared.oracle.borrow().beginning().clone();
         import(&branches, &beginning).await?;
+        branches.set_history(TENANT_NAME, shared.history.window_seconds).await?;
     }
     shared.imported.set(true);
     let listener = Listener::bind_tcp(address.socket)?;
-    spawn(make_branches(shared, branches.clone()));
+    spawn(crate::history::watch(shared.clone(), branches.clone()));
+    spawn(crate::branches::run(shared, branches.clone()));
     Service::new(NodeId(9), branches).serve(listener).await;
     Ok(())
 }
@@ -109,50 +103,4 @@ fn control() -> ControlFile {
     control.system_id = U64::new(SYSTEM_ID);
     control.checkpoint_copy.next_xid = U64::new(700);
     control
-}
-
-/// Creates branches at past LSNs and at the head, and reports those that succeeded.
-async fn make_branches(shared: Rc<Shared>, branches: Branches) {
-    let mut random = on_this_core();
-    loop {
-        sleep(Duration::from_millis(random.between(50, 900))).await;
-        if shared.branches.borrow().len() >= BRANCHES_MAX {
-            return;
-        }
-        let Some(at) = moment(&shared, &mut random) else { continue };
-        let name = format!("b{}", random.next());
-        let request = CreateBranch { name, from: "main".into(), at, expiry: Expiry(None), kind: BranchKind::Branch };
-        let committed = shared.oracle.borrow().committed_end();
-        match branches.create(TENANT_NAME, request).await {
-            Ok(created) => {
-                let lsn = created.point.lsn;
-                // The safekeepers may have found out by themselves that WAL is committed, before anybody else was told.
-                while shared.oracle.borrow().committed_end() < lsn {
-                    sleep(Duration::from_millis(10)).await;
-                }
-                let oracle = shared.oracle.borrow();
-                assert_eq!(oracle.committed_record_end(lsn), lsn, "a branch comes off where no committed record ends");
-                match at {
-                    At::Lsn(wanted) => {
-                        assert_eq!(lsn, oracle.committed_record_end(wanted), "a branch at {wanted} comes off elsewhere");
-                    }
-                    At::Head => assert!(lsn >= committed, "a branch at the head comes off at {lsn}, {committed} was committed"),
-                    At::Time(_) => {}
-                }
-                shared.branches.borrow_mut().push(Branch { timeline: created.branch.timeline, lsn });
-            }
-            // Many faults can prevent the creation of a branch.
-            Err(error) => ironpage_daemon::info!("no branch: {error}"),
-        }
-    }
-}
-
-fn moment(shared: &Shared, random: &mut Random) -> Option<At> {
-    if random.chance(250) {
-        return Some(At::Head);
-    }
-    let oracle = shared.oracle.borrow();
-    let start = oracle.beginning().start;
-    let past = oracle.committed_end().since(start);
-    (past > 0).then(|| At::Lsn(start + random.between(1, past)))
 }

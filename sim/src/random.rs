@@ -23,6 +23,11 @@ impl Random {
         low + self.below(high - low + 1)
     }
 
+    /// One of `choices`, which must not be empty.
+    pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize].clone()
+    }
+
     /// Returns true `permille` times in a thousand.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille

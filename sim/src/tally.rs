@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// How often each event happened, by name.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Tally(BTreeMap<&'static str, u64>);
 
 impl Tally {
@@ -14,14 +14,29 @@ impl Tally {
             ("terms_won", outcome.terms as u64),
             ("bytes_committed", outcome.committed_bytes),
             ("pages_read", outcome.pages_read),
-            ("branches_made", outcome.branches as u64),
+            ("branches_kept", outcome.branches as u64),
             ("bits_decayed", outcome.bits_decayed),
             ("damage_found", outcome.damage_found),
             ("appends_sent_again", outcome.sent_again),
+            ("branches_deleted", outcome.upkeep.deletions),
+            ("branches_kept_without_their_parent", outcome.upkeep.orphans),
+            ("cutoffs_moved", outcome.upkeep.cutoffs_moved),
+            ("steps_of_compaction", outcome.upkeep.compactions),
+            ("images_of_compaction", outcome.upkeep.images),
+            ("ancestors_left", outcome.upkeep.ancestors_left),
+            ("reads_refused", outcome.upkeep.refusals),
         ];
         for (what, count) in outcome.happened.counts().into_iter().chain(others) {
-            *self.0.entry(what).or_default() += count;
+            self.count(what, count);
         }
+    }
+
+    pub fn merge(&mut self, other: &Tally) {
+        other.0.iter().for_each(|(what, count)| self.count(what, *count));
+    }
+
+    pub fn count(&mut self, what: &'static str, count: u64) {
+        *self.0.entry(what).or_default() += count;
     }
 
     pub fn of(&self, what: &str) -> u64 {

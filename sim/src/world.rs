@@ -1,11 +1,13 @@
 //! A run: the machines, the faults on them, and the recovery after the last fault.
 
+use crate::branches::Branch;
 use crate::compute;
 use crate::follower;
+use crate::history::{History, Upkeep};
 use crate::log::{Beginning, SYSTEM_ID};
 use crate::oracle::Oracle;
 use crate::pages;
-use crate::pageserver::{self, Branch};
+use crate::pageserver;
 use crate::plan::{COMPUTES, DiskTrouble, Fault, MACHINES, PAGESERVER, Plan, READER, SAFEKEEPERS};
 use crate::random::Random;
 use ironpage_daemon::cli::Address;
@@ -43,7 +45,13 @@ pub struct Shared {
     pub stop_writing: Cell<bool>,
     /// Whether the pageserver has the timeline.
     pub imported: Cell<bool>,
+    /// The branches that must exist.
     pub branches: RefCell<Vec<Branch>>,
+    pub history: History,
+    /// Set at the end, when the main timeline and all branches but one are to be deleted.
+    pub main_goes: Cell<bool>,
+    /// Set once their stores are removed.
+    pub main_is_gone: Cell<bool>,
     /// The branches whose pages were read after the last fault.
     pub branches_read: RefCell<BTreeSet<TimelineId>>,
     /// Whether the faults have stopped and everything was restarted.
@@ -81,6 +89,7 @@ pub struct Outcome {
     pub bits_decayed: u64,
     pub damage_found: u64,
     pub sent_again: u64,
+    pub upkeep: Upkeep,
 }
 
 pub fn hello(role: Role) -> Hello {
@@ -131,6 +140,9 @@ pub fn run(plan: &Plan) -> Outcome {
         stop_writing: Cell::new(false),
         imported: Cell::new(false),
         branches: RefCell::default(),
+        history: History::new(plan, &mut random),
+        main_goes: Cell::new(false),
+        main_is_gone: Cell::new(false),
         branches_read: RefCell::default(),
         peace: Cell::new(false),
         pages_read: Cell::new(0),
@@ -164,12 +176,16 @@ pub fn run(plan: &Plan) -> Outcome {
     world.at(0, Todo::Supervise);
     world.go_on_until(plan.duration_ms, |_| false);
     world.peace();
+    let branches = world.shared.branches.borrow().len();
+    world.delete_main();
+    let upkeep = *world.shared.history.upkeep.borrow();
     let oracle = world.shared.oracle.borrow();
     Outcome {
         terms: oracle.terms_won(),
         committed_bytes: oracle.committed_end().since(oracle.beginning().start),
         pages_read: world.shared.pages_read.get(),
-        branches: world.shared.branches.borrow().len(),
+        branches,
+        upkeep,
         trace: world.cluster.trace().hash(),
         happened: world.cluster.happened(),
         bits_decayed: world.bits_decayed,
@@ -513,6 +529,13 @@ impl World {
     fn all_is_there(&mut self) {
         let read = |world: &World| world.shared.read_up_to.get() == world.shared.oracle.borrow().committed_end();
         assert!(self.within_peace(read), "the pageserver does not have what is committed: {}", self.describe());
+        self.read_branches();
+        let liar = self.plan.lying_safekeeper();
+        let same = |world: &World| (0..SAFEKEEPERS).all(|machine| Some(machine) == liar || world.has_all(machine));
+        assert!(self.within_peace(same), "not all safekeepers have what is committed: {}", self.describe());
+    }
+
+    fn read_branches(&mut self) {
         self.shared.branches_read.borrow_mut().clear();
         let branches = |world: &World| {
             let (branches, read) = (world.shared.branches.borrow(), world.shared.branches_read.borrow());
@@ -520,9 +543,17 @@ impl World {
         };
         assert!(self.within_peace(branches), "not all branches can be read: {}", self.describe());
         self.read_on();
-        let liar = self.plan.lying_safekeeper();
-        let same = |world: &World| (0..SAFEKEEPERS).all(|machine| Some(machine) == liar || world.has_all(machine));
-        assert!(self.within_peace(same), "not all safekeepers have what is committed: {}", self.describe());
+    }
+
+    /// The last branch must copy what it reads from its deleted ancestors, and keep its pages.
+    fn delete_main(&mut self) {
+        for machine in COMPUTES {
+            self.cluster.kill(self.machines[machine]);
+            self.down[machine] = true;
+        }
+        self.shared.main_goes.set(true);
+        assert!(self.within_peace(|world| world.shared.main_is_gone.get()), "the stores of deleted branches stay");
+        self.read_branches();
     }
 
     fn replace_pageserver(&mut self) {

@@ -4,6 +4,7 @@
 #![cfg(feature = "planted")]
 
 use ironpage_consensus::planted::plant;
+use ironpage_sim::plan::Fault;
 use ironpage_sim::shrink::shrink;
 use ironpage_sim::{Failure, Plan, run};
 
@@ -37,9 +38,48 @@ bugs! {
     an_image_that_is_not_checked, "image-not-checked", 600;
 }
 
+/// The bugs that the model of the stores finds.
+mod store {
+    bugs! {
+        a_branch_that_forgets_its_pin, "branch-forgets-its-pin", 40;
+        a_cutoff_that_moves_back, "cutoff-moves-back", 40;
+        a_read_below_the_cutoff, "read-below-the-cutoff", 40;
+        a_lost_tombstone, "tombstone-lost", 40;
+        a_copy_without_tombstones, "copy-loses-tombstones", 40;
+        a_manifest_that_misses_a_file, "manifest-misses-a-file", 40;
+        a_file_unlinked_before_the_manifest, "unlinked-before-the-manifest", 40;
+        a_file_unlinked_under_a_reader, "unlinked-under-a-reader", 40;
+        history_that_is_not_read, "history-not-read", 40;
+        a_pinned_history_file_that_is_dropped, "history-file-ignores-pins", 40;
+        compaction_that_ignores_pins, "compaction-ignores-pins", 40;
+        a_dropped_table_collected_early, "dropped-table-collected-early", 40;
+        an_image_over_a_gap, "image-over-a-gap", 40;
+    }
+
+    fn find(bug: &'static str, seeds: u64) {
+        let run = |seed| ironpage_sim::store::run(seed, |_| {}).err();
+        let found = super::with(bug, || (1..=seeds).find_map(|seed| Some((seed, run(seed)?))));
+        let (seed, what) = found.unwrap_or_else(|| panic!("{bug} is not found in {seeds} seeds"));
+        assert_eq!(run(seed), None, "seed {seed} fails without {bug} too");
+        println!("{bug}: found by the {seed}. seed: {what}");
+    }
+}
+
+/// A forgotten vote shows only if the power fails soon after an election. Random plans rarely have that, so it is added.
+fn plan(bug: &str, seed: u64) -> Plan {
+    let mut plan = Plan::new(seed);
+    if bug == "control-name-not-durable" {
+        for at in (0..plan.duration_ms - 400).step_by(500) {
+            plan.faults.extend([(at, Fault::AnotherCompute), (at + 300, Fault::PowerCutOfAll { down_ms: 10 })]);
+        }
+        plan.faults.sort_by_key(|(at, _)| *at);
+    }
+    plan
+}
+
 /// Returns the first seed that finds the bug, and its failure.
 fn first(bug: &'static str, seeds: u64) -> (u64, Failure) {
-    let found = (1..=seeds).find_map(|seed| Some((seed, run(&Plan::new(seed), |_| {}).err()?)));
+    let found = (1..=seeds).find_map(|seed| Some((seed, run(&plan(bug, seed), |_| {}).err()?)));
     found.unwrap_or_else(|| panic!("{bug} is not found in {seeds} seeds"))
 }
 
@@ -54,6 +94,7 @@ fn with<T>(bug: &'static str, done: impl FnOnce() -> T) -> T {
 
 fn find(bug: &'static str, seeds: u64) {
     let (seed, failure) = with(bug, || first(bug, seeds));
+    assert!(run(&failure.plan, |_| {}).is_ok(), "seed {seed} fails without {bug} too");
     println!("{bug}: found by the {seed}. seed: {}", failure.what);
 }
 

@@ -8,7 +8,7 @@
 use ironpage_sim::plan::{Fault, PAGESERVER};
 use ironpage_sim::shrink::shrink;
 use ironpage_sim::tally::Tally;
-use ironpage_sim::{Plan, run};
+use ironpage_sim::{Plan, run, store};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Among the first seeds, this many must be enough for every kind of fault to occur.
@@ -76,4 +76,23 @@ fn new_seeds_find_nothing() {
     println!("{seeds} seeds from {first} on: {tally}");
     let works = tally.of("terms_won") >= seeds && tally.of("bytes_committed") > seeds * 2000;
     assert!(works, "the simulation does not do its work");
+}
+
+fn stores(seed: u64) -> Tally {
+    store::run(seed, |_| {}).unwrap_or_else(|failure| panic!("{failure}"))
+}
+
+#[test]
+fn stores_agree_with_their_model_through_every_kind_of_event() {
+    let mut tally = Tally::default();
+    (1..=EACH_FAULT_IN).for_each(|seed| tally.merge(&stores(seed)));
+    println!("{EACH_FAULT_IN} seeds of stores: {tally}");
+    assert!(tally.never().is_empty(), "in {EACH_FAULT_IN} seeds these never came: {:?}", tally.never());
+}
+
+#[test]
+fn stores_agree_with_their_model_on_new_seeds_and_repeat_a_run() {
+    let first = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
+    let tallies: Vec<Tally> = (first..first + 10).map(stores).collect();
+    assert_eq!(stores(first), tallies[0], "seed {first} runs differently the second time");
 }
