@@ -30,6 +30,16 @@ ironpage branch create before-truncate --at "$before"
 ironpage endpoint start bt --branch before-truncate >/dev/null
 ironpage branch create kid --from dev
 ironpage tenant create second
+# Collect once, so that the cluster has cutoffs, pins, and files of every role.
+first=$(ironpage layers main | grep -o "readable from [^ ]*")
+ironpage tenant set main --history 0 >/dev/null
+for attempt in $(seq 60 -1 0); do
+    layers=$(ironpage layers main)
+    [[ $layers != *"$first "* && $layers =~ [1-9][0-9]*\ history.*nothing\ pending ]] && break
+    [ "$attempt" != 0 ] || { echo "make.sh: compaction wrote no history file" >&2; exit 1; }
+    sleep 1
+done
+ironpage tenant set main --history 30d >/dev/null
 cp "$here/check.sql" "$out/"
 for branch in main dev before-truncate; do
     ironpage psql "$branch" -- -XAtF' ' -f "$here/check.sql" >"$out/expected-$branch.txt"

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// The releases that never deleted history.
-const WITHOUT_WINDOW: [&str; 2] = ["0.1.0", "2026-12-22"];
+pub const WITHOUT_WINDOW: [&str; 2] = ["0.1.0", "2026-12-22"];
 
 #[test]
 fn clusters_of_earlier_releases_open_with_all_they_have() {

@@ -1,6 +1,6 @@
 //! The pageserver ends while it compacts the files of an earlier release. This needs a build with fault points.
 
-use super::clusters::{branches, check, start_endpoints, unpack};
+use super::clusters::{WITHOUT_WINDOW, branches, check, start_endpoints, unpack};
 use super::{read, releases};
 use crate::collection::{LONG, NOISE, files_in, set_history};
 use ironpage_tests::{Cluster, eventually, wait_until};
@@ -22,7 +22,8 @@ impl Drop for Pageserver {
 
 #[test]
 fn clusters_of_earlier_releases_survive_interrupted_compaction() {
-    for release in releases() {
+    // Later releases have compacted their clusters themselves.
+    for release in releases().into_iter().filter(|release| WITHOUT_WINDOW.iter().any(|name| release.ends_with(name))) {
         let cluster = Cluster::prepare("released-faults");
         unpack(&release.join("cluster.tar.zst"), &cluster.dir);
         let mut old = files_in(&cluster.dir);
