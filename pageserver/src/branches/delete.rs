@@ -237,18 +237,22 @@ impl Branches {
         self.forget_tenant_at_last(branch.tenant).await;
     }
 
-    /// Waits until no other store reads that of a deleted branch. That may be never, so the branch's WAL goes meanwhile.
+    /// Waits until no other store reads that of a deleted branch. That may be never, so the branch's WAL and what its
+    /// last clean stop kept go meanwhile.
     async fn wait_for_readers(&self, branch: &BranchRecord) {
         let Some(timeline) = self.shared.timelines.get(branch.tenant, branch.timeline) else { return };
         timeline.retire();
         let store = timeline.store();
-        let forget_wal = async {
+        let remove_the_rest = async {
+            let kept =
+                async || Ok(self.clean_stops().remove(branch.tenant, branch.timeline).await.map_err(MetadataError::from)?);
+            until_done(&format!("the last clean stop of branch '{}' ({})", branch.name, branch.timeline), kept).await;
             // With this cutoff, the files have everything that others read.
             self.wait_until(|state| store.retained().cutoff == Lsn::MAX && !self.is_wal_needed(state, branch)).await;
             safekeepers::forget(branch, &self.shared.safekeepers, &self.shared.forgettings).await;
             std::future::pending::<()>().await;
         };
-        race(self.wait_until(|_| store.readers() == 0), forget_wal).await;
+        race(self.wait_until(|_| store.readers() == 0), remove_the_rest).await;
     }
 
     /// The first start of an endpoint on a branch reads the WAL before the branch's start from its ancestors (docs/decisions/0009).

@@ -1,6 +1,7 @@
 //! Branches whose ancestors are deleted, or many.
 
-use crate::world::{BLOCKS, MINUTE, Machine, World, postgres_now};
+use crate::world::{BLOCKS, MINUTE, Machine, TABLE_BYTES, World, postgres_now};
+use ironpage_io::IoBuf;
 use ironpage_io::time::sleep;
 use ironpage_layout::{Key, Value};
 use ironpage_pageserver::branches::Children;
@@ -96,5 +97,21 @@ fn a_backup_whose_ingest_stopped_within_a_record_can_be_deleted() {
         world.branches.delete("main", &backup.name, Children::Refuse).await.unwrap();
         world.eventually("only main has files", || world.branches.timelines().all().len() == 1).await;
         assert_eq!(world.editions("main").await, [1]);
+    });
+}
+
+#[test]
+fn a_deleted_branch_that_stays_shared_frees_its_unlogged_tables() {
+    Machine::new().run(async |world| {
+        world.import("base", 0).await;
+        for name in ["a", "b"] {
+            world.branch(name, "base", At::Head, Branch).await.unwrap();
+        }
+        let (base, stops) = (world.timeline("base"), world.branches.clean_stops());
+        let mut upload = stops.begin(&base).await.unwrap();
+        upload.append(IoBuf::zeroed(TABLE_BYTES as usize)).await.unwrap();
+        stops.put_in_place(&upload, &base).await.unwrap();
+        world.branches.delete("main", "base", Children::Keep).await.unwrap();
+        world.shrinks_to(1).await;
     });
 }
