@@ -23,6 +23,8 @@ pub struct Facts<'a> {
     pub squeezed_us: Option<i64>,
     /// The branch's files have everything up to here. A restart loads its head there.
     pub flushed: Lsn,
+    /// Whether the disk has room for what the branch has in memory.
+    pub can_flush: bool,
     pub is_deleted: bool,
     /// The highest LSN at which another branch or a read needs this one.
     pub last_pin: Option<Lsn>,
@@ -53,7 +55,10 @@ pub fn retention(facts: &Facts<'_>) -> Retention {
     };
     let expired = ingested_by(facts.now_us.saturating_sub(micros(facts.window)));
     let squeezed = facts.squeezed_us.map_or(Lsn::INVALID, ingested_by);
-    Retention { from: expired.max(squeezed).min(facts.flushed), wants_flush: expired > facts.flushed }
+    Retention {
+        from: expired.max(squeezed).min(facts.flushed),
+        wants_flush: expired > facts.flushed || squeezed > facts.flushed && facts.can_flush,
+    }
 }
 
 /// The time up to which all tenants give up their history next, if the disk is low. `oldest_us` is the time of the oldest history
@@ -109,6 +114,7 @@ mod tests {
         window: Duration::from_micros(200),
         squeezed_us: None,
         flushed: Lsn(25),
+        can_flush: false,
         is_deleted: false,
         last_pin: None,
     };
@@ -137,7 +143,8 @@ mod tests {
     }
 
     #[test]
-    fn a_low_disk_takes_the_oldest_history_and_causes_no_flush() {
+    fn a_low_disk_takes_the_oldest_history_and_flushes_only_what_fits() {
+        assert_eq!(decided(Facts { squeezed_us: Some(300), can_flush: true, ..FACTS }), (25, true));
         assert_eq!((squeeze(100, 900), squeeze(901, 900)), (Some(200), None));
         assert_eq!([200, 300].map(|time| decided(Facts { squeezed_us: Some(time), ..FACTS })), [(20, false), (25, false)]);
     }

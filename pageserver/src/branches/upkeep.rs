@@ -37,6 +37,8 @@ struct Upkeep {
     round: u32,
     /// Set while the disk is low.
     low_disk: Option<Ongoing>,
+    /// What the disk had left when it was last found to be low.
+    free_bytes: u64,
     /// The notices that the log has.
     announced: Vec<String>,
     /// Timelines that may have something to compact. They take turns, one step each.
@@ -49,8 +51,15 @@ impl Branches {
         let last_ingest_us =
             self.timelines().all().iter().filter_map(|timeline| Some(timeline.store().stamps().last()?.time_us)).max();
         let (clock, period) = (Clock::new(now_us(), now(), last_ingest_us), self.config().upkeep_period);
-        let mut upkeep =
-            Upkeep { branches: self, clock, round: 0, low_disk: None, announced: Vec::new(), queue: VecDeque::new() };
+        let mut upkeep = Upkeep {
+            branches: self,
+            clock,
+            round: 0,
+            low_disk: None,
+            free_bytes: 0,
+            announced: Vec::new(),
+            queue: VecDeque::new(),
+        };
         loop {
             upkeep.look_at_all().await;
             let next = now() + period;
@@ -171,6 +180,7 @@ impl Upkeep {
                 window: tenant.history(),
                 squeezed_us: self.squeezed_us(present),
                 flushed: store.disk_consistent_lsn(),
+                can_flush: 2 * store.memory_bytes() as u64 <= self.free_bytes,
                 is_deleted: timeline.is_deleted(),
                 last_pin: store.last_pin(),
             })
@@ -195,6 +205,7 @@ impl Upkeep {
             }
             return;
         }
+        self.free_bytes = fs::space(&shared.dir).await.map_or(0, |space| space.free_bytes);
         if self.low_disk.is_none() {
             warn!("the disk of {} is running low; the oldest history is dropped until it has room again", shared.dir.display());
             self.low_disk = Some(shared.troubles.begin(ironpage_layout::wire::admin::Trouble::LOW_DISK));
@@ -230,7 +241,7 @@ impl Upkeep {
     }
 }
 
-/// When the oldest history in a timeline's files was ingested, of that after `after_us`.
+/// When the oldest history of a timeline was ingested, of that after `after_us`.
 fn oldest_history_us(timeline: &Timeline, after_us: Option<i64>) -> Option<i64> {
     let store = timeline.store();
     let first: Lsn = store.cutoff().max(timeline.record().readable_lsn);
@@ -241,5 +252,5 @@ fn oldest_history_us(timeline: &Timeline, after_us: Option<i64>) -> Option<i64> 
         .map(|stamp| stamp.time_us)
         .filter(|time_us| Some(*time_us) > after_us)
         .min();
-    oldest.filter(|_| first < store.disk_consistent_lsn())
+    oldest.filter(|_| first < store.last_record_lsn())
 }

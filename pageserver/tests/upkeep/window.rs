@@ -139,6 +139,18 @@ fn a_low_disk_costs_the_oldest_history_and_nothing_that_a_branch_needs() {
 }
 
 #[test]
+fn a_low_disk_also_takes_history_whose_end_is_only_in_memory() {
+    let mut machine = Machine::new();
+    machine.config.free_bytes_min = Some(Disk::BYTES);
+    machine.run(async |world| {
+        world.import("main", 0).await;
+        let lsn = world.commit("main", 0..BLOCKS, 1, postgres_now()).await;
+        world.eventually("the cutoff has moved", || world.timeline("main").store().cutoff() == lsn).await;
+        world.shrinks_to(1).await;
+    });
+}
+
+#[test]
 fn an_unused_branch_keeps_no_file_open() {
     Machine::new().run(async |world| {
         let open =
