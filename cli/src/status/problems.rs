@@ -71,9 +71,10 @@ fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {
         "disk quota exhausted" => format!("Raise the quota for {dir}; it then continues by itself"),
         Trouble::LOW_DISK => format!(
             "The oldest history of all tenants is being deleted early; branches and current data stay. Free space on the disk of \
-             {dir}, delete branches, or keep less with `ironpage tenant set NAME --history DURATION`"
+             {dir}. Unless it is completely full, you can also delete branches, or keep less with \
+             `ironpage tenant set NAME --history DURATION`"
         ),
-        "a layer file is damaged" => format!(
+        Trouble::DAMAGED_LAYER => format!(
             "Reads and compactions that need the damaged part fail. {log} names the file. Check the disk of {dir}, then put the \
              file back from a copy and restart the cluster, or delete its branch. Do not just remove the file"
         ),

@@ -180,6 +180,8 @@ pub struct Trouble {
 impl Trouble {
     /// The pageserver has so little free space that it drops history early.
     pub const LOW_DISK: &str = "disk running low";
+    /// The pageserver has read bytes of a layer file that fail their checks.
+    pub const DAMAGED_LAYER: &str = "a layer file is damaged";
 }
 
 /// A timeline as one daemon sees it. Fields that do not apply to that daemon are 0.

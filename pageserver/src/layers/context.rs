@@ -4,13 +4,15 @@ use super::cache::Cache;
 use super::files::OpenFiles;
 use super::layer::Resident;
 use crate::store::StoreConfig;
+use ironpage_daemon::troubles::{Ongoing, Troubles};
 use ironpage_io::IoBuf;
 use ironpage_io::sched::Class;
 use ironpage_io::sync::Notify;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::layer::manifest::TimelineRecord;
+use ironpage_layout::wire::admin::Trouble;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -28,6 +30,7 @@ pub struct LayerCaches {
     pub(super) files: RefCell<OpenFiles>,
     /// Number of stores that have used the caches so far.
     stores: Cell<u64>,
+    troubles: Troubles,
 }
 
 /// What all layers of a store share.
@@ -37,6 +40,8 @@ pub struct LayerContext {
     store: u64,
     pub(super) timeline: Rc<TimelineRecord>,
     dir: PathBuf,
+    /// Files in which a read has found damage.
+    damaged: RefCell<BTreeMap<LayerKey, Ongoing>>,
     pub counters: LayerCounters,
 }
 
@@ -73,6 +78,7 @@ impl LayerCaches {
             loaded: Notify::new(),
             files: RefCell::new(OpenFiles::new(config.open_files_max)),
             stores: Cell::new(0),
+            troubles: config.troubles.clone(),
         })
     }
 
@@ -96,7 +102,7 @@ impl LayerContext {
     pub fn new(caches: Rc<LayerCaches>, timeline: Rc<TimelineRecord>, dir: PathBuf) -> LayerContext {
         let store = caches.stores.get();
         caches.stores.set(store + 1);
-        LayerContext { caches, store, timeline, dir, counters: LayerCounters::default() }
+        LayerContext { caches, store, timeline, dir, damaged: RefCell::default(), counters: LayerCounters::default() }
     }
 
     pub fn path(&self, record: &LayerRecord) -> PathBuf {
@@ -108,16 +114,23 @@ impl LayerContext {
         (self.store, record.sequence << 16 | u64::from(record.slot.0))
     }
 
+    /// Shows in the daemon's status that a file is damaged, until the file is removed or the daemon restarts.
+    pub(super) fn note_damage(&self, record: &LayerRecord) {
+        self.damaged.borrow_mut().entry(self.key(record)).or_insert_with(|| self.caches.troubles.begin(Trouble::DAMAGED_LAYER));
+    }
+
     /// Takes layers that nobody reads any more out of the caches. A removed file occupies disk space as long as it is open.
     pub fn forget(&self, records: &[LayerRecord]) {
         let keys: BTreeSet<LayerKey> = records.iter().map(|record| self.key(record)).collect();
         self.caches.files.borrow_mut().close_if(|key| keys.contains(key));
+        self.damaged.borrow_mut().retain(|key, _| !keys.contains(key));
         self.caches.residents.borrow_mut().remove_if(|key| keys.contains(key));
         self.caches.blocks.borrow_mut().remove_if(|(key, _)| keys.contains(key));
     }
 
     /// Closes all files of the store. Its indexes can stay until the caches need their room.
     pub fn close_files(&self) {
+        self.damaged.borrow_mut().clear();
         self.caches.files.borrow_mut().close_if(|key| key.0 == self.store);
     }
 }

@@ -186,6 +186,7 @@ impl Layer<'_> {
     }
 
     pub(super) fn damaged(&self, source: LayerError) -> StoreError {
+        self.context.note_damage(self.record);
         StoreError::Layer { path: self.context.path(self.record), source }
     }
 

@@ -4,6 +4,7 @@ use super::StoreError;
 use ironpage_daemon::troubles::{Ongoing, Troubles};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::{Instant, now};
+use ironpage_layout::wire::admin::Trouble;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ impl Delay {
     pub fn after(before: Option<Delay>, reason: StoreError, troubles: &Troubles) -> Delay {
         let trouble = match &reason {
             StoreError::Io(error) => troubles.begin_with_disk(error),
-            StoreError::Layer { .. } => troubles.begin("a layer file is damaged"),
+            StoreError::Layer { .. } => troubles.begin(Trouble::DAMAGED_LAYER),
             _ => troubles.begin("disk fails"),
         };
         let (since, mut backoff) =

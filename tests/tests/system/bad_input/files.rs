@@ -92,6 +92,8 @@ fn a_flipped_page_of_a_layer_is_named_and_the_others_are_served() {
     assert!(named && error.contains("block 3 "), "{error}");
     let pageserver = cluster.nth("pageserver", 0);
     wait_logged(&pageserver, &["WARN", ".layer"]);
+    assert!(cluster.must(&["status"]).contains("a layer file is damaged"));
+    cluster.must_fail(1, &["status", "--check"]);
     // Its neighbours, and all other tables, can be read.
     assert_ne!(cluster.sql("select count(*) from pg_description where ctid < '(3,0)'"), "0");
     assert_ne!(cluster.sql("select count(*) from pg_class, pg_attribute where attrelid = pg_class.oid"), "0");
