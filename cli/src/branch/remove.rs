@@ -32,13 +32,25 @@ pub fn delete(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reac
         endpoint::release_leases_of_dead(cluster, tenant, branch.id)?;
     }
     api.delete_branch(tenant, &branch.id.to_string(), reach)?;
-    cluster.forget_endpoints(|endpoint| doomed.iter().any(|branch| endpoint.is_on(branch)))?;
+    let goes_too = |endpoint: &Endpoint| doomed.iter().any(|branch| endpoint.is_on(branch));
+    let removed: Vec<_> = cluster
+        .settings
+        .endpoints
+        .iter()
+        .filter(|endpoint| goes_too(endpoint))
+        .map(|endpoint| format!("'{}'", endpoint.name))
+        .collect();
+    cluster.forget_endpoints(goes_too)?;
     let names: BTreeSet<&str> = doomed.iter().map(|branch| branch.name.as_str()).collect();
     output::answer(format, &json!({ "deleted": names }), || {
         let below = doomed.get(1..).unwrap_or_default();
         let with =
             if below.is_empty() { String::new() } else { format!(", and so is what was made from it: {}", self::names(below)) };
         let mut lines = vec![format!("{} is deleted{with}", branch_in_words(tenant, &branch.name))];
+        if !removed.is_empty() {
+            lines
+                .push(format!("the stopped endpoints that served it or showed its past are removed too: {}", removed.join(", ")));
+        }
         let is_doomed = |id| doomed.iter().any(|branch| branch.id == id);
         let is_heir =
             |other: &&Branch| other.kind != Kind::Snapshot && !is_doomed(other.id) && other.ancestor_id.is_some_and(is_doomed);

@@ -81,6 +81,15 @@ impl Branches {
         if let Some((tenant, timeline)) = state.tenant(branch.tenant).zip(self.timelines().get(branch.tenant, timeline))
             && wanted.parse::<Lsn>().map_or(range.starts_with("begins"), |lsn| lsn < timeline.first_readable_lsn())
         {
+            let has_it = |reader: &&Rc<BranchRecord>| {
+                wanted.parse::<Lsn>().is_ok_and(|lsn| lsn == reader.start_lsn || Some(lsn) == reader.mark)
+                    && self.timeline(reader).is_ok_and(|reader| !reader.store().cutoff().is_valid())
+            };
+            if let Some(reader) = state.readers(branch.tenant, timeline.id()).find(has_it) {
+                let (name, lsn) = (&reader.name, reader.start_lsn);
+                hint +=
+                    &format!(". '{name}' still has the state at {lsn}: `ironpage branch create NAME --from {name} --at {lsn}`");
+            }
             hint.insert_str(0, &why_history_is_gone(&tenant.name, timeline));
         }
         BranchError::OutOfRange { name: branch.name.clone(), wanted, range, hint }

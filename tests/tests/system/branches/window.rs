@@ -35,6 +35,15 @@ fn a_moment_that_has_left_the_window_is_refused_with_the_way_out() {
     wait_until("the moment is gone", UPKEEP, || !tenant.ironpage(&["lsn", "main", &ledger.commits[1].time]).status.success());
     assert_says(&tenant.must(&["tenant", "set", tenant.name, "--history", "1h"]), &["does not come back"]);
     assert_ledger(cluster, &past, 1);
+    let (snapshot, kept) = (format!("at-{past}"), tenant.endpoint("kept"));
+    let pin = tenant.json(&["layers", "main"])["history"]["pins"][0]["lsn"].as_str().unwrap().to_string();
+    let said = tenant.must_fail(1, &["branch", "create", "kept", "--at", &pin]);
+    let (_, lsn) = said.split_once(&format!("--from {snapshot} --at ")).expect(&said);
+    tenant.must(&["branch", "create", "kept", "--from", &snapshot, "--at", lsn.split('`').next().unwrap()]);
+    tenant.must(&["endpoint", "start", &kept, "--branch", "kept"]);
+    assert_ledger(cluster, &kept, 1);
+    stop(cluster, &kept);
+    assert_says(&tenant.must(&["branch", "delete", "kept"]), &["removed too", &kept]);
     stop(cluster, &past);
 
     let layers = tenant.json(&["layers", "main"]);
