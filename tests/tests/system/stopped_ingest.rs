@@ -8,7 +8,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Replaces the running pageserver by another one, whose behaviour `fault` changes (fault.rs there).
 fn replace_pageserver(cluster: &Cluster, fault: &str) {
     cluster.kill(&cluster.nth("pageserver", 0));
-    let up = cluster.command(&["up", "--detach"]).env("IRONPAGE_FAULT", fault).output().expect("running ironpage");
+    let up =
+        cluster.command(&["up", "--detach", "--no-restart"]).env("IRONPAGE_FAULT", fault).output().expect("running ironpage");
     assert!(up.status.success(), "{}", String::from_utf8_lossy(&up.stderr));
 }
 

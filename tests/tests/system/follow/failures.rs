@@ -120,7 +120,7 @@ fn an_import_that_was_cut_off_at_its_end_is_found_or_made_again() {
     let cluster = Cluster::up("follow-cut-off");
     for (point, backups) in [("import-made", 2), ("import-active", 1)] {
         cluster.kill(&cluster.nth("pageserver", 0));
-        let up = cluster.command(&["up", "--detach"]).env("IRONPAGE_FAULT", point).output().unwrap();
+        let up = cluster.command(&["up", "--detach", "--no-restart"]).env("IRONPAGE_FAULT", point).output().unwrap();
         assert!(up.status.success(), "{}", String::from_utf8_lossy(&up.stderr));
         cluster.must(&["follow", &stock.url(), "--tenant", point]);
         let pageserver = cluster.nth("pageserver", 0);
