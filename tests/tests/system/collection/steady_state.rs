@@ -101,7 +101,9 @@ fn space_writes_and_reads_stay_bounded_under_tpc_b() {
     let fullest = peak(&samples, |sample| sample.stored / sample.bound());
     println!("directory: at most {fullest:.2} of {SPACE_FACTOR} x live data + the window's WAL");
     let (third, fourth) = samples[samples.len() / 2..].split_at(samples.len() / 4);
-    let [earlier, later] = [third, fourth].map(|quarter| peak(quarter, |sample| sample.stored));
+    let peaks @ [earlier, later] = [third, fourth].map(|quarter| peak(quarter, |sample| sample.stored));
+    let lows = [third, fourth].map(|quarter| quarter.iter().map(|sample| sample.stored).fold(f64::MAX, f64::min));
+    println!("lows of the last two quarters: {:.1} and {:.1} MB", lows[0] / MB, lows[1] / MB);
     let growth = (peak(fourth, Sample::bound) - peak(third, Sample::bound)).max(0.0);
     println!(
         "peaks of the last two quarters: {:.1} and {:.1} MB; the bound grew by {:.1} MB",
@@ -119,6 +121,8 @@ fn space_writes_and_reads_stay_bounded_under_tpc_b() {
     assert!(flushes >= 2 && steps > 0 && pages[1..].iter().sum::<u64>() >= 1000, "the run was too light to show anything");
     assert_eq!(after.counters["store_compaction_failures"], 0);
     assert!(fullest < 1.0, "the directory is too large");
+    // A quarter of the short form has five samples. Its peak only says whether one of them fell into a step of compaction.
+    let [earlier, later] = amount(lows, peaks);
     assert!(later <= earlier * (1.0 + DRIFT_MAX) + growth, "the directory keeps growing");
     assert!(device.max(layers) <= WRITES_PER_WAL_BYTE_MAX, "the pageserver writes too much");
     assert!(median <= 2 && p99 <= 4, "pages need too many device reads");
