@@ -76,6 +76,7 @@ impl Edit {
 #[derive(Default, Debug)]
 pub struct LayerSet {
     version: u64,
+    bytes: u64,
     slots: BTreeMap<SlotId, SlotFiles>,
     /// The numbers of slot bits that occur.
     slot_bits: BTreeSet<u8>,
@@ -88,6 +89,7 @@ impl LayerSet {
         for layer in layers {
             seen.insert(file_of(&layer)).then_some(())?;
             set.slot_bits.insert(layer.slot_bits);
+            set.bytes = set.bytes.checked_add(layer.file_length)?;
             let slot = set.slots.entry(SlotId::of(&layer)).or_default();
             match layer.tier() {
                 Some(tier) => slot.tiers.entry(tier).or_insert_with(|| Vec::with_capacity(1)).push(layer),
@@ -116,6 +118,11 @@ impl LayerSet {
     /// Number of edits since the store was opened.
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    /// Bytes of all files.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     pub fn slots(&self) -> &BTreeMap<SlotId, SlotFiles> {

@@ -14,7 +14,7 @@ pub struct StoreConfig {
     pub index_cache_bytes_max: usize,
     /// Bytes of the cache of fences and filters, which is shared in the same way. A terabyte of pages has about 200 MiB of them.
     pub filter_cache_bytes_max: usize,
-    /// The usual length of a full layer file. One step of compaction writes about one such file.
+    /// The usual length of a full layer file. One step of compaction writes at most about one such file.
     pub file_bytes: u64,
     /// With fewer free bytes on the disk, history is dropped early. `None` means a twentieth of the disk, but at most 5 GiB.
     pub free_bytes_min: Option<u64>,

@@ -40,7 +40,7 @@ pub use pins::{Hold, Pin};
 pub use read::{Explanation, PageVersions, Read, Source};
 pub use shared_limits::SharedLimits;
 
-use crate::layers::{LayerCaches, LayerContext, LayerSet, Piece, bytes_of};
+use crate::layers::{LayerCaches, LayerContext, LayerSet, Piece};
 use crate::memory::MemoryLayer;
 use base::Below;
 use counters::Counters;
@@ -438,7 +438,7 @@ impl Store {
 
     /// Bytes of the store's own layer files, without those of its ancestors.
     pub fn disk_bytes(&self) -> u64 {
-        bytes_of(self.layers().all())
+        self.layers().bytes()
     }
 }
 

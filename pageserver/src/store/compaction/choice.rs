@@ -21,6 +21,15 @@ const INPUTS_MAX: usize = 32;
 const SMALL: u64 = 4;
 /// Number of small history files of similar size that are made one, if only pins need them.
 const SMALL_FILES_MIN: usize = 8;
+/// A step writes this fraction of its store, but at least the second fraction of a full file.
+const STEP_SHARE: u64 = 64;
+const STEP_SHARE_OF_FILE_MIN: u64 = 16;
+
+/// How many bytes one step of a merge writes. Each merge under way leaves a partly merged file at its full length, so files must
+/// be small compared with their store.
+pub fn step_bytes(set: &LayerSet, config: &StoreConfig) -> u64 {
+    (set.bytes() / STEP_SHARE).clamp(config.file_bytes / STEP_SHARE_OF_FILE_MIN, config.file_bytes)
+}
 
 /// Makes one tier of those from `oldest` to `newest`, in key order and in as many steps as it takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -123,7 +132,7 @@ pub fn step_of<'a>(set: &'a LayerSet, merge: &Merge, config: &StoreConfig) -> Op
     let begun = oldest.iter().find(|layer| layer.key_from > layer.key_min);
     let next = inputs.iter().filter_map(|tier| tier.first()).chain(begun).map(|layer| layer.key_from).min()?;
     // Small neighbours are taken along, so that a tier does not crumble.
-    let is_small = |files: &[LayerRecord]| bytes_of(files) < config.file_bytes / SMALL;
+    let is_small = |files: &[LayerRecord]| bytes_of(files) < step_bytes(set, config) / SMALL;
     let at = oldest.partition_point(|layer| layer.key_max < next);
     let start = at.checked_sub(1).filter(|before| is_small(&oldest[*before..at])).unwrap_or(at);
     let mut end = at + usize::from(oldest.get(at).is_some_and(|layer| layer.key_from <= next));
@@ -237,11 +246,19 @@ mod tests {
     fn a_step_skips_files_without_changes_and_takes_small_neighbours_along() {
         let oldest =
             [((0, 9), 32), ((10, 19), 1), ((20, 29), 32), ((30, 39), 1), ((40, 49), 32)].map(|(keys, mib)| file(0, keys, mib));
-        let (merge, config) = (Merge { slot: SLOT, oldest: Tier(0), newest: Tier(1) }, StoreConfig::default());
+        let (merge, config) = (
+            Merge { slot: SLOT, oldest: Tier(0), newest: Tier(1) },
+            StoreConfig { file_bytes: 512 << 20, ..StoreConfig::default() },
+        );
         let set = LayerSet::of(oldest.into_iter().chain([file(1, (25, 45), 30)])).unwrap();
         let step = step_of(&set, &merge, &config).unwrap();
         assert_eq!((step.inputs[1], step.extent), (&oldest[1..4], Extent::OneFile { end: Some(key(40)) }));
         assert!(step_of(&LayerSet::of(oldest).unwrap(), &merge, &config).is_none());
+    }
+
+    #[test]
+    fn partly_merged_files_stay_a_small_share_of_their_store() {
+        assert_eq!([1, 256, 1024, 100_000].map(|mib| step_bytes(&tiers(&[mib]), &StoreConfig::default()) >> 20), [2, 4, 16, 32]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Carries out one step: streams the keys of its files through the sieve into new current and history files.
 
 use super::Fold;
-use super::choice::{Extent, Step};
+use super::choice::{Extent, Step, step_bytes};
 use super::sieve::{Sieve, chain_of};
 use crate::fault;
 use crate::layers::{Access, Cursor, count, settle};
@@ -24,6 +24,7 @@ const FILES_READ_MAX: u64 = 3;
 impl Store {
     pub(super) async fn rewrite(&self, step: &Step<'_>, fold: &impl Fold) -> Result<(), StoreError> {
         let (access, sieve, file_bytes) = (Access::of_compaction(), Sieve::new(self, step), self.inner.config.file_bytes);
+        let step_bytes = step_bytes(&self.layers(), &self.inner.config);
         let mut outputs = Outputs {
             files: NewFiles::new(self, Class::Compaction),
             current: step.tier.map(|tier| Output::new(step.slot, Role::Current(tier))),
@@ -42,7 +43,7 @@ impl Store {
                 outputs.put(key, &versions).await?;
             }
             if step.extent != Extent::All
-                && (outputs.current_bytes() >= file_bytes || inputs.bytes >= FILES_READ_MAX * file_bytes)
+                && (outputs.current_bytes() >= step_bytes || inputs.bytes >= FILES_READ_MAX * file_bytes)
             {
                 break;
             }
