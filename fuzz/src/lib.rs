@@ -216,6 +216,11 @@ fn message(kind: Kind, payload: &[u8]) {
         Kind::TimelineDelete => drop(admin::TimelineDelete::decode(payload)),
         Kind::TimelineDeleted => drop(admin::TimelineDeleted::decode(payload)),
         Kind::CleanStopRead => drop(ironpage_layout::wire::clean_stop::CleanStopRead::decode(payload)),
+        Kind::TimelineTrim => drop(admin::TimelineTrim::decode(payload)),
+        Kind::TimelineTrimmed => drop(admin::TimelineTrimmed::decode(payload)),
+        Kind::RegisterRequest => drop(wire::register::RegisterRequest::decode(payload)),
+        Kind::RegisterReply => drop(wire::register::RegisterReply::decode(payload)),
+        Kind::Part => drop(ironpage_layout::bucket::Inventory::decode(payload)),
         Kind::CleanStopWrite | Kind::CleanStopRemove | Kind::CleanStopReply => {}
         Kind::TimelinePrefix => drop(admin::TimelinePrefix::decode_prefix(payload)),
     }

@@ -50,6 +50,11 @@ hex_id!(
     TimelineId,
     "a timeline id"
 );
+hex_id!(
+    /// A cluster: the safekeepers and pageservers that work together.
+    ClusterId,
+    "a cluster id"
+);
 
 /// The text is not 32 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

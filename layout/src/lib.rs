@@ -2,8 +2,10 @@
 //!
 //! `postgres` reads the formats of Postgres (pages, WAL, pg_control). `key` and `value` define what a pageserver stores, `file`
 //! the files of a data directory that belong to a branch, `layer` is the pageserver's file format, `metadata` the journal of tenants
-//! and branches, `bundle` what a clean stop keeps, and `wire` has the frames that the processes exchange.
+//! and branches, `bundle` what a clean stop keeps, `bucket` the objects in a bucket, and `wire` has the frames that the processes
+//! exchange.
 
+pub mod bucket;
 pub mod bundle;
 pub mod crc;
 pub mod file;
@@ -18,7 +20,7 @@ pub mod rel;
 pub mod value;
 pub mod wire;
 
-pub use id::{NodeId, Slot, TenantId, Term, TimelineId};
+pub use id::{ClusterId, NodeId, Slot, TenantId, Term, TimelineId};
 pub use key::{Key, KeyKind};
 pub use lsn::Lsn;
 pub use rel::{BlockNumber, Fork, Oid, RelTag};

@@ -14,6 +14,7 @@ pub mod ingest;
 pub mod layers;
 pub mod memory;
 pub mod metadata;
+pub mod mirror;
 pub mod page;
 pub mod planted;
 pub mod receiver;

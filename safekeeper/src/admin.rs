@@ -9,6 +9,7 @@ use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{
     Status, StatusReply, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted, TimelineStatus,
 };
+use ironpage_layout::wire::register::RegisterRequest;
 use ironpage_layout::{TenantId, Term, TimelineId};
 use std::convert::Infallible;
 use zerocopy::little_endian::U64;
@@ -51,6 +52,13 @@ pub async fn serve(registry: &Registry, reader: &mut FrameReader, writer: FrameW
                         writer.send_error(id, Term(0), &remote).await?;
                     }
                 }
+            }
+            Kind::RegisterRequest => {
+                let request = RegisterRequest::decode(frame.payload)?;
+                let metadata = reader.parts(request.length.get()).await?;
+                let (reply, bytes) = registry.registers.serve(&request, &metadata).await?;
+                writer.send(Kind::RegisterReply, id, Term(0), |out| reply.encode(out)).await?;
+                writer.send_parts(id, &bytes).await?;
             }
             Kind::Status => {
                 Status::decode(frame.payload)?;

@@ -3,7 +3,8 @@
 //! `server` accepts connections and gives them to `proposer_service` (WAL in), `wal_service` (WAL out) or `admin`. `registry` has
 //! the timelines. A `timeline` is an acceptor of `ironpage_consensus` with its `control` file and its `wal`. `recovery` pulls WAL
 //! from peers if this safekeeper lacks it and the leader does not have it. `agreement` finds out with the peers what is committed
-//! when there is no leader. Everything runs on one core with one ring, in one thread, so nothing is locked.
+//! when there is no leader. `registers` say which pageserver owns a tenant. Everything runs on one core with one ring, in one
+//! thread, so nothing is locked.
 
 pub mod admin;
 pub mod agreement;
@@ -16,6 +17,7 @@ pub mod places;
 pub mod prefix;
 pub mod proposer_service;
 pub mod recovery;
+pub mod registers;
 pub mod registry;
 pub mod server;
 pub mod timeline;

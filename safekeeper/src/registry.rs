@@ -7,6 +7,7 @@ use crate::deletion;
 use crate::error::{Error, Result};
 use crate::limits::{TICK, UNLOAD_TICKS};
 use crate::proposer_service::can_be_record_end;
+use crate::registers::Registers;
 use crate::timeline::Timeline;
 use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{error, info, warn};
@@ -25,6 +26,7 @@ type Id = (TenantId, TimelineId);
 pub struct Registry {
     dir: PathBuf,
     pub context: Rc<Context>,
+    pub registers: Registers,
     timelines: RefCell<BTreeMap<Id, Entry>>,
     /// Timelines whose last load failed, with the error. If the disk was the cause, the trouble in the daemon's status is here
     /// too.
@@ -57,7 +59,7 @@ impl Drop for Claim<'_> {
 impl Registry {
     pub fn new(dir: &Path, context: Rc<Context>) -> Registry {
         let (timelines, failed) = (RefCell::default(), RefCell::default());
-        Registry { dir: dir.to_path_buf(), context, timelines, failed, changed: Notify::new() }
+        Registry { dir: dir.to_path_buf(), context, registers: Registers::below(dir), timelines, failed, changed: Notify::new() }
     }
 
     /// The timeline, loaded if it was not.

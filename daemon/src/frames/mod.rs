@@ -4,6 +4,7 @@
 //! replies can go out in any order, each frame in one piece. Both halves limit how many bytes they hold.
 
 mod handshake;
+mod parts;
 mod reader;
 mod writer;
 

@@ -134,6 +134,22 @@ pub async fn write_atomic(path: impl AsRef<Path>, bytes: &[u8]) -> Result<(), Io
     write_atomic_as(Class::Wal, path, bytes).await
 }
 
+/// Like [`write_atomic`], for a file of at most 512 bytes. If its length stays the same, it is overwritten in place, which needs no
+/// free space on most file systems. A device writes a sector as a whole or not at all.
+pub async fn write_sector(path: impl AsRef<Path>, bytes: &[u8]) -> Result<(), IoError> {
+    let path = path.as_ref();
+    assert!(bytes.len() <= 512, "{} bytes do not fit a sector", bytes.len());
+    if exists(path).await? {
+        let file = File::open(path, Options { write: true, class: Class::Wal, ..Options::default() }).await?;
+        if file.size().await? == bytes.len() as u64 {
+            file.write_durable_at(IoBuf::copy_of(bytes), 0).await.0?;
+            // A killed process may have created the file without flushing its directory.
+            return sync_dir(path.parent().unwrap_or(path)).await;
+        }
+    }
+    write_atomic(path, bytes).await
+}
+
 /// Like [`write_atomic`], with any class.
 pub async fn write_atomic_as(class: Class, path: impl AsRef<Path>, bytes: &[u8]) -> Result<(), IoError> {
     let path = path.as_ref();

@@ -8,32 +8,66 @@ use crate::rel::PAGE_SIZE;
 
 /// Checks every CRC, and that header, fences, filter, index, runs and images agree with each other. `file` is the whole file.
 pub fn check(file: &[u8]) -> Result<Header, LayerError> {
-    let header = Header::decode(file)?;
-    if file.len() as u64 != header.file_length {
-        let (needed, found) = (header.file_length, file.len() as u64);
-        return Err(LayerError::Truncated { what: "layer", offset: 0, needed, found });
-    }
-    let fences_bytes = part(file, "fences", header.fences, header.fences_length())?;
-    let fences = Fences::decode(fences_bytes, header.fences, header.fences_crc)?;
-    let filter_bytes = part(file, "filter", header.filter, header.filter_length())?;
-    let filter = Filter::decode(filter_bytes, header.filter, header.filter_crc)?;
-    let mut seen = Seen { keys: 0, versions: 0, last: None };
-    for number in 0..header.index_blocks {
-        let offset = header.index_block(number);
-        let block = IndexBlock::decode(header.salt(), offset, part(file, "index block", offset, BLOCK_SIZE as u64)?)?;
-        for entry in block.entries() {
-            let entry = entry?;
-            let key = entry.key.encode();
-            if fences.block_of(&key) != Some(number) || !filter.may_hold(hash(&key)) {
-                return Err(malformed("index block", offset, "fences or filter deny one of its keys"));
-            }
-            check_entry(file, &header, &entry, &mut seen)?;
+    let mut check = Check::begin(file)?;
+    loop {
+        if let Some(header) = check.step()? {
+            return Ok(header);
         }
     }
-    if seen.last != Some(header.key_max) || (seen.keys, seen.versions) != (header.keys, header.versions) {
-        return Err(malformed("layer header", 0, "its counts or last key are not those of the index"));
+}
+
+/// A [`check`] in small steps.
+pub struct Check<'a> {
+    file: &'a [u8],
+    header: Header,
+    fences: Fences,
+    filter: Filter,
+    blocks: std::ops::Range<u32>,
+    seen: Seen,
+}
+
+impl Check<'_> {
+    pub fn begin(file: &[u8]) -> Result<Check<'_>, LayerError> {
+        let header = Header::decode(file)?;
+        if file.len() as u64 != header.file_length {
+            let (needed, found) = (header.file_length, file.len() as u64);
+            return Err(LayerError::Truncated { what: "layer", offset: 0, needed, found });
+        }
+        let fences_bytes = part(file, "fences", header.fences, header.fences_length())?;
+        let fences = Fences::decode(fences_bytes, header.fences, header.fences_crc)?;
+        let filter_bytes = part(file, "filter", header.filter, header.filter_length())?;
+        let filter = Filter::decode(filter_bytes, header.filter, header.filter_crc)?;
+        Ok(Check {
+            file,
+            blocks: 0..header.index_blocks,
+            header,
+            fences,
+            filter,
+            seen: Seen { keys: 0, versions: 0, last: None },
+        })
     }
-    Ok(header)
+
+    /// Checks the keys of one index block. Returns the header once the whole file is checked.
+    pub fn step(&mut self) -> Result<Option<Header>, LayerError> {
+        let Check { file, header, fences, filter, blocks, seen } = self;
+        if let Some(number) = blocks.next() {
+            let offset = header.index_block(number);
+            let block = IndexBlock::decode(header.salt(), offset, part(file, "index block", offset, BLOCK_SIZE as u64)?)?;
+            for entry in block.entries() {
+                let entry = entry?;
+                let key = entry.key.encode();
+                if fences.block_of(&key) != Some(number) || !filter.may_hold(hash(&key)) {
+                    return Err(malformed("index block", offset, "fences or filter deny one of its keys"));
+                }
+                check_entry(file, header, &entry, seen)?;
+            }
+            return Ok(None);
+        }
+        if seen.last != Some(header.key_max) || (seen.keys, seen.versions) != (header.keys, header.versions) {
+            return Err(malformed("layer header", 0, "its counts or last key are not those of the index"));
+        }
+        Ok(Some(*header))
+    }
 }
 
 /// Running totals over the index entries checked so far.

@@ -57,7 +57,7 @@ mod record;
 pub mod run;
 mod slot;
 
-pub use check::check;
+pub use check::{Check, check};
 pub use encoder::Encoder;
 pub use fences::Fences;
 pub use header::Header;

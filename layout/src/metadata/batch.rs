@@ -7,9 +7,9 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 const FILE_MAGIC: [u8; 8] = *b"IPMETA\0\0";
-/// Version of the journal's format. Earlier ones are read too: version 2 has neither marks nor history windows, and in version 1
-/// branches also remember no earlier timelines.
-pub const METADATA_VERSION: u32 = 3;
+/// Version of the journal's format. Earlier ones are read too: version 3 has no archives, version 2 neither marks nor history
+/// windows, and in version 1 branches also remember no earlier timelines.
+pub const METADATA_VERSION: u32 = 4;
 const METADATA_VERSION_MIN: u32 = 1;
 pub const FILE_HEAD_SIZE: usize = 32;
 const BATCH_MAGIC: [u8; 4] = *b"IPMB";
@@ -152,4 +152,18 @@ impl BatchHead {
         }
         Ok(records)
     }
+}
+
+/// Number of records in one batch when a journal is written as a whole.
+const RECORDS_PER_BATCH: usize = 1000;
+
+/// A journal with only these records, and the number of the batch after it.
+pub fn encode_journal(records: &[Record], first_sequence: u64) -> (Vec<u8>, u64) {
+    let mut sequence = first_sequence;
+    let mut bytes = FileHead { first_sequence }.encode().to_vec();
+    for records in records.chunks(RECORDS_PER_BATCH) {
+        encode_batch(sequence, records, &mut bytes);
+        sequence += 1;
+    }
+    (bytes, sequence)
 }

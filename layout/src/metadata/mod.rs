@@ -15,7 +15,7 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Batch, FILE_HEAD_SIZE, FileHead, METADATA_VERSION, encode_batch};
+pub use batch::{Batch, FILE_HEAD_SIZE, FileHead, METADATA_VERSION, encode_batch, encode_journal};
 pub use record::{
     BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, MAX_MEMBERS, Record, Replacement, TenantRecord, TenantState,
     is_name,

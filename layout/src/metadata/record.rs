@@ -63,6 +63,8 @@ pub enum BranchKind {
     Snapshot,
     /// A copy that follows a server elsewhere.
     Follow,
+    /// The history of a branch from before its cluster was restored from a bucket. It never gets WAL again.
+    Archive,
 }
 
 /// The life cycle of a branch.
@@ -157,7 +159,7 @@ macro_rules! codes {
 }
 
 codes!(TenantState { Active = 1, Deleting = 2 });
-codes!(BranchKind { Branch = 1, Backup = 2, Snapshot = 3, Follow = 4 });
+codes!(BranchKind { Branch = 1, Backup = 2, Snapshot = 3, Follow = 4, Archive = 5 });
 codes!(Replacement { Reset = 1, Restore = 2 });
 codes!(BranchState { Creating = 1, Active = 2, Deleting = 3 });
 

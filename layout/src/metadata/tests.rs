@@ -65,18 +65,22 @@ fn journal() -> (Vec<u8>, Vec<usize>) {
 }
 
 #[test]
-fn the_bytes_are_those_of_version_3() {
-    let golden = include_bytes!("golden/metadata-v3.bin");
+fn the_bytes_are_those_of_version_4() {
+    let golden = include_bytes!("golden/metadata-v4.bin");
     let (bytes, _) = journal();
     assert!(bytes == golden, "the metadata journal's bytes changed: that is a new format version");
 }
 
 #[test]
 fn journals_of_earlier_versions_are_read() {
-    for (version, bytes) in [(1, &include_bytes!("golden/metadata-v1.bin")[..]), (2, include_bytes!("golden/metadata-v2.bin"))] {
+    for (version, bytes) in [
+        (1, &include_bytes!("golden/metadata-v1.bin")[..]),
+        (2, include_bytes!("golden/metadata-v2.bin")),
+        (3, include_bytes!("golden/metadata-v3.bin")),
+    ] {
         let mut reading = Batches::new(bytes).unwrap();
         for mut records in batches() {
-            for record in &mut records {
+            for record in records.iter_mut().filter(|_| version < 3) {
                 match record {
                     Record::Tenant(tenant) => tenant.history_seconds = None,
                     Record::Branch(branch) => {
@@ -198,5 +202,5 @@ fn garbage_is_refused_without_a_panic() {
 #[ignore = "writes a file"]
 #[allow(clippy::disallowed_methods)] // A tool, not the library.
 fn write_golden_file() {
-    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/src/metadata/golden/metadata-v3.bin"), journal().0).unwrap();
+    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/src/metadata/golden/metadata-v4.bin"), journal().0).unwrap();
 }

@@ -138,6 +138,17 @@ payload! {
 }
 
 payload! {
+    /// Allows a safekeeper to delete the segments that end at or before `before`, because the bucket has their data. Nothing
+    /// follows.
+    TimelineTrim, 40 { tenant: [u8; 16], timeline: [u8; 16], before: U64 }
+}
+
+payload! {
+    /// Where the safekeeper's WAL begins now. It may have kept more than it was allowed to delete. Nothing follows.
+    TimelineTrimmed, 8 { wal_begin: U64 }
+}
+
+payload! {
     /// Ends an import. The pageserver answers with `TimelineCreated` once everything is durable. If the connection breaks before
     /// that answer, the import goes on. To wait for its end, repeat `TimelineCreate` and `ImportEnd` without the items. If no
     /// import is under way then, the pageserver refuses the repeat as incomplete.

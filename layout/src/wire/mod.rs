@@ -18,6 +18,7 @@ pub mod basebackup;
 pub mod clean_stop;
 pub mod hello;
 pub mod pages;
+pub mod register;
 pub mod walstream;
 
 use crate::crc::{crc32c, crc32c_append};
@@ -45,6 +46,8 @@ pub enum Kind {
     Hello = 1,
     HelloReply = 2,
     Error = 3,
+    /// A part of the bytes that the frame before has announced.
+    Part = 4,
     // consensus: a proposer and a safekeeper
     Greeting = 0x10,
     VoteRequest = 0x11,
@@ -77,17 +80,22 @@ pub enum Kind {
     TimelineDelete = 0x56,
     TimelineDeleted = 0x57,
     TimelinePrefix = 0x58,
+    TimelineTrim = 0x59,
+    TimelineTrimmed = 0x5a,
     // the files of a clean stop, at a pageserver
     CleanStopWrite = 0x60,
     CleanStopRead = 0x61,
     CleanStopRemove = 0x62,
     CleanStopReply = 0x63,
+    // generations, at a safekeeper
+    RegisterRequest = 0x70,
+    RegisterReply = 0x71,
 }
 
 impl Kind {
     pub fn from_number(number: u16) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 34] = [
+        const ALL: [Kind; 39] = [
             Hello,
             HelloReply,
             Error,
@@ -122,6 +130,11 @@ impl Kind {
             CleanStopRead,
             CleanStopRemove,
             CleanStopReply,
+            Part,
+            TimelineTrim,
+            TimelineTrimmed,
+            RegisterRequest,
+            RegisterReply,
         ];
         ALL.into_iter().find(|kind| *kind as u16 == number)
     }

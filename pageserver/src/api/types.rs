@@ -146,6 +146,7 @@ fn kind(kind: BranchKind) -> &'static str {
         BranchKind::Backup => "backup",
         BranchKind::Snapshot => "snapshot",
         BranchKind::Follow => "follow",
+        BranchKind::Archive => "archive",
     }
 }
 

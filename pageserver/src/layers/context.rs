@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 
-/// A store's number in its caches, and a layer's in the store.
-pub(super) type LayerKey = (u64, u64);
+/// A store's number in its caches, and a layer's sequence and slot.
+pub(super) type LayerKey = (u64, u64, u16);
 
 /// Caches that the layers of all stores share. Each has one limit for all stores together.
 pub struct LayerCaches {
@@ -111,7 +111,7 @@ impl LayerContext {
 
     /// Identifies the layer in the caches. This works because no sequence is used twice in a slot.
     pub(super) fn key(&self, record: &LayerRecord) -> LayerKey {
-        (self.store, record.sequence << 16 | u64::from(record.slot.0))
+        (self.store, record.sequence, record.slot.0)
     }
 
     /// Shows in the daemon's status that a file is damaged, until the file is removed or the daemon restarts.

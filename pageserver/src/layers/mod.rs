@@ -7,6 +7,7 @@ mod files;
 mod layer;
 mod piece;
 mod set;
+mod verify;
 mod writer;
 
 pub use context::{Access, LayerCaches, LayerContext};
@@ -14,6 +15,7 @@ pub use cursor::Cursor;
 pub use layer::{Layer, Wanted};
 pub use piece::{Content, Piece, settle};
 pub use set::{Edit, LayerSet, SlotFiles, SlotId, bytes_of, is_same_file};
+pub use verify::verify;
 pub use writer::LayerWriter;
 
 use std::cell::Cell;

@@ -13,7 +13,7 @@ use ironpage_io::fs::{self, File, Options};
 use ironpage_io::sched::Class;
 use ironpage_io::sync::Notify;
 use ironpage_io::{IoBuf, IoError};
-use ironpage_layout::metadata::{Batches, FileHead, JOURNAL_FILE, encode_batch};
+use ironpage_layout::metadata::{Batches, FileHead, JOURNAL_FILE, encode_batch, encode_journal};
 use std::cell::{Cell, Ref, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -23,8 +23,6 @@ use std::time::Duration;
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
 /// The journal is written anew once it has this many times the bytes that it had after the last time.
 const REWRITE_FACTOR: u64 = 4;
-/// Number of records in one batch when the journal is written anew.
-const RECORDS_PER_BATCH: usize = 1000;
 /// Size of a page of the kernel's cache, which is flushed as a whole.
 const PAGE_BYTES: u64 = 4096;
 /// Pause after a failed write, doubled after each further failure up to the maximum.
@@ -94,7 +92,7 @@ impl Journal {
         }
         // The bytes that were just read may exist only in the kernel's cache, because the last process was killed, or because its
         // flush failed. After a failed flush, another flush leaves them out. So write everything again.
-        let (compact, next_sequence) = encode_state(&state, batches.next_sequence());
+        let (compact, next_sequence) = encode_journal(&state.records(), batches.next_sequence());
         let written = match fs::write_beside(Class::Wal, &path, &compact).await {
             Ok(()) => fs::put_in_place(Class::Wal, &path).await,
             error => error,
@@ -350,7 +348,7 @@ impl Journal {
     }
 
     async fn write_beside(&self, state: &State) -> Result<Compact, IoError> {
-        let (bytes, next_sequence) = encode_state(state, self.next_sequence.get());
+        let (bytes, next_sequence) = encode_journal(&state.records(), self.next_sequence.get());
         fs::write_beside(Class::Wal, &self.path, &bytes).await?;
         Ok(Compact { bytes: bytes.len() as u64, next_sequence })
     }
@@ -360,17 +358,6 @@ impl Journal {
 struct Compact {
     bytes: u64,
     next_sequence: u64,
-}
-
-/// A journal that holds this state alone, and the number of the batch after it.
-fn encode_state(state: &State, first_sequence: u64) -> (Vec<u8>, u64) {
-    let mut sequence = first_sequence;
-    let mut bytes = FileHead { first_sequence }.encode().to_vec();
-    for records in state.records().chunks(RECORDS_PER_BATCH) {
-        encode_batch(sequence, records, &mut bytes);
-        sequence += 1;
-    }
-    (bytes, sequence)
 }
 
 /// A change that failed.

@@ -1,5 +1,6 @@
 //! Limits of a store, and the place where it reports that it cannot flush.
 
+use crate::mirror::BucketConfig;
 use ironpage_daemon::troubles::Troubles;
 use std::time::Duration;
 
@@ -24,6 +25,10 @@ pub struct StoreConfig {
     pub open_files_max: usize,
     /// Where the store reports that it cannot flush. The daemon's status shows this.
     pub troubles: Troubles,
+    /// Without a bucket, nothing is uploaded, evicted or trimmed.
+    pub bucket: Option<BucketConfig>,
+    /// The sequence of the first layer of a new store.
+    pub first_sequence: u64,
 }
 
 impl Default for StoreConfig {
@@ -38,6 +43,8 @@ impl Default for StoreConfig {
             upkeep_period: Duration::from_secs(1),
             open_files_max: 2048,
             troubles: Troubles::default(),
+            bucket: None,
+            first_sequence: 1,
         }
     }
 }

@@ -222,7 +222,7 @@ impl Store {
             slot_bits: SLOT_BITS,
             disk_consistent_lsn: begin.0,
             prev_record_lsn: begin.1,
-            next_sequence: 1,
+            next_sequence: config.first_sequence,
             base: timeline.ancestor,
             past: Past::default(),
             layers: Vec::new(),

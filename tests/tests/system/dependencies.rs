@@ -3,13 +3,14 @@
 use std::path::Path;
 
 /// For each crate, the crates of Ironpage that it may use.
-const ALLOWED: [(&str, &[&str]); 17] = [
+const ALLOWED: &[(&str, &[&str])] = &[
     ("layout", &[]),
     ("io", &[]),
     ("safekeeper/consensus", &["layout"]),
     ("daemon", &["layout", "io"]),
-    ("safekeeper", &["layout", "io", "daemon", "consensus"]),
-    ("pageserver", &["layout", "io", "daemon", "redo"]),
+    ("bucket", &["layout", "io"]),
+    ("safekeeper", &["layout", "io", "daemon", "bucket", "consensus"]),
+    ("pageserver", &["layout", "io", "daemon", "bucket", "redo"]),
     ("pageserver/redo", &["layout"]),
     ("compute-ext", &["layout", "consensus", "files"]),
     ("files", &["layout"]),

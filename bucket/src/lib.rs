@@ -1,0 +1,19 @@
+//! The bucket: the permanent home of all data. docs/bucket-design.md explains the whole.
+//!
+//! The rules are state machines without I/O: `generation` says which pageserver owns a tenant, `ledger` and `archive` say what to
+//! upload, read back and delete. `owner` says which cluster owns the bucket. A [`Bucket`] adds deadlines and retries to an
+//! [`Executor`], which only carries out requests. `status` has what operators are told.
+
+pub mod archive;
+mod client;
+mod executor;
+pub mod generation;
+pub mod ledger;
+mod object;
+pub mod owner;
+pub mod status;
+
+pub use bytes::Bytes;
+pub use client::{Bucket, Error};
+pub use executor::{Executor, Failure, Listed, Page, Pending, Put};
+pub use object::Finding;

@@ -1,0 +1,84 @@
+//! Decides which cluster owns a bucket. Each owner writes an object with its name, and the highest epoch counts. These objects are
+//! never replaced, so a write that arrives late cannot give the bucket back to an earlier owner.
+
+use crate::status::text;
+use crate::{Bucket, Error, Put};
+use ironpage_layout::bucket::Owner;
+use ironpage_layout::crc::crc32c;
+use ironpage_layout::{Lsn, TimelineId};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// A running cluster checks that it is the owner, and writes its heartbeat, this often.
+pub const HEARTBEAT_PERIOD: Duration = Duration::from_secs(3);
+
+/// Whose a bucket is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Ours,
+    /// It is ours once our object is written. The store may also have lost that.
+    Free,
+    Taken(Owner),
+}
+
+pub fn verdict(ours: Owner, owners: &[Owner]) -> Verdict {
+    match owners.iter().max() {
+        Some(last) if *last == ours => Verdict::Ours,
+        Some(last) if last.epoch >= ours.epoch => Verdict::Taken(*last),
+        _ => Verdict::Free,
+    }
+}
+
+/// Shows that a cluster is alive. The object is JSON, followed by a line with its CRC-32C.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// Microseconds since 1970 UTC, by the pageserver's clock.
+    pub time_us: i64,
+    /// Whether the pageserver was about to stop.
+    pub is_last: bool,
+    /// The timelines with commits that the bucket lacked, or had not confirmed yet.
+    pub heads: Vec<Head>,
+}
+
+/// The end of a timeline's committed WAL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Head {
+    #[serde(with = "text")]
+    pub timeline: TimelineId,
+    #[serde(with = "text")]
+    pub lsn: Lsn,
+}
+
+impl Bucket {
+    /// All clusters that have owned the bucket. The present owner comes last.
+    pub async fn owners(&self) -> Result<Vec<Owner>, Error> {
+        let listed = self.list(Owner::PREFIX).await?;
+        let mut owners: Vec<Owner> =
+            listed.iter().filter_map(|object| object.key.strip_prefix(Owner::PREFIX)?.parse().ok()).collect();
+        owners.sort_unstable();
+        Ok(owners)
+    }
+
+    /// Checks whose the bucket is, and takes it if it is free. It stays [`Verdict::Free`] while the store's listing lags.
+    pub async fn own(&self, ours: Owner) -> Result<Verdict, Error> {
+        match verdict(ours, &self.owners().await?) {
+            Verdict::Free => self.put(&ours.key(), format!("{ours}\n").into(), Put::New).await?,
+            decided => return Ok(decided),
+        }
+        Ok(verdict(ours, &self.owners().await?))
+    }
+
+    pub async fn put_heartbeat(&self, owner: Owner, heartbeat: &Heartbeat) -> Result<(), Error> {
+        let json = serde_json::to_string(heartbeat).expect("a heartbeat has only numbers and text");
+        self.put(&owner.heartbeat_key(), format!("{json}\n{:08x}\n", crc32c(json.as_bytes())).into(), Put::Fleeting).await
+    }
+
+    /// `None` if there is none, or if it is damaged.
+    pub async fn heartbeat(&self, owner: Owner) -> Result<Option<Heartbeat>, Error> {
+        let decode = |bytes: &[u8]| {
+            let (json, crc) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
+            serde_json::from_str(json).ok().filter(|_| u32::from_str_radix(crc.trim_end(), 16) == Ok(crc32c(json.as_bytes())))
+        };
+        Ok(self.get_checked(&owner.heartbeat_key(), 0, async |bytes| decode(&bytes).ok_or(())).await?.and_then(Result::ok))
+    }
+}

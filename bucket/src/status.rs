@@ -1,0 +1,120 @@
+//! What a pageserver tells operators about its bucket: the answer to `GET /v1/bucket`. Times are microseconds since 1970 UTC.
+
+use ironpage_layout::{Lsn, TenantId, TimelineId};
+use serde::{Deserialize, Serialize};
+
+/// This file is in a pageserver's directory while that is being filled from the bucket. Its text says what the pageserver is doing
+/// or waiting for. The pageserver does not listen before the file is gone.
+pub const RECOVERING_FILE: &str = "recovering";
+/// This file in a pageserver's directory has the last [`Recovery`] as JSON.
+pub const RECOVERY_FILE: &str = "recovery.json";
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Status {
+    pub url: String,
+    pub place: Place,
+    /// An object is confirmed once it was read back this long after its upload.
+    pub grace_seconds: u64,
+    /// The cluster that has taken the bucket over, if one has.
+    pub taken_by: Option<String>,
+    /// What keeps the pageserver from uploading or deleting, in whole sentences.
+    pub problems: Vec<String>,
+    pub tenants: Vec<Tenant>,
+    /// How the pageserver's directory was filled from the bucket, if it was.
+    pub recovery: Option<Recovery>,
+}
+
+/// Where a bucket is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Place {
+    /// In a store, or on another file system than the pageserver's.
+    Elsewhere,
+    /// On the pageserver's file system, while safekeepers use others. They then keep all their WAL.
+    PageserverDisk,
+    /// On the one file system of the pageserver and all safekeepers.
+    ClusterDisk,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Tenant {
+    #[serde(with = "text")]
+    pub id: TenantId,
+    pub name: String,
+    /// `None` while the pageserver owns no number.
+    pub generation: Option<u32>,
+    /// Whether a majority of the safekeepers has the present names and branches.
+    pub metadata_at_safekeepers: bool,
+    pub metadata_in_bucket: bool,
+    /// Bytes of all its objects, also of those that are about to be deleted.
+    pub bytes: u64,
+    pub branches: Vec<Branch>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Branch {
+    #[serde(with = "text")]
+    pub id: TimelineId,
+    pub name: String,
+    /// Whether the bucket has the imported data that the branch descends from. If not, only the pageserver's disk has it.
+    pub has_base: bool,
+    /// The end of its committed WAL.
+    #[serde(with = "text")]
+    pub committed_lsn: Lsn,
+    /// The bucket alone can bring the branch back up to here. 0/0 if not at all.
+    #[serde(with = "text")]
+    pub uploaded_lsn: Lsn,
+    /// The same with confirmed objects only.
+    #[serde(with = "text")]
+    pub confirmed_lsn: Lsn,
+    /// The age of the oldest commit that the bucket lacks. Commits from before the pageserver's start count from then.
+    pub lag_seconds: u64,
+    /// Bytes of its present layers that the bucket has, and of those that it lacks.
+    pub layer_bytes: u64,
+    pub pending_layer_bytes: u64,
+    /// Bytes of its layers that only the bucket has.
+    pub evicted_bytes: u64,
+    /// Bytes of its archived WAL.
+    pub wal_bytes: u64,
+}
+
+/// The result of filling an empty directory from the bucket.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Recovery {
+    pub time_us: i64,
+    /// When the bucket's last owner was last seen alive. `None` unless this was a restore.
+    pub last_seen_us: Option<i64>,
+    /// Whether its pageserver was stopped in order then.
+    pub had_stopped: bool,
+    /// The branches that came from the bucket alone. Empty if the safekeepers were left, because they have every commit.
+    pub restored: Vec<Restored>,
+    /// What did not come back, in whole sentences.
+    pub losses: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Restored {
+    pub tenant: String,
+    pub branch: String,
+    /// The branch has every commit up to here, and none after it.
+    #[serde(with = "text")]
+    pub lsn: Lsn,
+    pub last_commit_us: Option<i64>,
+    /// The old cluster is known to have committed up to here. At least `lsn`.
+    #[serde(with = "text")]
+    pub known_lsn: Lsn,
+}
+
+/// Writes ids and LSNs as text.
+pub(crate) mod text {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+    use std::{fmt::Display, str::FromStr};
+
+    pub fn serialize<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(value)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(deserializer: D) -> Result<T, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}

@@ -1,0 +1,20 @@
+//! Checks a whole layer that comes from the bucket or goes there.
+
+use ironpage_io::yield_now;
+use ironpage_layout::bucket::LayerName;
+use ironpage_layout::crc::crc32c;
+use ironpage_layout::layer::{Check, LayerError};
+
+/// Checks that `bytes` are the intact layer of this name. Other tasks get a turn after each index block.
+pub async fn verify(bytes: &[u8], name: LayerName) -> Result<(), LayerError> {
+    let mut check = Check::begin(bytes)?;
+    loop {
+        match check.step()? {
+            None => yield_now().await,
+            Some(header) if crc32c(&header.encode()) == name.header_crc => return Ok(()),
+            Some(_) => {
+                return Err(LayerError::Malformed { what: "layer header", offset: 0, why: "it differs from the manifest" });
+            }
+        }
+    }
+}
