@@ -125,6 +125,10 @@ impl Bucket {
         Ok(())
     }
 
+    pub fn failed_requests(&self) -> u64 {
+        self.0.failures.get()
+    }
+
     /// Counters by name, for the status.
     pub fn counters(&self) -> [(&'static str, u64); 5] {
         [
@@ -163,7 +167,7 @@ impl Bucket {
         }
     }
 
-    fn error(&self, verb: &'static str, key: &str, failure: Failure) -> Error {
+    pub fn error(&self, verb: &'static str, key: &str, failure: Failure) -> Error {
         Error { verb, url: format!("{}/{key}", self.url().trim_end_matches('/')), failure }
     }
 }

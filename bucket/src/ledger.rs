@@ -136,9 +136,9 @@ impl<T> Ledger<T> {
         self.open().filter(is_garbage).map(|(item, _)| item).collect()
     }
 
-    /// The needed objects that are not confirmed, with their lengths.
-    pub fn unconfirmed(&self) -> impl Iterator<Item = (Item, u64)> {
-        self.open().filter(|(_, entry)| entry.is_current()).map(|(item, entry)| (item, entry.object.length))
+    /// The needed objects that are not confirmed, in order.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = Item> {
+        self.open().filter(|(_, entry)| entry.is_current()).map(|(item, _)| item)
     }
 
     pub fn is_there(&self, item: Item) -> bool {

@@ -1,6 +1,7 @@
 //! The HTTP API: tenants, branches, their storage, and conversion between times and LSNs. docs/openapi.json describes it.
 
 mod branches;
+mod bucket;
 mod error;
 mod explain;
 mod history;
@@ -65,6 +66,7 @@ impl Call<'_> {
     async fn run(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
         match endpoint {
             Endpoint::Status => self.status(),
+            Endpoint::Bucket => self.bucket().await,
             Endpoint::OpenApi => {
                 self.query.none()?;
                 Ok(Response { status: 200, body: OPENAPI.as_bytes().to_vec(), allow: None })

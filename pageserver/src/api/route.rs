@@ -7,6 +7,7 @@ use ironpage_daemon::http::Method;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Endpoint {
     Status,
+    Bucket,
     OpenApi,
     Tenants,
     CreateTenant,
@@ -44,6 +45,7 @@ const fn route(method: Method, path: &'static str, endpoint: Endpoint) -> Route 
 pub const ROUTES: &[Route] = &[
     route(Method::GET, "/openapi.json", Endpoint::OpenApi),
     route(Method::GET, "/v1/status", Endpoint::Status),
+    route(Method::GET, "/v1/bucket", Endpoint::Bucket),
     route(Method::GET, "/v1/tenants", Endpoint::Tenants),
     route(Method::POST, "/v1/tenants", Endpoint::CreateTenant),
     route(Method::GET, "/v1/tenants/{tenant}", Endpoint::Tenant),

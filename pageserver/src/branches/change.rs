@@ -68,8 +68,15 @@ impl Branches {
             let why = "members is a list of safekeepers' numbers, of 1 or more each".to_string();
             return Err(BranchError::BadRequest { why });
         }
+        // A launcher does not ask again for members that are registered, so a refusal has to come before that.
+        self.secure(&*self.branch(tenant, branch)?).await?;
         let changed = self
             .rewrite(tenant, branch, |branch| {
+                if branch.kind == BranchKind::Archive {
+                    return Err(BranchError::Conflict {
+                        why: format!("'{}' is an archive, which is never written again", branch.name),
+                    });
+                }
                 branch.safekeepers.extend_from_slice(members);
                 branch.safekeepers.sort_unstable();
                 branch.safekeepers.dedup();
@@ -85,7 +92,13 @@ impl Branches {
         if let Ok(timeline) = self.timeline(&branch) {
             timeline.wake_receiver();
         }
+        self.secure(&branch).await?;
+        self.mirrors().wait_for_base(&branch).await;
         Ok(branch)
+    }
+
+    async fn secure(&self, branch: &BranchRecord) -> Result<(), BranchError> {
+        self.mirrors().secure(self, branch.tenant).await.map_err(|why| BranchError::NotCopied { name: branch.name.clone(), why })
     }
 
     /// Replaces the record of an active branch.

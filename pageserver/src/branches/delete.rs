@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// How long a request waits for the removal, which then goes on in the background.
 const REMOVAL_WAIT: Duration = Duration::from_secs(5);
+/// How long the deletion of a branch without WAL waits for a quorum of safekeepers.
+const QUORUM_WAIT: Duration = Duration::from_secs(2);
 /// How often a removal looks whether other branches still need what it removes.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
@@ -98,7 +100,7 @@ fn gone(state: &State, branch: &BranchRecord) -> Vec<Record> {
 }
 
 /// Whether a branch that is not deleted descends from `branch`, through deleted ones only, and all of these fulfil `counts`.
-fn has_heir(state: &State, branch: &BranchRecord, counts: impl Fn(&BranchRecord) -> bool) -> bool {
+pub(super) fn has_heir(state: &State, branch: &BranchRecord, counts: impl Fn(&BranchRecord) -> bool) -> bool {
     let mut deleted = vec![branch.timeline];
     while let Some(timeline) = deleted.pop() {
         for reader in state.readers(branch.tenant, timeline).filter(|reader| counts(reader)) {
@@ -226,10 +228,7 @@ impl Branches {
         self.shared.removed.notify_all();
         fault::point("branch-delete-removed");
         self.wait_until(|state| !self.is_wal_needed(state, branch)).await;
-        // Safekeepers never hear of snapshots.
-        if branch.kind != BranchKind::Snapshot {
-            safekeepers::forget(branch, &self.shared.safekeepers, &self.shared.forgettings).await;
-        }
+        self.forget_wal(branch).await;
         fault::point("branch-delete-forgotten");
         until_done(&what, async || self.shared.journal.change(|state| Ok((gone(state, branch), ()))).await.map(drop)).await;
         fault::point("branch-delete-gone");
@@ -249,18 +248,38 @@ impl Branches {
             until_done(&format!("the last clean stop of branch '{}' ({})", branch.name, branch.timeline), kept).await;
             // With this cutoff, the files have everything that others read.
             self.wait_until(|state| store.retained().cutoff == Lsn::MAX && !self.is_wal_needed(state, branch)).await;
-            safekeepers::forget(branch, &self.shared.safekeepers, &self.shared.forgettings).await;
+            self.forget_wal(branch).await;
             std::future::pending::<()>().await;
         };
         race(self.wait_until(|_| store.readers() == 0), remove_the_rest).await;
     }
 
+    /// Deletes a branch's WAL at the safekeepers, once a recovery from the bucket would not need it or the branch's record.
+    async fn forget_wal(&self, branch: &BranchRecord) {
+        // Safekeepers never hear of snapshots.
+        if branch.kind == BranchKind::Snapshot {
+            return;
+        }
+        race(self.wait_until(|state| !has_heir(state, branch, |_| true)), self.mirrors().wait_until_confirmed(branch.tenant))
+            .await;
+        let owned = self.mirrors().wait_until_owned(self, branch.tenant);
+        if branch.ancestor.is_none() || !branch.safekeepers.is_empty() {
+            owned.await;
+        } else if timeout(QUORUM_WAIT, owned).await.is_err() {
+            // At most an interrupted first start has left something, unless another pageserver has the tenant now.
+            return;
+        }
+        safekeepers::forget(branch, &self.shared.safekeepers, &self.shared.forgettings).await;
+    }
+
     /// The first start of an endpoint on a branch reads the WAL before the branch's start from its ancestors (docs/decisions/0009).
     fn is_wal_needed(&self, state: &State, branch: &BranchRecord) -> bool {
-        has_heir(state, branch, |heir| {
-            let timeline = self.shared.timelines.get(heir.tenant, heir.timeline);
-            heir.safekeepers.is_empty() || timeline.is_some_and(|timeline| timeline.store().last_record_lsn() == heir.start_lsn)
-        })
+        branch.kind != BranchKind::Archive
+            && has_heir(state, branch, |heir| {
+                let timeline = self.shared.timelines.get(heir.tenant, heir.timeline);
+                heir.safekeepers.is_empty()
+                    || timeline.is_some_and(|timeline| timeline.store().last_record_lsn() == heir.start_lsn)
+            })
     }
 
     async fn forget_tenant_at_last(&self, id: TenantId) {

@@ -4,6 +4,7 @@ use super::delete::Going;
 use super::history::to_postgres_us;
 use super::lease::length_of;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, Invalid, MetadataError, Replacement, TenantRecord};
+use crate::recovery::RecoveryError;
 use crate::store::StoreError;
 use crate::timeline::{HeadError, TimelineError, utc};
 use ironpage_layout::Lsn;
@@ -33,6 +34,12 @@ pub enum BranchError {
     Metadata(#[from] MetadataError),
     #[error(transparent)]
     Timeline(#[from] TimelineError),
+    #[error(transparent)]
+    Recovery(#[from] Box<RecoveryError>),
+    #[error("branch '{name}' cannot be written yet, because the safekeepers do not have its metadata: {why}")]
+    NotCopied { name: String, why: String },
+    #[error("this pageserver was started without --bucket")]
+    NoBucket,
     #[error("there is no tenant '{name}'")]
     NoTenant { name: String },
     #[error("there is no branch '{name}' in tenant '{tenant}'")]
@@ -108,13 +115,18 @@ impl BranchError {
                 _ => Refusal::Conflict,
             },
             BranchError::Metadata(MetadataError::InDoubt { .. } | MetadataError::Refused { .. }) => Refusal::Unavailable,
-            BranchError::Metadata(_) | BranchError::Missing { .. } | BranchError::OtherMark { .. } => Refusal::Internal,
+            BranchError::Metadata(_) | BranchError::Recovery(_) | BranchError::Missing { .. } | BranchError::OtherMark { .. } => {
+                Refusal::Internal
+            }
             BranchError::Timeline(error) => match error {
                 TimelineError::NotFound { .. } => Refusal::NotFound,
                 TimelineError::Exists { .. } => Refusal::Exists,
                 TimelineError::OutOfRange { .. } | TimelineError::Store(StoreError::Collected { .. }) => Refusal::OutOfRange,
                 TimelineError::HasChildren { .. } => Refusal::HasChildren,
-                TimelineError::Unavailable { .. } | TimelineError::Busy { .. } | TimelineError::Wait(_) => Refusal::Unavailable,
+                TimelineError::Unavailable { .. }
+                | TimelineError::WalGone { .. }
+                | TimelineError::Busy { .. }
+                | TimelineError::Wait(_) => Refusal::Unavailable,
                 TimelineError::Head(HeadError::Ancestor(_)) | TimelineError::Store(StoreError::Delayed { .. }) => {
                     Refusal::Unavailable
                 }
@@ -126,7 +138,7 @@ impl BranchError {
                 }
                 _ => Refusal::Internal,
             },
-            BranchError::NoTenant { .. } | BranchError::NoBranch { .. } => Refusal::NotFound,
+            BranchError::NoBucket | BranchError::NoTenant { .. } | BranchError::NoBranch { .. } => Refusal::NotFound,
             BranchError::Exists { .. } => Refusal::Exists,
             BranchError::HasChildren { .. } | BranchError::HasBranches { .. } => Refusal::HasChildren,
             BranchError::NoCommit { .. }
@@ -136,7 +148,7 @@ impl BranchError {
             | BranchError::NotBegun { .. } => Refusal::OutOfRange,
             BranchError::BadRequest { .. } => Refusal::BadRequest,
             BranchError::NotActive { state: BranchState::Deleting, .. } | BranchError::Conflict { .. } => Refusal::Conflict,
-            BranchError::NotActive { .. } => Refusal::Unavailable,
+            BranchError::NotActive { .. } | BranchError::NotCopied { .. } => Refusal::Unavailable,
         }
     }
 }

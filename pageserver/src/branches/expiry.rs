@@ -1,8 +1,9 @@
-//! Deletes branches whose date has come, and snapshots whose lease has ended.
+//! Deletes branches whose date has come, snapshots whose lease has ended, and archives that no branch continues.
 //!
 //! The machine's time of day may be wrong for a while. So a branch is deleted at its date only if the monotonic clock agrees.
 //! Otherwise the time of day must have been past the date for an hour without interruption (docs/decisions/0019).
 
+use super::delete::has_heir;
 use super::replace::Children;
 use super::{Branches, now_us};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, State};
@@ -82,7 +83,10 @@ impl Dates {
 
 impl Branches {
     fn is_over(&self, branch: &BranchRecord) -> bool {
-        self.shared.leases.is_over(branch) || self.shared.dates.verdict(branch) == Verdict::Over
+        let is_archive = (branch.kind, branch.state) == (BranchKind::Archive, BranchState::Active);
+        is_archive && !has_heir(&self.state(), branch, |_| true)
+            || self.shared.leases.is_over(branch)
+            || self.shared.dates.verdict(branch) == Verdict::Over
     }
 
     /// Runs for ever and deletes expired branches, without waiting until their files are gone. A branch with children stays until

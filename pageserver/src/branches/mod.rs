@@ -32,10 +32,13 @@ pub use error::{BranchError, Refusal};
 pub use history::{to_postgres_us, to_unix_us};
 pub use import::{Admission, Ending, ImportRequest};
 pub use replace::{Children, Restored};
+pub(crate) use retention::micros;
 
 use crate::clean_stops::CleanStops;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Journal, MetadataError, Record, State, TenantRecord};
+use crate::mirror::Mirrors;
 use crate::receiver;
+use crate::recovery::recover;
 use crate::store::MANIFEST_NAME;
 use crate::timeline::{Keepers, Known, Timeline, Timelines, TimelinesConfig};
 use crate::worker::Worker;
@@ -44,8 +47,8 @@ use ironpage_daemon::cli::Address;
 use ironpage_daemon::troubles::Troubles;
 use ironpage_daemon::warn;
 use ironpage_io::futures::race;
-use ironpage_io::sync::Notify;
 use ironpage_io::sync::Permits;
+use ironpage_io::sync::{Notified, Notify};
 use ironpage_io::time::wall_clock;
 use ironpage_layout::{TenantId, TimelineId};
 use lease::Leases;
@@ -71,6 +74,7 @@ struct Shared {
     /// Whether some history stays only because the time of day is in doubt.
     waits_for_clock: Cell<bool>,
     timelines: Timelines,
+    mirrors: Mirrors,
     safekeepers: Vec<Address>,
     dir: PathBuf,
     /// Branches whose removal is under way.
@@ -93,10 +97,12 @@ const FILE_REMOVALS_MAX: usize = 16;
 const FORGETTINGS_MAX: usize = 64;
 
 impl Branches {
-    /// Opens the metadata and the timelines it names. Nothing is ingested before [`Branches::start`].
+    /// Opens the metadata and the timelines it names. An empty directory is first filled from the bucket.
+    /// Nothing is ingested before [`Branches::start`].
     pub async fn open(config: TimelinesConfig, worker: Worker, safekeepers: Vec<Address>) -> Result<Branches, BranchError> {
         let dir = config.dir.clone();
         ironpage_io::fs::create_durable_dir(&dir).await.map_err(MetadataError::from)?;
+        Box::pin(recover(&config, &worker, &safekeepers)).await.map_err(Box::new)?;
         let troubles = config.store.troubles.clone();
         let journal = Journal::open(&dir, troubles.clone()).await?;
         let state = journal.state();
@@ -119,6 +125,7 @@ impl Branches {
             dates: Dates::default(),
             squeezed_us: Cell::new(None),
             waits_for_clock: Cell::new(false),
+            mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &safekeepers),
             timelines,
             safekeepers,
             dir,
@@ -179,6 +186,7 @@ impl Branches {
         for timeline in self.shared.timelines.all() {
             self.start_receiver(timeline);
         }
+        drop(ironpage_io::spawn(Mirrors::run(self.clone())));
         self.remove_deleting();
         self.shared.leases.begin(&self.state());
         let branches = self.clone();
@@ -191,8 +199,8 @@ impl Branches {
     fn start_receiver(&self, timeline: Rc<Timeline>) {
         let state = self.state();
         let record = state.branch(timeline.tenant(), timeline.id());
-        // A snapshot never gets new WAL.
-        if record.is_some_and(|record| record.kind == BranchKind::Snapshot) {
+        // Snapshots and archives never get new WAL.
+        if record.is_some_and(|record| matches!(record.kind, BranchKind::Snapshot | BranchKind::Archive)) {
             return;
         }
         // A branch is registered here before its first endpoint writes to it (docs/decisions/0009). Until then no safekeeper has
@@ -209,6 +217,15 @@ impl Branches {
 
     pub fn timelines(&self) -> &Timelines {
         &self.shared.timelines
+    }
+
+    pub fn mirrors(&self) -> &Mirrors {
+        &self.shared.mirrors
+    }
+
+    /// Ready once tenants or branches have changed after this call.
+    pub fn changed(&self) -> Notified {
+        self.shared.journal.changed()
     }
 
     pub fn clean_stops(&self) -> CleanStops {
@@ -252,7 +269,7 @@ impl Branches {
 
     fn keepers(&self, branch: &BranchRecord) -> Keepers<'_> {
         Keepers {
-            addresses: &self.shared.safekeepers,
+            addresses: if branch.kind == BranchKind::Archive { &[] } else { &self.shared.safekeepers },
             have_branch: !branch.safekeepers.is_empty(),
             follow: branch.kind == BranchKind::Follow,
         }
@@ -282,12 +299,12 @@ fn shown(text: &str) -> String {
 }
 
 /// Microseconds since 1970 UTC.
-fn now_us() -> i64 {
+pub(crate) fn now_us() -> i64 {
     wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
 /// The executor's generator is good enough, because ids are not secret. The kernel seeds it at every start.
-fn random_id() -> [u8; 16] {
+pub(crate) fn random_id() -> [u8; 16] {
     let (high, low) = (ironpage_io::random(), ironpage_io::random());
     (u128::from(high) << 64 | u128::from(low)).to_be_bytes()
 }

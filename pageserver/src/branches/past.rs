@@ -9,7 +9,7 @@
 
 use super::history::{to_postgres_us, to_unix_us};
 use super::{BranchError, Branches, now_us};
-use crate::metadata::{BranchRecord, BranchState, Former, MAX_FORMERS, Replacement, State};
+use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Replacement, State};
 use crate::timeline::{Timeline, TimelineError, utc};
 use ironpage_layout::{Lsn, TimelineId};
 use std::rc::Rc;
@@ -72,7 +72,7 @@ impl Branches {
         let TimelineError::OutOfRange { timeline, wanted, range } = error else { return error.into() };
         let state = self.state();
         let backup = branch.formers.last().and_then(|former| state.branch(branch.tenant, former.timeline));
-        let mut hint = match backup.filter(|backup| backup.state == BranchState::Active) {
+        let mut hint = match backup.filter(|backup| backup.state == BranchState::Active && backup.kind != BranchKind::Archive) {
             Some(backup) if wanted.parse::<Lsn>().is_ok() => {
                 format!(". LSNs are those of the branch since its last restore; its state before that is in '{}'", backup.name)
             }

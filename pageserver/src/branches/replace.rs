@@ -113,6 +113,7 @@ fn only_ordinary(branch: &BranchRecord, what: &str) -> Result<(), BranchError> {
         (BranchState::Active, BranchKind::Branch | BranchKind::Backup) => return Ok(()),
         (BranchState::Active, BranchKind::Snapshot) => "belongs to a read-only endpoint",
         (BranchState::Active, BranchKind::Follow) => "follows a server",
+        (BranchState::Active, BranchKind::Archive) => "is an archive",
         _ => return Err(BranchError::not_active(branch)),
     };
     Err(BranchError::Conflict {

@@ -1,15 +1,14 @@
 //! Asks the safekeepers to delete the WAL of branches.
 
 use crate::metadata::{BranchKind, BranchRecord};
+use crate::receiver::administer;
 use ironpage_daemon::cli::Address;
-use ironpage_daemon::frames::{FrameError, connect};
+use ironpage_daemon::frames::FrameError;
 use ironpage_daemon::warn;
 use ironpage_io::backoff::Backoff;
 use ironpage_io::sync::Permits;
-use ironpage_io::time::timeout;
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{TimelineDelete, TimelineDeleted};
-use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{NodeId, Term};
 use std::time::Duration;
 
@@ -64,22 +63,11 @@ pub async fn forget(branch: &BranchRecord, safekeepers: &[Address], permits: &Pe
 
 /// Asks one safekeeper, and returns its number.
 async fn forget_at(branch: &BranchRecord, address: &Address) -> Result<NodeId, FrameError> {
-    let hello = Hello {
-        role: Role::Admin,
-        tenant: branch.tenant,
-        timeline: branch.timeline,
-        system_id: branch.system_id,
-        postgres_version: 0,
-        token: Vec::new(),
-    };
-    let exchange = async {
-        let (mut reader, writer, node) = connect(address, &hello).await?;
-        let delete = TimelineDelete { tenant: branch.tenant.0, timeline: branch.timeline.0 };
+    let delete = TimelineDelete { tenant: branch.tenant.0, timeline: branch.timeline.0 };
+    let exchange = administer(address, branch.tenant, ANSWER_MAX, async |reader, writer| {
         writer.send(Kind::TimelineDelete, 1, Term(0), |out| delete.encode(out)).await?;
-        let reply = TimelineDeleted::decode(reader.expect(&[Kind::TimelineDeleted], "TimelineDeleted").await?.payload).map(drop);
-        reply.map_err(|error| reader.malformed(error))?;
-        Ok(node)
-    };
-    let late = || FrameError::Timeout { peer: address.text.clone(), what: "TimelineDelete", seconds: ANSWER_MAX.as_secs() };
-    timeout(ANSWER_MAX, exchange).await.unwrap_or_else(|_| Err(late()))
+        let reply = TimelineDeleted::decode(reader.expect(&[Kind::TimelineDeleted], "TimelineDeleted").await?.payload);
+        reply.map_err(|error| reader.malformed(error))
+    });
+    Ok(exchange.await?.0)
 }

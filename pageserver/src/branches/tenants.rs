@@ -1,7 +1,7 @@
 //! Tenants.
 
-use super::{BranchError, Branches, find_tenant, now_us, random_id};
-use crate::metadata::{Record, State, TenantRecord, TenantState};
+use super::{BranchError, Branches, find_tenant, micros, now_us, random_id};
+use crate::metadata::{BranchKind, BranchRecord, Record, State, TenantRecord, TenantState};
 use ironpage_daemon::info;
 use ironpage_layout::TenantId;
 
@@ -41,8 +41,15 @@ impl Branches {
     /// Sets how long the past of a tenant's branches stays readable. A longer window does not bring back what is gone.
     pub async fn set_history(&self, tenant: &str, seconds: u32) -> Result<TenantRecord, BranchError> {
         let make = |state: &State| {
-            let tenant = TenantRecord { history_seconds: Some(seconds), ..(*find_tenant(state, tenant)?).clone() };
-            Ok::<_, BranchError>((vec![Record::Tenant(tenant.clone())], tenant))
+            let old = find_tenant(state, tenant)?;
+            let tenant = TenantRecord { history_seconds: Some(seconds), ..(*old).clone() };
+            // An archive expires when its end leaves the window.
+            let longer_us = micros(tenant.history()) - micros(old.history());
+            let archives = state.branches_of(old.id).filter(|branch| branch.kind == BranchKind::Archive).map(|archive| {
+                let expires_at_us = archive.expires_at_us.map(|at_us| at_us.saturating_add(longer_us));
+                Record::Branch(BranchRecord { expires_at_us, ..(**archive).clone() })
+            });
+            Ok::<_, BranchError>((archives.chain([Record::Tenant(tenant.clone())]).collect(), tenant))
         };
         let (_, tenant) = self.shared.journal.change(make).await?;
         info!("tenant '{}' keeps {seconds} s of history", tenant.name);

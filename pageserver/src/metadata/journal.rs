@@ -11,7 +11,7 @@ use ironpage_daemon::{error, info, warn};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::fs::{self, File, Options};
 use ironpage_io::sched::Class;
-use ironpage_io::sync::Notify;
+use ironpage_io::sync::{Notified, Notify};
 use ironpage_io::{IoBuf, IoError};
 use ironpage_layout::metadata::{Batches, FileHead, JOURNAL_FILE, encode_batch, encode_journal};
 use std::cell::{Cell, Ref, RefCell};
@@ -43,6 +43,7 @@ pub struct Journal {
     failure: RefCell<Option<Failure>>,
     /// Notified when `failure` is set.
     failed: Notify,
+    changed: Notify,
     troubles: Troubles,
     busy: Cell<bool>,
     freed: Notify,
@@ -120,6 +121,7 @@ impl Journal {
             rewrite_at: Cell::new(rewrite_bytes_min.max(end * REWRITE_FACTOR)),
             failure: RefCell::new(None),
             failed: Notify::new(),
+            changed: Notify::new(),
             troubles,
             busy: Cell::new(false),
             freed: Notify::new(),
@@ -135,6 +137,11 @@ impl Journal {
     /// The present state.
     pub fn state(&self) -> Rc<State> {
         Ref::clone(&self.state.borrow()).clone()
+    }
+
+    /// Ready once the state has changed after this call.
+    pub fn changed(&self) -> Notified {
+        self.changed.notified()
     }
 
     /// Bytes of the file.
@@ -229,6 +236,7 @@ impl Journal {
         self.unless_cut_off(self.append_or_rewrite(&bytes, &next)).await?;
         fault::point("metadata-written");
         *self.state.borrow_mut() = next.clone();
+        self.changed.notify_all();
         self.is_well();
         // Otherwise it would take thousands of changes to reach the fault point.
         if self.end.get() > self.rewrite_at.get() || fault::is_wanted("metadata-rewritten") {

@@ -68,10 +68,15 @@ impl State {
         self.children(tenant, timeline).filter(move |child| child.ancestor == Some(timeline))
     }
 
-    /// Records that lead to this state: tenants before branches, and ancestors before the branches that read them.
+    /// Records that lead to this state: each tenant before its branches, and ancestors before the branches that read them.
     pub fn records(&self) -> Vec<Record> {
-        let mut records: Vec<Record> = self.tenants().map(|tenant| Record::Tenant((**tenant).clone())).collect();
-        let mut pending: Vec<&Rc<BranchRecord>> = self.branches().filter(|branch| branch.ancestor.is_none()).collect();
+        self.tenants.keys().flat_map(|tenant| self.records_of(*tenant)).collect()
+    }
+
+    /// The same for one tenant. Empty if there is no such tenant.
+    pub fn records_of(&self, tenant: TenantId) -> Vec<Record> {
+        let mut records: Vec<Record> = self.tenant(tenant).map(|tenant| Record::Tenant((**tenant).clone())).into_iter().collect();
+        let mut pending: Vec<&Rc<BranchRecord>> = self.branches_of(tenant).filter(|branch| branch.ancestor.is_none()).collect();
         while let Some(branch) = pending.pop() {
             records.push(Record::Branch((**branch).clone()));
             pending.extend(self.readers(branch.tenant, branch.timeline));

@@ -1,3 +1,237 @@
+//! Keeps a copy of every tenant in the bucket. `ironpage_bucket` has the rules, and this module carries them out.
+//!
+//! Each `tenant` has a mirror with a few tasks. `generation` claims the tenant at the safekeepers' `registers`, and gives them its
+//! metadata. `publish` uploads layers, manifests and inventories, and `wal` the WAL. `audit` finds out what the bucket really has,
+//! `deletion` removes what nobody needs there, and `trim` does so at the safekeepers. One `heartbeat` for all tenants checks that
+//! the cluster still owns the bucket. docs/bucket-design.md explains the whole.
+
+pub(crate) mod attachment;
+mod audit;
 mod config;
+pub(crate) mod contents;
+mod deletion;
+mod error;
+mod generation;
+mod heartbeat;
+mod problems;
+mod publish;
+pub(crate) mod registers;
+mod status;
+mod tenant;
+mod trim;
+mod verified_wal;
+mod wal;
 
 pub use config::BucketConfig;
+pub use error::MirrorError;
+
+use crate::branches::Branches;
+use crate::metadata::BranchRecord;
+use crate::timeline::Timeline;
+use heartbeat::Ownership;
+use ironpage_daemon::cli::Address;
+use ironpage_daemon::warn;
+use ironpage_io::futures::try_join_all;
+use ironpage_io::spawn;
+use ironpage_io::sync::{Notify, Permits};
+use ironpage_io::time::{sleep, timeout};
+use ironpage_layout::TenantId;
+use ironpage_layout::bucket::Item;
+use ironpage_layout::layer::LayerRecord;
+use problems::Problems;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+use tenant::Mirror;
+
+/// Number of whole layers that all tenants together have in memory, and the same for WAL segments and for pieces of them.
+const TRANSFERS_MAX: usize = 4;
+const PIECES_MAX: usize = 16;
+/// Number of tenants that ask the safekeepers' registers, or list their objects, at the same time.
+const QUESTIONS_MAX: usize = 32;
+/// Number of small requests that one task has under way.
+const REQUESTS_MAX: usize = 8;
+/// How long a branch's first start waits for the safekeepers to take the metadata, and for the upload of imported data.
+const METADATA_WAIT: Duration = Duration::from_secs(6);
+const BASE_WAIT: Duration = Duration::from_secs(3);
+/// How long a stop waits for the last uploads.
+const DRAIN_WAIT: Duration = Duration::from_secs(10);
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The mirrors of all tenants. Without a bucket there are none, and nobody has to wait for them.
+pub struct Mirrors {
+    shared: Option<Rc<Shared>>,
+    tenants: RefCell<BTreeMap<TenantId, Rc<Mirror>>>,
+}
+
+/// What all mirrors share.
+struct Shared {
+    config: BucketConfig,
+    dir: PathBuf,
+    safekeepers: Vec<Address>,
+    ownership: Ownership,
+    problems: Problems,
+    layers: Permits,
+    segments: Permits,
+    pieces: Permits,
+    questions: Permits,
+    listings: Permits,
+    repairs: Permits,
+    /// Number of objects that the store had acknowledged, and then lost or damaged.
+    lost: Cell<u64>,
+    is_stopping: Cell<bool>,
+    /// Notified when a tenant has got its generation.
+    claimed: Notify,
+}
+
+impl Mirrors {
+    pub fn new(config: Option<BucketConfig>, dir: &Path, safekeepers: &[Address]) -> Mirrors {
+        let shared = config.map(|config| Shared {
+            config,
+            dir: dir.into(),
+            safekeepers: safekeepers.into(),
+            ownership: Ownership::default(),
+            problems: Problems::of("the bucket".into()),
+            layers: Permits::new(TRANSFERS_MAX),
+            segments: Permits::new(TRANSFERS_MAX),
+            pieces: Permits::new(PIECES_MAX),
+            questions: Permits::new(QUESTIONS_MAX),
+            listings: Permits::new(QUESTIONS_MAX),
+            repairs: Permits::new(QUESTIONS_MAX),
+            lost: Cell::new(0),
+            is_stopping: Cell::new(false),
+            claimed: Notify::new(),
+        });
+        Mirrors { shared: shared.map(Rc::new), tenants: RefCell::default() }
+    }
+
+    /// Gives each tenant its mirror, for ever. A deleted tenant keeps it until the bucket has none of its data.
+    pub async fn run(branches: Branches) {
+        let mirrors = branches.mirrors();
+        let Some(shared) = &mirrors.shared else { return };
+        drop(spawn(shared.clone().beat(branches.clone())));
+        let start = |tenant| {
+            mirrors.tenants.borrow_mut().entry(tenant).or_insert_with(|| Mirror::start(shared.clone(), branches.clone(), tenant));
+        };
+        branches.state().tenants().for_each(|tenant| start(tenant.id));
+        match attachment::unpurged(&shared.dir).await {
+            Ok(tenants) => tenants.into_iter().for_each(start),
+            Err(error) => warn!("deleted tenants may stay in the bucket until the next start: {error}"),
+        }
+        loop {
+            let changed = branches.changed();
+            branches.state().tenants().for_each(|tenant| start(tenant.id));
+            let _ = timeout(PERIOD, changed).await;
+        }
+    }
+
+    /// Whether the local file of a layer may go.
+    pub fn is_confirmed(&self, timeline: &Timeline, layer: &LayerRecord) -> bool {
+        self.get(timeline.tenant()).is_some_and(|mirror| {
+            mirror.may_write().is_ok() && mirror.ledger.borrow().is_confirmed(Item::layer(timeline.id(), layer))
+        })
+    }
+
+    /// Why the tenant's uploads fail or lag, so that its data piles up on the disks. `None` if they keep up.
+    pub fn holdup(&self, tenant: TenantId) -> Option<String> {
+        let mirror = self.get(tenant)?;
+        mirror.shared.problems.lasting().into_iter().chain(mirror.problems.lasting()).next().or_else(|| mirror.lateness())
+    }
+
+    /// Waits until the tenant's present branches would survive the loss of this disk. The error says why that takes too long.
+    pub async fn secure(&self, branches: &Branches, tenant: TenantId) -> Result<(), String> {
+        let Some(mirror) = self.wait_for_mirror(tenant).await else { return Ok(()) };
+        let copied = timeout(METADATA_WAIT, mirror.wait_until_copied(branches)).await;
+        copied.map_err(|_| mirror.problems.lasting().pop().unwrap_or_else(|| "they take too long".into()))
+    }
+
+    /// Gives the data of a new root a moment to reach the bucket. A slow or failing bucket is no reason to refuse commits.
+    pub async fn wait_for_base(&self, branch: &BranchRecord) {
+        if let Some(mirror) = self.get(branch.tenant).filter(|_| branch.ancestor.is_none()) {
+            let is_there =
+                || mirror.ledger.borrow().complete().is_some_and(|facts| facts.timelines.contains_key(&branch.timeline));
+            let _ = timeout(BASE_WAIT, mirror.wait_until(|| is_there() || mirror.is_failing())).await;
+        }
+    }
+
+    /// Waits until a confirmed inventory shows the tenant as it is now, or later.
+    pub async fn wait_until_confirmed(&self, tenant: TenantId) {
+        if let Some(mirror) = self.wait_for_mirror(tenant).await {
+            let before = mirror.sequence.get();
+            mirror.wants_inventory.set(true);
+            mirror.wake.notify_all();
+            mirror.wait_until(|| mirror.ledger.borrow().confirmed().is_some_and(|facts| facts.sequence > before)).await;
+        }
+    }
+
+    /// Waits until the safekeepers have the present metadata, and have confirmed the generation after that.
+    pub async fn wait_until_owned(&self, branches: &Branches, tenant: TenantId) {
+        if let Some(mirror) = self.wait_for_mirror(tenant).await {
+            mirror.wait_until_copied(branches).await;
+            while mirror.confirm_generation().await.is_err() {
+                sleep(PERIOD).await;
+            }
+        }
+    }
+
+    /// Uploads the last WAL and metadata before a stop, unless the bucket fails.
+    pub async fn drain(&self, branches: &Branches) {
+        let Some(shared) = &self.shared else { return };
+        shared.is_stopping.set(true);
+        let drain = async |mirror: Rc<Mirror>| {
+            mirror.drain(branches).await;
+            Ok::<_, MirrorError>(())
+        };
+        let drained = async {
+            in_parallel(self.all(), QUESTIONS_MAX, drain).await?;
+            shared.last_heartbeat(branches).await
+        };
+        if timeout(DRAIN_WAIT, drained).await.is_err() {
+            warn!("the bucket may lack the last commits until the next start; the safekeepers have them");
+        }
+    }
+
+    pub fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.shared
+            .iter()
+            .flat_map(|shared| shared.config.bucket.counters().into_iter().chain([("bucket_lost_objects", shared.lost.get())]))
+    }
+
+    fn get(&self, tenant: TenantId) -> Option<Rc<Mirror>> {
+        self.tenants.borrow().get(&tenant).cloned()
+    }
+
+    fn all(&self) -> Vec<Rc<Mirror>> {
+        self.tenants.borrow().values().cloned().collect()
+    }
+
+    /// `None` without a bucket.
+    async fn wait_for_mirror(&self, tenant: TenantId) -> Option<Rc<Mirror>> {
+        while self.get(tenant).is_none() {
+            let _ = timeout(PERIOD, self.shared.as_ref()?.claimed.notified()).await;
+        }
+        self.get(tenant)
+    }
+}
+
+/// Does `work` for all items, for at most `at_once` at a time, up to the first error.
+pub(crate) async fn in_parallel<T, E>(
+    items: impl IntoIterator<Item = T>,
+    at_once: usize,
+    work: impl AsyncFn(T) -> Result<(), E>,
+) -> Result<(), E> {
+    let items = RefCell::new(items.into_iter().fuse());
+    let next = || items.borrow_mut().next();
+    let worker = async |first| {
+        let mut item = Some(first);
+        while let Some(some) = item {
+            work(some).await?;
+            item = next();
+        }
+        Ok(())
+    };
+    let firsts: Vec<T> = std::iter::from_fn(next).take(at_once).collect();
+    try_join_all(firsts.into_iter().map(&worker)).await.map(drop)
+}

@@ -6,12 +6,15 @@
 //! No safekeeper knows a branch before the branch's first endpoint starts. That is not a failure. The receiver then asks less and
 //! less often, but asks at once when it is told that the branch was created at the safekeepers.
 
-mod past;
+mod admin;
+mod archived;
 mod position;
 mod source;
+mod wal_source;
 
-pub use past::PastWal;
+pub use admin::administer;
 pub use position::{Position, acknowledged_at_most, positions};
+pub use wal_source::WalSource;
 
 use crate::timeline::{IngestStop, Timeline};
 use ironpage_daemon::cli::Address;
@@ -166,12 +169,14 @@ impl Receiver {
                 First::Right(None) => continue,
                 First::Left(Err(_)) => return Ok(Left::Failed(format!("{} is silent", source.address))),
                 First::Left(Ok(Event::Ended(why))) => return Ok(Left::Failed(why)),
+                First::Left(Ok(Event::Trimmed(why))) => return self.follow_archive(why).await,
                 First::Left(Ok(event)) => event,
             };
             *failures = 0;
             match event {
                 Event::Wal { begin, bytes, commit_lsn, term } => {
                     self.timeline.learn_term(term);
+                    self.timeline.hear(source.index, commit_lsn);
                     known_commit = known_commit.max(commit_lsn);
                     let before = self.stream.record_end();
                     if let Err(error) = self.take(begin, &bytes).await {
@@ -189,9 +194,10 @@ impl Receiver {
                 }
                 Event::Idle { commit_lsn, term } => {
                     self.timeline.learn_term(term);
+                    self.timeline.hear(source.index, commit_lsn);
                     known_commit = known_commit.max(commit_lsn);
                 }
-                Event::Ended(why) => return Ok(Left::Failed(why)),
+                Event::Trimmed(why) | Event::Ended(why) => return Ok(Left::Failed(why)),
             }
             let pause = if self.timeline.is_awaited() { STALL_MAX } else { probe.backoff.pause() };
             if moved_at.elapsed() > pause && self.safekeepers.len() > 1 {
@@ -199,6 +205,24 @@ impl Receiver {
                 self.start_probe(&mut probe, known_commit);
             }
         }
+    }
+
+    /// Ingests WAL from the bucket, because a safekeeper has deleted it. This happens only if the pageserver's files are older than
+    /// the ones that it had uploaded.
+    async fn follow_archive(&mut self, why: String) -> Result<Left, IngestStop> {
+        let timeline = self.timeline.clone();
+        let mut wal = WalSource::new(&timeline, &[], Lsn::MAX);
+        while let Ok(bytes) = wal.read(self.stream.position()).await {
+            match self.take(self.stream.position(), &bytes).await {
+                Err(error) if error.is_of_the_stream() => {
+                    wal.distrust(error.to_string());
+                    self.stream.rewind();
+                }
+                taken => taken?,
+            }
+        }
+        self.stream.rewind();
+        Ok(Left::Failed(why))
     }
 
     /// Feeds the new part of a chunk to the stream, and ingests the records that are now complete. After an error that may pass,

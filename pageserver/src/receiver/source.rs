@@ -4,9 +4,9 @@ use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{FrameError, FrameReader, FrameWriter, connect};
 use ironpage_io::JoinHandle;
 use ironpage_io::sync::{Receiver, Sender, channel};
-use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::hello::Hello;
 use ironpage_layout::wire::walstream::{WalData, WalKeepalive, WalStart};
+use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, Term};
 
 /// Number of frames that are read ahead of ingest. Each has up to 1 MiB of WAL (MAX_WAL_CHUNK).
@@ -25,6 +25,8 @@ pub enum Event {
         commit_lsn: Lsn,
         term: Term,
     },
+    /// The safekeeper has deleted that WAL, and says so in these words.
+    Trimmed(String),
     /// The connection ended, for this reason.
     Ended(String),
 }
@@ -48,8 +50,10 @@ impl Source {
         let (sender, events) = channel(CHUNKS_AHEAD);
         let task = ironpage_io::spawn(async move {
             if let Err(error) = pump(reader, &writer, &sender).await {
+                let is_trimmed = matches!(&error, FrameError::Remote { error, .. } if error.code == ErrorCode::OutOfRange);
+                let event = if is_trimmed { Event::Trimmed } else { Event::Ended };
                 // If this fails, the receiver is gone, and does not need the event.
-                let _ = sender.send(Event::Ended(error.to_string())).await;
+                let _ = sender.send(event(error.to_string())).await;
             }
         });
         Ok(Source { index, address: address.clone(), events, peeked: None, task })
@@ -68,7 +72,7 @@ impl Source {
         let event = self.next().await;
         let lsn = match &event {
             Event::Wal { commit_lsn, .. } | Event::Idle { commit_lsn, .. } => Some(*commit_lsn),
-            Event::Ended(_) => None,
+            Event::Trimmed(_) | Event::Ended(_) => None,
         };
         self.peeked = Some(event);
         lsn

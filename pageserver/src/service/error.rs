@@ -80,7 +80,7 @@ impl From<TimelineError> for Failure {
             TimelineError::OutOfRange { .. } | TimelineError::Store(StoreError::Collected { .. }) => ErrorCode::OutOfRange,
             TimelineError::HasChildren { .. } => ErrorCode::Refused,
             TimelineError::Damaged { .. } => ErrorCode::Corrupt,
-            TimelineError::Unavailable { .. } => ErrorCode::Unavailable,
+            TimelineError::Unavailable { .. } | TimelineError::WalGone { .. } => ErrorCode::Unavailable,
             TimelineError::PostgresVersion { .. } => ErrorCode::Unsupported,
             TimelineError::StartLsn { .. } | TimelineError::Incomplete { .. } | TimelineError::Item { .. } => ErrorCode::Protocol,
             TimelineError::Import(_) => ErrorCode::Refused,

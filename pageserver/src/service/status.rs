@@ -34,6 +34,7 @@ impl Service {
         .into();
         counters.extend(ironpage_io::metrics::snapshot().counters());
         counters.extend(self.shared.branches.timelines().caches().counters().map(|(name, value)| (name.to_string(), value)));
+        counters.extend(self.shared.branches.mirrors().counters().map(|(name, value)| (name.to_string(), value)));
         let mut timelines = Vec::new();
         for timeline in self.shared.branches.timelines().all() {
             let (store, record) = (timeline.store(), timeline.record());

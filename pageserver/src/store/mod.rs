@@ -30,6 +30,7 @@ mod shared_limits;
 mod stamps;
 #[cfg(test)]
 mod tests;
+mod upload;
 
 pub use compaction::{Backlog, Fold, Progress};
 pub use config::StoreConfig;
@@ -39,6 +40,7 @@ pub use ironpage_layout::layer::manifest::{Ancestor, Inherited, Retained, Stamp,
 pub use pins::{Hold, Pin};
 pub use read::{Explanation, PageVersions, Read, Source};
 pub use shared_limits::SharedLimits;
+pub use upload::KeptFile;
 
 use crate::layers::{LayerCaches, LayerContext, LayerSet, Piece};
 use crate::memory::MemoryLayer;
@@ -183,6 +185,8 @@ struct State {
     flush_failures: u64,
     /// Files that nobody needs, and that are not removed yet.
     strays: Vec<PathBuf>,
+    /// Files that stay until they are uploaded.
+    kept: BTreeSet<PathBuf>,
     scratch: Vec<u8>,
 }
 
@@ -293,6 +297,7 @@ impl Store {
             delay: None,
             flush_failures: 0,
             strays: Vec::new(),
+            kept: BTreeSet::new(),
             scratch: Vec::new(),
         };
         let inner = Rc::new(Inner {

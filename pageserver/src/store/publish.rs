@@ -30,7 +30,7 @@ pub(super) struct Change {
 /// A layer set that was replaced, and the files that it was the last to have.
 pub(super) struct Replaced {
     set: Weak<LayerSet>,
-    files: Vec<LayerRecord>,
+    pub files: Vec<LayerRecord>,
 }
 
 /// Why a change was not published.
@@ -103,7 +103,7 @@ impl Store {
         Ok(())
     }
 
-    fn manifest(&self, layers: &LayerSet, change: &Change) -> Manifest {
+    pub(super) fn manifest(&self, layers: &LayerSet, change: &Change) -> Manifest {
         let (inner, state) = (&*self.inner, self.inner.state.borrow());
         let (disk_consistent_lsn, prev_record_lsn) = match change.flushed {
             Some(_) if planted("manifest-claims-too-much") => (state.last_record_lsn, state.prev_record_lsn),
@@ -136,7 +136,7 @@ impl Store {
                 inner.context().forget(&files);
                 state.strays.extend(files.iter().map(|layer| inner.context().path(layer)));
             }
-            std::mem::take(&mut state.strays)
+            state.strays.extract_if(.., |path| !state.kept.contains(path)).collect::<Vec<_>>()
         };
         for path in strays {
             if fs::remove_file(&path).await.is_err_and(|error| !error.is_not_found()) {

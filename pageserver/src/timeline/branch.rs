@@ -2,7 +2,7 @@
 
 use super::registry::{GOING_DOWN, Name, new_dir, remove_dir};
 use super::{Above, BranchPoint, Timeline, TimelineError, Timelines, read_head};
-use crate::receiver::PastWal;
+use crate::receiver::WalSource;
 use crate::store::{Ancestor, Store, TimelineRecord};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::{info, warn};
@@ -140,31 +140,40 @@ impl Timelines {
     ) -> Result<Rc<Timeline>, TimelineError> {
         let head = read_head(store, point.mark, point.mark_prev_record_lsn).await?;
         let timeline = Timeline::start(store.clone(), self.worker().clone(), Above::of_new_branch(ancestor), (Some(head), None))?;
-        let mut wal = PastWal::new(ancestor, safekeepers);
-        let mut stream = timeline.wal_stream();
-        while store.last_record_lsn() < point.lsn {
-            let at = stream.position();
-            let mut bytes = wal.read(at).await?;
-            bytes.truncate(usize::try_from(point.lsn.since(at)).unwrap_or(usize::MAX));
-            let taken = match stream.feed(at, &bytes) {
-                Ok(()) => timeline.ingest(&mut stream).await,
+        timeline.replay(&mut WalSource::new(ancestor, safekeepers, point.lsn)).await?;
+        store.flush().await?;
+        timeline.forget_head();
+        Ok(timeline)
+    }
+}
+
+impl Timeline {
+    /// Ingests all records of `wal` that the timeline lacks. Its receiver must not run.
+    pub async fn replay(&self, wal: &mut WalSource<'_>) -> Result<(), TimelineError> {
+        let mut stream = self.wal_stream();
+        while stream.position() < wal.until() {
+            let (at, before) = (stream.position(), stream.record_end());
+            let taken = match stream.feed(at, &wal.read(at).await?) {
+                Ok(()) => self.ingest(&mut stream).await,
                 Err(error) => Err(error.into()),
             };
+            if stream.record_end() > before {
+                wal.trust();
+            }
             match taken {
-                Ok(()) if stream.position() == point.lsn && store.last_record_lsn() != point.lsn => {
-                    return Err(ancestor.damaged(point.lsn, "no record ends there"));
-                }
-                Ok(()) => wal.trust(),
                 Err(error) if error.is_of_the_stream() => {
                     wal.distrust(error.to_string());
                     stream.rewind();
                 }
-                Err(error) => return Err(error.into()),
+                // Damage to the length of the last record shows only in this way.
+                Ok(()) if stream.position() == wal.until() && stream.record_end() < wal.until() => {
+                    wal.distrust(format!("no record ends at {}", wal.until()));
+                    stream.rewind();
+                }
+                taken => taken?,
             }
         }
-        store.flush().await?;
-        timeline.forget_head();
-        Ok(timeline)
+        Ok(())
     }
 }
 

@@ -6,7 +6,8 @@
 
 use super::history::AtTime;
 use super::{Timeline, TimelineError, Timelines, WaitError};
-use crate::receiver::{PastWal, Position, acknowledged_at_most, positions};
+use crate::metadata::BranchRecord;
+use crate::receiver::{Position, WalSource, acknowledged_at_most, positions};
 use crate::store::Pin;
 use ironpage_daemon::cli::Address;
 use ironpage_io::time::{now, wall_clock};
@@ -205,6 +206,26 @@ impl Timelines {
         Ok(point)
     }
 
+    /// Finds the point of a branch whose files are lost. `ancestor` has ingested its start, but may lack the mark that it had.
+    pub async fn point_again(&self, ancestor: &Timeline, branch: &BranchRecord) -> Result<BranchPoint, TimelineError> {
+        let (lsn, prev_record_lsn, store) = (branch.start_lsn, branch.prev_record_lsn, ancestor.store());
+        if lsn == store.last_record_lsn() {
+            return ancestor.point_at_head(None).await;
+        }
+        if lsn >= store.cutoff() {
+            return Ok(BranchPoint { lsn, prev_record_lsn, ..ancestor.last_mark(lsn).await? });
+        }
+        // Below the cutoff, the branch was made from a snapshot, or had pinned its mark already.
+        let begins_here = |other: &Rc<Timeline>| {
+            let is_sibling = other.parent().is_some_and(|parent| parent.id() == ancestor.id());
+            is_sibling && other.record().start_lsn == lsn && !other.store().cutoff().is_valid()
+        };
+        match self.all().into_iter().find(begins_here) {
+            Some(sibling) => sibling.origin().await,
+            None => Ok(BranchPoint { lsn, prev_record_lsn, ..ancestor.last_mark(branch.mark.unwrap_or(lsn)).await? }),
+        }
+    }
+
     /// Finds the LSN of a timeline at `time`, with all commits that were acknowledged before the call. Fails if `time` is in the
     /// future, or if the server that the timeline follows may still send a commit from before `time`.
     pub async fn lsn_at(&self, timeline: &Rc<Timeline>, safekeepers: Keepers<'_>, time: i64) -> Result<AtTime, TimelineError> {
@@ -240,7 +261,7 @@ async fn last_record_end(
     wanted: Lsn,
 ) -> Result<(Lsn, Lsn), TimelineError> {
     let mut found = (point.mark, point.mark_prev_record_lsn);
-    let mut wal = PastWal::new(owner, safekeepers);
+    let mut wal = WalSource::new(owner, safekeepers, owner.store().last_record_lsn());
     // The bodies of records are skipped, because a record may have a gigabyte.
     let mut stream = WalStream::new(point.mark, Verify::Headers)
         .with_prev(point.mark_prev_record_lsn)
@@ -248,7 +269,7 @@ async fn last_record_end(
     // This loop ends: every record that begins before `wanted` is committed as a whole, so one that ends at or after `wanted`
     // will come.
     while stream.record_end() < wanted {
-        let bytes = wal.read(stream.position()).await?;
+        let (before, bytes) = (stream.record_end(), wal.read(stream.position()).await?);
         let fed = stream.feed(stream.position(), &bytes);
         let walked = fed.map_err(|error| error.to_string()).and_then(|()| {
             loop {
@@ -261,7 +282,8 @@ async fn last_record_end(
             }
         });
         match walked {
-            Ok(()) => wal.trust(),
+            Ok(()) if stream.record_end() > before => wal.trust(),
+            Ok(()) => {}
             Err(why) => {
                 wal.distrust(why);
                 stream.rewind();
@@ -306,7 +328,7 @@ impl Timeline {
     }
 
     /// The last mark of this timeline at or before `lsn`, as a branch point.
-    async fn last_mark(&self, lsn: Lsn) -> Result<BranchPoint, TimelineError> {
+    pub async fn last_mark(&self, lsn: Lsn) -> Result<BranchPoint, TimelineError> {
         let control = self.store().values(Key::control(), lsn, Lsn::INVALID).await?.into_iter().next();
         let mark = control.map(|version| version.lsn).ok_or_else(|| self.lsn_out_of_range(lsn))?;
         let pin = Rc::new(self.store().pin(mark)?);

@@ -121,6 +121,9 @@ pub enum TimelineError {
     /// Nothing can be promised at present.
     #[error("timeline {timeline}: {why}; try again")]
     Unavailable { timeline: TimelineId, why: String },
+    /// Neither the safekeepers nor the bucket have intact WAL.
+    #[error("timeline {timeline}: {why}")]
+    WalGone { timeline: TimelineId, why: String },
     #[error("the import says that it sent {sent} items, but {received} arrived")]
     Incomplete { sent: u64, received: u64 },
     #[error("item {item} of the import: {why}")]

@@ -76,6 +76,15 @@ pub struct Timeline {
     receiver_wake: Notify,
     /// The highest LSN for which a task ever waited.
     awaited: Cell<Lsn>,
+    heard: Cell<Heard>,
+}
+
+/// What the safekeepers last said.
+#[derive(Clone, Copy, Default)]
+pub struct Heard {
+    /// The index of the safekeeper that feeds ingest.
+    pub safekeeper: usize,
+    commit_lsn: Lsn,
 }
 
 /// A record whose values are in the store, or are being put there.
@@ -143,6 +152,7 @@ impl Timeline {
             redo_share: Cell::default(),
             receiver_wake: Notify::new(),
             awaited: Cell::new(Lsn::INVALID),
+            heard: Cell::default(),
             store,
         });
         let weak = Rc::downgrade(&timeline);
@@ -199,6 +209,19 @@ impl Timeline {
             info!("timeline {}: term {term} leads, lower ones are fenced", self.id());
             self.term.set(term);
         }
+    }
+
+    pub fn hear(&self, safekeeper: usize, commit_lsn: Lsn) {
+        self.heard.update(|heard| Heard { safekeeper, commit_lsn: commit_lsn.max(heard.commit_lsn) });
+    }
+
+    pub fn heard(&self) -> Heard {
+        self.heard.get()
+    }
+
+    /// The end of the last record that is known to be committed.
+    pub fn committed_lsn(&self) -> Lsn {
+        self.heard.get().commit_lsn.max(self.store.last_record_lsn())
     }
 
     pub fn ingest_records(&self) -> u64 {

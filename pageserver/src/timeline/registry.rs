@@ -30,6 +30,8 @@ pub(super) const GOING_DOWN: &str = "the pageserver is going down";
 pub enum Known {
     /// All timelines in the directory.
     All,
+    /// All timelines of one tenant. Those of others are not opened.
+    Of(TenantId),
     /// The timelines that the metadata names.
     These {
         keep: BTreeSet<(TenantId, TimelineId)>,
@@ -48,7 +50,7 @@ impl Known {
     }
 
     fn has(&self, name: &(TenantId, TimelineId)) -> bool {
-        self.names(name) || matches!(self, Known::All)
+        self.names(name) || matches!(self, Known::All | Known::Of(_))
     }
 }
 
@@ -75,7 +77,7 @@ impl Timelines {
         let shared = Shared { config, worker, limits, open: RefCell::default(), claimed: RefCell::default() };
         let timelines = Timelines { shared: Rc::new(shared) };
         let dir = &timelines.shared.config.dir;
-        for tenant in ids::<TenantId>(dir).await? {
+        for tenant in if let Known::Of(tenant) = known { vec![tenant] } else { ids(dir).await? } {
             let tenant_dir = dir.join(tenant.to_string());
             let (mut stores, mut going) = (BTreeMap::new(), BTreeSet::new());
             for timeline in ids::<TimelineId>(&tenant_dir).await? {

@@ -1,0 +1,107 @@
+//! Reads what a bucket has of a tenant.
+
+use super::{MirrorError, REQUESTS_MAX, in_parallel};
+use ironpage_bucket::Bucket;
+use ironpage_io::yield_now;
+use ironpage_layout::bucket::{Entry, Inventory, InventoryError, Item, Name, Version, WalPiece};
+use ironpage_layout::layer::LayerRecord;
+use ironpage_layout::layer::manifest::Manifest;
+use ironpage_layout::{Lsn, TenantId, TimelineId};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+/// Number of names that are parsed before other tasks get a turn.
+const NAMES_PER_TURN: usize = 256;
+
+/// A listing of a tenant's objects.
+pub struct Contents<'a> {
+    pub bucket: &'a Bucket,
+    pub tenant: TenantId,
+    pub lengths: BTreeMap<Item, u64>,
+}
+
+/// An inventory with all its manifests.
+pub struct Loaded {
+    pub inventory: Inventory,
+    pub manifests: BTreeMap<TimelineId, (Entry, Manifest)>,
+}
+
+impl Loaded {
+    pub fn layers(&self) -> impl Iterator<Item = (&Entry, &LayerRecord)> {
+        self.manifests.values().flat_map(|(entry, manifest)| manifest.layers.iter().map(move |layer| (entry, layer)))
+    }
+}
+
+impl<'a> Contents<'a> {
+    pub async fn list(bucket: &'a Bucket, tenant: TenantId) -> Result<Contents<'a>, MirrorError> {
+        let mut lengths = BTreeMap::new();
+        for some in bucket.list(&Name::prefix_of(tenant)).await?.chunks(NAMES_PER_TURN) {
+            let named = some.iter().filter_map(|object| Some((Name::parse(&object.key)?, object.length)));
+            lengths.extend(named.filter(|(name, _)| name.tenant == tenant).map(|(name, length)| (name.item, length)));
+            yield_now().await;
+        }
+        Ok(Contents { bucket, tenant, lengths })
+    }
+
+    pub fn newest_version(&self) -> Version {
+        self.lengths.keys().filter_map(|item| item.version()).max().unwrap_or_default()
+    }
+
+    pub fn has(&self, timeline: TimelineId, layer: &LayerRecord) -> bool {
+        self.lengths.get(&Item::layer(timeline, layer)) == Some(&layer.file_length)
+    }
+
+    /// Newest first.
+    pub fn inventories(&self) -> impl Iterator<Item = Item> {
+        self.lengths.keys().rev().copied().filter(|item| matches!(item, Item::Inventory(_)))
+    }
+
+    /// The lengths of a timeline's WAL objects.
+    pub fn wal_of(&self, timeline: TimelineId) -> BTreeMap<WalPiece, u64> {
+        let bound = |lsn| Item::Wal(timeline, WalPiece { begin: lsn, end: lsn });
+        let piece = |(item, length): (&Item, &u64)| if let Item::Wal(_, piece) = item { Some((*piece, *length)) } else { None };
+        self.lengths.range(bound(Lsn::INVALID)..bound(Lsn::MAX)).filter_map(piece).collect()
+    }
+
+    /// The newest intact metadata, of an inventory or by itself.
+    pub async fn newest_metadata(&self) -> Result<Option<Inventory>, MirrorError> {
+        let mut items: Vec<_> =
+            self.lengths.keys().filter(|item| matches!(item, Item::Inventory(_) | Item::Metadata(_))).collect();
+        items.sort_by_key(|item| item.version());
+        while let Some(item) = items.pop() {
+            if let Some(inventory) = self.inventory(*item).await? {
+                return Ok(Some(inventory));
+            }
+        }
+        Ok(None)
+    }
+
+    /// `None` if the inventory or one of its manifests is missing or damaged.
+    pub async fn load(&self, item: Item) -> Result<Option<Loaded>, MirrorError> {
+        let Some(inventory) = self.inventory(item).await? else { return Ok(None) };
+        let manifests = RefCell::new(BTreeMap::new());
+        let load = async |entry: &Entry| {
+            let read = self.read(Item::Manifest(entry.timeline, entry.manifest), Manifest::decode).await?;
+            let manifest = read.and_then(Result::ok).filter(|manifest| manifest.timeline.timeline == entry.timeline);
+            manifests.borrow_mut().extend(manifest.map(|manifest| (entry.timeline, (*entry, manifest))));
+            Ok::<_, MirrorError>(())
+        };
+        in_parallel(&inventory.entries, REQUESTS_MAX, load).await?;
+        let manifests = manifests.into_inner();
+        Ok((manifests.len() == inventory.entries.len()).then_some(Loaded { inventory, manifests }))
+    }
+
+    async fn inventory(&self, item: Item) -> Result<Option<Inventory>, MirrorError> {
+        match self.read(item, Inventory::decode).await? {
+            Some(Err(error @ InventoryError::TooNew)) => Err(MirrorError::Inventory { key: item.key(self.tenant), error }),
+            read => {
+                Ok(read.and_then(Result::ok).filter(|read| read.tenant == self.tenant && Some(read.version) == item.version()))
+            }
+        }
+    }
+
+    async fn read<T, E>(&self, item: Item, decode: impl Fn(&[u8]) -> Result<T, E>) -> Result<Option<Result<T, E>>, MirrorError> {
+        let length = self.lengths.get(&item).copied().unwrap_or_default();
+        Ok(self.bucket.get_checked(&item.key(self.tenant), length, async |bytes| decode(&bytes)).await?)
+    }
+}

@@ -1,0 +1,46 @@
+//! What keeps a mirror from its work.
+
+use crate::timeline::TimelineError;
+use ironpage_layout::bucket::{InventoryError, Owner};
+use ironpage_layout::layer::LayerError;
+use std::path::PathBuf;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MirrorError {
+    #[error(transparent)]
+    Bucket(#[from] ironpage_bucket::Error),
+    #[error(transparent)]
+    Io(#[from] ironpage_io::IoError),
+    #[error(transparent)]
+    Wal(#[from] TimelineError),
+    #[error("no majority of the safekeepers confirms this pageserver's generation: {why}")]
+    NoQuorum { why: String },
+    #[error(
+        "another pageserver has claimed the tenant, so this one neither uploads nor deletes anything of it. Stop one of the two, and restart the other"
+    )]
+    Superseded,
+    #[error(
+        "the pageserver's directory is older than what {holder} of the tenant, so nothing is uploaded or deleted. Stop the pageserver and move its directory away: it then recovers from the bucket. If the safekeepers' directories are old too, use `ironpage restore`"
+    )]
+    Outdated { holder: &'static str },
+    #[error(
+        "another cluster ({owner}) has taken it over, so this one neither uploads nor deletes anything. If that cluster was restored from this one, stop this one"
+    )]
+    Taken { owner: Owner },
+    #[error("it is not known whether this cluster still owns the bucket")]
+    OwnerUnknown,
+    #[error("{key}: {error}")]
+    Inventory { key: String, error: InventoryError },
+    #[error("{} is neither on the disk nor intact in the bucket ({key}). Put one of them back from a copy, or delete the branch", path.display())]
+    LostLayer { path: PathBuf, key: String },
+    #[error("{} cannot be uploaded, because it is damaged: {error}", path.display())]
+    DamagedLayer { path: PathBuf, error: LayerError },
+}
+
+impl MirrorError {
+    /// Whether this process must never write for the tenant again.
+    pub(super) fn is_final(&self) -> bool {
+        matches!(self, MirrorError::Superseded | MirrorError::Outdated { .. })
+    }
+}

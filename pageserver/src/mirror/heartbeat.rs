@@ -1,0 +1,96 @@
+//! Checks that the cluster owns its bucket, and shows there that it is alive.
+
+use super::problems::Task;
+use super::{MirrorError, PERIOD, Shared};
+use crate::branches::{Branches, now_us};
+use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Verdict};
+use ironpage_io::sync::Notify;
+use ironpage_io::time::{Instant, now, sleep_until};
+use ironpage_layout::bucket::Owner;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Uploads may begin for this long after a check of the owner. A store may be very slow, and uploads harm no other owner.
+const CHECK_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// What is known of the bucket's owner.
+#[derive(Default)]
+pub(super) struct Ownership {
+    /// When the bucket was last found to be ours. `None` after a check has failed.
+    checked: Cell<Option<Instant>>,
+    /// Stays set, even if the store forgets the other cluster.
+    pub taken_by: Cell<Option<Owner>>,
+    renewed: Notify,
+}
+
+impl Ownership {
+    pub fn check(&self) -> Result<(), MirrorError> {
+        match (self.taken_by.get(), self.checked.get()) {
+            (Some(owner), _) => Err(MirrorError::Taken { owner }),
+            (None, Some(checked)) if checked.elapsed() < CHECK_AGE_MAX => Ok(()),
+            (None, _) => Err(MirrorError::OwnerUnknown),
+        }
+    }
+
+    pub async fn wait(&self) {
+        while self.check().is_err() {
+            self.renewed.notified().await;
+        }
+    }
+}
+
+impl Shared {
+    /// Runs until another cluster takes the bucket over.
+    pub(super) async fn beat(self: Rc<Shared>, branches: Branches) {
+        while self.ownership.taken_by.get().is_none() {
+            while !has_generation(&branches) {
+                self.claimed.notified().await;
+            }
+            let begun = now();
+            let result = match self.check_owner().await {
+                // This write could overtake the last one.
+                Ok(()) if self.is_stopping.get() => Ok(()),
+                Ok(()) => self.put_heartbeat(&branches).await,
+                error => error.inspect_err(|_| self.ownership.checked.set(None)),
+            };
+            match &result {
+                Ok(()) if self.ownership.taken_by.get().is_some() => {}
+                Ok(()) => self.problems.end(Task::Heartbeat),
+                Err(error) => self.problems.begin(Task::Heartbeat, error, begun),
+            }
+            sleep_until(if result.is_ok() { begun + HEARTBEAT_PERIOD } else { now() + PERIOD }).await;
+        }
+    }
+
+    /// Asks the bucket.
+    pub(super) async fn check_owner(&self) -> Result<(), MirrorError> {
+        if self.ownership.taken_by.get().is_none() {
+            match self.config.bucket.own(self.config.owner).await? {
+                Verdict::Ours => self.ownership.checked.set(Some(now())),
+                Verdict::Free => return Err(MirrorError::OwnerUnknown),
+                Verdict::Taken(owner) => {
+                    self.ownership.taken_by.set(Some(owner));
+                    self.problems.begin(Task::Heartbeat, &MirrorError::Taken { owner }, now());
+                }
+            }
+        }
+        self.ownership.renewed.notify_all();
+        self.ownership.check()
+    }
+
+    pub(super) async fn last_heartbeat(&self, branches: &Branches) -> Result<(), MirrorError> {
+        self.ownership.check()?;
+        if has_generation(branches) { self.put_heartbeat(branches).await } else { Ok(()) }
+    }
+
+    async fn put_heartbeat(&self, branches: &Branches) -> Result<(), MirrorError> {
+        let heads = branches.mirrors().all().iter().flat_map(|mirror| mirror.unconfirmed_heads(branches)).collect();
+        let heartbeat = Heartbeat { time_us: now_us(), is_last: self.is_stopping.get(), heads };
+        Ok(self.config.bucket.put_heartbeat(self.config.owner, &heartbeat).await?)
+    }
+}
+
+fn has_generation(branches: &Branches) -> bool {
+    branches.mirrors().tenants.borrow().values().any(|mirror| mirror.claim.get().is_some())
+}

@@ -1,0 +1,78 @@
+//! The last error of each task, for the status and the log.
+
+use super::MirrorError;
+use ironpage_daemon::{info, warn};
+use ironpage_io::time::{Instant, now};
+use ironpage_layout::TimelineId;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Shorter failures are normal, for example while daemons start.
+const LASTING: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Task {
+    Heartbeat,
+    Wal(TimelineId),
+    Publish,
+    Metadata,
+    Audit,
+    Deletion,
+    Trim,
+    Repair,
+    Generation,
+}
+
+pub(super) struct Problems {
+    /// Whose problems they are.
+    pub subject: String,
+    all: RefCell<BTreeMap<Task, Problem>>,
+}
+
+struct Problem {
+    text: String,
+    since: Instant,
+    is_lasting: bool,
+}
+
+impl Problems {
+    pub fn of(subject: String) -> Problems {
+        Problems { subject, all: RefCell::default() }
+    }
+
+    /// Takes the error of an attempt that began at `begun`.
+    pub fn begin(&self, task: Task, error: &MirrorError, begun: Instant) {
+        let (mut all, text) = (self.all.borrow_mut(), format!("{}: {error}", self.subject));
+        let is_logged = all.values().any(|other| other.is_lasting && other.text == text);
+        let problem = all.entry(task).or_insert(Problem { text: String::new(), since: begun, is_lasting: false });
+        let is_final = error.is_final() || matches!(error, MirrorError::Taken { .. });
+        if is_final || !problem.is_lasting && problem.since + LASTING <= now() {
+            problem.is_lasting = true;
+            if !is_logged {
+                warn!("{text}");
+            }
+        }
+        problem.text = text;
+    }
+
+    pub fn end(&self, task: Task) {
+        let mut all = self.all.borrow_mut();
+        if let Some(problem) =
+            all.remove(&task).filter(|problem| problem.is_lasting && all.values().all(|other| !other.is_lasting))
+        {
+            info!("{}: uploads and deletions work again, after {} s", self.subject, problem.since.elapsed().as_secs());
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.borrow().is_empty()
+    }
+
+    pub fn lasting(&self) -> Vec<String> {
+        let mut texts: Vec<_> =
+            self.all.borrow().values().filter(|problem| problem.is_lasting).map(|problem| problem.text.clone()).collect();
+        texts.dedup();
+        texts
+    }
+}

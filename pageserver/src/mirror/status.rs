@@ -1,0 +1,125 @@
+//! Tells how much of each branch the bucket has.
+
+use super::Mirrors;
+use super::publish::Facts;
+use super::tenant::{Metadata, Mirror};
+use crate::branches::Branches;
+use crate::metadata::{BranchKind, BranchRecord};
+use ironpage_bucket::archive::Archive;
+use ironpage_bucket::status::{Branch, RECOVERY_FILE, Status, Tenant};
+use ironpage_io::fs;
+use ironpage_layout::bucket::Item;
+use ironpage_layout::{Lsn, TimelineId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The bucket should have every commit that is older than this.
+const LAG_MAX: Duration = Duration::from_secs(10);
+/// Layers are late if their inventory has waited this long for them.
+const LAYER_LAG_MAX: Duration = Duration::from_secs(60);
+
+impl Mirrors {
+    /// `None` without a bucket.
+    pub async fn status(&self, branches: &Branches) -> Option<Status> {
+        let shared = self.shared.as_ref()?;
+        let recovery = fs::read(shared.dir.join(RECOVERY_FILE)).await.ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let (mirrors, mut problems) = (self.all(), shared.problems.lasting());
+        // If the whole bucket fails, each tenant would only repeat that.
+        if problems.is_empty() {
+            problems = mirrors.iter().flat_map(|mirror| mirror.problems.lasting().into_iter().chain(mirror.lateness())).collect();
+        }
+        problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
+        Some(Status {
+            url: shared.config.bucket.url().into(),
+            place: shared.config.place,
+            grace_seconds: shared.config.grace.as_secs(),
+            taken_by: shared.ownership.taken_by.get().map(|owner| owner.to_string()),
+            problems,
+            tenants: mirrors.iter().filter_map(|mirror| mirror.status(branches)).collect(),
+            recovery,
+        })
+    }
+}
+
+impl Mirror {
+    /// A sentence if the uploads do not keep up.
+    pub fn lateness(&self) -> Option<String> {
+        let wal = self.wal.lags().into_values().max().filter(|lag| *lag > LAG_MAX).map(|lag| ("WAL", lag));
+        let layers = self.publishing_since.get().map(|since| ("layers", since.elapsed())).filter(|(_, lag)| *lag > LAYER_LAG_MAX);
+        wal.or(layers).map(|(what, lag)| format!("{}: the upload of {what} is {} s behind", self.problems.subject, lag.as_secs()))
+    }
+
+    fn holes(&self, branches: &Branches) -> Vec<String> {
+        let hole = |branch: &BranchRecord| {
+            let (count, first) =
+                self.wal.with(branch.timeline, |archive| Some((archive.gone().len(), *archive.gone().first()?)))??;
+            Some(format!(
+                "{}: the bucket has lost {count} WAL segments of branch '{}', from {first} on. Its data is complete, but no branch can \
+                 begin at those moments. Put the objects back from a copy, or wait until they leave the history window",
+                self.problems.subject, branch.name
+            ))
+        };
+        self.metadata(branches).branches().filter_map(hole).collect()
+    }
+
+    fn status(&self, branches: &Branches) -> Option<Tenant> {
+        let (metadata, in_bucket, ledger) = (self.metadata(branches), self.metadata_in_bucket(), self.ledger.borrow());
+        let (complete, lags) = (ledger.complete().cloned().or_else(|| self.inherited.borrow().clone()), self.wal.lags());
+        let known = |facts: &Facts| if in_bucket.number > 0 { in_bucket.clone() } else { facts.metadata.clone() };
+        let uploaded = complete.as_ref().map(|facts| self.reach(facts, &known(facts), Archive::stored_from)).unwrap_or_default();
+        let confirmed =
+            ledger.confirmed().map(|facts| self.reach(facts, &facts.metadata, Archive::confirmed_from)).unwrap_or_default();
+        let mut based: BTreeSet<TimelineId> = complete.iter().flat_map(|facts| facts.timelines.keys().copied()).collect();
+        let shown = metadata.branches().filter_map(|branch| {
+            let id = branch.timeline;
+            based.extend(branch.ancestor.is_some_and(|ancestor| based.contains(&ancestor)).then_some(id));
+            let timeline = branches.timeline(branch).ok().filter(|_| branch.kind != BranchKind::Snapshot)?;
+            let (set, committed_lsn) = (timeline.store().layers(), timeline.committed_lsn());
+            let layer_bytes =
+                set.all().filter(|layer| ledger.is_there(Item::layer(id, layer))).map(|layer| layer.file_length).sum();
+            Some(Branch {
+                id,
+                name: branch.name.clone(),
+                has_base: based.contains(&id),
+                committed_lsn,
+                uploaded_lsn: uploaded.get(&id).copied().unwrap_or_default().min(committed_lsn),
+                confirmed_lsn: confirmed.get(&id).copied().unwrap_or_default().min(committed_lsn),
+                lag_seconds: lags
+                    .get(&id)
+                    .copied()
+                    .or(self.wal.is_empty().then(|| self.started.elapsed()))
+                    .unwrap_or_default()
+                    .as_secs(),
+                layer_bytes,
+                pending_layer_bytes: set.bytes() - layer_bytes,
+                evicted_bytes: 0,
+                wal_bytes: self.wal.with(id, |archive| archive.bytes()).unwrap_or_default(),
+            })
+        });
+        Some(Tenant {
+            id: self.tenant,
+            name: branches.state().tenant(self.tenant)?.name.clone(),
+            generation: self.claim.get().map(|claim| claim.generation.0),
+            metadata_at_safekeepers: self.copied.borrow().1.number == metadata.number,
+            metadata_in_bucket: in_bucket.number == metadata.number,
+            bytes: ledger.bytes() + self.wal.bytes(),
+            branches: shown.collect(),
+        })
+    }
+
+    /// How far a restore from this inventory and this metadata would bring each timeline.
+    fn reach(&self, facts: &Facts, metadata: &Metadata, wal_from: fn(&Archive, Lsn) -> Lsn) -> BTreeMap<TimelineId, Lsn> {
+        let mut reach = BTreeMap::new();
+        for branch in metadata.branches() {
+            let (from, needs) = match (facts.timelines.get(&branch.timeline), branch.ancestor) {
+                (Some(facts), _) => (facts.flushed, facts.base.map(|base| (base.timeline, base.lsn))),
+                (None, Some(ancestor)) => (branch.start_lsn, Some((ancestor, branch.start_lsn))),
+                (None, None) => continue,
+            };
+            if needs.is_none_or(|(id, lsn)| reach.get(&id) >= Some(&lsn)) {
+                reach.insert(branch.timeline, self.wal.with(branch.timeline, |archive| wal_from(archive, from)).unwrap_or(from));
+            }
+        }
+        reach
+    }
+}

@@ -1,0 +1,208 @@
+//! The mirror of one tenant: what its tasks share, and how they are run.
+
+use super::problems::{Problems, Task};
+use super::publish::Facts;
+use super::wal::Wal;
+use super::{MirrorError, PERIOD, Shared};
+use crate::branches::Branches;
+use crate::metadata::{BranchRecord, BranchState, Record, State};
+use ironpage_bucket::ledger::Ledger;
+use ironpage_bucket::{Bucket, Bytes, Put};
+use ironpage_io::backoff::Backoff;
+use ironpage_io::futures::race;
+use ironpage_io::sync::{Notify, Permits};
+use ironpage_io::time::{Instant, now, timeout};
+use ironpage_layout::TenantId;
+use ironpage_layout::bucket::{Attachment, Claim, Inventory, Item, Version};
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+const RETRY_MIN: Duration = Duration::from_millis(50);
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(2);
+
+pub(super) struct Mirror {
+    pub tenant: TenantId,
+    pub shared: Rc<Shared>,
+    /// Set while the pageserver owns a generation.
+    pub claim: Cell<Option<Claim>>,
+    /// The sequence of the last version.
+    pub sequence: Cell<u64>,
+    /// What the tenant's attachment file has, and the one permit to change it.
+    pub attachment: Cell<Attachment>,
+    pub attaching: Permits,
+    /// The tenant's part of this state of the journal.
+    metadata: RefCell<(Weak<State>, Rc<Metadata>)>,
+    /// The metadata that a majority of the safekeepers has.
+    pub copied: RefCell<(Version, Rc<Metadata>)>,
+    /// The last metadata that was uploaded without an inventory.
+    pub uploaded: RefCell<(Version, Rc<Metadata>)>,
+    pub ledger: RefCell<Ledger<Rc<Facts>>>,
+    /// The newest inventory of an earlier generation, if it is complete. For the status, until this generation has one.
+    pub inherited: RefCell<Option<Rc<Facts>>>,
+    pub wal: Wal,
+    pub started: Instant,
+    /// Set while an inventory waits for its uploads.
+    pub publishing_since: Cell<Option<Instant>>,
+    /// Asks for an inventory even if nothing has changed.
+    pub wants_inventory: Cell<bool>,
+    pub problems: Problems,
+    /// Ends the pause before the next inventory.
+    pub wake: Notify,
+    /// Notified after each step of a task.
+    pub moved: Notify,
+    is_fenced: Cell<bool>,
+}
+
+/// A tenant's records, without branches that are being created.
+#[derive(Default)]
+pub(super) struct Metadata {
+    /// Counts the changes that this mirror has seen, from 1 on.
+    pub number: u64,
+    pub records: Vec<Record>,
+}
+
+impl Metadata {
+    /// Ancestors come first.
+    pub fn branches(&self) -> impl Iterator<Item = &BranchRecord> {
+        self.records.iter().filter_map(|record| if let Record::Branch(branch) = record { Some(branch) } else { None })
+    }
+
+    pub fn inventory(&self, tenant: TenantId, version: Version) -> Inventory {
+        Inventory { tenant, version, records: self.records.clone(), entries: Vec::new() }
+    }
+}
+
+impl Mirror {
+    pub fn start(shared: Rc<Shared>, branches: Branches, tenant: TenantId) -> Rc<Mirror> {
+        let subject = branches
+            .state()
+            .tenant(tenant)
+            .map_or(format!("deleted tenant {tenant}"), |tenant| format!("tenant '{}'", tenant.name));
+        let mirror = Rc::new(Mirror {
+            tenant,
+            claim: Cell::new(None),
+            sequence: Cell::new(0),
+            attachment: Cell::default(),
+            attaching: Permits::new(1),
+            metadata: RefCell::default(),
+            copied: RefCell::default(),
+            uploaded: RefCell::default(),
+            ledger: RefCell::new(Ledger::new(shared.config.grace)),
+            inherited: RefCell::default(),
+            wal: Wal::default(),
+            started: now(),
+            publishing_since: Cell::new(None),
+            wants_inventory: Cell::new(false),
+            problems: Problems::of(subject),
+            wake: Notify::new(),
+            moved: Notify::new(),
+            is_fenced: Cell::new(false),
+            shared,
+        });
+        let running = mirror.clone();
+        drop(ironpage_io::spawn(async move {
+            race(running.wait_until(|| running.is_fenced.get()), running.run(&branches)).await;
+            // A fenced mirror stays, so that no new one claims the tenant.
+            if !running.is_fenced.get() {
+                branches.mirrors().tenants.borrow_mut().remove(&tenant);
+            }
+        }));
+        mirror
+    }
+
+    /// Returns once the tenant is deleted and purged.
+    async fn run(&self, branches: &Branches) {
+        let claim = self.retry(Task::Generation, async || self.attach(branches).await).await;
+        let at_safekeepers = race(self.copy_metadata(branches, claim), self.repair_registers(claim));
+        let in_bucket = async {
+            let inherited = self.retry(Task::Audit, async || self.inherit(branches).await).await;
+            let uploads = race(Box::pin(self.publish(branches, inherited)), Box::pin(self.archive(branches)));
+            let upkeep = race(Box::pin(self.audit(branches)), Box::pin(self.trim(branches)));
+            race(uploads, upkeep).await
+        };
+        race(Box::pin(at_safekeepers), Box::pin(in_bucket)).await;
+    }
+
+    /// Repeats a step until it succeeds, with growing pauses. Tasks that need the bucket make no attempts while it is down, or
+    /// belongs to another cluster.
+    pub async fn retry<T>(&self, task: Task, mut step: impl AsyncFnMut() -> Result<T, MirrorError>) -> T {
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        loop {
+            if task != Task::Generation {
+                self.shared.ownership.wait().await;
+            }
+            if let Some(output) = self.attempt(task, step()).await {
+                return output;
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Runs a step, and notes its error.
+    pub async fn attempt<T>(&self, task: Task, step: impl Future<Output = Result<T, MirrorError>>) -> Option<T> {
+        let (begun, result) = (now(), step.await);
+        match &result {
+            Ok(_) if self.is_fenced.get() => {}
+            Ok(_) => self.problems.end(task),
+            Err(error) => {
+                self.problems.begin(task, error, begun);
+                if error.is_final() {
+                    self.is_fenced.set(true);
+                    self.claim.set(None);
+                }
+            }
+        }
+        self.moved.notify_all();
+        result.ok()
+    }
+
+    pub async fn wait_until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
+            let _ = timeout(PERIOD, self.moved.notified()).await;
+        }
+    }
+
+    pub fn is_failing(&self) -> bool {
+        !self.problems.is_empty() || !self.shared.problems.is_empty()
+    }
+
+    /// The present metadata. Its number changes only if its records do.
+    pub fn metadata(&self, branches: &Branches) -> Rc<Metadata> {
+        let (state, (seen, metadata)) = (branches.state(), &mut *self.metadata.borrow_mut());
+        if seen.as_ptr() != Rc::as_ptr(&state) {
+            *seen = Rc::downgrade(&state);
+            let mut records = state.records_of(self.tenant);
+            records.retain(|record| !matches!(record, Record::Branch(BranchRecord { state: BranchState::Creating, .. })));
+            if metadata.number == 0 || records != metadata.records {
+                *metadata = Rc::new(Metadata { number: metadata.number + 1, records });
+            }
+        }
+        metadata.clone()
+    }
+
+    /// The version for what the caller has just read of the tenant, without an await in between.
+    pub fn next_version(&self, claim: Claim) -> Version {
+        self.sequence.update(|sequence| sequence + 1);
+        Version { epoch: self.shared.config.owner.epoch, generation: claim.generation, sequence: self.sequence.get() }
+    }
+
+    pub fn bucket(&self) -> &Bucket {
+        &self.shared.config.bucket
+    }
+
+    /// Uploads need no fresh confirmation, because they cannot harm another owner.
+    pub fn may_write(&self) -> Result<Claim, MirrorError> {
+        self.shared.ownership.check()?;
+        self.claim.get().ok_or(MirrorError::Superseded)
+    }
+
+    /// Uploads an object of the ledger.
+    pub async fn put(&self, item: Item, bytes: Bytes, how: Put) -> Result<(), MirrorError> {
+        self.may_write()?;
+        let length = bytes.len() as u64;
+        self.bucket().put(&item.key(self.tenant), bytes, how).await?;
+        self.ledger.borrow_mut().stored(item, length, now());
+        Ok(())
+    }
+}

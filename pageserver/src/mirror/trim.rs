@@ -1,0 +1,81 @@
+//! Tells the safekeepers which WAL they may delete.
+
+use super::problems::Task;
+use super::tenant::Mirror;
+use super::{MirrorError, in_parallel};
+use crate::branches::Branches;
+use crate::receiver::administer;
+use ironpage_bucket::status::Place;
+use ironpage_daemon::cli::Address;
+use ironpage_daemon::debug;
+use ironpage_daemon::frames::FrameError;
+use ironpage_io::time::sleep;
+use ironpage_layout::wire::admin::{TimelineTrim, TimelineTrimmed};
+use ironpage_layout::wire::{ErrorCode, Kind};
+use ironpage_layout::{Lsn, Term, TimelineId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const TRIM_PERIOD: Duration = Duration::from_secs(2);
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// Where the WAL of each timeline begins, or may begin.
+type Begins = BTreeMap<TimelineId, Lsn>;
+
+impl Mirror {
+    /// Runs for ever.
+    pub async fn trim(&self, branches: &Branches) {
+        // Otherwise three copies on different disks would become one.
+        if self.shared.config.place == Place::PageserverDisk {
+            return std::future::pending().await;
+        }
+        let mut begins = vec![Begins::new(); self.shared.safekeepers.len()];
+        loop {
+            sleep(TRIM_PERIOD).await;
+            self.retry(Task::Trim, async || self.trim_all(&self.allowed(branches), &mut begins).await).await;
+        }
+    }
+
+    fn allowed(&self, branches: &Branches) -> Begins {
+        let (state, ledger) = (branches.state(), self.ledger.borrow());
+        let allowed = ledger.confirmed().into_iter().flat_map(|facts| &facts.timelines).filter_map(|(id, facts)| {
+            let branch = state.branch(self.tenant, *id).filter(|branch| !branch.safekeepers.is_empty())?;
+            let begin = self.wal.with(*id, |archive| archive.done())?.min(facts.flushed).segment_start();
+            (begin > branch.start_lsn).then_some((*id, begin))
+        });
+        allowed.collect()
+    }
+
+    async fn trim_all(&self, allowed: &Begins, begins: &mut [Begins]) -> Result<(), MirrorError> {
+        begins.iter_mut().for_each(|begins| begins.retain(|id, begin| allowed.get(id).is_some_and(|allowed| *begin >= *allowed)));
+        if begins.iter().all(|begins| begins.len() == allowed.len()) {
+            return Ok(());
+        }
+        self.may_delete().await?;
+        let trim = async |(address, begins): (&Address, &mut Begins)| {
+            for (id, before) in allowed.iter().filter(|(id, _)| !begins.contains_key(id)).collect::<Vec<_>>() {
+                match self.trim_one(address, *id, *before).await {
+                    Ok(begin) => drop(begins.insert(*id, begin)),
+                    Err(FrameError::Remote { error, .. }) if error.code == ErrorCode::NotFound => {
+                        begins.insert(*id, *before);
+                    }
+                    // The safekeeper's own status shows what is wrong with it.
+                    Err(error @ FrameError::Remote { .. }) => debug!("timeline {id} is not trimmed: {error}"),
+                    Err(_) => break,
+                }
+            }
+            Ok(())
+        };
+        in_parallel(self.shared.safekeepers.iter().zip(begins), usize::MAX, trim).await
+    }
+
+    async fn trim_one(&self, address: &Address, timeline: TimelineId, before: Lsn) -> Result<Lsn, FrameError> {
+        let trim = TimelineTrim { tenant: self.tenant.0, timeline: timeline.0, before: before.0.into() };
+        let exchange = administer(address, self.tenant, ANSWER_MAX, async |reader, writer| {
+            writer.send(Kind::TimelineTrim, 1, Term(0), |out| trim.encode(out)).await?;
+            let reply = TimelineTrimmed::decode(reader.expect(&[Kind::TimelineTrimmed], "TimelineTrimmed").await?.payload);
+            reply.map_err(|error| reader.malformed(error))
+        });
+        Ok(Lsn(exchange.await?.1.wal_begin.get()))
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads a piece of WAL for the archive, and checks every record that it has a part of. A safekeeper's disk may have damaged it.
+
+use crate::receiver::WalSource;
+use crate::timeline::{Timeline, TimelineError};
+use ironpage_daemon::cli::Address;
+use ironpage_io::yield_now;
+use ironpage_layout::Lsn;
+use ironpage_layout::bucket::WalPiece;
+use ironpage_layout::lsn::WAL_PAGE_SIZE;
+use ironpage_layout::postgres::wal::page_header::{FIRST_IS_CONTRECORD, PageHeader};
+use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
+
+/// Bytes that are checked before other tasks get a turn.
+const BYTES_PER_TURN: usize = 128 << 10;
+
+/// Why an attempt failed.
+enum Refusal {
+    Unread(TimelineError),
+    Damaged(String),
+}
+
+/// `head` is the end of committed WAL. Returns `None` if the safekeepers have deleted the piece.
+pub async fn read(
+    timeline: &Timeline,
+    safekeepers: &[Address],
+    piece: WalPiece,
+    head: Lsn,
+) -> Result<Option<Vec<u8>>, TimelineError> {
+    let mut refused = 0;
+    let source = |refused| WalSource::new(timeline, safekeepers, head).with_archive_below(piece.begin).beginning_with(refused);
+    loop {
+        let mut wal = source(refused);
+        let bytes = match wal.read_range(piece.begin..piece.end).await {
+            Err(_) if wal.is_trimmed() => return Ok(None),
+            read => read?,
+        };
+        match check(timeline, piece, &bytes, || source(refused)).await {
+            Ok(()) => return Ok(Some(bytes)),
+            Err(Refusal::Unread(error)) => return Err(error),
+            Err(Refusal::Damaged(why)) if refused + 1 >= safekeepers.len() => {
+                let why = format!("no safekeeper has intact WAL from {} to {}: {why}", piece.begin, piece.end);
+                return Err(TimelineError::Unavailable { timeline: timeline.id(), why });
+            }
+            Err(Refusal::Damaged(_)) => refused += 1,
+        }
+    }
+}
+
+async fn check<'a>(
+    timeline: &Timeline,
+    piece: WalPiece,
+    bytes: &[u8],
+    source: impl Fn() -> WalSource<'a>,
+) -> Result<(), Refusal> {
+    let start = timeline.record().start_lsn;
+    let after = |lsn: Lsn| bytes.get(lsn.since(piece.begin) as usize..).unwrap_or_default();
+    // Only a piece that begins with a segment can begin within a record.
+    let first = match piece.begin > start && piece.begin.segment_offset() == 0 {
+        true => first_record_end(piece.begin, bytes)?,
+        false => Some(piece.begin.max(start)),
+    };
+    let begun = if first == Some(piece.begin.max(start)) { None } else { lead_in(source(), start, piece.begin).await? };
+    let (from, before) = match (begun, first) {
+        (Some(begun), _) => begun,
+        (None, Some(first)) if first == piece.begin.max(start) || after(first).iter().any(|byte| *byte != 0) => {
+            (first, Vec::new())
+        }
+        // The piece has only the rest of a record, perhaps a segment switch, whose beginning nobody needs any more.
+        (None, _) => return Ok(()),
+    };
+    let (mut stream, mut rest) = (WalStream::new(from, Verify::Crc).with_system_id(timeline.record().system_id), source());
+    walk(&mut stream, &before, piece.end).await?;
+    let inside = after(stream.position());
+    walk(&mut stream, inside, piece.end).await?;
+    while stream.record_end() < piece.end {
+        if stream.position() >= rest.until() {
+            return Err(Refusal::Damaged(format!("no record ends at {}", rest.until())));
+        }
+        let more = rest.read(stream.position()).await.map_err(Refusal::Unread)?;
+        walk(&mut stream, &more, piece.end).await?;
+    }
+    Ok(())
+}
+
+/// The WAL from the end of a record up to `segment`, and where it begins. `None` if nobody has it any more.
+async fn lead_in(mut wal: WalSource<'_>, start: Lsn, segment: Lsn) -> Result<Option<(Lsn, Vec<u8>)>, Refusal> {
+    let mut length = 2 * WAL_PAGE_SIZE;
+    loop {
+        let from = Lsn(segment.0.saturating_sub(length)).max(start);
+        let mut bytes = match wal.read_range(from..segment).await {
+            Err(_) if wal.is_trimmed() => return Ok(None),
+            read => read.map_err(Refusal::Unread)?,
+        };
+        if let Some(end) = if from == start { Some(start) } else { first_record_end(from, &bytes)? } {
+            return Ok(Some((end, bytes.split_off(end.since(from) as usize))));
+        }
+        length *= 2;
+    }
+}
+
+/// The first place in these pages where a record ends, by their headers. `begin` is the start of a page.
+fn first_record_end(begin: Lsn, bytes: &[u8]) -> Result<Option<Lsn>, Refusal> {
+    for (page, at) in bytes.chunks(WAL_PAGE_SIZE as usize).zip((begin.0..).step_by(WAL_PAGE_SIZE as usize).map(Lsn)) {
+        // A segment switch leaves pages of zeros.
+        if at.segment_offset() > 0 && page.iter().all(|byte| *byte == 0) {
+            continue;
+        }
+        let header = PageHeader::read(at, page, None).map_err(|error| Refusal::Damaged(format!("WAL page {at}: {error}")))?;
+        let rest = at.header_size_here() + u64::from(header.remaining_length.get());
+        match header.has(FIRST_IS_CONTRECORD) {
+            false => return Ok(Some(at)),
+            true if rest <= page.len() as u64 => return Ok(Some((at + rest).align_up())),
+            true => {}
+        }
+    }
+    Ok(None)
+}
+
+/// Checks the records that `bytes` complete, up to the first that ends at or after `end`.
+async fn walk(stream: &mut WalStream, bytes: &[u8], end: Lsn) -> Result<(), Refusal> {
+    let damaged = |error: ironpage_layout::postgres::wal::WalError| Refusal::Damaged(error.to_string());
+    for some in bytes.chunks(BYTES_PER_TURN) {
+        stream.feed(stream.position(), some).map_err(damaged)?;
+        while stream.record_end() < end {
+            match stream.next_record().map_err(damaged)? {
+                Next::Record(_) => {}
+                Next::NeedBytes => break,
+                Next::EndOfWal => return Err(Refusal::Damaged(format!("zeros at {}", stream.record_end()))),
+            }
+        }
+        yield_now().await;
+    }
+    Ok(())
+}

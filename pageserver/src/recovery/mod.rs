@@ -1,0 +1,204 @@
+//! Fills an empty directory from the bucket, before the pageserver opens it.
+//!
+//! `files` puts a tenant's manifests in place, `rebuild` makes the branches that only the metadata has, and `restore` gives all
+//! branches new timelines if the safekeepers are gone too. The journal is written last. Until then a marker file says that the
+//! directory has nothing of value, and any error or restart begins again.
+
+mod files;
+mod rebuild;
+mod restore;
+
+use crate::branches::now_us;
+use crate::metadata::{Invalid, Record, State};
+use crate::mirror::contents::Contents;
+use crate::mirror::registers::{Claiming, Registers};
+use crate::mirror::{BucketConfig, MirrorError, attachment};
+use crate::store::StoreConfig;
+use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig};
+use crate::worker::Worker;
+use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
+use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery};
+use ironpage_daemon::cli::Address;
+use ironpage_daemon::{info, warn};
+use ironpage_io::backoff::Backoff;
+use ironpage_io::{IoError, fs};
+use ironpage_layout::TenantId;
+use ironpage_layout::bucket::{Attachment, Name, Owner, Version};
+use ironpage_layout::metadata::{JOURNAL_FILE, encode_journal};
+use rebuild::Rebuild;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+/// Errors are shown once the pause is this long. Before that, the safekeepers may just be starting.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// Why a directory was not filled.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    #[error(transparent)]
+    Mirror(#[from] MirrorError),
+    #[error(transparent)]
+    Bucket(#[from] ironpage_bucket::Error),
+    #[error(transparent)]
+    Timeline(#[from] TimelineError),
+    #[error(transparent)]
+    Io(#[from] IoError),
+    #[error(
+        "it is empty, and the bucket {url} belongs to another cluster ({owner}). `ironpage restore` makes a cluster from a bucket"
+    )]
+    Taken { url: String, owner: Owner },
+    #[error(
+        "it is empty, and the bucket {url} has none of this cluster's data. Check that this is the right bucket, and that both disks are mounted"
+    )]
+    OtherBucket { url: String },
+    #[error(
+        "it is empty, and the safekeepers know none of the tenants in the bucket. If their disks are lost too, run `ironpage restore --bucket {url}` with a new directory"
+    )]
+    NoSafekeepers { url: String },
+    #[error("the metadata in the bucket contradicts itself: {0}")]
+    Contradiction(#[from] Invalid),
+}
+
+impl RecoveryError {
+    fn may_pass(&self) -> bool {
+        use RecoveryError::*;
+        !matches!(
+            self,
+            Taken { .. } | OtherBucket { .. } | NoSafekeepers { .. } | Contradiction(_) | Mirror(MirrorError::Inventory { .. })
+        )
+    }
+}
+
+struct Attempt<'a> {
+    config: &'a TimelinesConfig,
+    bucket: &'a BucketConfig,
+    worker: &'a Worker,
+    safekeepers: &'a [Address],
+    /// The last sign of life of the cluster that had the bucket before.
+    heartbeat: Option<Heartbeat>,
+    report: Recovery,
+}
+
+/// Does nothing if the directory has data, or if there is no bucket. Waits for as long as the bucket or the safekeepers are away.
+pub async fn recover(config: &TimelinesConfig, worker: &Worker, safekeepers: &[Address]) -> Result<(), RecoveryError> {
+    let (dir, marker, Some(bucket)) = (&config.dir, config.dir.join(RECOVERING_FILE), &config.store.bucket) else {
+        return Ok(());
+    };
+    let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, RETRY_MAX), String::new());
+    while !fs::exists(dir.join(JOURNAL_FILE)).await? && (fs::exists(&marker).await? || tenant_dirs(dir).await?.is_empty()) {
+        match (Attempt { config, bucket, worker, safekeepers, heartbeat: None, report: Recovery::default() }).run().await {
+            Err(error) if error.may_pass() => {
+                let text = format!("its directory is empty, and it waits to find out what belongs there: {error}");
+                if backoff.pause() >= QUIET {
+                    announce(dir, &text).await?;
+                    if std::mem::replace(&mut said, text) != said {
+                        warn!("{said}");
+                    }
+                }
+                backoff.wait().await;
+            }
+            result => result?,
+        }
+    }
+    if fs::exists(&marker).await? {
+        // A killed process may have left the journal unflushed.
+        fs::sync_dir_anew(dir).await?;
+        fs::remove_file(&marker).await?;
+        fs::sync_dir(dir).await?;
+    }
+    Ok(())
+}
+
+async fn announce(dir: &Path, text: &str) -> Result<(), IoError> {
+    fs::write_atomic(dir.join(RECOVERING_FILE), format!("{text}\n").as_bytes()).await
+}
+
+async fn tenant_dirs(dir: &Path) -> Result<Vec<String>, IoError> {
+    Ok(fs::read_dir(dir).await?.into_iter().filter(|name| name.parse::<TenantId>().is_ok()).collect())
+}
+
+impl Attempt<'_> {
+    async fn run(mut self) -> Result<(), RecoveryError> {
+        let dir = &self.config.dir;
+        let (tenants, mut state) = (self.survey().await?, State::default());
+        for name in tenant_dirs(dir).await?.iter().map(String::as_str).chain([attachment::DIR_NAME]) {
+            if fs::exists(dir.join(name)).await? {
+                fs::remove_dir_all(dir.join(name)).await?;
+            }
+        }
+        for (number, (tenant, newest)) in (1..).zip(&tenants) {
+            let text = format!("recovering tenant {number} of {} from {}", tenants.len(), self.bucket.bucket.url());
+            info!("{text}");
+            announce(dir, &text).await?;
+            state.apply(&self.recover_tenant(*tenant, *newest).await?)?;
+        }
+        if !tenants.is_empty() {
+            self.report.time_us = now_us();
+            self.report.losses.iter().for_each(|loss| warn!("{loss}"));
+            let json = serde_json::to_vec_pretty(&self.report).expect("a report has only numbers and text");
+            fs::write_atomic(dir.join(RECOVERY_FILE), &json).await?;
+        }
+        Ok(fs::write_atomic(dir.join(JOURNAL_FILE), &encode_journal(&state.records(), 1).0).await?)
+    }
+
+    /// Finds all tenants, each with its newest version in the bucket. A new cluster has none.
+    async fn survey(&mut self) -> Result<BTreeMap<TenantId, Version>, RecoveryError> {
+        let (bucket, ours, url) = (&self.bucket.bucket, self.bucket.owner, self.bucket.bucket.url().to_string());
+        let (registered, owners) = (Registers::tenants(self.safekeepers).await?, bucket.owners().await?);
+        let mut tenants: BTreeMap<_, _> = registered.iter().map(|tenant| (*tenant, Version::default())).collect();
+        for name in bucket.list(Name::PREFIX).await?.iter().filter_map(|object| Name::parse(&object.key)) {
+            let newest = tenants.entry(name.tenant).or_default();
+            *newest = name.item.version().unwrap_or_default().max(*newest);
+        }
+        let has_ours = tenants.values().any(|newest| newest.epoch == ours.epoch);
+        match verdict(ours, &owners) {
+            Verdict::Taken(owner) => return Err(RecoveryError::Taken { url, owner }),
+            Verdict::Free if !has_ours && !tenants.is_empty() => return Err(RecoveryError::OtherBucket { url }),
+            _ if has_ours && registered.is_empty() => return Err(RecoveryError::NoSafekeepers { url }),
+            _ => {}
+        }
+        for owner in owners.into_iter().filter(|owner| owner.epoch < ours.epoch) {
+            self.heartbeat = bucket.heartbeat(owner).await?.or(self.heartbeat.take());
+        }
+        Ok(tenants)
+    }
+
+    /// Returns the tenant's records.
+    async fn recover_tenant(&mut self, tenant: TenantId, newest: Version) -> Result<Vec<Record>, RecoveryError> {
+        let (registers, epoch) = (Registers { safekeepers: self.safekeepers, tenant }, self.bucket.owner.epoch);
+        let claim = registers.claim(Claiming { is_first: newest.epoch < epoch, above: newest.generation, copied: None }).await?;
+        let copy = registers.fetch(claim).await?;
+        // Only from now on is it certain that nobody deletes what the listing shows.
+        let contents = Contents::list(&self.bucket.bucket, tenant).await?;
+        let all = [copy, contents.newest_metadata().await?];
+        let Some(metadata) = all.into_iter().flatten().max_by_key(|metadata| metadata.version) else {
+            let loss = format!("tenant {tenant} is lost: the bucket has objects of it, which stay there, but no intact metadata");
+            self.report.losses.extend((!contents.lengths.is_empty()).then_some(loss));
+            return Ok(Vec::new());
+        };
+        let (version, mut records) = (Version { epoch, generation: claim.generation, sequence: 0 }, Vec::new());
+        if let Some(Record::Tenant(record)) = metadata.records.first() {
+            let (dir, first_sequence) = (self.config.dir.join(tenant.to_string()), claim.generation.first_sequence());
+            let losses = files::lay_down(&contents, &dir, first_sequence).await?;
+            let store = StoreConfig { first_sequence, ..self.config.store.clone() };
+            let timelines =
+                Timelines::open(TimelinesConfig { store, ..self.config.clone() }, self.worker.clone(), Known::Of(tenant)).await?;
+            let is_restore = metadata.version.epoch < epoch;
+            let safekeepers = if is_restore { &[] } else { self.safekeepers };
+            let mut rebuild = Rebuild::new(record, &metadata.records, timelines, safekeepers, losses);
+            let result = match is_restore {
+                true => rebuild.restore(&contents, self.heartbeat.as_ref(), &mut self.report).await,
+                false => rebuild.complete().await,
+            };
+            // Without an attachment, nobody touches the objects of a tenant that is lost as a whole.
+            let Some(rebuilt) = rebuild.finish(result, &dir, &mut self.report).await? else { return Ok(Vec::new()) };
+            records = rebuilt;
+        }
+        attachment::write(&self.config.dir, tenant, Attachment { copied: version, uploaded: version, is_purged: false }).await?;
+        Ok(records)
+    }
+}

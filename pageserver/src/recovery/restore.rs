@@ -1,0 +1,127 @@
+//! Brings a tenant back from the bucket alone. Each timeline becomes an archive that ends where its WAL in the bucket does, and a
+//! new timeline continues it under the branch's name. So nothing that the old cluster still writes can ever be picked up.
+
+use super::rebuild::Rebuild;
+use crate::branches::{micros, now_us, random_id, to_unix_us};
+use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Replacement};
+use crate::mirror::contents::Contents;
+use crate::timeline::{At, Keepers, NewBranch, Timeline, TimelineError};
+use ironpage_bucket::owner::Heartbeat;
+use ironpage_bucket::status::{Recovery, Restored};
+use ironpage_layout::{Lsn, TimelineId};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+impl Rebuild<'_> {
+    pub async fn restore(
+        &mut self,
+        contents: &Contents<'_>,
+        heartbeat: Option<&Heartbeat>,
+        report: &mut Recovery,
+    ) -> Result<(), TimelineError> {
+        (report.last_seen_us, report.had_stopped) =
+            (heartbeat.map(|last| last.time_us), heartbeat.is_some_and(|last| last.is_last));
+        // Snapshots belong to endpoints, which are gone.
+        self.branches.retain(|branch| branch.kind != BranchKind::Snapshot);
+        let ends = self.replay_all(contents).await?;
+        let mut successors = BTreeMap::new();
+        for branch in self.branches.clone().iter().filter(|branch| is_in_use(branch)) {
+            let Some((from, lsn)) = ends.get(&branch.timeline).filter(|(from, lsn)| *lsn >= from.first_readable_lsn()) else {
+                self.lost.insert(branch.timeline);
+                self.report_lost(branch);
+                continue;
+            };
+            let (successor, last_commit_us) = self.succeed(branch, from, *lsn).await?;
+            let heard = heartbeat.iter().flat_map(|last| &last.heads).filter(|head| head.timeline == branch.timeline);
+            let known = contents.wal_of(branch.timeline).into_keys().map(|piece| piece.end).chain(heard.map(|head| head.lsn));
+            let (tenant, lsn) = (self.tenant.name.clone(), successor.start_lsn);
+            let known_lsn = known.fold(branch.start_lsn.max(lsn), Lsn::max);
+            report.restored.push(Restored { tenant, branch: branch.name.clone(), lsn, last_commit_us, known_lsn });
+            successors.insert(branch.timeline, successor);
+        }
+        let expires_at_us = Some(now_us().saturating_add(micros(self.tenant.history())));
+        for branch in &mut self.branches {
+            branch.safekeepers.clear();
+            if is_in_use(branch) {
+                let name = format!("{:.38}-archive-{:.16}", branch.name, branch.timeline.to_string());
+                *branch = BranchRecord {
+                    name,
+                    kind: BranchKind::Archive,
+                    parent: None,
+                    expires_at_us,
+                    formers: Vec::new(),
+                    ..branch.clone()
+                };
+            }
+        }
+        let parent_of = |branch: &BranchRecord| Some(successors.get(&branch.parent?)?.timeline);
+        self.branches.extend(successors.values().map(|branch| BranchRecord { parent: parent_of(branch), ..branch.clone() }));
+        Ok(())
+    }
+
+    /// Replays all archived WAL. Returns the timeline and the LSN from which each branch continues. For a branch that began after
+    /// the last archived WAL of its ancestor, that is the end of the ancestor.
+    async fn replay_all(&mut self, contents: &Contents<'_>) -> Result<BTreeMap<TimelineId, (Rc<Timeline>, Lsn)>, TimelineError> {
+        let (missing, mut ends) = (self.missing(), BTreeMap::<_, (Rc<Timeline>, Lsn)>::new());
+        for branch in self.branches.clone() {
+            let id = branch.timeline;
+            let is_there = !missing.contains(&id) || self.make(&branch).await?;
+            // An archive of an earlier restore gets only the WAL that its readers need. Its old cluster may have added more.
+            let archived = contents.wal_of(id).into_keys().map(|piece| piece.end).max().filter(|_| is_in_use(&branch));
+            let end = match self.get(id) {
+                Some(timeline) => Some((timeline.clone(), self.replay(&timeline, archived.unwrap_or_default()).await?)),
+                None if is_there => continue,
+                None => None,
+            };
+            let end = end.filter(|(_, lsn)| lsn.is_valid()).or_else(|| {
+                self.lost.insert(id);
+                let (from, lsn) = ends.get(&branch.ancestor?).filter(|(from, _)| !from.is_deleted())?;
+                let lsn = if Some(from.id()) == branch.ancestor { from.store().last_record_lsn() } else { *lsn };
+                Some((from.clone(), lsn.min(branch.mark?)))
+            });
+            ends.extend(end.map(|end| (id, end)));
+        }
+        Ok(ends)
+    }
+
+    /// Makes the timeline that continues a branch. Also returns the time of its last commit.
+    async fn succeed(
+        &self,
+        branch: &BranchRecord,
+        from: &Rc<Timeline>,
+        lsn: Lsn,
+    ) -> Result<(BranchRecord, Option<i64>), TimelineError> {
+        let nobody = Keepers { addresses: &[], have_branch: false, follow: false };
+        let point = match lsn == from.store().last_record_lsn() {
+            true => self.timelines.branch_point(from, nobody, At::Head).await?,
+            false => from.last_mark(lsn).await?,
+        };
+        let new = NewBranch { timeline: TimelineId(random_id()), name: branch.name.clone() };
+        let timeline = self.timelines.branch(from, &[], new, &point).await?;
+        let last_commit_us = timeline.time_at(point.lsn).await?.map(to_unix_us);
+        let mut formers = branch.formers.clone();
+        let until_us = [formers.last().map(|last| last.until_us), last_commit_us].into_iter().flatten().fold(now_us(), i64::max);
+        formers.extend((formers.len() < MAX_FORMERS).then_some(Former {
+            timeline: branch.timeline,
+            until_us,
+            by: Replacement::Restore,
+        }));
+        let record = BranchRecord {
+            timeline: timeline.id(),
+            kind: if branch.kind == BranchKind::Backup { BranchKind::Backup } else { BranchKind::Branch },
+            ancestor: Some(point.ancestor),
+            mark: Some(point.mark),
+            start_lsn: point.lsn,
+            readable_lsn: point.lsn,
+            prev_record_lsn: point.prev_record_lsn,
+            safekeepers: Vec::new(),
+            formers,
+            ..branch.clone()
+        };
+        Ok((record, last_commit_us))
+    }
+}
+
+fn is_in_use(branch: &BranchRecord) -> bool {
+    branch.state == BranchState::Active && branch.kind != BranchKind::Archive
+}
