@@ -68,6 +68,7 @@ fn from_record(catalogue: &Catalogue, record: &BranchRecord) -> Branch {
             BranchKind::Backup => Kind::Backup,
             BranchKind::Snapshot => Kind::Snapshot,
             BranchKind::Follow => Kind::Follow,
+            BranchKind::Archive => Kind::Archive,
         },
         parent: record.parent.and_then(name),
         parent_id: record.parent,

@@ -28,6 +28,14 @@ pub enum Error {
 }
 
 impl Error {
+    /// The code of the daemon's refusal, if it sent one.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Error::Remote { source, .. } => Some(source.code),
+            _ => None,
+        }
+    }
+
     /// Whether the daemon refused for a reason that does not pass by itself, so that asking again would get the same answer.
     pub fn is_final(&self) -> bool {
         matches!(
@@ -49,7 +57,7 @@ impl Error {
     /// Like [`Error::is_final`], for a timeline that the daemon is known to have had. "Not found" is final then too: the daemon
     /// has lost the timeline, and it does not come back by itself.
     pub fn is_final_for_member(&self) -> bool {
-        self.is_final() || matches!(self, Error::Remote { source, .. } if source.code == ErrorCode::NotFound)
+        self.is_final() || self.code() == Some(ErrorCode::NotFound)
     }
 }
 

@@ -18,6 +18,7 @@ use ironpage_client::quorum::Event;
 use ironpage_client::wal::{Run, Upto};
 use ironpage_client::{Identity, Peer};
 use ironpage_layout::postgres::wal::{Verify, WalStream};
+use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::{Lsn, Term, TimelineId};
 use std::fs::File;
 use std::io::Write;
@@ -226,14 +227,19 @@ impl Follower {
     }
 
     /// Reads the WAL before the timeline's start, from a safekeeper that has the timeline, or from the source, whose
-    /// slot keeps it until it first moves forward.
+    /// slot keeps it until it first moves forward. If the safekeepers have trimmed it, blank pages take its place.
     fn prefix(&self, copy: &Copy, identity: Identity, start: Lsn) -> Result<Vec<u8>> {
         let has = |index: &usize| copy.safekeepers.contains(&(*index as u64 + 1));
+        let mut is_trimmed = false;
         for index in (0..self.config.safekeepers.len()).filter(has) {
             let Some(peer) = self.config.safekeepers.get(index) else { continue };
-            if let Ok(prefix) = read_wal(peer, identity, start.segment_start(), start) {
-                return Ok(prefix);
+            match read_wal(peer, identity, start.segment_start(), start) {
+                Ok(prefix) => return Ok(prefix),
+                Err(error) => is_trimmed |= error.code() == Some(ErrorCode::OutOfRange),
             }
+        }
+        if is_trimmed {
+            return Ok(ironpage_client::wal::blank(start.segment_start(), start, copy.system_id));
         }
         import::prefix(&self.config, &self.store.get().lineage, start)
     }
@@ -271,11 +277,11 @@ fn damaged_state() -> Error {
 }
 
 /// Reads committed WAL of a timeline in `from..until` from one safekeeper.
-fn read_wal(peer: &Peer, identity: Identity, from: Lsn, until: Lsn) -> Result<Vec<u8>> {
+fn read_wal(peer: &Peer, identity: Identity, from: Lsn, until: Lsn) -> ironpage_client::Result<Vec<u8>> {
     // The safekeeper may learn from its next leader what is committed, a little later than we do.
     let keepalives_max = ANSWER.as_secs() as u32;
     let run = Run { from, until, upto: Upto::Commit, term: Term(0), silence: ANSWER, keepalives_max };
-    Ok(ironpage_client::wal::read(peer, identity, run)?)
+    ironpage_client::wal::read(peer, identity, run)
 }
 
 /// The stream's log, as the leader sees it.
@@ -311,7 +317,7 @@ impl FollowedLog<'_> {
                     let checker = checker.with_prev(prev.unwrap_or(Lsn::INVALID));
                     return Ok((WalLog::new(from, wal), checker));
                 }
-                Err(error) => failure = error,
+                Err(error) => failure = error.into(),
             }
         }
         Err(failure)

@@ -2,7 +2,8 @@
 //!
 //! A branch is metadata and a timeline of the pageserver. The safekeepers do not know it before somebody wants to write
 //! to it. Then each safekeeper gets the timeline: it begins at the branch point X, with the WAL of X's segment up to X,
-//! so that the segment can be read from its start like any other.
+//! so that the segment can be read from its start like any other. If the safekeepers no longer have that WAL, blank pages
+//! take its place: Postgres starts at X and replays nothing before it.
 //!
 //! **No acknowledged commit is lost by this.** If a member of an election had acknowledged WAL and came back empty, a
 //! quorum that lacks this WAL could win. So a safekeeper that took part and lost its disk must never be given the
@@ -103,6 +104,7 @@ fn refuse_read_only(branch: &Branch) -> Result<()> {
     let why = match branch.kind {
         Kind::Branch | Kind::Backup => return Ok(()),
         Kind::Snapshot => "is the lease of a read-only endpoint",
+        Kind::Archive => "is history from before the cluster was restored",
         Kind::Follow => "follows another server",
     };
     let name = &branch.name;
@@ -156,16 +158,21 @@ fn register(specification: &Specification, place: &Place, branch: &Branch, made:
     }
 }
 
-/// The WAL from the start of the branch point's segment to the branch point.
+/// The WAL from the start of the branch point's segment to the branch point, or blank pages if it is gone for good.
 fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Result<Vec<u8>> {
     let (from, until) = (branch.start_lsn.segment_start(), branch.start_lsn);
     if from == until {
         return Ok(Vec::new());
     }
+    let blank = || ironpage_client::wal::blank(from, until, branch.system_id);
     let mut reasons = Vec::new();
     let mut source = branch.clone();
     let quorum = specification.safekeepers.len() / 2 + 1;
     for _ in 0..ANCESTORS_MAX {
+        // Only the bucket has the WAL of an archive, and of a written timeline that has no safekeepers any more.
+        if source.kind == Kind::Archive || (source.safekeepers.is_empty() && source.start_lsn < until) {
+            return Ok(blank());
+        }
         let identity = Identity { timeline: source.id, ..place.identity() };
         let peers: Vec<_> = (1..)
             .zip(specification.safekeepers.iter().cloned())
@@ -176,7 +183,7 @@ fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Resu
             reasons.push(format!("'{}' was never written", source.name));
         } else {
             match settled::read(&peers, quorum, identity, from, until) {
-                Ok(wal) => return Ok(wal),
+                Ok(wal) => return Ok(wal.unwrap_or_else(blank)),
                 Err(error) => reasons.push(format!("'{}': {error}", source.name)),
             }
         }

@@ -16,7 +16,6 @@ use crate::settings;
 use crate::specification::Specification;
 use crate::ticket::{Mode, Subscriptions, Ticket};
 use ironpage_layout::postgres::control::ControlFile;
-use ironpage_layout::postgres::wal::page_header::PageHeader;
 use ironpage_layout::{Lsn, Term};
 use zerocopy::little_endian::I32;
 
@@ -92,12 +91,7 @@ fn without_requirements(received: Received) -> Result<(Received, i32)> {
 /// Returns the WAL page that will contain the checkpoint's record, without the records before it. Nothing reads those,
 /// so no safekeeper is needed.
 fn blank_page(lsn: Lsn, system_id: u64) -> Vec<u8> {
-    let mut page = Vec::new();
-    if lsn.page_offset() != 0 {
-        PageHeader::write(lsn.page_start(), 0, 0, system_id, &mut page);
-        page.resize(lsn.page_offset() as usize, 0);
-    }
-    page
+    ironpage_client::wal::blank(lsn.page_start(), lsn, system_id)
 }
 
 fn standby_settings(prepared_max: i32) -> Vec<(&'static str, String)> {

@@ -8,9 +8,9 @@
 use crate::error::{Error, Result};
 use crate::wal;
 use ironpage_client::{Client, Identity, Peer};
-use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::append::VoteReply;
 use ironpage_layout::wire::hello::Role;
+use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, Term};
 use std::time::Duration;
 
@@ -25,20 +25,15 @@ struct Standing<'a> {
 }
 
 /// Reads the WAL from `from` to `until`, which is known to be committed, from `peers`. `quorum` is the number of
-/// safekeepers that decide.
-pub fn read(peers: &[Peer], quorum: usize, identity: Identity, from: Lsn, until: Lsn) -> Result<Vec<u8>> {
-    let mut reasons = Vec::new();
-    let mut standings = Vec::new();
-    for peer in peers {
-        match greet(peer, identity) {
-            Ok(standing) => standings.push(standing),
-            Err(error) => reasons.push(error.to_string()),
-        }
-    }
+/// safekeepers that decide. Returns `None` if they have trimmed this WAL or deleted the timeline.
+pub fn read(peers: &[Peer], quorum: usize, identity: Identity, from: Lsn, until: Lsn) -> Result<Option<Vec<u8>>> {
+    let mut errors = Vec::new();
+    let standings: Vec<_> =
+        peers.iter().filter_map(|peer| greet(peer, identity).map_err(|error| errors.push(error)).ok()).collect();
     for standing in standings.iter().filter(|standing| standing.state.commit_lsn >= until) {
         match wal::read_committed(standing.peer, identity, from, until) {
-            Ok(bytes) => return Ok(bytes),
-            Err(error) => reasons.push(error.to_string()),
+            Ok(bytes) => return Ok(Some(bytes)),
+            Err(error) => errors.push(error),
         }
     }
     let donor = standings.iter().max_by_key(|standing| {
@@ -47,14 +42,20 @@ pub fn read(peers: &[Peer], quorum: usize, identity: Identity, from: Lsn, until:
     });
     match donor.filter(|donor| standings.len() >= quorum && donor.state.flush_lsn >= until) {
         Some(donor) => match wal::read_flushed(donor.peer, identity, donor.term, from, until) {
-            Ok(bytes) => return Ok(bytes),
-            Err(error) => reasons.push(error.to_string()),
+            Ok(bytes) => return Ok(Some(bytes)),
+            Err(error) => errors.push(error),
         },
         None => {
             let stand = standings.iter().map(|standing| format!("{} has {}", standing.peer.name, standing.state.flush_lsn));
-            reasons.extend(stand);
+            errors.extend(stand.map(Error::Endpoint));
         }
     }
+    let said = |code| errors.iter().filter(|error| matches!(error, Error::Daemon(error) if error.code() == Some(code))).count();
+    // As long as a quorum may still have the timeline, "not found" only means that a safekeeper has lost its disk.
+    if said(ErrorCode::OutOfRange) > 0 || said(ErrorCode::NotFound) > peers.len().saturating_sub(quorum) {
+        return Ok(None);
+    }
+    let reasons: Vec<_> = errors.iter().map(Error::to_string).collect();
     Err(Error::Endpoint(format!("no safekeeper gives the WAL from {from} to {until}: {}", reasons.join("; "))))
 }
 

@@ -416,7 +416,9 @@ impl Supervisor {
         match (self.find(&self.endpoint.branch), self.state.timeline) {
             (Err(Error::Api { code: ApiCode::NotFound, .. }), Some(timeline)) => match self.find(&timeline.to_string())? {
                 // After a restore, the old timeline is a backup, and no longer the branch.
-                place if place.branch.kind == Kind::Backup => Err(Error::BranchGone(self.endpoint.branch.clone())),
+                place if matches!(place.branch.kind, Kind::Backup | Kind::Archive) => {
+                    Err(Error::BranchGone(self.endpoint.branch.clone()))
+                }
                 place => Ok(place),
             },
             (found, _) => found,
@@ -529,7 +531,7 @@ impl Supervisor {
     /// are its own.
     fn is_first_of_branch(&self, place: &Place, won: &Won) -> Result<bool> {
         let Some(ancestor) = place.branch.ancestor_id.filter(|_| won.history.0.len() == 1) else { return Ok(false) };
-        Ok(self.endpoint.api().ancestor(place.tenant, ancestor)?.kind != Kind::Backup)
+        Ok(!matches!(self.endpoint.api().ancestor(place.tenant, ancestor)?.kind, Kind::Backup | Kind::Archive))
     }
 
     /// Waits until Postgres ends. Calls `on_ready` when it accepts connections. As soon as `pointless` returns a

@@ -72,8 +72,8 @@ async fn connection(stream: Stream, registry: &Registry, mut place: Place) -> Re
     accepted.welcome(registry.context.node).await?;
     registry.context.counters.connections.add(1);
     let Accepted { hello, mut reader, writer, .. } = accepted;
-    // Pageservers connect again and again to ask for news, which would fill the log.
-    let level = if hello.role == Role::WalReader { Level::Debug } else { Level::Info };
+    // Pageservers connect again and again to ask for news and for their registers, which would fill the log.
+    let level = if hello.role == Role::Proposer { Level::Info } else { Level::Debug };
     log!(level, "{}: {:?} of timeline {}", reader.peer(), hello.role, hello.timeline);
     let Err(error) = match (hello.role, timeline) {
         (Role::Proposer, Some(timeline)) => proposer_service::serve(timeline, &mut reader, writer.clone()).await,

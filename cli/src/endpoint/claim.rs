@@ -101,17 +101,19 @@ fn refusal(name: &str, tenant: &str, branch: &str, running: &str) -> String {
     )
 }
 
-/// Refuses to write to a snapshot that is kept for a read-only endpoint, or to a branch that follows another server.
+/// Refuses to write to a snapshot that is kept for a read-only endpoint, to an archive, or to a branch that follows another server.
 fn refuse_writes(place: &Place, read_only: bool) -> Result<()> {
     let name = &place.branch.name;
-    match place.branch.kind {
-        _ if read_only => Ok(()),
-        Kind::Snapshot => Err(Error::Refused(format!(
-            "{} is kept for a read-only endpoint, so you cannot write to it: `ironpage branch create NEW --from {name}` makes a branch that you can write to",
-            branch_in_words(&place.branch.tenant, name)
-        ))),
-        _ => follow::check_writable(place),
-    }
+    let why = match place.branch.kind {
+        _ if read_only => return Ok(()),
+        Kind::Snapshot => "is kept for a read-only endpoint",
+        Kind::Archive => "is history from before the cluster was restored",
+        _ => return follow::check_writable(place),
+    };
+    Err(Error::Refused(format!(
+        "{} {why}, so you cannot write to it: `ironpage branch create NEW --from {name}` makes a branch that you can write to",
+        branch_in_words(&place.branch.tenant, name)
+    )))
 }
 
 /// Takes a snapshot at `at`, and notes it in the endpoint. An endpoint that runs keeps the snapshot it has.

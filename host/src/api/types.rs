@@ -97,6 +97,8 @@ pub enum Kind {
     Snapshot,
     /// Follows a Postgres server outside Ironpage; read-only.
     Follow,
+    /// History from before the cluster was restored from its bucket; read-only.
+    Archive,
 }
 
 impl fmt::Display for Kind {
@@ -106,6 +108,7 @@ impl fmt::Display for Kind {
             Kind::Backup => "backup",
             Kind::Snapshot => "snapshot",
             Kind::Follow => "follow",
+            Kind::Archive => "archive",
         })
     }
 }
