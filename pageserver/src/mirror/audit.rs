@@ -117,8 +117,8 @@ impl Mirror {
     }
 
     fn compare(&self, branches: &Branches, contents: &Contents<'_>, begun: Instant) {
-        let lost =
-            self.ledger.borrow_mut().listed(&contents.lengths, (begun, now())) + self.compare_wal(branches, contents, begun);
+        let mut lost = self.ledger.borrow_mut().listed(&contents.lengths, (begun, now()));
+        lost += self.compare_wal(branches, contents, begun);
         if lost > 0 {
             warn!(
                 "tenant {}: the store has lost or cut {lost} objects that it had acknowledged; they are uploaded again",
