@@ -1,10 +1,13 @@
-//! Space, writes and reads of the pageserver under TPC-B with a short history window. The long form takes 30 minutes, and
+//! Space, writes and reads under a steady load with a short history window. The long form of TPC-B takes 30 minutes, and
 //! `IRONPAGE_STEADY_SECONDS` sets another length. `--nocapture` shows the figures.
 
-use super::{Load, end_load, set_history, stored_bytes, wait_collected};
+use super::{Load, NOISE, end_load, files_in, set_history, stored_bytes, wait_collected};
 use crate::amount;
 use crate::load::check_on;
 use ironpage_tests::{Cluster, Process, Session};
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 const MB: f64 = 1e6;
@@ -18,6 +21,8 @@ const WRITES_PER_WAL_BYTE_MAX: f64 = 8.0;
 struct Sample {
     at: Instant,
     stored: f64,
+    /// Everything in the cluster's directory: daemons, bucket, endpoint and logs.
+    cluster: f64,
     /// All databases, as Postgres counts them.
     live: f64,
     wal_end: f64,
@@ -30,12 +35,31 @@ impl Sample {
         let live = ask("select sum(pg_database_size(oid)) from pg_database");
         let (wal_end, at) = (ask("select pg_current_wal_insert_lsn() - '0/0'"), Instant::now());
         let window_wal = earlier.iter().find(|sample| at - sample.at <= window).map_or(0.0, |first| wal_end - first.wal_end);
-        Sample { at, stored: stored_bytes(&pageserver.data_dir) as f64, live, wal_end, window_wal }
+        let cluster = allocated_bytes(pageserver.data_dir.parent().unwrap()) as f64;
+        Sample { at, stored: stored_bytes(&pageserver.data_dir) as f64, cluster, live, wal_end, window_wal }
     }
 
     fn bound(&self) -> f64 {
         SPACE_FACTOR * self.live + self.window_wal
     }
+}
+
+/// Counts hard links of one file once.
+fn allocated_bytes(dir: &Path) -> u64 {
+    let files = files_in(dir).into_iter().filter_map(|file| file.metadata().ok());
+    files.map(|file| (file.ino(), file.blocks() * 512)).collect::<BTreeMap<_, _>>().values().sum()
+}
+
+/// Compares the last two quarters of a run.
+fn is_flat(what: &str, samples: &[Sample], size: impl Fn(&Sample) -> f64) -> bool {
+    let (third, fourth) = samples[samples.len() / 2..].split_at(samples.len() / 4);
+    let peaks = [third, fourth].map(|quarter| peak(quarter, &size) / MB);
+    let lows = [third, fourth].map(|quarter| quarter.iter().map(&size).fold(f64::MAX, f64::min) / MB);
+    let growth = (peak(fourth, Sample::bound) - peak(third, Sample::bound)).max(0.0) / MB;
+    println!("{what} in the last two quarters: lows {lows:.1?} MB, peaks {peaks:.1?} MB; the bound grew by {growth:.1} MB");
+    // A quarter of the short form has five samples. Its peak only says whether one of them fell into a step of compaction.
+    let [earlier, later] = amount(lows, peaks);
+    later <= earlier * (1.0 + DRIFT_MAX) + growth
 }
 
 fn peak(samples: &[Sample], value: impl Fn(&Sample) -> f64) -> f64 {
@@ -57,60 +81,75 @@ fn percentile(counts: &[u64], percent: u64) -> usize {
 
 #[test]
 fn space_writes_and_reads_stay_bounded_under_tpc_b() {
-    let seconds = std::env::var("IRONPAGE_STEADY_SECONDS").map_or(amount(20, 1800), |text| text.parse().expect("seconds"));
-    let (scale, window) = (amount("3", "20"), Duration::from_secs(amount(2, 60)));
     let cluster = Cluster::up("steady-state");
     // The history of the initial load is not measured.
     set_history(&cluster, "main", 0);
-    cluster.pgbench(&["-i", "-q", "-s", scale]);
-    let loaded = cluster.sql("select pg_current_wal_insert_lsn()");
+    cluster.pgbench(&["-i", "-q", "-s", amount("3", "20")]);
     cluster.sql("create extension amcheck; create extension pg_visibility");
+    // A quarter of the short form may have no flush. At full speed, one flush in the next quarter would look like growth.
+    let arguments = [&["-n", "-c", "8", "-j", "2", "-T", "86400"][..], amount(&["-R", "600"][..], &[])].concat();
+    let samples =
+        measure(&cluster, amount(20, 1800), Duration::from_secs(amount(2, 60)), || Load(cluster.pgbench_start(&arguments)));
+    let transactions: f64 = cluster.sql("select count(*) from pgbench_history").parse().unwrap();
+    println!("{:.0} tps", transactions / (samples[samples.len() - 1].at - samples[0].at).as_secs_f64());
+    let are_flat =
+        [is_flat("directory", &samples, |sample| sample.stored), is_flat("cluster", &samples, |sample| sample.cluster)];
+    assert!(are_flat[0], "the directory keeps growing");
+    // The short form writes less than a segment of WAL, so there is nothing to trim yet.
+    assert!(are_flat[1] || amount(true, false), "the cluster keeps growing");
+    check_on(&cluster, "main");
+}
+
+#[test]
+#[ignore = "a measurement of five minutes"]
+fn space_writes_and_reads_stay_bounded_with_incompressible_rows() {
+    let cluster = Cluster::up("steady-noise");
+    set_history(&cluster, "main", 0);
+    cluster.sql(&format!(
+        "create table t as select g id, {NOISE} from generate_series(1, 400000) g; alter table t add primary key (id)"
+    ));
+    let ids = "array(select (random() * 400000)::int from generate_series(1, 100))";
+    let update = format!("update t set noise = substr(noise, 2) || substr(noise, 1, 1) where id = any({ids})");
+    measure(&cluster, 300, Duration::from_secs(10), || Load::of(&cluster, &update, &[]));
+    assert_eq!(cluster.sql("select count(*), sum(length(noise)) from t"), "400000|409600000");
+}
+
+/// Runs a load, and checks space, writes and reads of the pageserver. Returns one sample for each second.
+fn measure(cluster: &Cluster, seconds: u64, window: Duration, start: impl FnOnce() -> Load) -> Vec<Sample> {
+    let seconds = std::env::var("IRONPAGE_STEADY_SECONDS").map_or(seconds, |text| text.parse().expect("seconds"));
+    let loaded = cluster.sql("select pg_current_wal_insert_lsn()");
     cluster.set_and_restart(&[("shared_buffers", amount("4MB", "16MB")), ("ironpage.cache_size", amount("16MB", "64MB"))]);
-    wait_collected(&cluster, "main", &loaded);
-    set_history(&cluster, "main", window.as_secs());
+    wait_collected(cluster, "main", &loaded);
+    set_history(cluster, "main", window.as_secs());
 
     let (mut session, before) = (cluster.session(), cluster.nth("pageserver", 0));
     let written_before = kernel_figure(&before, "io", "write_bytes:");
-    // A quarter of the short form may have no flush. At full speed, one flush in the next quarter would look like growth.
-    let rate: &[&str] = amount(&["-R", "600"], &[]);
-    let load = Load(cluster.pgbench_start(&[&["-n", "-c", "8", "-j", "2", "-T", &(seconds + 600).to_string()], rate].concat()));
+    let load = start();
     let (begun, mut samples) = (Instant::now(), Vec::new());
-    println!("TPC-B at scale {scale} with 8 clients for {seconds} s, with a window of {window:?}");
-    println!("second  directory MB  live MB  window's WAL MB  bound MB");
+    println!("{seconds} s with a window of {window:?}");
+    println!("second  directory MB  live MB  window's WAL MB  bound MB  cluster MB");
     for second in 0..=seconds {
         std::thread::sleep(Duration::from_secs(second).saturating_sub(begun.elapsed()));
         let sample = Sample::take(&mut session, &before, &samples, window);
         if second.is_multiple_of(seconds.div_ceil(30)) {
-            let [stored, live, wal, bound] =
-                [sample.stored, sample.live, sample.window_wal, sample.bound()].map(|bytes| bytes / MB);
-            println!("{second:6} {stored:13.1} {live:8.1} {wal:16.1} {bound:9.1}");
+            let [stored, live, wal, bound, all] =
+                [sample.stored, sample.live, sample.window_wal, sample.bound(), sample.cluster].map(|bytes| bytes / MB);
+            println!("{second:6} {stored:13.1} {live:8.1} {wal:16.1} {bound:9.1} {all:11.1}");
         }
         samples.push(sample);
     }
-    let (after, elapsed) = (cluster.nth("pageserver", 0), begun.elapsed());
+    let after = cluster.nth("pageserver", 0);
     let written = kernel_figure(&after, "io", "write_bytes:") - written_before;
-    end_load(&cluster, load);
+    end_load(cluster, load);
     let counted = |name: &str| after.counters[name] - before.counters[name];
 
-    let tps = cluster.sql("select count(*) from pgbench_history").parse::<f64>().unwrap() / elapsed.as_secs_f64();
     let wal = samples[samples.len() - 1].wal_end - samples[0].wal_end;
     let (flushes, steps) = (counted("store_flushes"), counted("store_compactions"));
-    println!("{tps:.0} tps, {:.1} MB of WAL, {flushes} flushes, {steps} steps of compaction", wal / MB);
+    println!("{:.1} MB of WAL, {flushes} flushes, {steps} steps of compaction", wal / MB);
     println!("peak memory of the pageserver: {:.0} MiB", kernel_figure(&after, "status", "VmHWM:") / 1024.0);
 
     let fullest = peak(&samples, |sample| sample.stored / sample.bound());
     println!("directory: at most {fullest:.2} of {SPACE_FACTOR} x live data + the window's WAL");
-    let (third, fourth) = samples[samples.len() / 2..].split_at(samples.len() / 4);
-    let peaks @ [earlier, later] = [third, fourth].map(|quarter| peak(quarter, |sample| sample.stored));
-    let lows = [third, fourth].map(|quarter| quarter.iter().map(|sample| sample.stored).fold(f64::MAX, f64::min));
-    println!("lows of the last two quarters: {:.1} and {:.1} MB", lows[0] / MB, lows[1] / MB);
-    let growth = (peak(fourth, Sample::bound) - peak(third, Sample::bound)).max(0.0);
-    println!(
-        "peaks of the last two quarters: {:.1} and {:.1} MB; the bound grew by {:.1} MB",
-        earlier / MB,
-        later / MB,
-        growth / MB
-    );
 
     let (device, layers) = (written / wal, counted("store_layer_bytes_written") as f64 / wal);
     println!("bytes written per byte of WAL: {device:.2} by the kernel's count, {layers:.2} in layer files");
@@ -121,10 +160,7 @@ fn space_writes_and_reads_stay_bounded_under_tpc_b() {
     assert!(flushes >= 2 && steps > 0 && pages[1..].iter().sum::<u64>() >= 1000, "the run was too light to show anything");
     assert_eq!(after.counters["store_compaction_failures"], 0);
     assert!(fullest < 1.0, "the directory is too large");
-    // A quarter of the short form has five samples. Its peak only says whether one of them fell into a step of compaction.
-    let [earlier, later] = amount(lows, peaks);
-    assert!(later <= earlier * (1.0 + DRIFT_MAX) + growth, "the directory keeps growing");
     assert!(device.max(layers) <= WRITES_PER_WAL_BYTE_MAX, "the pageserver writes too much");
     assert!(median <= 2 && p99 <= 4, "pages need too many device reads");
-    check_on(&cluster, "main");
+    samples
 }
