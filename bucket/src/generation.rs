@@ -8,7 +8,11 @@ use ironpage_layout::bucket::{Claim, Generation, Register, Version};
 
 /// The register after a request to write `wanted`. `None` if the request is refused.
 pub fn accept(held: Register, wanted: Register) -> Option<Register> {
-    let is_allowed = wanted.claim.generation > held.claim.generation || wanted.claim == held.claim;
+    let generation = wanted.claim.generation;
+    // Only the winner of a first round stores metadata. It replaces a claim of the same number that never got so far.
+    let has_won =
+        generation == held.claim.generation && generation == wanted.metadata.generation && generation > held.metadata.generation;
+    let is_allowed = generation > held.claim.generation || wanted.claim == held.claim || has_won;
     is_allowed.then_some(Register { claim: wanted.claim, metadata: wanted.metadata.max(held.metadata) })
 }
 

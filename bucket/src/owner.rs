@@ -5,7 +5,7 @@ use crate::status::text;
 use crate::{Bucket, Error, Put};
 use ironpage_layout::bucket::Owner;
 use ironpage_layout::crc::crc32c;
-use ironpage_layout::{Lsn, TimelineId};
+use ironpage_layout::{Lsn, TenantId, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ pub struct Heartbeat {
 /// The end of a timeline's committed WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Head {
+    #[serde(with = "text")]
+    pub tenant: TenantId,
     #[serde(with = "text")]
     pub timeline: TimelineId,
     #[serde(with = "text")]

@@ -31,6 +31,12 @@ fn a_number_belongs_to_the_first_claimant() {
 }
 
 #[test]
+fn an_abandoned_claim_does_not_keep_a_register_from_the_winner_of_its_number() {
+    let storing = |claimant| Register { metadata: version(1), ..register(1, claimant) };
+    assert_eq!((accept(register(1, 7), storing(8)), accept(storing(7), storing(8))), (Some(storing(8)), None));
+}
+
+#[test]
 fn a_lost_register_takes_no_part_until_all_others_agree() {
     let (ours, blank) = (register(2, 7), Answer::Blank { process: 1 });
     let round = |second, third| Round(vec![Answer::Holds(ours), second, third]);

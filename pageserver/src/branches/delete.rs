@@ -100,7 +100,7 @@ fn gone(state: &State, branch: &BranchRecord) -> Vec<Record> {
 }
 
 /// Whether a branch that is not deleted descends from `branch`, through deleted ones only, and all of these fulfil `counts`.
-pub(super) fn has_heir(state: &State, branch: &BranchRecord, counts: impl Fn(&BranchRecord) -> bool) -> bool {
+pub(crate) fn has_heir(state: &State, branch: &BranchRecord, counts: impl Fn(&BranchRecord) -> bool) -> bool {
     let mut deleted = vec![branch.timeline];
     while let Some(timeline) = deleted.pop() {
         for reader in state.readers(branch.tenant, timeline).filter(|reader| counts(reader)) {

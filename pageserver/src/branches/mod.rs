@@ -28,6 +28,7 @@ mod upkeep;
 pub use change::{Change, Expiry};
 pub use create::{CreateBranch, Created};
 pub use delete::Deletion;
+pub(crate) use delete::has_heir;
 pub use error::{BranchError, Refusal};
 pub use history::{to_postgres_us, to_unix_us};
 pub use import::{Admission, Ending, ImportRequest};

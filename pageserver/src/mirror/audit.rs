@@ -36,7 +36,7 @@ impl Mirror {
         let (begun, contents) = (now(), self.list().await?);
         let mut inherited = Inherited::new();
         for item in contents.inventories() {
-            if let Some(loaded) = contents.load(item).await? {
+            if let Some(loaded) = contents.load(item).await?.filter(|loaded| loaded.lost_manifests().next().is_none()) {
                 let is_complete = loaded.layers().all(|(entry, layer)| contents.has(entry.timeline, layer));
                 self.inherited.replace(is_complete.then(|| Rc::new(Facts::inherited(&loaded))));
                 inherited = loaded.manifests;
@@ -56,10 +56,13 @@ impl Mirror {
     /// Lists, reads back and deletes, in turn. Returns once the tenant is deleted, and only its last inventory says so.
     pub async fn audit(&self, branches: &Branches) {
         let mut last = Listing { begun: now(), took: Duration::ZERO, errors: self.errors() };
+        let mut empty_since = None;
         loop {
             sleep(PERIOD).await;
             self.shared.ownership.wait().await;
-            let was_purged = self.is_purged(branches);
+            // The store may also forget deletions.
+            empty_since = self.is_purged(branches).then(|| empty_since.unwrap_or_else(now));
+            let was_purged = empty_since.is_some_and(|since| since.elapsed() >= self.shared.config.grace);
             let check = async {
                 if was_purged || self.is_listing_due(branches, &last) {
                     let (begun, errors) = (now(), self.errors());
@@ -117,8 +120,8 @@ impl Mirror {
     }
 
     fn compare(&self, branches: &Branches, contents: &Contents<'_>, begun: Instant) {
-        let mut lost = self.ledger.borrow_mut().listed(&contents.lengths, (begun, now()));
-        lost += self.compare_wal(branches, contents, begun);
+        let lost_wal = self.compare_wal(branches, contents, begun);
+        let lost = lost_wal + self.ledger.borrow_mut().listed(&contents.lengths, (begun, now()));
         if lost > 0 {
             warn!(
                 "tenant {}: the store has lost or cut {lost} objects that it had acknowledged; they are uploaded again",

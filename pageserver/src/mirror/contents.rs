@@ -20,13 +20,18 @@ pub struct Contents<'a> {
     pub lengths: BTreeMap<Item, u64>,
 }
 
-/// An inventory with all its manifests.
+/// An inventory with those of its manifests that are intact.
 pub struct Loaded {
     pub inventory: Inventory,
     pub manifests: BTreeMap<TimelineId, (Entry, Manifest)>,
 }
 
 impl Loaded {
+    pub fn lost_manifests(&self) -> impl Iterator<Item = Item> {
+        let lost = self.inventory.entries.iter().filter(|entry| !self.manifests.contains_key(&entry.timeline));
+        lost.map(|entry| Item::Manifest(entry.timeline, entry.manifest))
+    }
+
     pub fn layers(&self) -> impl Iterator<Item = (&Entry, &LayerRecord)> {
         self.manifests.values().flat_map(|(entry, manifest)| manifest.layers.iter().map(move |layer| (entry, layer)))
     }
@@ -76,7 +81,7 @@ impl<'a> Contents<'a> {
         Ok(None)
     }
 
-    /// `None` if the inventory or one of its manifests is missing or damaged.
+    /// `None` if the inventory is missing or damaged.
     pub async fn load(&self, item: Item) -> Result<Option<Loaded>, MirrorError> {
         let Some(inventory) = self.inventory(item).await? else { return Ok(None) };
         let manifests = RefCell::new(BTreeMap::new());
@@ -87,8 +92,7 @@ impl<'a> Contents<'a> {
             Ok::<_, MirrorError>(())
         };
         in_parallel(&inventory.entries, REQUESTS_MAX, load).await?;
-        let manifests = manifests.into_inner();
-        Ok((manifests.len() == inventory.entries.len()).then_some(Loaded { inventory, manifests }))
+        Ok(Some(Loaded { inventory, manifests: manifests.into_inner() }))
     }
 
     async fn inventory(&self, item: Item) -> Result<Option<Inventory>, MirrorError> {

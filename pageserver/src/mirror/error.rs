@@ -21,6 +21,10 @@ pub enum MirrorError {
     )]
     Superseded,
     #[error(
+        "a safekeeper holds an unfinished claim of another pageserver, and so does not count for this one. Restart the pageserver"
+    )]
+    Contested,
+    #[error(
         "the pageserver's directory is older than what {holder} of the tenant, so nothing is uploaded or deleted. Stop the pageserver and move its directory away: it then recovers from the bucket. If the safekeepers' directories are old too, use `ironpage restore`"
     )]
     Outdated { holder: &'static str },

@@ -180,15 +180,17 @@ impl Mirrors {
     pub async fn drain(&self, branches: &Branches) {
         let Some(shared) = &self.shared else { return };
         shared.is_stopping.set(true);
+        let has_all = Cell::new(true);
         let drain = async |mirror: Rc<Mirror>| {
-            mirror.drain(branches).await;
+            let is_drained = mirror.drain(branches).await;
+            has_all.update(|has_all| has_all && is_drained);
             Ok::<_, MirrorError>(())
         };
         let drained = async {
             in_parallel(self.all(), QUESTIONS_MAX, drain).await?;
             shared.last_heartbeat(branches).await
         };
-        if timeout(DRAIN_WAIT, drained).await.is_err() {
+        if timeout(DRAIN_WAIT, drained).await.is_err() || !has_all.get() {
             warn!("the bucket may lack the last commits until the next start; the safekeepers have them");
         }
     }

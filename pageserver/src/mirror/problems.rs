@@ -65,8 +65,13 @@ impl Problems {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.all.borrow().is_empty()
+    /// Whether uploads have failed for a while, or no quorum answers.
+    pub fn stop_uploads(&self) -> bool {
+        self.all.borrow().iter().any(|(task, problem)| match task {
+            Task::Generation => true,
+            Task::Heartbeat | Task::Wal(_) | Task::Publish => problem.is_lasting,
+            Task::Metadata | Task::Audit | Task::Deletion | Task::Trim | Task::Repair => false,
+        })
     }
 
     pub fn lasting(&self) -> Vec<String> {

@@ -135,7 +135,13 @@ impl Registers<'_> {
                     self.ask(Question { blanks: round.blanks().collect(), ..writing(claim, metadata) }, |_| false).await.round;
             }
         }
-        if round.defeats(claim) { Err(MirrorError::Superseded) } else { Ok(round.0.iter().all(|answer| *answer == wanted)) }
+        if round.defeats(claim) {
+            return Err(MirrorError::Superseded);
+        }
+        if round.registers().any(|held| held.claim.generation > claim.generation) {
+            return Err(MirrorError::Contested);
+        }
+        Ok(round.0.iter().all(|answer| *answer == wanted))
     }
 
     async fn confirm_with(self, question: Question) -> Result<(), MirrorError> {

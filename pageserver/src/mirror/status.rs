@@ -65,10 +65,12 @@ impl Mirror {
     fn status(&self, branches: &Branches) -> Option<Tenant> {
         let (metadata, in_bucket, ledger) = (self.metadata(branches), self.metadata_in_bucket(), self.ledger.borrow());
         let (complete, lags) = (ledger.complete().cloned().or_else(|| self.inherited.borrow().clone()), self.wal.lags());
+        let [complete, confirmed] = [complete, ledger.confirmed().cloned()].map(|facts| facts.filter(|_| !self.is_deposed()));
+        let waiting = self.publishing_since.get().or((complete.is_none()).then_some(self.started)).map(|since| since.elapsed());
         let known = |facts: &Facts| if in_bucket.number > 0 { in_bucket.clone() } else { facts.metadata.clone() };
         let uploaded = complete.as_ref().map(|facts| self.reach(facts, &known(facts), Archive::stored_from)).unwrap_or_default();
         let confirmed =
-            ledger.confirmed().map(|facts| self.reach(facts, &facts.metadata, Archive::confirmed_from)).unwrap_or_default();
+            confirmed.as_ref().map(|facts| self.reach(facts, &facts.metadata, Archive::confirmed_from)).unwrap_or_default();
         let mut based: BTreeSet<TimelineId> = complete.iter().flat_map(|facts| facts.timelines.keys().copied()).collect();
         let shown = metadata.branches().filter_map(|branch| {
             let id = branch.timeline;
@@ -87,7 +89,7 @@ impl Mirror {
                 lag_seconds: lags
                     .get(&id)
                     .copied()
-                    .or(self.wal.is_empty().then(|| self.started.elapsed()))
+                    .max(waiting.filter(|_| !uploaded.contains_key(&id)))
                     .unwrap_or_default()
                     .as_secs(),
                 layer_bytes,
@@ -101,7 +103,7 @@ impl Mirror {
             name: branches.state().tenant(self.tenant)?.name.clone(),
             generation: self.claim.get().map(|claim| claim.generation.0),
             metadata_at_safekeepers: self.copied.borrow().1.number == metadata.number,
-            metadata_in_bucket: in_bucket.number == metadata.number,
+            metadata_in_bucket: in_bucket.number == metadata.number && !self.is_deposed(),
             bytes: ledger.bytes() + self.wal.bytes(),
             branches: shown.collect(),
         })

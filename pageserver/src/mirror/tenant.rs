@@ -164,7 +164,12 @@ impl Mirror {
     }
 
     pub fn is_failing(&self) -> bool {
-        !self.problems.is_empty() || !self.shared.problems.is_empty()
+        self.is_deposed() || self.problems.stop_uploads() || self.shared.problems.stop_uploads()
+    }
+
+    /// Whether another pageserver or cluster has the tenant now, and may delete what this one has uploaded.
+    pub fn is_deposed(&self) -> bool {
+        self.is_fenced.get() || self.shared.ownership.taken_by.get().is_some()
     }
 
     /// The present metadata. Its number changes only if its records do.

@@ -5,7 +5,7 @@ use super::problems::Task;
 use super::publish::{Facts, Inherited};
 use super::tenant::{Mirror, RETRY_MAX};
 use super::{MirrorError, REQUESTS_MAX, TRANSFERS_MAX, in_parallel, verified_wal};
-use crate::branches::Branches;
+use crate::branches::{Branches, has_heir};
 use crate::metadata::{BranchKind, BranchState, State};
 use crate::receiver::{Position, positions};
 use crate::timeline::Timeline;
@@ -43,8 +43,10 @@ pub(super) struct Wal {
 
 struct Archived {
     archive: Archive,
-    /// WAL up to here is to be uploaded. `None` if the safekeepers have none, or if the branch is deleted.
+    /// WAL up to here is to be uploaded. `None` if no WAL is wanted.
     head: Option<Lsn>,
+    /// Set together with `head`. It outlasts the files of a deleted branch.
+    timeline: Option<Rc<Timeline>>,
     /// The heads that are not confirmed yet, each with the time when it was seen.
     moments: VecDeque<(Lsn, Instant)>,
     /// The jobs under way, by their lane and the beginning of their piece.
@@ -68,7 +70,7 @@ impl Lane {
 
 impl Archived {
     fn new(archive: Archive) -> Archived {
-        Archived { archive, head: None, moments: VecDeque::new(), busy: BTreeSet::new(), deleted_by: None }
+        Archived { archive, head: None, timeline: None, moments: VecDeque::new(), busy: BTreeSet::new(), deleted_by: None }
     }
 
     /// Where the first WAL begins that the bucket lacks.
@@ -153,10 +155,14 @@ impl Mirror {
         }
     }
 
-    /// The timeline, if the safekeepers have WAL of it that may be needed.
+    /// The timeline, if the safekeepers have WAL of it that may be needed. Heirs need that of a deleted one until an inventory has them.
     fn written(&self, branches: &Branches, id: TimelineId) -> Option<Rc<Timeline>> {
-        let is_archive = branches.state().branch(self.tenant, id)?.kind == BranchKind::Archive;
-        branches.timelines().get(self.tenant, id).filter(|timeline| !is_archive && !timeline.is_deleted())
+        let (state, archives) = (branches.state(), self.wal.timelines.borrow());
+        let (branch, archived) = (state.branch(self.tenant, id)?, archives.get(&id)?);
+        let is_needed =
+            branch.state == BranchState::Active || archived.archive.done() != Lsn::MAX && has_heir(&state, branch, |_| true);
+        let timeline = branches.timelines().get(self.tenant, id).or_else(|| archived.timeline.clone());
+        timeline.filter(|_| is_needed && branch.kind != BranchKind::Archive)
     }
 
     async fn look_at_heads(&self, branches: &Branches) {
@@ -168,7 +174,7 @@ impl Mirror {
                 self.ask_for_head(timeline).await;
             }
             if let Some(archived) = self.wal.timelines.borrow_mut().get_mut(&id) {
-                archived.head = timeline.map(|timeline| timeline.committed_lsn());
+                (archived.head, archived.timeline) = (timeline.as_ref().map(|timeline| timeline.committed_lsn()), timeline);
                 let confirmed = archived.archive.confirmed();
                 archived.moments.retain(|(head, _)| *head > confirmed);
                 if let Some(head) = archived.head.filter(|head| *head > archived.moments.back().map_or(confirmed, |last| last.0))
@@ -200,22 +206,24 @@ impl Mirror {
         }
     }
 
-    /// Waits until the bucket has the present WAL and metadata, or something fails.
-    pub async fn drain(&self, branches: &Branches) {
+    /// Waits until the bucket has the present WAL and metadata, or uploads fail. Returns whether it has.
+    pub async fn drain(&self, branches: &Branches) -> bool {
         let number = self.metadata(branches).number;
         self.wake.notify_all();
         self.wait_until(|| self.is_failing() || self.metadata_in_bucket().number >= number).await;
-        if !self.is_failing() {
+        if self.metadata_in_bucket().number >= number {
             self.look_at_heads(branches).await;
         }
         let has_all = || self.ledger.borrow().complete().is_some_and(|facts| facts.metadata.number >= number);
-        self.wait_until(|| self.is_failing() || has_all() && self.wal.lags().is_empty()).await;
+        let is_drained = || has_all() && self.wal.lags().is_empty();
+        self.wait_until(|| self.is_failing() || is_drained()).await;
+        is_drained()
     }
 
     pub fn unconfirmed_heads(&self, branches: &Branches) -> Vec<Head> {
         let head = |(id, archived): (&TimelineId, &Archived)| {
             let lsn = self.written(branches, *id)?.committed_lsn();
-            (lsn > archived.archive.confirmed()).then_some(Head { timeline: *id, lsn })
+            (lsn > archived.archive.confirmed()).then_some(Head { tenant: self.tenant, timeline: *id, lsn })
         };
         self.wal.timelines.borrow().iter().filter_map(head).collect()
     }

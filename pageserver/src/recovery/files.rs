@@ -17,10 +17,10 @@ use std::path::Path;
 const DOWNLOADS_MAX: usize = 4;
 const WRITES_MAX: usize = 16;
 
-/// Fills the tenant's directory. If no inventory is complete, takes the newest, and returns a sentence about what it lacks.
+/// Fills the tenant's directory. If no inventory is complete, takes the one that lacks least, and returns a sentence about what it lacks.
 pub async fn lay_down(contents: &Contents<'_>, dir: &Path, first_sequence: u64) -> Result<Vec<String>, RecoveryError> {
     fs::create_dir_all(dir).await?;
-    let (layers, mut best) = (Layers { contents, dir, checked: RefCell::default() }, None);
+    let (layers, mut best) = (Layers { contents, dir, checked: RefCell::default() }, None::<(Loaded, Vec<Item>)>);
     for item in contents.inventories() {
         let Some(loaded) = contents.load(item).await? else { continue };
         let lost = layers.lost(&loaded).await?;
@@ -28,20 +28,25 @@ pub async fn lay_down(contents: &Contents<'_>, dir: &Path, first_sequence: u64) 
             best = Some((loaded, lost));
             break;
         }
-        best.get_or_insert((loaded, lost));
+        if best.as_ref().is_none_or(|(_, before)| lost.len() < before.len()) {
+            best = Some((loaded, lost));
+        }
     }
-    let Some((loaded, lost)) = best else { return Ok(Vec::new()) };
+    let Some((Loaded { mut manifests, .. }, lost)) = best else { return Ok(Vec::new()) };
+    while let Some((&baseless, _)) =
+        manifests.iter().find(|(_, (_, manifest))| manifest.base.is_some_and(|base| !manifests.contains_key(&base.timeline)))
+    {
+        manifests.remove(&baseless);
+    }
     let write = async |(id, (_, manifest)): (TimelineId, (_, Manifest))| {
         let (dir, next_sequence) = (dir.join(id.to_string()), manifest.next_sequence.max(first_sequence));
         fs::create_dir_all(dir.join(LAYERS_NAME)).await?;
         fs::write_atomic(dir.join(MANIFEST_NAME), &Manifest { next_sequence, ..manifest }.encode()).await
     };
-    in_parallel(loaded.manifests, WRITES_MAX, write).await?;
+    in_parallel(manifests, WRITES_MAX, write).await?;
     let tell = |first: &Item| {
         let (count, key) = (lost.len(), first.key(contents.tenant));
-        format!(
-            "the bucket has lost {count} layers, such as {key}. Reads of their pages fail until they are put back from a copy"
-        )
+        format!("the bucket has lost {count} objects, such as {key}. Reads of a lost layer fail until it is put back from a copy")
     };
     Ok(lost.first().map(tell).into_iter().collect())
 }
@@ -54,7 +59,7 @@ struct Layers<'a> {
 }
 
 impl Layers<'_> {
-    /// The layers of an inventory that are missing or damaged. Unconfirmed ones are downloaded, because the store may have damaged
+    /// The objects of an inventory that are missing or damaged. Unconfirmed layers are downloaded, because the store may have damaged
     /// them, and may still lose them.
     async fn lost(&self, loaded: &Loaded) -> Result<Vec<Item>, RecoveryError> {
         let lost = || {
@@ -62,7 +67,7 @@ impl Layers<'_> {
                 .layers()
                 .map(|(entry, layer)| (Item::layer(entry.timeline, layer), self.contents.has(entry.timeline, layer)));
             let lost = items.filter(|(item, is_listed)| !is_listed || self.checked.borrow().get(item) == Some(&false));
-            lost.map(|(item, _)| item).collect::<Vec<_>>()
+            loaded.lost_manifests().chain(lost.map(|(item, _)| item)).collect::<Vec<_>>()
         };
         if lost().is_empty() {
             let unconfirmed = loaded.layers().filter(|(entry, layer)| layer.sequence >= entry.layers_confirmed_below);

@@ -9,7 +9,7 @@ mod rebuild;
 mod restore;
 
 use crate::branches::now_us;
-use crate::metadata::{Invalid, Record, State};
+use crate::metadata::{Invalid, Record, State, TenantState};
 use crate::mirror::contents::Contents;
 use crate::mirror::registers::{Claiming, Registers};
 use crate::mirror::{BucketConfig, MirrorError, attachment};
@@ -17,7 +17,7 @@ use crate::store::StoreConfig;
 use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig};
 use crate::worker::Worker;
 use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
-use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery};
+use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery, Restored};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;
@@ -26,6 +26,7 @@ use ironpage_layout::TenantId;
 use ironpage_layout::bucket::{Attachment, Name, Owner, Version};
 use ironpage_layout::metadata::{JOURNAL_FILE, encode_journal};
 use rebuild::Rebuild;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -71,6 +72,13 @@ impl RecoveryError {
             Taken { .. } | OtherBucket { .. } | NoSafekeepers { .. } | Contradiction(_) | Mirror(MirrorError::Inventory { .. })
         )
     }
+}
+
+/// One tenant. It has no records if it is deleted or lost.
+#[derive(Default)]
+struct Recovered {
+    records: Vec<Record>,
+    restored: Vec<Restored>,
 }
 
 struct Attempt<'a> {
@@ -124,7 +132,7 @@ async fn tenant_dirs(dir: &Path) -> Result<Vec<String>, IoError> {
 impl Attempt<'_> {
     async fn run(mut self) -> Result<(), RecoveryError> {
         let dir = &self.config.dir;
-        let (tenants, mut state) = (self.survey().await?, State::default());
+        let (tenants, mut all) = (self.survey().await?, Vec::new());
         for name in tenant_dirs(dir).await?.iter().map(String::as_str).chain([attachment::DIR_NAME]) {
             if fs::exists(dir.join(name)).await? {
                 fs::remove_dir_all(dir.join(name)).await?;
@@ -134,8 +142,9 @@ impl Attempt<'_> {
             let text = format!("recovering tenant {number} of {} from {}", tenants.len(), self.bucket.bucket.url());
             info!("{text}");
             announce(dir, &text).await?;
-            state.apply(&self.recover_tenant(*tenant, *newest).await?)?;
+            all.push(self.recover_tenant(*tenant, *newest).await?);
         }
+        let state = self.combine(all)?;
         if !tenants.is_empty() {
             self.report.time_us = now_us();
             self.report.losses.iter().for_each(|loss| warn!("{loss}"));
@@ -143,6 +152,28 @@ impl Attempt<'_> {
             fs::write_atomic(dir.join(RECOVERY_FILE), &json).await?;
         }
         Ok(fs::write_atomic(dir.join(JOURNAL_FILE), &encode_journal(&state.records(), 1).0).await?)
+    }
+
+    /// Tenants are uploaded one by one, so a deleted one may come back beside a new one that has its name.
+    fn combine(&mut self, mut all: Vec<Recovered>) -> Result<State, Invalid> {
+        let mut state = State::default();
+        all.sort_by_key(|one| match one.records.first() {
+            Some(Record::Tenant(tenant)) => Some((tenant.state == TenantState::Deleting, Reverse(tenant.created_at_us))),
+            _ => None,
+        });
+        for Recovered { mut records, restored } in all {
+            let Some(Record::Tenant(tenant)) = records.first_mut() else { continue };
+            if state.tenant_named(&tenant.name).is_some() {
+                let name = format!("{:.38}-deleted-{:.16}", tenant.name, tenant.id.to_string());
+                self.report
+                    .losses
+                    .push(format!("the deletion of an earlier tenant '{}' is lost; it is back as '{name}'", tenant.name));
+                tenant.name = name;
+            }
+            self.report.restored.extend(restored.into_iter().map(|branch| Restored { tenant: tenant.name.clone(), ..branch }));
+            state.apply(&records)?;
+        }
+        Ok(state)
     }
 
     /// Finds all tenants, each with its newest version in the bucket. A new cluster has none.
@@ -161,16 +192,26 @@ impl Attempt<'_> {
             _ if has_ours && registered.is_empty() => return Err(RecoveryError::NoSafekeepers { url }),
             _ => {}
         }
-        for owner in owners.into_iter().filter(|owner| owner.epoch < ours.epoch) {
-            self.heartbeat = bucket.heartbeat(owner).await?.or(self.heartbeat.take());
+        let last_writer = tenants.values().map(|newest| newest.epoch).filter(|epoch| *epoch < ours.epoch).max();
+        if let Some(owner) = owners.into_iter().rfind(|owner| Some(owner.epoch) == last_writer) {
+            self.heartbeat = bucket.heartbeat(owner).await?;
         }
         Ok(tenants)
     }
 
-    /// Returns the tenant's records.
-    async fn recover_tenant(&mut self, tenant: TenantId, newest: Version) -> Result<Vec<Record>, RecoveryError> {
+    async fn is_purged(&self, tenant: TenantId) -> Result<bool, MirrorError> {
+        let contents = Contents::list(&self.bucket.bucket, tenant).await?;
+        Ok(contents.lengths.len() == 1 && contents.newest_metadata().await?.is_some_and(|last| last.records.is_empty()))
+    }
+
+    async fn recover_tenant(&mut self, tenant: TenantId, newest: Version) -> Result<Recovered, RecoveryError> {
         let (registers, epoch) = (Registers { safekeepers: self.safekeepers, tenant }, self.bucket.owner.epoch);
-        let claim = registers.claim(Claiming { is_first: newest.epoch < epoch, above: newest.generation, copied: None }).await?;
+        let claim =
+            match registers.claim(Claiming { is_first: newest.epoch < epoch, above: newest.generation, copied: None }).await {
+                // Nobody replaces the lost registers of a deleted tenant.
+                Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Recovered::default()),
+                claim => claim?,
+            };
         let copy = registers.fetch(claim).await?;
         // Only from now on is it certain that nobody deletes what the listing shows.
         let contents = Contents::list(&self.bucket.bucket, tenant).await?;
@@ -178,7 +219,7 @@ impl Attempt<'_> {
         let Some(metadata) = all.into_iter().flatten().max_by_key(|metadata| metadata.version) else {
             let loss = format!("tenant {tenant} is lost: the bucket has objects of it, which stay there, but no intact metadata");
             self.report.losses.extend((!contents.lengths.is_empty()).then_some(loss));
-            return Ok(Vec::new());
+            return Ok(Recovered::default());
         };
         let (version, mut records) = (Version { epoch, generation: claim.generation, sequence: 0 }, Vec::new());
         if let Some(Record::Tenant(record)) = metadata.records.first() {
@@ -195,10 +236,10 @@ impl Attempt<'_> {
                 false => rebuild.complete().await,
             };
             // Without an attachment, nobody touches the objects of a tenant that is lost as a whole.
-            let Some(rebuilt) = rebuild.finish(result, &dir, &mut self.report).await? else { return Ok(Vec::new()) };
+            let Some(rebuilt) = rebuild.finish(result, &dir, &mut self.report).await? else { return Ok(Recovered::default()) };
             records = rebuilt;
         }
         attachment::write(&self.config.dir, tenant, Attachment { copied: version, uploaded: version, is_purged: false }).await?;
-        Ok(records)
+        Ok(Recovered { records, restored: std::mem::take(&mut self.report.restored) })
     }
 }

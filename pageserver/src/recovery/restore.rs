@@ -6,7 +6,7 @@ use crate::branches::{micros, now_us, random_id, to_unix_us};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Replacement};
 use crate::mirror::contents::Contents;
 use crate::timeline::{At, Keepers, NewBranch, Timeline, TimelineError};
-use ironpage_bucket::owner::Heartbeat;
+use ironpage_bucket::owner::{Head, Heartbeat};
 use ironpage_bucket::status::{Recovery, Restored};
 use ironpage_layout::{Lsn, TimelineId};
 use std::collections::BTreeMap;
@@ -21,6 +21,11 @@ impl Rebuild<'_> {
     ) -> Result<(), TimelineError> {
         (report.last_seen_us, report.had_stopped) =
             (heartbeat.map(|last| last.time_us), heartbeat.is_some_and(|last| last.is_last));
+        let heads = heartbeat.iter().flat_map(|last| &last.heads).filter(|head| head.tenant == self.tenant.id);
+        for Head { timeline, lsn, .. } in heads.filter(|head| self.branches.iter().all(|branch| branch.timeline != head.timeline))
+        {
+            self.losses.push(format!("timeline {timeline} had commits up to {lsn}, but is not in the last metadata. Its branch was just created or deleted"));
+        }
         // Snapshots belong to endpoints, which are gone.
         self.branches.retain(|branch| branch.kind != BranchKind::Snapshot);
         let ends = self.replay_all(contents).await?;
