@@ -102,7 +102,7 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
             }
         }
         Kind::IngestStatusReply => {
-            let (status, stopped) = IngestStatusReply::decode_with(payload)?;
+            let (status, stopped, _) = IngestStatusReply::decode_with(payload)?;
             Reply::Ingest {
                 last_record_lsn: status.last_record_lsn.get(),
                 disk_consistent_lsn: status.disk_consistent_lsn.get(),

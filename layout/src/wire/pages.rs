@@ -102,7 +102,7 @@ payload! {
     IngestStatus, 16 {
         wait_for: U64,
         wait_ms_max: U32,
-        /// 1 asks why no record can follow, 0 does not.
+        /// 1 asks why no record can follow, 0 does not. See also `ASK_LIMIT`.
         ask_why: U32,
     }
 }
@@ -110,29 +110,55 @@ payload! {
 payload! {
     /// The header has the highest term that the pageserver knows for the timeline. If the request asked why, the reason for which
     /// ingest cannot take the next record follows as UTF-8. Nothing follows if it can, or if the hindrance passes by itself.
+    /// A [`WriteLimit`] comes last, if the request asked for it and there is one.
     IngestStatusReply, 16 {
         last_record_lsn: U64,
         disk_consistent_lsn: U64,
     }
 }
 
-/// Most bytes of that reason.
+/// Most bytes of a reason.
 const MAX_REASON: usize = 500;
+/// Ends the reason if a limit follows. UTF-8 never has this byte.
+const LIMIT_FOLLOWS: u8 = 0xFF;
+
+impl IngestStatus {
+    /// Asks for the reason and for a [`WriteLimit`]. Pageservers that know no limits take it for 1.
+    pub const ASK_LIMIT: u32 = 2;
+}
+
+/// How much WAL the endpoint may write, so that no disk fills up. On the wire: `LIMIT_FOLLOWS`, the rate, and the text.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WriteLimit<'a> {
+    /// 0 makes writers wait.
+    pub bytes_per_s: u64,
+    pub why: &'a str,
+}
 
 impl IngestStatusReply {
-    pub fn encode_with(&self, out: &mut Vec<u8>, reason: &str) {
+    pub fn encode_with(&self, out: &mut Vec<u8>, reason: &str, limit: Option<WriteLimit<'_>>) {
         self.encode(out);
         out.extend_from_slice(cut(reason, MAX_REASON).as_bytes());
+        if let Some(limit) = limit {
+            out.push(LIMIT_FOLLOWS);
+            out.extend_from_slice(&limit.bytes_per_s.to_le_bytes());
+            out.extend_from_slice(cut(limit.why, MAX_REASON).as_bytes());
+        }
     }
 
-    /// The fixed part, and the reason.
-    pub fn decode_with(payload: &[u8]) -> Result<(IngestStatusReply, &str), WireError> {
+    /// The fixed part, the reason, and the limit.
+    pub fn decode_with(payload: &[u8]) -> Result<(IngestStatusReply, &str, Option<WriteLimit<'_>>), WireError> {
         let bad = |why| WireError::BadPayload { what: "IngestStatusReply", why };
-        let (reply, reason) = IngestStatusReply::decode_prefix(payload)?;
-        if reason.len() > MAX_REASON {
-            return Err(bad("its reason is too long"));
-        }
-        Ok((reply, std::str::from_utf8(reason).map_err(|_| bad("its reason is not UTF-8"))?))
+        let text = |bytes| match std::str::from_utf8(bytes) {
+            Ok(text) if text.len() > MAX_REASON => Err(bad("its reason is too long")),
+            text => text.map_err(|_| bad("its reason is not UTF-8")),
+        };
+        let (reply, rest) = IngestStatusReply::decode_prefix(payload)?;
+        let mut parts = rest.splitn(2, |byte| *byte == LIMIT_FOLLOWS);
+        let reason = text(parts.next().unwrap_or_default())?;
+        let Some(limit) = parts.next() else { return Ok((reply, reason, None)) };
+        let (rate, why) = limit.split_first_chunk().ok_or_else(|| bad("its limit is cut short"))?;
+        Ok((reply, reason, Some(WriteLimit { bytes_per_s: u64::from_le_bytes(*rate), why: text(why)? })))
     }
 }
 
@@ -170,11 +196,15 @@ mod tests {
         let reply = IngestStatusReply { last_record_lsn: U64::new(7), disk_consistent_lsn: U64::new(5) };
         for (reason, told) in [("", 0), ("record of rmgr 99", 17), (&"ä".repeat(400), MAX_REASON)] {
             let mut bytes = Vec::new();
-            reply.encode_with(&mut bytes, reason);
-            assert_eq!(IngestStatusReply::decode_with(&bytes), Ok((reply, &reason[..told])));
+            reply.encode_with(&mut bytes, reason, None);
+            assert_eq!(IngestStatusReply::decode_with(&bytes), Ok((reply, &reason[..told], None)));
             assert_eq!(IngestStatusReply::decode(&bytes).is_ok(), reason.is_empty(), "those who did not ask get none");
             bytes.extend([0xFF; 2]);
             assert!(IngestStatusReply::decode_with(&bytes).is_err());
+
+            let (mut bytes, limit) = (Vec::new(), |why| Some(WriteLimit { bytes_per_s: 0xFFFF, why }));
+            reply.encode_with(&mut bytes, reason, limit(reason));
+            assert_eq!(IngestStatusReply::decode_with(&bytes), Ok((reply, &reason[..told], limit(&reason[..told]))));
         }
     }
 }

@@ -127,7 +127,7 @@ async fn answer_status(
         disk_consistent_lsn: timeline.store().disk_consistent_lsn().0.into(),
     };
     let reason = timeline.unreadable().filter(|_| request.ask_why.get() != 0).unwrap_or_default();
-    writer.send(Kind::IngestStatusReply, id, timeline.term(), |out| reply.encode_with(out, &reason)).await
+    writer.send(Kind::IngestStatusReply, id, timeline.term(), |out| reply.encode_with(out, &reason, None)).await
 }
 
 /// A request whose fields are in range.
