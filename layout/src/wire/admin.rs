@@ -193,6 +193,12 @@ impl Trouble {
     pub const LOW_DISK: &str = "disk running low";
     /// The pageserver has read bytes of a layer file that fail their checks.
     pub const DAMAGED_LAYER: &str = "a layer file is damaged";
+    /// The pageserver has little free space, and the bucket has not confirmed enough layers to make more by eviction.
+    pub const NOTHING_TO_EVICT: &str = "disk running low, and no layer can be evicted";
+    /// The pageserver has no file of a layer, and the bucket no intact object.
+    pub const LOST_LAYER: &str = "a layer is missing or damaged in the bucket";
+    /// Collection or compaction needs a layer that only the bucket has, and the bucket fails.
+    pub const WAITS_FOR_BUCKET: &str = "compaction waits for the bucket";
 }
 
 /// A timeline as one daemon sees it. Fields that do not apply to that daemon are 0.

@@ -119,6 +119,7 @@ impl BranchError {
                 Refusal::Internal
             }
             BranchError::Timeline(error) => match error {
+                _ if error.waits_for_bucket() => Refusal::Unavailable,
                 TimelineError::NotFound { .. } => Refusal::NotFound,
                 TimelineError::Exists { .. } => Refusal::Exists,
                 TimelineError::OutOfRange { .. } | TimelineError::Store(StoreError::Collected { .. }) => Refusal::OutOfRange,

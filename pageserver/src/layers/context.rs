@@ -1,9 +1,13 @@
 //! What reads of layer files share: caches, counters, and the place of the files.
 
 use super::cache::Cache;
+use super::download::Downloads;
 use super::files::OpenFiles;
 use super::layer::Resident;
+use super::remote::{CHUNK_CACHE_BYTES, ChunkKey, Fetches};
+use super::residence::Residence;
 use crate::store::StoreConfig;
+use ironpage_bucket::{Bucket, Bytes};
 use ironpage_daemon::troubles::{Ongoing, Troubles};
 use ironpage_io::IoBuf;
 use ironpage_io::sched::Class;
@@ -28,9 +32,13 @@ pub struct LayerCaches {
     pub(super) loading: RefCell<BTreeSet<LayerKey>>,
     pub(super) loaded: Notify,
     pub(super) files: RefCell<OpenFiles>,
+    /// Parts of objects, as the bucket sent them. Each read checks the bytes that it uses.
+    pub(super) chunks: RefCell<Cache<ChunkKey, Bytes>>,
+    pub(super) bucket: Option<Bucket>,
+    pub downloads: Downloads,
     /// Number of stores that have used the caches so far.
     stores: Cell<u64>,
-    troubles: Troubles,
+    pub(super) troubles: Troubles,
 }
 
 /// What all layers of a store share.
@@ -41,7 +49,15 @@ pub struct LayerContext {
     pub(super) timeline: Rc<TimelineRecord>,
     dir: PathBuf,
     /// Files in which a read has found damage.
-    damaged: RefCell<BTreeMap<LayerKey, Ongoing>>,
+    pub(super) damaged: RefCell<BTreeMap<LayerKey, Ongoing>>,
+    /// Remote layers whose objects are missing, or damaged at an offset.
+    pub(super) lost: RefCell<BTreeMap<LayerKey, (Option<u64>, Ongoing)>>,
+    pub(super) residence: RefCell<Residence>,
+    pub(super) fetches: Fetches,
+    /// Number of downloads and evictions that are changing the directory. `changed` is notified when one has ended.
+    pub(super) changes: Cell<usize>,
+    pub(super) changed: Notify,
+    pub(super) is_closed: Cell<bool>,
     pub counters: LayerCounters,
 }
 
@@ -54,6 +70,11 @@ pub struct LayerCounters {
     pub image_reads: Cell<u64>,
     pub device_bytes: Cell<u64>,
     pub filtered: Cell<u64>,
+    pub fetches: Cell<u64>,
+    pub bad_fetches: Cell<u64>,
+    pub downloads: Cell<u64>,
+    pub download_failures: Cell<u64>,
+    pub evictions: Cell<u64>,
 }
 
 /// One use of layer files: how urgent it is, and how often it has read the device.
@@ -77,6 +98,9 @@ impl LayerCaches {
             loading: RefCell::default(),
             loaded: Notify::new(),
             files: RefCell::new(OpenFiles::new(config.open_files_max)),
+            chunks: RefCell::new(Cache::new(CHUNK_CACHE_BYTES)),
+            bucket: config.bucket.as_ref().map(|config| config.bucket.clone()),
+            downloads: Downloads::default(),
             stores: Cell::new(0),
             troubles: config.troubles.clone(),
         })
@@ -102,7 +126,20 @@ impl LayerContext {
     pub fn new(caches: Rc<LayerCaches>, timeline: Rc<TimelineRecord>, dir: PathBuf) -> LayerContext {
         let store = caches.stores.get();
         caches.stores.set(store + 1);
-        LayerContext { caches, store, timeline, dir, damaged: RefCell::default(), counters: LayerCounters::default() }
+        LayerContext {
+            caches,
+            store,
+            timeline,
+            dir,
+            damaged: RefCell::default(),
+            lost: RefCell::default(),
+            residence: RefCell::default(),
+            fetches: Fetches::default(),
+            changes: Cell::new(0),
+            changed: Notify::new(),
+            is_closed: Cell::new(false),
+            counters: LayerCounters::default(),
+        }
     }
 
     pub fn path(&self, record: &LayerRecord) -> PathBuf {
@@ -116,7 +153,17 @@ impl LayerContext {
 
     /// Shows in the daemon's status that a file is damaged, until the file is removed or the daemon restarts.
     pub(super) fn note_damage(&self, record: &LayerRecord) {
-        self.damaged.borrow_mut().entry(self.key(record)).or_insert_with(|| self.caches.troubles.begin(Trouble::DAMAGED_LAYER));
+        if self.is_local(record) {
+            self.damaged
+                .borrow_mut()
+                .entry(self.key(record))
+                .or_insert_with(|| self.caches.troubles.begin(Trouble::DAMAGED_LAYER));
+        }
+    }
+
+    pub fn damaged_among<'a>(&self, layers: impl Iterator<Item = &'a LayerRecord>) -> Vec<LayerRecord> {
+        let damaged = self.damaged.borrow();
+        layers.filter(|layer| damaged.contains_key(&self.key(layer))).take(damaged.len()).copied().collect()
     }
 
     /// Takes layers that nobody reads any more out of the caches. A removed file occupies disk space as long as it is open.
@@ -124,6 +171,8 @@ impl LayerContext {
         let keys: BTreeSet<LayerKey> = records.iter().map(|record| self.key(record)).collect();
         self.caches.files.borrow_mut().close_if(|key| keys.contains(key));
         self.damaged.borrow_mut().retain(|key, _| !keys.contains(key));
+        self.lost.borrow_mut().retain(|key, _| !keys.contains(key));
+        keys.iter().for_each(|key| self.residence.borrow_mut().forget(key));
         self.caches.residents.borrow_mut().remove_if(|key| keys.contains(key));
         self.caches.blocks.borrow_mut().remove_if(|(key, _)| keys.contains(key));
     }
@@ -131,6 +180,7 @@ impl LayerContext {
     /// Closes all files of the store. Its indexes can stay until the caches need their room.
     pub fn close_files(&self) {
         self.damaged.borrow_mut().clear();
+        self.lost.borrow_mut().clear();
         self.caches.files.borrow_mut().close_if(|key| key.0 == self.store);
     }
 }

@@ -1,20 +1,22 @@
 //! Walks through layer files in key order, with large reads that bypass the cache of index blocks.
 
-use super::layer::Span;
+use super::layer::{Span, check_image};
 use super::{Access, Content, Edit, Layer, LayerContext, Piece, VERSIONS_PER_TURN};
 use crate::page::PageBuf;
 use crate::store::StoreError;
 use ironpage_io::yield_now;
 use ironpage_layout::layer::index::{Entry, IndexBlock};
-use ironpage_layout::layer::{BLOCK_SIZE, Body, Header, LayerRecord};
+use ironpage_layout::layer::{BLOCK_SIZE, Body, Header, LayerError, LayerRecord};
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 /// Bytes of one read in each of a file's three sections.
 const AHEAD_BYTES: u64 = 256 << 10;
+const REMOTE_AHEAD_BYTES: u64 = 1 << 20;
 
 /// Stands at one key of some files whose keys follow one another.
 pub struct Cursor<'a> {
-    context: &'a LayerContext,
+    context: &'a Rc<LayerContext>,
     access: &'a Access,
     files: &'a [LayerRecord],
     /// Number of files that lie behind the cursor.
@@ -43,7 +45,11 @@ struct Section {
 
 impl<'a> Cursor<'a> {
     /// A cursor at the first key of `files`.
-    pub async fn new(context: &'a LayerContext, access: &'a Access, files: &'a [LayerRecord]) -> Result<Cursor<'a>, StoreError> {
+    pub async fn new(
+        context: &'a Rc<LayerContext>,
+        access: &'a Access,
+        files: &'a [LayerRecord],
+    ) -> Result<Cursor<'a>, StoreError> {
         let mut cursor = Cursor { context, access, files, passed: 0, open: None };
         cursor.advance().await?;
         Ok(cursor)
@@ -75,13 +81,15 @@ impl<'a> Cursor<'a> {
     pub async fn read(&mut self, pieces: &mut Vec<Piece>) -> Result<(), StoreError> {
         let Some(Open { layer, entries, runs, images, .. }) = &mut self.open else { return Ok(()) };
         let Some(entry) = entries.front() else { return Ok(()) };
-        for version in layer.decode(entry, runs.get(layer, entry.run, entry.run_length.into()).await?) {
+        let run = runs.get(layer, (entry.run, entry.run_length.into()), |run| layer.check_run(entry, run)).await?;
+        for version in layer.decode(entry, run) {
             let (lsn, body) = version?;
             let content = match body {
                 Body::Inline(bytes) => Content::Bytes(bytes.to_vec()),
                 Body::Packed(packed) => Content::Page(layer.unpack(packed, entry.run)?),
                 Body::Image(image) => {
-                    let (stored, mut page) = (images.get(layer, image.offset(), image.length()).await?, PageBuf::zeros());
+                    let stored = images.get(layer, (image.offset(), image.length()), |stored| check_image(image, stored)).await?;
+                    let mut page = PageBuf::zeros();
                     image.decode(stored, &mut page).map_err(|error| layer.damaged(error))?;
                     Content::Page(page)
                 }
@@ -121,8 +129,9 @@ impl<'a> Open<'a> {
 
     async fn read_block(&mut self) -> Result<(), StoreError> {
         let offset = self.header.index_block(self.next_block);
-        let block = self.index.get(&self.layer, offset, BLOCK_SIZE as u64).await?;
-        IndexBlock::decode(self.header.salt(), offset, block).map_err(|error| self.layer.damaged(error))?;
+        let check = |block: &[u8]| IndexBlock::decode(self.header.salt(), offset, block).map(drop);
+        let block = self.index.get(&self.layer, (offset, BLOCK_SIZE as u64), check).await?;
+        check(block).map_err(|error| self.layer.damaged(error))?;
         self.entries = self.layer.entries(&self.header, self.next_block, block)?.into();
         self.next_block += 1;
         yield_now().await;
@@ -131,9 +140,17 @@ impl<'a> Open<'a> {
 }
 
 impl Section {
-    async fn get(&mut self, layer: &Layer<'_>, offset: u64, length: u64) -> Result<&[u8], StoreError> {
-        if length > 0 && self.span.get(offset, length).is_none() {
-            self.span = layer.read(self.what, offset, self.end.saturating_sub(offset).min(AHEAD_BYTES).max(length)).await?;
+    /// See [`Layer::read`].
+    async fn get(
+        &mut self,
+        layer: &Layer<'_>,
+        (offset, length): (u64, u64),
+        check: impl Fn(&[u8]) -> Result<(), LayerError>,
+    ) -> Result<&[u8], StoreError> {
+        if length > 0 && self.span.get(offset, length).is_none_or(|bytes| self.span.is_fetched && check(bytes).is_err()) {
+            let ahead = self.end.saturating_sub(offset).min(if self.span.is_fetched { REMOTE_AHEAD_BYTES } else { AHEAD_BYTES });
+            let check = |bytes: &[u8]| check(bytes.get(..length as usize).unwrap_or_default());
+            self.span = layer.read(self.what, (offset, ahead.max(length)), &check).await?;
         }
         Ok(self.span.get(offset, length).unwrap_or_default())
     }

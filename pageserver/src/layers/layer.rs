@@ -24,7 +24,7 @@ const SCAN_SPAN_BYTES_MAX: u64 = 1 << 20;
 /// A layer file, as one reader uses it. Nothing is read from the file before it is needed.
 #[derive(Clone, Copy)]
 pub struct Layer<'a> {
-    pub context: &'a LayerContext,
+    pub context: &'a Rc<LayerContext>,
     pub record: &'a LayerRecord,
     pub access: &'a Access,
 }
@@ -93,11 +93,12 @@ impl Layer<'_> {
 
     /// The versions of an entry within `lsns`, newest first, up to and including the newest state.
     pub async fn versions(self, entry: Entry, lsns: RangeInclusive<Lsn>) -> Result<Vec<Piece>, StoreError> {
-        let length = u64::from(if entry.state_lsn > *lsns.end() { entry.run_length } else { entry.head_length });
+        let length = needed_length(&entry, *lsns.end());
+        let runs = || self.runs(std::slice::from_ref(&entry), *lsns.end());
         let (span, mut page) = match entry.image.filter(|_| lsns.contains(&entry.state_lsn)) {
             Some(image) if length == 0 => return Ok(vec![self.piece(entry.state_lsn, Content::Page(self.image(image).await?))]),
-            Some(image) => join(self.runs(entry.run, length), self.image(image)).await.map(|(span, page)| (span, Some(page)))?,
-            None => (self.runs(entry.run, length).await?, None),
+            Some(image) => join(runs(), self.image(image)).await.map(|(span, page)| (span, Some(page)))?,
+            None => (runs().await?, None),
         };
         let mut pieces = Vec::new();
         for (number, version) in (1..).zip(self.decode(&entry, span.get(entry.run, length).unwrap_or_default())) {
@@ -131,7 +132,7 @@ impl Layer<'_> {
             let all = self.entries(&resident.header, number, &block)?;
             entries.extend(all.into_iter().filter(|entry| keys.contains(&entry.key) && entry.first_lsn <= lsn));
         }
-        let length = |entry: &Entry| u64::from(if entry.state_lsn > lsn { entry.run_length } else { entry.head_length });
+        let length = |entry: &Entry| needed_length(entry, lsn);
         let mut found = Vec::new();
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
@@ -140,7 +141,7 @@ impl Layer<'_> {
             let near = |entry: &&Entry| entry.run >= first.run && end(entry) <= first.run + SCAN_SPAN_BYTES_MAX;
             let (group, behind) = rest.split_at(rest.iter().take_while(near).count().max(1));
             rest = behind;
-            let span = self.runs(first.run, group.iter().map(end).max().unwrap_or(first.run) - first.run).await?;
+            let span = self.runs(group, lsn).await?;
             for entry in group {
                 let mut versions = self.decode(entry, span.get(entry.run, length(entry)).unwrap_or_default());
                 let newest = versions.find(|version| !version.as_ref().is_ok_and(|version| version.0 > lsn));
@@ -181,7 +182,7 @@ impl Layer<'_> {
         self.make_resident(header, rest).map(drop)
     }
 
-    fn key(&self) -> LayerKey {
+    pub(super) fn key(&self) -> LayerKey {
         self.context.key(self.record)
     }
 
@@ -194,23 +195,37 @@ impl Layer<'_> {
         Piece { lsn, sequence: self.record.sequence, content }
     }
 
-    async fn file(&self) -> Result<Rc<File>, StoreError> {
-        let files = &self.context.caches.files;
-        let open = files.borrow_mut().get(self.key());
-        let file = match open {
-            Some(file) => file,
-            None => {
-                let options = fs::Options { read: true, direct: true, ..Default::default() };
-                let file = Rc::new(File::open(self.context.path(self.record), options).await?);
-                files.borrow_mut().insert(self.key(), file.clone());
-                file
-            }
-        };
-        Ok(if file.class() == self.access.class { file } else { Rc::new(file.with_class(self.access.class)) })
+    /// `None` if only the bucket has the layer.
+    async fn file(&self) -> Result<Option<Rc<File>>, StoreError> {
+        let open = self.context.caches.files.borrow_mut().get(self.key());
+        let file = if open.is_none() && self.context.is_local(self.record) { self.open().await? } else { open };
+        Ok(file.map(|file| if file.class() == self.access.class { file } else { Rc::new(file.with_class(self.access.class)) }))
     }
 
-    /// Reads bytes of the file, in whole blocks. If the file ends too early, the error says that it was cut short.
-    pub(super) async fn read(&self, what: &'static str, offset: u64, length: u64) -> Result<Span, StoreError> {
+    async fn open(&self) -> Result<Option<Rc<File>>, StoreError> {
+        let (context, options) = (self.context, fs::Options { read: true, direct: true, ..Default::default() });
+        let file = match File::open(context.path(self.record), options).await {
+            Err(error) if error.is_not_found() && context.caches.bucket.is_some() => {
+                context.note_absence(self.record);
+                return Ok(None);
+            }
+            opened => Rc::new(opened?),
+        };
+        // A file that was evicted meanwhile would keep its space for as long as it is open.
+        if context.is_local(self.record) {
+            context.caches.files.borrow_mut().insert(self.key(), file.clone());
+        }
+        Ok(Some(file))
+    }
+
+    /// Reads bytes of the layer, in whole blocks. If the file ends too early, the error says that it was cut short. Bytes from the
+    /// bucket may be damaged on their way, so they are fetched until `check` accepts them. Those of a file are not checked here.
+    pub(super) async fn read(
+        &self,
+        what: &'static str,
+        (offset, length): (u64, u64),
+        check: &dyn Fn(&[u8]) -> Result<(), LayerError>,
+    ) -> Result<Span, StoreError> {
         let block = BLOCK_SIZE as u64;
         let start = offset / block * block;
         let end = block_align_up(offset + length);
@@ -218,7 +233,9 @@ impl Layer<'_> {
         if end > self.record.file_length {
             return Err(self.damaged(cut(self.record.file_length.saturating_sub(offset))));
         }
-        let file = self.file().await?;
+        let Some(file) = self.file().await? else {
+            return Box::pin(self.fetch(start..end, &|span| check(span.get(offset, length).unwrap_or_default()))).await;
+        };
         let mut buf = IoBuf::with_capacity((end - start) as usize);
         buf.set_len((end - start) as usize);
         count(&self.access.device_reads, 1);
@@ -229,15 +246,35 @@ impl Layer<'_> {
             return Err(self.damaged(cut((start + got).saturating_sub(offset))));
         }
         buf.truncate(got as usize);
-        Ok(Span { buf, start })
+        Ok(Span { buf, start, is_fetched: false })
     }
 
-    async fn runs(&self, offset: u64, length: u64) -> Result<Span, StoreError> {
-        if length == 0 {
+    /// Reads what a read at `lsn` needs of the runs of `entries`. The first of them begins first.
+    async fn runs(&self, entries: &[Entry], lsn: Lsn) -> Result<Span, StoreError> {
+        let start = entries.first().map_or(0, |first| first.run);
+        let end = entries.iter().map(|entry| entry.run + needed_length(entry, lsn)).fold(start, u64::max);
+        if end == start {
             return Ok(Span::default());
         }
         count(&self.context.counters.run_reads, 1);
-        self.read("run", offset, length).await
+        let check = |bytes: &[u8]| {
+            let run = |entry: &Entry| slice(bytes, start, entry.run, needed_length(entry, lsn)).unwrap_or_default();
+            entries.iter().try_for_each(|entry| self.check_run(entry, run(entry)))
+        };
+        self.read("run", (start, end - start), &check).await.inspect(|span| self.note_value_read(span))
+    }
+
+    pub(super) fn check_run(&self, entry: &Entry, bytes: &[u8]) -> Result<(), LayerError> {
+        run::decode(self.record.id(&self.context.timeline).salt(), entry, bytes).try_for_each(|version| version.map(drop))
+    }
+
+    /// Only the reads of clients keep a layer on the disk, or bring it back.
+    fn note_value_read(&self, span: &Span) {
+        match span.is_fetched {
+            _ if self.access.class.is_background() => {}
+            true => self.context.note_remote_read(self.record),
+            false => self.context.note_use(self.record),
+        }
     }
 
     pub(super) async fn resident(&self) -> Result<Rc<Resident>, StoreError> {
@@ -251,11 +288,14 @@ impl Layer<'_> {
             }
             caches.loaded.notified().await;
         }
-        // Nobody may wait for a read in the background, which can take long.
-        let _loading = (!self.access.class.is_background()).then(|| Loading::begin(*self));
-        let block = self.read("layer header", 0, BLOCK_SIZE as u64).await?;
-        let header = self.record.decode_header(&self.context.timeline, &block.buf).map_err(|error| self.damaged(error))?;
-        let rest = self.read("fences and filter", header.fences, header.filter + header.filter_length() - header.fences).await?;
+        // Nobody may wait for a read in the background, which can take long. Reads of the bucket share their requests anyway, and
+        // must not fail one after the other.
+        let _loading = (!self.access.class.is_background() && self.context.is_local(self.record)).then(|| Loading::begin(*self));
+        let decode = |block: &[u8]| self.record.decode_header(&self.context.timeline, block);
+        let block = self.read("layer header", (0, BLOCK_SIZE as u64), &|block| decode(block).map(drop)).await?;
+        let header = decode(&block.buf).map_err(|error| self.damaged(error))?;
+        let place = (header.fences, header.filter + header.filter_length() - header.fences);
+        let rest = self.read("fences and filter", place, &|bytes| Resident::decode(header, bytes).map(drop)).await?;
         self.make_resident(header, &rest.buf)
     }
 
@@ -273,8 +313,9 @@ impl Layer<'_> {
         }
         count(&context.counters.index_reads, 1);
         let offset = header.index_block(number);
-        let block = self.read("index block", offset, BLOCK_SIZE as u64).await?.buf;
-        IndexBlock::decode(header.salt(), offset, &block).map_err(|error| self.damaged(error))?;
+        let check = |block: &[u8]| IndexBlock::decode(header.salt(), offset, block).map(drop);
+        let block = self.read("index block", (offset, BLOCK_SIZE as u64), &check).await?.buf;
+        check(&block).map_err(|error| self.damaged(error))?;
         let block = Rc::new(block);
         context.caches.blocks.borrow_mut().insert(key, block.clone(), BLOCK_SIZE);
         Ok(block)
@@ -309,8 +350,10 @@ impl Layer<'_> {
     /// Reads and checks an image of the image section.
     async fn image(&self, image: ImageRef) -> Result<PageBuf, StoreError> {
         count(&self.context.counters.image_reads, 1);
+        let span = self.read("page image", (image.offset(), image.length()), &|stored| check_image(image, stored)).await?;
+        self.note_value_read(&span);
         // Images are aligned to blocks, so the buffer begins with the image.
-        let mut buf = self.read("page image", image.offset(), image.length()).await?.buf;
+        let mut buf = span.buf;
         buf.truncate(image.length() as usize);
         if image.is_packed() {
             buf = self.unpack(&buf, image.offset())?.into_buf();
@@ -325,6 +368,15 @@ impl Layer<'_> {
         PageBuf::of_read(buf, crc)
             .ok_or_else(|| self.damaged(LayerError::Truncated { what: "page image", offset: image.offset(), needed, found }))
     }
+}
+
+/// Bytes of an entry's run that a read at `lsn` needs.
+fn needed_length(entry: &Entry, lsn: Lsn) -> u64 {
+    u64::from(if entry.state_lsn > lsn { entry.run_length } else { entry.head_length })
+}
+
+pub(super) fn check_image(image: ImageRef, stored: &[u8]) -> Result<(), LayerError> {
+    image.decode(stored, &mut PageBuf::zeros())
 }
 
 fn checked(header: &Header, entry: Entry) -> Result<Entry, LayerError> {
@@ -355,8 +407,10 @@ impl Drop for Loading<'_> {
 /// Bytes of a file from `start` on.
 #[derive(Default)]
 pub(super) struct Span {
-    buf: IoBuf,
-    start: u64,
+    pub buf: IoBuf,
+    pub start: u64,
+    /// Whether the bytes come from the bucket.
+    pub is_fetched: bool,
 }
 
 impl Span {

@@ -1,17 +1,23 @@
 //! Layer files: opened when first needed, read through bounded caches, every byte checked.
+//!
+//! `residence` knows which layers only the bucket has. `remote` reads parts of these, and `download` brings them back.
 
 mod cache;
 mod context;
 mod cursor;
+mod download;
 mod files;
 mod layer;
 mod piece;
+mod remote;
+mod residence;
 mod set;
 mod verify;
 mod writer;
 
 pub use context::{Access, LayerCaches, LayerContext};
 pub use cursor::Cursor;
+pub use download::Downloads;
 pub use layer::{Layer, Wanted};
 pub use piece::{Content, Piece, settle};
 pub use set::{Edit, LayerSet, SlotFiles, SlotId, bytes_of, is_same_file};

@@ -4,10 +4,11 @@ use super::{Access, Layer, LayerContext, VERSIONS_PER_TURN};
 use crate::store::StoreError;
 use ironpage_io::fs::{self, File};
 use ironpage_io::sched::Class;
-use ironpage_io::{IoBuf, yield_now};
+use ironpage_io::{IoBuf, IoError, yield_now};
 use ironpage_layout::layer::{BLOCK_SIZE, Encoder, LayerRecord, Role};
 use ironpage_layout::{Key, Lsn, Value};
 use std::path::Path;
+use std::rc::Rc;
 
 /// Bytes of one write. Only one write is in flight at a time, so that reads stay fast meanwhile.
 const WRITE_BYTES: usize = 256 << 10;
@@ -26,8 +27,7 @@ pub struct LayerWriter {
 
 impl LayerWriter {
     pub async fn create(path: &Path, encoder: Encoder, class: Class) -> Result<LayerWriter, StoreError> {
-        let options = fs::Options { write: true, create_new: true, direct: true, class, ..fs::Options::default() };
-        let sink = Sink { file: File::open(path, options).await?, position: BLOCK_SIZE as u64 };
+        let sink = Sink::create(path, BLOCK_SIZE as u64, class).await?;
         Ok(LayerWriter { sink, encoder, images: Vec::new(), work: 0 })
     }
 
@@ -60,7 +60,7 @@ impl LayerWriter {
     }
 
     /// Writes the rest. The caller must give the file the name in its record, and flush it and its directory.
-    pub async fn finish(mut self, context: &LayerContext, role: Role) -> Result<(File, LayerRecord), StoreError> {
+    pub async fn finish(mut self, context: &Rc<LayerContext>, role: Role) -> Result<(File, LayerRecord), StoreError> {
         let (header, rest) = self.encoder.finish();
         self.sink.write(&self.images).await?;
         self.sink.write(&rest).await?;
@@ -71,20 +71,27 @@ impl LayerWriter {
         if record.tier().is_some() {
             let layer = Layer { context, record: &record, access: &Access::default() };
             layer.remember(header, &rest[(header.index - header.runs) as usize..])?;
+            context.note_use(&record);
         }
         Ok((self.sink.file, record))
     }
 }
 
 /// Appends to a file.
-struct Sink {
-    file: File,
+pub(super) struct Sink {
+    pub file: File,
     position: u64,
 }
 
 impl Sink {
+    /// Creates a file whose first write goes to `position`.
+    pub async fn create(path: &Path, position: u64, class: Class) -> Result<Sink, IoError> {
+        let options = fs::Options { write: true, create_new: true, direct: true, class, ..fs::Options::default() };
+        Ok(Sink { file: File::open(path, options).await?, position })
+    }
+
     /// `bytes` must be a whole number of blocks.
-    async fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), IoError> {
         for piece in bytes.chunks(WRITE_BYTES) {
             self.file.write_all_at(IoBuf::copy_of(piece), self.position).await.0?;
             self.position += piece.len() as u64;

@@ -94,7 +94,7 @@ impl Mirror {
                     .as_secs(),
                 layer_bytes,
                 pending_layer_bytes: set.bytes() - layer_bytes,
-                evicted_bytes: 0,
+                evicted_bytes: timeline.store().evicted_bytes(),
                 wal_bytes: self.wal.with(id, |archive| archive.bytes()).unwrap_or_default(),
             })
         });

@@ -32,6 +32,10 @@ impl Redo {
         Redo { worker, native_deltas: Cell::new(0) }
     }
 
+    pub fn worker(&self) -> &Worker {
+        &self.worker
+    }
+
     /// Deltas applied natively since the start.
     pub fn native_deltas(&self) -> u64 {
         self.native_deltas.get()

@@ -61,7 +61,7 @@ impl From<ReconstructError> for Failure {
     fn from(error: ReconstructError) -> Failure {
         let code = match &error {
             ReconstructError::Deleted { .. } => ErrorCode::NotFound,
-            ReconstructError::Store(StoreError::AncestorBehind { .. }) => ErrorCode::Unavailable,
+            ReconstructError::Store(StoreError::AncestorBehind { .. } | StoreError::Unreachable(_)) => ErrorCode::Unavailable,
             ReconstructError::Store(StoreError::Collected { .. }) => ErrorCode::OutOfRange,
             ReconstructError::Store(_) => ErrorCode::Storage,
             ReconstructError::Worker(WorkerError::Stopped) => ErrorCode::Unavailable,
@@ -74,6 +74,7 @@ impl From<ReconstructError> for Failure {
 impl From<TimelineError> for Failure {
     fn from(error: TimelineError) -> Failure {
         let code = match &error {
+            _ if error.waits_for_bucket() => ErrorCode::Unavailable,
             TimelineError::Exists { .. } => ErrorCode::Exists,
             TimelineError::Busy { .. } => ErrorCode::Unavailable,
             TimelineError::NotFound { .. } => ErrorCode::NotFound,

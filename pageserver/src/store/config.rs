@@ -19,6 +19,8 @@ pub struct StoreConfig {
     pub file_bytes: u64,
     /// With fewer free bytes on the disk, history is dropped early. `None` means a twentieth of the disk, but at most 5 GiB.
     pub free_bytes_min: Option<u64>,
+    /// With more bytes of layer files on the disk, some are evicted. Only for a bucket that is elsewhere.
+    pub layer_bytes_max: Option<u64>,
     /// Time between two rounds of looking for background work.
     pub upkeep_period: Duration,
     /// Maximum number of open layer files. Stores that share their limits have this many together.
@@ -40,6 +42,7 @@ impl Default for StoreConfig {
             filter_cache_bytes_max: 256 << 20,
             file_bytes: 32 << 20,
             free_bytes_min: None,
+            layer_bytes_max: None,
             upkeep_period: Duration::from_secs(1),
             open_files_max: 2048,
             troubles: Troubles::default(),

@@ -61,6 +61,12 @@ impl Store {
             ("store_image_reads", layers.image_reads.get()),
             ("store_device_bytes_read", layers.device_bytes.get()),
             ("store_layers_filtered", layers.filtered.get()),
+            ("store_evicted_bytes", self.evicted_bytes()),
+            ("store_evictions", layers.evictions.get()),
+            ("store_fetches", layers.fetches.get()),
+            ("store_bad_fetches", layers.bad_fetches.get()),
+            ("store_downloads", layers.downloads.get()),
+            ("store_download_failures", layers.download_failures.get()),
         ];
         let pages = PAGES_BY_DEVICE_READS.into_iter().zip(own.pages.iter().map(Cell::get));
         counters.into_iter().chain(pages).map(|(name, value)| (name.to_string(), value)).collect()

@@ -29,6 +29,8 @@ impl Delay {
         let trouble = match &reason {
             StoreError::Io(error) => troubles.begin_with_disk(error),
             StoreError::Layer { .. } => troubles.begin(Trouble::DAMAGED_LAYER),
+            StoreError::Unreachable(_) => troubles.begin(Trouble::WAITS_FOR_BUCKET),
+            StoreError::LostLayer { .. } => troubles.begin(Trouble::LOST_LAYER),
             _ => troubles.begin("disk fails"),
         };
         let (since, mut backoff) =

@@ -16,6 +16,10 @@ pub enum StoreError {
     Exists { dir: PathBuf },
     #[error("layer {} is listed in the manifest, but missing: restore it, or the timeline from another pageserver", path.display())]
     MissingLayer { path: PathBuf },
+    #[error("the data is only in the bucket, which fails at the moment; `ironpage status` says more: {0}")]
+    Unreachable(Rc<ironpage_bucket::Error>),
+    #[error("layer {} is not on the disk, and its object {url} is {state}. Put the object back from a copy, or delete the branch", path.display())]
+    LostLayer { path: PathBuf, url: String, state: String },
     #[error("{}: {source}", path.display())]
     Layer { path: PathBuf, source: LayerError },
     #[error(
@@ -42,9 +46,14 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether the same read may succeed later. It may if the kernel refused the read, but not if the file is damaged or cut
-    /// short.
+    /// Whether the same read may succeed later. It may if the kernel or the bucket refused the read, or once an object is put
+    /// back, but not if the file is damaged or cut short.
     pub fn may_pass(&self) -> bool {
-        matches!(self, StoreError::Io(IoError::Path { .. } | IoError::File { .. }))
+        matches!(
+            self,
+            StoreError::Io(IoError::Path { .. } | IoError::File { .. })
+                | StoreError::Unreachable(_)
+                | StoreError::LostLayer { .. }
+        )
     }
 }

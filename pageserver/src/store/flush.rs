@@ -185,7 +185,7 @@ impl Store {
         }
     }
 
-    /// Ends all flushing and compaction: no file of the store is written once this has returned. Reads still work.
+    /// Ends all flushing and compaction: no file of the store is written once this has returned. Reads of local files still work.
     pub async fn close(&self) {
         {
             let state = &mut *self.inner.state.borrow_mut();
@@ -193,6 +193,7 @@ impl Store {
             (state.delay, state.collection_delay, state.compaction) = Default::default();
         }
         self.inner.changed.notify_all();
+        self.inner.context().close().await;
         loop {
             let notified = self.inner.changed.notified();
             if self.inner.writers.get() == 0 {

@@ -11,7 +11,8 @@
 //! any more. Both change the files through `publish`, as `flush` does. docs/store.md explains the whole.
 //!
 //! On disk, a timeline is a directory with the file `manifest`, and with `layers/` for the files that the manifest names. Other
-//! files in `layers/` are left over from interrupted work, and are removed when the store is opened.
+//! files in `layers/` are left over from interrupted work, and are removed when the store is opened. If there is a bucket, layers
+//! without a file are read from there.
 
 mod base;
 mod collection;
@@ -25,6 +26,7 @@ mod new_files;
 mod pins;
 mod publish;
 mod read;
+mod residence;
 mod scan;
 mod shared_limits;
 mod stamps;
@@ -51,7 +53,7 @@ use ironpage_io::sync::{Notify, Permits};
 use ironpage_io::time::Instant;
 use ironpage_io::{fs, spawn, time};
 use ironpage_layout::layer::manifest::{Manifest, Past};
-use ironpage_layout::layer::{LAYERS_NAME, LayerError};
+use ironpage_layout::layer::{LAYERS_NAME, LayerError, LayerRecord};
 use ironpage_layout::{Key, Lsn, Value};
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -131,7 +133,9 @@ struct Inner {
     state: RefCell<State>,
     freeze_hook: RefCell<Option<FreezeHook>>,
     /// The caches for reading layers. A store has its own, unless it shares limits with others.
-    context: OnceCell<LayerContext>,
+    context: OnceCell<Rc<LayerContext>>,
+    /// The layers that had no file when the store was opened, until the context takes them.
+    absent: Cell<Vec<LayerRecord>>,
     counters: Counters,
     /// The limits that it shares with other stores, if it does.
     shared_limits: OnceCell<SharedLimits>,
@@ -247,18 +251,19 @@ impl Store {
         let layers_dir = dir.join(LAYERS_NAME);
         let present: BTreeSet<String> = fs::read_dir(&layers_dir).await?.into_iter().collect();
         let named: BTreeSet<String> = manifest.layers.iter().map(|layer| layer.file_name()).collect();
-        if let Some(missing) = named.difference(&present).next() {
-            return Err(StoreError::MissingLayer { path: layers_dir.join(missing) });
+        let absent: Vec<_> = manifest.layers.iter().filter(|layer| !present.contains(&layer.file_name())).copied().collect();
+        if let Some(missing) = absent.first().filter(|_| config.bucket.is_none()) {
+            return Err(StoreError::MissingLayer { path: layers_dir.join(missing.file_name()) });
         }
         // The last process may have ended before this manifest was durable. Then a power loss would bring back the one before,
         // which may need the files that are removed now, or an ancestor that is removed later.
-        if present.len() > named.len() || manifest.base != manifest.timeline.ancestor {
+        if !present.is_subset(&named) || manifest.base != manifest.timeline.ancestor {
             fs::sync_dir_anew(dir).await?;
         }
         for unnamed in present.difference(&named) {
             fs::remove_file(layers_dir.join(unnamed)).await?;
         }
-        Store::start(dir, manifest, config, Published::Yes)
+        Store::start(dir, manifest, config, Published::Yes).inspect(|store| store.inner.absent.set(absent))
     }
 
     fn start(dir: &Path, manifest: Manifest, config: StoreConfig, published: Published) -> Result<Store, StoreError> {
@@ -315,6 +320,7 @@ impl Store {
             state: RefCell::new(state),
             freeze_hook: RefCell::new(None),
             context: OnceCell::new(),
+            absent: Cell::default(),
             config,
             counters: Counters::default(),
             shared_limits: OnceCell::new(),
@@ -441,19 +447,21 @@ impl Store {
         self.inner.state.borrow().memory_layers().map(|(memory, _)| memory.bytes()).sum()
     }
 
-    /// Bytes of the store's own layer files, without those of its ancestors.
+    /// Bytes of the store's own layers, without those of its ancestors. Evicted layers count too.
     pub fn disk_bytes(&self) -> u64 {
         self.layers().bytes()
     }
 }
 
 impl Inner {
-    fn context(&self) -> &LayerContext {
+    fn context(&self) -> &Rc<LayerContext> {
         self.context.get_or_init(|| self.context_with(LayerCaches::new(&self.config)))
     }
 
-    fn context_with(&self, caches: Rc<LayerCaches>) -> LayerContext {
-        LayerContext::new(caches, self.timeline.clone(), self.layers_dir.clone())
+    fn context_with(&self, caches: Rc<LayerCaches>) -> Rc<LayerContext> {
+        let context = LayerContext::new(caches, self.timeline.clone(), self.layers_dir.clone());
+        self.absent.take().iter().for_each(|layer| context.note_absence(layer));
+        Rc::new(context)
     }
 }
 

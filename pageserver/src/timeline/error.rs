@@ -130,6 +130,19 @@ pub enum TimelineError {
     Item { item: u64, why: String },
 }
 
+impl TimelineError {
+    /// Whether a layer was needed that only the bucket has, and the bucket fails.
+    pub fn waits_for_bucket(&self) -> bool {
+        let error = match self {
+            TimelineError::Store(error) | TimelineError::Head(HeadError::Store(error)) => error,
+            TimelineError::Ingest(IngestStop::Store(error) | IngestStop::Head(HeadError::Store(error))) => error,
+            TimelineError::Ingest(IngestStop::Copy(ReconstructError::Store(error))) => error,
+            _ => return false,
+        };
+        matches!(error, StoreError::Unreachable(_))
+    }
+}
+
 fn list(timelines: &[TimelineId]) -> String {
     timelines.iter().map(TimelineId::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -104,6 +104,7 @@ impl Timeline {
             let _end = EndOfLoading(self);
             self.bases_there().await?;
             let head = read_head(&self.store, self.store.last_record_lsn(), self.store.prev_record_lsn()).await?;
+            self.learn_format(head.control()?);
             self.whole.set(Some(Whole::of(&head)?));
             *self.head.borrow_mut() = Some(head);
         }

@@ -2,7 +2,8 @@
 //! pages that it reads, and exist for as long as it does so.
 
 use super::{Timeline, WaitError};
-use crate::store::{Hold, Progress, StoreError};
+use crate::reconstruct::ReconstructError;
+use crate::store::{Hold, Progress};
 use ironpage_layout::{Lsn, TimelineId};
 use std::rc::Rc;
 
@@ -93,8 +94,8 @@ impl Timeline {
     }
 
     /// Copies what the timeline reads from its nearest `count` bases, and leaves them. See [`crate::store::Store::absorb`].
-    pub async fn absorb(&self, count: usize) -> Result<Progress, StoreError> {
-        let progress = self.store.absorb(count, &self.redo).await?;
+    pub async fn absorb(&self, count: usize) -> Result<Progress, ReconstructError> {
+        let progress = self.store.absorb(count, &self.format().await?.redo).await?;
         let base = self.store.base().and_then(|named| self.bases().find(|base| base.id() == named.timeline));
         *self.base.borrow_mut() = base;
         Ok(progress)

@@ -4,6 +4,7 @@ mod branch;
 mod branch_point;
 mod copying;
 mod error;
+mod format;
 mod head;
 mod history;
 mod import;
@@ -21,10 +22,11 @@ pub use registry::{Known, Timelines, TimelinesConfig};
 
 use crate::ingest::{Head, IngestAction, IngestError, PageValues, RedoShare};
 use crate::page::PageBuf;
-use crate::reconstruct::{self, ForkState, ReconstructError, Redo};
-use crate::store::{Progress, Store, StoreError, TimelineRecord};
-use crate::worker::{HintBits, Worker};
+use crate::reconstruct::{self, ForkState, ReconstructError};
+use crate::store::{Progress, Store, TimelineRecord};
+use crate::worker::Worker;
 use copying::Copying;
+use format::Format;
 use head::{Whole, read_control, read_head};
 use ironpage_daemon::info;
 use ironpage_io::sync::Notify;
@@ -34,7 +36,7 @@ use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::{Next, Record, Verify, WalStream};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{BlockNumber, Fork, Key, KeyKind, Lsn, RelTag, TenantId, Term, TimelineId, Value};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -59,9 +61,8 @@ pub struct Timeline {
     copying: RefCell<Option<Rc<Copying>>>,
     /// The size of all relations, if it is known without a head.
     logical_size_at_start: Cell<Option<u64>>,
-    /// Whether pages are served with checksums. This is a property of the cluster, which can only change while it is shut down.
-    checksums: bool,
-    redo: Redo,
+    format: OnceCell<Format>,
+    worker: Worker,
     term: Cell<Term>,
     stopped: RefCell<Option<Stopped>>,
     /// Why ingest waits before the next record, and since when.
@@ -116,13 +117,15 @@ impl Timeline {
         let retained = store.retained();
         let (head, control) = match (&above.base, retained.pins.last()) {
             (Some(_), _) => (None, None),
+            // The start must not wait for the bucket.
+            _ if store.may_need_bucket() => (None, None),
             (None, Some(pin)) if retained.cutoff == Lsn::MAX => (None, Some(read_control(&store, *pin).await?)),
             (None, _) => (Some(read_head(&store, store.last_record_lsn(), store.prev_record_lsn()).await?), None),
         };
         Ok(Timeline::start(store, worker, above, (head, control))?)
     }
 
-    /// Without a head and a base, the timeline needs a pg_control from any of its LSNs.
+    /// Without a head and a base, a pg_control from any of its LSNs saves the timeline a later read.
     fn start(
         store: Store,
         worker: Worker,
@@ -130,10 +133,9 @@ impl Timeline {
         (head, control): (Option<Head>, Option<ControlFile>),
     ) -> Result<Rc<Timeline>, IngestError> {
         let whole = head.as_ref().map(Whole::of).transpose()?;
-        let own = whole.map(|whole| whole.control).or(control).map(|control| control.data_checksum_version.get() != 0);
-        let checksums = own.or(above.base.as_ref().map(|base| base.checksums)).unwrap_or_default();
+        let inherited = above.base.as_ref().and_then(|base| base.format.get()).map(Format::for_branch);
         let timeline = Rc::new(Timeline {
-            checksums,
+            format: inherited.map_or_else(OnceCell::new, OnceCell::from),
             head: RefCell::new(head),
             whole: Cell::new(whole),
             loading: Cell::new(false),
@@ -141,7 +143,7 @@ impl Timeline {
             logical_size_at_start: Cell::new(None),
             parent: above.parent.as_ref().map_or_else(Weak::new, Rc::downgrade),
             base: RefCell::new(above.base),
-            redo: Redo::new(worker.for_hint_bits(if checksums { HintBits::Logged } else { HintBits::Unlogged })),
+            worker,
             term: Cell::new(Term(0)),
             stopped: RefCell::new(None),
             waits: RefCell::new(None),
@@ -155,6 +157,9 @@ impl Timeline {
             heard: Cell::default(),
             store,
         });
+        if let Some(control) = whole.map(|whole| whole.control).or(control) {
+            timeline.learn_format(&control);
+        }
         let weak = Rc::downgrade(&timeline);
         timeline.store.set_freeze_hook(Rc::new(move |store| {
             // If the head is not loaded, nothing was ingested since the last mark, so the mark is at the last record.
@@ -166,8 +171,8 @@ impl Timeline {
     }
 
     /// Does one step of compaction. See [`Store::compact`].
-    pub async fn compact(&self) -> Result<Progress, StoreError> {
-        self.store.compact(&self.redo).await
+    pub async fn compact(&self) -> Result<Progress, ReconstructError> {
+        Ok(self.store.compact(&self.format().await?.redo).await?)
     }
 
     pub fn record(&self) -> &TimelineRecord {
@@ -239,7 +244,7 @@ impl Timeline {
 
     /// Deltas that reads have applied natively.
     pub fn native_deltas(&self) -> u64 {
-        self.redo.native_deltas()
+        self.format.get().map_or(0, |format| format.redo.native_deltas())
     }
 
     /// Whether the timeline is deleted. Then nothing is served any more, although other timelines may still read its store.
@@ -409,9 +414,10 @@ impl Timeline {
 
     /// Reads a block of a fork, with its checksum if the cluster has them. Blocks beyond the fork's end are zeros.
     pub async fn page(&self, fork: &ForkState, block: BlockNumber) -> Result<PageBuf, ReconstructError> {
-        let page = reconstruct::relation_page(&self.store, &self.redo, fork, block).await;
+        let format = self.unless_deleted(self.format().await)?;
+        let page = reconstruct::relation_page(&self.store, &format.redo, fork, block).await;
         let mut page = self.unless_deleted(page)?;
-        if self.checksums {
+        if format.checksums {
             checksum::set(&mut page, block);
         }
         Ok(page)
@@ -419,7 +425,8 @@ impl Timeline {
 
     /// A page of an SLRU; `None` if it does not exist at `lsn`.
     pub async fn slru_page(&self, key: Key, lsn: Lsn) -> Result<Option<PageBuf>, ReconstructError> {
-        let page = reconstruct::slru_page(&self.store, &self.redo, key, lsn).await;
+        let format = self.unless_deleted(self.format().await)?;
+        let page = reconstruct::slru_page(&self.store, &format.redo, key, lsn).await;
         self.unless_deleted(page)
     }
 }

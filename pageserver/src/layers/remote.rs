@@ -1,0 +1,188 @@
+//! Reads parts of a layer from the bucket. They are fetched and cached in chunks, so that neighbouring reads share a request.
+
+use super::context::LayerKey;
+use super::layer::Span;
+use super::residence::Remote;
+use super::{Layer, LayerContext, count};
+use crate::store::StoreError;
+use ironpage_bucket::{Bucket, Bytes, Failure};
+use ironpage_io::futures::try_join_all;
+use ironpage_io::sync::{Permit, Permits, Watch};
+use ironpage_io::time::{Instant, now, timeout};
+use ironpage_io::{IoBuf, fs, spawn};
+use ironpage_layout::bucket::Item;
+use ironpage_layout::layer::{LayerError, LayerRecord};
+use ironpage_layout::wire::admin::Trouble;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+const CHUNK_BYTES: u64 = 128 << 10;
+/// Bytes of the cache of chunks, for all stores together.
+pub(super) const CHUNK_CACHE_BYTES: usize = 32 << 20;
+/// Number of requests under way for one store, and for one read. Stores share no limit, so none waits for another.
+const FETCHES_PER_STORE: usize = 32;
+const FETCHES_PER_READ: usize = 9;
+/// A read fails after waiting this long for a chunk, before its endpoint gives up the connection. The request goes on, so a later
+/// read finds the chunk however slow the bucket is.
+const PATIENCE: Duration = Duration::from_secs(8);
+/// How often a read fetches bytes that fail their check. The object counts as damaged if they are the same each time.
+const ATTEMPTS_MAX: usize = 5;
+
+/// A layer, and the number of a chunk in it.
+pub(super) type ChunkKey = (LayerKey, u64);
+/// `None` if the bucket has no such object.
+type Fetched = Result<Option<Bytes>, StoreError>;
+
+/// The requests of one store that are under way.
+pub(super) struct Fetches {
+    under_way: RefCell<BTreeMap<ChunkKey, Fetch>>,
+    permits: Permits,
+}
+
+#[derive(Clone)]
+struct Fetch {
+    begun: Instant,
+    result: Watch<Option<Fetched>>,
+}
+
+impl Default for Fetches {
+    fn default() -> Fetches {
+        Fetches { under_way: RefCell::default(), permits: Permits::new(FETCHES_PER_STORE) }
+    }
+}
+
+impl Layer<'_> {
+    /// Fetches `range` until `check` accepts the bytes.
+    pub(super) async fn fetch(
+        &self,
+        range: Range<u64>,
+        check: &dyn Fn(&Span) -> Result<(), LayerError>,
+    ) -> Result<Span, StoreError> {
+        let context = self.context;
+        let bucket = context.caches.bucket.as_ref().filter(|_| !context.is_closed.get()).ok_or(StoreError::Closed)?;
+        let numbers = range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES);
+        let (mut first, mut repeats) = (None, 0);
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(bytes) = self.chunks(bucket, numbers.clone()).await? else { return Err(self.missing(bucket).await) };
+            let (needed, bytes) =
+                (range.end - range.start, bytes.get((range.start % CHUNK_BYTES) as usize..).unwrap_or_default());
+            let found = needed.min(bytes.len() as u64);
+            let span = Span { buf: IoBuf::copy_of(&bytes[..found as usize]), start: range.start, is_fetched: true };
+            let cut = LayerError::Truncated { what: "layer", offset: range.start, needed, found };
+            let Err(error) = (if found < needed { Err(cut) } else { check(&span) }) else {
+                context.note_intact(self.record, &range);
+                return Ok(span);
+            };
+            count(&context.counters.bad_fetches, 1);
+            context.caches.chunks.borrow_mut().remove_if(|(layer, number)| *layer == self.key() && numbers.contains(number));
+            repeats += usize::from(first.get_or_insert_with(|| span.buf.to_vec())[..] == span.buf[..]);
+            if repeats == ATTEMPTS_MAX {
+                return Err(context.note_loss(bucket, self.record, Some((range.start, error))));
+            }
+        }
+        Err(self.unreachable(bucket, "the store returns different wrong bytes each time".into()))
+    }
+
+    /// The bytes of these chunks, up to the end of the first one that is short.
+    async fn chunks(&self, bucket: &Bucket, numbers: Range<u64>) -> Result<Option<Vec<u8>>, StoreError> {
+        let mut bytes = Vec::new();
+        for first in numbers.clone().step_by(FETCHES_PER_READ) {
+            let some = try_join_all((first..numbers.end).take(FETCHES_PER_READ).map(|number| self.chunk(bucket, number)));
+            let late = |_| self.unreachable(bucket, format!("no data within {} s", PATIENCE.as_secs()));
+            for chunk in timeout(PATIENCE, some).await.map_err(late)?? {
+                let Some(chunk) = chunk else { return Ok(None) };
+                bytes.extend_from_slice(&chunk);
+                if chunk.len() as u64 != CHUNK_BYTES {
+                    return Ok(Some(bytes));
+                }
+            }
+        }
+        Ok(Some(bytes))
+    }
+
+    async fn chunk(&self, bucket: &Bucket, number: u64) -> Fetched {
+        let (fetches, key, mut permit) = (&self.context.fetches, (self.key(), number), None);
+        loop {
+            if let Some(bytes) = self.context.caches.chunks.borrow_mut().get(key) {
+                return Ok(Some(Bytes::clone(&bytes)));
+            }
+            let under_way = fetches.under_way.borrow().get(&key).cloned();
+            let own = permit.take().filter(|_| under_way.is_none());
+            let Some(fetch) = under_way.or_else(|| Some(self.begin_fetch(bucket.clone(), number, own?))) else {
+                permit = Some(fetches.permits.take().await);
+                continue;
+            };
+            if let (_, Some(fetched)) = fetch.result.changed(0).await {
+                return fetched;
+            }
+        }
+    }
+
+    fn begin_fetch(&self, bucket: Bucket, number: u64, permit: Permit) -> Fetch {
+        let (context, key, object) = (self.context.clone(), (self.key(), number), self.context.object(self.record));
+        let range = number * CHUNK_BYTES..self.record.file_length.min((number + 1) * CHUNK_BYTES);
+        let fetch = Fetch { begun: now(), result: Watch::new(None) };
+        context.fetches.under_way.borrow_mut().insert(key, fetch.clone());
+        count(&context.counters.fetches, 1);
+        let result = fetch.result.clone();
+        drop(spawn(async move {
+            let fetched = bucket.get_range(&object, range).await;
+            if let Ok(Some(bytes)) = &fetched {
+                context.caches.chunks.borrow_mut().insert(key, Rc::new(bytes.clone()), bytes.len());
+            }
+            context.fetches.under_way.borrow_mut().remove(&key);
+            result.set(Some(fetched.map_err(|error| StoreError::Unreachable(Rc::new(error)))));
+            drop(permit);
+        }));
+        fetch
+    }
+
+    /// The error for an object that does not exist. If an operator has put the file back, the next read uses that.
+    async fn missing(&self, bucket: &Bucket) -> StoreError {
+        let context = self.context;
+        let is_settled = || matches!(context.residence.borrow().remote.get(&self.key()), Some(Remote::Settled { .. }));
+        if is_settled() && fs::exists(context.path(self.record)).await.unwrap_or(false) && is_settled() {
+            context.note_presence(self.record);
+        }
+        if context.is_local(self.record) {
+            return self.unreachable(bucket, "the object is missing, but the file is back".into());
+        }
+        context.note_loss(bucket, self.record, None)
+    }
+
+    fn unreachable(&self, bucket: &Bucket, why: String) -> StoreError {
+        StoreError::Unreachable(Rc::new(bucket.error("read", &self.context.object(self.record), Failure::Passing(why))))
+    }
+}
+
+impl LayerContext {
+    /// The key of a layer in the bucket.
+    pub(super) fn object(&self, record: &LayerRecord) -> String {
+        Item::layer(self.timeline.timeline, record).key(self.timeline.tenant)
+    }
+
+    /// The age of the oldest request that the bucket has not answered yet.
+    pub fn longest_wait(&self) -> Duration {
+        self.fetches.under_way.borrow().values().map(|fetch| fetch.begun.elapsed()).max().unwrap_or_default()
+    }
+
+    /// Shows in the daemon's status that an object has `damage` at an offset, or else that it is missing.
+    fn note_loss(&self, bucket: &Bucket, record: &LayerRecord, damage: Option<(u64, LayerError)>) -> StoreError {
+        let (offset, error) = damage.unzip();
+        self.lost.borrow_mut().insert(self.key(record), (offset, self.caches.troubles.begin(Trouble::LOST_LAYER)));
+        let state = error.map_or("missing".into(), |error| format!("damaged ({error})"));
+        let url = bucket.error("read", &self.object(record), Failure::NotFound).url;
+        StoreError::LostLayer { path: self.path(record), url, state }
+    }
+
+    /// Ends the trouble of an object that was missing, or damaged within `range`.
+    fn note_intact(&self, record: &LayerRecord, range: &Range<u64>) {
+        let (mut lost, key) = (self.lost.borrow_mut(), self.key(record));
+        if lost.get(&key).is_some_and(|(offset, _)| offset.is_none_or(|offset| range.contains(&offset))) {
+            lost.remove(&key);
+        }
+    }
+}

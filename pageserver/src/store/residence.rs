@@ -1,0 +1,51 @@
+//! Which of a store's layers are on the disk, and which only in the bucket.
+
+use super::{Store, StoreError};
+use crate::layers::bytes_of;
+use ironpage_layout::layer::LayerRecord;
+use std::time::Duration;
+
+impl Store {
+    /// Whether the disk has the layer's file. A file that somebody else has removed counts until a read misses it.
+    pub fn is_local(&self, layer: &LayerRecord) -> bool {
+        self.inner.context().is_local(layer)
+    }
+
+    /// Bytes of the store's own layers that only the bucket has.
+    pub fn evicted_bytes(&self) -> u64 {
+        if !self.inner.context().has_remote_layers() {
+            return 0;
+        }
+        bytes_of(self.layers().all().filter(|layer| !self.is_local(layer)))
+    }
+
+    /// Whether this store or one of its bases has layers that only the bucket has.
+    pub fn may_need_bucket(&self) -> bool {
+        self.with_bases().any(|store| store.inner.context().has_remote_layers())
+    }
+
+    /// The age of the oldest request of this store and its bases that the bucket has not answered yet.
+    pub fn bucket_wait(&self) -> Duration {
+        self.with_bases().map(|store| store.inner.context().longest_wait()).max().unwrap_or_default()
+    }
+
+    /// The round of eviction in which the layer's file was last used. 0 if that was before the start.
+    pub fn last_used(&self, layer: &LayerRecord) -> u64 {
+        self.inner.context().last_used(layer)
+    }
+
+    /// The layers in whose local files a read has found damage.
+    pub fn damaged_layers(&self) -> Vec<LayerRecord> {
+        self.inner.context().damaged_among(self.layers().all())
+    }
+
+    /// Removes the file of a layer whose object is confirmed. The caller must hold a set that has the layer.
+    pub async fn evict(&self, layer: &LayerRecord) -> Result<(), StoreError> {
+        assert!(self.inner.config.bucket.is_some(), "without a bucket, the file is the only copy");
+        Ok(self.inner.context().evict(layer).await?)
+    }
+
+    fn with_bases(&self) -> impl Iterator<Item = Store> {
+        std::iter::once(self.clone()).chain(self.bases().map(|base| base.store.clone()))
+    }
+}
