@@ -140,7 +140,8 @@ impl Bucket {
         ]
     }
 
-    async fn request<'a, T>(
+    /// Repeats `attempt` while it fails in a passing way. `bytes` sets its deadline; `verb` and `key` are for the error.
+    pub async fn request<'a, T>(
         &self,
         verb: &'static str,
         key: &str,

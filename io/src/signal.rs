@@ -30,6 +30,21 @@ pub fn shutdown() -> impl Future<Output = Result<Signal, IoError>> {
     async move { wait(handle?).await }
 }
 
+/// Calls `start` with all signals blocked. Threads that it starts inherit that, so they never take a signal away from [`shutdown`].
+pub fn blocked<T>(start: impl FnOnce() -> T) -> T {
+    // SAFETY: sigfillset initialises `all`, and pthread_sigmask writes `before`. It only fails for an unknown first argument.
+    let before = unsafe {
+        let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = std::mem::zeroed();
+        libc::sigfillset(&mut all);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &all, &mut before);
+        before
+    };
+    let started = start();
+    // SAFETY: `before` was written above.
+    unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &before, std::ptr::null_mut()) };
+    started
+}
+
 fn failed(operation: &'static str, errno: Errno) -> IoError {
     IoError::Signal { operation, errno }
 }

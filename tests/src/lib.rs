@@ -7,6 +7,7 @@
 
 mod cluster;
 pub mod http;
+pub mod s3;
 pub mod secrets;
 mod session;
 pub mod stock;

@@ -7,6 +7,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("layout", &[]),
     ("io", &[]),
     ("safekeeper/consensus", &["layout"]),
+    ("bucket/s3", &["io", "bucket"]),
     ("daemon", &["layout", "io"]),
     ("bucket", &["layout", "io"]),
     ("safekeeper", &["layout", "io", "daemon", "bucket", "consensus"]),

@@ -1,0 +1,61 @@
+//! Tests what a store can do. All test objects lie under `doctor/RANDOM/` and are deleted, so a cluster may use the bucket meanwhile.
+
+mod checks;
+mod multipart;
+mod report;
+mod scratch;
+mod throughput;
+
+pub use report::{Check, Report, Speed};
+
+use crate::{Error, Features, Location};
+use ironpage_bucket::Put;
+use scratch::Scratch;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Depth {
+    /// Only small objects and one race.
+    Quick,
+    /// Also multipart uploads and throughput.
+    Full,
+}
+
+/// Tests the store. If Ironpage can use it, this writes the object `features`. It is an error if the store fails ordinary requests.
+/// Wrong answers are in the report: see [`Report::verdict`].
+pub async fn examine(location: &Location, depth: Depth) -> Result<Report, Error> {
+    let scratch = Scratch::open(location).await?;
+    let report = run_checks(&scratch, depth).await;
+    let cleaned = scratch.clean().await;
+    let report = report?;
+    cleaned?;
+    if report.usable {
+        let json = format!("{:#}\n", serde_json::json!(report.features));
+        scratch.bucket.put(Features::KEY, json.into(), Put::Replace).await?;
+    }
+    Ok(report)
+}
+
+async fn run_checks(scratch: &Scratch, depth: Depth) -> Result<Report, Error> {
+    let objects = Check::required("reading after writes", checks::objects(scratch).await?);
+    let listings = Check::required("listing after writes", checks::listings(scratch).await?);
+    let ranges = checks::ranges(scratch).await?;
+    let conditions = Check::optional(
+        "conditional writes",
+        checks::conditions(scratch, depth).await?,
+        ["sends If-None-Match as a second fence", "fences with generations alone, which is safe"],
+    );
+    let checksums = Check::optional(
+        "checksums",
+        checks::checksums(scratch).await?,
+        ["sends x-amz-checksum-crc32c", "relies on its own checksums"],
+    );
+    let features = Features { conditional_writes: conditions.passed, checksums: checksums.passed };
+    let mut checks = vec![objects, listings, ranges, conditions, checksums];
+    let usable = checks.iter().all(|check| check.passed || !check.required);
+    let mut throughput = Vec::new();
+    if depth == Depth::Full && usable {
+        checks.push(Check::optional("multipart uploads", multipart::check(scratch).await, ["does not use them"; 2]));
+        throughput = throughput::measure(scratch).await?;
+    }
+    Ok(Report { url: scratch.bucket.url().into(), usable, features, checks, throughput })
+}
