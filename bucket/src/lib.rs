@@ -6,6 +6,7 @@
 
 pub mod archive;
 mod client;
+mod directory;
 mod executor;
 pub mod generation;
 pub mod ledger;
@@ -15,5 +16,6 @@ pub mod status;
 
 pub use bytes::Bytes;
 pub use client::{Bucket, Error};
+pub use directory::Directory;
 pub use executor::{Executor, Failure, Listed, Page, Pending, Put};
 pub use object::Finding;

@@ -5,7 +5,7 @@ use crate::connection::Connection;
 use crate::credentials::Source;
 use crate::store::Store;
 use crate::{Error, doctor};
-use ironpage_bucket::{Bucket, Bytes, Put};
+use ironpage_bucket::{Bucket, Bytes, Directory, Put};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -42,7 +42,7 @@ impl Location {
             Some(path) if self.endpoint.is_some() || self.region.is_some() || self.credentials.is_some() => {
                 Err(Error::NotAStore(path))
             }
-            Some(_) => Err(Error::Url("is a directory, which this build cannot open")),
+            Some(path) => Ok(Bucket::new(&self.url, Directory::new(path))),
         }
     }
 

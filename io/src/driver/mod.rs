@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use crate::error::Errno;
-use crate::fs::{Options, Space};
+use crate::fs::{Entry, Options, Space};
 use crate::sched::Kind;
 use crate::time::Instant;
 
@@ -266,6 +266,9 @@ pub trait Names {
     fn punch(&mut self, handle: &Handle, offset: u64, len: u64) -> Result<(), Errno>;
     fn rename(&mut self, from: &Path, to: &Path) -> Result<(), Errno>;
     fn remove_file(&mut self, path: &Path) -> Result<(), Errno>;
+    fn hard_link(&mut self, from: &Path, to: &Path) -> Result<(), Errno>;
+    fn entry(&mut self, path: &Path) -> Result<Entry, Errno>;
+    fn remove_dir(&mut self, path: &Path) -> Result<(), Errno>;
     fn remove_dir_all(&mut self, path: &Path) -> Result<(), Errno>;
     fn create_dir_all(&mut self, path: &Path) -> Result<(), Errno>;
     /// Names of the entries, sorted.

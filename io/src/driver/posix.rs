@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Handle, Names};
 use crate::error::Errno;
-use crate::fs::{Options, Space};
+use crate::fs::{Entry, Options, Space};
 
 pub(crate) struct Posix;
 
@@ -79,6 +79,19 @@ impl Names for Posix {
 
     fn remove_file(&mut self, path: &Path) -> Result<(), Errno> {
         Ok(std::fs::remove_file(path)?)
+    }
+
+    fn hard_link(&mut self, from: &Path, to: &Path) -> Result<(), Errno> {
+        Ok(std::fs::hard_link(from, to)?)
+    }
+
+    fn entry(&mut self, path: &Path) -> Result<Entry, Errno> {
+        let metadata = std::fs::metadata(path)?;
+        Ok(if metadata.is_dir() { Entry::Directory } else { Entry::File { length: metadata.len() } })
+    }
+
+    fn remove_dir(&mut self, path: &Path) -> Result<(), Errno> {
+        Ok(std::fs::remove_dir(path)?)
     }
 
     fn remove_dir_all(&mut self, path: &Path) -> Result<(), Errno> {

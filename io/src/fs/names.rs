@@ -47,6 +47,20 @@ pub async fn remove_file(path: impl AsRef<Path>) -> Result<(), IoError> {
     named("remove", path, |names| names.remove_file(path))
 }
 
+/// Gives a file a second name on the same file system. Fails if `to` exists. Durable after [`sync_dir`].
+pub async fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<(), IoError> {
+    let (from, to) = (from.as_ref(), to.as_ref());
+    named("link", from, |names| names.hard_link(from, to))
+}
+
+/// Removes a directory. Fails unless it is empty.
+pub async fn remove_dir(path: impl AsRef<Path>) -> Result<(), IoError> {
+    let path = path.as_ref();
+    named("remove directory", path, |names| names.remove_dir(path))?;
+    Core::current().directories.forget(path);
+    Ok(())
+}
+
 /// Removes a directory with everything in it. After an error, some of it may be gone.
 pub async fn remove_dir_all(path: impl AsRef<Path>) -> Result<(), IoError> {
     let path = path.as_ref();
@@ -95,6 +109,19 @@ pub async fn read_dir(path: impl AsRef<Path>) -> Result<Vec<String>, IoError> {
 pub async fn exists(path: impl AsRef<Path>) -> Result<bool, IoError> {
     let path = path.as_ref();
     named("look up", path, |names| names.exists(path))
+}
+
+/// What a name stands for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Entry {
+    Directory,
+    File { length: u64 },
+}
+
+/// Looks up a name, and follows symbolic links.
+pub async fn entry(path: impl AsRef<Path>) -> Result<Entry, IoError> {
+    let path = path.as_ref();
+    named("look up", path, |names| names.entry(path))
 }
 
 /// The size of a file system.

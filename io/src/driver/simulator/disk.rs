@@ -14,7 +14,7 @@ use super::inode::Inode;
 use crate::buf::ALIGNMENT;
 use crate::driver::random::SplitMix;
 use crate::error::Errno;
-use crate::fs::Options;
+use crate::fs::{Entry, Options};
 
 /// A simulated disk. Clones share it, so that it outlives the core that used it.
 #[derive(Clone, Default)]
@@ -237,6 +237,24 @@ impl Disk {
         self.set(&old, &old_name, None);
         self.set(&new, &new_name, Some(node));
         Ok(())
+    }
+
+    pub(super) fn hard_link(&self, from: &Path, to: &Path, gate: Gate<'_>) -> Result<(), Errno> {
+        let (node, (directory, name)) = (self.find(from)?, self.place_of(to)?);
+        node.file()?;
+        if self.exists(to) {
+            return Err(Errno(libc::EEXIST));
+        }
+        gate(Needs::Room)?;
+        self.set(&directory, &name, Some(node));
+        Ok(())
+    }
+
+    pub(super) fn entry(&self, path: &Path) -> Result<Entry, Errno> {
+        Ok(match self.find(path)? {
+            Node::Dir(_) => Entry::Directory,
+            Node::File(inode) => Entry::File { length: inode.borrow().current.len() as u64 },
+        })
     }
 
     pub(super) fn remove_file(&self, path: &Path, gate: Gate<'_>) -> Result<(), Errno> {

@@ -11,7 +11,7 @@ use super::disk::{Disk, Gate};
 use super::world::World;
 use crate::driver::{Handle, Names};
 use crate::error::Errno;
-use crate::fs::{Options, Space};
+use crate::fs::{Entry, Options, Space};
 
 #[derive(Clone)]
 pub(super) struct OpenFile {
@@ -113,6 +113,22 @@ impl Names for Simulator {
 
     fn remove_file(&mut self, path: &Path) -> Result<(), Errno> {
         self.change(|disk, gate| disk.remove_file(path, gate))
+    }
+
+    fn hard_link(&mut self, from: &Path, to: &Path) -> Result<(), Errno> {
+        self.change(|disk, gate| disk.hard_link(from, to, gate))
+    }
+
+    fn entry(&mut self, path: &Path) -> Result<Entry, Errno> {
+        self.look(|disk| disk.entry(path))
+    }
+
+    fn remove_dir(&mut self, path: &Path) -> Result<(), Errno> {
+        self.change(
+            |disk, gate| {
+                if disk.read_dir(path)?.is_empty() { disk.remove_dir_all(path, gate) } else { Err(Errno(libc::ENOTEMPTY)) }
+            },
+        )
     }
 
     fn remove_dir_all(&mut self, path: &Path) -> Result<(), Errno> {
