@@ -4,6 +4,9 @@
 //! that a pageserver can rebuild branches that the bucket has not heard of. Both stay when the tenant is deleted: its generation
 //! must never begin again.
 
+#[cfg(test)]
+mod tests;
+
 use crate::error::{Error, Result};
 use ironpage_bucket::generation::accept;
 use ironpage_daemon::warn;
@@ -13,6 +16,8 @@ use ironpage_layout::TenantId;
 use ironpage_layout::bucket::{Inventory, Register, Version};
 use ironpage_layout::wire::WireError;
 use ironpage_layout::wire::register::{Operation, RegisterReply, RegisterRequest};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Number of tenants whose registers can change at the same time.
@@ -20,6 +25,10 @@ const TURNS: usize = 16;
 
 pub struct Registers {
     dir: PathBuf,
+    /// Whether this process has made `dir` durable. A killed one may have created it without a flush.
+    is_dir_durable: Cell<bool>,
+    /// The tenants whose register this process has flushed, and has not begun to change since.
+    durable: RefCell<BTreeSet<TenantId>>,
     process: u64,
     /// One permit each. Requests for one tenant always take the same.
     turns: [Permits; TURNS],
@@ -29,6 +38,8 @@ impl Registers {
     pub fn below(data_dir: &Path) -> Registers {
         Registers {
             dir: data_dir.join("registers"),
+            is_dir_durable: Cell::new(false),
+            durable: RefCell::default(),
             process: ironpage_io::random(),
             turns: std::array::from_fn(|_| Permits::new(1)),
         }
@@ -59,6 +70,10 @@ impl Registers {
                 }
             }
         }
+        // A killed process or a failed write may have left a register that can be read, but would not survive a power loss.
+        if let Some(held) = held.filter(|_| !self.durable.borrow().contains(&tenant)) {
+            self.write(tenant, held, None).await?;
+        }
         let reply = RegisterReply {
             exists: u32::from(held.is_some()).into(),
             register: held.unwrap_or_default().into(),
@@ -82,8 +97,12 @@ impl Registers {
     }
 
     async fn write(&self, tenant: TenantId, register: Register, metadata: Option<&[u8]>) -> Result<()> {
-        if !fs::exists(&self.dir).await? {
-            fs::create_durable_dir(&self.dir).await?;
+        if !self.is_dir_durable.get() {
+            fs::create_dir_all(&self.dir).await?;
+            for dir in self.dir.ancestors().take(2) {
+                fs::sync_dir_anew(dir).await?;
+            }
+            self.is_dir_durable.set(true);
         }
         if let Some(bytes) = metadata {
             let new = Inventory::decode(bytes)
@@ -102,7 +121,10 @@ impl Registers {
                 written => written?,
             }
         }
-        Ok(fs::write_sector(self.dir.join(tenant.to_string()), &register.encode(tenant)).await?)
+        self.durable.borrow_mut().remove(&tenant);
+        fs::write_sector(self.dir.join(tenant.to_string()), &register.encode(tenant)).await?;
+        self.durable.borrow_mut().insert(tenant);
+        Ok(())
     }
 
     fn metadata_path(&self, tenant: TenantId) -> PathBuf {
