@@ -1,4 +1,4 @@
-//! Serves administration: creates and deletes timelines, and reports their state.
+//! Serves administration: creates, trims and deletes timelines, and reports their state.
 
 use crate::control::Control;
 use crate::error::{Error, Result};
@@ -7,10 +7,11 @@ use crate::registry::Registry;
 use ironpage_daemon::frames::{FrameReader, FrameWriter};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{
-    Status, StatusReply, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted, TimelineStatus,
+    Status, StatusReply, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted, TimelineStatus, TimelineTrim,
+    TimelineTrimmed,
 };
 use ironpage_layout::wire::register::RegisterRequest;
-use ironpage_layout::{TenantId, Term, TimelineId};
+use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
 use std::convert::Infallible;
 use zerocopy::little_endian::U64;
 
@@ -53,6 +54,7 @@ pub async fn serve(registry: &Registry, reader: &mut FrameReader, writer: FrameW
                     }
                 }
             }
+            Kind::TimelineTrim => trim(registry, TimelineTrim::decode(frame.payload)?, &writer, id).await?,
             Kind::RegisterRequest => {
                 let request = RegisterRequest::decode(frame.payload)?;
                 let metadata = reader.parts(request.length.get()).await?;
@@ -70,12 +72,34 @@ pub async fn serve(registry: &Registry, reader: &mut FrameReader, writer: FrameW
     }
 }
 
+async fn trim(registry: &Registry, request: TimelineTrim, writer: &FrameWriter, id: u64) -> Result<()> {
+    let timeline = TimelineId(request.timeline);
+    match registry.trim(TenantId(request.tenant), timeline, Lsn(request.before.get())).await {
+        Ok(begin) => {
+            let trimmed = TimelineTrimmed { wal_begin: U64::new(begin.0) };
+            Ok(writer.send(Kind::TimelineTrimmed, id, Term(0), |out| trimmed.encode(out)).await?)
+        }
+        Err(error) => {
+            let Some(remote) = error.to_remote() else { return Err(error) };
+            // The request comes every few seconds, and the status shows a timeline that is stopped or damaged.
+            if matches!(error, Error::Io(_)) {
+                ironpage_daemon::warn!("timeline {timeline} was not trimmed: {error}");
+            }
+            Ok(writer.send_error(id, Term(0), &remote).await?)
+        }
+    }
+}
+
 async fn status(registry: &Registry) -> Result<StatusReply> {
     let mut timelines = Vec::new();
     for (tenant, timeline) in registry.list().await?.into_iter().take(STATUS_TIMELINES_MAX) {
         timelines.push(timeline_status(registry, tenant, timeline).await);
     }
     let mut counters = registry.context.counters.all();
+    // The rest of the status matters most when the disk fails.
+    if let Ok(space) = registry.space().await {
+        counters.extend([("disk_free_bytes".to_string(), space.free_bytes), ("disk_total_bytes".to_string(), space.total_bytes)]);
+    }
     counters.extend(ironpage_io::metrics::snapshot().counters());
     Ok(StatusReply { node: registry.context.node, timelines, counters, troubles: registry.context.troubles.all() })
 }

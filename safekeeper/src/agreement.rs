@@ -3,10 +3,12 @@
 //! A timeline does this if its last record is not known to be committed, and if it has not heard from a leader for a while. It
 //! tells its peers its own standing, and asks for theirs. WAL of one leader's log is committed if a quorum has it. If only some
 //! safekeepers have it, the others first pull it from them. The acceptor has the rules (`ironpage_consensus::standing`,
-//! docs/decisions/0012). A timeline whose WAL is all known to be committed asks nothing.
+//! docs/decisions/0012). A timeline whose WAL is all known to be committed asks nothing, unless a trim shows that the bucket
+//! has more. It then also takes over the history of leaders that it has missed.
 
 use crate::error::Result;
 use crate::limits::{ANSWER_MAX, ASK_PAUSE_MAX, ASK_PAUSE_MIN, LEADER_SILENCE};
+use crate::proposer_service::check_history;
 use crate::recovery;
 use crate::timeline::Timeline;
 use ironpage_consensus::{Recovery, Standing};
@@ -18,7 +20,8 @@ use ironpage_io::spawn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep, timeout};
 use ironpage_layout::wire::Kind;
-use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::wire::append::{TermHistory, VoteReply};
+use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::walstream;
 use ironpage_layout::{Lsn, NodeId, Term};
 use std::cell::{Cell, RefCell};
@@ -35,6 +38,8 @@ pub struct Agreement {
     running: Cell<bool>,
     /// Whether a peer has asked that has more of the same log.
     is_behind: Cell<bool>,
+    /// The bucket has the WAL up to here, so it is committed.
+    archived: Cell<Lsn>,
     /// Notified when a reader waits for the outcome, or when the leader has gone.
     hurry: Notify,
 }
@@ -43,7 +48,13 @@ impl Agreement {
     /// Begins as if a leader had just been heard, so that a leader from before the restart has the usual time to come back.
     pub fn begin() -> Agreement {
         let heard_at = Cell::new(Some(now()));
-        Agreement { heard_at, running: Cell::new(false), is_behind: Cell::new(false), hurry: Notify::new() }
+        Agreement {
+            heard_at,
+            running: Cell::new(false),
+            is_behind: Cell::new(false),
+            archived: Cell::default(),
+            hurry: Notify::new(),
+        }
     }
 
     pub fn leader_heard(&self) {
@@ -95,10 +106,20 @@ impl Timeline {
         self.look_after_open();
     }
 
-    /// Whether some WAL here is not known to be committed, or a peer cannot commit without this safekeeper.
+    /// The bucket has the WAL before `archived`. If this safekeeper lags behind that, it catches up even without a leader.
+    pub fn catch_up_to(self: &Rc<Timeline>, archived: Lsn) {
+        self.agreement.archived.set(self.agreement.archived.get().max(archived));
+        self.look_after_open();
+    }
+
+    fn lags_behind_bucket(&self) -> bool {
+        self.position().commit_lsn < self.agreement.archived.get()
+    }
+
+    /// Whether some WAL here is not known to be committed, a peer cannot commit without this safekeeper, or the bucket has more.
     fn is_open(&self) -> bool {
         let is_uncommitted = self.standing().is_some_and(|standing| standing.record_end > standing.commit_lsn);
-        is_uncommitted || self.agreement.is_behind.get()
+        is_uncommitted || self.agreement.is_behind.get() || self.lags_behind_bucket()
     }
 
     /// Starts a task that finds out what is committed, if something is open and there is no such task yet. To be called whenever
@@ -186,6 +207,12 @@ async fn ask_all(timeline: &Rc<Timeline>, is_news: bool) -> bool {
     for (peer, standing) in answers {
         if let Some(wanted) = timeline.behind(&standing) {
             level(timeline, &peer, wanted, is_news).await;
+        } else if timeline.lags_behind_bucket() && timeline.may_adopt(standing.term) {
+            match timeout(ANSWER_MAX, history_of(timeline, &peer)).await {
+                Ok(Ok(history)) => timeline.adopt(&history),
+                Ok(Err(error)) => debug!("timeline {}: {error}", timeline.properties.timeline),
+                Err(_) => debug!("timeline {}: {peer} does not answer", timeline.properties.timeline),
+            }
         }
     }
     let after = timeline.position();
@@ -210,19 +237,18 @@ async fn level(timeline: &Rc<Timeline>, peer: &Address, wanted: Recovery, is_new
 
 /// Tells a peer this timeline's standing, and returns the peer's number and standing.
 async fn ask(timeline: &Rc<Timeline>, peer: &Address) -> Result<(NodeId, Standing)> {
-    let properties = &timeline.properties;
-    let hello = Hello {
-        role: Role::WalReader,
-        tenant: properties.tenant,
-        timeline: properties.timeline,
-        system_id: properties.system_id,
-        postgres_version: 0,
-        token: Vec::new(),
-    };
-    let (mut reader, writer, node) = frames::connect(peer, &hello).await?;
+    let (mut reader, writer, node) = frames::connect(peer, &timeline.hello(Role::WalReader)).await?;
     let ours = timeline.settled_standing().await?;
     writer.send(Kind::Standing, 1, timeline.term(), |out| to_wire(&ours).encode(out)).await?;
     let reply = reader.expect(&[Kind::StandingReply], "StandingReply").await?;
     let theirs = walstream::Standing::decode(reply.payload).map_err(|error| reader.malformed(error))?;
     Ok((node, from_wire(&theirs)))
+}
+
+/// The history that a peer has accepted. Only candidates get it, so this connects as one, but asks for no vote.
+async fn history_of(timeline: &Timeline, peer: &Address) -> Result<TermHistory> {
+    let (mut reader, _writer, _) = frames::connect(peer, &timeline.hello(Role::Proposer)).await?;
+    let history = VoteReply::decode(reader.expect(&[Kind::Greeting], "Greeting").await?.payload)?.history;
+    check_history(&history, "Greeting")?;
+    Ok(history)
 }

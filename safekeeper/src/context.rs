@@ -86,6 +86,8 @@ counters! {
     streamed_bytes,
     /// Bytes of WAL pulled from peers.
     recovered_bytes,
+    /// Bytes of segments freed because the bucket has them.
+    trimmed_bytes,
     /// Times that all peers were asked what is committed.
     peers_asked,
     /// Connections welcomed.

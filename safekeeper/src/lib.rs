@@ -2,9 +2,9 @@
 //!
 //! `server` accepts connections and gives them to `proposer_service` (WAL in), `wal_service` (WAL out) or `admin`. `registry` has
 //! the timelines. A `timeline` is an acceptor of `ironpage_consensus` with its `control` file and its `wal`. `recovery` pulls WAL
-//! from peers if this safekeeper lacks it and the leader does not have it. `agreement` finds out with the peers what is committed
-//! when there is no leader. `registers` say which pageserver owns a tenant. Everything runs on one core with one ring, in one
-//! thread, so nothing is locked.
+//! from peers if this safekeeper lacks it and the leader does not have it, after a `jump` if they have trimmed it. `agreement`
+//! finds out with the peers what is committed when there is no leader. `registers` say which pageserver owns a tenant. Everything
+//! runs on one core with one ring, in one thread, so nothing is locked.
 
 pub mod admin;
 pub mod agreement;
@@ -12,10 +12,12 @@ pub mod context;
 pub mod control;
 pub mod deletion;
 pub mod error;
+pub mod jump;
 pub mod limits;
 pub mod places;
 pub mod prefix;
 pub mod proposer_service;
+pub mod readers;
 pub mod recovery;
 pub mod registers;
 pub mod registry;

@@ -35,6 +35,8 @@ pub const STEP_BYTES: RangeInclusive<u64> = 256 << 10..=PREPARE_AHEAD_BYTES;
 pub const COMMIT_PERSIST_BYTES: u64 = 16 << 20;
 /// A WAL reader gets a message at least this often.
 pub const KEEPALIVE: Duration = Duration::from_secs(1);
+/// A reader that has taken no WAL for this long no longer keeps it from being trimmed.
+pub const READER_STALL: Duration = Duration::from_secs(30);
 /// Time between two ticks, at which loaded timelines are looked after.
 pub const TICK: Duration = Duration::from_secs(5);
 /// A timeline that nobody has used for this many ticks is unloaded, and then needs no memory and no open file. Pageservers ask

@@ -12,7 +12,7 @@ use ironpage_daemon::frames::{FrameReader, FrameWriter};
 use ironpage_io::spawn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::timeout;
-use ironpage_layout::wire::append::{Append, Elected, VoteRequest};
+use ironpage_layout::wire::append::{Append, Elected, TermHistory, VoteRequest};
 use ironpage_layout::wire::{Kind, MAX_WAL_CHUNK, RemoteError, WireError};
 use ironpage_layout::{Lsn, Term};
 use std::cell::{Cell, RefCell};
@@ -55,10 +55,7 @@ async fn take_messages(timeline: &Rc<Timeline>, conn: ConnId, reader: &mut Frame
             }
             Kind::Elected => {
                 let elected = Elected::decode(payload)?;
-                if elected.history.0.iter().any(|(_, start)| !can_be_record_end(*start)) {
-                    let why = "a term starts where no record can end";
-                    return Err(WireError::BadPayload { what: "Elected", why }.into());
-                }
+                check_history(&elected.history, "Elected")?;
                 timeline.elected(conn, header.term, &elected.history);
             }
             Kind::Append => {
@@ -72,6 +69,14 @@ async fn take_messages(timeline: &Rc<Timeline>, conn: ConnId, reader: &mut Frame
             other => return Err(Error::NotAllowed { what: format!("a frame of kind {other:?}") }),
         }
     }
+}
+
+/// Checks the positions in a history that came with the message `what`.
+pub fn check_history(history: &TermHistory, what: &'static str) -> Result<()> {
+    if history.0.iter().any(|(_, start)| !can_be_record_end(*start)) {
+        return Err(WireError::BadPayload { what, why: "a term starts where no record can end" }.into());
+    }
+    Ok(())
 }
 
 /// Whether `lsn` is a position where a record could end.

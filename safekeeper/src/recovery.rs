@@ -8,17 +8,18 @@
 //! records with a correct CRC of their own are accepted.
 
 use crate::error::{Error, Result};
+use crate::jump;
 use crate::limits::{RECOVERY_PAUSE, RECOVERY_SILENCE};
 use crate::timeline::Timeline;
 use ironpage_consensus::Recovery;
 use ironpage_daemon::cli::Address;
-use ironpage_daemon::frames::{self, FrameError};
+use ironpage_daemon::frames::{self, Frame, FrameError, FrameReader, FrameWriter};
 use ironpage_daemon::{info, warn};
 use ironpage_io::time::{sleep, timeout};
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
-use ironpage_layout::wire::Kind;
-use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::walstream::{WalData, WalKeepalive, WalStart};
+use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, TimelineId};
 use std::rc::Rc;
 use zerocopy::little_endian::{U32, U64};
@@ -64,31 +65,51 @@ pub async fn run(timeline: &Rc<Timeline>) {
     }
 }
 
-/// Pulls WAL from one peer. Returns once nothing of `wanted` is missing or needed any more.
+/// Pulls WAL from one peer, and skips what it has trimmed. Returns once nothing of `wanted` is missing or needed any more.
 pub async fn pull(timeline: &Rc<Timeline>, peer: &Address, wanted: Recovery) -> Result<()> {
+    match pull_records(timeline, peer, wanted).await {
+        Err(Error::Frame(FrameError::Remote { error, .. })) if error.code == ErrorCode::OutOfRange => {
+            jump::run(timeline, peer, wanted.term).await?;
+            pull_records(timeline, peer, wanted).await
+        }
+        done => done,
+    }
+}
+
+/// A stream of WAL from a peer.
+pub struct PeerWal {
+    reader: FrameReader,
+    _writer: FrameWriter,
+}
+
+impl PeerWal {
+    /// Asks for a part of the log of `wanted.term`, committed or not.
+    pub async fn open(timeline: &Timeline, peer: &Address, wanted: Recovery) -> Result<PeerWal> {
+        let (reader, writer, _) = frames::connect(peer, &timeline.hello(Role::WalReader)).await?;
+        let (from, until) = (U64::new(wanted.from.0), U64::new(wanted.until.0));
+        let start = WalStart { from, until, uncommitted: U32::new(1), reserved: U32::ZERO };
+        writer.send(Kind::WalStart, 1, wanted.term, |out| start.encode(out)).await?;
+        Ok(PeerWal { reader, _writer: writer })
+    }
+
+    /// The next frame, which must be of one of these kinds.
+    pub async fn next(&mut self, kinds: &[Kind]) -> Result<Frame<'_>> {
+        let silent = FrameError::Timeout {
+            peer: self.reader.peer().to_string(),
+            what: "the next WAL",
+            seconds: RECOVERY_SILENCE.as_secs(),
+        };
+        Ok(timeout(RECOVERY_SILENCE, self.reader.expect(kinds, "WAL")).await.unwrap_or(Err(silent))?)
+    }
+}
+
+async fn pull_records(timeline: &Rc<Timeline>, peer: &Address, wanted: Recovery) -> Result<()> {
     let properties = &timeline.properties;
-    let hello = Hello {
-        role: Role::WalReader,
-        tenant: properties.tenant,
-        timeline: properties.timeline,
-        system_id: properties.system_id,
-        postgres_version: 0,
-        token: Vec::new(),
-    };
-    let (mut reader, writer, _) = frames::connect(peer, &hello).await?;
     // The request begins at the end of a record, so that records can be decoded. WAL that is here already is not stored again.
     let mut records = Records::new(timeline.record_end(), properties.system_id);
-    let start = WalStart {
-        from: U64::new(records.begin.0),
-        until: U64::new(wanted.until.0),
-        uncommitted: U32::new(1),
-        reserved: U32::ZERO,
-    };
-    writer.send(Kind::WalStart, 1, wanted.term, |out| start.encode(out)).await?;
+    let mut stream = PeerWal::open(timeline, peer, Recovery { from: records.begin, ..wanted }).await?;
     while timeline.lacks(&wanted) {
-        let next = timeout(RECOVERY_SILENCE, reader.expect(&[Kind::WalData, Kind::WalKeepalive], "WAL"));
-        let silent = FrameError::Timeout { peer: peer.text.clone(), what: "the next WAL", seconds: RECOVERY_SILENCE.as_secs() };
-        let frame = next.await.unwrap_or(Err(silent))?;
+        let frame = stream.next(&[Kind::WalData, Kind::WalKeepalive]).await?;
         if frame.header.kind == Kind::WalData {
             let (data, wal) = WalData::decode_prefix(frame.payload)?;
             let whole = records.add(properties.timeline, Lsn(data.begin_lsn.get()), wal)?;

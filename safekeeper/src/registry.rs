@@ -2,20 +2,21 @@
 //! unloaded timeline is just a directory.
 
 use crate::context::Context;
-use crate::control::{self, Control, Properties, Use};
+use crate::control::{self, Control, ControlFile, Properties, Use};
 use crate::deletion;
 use crate::error::{Error, Result};
 use crate::limits::{TICK, UNLOAD_TICKS};
 use crate::proposer_service::can_be_record_end;
 use crate::registers::Registers;
 use crate::timeline::Timeline;
+use crate::wal::trim;
 use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::sync::Notify;
 use ironpage_io::{fs, time};
 use ironpage_layout::lsn::WAL_PAGE_SIZE;
 use ironpage_layout::wire::admin::TimelineCreate;
-use ironpage_layout::{TenantId, TimelineId};
+use ironpage_layout::{Lsn, TenantId, TimelineId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -92,19 +93,24 @@ impl Registry {
     }
 
     async fn load(&self, id: Id) -> Result<Rc<Timeline>> {
+        Timeline::load(&self.timeline_dir(id), self.own_control(id).await?, self.context.clone()).await
+    }
+
+    /// Reads a timeline's control file, and checks that it is not that of another one.
+    async fn own_control(&self, id: Id) -> Result<Control> {
         let (tenant, timeline) = id;
         let dir = self.timeline_dir(id);
         if !fs::exists(dir.join(control::FILE_NAME)).await? {
             return Err(Error::NotFound { tenant, timeline });
         }
-        let loaded = Timeline::load(&dir, self.context.clone()).await?;
-        let properties = &loaded.properties;
+        let control = control::read(&dir).await?;
+        let properties = &control.properties;
         if (properties.tenant, properties.timeline) != id {
             let path = dir.join(control::FILE_NAME);
             let why = format!("it is of timeline {} of tenant {}", properties.timeline, properties.tenant);
             return Err(Error::DamagedControl { path, why });
         }
-        Ok(loaded)
+        Ok(control)
     }
 
     /// Creates a timeline durably, with the WAL before its start. If it exists already with the same properties, this succeeds
@@ -175,6 +181,29 @@ impl Registry {
             info!("timeline {timeline} of tenant {tenant}: deleted");
         }
         Ok(())
+    }
+
+    /// See [`Timeline::trim`]. This does not load the timeline first, because a load may need room on the disk.
+    pub async fn trim(&self, tenant: TenantId, timeline: TimelineId, before: Lsn) -> Result<Lsn> {
+        let id = (tenant, timeline);
+        let claim = match self.claim(id).await {
+            Ok(claim) => claim,
+            Err(loaded) => return loaded.trim(before).await,
+        };
+        let dir = self.timeline_dir(id);
+        let control = ControlFile::new(&dir, self.own_control(id).await?);
+        trim::free(&dir, &control, control.begin_after_trim(before), &self.context.counters).await?;
+        drop(claim);
+        // More may be committed than the control file says. And a segment that was missing may not be needed any more.
+        if control.commit_lsn() < before || self.failed.borrow().contains_key(&id) {
+            return self.get(tenant, timeline).await?.trim(before).await;
+        }
+        Ok(control.wal_begin())
+    }
+
+    /// The size of the file system that has the timelines.
+    pub async fn space(&self) -> Result<fs::Space> {
+        Ok(fs::space(&self.dir).await?)
     }
 
     /// Completes deletions that a crash has interrupted.
@@ -373,7 +402,7 @@ pub(crate) mod tests {
     use super::*;
     use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
     use ironpage_io::fs::Durability;
-    use ironpage_layout::{Lsn, NodeId};
+    use ironpage_layout::NodeId;
     use std::time::Duration;
 
     pub(crate) fn creation() -> TimelineCreate {

@@ -7,6 +7,7 @@
 mod room;
 #[cfg(test)]
 mod tests;
+mod trimming;
 
 use crate::agreement::Agreement;
 use crate::context::Context;
@@ -14,18 +15,21 @@ use crate::control::{self, Control, ControlFile, Properties, Use};
 use crate::error::{Error, Result, replaced};
 use crate::limits::{COMMIT_PERSIST_BYTES, REST_TICKS};
 use crate::proposer_service::Replies;
+use crate::readers::Readers;
 use crate::recovery;
 use crate::wal::reader::Reader;
 use crate::wal::scan::{self, Scanner};
+use crate::wal::trim;
 use crate::wal::writer::Wal;
 use ironpage_consensus::Standing;
 use ironpage_consensus::acceptor::{Acceptor, Action, ConnId, PersistentState, Recovery, Reply};
 use ironpage_consensus::planted::planted;
 use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{error, info};
-use ironpage_io::sync::{Notified, Notify};
+use ironpage_io::sync::{Notified, Notify, Permits};
 use ironpage_io::{fs, spawn};
 use ironpage_layout::wire::append::{AppendReply, TermHistory, VoteReply};
+use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{Lsn, Term};
 use room::Room;
 use std::cell::{Cell, RefCell};
@@ -54,6 +58,9 @@ pub struct Timeline {
     control_room: Room,
     recovering: Cell<bool>,
     pub agreement: Agreement,
+    pub readers: Readers,
+    /// One permit, which a trim holds.
+    trimming: Permits,
     /// Number of storage operations in progress.
     working: Cell<usize>,
     /// Ticks in a row without a write.
@@ -94,6 +101,7 @@ impl Timeline {
             history: TermHistory::default(),
             commit_lsn: properties.start_lsn,
             start_lsn: properties.start_lsn,
+            wal_begin: properties.start_lsn.segment_start(),
         };
         let control = Control { properties: properties.clone(), state, in_use: Use::Written };
         fs::write_atomic(&dir.join(control::FILE_NAME), &control.encode()).await?;
@@ -104,12 +112,11 @@ impl Timeline {
         Ok(())
     }
 
-    /// Reads the control file and finds the end of the WAL.
-    pub async fn load(dir: &Path, context: Rc<Context>) -> Result<Rc<Timeline>> {
-        let control = control::read(dir).await?;
+    /// Finds the beginning and the end of the WAL. `control` is the content of the control file.
+    pub async fn load(dir: &Path, control: Control, context: Rc<Context>) -> Result<Rc<Timeline>> {
         let (properties, state) = (control.properties.clone(), control.state.clone());
         let rested = match control.in_use {
-            Use::AtRest => Wal::load_at_rest(dir, &properties, state.commit_lsn, context.durability).await?,
+            Use::AtRest => Wal::load_at_rest(dir, &properties, state.wal_begin..state.commit_lsn, context.durability).await?,
             Use::Written => None,
         };
         let wal = match rested {
@@ -120,12 +127,14 @@ impl Timeline {
                 for parent in dir.ancestors().take(3) {
                     fs::sync_dir_anew(parent).await?;
                 }
-                Wal::load(dir, &properties, state.commit_lsn, context.durability).await?
+                Wal::load(dir, &properties, state.wal_begin..state.commit_lsn, context.durability).await?
             }
         };
         let wal = Rc::new(wal);
         let end = wal.durable();
-        let acceptor = Acceptor::new(state, properties.system_id, end, end);
+        let control = ControlFile::new(dir, control);
+        let mut acceptor = Acceptor::new(state, properties.system_id, end, end);
+        acceptor.trim(trim::find_begin(dir, &control).await?);
         info!(
             "timeline {} of tenant {}: loaded, term {}, commit_lsn {}, WAL ends at {end}",
             properties.timeline,
@@ -138,7 +147,7 @@ impl Timeline {
             context,
             dir: dir.to_path_buf(),
             wal,
-            control: ControlFile::new(dir, control),
+            control,
             acceptor: RefCell::new(acceptor),
             persists: RefCell::default(),
             persisting: Cell::new(false),
@@ -150,6 +159,8 @@ impl Timeline {
             control_room: Room::default(),
             recovering: Cell::new(false),
             agreement: Agreement::begin(),
+            readers: Readers::default(),
+            trimming: Permits::new(1),
             working: Cell::new(0),
             quiet_ticks: Cell::new(0),
             idle_ticks: Cell::new(0),
@@ -221,6 +232,12 @@ impl Timeline {
         let checked = self.wal.check(begin, wal)?;
         self.step(Incoming { bytes: wal, checked }, |acceptor, out| acceptor.recovered(term, begin, wal.len(), out));
         Ok(())
+    }
+
+    /// The hello with which this timeline connects to a peer.
+    pub fn hello(&self, role: Role) -> Hello {
+        let Properties { tenant, timeline, system_id, .. } = self.properties;
+        Hello { role, tenant, timeline, system_id, postgres_version: 0, token: Vec::new() }
     }
 
     // For readers.
@@ -296,7 +313,12 @@ impl Timeline {
         // A single read may have gone wrong, so this is done twice.
         for _ in 0..2 {
             let (from, wanted) = (self.acceptor.borrow().commit_lsn(), self.record_end());
-            let end = scan::find_end(&mut self.wal_reader(), from, None, self.properties.system_id).await?;
+            let end = scan::find_end(&mut self.wal_reader(), from, None, self.properties.system_id).await;
+            if from < self.wal_begin() {
+                // This WAL was committed and trimmed during the scan.
+                return Ok(());
+            }
+            let end = end?;
             if end.record_end >= wanted || self.record_end() < wanted || self.acceptor.borrow().busy() {
                 return Ok(());
             }
@@ -439,6 +461,7 @@ impl Timeline {
         *self.stopped.borrow_mut() = Some(error);
         *self.trouble.borrow_mut() = None;
         self.moved.notify_all();
+        let _no_trim = self.trimming.take().await;
         loop {
             let moved = self.moved();
             if self.wal.is_preparing() {
@@ -489,6 +512,7 @@ impl Timeline {
                     self.stop(error);
                 }
             }
+            Action::WriteAhead { lsn } => self.wal.take_ahead(lsn, incoming.bytes),
             Action::FlushWal => self.start(|timeline| async move {
                 if planted("reply-before-flush") {
                     timeline.reply_too_early();

@@ -20,6 +20,9 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use zerocopy::little_endian::U64;
 
+/// `WalStart::from` of a peer that wants uncommitted WAL from wherever it begins here.
+pub const FROM_THE_BEGINNING: Lsn = Lsn::INVALID;
+
 /// What a reader asked for.
 #[derive(Clone, Copy, Debug)]
 struct Request {
@@ -133,17 +136,12 @@ impl Stream {
 
     /// Sends until `until` is reached, the orders change, or something fails.
     async fn stream(&mut self, request: Request) -> Result<()> {
-        let properties = &self.timeline.properties;
-        // The first segment may also have WAL from before the timeline's start, which was sent when the timeline was created.
-        let first = properties.start_lsn.segment_start();
-        if request.from < first {
-            let end = self.timeline.position().commit_lsn;
-            return Err(Error::OutOfRange { asked: request.from, start: first, end });
-        }
         // A cut since the last request may have replaced the segment that is open.
         self.reader.close();
         self.checked = false;
-        let mut at = request.from;
+        let wants_all = request.from == FROM_THE_BEGINNING && request.uncommitted.is_some();
+        let mut at = if wants_all { self.timeline.wal_begin() } else { request.from };
+        let hold = self.timeline.readers.hold(at);
         let mut told = None;
         let mut told_at = now();
         loop {
@@ -151,10 +149,12 @@ impl Stream {
             if self.orders.ended.get() || self.orders.request.borrow().is_some() {
                 return Ok(());
             }
+            self.timeline.check_kept(at)?;
             let position = self.position(&request)?;
             let end = self.end(&request, &position).min(request.until);
             if at < end {
                 at = self.send_data(&request, at, end).await?;
+                hold.advance(at);
                 (told, told_at) = (Some(position), now());
                 continue;
             }
@@ -203,7 +203,10 @@ impl Stream {
                     self.timeline.check_uncommitted().await?;
                     self.checked = true;
                 }
-                from_disk = self.reader.read(at, max).await?;
+                let read = self.reader.read(at, max).await;
+                // A trim during the read may have made it fail, or return zeros.
+                self.timeline.check_kept(at)?;
+                from_disk = read?;
                 &from_disk
             }
         };

@@ -14,7 +14,7 @@ use ironpage_layout::wire::{ErrorCode, Kind, RemoteError, encode_frame};
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
 use std::io::Write;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 
 fn created(name: &str) -> (TestDir, Daemon) {
@@ -279,10 +279,8 @@ fn a_damaged_control_file_stops_one_timeline_and_is_named() {
     assert!(Client::connect(daemon.address, &hello(Role::Proposer)).err().unwrap().message.contains("at most"));
 }
 
-/// The test uses a file system of its own, which vanishes with the process. A file takes most of its space, and is removed later.
-#[test]
-fn a_full_disk_stops_acknowledging_until_there_is_room_and_loses_nothing() {
-    let dir = TestDir::new("full");
+/// A safekeeper on a file system of its own, which vanishes with the process, and the file that takes most of its space.
+fn on_a_small_disk(dir: &TestDir) -> (Daemon, PathBuf) {
     let safekeeper = command(&dir.0.join("data"), 1, 0, &[]);
     let script =
         "mount -t tmpfs -o size=200m none \"$0\" && head -c 170000000 /dev/zero > \"$0/ballast\" && mkdir \"$0/data\" || exit 9
@@ -291,6 +289,35 @@ fn a_full_disk_stops_acknowledging_until_there_is_room_and_loses_nothing() {
     shell.args(if running_as_root() { &["-m"][..] } else { &["-Urm"] }).args(["sh", "-c", script]).arg(&dir.0);
     shell.arg(safekeeper.get_program()).args(safekeeper.get_args());
     let daemon = Daemon::from_command(&mut shell);
+    let ballast = PathBuf::from(format!("/proc/{}/root{}/ballast", daemon.pid(), dir.0.display()));
+    (daemon, ballast)
+}
+
+#[test]
+fn a_trim_frees_a_disk_that_has_no_room_at_all() {
+    let dir = TestDir::new("full-trim");
+    let (daemon, ballast) = on_a_small_disk(&dir);
+    let (mut admin, mut writer) = (Client::admin(daemon.address), wal::writer());
+    admin.create(&wal::create()).unwrap();
+    let mut proposer = elect_on(&daemon, 1, &[(1, START)]);
+    let end = *wal::fill(&mut writer, &mut Random(8), 17 << 20).last().unwrap();
+    common::cluster::append_all(&mut proposer, 1, &writer, START, end);
+    proposer.append(1, end, end, &[]);
+    // The vote makes commit_lsn durable.
+    proposer.vote(2).unwrap();
+    let mut ballast = std::fs::OpenOptions::new().append(true).open(ballast).unwrap();
+    while ballast.write_all(&[0; 65_536]).is_ok() {}
+    assert_eq!(proposer.vote(3).unwrap_err().code, ErrorCode::Storage);
+
+    assert_eq!(admin.trim(TIMELINE, end).unwrap(), end.segment_start());
+    common::wait_until(|| daemon.status().troubles.is_empty());
+    assert!(Client::proposer(daemon.address).0.vote(4).unwrap().1.granted);
+}
+
+#[test]
+fn a_full_disk_stops_acknowledging_until_there_is_room_and_loses_nothing() {
+    let dir = TestDir::new("full");
+    let (daemon, ballast) = on_a_small_disk(&dir);
 
     let mut admin = Client::admin(daemon.address);
     admin.create(&wal::create()).unwrap();
@@ -353,8 +380,7 @@ fn a_full_disk_stops_acknowledging_until_there_is_room_and_loses_nothing() {
     assert_eq!(daemon.status().troubles[0].what, "disk full");
 
     // Once there is room, the timeline continues, and its leader need not even connect again.
-    let root = format!("/proc/{}/root", daemon.pid());
-    std::fs::remove_file(Path::new(&root).join(dir.0.strip_prefix("/").unwrap()).join("ballast")).unwrap();
+    std::fs::remove_file(ballast).unwrap();
     assert_eq!(proposer.wait_flushed(end).unwrap().record_end.get(), end.0);
     sender.join().unwrap();
     assert!(daemon.status().troubles.is_empty());

@@ -5,9 +5,10 @@
 
 mod common;
 
+use common::Daemon;
 use common::client::{self, Client};
+use common::cluster::{Cluster, append_all, wait_caught_up};
 use common::wal::{self, Random, START};
-use common::{Daemon, TestDir, free_port};
 use ironpage_layout::postgres::wal::build::WalWriter;
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::wire::hello::Role;
@@ -17,53 +18,6 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-struct Cluster {
-    dir: TestDir,
-    ports: [u16; 3],
-    daemons: [Option<Daemon>; 3],
-}
-
-impl Cluster {
-    fn start(name: &str) -> Cluster {
-        let dir = TestDir::new(name);
-        let ports = [free_port(), free_port(), free_port()];
-        let mut cluster = Cluster { dir, ports, daemons: [None, None, None] };
-        for index in 0..3 {
-            cluster.start_one(index);
-            Client::admin(cluster.get(index).address).create(&wal::create()).unwrap();
-        }
-        cluster
-    }
-
-    fn start_one(&mut self, index: usize) {
-        let peers: Vec<u16> = (0..3).filter(|peer| *peer != index).map(|peer| self.ports[peer]).collect();
-        let dir = self.dir.0.join(index.to_string());
-        self.daemons[index] = Some(Daemon::start_as(&dir, index as u64 + 1, self.ports[index], &peers));
-    }
-
-    fn get(&self, index: usize) -> &Daemon {
-        self.daemons[index].as_ref().unwrap()
-    }
-
-    /// A leader of `term` at member `index`.
-    fn elect(&self, index: usize, term: u64, history: &[(u64, Lsn)]) -> Client {
-        let (mut proposer, _, _) = Client::proposer(self.get(index).address);
-        assert!(proposer.vote(term).unwrap().1.granted);
-        assert_eq!(proposer.elected(term, history).unwrap().0, Term(term));
-        proposer
-    }
-}
-
-fn append_all(proposer: &mut Client, term: u64, writer: &WalWriter, from: Lsn, end: Lsn) {
-    let mut at = from;
-    while at < end {
-        let to = (at + 700_000).min(end);
-        proposer.append(term, at, from, wal::slice(writer, at, to));
-        at = to;
-    }
-    proposer.wait_flushed(end).unwrap();
-}
-
 /// Appends all of `writer`, from `START` on. Nothing of the first 2 MiB stays in memory, however slow the disk is, because the
 /// WAL after them is more than a member keeps.
 fn append_beyond_memory(proposer: &mut Client, term: u64, writer: &WalWriter) {
@@ -71,22 +25,6 @@ fn append_beyond_memory(proposer: &mut Client, term: u64, writer: &WalWriter) {
     assert!(end.since(first) > RECENT_BYTES_MAX as u64);
     append_all(proposer, term, writer, START, first);
     append_all(proposer, term, writer, first, end);
-}
-
-/// Sends heartbeats, like a leader, until the member has all WAL before `end`.
-fn wait_caught_up(proposer: &mut Client, term: u64, end: Lsn) {
-    let deadline = Instant::now() + common::PATIENCE;
-    loop {
-        proposer.append(term, end, Lsn(0), &[]);
-        let (known, reply) = proposer.append_reply().unwrap();
-        assert_eq!(known, Term(term));
-        if reply.flush_lsn.get() >= end.0 {
-            assert_eq!(reply.record_end.get(), end.0);
-            return;
-        }
-        assert!(Instant::now() < deadline, "still at {:#X}", reply.flush_lsn.get());
-        std::thread::yield_now();
-    }
 }
 
 #[test]

@@ -8,7 +8,8 @@
 //! Together they guarantee the following, which the simulation checks:
 //! 1. A term has at most one leader, because an acceptor grants each term only once, and makes that durable before it answers.
 //! 2. If two logs have WAL of the same term at a position, they are equal up to there.
-//! 3. Committed WAL is in the log of every later leader, and is never truncated from any log.
+//! 3. Committed WAL is in the log of every later leader, and is never truncated from any log. It is only trimmed once the
+//!    bucket has it.
 //! 4. `commit_lsn` is always the end of a WAL record.
 //! 5. Where members of a quorum can talk to each other, they find out what is committed, with a leader or without.
 
@@ -19,7 +20,7 @@ pub mod planted;
 pub mod proposer;
 pub mod standing;
 
-pub use acceptor::{Acceptor, ConnId, PersistentState, Recovery};
+pub use acceptor::{Acceptor, ConnId, Jump, PersistentState, Recovery};
 pub use error::{Error, Result};
 pub use proposer::Proposer;
 pub use standing::Standing;

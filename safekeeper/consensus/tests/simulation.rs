@@ -64,6 +64,7 @@ fn no_acknowledged_byte_is_lost() {
         worker_restart: 5,
         partition: 20,
         heal: 60,
+        trim: [0, 0, 100, 500, 1000][(seed % 5) as usize],
         duration_ms: 6000,
     });
 }
@@ -82,6 +83,7 @@ fn a_term_has_one_leader() {
         worker_restart: 10,
         partition: 60,
         heal: 100,
+        trim: [0, 0, 100, 500, 1000][(seed % 5) as usize],
         duration_ms: 3000,
     });
 }

@@ -6,6 +6,7 @@ use crate::error::{Error, Result};
 use ironpage_consensus::PersistentState;
 use ironpage_io::sync::Notify;
 use ironpage_layout::Lsn;
+use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 
@@ -53,6 +54,29 @@ impl ControlFile {
         self.says_rest.get()
     }
 
+    /// The start of the first segment, according to the file.
+    pub fn wal_begin(&self) -> Lsn {
+        self.state.borrow().wal_begin
+    }
+
+    /// See [`PersistentState::begin_after_trim`].
+    pub fn begin_after_trim(&self, before: Lsn) -> Lsn {
+        self.state.borrow().begin_after_trim(before, WAL_SEGMENT_SIZE)
+    }
+
+    /// Durably raises `wal_begin`. Returns false if the disk has no room for this.
+    pub async fn raise_begin(&self, wal_begin: Lsn) -> Result<bool> {
+        let _turn = self.turn().await;
+        if wal_begin <= self.wal_begin() {
+            return Ok(true);
+        }
+        let state = PersistentState { wal_begin, ..self.state.borrow().clone() };
+        match self.write(&state, if self.says_rest() { Use::AtRest } else { Use::Written }).await {
+            Err(Error::Io(error)) if error.is_refused_for_space() => Ok(false),
+            done => done.map(|()| true),
+        }
+    }
+
     /// Makes the acceptor's state durable.
     pub async fn persist(&self, state: &PersistentState) -> Result<()> {
         let _turn = self.turn().await;
@@ -98,7 +122,9 @@ impl ControlFile {
     }
 
     async fn write(&self, state: &PersistentState, in_use: Use) -> Result<()> {
-        let control = Control { properties: self.properties.clone(), state: state.clone(), in_use };
+        // A trim may have overtaken a state that was waiting for its turn.
+        let state = PersistentState { wal_begin: state.wal_begin.max(self.wal_begin()), ..state.clone() };
+        let control = Control { properties: self.properties.clone(), state, in_use };
         control.replace(&self.dir).await?;
         *self.state.borrow_mut() = control.state;
         self.says_rest.set(in_use == Use::AtRest);

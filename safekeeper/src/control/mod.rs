@@ -5,13 +5,14 @@
 //! | IRPGCTL1 | version | crc     | tenant  | timeline | system_id  | start_lsn  |
 //! 64                72            80            88                92              96             100
 //! | prev_record_lsn | term        | commit_lsn  | postgres_version | history_count | name_length  |
-//! 100     104
-//! | flags | name, name_length bytes of UTF-8 | history_count x (term 8, start LSN 8) |
+//! 100     104         112
+//! | flags | wal_begin | name, name_length bytes of UTF-8 | history_count x (term 8, start LSN 8) |
 //! ```
 //!
 //! Little-endian. Flag 1 says that the timeline rests: its WAL ends at commit_lsn and is durable, and only zeros follow. So a
-//! start need not search for the end. The flag is removed durably before any WAL is written again. Version 1 has no flags, and
-//! its name begins at offset 100. Such a file can be read, and is replaced by version 2 with the next change.
+//! start need not search for the end. The flag is removed durably before any WAL is written again. `wal_begin` is the start
+//! of the first segment that is kept. Version 2 has no `wal_begin`, and version 1 no flags either. Such files can be read, and are
+//! replaced by version 3 with the next change.
 //!
 //! `crc` is the CRC-32C of the whole file with the crc field zero. The file is only ever
 //! replaced as a whole: written beside, flushed, renamed over the old one, the directory flushed. Its size
@@ -37,15 +38,18 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 /// Name of the control file in a timeline's directory.
 pub const FILE_NAME: &str = "control";
 const MAGIC: [u8; 8] = *b"IRPGCTL1";
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
+/// The version before WAL was trimmed.
+const VERSION_WITHOUT_BEGIN: u32 = 2;
 /// The version before flags were added.
 const VERSION_WITHOUT_FLAGS: u32 = 1;
 const FLAG_AT_REST: u32 = 1;
 const HEAD_SIZE: usize = 100;
 const FLAGS_SIZE: usize = 4;
+const BEGIN_SIZE: usize = 8;
 const ENTRY_SIZE: usize = 16;
 /// No valid control file is longer.
-pub const MAX_SIZE: usize = HEAD_SIZE + FLAGS_SIZE + MAX_NAME + MAX_HISTORY * ENTRY_SIZE;
+pub const MAX_SIZE: usize = HEAD_SIZE + FLAGS_SIZE + BEGIN_SIZE + MAX_NAME + MAX_HISTORY * ENTRY_SIZE;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned, Clone, Copy)]
 #[repr(C)]
@@ -134,6 +138,7 @@ impl Control {
         let flags = if self.in_use == Use::AtRest { FLAG_AT_REST } else { 0 };
         let mut bytes = head.as_bytes().to_vec();
         bytes.extend_from_slice(&flags.to_le_bytes());
+        bytes.extend_from_slice(&state.wal_begin.0.to_le_bytes());
         bytes.extend_from_slice(properties.name.as_bytes());
         for (term, start) in &state.history.0 {
             bytes.extend_from_slice(&term.0.to_le_bytes());
@@ -168,16 +173,20 @@ impl Control {
             return Err("it does not start with IRPGCTL1".into());
         }
         let version = head.version.get();
-        if ![VERSION_WITHOUT_FLAGS, VERSION].contains(&version) {
+        if !(VERSION_WITHOUT_FLAGS..=VERSION).contains(&version) {
             return Err(format!("its format version is {version}, this release knows those up to {VERSION}"));
         }
         let crc = ironpage_layout::crc::crc32c_append(crc32c(RawHead { crc: U32::ZERO, ..head }.as_bytes()), rest);
         if crc != head.crc.get() {
             return Err(format!("its CRC is {crc:#010x}, it says {:#010x}", head.crc.get()));
         }
-        let (flags, rest) = match rest.split_first_chunk::<FLAGS_SIZE>().filter(|_| version == VERSION) {
+        let (flags, rest) = match rest.split_first_chunk::<FLAGS_SIZE>().filter(|_| version > VERSION_WITHOUT_FLAGS) {
             Some((flags, rest)) => (u32::from_le_bytes(*flags), rest),
             None => (0, rest),
+        };
+        let (wal_begin, rest) = match rest.split_first_chunk::<BEGIN_SIZE>().filter(|_| version > VERSION_WITHOUT_BEGIN) {
+            Some((begin, rest)) => (Lsn(u64::from_le_bytes(*begin)), rest),
+            None => (Lsn(head.start_lsn.get()).segment_start(), rest),
         };
         if flags & !FLAG_AT_REST != 0 {
             return Err(format!("it has flags {flags:#x}, of which this release knows {FLAG_AT_REST:#x}"));
@@ -207,6 +216,7 @@ impl Control {
                 history: TermHistory(history.collect()),
                 commit_lsn: Lsn(head.commit_lsn.get()),
                 start_lsn: Lsn(head.start_lsn.get()),
+                wal_begin,
             },
             in_use: if flags & FLAG_AT_REST != 0 { Use::AtRest } else { Use::Written },
         })
@@ -246,15 +256,16 @@ mod tests {
                 history: TermHistory(vec![(Term(1), Lsn(0x1000028)), (Term(5), Lsn(0x1000100))]),
                 commit_lsn: Lsn(0x1000100),
                 start_lsn: Lsn(0x1000028),
+                wal_begin: Lsn(0x1000000),
             },
             in_use: Use::AtRest,
         }
     }
 
-    /// The same file in version 1.
-    fn without_flags(bytes: &[u8]) -> Vec<u8> {
-        let mut old = [&bytes[..HEAD_SIZE], &bytes[HEAD_SIZE + FLAGS_SIZE..]].concat();
-        old[8] = 1;
+    /// The same file in an older version, in which the name begins at offset `name`.
+    fn older(bytes: &[u8], version: u8, name: usize) -> Vec<u8> {
+        let mut old = [&bytes[..name], &bytes[112..]].concat();
+        old[8] = version;
         old[12..16].fill(0);
         let crc = crc32c(&old);
         old[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -262,12 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_both_versions_are_pinned() {
+    fn the_bytes_of_all_versions_are_pinned() {
         let bytes = control().encode();
-        assert_eq!((&bytes[..12], &bytes[100..104]), (&b"IRPGCTL1\x02\0\0\0"[..], &b"\x01\0\0\0"[..]));
+        assert_eq!((&bytes[..12], &bytes[100..104]), (&b"IRPGCTL1\x03\0\0\0"[..], &b"\x01\0\0\0"[..]));
         assert_eq!(Control::decode(&bytes), Ok(control()));
+        assert_eq!(&bytes[104..112], &0x1000000u64.to_le_bytes());
+        assert_eq!(Control::decode(&older(&bytes, 2, 104)), Ok(control()));
 
-        let bytes = without_flags(&bytes);
+        let bytes = older(&bytes, 1, 100);
         assert_eq!(bytes.len(), 136);
         assert_eq!(&bytes[..12], b"IRPGCTL1\x01\0\0\0");
         assert_eq!(&bytes[56..64], &0x1000028u64.to_le_bytes());

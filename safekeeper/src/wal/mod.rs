@@ -20,6 +20,7 @@ mod batch;
 pub mod reader;
 pub mod scan;
 pub mod segment;
+pub mod trim;
 pub mod writer;
 
 /// Block of direct I/O. Every write begins and ends at a multiple of it.

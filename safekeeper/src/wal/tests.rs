@@ -86,7 +86,7 @@ async fn model(dir: PathBuf, seed: u64) {
     let mut model = Model { random: seed, records: Vec::new(), bytes: Vec::new() };
     ironpage_io::fs::create_dir_all(&dir).await.unwrap();
     Wal::create(&dir, START, &[]).await.unwrap();
-    let mut wal = Rc::new(Wal::load(&dir, &properties(), START, durability(seed)).await.unwrap());
+    let mut wal = Rc::new(Wal::load(&dir, &properties(), START..START, durability(seed)).await.unwrap());
     for _ in 0..80 {
         match model.below(10) {
             0 => {
@@ -98,7 +98,7 @@ async fn model(dir: PathBuf, seed: u64) {
                 while wal.is_preparing() {
                     ironpage_io::yield_now().await;
                 }
-                wal = Rc::new(Wal::load(&dir, &properties(), commit, durability(seed)).await.unwrap());
+                wal = Rc::new(Wal::load(&dir, &properties(), START..commit, durability(seed)).await.unwrap());
                 assert_eq!((wal.durable(), wal.record_end()), (model.end(), model.end()));
             }
             1 => {
@@ -164,7 +164,7 @@ fn a_missing_segment_below_what_is_committed_is_damage() {
         let mut model = Model { random: 4, records: Vec::new(), bytes: Vec::new() };
         Wal::create(&dir, START, &[]).await.unwrap();
         let properties = properties();
-        let load = |commit| Wal::load(&dir, &properties, commit, Durability::Linked);
+        let load = |commit| Wal::load(&dir, &properties, START..commit, Durability::Linked);
         let wal = Rc::new(load(START).await.unwrap());
         while model.end().segment() < 2 {
             let from = model.bytes.len();
@@ -215,7 +215,7 @@ fn what_a_restart_says_is_there_survives_a_loss_of_power() {
 
 /// Loads the WAL and writes to it until something fails.
 async fn one_process(dir: &Path, seed: u64, model: &mut Model, promised: &mut Lsn) -> crate::error::Result<()> {
-    let wal = Rc::new(Wal::load(dir, &properties(), START, durability(seed)).await?);
+    let wal = Rc::new(Wal::load(dir, &properties(), START..START, durability(seed)).await?);
     let end = wal.durable();
     assert!(*promised <= end && end <= model.end(), "{promised} was promised, {end} is there");
     let kept = model.records.iter().filter(|(record_end, _)| *record_end <= end).count();
@@ -244,7 +244,7 @@ fn a_cut_whose_flush_failed_stays_cut() {
             ironpage_io::fs::create_dir_all(&dir).await.unwrap();
             Wal::create(&dir, START, &[]).await.unwrap();
             ironpage_io::fs::sync_dir(Path::new("/")).await.unwrap();
-            let wal = Rc::new(Wal::load(&dir, &properties(), START, durability(seed)).await.unwrap());
+            let wal = Rc::new(Wal::load(&dir, &properties(), START..START, durability(seed)).await.unwrap());
             for _ in 0..model.below(4) + 1 {
                 let from = model.bytes.len();
                 model.grow();
@@ -264,7 +264,7 @@ fn a_cut_whose_flush_failed_stays_cut() {
             let simulator = Box::new(Simulator::new(seed * 1000 + process, disk.clone(), faults));
             let cut = run_on(simulator, || async {
                 // WAL is committed up to `to`, so nothing before that has to be made durable again.
-                let wal = Wal::load(&dir, &properties(), to, durability(seed)).await?;
+                let wal = Wal::load(&dir, &properties(), START..to, durability(seed)).await?;
                 assert!(wal.durable() >= to);
                 if wal.durable() > to { wal.truncate(to).await } else { Ok(()) }
             });
@@ -274,7 +274,8 @@ fn a_cut_whose_flush_failed_stays_cut() {
             failed += 1;
         }
         disk.crash(seed);
-        let found = run_on(calm(), || async { Wal::load(&dir, &properties(), to, durability(seed)).await.unwrap().durable() });
+        let found =
+            run_on(calm(), || async { Wal::load(&dir, &properties(), START..to, durability(seed)).await.unwrap().durable() });
         assert_eq!(found.unwrap(), to, "seed {seed}: what was cut is back");
         cuts += 1;
     }

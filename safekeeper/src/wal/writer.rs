@@ -19,6 +19,7 @@ use ironpage_io::sync::Notify;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::{Lsn, TimelineId};
 use std::cell::RefCell;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -45,6 +46,16 @@ struct State {
     /// Bytes of WAL written since the load.
     written: u64,
     current: Option<Current>,
+}
+
+impl State {
+    /// Lets the next flush write at `at`. `tail` has the bytes before that in the same block.
+    fn move_to(&mut self, at: Lsn, tail: &[u8]) {
+        self.durable = at;
+        self.pending = Batch::new(at, tail);
+        self.recent = Recent::default();
+        self.current = None;
+    }
 }
 
 /// The segment being written.
@@ -80,12 +91,12 @@ impl Wal {
         Ok(())
     }
 
-    /// Finds the end of the WAL on disk, from `commit_lsn` on, and clears what a crash has left after it. `durability` is the way
-    /// in which new WAL will be flushed.
-    pub async fn load(dir: &Path, properties: &Properties, commit_lsn: Lsn, durability: Durability) -> Result<Wal> {
+    /// Finds the end of the WAL on disk, and clears what a crash has left after it. `committed` must be there. `durability` is
+    /// the way in which new WAL will be flushed.
+    pub async fn load(dir: &Path, properties: &Properties, committed: Range<Lsn>, durability: Durability) -> Result<Wal> {
         let timeline = properties.timeline;
-        let from = commit_lsn.max(properties.start_lsn);
-        let segments = segments_up_to(from, dir, properties).await?;
+        let from = committed.end.max(properties.start_lsn);
+        let segments = segments_with(committed.start..from, dir, properties).await?;
         let mut reader = Reader::new(dir);
         let prev = (from == properties.start_lsn).then_some(properties.prev_record_lsn);
         let end = scan::find_end(&mut reader, from, prev, properties.system_id).await?;
@@ -99,10 +110,16 @@ impl Wal {
         Ok(Wal::at(dir, Scanner::new(timeline, at, end.prev), &tail, durability))
     }
 
-    /// Like [`Wal::load`], but for a timeline whose control file says that WAL ends at `end`. So only that place is read. Returns
-    /// `None` if there is something after it, although nobody can have written there.
-    pub async fn load_at_rest(dir: &Path, properties: &Properties, end: Lsn, durability: Durability) -> Result<Option<Wal>> {
-        segments_up_to(end, dir, properties).await?;
+    /// Like [`Wal::load`], but for a timeline whose control file says that WAL ends with `committed`. So only that place is read.
+    /// Returns `None` if there is something after it, although nobody can have written there.
+    pub async fn load_at_rest(
+        dir: &Path,
+        properties: &Properties,
+        committed: Range<Lsn>,
+        durability: Durability,
+    ) -> Result<Option<Wal>> {
+        let end = committed.end;
+        segments_with(committed, dir, properties).await?;
         let before = (end.segment_offset() % BLOCK_SIZE) as usize;
         let block = Reader::new(dir).read_if_there(Lsn(end.0 - before as u64), BLOCK_SIZE as usize).await?;
         // If `end` is the end of a segment, the next one may not exist.
@@ -189,6 +206,16 @@ impl Wal {
         }
         state.pending.append(bytes);
         Ok(())
+    }
+
+    /// Adds WAL that need not follow `end()`. `bytes` begin at `begin`, the start of a segment, and end with a record. The caller
+    /// has checked them. No WAL may be pending or being flushed.
+    pub fn take_ahead(&self, begin: Lsn, bytes: &[u8]) {
+        let mut state = self.state.borrow_mut();
+        assert!(state.durable == state.scanner.position() && begin.segment_offset() == 0);
+        state.scanner = Scanner::new(self.timeline, begin + bytes.len() as u64, None);
+        state.move_to(begin, &[]);
+        state.pending.append(bytes);
     }
 
     /// Makes all WAL durable that was added before this call. Returns its end, and the end of its last complete record. Only one
@@ -339,10 +366,7 @@ impl Wal {
         let mut state = self.state.borrow_mut();
         assert!(state.pending.wal().is_empty() && to <= state.durable);
         state.scanner = Scanner::new(self.timeline, to, None);
-        state.durable = to;
-        state.pending = Batch::new(to, &tail);
-        state.recent = Recent::default();
-        state.current = None;
+        state.move_to(to, &tail);
         Ok(())
     }
 
@@ -363,14 +387,17 @@ impl Wal {
     }
 }
 
-/// The segments in `dir`. It is an error if one is missing that has WAL before `end`, because that WAL is known to have been
+/// The segments in `dir`. It is an error if one is missing that has `committed` WAL, because that WAL is known to have been
 /// here.
-async fn segments_up_to(end: Lsn, dir: &Path, properties: &Properties) -> Result<Vec<u64>> {
+async fn segments_with(committed: Range<Lsn>, dir: &Path, properties: &Properties) -> Result<Vec<u64>> {
     let segments = segment::list(dir).await?;
+    let end = committed.end;
     let known = Lsn(end.0 - 1).segment();
-    if let Some(gap) = (properties.start_lsn.segment()..=known).find(|number| segments.binary_search(number).is_err()) {
+    if let Some(gap) = (committed.start.segment()..=known).find(|number| segments.binary_search(number).is_err()) {
         let name = ironpage_layout::lsn::segment_file_name(gap);
-        let why = format!("segment {name} is missing, WAL is committed up to {end}; copy it from another safekeeper");
+        let why = format!(
+            "segment {name} is missing, WAL is committed up to {end}; copy it from another safekeeper, or from the bucket if they have trimmed it"
+        );
         return Err(Error::DamagedWal { timeline: properties.timeline, dir: dir.to_path_buf(), why });
     }
     Ok(segments)

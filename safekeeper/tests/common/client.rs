@@ -2,7 +2,9 @@
 
 use super::PATIENCE;
 use super::wal::{SYSTEM_ID, TENANT, TIMELINE};
-use ironpage_layout::wire::admin::{Status, StatusReply, TimelineCreate, TimelineDelete, TimelinePrefix};
+use ironpage_layout::wire::admin::{
+    Status, StatusReply, TimelineCreate, TimelineDelete, TimelinePrefix, TimelineTrim, TimelineTrimmed,
+};
 use ironpage_layout::wire::append::{Append, AppendReply, Elected, TermHistory, VoteReply, VoteRequest};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::wire::walstream::{Standing, WalData, WalStart};
@@ -117,6 +119,13 @@ impl Client {
     pub fn delete(&mut self, timeline: TimelineId) -> Result<(), RemoteError> {
         self.send_delete(timeline);
         self.receive().map(|frame| assert_eq!(frame.header.kind, Kind::TimelineDeleted))
+    }
+
+    /// Returns where the WAL begins afterwards.
+    pub fn trim(&mut self, timeline: TimelineId, before: Lsn) -> Result<Lsn, RemoteError> {
+        let trim = TimelineTrim { tenant: TENANT.0, timeline: timeline.0, before: before.0.into() };
+        self.send(Kind::TimelineTrim, Term(0), |out| trim.encode(out));
+        Ok(Lsn(TimelineTrimmed::decode(&self.receive()?.payload).unwrap().wal_begin.get()))
     }
 
     pub fn status(&mut self) -> StatusReply {

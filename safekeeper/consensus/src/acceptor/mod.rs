@@ -8,17 +8,22 @@
 //! vote      FlushWal -> Persist(term)                 -> Send(VoteReply granted)
 //! elected   FlushWal -> Truncate -> Persist(history)  -> Send(AppendReply), perhaps Recover
 //! append    Write -> FlushWal                         -> Send(AppendReply), one for all that was flushed
+//! jump      WriteAhead -> FlushWal -> Persist(wal_begin, commit_lsn) -> Send(AppendReply)
 //! ```
 //!
 //! Without a leader, acceptors find out from each other how much is committed, with [`Acceptor::standing`] and
 //! [`Acceptor::compare`]. [`crate::standing`] explains why that is safe.
 //!
-//! While a vote or an election is becoming durable, the acceptor is [`Acceptor::busy`]. The daemon must then hold back further
+//! While a vote, an election or a [`Jump`] is becoming durable, the acceptor is [`Acceptor::busy`]. The daemon must then hold back further
 //! messages of this timeline, but must still pass in completions. Appends may arrive during a flush: they are written at once,
 //! and the next flush covers them all.
 //!
 //! The acceptor truncates the WAL on disk before it persists the new history. In the other order, a crash in between would leave
 //! a deposed leader's WAL attributed to the new leader, and that WAL would win the next election.
+
+mod trimming;
+
+pub use trimming::Jump;
 
 use crate::error::{Error, Result};
 use crate::history;
@@ -30,7 +35,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use zerocopy::little_endian::U64;
 
-/// A connection of a proposer. The daemon numbers them and never reuses a number.
+/// A connection of a proposer. The daemon numbers them from 1 on and never reuses a number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnId(pub u64);
 
@@ -44,6 +49,8 @@ pub struct PersistentState {
     pub commit_lsn: Lsn,
     /// First LSN of the timeline.
     pub start_lsn: Lsn,
+    /// Start of the first segment that is kept. The timeline's WAL before it is committed, and the bucket has it.
+    pub wal_begin: Lsn,
 }
 
 /// A message to a proposer. The frame's term is in [`Action::Send`].
@@ -58,6 +65,9 @@ pub enum Reply {
 pub enum Action {
     /// Write bytes `range` of the WAL that was passed to [`Acceptor::append`] or [`Acceptor::recovered`], at `lsn`.
     Write { lsn: Lsn, range: Range<usize> },
+    /// Write the WAL of a [`Jump`] at `lsn`, and continue after it. If a crash comes before the next `Persist` is durable, the log
+    /// ends at its first gap, as always.
+    WriteAhead { lsn: Lsn },
     /// Make everything that was written so far durable, then call [`Acceptor::flushed`].
     FlushWal,
     /// Remove all WAL from `to` on, durably, then call [`Acceptor::truncated`].
@@ -92,6 +102,8 @@ enum Phase {
     ElectedFlush(ConnId, TermHistory),
     ElectedTruncate(ConnId, TermHistory),
     ElectedPersist(ConnId),
+    JumpFlush(Jump),
+    JumpPersist(Jump),
 }
 
 /// Why a `Persist` is in flight. They complete in order.
@@ -143,7 +155,7 @@ impl Acceptor {
         }
     }
 
-    /// Whether a vote or an election is becoming durable. If so, hold back messages and pass in completions only.
+    /// Whether a vote, an election or a jump is becoming durable. If so, hold back messages and pass in completions only.
     pub fn busy(&self) -> bool {
         self.phase != Phase::Idle
     }
@@ -374,9 +386,13 @@ impl Acceptor {
     /// record at or before `flush_lsn`.
     pub fn flushed(&mut self, flush_lsn: Lsn, record_end: Lsn, out: &mut Vec<Action>) {
         assert!(self.flushing, "no flush was asked for");
+        self.flushing = false;
+        if let Phase::JumpFlush(jump) = self.phase {
+            assert_eq!((flush_lsn, record_end), (jump.end, jump.end));
+            return self.advance_phase(out);
+        }
         assert!(self.flush_lsn <= flush_lsn && flush_lsn <= self.written, "{} {flush_lsn} {}", self.flush_lsn, self.written);
         assert!(self.record_end <= record_end && record_end <= flush_lsn, "{} {record_end} {flush_lsn}", self.record_end);
-        self.flushing = false;
         self.flush_lsn = flush_lsn;
         self.record_end = record_end;
         self.advance_commit();
@@ -457,6 +473,8 @@ impl Acceptor {
         }
         match std::mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle => {}
+            Phase::JumpFlush(jump) => self.persist_jump(jump, out),
+            Phase::JumpPersist(jump) => self.finish_jump(jump, out),
             Phase::VoteFlush(conn) if cfg!(feature = "planted-vote-not-persisted") => {
                 out.push(self.send(conn, Reply::Vote(self.vote_reply(true))));
             }

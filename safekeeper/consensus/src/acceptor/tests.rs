@@ -5,7 +5,7 @@ const A: ConnId = ConnId(1);
 fn acceptor(history: &[(u64, u64)], end: u64) -> Acceptor {
     let history = TermHistory(history.iter().map(|(term, start)| (Term(*term), Lsn(*start))).collect());
     let term = history::last_term(&history);
-    let state = PersistentState { term, history, commit_lsn: Lsn(16), start_lsn: Lsn(16) };
+    let state = PersistentState { term, history, commit_lsn: Lsn(16), start_lsn: Lsn(16), wal_begin: Lsn(0) };
     Acceptor::new(state, 7, Lsn(end), Lsn(end))
 }
 
@@ -142,4 +142,22 @@ fn what_the_leader_keeps_no_longer_is_recovered_from_peers_within_the_term() {
     out.clear();
     it.append(A, Term(1), Lsn(72), Lsn(72), 8, &mut out);
     assert_eq!(out, [Action::Write { lsn: Lsn(72), range: 0..8 }, Action::FlushWal]);
+}
+
+#[test]
+fn a_jump_counts_only_in_the_accepted_term_and_once_it_is_durable() {
+    let (mut it, mut out) = (acceptor(&[(1, 16), (3, 400)], 96), Vec::new());
+    let jump = Jump { term: Term(3), begin: Lsn(256), end: Lsn(272) };
+    for useless in [Jump { term: Term(1), ..jump }, Jump { term: Term(4), ..jump }, Jump { begin: Lsn(96), ..jump }] {
+        it.jump(useless, &mut out);
+    }
+    assert_eq!(out, []);
+    it.jump(jump, &mut out);
+    assert_eq!(out, [Action::WriteAhead { lsn: jump.begin }, Action::FlushWal]);
+    it.flushed(jump.end, jump.end, &mut out);
+    assert!(matches!(&out[2..], [Action::Persist(state)] if (state.wal_begin, state.commit_lsn) == (jump.begin, jump.end)));
+    assert_eq!((it.greeting().1.flush_lsn, it.commit_lsn(), it.standing()), (Lsn(96), Lsn(16), None));
+    it.persisted(&mut out);
+    assert_eq!(out[3..], [Action::Recover(Recovery { term: Term(3), from: jump.end, until: Lsn(400) })]);
+    assert_eq!((it.wal_begin(), it.last_log_term()), (jump.begin, Term(1)));
 }

@@ -7,10 +7,12 @@ mod oracle;
 mod peers;
 mod random;
 mod shrink;
+mod trimming;
 mod wal;
 
 use ironpage_consensus::proposer::{Action, Message, Stage};
-use ironpage_consensus::{ConnId, Standing};
+use ironpage_consensus::{ConnId, Jump, Standing};
+use ironpage_layout::wire::append::TermHistory;
 use ironpage_layout::{Lsn, Term};
 use leader::Leader;
 use node::{FromNode, Node, ToNode};
@@ -37,6 +39,8 @@ pub struct Faults {
     pub worker_restart: u64,
     pub partition: u64,
     pub heal: u64,
+    /// Chance that a node trims, about every 50 ms. This goes on after the last fault.
+    pub trim: u64,
     /// How long faults occur.
     pub duration_ms: u64,
 }
@@ -88,6 +92,16 @@ enum Event {
         node: usize,
         peer: usize,
         standing: Standing,
+    },
+    Jump {
+        node: usize,
+        jump: Jump,
+        wal: Vec<u8>,
+    },
+    /// A peer passes on its leader's history.
+    History {
+        node: usize,
+        history: TermHistory,
     },
     Restart {
         node: usize,
@@ -157,10 +171,16 @@ pub struct Seen {
     pub levelled: u64,
     /// Runs at whose end the nodes agreed on one log by themselves.
     pub settled: u64,
+    /// Jumps over WAL that a peer has trimmed.
+    pub jumps: u64,
+    /// Power losses during a jump.
+    pub crashes_in_jump: u64,
+    /// Histories that a peer passed on.
+    pub histories: u64,
 }
 
 impl Seen {
-    pub fn all(&self) -> [(&'static str, u64); 11] {
+    pub fn all(&self) -> [(&'static str, u64); 14] {
         [
             ("elections lost", self.lost),
             ("votes split", self.split),
@@ -173,6 +193,9 @@ impl Seen {
             ("commits found first by nodes", self.found_first),
             ("pieces of a dead leader's log pulled", self.levelled),
             ("logs settled without a leader", self.settled),
+            ("jumps", self.jumps),
+            ("crashes in a jump", self.crashes_in_jump),
+            ("histories passed on", self.histories),
         ]
     }
 }
@@ -211,6 +234,8 @@ impl<'a> World<'a> {
             refilled: sum.refilled + node.refilled,
             crashes_in_recovery: sum.crashes_in_recovery + node.crashes_in_recovery,
             levelled: sum.levelled + node.levelled,
+            jumps: sum.jumps + node.jumps,
+            crashes_in_jump: sum.crashes_in_jump + node.crashes_in_jump,
             ..sum
         });
         Outcome {
@@ -314,6 +339,14 @@ impl<'a> World<'a> {
                 self.look_at(node);
             }
             Event::WorkDone { .. } | Event::Pull { .. } | Event::Pulled { .. } => {}
+            Event::Jump { node, jump, wal } => {
+                self.nodes[node].jump(jump, &wal);
+                self.look_at(node);
+            }
+            Event::History { node, history } => {
+                self.nodes[node].adopt(&history);
+                self.look_at(node);
+            }
             Event::Ask { node } => self.ask(node),
             Event::Asked { node, by, standing } => self.asked(node, by, standing),
             Event::Told { node, peer, standing } => self.told(node, peer, standing),
@@ -356,20 +389,8 @@ impl<'a> World<'a> {
             return;
         };
         let peer = self.random.below(NODES);
-        let serves = |acceptor: &ironpage_consensus::Acceptor| {
-            acceptor.may_serve_uncommitted(recovery.term) && acceptor.flush_lsn() >= recovery.until
-        };
-        if peer != id && self.nodes[peer].acceptor.as_ref().is_some_and(serves) {
-            let until = Lsn(self.random.between(recovery.from.0, recovery.until.0));
-            let wal = self.nodes[peer].wal.range(recovery.from, until).to_vec();
-            let (begin, term) = (recovery.from, recovery.term);
-            self.send(Place::Node(peer), Place::Node(id), move || Event::Pulled {
-                node: id,
-                boot,
-                term,
-                begin,
-                wal: wal.clone(),
-            });
+        if peer != id {
+            self.pull_from(id, peer, recovery);
         }
         self.after(10, Event::Pull { node: id, boot });
     }

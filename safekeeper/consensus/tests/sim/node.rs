@@ -2,9 +2,9 @@
 
 use super::Seen;
 use super::random::Random;
-use super::wal::{START, Wal};
+use super::wal::{SEGMENT_BYTES, START, Wal};
 use ironpage_consensus::acceptor::{Action, Reply};
-use ironpage_consensus::{Acceptor, ConnId, Error, PersistentState, Recovery, Standing};
+use ironpage_consensus::{Acceptor, ConnId, Error, Jump, PersistentState, Recovery, Standing};
 use ironpage_layout::wire::append::{TermHistory, VoteReply};
 use ironpage_layout::{Lsn, Term};
 use std::collections::{BTreeMap, VecDeque};
@@ -40,8 +40,10 @@ pub struct Node {
     /// None while it is down.
     pub acceptor: Option<Acceptor>,
     pub boot: u64,
-    /// The WAL as a read sees it, flushed or not.
+    /// The WAL as a read sees it, flushed or not. Trimmed WAL stays here for the oracle, but no peer gets it.
     pub wal: Wal,
+    /// The log after the jump that is in progress.
+    ahead: Option<Wal>,
     durable_end: Lsn,
     durable: PersistentState,
     work: VecDeque<Work>,
@@ -64,6 +66,7 @@ impl Node {
             acceptor: None,
             boot: 0,
             wal: Wal::new(START),
+            ahead: None,
             durable_end: START,
             durable,
             work: VecDeque::new(),
@@ -80,6 +83,7 @@ impl Node {
     }
 
     pub fn start(&mut self) {
+        assert!(self.durable.wal_begin < self.durable.commit_lsn, "the scan would begin in trimmed WAL");
         let end = self.wal.record_end(self.wal.end());
         self.wal.cut(end);
         self.durable_end = end;
@@ -92,16 +96,21 @@ impl Node {
         let mut kept = random.between(self.durable_end.0, self.wal.end().0);
         let recovering = self.acceptor.as_ref().is_some_and(|acceptor| acceptor.recovery().is_some());
         self.seen.crashes_in_recovery += u64::from(recovering && self.recovered);
+        self.seen.crashes_in_jump += u64::from(self.ahead.is_some());
         match self.work.pop_front() {
             // The interrupted truncation had already removed part of the tail.
             Some(Work::Truncate(to)) => {
                 self.seen.crashes_in_cut += 1;
                 kept = random.between(to.0, self.durable_end.0);
             }
-            Some(Work::Persist(state)) if random.chance(500) => self.durable = state,
+            Some(Work::Persist(state)) if random.chance(500) => {
+                self.store(state);
+                kept = kept.max(self.durable_end.0);
+            }
             _ => {}
         }
         self.wal.cut(Lsn(kept));
+        self.ahead = None;
         self.acceptor = None;
         self.boot += 1;
         self.work.clear();
@@ -163,12 +172,43 @@ impl Node {
         self.carry_out(out, wal);
     }
 
-    pub fn persist_commit(&mut self) {
+    /// The bucket has all WAL before `before`.
+    pub fn trim(&mut self, before: Lsn) {
+        if let Some(acceptor) = self.acceptor.as_mut() {
+            self.durable.wal_begin = self.durable.begin_after_trim(before, SEGMENT_BYTES);
+            acceptor.trim(self.durable.wal_begin);
+        }
+    }
+
+    /// `wal` is the whole log up to the end of the jump.
+    pub fn jump(&mut self, jump: Jump, wal: &[u8]) {
+        self.step(wal, |acceptor, out| acceptor.jump(jump, out));
+    }
+
+    pub fn adopt(&mut self, history: &TermHistory) {
+        self.step(&[], |acceptor, out| acceptor.adopt(history, out));
+    }
+
+    fn step(&mut self, bytes: &[u8], input: impl FnOnce(&mut Acceptor, &mut Vec<Action>)) {
         let mut out = Vec::new();
         if let Some(acceptor) = self.acceptor.as_mut() {
-            acceptor.persist_commit(100, &mut out);
+            input(acceptor, &mut out);
         }
-        self.carry_out(out, &[]);
+        self.carry_out(out, bytes);
+    }
+
+    /// The state has become durable. If it is that of a jump, the new log counts from now on.
+    fn store(&mut self, state: PersistentState) {
+        if let Some(ahead) = self.ahead.take_if(|ahead| ahead.end() == state.commit_lsn) {
+            self.seen.jumps += 1;
+            self.durable_end = ahead.end();
+            self.wal = ahead;
+        }
+        self.durable = PersistentState { wal_begin: state.wal_begin.max(self.durable.wal_begin), ..state };
+    }
+
+    pub fn persist_commit(&mut self) {
+        self.step(&[], |acceptor, out| acceptor.persist_commit(100, out));
     }
 
     fn carry_out(&mut self, actions: Vec<Action>, bytes: &[u8]) {
@@ -177,6 +217,10 @@ impl Node {
                 Action::Write { lsn, range } => {
                     assert_eq!(lsn, self.wal.end(), "writes follow each other");
                     self.wal.bytes.extend_from_slice(&bytes[range]);
+                }
+                Action::WriteAhead { .. } => {
+                    assert!(bytes.starts_with(&self.wal.bytes), "a jump drops WAL that neither the bucket nor the peer has");
+                    self.ahead = Some(Wal { base: START, bytes: bytes.to_vec() });
                 }
                 Action::FlushWal => self.add_work(Work::Flush(None)),
                 Action::Truncate { to } => self.add_work(Work::Truncate(to)),
@@ -218,7 +262,8 @@ impl Node {
         match work {
             Work::Flush(covers) => {
                 self.durable_end = covers.expect("begun");
-                acceptor.flushed(self.durable_end, self.wal.record_end(self.durable_end), &mut out);
+                let (wal, end) = self.ahead.as_ref().map_or((&self.wal, self.durable_end), |ahead| (ahead, ahead.end()));
+                acceptor.flushed(end, wal.record_end(end), &mut out);
             }
             Work::Truncate(to) => {
                 self.seen.cuts += 1;
@@ -227,8 +272,8 @@ impl Node {
                 acceptor.truncated(self.wal.record_end(to), &mut out);
             }
             Work::Persist(state) => {
-                self.durable = state;
                 acceptor.persisted(&mut out);
+                self.store(state);
             }
         }
         self.begin_work();

@@ -12,6 +12,7 @@ impl World<'_> {
         if !is_led && self.nodes[id].acceptor.as_ref().is_some_and(|acceptor| acceptor.record_end() > acceptor.commit_lsn()) {
             self.question(id);
         }
+        self.trim(id);
         let pause = self.random.between(10, 100);
         self.after(pause, Event::Ask { node: id });
     }
@@ -60,17 +61,17 @@ impl World<'_> {
             self.oracle.found(term, commit, &self.nodes[id].wal);
         }
         if let Some(recovery) = behind {
-            self.level(id, peer, recovery);
+            self.pull_from(id, peer, recovery);
         }
     }
 
-    /// A node asks a peer for WAL that the leader sent only to that peer.
-    fn level(&mut self, id: usize, peer: usize, recovery: Recovery) {
+    /// A node asks a peer for WAL that no leader sends.
+    pub(super) fn pull_from(&mut self, id: usize, peer: usize, recovery: Recovery) {
         let serves = self.nodes[peer]
             .acceptor
             .as_ref()
             .is_some_and(|acceptor| acceptor.may_serve_uncommitted(recovery.term) && acceptor.flush_lsn() >= recovery.until);
-        if serves {
+        if serves && !self.offer_jump(id, peer, recovery) {
             let until = ironpage_layout::Lsn(self.random.between(recovery.from.0, recovery.until.0));
             let wal = self.nodes[peer].wal.range(recovery.from, until).to_vec();
             let (boot, begin, term) = (self.nodes[id].boot, recovery.from, recovery.term);

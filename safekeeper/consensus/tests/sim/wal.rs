@@ -5,6 +5,8 @@ use ironpage_layout::{Lsn, Term};
 
 /// The start of the timeline.
 pub const START: Lsn = Lsn(16);
+/// Small, so that nodes trim often, and some records are longer than a segment.
+pub const SEGMENT_BYTES: u64 = 48;
 
 /// A piece of WAL, which begins at `START` or at the start of a term.
 #[derive(Clone, Debug)]
