@@ -2,6 +2,7 @@
 
 use crate::api;
 use crate::branches::{BranchError, Branches};
+use crate::mirror::BucketOptions;
 use crate::service::Service;
 use crate::store::StoreConfig;
 use crate::timeline::TimelinesConfig;
@@ -10,6 +11,7 @@ use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::{DirLock, LockError};
 use ironpage_daemon::{http, info};
 use ironpage_io::IoError;
+use ironpage_io::futures::{First, race};
 use ironpage_io::net::Listener;
 use ironpage_layout::NodeId;
 use std::path::PathBuf;
@@ -34,6 +36,9 @@ pub struct Config {
     pub memory_layer_bytes: usize,
     /// With fewer free bytes on the disk, history is dropped early. `None` for the default.
     pub free_bytes_min: Option<u64>,
+    pub bucket: Option<BucketOptions>,
+    /// With more bytes of layer files, some are evicted.
+    pub layer_bytes_max: Option<u64>,
     /// File that describes the disk's performance. If it is missing, a built-in model is used.
     pub device_model: Option<PathBuf>,
 }
@@ -55,6 +60,8 @@ pub enum Error {
     #[error("data directory {}: {error}", dir.display())]
     Timelines { dir: PathBuf, error: Box<BranchError> },
     #[error(transparent)]
+    Bucket(#[from] ironpage_s3::Error),
+    #[error(transparent)]
     Model(#[from] ironpage_io::sched::model::ModelError),
     #[error(transparent)]
     Io(#[from] IoError),
@@ -63,7 +70,7 @@ pub enum Error {
 }
 
 /// Serves until SIGTERM or SIGINT. Nothing needs to be flushed then: what is not in layer files is read
-/// again from the safekeepers.
+/// again from the safekeepers. Only the bucket gets a few seconds for the last WAL.
 // Everything before `ironpage_io::run` blocks, because there is no ring yet.
 #[allow(clippy::disallowed_methods)]
 pub fn run(config: Config) -> Result<(), Error> {
@@ -93,19 +100,27 @@ pub fn run(config: Config) -> Result<(), Error> {
 }
 
 async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
-    let shutdown = ironpage_io::signal::shutdown();
+    let mut shutdown = std::pin::pin!(ironpage_io::signal::shutdown());
     let version = check_version(&worker.program.postgres).await?;
     let worker = Worker::new(worker);
     worker.check().await?;
     let store = StoreConfig {
         memory_bytes_max: config.memory_layer_bytes,
         free_bytes_min: config.free_bytes_min,
+        layer_bytes_max: config.layer_bytes_max,
+        bucket: config.bucket.map(|options| options.open(&config.dir)).transpose()?,
         ..StoreConfig::default()
     };
     let timelines = TimelinesConfig { dir: config.dir.clone(), store };
-    let branches = Branches::open(timelines, worker.clone(), config.safekeepers)
-        .await
-        .map_err(|error| Error::Timelines { dir: config.dir.clone(), error: Box::new(error) })?;
+    // A recovery may wait for the bucket for ever.
+    let branches = match race(Branches::open(timelines, worker.clone(), config.safekeepers), &mut shutdown).await {
+        First::Left(opened) => opened.map_err(|error| Error::Timelines { dir: config.dir.clone(), error: Box::new(error) })?,
+        First::Right(signal) => {
+            worker.stop();
+            info!("stopped by {:?} during the start", signal?);
+            return Ok(());
+        }
+    };
     let listener = listen("--listen", &config.listen)?;
     let http = config.http_listen.as_ref().map(|address| listen("--http-listen", address)).transpose()?;
     info!(
@@ -116,7 +131,7 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
     );
     branches.clean_stops().remove_leftovers(branches.timelines()).await;
     branches.start();
-    let service = Service::new(config.node, branches);
+    let service = Service::new(config.node, branches.clone());
     let api = http.map(|listener| {
         info!("HTTP on {}", listener.name());
         ironpage_io::spawn(http::serve(listener, http::Limits::default(), api::handler(service.clone())))
@@ -128,6 +143,7 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
     if let Some(api) = api {
         api.abort();
     }
+    branches.mirrors().drain(&branches).await;
     worker.stop();
     info!("stopped by {signal:?}");
     Ok(())

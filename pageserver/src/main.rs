@@ -4,9 +4,13 @@ use clap::Parser;
 use ironpage_daemon::cli::{Address, parse_addresses, parse_node_id};
 use ironpage_daemon::exit;
 use ironpage_layout::NodeId;
+use ironpage_layout::bucket::Owner;
 use ironpage_pageserver::daemon::{Config, run};
+use ironpage_pageserver::mirror::BucketOptions;
+use ironpage_s3::Location;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Serves any page at any LSN, out of the WAL that safekeepers keep.
 #[derive(Parser)]
@@ -35,10 +39,36 @@ struct Arguments {
     /// Memory for WAL that is not yet in layer files, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(8..=65_536))]
     memory_layer_mib: u32,
-    /// With less free space on the disk of --dir, the oldest history is dropped early; 0 never does that. A twentieth of the disk
-    /// if not given, but at most 5 GiB.
+    /// With less free space on the disk of --dir, layers are evicted, or the oldest history is dropped early unless the bucket is
+    /// elsewhere. A twentieth of the disk if not given, but at most 5 GiB; with 0, no history is dropped.
     #[arg(long, value_name = "MIB")]
     min_free_mib: Option<u32>,
+    /// The permanent home of all data: s3://NAME/PREFIX, or a directory. An empty --dir is filled from it. Without a bucket, the
+    /// safekeepers keep all WAL.
+    #[arg(long, value_name = "URL", requires = "bucket_owner")]
+    bucket: Option<String>,
+    /// This cluster's name in the bucket: 1, or one more than the last owner's number for a restore, then '-' and 32 random
+    /// hexadecimal digits.
+    #[arg(long, value_name = "EPOCH-ID", requires = "bucket")]
+    bucket_owner: Option<Owner>,
+    /// The address of the store; Amazon's if not given.
+    #[arg(long, value_name = "URL", requires = "bucket")]
+    s3_endpoint: Option<String>,
+    /// The region that requests are signed for.
+    #[arg(long, value_name = "REGION", requires = "bucket")]
+    s3_region: Option<String>,
+    /// A file with the store's keys. If not given, they come from the environment or from the systemd credential ironpage-s3.
+    #[arg(long, value_name = "FILE", requires = "bucket")]
+    s3_credentials: Option<PathBuf>,
+    /// For how long the store may still lose what it has acknowledged. 360 for a store and 0 for a directory if not given.
+    #[arg(long, value_name = "SECONDS", requires = "bucket")]
+    bucket_grace_seconds: Option<u32>,
+    /// Says that all safekeepers use the disk of --dir. Otherwise they keep all WAL if the bucket is on that disk.
+    #[arg(long, requires = "bucket")]
+    safekeepers_share_disk: bool,
+    /// With more layer files than this, the least recently used ones stay only in the bucket. They also do if the disk runs low.
+    #[arg(long, value_name = "MIB", requires = "bucket")]
+    max_layer_mib: Option<u32>,
     /// What the disk of --dir can do, as `ironpage-bench hw` writes it.
     #[arg(long, value_name = "FILE")]
     device_model: Option<PathBuf>,
@@ -70,6 +100,17 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
     anyhow::ensure!(!safekeepers.is_empty(), "--safekeepers is empty: name at least one, like 127.0.0.1:5440");
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("redo.so"));
     let library = arguments.redo_library.or_else(beside).unwrap_or_else(|| PathBuf::from("redo.so"));
+    let bucket = arguments.bucket.zip(arguments.bucket_owner).map(|(url, owner)| BucketOptions {
+        location: Location {
+            url,
+            endpoint: arguments.s3_endpoint,
+            region: arguments.s3_region,
+            credentials: arguments.s3_credentials,
+        },
+        owner,
+        grace: arguments.bucket_grace_seconds.map(|seconds| Duration::from_secs(seconds.into())),
+        safekeepers_share_disk: arguments.safekeepers_share_disk,
+    });
     run(Config {
         node: arguments.id,
         listen: arguments.listen,
@@ -80,6 +121,8 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         redo_library: library,
         memory_layer_bytes: arguments.memory_layer_mib as usize * (1 << 20),
         free_bytes_min: arguments.min_free_mib.map(|mib| u64::from(mib) << 20),
+        bucket,
+        layer_bytes_max: arguments.max_layer_mib.map(|mib| u64::from(mib) << 20),
         device_model: arguments.device_model,
     })
     .map_err(|error| anyhow::Error::msg(exit::chain(&error)))

@@ -22,7 +22,7 @@ mod trim;
 mod verified_wal;
 mod wal;
 
-pub use config::BucketConfig;
+pub use config::{BucketConfig, BucketOptions};
 pub use error::MirrorError;
 
 use crate::branches::Branches;
