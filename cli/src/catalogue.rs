@@ -2,7 +2,6 @@
 
 use crate::api::{self, Api, Branch, BranchState, Kind};
 use crate::cluster::{Cluster, MAIN};
-use crate::daemons;
 use crate::error::{AtPath, Error, HostError, Result};
 use ironpage_layout::metadata::{self, BranchKind, BranchRecord, Catalogue};
 use ironpage_layout::{Lsn, TenantId};
@@ -14,7 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// All branches of all tenants: first those of tenant main, and each tenant's in the order in which they were made.
 pub fn branches(cluster: &Cluster) -> Result<Vec<Branch>> {
-    let mut all = asked(&Api::with_patience(cluster.pageserver_http(), PATIENCE)).or_else(|_| from_journal(cluster))?;
+    let mut all = asked(&Api::with_patience(cluster.pageserver_http(), PATIENCE))
+        .or_else(|_| journal(cluster).map(|journal| present(&journal)))?;
     all.sort_by(|a, b| order(a).cmp(&order(b)));
     Ok(all)
 }
@@ -35,20 +35,13 @@ fn asked(api: &Api) -> Result<Vec<Branch>> {
 }
 
 /// Reads the pageserver's journal, which it may be writing to. A batch that is only partly written does not count yet.
-fn from_journal(cluster: &Cluster) -> Result<Vec<Branch>> {
-    let dirs =
-        daemons::all(cluster).into_iter().filter(|daemon| daemon.kind == daemons::Kind::Pageserver).map(|daemon| daemon.dir);
-    let mut all = Vec::new();
-    for dir in dirs {
-        let path = dir.join(metadata::JOURNAL_FILE);
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-            read => read.at("read", &path)?,
-        };
-        let journal = metadata::read(&bytes).map_err(|error| Error::Journal { path, why: error.to_string() })?;
-        all.extend(present(&journal.catalogue));
-    }
-    Ok(all)
+pub fn journal(cluster: &Cluster) -> Result<Catalogue> {
+    let path = cluster.pageserver_dir().join(metadata::JOURNAL_FILE);
+    let bytes = match fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Catalogue::default()),
+        read => read.at("read", &path)?,
+    };
+    Ok(metadata::read(&bytes).map_err(|error| Error::Journal { path, why: error.to_string() })?.catalogue)
 }
 
 /// The branches that were complete when the pageserver ended, without those that it was making or removing.

@@ -1,6 +1,7 @@
 //! A cluster: its directory, and `cluster.json`, the only copy of its ports, places and endpoints.
 
 use crate::api::{Api, Branch, text};
+use crate::bucket;
 use crate::down;
 use crate::endpoint;
 use crate::error::{AtPath, Error, HostError, Result};
@@ -8,12 +9,14 @@ use crate::files::{self, Lasting};
 use crate::follow;
 use crate::port;
 use crate::progress;
+use crate::restore;
 use crate::sys;
 use crate::user::Owner;
 use ironpage_client::Peer;
 use ironpage_host::paths::Paths;
 use ironpage_host::{Point, Specification};
 use ironpage_layout::TenantId;
+use ironpage_layout::bucket::Owner as BucketOwner;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::net::SocketAddr;
@@ -80,9 +83,16 @@ pub struct Settings {
     #[serde(default)]
     pub has_main: bool,
     pub endpoints: Vec<Endpoint>,
+    /// `None` until a cluster of an earlier release is started again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<bucket::Settings>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<restore::Plan>,
 }
 
-const FORMAT: u32 = 3;
+/// Earlier releases must not start a cluster with a bucket, because some of its data may be only there.
+const FORMAT: u32 = 4;
+const FORMAT_WITHOUT_BUCKET: u32 = 3;
 
 /// Identifies a directory by its path, or by its inode if it was renamed or is reached by another path.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -143,11 +153,23 @@ impl Cluster {
         let dir = fs::canonicalize(dir).map_err(|_| missing())?;
         let path = dir.join("cluster.json");
         let settings: Settings = files::read_json(&path)?.ok_or_else(missing)?;
-        if settings.format != FORMAT {
-            let why = format!("it has format {}, this release reads {FORMAT}", settings.format);
+        if !(FORMAT_WITHOUT_BUCKET..=FORMAT).contains(&settings.format) {
+            let why = format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} and {FORMAT}", settings.format);
             return Err(HostError::Damaged { path, why }.into());
         }
         Ok(Cluster { dir, settings })
+    }
+
+    /// Refuses a copy of a cluster whose bucket is elsewhere. Such a copy lacks data, and must not share the original's bucket.
+    pub fn check_copy(dir: &Path) -> Result<()> {
+        let Err(Error::Copied { dir, from }) = Cluster::open(dir) else { return Ok(()) };
+        let Some(url) = bucket::url_if_outside(&Cluster::read(&dir)?) else { return Ok(()) };
+        Err(Error::Refused(format!(
+            "{} is a copy of the cluster in {}, and two clusters cannot share the bucket {url}. In an empty directory, \
+             `ironpage restore --bucket {url} --to URL` makes a copy with its own bucket; without --to, it replaces the original",
+            dir.display(),
+            from.display()
+        )))
     }
 
     /// If `dir` is a copy of another cluster's directory, makes it a cluster of its own. What the copied files say about
@@ -176,6 +198,12 @@ impl Cluster {
             ));
         }
         files::remove_if_there(&cluster.run())?;
+        if bucket::url_if_outside(&cluster).is_some() {
+            files::remove_if_there(&cluster.dir.join(bucket::DIR_NAME))?;
+        }
+        if let Some(bucket) = &mut cluster.settings.bucket {
+            (bucket.outside, bucket.next_owner) = (None, None);
+        }
         cluster.settings.compute_dir = compute_dir(&cluster.dir, &Owner::of_postgres()?)?;
         cluster.settings.place = Place::of(&cluster.dir)?;
         cluster.save()
@@ -186,7 +214,10 @@ impl Cluster {
     pub fn create(dir: &Path, port_base: u16, owner: &Owner) -> Result<Cluster> {
         DirBuilder::new().recursive(true).mode(0o755).create(dir).at("create directory", dir)?;
         let dir = fs::canonicalize(dir).at("find", dir)?;
-        let mut entries = fs::read_dir(&dir).at("list", &dir)?.flatten();
+        // The default bucket may be all that is left of a cluster.
+        let is_bucket =
+            |entry: &fs::DirEntry| entry.file_name() == bucket::DIR_NAME && entry.path().join(BucketOwner::PREFIX).is_dir();
+        let mut entries = fs::read_dir(&dir).at("list", &dir)?.flatten().filter(|entry| !is_bucket(entry));
         if entries.any(|entry| ![LOCK_FILE, DEVICE_MODEL].iter().any(|ours| entry.file_name() == *ours)) {
             return Err(Error::ForeignDirectory(dir));
         }
@@ -194,7 +225,17 @@ impl Cluster {
         random(&mut tenant.0)?;
         let compute_dir = compute_dir(&dir, owner)?;
         let (has_main, endpoints) = (false, Vec::new());
-        let settings = Settings { format: FORMAT, place: Place::of(&dir)?, port_base, tenant, compute_dir, has_main, endpoints };
+        let settings = Settings {
+            format: FORMAT,
+            place: Place::of(&dir)?,
+            port_base,
+            tenant,
+            compute_dir,
+            has_main,
+            endpoints,
+            bucket: None,
+            restore: None,
+        };
         let mut cluster = Cluster { dir, settings };
         cluster.check_ports()?;
         cluster.endpoint_for(MAIN, MAIN, MAIN)?;
@@ -252,6 +293,11 @@ impl Cluster {
         Ok(files::write_json(&self.dir.join("cluster.json"), &self.settings, Lasting::Durable)?)
     }
 
+    pub fn save_bucket(&mut self, bucket: bucket::Settings) -> Result<()> {
+        (self.settings.format, self.settings.bucket) = (FORMAT, Some(bucket));
+        self.save()
+    }
+
     /// Checks that the cluster's ports end below 65536.
     pub fn check_ports(&self) -> Result<()> {
         let last = self.settings.port_base.checked_add(ENDPOINTS_OFFSET + ENDPOINTS_MAX);
@@ -277,6 +323,9 @@ impl Cluster {
         for (dir, mode) in [(self.logs(), 0o700), (self.run(), 0o755), (self.settings.compute_dir.clone(), 0o755)] {
             DirBuilder::new().recursive(true).mode(mode).create(&dir).at("create directory", &dir)?;
         }
+        if self.settings.bucket.as_ref().is_some_and(|bucket| bucket.outside.is_none()) {
+            bucket::create_root(&self.dir.join(bucket::DIR_NAME))?;
+        }
         Ok(())
     }
 
@@ -292,6 +341,10 @@ impl Cluster {
 
     pub fn pageserver(&self) -> Peer {
         Peer { name: "pageserver-1".into(), address: self.address(PAGESERVER_OFFSET) }
+    }
+
+    pub fn pageserver_dir(&self) -> PathBuf {
+        self.dir.join(self.pageserver().name)
     }
 
     /// Address of the same pageserver's HTTP API.

@@ -5,7 +5,9 @@ use crate::error::{AtPath, Error, HostError, Result, log_tail};
 use crate::port;
 use crate::process::{Process, spawn_detached};
 use crate::programs::Programs;
+use crate::progress;
 use crate::sys::{Signals, Woken};
+use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery};
 use ironpage_client::{self as client, Peer};
 use ironpage_layout::wire::admin::StatusReply;
 use std::ffi::OsString;
@@ -73,6 +75,11 @@ pub fn all(cluster: &Cluster) -> Vec<Daemon> {
     safekeepers.chain([daemon(Kind::Pageserver, 1, cluster.pageserver())]).collect()
 }
 
+/// How the pageserver's directory was filled from the bucket, if it was.
+pub fn last_recovery(cluster: &Cluster) -> Option<Recovery> {
+    crate::files::read_json(&cluster.pageserver_dir().join(RECOVERY_FILE)).ok().flatten()
+}
+
 fn address_list<'a>(peers: impl Iterator<Item = &'a Peer>) -> String {
     peers.map(|peer| peer.address.to_string()).collect::<Vec<_>>().join(",")
 }
@@ -135,6 +142,7 @@ impl Daemon {
                 option("--safekeepers", address_list(safekeepers.iter()).into());
                 option("--postgres-bindir", programs.postgres_bindir.clone().into());
                 option("--redo-library", programs.redo_library.clone().into());
+                command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket.pageserver_arguments(cluster)));
             }
         }
         let process = spawn_detached(command.current_dir("/"), &self.log)?;
@@ -142,9 +150,14 @@ impl Daemon {
         Ok(process)
     }
 
-    /// Waits until the daemon answers. An error if it ends or takes too long.
+    /// What the daemon is doing, if it is filling its directory from the bucket.
+    pub fn recovering(&self) -> Option<String> {
+        std::fs::read_to_string(self.dir.join(RECOVERING_FILE)).ok().map(|text| text.trim().into())
+    }
+
+    /// Waits until the daemon answers. An error if it ends or takes too long. A recovery may take any time.
     pub fn wait_ready(&self, cluster: &Cluster, process: &Process, signals: &Signals) -> Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(READY_SECONDS_MAX);
+        let (mut since, mut said) = (Instant::now(), String::new());
         let log = || (self.log.clone(), log_tail(&self.log));
         loop {
             let status = client::status(&self.peer, Duration::from_secs(5)).map_err(Error::from);
@@ -160,7 +173,13 @@ impl Daemon {
                 let (log, tail) = log();
                 return Err(HostError::DiedAtStart { name: self.name().into(), status: failure.to_string(), log, tail }.into());
             };
-            if Instant::now() > deadline {
+            if let Some(text) = self.recovering() {
+                if text != said {
+                    progress::line(&format!("{}: {text}", self.name()));
+                }
+                (since, said) = (Instant::now(), text);
+            }
+            if since.elapsed() > Duration::from_secs(READY_SECONDS_MAX) {
                 let (log, tail) = log();
                 return Err(Error::NotReady { name: self.name().into(), seconds: READY_SECONDS_MAX, log, tail });
             }

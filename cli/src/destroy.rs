@@ -1,5 +1,6 @@
 //! `ironpage destroy`: stops the cluster and deletes all its data.
 
+use crate::bucket;
 use crate::cluster::{Cluster, LOCK_FILE};
 use crate::daemons;
 use crate::down;
@@ -8,6 +9,8 @@ use crate::error::{Error, Result};
 use crate::files;
 use crate::follow;
 use crate::progress;
+use ironpage_bucket::owner::{Verdict, verdict};
+use ironpage_layout::bucket::Owner;
 use std::fs;
 use std::io::{IsTerminal, stdin};
 use std::path::PathBuf;
@@ -46,6 +49,12 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
     if cluster.computes_elsewhere() {
         ours.push(compute_dir.clone());
     }
+    ours.extend(own_bucket(cluster));
+    if let Some(url) = bucket::url_if_outside(cluster) {
+        progress::line(&format!(
+            "the bucket {url} is left alone: delete it yourself, or bring the cluster back with `ironpage restore --bucket {url}`"
+        ));
+    }
     // Remove `cluster.json` last: without it, an interrupted `destroy` could not be repeated.
     ours.extend(["cluster.json", LOCK_FILE].map(|name| cluster.dir.join(name)));
     for path in ours {
@@ -56,4 +65,18 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
         Err(_) => progress::line(&format!("the cluster is gone; {} holds other files and stays", cluster.dir.display())),
     }
     Ok(())
+}
+
+/// The bucket in the cluster's directory, unless a restore has made it the home of another cluster or is still reading it.
+fn own_bucket(cluster: &Cluster) -> Option<PathBuf> {
+    let (ours, dir) = (cluster.settings.bucket.as_ref()?.owner, cluster.dir.join(bucket::DIR_NAME));
+    let entries = fs::read_dir(dir.join(Owner::PREFIX)).into_iter().flatten().flatten();
+    let owners: Vec<Owner> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let why = match verdict(ours, &owners) {
+        Verdict::Taken(other) if other.epoch > ours.epoch => "another cluster has taken it over",
+        _ if cluster.settings.restore.is_some() && !owners.is_empty() => "the restore from it has not finished",
+        _ => return Some(dir),
+    };
+    progress::line(&format!("the bucket {} is left alone, because {why}", dir.display()));
+    None
 }

@@ -13,7 +13,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Free space below which `doctor` warns, because WAL is never trimmed.
+/// Free space below which `doctor` warns.
 const SPACE_WARN_BYTES: u64 = 10 << 30;
 const SPACE_FAIL_BYTES: u64 = 1 << 30;
 /// If a process may lock less memory than this, the daemons' rings may not fit.
@@ -137,7 +137,7 @@ fn space(dir: &Path) -> Finding {
                 SPACE_FAIL_BYTES..SPACE_WARN_BYTES => warn(
                     "disk space",
                     format!(
-                        "{text}: safekeepers keep all WAL of a branch until it is deleted, so the disk will fill up, and the pageserver will drop history early"
+                        "{text}: when the disk runs low, the pageserver drops history early, unless the bucket is elsewhere (`ironpage up --bucket URL`)"
                     ),
                 ),
                 _ => ok("disk space", text),

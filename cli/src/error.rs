@@ -13,6 +13,12 @@ pub enum Error {
     /// An error with files, processes, daemons or endpoints, which can also happen without a cluster's directory.
     #[error(transparent)]
     Host(#[from] HostError),
+    #[error(transparent)]
+    Bucket(#[from] ironpage_bucket::Error),
+    #[error(transparent)]
+    Store(#[from] ironpage_s3::Error),
+    #[error(transparent)]
+    Core(#[from] ironpage_io::Error),
     #[error("the pageserver's journal {path} cannot be read: {why}")]
     Journal { path: PathBuf, why: String },
     #[error("there is no cluster in {0}: `ironpage up` makes one, `--dir DIR` names another place")]

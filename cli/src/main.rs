@@ -5,6 +5,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod branch;
+mod bucket;
 mod catalogue;
 mod cluster;
 mod conninfo;
@@ -26,6 +27,7 @@ mod moment;
 mod output;
 mod place;
 mod psql;
+mod restore;
 mod source;
 mod status;
 mod system_catalog;
@@ -75,10 +77,17 @@ enum Verb {
         /// Do not restart processes that die, for example because another program does
         #[arg(long)]
         no_restart: bool,
+        #[command(flatten)]
+        bucket: bucket::Options,
+    },
+    /// Rebuild a whole cluster from its bucket in an empty directory, and start it
+    Restore {
+        #[command(flatten)]
+        request: restore::Request,
     },
     /// Stop everything and keep the data
     Down,
-    /// Stop everything and delete all data
+    /// Stop everything and delete all data, except a bucket outside the cluster's directory
     Destroy {
         /// Do not ask for confirmation if the cluster is running
         #[arg(long)]
@@ -297,10 +306,16 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Err(_) => named,
     };
     match &arguments.verb {
-        Verb::Up { port_base, detach, no_restart } => {
+        Verb::Up { port_base, detach, no_restart, bucket } => {
             let mode = if *detach { up::Mode::Detach } else { up::Mode::Foreground };
-            up::up(dir, *port_base, mode, if *no_restart { up::Deaths::Report } else { up::Deaths::Restart })?;
+            up::up(
+                dir,
+                up::Wishes { port_base: *port_base, bucket },
+                mode,
+                if *no_restart { up::Deaths::Report } else { up::Deaths::Restart },
+            )?;
         }
+        Verb::Restore { request } => restore::restore(dir, request)?,
         Verb::Keep { postgres_bindir } => keeper::keep(dir, postgres_bindir)?,
         Verb::Down => {
             let (cluster, _lock) = Cluster::locked(dir)?;

@@ -1,9 +1,10 @@
 //! `ironpage status`: shows what runs, and the position of each branch. Works when nothing runs.
 
+mod bucket;
 mod problems;
 
 use crate::api::storage::Report;
-use crate::api::{Api, Branch};
+use crate::api::{Api, Branch, Kind};
 use crate::branch::remains;
 use crate::catalogue;
 use crate::cluster::{Cluster, Endpoint, MAIN, branch_in_words, branch_label};
@@ -15,6 +16,7 @@ use crate::follow::{self, FollowerStatus, StoppedIngest};
 use crate::moment;
 use crate::output::{self, Format};
 use crate::progress;
+use bucket::BucketStatus;
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::wire::admin::{StatusReply, TimelineStatus};
 use ironpage_layout::{Lsn, TimelineId};
@@ -34,6 +36,9 @@ struct Status {
     branches: Vec<BranchStatus>,
     followers: Vec<FollowerStatus>,
     problems: Vec<Problem>,
+    /// Left out while the pageserver does not answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bucket: Option<BucketStatus>,
     /// Nothing in here fails `--check`.
     #[serde(flatten)]
     report: Report,
@@ -153,7 +158,8 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     if let Some(safekeepers) = processes.get_mut(first_daemon + 1..) {
         safekeepers.reverse();
     }
-    let branches: Vec<_> = known.iter().map(|branch| branch_status(cluster, branch, &safekeepers, pageserver.as_ref())).collect();
+    let shown = known.iter().filter(|branch| branch.kind != Kind::Archive);
+    let branches: Vec<_> = shown.map(|branch| branch_status(cluster, branch, &safekeepers, pageserver.as_ref())).collect();
     let mut followers: Vec<_> = follow::all(cluster).iter().map(follow::Follower::status).collect();
     for branch in &known {
         let timeline = pageserver.as_ref().and_then(|reply| find(reply, branch.id));
@@ -167,8 +173,11 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     }
     problems.extend(followers.iter().filter_map(problems::of_follower));
     problems.extend(problems::of_keeper(cluster));
-    let report = pageserver.and_then(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT).report().ok());
-    Ok(Status { processes, branches, followers, problems, report: report.unwrap_or_default(), remark })
+    let api = pageserver.map(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT));
+    let report = api.as_ref().and_then(|api| api.report().ok());
+    let bucket = api.and_then(|api| api.bucket().ok()?).map(|status| BucketStatus::new(cluster, status, &known));
+    problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
+    Ok(Status { processes, branches, followers, problems, bucket, report: report.unwrap_or_default(), remark })
 }
 
 /// A daemon's own counters, and the position and term of each timeline as `flush_lsn:BRANCH` and `term:BRANCH` (TENANT/BRANCH if
@@ -308,6 +317,7 @@ fn tables(status: &Status) -> Vec<String> {
         ));
     }
     lines.extend(follower_table(&status.followers));
+    lines.extend(status.bucket.iter().flat_map(BucketStatus::lines));
     lines
 }
 
@@ -384,6 +394,7 @@ mod tests {
             branches: vec![branch],
             followers: Vec::new(),
             problems: Vec::new(),
+            bucket: None,
             report: Report::default(),
             remark: "not shown".into(),
         })

@@ -1,6 +1,6 @@
 //! Tenants: owners of branches that share nothing. Each begins with a branch main from the template.
 
-use crate::api::{Reach, Tenant};
+use crate::api::{Kind, Reach, Tenant};
 use crate::cluster::{Cluster, MAIN, branch_in_words, check_name};
 use crate::endpoint;
 use crate::error::{Error, Result};
@@ -148,7 +148,7 @@ fn delete(cluster: &mut Cluster, name: &str, reach: Reach, format: Format) -> Re
     }
     follow::check_stopped(cluster, name)?;
     let api = cluster.api();
-    let branches = api.branches(name)?;
+    let (archives, branches): (Vec<_>, Vec<_>) = api.branches(name)?.into_iter().partition(|branch| branch.kind == Kind::Archive);
     if reach == Reach::Alone && !branches.is_empty() {
         let names: Vec<_> = branches.iter().map(|branch| format!("'{}'", branch.name)).collect();
         return Err(Error::Refused(format!(
@@ -156,7 +156,7 @@ fn delete(cluster: &mut Cluster, name: &str, reach: Reach, format: Format) -> Re
             names.join(", ")
         )));
     }
-    api.delete_tenant(name, reach)?;
+    api.delete_tenant(name, if archives.is_empty() { reach } else { Reach::Recursive })?;
     follow::forget(cluster, name)?;
     cluster.forget_endpoints(|endpoint| endpoint.tenant == name)?;
     output::answer(format, &serde_json::json!({ "deleted": name }), || format!("tenant '{name}' is gone, with all its branches"))

@@ -1,6 +1,7 @@
 //! `ironpage up`: starts the daemons, the followers and endpoint main, as far as they are down. Leaves alone what runs.
 
-use crate::cluster::{Cluster, DEFAULT_PORT_BASE, LOCK_FILE, MAIN, branch_in_words};
+use crate::bucket;
+use crate::cluster::{Cluster, ClusterLock, DEFAULT_PORT_BASE, LOCK_FILE, MAIN, branch_in_words};
 use crate::connstr;
 use crate::daemons::{self, Daemon};
 use crate::down;
@@ -42,17 +43,19 @@ pub enum Deaths {
     Report,
 }
 
-pub fn up(dir: &Path, port_base: Option<u16>, mode: Mode, deaths: Deaths) -> Result<()> {
-    let signals = Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
-        .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))?;
-    let programs = Programs::find()?;
-    Cluster::settle(dir)?;
-    DirBuilder::new().recursive(true).mode(0o755).create(dir).at("create directory", dir)?;
+/// The settings that the user asks for.
+#[derive(Clone, Copy)]
+pub struct Wishes<'a> {
+    pub port_base: Option<u16>,
+    pub bucket: &'a bucket::Options,
+}
+
+pub fn up(dir: &Path, wishes: Wishes<'_>, mode: Mode, deaths: Deaths) -> Result<()> {
     // If the start fails, keep the lock until everything is stopped again. Otherwise another command could use the cluster in
     // between.
-    let lock = Cluster::lock(dir)?;
+    let (signals, programs, lock) = begin(dir)?;
     let ran_before = matches!(Cluster::open(dir).as_ref().map(down::first_running), Ok(Ok(Some(_))));
-    let outcome = start(dir, port_base, &programs, &signals);
+    let outcome = start(dir, wishes, &programs, &signals);
     match (mode, outcome) {
         (Mode::Foreground, Ok(cluster)) => {
             let keeper = match deaths {
@@ -67,7 +70,9 @@ pub fn up(dir: &Path, port_base: Option<u16>, mode: Mode, deaths: Deaths) -> Res
         // With `--detach`, leave a cluster alone that ran before. In the foreground, Ctrl-C always stops everything.
         (_, Err(Error::Host(HostError::Interrupted))) if mode == Mode::Foreground || !ran_before => {
             progress::line("interrupted: stopping the cluster");
-            down::down(&Cluster::open(dir)?)?;
+            if let Ok(cluster) = Cluster::open(dir) {
+                down::down(&cluster)?;
+            }
             Err(HostError::Interrupted.into())
         }
         (Mode::Foreground, Err(error)) if !ran_before => {
@@ -82,16 +87,40 @@ pub fn up(dir: &Path, port_base: Option<u16>, mode: Mode, deaths: Deaths) -> Res
     }
 }
 
-/// Starts the cluster, whose lock the caller holds, and prints how to connect to it.
-fn start(dir: &Path, port_base: Option<u16>, programs: &Programs, signals: &Signals) -> Result<Cluster> {
-    let owner = Owner::of_postgres()?;
+/// Makes and locks the directory of a cluster that is about to start.
+pub fn begin(dir: &Path) -> Result<(Signals, Programs, ClusterLock)> {
+    let signals = Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
+        .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))?;
+    let programs = Programs::find()?;
+    Cluster::check_copy(dir)?;
+    Cluster::settle(dir)?;
+    DirBuilder::new().recursive(true).mode(0o755).create(dir).at("create directory", dir)?;
+    Ok((signals, programs, Cluster::lock(dir)?))
+}
+
+/// Undoes [`begin`] if no cluster was made: removes the lock file, and the directory too if nothing else is in it.
+pub fn remove_unused(dir: &Path) {
+    if let Err(Error::NoCluster(_)) = Cluster::open(dir) {
+        let _ = fs::remove_file(dir.join(LOCK_FILE)).and_then(|()| fs::remove_dir(dir));
+    }
+}
+
+fn configure(dir: &Path, wishes: Wishes<'_>, owner: &Owner, signals: &Signals) -> Result<Cluster> {
     let mut cluster = match Cluster::open(dir) {
-        Err(Error::NoCluster(_)) => create(dir, port_base.unwrap_or(DEFAULT_PORT_BASE), &owner).inspect_err(|_| {
-            // So far only the lock file was made. Remove it, and the directory too if nothing else is in it.
-            let _ = fs::remove_file(dir.join(LOCK_FILE)).and_then(|()| fs::remove_dir(dir));
-        })?,
-        opened => moved(opened?, port_base)?,
+        Err(Error::NoCluster(_)) => create(dir, wishes.port_base, owner)?,
+        opened => moved(opened?, wishes.port_base)?,
     };
+    if let Some(plan) = &cluster.settings.restore {
+        return Err(plan.refusal());
+    }
+    bucket::choice::apply(&mut cluster, wishes.bucket, signals)?;
+    Ok(cluster)
+}
+
+/// Starts the cluster, whose lock the caller holds, and prints how to connect to it.
+fn start(dir: &Path, wishes: Wishes<'_>, programs: &Programs, signals: &Signals) -> Result<Cluster> {
+    let owner = Owner::of_postgres()?;
+    let mut cluster = configure(dir, wishes, &owner, signals).inspect_err(|_| remove_unused(dir))?;
     // Write `cluster.json` first. Without it, no command knows that the other files in the directory are a cluster's.
     cluster.save()?;
     cluster.make_directories()?;
@@ -102,7 +131,13 @@ fn start(dir: &Path, port_base: Option<u16>, programs: &Programs, signals: &Sign
             "data directories are in {elsewhere}, because Postgres runs as user {name}, who cannot enter the cluster's directory"
         ));
     }
+    bucket::tell(&cluster);
+    let earlier = daemons::last_recovery(&cluster);
     start_daemons(&cluster, programs, signals)?;
+    if let Some(recovery) = daemons::last_recovery(&cluster).filter(|last| Some(last) != earlier.as_ref()) {
+        progress::line("the pageserver's directory was empty, and was filled from the bucket");
+        recovery.losses.iter().for_each(|loss| progress::line(&format!("WARNING: {loss}")));
+    }
     create_main(&mut cluster, programs, &owner)?;
     follow::start_all(&cluster)?;
     let main = cluster.endpoint(MAIN).cloned().ok();
@@ -133,8 +168,8 @@ fn start(dir: &Path, port_base: Option<u16>, programs: &Programs, signals: &Sign
     Ok(cluster)
 }
 
-fn create(dir: &Path, port_base: u16, owner: &Owner) -> Result<Cluster> {
-    let cluster = Cluster::create(dir, port_base, owner)?;
+pub fn create(dir: &Path, port_base: Option<u16>, owner: &Owner) -> Result<Cluster> {
+    let cluster = Cluster::create(dir, port_base.unwrap_or(DEFAULT_PORT_BASE), owner)?;
     check_ports(&cluster)?;
     Ok(cluster)
 }
@@ -164,7 +199,7 @@ fn check_ports(cluster: &Cluster) -> Result<()> {
 }
 
 /// Moves the cluster to another range of ports if the user asks for one. Refuses that while anything runs.
-fn moved(mut cluster: Cluster, port_base: Option<u16>) -> Result<Cluster> {
+pub fn moved(mut cluster: Cluster, port_base: Option<u16>) -> Result<Cluster> {
     let Some(base) = port_base.filter(|base| *base != cluster.settings.port_base) else { return Ok(cluster) };
     if let Some(name) = down::first_running(&cluster)? {
         let old = cluster.settings.port_base;
@@ -178,10 +213,13 @@ fn moved(mut cluster: Cluster, port_base: Option<u16>) -> Result<Cluster> {
     Ok(cluster)
 }
 
-fn start_daemons(cluster: &Cluster, programs: &Programs, signals: &Signals) -> Result<()> {
+pub fn start_daemons(cluster: &Cluster, programs: &Programs, signals: &Signals) -> Result<()> {
     let mut started: Vec<(Daemon, Process)> = Vec::new();
     for daemon in daemons::all(cluster) {
         match daemon.process()? {
+            Some(process) if daemon.recovering().is_some() || cluster.settings.restore.is_some() => {
+                started.push((daemon, process))
+            }
             Some(process) => report(daemon.name(), "runs", process.pid, &daemon.peer.address.to_string()),
             None => {
                 let process = daemon.spawn(cluster, programs)?;
@@ -213,17 +251,17 @@ fn create_main(cluster: &mut Cluster, programs: &Programs, owner: &Owner) -> Res
             .into());
         }
         None if cluster.settings.has_main => {
-            let dirs = daemons::all(cluster).into_iter().filter(|daemon| daemon.kind == daemons::Kind::Pageserver);
-            let dirs: Vec<_> = dirs.map(|daemon| daemon.dir.display().to_string()).collect();
             return Err(Error::Refused(format!(
-                "the pageserver does not know tenant main any more: its directory {} was lost or emptied. Run `ironpage down` \
-                 and restore the directory from a copy; if there is none, `ironpage destroy` gives up all data",
-                dirs.join(", ")
+                "the pageserver does not know tenant main any more: its directory {} was lost or emptied, and the bucket does not \
+                 have the tenant either. Run `ironpage down` and restore the directory from a copy; if there is none, \
+                 `ironpage destroy` gives up all data",
+                cluster.pageserver_dir().display()
             )));
         }
         None => api.create_tenant(MAIN, Some(cluster.settings.tenant))?,
     };
-    if !tenant::is_complete(&tenant) {
+    let may_be_lost = cluster.settings.has_main && daemons::last_recovery(cluster).is_some();
+    if !tenant::is_complete(&tenant) && !may_be_lost {
         tenant::complete(cluster, &tenant, Template::of(cluster, programs, owner)?)?;
     }
     if !cluster.settings.has_main {

@@ -1,7 +1,7 @@
 //! `branch list`.
 
 use super::remains;
-use crate::api::Branch;
+use crate::api::{Branch, Kind};
 use crate::cluster::Cluster;
 use crate::connstr;
 use crate::error::Result;
@@ -28,7 +28,11 @@ struct Listed<'a> {
 }
 
 pub fn list(cluster: &Cluster, tenant: &str, shape: Shape, format: Format) -> Result<()> {
-    let mut branches = cluster.api().branches(tenant)?;
+    let all = cluster.api().branches(tenant)?;
+    let (archives, mut branches): (Vec<_>, Vec<_>) = all.into_iter().partition(|branch| branch.kind == Kind::Archive);
+    for branch in branches.iter_mut().filter(|branch| archives.iter().any(|archive| branch.reads_from_id == Some(archive.id))) {
+        (branch.reads_from, branch.reads_from_id) = (None, None);
+    }
     branches.sort_by(|a, b| (a.created_at_us, &a.name).cmp(&(b.created_at_us, &b.name)));
     let order = match shape {
         Shape::Flat => branches.iter().map(|branch| (String::new(), branch)).collect(),

@@ -52,8 +52,11 @@ pub fn delete(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reac
                 .push(format!("the stopped endpoints that served it or showed its past are removed too: {}", removed.join(", ")));
         }
         let is_doomed = |id| doomed.iter().any(|branch| branch.id == id);
-        let is_heir =
-            |other: &&Branch| other.kind != Kind::Snapshot && !is_doomed(other.id) && other.ancestor_id.is_some_and(is_doomed);
+        let is_heir = |other: &&Branch| {
+            !matches!(other.kind, Kind::Snapshot | Kind::Archive)
+                && !is_doomed(other.id)
+                && other.ancestor_id.is_some_and(is_doomed)
+        };
         let heirs = self::names(all.iter().filter(is_heir));
         if !heirs.is_empty() {
             lines

@@ -19,6 +19,7 @@ pub use settings::Settings;
 pub use walk::Report;
 
 use crate::api::{Reach, Tenant};
+use crate::bucket;
 use crate::cluster::{Cluster, check_name, random};
 use crate::error::{AtPath, Error, Result};
 use crate::programs::{self, Programs};
@@ -92,6 +93,14 @@ pub fn import(cluster: &Cluster, request: Request<'_>) -> Result<()> {
         let _ = api.delete_tenant(request.tenant, Reach::Alone);
     }
     imported?.lines().iter().for_each(|line| progress::line(line));
+    let uploaded = bucket::wait_for_upload(cluster, None, |of, branch| {
+        of.id != tenant.id || branch.name != request.branch || branch.has_base
+    });
+    if let Err(error) = uploaded {
+        progress::line(&format!(
+            "warning: only the pageserver's disk has the imported data, so keep the source until `ironpage status` shows it in the bucket: {error}"
+        ));
+    }
     Ok(())
 }
 

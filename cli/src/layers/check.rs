@@ -2,11 +2,13 @@
 //! pageserver is stopped.
 
 use crate::api::BranchState;
+use crate::bucket::{self, contents};
 use crate::cluster::{Cluster, branch_in_words};
 use crate::error::{AtPath, Error, Result};
 use crate::output::{self, Format};
 use crate::progress::bytes;
 use crate::{catalogue, daemons};
+use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::manifest::Manifest;
 use ironpage_layout::layer::{self, LAYERS_NAME, LayerRecord, MANIFEST_NAME};
 use memmap2::Mmap;
@@ -19,6 +21,8 @@ use std::path::{Path, PathBuf};
 struct Report {
     files: u64,
     bytes: u64,
+    /// Number of layers that were not checked, because only the bucket has them.
+    only_in_bucket: u64,
     /// For each damaged or missing file, its path and what is wrong.
     damaged: Vec<String>,
 }
@@ -28,19 +32,27 @@ pub fn check(cluster: &Cluster, tenant: &str, branch: &str, format: Format) -> R
     let (mut report, mut seen, mut next) = (Report::default(), BTreeSet::new(), Some(directory(cluster, tenant, branch)?));
     while let Some(dir) = next.filter(|dir| seen.insert(dir.clone())) {
         let manifest = read_manifest(&dir)?;
+        let mut absent = Vec::new();
         for record in &manifest.layers {
             match check_file(&dir.join(LAYERS_NAME).join(record.file_name()), &manifest, record) {
-                // Compaction has replaced the file meanwhile.
-                Err(error) if error.is_not_found() && !is_named(&read_manifest(&dir)?, record) => continue,
+                Err(error) if error.is_not_found() => {
+                    absent.push((record, error));
+                    continue;
+                }
                 checked => report.damaged.extend(checked.err().map(|error| error.to_string())),
             }
             (report.files, report.bytes) = (report.files + 1, report.bytes + record.file_length);
+        }
+        if !absent.is_empty() {
+            report.add_absent(cluster, &dir, absent)?;
         }
         next = manifest.base.map(|base| dir.with_file_name(base.timeline.to_string()));
     }
     output::answer(format, &report, || {
         let summary = format!("checked {} files with {}: {} damaged", report.files, bytes(report.bytes), report.damaged.len());
-        [&report.damaged[..], &[summary]].concat().join("\n")
+        let skipped =
+            (report.only_in_bucket > 0).then(|| format!("skipped {} files that only the bucket has", report.only_in_bucket));
+        [&report.damaged[..], skipped.as_slice(), &[summary]].concat().join("\n")
     })?;
     if report.damaged.is_empty() {
         return Ok(());
@@ -49,6 +61,29 @@ pub fn check(cluster: &Cluster, tenant: &str, branch: &str, format: Format) -> R
     Err(Error::Refused(format!(
         "{branch} has damaged files. Check the disk, then put them back from a copy and restart the cluster"
     )))
+}
+
+impl Report {
+    /// A layer that is not on the disk must be in the bucket, unless compaction has replaced it meanwhile.
+    fn add_absent(&mut self, cluster: &Cluster, dir: &Path, absent: Vec<(&LayerRecord, Error)>) -> Result<()> {
+        let timeline = read_manifest(dir)?.timeline;
+        let objects = match &cluster.settings.bucket {
+            Some(settings) => {
+                bucket::run(async { contents::of_tenant(&settings.location(cluster).open()?, timeline.tenant).await })?
+            }
+            None => contents::Objects::new(),
+        };
+        let manifest = read_manifest(dir)?;
+        for (record, error) in absent.into_iter().filter(|(record, _)| is_named(&manifest, record)) {
+            if objects.get(&Item::layer(timeline.timeline, record)) == Some(&record.file_length) {
+                self.only_in_bucket += 1;
+            } else {
+                self.damaged.push(error.to_string());
+                (self.files, self.bytes) = (self.files + 1, self.bytes + record.file_length);
+            }
+        }
+        Ok(())
+    }
 }
 
 fn directory(cluster: &Cluster, tenant: &str, branch: &str) -> Result<PathBuf> {

@@ -6,6 +6,7 @@ use crate::endpoint;
 use crate::follow::FollowerStatus;
 use crate::keeper;
 use crate::moment;
+use ironpage_bucket::status::Status;
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::wire::admin::Trouble;
 use serde::Serialize;
@@ -58,7 +59,8 @@ pub fn of_daemon(daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
         }
         DaemonState::Dead => Vec::new(),
         DaemonState::Starting(_) => {
-            vec![Problem::new(daemon.name(), "does not answer", format!("It may still be starting; its log is {log}"))]
+            let what = daemon.recovering().unwrap_or("does not answer".into());
+            vec![Problem::new(daemon.name(), what, format!("It may still be starting; its log is {log}"))]
         }
         DaemonState::Running(_, reply) => reply.troubles.iter().map(|trouble| of_trouble(daemon, trouble)).collect(),
     }
@@ -102,6 +104,13 @@ pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&Endpoi
         "starting" if !state.message.is_empty() => Some(Problem::new(subject, &state.message, "It keeps trying")),
         _ => None,
     }
+}
+
+pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
+    let way_out = "What the bucket lacks is only on this machine, and fills its disks";
+    let uploads = status.iter().flat_map(|status| &status.problems).map(|what| Problem::new("bucket", what, way_out));
+    let unfinished = |_| Problem::new("restore", "has not finished", "If it was interrupted, run the same command again");
+    uploads.chain(cluster.settings.restore.iter().map(unfinished)).collect()
 }
 
 pub fn of_branch(tenant: &str, branch: &str, ingest_stopped: &str) -> Problem {

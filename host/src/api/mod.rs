@@ -119,6 +119,11 @@ impl Api {
         self.ask(Method::Get, "/v1/status", None)
     }
 
+    /// How much the bucket has, as `ironpage_bucket::status::Status`. `None` if the pageserver has no bucket.
+    pub fn bucket<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        found(self.ask(Method::Get, "/v1/bucket", None))
+    }
+
     pub fn tenants(&self) -> Result<Vec<Tenant>> {
         self.ask(Method::Get, "/v1/tenants", None).map(|Tenants { tenants }| tenants)
     }

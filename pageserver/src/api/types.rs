@@ -45,7 +45,10 @@ impl Tenant {
                 TenantState::Active => "active",
                 TenantState::Deleting => "deleting",
             },
-            branches: state.branches_of(tenant.id).filter(|branch| branch.state != BranchState::Deleting).count(),
+            branches: state
+                .branches_of(tenant.id)
+                .filter(|branch| branch.state != BranchState::Deleting && branch.kind != BranchKind::Archive)
+                .count(),
             history_seconds: tenant.history().as_secs(),
         }
     }

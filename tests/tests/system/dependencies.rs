@@ -17,7 +17,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("files", &["layout"]),
     ("client", &["layout", "consensus"]),
     ("host", &["layout", "consensus", "client", "files"]),
-    ("cli", &["layout", "client", "host"]),
+    ("cli", &["layout", "client", "host", "io", "bucket", "s3"]),
     ("follow", &["layout", "consensus", "client"]),
     ("fuzz", &["layout", "redo", "pageserver"]),
     ("hw-bench", &["layout", "io", "pageserver", "redo"]),

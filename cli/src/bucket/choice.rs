@@ -1,0 +1,156 @@
+//! Gives a cluster its first bucket, changes the settings, or moves the cluster to another bucket.
+
+use super::{DIR_NAME, Options, Settings, copy, create_root, new_owner, run_until};
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
+use crate::sys::Signals;
+use crate::{down, progress};
+use ironpage_bucket::Bucket;
+use ironpage_bucket::owner::{Verdict, verdict};
+use ironpage_io::time::sleep;
+use ironpage_layout::bucket::{Epoch, Name, Owner};
+use ironpage_s3::Location;
+use std::time::Duration;
+
+/// How long a store's listing may take to show a new owner.
+const LISTING_LAG_SECONDS_MAX: u32 = 30;
+
+/// Applies the options of `up`. Sends no request unless the bucket's location is new.
+pub fn apply(cluster: &mut Cluster, options: &Options, signals: &Signals) -> Result<()> {
+    let (old, running) = (cluster.settings.bucket.clone(), down::first_running(cluster)?);
+    let new = wanted(cluster, options)?;
+    match (old, running) {
+        (Some(old), _) if old == new => Ok(()),
+        // The processes of an earlier release know nothing of buckets.
+        (None, Some(_)) if *options == Options::default() => Ok(()),
+        (_, Some(name)) => {
+            Err(Error::Refused(format!("cannot change the bucket or its settings while {name} runs: run `ironpage down` first")))
+        }
+        (Some(old), None) if old.outside == new.outside => cluster.save_bucket(new),
+        (Some(old), None) => run_until(signals, relocate(cluster, old, new, options)),
+        (None, None) => run_until(signals, begin(cluster, new)),
+    }
+}
+
+fn wanted(cluster: &Cluster, options: &Options) -> Result<Settings> {
+    let mut settings = cluster.settings.bucket.clone().map_or_else(|| Settings::new(Epoch(1)), Ok)?;
+    let old = settings.location(cluster);
+    let mut new = options.store.location(options.bucket.as_ref().unwrap_or(&old.url))?;
+    if options.bucket.is_none() || new.url == old.url {
+        new = Location {
+            url: old.url,
+            endpoint: new.endpoint.or(old.endpoint),
+            region: new.region.or(old.region),
+            credentials: new.credentials.or(old.credentials),
+        };
+    } else {
+        // A short grace period was a statement about the old store.
+        settings.limits.grace_seconds = None;
+    }
+    Ok(Settings { outside: if_outside(cluster, new)?, limits: options.limits.or(settings.limits), ..settings })
+}
+
+/// `None` for the default bucket. Refuses other places that would be moved, copied or destroyed with the cluster.
+pub fn if_outside(cluster: &Cluster, location: Location) -> Result<Option<Location>> {
+    let inside = cluster.dir.join(DIR_NAME);
+    match location.directory() {
+        Some(dir) if dir == inside => Ok(location.open().map(|_| None)?),
+        Some(dir) if dir.starts_with(&cluster.dir) || cluster.dir.starts_with(&dir) => Err(Error::Refused(format!(
+            "the bucket {} and the cluster's directory overlap: choose a directory elsewhere, or {}",
+            dir.display(),
+            inside.display()
+        ))),
+        // `destroy` would later take it for this cluster's former bucket.
+        _ if cluster.settings.bucket.is_none() && inside.exists() => Err(Error::Refused(format!(
+            "{} is not this cluster's bucket: move it away, or choose another directory with `--dir DIR`",
+            inside.display()
+        ))),
+        _ => Ok(Some(location)),
+    }
+}
+
+async fn begin(cluster: &mut Cluster, new: Settings) -> Result<()> {
+    let (location, owner) = (new.location(cluster), new.owner);
+    if new.outside.is_none() && !cluster.dir.join(DIR_NAME).exists() {
+        return cluster.save_bucket(new);
+    }
+    let bucket = prepare(&location, owner).await?;
+    cluster.save_bucket(new)?;
+    own(&bucket, owner).await
+}
+
+async fn relocate(cluster: &mut Cluster, old: Settings, new: Settings, options: &Options) -> Result<()> {
+    let (from, to) = (old.location(cluster), new.location(cluster));
+    let may_be_same = from.url == to.url || from.directory().is_some_and(|dir| !dir.exists());
+    if may_be_same && to.open()?.owners().await.is_ok_and(|owners| owners.last() == Some(&old.owner)) {
+        // Only the way to the bucket has changed: its keys, its store's address, or its mount point.
+        to.probe().await?;
+        return cluster.save_bucket(new);
+    }
+    let source = if options.abandon_bucket { None } else { Some(open_own(&from, old.owner).await?) };
+    let owner = old.next_owner.map_or_else(|| new_owner(old.owner.epoch), Ok)?;
+    let target = prepare(&to, owner).await?;
+    cluster.save_bucket(Settings { next_owner: Some(owner), ..old })?;
+    own(&target, owner).await?;
+    if let Some(source) = &source {
+        copy::copy(source, &target, owner).await?;
+        open_own(&from, old.owner).await?;
+    }
+    copy::finish(&target).await?;
+    cluster.save_bucket(Settings { owner, next_owner: None, ..new })?;
+    if source.is_some() {
+        progress::line(&format!(
+            "the cluster has moved to {}. It no longer uses {}: delete that once the new bucket has run for an hour without a crash",
+            to.url, from.url
+        ));
+    }
+    Ok(())
+}
+
+async fn open_own(location: &Location, owner: Owner) -> Result<Bucket> {
+    let refusal = |why: String| {
+        Error::Refused(format!(
+            "cannot copy the present bucket {}: {why}. If it is gone for good, --abandon-bucket goes on with the data on this machine",
+            location.url
+        ))
+    };
+    let bucket = location.open()?;
+    match verdict(owner, &bucket.owners().await.map_err(|error| refusal(error.to_string()))?) {
+        Verdict::Ours => Ok(bucket),
+        Verdict::Free => Err(refusal("it does not name this cluster as its owner".into())),
+        Verdict::Taken(other) => Err(refusal(format!("another cluster ({other}) has taken it over"))),
+    }
+}
+
+/// Opens a newly chosen bucket, and checks that it works. It must be unused, unless `owner` has begun to fill it.
+pub async fn prepare(location: &Location, owner: Owner) -> Result<Bucket> {
+    let (bucket, url) = (location.open()?, &location.url);
+    location.directory().as_deref().map(create_root).transpose()?;
+    let is_vacant = match bucket.owners().await?.last() {
+        Some(last) => *last == owner,
+        None => bucket.list(Name::PREFIX).await?.iter().all(|object| Name::parse(&object.key).is_none()),
+    };
+    if !is_vacant {
+        return Err(Error::Refused(format!(
+            "the bucket {url} belongs to another cluster: choose an empty directory or prefix, or bring that cluster back with `ironpage restore --bucket {url}`"
+        )));
+    }
+    location.probe().await?;
+    Ok(bucket)
+}
+
+pub async fn own(bucket: &Bucket, owner: Owner) -> Result<()> {
+    let url = bucket.url();
+    for _ in 0..LISTING_LAG_SECONDS_MAX {
+        match bucket.own(owner).await? {
+            Verdict::Ours => return Ok(()),
+            Verdict::Free => sleep(Duration::from_secs(1)).await,
+            Verdict::Taken(other) => {
+                return Err(Error::Refused(format!(
+                    "another cluster ({other}) has taken the bucket {url} meanwhile: use that cluster, or another bucket"
+                )));
+            }
+        }
+    }
+    Err(Error::Refused(format!("{url} does not list the objects that it has acknowledged: check it with `ironpage s3 doctor`")))
+}

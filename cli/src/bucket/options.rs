@@ -1,0 +1,109 @@
+//! The command line's options for a bucket.
+
+use crate::error::{AtPath, Error, Result};
+use crate::moment;
+use clap::Args;
+use ironpage_s3::Location;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+#[derive(Args, Default, PartialEq, Eq)]
+#[group(skip)]
+pub struct Options {
+    /// Permanent home of all data; remembered. A stopped cluster moves to a new one [default: `bucket` in the cluster's directory]
+    #[arg(long, value_name = "DIR|s3://NAME/PREFIX")]
+    pub bucket: Option<String>,
+    /// Copy nothing from the present bucket, because it is lost or was taken over. Data that only it has is given up
+    #[arg(long, requires = "bucket")]
+    pub abandon_bucket: bool,
+    #[command(flatten)]
+    pub store: StoreOptions,
+    #[command(flatten)]
+    pub limits: Limits,
+}
+
+#[derive(Args, Default, PartialEq, Eq)]
+pub struct StoreOptions {
+    /// Address of the store, like https://s3.example.com:9000 [default: Amazon S3 in --s3-region]
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region that requests are signed for
+    #[arg(long, value_name = "REGION")]
+    s3_region: Option<String>,
+    /// File with the store's keys [default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the systemd credential ironpage-s3]
+    #[arg(long, value_name = "FILE")]
+    s3_credentials: Option<PathBuf>,
+}
+
+#[derive(Args, Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Limits {
+    /// For how long the store may still lose what it has acknowledged; remembered [default: 6m, or 0 for a directory]
+    #[arg(long = "bucket-grace", value_name = "DURATION", value_parser = parse_grace)]
+    pub grace_seconds: Option<u32>,
+    /// Total size of layer files, like 500GiB, above which the least recently used ones stay only in the bucket; remembered
+    #[arg(long = "max-layer-size", value_name = "SIZE", value_parser = parse_mib)]
+    pub max_layer_mib: Option<u32>,
+}
+
+impl Limits {
+    pub fn or(self, before: Limits) -> Limits {
+        Limits {
+            grace_seconds: self.grace_seconds.or(before.grace_seconds),
+            max_layer_mib: self.max_layer_mib.or(before.max_layer_mib),
+        }
+    }
+}
+
+impl StoreOptions {
+    /// Makes paths absolute, because daemons run in another directory.
+    pub fn location(&self, url: &str) -> Result<Location> {
+        let credentials = self.s3_credentials.as_ref().map(|file| std::path::absolute(file).at("find", file)).transpose()?;
+        let given = Location { url: url.into(), endpoint: self.s3_endpoint.clone(), region: self.s3_region.clone(), credentials };
+        let url = match given.directory() {
+            Some(dir) => resolve(&dir)?,
+            None => url.trim_end_matches('/').into(),
+        };
+        Ok(Location { url, ..given })
+    }
+}
+
+/// The one spelling of a directory, which need not exist yet.
+fn resolve(dir: &Path) -> Result<String> {
+    let dir = std::path::absolute(dir).at("find", dir)?;
+    let real = dir.ancestors().find_map(|above| Some(above.canonicalize().ok()?.join(dir.strip_prefix(above).ok()?)));
+    let real: PathBuf = real.unwrap_or(dir).components().collect();
+    real.to_str()
+        .map(String::from)
+        .ok_or_else(|| Error::Refused(format!("{} is not UTF-8: choose another directory", real.display())))
+}
+
+fn parse_grace(text: &str) -> std::result::Result<u32, &'static str> {
+    moment::parse_window(text).map_err(|_| "give hours, minutes or whole seconds, like 1h, 6m or 30s, or 0")
+}
+
+fn parse_mib(text: &str) -> std::result::Result<u32, &'static str> {
+    let text = text.trim().to_uppercase();
+    let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
+    let factor = match unit.trim() {
+        "" if number == "0" => Some(1),
+        "M" | "MB" | "MIB" => Some(1),
+        "G" | "GB" | "GIB" => Some(1 << 10),
+        "T" | "TB" | "TIB" => Some(1 << 20),
+        _ => None,
+    };
+    let mib = factor.and_then(|factor| number.parse::<u32>().ok()?.checked_mul(factor));
+    mib.ok_or("give a whole number with a unit, like 512MiB, 100GiB or 2TiB, below 4096TiB")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_need_a_unit() {
+        assert_eq!(["0", "5M", "2 GiB", "1tb"].map(parse_mib), [0, 5, 2048, 1 << 20].map(Ok));
+        for bad in ["", "5", "G", "-1G", "1.5G", "5KiB", "4096T", "5ä"] {
+            assert!(parse_mib(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Examines the bucket of the old cluster, without writing to it.
+
+use crate::bucket::{contents, copy};
+use crate::error::{Error, Result};
+use crate::{moment, progress};
+use ironpage_bucket::Bucket;
+use ironpage_bucket::owner::HEARTBEAT_PERIOD;
+use ironpage_io::time::sleep;
+use ironpage_layout::bucket::{Name, Owner};
+use ironpage_layout::metadata::{Record, TenantRecord};
+use ironpage_s3::Location;
+
+/// An owner that misses this many heartbeats counts as gone.
+const SILENT_PERIODS: u32 = 3;
+const LOOKS_PER_PERIOD: u32 = 6;
+/// A running owner may replace its metadata between a listing and the read.
+const LISTINGS_MAX: usize = 3;
+
+pub struct Source {
+    bucket: Bucket,
+    pub owner: Owner,
+}
+
+impl Source {
+    pub async fn open(location: &Location) -> Result<Source> {
+        let (bucket, url) = (location.open()?, &location.url);
+        let Some(owner) = bucket.owners().await?.pop() else {
+            return Err(Error::Refused(format!(
+                "there is no cluster in the bucket {url}: give the directory or prefix that contains `owners` and `tenants`"
+            )));
+        };
+        // A store may forget the marker's deletion, but only a finished copy ever gets a heartbeat of its owner.
+        if bucket.get(copy::UNFINISHED_KEY, 0).await?.is_some() && bucket.heartbeat(owner).await?.is_none() {
+            return Err(Error::Refused(format!("{url} is an unfinished copy of another bucket: restore from the original")));
+        }
+        Ok(Source { bucket, owner })
+    }
+
+    /// Refuses a bucket without tenants, and a time to which none of them can go back.
+    pub async fn check_tenants(&self, at_us: Option<i64>) -> Result<()> {
+        let (tenants, now) = (self.tenants().await?, moment::now());
+        let begin = |tenant: &TenantRecord| tenant.created_at_us.max(now - tenant.history().as_micros() as i64);
+        let refusal = match (tenants.iter().map(begin).min(), at_us) {
+            (None, _) => {
+                format!("the bucket {} has no intact tenant: check that it is the right one, and complete", self.bucket.url())
+            }
+            (_, Some(at)) if at > now => format!("{} is in the future: leave out --at for the latest state", moment::local(at)),
+            (Some(first), Some(at)) if at < first => format!(
+                "{} is before the history of all tenants, which begins at {}: choose a later time",
+                moment::local(at),
+                moment::local(first)
+            ),
+            _ => return Ok(()),
+        };
+        Err(Error::Refused(refusal))
+    }
+
+    async fn tenants(&self) -> Result<Vec<TenantRecord>> {
+        let mut tenants = Vec::new();
+        for (id, mut objects) in contents::list(&self.bucket, Name::PREFIX).await? {
+            for _ in 0..LISTINGS_MAX {
+                if let Some(metadata) = contents::newest(&self.bucket, id, objects.keys()).await? {
+                    if let Some(Record::Tenant(tenant)) = metadata.records.into_iter().next() {
+                        tenants.push(tenant);
+                    }
+                    break;
+                }
+                objects = contents::of_tenant(&self.bucket, id).await?;
+            }
+        }
+        Ok(tenants)
+    }
+
+    /// Refuses while the owner's heartbeat changes. Its time alone says nothing, because clocks differ.
+    pub async fn check_silent(&self) -> Result<()> {
+        let first = self.bucket.heartbeat(self.owner).await?;
+        if first.as_ref().is_some_and(|heartbeat| heartbeat.is_last) {
+            return Ok(());
+        }
+        let seconds = (HEARTBEAT_PERIOD * SILENT_PERIODS).as_secs();
+        progress::line(&format!("watching for {seconds} s whether the old cluster still writes to the bucket"));
+        for _ in 0..SILENT_PERIODS * LOOKS_PER_PERIOD {
+            sleep(HEARTBEAT_PERIOD / LOOKS_PER_PERIOD).await;
+            match self.bucket.heartbeat(self.owner).await? {
+                Some(heartbeat) if heartbeat.is_last => break,
+                same if same == first => {}
+                _ => {
+                    return Err(Error::Refused(format!(
+                        "a running cluster still writes to {}. Stop it first, or pass --to URL to restore from a copy, or --take-over to \
+                     take the bucket away from it",
+                        self.bucket.url()
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Waits until a previous owner that still runs has seen the new one, and has stopped uploading.
+pub async fn let_old_owner_notice(bucket: &Bucket, new: Owner) -> Result<()> {
+    if let Some(old) = bucket.owners().await?.into_iter().rfind(|owner| *owner < new)
+        && bucket.heartbeat(old).await?.is_none_or(|heartbeat| !heartbeat.is_last)
+    {
+        sleep(HEARTBEAT_PERIOD).await;
+    }
+    Ok(())
+}
