@@ -6,7 +6,7 @@ use super::{BUCKET, Fault, Shared, State, Verb, signature};
 use std::time::Duration;
 
 const PAGE_OBJECTS: usize = 1000;
-const RACE_WINDOW: Duration = Duration::from_millis(200);
+const RACE_WINDOW: Duration = Duration::from_secs(1);
 
 pub(super) fn execute(state: &Shared, request: &Request, faults: &[Fault]) -> Response {
     let secret = state.lock().secret.clone();
