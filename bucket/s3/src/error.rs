@@ -29,4 +29,8 @@ pub enum Error {
     Request(#[from] ironpage_bucket::Error),
     #[error("Ironpage cannot use {url}: {problem}")]
     Unusable { url: String, problem: String },
+    #[error("{} is a directory, and the doctor tests stores: pass s3://NAME/PREFIX", .0.display())]
+    NothingToExamine(PathBuf),
+    #[error("the doctor was interrupted, so the bucket's features are unchanged")]
+    Interrupted,
 }

@@ -49,7 +49,7 @@ impl Location {
     /// Checks with a few small objects that Ironpage can use the bucket. For a store, it also writes the object `features`.
     pub async fn probe(&self) -> Result<(), Error> {
         if self.directory().is_none() {
-            return doctor::examine(self, doctor::Depth::Quick).await?.verdict();
+            return doctor::examine(self, doctor::Depth::Quick, std::future::pending::<()>()).await?.verdict();
         }
         let (bucket, key) = (self.open()?, format!("probe-{:016x}", ironpage_io::random()));
         bucket.put(&key, Bytes::from_static(b"probe"), Put::New).await?;

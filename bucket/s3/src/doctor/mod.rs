@@ -10,6 +10,8 @@ pub use report::{Check, Report, Speed};
 
 use crate::{Error, Features, Location};
 use ironpage_bucket::Put;
+use ironpage_io::futures::{First, race};
+use ironpage_io::time::timeout;
 use scratch::Scratch;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,13 +23,19 @@ pub enum Depth {
 }
 
 /// Tests the store. If Ironpage can use it, this writes the object `features`. It is an error if the store fails ordinary requests.
-/// Wrong answers are in the report: see [`Report::verdict`].
-pub async fn examine(location: &Location, depth: Depth) -> Result<Report, Error> {
-    let scratch = Scratch::open(location).await?;
-    let report = run_checks(&scratch, depth).await;
-    let cleaned = scratch.clean().await;
+/// Wrong answers are in the report: see [`Report::verdict`]. When `stop` resolves, the doctor deletes its objects and ends early.
+pub async fn examine(location: &Location, depth: Depth, stop: impl Future) -> Result<Report, Error> {
+    let scratch = Scratch::new(location)?;
+    let report = match race(run_checks(&scratch, depth), stop).await {
+        First::Left(report) => report,
+        First::Right(_) => Err(Error::Interrupted),
+    };
+    if report.is_err() {
+        // The store may be gone, and the first error says more than a second one.
+        let _ = timeout(scratch::ANSWER_MAX, scratch.clean()).await;
+    }
     let report = report?;
-    cleaned?;
+    scratch.clean().await?;
     if report.usable {
         let json = format!("{:#}\n", serde_json::json!(report.features));
         scratch.bucket.put(Features::KEY, json.into(), Put::Replace).await?;
@@ -36,6 +44,7 @@ pub async fn examine(location: &Location, depth: Depth) -> Result<Report, Error>
 }
 
 async fn run_checks(scratch: &Scratch, depth: Depth) -> Result<Report, Error> {
+    scratch.reach().await?;
     let objects = Check::required("reading after writes", checks::objects(scratch).await?);
     let listings = Check::required("listing after writes", checks::listings(scratch).await?);
     let ranges = checks::ranges(scratch).await?;

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-const FIRST_ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 const PARALLEL_DELETIONS: usize = 8;
 
 pub(super) struct Scratch {
@@ -24,20 +24,26 @@ pub(super) struct Scratch {
 }
 
 impl Scratch {
-    /// Begins with a listing, because some stores would create a mistyped bucket at the first write.
-    pub async fn open(location: &Location) -> Result<Scratch, Error> {
+    pub fn new(location: &Location) -> Result<Scratch, Error> {
+        if let Some(directory) = location.directory() {
+            return Err(Error::NothingToExamine(directory));
+        }
         let store = location.store()?;
         let (connection, prefix) = (store.connection.clone(), format!("doctor/{:016x}/", random()));
-        let bucket = Bucket::new(&location.url, store);
-        let problem = match timeout(FIRST_ANSWER_MAX, bucket.list(&prefix)).await {
-            Ok(Ok(_)) => return Ok(Scratch { bucket, prefix, connection, keys: RefCell::default() }),
+        Ok(Scratch { bucket: Bucket::new(&location.url, store), prefix, connection, keys: RefCell::default() })
+    }
+
+    /// The first request. It is a listing, because some stores would create a mistyped bucket at the first write.
+    pub async fn reach(&self) -> Result<(), Error> {
+        let problem = match timeout(ANSWER_MAX, self.bucket.list(&self.prefix)).await {
+            Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => error.failure.to_string(),
             Err(_) => {
-                let (store, seconds) = (connection.address.store(), FIRST_ANSWER_MAX.as_secs());
+                let (store, seconds) = (self.connection.address.store(), ANSWER_MAX.as_secs());
                 format!("{store} does not answer within {seconds} s; check --s3-endpoint and the firewall")
             }
         };
-        Err(Error::Unusable { url: location.url.clone(), problem })
+        Err(Error::Unusable { url: self.bucket.url().into(), problem })
     }
 
     /// The key for a test object, which [`Scratch::clean`] deletes.
@@ -59,7 +65,7 @@ impl Scratch {
 
     /// Sends a request that the store should reject, without retries.
     pub async fn is_rejected(&self, key: &str, request: Request) -> bool {
-        matches!(timeout(FIRST_ANSWER_MAX, self.connection.send(key, request, Answer::etag)).await, Ok(Err(_)))
+        matches!(timeout(ANSWER_MAX, self.connection.send(key, request, Answer::etag)).await, Ok(Err(_)))
     }
 
     /// Whether the object has these bytes. Damage on the way does not count, but an older version does.
