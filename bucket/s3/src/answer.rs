@@ -52,17 +52,16 @@ impl Answer {
         parse(&self.body(0..DOCUMENT_BYTES_MAX).await?)
     }
 
-    /// Whether the store sent only the range that it was asked for.
+    /// Whether the store sent only the range that it was asked for. rclone does that with status 200.
     pub fn is_partial(&self) -> bool {
-        self.0.status() == StatusCode::PARTIAL_CONTENT
+        self.0.status() == StatusCode::PARTIAL_CONTENT || self.header(CONTENT_RANGE).is_some()
     }
 
     /// The object, or as much of `range` as it has.
     pub async fn object(self, range: Option<Range<u64>>) -> Result<Bytes, Failure> {
         match range {
             Some(range) if range.is_empty() || self.0.status() == StatusCode::RANGE_NOT_SATISFIABLE => Ok(Bytes::new()),
-            // Some stores send a range with status 200.
-            Some(range) if self.is_partial() || self.header(CONTENT_RANGE).is_some() => {
+            Some(range) if self.is_partial() => {
                 let length = self.header(CONTENT_RANGE).and_then(|header| range_length(header, &range));
                 let length = length.ok_or_else(|| garbled("it has another range than the request"))?;
                 let bytes = self.body(0..OBJECT_BYTES_MAX).await?;
