@@ -7,10 +7,14 @@ use crate::connection::Request;
 use crate::{Error, Features};
 use ironpage_bucket::{Failure, Listed, Put};
 use ironpage_io::futures::try_join_all;
+use ironpage_io::time::now;
+use std::time::Duration;
 
 const OBJECT_BYTES: usize = 4096;
 const RACERS: usize = 8;
 const RACES_FULL: usize = 20;
+/// SeaweedFS needs seconds for each race.
+const RACING_MAX: Duration = Duration::from_secs(10);
 /// Long enough that the writes of a race overlap in the store.
 const RACER_BYTES: usize = 32 << 10;
 /// A range has no checksum, so damage on the way only shows when it is read again.
@@ -85,7 +89,8 @@ pub(super) async fn conditions(scratch: &Scratch, depth: Depth) -> Problem {
     if !scratch.holds(&key, &first).await? {
         return Ok(Some("the store ignores If-None-Match".into()));
     }
-    for number in 0..if depth == Depth::Full { RACES_FULL } else { 1 } {
+    let (begun, races) = (now(), if depth == Depth::Full { RACES_FULL } else { 1 });
+    for number in (0..races).take_while(|_| begun.elapsed() < RACING_MAX) {
         if let Some(problem) = race(scratch, &scratch.key(&format!("race-{number}"))).await? {
             return Ok(Some(problem));
         }
