@@ -28,6 +28,7 @@ mod output;
 mod place;
 mod psql;
 mod restore;
+mod s3;
 mod source;
 mod status;
 mod system_catalog;
@@ -104,6 +105,11 @@ enum Verb {
     },
     /// Check whether this machine can run a cluster, and say how to fix what is missing
     Doctor,
+    /// Test an S3-compatible store
+    S3 {
+        #[command(subcommand)]
+        verb: s3::Verb,
+    },
     /// Start, stop, delete and list endpoints: Postgres servers that run on a branch
     Endpoint {
         #[command(subcommand)]
@@ -336,6 +342,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             }
         }
         Verb::Doctor => return Ok(doctor::doctor(dir)?),
+        Verb::S3 { verb } => s3::run(verb)?,
         Verb::Import { source, tenant, branch, scratch, config } => {
             let cluster = Cluster::open(dir)?;
             let tenant = &tenant.clone().map_or_else(|| import::tenant_for(&cluster, source), Ok)?;

@@ -174,7 +174,7 @@ pub(crate) fn unanswered(store: &str, error: &reqwest::Error) -> Failure {
 
 /// The innermost error. The outer ones only name layers of the HTTP library.
 pub(crate) fn cause(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| cause(source))
+    error.source().map_or_else(|| error.to_string(), cause)
 }
 
 #[cfg(test)]
