@@ -38,12 +38,12 @@ fn listed(cluster: &Cluster, name: &str) -> Value {
 }
 
 /// The safekeepers that were given the branch, according to the metadata.
-fn members(cluster: &Cluster, name: &str) -> Vec<u64> {
+pub fn members(cluster: &Cluster, name: &str) -> Vec<u64> {
     listed(cluster, name)["safekeepers"].as_array().unwrap().iter().map(|id| id.as_u64().unwrap()).collect()
 }
 
 /// The directory of the branch's files at a safekeeper, if it has any.
-fn files_at(safekeeper: &Process, id: &str) -> Option<PathBuf> {
+pub fn files_at(safekeeper: &Process, id: &str) -> Option<PathBuf> {
     let tenants = std::fs::read_dir(&safekeeper.data_dir).unwrap().flatten();
     tenants.map(|tenant| tenant.path().join(id)).find(|path| path.is_dir())
 }
@@ -61,7 +61,7 @@ fn log_of(cluster: &Cluster, endpoint: &str) -> String {
 }
 
 /// Starts one safekeeper, and waits until it listens.
-fn start_again(command: &mut Command, safekeeper: &Process) -> Child {
+pub fn start_again(command: &mut Command, safekeeper: &Process) -> Child {
     let child = command.spawn().expect("starting the safekeeper");
     let address = safekeeper.listen.first().unwrap_or_else(|| panic!("{safekeeper:?} listens nowhere"));
     wait_until("the safekeeper listens", MINUTE, || TcpStream::connect(address).is_ok());
@@ -79,7 +79,7 @@ fn segment_start(position: u64) -> String {
 }
 
 /// The start of each record that pg_waldump reads, from the beginning of `from`'s segment to the end of the written WAL.
-fn records(cluster: &Cluster, endpoint: &str, from: u64) -> Vec<u64> {
+pub fn records(cluster: &Cluster, endpoint: &str, from: u64) -> Vec<u64> {
     let until = cluster.sql_on(endpoint, "select pg_current_wal_flush_lsn()");
     let wal = cluster.process("postgres", endpoint).data_dir.join("pg_wal");
     let mut waldump = Command::new(Path::new("/usr/lib/postgresql/15/bin/pg_waldump"));

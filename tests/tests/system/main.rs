@@ -11,6 +11,7 @@ mod bench;
 mod branch_files;
 mod branch_starts;
 mod branches;
+mod bucket;
 mod cache;
 mod clean_stops;
 mod collection;

@@ -56,7 +56,7 @@ fn restart_pageserver(cluster: &Cluster) {
 }
 
 /// A client that runs until this is dropped.
-struct Load(Child);
+pub struct Load(pub Child);
 
 impl Load {
     /// pgbench on endpoint main, with one statement as its script.

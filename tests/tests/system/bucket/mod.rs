@@ -1,0 +1,3 @@
+//! The bucket, and what the cluster may delete because of it.
+
+mod trimming;
