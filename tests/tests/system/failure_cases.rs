@@ -283,21 +283,23 @@ fn a_damaged_sequence_makes_no_other_skip_values_after_a_clean_stop() {
 }
 
 #[test]
-fn a_pageserver_that_lost_its_directory_is_no_new_cluster() {
+fn a_pageserver_that_lost_its_directory_and_its_bucket_is_no_new_cluster() {
     let cluster = Cluster::up("lost-pageserver");
     cluster.sql("create table t as select 1 as i");
     let dir = cluster.process("pageserver", "pageserver-1").data_dir;
     cluster.must(&["down"]);
-    let aside = dir.with_extension("aside");
-    std::fs::rename(&dir, &aside).unwrap();
+    let lost = [&dir, &cluster.dir.join("bucket")];
+    lost.iter().for_each(|dir| std::fs::rename(dir, dir.with_extension("aside")).unwrap());
     for _ in 0..2 {
         let said = cluster.must_fail(1, &["up", "--detach"]);
-        assert!(said.contains("was lost or emptied") && said.contains(&*dir.to_string_lossy()), "{said}");
+        assert!(said.contains("has none of this cluster's data") && said.contains(&*dir.to_string_lossy()), "{said}");
         assert!(cluster.try_sql("select 1").is_err());
     }
     cluster.must(&["down"]);
-    std::fs::remove_dir_all(&dir).unwrap();
-    std::fs::rename(&aside, &dir).unwrap();
+    for dir in lost {
+        std::fs::remove_dir_all(dir).unwrap();
+        std::fs::rename(dir.with_extension("aside"), dir).unwrap();
+    }
     cluster.must(&["up", "--detach"]);
     assert_eq!(cluster.sql("select count(*) from t"), "1");
 }

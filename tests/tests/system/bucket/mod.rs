@@ -1,3 +1,90 @@
 //! The bucket, and what the cluster may delete because of it.
 
+mod restore;
+mod setup;
 mod trimming;
+
+use ironpage_tests::{Branch, Cluster, Status, wait_until};
+use serde_json::Value;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// The path for a bucket beside a cluster's directory. It is removed when dropped.
+struct Outside(String);
+
+impl Outside {
+    fn of(cluster: &Cluster) -> Outside {
+        Outside(format!("{}-bucket", cluster.dir.display()))
+    }
+
+    fn arguments(&self) -> [&str; 2] {
+        ["--bucket", &self.0]
+    }
+}
+
+impl Drop for Outside {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// `up` or `restore` on the cluster's ports, without a keeper.
+fn starting(cluster: &Cluster, verb: &[&str], options: &[impl AsRef<str>]) -> Command {
+    let mut command = cluster.command(verb);
+    command.args(["--no-restart", "--port-base", &cluster.port_base.to_string()]).args(options.iter().map(AsRef::as_ref));
+    command
+}
+
+/// Runs a command that must exit with `code`. Returns its standard output and standard error.
+fn exits(code: i32, mut command: Command) -> [String; 2] {
+    let Output { status, stdout, stderr } = command.output().unwrap();
+    let said = [stdout, stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    assert_eq!(status.code(), Some(code), "{command:?}: {}", said.concat());
+    said
+}
+
+/// Starts a cluster with these options. Returns what `up` said.
+fn up(cluster: &Cluster, options: &[impl AsRef<str>]) -> String {
+    exits(0, starting(cluster, &["up", "--detach"], options)).concat()
+}
+
+/// Restores into an empty cluster. Returns the report.
+fn restore(cluster: &Cluster, bucket: &[impl AsRef<str>], options: &[&str]) -> Value {
+    let [report, _] = exits(0, starting(cluster, &[&["restore", "--json"], options].concat(), bucket));
+    serde_json::from_str(&report).unwrap()
+}
+
+#[track_caller]
+fn assert_says(said: &str, expected: &str) {
+    assert!(said.contains(expected), "no '{expected}' in: {said}");
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn lsn(text: &Value) -> u64 {
+    let (high, low) = text.as_str().unwrap().split_once('/').unwrap();
+    u64::from_str_radix(high, 16).unwrap() << 32 | u64::from_str_radix(low, 16).unwrap()
+}
+
+/// Waits until the bucket alone could bring back all branches, with all commits so far.
+fn wait_uploaded(cluster: &Cluster) {
+    let Status { processes, branches } = cluster.status();
+    // Safekeepers learn of a commit later than its client does, so take what they have flushed.
+    let end = |branch: &Branch| {
+        let label = format!("flush_lsn:{}/{}", branch.tenant, branch.name).replace(":main/", ":");
+        let safekeepers = processes.iter().filter(|process| process.kind == "safekeeper");
+        safekeepers.filter_map(|process| process.counters.get(&label).copied()).fold(1, u64::max)
+    };
+    wait_until("the bucket has all commits", MINUTE, || {
+        let status = cluster.json(&["status"]);
+        let tenants = items(&status["bucket"]["tenants"]).iter().filter(|tenant| tenant["metadata_in_bucket"] == true);
+        let shown: Vec<_> = tenants.flat_map(|tenant| items(&tenant["branches"])).collect();
+        branches
+            .iter()
+            .all(|branch| shown.iter().any(|shown| shown["id"] == *branch.id && lsn(&shown["uploaded_lsn"]) >= end(branch)))
+    });
+}
