@@ -1,7 +1,9 @@
 //! The bucket, and what the cluster may delete because of it.
 
+mod doctor;
 mod restore;
 mod setup;
+mod stores;
 mod trimming;
 
 use ironpage_tests::{Branch, Cluster, Status, wait_until};
