@@ -468,13 +468,20 @@ async fn clear_after(dir: &Path, reader: &mut Reader, segments: &[u64], at: Lsn)
     Ok(())
 }
 
+/// Compares whole blocks first, because most of a segment is usually zeros.
+fn last_nonzero(bytes: &[u8]) -> Option<usize> {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    let (number, block) = bytes.chunks(ZEROS.len()).enumerate().rfind(|(_, block)| **block != ZEROS[..block.len()])?;
+    Some(number * ZEROS.len() + block.iter().rposition(|byte| *byte != 0)?)
+}
+
 /// Offset after the last byte between `at` and the end of its segment that does not read as zero. `None` if there is no such
 /// byte.
 async fn remains_until(reader: &mut Reader, at: Lsn) -> Result<Option<u64>> {
     let (mut position, mut until) = (at, None);
     while position.segment() == at.segment() {
         let chunk = reader.read(position, DISK_CHUNK_BYTES).await?;
-        if let Some(last) = chunk.iter().rposition(|byte| *byte != 0) {
+        if let Some(last) = last_nonzero(&chunk) {
             until = Some(position.segment_offset() + last as u64 + 1);
         }
         position = position + chunk.len() as u64;
