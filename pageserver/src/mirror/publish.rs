@@ -8,6 +8,7 @@ use super::{MirrorError, PERIOD, REQUESTS_MAX, TRANSFERS_MAX, in_parallel};
 use crate::branches::Branches;
 use crate::layers::verify;
 use crate::metadata::BranchState;
+use crate::planted::planted;
 use crate::store::{Ancestor, KeptFile};
 use crate::timeline::Timeline;
 use ironpage_bucket::archive::Needs;
@@ -165,6 +166,10 @@ impl Publisher<'_> {
         in_parallel(round.layers, TRANSFERS_MAX, async |layer| mirror.upload_layer(layer).await).await?;
         mirror.note_upload(version).await?;
         in_parallel(round.manifests, REQUESTS_MAX, async |(item, bytes)| mirror.put(item, bytes, Put::New).await).await?;
+        // Until a successor has an inventory of its own, a recovery would take this one. Whatever it leaves out is then lost.
+        if !planted("inventory-not-fenced") {
+            mirror.may_delete().await?;
+        }
         mirror.put(Item::Inventory(version), inventory, Put::New).await?;
         mirror.ledger.borrow_mut().published(version, Rc::new(facts));
         Ok(())

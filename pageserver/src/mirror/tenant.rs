@@ -196,7 +196,7 @@ impl Mirror {
         &self.shared.config.bucket
     }
 
-    /// Uploads need no fresh confirmation, because they cannot harm another owner.
+    /// Uploads other than inventories need no fresh confirmation, because they cannot harm another owner.
     pub fn may_write(&self) -> Result<Claim, MirrorError> {
         self.shared.ownership.check()?;
         self.claim.get().ok_or(MirrorError::Superseded)
