@@ -7,7 +7,6 @@ use ironpage_layout::{NodeId, TenantId, Term, TimelineId};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
-use zerocopy::little_endian::U64;
 
 /// How many bytes to read ahead, since a base backup consists of many small frames.
 const READ_AHEAD: usize = 256 << 10;
@@ -144,7 +143,7 @@ fn readable(error: io::Error) -> io::Error {
 /// Asks a daemon for its state.
 pub fn status(peer: &Peer, timeout: Duration) -> Result<admin::StatusReply> {
     let mut client = Client::connect(peer, Role::Admin, Identity::default(), timeout)?;
-    client.send(Kind::Status, 1, Term(0), |out| admin::Status { reserved: U64::ZERO }.encode(out))?;
+    client.send(Kind::Status, 1, Term(0), |out| admin::Status::ALL.encode(out))?;
     let (_, payload) = client.expect(Kind::StatusReply, "StatusReply")?;
     admin::StatusReply::decode(&payload).map_err(|error| peer.wire(error))
 }

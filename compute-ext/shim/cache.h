@@ -161,8 +161,17 @@ typedef struct IronpageFetched
  */
 extern IronpageFetched ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since);
 
+typedef struct IronpageIngest
+{
+	XLogRecPtr	last_record_lsn;
+	XLogRecPtr	disk_consistent_lsn;
+	uint64		limit_bytes_per_s;	/* or IRONPAGE_NO_LIMIT */
+	char		stopped[IRONPAGE_REASON_SIZE];	/* empty while ingest goes on */
+	char		limit_reason[IRONPAGE_REASON_SIZE];
+} IronpageIngest;
+
 /* Asks the pageserver how far it has ingested WAL. Returns false if it cannot be reached or does not answer within seconds. */
-extern bool ironpage_ask_ingest(XLogRecPtr *last_record_lsn, XLogRecPtr *disk_consistent_lsn, char *stopped, Size stopped_size);
+extern bool ironpage_ask_ingest(IronpageIngest *ingest);
 
 /*
  * Requests blocks that will be read next, without waiting for them. ironpage_fetch() uses them if its next call begins

@@ -282,6 +282,7 @@ transaction_event(XactEvent event, void *arg)
 			if (event == XACT_EVENT_PRE_COMMIT && synchronous_commit == SYNCHRONOUS_COMMIT_OFF && removes_files())
 				commit_forced = true;
 			ironpage_ingest_throttle();
+			ironpage_limit_writes();
 			if (MyBackendType == B_BACKEND)
 			{
 				ironpage_wal_throttle();
@@ -340,6 +341,7 @@ executor_run(QueryDesc *query, ScanDirection direction, uint64 count, bool execu
 		ironpage_check_ingest();
 		ironpage_wal_throttle();
 		ironpage_ingest_throttle();
+		ironpage_limit_writes();
 	}
 	if (previous_executor_run)
 		previous_executor_run(query, direction, count, execute_once);

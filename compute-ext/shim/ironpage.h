@@ -79,12 +79,15 @@ typedef enum IronpageCounter
 	IPC_PARANOID_BUILD,
 	IPC_THROTTLED_US,
 	IPC_INGEST_THROTTLED_US,	/* the part of the above that was for the pageserver's ingest */
+	IPC_BUCKET_THROTTLED_US,	/* the part that was for data that waits for the bucket */
 	IPC_RECONNECTS,
 	IPC_COUNT
 } IronpageCounter;
 
-/* Room for the pageserver's reason why ingest stopped, including the final zero. */
+/* Room for a reason that the pageserver gives, including the final zero. */
 #define IRONPAGE_REASON_SIZE 512
+
+#define IRONPAGE_NO_LIMIT PG_UINT64_MAX
 
 /* Shared by all processes. shmem_startup() in ironpage.c sets the first values. */
 typedef struct IronpageShared
@@ -112,8 +115,14 @@ typedef struct IronpageShared
 
 	/* Why the pageserver cannot take the next record of our WAL, in its words (throttle.c). */
 	pg_atomic_uint32 ingest_stopped;	/* 0: it can */
-	slock_t		ingest_reason_lock;
 	char		ingest_reason[IRONPAGE_REASON_SIZE];
+
+	/* The pageserver's limit on writes (limit.c). It stays while the pageserver is away, because no disk gets emptier then. */
+	pg_atomic_uint64 limit_bytes_per_s;
+	pg_atomic_uint64 limit_turns_end_us;
+	char		limit_reason[IRONPAGE_REASON_SIZE];
+
+	slock_t		reason_lock;	/* for both reasons */
 
 	/* Below: maintained by the walproposer (walproposer.c). */
 	pg_atomic_uint64 quorum_contact_us; /* ironpage_now_us() when a quorum was last heard from */
@@ -217,6 +226,23 @@ extern void ironpage_check_ingest(void);
 
 /* Notes why the pageserver's ingest has stopped. An empty text means that it goes on. Called by the janitor. */
 extern void ironpage_note_ingest(const char *stopped);
+
+/* limit.c */
+
+/* Notes the bytes of WAL that may be written in a second, or IRONPAGE_NO_LIMIT. Called by the janitor. */
+extern void ironpage_note_limit(uint64 bytes_per_s, const char *why);
+
+/*
+ * Pauses for the WAL that this process has written since its last pause, and for as long as the limit is 0. Does nothing
+ * while an LWLock or a critical section is held. A cancel ends the pause, but is not handled here.
+ */
+extern void ironpage_limit_writes(void);
+
+/* The same before a block is added, if this process is changing data. Only other writers can wait for that block. */
+extern void ironpage_limit_extend(void);
+
+/* The same before a block is read. Readers may wait for that block, so the pause is short. */
+extern void ironpage_limit_read(void);
 
 /* managers.c: FATAL if a preloaded library writes WAL records that only the library itself can redo. */
 extern void ironpage_check_resource_managers(void);

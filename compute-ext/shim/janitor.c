@@ -442,18 +442,17 @@ forget_latch(int code, Datum argument)
 static void
 ask_pageserver(void)
 {
-	XLogRecPtr	ingested;
-	XLogRecPtr	disk_consistent;
-	char		stopped[IRONPAGE_REASON_SIZE];
+	IronpageIngest ingest;
 
-	if (!ironpage_ask_ingest(&ingested, &disk_consistent, stopped, sizeof(stopped)))
+	if (!ironpage_ask_ingest(&ingest))
 	{
 		ironpage_note_no_answer();
 		return;
 	}
-	ironpage_note_ingested(ingested);
-	pg_atomic_write_u64(&ironpage_shared->disk_consistent_lsn, disk_consistent);
-	ironpage_note_ingest(stopped);
+	ironpage_note_ingested(ingest.last_record_lsn);
+	pg_atomic_write_u64(&ironpage_shared->disk_consistent_lsn, ingest.disk_consistent_lsn);
+	ironpage_note_ingest(ingest.stopped);
+	ironpage_note_limit(ingest.limit_bytes_per_s, ingest.limit_reason);
 }
 
 void

@@ -43,6 +43,7 @@ typedef struct IronpageReply
 	uint64		term;
 	uint64		lsn;
 	uint64		disk_consistent_lsn;
+	uint64		limit_bytes_per_s;
 	uint32		relation_blocks;
 	uint32		slow_down;
 	uint32		pages_at;
@@ -50,6 +51,7 @@ typedef struct IronpageReply
 	uint32		taken;
 	uint32		retryable;
 	char		message[512];
+	char		limit_reason[512];
 } IronpageReply;
 
 enum
@@ -537,7 +539,7 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 }
 
 bool
-ironpage_ask_ingest(XLogRecPtr *last_record_lsn, XLogRecPtr *disk_consistent_lsn, char *stopped, Size stopped_size)
+ironpage_ask_ingest(IronpageIngest *ingest)
 {
 	uint8		request[128];
 	IronpageReply reply = {0};
@@ -549,8 +551,10 @@ ironpage_ask_ingest(XLogRecPtr *last_record_lsn, XLogRecPtr *disk_consistent_lsn
 
 	if (!exchange(id, request, length, &reply, STATUS_TIMEOUT_MS) || reply.kind != REPLY_INGEST)
 		return false;
-	*last_record_lsn = reply.lsn;
-	*disk_consistent_lsn = reply.disk_consistent_lsn;
-	strlcpy(stopped, reply.message, stopped_size);
+	ingest->last_record_lsn = reply.lsn;
+	ingest->disk_consistent_lsn = reply.disk_consistent_lsn;
+	ingest->limit_bytes_per_s = reply.limit_bytes_per_s;
+	strlcpy(ingest->stopped, reply.message, IRONPAGE_REASON_SIZE);
+	strlcpy(ingest->limit_reason, reply.limit_reason, IRONPAGE_REASON_SIZE);
 	return true;
 }

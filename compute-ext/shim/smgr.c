@@ -143,6 +143,7 @@ ironpage_extend(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buf
 		ironpage_cache_throttle();
 		ironpage_wal_throttle_extend();
 		ironpage_ingest_throttle_block();
+		ironpage_limit_extend();
 		fill_gap(reln, fork, block);
 	}
 	if (!lock_remote_block(reln, &key, &lock))
@@ -330,6 +331,7 @@ ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffe
 	}
 	/* DELETE and VACUUM write much WAL without extending anything. */
 	ironpage_ingest_throttle_block();
+	ironpage_limit_read();
 	for (;;)
 	{
 		LWLock	   *lock = ironpage_lock_of(&key);

@@ -37,6 +37,7 @@ static const char *const ironpage_counter_names[IPC_COUNT] = {
 	[IPC_PARANOID_BUILD] = "paranoid_pinned_build",
 	[IPC_THROTTLED_US] = "throttled_us",
 	[IPC_INGEST_THROTTLED_US] = "ingest_throttled_us",
+	[IPC_BUCKET_THROTTLED_US] = "bucket_throttled_us",
 	[IPC_RECONNECTS] = "reconnects",
 };
 

@@ -214,9 +214,9 @@ ironpage_note_ingest(const char *stopped)
 		 * The text is short enough to copy under a spinlock. WalRcvData (replication/walreceiver.h) does the same with
 		 * a connection string.
 		 */
-		SpinLockAcquire(&ironpage_shared->ingest_reason_lock);
+		SpinLockAcquire(&ironpage_shared->reason_lock);
 		strlcpy(ironpage_shared->ingest_reason, stopped, IRONPAGE_REASON_SIZE);
-		SpinLockRelease(&ironpage_shared->ingest_reason_lock);
+		SpinLockRelease(&ironpage_shared->reason_lock);
 	}
 	pg_atomic_write_u32(&ironpage_shared->ingest_stopped, stopped[0] != '\0');
 	if (stopped[0] != '\0' && !was_stopped)
@@ -232,9 +232,9 @@ ironpage_check_ingest(void)
 
 	if (ironpage_shared == NULL || pg_atomic_read_u32(&ironpage_shared->ingest_stopped) == 0)
 		return;
-	SpinLockAcquire(&ironpage_shared->ingest_reason_lock);
+	SpinLockAcquire(&ironpage_shared->reason_lock);
 	memcpy(reason, ironpage_shared->ingest_reason, IRONPAGE_REASON_SIZE);
-	SpinLockRelease(&ironpage_shared->ingest_reason_lock);
+	SpinLockRelease(&ironpage_shared->reason_lock);
 	ereport(ERROR,
 			(errcode(ERRCODE_SYSTEM_ERROR),
 			 errmsg("nothing can be committed: the pageserver cannot process a WAL record of this branch"),

@@ -45,6 +45,10 @@ impl Troubles {
         self.begin(disk_in_words(error))
     }
 
+    pub fn has(&self, what: &str) -> bool {
+        self.0.borrow().contains_key(what)
+    }
+
     /// The current troubles, oldest first.
     pub fn all(&self) -> Vec<Trouble> {
         let all = self.0.borrow();

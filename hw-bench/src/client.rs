@@ -56,7 +56,7 @@ impl Client {
 
     /// The daemon's status.
     pub fn status(&mut self) -> anyhow::Result<StatusReply> {
-        let payload = self.ask(Kind::Status, |out| Status { reserved: Default::default() }.encode(out), Kind::StatusReply)?;
+        let payload = self.ask(Kind::Status, |out| Status::ALL.encode(out), Kind::StatusReply)?;
         Ok(StatusReply::decode(payload)?)
     }
 }

@@ -3,8 +3,8 @@
 //! `receiver` reads committed WAL from the safekeepers into a `timeline`. The timeline's `ingest` splits it into versions of
 //! keys, and puts them into a `store`: `memory` layers in front of `layers` on disk. `service` answers endpoints and the command
 //! line. `reconstruct` builds pages from their versions in the store, natively or with the redo `worker`, a stock Postgres in a
-//! sandbox. `mirror` keeps a copy of everything in the bucket, from which `recovery` fills an empty directory.
-//! Everything runs on one core with one ring, so nothing is locked.
+//! sandbox. `mirror` keeps a copy of everything in the bucket, from which `recovery` fills an empty directory. `room`
+//! evicts layers and limits writes, so that no disk fills up. Everything runs on one core with one ring, so nothing is locked.
 
 pub mod api;
 pub mod branches;
@@ -21,6 +21,7 @@ pub mod planted;
 pub mod receiver;
 pub mod reconstruct;
 pub mod recovery;
+pub mod room;
 pub mod service;
 pub mod store;
 pub mod timeline;

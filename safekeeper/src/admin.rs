@@ -7,8 +7,8 @@ use crate::registry::Registry;
 use ironpage_daemon::frames::{FrameReader, FrameWriter};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{
-    Status, StatusReply, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted, TimelineStatus, TimelineTrim,
-    TimelineTrimmed,
+    DISK_FREE_BYTES, DISK_TOTAL_BYTES, Status, StatusReply, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted,
+    TimelineStatus, TimelineTrim, TimelineTrimmed,
 };
 use ironpage_layout::wire::register::RegisterRequest;
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
@@ -63,8 +63,7 @@ pub async fn serve(registry: &Registry, reader: &mut FrameReader, writer: FrameW
                 writer.send_parts(id, &bytes).await?;
             }
             Kind::Status => {
-                Status::decode(frame.payload)?;
-                let status = status(registry).await?;
+                let status = status(registry, Status::decode(frame.payload)?).await?;
                 writer.send(Kind::StatusReply, id, Term(0), |out| status.encode(out)).await?;
             }
             other => return Err(Error::NotAllowed { what: format!("a frame of kind {other:?}") }),
@@ -90,15 +89,17 @@ async fn trim(registry: &Registry, request: TimelineTrim, writer: &FrameWriter, 
     }
 }
 
-async fn status(registry: &Registry) -> Result<StatusReply> {
+async fn status(registry: &Registry, request: Status) -> Result<StatusReply> {
     let mut timelines = Vec::new();
-    for (tenant, timeline) in registry.list().await?.into_iter().take(STATUS_TIMELINES_MAX) {
-        timelines.push(timeline_status(registry, tenant, timeline).await);
+    if request != Status::WITHOUT_TIMELINES {
+        for (tenant, timeline) in registry.list().await?.into_iter().take(STATUS_TIMELINES_MAX) {
+            timelines.push(timeline_status(registry, tenant, timeline).await);
+        }
     }
     let mut counters = registry.context.counters.all();
     // The rest of the status matters most when the disk fails.
     if let Ok(space) = registry.space().await {
-        counters.extend([("disk_free_bytes".to_string(), space.free_bytes), ("disk_total_bytes".to_string(), space.total_bytes)]);
+        counters.extend([(DISK_FREE_BYTES.to_string(), space.free_bytes), (DISK_TOTAL_BYTES.to_string(), space.total_bytes)]);
     }
     counters.extend(ironpage_io::metrics::snapshot().counters());
     Ok(StatusReply { node: registry.context.node, timelines, counters, troubles: registry.context.troubles.all() })

@@ -76,6 +76,17 @@ fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {
              {dir}. Unless it is completely full, you can also delete branches, or keep less with \
              `ironpage tenant set NAME --history DURATION`"
         ),
+        Trouble::NOTHING_TO_EVICT => format!(
+            "Layers leave the disk only once the bucket has confirmed them, and all history stays. If uploads fail, repair that. \
+             Otherwise free space on the disk of {dir}"
+        ),
+        Trouble::WRITES_LIMITED => {
+            "The note below names the disk. Make room on it, or repair the uploads if they fail; writers then speed up by themselves".into()
+        }
+        Trouble::LOST_LAYER => format!(
+            "Reads and compactions that need the layer fail. {log} names the object. Put it back from a copy, or delete its branch"
+        ),
+        Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
         Trouble::DAMAGED_LAYER => format!(
             "Reads and compactions that need the damaged part fail. {log} names the file. Check the disk of {dir}, then put the \
              file back from a copy and restart the cluster, or delete its branch. Do not just remove the file"

@@ -3,7 +3,7 @@
 use ironpage_layout::id::{TenantId, Term, TimelineId};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
-use ironpage_layout::wire::pages::{Class, GetPages, IngestStatus, IngestStatusReply, Pages};
+use ironpage_layout::wire::pages::{Class, GetPages, IngestStatus, IngestStatusReply, Pages, WriteLimit};
 use ironpage_layout::wire::{ErrorCode, HEADER_SIZE, Kind, RemoteError, WireError, encode_frame, split_frame};
 use zerocopy::little_endian::{U32, U64};
 
@@ -30,6 +30,7 @@ pub enum Reply<'a> {
         disk_consistent_lsn: u64,
         /// Why ingest cannot take the next record; empty if it can.
         stopped: &'a str,
+        limit: Option<WriteLimit<'a>>,
     },
     Error(RemoteError),
 }
@@ -75,7 +76,11 @@ pub fn encode_get_pages(request_id: u64, term: Term, key: &BlockKey, count: u32,
 }
 
 pub fn encode_ingest_status(request_id: u64, term: Term, wait_for: u64, wait_ms_max: u32) -> Vec<u8> {
-    let request = IngestStatus { wait_for: U64::new(wait_for), wait_ms_max: U32::new(wait_ms_max), ask_why: U32::new(1) };
+    let request = IngestStatus {
+        wait_for: U64::new(wait_for),
+        wait_ms_max: U32::new(wait_ms_max),
+        ask_why: U32::new(IngestStatus::ASK_LIMIT),
+    };
     let mut out = Vec::new();
     encode_frame(&mut out, Kind::IngestStatus, request_id, term, |out| request.encode(out));
     out
@@ -102,11 +107,12 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
             }
         }
         Kind::IngestStatusReply => {
-            let (status, stopped, _) = IngestStatusReply::decode_with(payload)?;
+            let (status, stopped, limit) = IngestStatusReply::decode_with(payload)?;
             Reply::Ingest {
                 last_record_lsn: status.last_record_lsn.get(),
                 disk_consistent_lsn: status.disk_consistent_lsn.get(),
                 stopped,
+                limit,
             }
         }
         Kind::Error => Reply::Error(RemoteError::decode(payload)?),

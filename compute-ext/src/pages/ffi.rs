@@ -19,6 +19,8 @@ pub struct FlatReply {
     /// The LSN of the state that was served. In an ingest status, the end of the last record.
     pub lsn: u64,
     pub disk_consistent_lsn: u64,
+    /// `u64::MAX` if there is no limit.
+    pub limit_bytes_per_s: u64,
     pub relation_blocks: u32,
     pub slow_down: u32,
     /// Where its pages begin in the input, and how many there are.
@@ -31,6 +33,7 @@ pub struct FlatReply {
     /// A text with a final zero. In an error, or for bytes that are no reply: what to tell people. In an ingest status:
     /// why ingest cannot go on, or an empty text if it can.
     pub message: [u8; 512],
+    pub limit_reason: [u8; 512],
 }
 
 fn put_message(message: &mut [u8; 512], text: &str) {
@@ -150,11 +153,13 @@ pub unsafe extern "C" fn ironpage_rs_decode_reply(bytes: *const u8, length: u32,
                 flat.pages_at = (taken - pages.len()) as u32;
                 flat.count = (pages.len() / PAGE_SIZE) as u32;
             }
-            Reply::Ingest { last_record_lsn, disk_consistent_lsn, stopped } => {
+            Reply::Ingest { last_record_lsn, disk_consistent_lsn, stopped, limit } => {
                 flat.kind = 3;
                 put_message(&mut flat.message, stopped);
                 flat.lsn = last_record_lsn;
                 flat.disk_consistent_lsn = disk_consistent_lsn;
+                flat.limit_bytes_per_s = limit.map_or(u64::MAX, |limit| limit.bytes_per_s);
+                put_message(&mut flat.limit_reason, limit.map_or("", |limit| limit.why));
             }
             Reply::Error(error) => {
                 flat.kind = 4;

@@ -98,7 +98,7 @@ fn garbage_is_answered_with_an_error_and_the_end() {
         damaged(|bytes| {
             bytes.clear();
             wire::encode_frame(bytes, Kind::Status, 0, Term(0), |out| {
-                Status { reserved: Default::default() }.encode(out);
+                Status::ALL.encode(out);
             });
         }),
     ];

@@ -15,6 +15,9 @@ const MAX_STOPPED: usize = 600;
 const MAX_TROUBLES: usize = 16;
 /// Counter in a `StatusReply` that does not describe all timelines: the number of those left out.
 pub const TIMELINES_LEFT_OUT: &str = "timelines_left_out";
+/// Counters in a safekeeper's `StatusReply` that describe the file system of its directory.
+pub const DISK_FREE_BYTES: &str = "disk_free_bytes";
+pub const DISK_TOTAL_BYTES: &str = "disk_total_bytes";
 
 payload! {
     RawTimelineCreate, 80 {
@@ -162,8 +165,14 @@ payload! {
 }
 
 payload! {
-    /// Asks for the state of all timelines. The answer is a `StatusReply`.
-    Status, 8 { reserved: U64 }
+    /// Asks for the state of a daemon. The answer is a `StatusReply`.
+    Status, 8 { without_timelines: U64 }
+}
+
+impl Status {
+    pub const ALL: Status = Status { without_timelines: U64::ZERO };
+    /// Spares a safekeeper the reading of all its control files. Other daemons, and earlier releases, answer as for `ALL`.
+    pub const WITHOUT_TIMELINES: Status = Status { without_timelines: U64::new(1) };
 }
 
 /// The state of a daemon, as UTF-8 text with one line of `key=value` fields per timeline and counter group. New fields need no
@@ -195,6 +204,8 @@ impl Trouble {
     pub const DAMAGED_LAYER: &str = "a layer file is damaged";
     /// The pageserver has little free space, and the bucket has not confirmed enough layers to make more by eviction.
     pub const NOTHING_TO_EVICT: &str = "disk running low, and no layer can be evicted";
+    /// Endpoints write as fast as the pageserver's limit allows.
+    pub const WRITES_LIMITED: &str = "slows writers down, because a disk is filling with data that waits for the bucket";
     /// The pageserver has no file of a layer, and the bucket no intact object.
     pub const LOST_LAYER: &str = "a layer is missing or damaged in the bucket";
     /// Collection or compaction needs a layer that only the bucket has, and the bucket fails.

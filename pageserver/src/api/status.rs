@@ -21,7 +21,7 @@ impl Call<'_> {
             branches: state.branches().filter(|branch| branch.state != BranchState::Deleting).count(),
             metadata_failure: branches.failure().map(|failure| failure.to_string()),
             counters: self.service.status().counters.into_iter().collect(),
-            notices: branches.notices().into_iter().chain(slowdowns).collect(),
+            notices: branches.notices().into_iter().chain(slowdowns).chain(branches.room().notice()).collect(),
             deleted_branches: deleted_branches(branches),
         };
         Ok(Response::json(200, &status))

@@ -5,6 +5,7 @@
 //! knows of every unfinished change. It removes branches whose creation was not finished, because no client was told of them, and
 //! completes deletions.
 
+mod aside;
 mod change;
 mod clock;
 mod create;
@@ -40,6 +41,7 @@ use crate::metadata::{BranchKind, BranchRecord, BranchState, Journal, MetadataEr
 use crate::mirror::Mirrors;
 use crate::receiver;
 use crate::recovery::recover;
+use crate::room::{Room, keep_room};
 use crate::store::MANIFEST_NAME;
 use crate::timeline::{Keepers, Known, Timeline, Timelines, TimelinesConfig};
 use crate::worker::Worker;
@@ -55,7 +57,7 @@ use ironpage_layout::{TenantId, TimelineId};
 use lease::Leases;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::UNIX_EPOCH;
 
@@ -76,6 +78,7 @@ struct Shared {
     waits_for_clock: Cell<bool>,
     timelines: Timelines,
     mirrors: Mirrors,
+    room: Room,
     safekeepers: Vec<Address>,
     dir: PathBuf,
     /// Branches whose removal is under way.
@@ -127,6 +130,7 @@ impl Branches {
             squeezed_us: Cell::new(None),
             waits_for_clock: Cell::new(false),
             mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &safekeepers),
+            room: Room::default(),
             timelines,
             safekeepers,
             dir,
@@ -182,7 +186,8 @@ impl Branches {
         Ok(())
     }
 
-    /// Starts the WAL receivers of all branches, continues deletions, lets branches expire, and begins to collect and compact.
+    /// Starts the WAL receivers of all branches, continues deletions, lets branches expire, and begins to collect, compact and
+    /// evict.
     pub fn start(&self) {
         for timeline in self.shared.timelines.all() {
             self.start_receiver(timeline);
@@ -195,6 +200,7 @@ impl Branches {
         drop(ironpage_io::spawn(self.clone().expire()));
         drop(ironpage_io::spawn(self.clone().keep_up()));
         drop(ironpage_io::spawn(self.clone().leave_ancestors()));
+        drop(ironpage_io::spawn(keep_room(self.clone())));
     }
 
     fn start_receiver(&self, timeline: Rc<Timeline>) {
@@ -222,6 +228,18 @@ impl Branches {
 
     pub fn mirrors(&self) -> &Mirrors {
         &self.shared.mirrors
+    }
+
+    pub fn room(&self) -> &Room {
+        &self.shared.room
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.shared.dir
+    }
+
+    pub fn safekeepers(&self) -> &[Address] {
+        &self.shared.safekeepers
     }
 
     /// Ready once tenants or branches have changed after this call.

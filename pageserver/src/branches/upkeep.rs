@@ -1,19 +1,21 @@
 //! The background work on all stores: collection, compaction, and copies from ancestors. Stores log their own failures, and pause
 //! after them.
 
+use super::aside::Aside;
 use super::clock::{Clock, Now};
 use super::expiry::DOUBT;
 use super::retention::{Facts, Link, bases_to_absorb, micros, retention, squeeze};
 use super::{Branches, now_us};
 use crate::metadata::{BranchKind, BranchState, State};
+use crate::room::{evicts, reserve};
 use crate::store::{Progress, StoreConfig};
 use crate::timeline::Timeline;
 use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{info, warn};
 use ironpage_io::time::{now, sleep, sleep_until};
 use ironpage_io::{fs, yield_now};
-use ironpage_layout::Lsn;
-use std::collections::{BTreeSet, VecDeque};
+use ironpage_layout::{Lsn, TenantId, TimelineId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 /// Every so many rounds the cutoffs move. Each move writes a manifest.
@@ -26,9 +28,8 @@ const SQUEEZE_SPARED_ROUNDS: u32 = 30;
 const CLOSE_ROUNDS: u32 = 15;
 /// Number of timelines after which other tasks get a turn.
 const TIMELINES_PER_TURN: usize = 64;
-/// By default the disk is low below this fraction of its size, but never above `FREE_BYTES_ENOUGH`.
-const FREE_SHARE: u64 = 20;
-const FREE_BYTES_ENOUGH: u64 = 5 << 30;
+/// Number of timelines with evicted layers that are compacted at the same time, and the same for collection.
+const ASIDE_MAX: usize = 4;
 
 /// The state of the task that collects and compacts.
 struct Upkeep {
@@ -43,6 +44,8 @@ struct Upkeep {
     announced: Vec<String>,
     /// Timelines that may have something to compact. They take turns, one step each.
     queue: VecDeque<Weak<Timeline>>,
+    compactions: Aside<(TenantId, TimelineId)>,
+    collections: Aside<(TenantId, TimelineId)>,
 }
 
 impl Branches {
@@ -59,6 +62,8 @@ impl Branches {
             free_bytes: 0,
             announced: Vec::new(),
             queue: VecDeque::new(),
+            compactions: Aside::new(ASIDE_MAX),
+            collections: Aside::new(ASIDE_MAX),
         };
         loop {
             upkeep.look_at_all().await;
@@ -67,9 +72,13 @@ impl Branches {
                 && let Some(timeline) = upkeep.queue.pop_front()
             {
                 let Some(timeline) = timeline.upgrade() else { continue };
-                if let Ok(Progress::Stepped) = timeline.compact().await {
+                if upkeep.may_wait(&timeline) {
+                    let key = (timeline.tenant(), timeline.id());
+                    upkeep.compactions.start(key, async move || matches!(timeline.compact().await, Ok(Progress::Stepped)));
+                } else if let Ok(Progress::Stepped) = timeline.compact().await {
                     upkeep.queue.push_back(Rc::downgrade(&timeline));
-                } else if upkeep.queue.len().is_multiple_of(TIMELINES_PER_TURN) {
+                }
+                if upkeep.queue.len().is_multiple_of(TIMELINES_PER_TURN) {
                     yield_now().await;
                 }
             }
@@ -79,43 +88,59 @@ impl Branches {
 
     /// Lets branches leave ancestors that are deleted or too many, for ever. A copy may take hours, so it has a task of its own.
     pub(super) async fn leave_ancestors(self) {
+        let aside = Aside::new(1);
+        loop {
+            sleep(self.config().upkeep_period).await;
+            let mut tenants = BTreeMap::<_, Vec<_>>::new();
+            for timeline in self.timelines().all() {
+                if timeline.bases().next().is_some_and(|base| base.is_deleted() || timeline.store().readers() > 0) {
+                    tenants.entry(timeline.tenant()).or_default().push(timeline);
+                } else {
+                    timeline.store().give_up_absorbing();
+                }
+            }
+            for (tenant, mut timelines) in tenants {
+                // A branch that shortens its chain shortens those of its readers too.
+                timelines.sort_by_cached_key(|timeline| timeline.bases().count());
+                if aside.is_busy(tenant) || timelines.iter().any(|timeline| timeline.store().may_need_bucket()) {
+                    let branches = self.clone();
+                    aside.start(tenant, async move || {
+                        branches.absorb_bases(&timelines).await;
+                        false
+                    });
+                } else {
+                    self.absorb_bases(&timelines).await;
+                }
+            }
+        }
+    }
+
+    /// Only one call may run at a time for a tenant.
+    async fn absorb_bases(&self, timelines: &[Rc<Timeline>]) {
         let link = |timeline: &Timeline| Link {
             bytes: timeline.store().disk_bytes(),
             readers: timeline.store().readers(),
             is_deleted: timeline.is_deleted(),
         };
-        loop {
-            sleep(self.config().upkeep_period).await;
-            let mut all = self.timelines().all();
-            all.retain(|timeline| {
-                let may_leave = timeline.bases().next().is_some_and(|base| base.is_deleted() || timeline.store().readers() > 0);
-                if !may_leave {
-                    timeline.store().give_up_absorbing();
-                }
-                may_leave
-            });
-            // A branch that shortens its chain shortens those of its readers too.
-            all.sort_by_cached_key(|timeline| timeline.bases().count());
-            for timeline in all {
-                let bases: Vec<Link> = timeline.bases().map(|base| link(&base)).collect();
-                let count = bases_to_absorb(link(&timeline), &bases);
-                let branch = self.state().branch(timeline.tenant(), timeline.id()).cloned();
-                let branch = branch
-                    .filter(|branch| count > 0 && branch.state == BranchState::Active && branch.kind != BranchKind::Snapshot);
-                match branch {
-                    Some(branch) if self.has_room_for(bases[..count].iter().map(|base| base.bytes).sum()).await => {
-                        if let Ok(Progress::Stepped) = timeline.absorb(count).await {
-                            info!(
-                                "branch '{}' ({}) has copied what it read from {count} of its ancestors",
-                                branch.name, branch.timeline
-                            );
-                            self.shared.removed.notify_all();
-                        }
+        for timeline in timelines {
+            let bases: Vec<Link> = timeline.bases().map(|base| link(&base)).collect();
+            let count = bases_to_absorb(link(timeline), &bases);
+            let branch = self.state().branch(timeline.tenant(), timeline.id()).cloned();
+            let branch =
+                branch.filter(|branch| count > 0 && branch.state == BranchState::Active && branch.kind != BranchKind::Snapshot);
+            match branch {
+                Some(branch) if self.has_room_for(bases[..count].iter().map(|base| base.bytes).sum()).await => {
+                    if let Ok(Progress::Stepped) = timeline.absorb(count).await {
+                        info!(
+                            "branch '{}' ({}) has copied what it read from {count} of its ancestors",
+                            branch.name, branch.timeline
+                        );
+                        self.shared.removed.notify_all();
                     }
-                    _ => timeline.store().give_up_absorbing(),
                 }
-                yield_now().await;
+                _ => timeline.store().give_up_absorbing(),
             }
+            yield_now().await;
         }
     }
 
@@ -123,11 +148,10 @@ impl Branches {
         self.timelines().store_config()
     }
 
-    /// Whether the disk would not be low with so many more bytes on it. A disk that does not say counts as large.
+    /// Whether the disk would not be low with so many more bytes on it, after eviction. A disk that does not say counts as large.
     async fn has_room_for(&self, bytes: u64) -> bool {
         let Ok(space @ fs::Space { total_bytes: 1.., .. }) = fs::space(&self.shared.dir).await else { return true };
-        let reserve = self.config().free_bytes_min.unwrap_or((space.total_bytes / FREE_SHARE).min(FREE_BYTES_ENOUGH));
-        space.free_bytes >= reserve.saturating_add(bytes)
+        space.free_bytes + self.room().evictable_bytes() >= reserve(self.config(), space).saturating_add(bytes)
     }
 }
 
@@ -144,7 +168,9 @@ impl Upkeep {
         }
         let present = self.clock.read(now_us(), now());
         self.branches.shared.waits_for_clock.update(|waits| waits && present.is_in_doubt());
-        self.watch_disk(&all, present).await;
+        if !evicts(self.branches.config()) {
+            self.watch_disk(&all, present).await;
+        }
         if self.round.is_multiple_of(COLLECT_ROUNDS) {
             self.announce();
             for some in all.chunks(TIMELINES_PER_TURN) {
@@ -163,7 +189,13 @@ impl Upkeep {
         self.round = self.round.wrapping_add(1);
     }
 
-    async fn collect(&self, state: &State, timeline: &Timeline, present: Now) {
+    /// Whether work on the timeline may have to wait for the bucket, or for other work that does.
+    fn may_wait(&self, timeline: &Timeline) -> bool {
+        let key = (timeline.tenant(), timeline.id());
+        timeline.store().may_need_bucket() || self.compactions.is_busy(key) || self.collections.is_busy(key)
+    }
+
+    async fn collect(&self, state: &State, timeline: &Rc<Timeline>, present: Now) {
         let store = timeline.store();
         let Some((tenant, branch)) = state.tenant(timeline.tenant()).zip(state.branch(timeline.tenant(), timeline.id())) else {
             return;
@@ -193,7 +225,15 @@ impl Upkeep {
         if retention.wants_flush {
             store.flush_if_older(self.branches.config().upkeep_period * COLLECT_ROUNDS);
         }
-        let _ = store.collect_to_mark(retention.from).await;
+        if self.may_wait(timeline) {
+            let (key, timeline) = ((timeline.tenant(), timeline.id()), timeline.clone());
+            self.collections.start(key, async move || {
+                let _ = timeline.store().collect_to_mark(retention.from).await;
+                false
+            });
+        } else {
+            let _ = store.collect_to_mark(retention.from).await;
+        }
     }
 
     /// Gives up the oldest history of all tenants, step by step, for as long as the disk is low.

@@ -8,7 +8,7 @@ use crate::store::StoreError;
 use ironpage_bucket::{Bucket, Bytes, Failure};
 use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::{Permit, Permits, Watch};
-use ironpage_io::time::{Instant, now, timeout};
+use ironpage_io::time::timeout;
 use ironpage_io::{IoBuf, fs, spawn};
 use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::{LayerError, LayerRecord};
@@ -42,11 +42,8 @@ pub(super) struct Fetches {
     permits: Permits,
 }
 
-#[derive(Clone)]
-struct Fetch {
-    begun: Instant,
-    result: Watch<Option<Fetched>>,
-}
+/// Gets the result of a request.
+type Fetch = Watch<Option<Fetched>>;
 
 impl Default for Fetches {
     fn default() -> Fetches {
@@ -115,7 +112,7 @@ impl Layer<'_> {
                 permit = Some(fetches.permits.take().await);
                 continue;
             };
-            if let (_, Some(fetched)) = fetch.result.changed(0).await {
+            if let (_, Some(fetched)) = fetch.changed(0).await {
                 return fetched;
             }
         }
@@ -124,10 +121,10 @@ impl Layer<'_> {
     fn begin_fetch(&self, bucket: Bucket, number: u64, permit: Permit) -> Fetch {
         let (context, key, object) = (self.context.clone(), (self.key(), number), self.context.object(self.record));
         let range = number * CHUNK_BYTES..self.record.file_length.min((number + 1) * CHUNK_BYTES);
-        let fetch = Fetch { begun: now(), result: Watch::new(None) };
+        let fetch = Fetch::new(None);
         context.fetches.under_way.borrow_mut().insert(key, fetch.clone());
         count(&context.counters.fetches, 1);
-        let result = fetch.result.clone();
+        let result = fetch.clone();
         drop(spawn(async move {
             let fetched = bucket.get_range(&object, range).await;
             if let Ok(Some(bytes)) = &fetched {
@@ -162,11 +159,6 @@ impl LayerContext {
     /// The key of a layer in the bucket.
     pub(super) fn object(&self, record: &LayerRecord) -> String {
         Item::layer(self.timeline.timeline, record).key(self.timeline.tenant)
-    }
-
-    /// The age of the oldest request that the bucket has not answered yet.
-    pub fn longest_wait(&self) -> Duration {
-        self.fetches.under_way.borrow().values().map(|fetch| fetch.begun.elapsed()).max().unwrap_or_default()
     }
 
     /// Shows in the daemon's status that an object has `damage` at an offset, or else that it is missing.

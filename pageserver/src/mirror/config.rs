@@ -20,6 +20,8 @@ pub struct BucketConfig {
     /// For this long after an upload, the store may still lose the object.
     pub grace: Duration,
     pub place: Place,
+    /// Whether all safekeepers use the pageserver's disk.
+    pub safekeepers_share_disk: bool,
 }
 
 /// What the command line says about the bucket.
@@ -42,7 +44,13 @@ impl BucketOptions {
             _ => Place::Elsewhere,
         };
         let grace = self.grace.unwrap_or(if directory.is_some() { Duration::ZERO } else { STORE_GRACE });
-        Ok(BucketConfig { bucket: self.location.open()?, owner: self.owner, grace, place })
+        Ok(BucketConfig {
+            bucket: self.location.open()?,
+            owner: self.owner,
+            grace,
+            place,
+            safekeepers_share_disk: self.safekeepers_share_disk,
+        })
     }
 }
 

@@ -140,6 +140,22 @@ impl Mirrors {
         mirror.shared.problems.lasting().into_iter().chain(mirror.problems.lasting()).next().or_else(|| mirror.lateness())
     }
 
+    /// Bytes of the WAL that the safekeepers must keep, because the bucket has not confirmed it or the layers that cover it. Until a
+    /// timeline is in a confirmed inventory, its WAL counts from the pageserver's start.
+    pub fn untrimmable_bytes(&self, branches: &Branches) -> u64 {
+        let trimmable = |timeline: &Timeline| {
+            let mirror = self.get(timeline.tenant())?;
+            let flushed = mirror.ledger.borrow().confirmed()?.timelines.get(&timeline.id())?.flushed;
+            Some(mirror.wal.with(timeline.id(), |archive| archive.done())?.min(flushed))
+        };
+        let bytes = |timeline: Rc<Timeline>| {
+            let (start, end) = (timeline.record().start_lsn, timeline.committed_lsn());
+            let since_start = || timeline.ingest_bytes() + end.since(timeline.store().last_record_lsn());
+            trimmable(&timeline).map_or_else(since_start, |lsn| end.since(lsn.max(start)))
+        };
+        branches.timelines().all().into_iter().filter(|timeline| !timeline.is_deleted()).map(bytes).sum()
+    }
+
     /// Waits until the tenant's present branches would survive the loss of this disk. The error says why that takes too long.
     pub async fn secure(&self, branches: &Branches, tenant: TenantId) -> Result<(), String> {
         let Some(mirror) = self.wait_for_mirror(tenant).await else { return Ok(()) };

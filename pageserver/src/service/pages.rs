@@ -11,7 +11,7 @@ use ironpage_daemon::frames::{Accepted, FrameError, FrameReader, FrameWriter};
 use ironpage_daemon::{debug, warn};
 use ironpage_io::sched::{Class, try_room};
 use ironpage_io::time::timeout;
-use ironpage_layout::wire::pages::{GetPages, IngestStatus, IngestStatusReply, Pages};
+use ironpage_layout::wire::pages::{GetPages, IngestStatus, IngestStatusReply, Pages, WriteLimit};
 use ironpage_layout::wire::{ErrorCode, Kind, MAX_PAGES, WireError};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, Term};
 use std::convert::Infallible;
@@ -93,7 +93,7 @@ async fn answer(service: &Service, timeline: &Rc<Timeline>, writer: &FrameWriter
             }
             Err(failure) => send_failure(writer, id, timeline, &failure).await,
         },
-        Request::Status(Ok(request)) => answer_status(writer, id, timeline, term, request).await,
+        Request::Status(Ok(request)) => answer_status(service, writer, id, timeline, term, request).await,
         Request::Pages(Err(error)) | Request::Status(Err(error)) => send_failure(writer, id, timeline, &error.into()).await,
     };
     // If the reply could not be sent, the reading side of the connection fails too, and ends the connection.
@@ -110,6 +110,7 @@ async fn send_failure(writer: &FrameWriter, id: u64, timeline: &Timeline, failur
 }
 
 async fn answer_status(
+    service: &Service,
     writer: &FrameWriter,
     id: u64,
     timeline: &Timeline,
@@ -127,7 +128,13 @@ async fn answer_status(
         disk_consistent_lsn: timeline.store().disk_consistent_lsn().0.into(),
     };
     let reason = timeline.unreadable().filter(|_| request.ask_why.get() != 0).unwrap_or_default();
-    writer.send(Kind::IngestStatusReply, id, timeline.term(), |out| reply.encode_with(out, &reason, None)).await
+    let branches = &service.shared.branches;
+    let mut limit = branches.room().limit_of(timeline).filter(|_| request.ask_why.get() == IngestStatus::ASK_LIMIT);
+    if let Some((_, why)) = &mut limit {
+        why.extend(branches.mirrors().holdup(timeline.tenant()).map(|holdup| format!("; {holdup}")));
+    }
+    let limit = limit.as_ref().map(|(bytes_per_s, why)| WriteLimit { bytes_per_s: *bytes_per_s, why });
+    writer.send(Kind::IngestStatusReply, id, timeline.term(), |out| reply.encode_with(out, &reason, limit)).await
 }
 
 /// A request whose fields are in range.

@@ -3,7 +3,6 @@
 use super::{Store, StoreError};
 use crate::layers::bytes_of;
 use ironpage_layout::layer::LayerRecord;
-use std::time::Duration;
 
 impl Store {
     /// Whether the disk has the layer's file. A file that somebody else has removed counts until a read misses it.
@@ -22,11 +21,6 @@ impl Store {
     /// Whether this store or one of its bases has layers that only the bucket has.
     pub fn may_need_bucket(&self) -> bool {
         self.with_bases().any(|store| store.inner.context().has_remote_layers())
-    }
-
-    /// The age of the oldest request of this store and its bases that the bucket has not answered yet.
-    pub fn bucket_wait(&self) -> Duration {
-        self.with_bases().map(|store| store.inner.context().longest_wait()).max().unwrap_or_default()
     }
 
     /// The round of eviction in which the layer's file was last used. 0 if that was before the start.

@@ -85,7 +85,7 @@ impl Client {
     }
 
     pub async fn status(&mut self) -> StatusReply {
-        let reply = self.ask(Kind::Status, Term(0), |out| Status { reserved: 0.into() }.encode(out)).await;
+        let reply = self.ask(Kind::Status, Term(0), |out| Status::ALL.encode(out)).await;
         assert_eq!(reply.kind, Kind::StatusReply);
         StatusReply::decode(&reply.payload).unwrap()
     }

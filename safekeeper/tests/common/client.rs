@@ -129,7 +129,7 @@ impl Client {
     }
 
     pub fn status(&mut self) -> StatusReply {
-        self.send(Kind::Status, Term(0), |out| Status { reserved: Default::default() }.encode(out));
+        self.send(Kind::Status, Term(0), |out| Status::ALL.encode(out));
         StatusReply::decode(&self.receive().unwrap().payload).unwrap()
     }
 

@@ -57,6 +57,11 @@ impl Disk {
         Ok(())
     }
 
+    /// Whether the disk really has its size.
+    pub fn is_mounted(&self) -> bool {
+        self.image.is_some()
+    }
+
     /// Fills the disk, at least for these processes.
     pub fn fill(&self, pids: &[i32]) {
         if self.image.is_none() {

@@ -1,7 +1,7 @@
 //! Bad input from the network, on disk and around the processes: the error names its cause, nothing panics, and nothing that was
 //! acknowledged is lost.
 
-mod disk;
+pub mod disk;
 mod files;
 mod frames;
 mod full_disks;

@@ -1,7 +1,9 @@
 //! The bucket, and what the cluster may delete because of it.
 
 mod doctor;
+mod eviction;
 mod restore;
+mod room;
 mod setup;
 mod stores;
 mod trimming;

@@ -1,17 +1,9 @@
 //! Safekeepers give up the WAL that the bucket has, and nothing that used this WAL stops working.
 
-use crate::branch_starts::{files_at, members, records, start_again};
-use crate::collection::{LONG, Load, NOISE, files_in};
+use crate::branch_starts::{files_at, members, records};
+use crate::collection::{LONG, NOISE, files_in, flush_early};
 use crate::crash::lsn;
 use ironpage_tests::{Cluster, wait_until};
-
-/// Starts the pageserver again with so little memory that its layers soon cover the WAL. It runs until the result is dropped.
-fn flush_early(cluster: &Cluster) -> Load {
-    let pageserver = cluster.nth("pageserver", 0);
-    let mut command = cluster.command_of(&pageserver);
-    cluster.kill(&pageserver);
-    Load(start_again(command.args(["--memory-layer-mib", "8"]), &pageserver))
-}
 
 /// Waits until a safekeeper has segments of the branch, and only later ones than `segment`.
 fn wait_trimmed(cluster: &Cluster, safekeeper: usize, branch: &str, segment: &str) {

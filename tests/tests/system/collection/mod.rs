@@ -6,6 +6,7 @@ mod readers;
 mod steady_state;
 mod verification;
 
+use crate::branch_starts::start_again;
 use ironpage_tests::{Cluster, wait_until};
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -38,7 +39,7 @@ fn number(lsn: &str) -> u64 {
 }
 
 /// Waits until the history of the tenant's branch main begins after `lsn`.
-fn wait_collected(cluster: &Cluster, tenant: &str, lsn: &str) {
+pub fn wait_collected(cluster: &Cluster, tenant: &str, lsn: &str) {
     wait_until(&format!("{lsn} has left the history window"), LONG, || {
         let branch = cluster.json(&["--tenant", tenant, "layers", "main"]);
         number(branch["history"]["first_lsn"].as_str().unwrap_or_else(|| panic!("{branch}"))) > number(lsn)
@@ -55,6 +56,14 @@ fn restart_pageserver(cluster: &Cluster) {
     cluster.start();
 }
 
+/// Starts the pageserver again with so little memory that its layers soon cover the WAL. It runs until the result is dropped.
+pub fn flush_early(cluster: &Cluster) -> Load {
+    let pageserver = cluster.nth("pageserver", 0);
+    let mut command = cluster.command_of(&pageserver);
+    cluster.kill(&pageserver);
+    Load(start_again(command.args(["--memory-layer-mib", "8"]), &pageserver))
+}
+
 /// A client that runs until this is dropped.
 pub struct Load(pub Child);
 
@@ -66,7 +75,7 @@ impl Load {
         Load(cluster.pgbench_start(&[&["-n", "-T", "3600", "-f", &script.to_string_lossy()], arguments].concat()))
     }
 
-    fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.0.try_wait().expect("it is ours").is_none()
     }
 }
