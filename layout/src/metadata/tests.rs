@@ -157,12 +157,12 @@ fn every_damaged_bit_is_found() {
 #[test]
 fn other_versions_and_other_files_are_named() {
     let mut head = FileHead { first_sequence: 1 }.encode();
-    head[8] = 4;
-    // Make the CRC right for a head of version 4.
+    head[8] += 1;
+    // Make the CRC right for a head of the next version.
     head[12..16].fill(0);
     let crc = crate::crc::crc32c(&head);
     head[12..16].copy_from_slice(&crc.to_le_bytes());
-    assert_eq!(read(&head), Err(MetadataError::BadVersion { found: 4 }));
+    assert_eq!(read(&head), Err(MetadataError::BadVersion { found: METADATA_VERSION + 1 }));
     assert!(matches!(read(&[7; 100]), Err(MetadataError::BadMagic { .. })));
 }
 
