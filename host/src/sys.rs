@@ -331,11 +331,17 @@ mod tests {
         // SAFETY: dup gives a new descriptor, which nothing else uses.
         assert!(unsafe { libc::dup(0) } > 2);
         let mut child = in_own_session(Command::new("sleep").arg("1000")).spawn().unwrap();
-        let files = std::fs::read_dir(format!("/proc/{}/fd", child.id())).unwrap();
-        let mut names: Vec<_> = files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
-        names.sort();
+        let open = || {
+            let files = std::fs::read_dir(format!("/proc/{}/fd", child.id())).unwrap();
+            files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect::<std::collections::BTreeSet<_>>()
+        };
+        // The program opens libraries and locales for a moment while it starts. An inherited file would stay open.
+        let (begun, mut names) = (std::time::Instant::now(), open());
+        while names.len() > 3 && begun.elapsed().as_secs() < 10 {
+            names = open();
+        }
         child.kill().unwrap();
         child.wait().unwrap();
-        assert_eq!(names, ["0", "1", "2"]);
+        assert_eq!(Vec::from_iter(names), ["0", "1", "2"]);
     }
 }
