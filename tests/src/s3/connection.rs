@@ -88,6 +88,7 @@ fn record(state: &Shared, request: Request, faults: &[Fault], outcome: &Outcome)
         key: relative(&request.key).into(),
         status: response.map(|response| response.status),
         bytes: request.body.len() + response.map_or(0, |response| response.body.len()),
+        digest: request.header("x-amz-content-sha256").unwrap_or_default().into(),
         had_condition: request.has_condition(),
         had_checksum: request.has_checksum(),
         faults: faults.into(),

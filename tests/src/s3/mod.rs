@@ -35,6 +35,8 @@ pub struct Logged {
     pub status: Option<u16>,
     /// In the bodies of the request and its answer.
     pub bytes: usize,
+    /// The SHA-256 that the client gave for the request's body.
+    pub digest: String,
     pub had_condition: bool,
     pub had_checksum: bool,
     pub faults: Vec<Fault>,

@@ -1,11 +1,17 @@
 //! The bucket, and what the cluster may delete because of it.
 
+mod archive;
 mod doctor;
+mod faults;
+mod generations;
+mod recovery;
 mod restore;
 mod setup;
 mod stores;
 mod trimming;
+mod writer;
 
+use ironpage_tests::s3::{Logged, Server, Verb};
 use ironpage_tests::{Branch, Cluster, Status, wait_until};
 use serde_json::Value;
 use std::process::{Command, Output};
@@ -52,10 +58,45 @@ fn up(cluster: &Cluster, options: &[impl AsRef<str>]) -> String {
     exits(0, starting(cluster, &["up", "--detach"], options)).concat()
 }
 
+/// Starts a cluster on the store, with a short grace period.
+fn up_on(store: &Server, name: &str, grace: Duration) -> Cluster {
+    let cluster = Cluster::prepare(name);
+    up(&cluster, &[&store.arguments()[..], &["--bucket-grace".into(), format!("{}s", grace.as_secs())]].concat());
+    cluster
+}
+
 /// Restores into an empty cluster. Returns the report.
-fn restore(cluster: &Cluster, bucket: &[impl AsRef<str>], options: &[&str]) -> Value {
+pub fn restore(cluster: &Cluster, bucket: &[impl AsRef<str>], options: &[&str]) -> Value {
     let [report, _] = exits(0, starting(cluster, &[&["restore", "--json"], options].concat(), bucket));
     serde_json::from_str(&report).unwrap()
+}
+
+/// Destroys the cluster without giving it a chance to upload anything, and restores it from the store.
+fn lose_and_restore(cluster: &Cluster, store: &Server) {
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["destroy"]);
+    let report = restore(cluster, &store.arguments(), &["--take-over"]);
+    assert!(items(&report["losses"]).is_empty(), "{report}");
+}
+
+/// Whether the store has carried out this request, for a key that contains `part`.
+fn is_done(request: &Logged, verb: Verb, part: &str) -> bool {
+    request.verb == verb && request.key.contains(part) && request.status.is_some_and(|status| status < 300)
+}
+
+/// Waits until `status` reports a problem with the bucket that contains `text`, and checks that `status --check` fails.
+fn wait_for_problem(cluster: &Cluster, text: &str) {
+    wait_until(&format!("status says '{text}'"), MINUTE, || {
+        cluster.must(&["status"]).lines().any(|line| line.contains("! bucket: ") && line.contains(text))
+    });
+    cluster.must_fail(1, &["status", "--check"]);
+}
+
+/// Finishes the present WAL segment of branch main, and returns its name.
+fn switch_wal(cluster: &Cluster) -> String {
+    let segment = cluster.sql("select pg_walfile_name(pg_switch_wal())");
+    cluster.sql("select pg_logical_emit_message(true, 'test', 'a commit in the next segment')");
+    segment
 }
 
 #[track_caller]
@@ -73,7 +114,16 @@ fn lsn(text: &Value) -> u64 {
 }
 
 /// Waits until the bucket alone could bring back all branches, with all commits so far.
-fn wait_uploaded(cluster: &Cluster) {
+pub fn wait_uploaded(cluster: &Cluster) {
+    wait_for_commits(cluster, "uploaded_lsn");
+}
+
+/// The same with only the objects that were read back after the grace period.
+fn wait_confirmed(cluster: &Cluster) {
+    wait_for_commits(cluster, "confirmed_lsn");
+}
+
+fn wait_for_commits(cluster: &Cluster, column: &str) {
     let Status { processes, branches } = cluster.status();
     // Safekeepers learn of a commit later than its client does, so take what they have flushed.
     let end = |branch: &Branch| {
@@ -81,12 +131,10 @@ fn wait_uploaded(cluster: &Cluster) {
         let safekeepers = processes.iter().filter(|process| process.kind == "safekeeper");
         safekeepers.filter_map(|process| process.counters.get(&label).copied()).fold(1, u64::max)
     };
-    wait_until("the bucket has all commits", MINUTE, || {
+    wait_until(&format!("{column} covers all commits"), MINUTE, || {
         let status = cluster.json(&["status"]);
         let tenants = items(&status["bucket"]["tenants"]).iter().filter(|tenant| tenant["metadata_in_bucket"] == true);
         let shown: Vec<_> = tenants.flat_map(|tenant| items(&tenant["branches"])).collect();
-        branches
-            .iter()
-            .all(|branch| shown.iter().any(|shown| shown["id"] == *branch.id && lsn(&shown["uploaded_lsn"]) >= end(branch)))
+        branches.iter().all(|branch| shown.iter().any(|shown| shown["id"] == *branch.id && lsn(&shown[column]) >= end(branch)))
     });
 }

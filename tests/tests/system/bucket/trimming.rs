@@ -14,7 +14,7 @@ fn flush_early(cluster: &Cluster) -> Load {
 }
 
 /// Waits until a safekeeper has segments of the branch, and only later ones than `segment`.
-fn wait_trimmed(cluster: &Cluster, safekeeper: usize, branch: &str, segment: &str) {
+pub fn wait_trimmed(cluster: &Cluster, safekeeper: usize, branch: &str, segment: &str) {
     let dir = files_at(&cluster.nth("safekeeper", safekeeper), &cluster.branch(branch).id).unwrap();
     wait_until(&format!("{} begins after {segment}", dir.display()), LONG, || {
         let names = files_in(&dir).into_iter().filter_map(|file| Some(file.file_name()?.to_str()?.to_string()));

@@ -1,0 +1,105 @@
+//! Only the pageserver that a majority of the safekeepers confirms may change a tenant in the bucket.
+
+use super::writer::{Writer, check_rows};
+use super::{MINUTE, is_done, lose_and_restore, switch_wal, up_on, wait_for_problem, wait_uploaded};
+use crate::branch_starts::start_again;
+use crate::collection::{Load, set_history};
+use ironpage_tests::s3::{Fault, Server, Verb};
+use ironpage_tests::{Cluster, wait_until};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+/// Starts a second pageserver with the settings of the cluster's own, but with another directory and other ports.
+fn start_rival(cluster: &Cluster, dir: &Path) -> Load {
+    let own = cluster.command_of(&cluster.nth("pageserver", 0));
+    let address = |offset| format!("127.0.0.1:{}", cluster.port_base + offset).into();
+    let mut arguments: Vec<_> = own.get_args().map(ToOwned::to_owned).collect();
+    let log = cluster.dir.join("logs/rival.log");
+    for (name, value) in [("--listen", address(6)), ("--http-listen", address(7)), ("--dir", dir.into()), ("--log", log.into())] {
+        let at = arguments.iter().position(|argument| argument == name).unwrap();
+        arguments[at + 1] = value;
+    }
+    Load(Command::new(own.get_program()).args(arguments).spawn().unwrap())
+}
+
+#[test]
+fn two_pageservers_with_one_tenant_damage_nothing_in_a_store_that_ignores_conditions() {
+    let store = Server::start();
+    store.inject(Fault::IgnoresConditions);
+    let cluster = up_on(&store, "bucket-rivals", Duration::from_secs(1));
+    set_history(&cluster, "main", 0);
+    let writer = Writer::start(&cluster, "main");
+    wait_uploaded(&cluster);
+
+    // The first pageserver has been allowed a deletion and an inventory, which arrive only after the second one has taken over.
+    let generation = cluster.json(&["status"])["bucket"]["tenants"][0]["generation"].as_u64().unwrap();
+    let first_inventories = format!("/inventories/00000001-{generation:08x}-");
+    let is_late = |verb| store.count(|request| request.verb == verb && request.faults.contains(&Fault::Late)) > 0;
+    store.inject(Fault::Late.rule().on(Verb::Delete).times(1));
+    wait_until("the store holds a deletion back", MINUTE, || is_late(Verb::Delete));
+    store.inject(Fault::Late.rule().on(Verb::Put).keys_containing(&first_inventories));
+    wait_until("the store holds an inventory back", MINUTE, || is_late(Verb::Put));
+    let rival_dir = cluster.dir.join("rival");
+    let rival = start_rival(&cluster, &rival_dir);
+    switch_wal(&cluster);
+    let layers = store.count(|request| is_done(request, Verb::Put, "/layers/"));
+    wait_until("the second pageserver uploads layers, and deletes the first one's inventories", MINUTE, || {
+        store.count(|request| is_done(request, Verb::Put, "/layers/")) > layers
+            && !store.objects().keys().any(|key| key.contains(&first_inventories))
+    });
+    store.heal();
+    store.inject(Fault::IgnoresConditions);
+    assert!(store.execute_late_writes() >= 2);
+
+    wait_for_problem(&cluster, "another pageserver has claimed the tenant");
+    let written = writer.stop();
+    written.check(&cluster);
+
+    // The cluster goes on with the second pageserver's directory, and then with the bucket alone.
+    let first = cluster.nth("pageserver", 0);
+    cluster.kill(&first);
+    drop(rival);
+    fs::remove_dir_all(&first.data_dir).unwrap();
+    fs::rename(rival_dir, &first.data_dir).unwrap();
+    cluster.start();
+    written.check(&cluster);
+    wait_uploaded(&cluster);
+    lose_and_restore(&cluster, &store);
+    written.check(&cluster);
+
+    let mut contents = BTreeMap::new();
+    for request in store.take_log().into_iter().filter(|request| request.verb == Verb::Put && request.key.starts_with("tenants/"))
+    {
+        let first = contents.entry(request.key.clone()).or_insert_with(|| request.digest.clone());
+        assert_eq!(*first, request.digest, "{} was written with two contents", request.key);
+    }
+}
+
+#[test]
+fn without_a_majority_of_safekeepers_a_restarted_pageserver_serves_reads_and_writes_nothing() {
+    let store = Server::start();
+    let cluster = up_on(&store, "bucket-no-majority", Duration::ZERO);
+    // The pageserver will have WAL and metadata to upload.
+    store.inject(Fault::Down);
+    Writer::start(&cluster, "main").stop();
+    cluster.must(&["endpoint", "start", "reader", "--branch", "main", "--at", &cluster.sql("select pg_current_wal_flush_lsn()")]);
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.wait_safekeepers_level(MINUTE);
+    let (pageserver, safekeeper) = (cluster.nth("pageserver", 0), cluster.nth("safekeeper", 0));
+    let [mut pageserver_command, mut safekeeper_command] = [&pageserver, &safekeeper].map(|process| cluster.command_of(process));
+    [&pageserver, &safekeeper, &cluster.nth("safekeeper", 1)].into_iter().for_each(|process| cluster.kill(process));
+    store.heal();
+    store.take_log();
+
+    let _pageserver = Load(start_again(&mut pageserver_command, &pageserver));
+    check_rows(&cluster, "reader");
+    let bucket = || cluster.http("GET", "/v1/bucket", "").body;
+    wait_until("the pageserver says why it waits", MINUTE, || bucket().contains("no majority of the safekeepers"));
+    assert_eq!(store.count(|request| !matches!(request.verb, Verb::Get | Verb::List)), 0, "{:?}", store.take_log());
+
+    let _safekeeper = Load(start_again(&mut safekeeper_command, &safekeeper));
+    wait_until("the pageserver uploads WAL", MINUTE, || store.count(|request| is_done(request, Verb::Put, "/wal/")) > 0);
+}
