@@ -1,6 +1,8 @@
 //! Clusters that earlier releases made.
 
 use super::{read, releases};
+use crate::amount;
+use crate::bucket::{restore, wait_uploaded};
 use ironpage_tests::{Cluster, wait_until};
 use ruzstd::decoding::StreamingDecoder;
 use ruzstd::io::Read;
@@ -11,6 +13,8 @@ use std::time::Duration;
 
 /// The releases that never deleted history.
 pub const WITHOUT_WINDOW: [&str; 2] = ["0.1.0", "2026-12-22"];
+/// The releases that had no bucket.
+const WITHOUT_BUCKET: [&str; 3] = ["0.1.0", "2026-12-22", "2026-12-25"];
 
 #[test]
 fn clusters_of_earlier_releases_open_with_all_they_have() {
@@ -39,6 +43,50 @@ fn clusters_of_earlier_releases_open_with_all_they_have() {
         cluster.sql("commit prepared 'held'");
         assert_eq!(cluster.sql("select t from shop.big where id = 1000"), "prepared");
     }
+}
+
+#[test]
+fn clusters_from_before_the_bucket_get_one_and_can_be_restored_from_it() {
+    for release in releases().iter().filter(|release| WITHOUT_BUCKET[..amount(1, 3)].iter().any(|name| release.ends_with(name))) {
+        let cluster = Cluster::prepare("released-first-bucket");
+        unpack(&release.join("cluster.tar.zst"), &cluster.dir);
+        assert!(!cluster.dir.join("bucket").exists());
+        cluster.start();
+        cluster.sql("create table written_since as select generate_series(1, 1000) i");
+        wait_uploaded(&cluster);
+        cluster.must(&["down"]);
+        let restored = restore_from_bucket(&cluster.dir, release);
+        assert_eq!(restored.sql("select sum(i) from written_since"), "500500");
+    }
+}
+
+#[test]
+fn buckets_of_earlier_releases_are_enough_for_a_restore() {
+    let mut releases = releases();
+    releases.retain(|release| !WITHOUT_BUCKET.iter().any(|name| release.ends_with(name)));
+    assert!(!releases.is_empty());
+    for release in releases {
+        let cluster = Cluster::prepare("released-bucket");
+        unpack(&release.join("cluster.tar.zst"), &cluster.dir);
+        restore_from_bucket(&cluster.dir, &release);
+    }
+}
+
+/// Deletes the stopped cluster in `dir` except for its bucket, restores a new cluster from that, and checks all branches.
+fn restore_from_bucket(dir: &Path, release: &Path) -> Cluster {
+    let cluster = Cluster::prepare(&format!("restored-{}", release.file_name().unwrap().display()));
+    let bucket = cluster.dir.join("bucket");
+    std::fs::create_dir(&cluster.dir).unwrap();
+    std::fs::rename(dir.join("bucket"), &bucket).unwrap();
+    std::fs::remove_dir_all(dir).unwrap();
+    let report = restore(&cluster, &["--bucket", bucket.to_str().unwrap()], &[]);
+    assert!(report["had_stopped"] == true && report["losses"] == serde_json::json!([]), "{report}");
+    assert_eq!(branches(&cluster), read(&release.join("branches.txt")));
+    start_endpoints(&cluster);
+    check(&cluster, release);
+    cluster.sql("commit prepared 'held'");
+    assert_eq!(cluster.sql("select t from shop.big where id = 1000"), "prepared");
+    cluster
 }
 
 /// Checks that the status and the log say when the history of a release without a window will be deleted. Returns the notice.
