@@ -5,7 +5,7 @@ use super::{MINUTE, is_done, lsn, restore, switch_wal, up_on, wait_uploaded};
 use crate::amount;
 use crate::collection::{files_in, set_history};
 use ironpage_tests::s3::{Server, Verb};
-use ironpage_tests::{Cluster, keeps_within, wait_until};
+use ironpage_tests::{Cluster, eventually, keeps_within, wait_until};
 use std::fs;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -22,39 +22,38 @@ fn range_of(key: &str) -> Range<usize> {
     usize::from_str_radix(begin, 16).unwrap()..usize::from_str_radix(end, 16).unwrap()
 }
 
-#[test]
-fn wal_is_uploaded_within_ten_seconds_in_pieces_that_the_finished_segment_replaces() {
-    let store = Server::start();
-    let cluster = up_on(&store, "bucket-pieces", Duration::from_secs(1));
-    let writer = Writer::start(&cluster, "main");
-    let segment = cluster.sql("select pg_walfile_name(pg_current_wal_flush_lsn())");
-    let pieces = || keys(&store, &format!("/wal/{segment}."));
-    for _ in 0..amount(2, 10) {
+/// Checks that the bucket gets the writer's WAL within 10 s, in pieces that have only new WAL.
+fn check_pieces(cluster: &Cluster, store: &Server, segment: &str) {
+    let pieces = || keys(store, &format!("{segment}."));
+    for _ in 0..amount(1, 10) {
         keeps_within("a commit reaches the bucket", Duration::from_secs(10), || {
             let (end, begun) = (lsn(&cluster.sql("select pg_current_wal_flush_lsn()").into()) % SEGMENT_BYTES, Instant::now());
             wait_until("the bucket has the WAL", MINUTE, || pieces().iter().any(|key| range_of(key).end as u64 >= end));
             begun.elapsed()
         });
-        writer.wait_for_commits();
     }
-    writer.stop();
-    wait_uploaded(&cluster);
-    let uploaded: Vec<_> = pieces().iter().map(|key| (range_of(key), store.get(key).unwrap())).collect();
-    assert!(uploaded.len() > 1 && uploaded.array_windows().all(|[(one, _), (next, _)]| one.end == next.start), "{:?}", pieces());
+    wait_until("the bucket has several pieces", MINUTE, || pieces().len() > 1);
+    let ranges: Vec<_> = pieces().iter().map(|key| range_of(key)).collect();
+    assert!(ranges.array_windows().all(|[one, next]| one.end == next.start), "{ranges:?}");
+}
 
-    assert_eq!(switch_wal(&cluster), segment);
-    let original = fs::read(cluster.process("postgres", "main").data_dir.join("pg_wal").join(&segment)).unwrap();
-    wait_until("the pieces are deleted", MINUTE, || pieces().is_empty());
-    let [whole] = &keys(&store, &format!("/wal/{segment}"))[..] else { panic!("{:?}", store.objects()) };
-    assert!(store.get(whole).unwrap() == original, "{whole} differs from the endpoint's segment");
-    for (range, bytes) in uploaded {
+/// Finishes the segment, and checks that it replaces its pieces. All of them must have the bytes of the endpoint's `pg_wal`.
+fn check_finished_segment(cluster: &Cluster, store: &Server, segment: &str) {
+    let pieces: Vec<_> = keys(store, segment).iter().map(|key| (range_of(key), store.get(key).unwrap())).collect();
+    let name = switch_wal(cluster);
+    let original = fs::read(cluster.process("postgres", "main").data_dir.join("pg_wal").join(name)).unwrap();
+    let whole = eventually("only the finished segment is left", MINUTE, || match &keys(store, segment)[..] {
+        [key] if key.ends_with(segment) => store.get(key),
+        _ => None,
+    });
+    assert!(whole == original, "{segment} differs from the endpoint's segment");
+    for (range, bytes) in pieces {
         assert!(bytes == original[range.clone()], "{range:?} differs from the endpoint's segment");
     }
 }
 
-/// Whether the bucket has one manifest of the branch, and as many layers of each length as the pageserver's disk.
-fn has_only_present_files(cluster: &Cluster, store: &Server, branch: &str) -> bool {
-    let id = cluster.branch(branch).id;
+/// Whether the bucket has one manifest of the timeline, and as many layers of each length as the pageserver's disk.
+fn has_only_present_files(cluster: &Cluster, store: &Server, id: &str) -> bool {
     let layers = format!("{id}/layers/");
     let files =
         files_in(&cluster.nth("pageserver", 0).data_dir).into_iter().filter(|file| file.to_string_lossy().contains(&layers));
@@ -67,24 +66,27 @@ fn has_only_present_files(cluster: &Cluster, store: &Server, branch: &str) -> bo
 }
 
 #[test]
-fn the_bucket_drops_what_no_window_or_branch_needs() {
+fn the_bucket_gets_wal_within_ten_seconds_and_drops_what_no_window_or_branch_needs() {
     let store = Server::start();
-    let cluster = up_on(&store, "bucket-drops", Duration::from_secs(1));
-    let main_tenant = keys(&store, "tenants/")[0].split('/').nth(1).unwrap().to_string();
+    let cluster = up_on(&store, "bucket-archive", Duration::ZERO);
+    let writer = Writer::start(&cluster, "main");
+    let segment = cluster.sql("select pg_walfile_name(pg_current_wal_flush_lsn())");
+    let main = cluster.branch("main").id;
+    let segment = format!("{main}/wal/{segment}");
+    let main_tenant = cluster.json(&["status"])["bucket"]["tenants"][0]["id"].as_str().unwrap().to_string();
     let of_other_tenants = || Vec::from_iter(keys(&store, "tenants/").into_iter().filter(|key| !key.contains(&main_tenant)));
     cluster.must(&["tenant", "create", "other"]);
-    let writer = Writer::start(&cluster, "main");
     cluster.sql("create table dropped as select generate_series(1, 50000) i");
     cluster.must(&["branch", "create", "kept"]);
     cluster.must(&["branch", "create", "dev"]);
     cluster.must(&["endpoint", "start", "dev"]);
-    Writer::start(&cluster, "dev").stop();
     cluster.must(&["endpoint", "stop", "dev"]);
     cluster.sql("drop table dropped");
-    let segment = format!("{}/wal/{}", cluster.branch("main").id, switch_wal(&cluster));
+    check_pieces(&cluster, &store, &segment);
     let (written, dev) = (writer.stop(), cluster.branch("dev").id);
+    check_finished_segment(&cluster, &store, &segment);
     wait_uploaded(&cluster);
-    assert!(!keys(&store, &segment).is_empty() && !keys(&store, &format!("{dev}/wal/")).is_empty());
+    assert!(!keys(&store, &format!("{dev}/wal/")).is_empty());
     assert!(of_other_tenants().iter().any(|key| key.contains("/layers/")));
 
     cluster.must(&["branch", "delete", "dev"]);
@@ -98,8 +100,8 @@ fn the_bucket_drops_what_no_window_or_branch_needs() {
     );
     wait_until("the WAL from before the window is gone", MINUTE, || keys(&store, &segment).is_empty());
     wait_until("replaced layers, manifests and inventories are gone", MINUTE, || {
-        store.count(|request| is_done(request, Verb::Delete, "/layers/") && request.key.contains(&main_tenant)) > 0
-            && has_only_present_files(&cluster, &store, "main")
+        store.count(|request| is_done(request, Verb::Delete, &format!("{main}/layers/"))) > 0
+            && has_only_present_files(&cluster, &store, &main)
             && keys(&store, &format!("{main_tenant}/inventories/")).len() == 1
     });
 

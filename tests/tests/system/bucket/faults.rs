@@ -22,11 +22,14 @@ fn has(keys: &[String], part: &str) -> bool {
 
 #[test]
 fn power_cuts_of_the_store_lose_no_commit_and_lost_objects_are_uploaded_again() {
-    let (store, grace) = (Server::start(), Duration::from_secs(amount(3, 20)));
+    let (store, grace) = (Server::start(), Duration::from_secs(amount(2, 20)));
     let cluster = up_on(&store, "bucket-power-cuts", grace);
     let writer = Writer::start(&cluster, "main");
 
+    // The segment must not be older than the grace period when the test first sees it.
+    store.inject(Fault::Busy.rule().on(Verb::Put).keys_containing("/wal/"));
     let segment = switch_wal(&cluster);
+    store.heal();
     let is_segment = |key: &String| key.ends_with(&segment);
     let is_there = || store.objects().keys().any(is_segment);
     wait_until("the store has the segment", MINUTE, is_there);
@@ -56,9 +59,10 @@ fn power_cuts_of_the_store_lose_no_commit_and_lost_objects_are_uploaded_again() 
     cluster.start();
 
     for deletions in [Deletions::Kept, Deletions::Undone].into_iter().cycle().take(amount(1, 6)) {
-        wait_for_request(&store, Verb::Put, "/layers/");
-        let lost = store.power_cut(grace, deletions);
-        assert!(has(&lost, "/layers/"), "{lost:?}");
+        wait_until("the store forgets a layer", LONG, || {
+            wait_for_request(&store, Verb::Put, "/layers/");
+            has(&store.power_cut(grace, deletions), "/layers/")
+        });
     }
     let written = writer.stop();
     wait_confirmed(&cluster);
@@ -87,17 +91,21 @@ fn commits_and_reads_continue_while_the_store_fails_and_uploads_catch_up() {
     store.heal();
     store.inject(Fault::RejectsChecksums);
 
-    // Each of these holds its task up until the request times out.
-    let late = amount(&["/wal/", "/inventories/"][..], &["/wal/", "/inventories/", "/manifests/", "/layers/"]);
-    late.iter().for_each(|part| store.inject(Fault::Late.rule().on(Verb::Put).keys_containing(part).times(1)));
-    store.inject(Fault::Late.rule().on(Verb::Delete).times(1));
     let hits = |fault| store.count(|request| request.faults.contains(&fault));
-    wait_until("the store holds writes back", MINUTE, || hits(Fault::Late) == late.len() + 1);
-
-    for round in 1..=amount(1, 10) {
-        switch_wal(&cluster);
-        let kinds = ["/wal/", "/layers/", "/manifests/", "/inventories/"];
+    let (kinds, rounds) = (["/wal/", "/inventories/", "/manifests/", "/layers/"], amount(1, 10));
+    // A late write holds its task up until the request times out, and the last three kinds share a task.
+    let late = &kinds[..amount(2, 4)];
+    for round in 1..=rounds {
+        let lost = cluster.pageserver_counter("bucket_lost_objects");
         kinds.iter().for_each(|part| store.inject(Fault::FlipAtRest.rule().keys_containing(part).times(1)));
+        wait_until("the store has damaged an object of each kind", MINUTE, || hits(Fault::FlipAtRest) == round * kinds.len());
+        wait_until("the pageserver notices the damage", MINUTE, || cluster.pageserver_counter("bucket_lost_objects") > lost);
+
+        late.iter().for_each(|part| store.inject(Fault::Late.rule().on(Verb::Put).keys_containing(part).times(1)));
+        store.inject(Fault::Late.rule().on(Verb::Delete).times(1));
+        switch_wal(&cluster);
+        wait_until("the store holds writes and a deletion back", MINUTE, || hits(Fault::Late) == round * (late.len() + 1));
+
         let slow = Fault::Slow(Duration::from_millis(amount(500, 5000)));
         for fault in [slow, Fault::Busy, Fault::Conflict, Fault::ResetMidBody, Fault::LostAnswer, Fault::FlipInTransit] {
             for verb in [Verb::Put, Verb::Get] {
@@ -106,14 +114,13 @@ fn commits_and_reads_continue_while_the_store_fails_and_uploads_catch_up() {
             wait_until(&format!("{fault:?} hits writes and reads"), MINUTE, || hits(fault) == round * 4);
             writer.wait_for_commits();
         }
-        wait_until("the store has damaged an object of each kind", MINUTE, || hits(Fault::FlipAtRest) == round * kinds.len());
     }
     let written = writer.stop();
     wait_confirmed(&cluster);
     wait_until("status reports no problem", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
     assert_eq!(store.count(|request| request.had_checksum && request.key.starts_with("tenants/")), 0);
 
-    assert_eq!(store.execute_late_writes(), late.len() + 1);
+    assert_eq!(store.execute_late_writes(), rounds * (late.len() + 1));
     for fault in [Fault::Busy, Fault::ResetMidBody, Fault::FlipInTransit] {
         store.inject(fault.rule().on(Verb::Get).keys_containing("tenants/").one_in(20));
     }

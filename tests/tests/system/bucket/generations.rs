@@ -32,23 +32,23 @@ fn two_pageservers_with_one_tenant_damage_nothing_in_a_store_that_ignores_condit
     let cluster = up_on(&store, "bucket-rivals", Duration::from_secs(1));
     set_history(&cluster, "main", 0);
     let writer = Writer::start(&cluster, "main");
-    wait_uploaded(&cluster);
 
     // The first pageserver has been allowed a deletion and an inventory, which arrive only after the second one has taken over.
-    let generation = cluster.json(&["status"])["bucket"]["tenants"][0]["generation"].as_u64().unwrap();
-    let first_inventories = format!("/inventories/00000001-{generation:08x}-");
     let is_late = |verb| store.count(|request| request.verb == verb && request.faults.contains(&Fault::Late)) > 0;
     store.inject(Fault::Late.rule().on(Verb::Delete).times(1));
     wait_until("the store holds a deletion back", MINUTE, || is_late(Verb::Delete));
+    let generation = cluster.json(&["status"])["bucket"]["tenants"][0]["generation"].as_u64().unwrap();
+    let first_inventories = format!("/inventories/00000001-{generation:08x}-");
     store.inject(Fault::Late.rule().on(Verb::Put).keys_containing(&first_inventories));
     wait_until("the store holds an inventory back", MINUTE, || is_late(Verb::Put));
     let rival_dir = cluster.dir.join("rival");
     let rival = start_rival(&cluster, &rival_dir);
     switch_wal(&cluster);
-    let layers = store.count(|request| is_done(request, Verb::Put, "/layers/"));
+    // The sequence in a layer's name begins with the generation of a recovery, or with zeros.
+    let is_of_rival = |key: &String| key.ends_with(".layer") && !key.rsplit('-').nth(1).unwrap().starts_with("00000000");
     wait_until("the second pageserver uploads layers, and deletes the first one's inventories", MINUTE, || {
-        store.count(|request| is_done(request, Verb::Put, "/layers/")) > layers
-            && !store.objects().keys().any(|key| key.contains(&first_inventories))
+        let objects = store.objects();
+        objects.keys().any(is_of_rival) && !objects.keys().any(|key| key.contains(&first_inventories))
     });
     store.heal();
     store.inject(Fault::IgnoresConditions);

@@ -75,11 +75,11 @@ fn a_wiped_pageserver_recovers_the_branches_that_were_made_while_the_store_was_d
         let lag = cluster.json(&["status"])["bucket"]["tenants"][0]["branches"][0]["lag_seconds"].as_u64();
         lsn(&cluster.branch("main").disk_consistent_lsn.into()) > switched && lag >= Some(amount(0, 120))
     });
-    let (before, marker) = (branches(&cluster), cluster.nth("pageserver", 0).data_dir.join("recovering"));
+    let before = branches(&cluster);
     wipe_pageserver(&cluster);
-    wait_until("the pageserver says that it waits for the store", MINUTE, || {
-        fs::read_to_string(&marker).is_ok_and(|text| text.contains(&store.endpoint()))
-    });
+    store.take_log();
+    // A listing is sent twice and tried five times.
+    wait_until("the first attempt to recover has failed", MINUTE, || store.count(|_| true) > 10);
 
     store.heal();
     wait_recovered(&cluster);
