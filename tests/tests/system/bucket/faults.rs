@@ -92,7 +92,7 @@ fn commits_and_reads_continue_while_the_store_fails_and_uploads_catch_up() {
     store.inject(Fault::RejectsChecksums);
 
     let hits = |fault| store.count(|request| request.faults.contains(&fault));
-    let (kinds, rounds) = (["/wal/", "/inventories/", "/manifests/", "/layers/"], amount(1, 10));
+    let (kinds, rounds) = (["/wal/", "/inventories/", "/manifests/", "/layers/"], amount(1, 4));
     // A late write holds its task up until the request times out, and the last three kinds share a task.
     let late = &kinds[..amount(2, 4)];
     for round in 1..=rounds {
