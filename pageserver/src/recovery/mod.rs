@@ -21,6 +21,7 @@ use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery, Restored
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;
+use ironpage_io::time::timeout;
 use ironpage_io::{IoError, fs};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::{Attachment, Name, Owner, Version};
@@ -35,6 +36,8 @@ const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Errors are shown once the pause is this long. Before that, the safekeepers may just be starting.
 const QUIET: Duration = Duration::from_secs(1);
+/// A survey is announced once it has taken this long. A store that never answers causes no error for minutes.
+const SLOW: Duration = Duration::from_secs(3);
 
 /// Why a directory was not filled.
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +135,7 @@ async fn tenant_dirs(dir: &Path) -> Result<Vec<String>, IoError> {
 impl Attempt<'_> {
     async fn run(mut self) -> Result<(), RecoveryError> {
         let dir = &self.config.dir;
-        let (tenants, mut all) = (self.survey().await?, Vec::new());
+        let (tenants, mut all) = (self.survey_aloud().await?, Vec::new());
         for name in tenant_dirs(dir).await?.iter().map(String::as_str).chain([attachment::DIR_NAME]) {
             if fs::exists(dir.join(name)).await? {
                 fs::remove_dir_all(dir.join(name)).await?;
@@ -174,6 +177,21 @@ impl Attempt<'_> {
             state.apply(&records)?;
         }
         Ok(state)
+    }
+
+    /// Like [`Attempt::survey`], but says what it waits for if that takes long, unless an earlier attempt has said more.
+    async fn survey_aloud(&mut self) -> Result<BTreeMap<TenantId, Version>, RecoveryError> {
+        let (dir, url) = (&self.config.dir, self.bucket.bucket.url());
+        let mut survey = std::pin::pin!(self.survey());
+        if let Ok(result) = timeout(SLOW, &mut survey).await {
+            return result;
+        }
+        if !fs::exists(dir.join(RECOVERING_FILE)).await? {
+            let text = format!("its directory is empty, and it waits for answers from the safekeepers and the bucket {url}");
+            warn!("{text}");
+            announce(dir, &text).await?;
+        }
+        survey.await
     }
 
     /// Finds all tenants, each with its newest version in the bucket. A new cluster has none.

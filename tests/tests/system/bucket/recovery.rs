@@ -77,9 +77,12 @@ fn a_wiped_pageserver_recovers_the_branches_that_were_made_while_the_store_was_d
     });
     let before = branches(&cluster);
     wipe_pageserver(&cluster);
-    store.take_log();
-    // A listing is sent twice and tried five times.
-    wait_until("the first attempt to recover has failed", MINUTE, || store.count(|_| true) > 10);
+    // Without an answer, the pageserver has no error to show for minutes.
+    store.heal();
+    store.inject(Fault::Silent);
+    wait_until("status says that the pageserver waits for the store", MINUTE, || {
+        cluster.must(&["status"]).lines().any(|line| line.contains("its directory is empty") && line.contains(&store.url()))
+    });
 
     store.heal();
     wait_recovered(&cluster);
