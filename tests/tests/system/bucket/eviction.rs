@@ -1,6 +1,6 @@
 //! Layers leave the pageserver's disk once the bucket has them, and are read from there.
 
-use super::{items, up};
+use super::{items, up, up_on};
 use crate::bad_input::disk::Disk;
 use crate::collection::{LONG, NOISE, files_in, flush_early, set_history, wait_collected};
 use ironpage_tests::s3::{Fault, Server, Verb};
@@ -80,8 +80,8 @@ fn layers_above_the_watermark_are_read_from_the_bucket_and_no_other_tenant_waits
 
 #[test]
 fn a_small_disk_holds_more_data_than_its_size_and_keeps_all_history() {
-    let (server, cluster) = (Server::start(), Cluster::prepare("small-disk"));
-    up(&cluster, &[&server.arguments()[..], &["--bucket-grace", "0"].map(String::from)].concat());
+    let server = Server::start();
+    let cluster = up_on(&server, "small-disk", Duration::ZERO);
     let dir = cluster.nth("pageserver", 0).data_dir;
     cluster.must(&["down"]);
     let disk = Disk::under(&dir, 96);
@@ -108,8 +108,8 @@ fn a_small_disk_holds_more_data_than_its_size_and_keeps_all_history() {
 
 #[test]
 fn a_damaged_layer_file_is_replaced_from_the_bucket() {
-    let (server, cluster) = (Server::start(), Cluster::prepare("damaged-layer"));
-    up(&cluster, &[&server.arguments()[..], &["--bucket-grace", "0"].map(String::from)].concat());
+    let server = Server::start();
+    let cluster = up_on(&server, "damaged-layer", Duration::ZERO);
     let (query, files) = ("select count(*), sum(hashtext(prosrc)) from pg_proc", layer_files(&cluster));
     let expected = cluster.sql(query);
     cluster.must(&["endpoint", "stop", "main"]);
