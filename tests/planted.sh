@@ -5,6 +5,7 @@
 #   tests/planted.sh sim      those that the simulation of consensus finds: three quarters of a minute
 #   tests/planted.sh simulator  those that daemons and stores on simulated machines find: one build, a few minutes
 #   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
+#   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, about a minute
 #   tests/planted.sh FEATURE  that one
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -71,8 +72,8 @@ case $wanted in
         simulator
         exit
         ;;
-    store)
-        simulator store::
+    store | bucket)
+        simulator "$wanted::"
         exit
         ;;
     all) simulator ;;
@@ -94,7 +95,7 @@ while read -r feature crate kind test; do
     rows+=$(printf '\n%-28s %-80s %-8s %s' "$feature" "$test" "$sound" "$planted")
 done <<<"$bugs"
 if [ "$ran" -eq 0 ]; then
-    say "planted: there is no $wanted; there are: sim simulator store $(cut -d' ' -f1 <<<"$bugs" | xargs)"
+    say "planted: there is no $wanted; there are: sim simulator store bucket $(cut -d' ' -f1 <<<"$bugs" | xargs)"
     exit 2
 fi
 say "$rows"

@@ -1,8 +1,9 @@
 //! A compute: first the launcher, which wins a term, then Postgres with its worker, which writes WAL in that term.
 
+use crate::log::Log;
 use crate::oracle::Oracle;
 use crate::random::{Random, on_this_core};
-use crate::world::{Shared, hello};
+use crate::world::hello;
 use ironpage_consensus::Proposer;
 use ironpage_consensus::proposer::{Action, Config, Message};
 use ironpage_daemon::cli::Address;
@@ -11,9 +12,9 @@ use ironpage_io::sync::Notify;
 use ironpage_io::time::{now, sleep, timeout};
 use ironpage_io::{JoinHandle, spawn};
 use ironpage_layout::wire::append::{Append, AppendReply, Elected, VoteReply, VoteRequest};
-use ironpage_layout::wire::hello::Role;
+use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::wire::{ErrorCode, Kind};
-use ironpage_layout::{Lsn, NodeId, Term};
+use ironpage_layout::{Lsn, NodeId, Term, TimelineId};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -22,6 +23,32 @@ use zerocopy::little_endian::U64;
 
 /// A launcher gives up if it has not won a term after this time. The next one may reach other safekeepers.
 const PATIENCE: Duration = Duration::from_secs(15);
+
+/// What a compute writes, and whom it tells.
+pub trait Work {
+    fn timeline(&self) -> TimelineId;
+
+    fn oracle(&self) -> &RefCell<Oracle>;
+
+    /// Adds some records. Returns false if there will be no more for now, so that all of the log is to be flushed.
+    fn write(&self, log: &mut Log, random: &mut Random) -> bool;
+
+    /// The lower bound for the size of appends.
+    fn chunk_bytes_min(&self) -> u64;
+
+    /// Whether the compute is to end. Its timeline may be deleted then.
+    fn is_over(&self) -> bool {
+        false
+    }
+
+    /// Whether this safekeeper may report damaged data.
+    fn excuses(&self, _safekeeper: usize) -> bool {
+        false
+    }
+
+    /// Called for an append with WAL that the same safekeeper was sent before.
+    fn sent_again(&self) {}
+}
 
 /// The leader's state for one safekeeper.
 #[derive(Default)]
@@ -34,7 +61,7 @@ struct Member {
 }
 
 struct Leader {
-    shared: Rc<Shared>,
+    work: Rc<dyn Work>,
     proposer: RefCell<Proposer>,
     members: Vec<Member>,
     changed: Notify,
@@ -42,9 +69,9 @@ struct Leader {
     over: Cell<bool>,
 }
 
-fn config(members: usize, random: &mut Random) -> Config {
+fn config(work: &dyn Work, members: usize, random: &mut Random) -> Config {
     Config {
-        chunk_bytes: random.between(100, 40_000),
+        chunk_bytes: random.between(work.chunk_bytes_min(), 40_000),
         window_bytes: random.between(20_000, 200_000),
         heartbeat_ms: random.between(50, 250),
         commit_delay_ms: random.between(0, 10),
@@ -57,12 +84,12 @@ fn now_ms() -> u64 {
     now().as_nanos() / 1_000_000
 }
 
-/// Wins a term and writes WAL until a higher term is known.
-pub async fn run(shared: Rc<Shared>, safekeepers: Vec<Address>) {
+/// Wins a term and writes WAL until a higher term is known, or the work is over.
+pub async fn run(work: Rc<dyn Work>, safekeepers: Vec<Address>) {
     let mut random = on_this_core();
-    let proposer = RefCell::new(Proposer::launch(config(safekeepers.len(), &mut random)));
+    let proposer = RefCell::new(Proposer::launch(config(&*work, safekeepers.len(), &mut random)));
     let members = safekeepers.iter().map(|_| Member::default()).collect();
-    let leader = Rc::new(Leader { shared, proposer, members, changed: Notify::new(), over: Cell::new(false) });
+    let leader = Rc::new(Leader { work, proposer, members, changed: Notify::new(), over: Cell::new(false) });
     let tasks: Vec<JoinHandle<()>> = safekeepers
         .into_iter()
         .enumerate()
@@ -79,10 +106,14 @@ pub async fn run(shared: Rc<Shared>, safekeepers: Vec<Address>) {
 }
 
 impl Leader {
+    fn is_over(&self) -> bool {
+        self.over.get() || self.work.is_over()
+    }
+
     /// Runs the launcher until a quorum knows that everything before the term's start is committed.
     async fn launch(&self, random: &mut Random) {
         let begin = now();
-        while !self.over.get() {
+        while !self.is_over() {
             if begin.elapsed() > PATIENCE {
                 self.over.set(true);
             }
@@ -107,7 +138,7 @@ impl Leader {
         let leading = self.proposer.borrow().leading().map(|(history, start)| (history.clone(), start));
         let Some((history, start)) = leading else { return };
         let term = self.proposer.borrow().term();
-        let resumed = Proposer::resume(config(self.members.len(), random), history);
+        let resumed = Proposer::resume(config(&*self.work, self.members.len(), random), history);
         *self.proposer.borrow_mut() = resumed.unwrap_or_else(|error| panic!("our own history: {error}"));
         for member in &self.members {
             member.queue.borrow_mut().clear();
@@ -120,7 +151,7 @@ impl Leader {
         // This is less than a safekeeper misses while it is down for some time. So leaders sometimes drop WAL that a safekeeper
         // lacks.
         let laggard_bytes = pace * 1000;
-        while !self.over.get() {
+        while !self.is_over() {
             flushed = self.write_some(term, flushed, random);
             self.feed(|proposer, now, out| {
                 proposer.wal_available(flushed, now, out);
@@ -135,18 +166,11 @@ impl Leader {
     /// Writes the WAL of some transactions, and flushes part of it locally. Returns the flush position, which may be almost
     /// anywhere in a record.
     fn write_some(&self, term: Term, flushed: Lsn, random: &mut Random) -> Lsn {
-        let mut oracle = self.shared.oracle.borrow_mut();
+        let mut oracle = self.work.oracle().borrow_mut();
         let log = oracle.log_mut(term);
-        if self.shared.stop_writing.get() {
+        if !self.work.write(log, random) {
             return log.end();
         }
-        for _ in 0..random.below(3) {
-            match random.below(12) {
-                0 => log.append_filler(random),
-                _ => log.append_transaction(random),
-            }
-        }
-        self.shared.history.wrote(log.end());
         // Postgres only flushes up to ends of records or pages, which are all multiples of 8. A restarted safekeeper relies on
         // that: it expects zeros between the end of a record and the next multiple.
         Lsn(random.between(flushed.0, log.end().0) & !7).max(flushed)
@@ -183,14 +207,16 @@ impl Leader {
     }
 
     fn oracle(&self, tell: impl FnOnce(&mut Oracle)) {
-        tell(&mut self.shared.oracle.borrow_mut());
+        tell(&mut self.work.oracle().borrow_mut());
     }
 
     /// Connects to a safekeeper, again and again.
     async fn talk_to(self: Rc<Self>, index: usize, address: Address) {
         loop {
-            if let Err(error) = self.conversation(index, &address).await {
-                check(&error, || self.shared.excuses(index));
+            if let Err(error) = self.conversation(index, &address).await
+                && !self.work.is_over()
+            {
+                check(&error, || self.work.excuses(index));
             }
             let member = &self.members[index];
             if let Some(writer) = member.writer.borrow_mut().take() {
@@ -203,7 +229,8 @@ impl Leader {
     }
 
     async fn conversation(self: &Rc<Self>, index: usize, address: &Address) -> Result<(), FrameError> {
-        let (mut reader, writer, node) = frames::connect(address, &hello(Role::Proposer)).await?;
+        let hello = Hello { timeline: self.work.timeline(), ..hello(Role::Proposer) };
+        let (mut reader, writer, node) = frames::connect(address, &hello).await?;
         let frame = reader.expect(&[Kind::Greeting], "Greeting").await?;
         let (term, greeting) = (frame.header.term, VoteReply::decode(frame.payload));
         let greeting = greeting.unwrap_or_else(|error| panic!("a greeting does not decode: {error}"));
@@ -256,10 +283,11 @@ impl Leader {
                 Message::Append { begin, length, commit } => {
                     let wal = match length {
                         0 => Vec::new(),
-                        _ => self.shared.oracle.borrow_mut().log_mut(term).range(begin, begin + length as u64).to_vec(),
+                        _ => self.work.oracle().borrow_mut().log_mut(term).range(begin, begin + length as u64).to_vec(),
                     };
-                    let shared = &self.shared;
-                    shared.sent_again.set(shared.sent_again.get() + u64::from(length > 0 && begin < member.sent.get()));
+                    if length > 0 && begin < member.sent.get() {
+                        self.work.sent_again();
+                    }
                     member.sent.set(member.sent.get().max(begin + length as u64));
                     let append = Append { begin_lsn: U64::new(begin.0), commit_lsn: U64::new(commit.0) };
                     let payload = |out: &mut Vec<u8>| {

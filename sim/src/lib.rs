@@ -18,10 +18,11 @@
 //!
 //! A failure reports its seed and the [`shrink`]ed plan: fewer faults and an earlier end that fail in the same way.
 //!
-//! [`store`] is a second, smaller simulation, of the pageserver's stores alone.
+//! [`store`] is a second, smaller simulation, of the pageserver's stores alone. [`bucket`] is a third one, of clusters with a bucket.
 
 mod branches;
 mod btree;
+pub mod bucket;
 mod compute;
 mod follower;
 mod heap;
@@ -32,6 +33,7 @@ mod pages;
 mod pageserver;
 pub mod plan;
 mod random;
+mod safekeeper;
 pub mod shrink;
 pub mod store;
 pub mod tally;

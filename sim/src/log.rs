@@ -26,9 +26,7 @@ pub struct Record {
 /// WAL from the start of the timeline on. It always ends with a whole record.
 #[derive(Clone, Debug)]
 pub struct Log {
-    start: Lsn,
-    /// Start of the record that ends at `start`.
-    prev: Lsn,
+    beginning: Beginning,
     bytes: Vec<u8>,
     records: Vec<Record>,
     /// The tables at the end of the WAL.
@@ -39,8 +37,13 @@ pub struct Log {
 #[derive(Clone, Debug)]
 pub struct Beginning {
     pub start: Lsn,
+    /// Start of the record that ends at `start`.
     pub prev: Lsn,
     pub prefix: Vec<u8>,
+    /// What a branch inherits: the tables, the last transaction, and the time.
+    tables: Tables,
+    xid: u32,
+    time_us: i64,
 }
 
 impl Beginning {
@@ -48,22 +51,27 @@ impl Beginning {
     pub fn at(page: Lsn, filler: usize) -> Beginning {
         let mut writer = WalWriter::new(page, Lsn(page.0 - 256), SYSTEM_ID);
         let (prev, start) = writer.append(Rmgr::Xlog as u8, xlog::NOOP, 0, &main_data_payload(&vec![1; filler]));
-        Beginning { start, prev, prefix: writer.bytes().to_vec() }
+        let prefix = writer.bytes().to_vec();
+        Beginning { start, prev, prefix, tables: Tables::default(), xid: FIRST_XID - 1, time_us: FIRST_COMMIT_US }
     }
 }
 
 impl Log {
     pub fn new(beginning: &Beginning) -> Log {
-        Log { start: beginning.start, prev: beginning.prev, bytes: Vec::new(), records: Vec::new(), tables: Tables::default() }
+        Log { beginning: beginning.clone(), bytes: Vec::new(), records: Vec::new(), tables: beginning.tables.clone() }
+    }
+
+    pub fn start(&self) -> Lsn {
+        self.beginning.start
     }
 
     pub fn end(&self) -> Lsn {
-        self.start + self.bytes.len() as u64
+        self.beginning.start + self.bytes.len() as u64
     }
 
     /// The tables at a record end.
     pub fn tables_at(&self, lsn: Lsn) -> Tables {
-        let mut tables = Tables::default();
+        let mut tables = self.beginning.tables.clone();
         let until = self.records.iter().take_while(|record| record.end <= lsn);
         until.flat_map(|record| record.changes.iter()).for_each(|change| tables.apply(change));
         tables
@@ -72,17 +80,17 @@ impl Log {
     /// The last record end at or before `lsn`.
     pub fn last_end(&self, lsn: Lsn) -> Lsn {
         let count = self.records.partition_point(|record| record.end <= lsn);
-        count.checked_sub(1).map_or(self.start, |last| self.records[last].end)
+        count.checked_sub(1).map_or(self.beginning.start, |last| self.records[last].end)
     }
 
     /// The bytes from `from` to `to`, as far as this log has them.
     pub fn range(&self, from: Lsn, to: Lsn) -> &[u8] {
-        let at = |lsn: Lsn| (lsn.since(self.start) as usize).min(self.bytes.len());
+        let at = |lsn: Lsn| (lsn.since(self.beginning.start) as usize).min(self.bytes.len());
         &self.bytes[at(from)..at(to).max(at(from))]
     }
 
     pub fn is_record_end(&self, lsn: Lsn) -> bool {
-        lsn == self.start || self.records.binary_search_by_key(&lsn, |record| record.end).is_ok()
+        lsn == self.beginning.start || self.records.binary_search_by_key(&lsn, |record| record.end).is_ok()
     }
 
     /// A copy of this log up to `to`, which must be a record end.
@@ -90,19 +98,38 @@ impl Log {
         assert!(self.is_record_end(to), "{to} is no record end");
         let count = self.records.partition_point(|record| record.end <= to);
         Log {
-            start: self.start,
-            prev: self.prev,
-            bytes: self.range(self.start, to).to_vec(),
+            beginning: self.beginning.clone(),
+            bytes: self.range(self.beginning.start, to).to_vec(),
             records: self.records[..count].to_vec(),
             tables: self.tables_at(to),
         }
     }
 
+    /// The beginning of a branch that leaves this log at `lsn`, which must be a record end.
+    pub fn branch_at(&self, lsn: Lsn) -> Beginning {
+        let (log, page) = (self.until(lsn), lsn.page_start());
+        let earlier = if page < self.beginning.start { &self.beginning.prefix[..] } else { &[] };
+        let prefix = [earlier, log.range(page, lsn)].concat();
+        Beginning { start: lsn, prev: log.prev(), prefix, xid: log.last_xid(), time_us: log.time_us(), tables: log.tables }
+    }
+
+    /// Start of the last record.
+    fn prev(&self) -> Lsn {
+        self.records.last().map_or(self.beginning.prev, |record| record.start)
+    }
+
+    fn last_xid(&self) -> u32 {
+        self.records.iter().map(|record| record.xid).fold(self.beginning.xid, u32::max)
+    }
+
+    fn time_us(&self) -> i64 {
+        self.beginning.time_us + self.bytes.len() as i64
+    }
+
     /// Adds a record.
     fn append(&mut self, xid: u32, wanted: &Wanted) {
         let Wanted { rmgr, info, payload, changes } = wanted;
-        let prev = self.records.last().map_or(self.prev, |record| record.start);
-        let mut writer = WalWriter::new(self.end(), prev, SYSTEM_ID);
+        let mut writer = WalWriter::new(self.end(), self.prev(), SYSTEM_ID);
         let (start, end) = writer.append(*rmgr as u8, *info, xid, payload);
         self.bytes.extend_from_slice(writer.bytes());
         changes.iter().for_each(|change| self.tables.apply(change));
@@ -110,20 +137,34 @@ impl Log {
     }
 
     /// Adds a transaction: some changes and usually a commit.
-    pub fn append_transaction(&mut self, random: &mut Random) {
-        let xid = self.records.iter().map(|record| record.xid).max().unwrap_or(0).max(FIRST_XID - 1) + 1;
+    fn append_transaction(&mut self, random: &mut Random) {
+        let xid = self.last_xid() + 1;
         for _ in 0..random.between(1, 5) {
             let wanted = self.tables.next(xid, random);
             self.append(xid, &wanted);
         }
         if random.chance(900) {
-            let time = FIRST_COMMIT_US + self.bytes.len() as i64;
-            self.append(xid, &heap::commit(time));
+            self.append(xid, &heap::commit(self.time_us()));
         }
     }
 
+    /// Adds up to two transactions or fillers.
+    pub fn append_some(&mut self, random: &mut Random) {
+        for _ in 0..random.below(3) {
+            match random.below(12) {
+                0 => self.append_filler(random),
+                _ => self.append_transaction(random),
+            }
+        }
+    }
+
+    /// Fills the rest of the segment with zeros, like `pg_switch_wal`.
+    pub fn append_switch(&mut self) {
+        self.append(0, &Wanted { rmgr: Rmgr::Xlog, info: xlog::SWITCH, payload: Vec::new(), changes: Vec::new() });
+    }
+
     /// Adds a record without any effect. Most of them are small.
-    pub fn append_filler(&mut self, random: &mut Random) {
+    fn append_filler(&mut self, random: &mut Random) {
         let size = match random.below(40) {
             0 => random.below(30_000),
             1..3 => random.below(4000),

@@ -4,18 +4,28 @@
 #![allow(clippy::disallowed_methods)]
 
 use clap::Parser;
+use ironpage_sim::bucket::{self, Scenario};
 use ironpage_sim::shrink::shrink;
 use ironpage_sim::tally::Tally;
 use ironpage_sim::{Plan, run, store};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// For each seed, simulates the stores of a pageserver alone, and then a whole cluster.
+/// For each seed, simulates the stores of a pageserver alone, then a cluster with a bucket, and then one without.
 #[derive(Parser)]
 struct Arguments {
     /// Only the stores.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["bucket", "scenario"])]
     store: bool,
+    /// Only the cluster with a bucket.
+    #[arg(long)]
+    bucket: bool,
+    /// Only the cluster with a bucket, and always in this scenario.
+    #[arg(long)]
+    scenario: Option<Scenario>,
+    /// Go on after a seed has failed.
+    #[arg(long)]
+    keep_going: bool,
     /// Only this seed, with the log of its programs.
     #[arg(long)]
     seed: Option<u64>,
@@ -33,60 +43,62 @@ struct Arguments {
     no_shrink: bool,
 }
 
+/// What has happened in each of the three simulations.
+#[derive(Default)]
+struct Tallies {
+    stores: Tally,
+    bucket: Tally,
+    cluster: Tally,
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(seed) = arguments.seed {
-        let log = |line: &str| print!("{line}");
-        let result = store::run(seed, log).and_then(|stores| match arguments.store {
-            true => Ok(stores.to_string()),
-            false => run(&Plan::new(seed), log).map(|outcome| format!("{outcome:?}")).map_err(|failure| failure.to_string()),
-        });
-        return match result {
-            Ok(outcome) => {
-                println!("seed {seed}: {outcome}");
-                ExitCode::SUCCESS
-            }
-            Err(failure) => {
-                println!("{failure}");
-                ExitCode::FAILURE
-            }
-        };
-    }
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
-    let first = arguments.from.unwrap_or(clock);
+    let first = arguments.seed.or(arguments.from).unwrap_or(clock);
     let (begin, time) = (Instant::now(), Duration::from_secs(arguments.seconds));
-    let (mut seeds, mut stores, mut tally) = (0, Tally::default(), Tally::default());
-    while seeds == 0 || (seeds < arguments.seeds && begin.elapsed() < time) {
+    let (mut seeds, mut failures, mut tallies) = (0, 0, Tallies::default());
+    while seeds == 0 || (arguments.seed.is_none() && seeds < arguments.seeds && begin.elapsed() < time) {
         let seed = first.wrapping_add(seeds);
         seeds += 1;
-        match store::run(seed, |_| {}) {
-            Ok(happened) => stores.merge(&happened),
-            Err(failure) => {
-                println!("seed {seed}, in the stores alone: {failure}");
-                return ExitCode::FAILURE;
-            }
-        }
-        if arguments.store {
-            continue;
-        }
-        match run(&Plan::new(seed), |_| {}) {
-            Ok(outcome) => tally.add(&outcome),
-            Err(failure) => {
-                println!("{failure}");
-                if !arguments.no_shrink {
-                    println!("the least of it that fails so:\n{}", shrink(failure));
-                }
-                println!("found by seed {seed}, the {seeds}. of this run, after {:.1} s", begin.elapsed().as_secs_f64());
-                println!("to see it again: ./dev sim --seed {seed}");
+        if let Err(failure) = simulate(&arguments, seed, &mut tallies) {
+            println!("{failure}");
+            println!("found by seed {seed}, the {seeds}. of this run, after {:.1} s", begin.elapsed().as_secs_f64());
+            println!("to see it again: ./dev sim --seed {seed}");
+            failures += 1;
+            if !arguments.keep_going {
                 return ExitCode::FAILURE;
             }
         }
     }
     let seconds = begin.elapsed().as_secs_f64();
-    println!(
-        "{seeds} seeds from {first} on in {seconds:.1} s, {:.2} seeds a second, nothing found: {tally}",
-        seeds as f64 / seconds
-    );
-    println!("in the stores alone: {stores}");
-    ExitCode::SUCCESS
+    println!("{seeds} seeds from {first} on in {seconds:.1} s, {:.2} seeds a second, {failures} failed", seeds as f64 / seconds);
+    let all = [("in the stores alone", tallies.stores), ("with a bucket", tallies.bucket), ("without a bucket", tallies.cluster)];
+    for (name, tally) in all.iter().filter(|(_, tally)| *tally != Tally::default()) {
+        println!("{name}: {tally}");
+    }
+    if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Runs one seed in the simulations that the arguments choose.
+fn simulate(arguments: &Arguments, seed: u64, tallies: &mut Tallies) -> Result<(), String> {
+    let (is_alone, only_bucket) = (arguments.seed.is_some(), arguments.bucket || arguments.scenario.is_some());
+    let log = move |line: &str| {
+        if is_alone {
+            print!("{line}");
+        }
+    };
+    if !only_bucket {
+        tallies.stores.merge(&store::run(seed, log).map_err(|failure| format!("seed {seed}, in the stores alone: {failure}"))?);
+    }
+    if !arguments.store {
+        let plan = arguments.scenario.map_or_else(|| bucket::Plan::new(seed), |scenario| bucket::Plan::of(scenario, seed));
+        tallies.bucket.merge(&bucket::run(&plan, log).map_err(|failure| format!("seed {seed}, with a bucket: {failure}"))?.tally);
+    }
+    if !arguments.store && !only_bucket {
+        tallies.cluster.add(&run(&Plan::new(seed), log).map_err(|failure| match is_alone || arguments.no_shrink {
+            true => failure.to_string(),
+            false => format!("{failure}\nthe least of it that fails so:\n{}", shrink(failure.clone())),
+        })?);
+    }
+    Ok(())
 }

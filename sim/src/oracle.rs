@@ -1,5 +1,6 @@
 //! The invariants of a run. The simulation reports what it sees, and the oracle panics if that is not allowed.
 
+use crate::heap::Tables;
 use crate::log::{Beginning, Log};
 use ironpage_layout::wire::append::TermHistory;
 use ironpage_layout::{Lsn, Term};
@@ -80,7 +81,7 @@ impl Oracle {
         let (start, end) = (self.beginning.start, self.committed_end());
         let common = lsn.min(end);
         assert!(
-            log.range(start, common) == &self.committed[..common.since(start) as usize],
+            term == self.committed_term || log.range(start, common) == &self.committed[..common.since(start) as usize],
             "{who}: term {term} commits other WAL before {common} than what was committed before"
         );
         if lsn <= end {
@@ -94,6 +95,25 @@ impl Oracle {
         }
         self.committed.extend_from_slice(log.range(end, lsn));
         self.committed_term = term;
+    }
+
+    /// Somebody who knows no term reports that everything before `lsn` is committed. The last leader must have all of it.
+    pub fn heard(&mut self, lsn: Lsn, who: &str) {
+        if lsn > self.committed_end() {
+            let term = self.logs.last_key_value().map_or(Term(0), |(term, _)| *term);
+            self.committed(term, lsn, who);
+        }
+    }
+
+    /// The beginning of a branch at a committed record end.
+    pub fn branch_at(&self, lsn: Lsn) -> Beginning {
+        assert_eq!(self.committed_record_end(lsn), lsn, "a branch comes off where no committed record ends");
+        self.committed_log().map_or_else(|| self.beginning.clone(), |log| log.branch_at(lsn))
+    }
+
+    /// The tables at a committed record end.
+    pub fn tables_at(&self, lsn: Lsn) -> Tables {
+        self.committed_log().unwrap_or(&Log::new(&self.beginning)).tables_at(lsn)
     }
 
     /// A safekeeper sent WAL to a reader, with its term and commit_lsn. All of that WAL must be committed.

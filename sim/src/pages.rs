@@ -1,7 +1,7 @@
 //! Reads pages at different LSNs, and compares them with what was written.
 
 use crate::btree::INDEX;
-use crate::heap::tag;
+use crate::heap::{Tables, tag};
 use crate::plan::PAGESERVER;
 use crate::random::{Random, on_this_core};
 use crate::world::{Shared, TIMELINE, hello};
@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// If the pageserver does not answer for this long, the reader connects again.
-const SILENCE: Duration = Duration::from_secs(5);
+pub const SILENCE: Duration = Duration::from_secs(5);
 
 /// The timeline and moment to read.
 struct Question {
@@ -39,6 +39,53 @@ impl Question {
     /// A connection pins the LSN that it names, if that is ingested. So the second request does at the latest.
     fn may_be_collected(&self, shared: &Shared) -> bool {
         self.timeline == TIMELINE && self.answers < 2 && shared.history.may_be_gone(self.lsn)
+    }
+}
+
+/// Blocks of a relation at one moment.
+pub struct Blocks {
+    pub timeline: TimelineId,
+    pub lsn: Lsn,
+    pub rel: u32,
+    pub first: u32,
+    pub count: u32,
+}
+
+impl Blocks {
+    pub async fn request(&self, writer: &FrameWriter) -> Result<(), FrameError> {
+        let tag = tag(self.rel);
+        let request = GetPages {
+            tablespace: tag.tablespace.into(),
+            database: tag.database.into(),
+            relation: tag.relation.into(),
+            fork: 0,
+            class: 0,
+            reserved: [0; 2],
+            block: self.first.into(),
+            count: self.count.into(),
+            request_lsn: self.lsn.0.into(),
+            not_modified_since: self.lsn.0.into(),
+            wait_ms_max: 1000.into(),
+            reserved2: 0.into(),
+        };
+        writer.send(Kind::GetPages, 1, Term(0), |out| request.encode(out)).await
+    }
+
+    /// Panics unless the answer has what `expected` has. Returns its number of pages.
+    pub fn check(&self, expected: &Tables, answer: &[u8]) -> usize {
+        let Blocks { timeline, lsn, rel, first, .. } = *self;
+        let wrong = |what: String| -> ! {
+            // Limit the message, because the items of an index page take kilobytes.
+            panic!("timeline {timeline}, blocks {first}.. of relation {rel} at {lsn}: {what:.400}")
+        };
+        let (head, _, pages) = Pages::decode_with(answer).unwrap_or_else(|error| wrong(format!("{error}")));
+        if head.relation_blocks.get() as usize != expected.blocks(rel) {
+            wrong(format!("it has {} blocks, not {}", head.relation_blocks, expected.blocks(rel)));
+        }
+        for (index, page) in pages.chunks(PAGE_SIZE).enumerate() {
+            expected.check(rel, first as usize + index, page).unwrap_or_else(|what| wrong(what));
+        }
+        pages.len() / PAGE_SIZE
     }
 }
 
@@ -103,25 +150,10 @@ async fn read(
         let Some(log) = oracle.committed_log() else { return Ok(()) };
         log.tables_at(question.lsn)
     };
-    let blocks = expected.blocks(rel);
-    let first = random.below(blocks as u64 + 1) as u32;
+    let first = random.below(expected.blocks(rel) as u64 + 1) as u32;
     let count = random.between(1, 8) as u32;
-    let tag = tag(rel);
-    let request = GetPages {
-        tablespace: tag.tablespace.into(),
-        database: tag.database.into(),
-        relation: tag.relation.into(),
-        fork: 0,
-        class: 0,
-        reserved: [0; 2],
-        block: first.into(),
-        count: count.into(),
-        request_lsn: question.lsn.0.into(),
-        not_modified_since: question.lsn.0.into(),
-        wait_ms_max: 1000.into(),
-        reserved2: 0.into(),
-    };
-    writer.send(Kind::GetPages, 1, Term(0), |out| request.encode(out)).await?;
+    let blocks = Blocks { timeline: question.timeline, lsn: question.lsn, rel, first, count };
+    blocks.request(writer).await?;
     let Ok(frame) = timeout(SILENCE, reader.expect(&[Kind::Pages], "Pages")).await else { return Ok(()) };
     let frame = match frame {
         Err(FrameError::Remote { error, .. }) => {
@@ -142,22 +174,12 @@ async fn read(
         }
         other => other?,
     };
-    let wrong = |what: String| -> ! {
-        // Limit the message, because the items of an index page take kilobytes.
-        panic!("timeline {}, blocks {first}.. of relation {rel} at {}: {what:.400}", question.timeline, question.lsn)
-    };
-    let (head, _, pages) = Pages::decode_with(frame.payload).unwrap_or_else(|error| wrong(format!("{error}")));
-    if head.relation_blocks.get() as usize != blocks {
-        wrong(format!("it has {} blocks, not {blocks}", head.relation_blocks));
-    }
-    for (index, page) in pages.chunks(PAGE_SIZE).enumerate() {
-        expected.check(rel, first as usize + index, page).unwrap_or_else(|what| wrong(what));
-    }
+    let pages = blocks.check(&expected, frame.payload);
     question.answers += 1;
     shared.pages_read.set(shared.pages_read.get() + u64::from(count));
     if question.timeline == TIMELINE {
         shared.read_up_to.set(shared.read_up_to.get().max(question.lsn));
-    } else if !pages.is_empty() || (0..=INDEX).all(|rel| expected.blocks(rel) == 0) {
+    } else if pages > 0 || (0..=INDEX).all(|rel| expected.blocks(rel) == 0) {
         shared.branches_read.borrow_mut().insert(question.timeline);
     }
     Ok(())

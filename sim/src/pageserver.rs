@@ -2,7 +2,7 @@
 
 use crate::heap::DATABASE;
 use crate::log::{Beginning, SYSTEM_ID};
-use crate::random::on_this_core;
+use crate::random::{Random, on_this_core};
 use crate::world::{DIR, POSTGRES_VERSION, Shared, TENANT, TIMELINE};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::warn;
@@ -12,7 +12,7 @@ use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{Lsn, NodeId};
-use ironpage_pageserver::branches::{Admission, Branches};
+use ironpage_pageserver::branches::{Admission, BranchError, Branches};
 use ironpage_pageserver::service::Service;
 use ironpage_pageserver::store::{StoreConfig, TimelineRecord};
 use ironpage_pageserver::timeline::TimelinesConfig;
@@ -32,22 +32,7 @@ pub async fn run(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>
 }
 
 async fn serve(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>) -> Result<(), Box<dyn Error>> {
-    let mut random = on_this_core();
-    // There is no redo worker. The generator writes only records that native redo can apply; any other record would make reads of
-    // its page fail.
-    let program = Program { postgres: "/no/postgres".into(), library: "/no/redo.so".into() };
-    let store = StoreConfig {
-        memory_bytes_max: random.between(20_000, 400_000) as usize,
-        memory_age_max: Duration::from_millis(random.between(500, 20_000)),
-        index_cache_bytes_max: random.between(1, 40) as usize * 8192,
-        open_files_max: random.between(2, 40) as usize,
-        filter_cache_bytes_max: random.pick(&[1000, 10_000, 1 << 20]),
-        file_bytes: random.pick(&[24_000, 64_000, 400_000]),
-        upkeep_period: Duration::from_millis(random.between(40, 250)),
-        ..StoreConfig::default()
-    };
-    let config = TimelinesConfig { dir: DIR.into(), store };
-    let branches = Branches::open(config, Worker::new(WorkerConfig::new(program)), safekeepers).await?;
+    let branches = open(store_config(&mut on_this_core()), safekeepers).await?;
     branches.start();
     if branches.state().branches().next().is_none() {
         let beginning = shared.oracle.borrow().beginning().clone();
@@ -62,7 +47,29 @@ async fn serve(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>) 
     Ok(())
 }
 
-async fn import(branches: &Branches, beginning: &Beginning) -> Result<(), Box<dyn Error>> {
+/// Random limits that are small enough for a short run to reach them.
+pub fn store_config(random: &mut Random) -> StoreConfig {
+    StoreConfig {
+        memory_bytes_max: random.between(20_000, 400_000) as usize,
+        memory_age_max: Duration::from_millis(random.between(500, 20_000)),
+        index_cache_bytes_max: random.between(1, 40) as usize * 8192,
+        open_files_max: random.between(2, 40) as usize,
+        filter_cache_bytes_max: random.pick(&[1000, 10_000, 1 << 20]),
+        file_bytes: random.pick(&[24_000, 64_000, 400_000]),
+        upkeep_period: Duration::from_millis(random.between(40, 250)),
+        ..StoreConfig::default()
+    }
+}
+
+pub async fn open(store: StoreConfig, safekeepers: Vec<Address>) -> Result<Branches, BranchError> {
+    // There is no redo worker. The generator writes only records that native redo can apply; any other record would make reads of
+    // its page fail.
+    let program = Program { postgres: "/no/postgres".into(), library: "/no/redo.so".into() };
+    Branches::open(TimelinesConfig { dir: DIR.into(), store }, Worker::new(WorkerConfig::new(program)), safekeepers).await
+}
+
+/// Creates the tenant, and an empty main branch.
+pub async fn import(branches: &Branches, beginning: &Beginning) -> Result<(), Box<dyn Error>> {
     let request = TimelineCreate {
         tenant: TENANT,
         timeline: TIMELINE,

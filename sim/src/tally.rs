@@ -4,6 +4,17 @@ use crate::Outcome;
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// Declares the events, with their names in the tally.
+macro_rules! events {
+    ($($event:ident $name:literal,)*) => {
+        /// Something that must happen in some runs, or they prove little.
+        #[derive(Clone, Copy)]
+        enum Event { $($event,)* }
+        const EVENT_NAMES: &[&str] = &[$($name,)*];
+    };
+}
+pub(crate) use events;
+
 /// How often each event happened, by name.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Tally(BTreeMap<&'static str, u64>);

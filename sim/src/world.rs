@@ -1,28 +1,25 @@
 //! A run: the machines, the faults on them, and the recovery after the last fault.
 
 use crate::branches::Branch;
-use crate::compute;
+use crate::compute::{self, Work};
 use crate::follower;
 use crate::history::{History, Upkeep};
-use crate::log::{Beginning, SYSTEM_ID};
+use crate::log::{Beginning, Log, SYSTEM_ID};
 use crate::oracle::Oracle;
 use crate::pages;
 use crate::pageserver;
 use crate::plan::{COMPUTES, DiskTrouble, Fault, MACHINES, PAGESERVER, Plan, READER, SAFEKEEPERS};
 use crate::random::Random;
+use crate::safekeeper;
 use ironpage_daemon::cli::Address;
-use ironpage_daemon::frames::{self, FrameError};
 use ironpage_io::driver::simulator::{Cluster, Disk, Faults, Happened, Link, Machine};
 use ironpage_io::time::{Instant, sleep};
-use ironpage_layout::wire::Kind;
-use ironpage_layout::wire::admin::{TimelineCreate, TimelinePrefix};
 use ironpage_layout::wire::hello::{Hello, Role};
-use ironpage_layout::{Lsn, NodeId, TenantId, TimelineId};
+use ironpage_layout::{Lsn, TenantId, TimelineId};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
-use zerocopy::little_endian::U64;
 
 pub const TENANT: TenantId = TenantId([7; 16]);
 pub const TIMELINE: TimelineId = TimelineId([9; 16]);
@@ -76,6 +73,37 @@ impl Shared {
     }
 }
 
+impl Work for Shared {
+    fn timeline(&self) -> TimelineId {
+        TIMELINE
+    }
+
+    fn oracle(&self) -> &RefCell<Oracle> {
+        &self.oracle
+    }
+
+    fn write(&self, log: &mut Log, random: &mut Random) -> bool {
+        if self.stop_writing.get() {
+            return false;
+        }
+        log.append_some(random);
+        self.history.wrote(log.end());
+        true
+    }
+
+    fn chunk_bytes_min(&self) -> u64 {
+        100
+    }
+
+    fn excuses(&self, safekeeper: usize) -> bool {
+        Shared::excuses(self, safekeeper)
+    }
+
+    fn sent_again(&self) {
+        self.sent_again.update(|count| count + 1);
+    }
+}
+
 /// The results of a run, so that tests can check that it did something.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outcome {
@@ -94,6 +122,11 @@ pub struct Outcome {
 
 pub fn hello(role: Role) -> Hello {
     Hello { role, tenant: TENANT, timeline: TIMELINE, system_id: SYSTEM_ID, postgres_version: 0, token: Vec::new() }
+}
+
+/// Where the daemon of a machine listens.
+pub fn address_of(cluster: &Cluster, machine: Machine) -> Address {
+    format!("{}:{PORT}", cluster.address(machine)).parse().unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// An entry on the run's own agenda.
@@ -198,8 +231,7 @@ impl World {
     // Machines.
 
     fn address(&self, machine: usize) -> Address {
-        let text = format!("{}:{PORT}", self.cluster.address(self.machines[machine]));
-        text.parse().unwrap_or_else(|error| panic!("{error}"))
+        address_of(&self.cluster, self.machines[machine])
     }
 
     fn safekeepers(&self) -> Vec<Address> {
@@ -217,14 +249,8 @@ impl World {
         self.harmed[machine] &= faults.failed_syncs + faults.failed_writes + faults.failed_reads + faults.failed_names > 0;
         let shared = self.shared.clone();
         let started = if machine < SAFEKEEPERS {
-            let config = ironpage_safekeeper::Config {
-                node: NodeId(machine as u64 + 1),
-                listen: self.address(machine),
-                dir: DIR.into(),
-                peers: (0..SAFEKEEPERS).filter(|peer| *peer != machine).map(|peer| self.address(peer)).collect(),
-                device_model: None,
-            };
-            self.cluster.start(at, || safekeeper(config))
+            let safekeepers = self.safekeepers();
+            self.cluster.start(at, || safekeeper::run(machine, safekeepers))
         } else if machine == PAGESERVER {
             let (address, safekeepers) = (self.address(PAGESERVER), self.safekeepers());
             self.cluster.start(at, || pageserver::run(shared, address, safekeepers))
@@ -250,7 +276,7 @@ impl World {
         let beginning = shared.oracle.borrow().beginning().clone();
         let creating = || async move {
             for address in addresses {
-                while create_at(&address, &beginning).await.is_err() {
+                while safekeeper::create(&address, TIMELINE, &beginning).await.is_err() {
                     sleep(Duration::from_millis(10)).await;
                 }
                 shared.created.set(shared.created.get() + 1);
@@ -580,36 +606,4 @@ impl World {
             self.shared.followed.borrow()
         )
     }
-}
-
-async fn safekeeper(config: ironpage_safekeeper::Config) {
-    let never = std::future::pending::<Result<(), ironpage_io::IoError>>();
-    if let Err(error) = ironpage_safekeeper::serve(config, never).await {
-        ironpage_daemon::warn!("a safekeeper ends: {error}");
-    }
-}
-
-async fn create_at(address: &Address, beginning: &Beginning) -> Result<(), FrameError> {
-    let create = TimelineCreate {
-        tenant: TENANT,
-        timeline: TIMELINE,
-        start_lsn: beginning.start,
-        prev_record_lsn: beginning.prev,
-        system_id: SYSTEM_ID,
-        postgres_version: POSTGRES_VERSION,
-        name: "main".into(),
-        readable_lsn: Lsn::INVALID,
-        kind: 0,
-        prefix_length: beginning.prefix.len() as u32,
-    };
-    let (mut reader, writer, _) = frames::connect(address, &hello(Role::Admin)).await?;
-    writer.send(Kind::TimelineCreate, 1, Default::default(), |out| create.encode(out)).await?;
-    let begin = beginning.start.0 - beginning.prefix.len() as u64;
-    let prefix = |out: &mut Vec<u8>| {
-        TimelinePrefix { begin_lsn: U64::new(begin) }.encode(out);
-        out.extend_from_slice(&beginning.prefix);
-    };
-    writer.send(Kind::TimelinePrefix, 1, Default::default(), prefix).await?;
-    reader.expect(&[Kind::TimelineCreated], "TimelineCreated").await?;
-    Ok(())
 }

@@ -57,12 +57,43 @@ mod store {
     }
 
     fn find(bug: &'static str, seeds: u64) {
-        let run = |seed| ironpage_sim::store::run(seed, |_| {}).err();
-        let found = super::with(bug, || (1..=seeds).find_map(|seed| Some((seed, run(seed)?))));
-        let (seed, what) = found.unwrap_or_else(|| panic!("{bug} is not found in {seeds} seeds"));
-        assert_eq!(run(seed), None, "seed {seed} fails without {bug} too");
-        println!("{bug}: found by the {seed}. seed: {what}");
+        super::find_with(bug, seeds, |seed| ironpage_sim::store::run(seed, |_| {}).err());
     }
+}
+
+/// The bugs that the simulation with a bucket finds, each in the scenario that is about it.
+mod bucket {
+    use ironpage_sim::bucket::{Plan, Scenario, run};
+
+    bugs! {
+        an_inventory_of_a_deposed_pageserver, "inventory-not-fenced", 40;
+        a_generation_confirmed_from_memory, "generation-from-memory", 40;
+        a_deletion_without_a_check, "deletion-not-fenced", 400;
+        an_owner_that_is_not_checked, "owner-not-checked", 40;
+        no_grace_period, "no-grace-period", 40;
+        a_trim_before_the_confirmation, "trim-before-confirmation", 40;
+        a_recovery_from_an_incomplete_inventory, "incomplete-inventory-recovered", 100;
+        an_unconfirmed_layer_that_is_evicted, "unconfirmed-layer-evicted", 100;
+    }
+
+    fn find(bug: &'static str, seeds: u64) {
+        let scenario = match bug {
+            "inventory-not-fenced" | "generation-from-memory" | "deletion-not-fenced" => Scenario::Rivals,
+            "owner-not-checked" => Scenario::Restore,
+            "trim-before-confirmation" => Scenario::Trim,
+            "incomplete-inventory-recovered" => Scenario::Wipe,
+            _ => Scenario::Store,
+        };
+        super::find_with(bug, seeds, |seed| run(&Plan::of(scenario, seed), |_| {}).err());
+    }
+}
+
+/// `run` returns the failure of a seed.
+fn find_with(bug: &'static str, seeds: u64, run: impl Fn(u64) -> Option<String>) {
+    let found = with(bug, || (1..=seeds).find_map(|seed| Some((seed, run(seed)?))));
+    let (seed, what) = found.unwrap_or_else(|| panic!("{bug} is not found in {seeds} seeds"));
+    assert_eq!(run(seed), None, "seed {seed} fails without {bug} too");
+    println!("{bug}: found by the {seed}. seed: {what}");
 }
 
 /// A forgotten vote shows only if the power fails soon after an election. Random plans rarely have that, so it is added.

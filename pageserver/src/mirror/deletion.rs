@@ -3,6 +3,7 @@
 use super::tenant::Mirror;
 use super::{MirrorError, REQUESTS_MAX, in_parallel};
 use crate::branches::Branches;
+use crate::planted::planted;
 use ironpage_layout::bucket::Item;
 
 /// Number of deletions after one check of the generation and the owner.
@@ -23,7 +24,9 @@ impl Mirror {
         garbage.extend(self.wal_garbage(branches, &confirmed));
         garbage.truncate(DELETIONS_MAX);
         for batch in garbage.chunks(BATCH) {
-            self.may_delete().await?;
+            if !planted("deletion-not-fenced") {
+                self.may_delete().await?;
+            }
             in_parallel(batch, REQUESTS_MAX, async |item| self.delete(*item).await).await?;
         }
         Ok(())

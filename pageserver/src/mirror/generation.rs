@@ -5,6 +5,7 @@ use super::registers::{Claiming, Registers};
 use super::tenant::{Mirror, RETRY_MAX};
 use super::{MirrorError, attachment};
 use crate::branches::Branches;
+use crate::planted::planted;
 use ironpage_daemon::info;
 use ironpage_io::time::sleep;
 use ironpage_layout::bucket::{Attachment, Claim, Version};
@@ -75,6 +76,9 @@ impl Mirror {
     }
 
     pub async fn confirm_generation(&self) -> Result<(), MirrorError> {
+        if planted("generation-from-memory") && self.claim.get().is_some() {
+            return Ok(());
+        }
         let _permit = self.shared.questions.take().await;
         self.registers().confirm(self.claim.get().ok_or(MirrorError::Superseded)?).await
     }

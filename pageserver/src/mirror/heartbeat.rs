@@ -3,6 +3,7 @@
 use super::problems::Task;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::{Branches, now_us};
+use crate::planted::planted;
 use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Verdict};
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep_until};
@@ -68,6 +69,7 @@ impl Shared {
         if self.ownership.taken_by.get().is_none() {
             match self.config.bucket.own(self.config.owner).await? {
                 Verdict::Ours => self.ownership.checked.set(Some(now())),
+                Verdict::Taken(_) if planted("owner-not-checked") => self.ownership.checked.set(Some(now())),
                 Verdict::Free => return Err(MirrorError::OwnerUnknown),
                 Verdict::Taken(owner) => {
                     self.ownership.taken_by.set(Some(owner));

@@ -27,6 +27,7 @@ pub use error::MirrorError;
 
 use crate::branches::Branches;
 use crate::metadata::BranchRecord;
+use crate::planted::planted;
 use crate::timeline::Timeline;
 use heartbeat::Ownership;
 use ironpage_daemon::cli::Address;
@@ -130,7 +131,9 @@ impl Mirrors {
     /// Whether the local file of a layer may go.
     pub fn is_confirmed(&self, timeline: &Timeline, layer: &LayerRecord) -> bool {
         self.get(timeline.tenant()).is_some_and(|mirror| {
-            mirror.may_write().is_ok() && mirror.ledger.borrow().is_confirmed(Item::layer(timeline.id(), layer))
+            let (ledger, item) = (mirror.ledger.borrow(), Item::layer(timeline.id(), layer));
+            mirror.may_write().is_ok()
+                && (ledger.is_confirmed(item) || planted("unconfirmed-layer-evicted") && ledger.is_there(item))
         })
     }
 

@@ -6,6 +6,7 @@ use super::wal::Wal;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::Branches;
 use crate::metadata::{BranchRecord, BranchState, Record, State};
+use crate::planted::planted;
 use ironpage_bucket::ledger::Ledger;
 use ironpage_bucket::{Bucket, Bytes, Put};
 use ironpage_io::backoff::Backoff;
@@ -88,7 +89,7 @@ impl Mirror {
             metadata: RefCell::default(),
             copied: RefCell::default(),
             uploaded: RefCell::default(),
-            ledger: RefCell::new(Ledger::new(shared.config.grace)),
+            ledger: RefCell::new(Ledger::new(if planted("no-grace-period") { Duration::ZERO } else { shared.config.grace })),
             inherited: RefCell::default(),
             wal: Wal::default(),
             started: now(),

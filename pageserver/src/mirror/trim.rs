@@ -4,6 +4,7 @@ use super::problems::Task;
 use super::tenant::Mirror;
 use super::{MirrorError, in_parallel};
 use crate::branches::Branches;
+use crate::planted::planted;
 use crate::receiver::administer;
 use ironpage_bucket::status::Place;
 use ironpage_daemon::cli::Address;
@@ -38,7 +39,8 @@ impl Mirror {
 
     fn allowed(&self, branches: &Branches) -> Begins {
         let (state, ledger) = (branches.state(), self.ledger.borrow());
-        let allowed = ledger.confirmed().into_iter().flat_map(|facts| &facts.timelines).filter_map(|(id, facts)| {
+        let facts = if planted("trim-before-confirmation") { ledger.complete() } else { ledger.confirmed() };
+        let allowed = facts.into_iter().flat_map(|facts| &facts.timelines).filter_map(|(id, facts)| {
             let branch = state.branch(self.tenant, *id).filter(|branch| !branch.safekeepers.is_empty())?;
             let begin = self.wal.with(*id, |archive| archive.done())?.min(facts.flushed).segment_start();
             (begin > branch.start_lsn).then_some((*id, begin))

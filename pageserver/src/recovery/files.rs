@@ -4,6 +4,7 @@ use super::RecoveryError;
 use crate::layers::verify;
 use crate::mirror::contents::{Contents, Loaded};
 use crate::mirror::in_parallel;
+use crate::planted::planted;
 use ironpage_bucket::Bytes;
 use ironpage_io::fs;
 use ironpage_layout::TimelineId;
@@ -24,7 +25,7 @@ pub async fn lay_down(contents: &Contents<'_>, dir: &Path, first_sequence: u64) 
     for item in contents.inventories() {
         let Some(loaded) = contents.load(item).await? else { continue };
         let lost = layers.lost(&loaded).await?;
-        if lost.is_empty() {
+        if lost.is_empty() || planted("incomplete-inventory-recovered") {
             best = Some((loaded, lost));
             break;
         }

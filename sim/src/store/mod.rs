@@ -17,7 +17,7 @@ mod upkeep;
 mod workload;
 
 use crate::random::Random;
-use crate::tally::Tally;
+use crate::tally::{Tally, events};
 use crate::world::DIR;
 use ironpage_daemon::info;
 use ironpage_io::driver::simulator::{Cluster, Disk, Faults};
@@ -31,16 +31,6 @@ use workload::Workload;
 
 /// The ending must be over within this simulated time.
 const ENDING_MAX: Duration = Duration::from_secs(60);
-
-/// Declares the events, with their names in the tally.
-macro_rules! events {
-    ($($event:ident $name:literal,)*) => {
-        /// Something that must happen in some runs, or they prove little.
-        #[derive(Clone, Copy)]
-        enum Event { $($event,)* }
-        const EVENT_NAMES: &[&str] = &[$($name,)*];
-    };
-}
 
 events! {
     Truncation "truncations",

@@ -21,7 +21,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("follow", &["layout", "consensus", "client"]),
     ("fuzz", &["layout", "redo", "pageserver"]),
     ("hw-bench", &["layout", "io", "pageserver", "redo"]),
-    ("sim", &["layout", "io", "daemon", "consensus", "safekeeper", "pageserver"]),
+    ("sim", &["layout", "io", "daemon", "bucket", "consensus", "safekeeper", "pageserver"]),
     ("tests", &[]),
 ];
 

@@ -1,0 +1,35 @@
+//! Checks what would be left of the bucket if the store forgot all its recent writes now, and kept all deletions.
+
+use super::objects::{Objects, item_of};
+use crate::world::TENANT;
+use ironpage_layout::bucket::{Inventory, Item};
+use ironpage_layout::layer::manifest::Manifest;
+use ironpage_layout::{Lsn, TimelineId};
+
+impl Objects {
+    /// Panics unless a complete inventory is left.
+    pub fn check_deletion(&self, key: &str) {
+        assert!(self.safe_inventories().next().is_some(), "after the deletion of {key}, no complete inventory is durable");
+    }
+
+    /// Panics unless a complete inventory is left that needs none of the timeline's WAL before `begin`.
+    pub fn check_trim(&self, timeline: TimelineId, begin: Lsn) {
+        let covers = |manifest: Manifest| manifest.timeline.timeline == timeline && manifest.disk_consistent_lsn >= begin;
+        let is_covered = self.safe_inventories().flatten().any(covers);
+        assert!(is_covered, "timeline {timeline} is trimmed to {begin}, but no durable inventory has layers up to there");
+    }
+
+    /// The manifests of each inventory that would be complete, newest first.
+    fn safe_inventories(&self) -> impl Iterator<Item = Vec<Manifest>> {
+        let keys = self.present.keys().rev().filter(|key| key.contains("/inventories/") && item_of(key).is_some());
+        keys.filter_map(|key| {
+            let entries = Inventory::decode(self.safe(key)?).ok()?.entries;
+            let manifests = entries.iter().map(|entry| {
+                let manifest = Manifest::decode(self.safe(&Item::Manifest(entry.timeline, entry.manifest).key(TENANT))?).ok()?;
+                let is_safe = |layer| self.safe(&Item::layer(entry.timeline, layer).key(TENANT)).is_some();
+                manifest.layers.iter().all(is_safe).then_some(manifest)
+            });
+            manifests.collect()
+        })
+    }
+}

@@ -1,0 +1,92 @@
+//! After the last fault: the cluster must catch up by itself, and the bucket alone must then have everything.
+
+use super::faults::register_path;
+use super::model::{Branch, Seat};
+use super::pageserver::OUTDATED;
+use super::plan::Forgets;
+use super::world::{CLIENT, FIRST_PAGESERVER, NEVER, World};
+use super::{Event, Scenario, computes, reads};
+use ironpage_daemon::info;
+use ironpage_io::fs;
+use ironpage_io::time::sleep;
+use std::rc::Rc;
+use std::time::Duration;
+
+impl World {
+    pub fn end(&mut self) {
+        info!("peace");
+        self.heal();
+        self.expect("no pageserver gets a generation", |world| world.follow_advice());
+        self.site().is_quiet.set(true);
+        self.finish(CLIENT, "nothing is committed, although nothing fails any more", computes::commit_on_all);
+        self.expect("uploads do not catch up", |world| world.follow_advice() && world.is_confirmed());
+        self.finish(CLIENT, "not all pages can be read", reads::read_all);
+        self.finish(CLIENT, "not all safekeepers have what is committed", reads::wait_for_safekeepers);
+        if let Some(safekeeper) = self.lost_register {
+            self.finish(safekeeper, "a lost register is not replaced", |shared, _| async move {
+                while !fs::exists(register_path()).await.unwrap_or_else(|error| panic!("{error}")) {
+                    sleep(Duration::from_millis(500)).await;
+                }
+                shared.events.note(Event::RegisterReplaced);
+            });
+        }
+        self.restore_everything();
+    }
+
+    /// Ends all faults. Of two pageservers, the one that did not win stays only if it can never win again.
+    fn heal(&mut self) {
+        let (now, site, rival) = (self.cluster.now(), self.site(), 1 - self.owning_seat());
+        self.shared.store.borrow_mut().troubles.clear();
+        for index in 0..=CLIENT {
+            self.node(index).down_until = now;
+            self.isolate(index, now);
+        }
+        if site.seats.borrow()[rival].as_ref().is_some_and(|seat| !site.has_deposed(seat)) {
+            self.kill(FIRST_PAGESERVER + rival, NEVER);
+        }
+    }
+
+    fn seat(&self) -> Rc<Seat> {
+        self.site().seats.borrow()[self.owning_seat()].clone().expect("a cluster has a pageserver")
+    }
+
+    /// Does what the status asks of an operator after a contest of two claims. Returns whether the pageserver has a generation.
+    fn follow_advice(&mut self) -> bool {
+        let (seat, had_rival) = (self.seat(), self.shared.plan.scenario == Scenario::Rivals);
+        if seat.has_problem(OUTDATED) {
+            assert!(had_rival, "the only pageserver is said to be outdated");
+            self.wipe(seat.index);
+        } else if seat.has_problem("unfinished claim") || had_rival && seat.has_problem("another pageserver has claimed") {
+            self.kill(FIRST_PAGESERVER + seat.index, self.cluster.now());
+            seat.status.take();
+        }
+        let has_generation =
+            seat.status.borrow().iter().flat_map(|status| &status.tenants).any(|tenant| tenant.generation.is_some());
+        has_generation && self.site().is_served_by(&seat)
+    }
+
+    /// Whether the status says that the bucket has all commits and layers.
+    fn is_confirmed(&self) -> bool {
+        let seat = self.seat();
+        let status = seat.status.borrow();
+        let shown = || status.iter().flat_map(|status| &status.tenants).flat_map(|tenant| &tenant.branches);
+        let has_all =
+            |branch: &Rc<Branch>| shown().any(|shown| shown.id == branch.timeline && shown.confirmed_lsn >= branch.committed());
+        self.site().branches().iter().all(has_all) && shown().all(|shown| shown.pending_layer_bytes == 0)
+    }
+
+    /// All machines are lost, and the store loses power too.
+    fn restore_everything(&mut self) {
+        info!("the last restore");
+        (0..self.rooms.len()).for_each(|room| self.switch_off(room, NEVER));
+        let forgets = self.random.pick(&[Forgets::Writes, Forgets::Layers, Forgets::Half]);
+        // This power cut is not what the tally is meant to count.
+        let counted = self.shared.events.0.borrow().clone();
+        self.shared.store.borrow_mut().cut_power(forgets, self.cluster.now());
+        self.shared.events.0.replace(counted);
+        let site = self.add_cluster();
+        site.is_quiet.set(true);
+        self.expect("the last restore does not end", |_| site.serving().is_some());
+        self.finish(CLIENT, "not all restored pages can be read", reads::read_all);
+    }
+}

@@ -1,0 +1,241 @@
+//! Carries out requests at the simulated store: late, wrongly or not at all, if it has troubles.
+
+use super::model::Seat;
+use super::objects::{Objects, flipped, item_of};
+use super::plan::{Forgets, Plan, Trouble};
+use super::{Event, Events, Shared};
+use crate::random::Random;
+use ironpage_bucket::{Bytes, Executor, Failure, Listed, Page, Pending, Put};
+use ironpage_io::driver::simulator::Machine;
+use ironpage_io::time::{Instant, now, sleep, sleep_until};
+use ironpage_layout::bucket::{Inventory, Item};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// No client waits this long for its first attempt at a small request.
+const LATE_MS_MIN: u64 = 5000;
+
+/// The store that all clusters of a run share.
+pub struct Store {
+    pub objects: Objects,
+    /// Each with its end, and the one machine that it affects, if it does not affect all.
+    pub troubles: Vec<(Trouble, Instant, Option<Machine>)>,
+    /// Writes and deletions that were sent, by the time at which they happen. They outlive their senders.
+    under_way: BTreeMap<(Instant, u64), Change>,
+    requests: u64,
+    flips: u64,
+    ignores_conditions: bool,
+    page_length: usize,
+    late_ms_max: u64,
+    random: Random,
+    events: Events,
+}
+
+struct Change {
+    key: String,
+    /// `None` for a deletion.
+    write: Option<(Bytes, Put)>,
+    is_late: bool,
+    /// Shared with the sender for as long as that waits.
+    result: Rc<Cell<Option<Result<(), Failure>>>>,
+}
+
+/// What happens to one request.
+#[derive(Default)]
+struct Fate {
+    /// The times of the request's way, and of the answer's.
+    there: Duration,
+    back: Duration,
+    is_refused: bool,
+    is_late: bool,
+    loses_answer: bool,
+    flips: bool,
+}
+
+impl Store {
+    pub fn new(plan: &Plan, mut random: Random, events: Events) -> Store {
+        Store {
+            // Five minutes, if the grace period is six.
+            objects: Objects::new(plan.grace() * 5 / 6, events.clone()),
+            troubles: Vec::new(),
+            under_way: BTreeMap::new(),
+            requests: 0,
+            flips: 0,
+            ignores_conditions: plan.ignores_conditions,
+            page_length: random.pick(&[15, 1000]),
+            late_ms_max: LATE_MS_MIN + 4 * plan.grace_ms,
+            random,
+            events,
+        }
+    }
+
+    /// Carries out the changes that are due.
+    pub fn catch_up(&mut self, now: Instant) {
+        while let Some(entry) = self.under_way.first_entry().filter(|entry| entry.key().0 <= now) {
+            let ((at, _), change) = entry.remove_entry();
+            self.objects.settle(at);
+            if change.is_late && Rc::strong_count(&change.result) == 1 {
+                self.events.note(if change.write.is_some() { Event::LateWrite } else { Event::LateDeletion });
+            }
+            change.result.set(Some(self.carry_out(change.key, change.write, at)));
+        }
+        self.objects.settle(now);
+        self.troubles.retain(|(_, end, _)| *end > now);
+    }
+
+    fn carry_out(&mut self, key: String, write: Option<(Bytes, Put)>, at: Instant) -> Result<(), Failure> {
+        let exists = self.objects.present.contains_key(&key);
+        let Some((bytes, how)) = write else {
+            self.objects.change(key.clone(), None, at);
+            self.objects.check_deletion(&key);
+            self.events.count(Event::Deletion, exists.into());
+            return Ok(());
+        };
+        if exists && how == Put::New {
+            if !self.ignores_conditions {
+                self.events.note(Event::ConditionRefused);
+                return Err(Failure::Exists);
+            }
+            self.events.note(Event::ConditionIgnored);
+        }
+        self.objects.change(key, Some(bytes), at);
+        Ok(())
+    }
+
+    /// Also ends the requests that are under way.
+    pub fn cut_power(&mut self, forgets: Forgets, now: Instant) {
+        self.catch_up(now);
+        self.under_way.clear();
+        self.objects.cut_power(forgets, now, &mut self.random);
+    }
+
+    pub fn damage(&mut self, now: Instant) {
+        self.catch_up(now);
+        self.objects.damage(&mut self.random);
+    }
+
+    fn fate(&mut self, sender: Machine, is_change: bool) -> Fate {
+        self.catch_up(now());
+        let (random, events) = (&mut self.random, &self.events);
+        let [there, back] = [(); 2].map(|()| Duration::from_micros(random.between(200, 15_000)));
+        let mut fate = Fate { there, back, ..Fate::default() };
+        for (trouble, ..) in self.troubles.iter().filter(|(_, _, only)| only.is_none_or(|only| only == sender)) {
+            match trouble {
+                Trouble::Down => {
+                    events.note(Event::RefusedWhileDown);
+                    return Fate { there, is_refused: true, ..Fate::default() };
+                }
+                Trouble::Fails if random.chance(400) => {
+                    events.note(Event::FailedRequest);
+                    fate.is_refused = true;
+                }
+                Trouble::Slow => {
+                    events.note(Event::SlowRequest);
+                    let ms_max = random.pick(&[300, 1000, 3000]);
+                    [fate.there, fate.back] = [(); 2].map(|()| Duration::from_millis(random.below(ms_max)));
+                }
+                Trouble::Late if is_change && random.chance(400) => {
+                    (fate.there, fate.is_late) = (Duration::from_millis(random.between(LATE_MS_MIN, self.late_ms_max)), true);
+                }
+                Trouble::LosesAnswers => fate.loses_answer |= random.chance(400),
+                Trouble::FlipsReads => fate.flips |= random.chance(300),
+                Trouble::Fails | Trouble::Late => {}
+            }
+        }
+        fate
+    }
+}
+
+/// One pageserver process's way to the store.
+pub struct Connection {
+    pub shared: Rc<Shared>,
+    pub seat: Rc<Seat>,
+    /// Whether another cluster had the bucket already when the process started.
+    pub is_intruder: bool,
+}
+
+fn passing<T>(what: &str) -> Result<T, Failure> {
+    Err(Failure::Passing(what.into()))
+}
+
+impl Connection {
+    async fn change(&self, key: &str, write: Option<(Bytes, Put)>) -> Result<(), Failure> {
+        let (store, result) = (&self.shared.store, Rc::new(Cell::new(None)));
+        if self.is_intruder {
+            assert!(write.is_some(), "a cluster that was replaced deletes {key}");
+            assert!(store.borrow().objects.has_lost_owner, "a cluster that was replaced writes {key}");
+        }
+        let fate = store.borrow_mut().fate(self.seat.machine, true);
+        let at = now() + fate.there;
+        if !fate.is_refused {
+            let store = &mut *store.borrow_mut();
+            store.requests += 1;
+            let change = Change { key: key.into(), write, is_late: fate.is_late, result: result.clone() };
+            store.under_way.insert((at, store.requests), change);
+        }
+        sleep_until(at).await;
+        store.borrow_mut().catch_up(now());
+        self.answer(&fate, result.take().unwrap_or_else(|| passing("503 Service Unavailable"))).await
+    }
+
+    async fn read<T>(&self, look: impl FnOnce(&mut Store, &Fate) -> Result<T, Failure>) -> Result<T, Failure> {
+        let store = &self.shared.store;
+        let fate = store.borrow_mut().fate(self.seat.machine, false);
+        sleep(fate.there).await;
+        store.borrow_mut().catch_up(now());
+        let result = if fate.is_refused { passing("503 Service Unavailable") } else { look(&mut store.borrow_mut(), &fate) };
+        self.answer(&fate, result).await
+    }
+
+    async fn answer<T>(&self, fate: &Fate, result: Result<T, Failure>) -> Result<T, Failure> {
+        sleep(fate.back).await;
+        if fate.loses_answer {
+            self.shared.events.note(Event::AnswerLost);
+            return passing("connection reset");
+        }
+        result
+    }
+}
+
+impl Executor for Connection {
+    fn put<'a>(&'a self, key: &'a str, bytes: Bytes, how: Put) -> Pending<'a, ()> {
+        if let Some(Item::Inventory(_)) = item_of(key) {
+            self.seat.check_inventory(&Inventory::decode(&bytes).unwrap_or_else(|error| panic!("{key}: {error}")));
+        }
+        Box::pin(self.change(key, Some((bytes, how))))
+    }
+
+    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Pending<'a, Bytes> {
+        Box::pin(self.read(move |store, fate| {
+            let whole = &store.objects.present.get(key).ok_or(Failure::NotFound)?.bytes;
+            let within = |offset: u64| whole.len().min(offset as usize);
+            let bytes = range.map_or_else(|| whole.clone(), |range| whole.slice(within(range.start)..within(range.end)));
+            if !fate.flips || bytes.is_empty() {
+                return Ok(bytes);
+            }
+            // The bits take turns, because the same wrong bytes twice in a row count as damage at rest.
+            store.flips += 1;
+            store.events.note(Event::FlipInTransit);
+            Ok(flipped(&bytes, store.flips, &mut store.random))
+        }))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, next: Option<&'a str>) -> Pending<'a, Page> {
+        Box::pin(self.read(move |store, _| {
+            let from = next.map_or(Bound::Included(prefix), Bound::Excluded);
+            let all = store.objects.present.range::<str, _>((from, Bound::Unbounded));
+            let listed = all.take_while(|(key, _)| key.starts_with(prefix)).take(store.page_length);
+            let objects: Vec<_> =
+                listed.map(|(key, object)| Listed { key: key.clone(), length: object.bytes.len() as u64 }).collect();
+            let next = objects.last().filter(|_| objects.len() == store.page_length).map(|last| last.key.clone());
+            Ok(Page { objects, next })
+        }))
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> Pending<'a, ()> {
+        Box::pin(self.change(key, None))
+    }
+}

@@ -1,0 +1,129 @@
+//! Runs clusters with a bucket in a simulated object store. Each seed is one run.
+//!
+//! A [`plan`] decides the faults, and the `world` carries them out. The store has `objects`, which it may forget or damage within
+//! the grace period, and an `executor` that delays and fails requests. On each `pageserver`, an `operator` creates and deletes
+//! branches. `computes` write to them, and `reads` compare their pages with the `model`. After the last fault comes the `ending`,
+//! whose last step is a restore from the bucket alone.
+//!
+//! - Every page is right. At the pageserver that owns the tenant, a read may only be late, or below a short window.
+//! - A pageserver that recovers has every acknowledged commit, and every branch that the safekeepers were said to know.
+//! - A restore reaches the reported `uploaded_lsn`. If the store has lost objects, it reaches the reported `confirmed_lsn`.
+//! - After each deletion and each trim, a complete inventory would survive a power cut of the store (`durable`).
+//! - A deposed pageserver publishes no changes. A replaced cluster that starts again neither writes nor deletes.
+//! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
+
+mod computes;
+mod durable;
+mod ending;
+mod executor;
+mod faults;
+mod model;
+mod objects;
+mod operator;
+mod pageserver;
+pub mod plan;
+mod reads;
+mod succession;
+mod world;
+
+pub use plan::{Plan, Scenario};
+
+use crate::random::Random;
+use crate::tally::{Tally, events};
+use executor::Store;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+/// Only a safekeeper's log tells of a jump over trimmed WAL.
+const JUMP_IN_THE_LOG: &str = "a peer has trimmed the WAL";
+
+events! {
+    RefusedWhileDown "requests_to_a_store_that_was_down",
+    HourWithoutStore "hours_without_the_store",
+    SlowRequest "slow_requests",
+    FailedRequest "failed_requests",
+    AnswerLost "answers_lost",
+    FlipInTransit "bits_flipped_in_transit",
+    FlipAtRest "bits_flipped_at_rest",
+    LateWrite "writes_after_their_timeout",
+    LateDeletion "deletions_after_their_timeout",
+    ConditionIgnored "conditions_ignored",
+    ConditionRefused "writes_refused_by_their_condition",
+    ObjectForgotten "objects_forgotten",
+    MinutesForgotten "objects_forgotten_after_minutes",
+    DeletionForgotten "deletions_forgotten",
+    DeletionOutlivedInventory "deletions_kept_after_a_forgotten_inventory",
+    LayerUploadedAgain "layers_uploaded_again",
+    WalUploadedAgain "wal_objects_uploaded_again",
+    Deletion "objects_deleted",
+    Trim "trims",
+    Jump "jumps_over_trimmed_wal",
+    SegmentSwitch "segment_switches",
+    Eviction "evictions",
+    Fetch "reads_from_remote_layers",
+    Kill "kills",
+    PowerCut "power_cuts",
+    Isolation "isolations",
+    RegisterReplaced "lost_registers_replaced",
+    Recovery "recoveries",
+    BranchRebuilt "written_branches_recovered_that_the_bucket_lacked",
+    Restore "restores",
+    RestoreLostCommits "branches_restored_without_their_last_commits",
+    TakeOver "take-overs_from_a_running_cluster",
+    OldClusterRefused "old_clusters_that_found_the_bucket_taken",
+    Deposition "depositions",
+    DeposedDeletion "branches_deleted_on_a_deposed_pageserver",
+    Outdated "outdated_disks_refused",
+    BranchStarted "branches_started",
+    BranchDeleted "branches_deleted",
+    Commits "computes_that_committed",
+    PageRead "pages_read",
+}
+
+/// What the programs on all machines share with the test.
+struct Shared {
+    plan: Plan,
+    store: RefCell<Store>,
+    events: Events,
+}
+
+/// Counts events. Clones share the counts.
+#[derive(Clone, Default)]
+struct Events(Rc<RefCell<Tally>>);
+
+impl Events {
+    fn note(&self, event: Event) {
+        self.count(event, 1);
+    }
+
+    fn count(&self, event: Event, count: u64) {
+        self.0.borrow_mut().count(EVENT_NAMES[event as usize], count);
+    }
+}
+
+/// The results of a run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Outcome {
+    pub tally: Tally,
+    /// Equal for equal plans.
+    pub trace: u64,
+}
+
+/// Runs a plan, and returns what happened or what went wrong. Log lines go to `log`.
+pub fn run(plan: &Plan, log: impl Fn(&str) + 'static) -> Result<Outcome, String> {
+    let (events, jumps) = (Events::default(), Rc::new(Cell::new(0)));
+    let counted = jumps.clone();
+    let log = move |line: &str| {
+        counted.update(|jumps| jumps + u64::from(line.contains(JUMP_IN_THE_LOG)));
+        log(line);
+    };
+    let store = RefCell::new(Store::new(plan, Random(plan.seed ^ 0x570e), events.clone()));
+    let shared = Rc::new(Shared { plan: plan.clone(), store, events: events.clone() });
+    let (seed, scenario) = (plan.seed, plan.scenario);
+    let trace = crate::caught(seed, log, || world::run(shared))
+        .map_err(|what| format!("{what}; to see it again: ./dev sim --scenario {scenario} --seed {seed}"))?;
+    events.count(Event::Jump, jumps.get());
+    let mut tally = events.0.take();
+    EVENT_NAMES.iter().for_each(|name| tally.count(name, 0));
+    Ok(Outcome { tally, trace })
+}

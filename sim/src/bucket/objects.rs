@@ -1,0 +1,139 @@
+//! The objects of the simulated store. A change is durable only after some time, which is shorter than the grace period.
+
+use super::plan::Forgets;
+use super::{Event, Events};
+use crate::random::Random;
+use ironpage_bucket::Bytes;
+use ironpage_io::time::Instant;
+use ironpage_layout::bucket::{Item, Name, Owner};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+#[derive(Clone)]
+pub struct Object {
+    pub bytes: Bytes,
+    is_damaged: bool,
+}
+
+/// A write, or a deletion.
+struct Change {
+    at: Instant,
+    key: String,
+    object: Option<Object>,
+}
+
+impl Change {
+    fn apply(&self, objects: &mut BTreeMap<String, Object>) {
+        match &self.object {
+            Some(object) => objects.insert(self.key.clone(), object.clone()),
+            None => objects.remove(&self.key),
+        };
+    }
+}
+
+pub struct Objects {
+    /// For this long after a change, a power cut may undo it.
+    window: Duration,
+    pub present: BTreeMap<String, Object>,
+    durable: BTreeMap<String, Object>,
+    /// What makes `present` of `durable`, oldest first.
+    recent: VecDeque<Change>,
+    /// The keys of objects that were forgotten or damaged, and not written again.
+    lost: BTreeSet<String>,
+    /// Whether it has ever forgotten or damaged an object, and whether it has forgotten an owner's.
+    pub has_lost: bool,
+    pub has_lost_owner: bool,
+    events: Events,
+}
+
+pub fn item_of(key: &str) -> Option<Item> {
+    Name::parse(key).map(|name| name.item)
+}
+
+pub fn flipped(bytes: &[u8], bit: u64, random: &mut Random) -> Bytes {
+    let mut bytes = bytes.to_vec();
+    let at = random.below(bytes.len() as u64) as usize;
+    bytes[at] ^= 1 << (bit % 8);
+    bytes.into()
+}
+
+impl Objects {
+    pub fn new(window: Duration, events: Events) -> Objects {
+        let (present, durable, recent, lost) = Default::default();
+        Objects { window, present, durable, recent, lost, has_lost: false, has_lost_owner: false, events }
+    }
+
+    /// Writes an object, or deletes it.
+    pub fn change(&mut self, key: String, bytes: Option<Bytes>, at: Instant) {
+        if self.lost.remove(&key) && bytes.is_some() {
+            match item_of(&key) {
+                Some(Item::Layer(..)) => self.events.note(Event::LayerUploadedAgain),
+                Some(Item::Wal(..)) => self.events.note(Event::WalUploadedAgain),
+                _ => {}
+            }
+        }
+        let change = Change { at, key, object: bytes.map(|bytes| Object { bytes, is_damaged: false }) };
+        change.apply(&mut self.present);
+        self.recent.push_back(change);
+    }
+
+    /// Makes the changes durable that are old enough.
+    pub fn settle(&mut self, now: Instant) {
+        while let Some(change) = self.recent.pop_front_if(|change| change.at + self.window <= now) {
+            change.apply(&mut self.durable);
+        }
+    }
+
+    /// The object, if it is intact and would survive any power cut.
+    pub fn safe(&self, key: &str) -> Option<&Bytes> {
+        self.durable.get(key).filter(|object| !object.is_damaged && self.present.contains_key(key)).map(|object| &object.bytes)
+    }
+
+    pub fn cut_power(&mut self, forgets: Forgets, now: Instant, random: &mut Random) {
+        let mut has_forgotten_inventory = false;
+        for change in std::mem::take(&mut self.recent) {
+            let (item, is_write) = (item_of(&change.key), change.object.is_some());
+            let is_forgotten = match forgets {
+                Forgets::Everything => true,
+                Forgets::Writes => is_write,
+                Forgets::ManifestsAndInventories => is_write && matches!(item, Some(Item::Manifest(..) | Item::Inventory(_))),
+                Forgets::Layers => is_write && matches!(item, Some(Item::Layer(..))),
+                Forgets::Half => random.chance(500),
+            };
+            match (is_forgotten, is_write) {
+                (false, _) => {
+                    change.apply(&mut self.durable);
+                    self.events.count(Event::DeletionOutlivedInventory, u64::from(!is_write && has_forgotten_inventory));
+                }
+                (true, false) => self.events.note(Event::DeletionForgotten),
+                (true, true) => {
+                    has_forgotten_inventory |= matches!(item, Some(Item::Inventory(_)));
+                    self.has_lost = true;
+                    self.has_lost_owner |= change.key.starts_with(Owner::PREFIX);
+                    self.events.note(Event::ObjectForgotten);
+                    self.events.count(Event::MinutesForgotten, u64::from(now - change.at > Duration::from_secs(240)));
+                    self.lost.insert(change.key);
+                }
+            }
+        }
+        self.present = self.durable.clone();
+    }
+
+    /// Flips a bit of an object that is not durable yet. Older objects are left alone: they may be the only copy.
+    pub fn damage(&mut self, random: &mut Random) {
+        let is_new = |key: &&String| !self.durable.contains_key(*key) && item_of(key).is_some();
+        let keys: Vec<&String> = self.present.keys().filter(is_new).collect();
+        if keys.is_empty() {
+            return;
+        }
+        let key = random.pick(&keys).clone();
+        let object = Object { bytes: flipped(&self.present[&key].bytes, random.next(), random), is_damaged: true };
+        for change in self.recent.iter_mut().filter(|change| change.key == key && change.object.is_some()) {
+            change.object = Some(object.clone());
+        }
+        self.present.insert(key.clone(), object);
+        self.lost.insert(key);
+        self.has_lost = true;
+        self.events.note(Event::FlipAtRest);
+    }
+}

@@ -1,0 +1,276 @@
+//! The plan of a run with a bucket: its settings, and which faults occur when.
+
+use crate::plan::SAFEKEEPERS;
+use crate::random::Random;
+use std::fmt;
+use std::time::Duration;
+
+/// The grace period that Ironpage gives a store. Most runs have a few seconds instead, which makes them much cheaper.
+const REAL_GRACE_MS: u64 = 360_000;
+const HOUR_MS: u64 = 3_600_000;
+/// The length of a usual run. Longer ones have as much work, with longer pauses.
+const USUAL_MS: u64 = 25_000;
+/// A history window that no run outlasts.
+pub const LONG_WINDOW_SECONDS: u32 = 86_400;
+
+/// What a run is mainly about. All of them have faults of the store, the machines and the network too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum Scenario {
+    /// More faults of the store.
+    Store,
+    /// The real grace period, and a store that forgets five minutes.
+    Minutes,
+    /// The pageserver loses its disk.
+    Wipe,
+    /// The store is down for an hour. Then the pageserver usually loses its disk.
+    Hour,
+    /// A new cluster is restored from the bucket. The old one goes on, or starts again.
+    Restore,
+    /// A second pageserver takes the tenant while the first one runs.
+    Rivals,
+    /// WAL segments get full, and are trimmed while a safekeeper is away.
+    Trim,
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// What the store does to requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Trouble {
+    Down,
+    Slow,
+    Fails,
+    /// It carries requests out, but the connection breaks before the answer.
+    LosesAnswers,
+    FlipsReads,
+    /// It carries writes and deletions out long after their timeout.
+    Late,
+}
+
+/// Which of its recent changes the store forgets in a power cut.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Forgets {
+    Everything,
+    /// It keeps the deletions.
+    Writes,
+    /// It keeps the deletions and all other objects.
+    ManifestsAndInventories,
+    Layers,
+    Half,
+}
+
+/// A daemon's machine in the newest cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    Safekeeper(usize),
+    /// The pageserver that last got a generation.
+    Owner,
+    /// The other pageserver.
+    Rival,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// For the requests of one pageserver, or of all.
+    Store {
+        trouble: Trouble,
+        only: Option<Target>,
+        ms: u64,
+    },
+    StorePowerCut {
+        forgets: Forgets,
+        down_ms: u64,
+    },
+    /// Bits flip in so many objects that were written within the grace period.
+    Damage {
+        objects: u64,
+    },
+    Kill {
+        target: Target,
+        down_ms: u64,
+    },
+    PowerCut {
+        target: Target,
+        down_ms: u64,
+    },
+    /// The machine reaches no other one, but still the store.
+    Isolate {
+        target: Target,
+        ms: u64,
+    },
+    LoseRegister {
+        safekeeper: usize,
+    },
+    /// The pageserver starts with an empty disk.
+    Wipe(Target),
+    /// A new cluster is restored from the bucket. Unless it takes over, the old one loses power first.
+    Restore {
+        takes_over: bool,
+    },
+    OldClusterStarts,
+    /// Not a fault: checks that commits and reads work, although the store has been down for an hour.
+    HourIsOver,
+}
+
+/// Everything a run depends on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Plan {
+    pub seed: u64,
+    pub scenario: Scenario,
+    pub grace_ms: u64,
+    pub window_seconds: u32,
+    /// Whether the store replaces an object although If-None-Match forbids that.
+    pub ignores_conditions: bool,
+    pub layer_bytes_max: Option<u64>,
+    /// Whether a compute switches to a new WAL segment once.
+    pub switches_segment: bool,
+    pub duration_ms: u64,
+    /// The faults and their times, in order.
+    pub faults: Vec<(u64, Fault)>,
+}
+
+impl Plan {
+    /// The seed chooses the scenario. Expensive ones are rare.
+    pub fn new(seed: u64) -> Plan {
+        let scenario = match Random(seed ^ 0x5ce).below(100) {
+            0..15 => Scenario::Store,
+            15..17 => Scenario::Minutes,
+            17..40 => Scenario::Wipe,
+            40..41 => Scenario::Hour,
+            41..65 => Scenario::Restore,
+            65..90 => Scenario::Rivals,
+            _ => Scenario::Trim,
+        };
+        Plan::of(scenario, seed)
+    }
+
+    pub fn of(scenario: Scenario, seed: u64) -> Plan {
+        let mut random = Random(seed ^ (scenario as u64 + 1) << 56);
+        let (grace_ms, duration_ms) = match scenario {
+            Scenario::Minutes => (REAL_GRACE_MS, 3 * REAL_GRACE_MS),
+            Scenario::Hour => (REAL_GRACE_MS, HOUR_MS + REAL_GRACE_MS),
+            Scenario::Trim => (random.between(2000, 5000), 2 * USUAL_MS),
+            _ => (random.between(2000, 5000), USUAL_MS),
+        };
+        let mut plan = Plan {
+            seed,
+            scenario,
+            grace_ms,
+            window_seconds: random.pick(&[0, 2, LONG_WINDOW_SECONDS]),
+            ignores_conditions: random.chance(500),
+            layer_bytes_max: random.chance(400).then(|| random.pick(&[1, 50_000, 200_000])),
+            switches_segment: scenario == Scenario::Trim && random.chance(250),
+            duration_ms,
+            faults: Vec::new(),
+        };
+        // Only a store that loses nothing shows whether `uploaded_lsn` is true.
+        let loses = scenario != Scenario::Restore || random.chance(400);
+        plan.add_background(loses, &mut random);
+        plan.add_scenario(loses, &mut random);
+        plan.faults.sort_by_key(|(at, _)| *at);
+        plan
+    }
+
+    pub fn grace(&self) -> Duration {
+        Duration::from_millis(self.grace_ms)
+    }
+
+    /// A pause of `low` to `high` milliseconds in a usual run, and a longer one in a longer run.
+    pub(super) fn pause(&self, low: u64, high: u64, random: &mut Random) -> Duration {
+        Duration::from_millis(random.between(low, high) * self.duration_ms / USUAL_MS)
+    }
+
+    fn add_background(&mut self, loses: bool, random: &mut Random) {
+        let count = if matches!(self.scenario, Scenario::Store | Scenario::Minutes) { 12 } else { 5 };
+        for _ in 0..random.between(count / 2, count) {
+            let (ms, safekeeper) = (self.pause(300, 7000, random).as_millis() as u64, random.below(SAFEKEEPERS as u64) as usize);
+            let (target, down_ms) = (random.pick(&[Target::Owner, Target::Safekeeper(safekeeper)]), random.between(1, 2000));
+            let fault = match random.below(100) {
+                0..12 if loses => power_cut(random),
+                12..20 if loses => Fault::Damage { objects: random.between(1, 6) },
+                20..28 => Fault::Kill { target, down_ms },
+                28..36 => Fault::PowerCut { target, down_ms },
+                36..42 => Fault::Isolate { target, ms: 2 * down_ms },
+                _ => Fault::Store { trouble: trouble(random), only: None, ms },
+            };
+            self.faults.push((random.below(self.duration_ms), fault));
+        }
+        // A second lost register would leave no majority, and the safekeepers of a restore may not all have theirs yet.
+        if self.scenario != Scenario::Restore && random.chance(200) {
+            let safekeeper = random.below(SAFEKEEPERS as u64) as usize;
+            self.faults.push((random.below(self.duration_ms), Fault::LoseRegister { safekeeper }));
+        }
+    }
+
+    fn add_scenario(&mut self, loses: bool, random: &mut Random) {
+        let (end, faults) = (self.duration_ms, &mut self.faults);
+        let mut wipe = |at: u64, random: &mut Random| {
+            faults.extend(random.chance(400).then(|| (at, power_cut(random))));
+            faults.push((at, Fault::Wipe(Target::Owner)));
+        };
+        match self.scenario {
+            Scenario::Store => {}
+            Scenario::Minutes => faults.extend([end / 2, end - 1].map(|at| (at, power_cut(random)))),
+            Scenario::Wipe => (0..random.between(1, 3)).for_each(|_| wipe(random.between(2000, end), random)),
+            Scenario::Hour => {
+                let (at, ms) = (random.between(0, REAL_GRACE_MS / 2), HOUR_MS + REAL_GRACE_MS / 3);
+                if random.chance(750) {
+                    wipe(at + ms - 1, random);
+                }
+                faults.push((at, Fault::Store { trouble: Trouble::Down, only: None, ms }));
+                faults.push((at + HOUR_MS, Fault::HourIsOver));
+            }
+            Scenario::Restore => {
+                let (at, takes_over) = (random.between(end / 4, 2 * end / 3), random.chance(400));
+                faults.push((at, Fault::Restore { takes_over }));
+                faults.push((random.between(at + 1, end), Fault::OldClusterStarts));
+                // Restored data that the store forgets has its only copy on the new pageserver's disk.
+                if !loses && random.chance(500) {
+                    faults.push((random.between(2000, end), Fault::Wipe(Target::Owner)));
+                }
+            }
+            Scenario::Rivals => {
+                (0..random.between(1, 3)).for_each(|_| add_rival(faults, random.between(2000, end - 5000), random))
+            }
+            Scenario::Trim => {
+                if random.chance(600) {
+                    wipe(random.between(end / 4, end), random);
+                }
+                let target = Target::Safekeeper(random.below(SAFEKEEPERS as u64) as usize);
+                faults.push((random.below(3000), Fault::PowerCut { target, down_ms: random.between(end / 3, end) }));
+            }
+        }
+    }
+}
+
+/// The first pageserver usually does not hear of the second one for a while, and its requests may arrive late.
+fn add_rival(faults: &mut Vec<(u64, Fault)>, at: u64, random: &mut Random) {
+    if random.chance(600) {
+        let trouble = random.pick(&[Trouble::Slow, Trouble::Late]);
+        faults
+            .push((at - random.below(2000), Fault::Store { trouble, only: Some(Target::Owner), ms: random.between(1000, 6000) }));
+    }
+    if random.chance(650) {
+        faults.push((at, Fault::Isolate { target: Target::Owner, ms: random.between(1000, 20_000) }));
+    }
+    faults.push((at, Fault::Wipe(Target::Rival)));
+    if random.chance(500) {
+        let (target, soon) = (random.pick(&[Target::Owner, Target::Rival]), random.pick(&[100, 5000]));
+        faults.push((at + random.below(soon), Fault::Kill { target, down_ms: 1 }));
+    }
+}
+
+fn power_cut(random: &mut Random) -> Fault {
+    use Forgets::*;
+    let forgets = random.pick(&[Everything, Writes, ManifestsAndInventories, Layers, Half]);
+    Fault::StorePowerCut { forgets, down_ms: random.pick(&[0, 500, 3000]) }
+}
+
+fn trouble(random: &mut Random) -> Trouble {
+    use Trouble::*;
+    random.pick(&[Down, Slow, Fails, LosesAnswers, FlipsReads, Late])
+}

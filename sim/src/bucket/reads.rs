@@ -1,0 +1,118 @@
+//! Reads pages from a cluster's pageservers and positions from its safekeepers, and compares them with the model.
+
+use super::model::{Branch, Seat, Site};
+use super::plan::LONG_WINDOW_SECONDS;
+use super::{Event, Shared};
+use crate::btree::INDEX;
+use crate::pages::{Blocks, SILENCE};
+use crate::random::on_this_core;
+use crate::world::{TENANT, hello};
+use ironpage_daemon::cli::Address;
+use ironpage_daemon::frames::{self, FrameError};
+use ironpage_io::time::{now, sleep, timeout};
+use ironpage_layout::wire::admin::{TimelineTrim, TimelineTrimmed};
+use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::wire::{ErrorCode, Kind};
+use ironpage_layout::{Lsn, Term};
+use ironpage_pageserver::receiver::{Position, administer, positions};
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::time::Duration;
+
+const BLOCKS_PER_REQUEST: u32 = 8;
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Reads relations at random, for ever.
+pub async fn run(shared: Rc<Shared>, site: Rc<Site>) {
+    let mut random = on_this_core();
+    loop {
+        sleep(shared.plan.pause(100, 2000, &mut random)).await;
+        let (known, seats) = (site.branches(), site.seats.borrow().iter().flatten().cloned().collect::<Vec<_>>());
+        if site.is_quiet.get() || known.is_empty() {
+            continue;
+        }
+        let (branch, rel) = (random.pick(&known), random.between(0, INDEX.into()) as u32);
+        let past = Lsn(random.between(branch.start().0, branch.committed().0));
+        let lsn = branch.oracle.borrow().committed_record_end(random.pick(&[past, Lsn::MAX]));
+        read(&shared, &site, &random.pick(&seats), &branch, lsn, rel..=rel).await;
+    }
+}
+
+/// Returns once all pages of all branches were read with their last commits.
+pub async fn read_all(shared: Rc<Shared>, site: Rc<Site>) {
+    for branch in site.branches() {
+        let seat = || site.serving().expect("a cluster with branches has had a pageserver");
+        while !branch.is_forgotten.get() && !read(&shared, &site, &seat(), &branch, branch.committed(), 0..=INDEX).await {
+            sleep(RETRY).await;
+        }
+    }
+}
+
+/// Checks whole relations. Returns false if the pageserver does not give them, and has an excuse.
+async fn read(shared: &Shared, site: &Site, seat: &Rc<Seat>, branch: &Branch, lsn: Lsn, rels: RangeInclusive<u32>) -> bool {
+    let (timeline, expected, was_serving) = (branch.timeline, branch.oracle.borrow().tables_at(lsn), site.is_served_by(seat));
+    let reading = async {
+        let (mut reader, writer, _) = frames::connect(&seat.address, &Hello { timeline, ..hello(Role::PageReader) }).await?;
+        for rel in rels {
+            for first in (0..expected.blocks(rel).max(1) as u32).step_by(BLOCKS_PER_REQUEST as usize) {
+                let blocks = Blocks { timeline, lsn, rel, first, count: BLOCKS_PER_REQUEST };
+                blocks.request(&writer).await?;
+                let pages = blocks.check(&expected, reader.expect(&[Kind::Pages], "Pages").await?.payload);
+                shared.events.count(Event::PageRead, pages as u64);
+            }
+        }
+        Ok(())
+    };
+    match timeout(2 * SILENCE, reading).await {
+        Ok(Ok(())) => return true,
+        Ok(Err(FrameError::Remote { error, .. })) if was_serving && site.is_served_by(seat) && !branch.is_forgotten.get() => {
+            let may_be_collected = shared.plan.window_seconds < LONG_WINDOW_SECONDS;
+            let is_excused = error.code == ErrorCode::Unavailable || error.code == ErrorCode::OutOfRange && may_be_collected;
+            assert!(is_excused, "branch '{}' cannot be read at {lsn}: {}", branch.name, error.message);
+        }
+        Ok(Err(FrameError::Wire { peer, error })) => panic!("{peer} sent what does not decode: {error}"),
+        _ => {}
+    }
+    false
+}
+
+/// Checks each trim of one safekeeper soon after it has happened, for ever.
+pub async fn watch_trims(shared: Rc<Shared>, site: Rc<Site>, address: Address) {
+    loop {
+        sleep(RETRY).await;
+        for branch in site.started().iter().filter(|branch| branch.committed().segment_start() > branch.wal_begin.get()) {
+            if let Ok(begin) = wal_begin(&address, branch).await
+                && begin > branch.wal_begin.get()
+                && !branch.is_forgotten.get()
+            {
+                branch.wal_begin.set(begin);
+                let mut store = shared.store.borrow_mut();
+                store.catch_up(now());
+                store.objects.check_trim(branch.timeline, begin);
+                shared.events.note(Event::Trim);
+            }
+        }
+    }
+}
+
+/// A safekeeper tells where its WAL begins in answer to a trim, also to one that removes nothing.
+async fn wal_begin(address: &Address, branch: &Branch) -> Result<Lsn, FrameError> {
+    let trim = TimelineTrim { tenant: TENANT.0, timeline: branch.timeline.0, before: 0.into() };
+    let exchange = administer(address, TENANT, SILENCE, async |reader, writer| {
+        writer.send(Kind::TimelineTrim, 1, Term(0), |out| trim.encode(out)).await?;
+        let reply = TimelineTrimmed::decode(reader.expect(&[Kind::TimelineTrimmed], "TimelineTrimmed").await?.payload);
+        reply.map_err(|error| reader.malformed(error))
+    });
+    Ok(Lsn(exchange.await?.1.wal_begin.get()))
+}
+
+/// Returns once all safekeepers have the last commit of each branch.
+pub async fn wait_for_safekeepers(_: Rc<Shared>, site: Rc<Site>) {
+    for branch in site.started() {
+        let hello = Hello { timeline: branch.timeline, ..hello(Role::WalReader) };
+        let has_all = |position: &Position| matches!(position, Position::At(at) if at.commit_lsn >= branch.committed());
+        while !branch.is_forgotten.get() && !positions(&site.safekeepers, &hello).await.iter().all(has_all) {
+            sleep(RETRY).await;
+        }
+    }
+}

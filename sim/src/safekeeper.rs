@@ -1,0 +1,49 @@
+//! The safekeepers of a run.
+
+use crate::log::{Beginning, SYSTEM_ID};
+use crate::world::{DIR, POSTGRES_VERSION, TENANT, hello};
+use ironpage_daemon::cli::Address;
+use ironpage_daemon::frames::{self, FrameError};
+use ironpage_layout::wire::Kind;
+use ironpage_layout::wire::admin::{TimelineCreate, TimelinePrefix};
+use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::{Lsn, NodeId, TimelineId};
+use zerocopy::little_endian::U64;
+
+/// Runs the safekeeper with this index among `all` for ever, or until it fails.
+pub async fn run(index: usize, mut all: Vec<Address>) {
+    let (node, listen) = (NodeId(index as u64 + 1), all.remove(index));
+    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers: all, device_model: None };
+    let never = std::future::pending::<Result<(), ironpage_io::IoError>>();
+    if let Err(error) = ironpage_safekeeper::serve(config, never).await {
+        ironpage_daemon::warn!("a safekeeper ends: {error}");
+    }
+}
+
+/// Creates a timeline at one safekeeper.
+pub async fn create(address: &Address, timeline: TimelineId, beginning: &Beginning) -> Result<(), FrameError> {
+    let create = TimelineCreate {
+        tenant: TENANT,
+        timeline,
+        start_lsn: beginning.start,
+        prev_record_lsn: beginning.prev,
+        system_id: SYSTEM_ID,
+        postgres_version: POSTGRES_VERSION,
+        name: "main".into(),
+        readable_lsn: Lsn::INVALID,
+        kind: 0,
+        prefix_length: beginning.prefix.len() as u32,
+    };
+    let (mut reader, writer, _) = frames::connect(address, &Hello { timeline, ..hello(Role::Admin) }).await?;
+    writer.send(Kind::TimelineCreate, 1, Default::default(), |out| create.encode(out)).await?;
+    if !beginning.prefix.is_empty() {
+        let begin = beginning.start.0 - beginning.prefix.len() as u64;
+        let prefix = |out: &mut Vec<u8>| {
+            TimelinePrefix { begin_lsn: U64::new(begin) }.encode(out);
+            out.extend_from_slice(&beginning.prefix);
+        };
+        writer.send(Kind::TimelinePrefix, 1, Default::default(), prefix).await?;
+    }
+    reader.expect(&[Kind::TimelineCreated], "TimelineCreated").await?;
+    Ok(())
+}

@@ -1,0 +1,28 @@
+//! Runs clusters with a bucket: a few seeds of each scenario, and seeds that once found something.
+
+use ironpage_sim::bucket::{Outcome, Plan, Scenario, run};
+use ironpage_sim::tally::Tally;
+
+fn outcome(scenario: Scenario, seed: u64) -> Outcome {
+    run(&Plan::of(scenario, seed), |_| {}).unwrap_or_else(|failure| panic!("{failure}"))
+}
+
+#[test]
+fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
+    use Scenario::*;
+    let mut tally = Tally::default();
+    for (scenario, seeds) in [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4)] {
+        (1..=seeds).for_each(|seed| tally.merge(&outcome(scenario, seed).tally));
+    }
+    println!("{tally}");
+    assert!(tally.never().is_empty(), "these never came: {:?}", tally.never());
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    for scenario in [Scenario::Restore, Scenario::Rivals] {
+        let [first, again, other] = [1, 1, 2].map(|seed| outcome(scenario, seed));
+        assert_eq!(first, again);
+        assert_ne!(first.trace, other.trace);
+    }
+}
