@@ -6,6 +6,7 @@ use crate::random::Random;
 use ironpage_bucket::Bytes;
 use ironpage_io::time::Instant;
 use ironpage_layout::bucket::{Item, Name, Owner};
+use ironpage_layout::layer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -127,12 +128,15 @@ impl Objects {
             return;
         }
         let key = random.pick(&keys).clone();
-        let object = Object { bytes: flipped(&self.present[&key].bytes, random.next(), random), is_damaged: true };
+        let bytes = flipped(&self.present[&key].bytes, random.next(), random);
+        // No CRC covers the padding between the parts of a layer. Reads of its pages show whether the bit really does no harm.
+        let is_damaged = !matches!(item_of(&key), Some(Item::Layer(..))) || layer::check(&bytes).is_err();
+        let object = Object { bytes, is_damaged };
         for change in self.recent.iter_mut().filter(|change| change.key == key && change.object.is_some()) {
             change.object = Some(object.clone());
         }
         self.present.insert(key.clone(), object);
-        self.lost.insert(key);
+        self.lost.extend(is_damaged.then_some(key));
         self.has_lost = true;
         self.events.note(Event::FlipAtRest);
     }

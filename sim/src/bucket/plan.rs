@@ -154,6 +154,8 @@ impl Plan {
             Scenario::Minutes => (REAL_GRACE_MS, 3 * REAL_GRACE_MS),
             Scenario::Hour => (REAL_GRACE_MS, HOUR_MS + REAL_GRACE_MS),
             Scenario::Trim => (random.between(2000, 5000), 2 * USUAL_MS),
+            // Thousands of these are run.
+            Scenario::Rivals => (random.between(1500, 2500), USUAL_MS / 2),
             _ => (random.between(2000, 5000), USUAL_MS),
         };
         let mut plan = Plan {
@@ -181,7 +183,7 @@ impl Plan {
 
     /// A pause of `low` to `high` milliseconds in a usual run, and a longer one in a longer run.
     pub(super) fn pause(&self, low: u64, high: u64, random: &mut Random) -> Duration {
-        Duration::from_millis(random.between(low, high) * self.duration_ms / USUAL_MS)
+        Duration::from_millis(random.between(low, high) * self.duration_ms.max(USUAL_MS) / USUAL_MS)
     }
 
     fn add_background(&mut self, loses: bool, random: &mut Random) {
@@ -234,7 +236,7 @@ impl Plan {
                 }
             }
             Scenario::Rivals => {
-                (0..random.between(1, 3)).for_each(|_| add_rival(faults, random.between(2000, end - 5000), random))
+                (0..random.between(1, 3)).for_each(|_| add_rival(faults, random.between(2000, end - 3000), random))
             }
             Scenario::Trim => {
                 if random.chance(600) {
