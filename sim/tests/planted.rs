@@ -68,12 +68,12 @@ mod bucket {
     bugs! {
         an_inventory_of_a_deposed_pageserver, "inventory-not-fenced", 40;
         a_generation_confirmed_from_memory, "generation-from-memory", 40;
-        a_deletion_without_a_check, "deletion-not-fenced", 400;
+        a_deletion_without_a_check, "deletion-not-fenced", 40;
         an_owner_that_is_not_checked, "owner-not-checked", 40;
         no_grace_period, "no-grace-period", 40;
         a_trim_before_the_confirmation, "trim-before-confirmation", 40;
-        a_recovery_from_an_incomplete_inventory, "incomplete-inventory-recovered", 100;
-        an_unconfirmed_layer_that_is_evicted, "unconfirmed-layer-evicted", 100;
+        a_recovery_from_an_incomplete_inventory, "incomplete-inventory-recovered", 40;
+        an_unconfirmed_layer_that_is_evicted, "unconfirmed-layer-evicted", 40;
     }
 
     fn find(bug: &'static str, seeds: u64) {

@@ -5,7 +5,7 @@ use super::model::{Branch, Seat};
 use super::pageserver::OUTDATED;
 use super::plan::Forgets;
 use super::world::{CLIENT, FIRST_PAGESERVER, NEVER, World};
-use super::{Event, Scenario, computes, reads};
+use super::{Event, computes, reads};
 use ironpage_daemon::info;
 use ironpage_io::fs;
 use ironpage_io::time::sleep;
@@ -52,7 +52,7 @@ impl World {
 
     /// Does what the status asks of an operator after a contest of two claims. Returns whether the pageserver has a generation.
     fn follow_advice(&mut self) -> bool {
-        let (seat, had_rival) = (self.seat(), self.shared.plan.scenario == Scenario::Rivals);
+        let (seat, had_rival) = (self.seat(), self.shared.plan.has_rival());
         if seat.has_problem(OUTDATED) {
             assert!(had_rival, "the only pageserver is said to be outdated");
             self.wipe(seat.index);

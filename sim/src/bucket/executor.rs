@@ -1,6 +1,6 @@
 //! Carries out requests at the simulated store: late, wrongly or not at all, if it has troubles.
 
-use super::model::Seat;
+use super::model::{Seat, Site};
 use super::objects::{Objects, flipped, item_of};
 use super::plan::{Forgets, Plan, Trouble};
 use super::{Event, Events, Shared};
@@ -151,10 +151,14 @@ impl Store {
 
 /// One pageserver process's way to the store.
 pub struct Connection {
-    pub shared: Rc<Shared>,
-    pub seat: Rc<Seat>,
+    shared: Rc<Shared>,
+    site: Rc<Site>,
+    seat: Rc<Seat>,
     /// Whether another cluster had the bucket already when the process started.
-    pub is_intruder: bool,
+    is_intruder: bool,
+    /// Whether it has read an inventory back after it lost the tenant. One task reads back and deletes in turn, so any later
+    /// deletion was chosen after the loss, and no check can have allowed it.
+    has_read_too_late: Cell<bool>,
 }
 
 fn passing<T>(what: &str) -> Result<T, Failure> {
@@ -162,6 +166,10 @@ fn passing<T>(what: &str) -> Result<T, Failure> {
 }
 
 impl Connection {
+    pub fn new(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) -> Connection {
+        Connection { is_intruder: site.has_lost_bucket.get(), has_read_too_late: Cell::new(false), shared, site, seat }
+    }
+
     async fn change(&self, key: &str, write: Option<(Bytes, Put)>) -> Result<(), Failure> {
         let (store, result) = (&self.shared.store, Rc::new(Cell::new(None)));
         if self.is_intruder {
@@ -209,6 +217,9 @@ impl Executor for Connection {
     }
 
     fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Pending<'a, Bytes> {
+        if let Some(Item::Inventory(_)) = item_of(key) {
+            self.has_read_too_late.set(self.site.has_deposed(&self.seat) || self.site.has_lost_bucket.get());
+        }
         Box::pin(self.read(move |store, fate| {
             let whole = &store.objects.present.get(key).ok_or(Failure::NotFound)?.bytes;
             let within = |offset: u64| whole.len().min(offset as usize);
@@ -236,6 +247,8 @@ impl Executor for Connection {
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> Pending<'a, ()> {
+        let may_not_know = self.site.has_lost_bucket.get() && self.shared.store.borrow().objects.has_lost_owner;
+        assert!(!self.has_read_too_late.get() || may_not_know, "a pageserver that has lost the tenant chooses to delete {key}");
         Box::pin(self.change(key, None))
     }
 }

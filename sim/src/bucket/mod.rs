@@ -9,7 +9,7 @@
 //! - A pageserver that recovers has every acknowledged commit, and every branch that the safekeepers were said to know.
 //! - A restore reaches the reported `uploaded_lsn`. If the store has lost objects, it reaches the reported `confirmed_lsn`.
 //! - After each deletion and each trim, a complete inventory would survive a power cut of the store (`durable`).
-//! - A deposed pageserver publishes no changes. A replaced cluster that starts again neither writes nor deletes.
+//! - A deposed pageserver publishes no changes, and chooses no more deletions. A replaced cluster that starts again neither writes nor deletes.
 //! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
 
 mod computes;

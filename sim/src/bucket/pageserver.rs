@@ -37,8 +37,7 @@ pub struct Process {
 /// Runs a pageserver for ever, unless its empty directory may not be filled.
 pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     let (plan, mut random) = (&shared.plan, on_this_core());
-    let connection = Connection { shared: shared.clone(), seat: seat.clone(), is_intruder: site.has_lost_bucket.get() };
-    let bucket = Bucket::new("s3://simulated", connection);
+    let bucket = Bucket::new("s3://simulated", Connection::new(shared.clone(), site.clone(), seat.clone()));
     if let Some(old) = site.predecessor.as_ref().filter(|_| site.serving().is_none()) {
         // `ironpage restore` does this before it starts the pageserver.
         while bucket.own(site.owner).await != Ok(Verdict::Ours) {

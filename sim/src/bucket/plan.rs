@@ -181,6 +181,10 @@ impl Plan {
         Duration::from_millis(self.grace_ms)
     }
 
+    pub(super) fn has_rival(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| *fault == Fault::Wipe(Target::Rival))
+    }
+
     /// A pause of `low` to `high` milliseconds in a usual run, and a longer one in a longer run.
     pub(super) fn pause(&self, low: u64, high: u64, random: &mut Random) -> Duration {
         Duration::from_millis(random.between(low, high) * self.duration_ms.max(USUAL_MS) / USUAL_MS)
@@ -210,18 +214,14 @@ impl Plan {
 
     fn add_scenario(&mut self, loses: bool, random: &mut Random) {
         let (end, faults) = (self.duration_ms, &mut self.faults);
-        let mut wipe = |at: u64, random: &mut Random| {
-            faults.extend(random.chance(400).then(|| (at, power_cut(random))));
-            faults.push((at, Fault::Wipe(Target::Owner)));
-        };
         match self.scenario {
             Scenario::Store => {}
             Scenario::Minutes => faults.extend([end / 2, end - 1].map(|at| (at, power_cut(random)))),
-            Scenario::Wipe => (0..random.between(1, 3)).for_each(|_| wipe(random.between(2000, end), random)),
+            Scenario::Wipe => (0..random.between(1, 3)).for_each(|_| add_wipe(faults, random.between(2000, end), random)),
             Scenario::Hour => {
                 let (at, ms) = (random.between(0, REAL_GRACE_MS / 2), HOUR_MS + REAL_GRACE_MS / 3);
                 if random.chance(750) {
-                    wipe(at + ms - 1, random);
+                    add_wipe(faults, at + ms - 1, random);
                 }
                 faults.push((at, Fault::Store { trouble: Trouble::Down, only: None, ms }));
                 faults.push((at + HOUR_MS, Fault::HourIsOver));
@@ -229,6 +229,7 @@ impl Plan {
             Scenario::Restore => {
                 let (at, takes_over) = (random.between(end / 4, 2 * end / 3), random.chance(400));
                 faults.push((at, Fault::Restore { takes_over }));
+                disturb_recovery(faults, at, random);
                 faults.push((random.between(at + 1, end), Fault::OldClusterStarts));
                 // Restored data that the store forgets has its only copy on the new pageserver's disk.
                 if !loses && random.chance(500) {
@@ -240,12 +241,31 @@ impl Plan {
             }
             Scenario::Trim => {
                 if random.chance(600) {
-                    wipe(random.between(end / 4, end), random);
+                    add_wipe(faults, random.between(end / 4, end), random);
+                }
+                if random.chance(300) {
+                    add_rival(faults, random.between(end / 8, end / 2), random);
                 }
                 let target = Target::Safekeeper(random.below(SAFEKEEPERS as u64) as usize);
                 faults.push((random.below(3000), Fault::PowerCut { target, down_ms: random.between(end / 3, end) }));
             }
         }
+    }
+}
+
+fn add_wipe(faults: &mut Vec<(u64, Fault)>, at: u64, random: &mut Random) {
+    faults.extend(random.chance(400).then(|| (at, power_cut(random))));
+    faults.push((at, Fault::Wipe(Target::Owner)));
+    disturb_recovery(faults, at, random);
+}
+
+/// A recovery takes less than a second, so the other faults would rarely meet it.
+fn disturb_recovery(faults: &mut Vec<(u64, Fault)>, at: u64, random: &mut Random) {
+    if random.chance(400) {
+        faults.push((at, Fault::Store { trouble: trouble(random), only: None, ms: random.between(500, 4000) }));
+    }
+    if random.chance(300) {
+        faults.push((at + random.below(700), Fault::PowerCut { target: Target::Owner, down_ms: 1 }));
     }
 }
 
@@ -263,6 +283,10 @@ fn add_rival(faults: &mut Vec<(u64, Fault)>, at: u64, random: &mut Random) {
     if random.chance(500) {
         let (target, soon) = (random.pick(&[Target::Owner, Target::Rival]), random.pick(&[100, 5000]));
         faults.push((at + random.below(soon), Fault::Kill { target, down_ms: 1 }));
+    }
+    // The next recovery finds the objects of both.
+    if random.chance(250) {
+        add_wipe(faults, at + random.between(500, 3000), random);
     }
 }
 
