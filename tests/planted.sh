@@ -5,7 +5,7 @@
 #   tests/planted.sh sim      those that the simulation of consensus finds: three quarters of a minute
 #   tests/planted.sh simulator  those that daemons and stores on simulated machines find: one build, a few minutes
 #   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
-#   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, about a minute
+#   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, a quarter of a minute
 #   tests/planted.sh FEATURE  that one
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

@@ -72,7 +72,7 @@ mod bucket {
         an_owner_that_is_not_checked, "owner-not-checked", 40;
         no_grace_period, "no-grace-period", 40;
         a_trim_before_the_confirmation, "trim-before-confirmation", 40;
-        a_recovery_from_an_incomplete_inventory, "incomplete-inventory-recovered", 40;
+        a_recovery_from_an_incomplete_inventory, "incomplete-inventory-recovered", 100;
         an_unconfirmed_layer_that_is_evicted, "unconfirmed-layer-evicted", 40;
     }
 
