@@ -1,8 +1,8 @@
 //! Creates, starts and deletes branches on a pageserver.
 
+use super::Event;
 use super::model::Branch;
 use super::pageserver::Process;
-use super::{Event, Scenario};
 use crate::pageserver::TENANT_NAME;
 use crate::random::{Random, on_this_core};
 use crate::safekeeper;
@@ -22,7 +22,7 @@ const CREATION_MAX: Duration = Duration::from_secs(3);
 pub async fn run(process: Rc<Process>) {
     let (plan, mut random) = (&process.shared.plan, on_this_core());
     // Each branch that fills a segment costs 16 MiB.
-    let branches_max = if plan.scenario == Scenario::Trim { 2 } else { 4 };
+    let branches_max = if plan.fills_segment { 2 } else { 4 };
     loop {
         sleep(plan.pause(200, 2500, &mut random)).await;
         let known = process.site.branches();

@@ -126,6 +126,8 @@ pub struct Plan {
     /// Whether the store replaces an object although If-None-Match forbids that.
     pub ignores_conditions: bool,
     pub layer_bytes_max: Option<u64>,
+    /// Whether WAL begins close to the end of a segment. That is rare, because the upload of a whole one is expensive.
+    pub fills_segment: bool,
     /// Whether a compute switches to a new WAL segment once.
     pub switches_segment: bool,
     pub duration_ms: u64,
@@ -165,6 +167,7 @@ impl Plan {
             window_seconds: random.pick(&[0, 2, LONG_WINDOW_SECONDS]),
             ignores_conditions: random.chance(500),
             layer_bytes_max: random.chance(400).then(|| random.pick(&[1, 50_000, 200_000])),
+            fills_segment: scenario == Scenario::Trim || scenario == Scenario::Restore && random.chance(250),
             switches_segment: scenario == Scenario::Trim && random.chance(250),
             duration_ms,
             faults: Vec::new(),

@@ -84,6 +84,7 @@ pub async fn watch_trims(shared: Rc<Shared>, site: Rc<Site>, address: Address) {
             if let Ok(begin) = wal_begin(&address, branch).await
                 && begin > branch.wal_begin.get()
                 && !branch.is_forgotten.get()
+                && !site.is_replaced.get()
             {
                 branch.wal_begin.set(begin);
                 let mut store = shared.store.borrow_mut();

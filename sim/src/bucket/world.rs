@@ -1,7 +1,7 @@
 //! The machines of a run with a bucket, and the supervisor that keeps their programs running.
 
 use super::model::{Branch, Seat, Site};
-use super::{Scenario, Shared, computes, pageserver, reads};
+use super::{Shared, computes, pageserver, reads};
 use crate::log::Beginning;
 use crate::plan::SAFEKEEPERS;
 use crate::random::Random;
@@ -70,8 +70,7 @@ pub fn run(shared: Rc<Shared>) -> u64 {
 impl World {
     /// Makes the first cluster, and waits until the bucket has its import. Before that, a lost disk would lose the tenant.
     fn create(&mut self) {
-        // Only runs that are about trimming fill a segment, because its upload is expensive.
-        let pages_left = if self.shared.plan.scenario == Scenario::Trim { self.random.between(2, 6) } else { 2048 };
+        let pages_left = if self.shared.plan.fills_segment { self.random.between(2, 6) } else { 2048 };
         let beginning = Beginning::at(Lsn(2 * WAL_SEGMENT_SIZE - pages_left * WAL_PAGE_SIZE), 78);
         let main = Branch::new("main".into(), TIMELINE, beginning, None);
         let site = self.add_cluster();
@@ -209,7 +208,7 @@ impl World {
 }
 
 async fn client(shared: Rc<Shared>, site: Rc<Site>) {
-    if shared.plan.scenario == Scenario::Trim {
+    if shared.plan.fills_segment {
         for address in &site.safekeepers {
             spawn(reads::watch_trims(shared.clone(), site.clone(), address.clone()));
         }
