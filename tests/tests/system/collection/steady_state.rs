@@ -23,6 +23,8 @@ struct Sample {
     stored: f64,
     /// Everything in the cluster's directory: daemons, bucket, endpoint and logs.
     cluster: f64,
+    /// The part of that which is the endpoint's cache and `pg_wal`.
+    endpoint: f64,
     /// All databases, as Postgres counts them.
     live: f64,
     wal_end: f64,
@@ -35,8 +37,9 @@ impl Sample {
         let live = ask("select sum(pg_database_size(oid)) from pg_database");
         let (wal_end, at) = (ask("select pg_current_wal_insert_lsn() - '0/0'"), Instant::now());
         let window_wal = earlier.iter().find(|sample| at - sample.at <= window).map_or(0.0, |first| wal_end - first.wal_end);
-        let cluster = allocated_bytes(pageserver.data_dir.parent().unwrap()) as f64;
-        Sample { at, stored: stored_bytes(&pageserver.data_dir) as f64, cluster, live, wal_end, window_wal }
+        let dir = pageserver.data_dir.parent().unwrap();
+        let [cluster, endpoint] = [dir, &dir.join("endpoints")].map(|dir| allocated_bytes(dir) as f64);
+        Sample { at, stored: stored_bytes(&pageserver.data_dir) as f64, cluster, endpoint, live, wal_end, window_wal }
     }
 
     fn bound(&self) -> f64 {
@@ -127,14 +130,15 @@ fn measure(cluster: &Cluster, seconds: u64, window: Duration, start: impl FnOnce
     let load = start();
     let (begun, mut samples) = (Instant::now(), Vec::new());
     println!("{seconds} s with a window of {window:?}");
-    println!("second  directory MB  live MB  window's WAL MB  bound MB  cluster MB");
+    println!("second  directory MB  live MB  window's WAL MB  bound MB  cluster MB  its endpoint MB");
     for second in 0..=seconds {
         std::thread::sleep(Duration::from_secs(second).saturating_sub(begun.elapsed()));
         let sample = Sample::take(&mut session, &before, &samples, window);
         if second.is_multiple_of(seconds.div_ceil(30)) {
-            let [stored, live, wal, bound, all] =
-                [sample.stored, sample.live, sample.window_wal, sample.bound(), sample.cluster].map(|bytes| bytes / MB);
-            println!("{second:6} {stored:13.1} {live:8.1} {wal:16.1} {bound:9.1} {all:11.1}");
+            let [stored, live, wal, bound, all, endpoint] =
+                [sample.stored, sample.live, sample.window_wal, sample.bound(), sample.cluster, sample.endpoint]
+                    .map(|bytes| bytes / MB);
+            println!("{second:6} {stored:13.1} {live:8.1} {wal:16.1} {bound:9.1} {all:11.1} {endpoint:16.1}");
         }
         samples.push(sample);
     }
