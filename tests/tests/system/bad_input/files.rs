@@ -174,15 +174,13 @@ fn a_damaged_manifest_keeps_the_pageserver_down_and_is_named() {
         manifest.restore();
         cluster.start();
     }
-    // Now a layer is missing that the manifest names.
-    let layer = layers(&cluster).swap_remove(0);
+    // Layers that the manifest names and the directory lacks are read from the bucket.
+    let layers = layers(&cluster);
     cluster.kill(&cluster.nth("pageserver", 0));
-    fs::remove_file(&layer.path).unwrap();
-    let output = cluster.ironpage(&["up", "--detach"]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.code() == Some(1) && said.contains(layer.name()), "{said}");
-    layer.restore();
+    layers.iter().for_each(|layer| fs::remove_file(&layer.path).unwrap());
     cluster.start();
+    cluster.set_and_restart(&[]);
+    assert!(cluster.pageserver_counter("store_fetches") > 0);
     assert_eq!(cluster.sql("select count(*) from acked"), "1");
     assert_no_panic(&cluster);
 }
