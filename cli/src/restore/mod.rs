@@ -167,12 +167,15 @@ async fn resume(cluster: Cluster, request: &Request) -> Result<(Cluster, Plan)> 
 
 /// Makes the cluster the owner of the source, or of a copy.
 async fn acquire(cluster: &mut Cluster, plan: &mut Plan, request: &Request) -> Result<()> {
-    let Some(owner) = cluster.settings.bucket.as_ref().map(|settings| settings.owner).filter(|_| !plan.has_bucket) else {
-        return Ok(());
-    };
+    let Some(owner) = cluster.settings.bucket.as_ref().map(|settings| settings.owner) else { return Ok(()) };
     let [from, to] = request.locations()?;
-    let (source, target) = (from.open()?, to.open()?);
+    let target = to.open()?;
+    // Also if an earlier attempt has done it, because the store may have lost that object since.
     choice::own(&target, owner).await?;
+    if plan.has_bucket {
+        return Ok(());
+    }
+    let source = from.open()?;
     if request.to.is_some() {
         copy::copy(&source, &target, owner).await?;
         if source.owners().await?.iter().any(|other| other.epoch >= owner.epoch) {

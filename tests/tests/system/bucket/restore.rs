@@ -100,7 +100,7 @@ fn tenants_branches_and_history_come_back_from_the_bucket_alone() {
 }
 
 #[test]
-fn a_killed_restore_to_a_time_continues() {
+fn a_killed_restore_to_a_time_continues_although_the_store_has_forgotten_its_new_owner() {
     let store = Server::start();
     let [old, new] = ["restore-at-old", "restore-at-new"].map(Cluster::prepare);
     begin(&old, &store.arguments());
@@ -124,6 +124,8 @@ fn a_killed_restore_to_a_time_continues() {
     first.kill().unwrap();
     first.wait().unwrap();
     assert_says(&new.must_fail(1, &["up", "--detach"]), "has not finished");
+    new.kill(&new.nth("pageserver", 0));
+    store.delete(store.objects().keys().find(|key| key.starts_with("owners/") && !objects.contains_key(*key)).unwrap());
     store.heal();
     let [report, _] = exits(0, restore_at(&past));
     for expected in ["stopped in order", "'main' is back at", "'early' is back at", "'late' did not exist then"] {
