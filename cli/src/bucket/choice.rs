@@ -1,6 +1,6 @@
 //! Gives a cluster its first bucket, changes the settings, or moves the cluster to another bucket.
 
-use super::{DIR_NAME, Options, Settings, copy, create_root, new_owner, run_until};
+use super::{DIR_NAME, Options, Settings, copy, create_root, evicted, new_owner, run_until};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::sys::Signals;
@@ -90,6 +90,16 @@ async fn relocate(cluster: &mut Cluster, old: Settings, new: Settings, options: 
     let source = if options.abandon_bucket { None } else { Some(open_own(&from, old.owner).await?) };
     let owner = old.next_owner.map_or_else(|| new_owner(old.owner.epoch), Ok)?;
     let target = prepare(&to, owner).await?;
+    if source.is_none()
+        && let Some(loss) = evicted::fetch_back(cluster, &from).await?
+    {
+        if !options.abandon_layers {
+            return Err(Error::Refused(format!(
+                "{loss}. Try again once that is repaired, or add --abandon-layers to give them up"
+            )));
+        }
+        progress::line(&format!("warning: {loss}"));
+    }
     cluster.save_bucket(Settings { next_owner: Some(owner), ..old })?;
     own(&target, owner).await?;
     if let Some(source) = &source {

@@ -1,9 +1,10 @@
 //! A cluster's bucket: its settings, and requests to it. `options` reads the command line, `choice` applies that to a cluster,
-//! `copy` copies a bucket, and `contents` reads what it has.
+//! `copy` copies a bucket, `contents` reads what it has, and `evicted` fetches layers back from it.
 
 pub mod choice;
 pub mod contents;
 pub mod copy;
+mod evicted;
 mod options;
 
 pub use options::{Limits, Options, StoreOptions};

@@ -13,9 +13,12 @@ pub struct Options {
     /// Permanent home of all data; remembered. A stopped cluster moves to a new one [default: `bucket` in the cluster's directory]
     #[arg(long, value_name = "DIR|s3://NAME/PREFIX")]
     pub bucket: Option<String>,
-    /// Copy nothing from the present bucket, because it is lost or was taken over. Data that only it has is given up
+    /// Do not copy the present bucket, because it is lost or was taken over. Only evicted layers are fetched from it
     #[arg(long, requires = "bucket")]
     pub abandon_bucket: bool,
+    /// Also give up evicted layers that cannot be fetched. Branches that need them can no longer be read completely
+    #[arg(long, requires = "abandon_bucket")]
+    pub abandon_layers: bool,
     #[command(flatten)]
     pub store: StoreOptions,
     #[command(flatten)]

@@ -101,7 +101,7 @@ fn directory(cluster: &Cluster, tenant: &str, branch: &str) -> Result<PathBuf> {
     Err(Error::Refused(format!("the pageserver has no directory {id} for {named}: put it back from a copy")))
 }
 
-fn read_manifest(dir: &Path) -> Result<Manifest> {
+pub fn read_manifest(dir: &Path) -> Result<Manifest> {
     let path = dir.join(MANIFEST_NAME);
     Manifest::decode(&fs::read(&path).at("read", &path)?).map_err(|error| Error::Refused(format!("{}: {error}", path.display())))
 }

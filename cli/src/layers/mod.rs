@@ -2,7 +2,7 @@
 
 mod check;
 
-pub use check::check;
+pub use check::{check, read_manifest};
 
 use crate::api::storage::{BranchName, Compaction, LayerFile, Layers};
 use crate::cluster::{Cluster, branch_in_words};

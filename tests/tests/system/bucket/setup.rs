@@ -1,6 +1,7 @@
 //! How a cluster gets, keeps and changes its bucket.
 
 use super::{MINUTE, Outside, assert_says, exits, restore, starting, up, wait_uploaded};
+use crate::collection::files_in;
 use ironpage_tests::s3::{Fault, Server, Verb};
 use ironpage_tests::{Cluster, wait_until};
 use std::fs;
@@ -38,7 +39,7 @@ fn a_cluster_moves_from_its_default_bucket_to_a_store() {
 }
 
 #[test]
-fn a_cluster_starts_while_its_store_is_down_and_can_abandon_it() {
+fn a_cluster_starts_while_its_store_is_down_and_can_abandon_it_only_with_all_layers() {
     let (store, cluster) = (Server::start(), Cluster::prepare("bucket-down"));
     up(&cluster, &store.arguments());
     cluster.must(&["down"]);
@@ -52,7 +53,11 @@ fn a_cluster_starts_while_its_store_is_down_and_can_abandon_it() {
 
     let inside = cluster.dir.join("bucket").display().to_string();
     assert_says(&refused_up(&cluster, &["--bucket", &inside]), "--abandon-bucket");
-    up(&cluster, &["--bucket", &inside, "--abandon-bucket"]);
+    let (abandon, files) = (["--bucket", &inside, "--abandon-bucket"], files_in(&cluster.dir.join("pageserver-1")));
+    fs::remove_file(files.iter().find(|file| file.extension().is_some_and(|extension| extension == "layer")).unwrap()).unwrap();
+    assert_says(&refused_up(&cluster, &abandon), "branch 'main' and all that read from it are incomplete");
+    store.heal();
+    assert_says(&up(&cluster, &abandon), "of evicted layers from s3://");
     wait_uploaded(&cluster);
     cluster.must(&["down"]);
     let new = Cluster::prepare("bucket-down-new");
