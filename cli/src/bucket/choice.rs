@@ -5,8 +5,8 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::sys::Signals;
 use crate::{down, progress};
-use ironpage_bucket::Bucket;
 use ironpage_bucket::owner::{Verdict, verdict};
+use ironpage_bucket::{Bucket, Put};
 use ironpage_io::time::sleep;
 use ironpage_layout::bucket::{Epoch, Name, Owner};
 use ironpage_s3::Location;
@@ -108,7 +108,10 @@ async fn relocate(cluster: &mut Cluster, old: Settings, new: Settings, options: 
     }
     copy::finish(&target).await?;
     cluster.save_bucket(Settings { owner, next_owner: None, ..new })?;
-    if source.is_some() {
+    if let Some(source) = &source {
+        if let Err(error) = source.put(copy::MOVED_KEY, format!("{}\n", to.url).into(), Put::Replace).await {
+            progress::line(&format!("warning: a restore from the old bucket will not know that it is out of date: {error}"));
+        }
         progress::line(&format!(
             "the cluster has moved to {}. It no longer uses {}: delete that once the new bucket has run for an hour without a crash",
             to.url, from.url
@@ -140,6 +143,11 @@ pub async fn prepare(location: &Location, owner: Owner) -> Result<Bucket> {
         Some(last) => *last == owner,
         None => bucket.list(Name::PREFIX).await?.iter().all(|object| Name::parse(&object.key).is_none()),
     };
+    if !is_vacant && let Some(new) = copy::moved_to(&bucket).await? {
+        return Err(Error::Refused(format!(
+            "{url} has the old data of a cluster that has moved to {new}: choose an empty directory or prefix"
+        )));
+    }
     if !is_vacant {
         return Err(Error::Refused(format!(
             "the bucket {url} belongs to another cluster: choose an empty directory or prefix, or bring that cluster back with `ironpage restore --bucket {url}`"

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 /// This object is in a bucket from the beginning of a copy until [`finish`].
 pub const UNFINISHED_KEY: &str = "unfinished-copy";
+/// This object is in a bucket that its cluster has moved away from. It has the URL of the new one.
+pub const MOVED_KEY: &str = "moved";
 const TRANSFERS_MAX: usize = 4;
 const ATTEMPTS_MAX: usize = 8;
 const PASSES_MAX: usize = 100;
@@ -38,6 +40,11 @@ pub async fn copy(source: &Bucket, target: &Bucket, owner: Owner) -> Result<()> 
 
 pub async fn finish(target: &Bucket) -> Result<()> {
     Ok(target.delete(UNFINISHED_KEY).await?)
+}
+
+/// The URL of the bucket to which this one's cluster has moved.
+pub async fn moved_to(bucket: &Bucket) -> Result<Option<String>> {
+    Ok(bucket.get(MOVED_KEY, 0).await?.map(|url| String::from_utf8_lossy(&url).trim().escape_debug().to_string()))
 }
 
 struct Copying<'a> {

@@ -33,6 +33,13 @@ impl Source {
         if bucket.get(copy::UNFINISHED_KEY, 0).await?.is_some() && bucket.heartbeat(owner).await?.is_none() {
             return Err(Error::Refused(format!("{url} is an unfinished copy of another bucket: restore from the original")));
         }
+        if let Some(new) = copy::moved_to(&bucket).await? {
+            return Err(Error::Refused(format!(
+                "the cluster has moved from {url} to {new}, which has its later commits: restore from there. If that bucket is \
+                 lost, delete the object `{}` in {url}, and restore the state at the move",
+                copy::MOVED_KEY
+            )));
+        }
         Ok(Source { bucket, owner })
     }
 

@@ -32,6 +32,7 @@ fn a_cluster_moves_from_its_default_bucket_to_a_store() {
     // Without the pageserver's directory, all data has to come from the copy.
     fs::remove_dir_all(cluster.dir.join("pageserver-1")).unwrap();
     assert_says(&up(&cluster, &store.arguments()), "has moved to s3://");
+    assert_says(&exits(1, starting(&other, &["restore"], &["--bucket", inside.to_str().unwrap()])).concat(), "has moved from");
     fs::remove_dir_all(inside).unwrap();
     assert_eq!(cluster.sql("select sum(i) from t"), "500500");
     wait_uploaded(&cluster);
