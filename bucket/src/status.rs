@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub const RECOVERING_FILE: &str = "recovering";
 /// This file in a pageserver's directory has the last [`Recovery`] as JSON.
 pub const RECOVERY_FILE: &str = "recovery.json";
+/// This empty file is in a pageserver's directory if the uploads before its last orderly stop did not finish.
+pub const NOT_UPLOADED_FILE: &str = "not-uploaded";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {

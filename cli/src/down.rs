@@ -7,6 +7,7 @@ use crate::error::{Error, HostError, Result};
 use crate::follow;
 use crate::keeper;
 use crate::progress;
+use ironpage_bucket::status::NOT_UPLOADED_FILE;
 use ironpage_host::state::State;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,6 +46,12 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
     for daemon in daemons::all(cluster).iter().rev() {
         if daemon.process()?.is_some() {
             note(daemon.name(), daemon.stop());
+            if how == Stop::Fast && daemon.dir.join(NOT_UPLOADED_FILE).exists() {
+                progress::line(
+                    "warning: the last uploads did not finish, so the bucket may lack commits. They are safe on this machine, and \
+                     the next `ironpage up` uploads them",
+                );
+            }
         }
     }
     failure.map_or(Ok(()), Err)

@@ -30,12 +30,13 @@ use crate::metadata::BranchRecord;
 use crate::planted::planted;
 use crate::timeline::Timeline;
 use heartbeat::Ownership;
+use ironpage_bucket::status::NOT_UPLOADED_FILE;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::warn;
 use ironpage_io::futures::try_join_all;
-use ironpage_io::spawn;
 use ironpage_io::sync::{Notify, Permits};
 use ironpage_io::time::{sleep, timeout};
+use ironpage_io::{fs, spawn};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::LayerRecord;
@@ -199,6 +200,7 @@ impl Mirrors {
     pub async fn drain(&self, branches: &Branches) {
         let Some(shared) = &self.shared else { return };
         shared.is_stopping.set(true);
+        let _ = fs::remove_file(shared.dir.join(NOT_UPLOADED_FILE)).await;
         let has_all = Cell::new(true);
         let drain = async |mirror: Rc<Mirror>| {
             let is_drained = mirror.drain(branches).await;
@@ -211,6 +213,8 @@ impl Mirrors {
         };
         if timeout(DRAIN_WAIT, drained).await.is_err() || !has_all.get() {
             warn!("the bucket may lack the last commits until the next start; the safekeepers have them");
+            let options = fs::Options { write: true, create: true, ..fs::Options::default() };
+            let _ = fs::File::open(shared.dir.join(NOT_UPLOADED_FILE), options).await;
         }
     }
 

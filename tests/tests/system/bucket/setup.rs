@@ -43,14 +43,13 @@ fn a_cluster_moves_from_its_default_bucket_to_a_store() {
 fn a_cluster_starts_while_its_store_is_down_and_can_abandon_it_only_with_all_layers() {
     let (store, cluster) = (Server::start(), Cluster::prepare("bucket-down"));
     up(&cluster, &store.arguments());
-    cluster.must(&["down"]);
+    assert!(!exits(0, cluster.command(&["down"])).concat().contains("warning"));
     store.inject(Fault::Down);
     assert_says(&up(&cluster, &store.arguments()), "warning: uploads wait");
     cluster.sql("create table t as select 7 i");
     wait_until("status reports the store", MINUTE, || cluster.must(&["status"]).contains("! bucket: "));
-    cluster.kill(&cluster.nth("pageserver", 0));
     cluster.must(&["endpoint", "stop", "main", "--immediate"]);
-    cluster.must(&["down"]);
+    assert_says(&exits(0, cluster.command(&["down"])).concat(), "the bucket may lack commits");
 
     let inside = cluster.dir.join("bucket").display().to_string();
     assert_says(&refused_up(&cluster, &["--bucket", &inside]), "--abandon-bucket");
