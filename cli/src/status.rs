@@ -127,7 +127,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     let (mut safekeepers, mut pageserver) = (Vec::new(), None);
     for (daemon, state) in daemons.iter().zip(states).rev() {
         let state = state?;
-        problems.extend(problems::of_daemon(daemon, &state));
+        problems.extend(problems::of_daemon(cluster, daemon, &state));
         let (pid, state, reply) = match state {
             DaemonState::Dead => (None, "dead", None),
             DaemonState::Starting(process) => (Some(process.pid), "starting", None),
@@ -135,7 +135,10 @@ fn collect(cluster: &Cluster) -> Result<Status> {
         };
         let counters = reply.as_ref().map(|reply| counters(&known, reply)).unwrap_or_default();
         match daemon.kind {
-            daemons::Kind::Safekeeper => safekeepers.extend(reply),
+            daemons::Kind::Safekeeper => {
+                problems.extend(reply.as_ref().and_then(|reply| problems::of_lost_wal(daemon, reply, &known)));
+                safekeepers.extend(reply);
+            }
             daemons::Kind::Pageserver => pageserver = reply,
         }
         processes.push(ProcessStatus {

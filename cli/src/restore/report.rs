@@ -38,8 +38,11 @@ impl Report {
         lines.join("\n")
     }
 
-    /// Fails if a branch does not show the time that the user asked for.
+    /// Fails if no branch came back, or if one does not show the time that the user asked for.
     pub fn verdict(&self) -> Result<()> {
+        if self.recovery.restored.is_empty() && !self.recovery.losses.is_empty() {
+            return Err(Error::Refused("no branch came back: check that the bucket is complete".into()));
+        }
         match self.rewound.iter().filter(|one| matches!(one.outcome, Outcome::Failed { .. })).count() {
             0 => Ok(()),
             count => Err(Error::Refused(format!(

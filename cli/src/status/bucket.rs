@@ -46,6 +46,9 @@ impl BucketStatus {
         lines.extend(
             self.risks.iter().map(|risk| format!("losing the storage of {} would cost {}", risk.of.join(", "), risk.cost)),
         );
+        if !self.status.problems.is_empty() && self.status.tenants.iter().any(|tenant| tenant.bytes == 0) {
+            lines.push("note: the pageserver has not seen all of the bucket since its start, so this is the worst case".into());
+        }
         if let Some(recovery) = &self.status.recovery {
             let time = moment::clock(&moment::utc(recovery.time_us));
             lines.extend(recovery.losses.iter().map(|loss| format!("note: in the recovery at {time}: {loss}")));

@@ -1,16 +1,22 @@
 //! Finds out what is wrong with a cluster, and what to do about it.
 
+use crate::api::{Branch, BranchState};
 use crate::cluster::{Cluster, Endpoint, branch_in_words};
 use crate::daemons::{Daemon, State as DaemonState};
+use crate::down;
 use crate::endpoint;
 use crate::follow::FollowerStatus;
 use crate::keeper;
-use crate::moment;
+use crate::{moment, progress};
 use ironpage_bucket::status::Status;
 use ironpage_host::state::State as EndpointState;
-use ironpage_layout::wire::admin::Trouble;
+use ironpage_layout::wire::admin::{StatusReply, Trouble};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::fmt;
+
+/// A daemon's status has room for this many timelines.
+const LISTED_TIMELINES_MAX: usize = 4096;
 
 /// Something that needs attention. `status --check` fails if there is any.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -50,12 +56,15 @@ pub fn of_keeper(cluster: &Cluster) -> Option<Problem> {
     })
 }
 
-/// What is wrong with a safekeeper or the pageserver. One that was stopped has no problem.
-pub fn of_daemon(daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
+/// What is wrong with a safekeeper or the pageserver. In a stopped cluster, none has a problem.
+pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
     let log = daemon.log.display();
     match state {
         DaemonState::Dead if daemon.has_died() => {
             vec![Problem::new(daemon.name(), "died", format!("`ironpage up` starts it again; {log} says why it ended"))]
+        }
+        DaemonState::Dead if matches!(down::first_running(cluster), Ok(Some(_))) => {
+            vec![Problem::new(daemon.name(), "is stopped, while other processes run", "`ironpage up` starts it")]
         }
         DaemonState::Dead => Vec::new(),
         DaemonState::Starting(_) => {
@@ -64,6 +73,25 @@ pub fn of_daemon(daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
         }
         DaemonState::Running(_, reply) => reply.troubles.iter().map(|trouble| of_trouble(daemon, trouble)).collect(),
     }
+}
+
+/// A safekeeper whose directory was emptied runs, but has none of the WAL that it once promised to keep.
+pub fn of_lost_wal(daemon: &Daemon, reply: &StatusReply, known: &[Branch]) -> Option<Problem> {
+    let present: BTreeSet<_> = reply.timelines.iter().map(|timeline| timeline.timeline).collect();
+    let is_member = |branch: &&Branch| branch.safekeepers.contains(&reply.node.0);
+    let mut lost =
+        known.iter().filter(is_member).filter(|branch| branch.state == BranchState::Active && !present.contains(&branch.id));
+    let first = lost.next().filter(|_| present.len() < LISTED_TIMELINES_MAX)?;
+    let more = Some(lost.count()).filter(|count| *count > 0).map(|count| format!(" and of {count} more")).unwrap_or_default();
+    Some(Problem::new(
+        daemon.name(),
+        format!("has lost the WAL of {}{more}", branch_in_words(&first.tenant, &first.name)),
+        format!(
+            "Commits there need both other safekeepers, and it cannot be refilled. Check that the disk of {} is mounted. If that \
+             is lost, `ironpage down` and then `ironpage restore` into a new directory give three copies again",
+            daemon.dir.display()
+        ),
+    ))
 }
 
 fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {
@@ -118,8 +146,14 @@ pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&Endpoi
 }
 
 pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
-    let way_out = "What the bucket lacks is only on this machine, and fills its disks";
-    let uploads = status.iter().flat_map(|status| &status.problems).map(|what| Problem::new("bucket", what, way_out));
+    let mut way_out = "What the bucket lacks is only on this machine, and fills its disks".to_string();
+    let branches = status.iter().flat_map(|status| &status.tenants).flat_map(|tenant| &tenant.branches);
+    if let evicted_bytes @ 1.. = branches.map(|branch| branch.evicted_bytes).sum() {
+        let evicted = progress::bytes(evicted_bytes);
+        way_out +=
+            &format!(". While the store fails, queries and new connections that need the {evicted} of evicted layers wait");
+    }
+    let uploads = status.iter().flat_map(|status| &status.problems).map(|what| Problem::new("bucket", what, &way_out));
     let unfinished = |_| Problem::new("restore", "has not finished", "If it was interrupted, run the same command again");
     uploads.chain(cluster.settings.restore.iter().map(unfinished)).collect()
 }

@@ -40,6 +40,22 @@ fn a_cluster_moves_from_its_default_bucket_to_a_store() {
 }
 
 #[test]
+fn status_reports_a_safekeeper_that_lost_its_disk_and_a_start_that_ended_half_way() {
+    let cluster = Cluster::up("half-there");
+    let pageserver = cluster.nth("pageserver", 0).listen.remove(0);
+    cluster.must(&["down"]);
+    fs::remove_dir_all(cluster.dir.join("safekeeper-1")).unwrap();
+    let taken = std::net::TcpListener::bind(pageserver).unwrap();
+    assert_says(&refused_up(&cluster, &[] as &[&str]), "is taken");
+    let [said, _] = exits(1, cluster.command(&["status", "--check"]));
+    assert_says(&said, "pageserver-1: is stopped, while other processes run");
+    drop(taken);
+    cluster.start();
+    let [said, _] = exits(1, cluster.command(&["status", "--check"]));
+    assert_says(&said, "safekeeper-1: has lost the WAL of branch 'main'");
+}
+
+#[test]
 fn a_cluster_starts_while_its_store_is_down_and_can_abandon_it_only_with_all_layers() {
     let (store, cluster) = (Server::start(), Cluster::prepare("bucket-down"));
     up(&cluster, &store.arguments());
