@@ -48,7 +48,8 @@ impl Machine {
     pub fn new() -> Machine {
         let (mut cluster, disk) = (Cluster::new(1), Disk::new());
         let machine = cluster.add_machine(disk.clone());
-        Machine { cluster, machine, disk, config: StoreConfig { file_bytes: 512 << 10, ..StoreConfig::default() } }
+        // A step of compaction then writes 512 KiB, which is half a table.
+        Machine { cluster, machine, disk, config: StoreConfig { file_bytes: 8 << 20, ..StoreConfig::default() } }
     }
 
     pub fn set_clock_ahead(&mut self, ahead: Duration) {
