@@ -6,6 +6,10 @@ use std::time::Duration;
 const BYTES_PER_WAL_BYTE: u64 = 8;
 /// The room must last at least this long.
 const HORIZON_MIN: Duration = Duration::from_secs(15);
+/// A longer holdup counts as this long.
+const HOLDUP_MAX: Duration = Duration::from_secs(3600);
+/// The length of a holdup counts once the backlog is this fraction of the room. An idle tenant may be held up for days.
+const BACKLOG_SHARE_MIN: u64 = 64;
 /// While uploads work, writers keep this speed. The disk is then full of something else, and waiting would not help.
 const WORKING_BYTES_PER_S_MIN: u64 = 1_000_000;
 /// Below this speed, writers wait altogether.
@@ -35,7 +39,10 @@ pub fn room(free_bytes: u64, reserve: u64, backlog: Backlog) -> u64 {
 pub fn bytes_per_s(room: u64, backlog: Backlog) -> Option<u64> {
     let lasting = |time: Duration| room / BYTES_PER_WAL_BYTE / (HORIZON_MIN + time).as_secs();
     match backlog.holdup {
-        Some(time) => Some(lasting(time)).filter(|speed| *speed >= BYTES_PER_S_MIN).or(Some(0)),
+        Some(time) => {
+            let speed = lasting(if backlog.wal_bytes < room / BACKLOG_SHARE_MIN { Duration::ZERO } else { time.min(HOLDUP_MAX) });
+            Some(if speed < BYTES_PER_S_MIN { 0 } else { speed })
+        }
         None if backlog.grace.is_zero() || backlog.wal_bytes <= room / BYTES_PER_WAL_BYTE => None,
         None => Some(lasting(Duration::ZERO).max(WORKING_BYTES_PER_S_MIN)),
     }
@@ -82,6 +89,12 @@ mod tests {
     fn a_disk_that_was_low_before_allows_commits_during_an_outage_and_does_not_fill() {
         assert_eq!(outage(60, 2 * GB, 1_000_000).0, 1_000_000);
         assert!(outage(86_400, 2 * GB, u64::MAX).1 > GB / 4);
+    }
+
+    #[test]
+    fn a_week_long_holdup_that_piles_up_little_does_not_choke_writers() {
+        let week = |wal_bytes| Backlog { wal_bytes, holdup: Some(Duration::from_secs(7 * 86_400)), grace: GRACE };
+        assert_eq!([GB, 10 * GB].map(|wal_bytes| bytes_per_s(480 * GB, week(wal_bytes))), [Some(4 * GB), Some(16_597_510)]);
     }
 
     #[test]
