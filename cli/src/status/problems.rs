@@ -56,7 +56,7 @@ pub fn of_keeper(cluster: &Cluster) -> Option<Problem> {
     })
 }
 
-/// What is wrong with a safekeeper or the pageserver. In a stopped cluster, none has a problem.
+/// The problems of a safekeeper or the pageserver. A stopped cluster has none.
 pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
     let log = daemon.log.display();
     match state {

@@ -36,7 +36,7 @@ struct Candidate {
     bytes: u64,
 }
 
-/// What the disk asks for in one round.
+/// The space that one round of eviction has to free.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
     /// Bytes below the watermark, or above it if negative.

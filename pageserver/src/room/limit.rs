@@ -15,7 +15,7 @@ const WORKING_BYTES_PER_S_MIN: u64 = 1_000_000;
 /// Below this speed, writers wait altogether.
 const BYTES_PER_S_MIN: u64 = 1000;
 
-/// What waits for the bucket.
+/// The data that waits for the bucket.
 #[derive(Clone, Copy, Debug)]
 pub struct Backlog {
     /// The WAL that the safekeepers cannot trim yet.

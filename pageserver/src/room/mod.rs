@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 const FREE_SHARE: u64 = 20;
 const FREE_BYTES_ENOUGH: u64 = 5 << 30;
 
-/// What the last round has found out.
+/// The results of the last round: the evictable bytes, and the limit on writes.
 #[derive(Default)]
 pub struct Room {
     evictable_bytes: Cell<u64>,

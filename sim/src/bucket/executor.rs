@@ -43,7 +43,7 @@ struct Change {
     result: Rc<Cell<Option<Result<(), Failure>>>>,
 }
 
-/// What happens to one request.
+/// The fate of one request.
 #[derive(Default)]
 struct Fate {
     /// The times of the request's way, and of the answer's.

@@ -80,7 +80,7 @@ events! {
     PageRead "pages_read",
 }
 
-/// What the programs on all machines share with the test.
+/// The state that the programs on all machines share with the test.
 struct Shared {
     plan: Plan,
     store: RefCell<Store>,
