@@ -1,5 +1,6 @@
 //! Parses arguments that both daemons take.
 
+use ironpage_io::cores::{self, CORES_MAX};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
@@ -42,6 +43,15 @@ pub fn begin_log(file: Option<&Path>) -> Result<(), String> {
         .map_err(|error| format!("the log {} cannot be written: {error}; give another --log, or none", file.display()))
 }
 
+/// Parses the number of cores. `all` means one for each CPU that the process can use.
+pub fn parse_cores(text: &str) -> Result<usize, String> {
+    match text.parse() {
+        Ok(count @ 1..=CORES_MAX) => Ok(count),
+        _ if text == "all" => Ok(cores::available()),
+        _ => Err(format!("'{text}' is not a number of cores: write a number from 1 to {CORES_MAX}, or 'all'")),
+    }
+}
+
 /// Parses a node id, which is 1 or more.
 pub fn parse_node_id(text: &str) -> Result<ironpage_layout::NodeId, String> {
     match text.parse() {
@@ -62,6 +72,8 @@ mod tests {
         for bad in ["127.0.0.1", "127.0.0.1:99999", ":"] {
             assert!(parse_addresses(bad).unwrap_err().contains(&format!("'{bad}'")));
         }
+        assert_eq!((parse_cores("7"), parse_cores("all")), (Ok(7), Ok(cores::available())));
+        assert!(["0", "257", "-1", ""].iter().all(|bad| parse_cores(bad).is_err()));
         assert!(parse_node_id("0").is_err() && parse_node_id("-1").is_err() && parse_node_id("7").is_ok());
     }
 }

@@ -69,6 +69,9 @@ pub enum Error {
     #[error("not enough locked memory for an io_uring of {entries} entries: raise `ulimit -l` (RLIMIT_MEMLOCK)")]
     LockedMemory { entries: u32 },
 
+    #[error("cannot start the thread of core {core}: {errno}; give fewer --cores, or raise the limit on threads")]
+    Thread { core: usize, errno: Errno },
+
     #[error("this thread already runs a core; one thread runs one core")]
     Nested,
 }

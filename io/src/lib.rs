@@ -7,6 +7,7 @@
 //! - [`driver`]: the interface to the ring or the simulator, which submit operations, reap completions, tell the time and draw
 //!   random numbers. All code above it is the same for both.
 //! - [`executor`]: tasks, the operation slab, timers, and the start and end of a core.
+//! - [`cores`]: the other cores of a daemon, and messages to them.
 //! - [`metrics`]: queue depths, latencies, and tasks that hold their core for too long.
 //! - [`sched`]: decides which file operation begins next.
 //! - [`fs`], [`net`], [`process`], [`signal`], [`time`], [`backoff`]: what tasks use.
@@ -14,7 +15,7 @@
 //!   task.
 //! - [`buf`]: page-aligned buffers for direct I/O. [`collections`]: hash tables without random numbers.
 //!
-//! Invariant: nothing above this crate needs `Send`. Only [`sync::doorbell`]s and wakers cross threads.
+//! Invariant: tasks never leave their core. Only the messages of [`cores`], [`sync::doorbell`]s and wakers cross threads.
 
 // In this crate, std's blocking calls are the implementation and not a mistake.
 #![allow(clippy::disallowed_methods)]
@@ -22,6 +23,7 @@
 pub mod backoff;
 pub mod buf;
 pub mod collections;
+pub mod cores;
 pub mod driver;
 mod error;
 pub mod executor;

@@ -2,6 +2,7 @@
 
 use super::{FrameError, FrameReader, FrameWriter, split};
 use crate::cli::Address;
+use ironpage_io::cores::Socket;
 use ironpage_io::net::Stream;
 use ironpage_io::time::timeout;
 use ironpage_layout::wire::hello::{Hello, HelloReply};
@@ -21,7 +22,31 @@ pub struct Accepted {
     request_id: u64,
 }
 
+/// An [`Accepted`] connection on its way to another core.
+pub struct Detached {
+    hello: Hello,
+    socket: Socket,
+    /// Bytes that the client sent behind its hello.
+    unread: Vec<u8>,
+    request_id: u64,
+}
+
+impl Detached {
+    /// The connection, on the current core.
+    pub fn attach(self) -> Accepted {
+        let (reader, writer) = split(self.socket.attach());
+        Accepted { hello: self.hello, reader: reader.with_unread(self.unread), writer, request_id: self.request_id }
+    }
+}
+
 impl Accepted {
+    /// Takes the connection off this core. Nothing may have been read or sent since [`accept`].
+    pub fn detach(self) -> Detached {
+        let (reader, unread) = self.reader.into_parts();
+        let socket = Socket::detach(reader, self.writer.into_socket());
+        Detached { hello: self.hello, socket, unread, request_id: self.request_id }
+    }
+
     /// Answers the hello with `HelloReply`.
     pub async fn welcome(&self, node: NodeId) -> Result<(), FrameError> {
         self.writer.send(Kind::HelloReply, self.request_id, Term(0), |out| HelloReply::new(node).encode(out)).await

@@ -8,7 +8,7 @@ mod parts;
 mod reader;
 mod writer;
 
-pub use handshake::{Accepted, HELLO_TIMEOUT, accept, connect};
+pub use handshake::{Accepted, Detached, HELLO_TIMEOUT, accept, connect};
 pub use reader::{Frame, FrameReader};
 pub use writer::{FrameWriter, WRITE_BUFFER_MAX};
 

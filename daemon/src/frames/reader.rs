@@ -35,6 +35,15 @@ impl FrameReader {
         FrameReader { socket, peer, buffer: Vec::new(), taken: 0 }
     }
 
+    pub(super) fn with_unread(self, buffer: Vec<u8>) -> FrameReader {
+        FrameReader { buffer, taken: 0, ..self }
+    }
+
+    /// The socket, and the bytes that were received but not returned yet.
+    pub(super) fn into_parts(self) -> (Reader, Vec<u8>) {
+        (self.socket, self.buffer[self.taken..].to_vec())
+    }
+
     /// The name of the other side, for messages.
     pub fn peer(&self) -> &str {
         &self.peer

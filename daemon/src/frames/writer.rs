@@ -48,6 +48,10 @@ impl FrameWriter {
         }
     }
 
+    pub(super) fn into_socket(self) -> Writer {
+        self.shared.socket.take().expect("nothing has been sent")
+    }
+
     /// The name of the other side, for messages.
     pub fn peer(&self) -> &str {
         &self.shared.peer

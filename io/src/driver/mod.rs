@@ -9,6 +9,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
+use std::pin::Pin;
 use std::time::SystemTime;
 
 use crate::error::Errno;
@@ -170,6 +171,10 @@ impl Handle {
         Self { raw, _owner: Owner::Driver { _guard: guard } }
     }
 
+    pub(crate) fn is_of_kernel(&self) -> bool {
+        matches!(self._owner, Owner::Kernel { .. })
+    }
+
     pub fn raw(&self) -> RawFd {
         self.raw
     }
@@ -177,7 +182,7 @@ impl Handle {
 
 impl fmt::Debug for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if matches!(self._owner, Owner::Kernel { .. }) { "kernel" } else { "driver" };
+        let kind = if self.is_of_kernel() { "kernel" } else { "driver" };
         write!(f, "Handle({} {kind})", self.raw)
     }
 }
@@ -219,6 +224,11 @@ pub unsafe trait Driver {
 
     /// Rare operations on sockets, which finish at once.
     fn sockets(&mut self) -> &mut dyn Sockets;
+
+    /// Runs `main` on another core of the same program. Only the simulator does this; real cores are threads.
+    fn start_core(&mut self, _main: Pin<Box<dyn Future<Output = ()>>>) {
+        panic!("more cores need the simulator, or a first core that was started with ironpage_io::run");
+    }
 }
 
 /// An accepted connection.

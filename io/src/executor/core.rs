@@ -17,6 +17,7 @@ use super::room::Waiters;
 use super::slab::{Completed, Removed, Scheduled, Slab, Stage};
 use super::task::{MAIN, Polling, TaskFuture, Tasks, Wake};
 use super::timers::{TimerKey, Timers};
+use crate::cores::{Exchange, Locals, Threads};
 use crate::driver::{Completion, Driver, NO_OFFSET, Names, Op, Sockets, Token, Wait};
 use crate::error::{Errno, Error};
 use crate::fs::Directories;
@@ -61,6 +62,9 @@ pub(crate) struct Core {
     on_stall: Option<fn(&Stall)>,
     remote: Arc<Remote>,
     pub(crate) directories: Directories,
+    pub(crate) exchange: Exchange,
+    pub(crate) threads: Threads,
+    pub(crate) locals: Locals,
     /// Limit for operations in flight that end by themselves.
     capacity: usize,
 }
@@ -105,6 +109,9 @@ impl Core {
             on_stall,
             remote: Arc::new(remote),
             directories: Directories::default(),
+            exchange: Exchange::default(),
+            threads: Threads::default(),
+            locals: Locals::default(),
             capacity,
         });
         CURRENT.set(Some(core.clone()));
@@ -125,9 +132,9 @@ impl Core {
         Resumed(CURRENT.replace(Some(core.clone())))
     }
 
-    /// Leaves the thread without a core.
-    pub(super) fn leave() {
-        drop(CURRENT.take());
+    /// Leaves the thread without a core until the guard is dropped.
+    pub(super) fn suspend() -> Resumed {
+        Resumed(CURRENT.take())
     }
 
     /// Whether a task could run right now.
@@ -157,6 +164,10 @@ impl Core {
 
     pub(crate) fn sockets<T>(&self, call: impl FnOnce(&mut dyn Sockets) -> T) -> T {
         call(self.driver.borrow_mut().sockets())
+    }
+
+    pub(crate) fn start_simulated(&self, main: TaskFuture) {
+        self.driver.borrow_mut().start_core(main);
     }
 
     // Tasks.
@@ -422,6 +433,7 @@ impl Core {
 
     fn turn(&self) -> Result<(), Error> {
         self.metrics.borrow_mut().turns += 1;
+        self.exchange.send_all();
         let submitted = self.submit_cancels() && self.submit_backlog() && self.submit_others();
         self.release();
         let submitted = submitted && self.submit_backlog();
@@ -565,13 +577,15 @@ impl Drop for Entered {
         let core = &self.0;
         // Runs even if a task panics while it is dropped.
         let _end = End(core);
+        core.threads.stop();
         // Dropping a task may spawn others or submit operations. The next round drops those.
         loop {
             let futures = core.tasks.borrow_mut().take_all();
-            if futures.is_empty() {
+            if futures.is_empty() && !core.locals.clear() {
                 break;
             }
             drop(futures);
+            core.exchange.close();
         }
     }
 }

@@ -71,7 +71,9 @@ pub fn run<F: Future>(config: Config, main: impl FnOnce() -> F) -> Result<F::Out
         ring.pin(file)?;
     }
     crate::buf::prepare();
-    start(Box::new(ring), config.model, config.on_stall, main)
+    let core = Core::enter(Box::new(ring), config.model.clone(), config.on_stall)?;
+    *core.core().threads.config.borrow_mut() = Some(config);
+    core.run(main)
 }
 
 /// Raises the limit for open files. Shells and systemd start processes with 1,024, for the sake of programs that use select(2).
@@ -104,17 +106,7 @@ pub fn run_on<F: Future>(driver: Box<dyn Driver>, main: impl FnOnce() -> F) -> R
 
 /// Like [`run`], but on any driver, with `model` for its disk.
 pub fn run_with<F: Future>(driver: Box<dyn Driver>, model: DeviceModel, main: impl FnOnce() -> F) -> Result<F::Output, Error> {
-    start(driver, model, None, main)
-}
-
-fn start<F: Future>(
-    driver: Box<dyn Driver>,
-    model: DeviceModel,
-    on_stall: Option<fn(&Stall)>,
-    main: impl FnOnce() -> F,
-) -> Result<F::Output, Error> {
-    let core = Core::enter(driver, model, on_stall)?;
-    core.run(main)
+    Core::enter(driver, model, None)?.run(main)
 }
 
 /// Starts a task on this core. It runs even if nobody awaits the handle.

@@ -18,16 +18,15 @@ pub(crate) struct Stepped<T> {
 }
 
 impl<T> Stepped<T> {
-    /// Starts a core. The thread must not be inside a turn of another core.
     pub(crate) fn start<F>(driver: Box<dyn Driver>, main: impl FnOnce() -> F) -> Result<Self, Error>
     where
         F: Future<Output = T> + 'static,
     {
+        // Core::enter makes this the thread's current core. The guard undoes that until the first turn.
+        let _suspended = Core::suspend();
         let entered = Core::enter(driver, DeviceModel::default(), None)?;
-        // Core::enter made this the thread's current core. Undo that until the first turn.
         let root = entered.start();
         let main = main();
-        Core::leave();
         Ok(Self { main: Some(Box::pin(main)), entered: Some(entered), root })
     }
 

@@ -359,7 +359,7 @@ fn a_stall_is_reported_though_no_other_follows() {
         sleep(Duration::from_secs(100)).await;
         assert_eq!(REPORTED.take(), ["task second", "task third"]);
     };
-    super::start(simulator, DeviceModel::default(), Some(on_stall), main).unwrap();
+    Core::enter(simulator, DeviceModel::default(), Some(on_stall)).unwrap().run(main).unwrap();
 }
 
 #[test]

@@ -56,6 +56,10 @@ impl Incoming {
         Self { endpoint, in_flight: RefCell::default(), left: RefCell::default(), ready: Cell::new(true) }
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.borrow().is_none() && self.left.borrow().is_empty()
+    }
+
     fn start(&self, mut bytes: Vec<u8>, max: usize) {
         let len = max.min(TRANSFER_BYTES_MAX);
         bytes.reserve(len);

@@ -50,6 +50,14 @@ impl Reader {
         self.incoming.read_into(bytes, max).await
     }
 
+    /// The socket of both halves, and the name of the other side.
+    pub(crate) fn into_handle(self, writer: Writer) -> (Handle, Arc<str>) {
+        assert!(self.incoming.is_idle(), "a socket would lose the bytes of a dropped read");
+        drop((self.incoming, writer));
+        let endpoint = Rc::into_inner(self.endpoint).expect("both halves are of one stream, and no write is under way");
+        (endpoint.handle, endpoint.name)
+    }
+
     /// The name of the other side.
     pub fn peer(&self) -> &Arc<str> {
         &self.endpoint.name
@@ -135,7 +143,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn new(handle: Handle, name: Arc<str>) -> Self {
+    pub(crate) fn new(handle: Handle, name: Arc<str>) -> Self {
         let endpoint = Rc::new(Endpoint { handle, medium: Medium::Socket, name });
         Self { reader: Reader::new(endpoint.clone()), writer: Writer::new(endpoint) }
     }

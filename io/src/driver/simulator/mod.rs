@@ -4,8 +4,10 @@
 //! after random delays, so in any order, and fail according to [`Faults`] and [`Link`]. The same seed gives the same trace.
 //! [`Disk::crash`] decides what a power loss leaves.
 //!
-//! - [`Simulator`] alone is one core on one machine, for [`run_on`](crate::executor::run_on).
+//! - [`Simulator`] alone is one program on one machine, for [`run_on`](crate::executor::run_on).
 //! - A [`Cluster`] has many machines, and runs their cores in turns on one thread.
+//!
+//! A program may start more [`cores`](crate::cores). These fall behind now and then, as threads do that lose their CPU.
 //!
 //! Child processes and signals are not simulated. Those operations end with ENOSYS.
 
@@ -29,7 +31,7 @@ pub use cluster::{Cluster, Machine};
 pub use disk::{Disk, Lost};
 pub use happened::{Happened, Work};
 pub use network::Link;
-use world::{CoreId, World};
+use world::{CoreId, Main, World};
 
 use super::random::SplitMix;
 use super::{Completion, Driver, Full, Names, Op, Sockets, Token, Wait};
@@ -98,6 +100,8 @@ pub struct Simulator {
     /// Other cores share the world, so this one must not advance the time. The cluster does that.
     shared: bool,
     queued: usize,
+    /// The other cores of a program that has no cluster. They take their turns within those of this one.
+    others: Option<Cluster>,
 }
 
 impl Simulator {
@@ -113,7 +117,7 @@ impl Simulator {
 
     fn on(world: &Rc<RefCell<World>>, machine: usize) -> Self {
         let core = world.borrow_mut().add_core(machine);
-        Self { world: world.clone(), core, machine, shared: true, queued: 0 }
+        Self { world: world.clone(), core, machine, shared: true, queued: 0, others: None }
     }
 
     pub fn trace(&self) -> Trace {
@@ -141,6 +145,9 @@ unsafe impl Driver for Simulator {
 
     fn turn(&mut self, wait: Wait) -> Result<(), Errno> {
         self.queued = 0;
+        // Tasks are still running during a turn that only submits.
+        let has_run = wait != Wait::Submit && self.others.as_mut().is_some_and(Cluster::run_one);
+        let others_next = self.others.as_ref().and_then(Cluster::next_deadline);
         let mut world = self.world.borrow_mut();
         if world.is_ending(self.core) {
             world.end_all(self.core);
@@ -149,9 +156,9 @@ unsafe impl Driver for Simulator {
         if self.shared {
             return Ok(());
         }
-        let next = world.next_event();
+        let next = world.next_event().into_iter().chain(others_next).min();
         let until = match wait {
-            _ if world.has_ended(self.core) => world.now,
+            _ if has_run || world.has_ended(self.core) => world.now,
             Wait::Submit | Wait::Poll => world.now + Duration::from_micros(1),
             Wait::Until(deadline) => next.map_or(deadline, |next| next.min(deadline)),
             // Nothing is left that could wake the core.
@@ -188,6 +195,13 @@ unsafe impl Driver for Simulator {
 
     fn sockets(&mut self) -> &mut dyn Sockets {
         self
+    }
+
+    fn start_core(&mut self, main: Main) {
+        self.world.borrow_mut().starting.push((self.core, main));
+        if !self.shared {
+            self.others.get_or_insert_with(|| Cluster::of(self.world.clone()));
+        }
     }
 }
 

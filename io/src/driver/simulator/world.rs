@@ -21,6 +21,8 @@ const FIRST_FD: RawFd = 1 << 24;
 /// Identifies one run of a core. Numbers are never reused.
 pub(super) type CoreId = usize;
 
+pub(super) type Main = std::pin::Pin<Box<dyn Future<Output = ()>>>;
+
 /// The core and operation that wait for a completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Waiting {
@@ -113,6 +115,8 @@ pub(super) struct World {
     pub(super) network: Network,
     pub(super) trace: Trace,
     pub(super) happened: Happened,
+    /// Cores that were asked for and do not run yet: the first core of their program, and their main futures.
+    pub(super) starting: Vec<(CoreId, Main)>,
 }
 
 impl World {
@@ -131,6 +135,7 @@ impl World {
             network: Network::default(),
             trace: Trace::default(),
             happened: Happened::default(),
+            starting: Vec::new(),
         }
     }
 

@@ -1,0 +1,152 @@
+//! Starts the other cores of a daemon, gives each its CPUs, and ends them together with the first.
+
+use super::exchange::Inboxes;
+use super::{CoreId, local, set_local};
+use crate::error::{Errno, Error};
+use crate::executor::{Config, Core, run, spawn_named};
+use crate::signal;
+use crate::sync::{Notify, doorbell};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::thread::{Builder, JoinHandle};
+
+/// Most cores that a daemon may have.
+pub const CORES_MAX: usize = 256;
+/// On a machine with at most this many CPUs, the cores share them with everything else, and the kernel places them better.
+const UNPINNED_CPUS_MAX: usize = 2;
+/// As large as the stack of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
+/// The threads that the first core has started.
+#[derive(Default)]
+pub(crate) struct Threads {
+    /// What the first core was started with. `None` in the simulator.
+    pub(crate) config: RefCell<Option<Config>>,
+    running: RefCell<Vec<(CoreId, Inboxes, JoinHandle<()>)>>,
+}
+
+/// Notified when the core has to end.
+#[derive(Default)]
+struct Stop(Notify);
+
+/// Number of CPUs that the process can use, considering its affinity and the quota of its control group.
+pub fn available() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(CORES_MAX)
+}
+
+/// Gives the daemon `count` cores in all. The caller's core is the first. The others run only what they are sent, and end when the
+/// first does. If one of them panics, so does the first.
+///
+/// Each core gets its own share of the process's CPUs. So with as many cores as CPUs, each is pinned to one.
+pub async fn start(count: usize) -> Result<(), Error> {
+    assert!((1..=CORES_MAX).contains(&count), "a daemon cannot have {count} cores");
+    if count == 1 {
+        return Ok(());
+    }
+    let (first, inboxes) = (Core::current(), Inboxes::new(count));
+    first.exchange.join(CoreId::FIRST, inboxes.clone());
+    drop(spawn_named("messages", async { Core::current().exchange.receive().await }));
+    let others = (1..count as u16).map(CoreId);
+    let Some(config) = first.threads.config.borrow().clone() else {
+        others.for_each(|id| first.start_simulated(Box::pin(serve(id, inboxes.clone()))));
+        return Ok(());
+    };
+    let (cpus, (report, mut reports)) = (own_cpus(), doorbell(count));
+    for id in others {
+        let config = Config { seed: config.seed.map(|seed| seed.wrapping_add(id.0.into())), ..config.clone() };
+        let (its_inboxes, report, share) = (inboxes.clone(), report.clone(), share_of(&cpus, id, count).to_vec());
+        let builder = Builder::new().name(format!("core-{id}")).stack_size(STACK_BYTES);
+        let thread = signal::blocked(|| builder.spawn(move || run_thread(id, config, &share, its_inboxes, report)));
+        let thread = thread.map_err(|error| Error::Thread { core: id.index(), errno: Errno::from(error) })?;
+        first.threads.running.borrow_mut().push((id, inboxes.clone(), thread));
+    }
+    confine_to(share_of(&cpus, CoreId::FIRST, count));
+    for _ in 1..count {
+        reports.recv().await.transpose()?;
+    }
+    Ok(())
+}
+
+fn run_thread(id: CoreId, config: Config, cpus: &[usize], inboxes: Inboxes, report: doorbell::Sender<Result<(), Error>>) {
+    let mut alarm = Alarm { id, inboxes: inboxes.clone(), error: None };
+    let mut has_started = false;
+    let result = run(config, || {
+        has_started = true;
+        confine_to(cpus);
+        let _ = report.try_send(Ok(()));
+        serve(id, inboxes)
+    });
+    match result {
+        Err(error) if has_started => alarm.error = Some(error),
+        Err(error) => drop(report.try_send(Err(error))),
+        Ok(()) => {}
+    }
+}
+
+/// The main future of every core but the first.
+async fn serve(id: CoreId, inboxes: Inboxes) {
+    let (core, stop) = (Core::current(), Rc::new(Stop::default()));
+    core.exchange.join(id, inboxes);
+    set_local(stop.clone());
+    drop(spawn_named("messages", async { Core::current().exchange.receive().await }));
+    stop.0.notified().await;
+}
+
+/// Ends the daemon if a core fails. The other cores would wait for its replies for ever.
+struct Alarm {
+    id: CoreId,
+    inboxes: Inboxes,
+    error: Option<Error>,
+}
+
+impl Drop for Alarm {
+    fn drop(&mut self) {
+        let why = self.error.take().map(|error| error.to_string()).or(std::thread::panicking().then(|| "it panicked".into()));
+        if let (id, Some(why)) = (self.id, why) {
+            self.inboxes.interrupt(CoreId::FIRST, move || panic!("core {id} has ended: {why}"));
+        }
+    }
+}
+
+impl Threads {
+    /// Ends the threads, and waits until their rings are gone.
+    pub(crate) fn stop(&self) {
+        let running = self.running.take();
+        for (id, inboxes, _) in &running {
+            inboxes.interrupt(*id, || local::<Stop>().iter().for_each(|stop| stop.0.notify_one()));
+        }
+        // A thread that panicked has said why.
+        running.into_iter().for_each(|(_, _, thread)| drop(thread.join()));
+    }
+}
+
+/// The CPUs of core `id` of `count`. Empty if it may use all.
+pub(super) fn share_of(cpus: &[usize], id: CoreId, count: usize) -> &[usize] {
+    if cpus.len() <= UNPINNED_CPUS_MAX || cpus.len() < count {
+        return &[];
+    }
+    &cpus[id.index() * cpus.len() / count..(id.index() + 1) * cpus.len() / count]
+}
+
+/// The CPUs on which the calling thread may run. Empty if the machine has more than a `cpu_set_t` holds.
+pub(super) fn own_cpus() -> Vec<usize> {
+    // SAFETY: all zeros are an empty set, the call writes at most its size, and the numbers are below that size.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::sched_getaffinity(0, size_of_val(&set), &mut set);
+        (0..libc::CPU_SETSIZE as usize).filter(|cpu| libc::CPU_ISSET(*cpu, &set)).collect()
+    }
+}
+
+/// Lets the calling thread run only on `cpus`, unless there are none. If that is refused, the thread is only slower.
+pub(super) fn confine_to(cpus: &[usize]) {
+    if cpus.is_empty() {
+        return;
+    }
+    // SAFETY: all zeros are an empty set, the numbers come from such a set, and the call only reads it.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
+        libc::sched_setaffinity(0, size_of_val(&set), &set);
+    }
+}
