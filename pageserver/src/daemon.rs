@@ -32,6 +32,9 @@ pub struct Config {
     pub postgres: PathBuf,
     /// redo.so, made for that binary.
     pub redo_library: PathBuf,
+    pub cores: usize,
+    /// A tenant gets another core for about this many bytes.
+    pub bytes_per_core: u64,
     /// Bytes of WAL kept in memory before they go to layer files.
     pub memory_layer_bytes: usize,
     /// With fewer free bytes on the disk, history is dropped early. `None` for the default.
@@ -101,11 +104,13 @@ pub fn run(config: Config) -> Result<(), Error> {
 
 async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
     let mut shutdown = std::pin::pin!(ironpage_io::signal::shutdown());
+    ironpage_io::cores::start(config.cores).await?;
     let version = check_version(&worker.program.postgres).await?;
     let worker = Worker::new(worker);
     worker.check().await?;
     let store = StoreConfig {
         memory_bytes_max: config.memory_layer_bytes,
+        bytes_per_core: config.bytes_per_core,
         free_bytes_min: config.free_bytes_min,
         layer_bytes_max: config.layer_bytes_max,
         bucket: config.bucket.map(|options| options.open(&config.dir)).transpose()?,

@@ -1,7 +1,7 @@
 //! Command line of the pageserver.
 
 use clap::Parser;
-use ironpage_daemon::cli::{Address, parse_addresses, parse_node_id};
+use ironpage_daemon::cli::{Address, parse_addresses, parse_cores, parse_node_id};
 use ironpage_daemon::exit;
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Owner;
@@ -36,6 +36,12 @@ struct Arguments {
     /// The library that makes `postgres` a redo worker; beside this program if not given.
     #[arg(long, value_name = "FILE")]
     redo_library: Option<PathBuf>,
+    /// Number of threads that do the work, or `all` for one on each CPU that the process may use. It can change at any start.
+    #[arg(long, value_name = "N", default_value = "all", value_parser = parse_cores)]
+    cores: usize,
+    /// A tenant gets another core for about this much data. With 0, every tenant uses all cores.
+    #[arg(long, value_name = "MIB", default_value_t = 256)]
+    mib_per_core: u32,
     /// Memory for WAL that is not yet in layer files, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(8..=65_536))]
     memory_layer_mib: u32,
@@ -119,6 +125,8 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         safekeepers,
         postgres: arguments.postgres_bindir.join("postgres"),
         redo_library: library,
+        cores: arguments.cores,
+        bytes_per_core: u64::from(arguments.mib_per_core) << 20,
         memory_layer_bytes: arguments.memory_layer_mib as usize * (1 << 20),
         free_bytes_min: arguments.min_free_mib.map(|mib| u64::from(mib) << 20),
         bucket,

@@ -17,6 +17,8 @@ pub struct StoreConfig {
     pub filter_cache_bytes_max: usize,
     /// The usual length of a full layer file. One step of compaction writes at most about one such file.
     pub file_bytes: u64,
+    /// A tenant gets another core for about this many bytes. With 0, it has all cores.
+    pub bytes_per_core: u64,
     /// With fewer free bytes on the disk, history is dropped early. `None` means a twentieth of the disk, but at most 5 GiB.
     pub free_bytes_min: Option<u64>,
     /// With more bytes of layer files on the disk, some are evicted. Only for a bucket that is elsewhere.
@@ -41,6 +43,7 @@ impl Default for StoreConfig {
             index_cache_bytes_max: 64 << 20,
             filter_cache_bytes_max: 256 << 20,
             file_bytes: 32 << 20,
+            bytes_per_core: 256 << 20,
             free_bytes_min: None,
             layer_bytes_max: None,
             upkeep_period: Duration::from_secs(1),
