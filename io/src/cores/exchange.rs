@@ -202,6 +202,7 @@ impl Exchange {
         if !had_room {
             self.freed.notify_all();
         }
+        Core::current().metrics().messages += batch.messages.len() as u64;
         for message in batch.messages {
             match message {
                 Message::Run(run) => run(),

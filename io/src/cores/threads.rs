@@ -9,6 +9,7 @@ use crate::sync::{Notify, doorbell};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 /// Most cores that a daemon may have.
 pub const CORES_MAX: usize = 256;
@@ -109,6 +110,16 @@ impl Drop for Alarm {
 }
 
 impl Threads {
+    /// CPU time that the calling core's thread has used. Zero in the simulator, whose runs must be repeatable.
+    pub(crate) fn cpu_time(&self) -> Duration {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        if self.config.borrow().is_some() {
+            // SAFETY: the call writes a timespec that lives through it.
+            unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
+        }
+        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    }
+
     /// Ends the threads, and waits until their rings are gone.
     pub(crate) fn stop(&self) {
         let running = self.running.take();

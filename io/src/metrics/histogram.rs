@@ -11,6 +11,7 @@ const FINE: usize = 1 << FINE_BITS;
 const BUCKETS: usize = (43 - UNIT_BITS as usize) * FINE;
 
 /// Counts durations. Recording one is a single increment, and a quantile is off by an eighth at most.
+#[derive(Clone)]
 pub struct Histogram {
     counts: [u64; BUCKETS],
     count: u64,
@@ -49,6 +50,13 @@ impl Histogram {
         self.counts[bucket_of(ns)] += 1;
         self.count += 1;
         self.max = self.max.max(took);
+    }
+
+    /// Adds the durations that `other` has recorded.
+    pub fn merge(&mut self, other: &Histogram) {
+        self.counts.iter_mut().zip(&other.counts).for_each(|(count, more)| *count += more);
+        self.count += other.count;
+        self.max = self.max.max(other.max);
     }
 
     pub fn count(&self) -> u64 {

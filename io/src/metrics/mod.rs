@@ -1,11 +1,13 @@
 //! The metrics of a core: queues, latencies and stalls. The core counts them in plain cells, and whoever reports them reads
 //! those.
 
+mod daemon;
 mod histogram;
 mod stall;
 
 use std::time::Duration;
 
+pub use daemon::{CoreSnapshot, snapshot_of_all};
 pub use histogram::Histogram;
 pub(crate) use stall::{Report, Stalls};
 pub use stall::{STALL, Stall, TaskName};
@@ -25,9 +27,11 @@ pub(crate) struct Metrics {
     pub(crate) polls: u64,
     /// Operations that had to wait because the queue of their class was full.
     pub(crate) waits_for_room: u64,
+    /// Messages and replies from other cores.
+    pub(crate) messages: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ClassMetrics {
     bytes: u64,
     /// Time in the scheduler.
@@ -45,7 +49,7 @@ impl Metrics {
     }
 }
 
-/// The metrics of a core at one moment.
+/// The metrics of a core, or of all cores of a daemon, at one moment.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Snapshot {
@@ -64,6 +68,8 @@ pub struct Snapshot {
     pub stalls: Vec<Stall>,
     /// Thousandths of the device's time that background operations get at the moment.
     pub background_share: u64,
+    /// One entry per core. Only [`snapshot_of_all`] fills it.
+    pub cores: Vec<CoreSnapshot>,
 }
 
 /// The file operations of one class. `queued` and `in_flight` are current values, the others count since the start of the core.
@@ -87,14 +93,7 @@ pub fn snapshot() -> Snapshot {
     let core = Core::current();
     let mut snapshot = core.snapshot();
     let metrics = core.metrics();
-    for (class, of) in metrics.classes.iter().zip(&mut snapshot.classes) {
-        of.operations = class.took.count();
-        of.bytes = class.bytes;
-        of.wait_p99 = class.waited.quantile(990);
-        of.device_p50 = class.took.quantile(500);
-        of.device_p99 = class.took.quantile(990);
-        of.device_max = class.took.max();
-    }
+    snapshot.describe(&metrics.classes);
     snapshot.turns = metrics.turns;
     snapshot.polls = metrics.polls;
     snapshot.waits_for_room = metrics.waits_for_room;
@@ -103,8 +102,21 @@ pub fn snapshot() -> Snapshot {
 }
 
 impl Snapshot {
+    /// Fills in the totals and latencies of each class.
+    fn describe(&mut self, classes: &[ClassMetrics; Class::COUNT]) {
+        for (class, of) in classes.iter().zip(&mut self.classes) {
+            of.operations = class.took.count();
+            of.bytes = class.bytes;
+            of.wait_p99 = class.waited.quantile(990);
+            of.device_p50 = class.took.quantile(500);
+            of.device_p99 = class.took.quantile(990);
+            of.device_max = class.took.max();
+        }
+    }
+
     /// The counters for a daemon's status. Their names begin with `io_` and end with the unit; a task's name follows a colon.
-    /// Classes without any operations are left out.
+    /// Classes without any operations are left out. A snapshot of all cores also has `cores`, and `core_N_cpu_us` and
+    /// `core_N_messages` for each core.
     pub fn counters(&self) -> Vec<(String, u64)> {
         let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let mut counters: Vec<(String, u64)> = [
@@ -139,6 +151,13 @@ impl Snapshot {
                 ("device_us_max", us(of.device_max)),
             ];
             counters.extend(values.map(|(name, value)| (format!("io_{class}_{name}"), value)));
+        }
+        if !self.cores.is_empty() {
+            counters.push(("cores".to_string(), self.cores.len() as u64));
+        }
+        for (number, core) in self.cores.iter().enumerate() {
+            counters.push((format!("core_{number}_cpu_us"), us(core.cpu)));
+            counters.push((format!("core_{number}_messages"), core.messages));
         }
         counters
     }

@@ -132,6 +132,17 @@ impl Stalls {
     }
 }
 
+/// The stalls of two cores, with one entry for each task, longest first.
+pub(super) fn merged(mut stalls: Vec<Stall>, others: Vec<Stall>) -> Vec<Stall> {
+    for other in others {
+        match stalls.iter_mut().find(|stall| stall.task == other.task) {
+            Some(stall) => (stall.held, stall.count) = (stall.held.max(other.held), stall.count + other.count),
+            None => stalls.push(other),
+        }
+    }
+    sorted(stalls)
+}
+
 fn sorted(mut stalls: Vec<Stall>) -> Vec<Stall> {
     stalls.sort_by_key(|stall| std::cmp::Reverse(stall.held));
     stalls

@@ -1,10 +1,14 @@
 //! Tests of a core's metrics, on the ring and on the simulator.
 
 use std::cell::RefCell;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::stall::REPORT_PAUSE;
-use super::{Report, STALL, Stall, Stalls, TaskName, snapshot};
+use super::{Report, STALL, Stall, Stalls, TaskName, snapshot, snapshot_of_all};
+use crate::cores::{self, CoreId};
+use crate::driver::both::on_both;
 use crate::driver::simulator::{Disk, Faults, Simulator};
 use crate::fs::{File, Options};
 use crate::sched::Class;
@@ -104,4 +108,48 @@ fn operations_are_counted_by_class_with_their_latencies() {
         assert_eq!(counter("io_stalls"), Some(0));
     })
     .unwrap();
+}
+
+#[test]
+fn the_snapshot_of_a_daemon_adds_up_its_cores() {
+    run_on(Box::new(Simulator::new(1, Disk::new(), Faults::default())), || async {
+        cores::start(3).await.unwrap();
+        let work = async || {
+            let number = cores::current().index() as u64;
+            let options = Options { write: true, create: true, direct: true, class: Class::Wal, ..Options::default() };
+            let file = File::open(format!("/f{number}"), options).await.unwrap();
+            for block in 0..=number {
+                file.write_durable_at(IoBuf::zeroed(8192), block * 8192).await.0.unwrap();
+            }
+            let held = Duration::from_millis(2 + number);
+            crate::executor::Core::current().metrics().stalls.add(now(), TaskName::Named("greedy"), held);
+            snapshot().classes[Class::Wal.index()].device_max
+        };
+        let longest = cores::call_each(cores::all(), work).await.into_iter().max();
+        cores::post(CoreId::nth(2), 0, || {});
+        let all = snapshot_of_all().await;
+        let wal = all.classes[Class::Wal.index()];
+        assert_eq!((wal.operations, wal.bytes, Some(wal.device_max), Some(wal.device_p99)), (6, 6 * 8192, longest, longest));
+        let counters = all.counters();
+        let counter = |name: &str| counters.iter().find(|(known, _)| known == name).map(|(_, value)| *value);
+        let names = ["cores", "core_0_messages", "core_1_messages", "core_2_messages", "core_2_cpu_us", "io_stalls:greedy"];
+        assert_eq!(names.map(counter), [3, 2, 2, 3, 0, 3].map(Some));
+        assert_eq!(counter("io_stall_us_max"), Some(4000));
+    })
+    .unwrap();
+}
+
+#[test]
+fn the_snapshot_of_a_daemon_with_one_core_is_ready_at_once() {
+    on_both(|| async {
+        let Poll::Ready(all) = pin!(snapshot_of_all()).poll(&mut Context::from_waker(Waker::noop())) else { panic!("it waits") };
+        let (own, counters) = (snapshot().counters(), all.counters());
+        assert_eq!(counters[..own.len()], own);
+        assert_eq!(
+            Vec::from_iter(counters[own.len()..].iter().map(|(name, _)| name)),
+            ["cores", "core_0_cpu_us", "core_0_messages"]
+        );
+        let is_simulated = crate::executor::Core::current().threads.config.borrow().is_none();
+        assert_eq!(all.cores[0].cpu.is_zero(), is_simulated);
+    });
 }
