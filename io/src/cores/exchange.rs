@@ -168,6 +168,7 @@ impl Exchange {
         }
         let try_reserve = |ticket| self.links.borrow_mut()[from.index()].try_reserve(bytes, ticket);
         if !try_reserve(None) {
+            Core::current().metrics().reply_waits += 1;
             let waiting = Waiting { exchange: self, from, ticket: self.take_number() };
             self.links.borrow_mut()[from.index()].begin_waiting(waiting.ticket);
             self.wait_until(|_| try_reserve(Some(waiting.ticket))).await;

@@ -7,9 +7,11 @@
 //! - A receiver never waits for anything before it takes a batch. So every queue drains, even if all are full in a cycle.
 //! - A sender of much data waits for [`room`]. A request with a large reply first [`reserve`]s space for it.
 //!
-//! `link` does the accounting, `exchange` moves the batches, `threads` starts and ends the cores, and `socket` moves a connection.
+//! `link` does the accounting, `exchange` moves the batches, and `threads` starts and ends the cores. `socket` moves a connection
+//! to another core, and `kept` lets another core own a value that cannot move.
 
 mod exchange;
+mod kept;
 mod link;
 mod socket;
 #[cfg(test)]
@@ -18,6 +20,7 @@ mod threads;
 
 pub(crate) use exchange::Exchange;
 pub use exchange::{Call, Reservation};
+pub use kept::Kept;
 pub use link::{QUEUE_BYTES_MAX, REPLY_BYTES_MAX};
 pub use socket::Socket;
 pub(crate) use threads::Threads;
@@ -36,6 +39,12 @@ pub struct CoreId(u16);
 impl CoreId {
     /// The core that runs the daemon's main function.
     pub const FIRST: CoreId = CoreId(0);
+
+    /// The core with this number, which must be below [`count`].
+    pub fn of(index: usize) -> CoreId {
+        assert!(index < CORES_MAX, "there is no core {index}");
+        CoreId(index as u16)
+    }
 
     /// The core with this number, counted around: after the last core comes the first again.
     pub fn nth(number: usize) -> CoreId {
@@ -82,6 +91,7 @@ pub fn post(to: CoreId, bytes: usize, message: impl FnOnce() + Send + 'static) {
 /// Waits until the queue to core `to` holds less than [`QUEUE_BYTES_MAX`].
 pub async fn room(to: CoreId) {
     let core = Core::current();
+    core.metrics().room_waits += u64::from(!core.exchange.has_room(to));
     core.exchange.wait_until(|exchange| exchange.has_room(to)).await
 }
 

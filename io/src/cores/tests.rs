@@ -139,6 +139,18 @@ fn a_connection_continues_on_another_core() {
     });
 }
 
+#[test]
+fn a_kept_value_stays_on_its_core_until_its_owner_is_dropped() {
+    on_both(|| async {
+        start(2).await.unwrap();
+        let value = Rc::new(7);
+        let kept = Kept::new(value.clone());
+        let ask = async move || kept.call(async |value| (current(), **value, Rc::strong_count(&*value))).await;
+        assert_eq!(call(CoreId::of(1), ask).await, (CoreId::FIRST, 7, 2));
+        assert_eq!(Rc::strong_count(&value), 1);
+    });
+}
+
 /// Starts three cores, each of which holds a reference to `held` in a task.
 async fn hold_on_all_cores(held: Arc<()>) {
     start(3).await.unwrap();

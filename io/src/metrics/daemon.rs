@@ -15,6 +15,9 @@ pub struct CoreSnapshot {
     pub cpu: Duration,
     /// Messages and replies that the core has received from other cores.
     pub messages: u64,
+    /// How often a task had to wait for room in a queue to another core, and for space for a reply.
+    pub room_waits: u64,
+    pub reply_waits: u64,
 }
 
 /// The current metrics of the whole daemon. This asks every other core, and does not wait if there is none.
@@ -38,7 +41,8 @@ impl Part {
     fn of_this_core() -> Part {
         let (core, mut snapshot) = (Core::current(), snapshot());
         let metrics = core.metrics();
-        snapshot.cores.push(CoreSnapshot { cpu: core.threads.cpu_time(), messages: metrics.messages });
+        let (messages, room_waits, reply_waits) = (metrics.messages, metrics.room_waits, metrics.reply_waits);
+        snapshot.cores.push(CoreSnapshot { cpu: core.threads.cpu_time(), messages, room_waits, reply_waits });
         Part { snapshot, classes: Box::new(metrics.classes.clone()) }
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct Metrics {
     pub(crate) waits_for_room: u64,
     /// Messages and replies from other cores.
     pub(crate) messages: u64,
+    pub(crate) room_waits: u64,
+    pub(crate) reply_waits: u64,
 }
 
 #[derive(Clone, Default)]
@@ -154,6 +156,8 @@ impl Snapshot {
         }
         if !self.cores.is_empty() {
             counters.push(("cores".to_string(), self.cores.len() as u64));
+            counters.push(("cores_room_waits".to_string(), self.cores.iter().map(|core| core.room_waits).sum()));
+            counters.push(("cores_reply_waits".to_string(), self.cores.iter().map(|core| core.reply_waits).sum()));
         }
         for (number, core) in self.cores.iter().enumerate() {
             counters.push((format!("core_{number}_cpu_us"), us(core.cpu)));

@@ -65,7 +65,7 @@ struct Call<'a> {
 impl Call<'_> {
     async fn run(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
         match endpoint {
-            Endpoint::Status => self.status(),
+            Endpoint::Status => self.status().await,
             Endpoint::Bucket => self.bucket().await,
             Endpoint::OpenApi => {
                 self.query.none()?;

@@ -10,8 +10,9 @@ use ironpage_daemon::http::Response;
 use std::collections::BTreeMap;
 
 impl Call<'_> {
-    pub(super) fn status(&self) -> Result<Response, ApiError> {
+    pub(super) async fn status(&self) -> Result<Response, ApiError> {
         self.query.none()?;
+        let counters = self.service.status().await.counters.into_iter().collect();
         let (branches, state) = (self.service.branches(), self.service.branches().state());
         let slowdowns = state.branches().filter_map(|branch| slowdown(branches, branch));
         let status = Status {
@@ -20,7 +21,7 @@ impl Call<'_> {
             tenants: state.tenants().count(),
             branches: state.branches().filter(|branch| branch.state != BranchState::Deleting).count(),
             metadata_failure: branches.failure().map(|failure| failure.to_string()),
-            counters: self.service.status().counters.into_iter().collect(),
+            counters,
             notices: branches.notices().into_iter().chain(slowdowns).chain(branches.room().notice()).collect(),
             deleted_branches: deleted_branches(branches),
         };

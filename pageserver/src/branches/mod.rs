@@ -200,6 +200,7 @@ impl Branches {
         drop(ironpage_io::spawn(self.clone().expire()));
         drop(ironpage_io::spawn(self.clone().keep_up()));
         drop(ironpage_io::spawn(self.clone().leave_ancestors()));
+        drop(ironpage_io::spawn(self.clone().grow()));
         drop(ironpage_io::spawn(keep_room(self.clone())));
     }
 

@@ -8,12 +8,12 @@ use super::retention::{Facts, Link, bases_to_absorb, micros, retention, squeeze}
 use super::{Branches, now_us};
 use crate::metadata::{BranchKind, BranchState, State};
 use crate::room::{evicts, reserve};
-use crate::store::{Progress, StoreConfig};
+use crate::store::{Progress, StoreConfig, divide_caches};
 use crate::timeline::Timeline;
 use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{info, warn};
 use ironpage_io::time::{now, sleep, sleep_until};
-use ironpage_io::{fs, yield_now};
+use ironpage_io::{cores, fs, yield_now};
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
@@ -46,6 +46,8 @@ struct Upkeep {
     queue: VecDeque<Weak<Timeline>>,
     compactions: Aside<(TenantId, TimelineId)>,
     collections: Aside<(TenantId, TimelineId)>,
+    /// With several cores, as many timelines are compacted at the same time.
+    on_cores: Aside<(TenantId, TimelineId)>,
 }
 
 impl Branches {
@@ -64,6 +66,7 @@ impl Branches {
             queue: VecDeque::new(),
             compactions: Aside::new(ASIDE_MAX),
             collections: Aside::new(ASIDE_MAX),
+            on_cores: Aside::new(cores::count()),
         };
         loop {
             upkeep.look_at_all().await;
@@ -72,9 +75,17 @@ impl Branches {
                 && let Some(timeline) = upkeep.queue.pop_front()
             {
                 let Some(timeline) = timeline.upgrade() else { continue };
-                if upkeep.may_wait(&timeline) {
-                    let key = (timeline.tenant(), timeline.id());
+                let key = (timeline.tenant(), timeline.id());
+                if upkeep.on_cores.is_busy(key) {
+                    continue;
+                } else if upkeep.may_wait(&timeline) {
                     upkeep.compactions.start(key, async move || matches!(timeline.compact().await, Ok(Progress::Stepped)));
+                } else if cores::count() > 1 {
+                    // Work that needs the bucket must not keep the cores from other timelines.
+                    let step = async move || {
+                        !timeline.store().may_need_bucket() && matches!(timeline.compact().await, Ok(Progress::Stepped))
+                    };
+                    upkeep.on_cores.start(key, step);
                 } else if let Ok(Progress::Stepped) = timeline.compact().await {
                     upkeep.queue.push_back(Rc::downgrade(&timeline));
                 }
@@ -83,6 +94,14 @@ impl Branches {
                 }
             }
             sleep_until(next).await;
+        }
+    }
+
+    /// Gives more cores to the tenants that grow, for ever.
+    pub(super) async fn grow(self) {
+        while cores::count() > 1 {
+            sleep(self.config().upkeep_period).await;
+            self.timelines().limits().grow().await;
         }
     }
 
@@ -180,19 +199,18 @@ impl Upkeep {
                 yield_now().await;
             }
         }
-        if self.round.is_multiple_of(CLOSE_ROUNDS) {
-            self.branches.timelines().caches().close_unused_files();
-        }
+        divide_caches(self.branches.timelines().caches(), self.branches.config(), self.round.is_multiple_of(CLOSE_ROUNDS)).await;
         let queued: BTreeSet<_> =
             self.queue.iter().filter_map(Weak::upgrade).map(|timeline| (timeline.tenant(), timeline.id())).collect();
         self.queue.extend(all.iter().filter(|timeline| !queued.contains(&(timeline.tenant(), timeline.id()))).map(Rc::downgrade));
         self.round = self.round.wrapping_add(1);
     }
 
-    /// Whether work on the timeline may have to wait for the bucket, or for other work that does.
+    /// Whether work on the timeline may have to wait for the bucket, or for other work on it.
     fn may_wait(&self, timeline: &Timeline) -> bool {
         let key = (timeline.tenant(), timeline.id());
-        timeline.store().may_need_bucket() || self.compactions.is_busy(key) || self.collections.is_busy(key)
+        timeline.store().may_need_bucket()
+            || [&self.compactions, &self.collections, &self.on_cores].iter().any(|of| of.is_busy(key))
     }
 
     async fn collect(&self, state: &State, timeline: &Rc<Timeline>, present: Now) {

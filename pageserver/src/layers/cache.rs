@@ -40,6 +40,19 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         if self.entries.contains_key(&key) {
             return;
         }
+        self.make_room(bytes);
+        self.entries.insert(key, Entry { value, bytes, used: false });
+        self.clock.push_back(key);
+        self.bytes += bytes;
+    }
+
+    pub fn limit_to(&mut self, bytes_max: usize) {
+        if std::mem::replace(&mut self.bytes_max, bytes_max) > bytes_max {
+            self.make_room(0);
+        }
+    }
+
+    fn make_room(&mut self, bytes: usize) {
         while self.bytes + bytes > self.bytes_max
             && let Some(next) = self.clock.pop_front()
         {
@@ -49,9 +62,6 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
                 self.bytes -= self.entries.remove(&next).map_or(0, |entry| entry.bytes);
             }
         }
-        self.entries.insert(key, Entry { value, bytes, used: false });
-        self.clock.push_back(key);
-        self.bytes += bytes;
     }
 
     pub fn remove_if(&mut self, is_gone: impl Fn(&K) -> bool) {

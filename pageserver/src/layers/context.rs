@@ -23,7 +23,10 @@ use std::rc::Rc;
 /// A store's number in its caches, and a layer's sequence and slot.
 pub(super) type LayerKey = (u64, u64, u16);
 
-/// Caches that the layers of all stores share. Each has one limit for all stores together.
+/// Bytes of index blocks, bytes of fences and filters, and open files.
+pub type CacheSizes = [usize; 3];
+
+/// Caches that the layers of all stores on one core share. Each has one limit for all these stores together.
 pub struct LayerCaches {
     /// Verified index blocks, by their numbers.
     pub(super) blocks: RefCell<Cache<(LayerKey, u32), IoBuf>>,
@@ -91,13 +94,15 @@ impl Access {
 }
 
 impl LayerCaches {
+    /// Each core begins with an equal share of the limits.
     pub fn new(config: &StoreConfig) -> Rc<LayerCaches> {
+        let [blocks, residents, files] = config.cache_limits().map(|limit| limit / ironpage_io::cores::count());
         Rc::new(LayerCaches {
-            blocks: RefCell::new(Cache::new(config.index_cache_bytes_max)),
-            residents: RefCell::new(Cache::new(config.filter_cache_bytes_max)),
+            blocks: RefCell::new(Cache::new(blocks)),
+            residents: RefCell::new(Cache::new(residents)),
             loading: RefCell::default(),
             loaded: Notify::new(),
-            files: RefCell::new(OpenFiles::new(config.open_files_max)),
+            files: RefCell::new(OpenFiles::new(files)),
             chunks: RefCell::new(Cache::new(CHUNK_CACHE_BYTES)),
             bucket: config.bucket.as_ref().map(|config| config.bucket.clone()),
             downloads: Downloads::default(),
@@ -111,13 +116,20 @@ impl LayerCaches {
         self.files.borrow_mut().close_unused();
     }
 
+    pub fn sizes(&self) -> CacheSizes {
+        [self.blocks.borrow().bytes(), self.residents.borrow().bytes(), self.files.borrow().count()]
+    }
+
+    pub fn limit_to(&self, [blocks, residents, files]: CacheSizes) {
+        self.blocks.borrow_mut().limit_to(blocks);
+        self.residents.borrow_mut().limit_to(residents);
+        self.files.borrow_mut().limit_to(files);
+    }
+
     /// Counters by name, for the status.
     pub fn counters(&self) -> [(&'static str, u64); 3] {
-        [
-            ("store_resident_bytes", self.residents.borrow().bytes() as u64),
-            ("store_index_cache_bytes", self.blocks.borrow().bytes() as u64),
-            ("store_open_files", self.files.borrow().count() as u64),
-        ]
+        let [blocks, residents, files] = self.sizes().map(|size| size as u64);
+        [("store_resident_bytes", residents), ("store_index_cache_bytes", blocks), ("store_open_files", files)]
     }
 }
 
@@ -175,6 +187,10 @@ impl LayerContext {
         keys.iter().for_each(|key| self.residence.borrow_mut().forget(key));
         self.caches.residents.borrow_mut().remove_if(|key| keys.contains(key));
         self.caches.blocks.borrow_mut().remove_if(|(key, _)| keys.contains(key));
+    }
+
+    pub fn close_file(&self, record: &LayerRecord) {
+        self.caches.files.borrow_mut().close_if(|key| *key == self.key(record));
     }
 
     /// Closes all files of the store. Its indexes can stay until the caches need their room.

@@ -29,6 +29,11 @@ impl OpenFiles {
     pub fn insert(&mut self, layer: LayerKey, file: Rc<File>) {
         self.tick += 1;
         self.files.insert(layer, (file, self.tick));
+        self.limit_to(self.files_max);
+    }
+
+    pub fn limit_to(&mut self, files_max: usize) {
+        self.files_max = files_max.max(1);
         while self.files.len() > self.files_max {
             let oldest = self.files.iter().min_by_key(|(_, (_, used))| *used).map(|(layer, _)| *layer);
             oldest.and_then(|layer| self.files.remove(&layer));

@@ -15,7 +15,7 @@ mod set;
 mod verify;
 mod writer;
 
-pub use context::{Access, LayerCaches, LayerContext};
+pub use context::{Access, CacheSizes, LayerCaches, LayerContext};
 pub use cursor::Cursor;
 pub use download::Downloads;
 pub use layer::{Layer, Wanted};

@@ -17,6 +17,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 const CHUNK_BYTES: u64 = 128 << 10;
@@ -131,7 +132,7 @@ impl Layer<'_> {
                 context.caches.chunks.borrow_mut().insert(key, Rc::new(bytes.clone()), bytes.len());
             }
             context.fetches.under_way.borrow_mut().remove(&key);
-            result.set(Some(fetched.map_err(|error| StoreError::Unreachable(Rc::new(error)))));
+            result.set(Some(fetched.map_err(|error| StoreError::Unreachable(Arc::new(error)))));
             drop(permit);
         }));
         fetch
@@ -151,7 +152,7 @@ impl Layer<'_> {
     }
 
     fn unreachable(&self, bucket: &Bucket, why: String) -> StoreError {
-        StoreError::Unreachable(Rc::new(bucket.error("read", &self.context.object(self.record), Failure::Passing(why))))
+        StoreError::Unreachable(Arc::new(bucket.error("read", &self.context.object(self.record), Failure::Passing(why))))
     }
 }
 

@@ -4,6 +4,7 @@ use super::context::LayerKey;
 use super::{LayerContext, count};
 use ironpage_io::collections::Map;
 use ironpage_io::{IoError, fs};
+use ironpage_layout::Slot;
 use ironpage_layout::layer::LayerRecord;
 use std::collections::BTreeMap;
 
@@ -43,7 +44,12 @@ impl LayerContext {
         self.residence.borrow().used.get(&self.key(record)).copied().unwrap_or_default()
     }
 
-    pub(super) fn note_use(&self, record: &LayerRecord) {
+    /// The slots and sequences of the files that were used since the last call.
+    pub fn take_used(&self) -> Vec<(Slot, u64)> {
+        self.residence.borrow_mut().used.drain().map(|((_, sequence, slot), _)| (Slot(slot), sequence)).collect()
+    }
+
+    pub fn note_use(&self, record: &LayerRecord) {
         self.residence.borrow_mut().used.insert(self.key(record), self.caches.downloads.round());
     }
 
@@ -72,7 +78,7 @@ impl LayerContext {
         let Some(_change) = self.begin_change().filter(|_| self.is_local(record)) else { return Ok(()) };
         let key = self.key(record);
         self.residence.borrow_mut().remote.insert(key, Remote::Moving);
-        self.caches.files.borrow_mut().close_if(|open| *open == key);
+        self.close_file(record);
         if let Some(error) = fs::remove_file(self.path(record)).await.err().filter(|error| !error.is_not_found()) {
             self.note_presence(record);
             return Err(error);

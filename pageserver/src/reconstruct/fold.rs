@@ -10,6 +10,13 @@ use ironpage_io::yield_now;
 use ironpage_layout::Key;
 
 impl Fold for Redo {
+    type Elsewhere = Redo;
+
+    fn for_another_core(&self) -> Box<dyn FnOnce() -> Redo + Send> {
+        let worker = self.worker.for_another_core();
+        Box::new(|| Redo::new(worker()))
+    }
+
     async fn fold(&self, key: Key, versions: &[Version]) -> Option<PageBuf> {
         let mut page = None;
         for some in versions.rchunks(VERSIONS_PER_TURN) {

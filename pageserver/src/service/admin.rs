@@ -51,14 +51,14 @@ pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameErr
         let result = match frame.header.kind {
             Kind::Status => match Status::decode(frame.payload) {
                 Ok(_) => {
-                    let status = service.status();
+                    let status = service.status().await;
                     writer.send(Kind::StatusReply, id, Term(0), |out| status.encode(out)).await.map_err(Refused::from)
                 }
                 Err(error) => Err(Refused::Last(error.into())),
             },
             Kind::BaseBackup => match BaseBackup::decode(frame.payload) {
                 Ok(request) => match service.timeline_of(&hello) {
-                    Ok(timeline) => basebackup::send(service, &timeline, &writer, id, term, request).await,
+                    Ok(timeline) => basebackup::send(&timeline, &writer, id, term, request).await,
                     Err(failure) => Err(Refused::Request(failure)),
                 },
                 Err(error) => Err(Refused::Last(error.into())),

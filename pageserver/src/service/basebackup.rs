@@ -1,8 +1,8 @@
 //! Sends everything that a data directory needs before Postgres can start, as items.
 
-use super::Service;
 use super::admin::Refused;
 use super::error::{Failure, refusal};
+use super::reads::accept_term;
 use crate::reconstruct::ReconstructError;
 use crate::store::StoreError;
 use crate::timeline::{Timeline, TimelineError};
@@ -29,14 +29,13 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Sends the state at exactly the requested LSN. This must be the newest one, because the counters in pg_control are only known
 /// for that.
 pub async fn send(
-    service: &Service,
     timeline: &Rc<Timeline>,
     writer: &FrameWriter,
     id: u64,
     term: Term,
     request: BaseBackup,
 ) -> Result<(), Refused> {
-    service.check_term(timeline, term).map_err(Refused::Request)?;
+    accept_term(timeline, term).await.map_err(Refused::Request)?;
     let lsn = Lsn(request.lsn.get());
     if request.flags.get() & !ALL_PAGES != 0 {
         let text = format!("BaseBackup with flags {:#x}, of which only {ALL_PAGES:#x} is known", request.flags.get());

@@ -3,6 +3,7 @@
 use super::Service;
 use super::admin::Refused;
 use super::error::refusal;
+use super::reads::accept_term;
 use crate::timeline::Timeline;
 use ironpage_daemon::frames::{FrameReader, FrameWriter};
 use ironpage_io::time::timeout;
@@ -25,7 +26,7 @@ impl Request<'_> {
     /// Answers the request. After the first piece of a bundle, also reads and answers all further pieces.
     pub async fn serve(mut self, hello: &Hello, payload: IoBuf, reader: &mut FrameReader) -> Result<(), Refused> {
         let timeline = self.service.timeline_of(hello).map_err(Refused::Last)?;
-        self.service.check_term(&timeline, self.header.term).map_err(Refused::Last)?;
+        accept_term(&timeline, self.header.term).await.map_err(Refused::Last)?;
         let bundles = self.service.branches().clean_stops();
         match self.header.kind {
             Kind::CleanStopWrite => self.receive(&timeline, payload, reader).await?,
@@ -53,7 +54,7 @@ impl Request<'_> {
             }
             upload.flush().await.map_err(storage)?;
             // Another endpoint may have started meanwhile, which makes this bundle stale.
-            self.service.check_term(timeline, self.header.term).map_err(Refused::Last)?;
+            accept_term(timeline, self.header.term).await.map_err(Refused::Last)?;
             bundles.put_in_place(&upload, timeline).await.map_err(storage)
         };
         let stored = stored.await;

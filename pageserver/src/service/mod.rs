@@ -1,4 +1,6 @@
 //! The pageserver's port: checks the hello of each connection, and serves the requests that its role may make.
+//!
+//! The first core accepts all connections. Those of endpoints then move to one of their tenant's cores.
 
 mod admin;
 mod basebackup;
@@ -7,23 +9,23 @@ mod error;
 mod import;
 mod lanes;
 mod pages;
+mod reads;
 mod status;
 #[cfg(test)]
 mod tests;
-
-pub use status::Counters;
 
 use crate::branches::Branches;
 use crate::timeline::Timeline;
 use error::{Failure, refusal};
 use ironpage_daemon::frames::{Accepted, FrameError, accept};
 use ironpage_daemon::{debug, warn};
+use ironpage_io::cores::{self, Kept};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::time::sleep;
 use ironpage_layout::NodeId;
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::wire::hello::{Hello, Role};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -41,13 +43,14 @@ pub struct Service {
 struct Shared {
     node: NodeId,
     branches: Branches,
-    counters: Counters,
     connections: Cell<usize>,
+    /// Number of endpoints' connections on each core.
+    readers: RefCell<Vec<usize>>,
 }
 
 impl Service {
     pub fn new(node: NodeId, branches: Branches) -> Service {
-        let shared = Shared { node, branches, counters: Counters::default(), connections: Cell::new(0) };
+        let shared = Shared { node, branches, connections: Cell::new(0), readers: RefCell::new(vec![0; cores::count()]) };
         Service { shared: Rc::new(shared) }
     }
 
@@ -96,10 +99,7 @@ impl Service {
     async fn role(&self, accepted: Accepted) -> Result<(), FrameError> {
         match accepted.hello.role {
             Role::PageReader => match self.timeline_of(&accepted.hello) {
-                Ok(timeline) => {
-                    accepted.welcome(self.shared.node).await?;
-                    pages::serve(self, timeline, accepted).await
-                }
+                Ok(timeline) => self.serve_reader(timeline, accepted).await,
                 Err(failure) => accepted.refuse(&failure.remote()).await,
             },
             Role::Admin => {
@@ -111,6 +111,24 @@ impl Service {
                 accepted.refuse(&refusal(ErrorCode::Refused, text).remote()).await
             }
         }
+    }
+
+    /// Serves the connection on that core of its tenant which has the fewest.
+    async fn serve_reader(&self, timeline: Rc<Timeline>, accepted: Accepted) -> Result<(), FrameError> {
+        let (readers, placement) = (&self.shared.readers, timeline.store().placement());
+        let core = placement.cores().min_by_key(|core| readers.borrow()[core.index()]).unwrap_or(placement.home());
+        let (node, id, connection) = (self.shared.node, timeline.store().id(), accepted.detach());
+        let main = Kept::new(pages::Main { service: self.clone(), timeline });
+        readers.borrow_mut()[core.index()] += 1;
+        let served = cores::call(core, async move || {
+            let (accepted, timeline) =
+                (connection.attach(), Timeline::here(id).await.expect("the connection keeps its timeline"));
+            accepted.welcome(node).await?;
+            pages::serve(main, timeline, accepted).await
+        });
+        let result = served.await;
+        readers.borrow_mut()[core.index()] -= 1;
+        result
     }
 
     /// The timeline that a hello names, if the client belongs to the same cluster and major version.

@@ -1,6 +1,7 @@
 //! A branch's base: the store of an ancestor, where reads continue that find no whole state in the branch's own store.
 
 use super::{Ancestor, Pin, Store, StoreError};
+use ironpage_io::cores::Kept;
 use ironpage_layout::Lsn;
 use std::rc::Rc;
 
@@ -10,13 +11,20 @@ pub(super) struct Base {
     pub store: Store,
     pub lsn: Lsn,
     _pin: Option<Pin>,
+    /// For the base of a part: the base of the main store, which has the pin.
+    _main: Option<Kept<Rc<Base>>>,
 }
 
 impl Base {
     pub fn new(store: Store, lsn: Lsn) -> Result<Rc<Base>, StoreError> {
         let pin = (!crate::planted::planted("branch-forgets-its-pin")).then(|| store.pin(lsn)).transpose()?;
         store.inner.readers.update(|readers| readers + 1);
-        Ok(Rc::new(Base { store, lsn, _pin: pin }))
+        Ok(Rc::new(Base { store, lsn, _pin: pin, _main: None }))
+    }
+
+    pub fn of_part(store: Store, lsn: Lsn, main: Kept<Rc<Base>>) -> Rc<Base> {
+        store.inner.readers.update(|readers| readers + 1);
+        Rc::new(Base { store, lsn, _pin: None, _main: Some(main) })
     }
 
     pub fn named(&self) -> Ancestor {
@@ -72,19 +80,20 @@ impl Store {
 
     /// Gives the store that [`Store::base`] names, and pins it. Call this once, before anything is read here or collected there.
     pub fn set_base(&self, base: Store) -> Result<(), StoreError> {
-        let below = &mut self.inner.state.borrow_mut().below;
-        let Below::Named(named) = *below else { panic!("a base is given once, and only to a branch") };
+        let Below::Named(named) = self.inner.state.borrow().below else { panic!("a base is given once, and only to a branch") };
         assert_eq!(base.timeline().timeline, named.timeline, "the base is the one that the manifest names");
-        *below = Below::Base(Base::new(base, named.lsn)?);
+        self.inner.state.borrow_mut().below = Below::Base(Base::new(base, named.lsn)?);
+        self.send_files_and_base();
         Ok(())
     }
 
     /// Called before the files of a deleted store are removed. Frees its base and its disk space, even if a connection still has the store.
     pub fn release(&self) {
         drop(self.inner.state.borrow_mut().possibly_below.take());
-        let below = &mut self.inner.state.borrow_mut().below;
-        *below = below.named().map_or(Below::Nothing, Below::Named);
+        let named = self.base().map_or(Below::Nothing, Below::Named);
+        self.inner.state.borrow_mut().below = named;
         self.inner.context().close_files();
+        self.tell_parts(Store::release);
     }
 
     /// Number of stores that have this one as their base.
@@ -99,6 +108,10 @@ impl Store {
             Below::Nothing | Below::Named(_) => None,
         };
         std::iter::successors(base_of(self), move |base| base_of(&base.store))
+    }
+
+    pub(super) fn with_bases(&self) -> impl Iterator<Item = Store> {
+        std::iter::once(self.clone()).chain(self.bases().map(|base| base.store.clone()))
     }
 
     /// Below this LSN, pages may be missing or too new, because they come from a base backup that ended here.

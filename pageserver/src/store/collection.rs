@@ -28,13 +28,20 @@ impl Store {
     pub async fn collect(&self, cutoff: Lsn) -> Result<(), StoreError> {
         let inner = &*self.inner;
         let _editor = inner.editor.take().await;
+        let is_due = {
+            let state = inner.state.borrow();
+            state.may_work(state.collection_delay.as_ref()) && inner.pins.retained(&state.readable, cutoff) != state.readable
+        };
+        let pins = if is_due { self.pin_for_parts().await } else { Vec::new() };
         let (old, new) = {
             let state = &mut *inner.state.borrow_mut();
             assert!(cutoff <= state.disk_consistent_lsn || cutoff == Lsn::MAX, "a restart would have to read below {cutoff}");
             if !state.may_work(state.collection_delay.as_ref()) {
                 return Ok(());
             }
-            state.readable = inner.pins.retained(&state.readable, cutoff);
+            if is_due {
+                state.readable = inner.pins.retained(&state.readable, cutoff);
+            }
             // If the last stamp were lost at every restart, the history of an idle branch would never get old.
             let has_history = state.disk_consistent_lsn > inner.timeline.start_lsn || state.past.inherited != Inherited::No;
             let has_stamp = state.past.stamps.last().is_some_and(|stamp| stamp.lsn >= state.disk_consistent_lsn);
@@ -45,6 +52,8 @@ impl Store {
             }
             (state.past.retained.clone(), state.readable.clone())
         };
+        drop(pins);
+        self.send_readable().await;
         let published = async {
             let cuts = self.cuts_between(old.cutoff, new.cutoff).await?;
             let change = Change { edit: edit(&self.layers(), &old, &new, &cuts), retained: Some(new), ..Change::default() };

@@ -1,10 +1,11 @@
 //! Limits of a store, and the place where it reports that it cannot flush.
 
+use crate::layers::CacheSizes;
 use crate::mirror::BucketConfig;
 use ironpage_daemon::troubles::Troubles;
 use std::time::Duration;
 
-/// Limits of one store, or of all that share them.
+/// Limits of one store, or of all that share them. They apply to all cores together.
 #[derive(Clone)]
 pub struct StoreConfig {
     /// The open memory layer is frozen once it takes more bytes than this.
@@ -33,6 +34,37 @@ pub struct StoreConfig {
     pub bucket: Option<BucketConfig>,
     /// The sequence of the first layer of a new store.
     pub first_sequence: u64,
+}
+
+/// What a store's parts on other cores need of its configuration.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    memory_bytes_max: usize,
+    file_bytes: u64,
+    caches: CacheSizes,
+}
+
+impl StoreConfig {
+    /// The limits for the caches of all cores together.
+    pub fn cache_limits(&self) -> CacheSizes {
+        [self.index_cache_bytes_max, self.filter_cache_bytes_max, self.open_files_max]
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        Limits { memory_bytes_max: self.memory_bytes_max, file_bytes: self.file_bytes, caches: self.cache_limits() }
+    }
+
+    pub(super) fn with_limits(Limits { memory_bytes_max, file_bytes, caches }: Limits) -> StoreConfig {
+        let [index_cache_bytes_max, filter_cache_bytes_max, open_files_max] = caches;
+        StoreConfig {
+            memory_bytes_max,
+            file_bytes,
+            index_cache_bytes_max,
+            filter_cache_bytes_max,
+            open_files_max,
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for StoreConfig {

@@ -36,39 +36,45 @@ impl Counters {
 }
 
 impl Store {
-    /// Counters by name, for the status.
+    /// Counters by name, for the status. They lack the work of the store's parts.
     pub fn counters(&self) -> Vec<(String, u64)> {
         let state = self.inner.state.borrow();
-        let (own, layers) = (&self.inner.counters, &self.inner.context().counters);
         let counters = [
-            ("store_reads", own.reads.get()),
-            ("store_versions_read", own.versions.get()),
-            ("store_images_materialised", own.materialised.get()),
-            ("store_write_waits", own.write_waits.get()),
             ("store_flushes", state.flushes),
             ("store_layers", state.layers.all().count() as u64),
             ("store_layer_bytes", bytes_of(state.layers.all())),
-            ("store_compactions", own.compactions.get()),
-            ("store_compaction_failures", own.compaction_failures.get()),
-            ("store_compaction_images", own.compaction_images.get()),
-            ("store_ingest_paused_us", own.ingest_paused_us.get()),
-            ("store_layer_bytes_written", own.layer_bytes_written.get()),
-            ("store_memory_bytes", state.memory_layers().map(|(memory, _)| memory.bytes() as u64).sum()),
+            ("store_memory_bytes", self.memory_bytes() as u64),
             ("store_frozen_layers", state.frozen.len() as u64),
-            ("store_index_cache_hits", layers.index_hits.get()),
-            ("store_index_reads", layers.index_reads.get()),
-            ("store_run_reads", layers.run_reads.get()),
-            ("store_image_reads", layers.image_reads.get()),
-            ("store_device_bytes_read", layers.device_bytes.get()),
-            ("store_layers_filtered", layers.filtered.get()),
             ("store_evicted_bytes", self.evicted_bytes()),
-            ("store_evictions", layers.evictions.get()),
-            ("store_fetches", layers.fetches.get()),
-            ("store_bad_fetches", layers.bad_fetches.get()),
-            ("store_downloads", layers.downloads.get()),
-            ("store_download_failures", layers.download_failures.get()),
         ];
-        let pages = PAGES_BY_DEVICE_READS.into_iter().zip(own.pages.iter().map(Cell::get));
-        counters.into_iter().chain(pages).map(|(name, value)| (name.to_string(), value)).collect()
+        counters.into_iter().chain(self.work()).map(|(name, value)| (name.to_string(), value)).collect()
+    }
+
+    /// What was done on this core.
+    pub(super) fn work(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let (own, layers) = (&self.inner.counters, &self.inner.context().counters);
+        let counters = [
+            ("store_reads", &own.reads),
+            ("store_versions_read", &own.versions),
+            ("store_images_materialised", &own.materialised),
+            ("store_write_waits", &own.write_waits),
+            ("store_compactions", &own.compactions),
+            ("store_compaction_failures", &own.compaction_failures),
+            ("store_compaction_images", &own.compaction_images),
+            ("store_ingest_paused_us", &own.ingest_paused_us),
+            ("store_layer_bytes_written", &own.layer_bytes_written),
+            ("store_index_cache_hits", &layers.index_hits),
+            ("store_index_reads", &layers.index_reads),
+            ("store_run_reads", &layers.run_reads),
+            ("store_image_reads", &layers.image_reads),
+            ("store_device_bytes_read", &layers.device_bytes),
+            ("store_layers_filtered", &layers.filtered),
+            ("store_evictions", &layers.evictions),
+            ("store_fetches", &layers.fetches),
+            ("store_bad_fetches", &layers.bad_fetches),
+            ("store_downloads", &layers.downloads),
+            ("store_download_failures", &layers.download_failures),
+        ];
+        counters.into_iter().chain(PAGES_BY_DEVICE_READS.into_iter().zip(&own.pages)).map(|(name, value)| (name, value.get()))
     }
 }

@@ -5,7 +5,7 @@ use ironpage_daemon::troubles::{Ongoing, Troubles};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::{Instant, now};
 use ironpage_layout::wire::admin::Trouble;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Pause after a failure, doubled after each further failure up to the maximum. Attempts must be rare, because each may fill
@@ -15,7 +15,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Exists from a failure until an attempt succeeds.
 pub struct Delay {
-    reason: Rc<StoreError>,
+    reason: Arc<StoreError>,
     since: Instant,
     backoff: Backoff,
     retry_at: Instant,
@@ -37,7 +37,7 @@ impl Delay {
             before.map_or_else(|| (now(), Backoff::new(RETRY_MIN, RETRY_MAX)), |before| (before.since, before.backoff));
         let retry_at = now() + backoff.pause();
         backoff.grow();
-        Delay { reason: Rc::new(reason), since, backoff, retry_at, _trouble: trouble }
+        Delay { reason: Arc::new(reason), since, backoff, retry_at, _trouble: trouble }
     }
 
     pub fn since(&self) -> Instant {

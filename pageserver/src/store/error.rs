@@ -4,7 +4,7 @@ use ironpage_io::IoError;
 use ironpage_layout::layer::LayerError;
 use ironpage_layout::{Lsn, TimelineId};
 use std::path::PathBuf;
-use std::rc::Rc;
+use std::sync::Arc;
 
 /// Error of a store's operation, naming file and place.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum StoreError {
     #[error("layer {} is listed in the manifest, but missing: restore it, or the timeline from another pageserver", path.display())]
     MissingLayer { path: PathBuf },
     #[error("the data is only in the bucket, which fails at the moment; `ironpage status` says more: {0}")]
-    Unreachable(Rc<ironpage_bucket::Error>),
+    Unreachable(Arc<ironpage_bucket::Error>),
     #[error("layer {} is not on the disk, and its object {url} is {state}. Put the object back from a copy, or delete the branch", path.display())]
     LostLayer { path: PathBuf, url: String, state: String },
     #[error("{}: {source}", path.display())]
@@ -39,10 +39,10 @@ pub enum StoreError {
     Io(#[from] IoError),
     /// The store tries again by itself.
     #[error("the disk cannot be written to at the moment; make room or repair it, a restart is not needed: {reason}")]
-    Delayed { reason: Rc<StoreError> },
+    Delayed { reason: Arc<StoreError> },
     /// The manifest on disk may be the old or the new one.
     #[error("this timeline can no longer be flushed, its pages are still served; repair the disk, then restart: {reason}")]
-    Poisoned { reason: Rc<StoreError> },
+    Poisoned { reason: Arc<StoreError> },
 }
 
 impl StoreError {

@@ -28,8 +28,27 @@ const REMOVAL_PERIOD: Duration = Duration::from_secs(1);
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
 impl State {
+    /// Bytes of the open layers on all cores.
+    pub(super) fn open_bytes(&self) -> usize {
+        self.open.bytes() + self.parts.iter().map(|part| part.open_bytes).sum::<usize>()
+    }
+
     pub(super) fn frozen_bytes(&self) -> usize {
-        self.frozen.iter().map(|frozen| frozen.memory.bytes()).sum()
+        self.frozen.iter().map(|frozen| frozen.memory.bytes() + frozen.parts.iter().map(|part| part.1).sum::<usize>()).sum()
+    }
+
+    fn freeze(&mut self) {
+        let parts = self.parts.iter_mut().map(|part| (part.core, std::mem::take(&mut part.open_bytes)));
+        self.freezes += 1;
+        self.frozen.push_back(Rc::new(Frozen {
+            memory: std::mem::take(&mut self.open),
+            number: self.freezes,
+            parts: parts.filter(|(_, bytes)| *bytes > 0).collect(),
+            last_record_lsn: self.last_record_lsn,
+            prev_record_lsn: self.prev_record_lsn,
+        }));
+        self.changed_at = None;
+        self.freeze_wanted = false;
     }
 
     /// Whether the open layer can be frozen now: there is room for another frozen layer, and no record is only partly put.
@@ -48,7 +67,7 @@ impl Store {
     pub(super) fn freeze_if_due(&self) {
         let due = {
             let state = self.inner.state.borrow();
-            let full = state.open.bytes() > self.inner.config.memory_bytes_max;
+            let full = state.open_bytes() > self.inner.config.memory_bytes_max;
             (full || state.freeze_wanted) && state.can_freeze()
         };
         if due {
@@ -65,15 +84,9 @@ impl Store {
             let state = self.inner.state.borrow();
             assert!(state.put_lsn_max <= before.max(state.last_record_lsn), "a freeze hook puts at the last record");
         }
-        let state = &mut *self.inner.state.borrow_mut();
-        state.frozen.push_back(Rc::new(Frozen {
-            memory: std::mem::take(&mut state.open),
-            last_record_lsn: state.last_record_lsn,
-            prev_record_lsn: state.prev_record_lsn,
-        }));
-        state.changed_at = None;
-        state.freeze_wanted = false;
-        state.freezes += 1;
+        // All cores freeze behind the same value.
+        self.tell_parts(|part| part.inner.state.borrow_mut().freeze());
+        self.inner.state.borrow_mut().freeze();
         self.inner.changed.notify_all();
     }
 
@@ -82,7 +95,7 @@ impl Store {
     pub async fn flush(&self) -> Result<(), StoreError> {
         let (wanted, failures) = {
             let state = &mut *self.inner.state.borrow_mut();
-            let wanted = if state.is_changed() || !state.open.is_empty() {
+            let wanted = if state.is_changed() || state.open_bytes() > 0 {
                 state.freeze_wanted = true;
                 state.publish = true;
                 state.freezes + 1
@@ -131,6 +144,7 @@ impl Store {
     /// manifest, which belongs to a new branch or an import. Such a store gets [`StoreError::Delayed`], so that its caller can
     /// give up and free space.
     pub async fn ready_for_writes(&self) -> Result<(), StoreError> {
+        self.wait_for_queues().await;
         while let Some(flushed) = self.make_room() {
             self.check_unpublished()?;
             count(&self.inner.counters.write_waits, 1);
@@ -145,7 +159,8 @@ impl Store {
                 if let Some(failure) = &state.failure {
                     return Err(failure.clone());
                 }
-                if state.frozen.len() < FROZEN_MAX || state.open.bytes() <= self.inner.config.memory_bytes_max {
+                let has_room = state.frozen.len() < FROZEN_MAX || state.open_bytes() <= self.inner.config.memory_bytes_max;
+                if has_room && !state.is_paused {
                     return Ok(());
                 }
             }
@@ -164,6 +179,7 @@ impl Store {
     /// their LSN lies beyond the last record. After a crash, the whole record is put again. So use it only if all of the record's
     /// values may be put twice. That is true of images, blobs and tombstones, but not of deltas.
     pub async fn ready_within_record(&self) -> Result<(), StoreError> {
+        self.wait_for_queues().await;
         loop {
             let notified = self.inner.changed.notified();
             {
@@ -171,7 +187,7 @@ impl Store {
                 if let Some(failure) = &state.failure {
                     return Err(failure.clone());
                 }
-                if state.open.bytes() <= self.inner.config.memory_bytes_max {
+                if state.open_bytes() <= self.inner.config.memory_bytes_max {
                     return Ok(());
                 }
                 if state.frozen.len() < FROZEN_MAX {
@@ -192,6 +208,7 @@ impl Store {
             state.failure.get_or_insert(StoreError::Closed);
             (state.delay, state.collection_delay, state.compaction) = Default::default();
         }
+        self.send_failure();
         self.inner.changed.notify_all();
         self.inner.context().close().await;
         loop {
@@ -209,6 +226,9 @@ impl Store {
         let result = self.write_and_publish(&frozen).await;
         if result.is_err() {
             self.remove_unused_files().await;
+        } else {
+            let number = frozen.number;
+            self.tell_parts(move |part| part.inner.state.borrow_mut().frozen.retain(|frozen| frozen.number > number));
         }
         let state = &mut *self.inner.state.borrow_mut();
         match result {
@@ -238,26 +258,41 @@ impl Store {
         }
     }
 
+    /// Each core writes the files of its own keys. They make one tier, because all pages sort before all other keys.
     async fn write_and_publish(&self, frozen: &Frozen) -> Result<(), StoreError> {
-        let bits = self.inner.slot_bits;
-        let mut files = NewFiles::new(self, Class::Flush);
-        let mut keys = sorted_keys(&frozen.memory, bits).await;
+        let (mut files, number) = (NewFiles::new(self, Class::Flush), frozen.number);
+        let role = Role::Fresh(Tier::of_flush(self.inner.state.borrow().next_sequence));
+        let bits = self.inner.state.borrow().slot_bits;
+        let write = async move |part: &Store, files: &mut NewFiles| {
+            let frozen = part.inner.state.borrow().frozen.iter().find(|frozen| frozen.number == number).cloned();
+            Store::write(&frozen.expect("a part freezes with its store").memory, files, bits, role).await
+        };
+        let others: Vec<_> = frozen.parts.iter().map(|(core, _)| files.write_on(*core, write)).collect();
+        let mut result = Store::write(&frozen.memory, &mut files, bits, role).await;
+        for other in others {
+            result = result.and(files.adopt(other.await));
+        }
+        result?;
+        self.publish(files, Change { flushed: Some((frozen.last_record_lsn, frozen.prev_record_lsn)), ..Change::default() }).await
+    }
+
+    async fn write(memory: &MemoryLayer, files: &mut NewFiles, bits: u8, role: Role) -> Result<(), StoreError> {
+        let mut keys = sorted_keys(memory, bits).await;
         if planted("flush-loses-a-key") {
             keys.retain(|(_, key)| key.kind != KeyKind::Page || key.block != 1);
         }
-        let role = Role::Fresh(Tier::of_flush(self.inner.state.borrow().next_sequence));
         for part in keys.chunk_by(|a, b| a.0 == b.0) {
             let mut output = Output::new(SlotId { bits, slot: part[0].0 }, role);
             for some in part.chunks(KEYS_FETCHED) {
                 let some: Vec<Key> = some.iter().map(|(_, key)| *key).collect();
-                frozen.memory.fetch(&some);
+                memory.fetch(&some);
                 for key in &some {
-                    files.put(&mut output, *key, frozen.memory.versions(key)).await?;
+                    files.put(&mut output, *key, memory.versions(key)).await?;
                 }
             }
             files.finish(&mut output).await?;
         }
-        self.publish(files, Change { flushed: Some((frozen.last_record_lsn, frozen.prev_record_lsn)), ..Change::default() }).await
+        Ok(())
     }
 }
 

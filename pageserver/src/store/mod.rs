@@ -10,6 +10,8 @@
 //! `collection` moves the cutoff, below which only `pins` stay readable. `compaction` rewrites files without what nobody can read
 //! any more. Both change the files through `publish`, as `flush` does. docs/store.md explains the whole.
 //!
+//! A store may be spread over several cores: `placement` says which core holds which pages, and `parts` keeps the cores in step.
+//!
 //! On disk, a timeline is a directory with the file `manifest`, and with `layers/` for the files that the manifest names. Other
 //! files in `layers/` are left over from interrupted work, and are removed when the store is opened. If there is a bucket, layers
 //! without a file are read from there.
@@ -22,8 +24,11 @@ mod counters;
 mod delay;
 mod error;
 mod flush;
+mod growth;
 mod new_files;
+mod parts;
 mod pins;
+mod placement;
 mod publish;
 mod read;
 mod residence;
@@ -39,7 +44,9 @@ pub use config::StoreConfig;
 pub use error::StoreError;
 pub use ironpage_layout::layer::MANIFEST_NAME;
 pub use ironpage_layout::layer::manifest::{Ancestor, Inherited, Retained, Stamp, TimelineRecord};
+pub use parts::{Routed, StoreId, divide_caches, work_of_this_core};
 pub use pins::{Hold, Pin};
+pub use placement::Placement;
 pub use read::{Explanation, PageVersions, Read, Source};
 pub use shared_limits::SharedLimits;
 pub use upload::KeptFile;
@@ -49,6 +56,7 @@ use crate::memory::MemoryLayer;
 use base::Below;
 use counters::Counters;
 use delay::Delay;
+use ironpage_io::cores::{self, CoreId};
 use ironpage_io::sync::{Notify, Permits};
 use ironpage_io::time::Instant;
 use ironpage_io::{fs, spawn, time};
@@ -62,7 +70,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A new timeline has 2^2 slots.
+/// A new timeline has 2^2 slots. It gets more together with more cores, and never fewer.
 const SLOT_BITS: u8 = 2;
 
 /// One version of a key, encoded as [`Value::decode`] reads it.
@@ -105,13 +113,16 @@ pub type Values = Vec<Version>;
 /// [`Store::last_record_lsn`] go into that layer. It must not own the store, which would then never be dropped.
 pub type FreezeHook = Rc<dyn Fn(&Store)>;
 
-/// One timeline's versioned key-value store. It lives on one core. This is a handle: clones refer to the same store.
+/// One timeline's versioned key-value store. This is a handle: clones refer to the same store.
 #[derive(Clone)]
 pub struct Store {
     inner: Rc<Inner>,
 }
 
 struct Inner {
+    id: StoreId,
+    /// The first core for a main store, and any other for a part.
+    core: CoreId,
     timeline: Rc<TimelineRecord>,
     /// The LSN for the next manifest.
     readable_lsn: Cell<Lsn>,
@@ -127,7 +138,6 @@ struct Inner {
     /// One permit, for changing or removing files that the set has. Flushes only add files, and need none.
     editor: Permits,
     config: StoreConfig,
-    slot_bits: u8,
     layers_dir: PathBuf,
     manifest_path: PathBuf,
     state: RefCell<State>,
@@ -147,6 +157,13 @@ struct Inner {
 
 /// The parts of a store that change. Never borrowed across an await.
 struct State {
+    placement: Placement,
+    /// New files have 2^`slot_bits` slots.
+    slot_bits: u8,
+    parts: Vec<parts::Part>,
+    forks: parts::Forks,
+    /// Whether ingest waits for a change of the placement.
+    is_paused: bool,
     open: MemoryLayer,
     /// Oldest first.
     frozen: VecDeque<Rc<Frozen>>,
@@ -197,6 +214,10 @@ struct State {
 /// A memory layer that no longer changes.
 struct Frozen {
     memory: MemoryLayer,
+    /// The same on all cores.
+    number: u64,
+    /// The cores whose parts have frozen something too, and about how many bytes.
+    parts: Vec<(CoreId, usize)>,
     last_record_lsn: Lsn,
     prev_record_lsn: Lsn,
 }
@@ -267,6 +288,19 @@ impl Store {
     }
 
     fn start(dir: &Path, manifest: Manifest, config: StoreConfig, published: Published) -> Result<Store, StoreError> {
+        let store = Store::assemble(StoreId::new(), dir, manifest, config, published)?;
+        assert!(!store.is_part(), "stores are opened on the first core");
+        spawn(flush::flusher(Rc::downgrade(&store.inner), store.inner.changed.clone()));
+        Ok(store)
+    }
+
+    fn assemble(
+        id: StoreId,
+        dir: &Path,
+        manifest: Manifest,
+        config: StoreConfig,
+        published: Published,
+    ) -> Result<Store, StoreError> {
         let layers_dir = dir.join(LAYERS_NAME);
         let manifest_readable_lsn = manifest.timeline.readable_lsn;
         let timeline = Rc::new(manifest.timeline);
@@ -275,6 +309,11 @@ impl Store {
             source: LayerError::Malformed { what: "manifest", offset: 0, why: "it names a layer twice, or layers that overlap" },
         })?;
         let state = State {
+            placement: Placement::FIRST,
+            slot_bits: manifest.slot_bits,
+            parts: Vec::new(),
+            forks: parts::Forks::after(manifest.disk_consistent_lsn),
+            is_paused: false,
             open: MemoryLayer::default(),
             frozen: VecDeque::new(),
             layers: Arc::new(layers),
@@ -306,6 +345,8 @@ impl Store {
             scratch: Vec::new(),
         };
         let inner = Rc::new(Inner {
+            id,
+            core: cores::current(),
             timeline,
             readable_lsn: Cell::new(manifest_readable_lsn),
             pins: Rc::default(),
@@ -314,7 +355,6 @@ impl Store {
             writers: Cell::new(0),
             publisher: Permits::new(1),
             editor: Permits::new(1),
-            slot_bits: manifest.slot_bits,
             layers_dir,
             manifest_path: dir.join(MANIFEST_NAME),
             state: RefCell::new(state),
@@ -327,13 +367,16 @@ impl Store {
             looked_at: Cell::new(0),
             changed: Notify::new(),
         });
-        spawn(flush::flusher(Rc::downgrade(&inner), inner.changed.clone()));
         Ok(Store { inner })
     }
 
     /// The store's files. They stay on disk as long as somebody holds the result.
     pub fn layers(&self) -> Arc<LayerSet> {
         self.inner.state.borrow().layers.clone()
+    }
+
+    fn dir(&self) -> &Path {
+        self.inner.manifest_path.parent().expect("the manifest is in the timeline's directory")
     }
 
     pub fn timeline(&self) -> &TimelineRecord {
@@ -351,13 +394,17 @@ impl Store {
 
     /// Adds a version. `lsn` is the end of the last record, or of the record that is being ingested.
     pub fn put(&self, key: Key, lsn: Lsn, value: &Value<'_>) {
-        let state = &mut *self.inner.state.borrow_mut();
-        assert!(lsn >= state.last_record_lsn, "{key} put at {lsn}, behind the last record {}", state.last_record_lsn);
-        state.scratch.clear();
-        value.encode(&mut state.scratch);
-        state.open.insert(key, lsn, &state.scratch);
-        state.put_lsn_max = state.put_lsn_max.max(lsn);
-        self.begin_to_age(state);
+        let mut state = self.inner.state.borrow_mut();
+        let mut encoded = std::mem::take(&mut state.scratch);
+        encoded.clear();
+        value.encode(&mut encoded);
+        state.put(key, lsn, &encoded);
+        state.scratch = encoded;
+        self.begin_to_age(&mut state);
+        if state.has_full_batch() {
+            drop(state);
+            self.send_values();
+        }
     }
 
     /// Called once a whole record has been put. `lsn` is its end, and `prev` its start. Flushes may include it from now on.
@@ -395,26 +442,29 @@ impl Store {
     }
 
     /// Adds the page that a read at `lsn` produced, so that later reads need not redo it. When the values were read, `lsn` must
-    /// not have been beyond the last record. Does nothing if memory is short.
+    /// not have been beyond the last record. Does nothing if memory is short, or if another core holds the key.
     ///
     /// The page goes into the store to which `lsn` belongs. In the store of a branch that begins later, the page would hide newer
     /// versions of the ancestor.
     pub fn materialise(&self, key: Key, lsn: Lsn, page: &[u8]) {
         let owner = self.owner_of(lsn);
         // Collection may have dropped the tombstone that would hide the page from later reads.
-        if owner.check_readable(lsn).is_ok() {
+        if owner.holds(key) && owner.check_readable(lsn).is_ok() {
             owner.materialise_here(key, lsn, page);
         }
     }
 
     fn materialise_here(&self, key: Key, lsn: Lsn, page: &[u8]) {
+        let before = self.inner.state.borrow().open.bytes();
         {
             let state = &mut *self.inner.state.borrow_mut();
-            assert!(lsn <= state.last_record_lsn, "{key} made at {lsn}, beyond the last record {}", state.last_record_lsn);
+            // The read may have been forwarded, before the key moved to a part that is behind.
+            let is_behind = lsn > state.last_record_lsn;
+            assert!(!is_behind || self.is_part(), "{key} made at {lsn}, beyond the last record {}", state.last_record_lsn);
             // If the layer is larger than its limit, it cannot be frozen, because a record is being put, or was being put when
             // ingest stopped.
-            let is_full = state.open.bytes() > self.inner.config.memory_bytes_max;
-            if is_full || state.frozen.len() >= flush::FROZEN_MAX || state.failure.is_some() {
+            let is_full = state.open_bytes() > self.inner.config.memory_bytes_max;
+            if is_behind || is_full || state.frozen.len() >= flush::FROZEN_MAX || state.failure.is_some() {
                 return;
             }
             state.scratch.clear();
@@ -422,6 +472,10 @@ impl Store {
             state.open.insert(key, lsn, &state.scratch);
         }
         crate::layers::count(&self.inner.counters.materialised, 1);
+        if self.is_part() { self.report_memory(before) } else { self.limit_memory() }
+    }
+
+    fn limit_memory(&self) {
         self.freeze_if_due();
         // Reads need not wait for room, because the pages that they add are left out once a store is full.
         drop(self.make_room());
@@ -442,9 +496,15 @@ impl Store {
         self.inner.state.borrow().delay.as_ref().map(Delay::since)
     }
 
-    /// Bytes of all memory layers.
+    /// The open memory layer is frozen once it has more bytes than this.
+    pub fn memory_bytes_max(&self) -> usize {
+        self.inner.config.memory_bytes_max
+    }
+
+    /// Bytes of all memory layers, on all cores.
     pub fn memory_bytes(&self) -> usize {
-        self.inner.state.borrow().memory_layers().map(|(memory, _)| memory.bytes()).sum()
+        let state = self.inner.state.borrow();
+        state.open_bytes() + state.frozen_bytes()
     }
 
     /// Bytes of the store's own layers, without those of its ancestors. Evicted layers count too.
@@ -467,6 +527,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        self.drop_parts();
         // The flusher finds the store gone and ends.
         self.changed.notify_all();
     }

@@ -3,6 +3,7 @@
 use super::{Store, StoreError};
 use crate::layers::{LayerWriter, SlotId, count};
 use crate::planted::planted;
+use ironpage_io::cores::CoreId;
 use ironpage_io::fs::{self, File};
 use ironpage_io::futures::{join, try_join_all};
 use ironpage_io::sched::Class;
@@ -20,8 +21,18 @@ pub(super) struct NewFiles {
     class: Class,
     paths: Vec<PathBuf>,
     unflushed: Vec<File>,
+    /// Whether a file got its name after the last flush of the directory.
+    has_new_names: bool,
     /// The finished files.
     pub records: Vec<LayerRecord>,
+}
+
+/// The result of work on another core, with the files that it has left. Pass it to [`NewFiles::adopt`].
+#[must_use]
+pub(super) struct Written<T> {
+    result: Result<T, StoreError>,
+    paths: Vec<PathBuf>,
+    records: Vec<LayerRecord>,
 }
 
 /// Takes keys of one slot in order. It begins a new file whenever one is full.
@@ -46,7 +57,46 @@ impl Output {
 impl NewFiles {
     pub fn new(store: &Store, class: Class) -> NewFiles {
         store.inner.writers.update(|writers| writers + 1);
-        NewFiles { store: store.clone(), class, paths: Vec::new(), unflushed: Vec::new(), records: Vec::new() }
+        NewFiles {
+            store: store.clone(),
+            class,
+            paths: Vec::new(),
+            unflushed: Vec::new(),
+            has_new_names: false,
+            records: Vec::new(),
+        }
+    }
+
+    /// Lets the store's part on `core` write and flush some of these files. The work begins at once.
+    pub fn write_on<T, W>(&self, core: CoreId, work: W) -> impl Future<Output = Written<T>> + use<T, W>
+    where
+        T: Send + 'static,
+        W: AsyncFnOnce(&Store, &mut NewFiles) -> Result<T, StoreError> + Send + 'static,
+    {
+        let class = self.class;
+        let written = self.store.ask(core, async move |part| {
+            let mut files = NewFiles::new(&part, class);
+            let result = match work(&part, &mut files).await {
+                Ok(value) => files.make_durable().await.map(|()| value),
+                error => error,
+            };
+            Ok(Written { result, paths: std::mem::take(&mut files.paths), records: std::mem::take(&mut files.records) })
+        });
+        async { written.await.unwrap_or_else(|error| Written { result: Err(error), paths: Vec::new(), records: Vec::new() }) }
+    }
+
+    /// Takes the files that another core has written. After an error they must not be published.
+    pub fn adopt<T>(&mut self, written: Written<T>) -> Result<T, StoreError> {
+        self.paths.extend(written.paths);
+        self.has_new_names |= !written.records.is_empty();
+        let value = written.result?;
+        written
+            .records
+            .iter()
+            .filter(|layer| layer.tier().is_some())
+            .for_each(|layer| self.store.inner.context().note_use(layer));
+        self.records.extend(written.records);
+        Ok(value)
     }
 
     /// Adds a key with at least one version, newest first.
@@ -70,7 +120,11 @@ impl NewFiles {
     }
 
     async fn begin(&mut self, SlotId { bits, slot }: SlotId) -> Result<LayerWriter, StoreError> {
-        let (sequence, timeline) = (self.store.take_sequence(), self.store.timeline());
+        let sequence = match self.store.is_part() {
+            true => self.store.ask(CoreId::FIRST, async |main| Ok(main.take_sequence())).await?,
+            false => self.store.take_sequence(),
+        };
+        let timeline = self.store.timeline();
         let id = LayerId { tenant: timeline.tenant, timeline: timeline.timeline, slot, sequence };
         // The final name contains facts that are only known once the layer is written.
         let path = self.store.inner.layers_dir.join(format!("{:04x}-{sequence:08x}.tmp", slot.0));
@@ -89,6 +143,7 @@ impl NewFiles {
         fs::rename(file.path(), path).await?;
         self.records.push(record);
         self.unflushed.push(file);
+        self.has_new_names = true;
         if self.unflushed.len() >= UNFLUSHED_MAX {
             self.make_durable().await?;
         }
@@ -97,7 +152,7 @@ impl NewFiles {
 
     /// Flushes the files, and all directory entries up to the timeline's own, at the same time. A journalling file system then
     /// makes a single commit of them, and a request for a new branch waits for every commit. The timeline's own directory is
-    /// flushed together with the manifest.
+    /// flushed together with the manifest. Only the first core flushes directories, because it remembers if that has failed.
     pub async fn make_durable(&mut self) -> Result<(), StoreError> {
         let (inner, files) = (&*self.store.inner, std::mem::take(&mut self.unflushed));
         if planted("layer-not-flushed") {
@@ -105,7 +160,8 @@ impl NewFiles {
         }
         let is_new = !inner.state.borrow().published;
         let timelines = inner.manifest_path.parent().and_then(Path::parent).filter(|dir| is_new && !dir.as_os_str().is_empty());
-        let dirs = (!files.is_empty()).then_some(&*inner.layers_dir).into_iter().chain(timelines);
+        let dirs = std::mem::take(&mut self.has_new_names).then_some(&*inner.layers_dir).into_iter().chain(timelines);
+        let dirs = dirs.filter(|_| !self.store.is_part());
         join(try_join_all(files.iter().map(File::sync_data)), try_join_all(dirs.map(fs::sync_dir))).await?;
         Ok(())
     }

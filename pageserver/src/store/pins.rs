@@ -28,6 +28,10 @@ pub struct Pin {
 pub struct Hold(Rc<Pins>);
 
 impl Pins {
+    pub fn all(&self) -> Vec<Lsn> {
+        self.counts.borrow().keys().copied().collect()
+    }
+
     /// What must stay readable if the cutoff moves to `cutoff`. `before` is readable now.
     pub fn retained(&self, before: &Retained, cutoff: Lsn) -> Retained {
         let cutoff = match self.holds.get() {

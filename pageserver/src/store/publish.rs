@@ -14,7 +14,6 @@ use ironpage_layout::Lsn;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::layer::manifest::{Manifest, TimelineRecord};
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 /// What changes beside the new files. Fields that are `None` stay as they are.
@@ -49,6 +48,7 @@ impl Store {
         let reason = match self.try_to_publish(&mut files, change).await {
             Ok(()) => {
                 files.keep();
+                self.wait_for_parts().await;
                 return Ok(());
             }
             Err(Unpublished::Unchanged(error @ StoreError::Io(IoError::Poisoned { .. }))) => error,
@@ -59,14 +59,15 @@ impl Store {
                 error
             }
         };
-        let state = &mut *self.inner.state.borrow_mut();
-        let failure = state.failure.get_or_insert_with(|| {
+        let failure = self.failure().unwrap_or_else(|| {
+            let state = &mut *self.inner.state.borrow_mut();
             state.delay = Some(Delay::after(state.delay.take(), reason.clone(), &self.inner.config.troubles));
-            let failure = StoreError::Poisoned { reason: Rc::new(reason) };
+            let failure = StoreError::Poisoned { reason: Arc::new(reason) };
             error!("timeline {}: {failure}", self.timeline().timeline);
-            failure
+            state.failure.insert(failure).clone()
         });
-        Err(failure.clone())
+        self.send_failure();
+        Err(failure)
     }
 
     async fn try_to_publish(&self, files: &mut NewFiles, mut change: Change) -> Result<(), Unpublished> {
@@ -87,7 +88,8 @@ impl Store {
         if is_complete {
             write_manifest(&inner.manifest_path, &manifest.encode()).await?;
         }
-        let state = &mut *inner.state.borrow_mut();
+        let mut guard = inner.state.borrow_mut();
+        let state = &mut *guard;
         let old = std::mem::replace(&mut state.layers, Arc::new(layers));
         state.replaced.push_back(Replaced { set: Arc::downgrade(&old), files: gone });
         if is_complete {
@@ -100,6 +102,8 @@ impl Store {
             state.below = below;
         }
         state.measure_debt(&inner.config);
+        drop(guard);
+        self.send_files_and_base();
         Ok(())
     }
 
@@ -116,7 +120,7 @@ impl Store {
             timeline: TimelineRecord { readable_lsn: inner.readable_lsn.get(), ..(*inner.timeline).clone() },
             base: change.below.as_ref().unwrap_or(&state.below).named(),
             past,
-            slot_bits: inner.slot_bits,
+            slot_bits: state.slot_bits,
             disk_consistent_lsn,
             prev_record_lsn,
             next_sequence: state.next_sequence,
@@ -127,16 +131,18 @@ impl Store {
     /// Removes the files that the last reader has left, and those of failed attempts. If that fails, the next call tries again.
     pub(super) async fn remove_unused_files(&self) {
         let inner = &*self.inner;
-        let strays = {
+        // A reader of an even older set may need the same files, so the sets go in order. The readers may be on any core.
+        let is_unread = |old: &mut Replaced| old.set.strong_count() == 0 || planted("unlinked-under-a-reader");
+        let unread = std::iter::from_fn(|| inner.state.borrow_mut().replaced.pop_front_if(is_unread));
+        let files: Vec<_> = unread.flat_map(|old| old.files).collect();
+        if !files.is_empty() {
+            inner.context().forget(&files);
+            inner.state.borrow_mut().strays.extend(files.iter().map(|layer| inner.context().path(layer)));
+            self.tell_parts(move |part| part.inner.context().forget(&files));
+        }
+        let strays: Vec<_> = {
             let state = &mut *inner.state.borrow_mut();
-            // A reader of an even older set may need the same files, so the sets go in order.
-            let is_unread = |old: &mut Replaced| old.set.strong_count() == 0 || planted("unlinked-under-a-reader");
-            let files: Vec<_> = std::iter::from_fn(|| state.replaced.pop_front_if(is_unread)).flat_map(|old| old.files).collect();
-            if !files.is_empty() {
-                inner.context().forget(&files);
-                state.strays.extend(files.iter().map(|layer| inner.context().path(layer)));
-            }
-            state.strays.extract_if(.., |path| !state.kept.contains(path)).collect::<Vec<_>>()
+            state.strays.extract_if(.., |path| !state.kept.contains(path)).collect()
         };
         for path in strays {
             if fs::remove_file(&path).await.is_err_and(|error| !error.is_not_found()) {

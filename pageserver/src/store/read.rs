@@ -103,6 +103,19 @@ pub(super) struct Query {
     pub floor: Lsn,
 }
 
+/// Who reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reader {
+    Client,
+    /// A client that also wants to know where each version lies.
+    Explanation,
+    /// It may read at an LSN that the store does not retain.
+    Compaction,
+}
+
+/// Where a version lies: in a file of this timeline, or else in its memory.
+pub(super) type Place = (TimelineId, Option<LayerRecord>);
+
 /// A version that a read needs, and where it lies.
 pub struct Source {
     pub version: Version,
@@ -137,11 +150,10 @@ impl Store {
         floor: Lsn,
         mut make: impl FnMut(&[VersionRef<'_>]) -> Option<R>,
     ) -> Result<Read<R>, StoreError> {
-        self.check_readable(lsn)?;
         let (counters, access) = (&self.inner.counters, Access::default());
         count(&counters.reads, 1);
         let counting = |versions: &[VersionRef<'_>]| make(versions).inspect(|_| count(&counters.versions, versions.len() as u64));
-        let read = self.walk(Query { key, lsn, floor }, &access, counting, |_, _| ()).await?;
+        let read = self.walk(Query { key, lsn, floor }, Reader::Client, &access, counting, drop).await?;
         if let Read::Versions(found) = &read {
             count(&counters.versions, (found.above.len() + usize::from(found.base.is_some())) as u64);
         }
@@ -153,10 +165,9 @@ impl Store {
 
     /// Like [`Store::values`], and says where each version lies.
     pub async fn explain(&self, key: Key, lsn: Lsn, floor: Lsn) -> Result<Explanation, StoreError> {
-        self.check_readable(lsn)?;
-        let (access, mut places) = (Access::default(), Vec::new());
-        let note = |timeline, file: Option<&LayerRecord>| places.push((timeline, file.copied()));
-        let Read::Versions(found) = self.walk(Query { key, lsn, floor }, &access, |_| None::<Infallible>, note).await?;
+        let (query, access, mut places) = (Query { key, lsn, floor }, Access::default(), Vec::new());
+        let note = |place| places.push(place);
+        let Read::Versions(found) = self.walk(query, Reader::Explanation, &access, |_| None::<Infallible>, note).await?;
         let sources =
             found.into_values().into_iter().zip(places).map(|(version, (timeline, file))| Source { version, timeline, file });
         Ok(Explanation { sources: sources.collect(), device_reads: access.device_reads.get() })
@@ -164,22 +175,37 @@ impl Store {
 
     /// Like [`Store::values`], but in the background, and also at an LSN that this store does not retain.
     pub(super) async fn values_for_compaction(&self, query: Query) -> Result<Values, StoreError> {
-        let Read::Versions(found) = self.walk(query, &Access::of_compaction(), |_| None::<Infallible>, |_, _| ()).await?;
+        let Read::Versions(found) =
+            self.walk(query, Reader::Compaction, &Access::of_compaction(), |_| None::<Infallible>, drop).await?;
         Ok(found.into_values())
     }
 
-    /// Collects versions from this store and its bases until it has a state. Tells `note` where each of them lies.
-    async fn walk<R>(
+    /// Collects versions from this store and its bases until it has a state. For an explanation, tells `note` where each of them
+    /// lies.
+    pub(super) async fn walk<R>(
         &self,
         mut query: Query,
+        mut reader: Reader,
         access: &Access,
         mut make: impl FnMut(&[VersionRef<'_>]) -> Option<R>,
-        mut note: impl FnMut(TimelineId, Option<&LayerRecord>),
+        mut note: impl FnMut(Place),
     ) -> Result<Read<R>, StoreError> {
         let mut base: Option<Rc<Base>> = None;
         let mut found = PageVersions::default();
         loop {
             let store = base.as_ref().map_or(self, |base| &base.store);
+            if store.is_part() && store.holds(query.key) && !store.has_reached(query.lsn) {
+                Box::pin(store.catch_up()).await?;
+            }
+            if !store.holds(query.key) {
+                let (rest, places) = Box::pin(store.forward(query, reader, access)).await?;
+                places.into_iter().for_each(note);
+                found.above.extend(rest.above);
+                return Ok(Read::Versions(PageVersions { base: rest.base, ..found }));
+            }
+            if reader != Reader::Compaction {
+                store.check_readable(query.lsn)?;
+            }
             // Look at memory, layers and base at the same moment, because flushes and compaction move versions between them.
             let (set, below) = (store.layers(), store.inner.state.borrow().below.clone());
             let (mut pieces, floor, layers) = {
@@ -195,11 +221,20 @@ impl Store {
                 (versions.into_iter().map(VersionRef::to_piece).collect::<Vec<_>>(), floor, layers)
             };
             if !layers.is_empty() {
-                pieces.extend(store.layer_pieces(Query { floor, ..query }, &layers, access).await?);
+                let query = Query { floor, ..query };
+                pieces.extend(match store.layer_pieces(query, &layers, access).await {
+                    Err(_) if store.is_part() => Box::pin(store.read_on_main(query, &layers, access)).await?,
+                    read => read?,
+                });
                 settle(query.key, &mut pieces);
             }
             for piece in pieces {
-                note(store.timeline().timeline, layers.iter().copied().find(|layer| layer.sequence == piece.sequence));
+                if reader == Reader::Explanation {
+                    note((
+                        store.timeline().timeline,
+                        layers.iter().find(|layer| layer.sequence == piece.sequence).map(|layer| **layer),
+                    ));
+                }
                 match piece.content {
                     Content::Bytes(bytes) => found.above.push(Version { lsn: piece.lsn, bytes }),
                     Content::Page(page) => found.base = Some((piece.lsn, page)),
@@ -213,13 +248,19 @@ impl Store {
             if query.lsn <= query.floor {
                 return Ok(Read::Versions(found));
             }
-            next.store.check_readable(query.lsn)?;
+            // Only the first store may be read where it is not retained.
+            reader = if reader == Reader::Compaction { Reader::Client } else { reader };
             base = Some(next);
         }
     }
 
     /// Reads the versions from the layers that may be needed. Once the index entries are known, all reads run in parallel.
-    async fn layer_pieces(&self, query: Query, layers: &[&LayerRecord], access: &Access) -> Result<Vec<Piece>, StoreError> {
+    pub(super) async fn layer_pieces(
+        &self,
+        query: Query,
+        layers: &[&LayerRecord],
+        access: &Access,
+    ) -> Result<Vec<Piece>, StoreError> {
         let mut found = self.entries(query.key, layers.iter().copied(), access).await?;
         // If the newest state of a run lies above the wanted LSN, the entry does not say whether the run has older states.
         let states = found.iter().map(|(_, entry)| entry.state_lsn).filter(|state| *state <= query.lsn);

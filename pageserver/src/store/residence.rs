@@ -36,10 +36,11 @@ impl Store {
     /// Removes the file of a layer whose object is confirmed. The caller must hold a set that has the layer.
     pub async fn evict(&self, layer: &LayerRecord) -> Result<(), StoreError> {
         assert!(self.inner.config.bucket.is_some(), "without a bucket, the file is the only copy");
-        Ok(self.inner.context().evict(layer).await?)
-    }
-
-    fn with_bases(&self) -> impl Iterator<Item = Store> {
-        std::iter::once(self.clone()).chain(self.bases().map(|base| base.store.clone()))
+        self.inner.context().evict(layer).await?;
+        // The file keeps its space for as long as any core has it open.
+        let layer = *layer;
+        self.tell_parts(move |part| part.inner.context().close_file(&layer));
+        self.wait_for_parts().await;
+        Ok(())
     }
 }

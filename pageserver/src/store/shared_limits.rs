@@ -3,10 +3,12 @@
 //! Each store limits its own memory layers. But there may be any number of stores, and after a restart all branches ingest their
 //! WAL at the same time.
 
-use super::{Inner, State, Store, StoreConfig};
+use super::{Inner, Placement, State, Store, StoreConfig};
 use crate::layers::LayerCaches;
 use ironpage_io::sync::Notified;
+use ironpage_layout::TenantId;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 /// Limit for the open layers of all stores, in multiples of one store's limit. Above it, the largest open layer is frozen.
@@ -27,6 +29,7 @@ const LOOK_BYTES: usize = 16 << 10;
 pub struct SharedLimits {
     stores: Rc<RefCell<Vec<Weak<Inner>>>>,
     caches: Rc<LayerCaches>,
+    pub(super) placements: Rc<RefCell<BTreeMap<TenantId, Placement>>>,
 }
 
 /// The memory of all stores that can still flush.
@@ -44,21 +47,25 @@ struct Taken {
 impl SharedLimits {
     /// For stores of this configuration.
     pub fn new(config: &StoreConfig) -> SharedLimits {
-        SharedLimits { stores: Rc::default(), caches: LayerCaches::new(config) }
+        SharedLimits { stores: Rc::default(), caches: LayerCaches::new(config), placements: Rc::default() }
     }
 
     pub fn caches(&self) -> &LayerCaches {
         &self.caches
     }
 
-    fn taken(&self) -> Taken {
-        let mut taken = Taken::default();
+    pub(super) fn stores(&self) -> Vec<Store> {
         let mut stores = self.stores.borrow_mut();
         stores.retain(|store| store.strong_count() > 0);
-        for store in stores.iter().filter_map(Weak::upgrade).map(|inner| Store { inner }) {
+        stores.iter().filter_map(Weak::upgrade).map(|inner| Store { inner }).collect()
+    }
+
+    fn taken(&self) -> Taken {
+        let mut taken = Taken::default();
+        for store in self.stores() {
             taken.stores += 1;
             let state = store.inner.state.borrow();
-            let (open, can_freeze) = (state.open.bytes(), state.can_freeze());
+            let (open, can_freeze) = (state.open_bytes(), state.can_freeze());
             // Waiting for a store that cannot flush any more would be useless, so it does not count.
             if state.failure.is_none() {
                 let frozen = state.frozen_bytes();
@@ -78,20 +85,23 @@ impl SharedLimits {
 }
 
 impl Store {
-    /// Makes this store share `limits` with others. Call this once, before anything is put or read.
+    /// Makes this store share `limits` with others. Call this once, before anything is put or read. The store gets its
+    /// tenant's cores.
     pub fn share_limits(&self, limits: &SharedLimits) {
         limits.stores.borrow_mut().push(Rc::downgrade(&self.inner));
         let set = self.inner.shared_limits.set(limits.clone());
         assert!(set.is_ok(), "a store shares its limits once");
         let set = self.inner.context.set(self.inner.context_with(limits.caches.clone()));
         assert!(set.is_ok(), "a store shares its limits before it is read");
+        let is_placed = self.try_to_place(limits.placement_of(self));
+        assert!(is_placed, "a store shares its limits before anything is put");
     }
 
     /// Freezes the largest open layers while all stores together take too much memory. If this store must wait before it puts
     /// more, returns what to wait for.
     pub(super) fn make_room(&self) -> Option<Notified> {
         let shared = self.inner.shared_limits.get()?;
-        let open = self.inner.state.borrow().open.bytes();
+        let open = self.inner.state.borrow().open_bytes();
         if open.abs_diff(self.inner.looked_at.get()) < LOOK_BYTES {
             return None;
         }
@@ -120,7 +130,7 @@ impl Store {
                 return Some(self.inner.changed.notified());
             }
         }
-        self.inner.looked_at.set(self.inner.state.borrow().open.bytes());
+        self.inner.looked_at.set(self.inner.state.borrow().open_bytes());
         None
     }
 }

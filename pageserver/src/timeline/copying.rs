@@ -1,6 +1,7 @@
 //! Copies databases for records that copy them file by file. A copy can be large, and may have to wait for its pages.
 
-use super::{IngestStop, Taken, Timeline};
+use super::ingest::Taken;
+use super::{IngestStop, Timeline};
 use crate::ingest::CopyDatabase;
 use crate::page::PageBuf;
 use crate::reconstruct::{ForkState, ReconstructError};
@@ -22,7 +23,7 @@ pub struct Copying {
 }
 
 impl Copying {
-    pub fn new(copy: CopyDatabase, record: Taken) -> Copying {
+    pub(super) fn new(copy: CopyDatabase, record: Taken) -> Copying {
         Copying { copy, record, done: Cell::new((0, 0)) }
     }
 }
@@ -32,11 +33,9 @@ impl Timeline {
     /// this one stopped, and does not put any page twice.
     pub(super) async fn finish_copy(&self) -> Result<(), IngestStop> {
         let Some(copying) = self.copying.borrow().clone() else { return Ok(()) };
-        // Tasks that wait for an earlier record need not wait for this one.
-        self.moved.notify_all();
         self.copy_database(&copying).await?;
         *self.copying.borrow_mut() = None;
-        self.end_record(copying.record)
+        self.end_record(copying.record).inspect(|()| self.announce_last_record())
     }
 
     /// Reads the source as of the record before, because it has not changed since. A template may have any size, so the copy

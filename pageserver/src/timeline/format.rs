@@ -6,6 +6,7 @@ use crate::reconstruct::{ReconstructError, Redo};
 use crate::worker::HintBits;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::{Key, Lsn};
+use std::rc::Rc;
 
 /// How the pages of a timeline are made.
 pub(super) struct Format {
@@ -18,14 +19,26 @@ impl Timeline {
     pub(super) async fn format(&self) -> Result<&Format, ReconstructError> {
         match self.format.get() {
             Some(format) => Ok(format),
+            None if self.store.is_part() => Box::pin(self.ask_for_format()).await,
             None => Box::pin(self.load_format()).await,
         }
     }
 
     /// `control` may be from any LSN of this timeline or its bases.
     pub(super) fn learn_format(&self, control: &ControlFile) -> &Format {
+        self.format_with(control.data_checksum_version.get() != 0)
+    }
+
+    async fn ask_for_format(&self) -> Result<&Format, ReconstructError> {
+        let ask = async |main: Rc<Timeline>| match main.format.get() {
+            Some(format) => Ok(format.checksums),
+            None => main.load_format().await.map(|format| format.checksums),
+        };
+        Ok(self.format_with(self.ask_main(ask).await.ok_or_else(|| self.gone())??))
+    }
+
+    fn format_with(&self, checksums: bool) -> &Format {
         self.format.get_or_init(|| {
-            let checksums = control.data_checksum_version.get() != 0;
             let hint_bits = if checksums { HintBits::Logged } else { HintBits::Unlogged };
             Format { checksums, redo: Redo::new(self.worker.for_hint_bits(hint_bits)) }
         })

@@ -87,7 +87,7 @@ pub async fn read_control(store: &Store, lsn: Lsn) -> Result<ControlFile, HeadEr
 }
 
 impl Timeline {
-    /// The head, or `None` before [`Timeline::load_head`].
+    /// The head, or `None` before [`Timeline::load_head`], and while another core decodes records with it.
     pub fn head(&self) -> Option<Ref<'_, Head>> {
         Ref::filter_map(self.head.borrow(), Option::as_ref).ok()
     }
@@ -109,6 +109,14 @@ impl Timeline {
             *self.head.borrow_mut() = Some(head);
         }
         Ok(())
+    }
+
+    /// Takes the head away. Others wait for it until the second result is dropped; put it back before that.
+    pub(super) fn lend_head(&self) -> Option<(Head, impl Sized)> {
+        self.logical_size_at_start.set(self.logical_size());
+        let head = self.head.take()?;
+        self.loading.set(true);
+        Some((head, EndOfLoading(self)))
     }
 
     /// Drops a head that has a mark in the store. It is loaded again when it is needed.

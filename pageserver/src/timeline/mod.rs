@@ -8,7 +8,9 @@ mod format;
 mod head;
 mod history;
 mod import;
+mod ingest;
 mod lineage;
+mod parts;
 mod registry;
 mod stop;
 
@@ -18,9 +20,10 @@ pub use error::{IngestStop, Stopped, TimelineError, WaitError};
 pub use head::HeadError;
 pub use history::{AtTime, utc};
 pub use import::Import;
+pub use parts::native_deltas_of_parts;
 pub use registry::{Known, Timelines, TimelinesConfig};
 
-use crate::ingest::{Head, IngestAction, IngestError, PageValues, RedoShare};
+use crate::ingest::{Head, IngestError, RedoShare};
 use crate::page::PageBuf;
 use crate::reconstruct::{self, ForkState, ReconstructError};
 use crate::store::{Progress, Store, TimelineRecord};
@@ -28,24 +31,20 @@ use crate::worker::Worker;
 use copying::Copying;
 use format::Format;
 use head::{Whole, read_control, read_head};
-use ironpage_daemon::info;
+use ingest::Totals;
+use ironpage_io::cores::{self, CoreId};
 use ironpage_io::sync::Notify;
-use ironpage_io::time::{Instant, now, timeout};
+use ironpage_io::time::{Instant, timeout};
 use ironpage_layout::postgres::checksum;
 use ironpage_layout::postgres::control::ControlFile;
-use ironpage_layout::postgres::wal::{Next, Record, Verify, WalStream};
+use ironpage_layout::postgres::wal::{Verify, WalStream};
 use ironpage_layout::wire::hello::{Hello, Role};
-use ironpage_layout::{BlockNumber, Fork, Key, KeyKind, Lsn, RelTag, TenantId, Term, TimelineId, Value};
+use ironpage_layout::{BlockNumber, Fork, Key, Lsn, RelTag, TenantId, Term, TimelineId};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-/// Ingest gives way to other tasks after this long.
-const INGEST_TURN_MAX: Duration = Duration::from_millis(2);
-/// The clock is read once per this many records.
-const RECORDS_PER_CLOCK: u32 = 64;
-
-/// One timeline, open for reading and ingest. Lives on one core.
+/// One timeline, open for reading and ingest. On other cores than the first, this is one of its `parts`, which only read.
 pub struct Timeline {
     store: Store,
     /// The timeline that this one came off, while that exists.
@@ -55,7 +54,7 @@ pub struct Timeline {
     head: RefCell<Option<Head>>,
     /// Set while the head is loaded.
     whole: Cell<Option<Whole>>,
-    /// Whether a task is loading the head.
+    /// Whether a task is loading the head, or has lent it to another core.
     loading: Cell<bool>,
     /// The record that is being ingested, if it copies a database.
     copying: RefCell<Option<Rc<Copying>>>,
@@ -70,9 +69,9 @@ pub struct Timeline {
     deleted: Cell<bool>,
     /// Notified when last_record_lsn moved, ingest stopped, the head was loaded, or the timeline is deleted.
     moved: Notify,
-    ingest_records: Cell<u64>,
-    ingest_bytes: Cell<u64>,
-    redo_share: Cell<RedoShare>,
+    totals: Cell<Totals>,
+    /// The cores that have a part.
+    parts: RefCell<Vec<CoreId>>,
     /// Notified when the timeline was created at safekeepers that did not know it.
     receiver_wake: Notify,
     /// The highest LSN for which a task ever waited.
@@ -86,15 +85,6 @@ pub struct Heard {
     /// The index of the safekeeper that feeds ingest.
     pub safekeeper: usize,
     commit_lsn: Lsn,
-}
-
-/// A record whose values are in the store, or are being put there.
-#[derive(Clone, Copy)]
-struct Taken {
-    start: Lsn,
-    end: Lsn,
-    bytes: usize,
-    values: PageValues,
 }
 
 /// The timelines that a timeline comes from (see `lineage`). An import has none.
@@ -149,9 +139,8 @@ impl Timeline {
             waits: RefCell::new(None),
             deleted: Cell::new(store.cutoff() == Lsn::MAX),
             moved: Notify::new(),
-            ingest_records: Cell::new(0),
-            ingest_bytes: Cell::new(0),
-            redo_share: Cell::default(),
+            totals: Cell::default(),
+            parts: RefCell::default(),
             receiver_wake: Notify::new(),
             awaited: Cell::new(Lsn::INVALID),
             heard: Cell::default(),
@@ -160,6 +149,7 @@ impl Timeline {
         if let Some(control) = whole.map(|whole| whole.control).or(control) {
             timeline.learn_format(&control);
         }
+        timeline.register();
         let weak = Rc::downgrade(&timeline);
         timeline.store.set_freeze_hook(Rc::new(move |store| {
             // If the head is not loaded, nothing was ingested since the last mark, so the mark is at the last record.
@@ -208,14 +198,6 @@ impl Timeline {
         self.term.get()
     }
 
-    /// Learns a term. From now on, leaders with lower terms are fenced.
-    pub fn learn_term(&self, term: Term) {
-        if term > self.term.get() {
-            info!("timeline {}: term {term} leads, lower ones are fenced", self.id());
-            self.term.set(term);
-        }
-    }
-
     pub fn hear(&self, safekeeper: usize, commit_lsn: Lsn) {
         self.heard.update(|heard| Heard { safekeeper, commit_lsn: commit_lsn.max(heard.commit_lsn) });
     }
@@ -230,16 +212,16 @@ impl Timeline {
     }
 
     pub fn ingest_records(&self) -> u64 {
-        self.ingest_records.get()
+        self.totals.get().records
     }
 
     pub fn ingest_bytes(&self) -> u64 {
-        self.ingest_bytes.get()
+        self.totals.get().bytes
     }
 
     /// How the records that change pages were stored, since the start of the process.
     pub fn redo_share(&self) -> RedoShare {
-        self.redo_share.get()
+        self.totals.get().share
     }
 
     /// Deltas that reads have applied natively.
@@ -264,6 +246,7 @@ impl Timeline {
 
     fn set_deleted(&self) {
         self.deleted.set(true);
+        self.tell_parts(Timeline::set_deleted);
         self.moved.notify_all();
     }
 
@@ -288,66 +271,24 @@ impl Timeline {
             .with_system_id(self.record().system_id)
     }
 
-    /// Ingests all complete records of `stream`. Each is ingested completely or not at all: after an error, the timeline is at
-    /// the end of the record before. If the error may pass ([`IngestStop::may_pass`]), another call with the same stream
-    /// continues from there.
-    pub async fn ingest(&self, stream: &mut WalStream) -> Result<(), IngestStop> {
-        self.load_head().await?;
-        self.finish_copy().await?;
-        self.store.ready_for_writes().await?;
-        let (mut turn_began, bytes_before) = (now(), self.ingest_bytes());
-        for count in 1u32.. {
-            match stream.next_record()? {
-                Next::NeedBytes => break,
-                Next::EndOfWal => return Err(IngestStop::EndOfWal { at: stream.record_end() }),
-                Next::Record(record) => self.ingest_record(&record).await?,
-            }
-            if count % RECORDS_PER_CLOCK == 0 && turn_began.elapsed() > INGEST_TURN_MAX {
-                self.moved.notify_all();
-                ironpage_io::yield_now().await;
-                self.store.ready_for_writes().await?;
-                turn_began = now();
-            }
-        }
-        self.moved.notify_all();
-        self.store.pace(self.ingest_bytes() - bytes_before).await;
-        Ok(())
-    }
-
-    async fn ingest_record(&self, record: &Record<'_>) -> Result<(), IngestStop> {
-        let mut values = PageValues::default();
-        let mut sink = |key: Key, lsn: Lsn, value: Value<'_>| {
-            if key.kind == KeyKind::Page {
-                values.see(&value);
-            }
-            self.store.put(key, lsn, &value);
-        };
-        let action = self.head.borrow_mut().as_mut().ok_or(IngestError::NoControl)?.ingest(record, &mut sink)?;
-        let taken = Taken { start: record.start, end: record.end, bytes: record.bytes.len(), values };
-        match action {
-            IngestAction::None => self.end_record(taken),
-            IngestAction::CopyDatabase(copy) => {
-                *self.copying.borrow_mut() = Some(Rc::new(Copying::new(copy, taken)));
-                self.finish_copy().await
-            }
-        }
-    }
-
-    /// Called once all values of the record are in the store.
-    fn end_record(&self, record: Taken) -> Result<(), IngestStop> {
-        self.whole.set(self.head.borrow().as_ref().map(Whole::of).transpose()?);
-        self.store.set_last_record(record.end, record.start);
-        self.ingest_records.set(self.ingest_records.get() + 1);
-        self.ingest_bytes.set(self.ingest_bytes.get() + record.bytes as u64);
-        let mut share = self.redo_share.get();
-        share.count(record.values, record.bytes);
-        self.redo_share.set(share);
-        Ok(())
-    }
-
     /// Waits until WAL up to `lsn` is ingested, and until the ancestors have ingested theirs up to the branch points. Returns the
-    /// end of the last record.
+    /// end of the last record that this core has.
     pub async fn wait_for(&self, lsn: Lsn, wait_max: Duration) -> Result<Lsn, WaitError> {
+        self.check_not_deleted()?;
+        if self.store.has_reached(lsn) {
+            return Ok(self.store.last_record_lsn());
+        }
+        if !self.store.is_part() {
+            return self.wait_here(lsn, wait_max).await;
+        }
+        // The reply comes behind the values up to that LSN.
+        let core = cores::current();
+        let wait = async move |main: Rc<Timeline>| main.wait_here(lsn, wait_max).await.map(|_| main.store.send_position(core));
+        Box::pin(self.ask_main(wait)).await.ok_or(WaitError::Deleted { timeline: self.id() })??;
+        Ok(self.store.last_record_lsn())
+    }
+
+    async fn wait_here(&self, lsn: Lsn, wait_max: Duration) -> Result<Lsn, WaitError> {
         let there = async {
             self.bases_there().await?;
             self.there(lsn).await
@@ -389,13 +330,33 @@ impl Timeline {
         if let Some(state) = self.newest_fork(rel, fork, lsn) {
             return Ok(state);
         }
-        let state = ForkState::read(&self.store, rel, fork, lsn).await;
-        self.unless_deleted(state)
+        let ticket = match self.store.known_fork(Key::rel_size(rel, fork), lsn) {
+            Ok((blocks, cuts)) => return Ok(ForkState { rel, fork, lsn, blocks, cuts }),
+            Err(ticket) => ticket,
+        };
+        let state = self.unless_deleted(Box::pin(self.read_fork(rel, fork, lsn)).await)?;
+        ticket.into_iter().for_each(|ticket| self.store.remember_fork(ticket, state.blocks, &state.cuts));
+        Ok(state)
+    }
+
+    async fn read_fork(&self, rel: RelTag, fork: Fork, lsn: Lsn) -> Result<ForkState, ReconstructError> {
+        let read = async move |main: &Timeline| match main.newest_fork(rel, fork, lsn) {
+            Some(state) => Ok(state),
+            None => ForkState::read(&main.store, rel, fork, lsn).await,
+        };
+        match self.store.is_part() {
+            true => self.ask_main(async move |main| read(&main).await).await.unwrap_or_else(|| Err(self.gone())),
+            false => read(self).await,
+        }
+    }
+
+    fn gone(&self) -> ReconstructError {
+        ReconstructError::Deleted { timeline: self.id() }
     }
 
     /// If the timeline was deleted during a read, the error says so, and not that files are missing.
     fn unless_deleted<T>(&self, result: Result<T, ReconstructError>) -> Result<T, ReconstructError> {
-        if self.deleted.get() { Err(ReconstructError::Deleted { timeline: self.id() }) } else { result }
+        if self.deleted.get() { Err(self.gone()) } else { result }
     }
 
     /// The fork as the head knows it, if `lsn` is the head's.

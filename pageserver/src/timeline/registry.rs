@@ -113,6 +113,7 @@ impl Timelines {
             }
             timelines.open_stores(tenant, stores).await?;
         }
+        timelines.limits().grow_at_once();
         Ok(timelines)
     }
 
@@ -212,6 +213,10 @@ impl Timelines {
         &self.shared.config.store
     }
 
+    pub fn limits(&self) -> &SharedLimits {
+        &self.shared.limits
+    }
+
     pub fn caches(&self) -> &LayerCaches {
         self.shared.limits.caches()
     }
@@ -265,6 +270,7 @@ impl Timelines {
             timeline.set_deleted();
             timeline.store().close().await;
             timeline.store().release();
+            timeline.wait_for_parts().await;
             info!("timeline {} ({}) is deleted", name.1, timeline.record().name);
         }
         let dir = self.dir_of(name);

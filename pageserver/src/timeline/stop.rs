@@ -66,7 +66,7 @@ mod tests {
     use crate::worker::WorkerError;
     use ironpage_io::driver::simulator::{Disk, Faults};
     use ironpage_io::time::sleep;
-    use std::rc::Rc;
+    use std::sync::Arc;
 
     #[test]
     fn commits_end_for_a_record_that_cannot_be_taken_and_not_for_a_disk() {
@@ -86,7 +86,7 @@ mod tests {
             timeline.goes_on();
             assert_eq!((timeline.hindrance(), timeline.unreadable()), (None, None));
 
-            let full = StoreError::Poisoned { reason: Rc::new(StoreError::Closed) };
+            let full = StoreError::Poisoned { reason: Arc::new(StoreError::Closed) };
             timeline.stop(&IngestStop::Store(full));
             assert!(timeline.hindrance().is_some() && timeline.unreadable().is_none());
             timeline.stop(&IngestStop::Record(IngestError::NoControl));

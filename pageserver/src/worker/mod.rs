@@ -1,6 +1,6 @@
 //! The client of the redo worker. It sends pages and WAL records to a stock Postgres in a sandbox, and gets pages back.
 //!
-//! At most one worker process serves the core. It is started when there is a request, and ended when there was none for a while.
+//! At most one worker process serves each core. It is started when there is a request, and ended when there was none for a while.
 //! Requests are sent without waiting for earlier answers. Each request is for one page, so a record that kills the worker only
 //! makes the request for its own page fail.
 
@@ -15,6 +15,7 @@ pub use pinned::{Program, pin};
 pub use protocol::{HintBits, PageTag, RedoRecord};
 pub use version::check_version;
 
+use ironpage_io::cores;
 use ironpage_io::sync::{Notify, OneSender, oneshot};
 use ironpage_layout::rel::PAGE_SIZE;
 use std::cell::{Cell, RefCell};
@@ -136,6 +137,19 @@ impl Worker {
     /// The same worker, for pages of a cluster of the other kind.
     pub fn for_hint_bits(&self, hint_bits: HintBits) -> Worker {
         Worker { hint_bits, shared: self.shared.clone() }
+    }
+
+    /// A function that returns the worker of the core that calls it, with the settings of this one.
+    pub fn for_another_core(&self) -> impl FnOnce() -> Worker + Send + use<> {
+        let (config, hint_bits) = (self.shared.config.clone(), self.hint_bits);
+        move || {
+            let worker = cores::local::<Worker>().unwrap_or_else(|| {
+                let worker = Rc::new(Worker::new(config));
+                cores::set_local(worker.clone());
+                worker
+            });
+            worker.for_hint_bits(hint_bits)
+        }
     }
 
     /// Applies `records`, in order, to `base`, or to a page of zeros.

@@ -59,6 +59,7 @@ events! {
     StoreRemoved "stores_removed",
     SpaceFreed "stores_that_were_too_large_with_their_history",
     DiskError "errors_from_the_disk",
+    Move "moves_to_other_cores",
     Kill "kills",
 }
 
@@ -70,6 +71,8 @@ struct Shared {
     reads_may_fail: Cell<bool>,
     writes_may_fail: Cell<bool>,
     changes_slot_bits: bool,
+    /// Whether each process chooses a number of cores.
+    has_cores: bool,
     /// Set once the last process has opened its stores.
     is_open: Cell<bool>,
     /// Set when the last process is to end its random activities.
@@ -105,6 +108,7 @@ fn simulate(seed: u64) -> Tally {
         reads_may_fail: Cell::new(false),
         writes_may_fail: Cell::new(false),
         changes_slot_bits: random.chance(400),
+        has_cores: seed % 2 == 1,
         is_open: Cell::new(false),
         stops: Cell::new(false),
         tally: RefCell::default(),

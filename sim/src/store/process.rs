@@ -6,11 +6,12 @@ use crate::log::SYSTEM_ID;
 use crate::random::{Random, on_this_core};
 use crate::world::{DIR, POSTGRES_VERSION, TENANT};
 use ironpage_daemon::info;
+use ironpage_io::cores::{self, CoreId};
 use ironpage_io::time::sleep;
 use ironpage_io::{fs, spawn};
 use ironpage_layout::layer::manifest::Manifest;
 use ironpage_layout::{Lsn, TimelineId};
-use ironpage_pageserver::store::{Ancestor, MANIFEST_NAME, Pin, Store, StoreConfig, StoreError, TimelineRecord};
+use ironpage_pageserver::store::{Ancestor, MANIFEST_NAME, Pin, Placement, Store, StoreConfig, StoreError, TimelineRecord};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -80,6 +81,9 @@ impl Process {
 
     /// Opens the branches that are not deleted, and their bases. Removes all other directories.
     pub async fn open(&self) -> Result<(), StoreError> {
+        if self.shared.has_cores {
+            cores::start(on_this_core().pick(&[1, 2, 3, 7])).await.unwrap_or_else(|error| panic!("{error}"));
+        }
         let mut wanted: Vec<_> =
             self.shared.branches.borrow().iter().filter(|(_, branch)| !branch.is_deleted).map(|(id, _)| *id).collect();
         while let Some(id) = wanted.pop() {
@@ -102,7 +106,7 @@ impl Process {
         let (mut random, path) = (on_this_core(), dir(id).join(MANIFEST_NAME));
         if self.shared.changes_slot_bits && random.chance(500) {
             let manifest = Manifest::decode(&fs::read(&path).await?).unwrap_or_else(|error| panic!("{error}"));
-            fs::write_atomic(&path, &Manifest { slot_bits: random.below(4) as u8, ..manifest }.encode()).await?;
+            fs::write_atomic(&path, &Manifest { slot_bits: manifest.slot_bits + 1, ..manifest }.encode()).await?;
         }
         let store = Store::open(&dir(id), self.config.clone()).await?;
         let (branch, cutoff, flushed) = (self.model(&store), store.retained().cutoff, store.disk_consistent_lsn());
@@ -150,6 +154,9 @@ impl Process {
         self.repeat(&[10, 100], Process::compact_some);
         self.repeat(&[150, 1000], Process::absorb_some);
         self.repeat(&[10, 30], Process::read_some);
+        if cores::count() > 1 {
+            self.repeat(&[30, 300], Process::move_some);
+        }
         self.repeat(&[50], Process::read_slowly);
         self.repeat(&[20, 400], Process::read_pinned);
         self.repeat(&[20, 400], Process::read_pinned);
@@ -216,6 +223,14 @@ impl Process {
         Ok(())
     }
 
+    /// Each store moves by itself, so a branch and its base often have a key on different cores.
+    async fn move_some(&self, store: &Store, random: &mut Random) -> Result<(), StoreError> {
+        let all = cores::count() as u64;
+        let placement = Placement::new(CoreId::of(random.below(all) as usize), random.between(1, all) as usize, all as usize);
+        self.shared.note_if(store.move_to(placement).await, Event::Move);
+        Ok(())
+    }
+
     async fn flush_now(&self, store: &Store, _: &mut Random) -> Result<(), StoreError> {
         let (before, last) = (store.disk_consistent_lsn(), store.last_record_lsn());
         store.flush().await?;
@@ -246,6 +261,7 @@ impl Process {
             self.stores.borrow_mut().remove(&id(store));
             store.close().await;
             store.release();
+            store.wait_for_parts().await;
             fs::remove_dir_all(dir(id(store))).await?;
             self.shared.note(Event::StoreRemoved);
         }

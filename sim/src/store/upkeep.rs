@@ -12,6 +12,31 @@ use ironpage_pageserver::store::{Fold, Progress, Store, StoreError, Version};
 use std::time::Duration;
 
 impl Fold for Process {
+    type Elsewhere = Elsewhere;
+
+    fn for_another_core(&self) -> Box<dyn FnOnce() -> Elsewhere + Send> {
+        Elsewhere(self.refusals_permille.get()).for_another_core()
+    }
+
+    async fn fold(&self, key: Key, versions: &[Version]) -> Option<PageBuf> {
+        let image = Elsewhere(self.refusals_permille.get()).fold(key, versions).await;
+        self.shared.note(if image.is_some() { Event::Fold } else { Event::FoldRefused });
+        image
+    }
+}
+
+/// Folds without counting, and refuses so many times in a thousand.
+#[derive(Clone, Copy)]
+pub struct Elsewhere(u64);
+
+impl Fold for Elsewhere {
+    type Elsewhere = Elsewhere;
+
+    fn for_another_core(&self) -> Box<dyn FnOnce() -> Elsewhere + Send> {
+        let same = *self;
+        Box::new(move || same)
+    }
+
     async fn fold(&self, _: Key, versions: &[Version]) -> Option<PageBuf> {
         let mut random = on_this_core();
         // A redo worker takes its time, and the store may change meanwhile.
@@ -19,9 +44,7 @@ impl Fold for Process {
             sleep(Duration::from_millis(random.below(30))).await;
         }
         let Content::Page(hash) = Content::of(versions) else { return None };
-        let refuses = random.chance(self.refusals_permille.get());
-        self.shared.note(if refuses { Event::FoldRefused } else { Event::Fold });
-        (!refuses).then(|| page(hash))
+        (!random.chance(self.0)).then(|| page(hash))
     }
 }
 

@@ -53,7 +53,7 @@ impl Store {
 
     async fn copy(&self, bases: &[Rc<Base>], next: Option<&Rc<Base>>, fold: &impl Fold) -> Result<(), StoreError> {
         assert!(bases.iter().chain(next).is_sorted_by(|a, b| a.lsn >= b.lsn), "a branch comes off the timeline that has its LSN");
-        let (nearest, bits) = (&bases[0], self.inner.slot_bits);
+        let (nearest, bits) = (&bases[0], self.inner.state.borrow().slot_bits);
         let (floors, mut files) = (Floors::new(&nearest.store), NewFiles::new(self, Class::Compaction));
         // Flushes count their tiers upwards from 1, so this one is older than all that exist or come.
         let role = Role::Current(Tier(-Tier::of_flush(self.take_sequence()).0));

@@ -2,11 +2,14 @@
 //!
 //! Each flush adds a tier to a slot, and a read of a page may need one device read in each tier. A merge makes one tier of several
 //! neighbouring ones. It is due once the newer tiers are large enough to pay for rewriting the oldest of them.
+//!
+//! After a store has got more slots, its older files stay as they are until the new slots have enough to pay for a rewrite. Then
+//! they are split, one by one, and keep their tiers.
 
 use crate::layers::{LayerSet, SlotFiles, SlotId, bytes_of};
 use crate::store::StoreConfig;
 use ironpage_layout::layer::{LayerRecord, Role, Tier};
-use ironpage_layout::{Key, Lsn};
+use ironpage_layout::{Key, Lsn, Slot};
 use std::collections::BTreeMap;
 use std::slice;
 
@@ -54,6 +57,8 @@ pub struct Step<'a> {
     pub inputs: Vec<&'a [LayerRecord]>,
     /// The tier that gets the newest state of each key. `None` if the inputs are history.
     pub tier: Option<Tier>,
+    /// The slot bits of the files for that tier. A *split* has more than its input.
+    pub bits: u8,
     pub extent: Extent,
     /// If the inputs have a state at or after this LSN, no deltas are missing between it and their later ones. This is not true of
     /// older states: a read of the past may have put its image into a new tier.
@@ -83,7 +88,7 @@ impl<'a> Step<'a> {
         };
         let gapless_from =
             tier.map_or(Lsn::MAX, |_| set.all().filter(is_older).map(|layer| layer.lsn_max).fold(Lsn::INVALID, Lsn::max));
-        Step { slot, inputs, tier, extent: Extent::All, gapless_from }
+        Step { slot, inputs, tier, bits: slot.bits, extent: Extent::All, gapless_from }
     }
 
     pub fn files(&self) -> impl Iterator<Item = &'a LayerRecord> {
@@ -145,13 +150,33 @@ pub fn step_of<'a>(set: &'a LayerSet, merge: &Merge, config: &StoreConfig) -> Op
     Some(Step { extent, ..Step::new(set, merge.slot, inputs, Some(merge.oldest)) })
 }
 
-/// Work for the time when no merge is due.
-pub fn chore<'a>(set: &'a LayerSet, cutoff: Lsn, config: &StoreConfig) -> Option<Step<'a>> {
+/// The newest tier that has keys of `slot` in files with fewer slot bits. A split may still add files to it and to older tiers, so
+/// these must not be merged in `slot`.
+pub fn unsplit_tier(set: &LayerSet, slot: SlotId) -> Option<Tier> {
+    let coarser = (0..slot.bits).map(|bits| SlotId { bits, slot: Slot((u32::from(slot.slot.0) >> (slot.bits - bits)) as u16) });
+    coarser.filter_map(|coarser| set.slots().get(&coarser)?.tiers.keys().next_back().copied()).max()
+}
+
+/// The next file of a slot that `is_free`, and that is due to be split into slots with `bits`. The newest tier goes first, so no
+/// merge adds keys to a tier that is partly split.
+pub fn split(set: &LayerSet, bits: u8, is_free: impl Fn(SlotId) -> bool) -> Option<Step<'_>> {
+    let current_bytes = |files: &SlotFiles| bytes_of(files.tiers.values().flatten());
+    set.slots().iter().filter(|(slot, _)| slot.bits < bits && is_free(**slot)).find_map(|(slot, files)| {
+        let file = files.tiers.values().next_back()?.first()?;
+        let finer = set.slots().iter().filter(|(other, _)| other.bits > slot.bits && other.overlaps(*slot));
+        let is_due = finer.map(|(_, files)| current_bytes(files)).sum::<u64>() * 100 >= current_bytes(files) * OLDEST_PERCENT;
+        is_due.then(|| Step { bits, ..Step::of_file(set, file) })
+    })
+}
+
+/// Work for the time when no merge is due, in a slot that `is_free`.
+pub fn chore<'a>(set: &'a LayerSet, cutoff: Lsn, config: &StoreConfig, is_free: impl Fn(SlotId) -> bool) -> Option<Step<'a>> {
     let has_long_chains = |layer: &LayerRecord| layer.versions / layer.keys.max(1) >= super::sieve::DELTAS_MAX as u64;
     let is_left_over = |layer: &LayerRecord| layer.key_from > layer.key_min;
-    let single = set.all().find(|layer| matches!(layer.role, Role::Fresh(_)) && has_long_chains(layer) || is_left_over(layer));
+    let is_due = |layer: &&LayerRecord| matches!(layer.role, Role::Fresh(_)) && has_long_chains(layer) || is_left_over(layer);
+    let single = set.all().filter(is_due).find(|layer| is_free(SlotId::of(layer)));
     single.map(|layer| Step::of_file(set, layer)).or_else(|| {
-        set.slots().iter().find_map(|(slot, files)| {
+        set.slots().iter().filter(|(slot, _)| is_free(**slot)).find_map(|(slot, files)| {
             let mut by_size: BTreeMap<u32, Vec<&[LayerRecord]>> = BTreeMap::new();
             let pinned = files.history.iter().take_while(|layer| layer.until() <= cutoff);
             for layer in pinned.filter(|layer| layer.file_length < config.file_bytes / SMALL) {
@@ -168,7 +193,6 @@ pub fn chore<'a>(set: &'a LayerSet, cutoff: Lsn, config: &StoreConfig) -> Option
 mod tests {
     use super::*;
     use crate::layers::Edit;
-    use ironpage_layout::Slot;
 
     const SLOT: SlotId = SlotId { bits: 0, slot: Slot(0) };
 
@@ -257,6 +281,18 @@ mod tests {
     }
 
     #[test]
+    fn old_slots_are_split_once_the_new_ones_pay_for_it_and_are_not_merged_with_them_before() {
+        let finer = SlotId { bits: 2, slot: Slot(3) };
+        let set = |mib| {
+            let new = LayerRecord { slot: finer.slot, slot_bits: finer.bits, ..file(7, (0, 99), mib) };
+            LayerSet::of([file(1, (0, 99), 90), file(2, (0, 9), 5), file(2, (10, 99), 5), new]).unwrap()
+        };
+        let next = |mib| split(&set(mib), 2, |_| true).map(|step| (step.bits, step.files().copied().collect::<Vec<_>>()));
+        assert_eq!((next(24), next(25)), (None, Some((2, vec![file(2, (0, 9), 5)]))));
+        assert_eq!((unsplit_tier(&set(1), finer), unsplit_tier(&set(1), SLOT)), (Some(Tier(2)), None));
+    }
+
+    #[test]
     fn partly_merged_files_stay_a_small_share_of_their_store() {
         assert_eq!([1, 256, 1024, 100_000].map(|mib| step_bytes(&tiers(&[mib]), &StoreConfig::default()) >> 20), [2, 4, 16, 32]);
     }
@@ -265,7 +301,7 @@ mod tests {
     fn small_history_files_are_made_one_only_after_they_left_the_window() {
         let history = (1..=8).map(|n| LayerRecord { role: Role::History { until: Lsn(n as u64 * 10) }, ..file(n, (0, 9), 1) });
         let set = LayerSet::of(history).unwrap();
-        let files = |cutoff| chore(&set, Lsn(cutoff), &StoreConfig::default()).map(|step| step.files().count());
+        let files = |cutoff| chore(&set, Lsn(cutoff), &StoreConfig::default(), |_| true).map(|step| step.files().count());
         assert_eq!((files(79), files(80)), (None, Some(8)));
     }
 }

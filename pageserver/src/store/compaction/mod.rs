@@ -1,7 +1,8 @@
 //! Compaction: merges the files of a store, makes images of long chains of deltas, separates history from current data, and drops
 //! what no retained LSN needs.
 //!
-//! It works in steps. Each reads and writes a bounded number of bytes, and ends with a new manifest. `choice` picks the files,
+//! It works in steps, one on each of the store's cores at a time. Each reads and writes a bounded number of bytes, and ends with a
+//! new manifest. `choice` picks the files,
 //! `rewrite` streams their keys, and `sieve` decides about the versions of each key. `sweep` finds files that are worth rewriting
 //! for their garbage alone. `absorb` copies what a branch reads from its bases.
 
@@ -13,13 +14,15 @@ mod sieve;
 mod sweep;
 
 use super::{Delay, State, Store, StoreConfig, StoreError, Version};
-use crate::layers::{bytes_of, count};
+use crate::layers::{LayerSet, SlotId, bytes_of, count};
 use crate::page::PageBuf;
-use choice::Merge;
+use choice::{Merge, Step};
 use ironpage_daemon::{error, info};
+use ironpage_io::futures::try_join_all;
 use ironpage_layout::layer::Role;
 use ironpage_layout::{Key, Lsn};
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::time::Duration;
 
 /// Ingest runs at full speed while flushed files of up to this many memory layers wait for a merge.
@@ -30,11 +33,18 @@ const DEBT_RANGE: u64 = 16;
 const PAUSE_NS_MAX: u64 = 500;
 /// Number of merges that may be under way in a slot. A long one must not keep new files from being merged.
 const MERGES_PER_SLOT: usize = 3;
+/// In one of so many turns, splits go before merges.
+const SPLIT_TURNS: usize = 4;
 
 /// Makes images of pages. The store itself knows nothing of redo.
-pub trait Fold {
+pub trait Fold: 'static {
+    type Elsewhere: Fold;
+
     /// The page that these versions make, newest first. `None` if they cannot be applied; they are then kept as they are.
     fn fold(&self, key: Key, versions: &[Version]) -> impl Future<Output = Option<PageBuf>>;
+
+    /// A function that gives another core the means to make the same images.
+    fn for_another_core(&self) -> Box<dyn FnOnce() -> Self::Elsewhere + Send>;
 }
 
 /// What a call of [`Store::compact`] did.
@@ -75,8 +85,15 @@ pub(super) struct Compaction {
     absorb_delay: Option<Delay>,
 }
 
+impl Compaction {
+    /// Makes the next step look for work even if the files have not changed.
+    pub fn wake(&mut self) {
+        self.idle_at = None;
+    }
+}
+
 impl Store {
-    /// Does one step of compaction. The future must not be dropped while the store is in use.
+    /// Does one step of compaction on each core that has one to do. The future must not be dropped while the store is in use.
     pub async fn compact(&self, fold: &impl Fold) -> Result<Progress, StoreError> {
         let _editor = self.inner.editor.take().await;
         {
@@ -96,26 +113,23 @@ impl Store {
     async fn step(&self, fold: &impl Fold) -> Result<Progress, StoreError> {
         let (set, config) = (self.layers(), &self.inner.config);
         let unswept: Vec<_> = set.all().filter(|layer| layer.unswept).collect();
-        let (turn, step) = {
+        let (turn, steps) = {
             let state = &mut *self.inner.state.borrow_mut();
             state.compaction.merges = state.merges(config);
-            let Compaction { merges, turns, .. } = &mut state.compaction;
-            *turns += 1;
-            if !unswept.is_empty() && turns.is_multiple_of(2) {
-                (*turns, None)
-            } else {
-                merges.rotate_left(merges.len().min(1));
-                let step = merges.front().and_then(|merge| choice::step_of(&set, merge, config));
-                (*turns, step.or_else(|| choice::chore(&set, state.past.retained.cutoff, config)))
-            }
+            state.compaction.turns += 1;
+            let sweeps = !unswept.is_empty() && state.compaction.turns.is_multiple_of(2);
+            (state.compaction.turns, if sweeps { Vec::new() } else { state.next_steps(&set, config) })
         };
-        match step {
-            Some(step) => self.rewrite(&step, fold).await?,
-            None if !unswept.is_empty() => self.sweep(&set, &unswept[turn / 2 % unswept.len()..], fold).await?,
-            None => {
-                self.inner.state.borrow_mut().compaction.idle_at = Some(set.version());
-                return Ok(Progress::Idle);
-            }
+        if !steps.is_empty() {
+            // A step that has begun must not be dropped, even if another one fails.
+            let Ok(results) =
+                try_join_all(steps.iter().map(async |step| Ok::<_, Infallible>(self.rewrite(step, fold).await))).await;
+            results.into_iter().collect::<Result<(), _>>()?;
+        } else if !unswept.is_empty() {
+            self.sweep(&set, &unswept[turn / 2 % unswept.len()..], fold).await?;
+        } else {
+            self.inner.state.borrow_mut().compaction.idle_at = Some(set.version());
+            return Ok(Progress::Idle);
         }
         Ok(Progress::Stepped)
     }
@@ -158,7 +172,8 @@ impl Store {
 
     pub fn backlog(&self) -> Backlog {
         let (state, config) = (self.inner.state.borrow(), &self.inner.config);
-        let chore = choice::chore(&state.layers, state.past.retained.cutoff, config);
+        let chore = choice::chore(&state.layers, state.past.retained.cutoff, config, |_| true);
+        let chore = chore.or_else(|| choice::split(&state.layers, state.slot_bits, |_| true));
         let delays = [&state.compaction.delay, &state.compaction.absorb_delay, &state.collection_delay];
         Backlog {
             merge_bytes: bytes_of(state.merges(config).iter().flat_map(|merge| merge.tiers(&state.layers)).flatten())
@@ -176,6 +191,32 @@ impl State {
         self.published && self.failure.is_none() && delay.is_none_or(|delay| delay.left().is_zero())
     }
 
+    /// Steps that can run at the same time: each has a core of its own, and keys that no other has.
+    fn next_steps<'a>(&mut self, set: &'a LayerSet, config: &StoreConfig) -> Vec<Step<'a>> {
+        let (Compaction { merges, turns, .. }, mut steps) = (&mut self.compaction, Vec::<Step<'_>>::new());
+        merges.rotate_left(merges.len().min(1));
+        while steps.len() < self.placement.count() {
+            let core = |slot| self.placement.owner_of(slot);
+            let is_free = |slot: SlotId| steps.iter().all(|step| !step.slot.overlaps(slot) && core(step.slot) != core(slot));
+            let split = || choice::split(set, self.slot_bits, is_free);
+            let merge = || {
+                let place = merges.iter().position(|merge| is_free(merge.slot))?;
+                let merge = merges[place];
+                // The next turn moves the first one back.
+                if place > 0 {
+                    merges.remove(place);
+                    merges.push_back(merge);
+                }
+                choice::step_of(set, &merge, config)
+            };
+            let chore = || choice::chore(set, self.past.retained.cutoff, config, is_free);
+            let first = (*turns % SPLIT_TURNS == 1).then(split).flatten();
+            let Some(step) = first.or_else(merge).or_else(chore).or_else(split) else { break };
+            steps.push(step);
+        }
+        steps
+    }
+
     /// The merges that are under way and not finished, and those that are due.
     fn merges(&self, config: &StoreConfig) -> VecDeque<Merge> {
         let mut merges = self.compaction.merges.clone();
@@ -183,7 +224,8 @@ impl State {
         for (slot, files) in self.layers.slots() {
             let busy: Vec<_> = merges.iter().filter(|merge| merge.slot == *slot).map(|merge| merge.newest).collect();
             if busy.len() < MERGES_PER_SLOT {
-                merges.extend(choice::merge_of(*slot, files, busy.into_iter().max(), config));
+                let after = busy.into_iter().chain(choice::unsplit_tier(&self.layers, *slot)).max();
+                merges.extend(choice::merge_of(*slot, files, after, config));
             }
         }
         merges

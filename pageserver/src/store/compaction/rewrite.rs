@@ -4,15 +4,16 @@ use super::Fold;
 use super::choice::{Extent, Step, step_bytes};
 use super::sieve::{Sieve, chain_of};
 use crate::fault;
-use crate::layers::{Access, Cursor, count, settle};
+use crate::layers::{Access, Cursor, Edit, SlotId, count, settle};
 use crate::store::new_files::{NewFiles, Output};
 use crate::store::publish::Change;
 use crate::store::{Store, StoreError, Version};
 use ironpage_io::futures::try_join_all;
 use ironpage_io::sched::Class;
 use ironpage_io::yield_now;
-use ironpage_layout::layer::Role;
+use ironpage_layout::layer::{Role, slot_of};
 use ironpage_layout::{Key, Lsn};
+use std::collections::BTreeMap;
 
 /// Number of keys that are sifted at the same time, so that the reads for their images overlap.
 pub const BATCH_KEYS: usize = 16;
@@ -22,17 +23,36 @@ const BATCH_SHARE: u64 = 128;
 const FILES_READ_MAX: u64 = 3;
 
 impl Store {
+    /// Carries out a step on the core that owns its slot. If that core cannot read a file, the first core tries, which has the bucket
+    /// and reports damage. The caller must hold the layer set of the step.
     pub(super) async fn rewrite(&self, step: &Step<'_>, fold: &impl Fold) -> Result<(), StoreError> {
+        let (core, mut files) = (self.placement().owner_of(step.slot), NewFiles::new(self, Class::Compaction));
+        let mut edit = None;
+        if !core.is_current() && !self.may_need_bucket() {
+            match files.adopt(files.write_on(core, job_of(step, fold)).await) {
+                Err(StoreError::Io(error)) if error.is_no_space() => return Err(error.into()),
+                Err(_) => files = NewFiles::new(self, Class::Compaction),
+                Ok(done) => edit = Some(done),
+            }
+        }
+        let edit = match edit {
+            Some(edit) => edit,
+            None => self.write_step(step, &mut files, fold).await?,
+        };
+        fault::point("compaction-written");
+        self.publish(files, Change { edit, ..Change::default() }).await?;
+        fault::point("compaction-published");
+        count(&self.inner.counters.compactions, 1);
+        Ok(())
+    }
+
+    /// Writes the new files, and returns what happens to the old ones.
+    async fn write_step(&self, step: &Step<'_>, files: &mut NewFiles, fold: &impl Fold) -> Result<Edit, StoreError> {
         let (access, sieve, file_bytes) = (Access::of_compaction(), Sieve::new(self, step), self.inner.config.file_bytes);
         let step_bytes = step_bytes(&self.layers(), &self.inner.config);
-        let mut outputs = Outputs {
-            files: NewFiles::new(self, Class::Compaction),
-            current: step.tier.map(|tier| Output::new(step.slot, Role::Current(tier))),
-            history: Output::new(
-                step.slot,
-                Role::History { until: if step.tier.is_some() { Lsn::INVALID } else { sieve.until } },
-            ),
-        };
+        let until = if step.tier.is_some() { Lsn::INVALID } else { sieve.until };
+        let mut outputs =
+            Outputs { files, step, current: BTreeMap::new(), history: Output::new(step.slot, Role::History { until }) };
         let cursors = try_join_all(step.inputs.iter().map(|files| Cursor::new(self.inner.context(), &access, files))).await?;
         let mut inputs = Inputs { cursors, extent: step.extent, bytes: 0 };
         while inputs.next_key().is_some() {
@@ -49,14 +69,23 @@ impl Store {
             }
             yield_now().await;
         }
-        let mut change = Change::default();
-        inputs.cursors.iter().for_each(|cursor| cursor.remove_passed(&mut change.edit));
-        let files = outputs.finish().await?;
-        fault::point("compaction-written");
-        self.publish(files, change).await?;
-        fault::point("compaction-published");
-        count(&self.inner.counters.compactions, 1);
-        Ok(())
+        let mut edit = Edit::default();
+        inputs.cursors.iter().for_each(|cursor| cursor.remove_passed(&mut edit));
+        outputs.finish().await?;
+        Ok(edit)
+    }
+}
+
+/// The work of a step, for another core.
+fn job_of<F: Fold>(
+    step: &Step<'_>,
+    fold: &F,
+) -> impl AsyncFnOnce(&Store, &mut NewFiles) -> Result<Edit, StoreError> + Send + use<F> {
+    let (inputs, fold): (Vec<Vec<_>>, _) = (step.inputs.iter().map(|files| files.to_vec()).collect(), fold.for_another_core());
+    let Step { slot, tier, bits, extent, gapless_from, .. } = *step;
+    async move |part: &Store, files: &mut NewFiles| {
+        let step = Step { slot, inputs: inputs.iter().map(Vec::as_slice).collect(), tier, bits, extent, gapless_from };
+        part.write_step(&step, files, &fold()).await
     }
 }
 
@@ -94,18 +123,21 @@ impl Inputs<'_> {
     }
 }
 
-struct Outputs {
-    files: NewFiles,
-    /// `None` if the inputs are history.
-    current: Option<Output>,
+struct Outputs<'a> {
+    files: &'a mut NewFiles,
+    step: &'a Step<'a>,
+    /// Only a split has several.
+    current: BTreeMap<SlotId, Output>,
     history: Output,
 }
 
-impl Outputs {
+impl Outputs<'_> {
     /// The newest state and the deltas after it are current. Older versions are history, until the LSN of that state.
     async fn put(&mut self, key: Key, versions: &[Version]) -> Result<(), StoreError> {
-        let (chain, older) = versions.split_at(self.current.as_ref().map_or(0, |_| chain_of(versions, Lsn::INVALID).len()));
-        if let Some(current) = self.current.as_mut().filter(|_| !chain.is_empty()) {
+        let (chain, older) = versions.split_at(self.step.tier.map_or(0, |_| chain_of(versions, Lsn::INVALID).len()));
+        if let Some(tier) = self.step.tier.filter(|_| !chain.is_empty()) {
+            let slot = SlotId { bits: self.step.bits, slot: slot_of(key, self.step.bits) };
+            let current = self.current.entry(slot).or_insert_with(|| Output::new(slot, Role::Current(tier)));
             self.files.put(current, key, borrowed(chain)).await?;
         }
         if !older.is_empty() {
@@ -118,14 +150,14 @@ impl Outputs {
     }
 
     fn current_bytes(&self) -> u64 {
-        self.current.as_ref().map_or(0, Output::bytes)
+        self.current.values().map(Output::bytes).sum()
     }
 
-    async fn finish(mut self) -> Result<NewFiles, StoreError> {
-        for output in self.current.iter_mut().chain([&mut self.history]) {
+    async fn finish(mut self) -> Result<(), StoreError> {
+        for output in self.current.values_mut().chain([&mut self.history]) {
             self.files.finish(output).await?;
         }
-        Ok(self.files)
+        Ok(())
     }
 }
 

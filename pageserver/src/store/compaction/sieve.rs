@@ -102,12 +102,10 @@ impl<'a> Sieve<'a> {
 
     /// Whether a version at or before `lsn` may lie outside the step's files. Without its tombstone it would come back.
     async fn may_exist_elsewhere(&self, key: Key, lsn: Lsn) -> Result<bool, StoreError> {
-        let (set, access) = (self.store.layers(), Access::of_compaction());
-        let is_in_memory =
-            self.store.inner.state.borrow().memory_layers().any(|(memory, _)| memory.versions(&key).next().is_some());
-        if is_in_memory || self.store.base().is_some() {
+        if self.store.base().is_some() || self.store.may_be_in_memory(key).await? {
             return Ok(true);
         }
+        let (set, access) = (self.store.layers(), Access::of_compaction());
         let others = set.all_of_key(key, lsn).filter(|layer| !self.step.files().any(|input| is_same_file(input, layer)));
         Ok(!self.store.entries(key, others, &access).await?.is_empty())
     }
