@@ -14,6 +14,12 @@ const REL: RelTag = RelTag { tablespace: 1663, database: 5, relation: 16384 };
 struct NoFold;
 
 impl Fold for NoFold {
+    type Elsewhere = NoFold;
+
+    fn for_another_core(&self) -> Box<dyn FnOnce() -> NoFold + Send> {
+        Box::new(|| NoFold)
+    }
+
     async fn fold(&self, _: Key, _: &[Version]) -> Option<PageBuf> {
         None
     }

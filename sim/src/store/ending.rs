@@ -100,7 +100,7 @@ fn data_bytes(store: &Store) -> u64 {
 
 /// Compaction leaves newer tiers of up to a quarter of the oldest, and up to a quarter of garbage in a file: 5/4 * 4/3 in all.
 ///
-/// Files with different slot bits are never merged with each other. So each number of bits may keep a state of every key, even of
+/// Files with fewer slot bits are split only once the newer ones pay for it. So each number of bits may keep a state of every key, even of
 /// an SLRU page that was deleted later.
 fn data_bytes_max(process: &Process, store: &Store) -> u64 {
     let model = process.model(store);

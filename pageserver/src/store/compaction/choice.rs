@@ -157,8 +157,15 @@ pub fn unsplit_tier(set: &LayerSet, slot: SlotId) -> Option<Tier> {
     coarser.filter_map(|coarser| set.slots().get(&coarser)?.tiers.keys().next_back().copied()).max()
 }
 
-/// The next file of a slot that `is_free`, and that is due to be split into slots with `bits`. The newest tier goes first, so no
-/// merge adds keys to a tier that is partly split.
+/// Whether slots with more bits have one of the merge's tiers, or an older one. The merge could then move versions past these, or
+/// add keys to a tier that is partly split.
+pub fn is_overtaken(set: &LayerSet, merge: &Merge) -> bool {
+    let finer = set.slots().range(SlotId { bits: merge.slot.bits + 1, slot: Slot(0) }..);
+    finer.filter(|(slot, _)| slot.overlaps(merge.slot)).any(|(_, files)| files.tiers.range(..=merge.newest).next().is_some())
+}
+
+/// The next file of a slot that `is_free`, and that is due to be split into slots with `bits`. The newest tier goes first, so
+/// that the new slots can soon merge it.
 pub fn split(set: &LayerSet, bits: u8, is_free: impl Fn(SlotId) -> bool) -> Option<Step<'_>> {
     let current_bytes = |files: &SlotFiles| bytes_of(files.tiers.values().flatten());
     set.slots().iter().filter(|(slot, _)| slot.bits < bits && is_free(**slot)).find_map(|(slot, files)| {
@@ -290,6 +297,18 @@ mod tests {
         let next = |mib| split(&set(mib), 2, |_| true).map(|step| (step.bits, step.files().copied().collect::<Vec<_>>()));
         assert_eq!((next(24), next(25)), (None, Some((2, vec![file(2, (0, 9), 5)]))));
         assert_eq!((unsplit_tier(&set(1), finer), unsplit_tier(&set(1), SLOT)), (Some(Tier(2)), None));
+    }
+
+    /// A store had grown twice, and its oldest slot was split into the newest ones. A merge in the slot between them then added
+    /// keys to a tier that these had already.
+    #[test]
+    fn no_slot_merges_tiers_that_finer_slots_have_too() {
+        let with_finer = |tier| {
+            let finer = LayerRecord { slot: Slot(1), slot_bits: 1, ..file(tier, (50, 99), 1) };
+            let set = LayerSet::of([file(3, (0, 49), 1), file(5, (0, 99), 1), finer]).unwrap();
+            is_overtaken(&set, &due(&set).unwrap())
+        };
+        assert_eq!([2, 3, 4, 5, 6].map(with_finer), [true, true, true, true, false]);
     }
 
     #[test]

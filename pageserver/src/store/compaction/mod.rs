@@ -228,6 +228,7 @@ impl State {
                 merges.extend(choice::merge_of(*slot, files, after, config));
             }
         }
+        merges.retain(|merge| !choice::is_overtaken(&self.layers, merge));
         merges
     }
 
