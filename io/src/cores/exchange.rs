@@ -119,6 +119,13 @@ impl Exchange {
         }
     }
 
+    /// Makes core `to` take a turn, without a message.
+    pub(crate) fn wake(&self, to: CoreId) {
+        if let Some(waker) = self.inboxes.get().and_then(|inboxes| inboxes.0[to.index()].waker.get()) {
+            waker.wake_by_ref();
+        }
+    }
+
     /// Called at the end of each turn.
     pub(crate) fn send_all(&self) {
         if self.is_dirty.take() {

@@ -7,9 +7,10 @@
 //! - A receiver never waits for anything before it takes a batch. So every queue drains, even if all are full in a cycle.
 //! - A sender of much data waits for [`room`]. A request with a large reply first [`reserve`]s space for it.
 //!
-//! `link` does the accounting, `exchange` moves the batches, and `threads` starts and ends the cores. `socket` moves a connection
-//! to another core, and `kept` lets another core own a value that cannot move.
+//! `link` does the accounting, `exchange` moves the batches, `threads` starts and ends the cores, and `socket` moves a connection.
+//! `disk` is the one exception to messages: the cores' schedulers share a few atomics, so that none has to wait for another core.
 
+mod disk;
 mod exchange;
 mod kept;
 mod link;
@@ -18,6 +19,9 @@ mod socket;
 mod tests;
 mod threads;
 
+pub(crate) use disk::Seat;
+#[cfg(test)]
+pub(crate) use disk::SharedDisk;
 pub(crate) use exchange::Exchange;
 pub use exchange::{Call, Reservation};
 pub use kept::Kept;
@@ -49,6 +53,12 @@ impl CoreId {
     /// The core with this number, counted around: after the last core comes the first again.
     pub fn nth(number: usize) -> CoreId {
         CoreId((number % count()) as u16)
+    }
+
+    /// For tests that run no cores.
+    #[cfg(test)]
+    pub(crate) fn of_test(number: usize) -> CoreId {
+        CoreId(number as u16)
     }
 
     pub fn index(self) -> usize {

@@ -1,5 +1,6 @@
 //! Starts the other cores of a daemon, gives each its CPUs, and ends them together with the first.
 
+use super::disk::SharedDisk;
 use super::exchange::Inboxes;
 use super::{CoreId, local, set_local};
 use crate::error::{Errno, Error};
@@ -8,6 +9,7 @@ use crate::signal;
 use crate::sync::{Notify, doorbell};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
@@ -46,18 +48,21 @@ pub async fn start(count: usize) -> Result<(), Error> {
     }
     let (first, inboxes) = (Core::current(), Inboxes::new(count));
     first.exchange.join(CoreId::FIRST, inboxes.clone());
+    let disk = SharedDisk::new(count, first.with_model(Clone::clone));
+    first.share_disk(|scheduler| disk.first_seat(scheduler));
     drop(spawn_named("messages", async { Core::current().exchange.receive().await }));
     let others = (1..count as u16).map(CoreId);
     let Some(config) = first.threads.config.borrow().clone() else {
-        others.for_each(|id| first.start_simulated(Box::pin(serve(id, inboxes.clone()))));
+        others.for_each(|id| first.start_simulated(Box::pin(serve(id, inboxes.clone(), disk.clone()))));
         return Ok(());
     };
     let (cpus, (report, mut reports)) = (own_cpus(), doorbell(count));
     for id in others {
         let config = Config { seed: config.seed.map(|seed| seed.wrapping_add(id.0.into())), ..config.clone() };
         let (its_inboxes, report, share) = (inboxes.clone(), report.clone(), share_of(&cpus, id, count).to_vec());
+        let disk = disk.clone();
         let builder = Builder::new().name(format!("core-{id}")).stack_size(STACK_BYTES);
-        let thread = signal::blocked(|| builder.spawn(move || run_thread(id, config, &share, its_inboxes, report)));
+        let thread = signal::blocked(|| builder.spawn(move || run_thread(id, config, &share, its_inboxes, disk, report)));
         let thread = thread.map_err(|error| Error::Thread { core: id.index(), errno: Errno::from(error) })?;
         first.threads.running.borrow_mut().push((id, inboxes.clone(), thread));
     }
@@ -68,14 +73,21 @@ pub async fn start(count: usize) -> Result<(), Error> {
     Ok(())
 }
 
-fn run_thread(id: CoreId, config: Config, cpus: &[usize], inboxes: Inboxes, report: doorbell::Sender<Result<(), Error>>) {
+fn run_thread(
+    id: CoreId,
+    config: Config,
+    cpus: &[usize],
+    inboxes: Inboxes,
+    disk: Arc<SharedDisk>,
+    report: doorbell::Sender<Result<(), Error>>,
+) {
     let mut alarm = Alarm { id, inboxes: inboxes.clone(), error: None };
     let mut has_started = false;
     let result = run(config, || {
         has_started = true;
         confine_to(cpus);
         let _ = report.try_send(Ok(()));
-        serve(id, inboxes)
+        serve(id, inboxes, disk)
     });
     match result {
         Err(error) if has_started => alarm.error = Some(error),
@@ -85,9 +97,10 @@ fn run_thread(id: CoreId, config: Config, cpus: &[usize], inboxes: Inboxes, repo
 }
 
 /// The main future of every core but the first.
-async fn serve(id: CoreId, inboxes: Inboxes) {
+async fn serve(id: CoreId, inboxes: Inboxes, disk: Arc<SharedDisk>) {
     let (core, stop) = (Core::current(), Rc::new(Stop::default()));
     core.exchange.join(id, inboxes);
+    core.share_disk(|scheduler| disk.seat(id, scheduler));
     set_local(stop.clone());
     drop(spawn_named("messages", async { Core::current().exchange.receive().await }));
     stop.0.notified().await;

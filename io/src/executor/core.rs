@@ -17,7 +17,7 @@ use super::room::Waiters;
 use super::slab::{Completed, Removed, Scheduled, Slab, Stage};
 use super::task::{MAIN, Polling, TaskFuture, Tasks, Wake};
 use super::timers::{TimerKey, Timers};
-use crate::cores::{Exchange, Locals, Threads};
+use crate::cores::{Exchange, Locals, Seat, Threads};
 use crate::driver::{Completion, Driver, NO_OFFSET, Names, Op, Sockets, Token, Wait};
 use crate::error::{Errno, Error};
 use crate::fs::Directories;
@@ -42,7 +42,9 @@ pub(crate) struct Core {
     operations: RefCell<Slab>,
     /// Decides when file operations begin.
     scheduler: RefCell<Scheduler<Token>>,
-    /// Bytes that background operations have written since the last flush.
+    /// Set if the core shares its disk with others.
+    seat: RefCell<Option<Seat>>,
+    /// Bytes that background operations have written since the last flush, unless the seat counts them.
     unflushed: Cell<u64>,
     waiters: RefCell<Waiters>,
     /// File operations that the next enter hands to the kernel.
@@ -96,6 +98,7 @@ impl Core {
             timers: RefCell::default(),
             operations: RefCell::default(),
             scheduler: RefCell::new(Scheduler::new(model)),
+            seat: RefCell::default(),
             unflushed: Cell::new(0),
             waiters: RefCell::default(),
             begun: RefCell::default(),
@@ -409,6 +412,7 @@ impl Core {
         self.driver.borrow_mut().reap(&mut completions);
         let (before, now) = (self.reaped.get(), self.now());
         self.reaped.set(now);
+        self.with_seat(Seat::listen);
         for completion in completions.drain(..) {
             let (completed, ticket) = self.operations.borrow_mut().complete(&completion);
             if let Some(ticket) = ticket {
@@ -426,6 +430,7 @@ impl Core {
             }
         }
         *self.completions.borrow_mut() = completions;
+        self.tell_others(Seat::tell_background);
         self.release_foreground();
     }
 

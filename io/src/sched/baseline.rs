@@ -4,25 +4,25 @@
 use std::time::Duration;
 
 /// Number of rows. Each covers the depths of one power of two.
-const ROWS: usize = 9;
+pub(crate) const ROWS: usize = 9;
 /// Latencies are recorded relative to the model's p99 at their depth. This many parts are one p99.
 const ONE: u64 = 256;
 /// The buckets reach from an eighth to 256 times that p99. Each power of two has 32 buckets.
 const PARTS_MIN: u64 = 32;
 const PARTS_MAX: u64 = (1 << 16) - 1;
 const FINE_BITS: u32 = 5;
-const BUCKETS: usize = 11 << FINE_BITS;
+pub(crate) const BUCKETS: usize = 11 << FINE_BITS;
 /// The 99th percentile of fewer samples means little. Until then, the model's value is used.
 const SAMPLES_MIN: u32 = 400;
 /// From this many samples on, the value is reliable.
 const SAMPLES_ENOUGH: u32 = 2000;
 /// At this many samples all counts are halved, so that old samples fade.
-const SAMPLES_MAX: u32 = 16_384;
+pub(crate) const SAMPLES_MAX: u32 = 16_384;
 /// Number of samples between two updates of the percentile.
 const LOOK_EVERY: u32 = 64;
 
 /// Latencies of page reads that had no background operations beside them.
-pub(super) struct Baseline {
+pub(crate) struct Baseline {
     rows: [Row; ROWS],
 }
 
@@ -32,11 +32,28 @@ struct Row {
     unseen: u32,
     /// The measured p99, as parts of the model's p99. `None` until there are enough samples.
     p99: Option<u64>,
+    /// Number of samples that all cores have pooled. If it is set, `p99` comes from the pool, and `counts` has only new samples.
+    pooled: Option<u32>,
+}
+
+/// What the samples of one row say.
+#[derive(Clone, Copy)]
+pub(crate) struct Summary {
+    pub(crate) samples: u32,
+    /// As parts of the model's p99, and never zero. `None` if there are too few samples.
+    pub(crate) p99: Option<u32>,
+}
+
+impl Summary {
+    pub(crate) fn of(counts: &[u32; BUCKETS]) -> Summary {
+        let samples = counts.iter().sum();
+        Summary { samples, p99: (samples >= SAMPLES_MIN).then(|| percentile(counts, samples) as u32) }
+    }
 }
 
 impl Baseline {
     pub(super) fn new() -> Self {
-        Self { rows: std::array::from_fn(|_| Row { counts: [0; BUCKETS], count: 0, unseen: 0, p99: None }) }
+        Self { rows: std::array::from_fn(|_| Row { counts: [0; BUCKETS], count: 0, unseen: 0, p99: None, pooled: None }) }
     }
 
     /// Records a read at `depth` that took `took`, where the model's p99 is `model_ns`. Returns true if this makes the p99 at
@@ -46,11 +63,14 @@ impl Baseline {
         let row = &mut self.rows[row_of(depth)];
         row.counts[bucket_of(u64::try_from(parts).unwrap_or(PARTS_MAX))] += 1;
         row.count += 1;
+        if row.pooled.is_some() {
+            return false;
+        }
         row.unseen += 1;
         let known = row.p99.is_some();
         if row.unseen >= LOOK_EVERY && row.count >= SAMPLES_MIN {
             row.unseen = 0;
-            row.p99 = Some(row.percentile());
+            row.p99 = Some(percentile(&row.counts, row.count));
         }
         if row.count >= SAMPLES_MAX {
             row.counts.iter_mut().for_each(|count| *count /= 2);
@@ -60,7 +80,19 @@ impl Baseline {
     }
 
     pub(super) fn knows_well(&self, depth: u32) -> bool {
-        self.rows[row_of(depth)].count >= SAMPLES_ENOUGH
+        let row = &self.rows[row_of(depth)];
+        row.pooled.unwrap_or(row.count) >= SAMPLES_ENOUGH
+    }
+
+    /// Removes the samples of a row, so that they can be pooled with those of other cores.
+    pub(crate) fn take_samples(&mut self, row: usize) -> Option<[u32; BUCKETS]> {
+        let row = &mut self.rows[row];
+        (std::mem::take(&mut row.count) > 0).then(|| std::mem::replace(&mut row.counts, [0; BUCKETS]))
+    }
+
+    /// Uses the samples of all cores for a row.
+    pub(crate) fn adopt(&mut self, row: usize, pooled: Summary) {
+        (self.rows[row].pooled, self.rows[row].p99) = (Some(pooled.samples), pooled.p99.map(u64::from));
     }
 
     /// The current p99 at `depth`, where the model's p99 is `model_ns`.
@@ -72,17 +104,15 @@ impl Baseline {
     }
 }
 
-impl Row {
-    fn percentile(&self) -> u64 {
-        let mut above = self.count / 100;
-        for (bucket, count) in self.counts.iter().enumerate().rev() {
-            match above.checked_sub(*count) {
-                Some(rest) => above = rest,
-                None => return middle_of(bucket),
-            }
+fn percentile(counts: &[u32; BUCKETS], samples: u32) -> u64 {
+    let mut above = samples / 100;
+    for (bucket, count) in counts.iter().enumerate().rev() {
+        match above.checked_sub(*count) {
+            Some(rest) => above = rest,
+            None => return middle_of(bucket),
         }
-        ONE
     }
+    ONE
 }
 
 fn row_of(depth: u32) -> usize {

@@ -21,7 +21,8 @@ const LAST_READS: u64 = 4000;
 
 /// Follows a quantile. Each slow read lowers the share by a step. Each quick read raises it by a much smaller step, in the ratio
 /// of wanted slow reads to quick ones. So the share settles where the wanted fraction of reads is slow.
-pub(super) struct Learner {
+#[derive(Clone, Copy)]
+pub(crate) struct Learner {
     begin: u64,
     /// A step is one in this many parts of the share.
     step: u64,
@@ -31,6 +32,15 @@ pub(super) struct Learner {
     max: u64,
     /// The fraction of the last reads that was slow, in millionths, scaled up in the same way.
     slow: u64,
+}
+
+/// What a page read has shown. The number is the depth of reads at that time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Verdict {
+    Slow(u32),
+    Quick(u32),
+    /// Earlier reads were judged by the model, and now the baseline is known.
+    WrongBaseline,
 }
 
 const SCALE: u64 = 1 << 20;
@@ -43,15 +53,32 @@ impl Learner {
         Self { begin, step: STEP_FIRST, scaled: begin, min: min * SCALE, max: WHOLE * SCALE, slow: SLOW_PARTS * SCALE }
     }
 
+    pub(crate) fn apply(&mut self, verdict: Verdict) {
+        match verdict {
+            Verdict::Slow(depth) => self.slow(depth),
+            Verdict::Quick(depth) => self.quick(depth),
+            Verdict::WrongBaseline => self.begin_again(),
+        }
+    }
+
+    /// Everything that changes, with the share first. Words from different moments also make a valid state.
+    pub(crate) fn words(&self) -> [u64; 3] {
+        [self.scaled, self.step, self.slow]
+    }
+
+    pub(crate) fn set_words(&mut self, words: [u64; 3]) {
+        [self.scaled, self.step, self.slow] = words;
+    }
+
     /// A read was slow, with `depth` reads in flight.
-    pub(super) fn slow(&mut self, depth: u32) {
+    fn slow(&mut self, depth: u32) {
         self.scaled = (self.scaled - self.scaled / self.step).max(self.min);
         self.step = (self.step + 1).min(STEP_LAST);
         self.slow += (WHOLE * SCALE - self.slow) / (LAST_READS * u64::from(depth.max(1)));
         self.look_where();
     }
 
-    pub(super) fn quick(&mut self, depth: u32) {
+    fn quick(&mut self, depth: u32) {
         let raise = self.scaled / self.step * SLOW_PARTS / (WHOLE - SLOW_PARTS);
         self.scaled = (self.scaled + raise).min(self.max);
         self.slow -= self.slow / (LAST_READS * u64::from(depth.max(1)));
@@ -59,7 +86,7 @@ impl Learner {
     }
 
     /// Starts again, because the reads that lowered the share were judged by a wrong baseline.
-    pub(super) fn begin_again(&mut self) {
+    fn begin_again(&mut self) {
         self.scaled = self.scaled.max(self.begin);
         self.step = STEP_FIRST;
         self.slow = SLOW_PARTS * SCALE;

@@ -15,22 +15,25 @@
 //!
 //! Queues are bounded. An operation is only created once the queue of its class has room. Code that must not wait asks
 //! [`try_room`].
-//! wait asks [`try_room`].
+//!
+//! All of this holds for a daemon as a whole. Its cores have one budget, learn and pause together, and divide the depth of page
+//! reads among them. `cores::disk` carries what the schedulers must know of each other.
 
-mod baseline;
+pub(crate) mod baseline;
 mod bucket;
 mod class;
-mod learner;
+pub(crate) mod learner;
 pub mod model;
 mod scheduler;
 
 pub use class::{Class, Kind};
 pub use model::DeviceModel;
+pub(crate) use scheduler::shared;
 pub use scheduler::{Request, Scheduler, Ticket};
 
 pub use crate::executor::room::{QueueFull, room, try_room};
 
-/// Bytes that the background operations of a core write, in total, before they are flushed. A device with a volatile cache does
+/// Bytes that the background operations of a daemon write, in total, before they are flushed. A device with a volatile cache does
 /// little else while it flushes, and the flush of the next commit includes everything that is in the cache. On virtual disks that
 /// the host caches in memory, reads and commits have stalled for 0.4 s. If there is nothing to flush, these flushes cost nothing.
 pub const FLUSH_EVERY: u64 = 8 << 20;

@@ -1,14 +1,17 @@
 //! The scheduler's state machine.
 
+pub(crate) mod shared;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::baseline::Baseline;
 use super::bucket::{Bucket, WHOLE};
-use super::learner::Learner;
+use super::learner::{Learner, Verdict};
 use super::model::{DeviceModel, PAGE_BYTES};
 use super::{Class, Kind};
 use crate::time::Instant;
+use shared::Others;
 
 /// Length limits for the queue of a foreground class and of a background class.
 const FOREGROUND_QUEUED_MAX: usize = 1024;
@@ -119,6 +122,8 @@ pub struct Scheduler<T> {
     /// The `used` value of the last background class that began an operation, at that time.
     virtual_time: u64,
     beside: bool,
+    /// What the daemon's other cores do with the disk.
+    others: Others,
 }
 
 impl<T: Copy + PartialEq> Scheduler<T> {
@@ -145,6 +150,7 @@ impl<T: Copy + PartialEq> Scheduler<T> {
             beside_until: Instant::from_nanos(0),
             virtual_time: 0,
             beside: false,
+            others: Others::NONE,
             model,
         }
     }
@@ -178,8 +184,7 @@ impl<T: Copy + PartialEq> Scheduler<T> {
     }
 
     fn take_in(&mut self, now: Instant, request: Request<T>) {
-        let reads = self.queue(Class::PageRead);
-        let depth = reads.in_flight + reads.waiting.len() as u32 + 1;
+        let depth = self.reads() + self.others.reads + 1;
         match request.class {
             Class::Wal | Class::PageRead => self.leave_room(request.class, now),
             class => {
@@ -229,7 +234,8 @@ impl<T: Copy + PartialEq> Scheduler<T> {
         if may_begin(Class::Wal, self.model.caps.wal_in_flight) {
             return Some(Class::Wal);
         }
-        may_begin(Class::PageRead, self.model.caps.page_reads_in_flight).then_some(Class::PageRead)
+        let reads_max = self.model.caps.page_reads_in_flight.min(self.others.reads_allowed);
+        may_begin(Class::PageRead, reads_max).then_some(Class::PageRead)
     }
 
     fn next_background(&mut self, now: Instant) -> Option<(T, Ticket)> {
@@ -246,12 +252,16 @@ impl<T: Copy + PartialEq> Scheduler<T> {
         if !self.fits(class, self.beside) {
             return None;
         }
-        let (id, ticket) = self.begin(class, now)?;
-        let cost = self.cost_ns(ticket.kind, ticket.bytes);
-        self.bucket.take(cost);
         self.virtual_time = self.virtual_time.max(self.queue(class).used);
-        let part = self.part(class);
-        self.queue_mut(class).used += cost / part + 1;
+        let (id, ticket) = self.begin_background(class, 1, now)?;
+        self.bucket.take(self.cost_ns(ticket.kind, ticket.bytes));
+        Some((id, ticket))
+    }
+
+    /// Begins the next operation of `class`, whose weight is divided among this many `cores`.
+    pub(crate) fn begin_background(&mut self, class: Class, cores: u64, now: Instant) -> Option<(T, Ticket)> {
+        let (id, ticket) = self.begin(class, now)?;
+        self.queue_mut(class).used += self.cost_ns(ticket.kind, ticket.bytes) * cores / self.part(class) + 1;
         self.background_in_flight += 1;
         self.background_in_flight_bytes += u64::from(ticket.bytes);
         Some((id, ticket))
@@ -268,7 +278,7 @@ impl<T: Copy + PartialEq> Scheduler<T> {
         if now < self.pause.until {
             return true;
         }
-        let Some((seen, depth)) = self.read_seen else { return false };
+        let Some((seen, depth)) = self.read_seen.max(self.others.read_seen) else { return false };
         let at_first = self.pause.count < PAUSES_AT_FIRST && !self.alone.knows_well(depth);
         let every = if at_first { PAUSE_EVERY_AT_FIRST } else { PAUSE_EVERY };
         let due = now.saturating_duration_since(self.pause.begun) >= every;
@@ -276,7 +286,7 @@ impl<T: Copy + PartialEq> Scheduler<T> {
             return false;
         }
         let count = self.pause.count + 1;
-        self.pause = Pause { count, begun: now, until: now + PAUSE, empty: (self.background_in_flight == 0).then_some(now) };
+        self.pause = Pause { count, begun: now, until: now + PAUSE, empty: (!self.has_background_in_flight()).then_some(now) };
         true
     }
 
@@ -284,13 +294,18 @@ impl<T: Copy + PartialEq> Scheduler<T> {
     /// alone.
     fn fits(&self, class: Class, beside: bool) -> bool {
         let bytes = self.queue(class).waiting.front().map_or(0, |first| u64::from(first.request.bytes));
-        let cap = match beside {
-            true => self.model.caps.background_in_flight_bytes_beside,
-            false => self.model.caps.background_in_flight_bytes,
-        };
+        let cap = self.background_bytes_max(beside);
         self.background_in_flight == 0
             || (self.background_in_flight < self.model.caps.background_in_flight
                 && self.background_in_flight_bytes + bytes <= cap)
+    }
+
+    fn background_bytes_max(&self, beside: bool) -> u64 {
+        if beside { self.model.caps.background_in_flight_bytes_beside } else { self.model.caps.background_in_flight_bytes }
+    }
+
+    fn has_background_in_flight(&self) -> bool {
+        self.background_in_flight > 0 || self.others.has_background_in_flight
     }
 
     fn begin(&mut self, class: Class, now: Instant) -> Option<(T, Ticket)> {
@@ -303,8 +318,7 @@ impl<T: Copy + PartialEq> Scheduler<T> {
     /// An operation has ended. The device took `took` for it; that does not include the time in which the core was busy.
     pub fn complete(&mut self, now: Instant, ticket: &Ticket, took: Duration) {
         if ticket.class == Class::PageRead && self.read_seen.is_none_or(|(seen, _)| seen != now) {
-            let reads = self.queue(Class::PageRead);
-            self.read_seen = Some((now, reads.in_flight + reads.waiting.len() as u32));
+            self.read_seen = Some((now, self.reads() + self.others.reads));
         }
         self.end(ticket);
         match ticket.class {
@@ -315,7 +329,7 @@ impl<T: Copy + PartialEq> Scheduler<T> {
             }
             _ => {
                 self.background_seen = Some(now);
-                if self.background_in_flight == 0 && now < self.pause.until {
+                if !self.has_background_in_flight() && now < self.pause.until {
                     self.pause.empty = self.pause.empty.or(Some(now));
                 }
             }
@@ -353,13 +367,13 @@ impl<T: Copy + PartialEq> Scheduler<T> {
         let depth = self.read_seen.map_or(ticket.depth, |(_, depth)| depth.max(ticket.depth));
         let model_p99 = self.model.read_p99_ns(depth);
         // There may also have been no background operations for a while anyway.
-        let idle = self.background_in_flight == 0 && self.background_seen.is_none_or(|seen| seen + FELT <= ticket.submitted);
+        let idle = !self.has_background_in_flight() && self.background_seen.is_none_or(|seen| seen + FELT <= ticket.submitted);
         if idle || self.pause.holds(ticket.submitted) {
             if pages == 1 {
                 let in_all = now.saturating_duration_since(ticket.submitted);
                 self.alone_in_all.add(depth, in_all, model_p99);
                 if self.alone.add(depth, took, model_p99) {
-                    self.learner.begin_again();
+                    self.judge(Verdict::WrongBaseline);
                 }
             }
             return;
@@ -373,12 +387,19 @@ impl<T: Copy + PartialEq> Scheduler<T> {
         let took = took.as_nanos() as u64;
         let added = now.saturating_duration_since(ticket.submitted).as_nanos() as u64;
         if took + added.saturating_sub(took).min(p99 / 8) > bound {
-            if self.background_in_flight > 0 || lately(self.background_seen) {
-                self.learner.slow(depth);
+            if self.has_background_in_flight() || lately(self.background_seen) {
+                self.judge(Verdict::Slow(depth));
             }
         } else if lately(self.held_back) {
             // The share may only be too small if it was fully used.
-            self.learner.quick(depth);
+            self.judge(Verdict::Quick(depth));
+        }
+    }
+
+    fn judge(&mut self, verdict: Verdict) {
+        match &mut self.others.verdicts {
+            Some(for_all_cores) => for_all_cores.push(verdict),
+            None => self.learner.apply(verdict),
         }
     }
 
@@ -418,8 +439,13 @@ impl<T: Copy + PartialEq> Scheduler<T> {
     }
 
     fn is_beside(&self, now: Instant) -> bool {
-        let at_work = |class| !self.queue(class).waiting.is_empty() || self.queue(class).in_flight > 0;
-        now < self.beside_until || at_work(Class::PageRead) || at_work(Class::Wal)
+        now < self.beside_until.max(self.others.beside_until) || self.is_active(Class::PageRead) || self.is_active(Class::Wal)
+    }
+
+    /// Number of this core's page reads that wait or are in flight.
+    fn reads(&self) -> u32 {
+        let reads = self.queue(Class::PageRead);
+        reads.in_flight + reads.waiting.len() as u32
     }
 
     fn leave_room(&mut self, class: Class, now: Instant) {
@@ -429,12 +455,13 @@ impl<T: Copy + PartialEq> Scheduler<T> {
 
     fn set_pace(&mut self, now: Instant) {
         self.beside = self.is_beside(now);
+        self.bucket.set(now, self.background_share(), self.burst_ns());
+    }
+
+    fn burst_ns(&self) -> u64 {
         match self.beside {
-            true => {
-                let piece = self.cost_ns(Kind::Write, self.model.caps.background_piece_bytes);
-                self.bucket.set(now, self.learner.share(), piece);
-            }
-            false => self.bucket.set(now, WHOLE, BURST_ALONE.as_nanos() as u64),
+            true => self.cost_ns(Kind::Write, self.model.caps.background_piece_bytes),
+            false => BURST_ALONE.as_nanos() as u64,
         }
     }
 

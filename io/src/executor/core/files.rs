@@ -6,6 +6,7 @@ use super::super::operation::Payload;
 use super::super::room::Waiters;
 use super::super::slab::Scheduled;
 use super::Core;
+use crate::cores::{CoreId, Seat};
 use crate::driver::{Op, Token};
 use crate::metrics::{ClassSnapshot, Snapshot};
 use crate::sched::{Class, DeviceModel, FLUSH_EVERY, Request, Scheduler, Ticket};
@@ -38,7 +39,29 @@ impl Core {
     /// background operations reach the disk after page reads that arrive at the same moment, and do not delay any answer: handing
     /// a write of 128 KiB to a kernel worker takes 0.1 ms.
     pub(super) fn release(&self) {
-        self.release_by(Scheduler::next);
+        self.with_seat(Seat::listen);
+        self.release_by(|scheduler, now| match &mut *self.seat.borrow_mut() {
+            Some(seat) => seat.next(scheduler, now),
+            None => scheduler.next(now),
+        });
+        self.tell_others(Seat::tell);
+    }
+
+    /// Makes this core share its disk, through the seat that `join` returns.
+    pub(crate) fn share_disk(&self, join: impl FnOnce(&mut Scheduler<Token>) -> Seat) {
+        *self.seat.borrow_mut() = Some(join(&mut self.scheduler.borrow_mut()));
+    }
+
+    /// Does nothing if the daemon has one core.
+    pub(super) fn with_seat<T>(&self, act: impl FnOnce(&mut Seat, &mut Scheduler<Token>, Instant) -> T) -> Option<T> {
+        self.seat.borrow_mut().as_mut().map(|seat| act(seat, &mut self.scheduler.borrow_mut(), self.now()))
+    }
+
+    /// Calls `tell`, and wakes the core that it returns.
+    pub(super) fn tell_others(&self, tell: fn(&mut Seat, &mut Scheduler<Token>, Instant) -> Option<CoreId>) {
+        if let Some(next) = self.with_seat(tell).flatten() {
+            self.exchange.wake(next);
+        }
     }
 
     /// Starts only WAL operations and page reads, which need not wait for the tasks.
@@ -101,6 +124,9 @@ impl Core {
 
     /// Counts the bytes that background operations write. Returns whether it is time to flush them ([`FLUSH_EVERY`]).
     pub(crate) fn is_flush_due(&self, written: usize) -> bool {
+        if let Some(seat) = &*self.seat.borrow() {
+            return seat.is_flush_due(written as u64);
+        }
         let unflushed = self.unflushed.get() + written as u64;
         let is_due = unflushed >= FLUSH_EVERY;
         self.unflushed.set(if is_due { 0 } else { unflushed });
@@ -125,7 +151,8 @@ impl Core {
 
     /// When the core has to act even if no operation ends: at a timer, or when a file operation is due.
     pub(in crate::executor) fn next_deadline(&self) -> Option<Instant> {
-        let wakes = self.scheduler.borrow().wakes_at(self.now());
+        let (scheduler, now) = (self.scheduler.borrow(), self.now());
+        let wakes = self.seat.borrow().as_ref().map_or_else(|| scheduler.wakes_at(now), |seat| seat.wakes_at(&scheduler, now));
         let timer = self.timers.borrow().next_deadline();
         timer.into_iter().chain(wakes).min()
     }

@@ -21,12 +21,12 @@ pub(super) struct Device {
 }
 
 impl Device {
-    fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         Self { random: SplitMix(seed), free: [Instant::from_nanos(0); CHANNELS], next: 0 }
     }
 
     /// Serves an operation that arrives now. Returns when it ends.
-    fn serve(&mut self, now: Instant, kind: Kind, bytes: u32) -> Instant {
+    pub(super) fn serve(&mut self, now: Instant, kind: Kind, bytes: u32) -> Instant {
         let mut end = now;
         for _ in 0..bytes.div_ceil(UNIT).max(1) {
             let channel = match kind {

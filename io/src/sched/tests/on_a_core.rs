@@ -4,11 +4,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::cores::{self, CoreId};
 use crate::driver::simulator::{Cluster, Disk, Faults, Simulator};
 use crate::fs::{File, Options, SharedClass};
-use crate::metrics::snapshot;
-use crate::sched::{Class, DeviceModel};
-use crate::time::now;
+use crate::metrics::{snapshot, snapshot_of_all};
+use crate::sched::{Class, DeviceModel, FLUSH_EVERY};
+use crate::time::{now, sleep};
 use crate::{IoBuf, run_with, spawn, yield_now};
 
 const FILE: Options = Options {
@@ -116,4 +117,42 @@ fn wal_is_the_next_that_the_driver_gets() {
         }
     })
     .unwrap();
+}
+
+#[test]
+fn a_read_on_one_core_makes_background_on_another_pause_and_go_in_pieces() {
+    stepped(|| async {
+        cores::start(3).await.unwrap();
+        let file = File::open("/f", FILE).await.unwrap();
+        file.read_at(IoBuf::zeroed(8192), 0).await.0.unwrap();
+        sleep(Duration::from_millis(6)).await;
+        let turns = async || cores::call(CoreId::nth(2), async || snapshot().turns).await;
+        let before = turns().await;
+        let write = async || {
+            let (file, begin) = (File::open("/g", FILE).await.unwrap(), now());
+            file.with_class(Class::Flush).write_all_at(IoBuf::zeroed(1 << 20), 0).await.0.unwrap();
+            (begin.elapsed() >= Duration::from_millis(25), snapshot().classes[Class::Flush.index()].operations)
+        };
+        assert_eq!(cores::call(CoreId::nth(1), write).await, (true, 8));
+        assert!(turns().await <= before + 3, "the idle core was woken");
+    });
+}
+
+/// No core writes enough for a flush of its own.
+#[test]
+#[cfg_attr(miri, ignore = "takes too long")]
+fn cores_count_their_background_writes_together_and_share_the_bandwidth() {
+    stepped(|| async {
+        cores::start(7).await.unwrap();
+        let write = async || {
+            let file = File::open(format!("/{}", cores::current()), Options { class: Class::Flush, ..FILE }).await.unwrap();
+            file.write_all_at(IoBuf::zeroed(FLUSH_EVERY as usize / 2), 0).await.0.unwrap();
+        };
+        let begin = now();
+        cores::call_each(cores::all(), write).await;
+        // 28 MiB take 70 ms in the built-in model. The burst and the last piece make up 10 ms of that.
+        assert!(begin.elapsed() >= Duration::from_millis(59), "{:?}", begin.elapsed());
+        let flush = snapshot_of_all().await.classes[Class::Flush.index()];
+        assert_eq!(flush.operations, 14 + 3, "pieces of 2 MiB, and a flush after every fourth");
+    });
 }

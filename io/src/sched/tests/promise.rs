@@ -9,7 +9,7 @@ const WARM_UP: Duration = Duration::from_secs(4);
 const SPAN: Duration = Duration::from_secs(8);
 
 /// The highest throughput that evenly paced background operations can have within the limit, found by binary search.
-fn possible(seed: u64, model: &crate::sched::DeviceModel, depth: u32, bound_us: u64) -> u64 {
+pub(super) fn possible(seed: u64, model: &crate::sched::DeviceModel, depth: u32, bound_us: u64) -> u64 {
     let piece = u64::from(model.caps.background_piece_bytes);
     let (mut low, mut high, mut most) = (0, model.write_bytes_per_s, 0);
     for _ in 0..7 {
