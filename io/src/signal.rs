@@ -31,6 +31,7 @@ pub fn shutdown() -> impl Future<Output = Result<Signal, IoError>> {
 }
 
 /// Calls `start` with all signals blocked. Threads that it starts inherit that, so they never take a signal away from [`shutdown`].
+/// They also get all CPUs of the process, even if the calling core is pinned.
 pub fn blocked<T>(start: impl FnOnce() -> T) -> T {
     // SAFETY: sigfillset initialises `all`, and pthread_sigmask writes `before`. It only fails for an unknown first argument.
     let before = unsafe {
@@ -39,7 +40,7 @@ pub fn blocked<T>(start: impl FnOnce() -> T) -> T {
         libc::pthread_sigmask(libc::SIG_BLOCK, &all, &mut before);
         before
     };
-    let started = start();
+    let started = crate::cores::unpinned(start);
     // SAFETY: `before` was written above.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &before, std::ptr::null_mut()) };
     started

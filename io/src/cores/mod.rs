@@ -7,9 +7,11 @@
 //! - A receiver never waits for anything before it takes a batch. So every queue drains, even if all are full in a cycle.
 //! - A sender of much data waits for [`room`]. A request with a large reply first [`reserve`]s space for it.
 //!
-//! `link` does the accounting, `exchange` moves the batches, `threads` starts and ends the cores, and `socket` moves a connection.
-//! `disk` is the one exception to messages: the cores' schedulers share a few atomics, so that none has to wait for another core.
+//! `link` does the accounting, `exchange` moves the batches, `threads` starts and ends the cores, `cpus` pins them, and `socket`
+//! moves a connection. `disk` is the one exception to messages: the cores' schedulers share a few atomics, so that none has to wait
+//! for another core.
 
+mod cpus;
 mod disk;
 mod exchange;
 mod kept;
@@ -19,6 +21,7 @@ mod socket;
 mod tests;
 mod threads;
 
+pub(crate) use cpus::unpinned;
 pub(crate) use disk::Seat;
 #[cfg(test)]
 pub(crate) use disk::SharedDisk;

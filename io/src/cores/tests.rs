@@ -1,4 +1,3 @@
-use super::threads::{confine_to, own_cpus, share_of};
 use super::*;
 use crate::driver::both::on_both;
 use crate::driver::simulator::{Cluster, Disk};
@@ -184,17 +183,4 @@ fn a_panic_on_one_core_ends_the_daemon() {
         call(CoreId::nth(1), async || panic!("a bug")).await
     };
     run(Config::default(), main).unwrap()
-}
-
-#[test]
-#[cfg_attr(miri, ignore)]
-fn cores_get_separate_cpus_unless_the_machine_is_small() {
-    let shares =
-        |cpus: &[usize], count| (0..count).map(|id| share_of(cpus, CoreId(id), count.into()).to_vec()).collect::<Vec<_>>();
-    assert_eq!(shares(&[2, 3, 6, 7], 4), [[2], [3], [6], [7]]);
-    assert_eq!(shares(&[0, 1, 2, 3, 4], 2), [vec![0, 1], vec![2, 3, 4]]);
-    assert!(shares(&[0, 1], 2).iter().chain(&shares(&[0, 1, 2], 4)).all(Vec::is_empty));
-    let last = own_cpus().split_off(own_cpus().len() - 1);
-    confine_to(&last);
-    assert_eq!(own_cpus(), last);
 }

@@ -1,5 +1,6 @@
 //! Starts the other cores of a daemon, gives each its CPUs, and ends them together with the first.
 
+use super::cpus::{own_cpus, pin, share_of, unpin, unpinned};
 use super::disk::SharedDisk;
 use super::exchange::Inboxes;
 use super::{CoreId, local, set_local};
@@ -15,8 +16,6 @@ use std::time::Duration;
 
 /// Most cores that a daemon may have.
 pub const CORES_MAX: usize = 256;
-/// On a machine with at most this many CPUs, the cores share them with everything else, and the kernel places them better.
-const UNPINNED_CPUS_MAX: usize = 2;
 /// As large as the stack of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -34,7 +33,7 @@ struct Stop(Notify);
 
 /// Number of CPUs that the process can use, considering its affinity and the quota of its control group.
 pub fn available() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).min(CORES_MAX)
+    unpinned(std::thread::available_parallelism).map_or(1, usize::from).min(CORES_MAX)
 }
 
 /// Gives the daemon `count` cores in all. The caller's core is the first. The others run only what they are sent, and end when the
@@ -66,7 +65,7 @@ pub async fn start(count: usize) -> Result<(), Error> {
         let thread = thread.map_err(|error| Error::Thread { core: id.index(), errno: Errno::from(error) })?;
         first.threads.running.borrow_mut().push((id, inboxes.clone(), thread));
     }
-    confine_to(share_of(&cpus, CoreId::FIRST, count));
+    pin(share_of(&cpus, CoreId::FIRST, count));
     for _ in 1..count {
         reports.recv().await.transpose()?;
     }
@@ -85,7 +84,7 @@ fn run_thread(
     let mut has_started = false;
     let result = run(config, || {
         has_started = true;
-        confine_to(cpus);
+        pin(cpus);
         let _ = report.try_send(Ok(()));
         serve(id, inboxes, disk)
     });
@@ -133,44 +132,16 @@ impl Threads {
         Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
     }
 
-    /// Ends the threads, and waits until their rings are gone.
+    /// Ends the threads, and waits until their rings are gone. The calling thread gets its CPUs back.
     pub(crate) fn stop(&self) {
+        if self.config.borrow().is_some() {
+            unpin();
+        }
         let running = self.running.take();
         for (id, inboxes, _) in &running {
             inboxes.interrupt(*id, || local::<Stop>().iter().for_each(|stop| stop.0.notify_one()));
         }
         // A thread that panicked has said why.
         running.into_iter().for_each(|(_, _, thread)| drop(thread.join()));
-    }
-}
-
-/// The CPUs of core `id` of `count`. Empty if it may use all.
-pub(super) fn share_of(cpus: &[usize], id: CoreId, count: usize) -> &[usize] {
-    if cpus.len() <= UNPINNED_CPUS_MAX || cpus.len() < count {
-        return &[];
-    }
-    &cpus[id.index() * cpus.len() / count..(id.index() + 1) * cpus.len() / count]
-}
-
-/// The CPUs on which the calling thread may run. Empty if the machine has more than a `cpu_set_t` holds.
-pub(super) fn own_cpus() -> Vec<usize> {
-    // SAFETY: all zeros are an empty set, the call writes at most its size, and the numbers are below that size.
-    unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::sched_getaffinity(0, size_of_val(&set), &mut set);
-        (0..libc::CPU_SETSIZE as usize).filter(|cpu| libc::CPU_ISSET(*cpu, &set)).collect()
-    }
-}
-
-/// Lets the calling thread run only on `cpus`, unless there are none. If that is refused, the thread is only slower.
-pub(super) fn confine_to(cpus: &[usize]) {
-    if cpus.is_empty() {
-        return;
-    }
-    // SAFETY: all zeros are an empty set, the numbers come from such a set, and the call only reads it.
-    unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
-        libc::sched_setaffinity(0, size_of_val(&set), &set);
     }
 }

@@ -56,7 +56,7 @@ impl Strings {
     }
 }
 
-/// Starts the program. The kernel kills the child when the calling thread ends.
+/// Starts the program, on all CPUs of this process. The kernel kills the child when the calling thread ends.
 pub(super) fn start(spawn: &Spawn) -> Result<Started, Errno> {
     let (child_stdin, stdin) = pipe()?;
     let (stdout, child_stdout) = pipe()?;
@@ -77,7 +77,7 @@ pub(super) fn start(spawn: &Spawn) -> Result<Started, Errno> {
         parent: std::process::id() as libc::pid_t,
         errno: 0,
     };
-    let pid = clone_and_execute(&mut plan)?;
+    let pid = crate::cores::unpinned(|| clone_and_execute(&mut plan))?;
     Ok(Started { pid, stdin, stdout, stderr })
 }
 
