@@ -1,17 +1,16 @@
 //! Moves batches of messages between cores. Each core has one inbox, which is the only thing that the others touch.
 
 use super::CoreId;
+use super::inbox::Inbox;
 use super::link::{Batch, Link};
 use crate::collections::Map;
 use crate::executor::{Core, spawn_named, yield_now};
 use crate::sync::{Notify, OneReceiver, OneSender, oneshot};
-use crossbeam_queue::SegQueue;
 use std::any::Any;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// What a message costs beside its data.
@@ -26,30 +25,17 @@ enum Message {
     Reply(u64, Answer),
 }
 
-#[derive(Default)]
-struct Inbox {
-    batches: SegQueue<(CoreId, Batch<Message>)>,
-    /// Wakes the task that empties the inbox. That task sets it before it first looks at the queue.
-    waker: OnceLock<Waker>,
-}
-
 /// The inboxes of all cores of a daemon.
 #[derive(Clone)]
-pub(super) struct Inboxes(Arc<[Inbox]>);
+pub(super) struct Inboxes(Arc<[Inbox<(CoreId, Batch<Message>)>]>);
 
 impl Inboxes {
     pub fn new(count: usize) -> Inboxes {
-        Inboxes((0..count).map(|_| Inbox::default()).collect())
+        Inboxes((0..count).map(|_| Inbox::new()).collect())
     }
 
     fn deliver(&self, from: CoreId, to: CoreId, batch: Batch<Message>) {
-        let inbox = &self.0[to.index()];
-        inbox.batches.push((from, batch));
-        // Pairs with the fence in `receive`: either the task sees the batch, or this sees its waker.
-        std::sync::atomic::fence(std::sync::atomic::Ordering::SeqCst);
-        if let Some(waker) = inbox.waker.get() {
-            waker.wake_by_ref();
-        }
+        self.0[to.index()].push((from, batch));
     }
 
     /// Makes core `to` run `message`, without batches and accounting. For threads that run no core, or no longer.
@@ -121,9 +107,7 @@ impl Exchange {
 
     /// Makes core `to` take a turn, without a message.
     pub(crate) fn wake(&self, to: CoreId) {
-        if let Some(waker) = self.inboxes.get().and_then(|inboxes| inboxes.0[to.index()].waker.get()) {
-            waker.wake_by_ref();
-        }
+        self.inboxes.get().inspect(|inboxes| inboxes.0[to.index()].wake());
     }
 
     /// Called at the end of each turn.
@@ -186,14 +170,9 @@ impl Exchange {
     /// Runs the messages that reach this core, for ever.
     pub(super) async fn receive(&self) {
         let Some(inbox) = self.inboxes.get().map(|inboxes| &inboxes.0[self.id().index()]) else { return };
-        inbox.waker.get_or_init({
-            let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-            || waker
-        });
-        std::sync::atomic::fence(std::sync::atomic::Ordering::SeqCst);
         let mut bytes = 0;
         loop {
-            let (from, batch) = poll_fn(|_| inbox.batches.pop().map_or(Poll::Pending, Poll::Ready)).await;
+            let (from, batch) = inbox.next().await;
             bytes += batch.bytes + MESSAGE_BYTES;
             self.run(from, batch);
             if bytes >= BYTES_PER_TURN {
@@ -224,7 +203,7 @@ impl Exchange {
         let unsent: Vec<_> = self.links.borrow_mut().iter_mut().map(Link::take_batch).collect();
         drop(unsent);
         if let Some(inboxes) = self.inboxes.get() {
-            while inboxes.0[self.id().index()].batches.pop().is_some() {}
+            inboxes.0[self.id().index()].clear();
         }
     }
 }

@@ -2,18 +2,20 @@
 //!
 //! Cores share no mutable data. A core sends another one a function, which runs there with that core's own data ([`local`]).
 //!
-//! - Messages from one core to another run in the order in which they were sent. That includes replies.
+//! - Messages from one core to another run in the order in which they were sent. That includes replies. But a reply only
+//!   wakes the caller, so later messages may run before the caller continues.
 //! - A core collects its messages, and sends them in batches: at the end of its turn, or once a batch is full.
 //! - A receiver never waits for anything before it takes a batch. So every queue drains, even if all are full in a cycle.
 //! - A sender of much data waits for [`room`]. A request with a large reply first [`reserve`]s space for it.
 //!
-//! `link` does the accounting, `exchange` moves the batches, `threads` starts and ends the cores, `cpus` pins them, and `socket`
-//! moves a connection. `disk` is the one exception to messages: the cores' schedulers share a few atomics, so that none has to wait
-//! for another core.
+//! `link` does the accounting, `exchange` moves the batches to each core's `inbox`, `threads` starts and ends the cores, `cpus` pins
+//! them, and `socket` moves a connection. `disk` is the one exception to messages: the cores' schedulers share a few atomics, so that
+//! none has to wait for another core.
 
 mod cpus;
 mod disk;
 mod exchange;
+mod inbox;
 mod kept;
 mod link;
 mod socket;
@@ -34,6 +36,7 @@ pub(crate) use threads::Threads;
 pub use threads::{CORES_MAX, available, start};
 
 use crate::executor::Core;
+use crate::sync::primitives;
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
 use std::fmt;

@@ -7,7 +7,7 @@ pub(crate) mod mailbox;
 mod notify;
 mod oneshot;
 mod permits;
-mod primitives;
+pub(crate) mod primitives;
 mod watch;
 
 pub use channel::{Receiver, SendError, Sender, TrySendError, channel};

@@ -2,6 +2,8 @@
 
 #[path = "../doorbell.rs"]
 mod doorbell;
+#[path = "../../cores/inbox.rs"]
+mod inbox;
 #[path = "../mailbox.rs"]
 mod mailbox;
 

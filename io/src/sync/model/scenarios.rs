@@ -1,9 +1,9 @@
-//! Scenarios with a doorbell or a mailbox, and their expected results. If a wake-up gets lost, the scenario ends in a deadlock:
+//! Scenarios with a doorbell, an inbox or a mailbox, and their expected results. If a wake-up gets lost, the scenario ends in a deadlock:
 //! the core sleeps, and nobody is left to ring.
 
 use super::{relaxed, sound, unchecked};
 
-/// The scenarios. They use the `doorbell` and the `mailbox` of the module in which the macro is expanded.
+/// The scenarios. They use the `doorbell`, the `inbox` and the `mailbox` of the module in which the macro is expanded.
 macro_rules! scenarios {
     () => {
         use super::primitives::{Bell, block_on};
@@ -67,6 +67,17 @@ macro_rules! scenarios {
                     core.0.awake();
                 }
             }
+            threads.into_iter().for_each(|thread| thread.join().unwrap());
+        }
+
+        /// Two cores send to a third while that one is starting.
+        pub(super) fn an_inbox_misses_no_early_message() {
+            let inbox = Arc::new(inbox::Inbox::new());
+            let threads = [1, 2].map(|item| {
+                let inbox = inbox.clone();
+                thread::spawn(move || inbox.push(item))
+            });
+            assert_eq!(block_on(async { inbox.next().await + inbox.next().await }), 3);
             threads.into_iter().for_each(|thread| thread.join().unwrap());
         }
 
@@ -171,4 +182,15 @@ fn a_woken_task_sees_why() {
 #[should_panic(expected = "deadlock")]
 fn a_woken_task_sees_nothing_with_relaxed_orderings() {
     explore(relaxed::a_woken_task_sees_why);
+}
+
+#[test]
+fn an_inbox_misses_no_early_message() {
+    explore(sound::an_inbox_misses_no_early_message);
+}
+
+#[test]
+#[should_panic(expected = "deadlock")]
+fn an_inbox_misses_an_early_message_with_relaxed_orderings() {
+    explore(relaxed::an_inbox_misses_no_early_message);
 }
