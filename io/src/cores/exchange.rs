@@ -53,6 +53,10 @@ pub(crate) struct Exchange {
     links: RefCell<Vec<Link<Message>>>,
     /// Whether a link may have a batch to send.
     is_dirty: Cell<bool>,
+    /// The core is ending, and sends nothing any more.
+    is_closed: Cell<bool>,
+    /// Messages from this core to itself that have not run yet.
+    own_messages: Cell<usize>,
     /// The calls that wait for a reply, by their numbers.
     calls: RefCell<Map<u64, OneSender<Answer>>>,
     next_number: Cell<u64>,
@@ -80,8 +84,14 @@ impl Exchange {
     }
 
     pub(super) fn post(&self, to: CoreId, bytes: usize, message: Box<dyn FnOnce() + Send>) {
-        if to == self.id() {
-            drop(spawn_named("message", async { message() }));
+        if self.is_closed.get() {
+            drop(message);
+        } else if to == self.id() {
+            self.own_messages.update(|count| count + 1);
+            drop(spawn_named("message", async {
+                Core::current().exchange.own_messages.update(|count| count - 1);
+                message()
+            }));
         } else {
             self.push(to, MESSAGE_BYTES + bytes, Message::Run(message));
         }
@@ -144,7 +154,14 @@ impl Exchange {
     }
 
     fn reply(&self, to: CoreId, number: u64, answer: Answer) {
-        if to == self.id() { self.answer(number, answer) } else { self.push(to, 0, Message::Reply(number, answer)) }
+        if to != self.id() {
+            self.push(to, 0, Message::Reply(number, answer));
+        } else if self.own_messages.get() > 0 {
+            // The reply must not overtake them.
+            self.post(to, 0, Box::new(move || Core::current().exchange.answer(number, answer)));
+        } else {
+            self.answer(number, answer);
+        }
     }
 
     fn answer(&self, number: u64, answer: Answer) {
@@ -155,7 +172,7 @@ impl Exchange {
 
     pub(super) async fn reserve(&self, from: CoreId, bytes: usize) -> Reservation {
         if from == self.id() {
-            return Reservation { from, bytes: 0 };
+            return Reservation { owner: from, from, bytes: 0 };
         }
         let try_reserve = |ticket| self.links.borrow_mut()[from.index()].try_reserve(bytes, ticket);
         if !try_reserve(None) {
@@ -164,7 +181,14 @@ impl Exchange {
             self.links.borrow_mut()[from.index()].begin_waiting(waiting.ticket);
             self.wait_until(|_| try_reserve(Some(waiting.ticket))).await;
         }
-        Reservation { from, bytes }
+        Reservation { owner: self.id(), from, bytes }
+    }
+
+    fn release(&self, from: CoreId, bytes: usize) {
+        let is_awaited = self.links.borrow_mut()[from.index()].release(bytes);
+        if is_awaited {
+            self.freed.notify_all();
+        }
     }
 
     /// Runs the messages that reach this core, for ever.
@@ -200,6 +224,7 @@ impl Exchange {
 
     /// Drops the messages that nobody will run any more. They may own connections.
     pub(crate) fn close(&self) {
+        self.is_closed.set(true);
         let unsent: Vec<_> = self.links.borrow_mut().iter_mut().map(Link::take_batch).collect();
         drop(unsent);
         if let Some(inboxes) = self.inboxes.get() {
@@ -236,17 +261,20 @@ impl<T: 'static> Future for Call<T> {
 /// Space for replies. See [`reserve`](super::reserve).
 #[must_use = "the space is given back when this is dropped"]
 pub struct Reservation {
+    /// The core that expects the replies.
+    owner: CoreId,
     from: CoreId,
     bytes: usize,
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if let Some(core) = Core::try_current().filter(|_| self.bytes > 0) {
-            let is_awaited = core.exchange.links.borrow_mut()[self.from.index()].release(self.bytes);
-            if is_awaited {
-                core.exchange.freed.notify_all();
-            }
+        let Reservation { owner, from, bytes } = *self;
+        match Core::try_current().filter(|_| bytes > 0) {
+            Some(core) if core.exchange.id() == owner => core.exchange.release(from, bytes),
+            // The reservation has travelled in a message.
+            Some(core) => core.exchange.post(owner, 0, Box::new(move || Core::current().exchange.release(from, bytes))),
+            None => {}
         }
     }
 }

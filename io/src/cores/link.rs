@@ -62,8 +62,8 @@ impl<M> Link<M> {
 
     /// Reserves if there is space, and if no request has waited longer. `ticket` is the one with which this request waits.
     pub fn try_reserve(&mut self, bytes: usize, ticket: Option<u64>) -> bool {
-        let is_granted =
-            self.waiting.front().copied() == ticket && (self.reserved == 0 || self.reserved + bytes <= REPLY_BYTES_MAX);
+        let is_granted = self.waiting.front().copied() == ticket
+            && (self.reserved == 0 || self.reserved.saturating_add(bytes) <= REPLY_BYTES_MAX);
         self.reserved += if is_granted { bytes } else { 0 };
         is_granted
     }

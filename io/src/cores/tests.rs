@@ -184,3 +184,62 @@ fn a_panic_on_one_core_ends_the_daemon() {
     };
     run(Config::default(), main).unwrap()
 }
+
+/// Runs a function when it is dropped.
+struct OnDrop<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        (self.0)()
+    }
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+#[should_panic(expected = "core 1 has ended: it panicked")]
+fn a_panic_while_the_daemon_ends_is_not_lost() {
+    let main = || async {
+        start(2).await.unwrap();
+        call(CoreId::nth(1), async || set_local(Rc::new(OnDrop(|| panic!("a bug"))))).await
+    };
+    run(Config::default(), main).unwrap()
+}
+
+#[test]
+fn a_core_that_is_ending_sends_nothing() {
+    on_both(|| async {
+        start(2).await.unwrap();
+        set_local(Rc::new(OnDrop(|| {
+            let held = Arc::new(());
+            let sent = held.clone();
+            post(CoreId::nth(1), QUEUE_BYTES_MAX, move || drop(sent));
+            assert_eq!(Arc::strong_count(&held), 1);
+        })));
+    });
+}
+
+#[test]
+fn a_reply_of_a_core_to_itself_does_not_overtake_its_messages() {
+    on_both(|| async {
+        let mut reply = call(current(), async || post(current(), 0, || set_local(Rc::new(Seen::default()))));
+        // A task that has other reasons to run sees the reply as soon as it is there.
+        std::future::poll_fn(|cx| {
+            cx.waker().wake_by_ref();
+            std::pin::Pin::new(&mut reply).poll(cx)
+        })
+        .await;
+        assert!(local::<Seen>().is_some());
+    });
+}
+
+#[test]
+fn a_reservation_of_any_size_may_be_dropped_on_another_core() {
+    on_both(|| async {
+        start(2).await.unwrap();
+        let other = CoreId::nth(1);
+        let space = reserve(other, usize::MAX).await;
+        assert!(timeout(Duration::from_millis(1), reserve(other, 1)).await.is_err());
+        post(other, 0, move || drop(space));
+        drop(timeout(Duration::from_secs(60), reserve(other, 1)).await.expect("the space was not given back"));
+    });
+}

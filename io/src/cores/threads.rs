@@ -132,8 +132,9 @@ impl Threads {
         Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
     }
 
-    /// Ends the threads, and waits until their rings are gone. The calling thread gets its CPUs back.
-    pub(crate) fn stop(&self) {
+    /// Ends the threads, and waits until their rings are gone. The calling thread gets its CPUs back. Returns a core that has
+    /// panicked, if there is one.
+    pub(crate) fn stop(&self) -> Option<CoreId> {
         if self.config.borrow().is_some() {
             unpin();
         }
@@ -141,7 +142,7 @@ impl Threads {
         for (id, inboxes, _) in &running {
             inboxes.interrupt(*id, || local::<Stop>().iter().for_each(|stop| stop.0.notify_one()));
         }
-        // A thread that panicked has said why.
-        running.into_iter().for_each(|(_, _, thread)| drop(thread.join()));
+        let panicked: Vec<_> = running.into_iter().filter_map(|(id, _, thread)| thread.join().is_err().then_some(id)).collect();
+        panicked.first().copied()
     }
 }

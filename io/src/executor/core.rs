@@ -582,7 +582,8 @@ impl Drop for Entered {
         let core = &self.0;
         // Runs even if a task panics while it is dropped.
         let _end = End(core);
-        core.threads.stop();
+        let panicked = core.threads.stop();
+        core.exchange.close();
         // Dropping a task may spawn others or submit operations. The next round drops those.
         loop {
             let futures = core.tasks.borrow_mut().take_all();
@@ -590,7 +591,10 @@ impl Drop for Entered {
                 break;
             }
             drop(futures);
-            core.exchange.close();
+        }
+        // The alarm of a core that panicked this late was never read, and the daemon must not seem to have ended well.
+        if let Some(id) = panicked.filter(|_| !std::thread::panicking()) {
+            panic!("core {id} has ended: it panicked");
         }
     }
 }
