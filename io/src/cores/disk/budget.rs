@@ -126,3 +126,37 @@ impl Budget {
         self.unflushed.fetch_update(Relaxed, Relaxed, add).is_ok_and(|before| before + written >= FLUSH_EVERY)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sched::Class;
+
+    /// The time stands still, so the bucket has its burst and nothing more.
+    #[test]
+    fn racing_threads_take_exactly_the_budget() {
+        const BURST: u64 = if cfg!(miri) { 50 } else { 200_000 };
+        let (budget, in_flight, now) = (Budget::default(), AtomicU64::new(0), Instant::from_nanos(1_000_000_000));
+        let (cost, burst) = (Duration::from_nanos(1), Duration::from_nanos(BURST));
+        let claim = Claim { class: Class::Flush, bytes: 8, cost, piece: cost, burst, in_flight_max: 9, in_flight_bytes_max: 16 };
+        let race = || {
+            let mut taken = 0;
+            loop {
+                match budget.take(&claim, Limits::Strict, now) {
+                    Ok(()) => {
+                        taken += 1;
+                        assert!(in_flight.fetch_add(1, Relaxed) < 2);
+                        in_flight.fetch_sub(1, Relaxed);
+                        let own = Load { in_flight: 1, in_flight_bytes: claim.bytes, ..Load::default() };
+                        budget.update_in_flight(&own, &Load::default(), now);
+                    }
+                    Err(Refusal::Full) => std::thread::yield_now(),
+                    Err(Refusal::Until(_)) => return taken,
+                }
+            }
+        };
+        let taken: u64 =
+            std::thread::scope(|scope| [(); 4].map(|()| scope.spawn(race)).map(|thread| thread.join().unwrap()).iter().sum());
+        assert_eq!((taken, budget.in_flight.into_inner()), (BURST + 1, 0));
+    }
+}

@@ -156,3 +156,42 @@ fn cores_count_their_background_writes_together_and_share_the_bandwidth() {
         assert_eq!(flush.operations, 14 + 3, "pieces of 2 MiB, and a flush after every fourth");
     });
 }
+
+/// Four cores write 16 MiB in the background and read it back, while the first one also reads pages.
+async fn write_and_read_on_four_cores() {
+    cores::start(4).await.unwrap();
+    let work = async || {
+        let path = std::env::temp_dir().join(format!("ironpage-sched-{}-{}", std::process::id(), cores::current()));
+        let file = File::open(&path, Options { direct: false, ..FILE }).await.unwrap();
+        crate::fs::remove_file(&path).await.unwrap();
+        for piece in 0..16 {
+            file.with_class(Class::Flush).write_all_at(IoBuf::zeroed(256 << 10), piece << 18).await.0.unwrap();
+            if cores::current() == CoreId::FIRST {
+                file.read_exact_at(IoBuf::zeroed(8192), piece << 18).await.0.unwrap();
+            }
+            file.with_class(Class::Scrub).read_exact_at(IoBuf::zeroed(256 << 10), piece << 18).await.0.unwrap();
+        }
+    };
+    let begin = now();
+    cores::call_each(cores::all(), work).await;
+    // That is 60 ms of the built-in model's device time, and one core has only 15 ms of it.
+    assert!(begin.elapsed() >= Duration::from_millis(54), "{:?}", begin.elapsed());
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "takes too long")]
+fn threads_share_the_disk_like_simulated_cores() {
+    crate::driver::both::on_both(write_and_read_on_four_cores);
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "takes too long")]
+fn cores_that_share_a_disk_repeat_their_trace() {
+    let trace = |seed| {
+        let simulator = Simulator::new(seed, Disk::with_dir(&std::env::temp_dir()), Faults::default());
+        let trace = simulator.trace();
+        crate::run_on(Box::new(simulator), write_and_read_on_four_cores).unwrap();
+        trace.hash()
+    };
+    assert!(trace(1) == trace(1) && trace(1) != trace(2));
+}
