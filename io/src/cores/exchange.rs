@@ -25,9 +25,12 @@ enum Message {
     Reply(u64, Answer),
 }
 
+/// A batch and its sender.
+type Delivery = (CoreId, Batch<Message>);
+
 /// The inboxes of all cores of a daemon.
 #[derive(Clone)]
-pub(super) struct Inboxes(Arc<[Inbox<(CoreId, Batch<Message>)>]>);
+pub(super) struct Inboxes(Arc<[Inbox<Delivery>]>);
 
 impl Inboxes {
     pub fn new(count: usize) -> Inboxes {

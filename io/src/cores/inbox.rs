@@ -11,7 +11,8 @@ pub(super) struct Inbox<T> {
     queue: SegQueue<T>,
     /// The waker of the task. It never changes, so senders need no lock for it.
     waker: OnceLock<Waker>,
-    /// Whether the waker is set. Both sides use a read-modify-write, so either the sender sees the waker, or the task sees the item.
+    /// Whether the waker is set. Both sides use a read-modify-write, so either the sender sees the waker, or the task sees the
+    /// item.
     is_open: AtomicBool,
 }
 

@@ -1,7 +1,7 @@
 //! What the page reads of all cores have shown: how long a read takes alone, and how much background the reads tolerate.
 //!
-//! The samples are pooled, because a core with few reads would otherwise never have enough of them. It would judge its reads by the
-//! device model, and if that is wrong, its verdicts alone could keep the share of all cores at the minimum.
+//! The samples are pooled, because a core with few reads would otherwise never have enough of them. It would judge its reads by
+//! the device model, and if that is wrong, its verdicts alone could keep the share of all cores at the minimum.
 
 use std::array;
 use std::sync::atomic::Ordering::Relaxed;

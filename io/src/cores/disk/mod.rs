@@ -5,8 +5,8 @@
 //! - `line`: decides which core's background operation is next.
 //! - `lessons`: one learner and one baseline, fed in batches.
 //!
-//! No core ever waits for another one to finish an update, and a core without file operations is never woken. Only the budget must
-//! be exact. All other values are estimates that may be a moment old, so their atomics are relaxed.
+//! No core ever waits for another one to finish an update, and a core without file operations is never woken. Only the budget
+//! must be exact. All other values are estimates that may be a moment old, so their atomics are relaxed.
 
 mod board;
 mod budget;
@@ -31,8 +31,8 @@ use line::Line;
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// Time between two contributions of a core to the baseline, each of which writes to many shared cache lines.
 const POOL_EVERY: Duration = Duration::from_millis(25);
-/// A core that waits for other cores tries again after this long. Usually one of them wakes it earlier, but that core may be busy,
-/// or may not have seen yet that this one waits.
+/// A core that waits for other cores tries again after this long. Usually one of them wakes it earlier, but that core may be
+/// busy, or may not have seen yet that this one waits.
 const RETRY: Duration = Duration::from_millis(1);
 
 pub(crate) struct SharedDisk {
@@ -49,7 +49,8 @@ impl SharedDisk {
         Arc::new(SharedDisk { model, board, budget: Budget::default(), line, lessons: Lessons::new() })
     }
 
-    /// The seat of the first core, which must be taken before all others. What its scheduler has learnt so far then applies to all.
+    /// The seat of the first core, which must be taken before all others. What its scheduler has learnt so far then applies to
+    /// all.
     pub(crate) fn first_seat<T: Copy + PartialEq>(self: &Arc<Self>, scheduler: &mut Scheduler<T>) -> Seat {
         self.lessons.begin_with(scheduler);
         Seat::new(self.clone(), CoreId::FIRST, scheduler)

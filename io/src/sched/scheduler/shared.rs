@@ -71,7 +71,8 @@ pub(crate) struct Pauses {
     pub(crate) until: Instant,
 }
 
-/// What the next background operation needs from the common budget. Durations are the time that the bucket takes to gain something.
+/// What the next background operation needs from the common budget. Durations are the time that the bucket takes to gain
+/// something.
 pub(crate) struct Claim {
     pub(crate) class: Class,
     pub(crate) bytes: u64,

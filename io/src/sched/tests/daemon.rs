@@ -9,7 +9,7 @@ use crate::sched::{Class, DeviceModel, Kind, Request, Scheduler, Ticket};
 use crate::time::Instant;
 
 /// Time that a core takes to wake up when another one asks it to.
-const WAKING: Duration = Duration::from_micros(30);
+pub(super) const WAKING: Duration = Duration::from_micros(30);
 
 /// What a core does.
 #[derive(Clone, Copy, Default)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::daemon::{Daemon, Work};
+use super::daemon::{Daemon, WAKING, Work};
 use super::device::{Background, measured, run};
 use super::promise::possible;
 use crate::sched::{Class, DeviceModel, Ticket};
@@ -75,6 +75,19 @@ fn cores_share_the_limit_for_operations_in_flight_and_keep_the_device_busy() {
             total
         });
         totals.iter().for_each(|total| assert_near(*total, totals[0], 2));
+    }
+}
+
+/// Only one piece may be in flight, so the device is idle until the next core wakes up.
+#[test]
+fn the_next_core_in_line_is_woken_at_once() {
+    let mut model = DeviceModel { write_bytes_per_s: 1 << 30, ..model() };
+    model.caps.background_in_flight_bytes = PIECE.into();
+    for cores in [2, 7] {
+        let mut daemon = running(&model, &vec![Work { background: Some((Class::Scrub, PIECE)), ..IDLE }; cores]);
+        daemon.run(SECOND);
+        let idle = daemon.begun.windows(2).map(|pair| pair[1].ticket.begun - pair[0].ends).max();
+        assert_eq!(idle, Some(WAKING), "{cores} cores");
     }
 }
 

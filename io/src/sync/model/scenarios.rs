@@ -1,5 +1,5 @@
-//! Scenarios with a doorbell, an inbox or a mailbox, and their expected results. If a wake-up gets lost, the scenario ends in a deadlock:
-//! the core sleeps, and nobody is left to ring.
+//! Scenarios with a doorbell, an inbox or a mailbox, and their expected results. If a wake-up gets lost, the scenario ends in a
+//! deadlock: the core sleeps, and nobody is left to ring.
 
 use super::{relaxed, sound, unchecked};
 
