@@ -9,8 +9,8 @@
 //! - A sender of much data waits for [`room`]. A request with a large reply first [`reserve`]s space for it.
 //!
 //! `link` does the accounting, `exchange` moves the batches to each core's `inbox`, `threads` starts and ends the cores, `cpus`
-//! pins them, and `socket` moves a connection. `disk` is the one exception to messages: the cores' schedulers share a few
-//! atomics, so that none has to wait for another core.
+//! pins them, `socket` moves a connection, and `kept` lets another core own a value that cannot move. `disk` is the one exception
+//! to messages: the cores' schedulers share a few atomics, so that none has to wait for another core.
 
 mod cpus;
 mod disk;

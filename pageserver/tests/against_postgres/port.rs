@@ -57,8 +57,8 @@ impl Pageserver {
         self.timelines.worker().stop();
     }
 
-    fn counter(&self, name: &str) -> u64 {
-        let status = self.service.status();
+    async fn counter(&self, name: &str) -> u64 {
+        let status = self.service.status().await;
         status.counters.iter().find(|counter| counter.0 == name).unwrap_or_else(|| panic!("no counter {name}")).1
     }
 }
@@ -222,7 +222,7 @@ async fn requests(reader: &mut Client, pageserver: &Pageserver, scratch: &Scratc
     let mut fork = newest(rel, 0, 1, wal.end);
     fork.fork = 4;
     assert_eq!(reader.get(term, fork).await.code(), ErrorCode::Protocol);
-    assert!(pageserver.counter("getpages") > 8 && pageserver.counter("pages_served") > u64::from(blocks));
+    assert!(pageserver.counter("getpages").await > 8 && pageserver.counter("pages_served").await > u64::from(blocks));
 
     let other_cluster = ironpage_layout::wire::hello::Hello { system_id: 1, ..hello(Role::PageReader) };
     let refused = Client::try_connect(&pageserver.address, &other_cluster).await;
@@ -306,17 +306,17 @@ async fn fencing(reader: &mut Client, pageserver: &Pageserver, scratch: &Scratch
     // The base backup had term 3. The next primary has term 5.
     let mut next = Client::connect(&pageserver.address, Role::PageReader).await;
     assert_eq!(next.get(Term(5), newest(rel, 0, 1, wal.end)).await.kind, Kind::Pages);
-    let before = pageserver.counter("fenced");
+    let before = pageserver.counter("fenced").await;
     let reply = reader.get(Term(3), newest(rel, 0, 1, wal.end)).await;
     assert_eq!((reply.code(), reply.term), (ErrorCode::Fenced, Term(5)));
     assert_eq!(reader.wait_for(Term(3), wal.end).await.1, Term(5), "the old one learns of the new one");
-    assert_eq!(pageserver.counter("fenced"), before + 1);
+    assert_eq!(pageserver.counter("fenced").await, before + 1);
     // History belongs to no primary. So a read at an LSN needs no term, but a read of the newest state does.
     let mut at_lsn = newest(rel, 0, 1, wal.end);
     at_lsn.request_lsn = wal.end.0.into();
     assert_eq!(reader.get(Term(0), at_lsn).await.kind, Kind::Pages);
     assert_eq!(reader.get(Term(0), newest(rel, 0, 1, wal.end)).await.code(), ErrorCode::Fenced);
-    assert_eq!(pageserver.counter("fenced"), before + 2);
+    assert_eq!(pageserver.counter("fenced").await, before + 2);
     let mut admin = Client::connect(&pageserver.address, Role::Admin).await;
     assert_eq!(admin.base_backup(Term(4), wal.end, 20).await.1.code(), ErrorCode::Fenced);
 }

@@ -112,15 +112,16 @@ impl Store {
         routed.others.values().for_each(|(key, lsn, value)| state.put(key, lsn, value));
         for (core, batch) in routed.placement.cores().zip(routed.pages) {
             let Some((first, last)) = batch.entries.first().zip(batch.entries.last()) else { continue };
-            if core == CoreId::FIRST || routed.placement != state.placement {
-                batch.values().for_each(|(key, lsn, value)| state.put(key, lsn, value));
-                continue;
-            }
             assert!(first.1 >= state.last_record_lsn, "{} put at {}, behind {}", first.0, first.1, state.last_record_lsn);
             state.put_lsn_max = state.put_lsn_max.max(last.1);
-            let part = state.part(core);
-            part.open_bytes += batch.size();
-            part.pending.push(batch);
+            if routed.placement != state.placement {
+                batch.values().for_each(|(key, lsn, value)| state.put(key, lsn, value));
+            } else if core == CoreId::FIRST {
+                batch.values().for_each(|(key, lsn, value)| state.open.insert(key, lsn, value));
+            } else {
+                state.part(core).open_bytes += batch.size();
+                state.part(core).pending.push(batch);
+            }
         }
         if routed.size > 0 {
             self.begin_to_age(state);

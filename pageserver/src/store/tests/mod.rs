@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod branches;
+mod cores;
 mod crash;
 mod damage;
 mod flushing;
