@@ -1,6 +1,5 @@
-//! What every part of the daemon shares.
+//! What all timelines of one core share.
 
-use crate::places::AllPlaces;
 use ironpage_consensus::ConnId;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::troubles::Troubles;
@@ -8,36 +7,24 @@ use ironpage_io::fs::Durability;
 use ironpage_layout::NodeId;
 use std::cell::Cell;
 
-/// The daemon's identity, its peers and its counters.
+/// The daemon's identity and peers, and one core's counters and troubles.
 pub struct Context {
     pub node: NodeId,
     pub peers: Vec<Address>,
     /// How WAL is flushed.
     pub durability: Durability,
     pub counters: Counters,
-    pub places: AllPlaces,
     /// Problems that keep it from acknowledging WAL.
     pub troubles: Troubles,
-    /// Number of prefixes of new timelines that are in memory.
-    pub prefixes: Cell<usize>,
     last_conn: Cell<u64>,
 }
 
 impl Context {
     pub fn new(node: NodeId, peers: Vec<Address>, durability: Durability) -> Context {
-        Context {
-            node,
-            peers,
-            durability,
-            counters: Counters::default(),
-            places: AllPlaces::default(),
-            troubles: Troubles::default(),
-            prefixes: Cell::new(0),
-            last_conn: Cell::new(0),
-        }
+        Context { node, peers, durability, counters: Counters::default(), troubles: Troubles::default(), last_conn: Cell::new(0) }
     }
 
-    /// A number that no earlier connection had.
+    /// A number that no earlier connection of this core had.
     pub fn next_conn(&self) -> ConnId {
         self.last_conn.set(self.last_conn.get() + 1);
         ConnId(self.last_conn.get())
@@ -60,7 +47,7 @@ impl Counter {
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
-        /// What the daemon counts, by the names `Status` reports.
+        /// What a core counts, by the names under which `Status` reports the sums.
         #[derive(Default)]
         pub struct Counters { $($(#[$doc])* pub $name: Counter),* }
 

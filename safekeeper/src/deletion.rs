@@ -7,6 +7,7 @@
 
 use crate::control;
 use crate::error::Result;
+use crate::home;
 use ironpage_io::{fs, yield_now};
 use std::path::Path;
 
@@ -69,8 +70,5 @@ async fn remove(dir: &Path) -> Result<()> {
     }
     fs::sync_dir(dir).await?;
     fs::remove_dir_all(dir).await?;
-    if let Some(parent) = dir.parent() {
-        fs::sync_dir(parent).await?;
-    }
-    Ok(())
+    home::sync_tenant(dir).await
 }

@@ -3,8 +3,8 @@
 //! `server` accepts connections and gives them to `proposer_service` (WAL in), `wal_service` (WAL out) or `admin`. `registry` has
 //! the timelines. A `timeline` is an acceptor of `ironpage_consensus` with its `control` file and its `wal`. `recovery` pulls WAL
 //! from peers if this safekeeper lacks it and the leader does not have it, after a `jump` if they have trimmed it. `agreement`
-//! finds out with the peers what is committed when there is no leader. `registers` say which pageserver owns a tenant. Everything
-//! runs on one core with one ring, in one thread, so nothing is locked.
+//! finds out with the peers what is committed when there is no leader. `registers` say which pageserver owns a tenant. Each
+//! timeline lives on one core, its `home`, so nothing is locked. `status` adds up what the cores report.
 
 pub mod admin;
 pub mod agreement;
@@ -12,6 +12,7 @@ pub mod context;
 pub mod control;
 pub mod deletion;
 pub mod error;
+pub mod home;
 pub mod jump;
 pub mod limits;
 pub mod places;
@@ -22,22 +23,24 @@ pub mod recovery;
 pub mod registers;
 pub mod registry;
 pub mod server;
+pub mod status;
 pub mod timeline;
 pub mod wal;
 pub mod wal_service;
 
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::registry::Registry;
+use crate::registry::{Id, Registry};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::DirLock;
 use ironpage_daemon::{info, warn};
-use ironpage_io::IoError;
 use ironpage_io::fs::{self, Durability};
 use ironpage_io::net::Listener;
+use ironpage_io::{IoError, cores, spawn};
 use ironpage_layout::NodeId;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// What the daemon is started with.
 #[derive(Clone, Debug)]
@@ -48,11 +51,13 @@ pub struct Config {
     pub peers: Vec<Address>,
     /// File that describes the disk's performance. If it is missing, a built-in model is used.
     pub device_model: Option<PathBuf>,
+    /// Number of cores, 1 or more. Nothing on disk depends on it.
+    pub cores: usize,
 }
 
 /// Serves until SIGTERM or SIGINT.
 pub fn run(config: Config) -> Result<()> {
-    let lock = DirLock::acquire(&config.dir).map_err(std::sync::Arc::new)?;
+    let lock = DirLock::acquire(&config.dir).map_err(Arc::new)?;
     let model = ironpage_daemon::core::device_model(config.device_model.as_deref())?;
     ironpage_daemon::core::report_huge_pages();
     let core = ironpage_io::Config {
@@ -83,22 +88,29 @@ async fn durability(dir: &Path) -> Durability {
 /// Serves until `shutdown` is ready. No other process may use the directory.
 pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result::Result<T, IoError>>) -> Result<()> {
     fs::create_durable_dir(&config.dir).await?;
-    let context = Rc::new(Context::new(config.node, config.peers, durability(&config.dir).await));
-    let registry = Rc::new(Registry::new(&config.dir, context));
-    registry.finish_deletions().await?;
-    let timelines = registry.list().await?;
+    let registry = start_cores(&config, durability(&config.dir).await).await?;
+    let finished = home::visit_all(async |registry| registry.finish_deletions().await).await;
+    finished.into_iter().collect::<Result<()>>()?;
+    let timelines: Arc<[Id]> = registry.list().await?.into();
     let busy = |error| Error::Listen { address: config.listen.text.clone(), error };
     let listener = Listener::bind_tcp(config.listen.socket).map_err(busy)?;
-    info!("safekeeper {} with {} timelines in {}", config.node, timelines.len(), config.dir.display());
+    info!("safekeeper {} with {} timelines in {}, cores: {}", config.node, timelines.len(), config.dir.display(), config.cores);
     info!("listening on {}", listener.name());
-    let server = ironpage_io::spawn(server::run(listener, registry.clone()));
-    let upkeep = registry.clone();
-    ironpage_io::spawn(async move { upkeep.upkeep().await });
-    let inspected = registry.clone();
-    ironpage_io::spawn(async move { inspected.inspect(timelines).await });
+    let server = spawn(server::run(listener, registry));
+    spawn(home::visit_all(async |registry| registry.upkeep().await));
+    spawn(home::visit_all(async move |registry| registry.inspect(&timelines).await));
     shutdown.await?;
     server.abort();
-    registry.settle().await;
+    home::visit_all(async |registry| registry.settle().await).await;
     info!("stopped");
     Ok(())
+}
+
+/// Starts the cores, and gives each its registry. Returns that of the first.
+async fn start_cores(config: &Config, durability: Durability) -> Result<Rc<Registry>> {
+    cores::start(config.cores).await.map_err(|error| Error::Core(ironpage_daemon::exit::chain(&error)))?;
+    let Config { node, dir, peers, .. } = config.clone();
+    let begin = async move || cores::set_local(Rc::new(Registry::new(&dir, Rc::new(Context::new(node, peers, durability)))));
+    cores::call_each(cores::all(), begin).await;
+    Ok(home::registry())
 }

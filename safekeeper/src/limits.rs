@@ -1,4 +1,4 @@
-//! Every bound of the safekeeper, in one place.
+//! Every bound of the safekeeper, in one place. Those on connections and prefixes apply to all cores together.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -14,6 +14,8 @@ pub const READERS_MAX: usize = 16 << 10;
 /// Open files that each WAL reader may need: its socket, the segment that it reads, the segment that is written, and the next
 /// one. One more is for everything else. If the process may not open enough files, it accepts fewer readers.
 pub const FILES_PER_READER: usize = 5;
+/// Open files that each further core needs: its ring, and the descriptor that wakes it.
+pub const FILES_PER_CORE: usize = 2;
 /// Bytes of one timeline's WAL that may wait for the flush in progress. Beyond that, its proposer has to wait.
 pub const PENDING_BYTES_MAX: usize = 8 << 20;
 /// Bytes of the buffers that keep a timeline's newest WAL in memory, for readers that keep up. If the newest buffer alone is

@@ -1,7 +1,7 @@
 //! Command line of the safekeeper.
 
 use clap::Parser;
-use ironpage_daemon::cli::{Address, parse_addresses, parse_node_id};
+use ironpage_daemon::cli::{Address, parse_addresses, parse_cores, parse_node_id};
 use ironpage_daemon::exit;
 use ironpage_layout::NodeId;
 use std::path::PathBuf;
@@ -22,6 +22,9 @@ struct Arguments {
     /// The other safekeepers, from which missing WAL is pulled.
     #[arg(long, value_name = "HOST:PORT,...", default_value = "")]
     peers: String,
+    /// Number of threads that do the work, or `all` for one on each CPU that the process may use. It can change at any start.
+    #[arg(long, value_name = "N", default_value = "all", value_parser = parse_cores)]
+    cores: usize,
     /// What the disk of --dir can do, as `ironpage-bench hw` writes it.
     #[arg(long, value_name = "FILE")]
     device_model: Option<PathBuf>,
@@ -44,6 +47,6 @@ fn main() -> ExitCode {
 fn start(arguments: Arguments) -> anyhow::Result<()> {
     ironpage_daemon::cli::begin_log(arguments.log.as_deref()).map_err(anyhow::Error::msg)?;
     let peers = parse_addresses(&arguments.peers).map_err(anyhow::Error::msg)?;
-    let Arguments { id, listen, dir, device_model, .. } = arguments;
-    Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config { node: id, listen, dir, peers, device_model })?)
+    let Arguments { id, listen, dir, device_model, cores, .. } = arguments;
+    Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config { node: id, listen, dir, peers, device_model, cores })?)
 }

@@ -1,9 +1,24 @@
 //! Limits on connections. Each kind has its own limit, so that no kind can keep the others out.
+//!
+//! The limits apply to the whole daemon. The first core has the places, also those of connections that other cores serve.
 
 use crate::error::{Error, Result};
-use crate::limits::{CONNECTIONS_MAX, FILES_PER_READER, NEWCOMERS_MAX, READERS_MAX};
+use crate::home;
+use crate::limits::{CONNECTIONS_MAX, FILES_PER_CORE, FILES_PER_READER, NEWCOMERS_MAX, PREFIXES_MAX, READERS_MAX};
+use ironpage_io::cores::{self, CoreId};
 use std::cell::Cell;
 use std::rc::Rc;
+
+/// The daemon's places. Only for the first core.
+pub fn of_daemon() -> Rc<AllPlaces> {
+    assert!(CoreId::FIRST.is_current(), "core {} has no places", cores::current());
+    cores::local_or_default()
+}
+
+/// Checks, from any core, that a reader may stay for ever.
+pub async fn may_reader_stay() -> Result<()> {
+    home::on(CoreId::FIRST, async || of_daemon().readers.may_stay()).await
+}
 
 /// Places for connections of one kind.
 pub struct Places {
@@ -34,7 +49,7 @@ impl Places {
     }
 
     /// Checks that a connection may stay open for ever. A quarter of the places is reserved for connections that come and go.
-    pub fn may_stay(&self) -> Result<()> {
+    fn may_stay(&self) -> Result<()> {
         let connections = self.taken.get();
         if connections > self.max - self.max / 4 { Err(Error::TooManyConnections { connections }) } else { Ok(()) }
     }
@@ -47,15 +62,19 @@ pub struct AllPlaces {
     pub readers: Places,
     /// Proposers and administration.
     pub others: Places,
+    /// Connections that have the prefix of a new timeline in memory.
+    pub prefixes: Places,
 }
 
 impl Default for AllPlaces {
     fn default() -> AllPlaces {
-        let readers_max = READERS_MAX.min(ironpage_io::open_files_max() / FILES_PER_READER);
+        let files = ironpage_io::open_files_max().saturating_sub((cores::count() - 1) * FILES_PER_CORE);
+        let readers_max = READERS_MAX.min(files / FILES_PER_READER);
         AllPlaces {
             newcomers: Places::new(NEWCOMERS_MAX),
             readers: Places::new(readers_max),
             others: Places::new(CONNECTIONS_MAX),
+            prefixes: Places::new(PREFIXES_MAX),
         }
     }
 }

@@ -1,40 +1,25 @@
 //! Receives the WAL before a new timeline's start. This can be a whole segment, so only a few are received at the same time.
 
-use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::limits::{PREFIX_TIMEOUT, PREFIXES_MAX};
+use crate::places::{self, Place};
 use ironpage_daemon::frames::{FrameError, FrameReader};
 use ironpage_io::time::timeout;
 use ironpage_layout::wire::admin::{TimelineCreate, TimelinePrefix};
 use ironpage_layout::wire::{Kind, MAX_WAL_CHUNK, WireError};
 
-/// A prefix in memory. There are at most `PREFIXES_MAX` of them.
-pub struct Prefix<'a> {
-    pub bytes: Vec<u8>,
-    context: &'a Context,
-}
-
-impl Drop for Prefix<'_> {
-    fn drop(&mut self) {
-        self.context.prefixes.set(self.context.prefixes.get() - 1);
-    }
-}
-
-/// Reads the frames that follow `create`. After an error, the connection cannot be used any more.
-pub async fn receive<'a>(context: &'a Context, reader: &mut FrameReader, create: &TimelineCreate) -> Result<Prefix<'a>> {
-    let prefixes = context.prefixes.get();
-    if prefixes == PREFIXES_MAX {
-        return Err(Error::TooManyCreations { creations: PREFIXES_MAX });
-    }
-    context.prefixes.set(prefixes + 1);
-    let mut prefix = Prefix { bytes: Vec::new(), context };
+/// Reads the frames that follow `create`. Keep the place as long as the bytes are in memory. After an error, the connection cannot
+/// be used any more.
+pub async fn receive(reader: &mut FrameReader, create: &TimelineCreate) -> Result<(Vec<u8>, Place)> {
+    let place = places::of_daemon().prefixes.take().map_err(|_| Error::TooManyCreations { creations: PREFIXES_MAX })?;
+    let mut bytes = Vec::new();
     let late = FrameError::Timeout {
         peer: reader.peer().to_string(),
         what: "the WAL before a new timeline's start",
         seconds: PREFIX_TIMEOUT.as_secs(),
     };
-    timeout(PREFIX_TIMEOUT, take(reader, create, &mut prefix.bytes)).await.unwrap_or(Err(late.into()))?;
-    Ok(prefix)
+    timeout(PREFIX_TIMEOUT, take(reader, create, &mut bytes)).await.unwrap_or(Err(late.into()))?;
+    Ok((bytes, place))
 }
 
 async fn take(reader: &mut FrameReader, create: &TimelineCreate, bytes: &mut Vec<u8>) -> Result<()> {

@@ -1,13 +1,13 @@
-//! All timelines of a safekeeper. Each is loaded when it is first used, and unloaded when nobody has used it for a while. An
-//! unloaded timeline is just a directory.
+//! The timelines whose home is one core. Each is loaded when it is first used, and unloaded when nobody has used it for a while.
+//! An unloaded timeline is just a directory.
 
 use crate::context::Context;
 use crate::control::{self, Control, ControlFile, Properties, Use};
 use crate::deletion;
 use crate::error::{Error, Result};
+use crate::home;
 use crate::limits::{TICK, UNLOAD_TICKS};
 use crate::proposer_service::can_be_record_end;
-use crate::registers::Registers;
 use crate::timeline::Timeline;
 use crate::wal::trim;
 use ironpage_daemon::troubles::Ongoing;
@@ -22,12 +22,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-type Id = (TenantId, TimelineId);
+pub type Id = (TenantId, TimelineId);
 
 pub struct Registry {
-    dir: PathBuf,
+    pub dir: PathBuf,
     pub context: Rc<Context>,
-    pub registers: Registers,
     timelines: RefCell<BTreeMap<Id, Entry>>,
     /// Timelines whose last load failed, with the error. If the disk was the cause, the trouble in the daemon's status is here
     /// too.
@@ -60,7 +59,7 @@ impl Drop for Claim<'_> {
 impl Registry {
     pub fn new(dir: &Path, context: Rc<Context>) -> Registry {
         let (timelines, failed) = (RefCell::default(), RefCell::default());
-        Registry { dir: dir.to_path_buf(), context, registers: Registers::below(dir), timelines, failed, changed: Notify::new() }
+        Registry { dir: dir.to_path_buf(), context, timelines, failed, changed: Notify::new() }
     }
 
     /// The timeline, loaded if it was not.
@@ -206,14 +205,12 @@ impl Registry {
         Ok(fs::space(&self.dir).await?)
     }
 
-    /// Completes deletions that a crash has interrupted.
+    /// Completes the deletions of this core's timelines that a crash has interrupted.
     pub async fn finish_deletions(&self) -> Result<()> {
         for tenant in fs::read_dir(&self.dir).await? {
-            if tenant.parse::<TenantId>().is_err() {
-                continue;
-            }
+            let Ok(tenant_id) = tenant.parse() else { continue };
             for timeline in fs::read_dir(self.dir.join(&tenant)).await? {
-                if timeline.parse::<TimelineId>().is_err() {
+                if !timeline.parse().is_ok_and(|timeline_id| home::of((tenant_id, timeline_id)).is_current()) {
                     continue;
                 }
                 match deletion::finish(&self.dir.join(&tenant).join(&timeline)).await {
@@ -227,7 +224,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Ids of all timelines on disk, loaded or not.
+    /// Ids of all timelines on disk, loaded or not, and of any core.
     pub async fn list(&self) -> Result<Vec<Id>> {
         let mut ids = Vec::new();
         for tenant in fs::read_dir(&self.dir).await? {
@@ -242,11 +239,11 @@ impl Registry {
         Ok(ids)
     }
 
-    /// Reads the control files of these timelines, so that damage is reported soon after the start and not at the first use.
-    /// Timelines that were in use when the last process ended are loaded: the end of their WAL may be committed although nobody
-    /// knows it.
-    pub async fn inspect(&self, ids: Vec<Id>) {
-        for (tenant, timeline) in ids {
+    /// Reads the control files of this core's timelines among `ids`, so that damage is reported soon after the start and not at
+    /// the first use. Timelines that were in use when the last process ended are loaded: the end of their WAL may be committed
+    /// although nobody knows it.
+    pub async fn inspect(&self, ids: &[Id]) {
+        for &(tenant, timeline) in ids.iter().filter(|id| home::of(**id).is_current()) {
             let usable = match self.read_control(tenant, timeline).await {
                 Ok(Control { in_use: Use::Written, .. }) => self.get(tenant, timeline).await.map(drop),
                 control => control.map(drop),
@@ -326,7 +323,7 @@ impl Registry {
         control::read(&self.timeline_dir((tenant, timeline))).await
     }
 
-    fn loaded(&self) -> Vec<Rc<Timeline>> {
+    pub fn loaded(&self) -> Vec<Rc<Timeline>> {
         let timelines = self.timelines.borrow();
         let loaded = timelines.values().filter_map(|entry| match entry {
             Entry::Loaded(timeline) => Some(timeline.clone()),
@@ -337,6 +334,8 @@ impl Registry {
 
     /// Gets the right to create or load a timeline. If the timeline is loaded already, returns it as the error.
     async fn claim(&self, id: Id) -> std::result::Result<Claim<'_>, Rc<Timeline>> {
+        // A second copy of a timeline would vote twice, and overwrite the WAL of the first.
+        assert!(home::of(id).is_current(), "timeline {} is used outside its home core", id.1);
         loop {
             let changed = self.changed.notified();
             match self.timelines.borrow_mut().entry(id) {

@@ -13,6 +13,7 @@ use crate::agreement::Agreement;
 use crate::context::Context;
 use crate::control::{self, Control, ControlFile, Properties, Use};
 use crate::error::{Error, Result, replaced};
+use crate::home;
 use crate::limits::{COMMIT_PERSIST_BYTES, REST_TICKS};
 use crate::proposer_service::Replies;
 use crate::readers::Readers;
@@ -106,10 +107,7 @@ impl Timeline {
         let control = Control { properties: properties.clone(), state, in_use: Use::Written };
         fs::write_atomic(&dir.join(control::FILE_NAME), &control.encode()).await?;
         // An earlier process may have created the tenant's directory, and failed to make it durable.
-        for parent in dir.ancestors().skip(1).take(2) {
-            fs::sync_dir_anew(parent).await?;
-        }
-        Ok(())
+        home::sync_parents(dir).await
     }
 
     /// Finds the beginning and the end of the WAL. `control` is the content of the control file.
@@ -124,9 +122,8 @@ impl Timeline {
             None => {
                 // A killed process may have replaced the control file, or created the timeline, without flushing any directory. A
                 // vote that is read here must survive a power loss.
-                for parent in dir.ancestors().take(3) {
-                    fs::sync_dir_anew(parent).await?;
-                }
+                fs::sync_dir_anew(dir).await?;
+                home::sync_parents(dir).await?;
                 Wal::load(dir, &properties, state.wal_begin..state.commit_lsn, context.durability).await?
             }
         };

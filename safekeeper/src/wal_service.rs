@@ -4,6 +4,7 @@
 use crate::agreement;
 use crate::error::{Error, Result};
 use crate::limits::{CLOSE_TIMEOUT, KEEPALIVE, WAL_DATA_BYTES_MAX};
+use crate::places;
 use crate::timeline::{Position, Timeline};
 use crate::wal::reader::Reader;
 use ironpage_consensus::planted::planted;
@@ -80,7 +81,7 @@ async fn take_orders(
         let start = WalStart::decode(frame.payload)?;
         let until = Lsn(start.until.get());
         if !until.is_valid() {
-            timeline.context.places.readers.may_stay()?;
+            places::may_reader_stay().await?;
         }
         *orders.request.borrow_mut() = Some(Request {
             id: frame.header.request_id,

@@ -212,6 +212,10 @@ fn a_start_that_cannot_succeed_says_what_to_do() {
         let (code, log) = fails_to_start(Command::new(env!("CARGO_BIN_EXE_safekeeper")).args(arguments));
         assert!(code == Some(1) && !log.contains("panicked"), "{log}");
     }
+    for cores in ["0", "257", "some"] {
+        let (code, log) = fails_to_start(Command::new(env!("CARGO_BIN_EXE_safekeeper")).args(["--cores", cores]));
+        assert!(code == Some(1) && log.contains("write a number from 1 to 256, or 'all'"), "{log}");
+    }
     // A directory that the safekeeper may not use. Only root can start the safekeeper as another user.
     let closed = dir.0.join("closed");
     std::fs::create_dir(&closed).unwrap();

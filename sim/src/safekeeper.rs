@@ -1,6 +1,7 @@
 //! The safekeepers of a run.
 
 use crate::log::{Beginning, SYSTEM_ID};
+use crate::random;
 use crate::world::{DIR, POSTGRES_VERSION, TENANT, hello};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{self, FrameError};
@@ -10,10 +11,13 @@ use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{Lsn, NodeId, TimelineId};
 use zerocopy::little_endian::U64;
 
-/// Runs the safekeeper with this index among `all` for ever, or until it fails.
+const CORES: [usize; 4] = [1, 2, 3, 7];
+
+/// Runs the safekeeper with this index among `all` for ever, or until it fails. Each start chooses its number of cores.
 pub async fn run(index: usize, mut all: Vec<Address>) {
     let (node, listen) = (NodeId(index as u64 + 1), all.remove(index));
-    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers: all, device_model: None };
+    let cores = random::on_this_core().pick(&CORES);
+    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers: all, device_model: None, cores };
     let never = std::future::pending::<Result<(), ironpage_io::IoError>>();
     if let Err(error) = ironpage_safekeeper::serve(config, never).await {
         ironpage_daemon::warn!("a safekeeper ends: {error}");

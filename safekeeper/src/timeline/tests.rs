@@ -205,7 +205,7 @@ fn work_of_a_start(timelines: u8) -> Work {
     let before = cluster.work(machine);
     let address: Address = format!("{}:5440", cluster.address(machine)).parse().unwrap();
     let (listen, dir) = (address.clone(), "/safekeeper".into());
-    let config = crate::Config { node: NodeId(1), listen, dir, peers: Vec::new(), device_model: None };
+    let config = crate::Config { node: NodeId(1), listen, dir, peers: Vec::new(), device_model: None, cores: 3 };
     let never = std::future::pending::<std::result::Result<(), IoError>>();
     cluster.start(machine, || async { crate::serve(config, never).await.unwrap() }).unwrap();
     cluster.run_for(Duration::from_secs(1));

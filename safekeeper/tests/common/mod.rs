@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod wal;
 
 use ironpage_layout::wire::admin::StatusReply;
+use std::cell::Cell;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -151,8 +152,16 @@ impl Drop for Daemon {
     }
 }
 
+/// `IRONPAGE_TEST_CORES`, or else another number of cores at each start of a test. The test's name decides which comes first.
+fn next_cores() -> String {
+    thread_local!(static STARTS: Cell<usize> = Cell::new(std::thread::current().name().map_or(0, str::len)));
+    let start = STARTS.replace(STARTS.get() + 1);
+    std::env::var("IRONPAGE_TEST_CORES").unwrap_or_else(|_| [1, 2, 3, 7][start % 4].to_string())
+}
+
 pub fn command(dir: &Path, id: u64, port: u16, peers: &[u16]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_safekeeper"));
+    command.args(["--cores", &next_cores()]);
     command.args(["--id", &id.to_string(), "--listen", &format!("127.0.0.1:{port}"), "--dir"]).arg(dir);
     if !peers.is_empty() {
         let peers: Vec<_> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
