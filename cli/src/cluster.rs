@@ -2,6 +2,7 @@
 
 use crate::api::{Api, Branch, text};
 use crate::bucket;
+use crate::cores;
 use crate::down;
 use crate::endpoint;
 use crate::error::{AtPath, Error, HostError, Result};
@@ -83,6 +84,9 @@ pub struct Settings {
     #[serde(default)]
     pub has_main: bool,
     pub endpoints: Vec<Endpoint>,
+    /// Earlier releases ignore this, and run on one core.
+    #[serde(default, skip_serializing_if = "cores::Choice::is_automatic")]
+    pub cores: cores::Choice,
     /// `None` until a cluster of an earlier release is started again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<bucket::Settings>,
@@ -233,6 +237,7 @@ impl Cluster {
             compute_dir,
             has_main,
             endpoints,
+            cores: cores::Choice::default(),
             bucket: None,
             restore: None,
         };

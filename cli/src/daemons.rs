@@ -145,6 +145,7 @@ impl Daemon {
                 command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket.pageserver_arguments(cluster)));
             }
         }
+        command.args(cluster.settings.cores.arguments(self.kind));
         let process = spawn_detached(command.current_dir("/"), &self.log)?;
         process.write(&self.pid_file)?;
         Ok(process)

@@ -10,6 +10,7 @@ mod catalogue;
 mod cluster;
 mod conninfo;
 mod connstr;
+mod cores;
 mod daemons;
 mod destroy;
 mod doctor;
@@ -78,6 +79,8 @@ enum Verb {
         /// Do not restart processes that die, for example because another program does
         #[arg(long)]
         no_restart: bool,
+        #[command(flatten)]
+        cores: cores::Options,
         #[command(flatten)]
         bucket: bucket::Options,
     },
@@ -312,11 +315,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Err(_) => named,
     };
     match &arguments.verb {
-        Verb::Up { port_base, detach, no_restart, bucket } => {
+        Verb::Up { port_base, detach, no_restart, cores, bucket } => {
             let mode = if *detach { up::Mode::Detach } else { up::Mode::Foreground };
             up::up(
                 dir,
-                up::Wishes { port_base: *port_base, bucket },
+                up::Wishes { port_base: *port_base, cores: *cores, bucket },
                 mode,
                 if *no_restart { up::Deaths::Report } else { up::Deaths::Restart },
             )?;

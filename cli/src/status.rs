@@ -56,6 +56,9 @@ struct ProcessStatus {
     state: &'static str,
     /// The state in more detail: running, starting, stopping, stopped, fenced, failed, dead.
     phase: &'static str,
+    /// The number of cores of a daemon that answers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cores: Option<u64>,
     listen: Vec<String>,
     /// For an endpoint that never started, the place of its future data directories.
     data_dir: PathBuf,
@@ -134,6 +137,8 @@ fn collect(cluster: &Cluster) -> Result<Status> {
             DaemonState::Running(process, reply) => (Some(process.pid), "running", Some(reply)),
         };
         let counters = reply.as_ref().map(|reply| counters(&known, reply)).unwrap_or_default();
+        // Daemons of earlier releases do not have this counter.
+        let cores = reply.is_some().then(|| counters.get("cores").copied().unwrap_or(1));
         match daemon.kind {
             daemons::Kind::Safekeeper => {
                 problems.extend(reply.as_ref().and_then(|reply| problems::of_lost_wal(daemon, reply, &known)));
@@ -147,6 +152,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
             pid,
             state,
             phase: if state == "dead" && !daemon.has_died() { "stopped" } else { state },
+            cores,
             listen: vec![daemon.peer.address.to_string()],
             data_dir: daemon.dir.clone(),
             log: daemon.log.clone(),
@@ -213,6 +219,7 @@ fn postgres(cluster: &Cluster, endpoint: &Endpoint, branches: Option<&[Branch]>)
             _ => "dead",
         },
         phase: words,
+        cores: None,
         listen: vec![cluster.endpoint_address(endpoint).to_string()],
         data_dir: state.as_ref().and_then(|state| state.data_dir.clone()).unwrap_or(paths.dir),
         log: paths.log,
@@ -270,12 +277,14 @@ fn stopped_ingest(cluster: &Cluster, branch: &Branch, timeline: &TimelineStatus)
 }
 
 fn tables(status: &Status) -> Vec<String> {
-    let mut lines = vec![format!("{:<11} {:<14} {:<8} {:<9} {:<22} LOG", "KIND", "NAME", "PID", "STATE", "LISTENS ON")];
+    let mut lines =
+        vec![format!("{:<11} {:<14} {:<8} {:<9} {:<5} {:<22} LOG", "KIND", "NAME", "PID", "STATE", "CORES", "LISTENS ON")];
     for process in &status.processes {
         let pid = process.pid.map_or("-".into(), |pid| pid.to_string());
+        let cores = process.cores.map_or("-".into(), |cores| cores.to_string());
         let listen = process.listen.join(",");
         lines.push(format!(
-            "{:<11} {:<14} {pid:<8} {:<9} {listen:<22} {}",
+            "{:<11} {:<14} {pid:<8} {:<9} {cores:<5} {listen:<22} {}",
             process.kind,
             process.name,
             process.phase,
@@ -370,6 +379,7 @@ mod tests {
             pid: Some(1),
             state: "running",
             phase: "running",
+            cores: None,
             listen: vec!["127.0.0.1:5432".into()],
             data_dir: "/d".into(),
             log: "/l".into(),

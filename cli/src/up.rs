@@ -3,6 +3,7 @@
 use crate::bucket;
 use crate::cluster::{Cluster, ClusterLock, DEFAULT_PORT_BASE, LOCK_FILE, MAIN, branch_in_words};
 use crate::connstr;
+use crate::cores;
 use crate::daemons::{self, Daemon};
 use crate::down;
 use crate::endpoint;
@@ -47,6 +48,7 @@ pub enum Deaths {
 #[derive(Clone, Copy)]
 pub struct Wishes<'a> {
     pub port_base: Option<u16>,
+    pub cores: cores::Options,
     pub bucket: &'a bucket::Options,
 }
 
@@ -114,6 +116,7 @@ fn configure(dir: &Path, wishes: Wishes<'_>, owner: &Owner, signals: &Signals) -
         return Err(plan.refusal());
     }
     bucket::choice::apply(&mut cluster, wishes.bucket, signals)?;
+    cluster.settings.cores.apply(wishes.cores);
     Ok(cluster)
 }
 
@@ -230,6 +233,13 @@ pub fn start_daemons(cluster: &Cluster, programs: &Programs, signals: &Signals) 
     for (daemon, process) in &started {
         daemon.wait_ready(cluster, process, signals)?;
         report(daemon.name(), "started", process.pid, &daemon.peer.address.to_string());
+    }
+    for daemon in daemons::all(cluster) {
+        if let Some(process) = daemon.process()?
+            && let Some(note) = cluster.settings.cores.restart_note(daemon.name(), daemon.kind, &process)
+        {
+            progress::line(&note);
+        }
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ mod source;
 
 use crate::bucket::{self, Limits, Settings, StoreOptions, choice, copy};
 use crate::cluster::{Cluster, MAIN};
+use crate::cores;
 use crate::error::{Error, Result};
 use crate::output::{self, Format};
 use crate::programs::Programs;
@@ -44,6 +45,8 @@ pub struct Request {
     /// First of the cluster's ports [default: 25432]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     port_base: Option<u16>,
+    #[command(flatten)]
+    cores: cores::Options,
     /// Do not restart processes that die, for example because another program does
     #[arg(long)]
     no_restart: bool,
@@ -131,6 +134,7 @@ async fn create(dir: &Path, request: &Request) -> Result<(Cluster, Plan)> {
     }
     let plan = Plan { source: from.url, at_us: request.at, has_bucket: false, latest: None };
     (cluster.settings.has_main, cluster.settings.restore) = (true, Some(plan.clone()));
+    cluster.settings.cores.apply(request.cores);
     cluster.save_bucket(settings)?;
     Ok((cluster, plan))
 }
@@ -157,6 +161,7 @@ async fn resume(cluster: Cluster, request: &Request) -> Result<(Cluster, Plan)> 
         }
     }
     let mut cluster = up::moved(cluster, request.port_base)?;
+    cluster.settings.cores.apply(request.cores);
     cluster.save_bucket(Settings {
         outside: choice::if_outside(&cluster, to)?,
         limits: request.limits.or(settings.limits),
