@@ -23,6 +23,7 @@ pub struct Process {
     pub name: String,
     pub pid: Option<i32>,
     pub state: String,
+    pub cores: Option<u64>,
     pub listen: Vec<String>,
     pub data_dir: PathBuf,
     pub log: PathBuf,
@@ -99,6 +100,13 @@ impl Cluster {
         self.must(&["up", "--detach", "--no-restart", "--port-base", &self.port_base.to_string()]);
     }
 
+    /// Like [`Cluster::start`], with this many cores for each daemon. Even the smallest tenant uses all of them.
+    pub fn start_with_cores(&self, count: u64) {
+        let (ports, count) = (self.port_base.to_string(), count.to_string());
+        let cores = ["--cores", &count, "--safekeeper-cores", &count, "--mib-per-core", "0"];
+        self.must(&[&["up", "--detach", "--no-restart", "--port-base", &ports][..], &cores].concat());
+    }
+
     /// Runs `ironpage` on this cluster.
     pub fn ironpage(&self, arguments: &[&str]) -> Output {
         let mut command = self.command(arguments);
@@ -109,6 +117,10 @@ impl Cluster {
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(Cluster::program("ironpage"));
         command.arg("--dir").arg(&self.dir).args(arguments).stdin(std::process::Stdio::null());
+        if let (["up" | "restore", ..], Some(count)) = (arguments, forced_cores()) {
+            let options = [["--cores", &count], ["--safekeeper-cores", &count], ["--mib-per-core", "0"]];
+            command.args(options.into_iter().filter(|[name, _]| !arguments.contains(name)).flatten());
+        }
         command
     }
 
@@ -329,6 +341,11 @@ impl Drop for Cluster {
         }
         TAKEN.lock().unwrap_or_else(PoisonError::into_inner).0.remove(&self.port_base);
     }
+}
+
+/// `IRONPAGE_TEST_CORES`: the number of cores for all daemons, unless a test chooses its own.
+pub fn forced_cores() -> Option<String> {
+    std::env::var("IRONPAGE_TEST_CORES").ok()
 }
 
 /// Sends a signal; a process that is gone already is no error.

@@ -14,7 +14,7 @@ pub mod stock;
 mod tenant;
 mod wait;
 
-pub use cluster::{Branch, Cluster, Process, Status, alive, signal};
+pub use cluster::{Branch, Cluster, Process, Status, alive, forced_cores, signal};
 pub use session::{Outcome, Session};
 pub use stock::Stock;
 pub use tenant::Tenant;

@@ -2,7 +2,8 @@
 //! main. All others make their own `Cluster`. `./dev test` runs two at a time. The tests in its list `alone` run by themselves,
 //! because they measure something, or give the system only seconds for it.
 //!
-//! `IRONPAGE_SOAK=1` gives the long form: more rounds, more time.
+//! `IRONPAGE_SOAK=1` gives the long form: more rounds, more time. `IRONPAGE_TEST_CORES=N` runs every daemon on N cores, with
+//! `--mib-per-core 0`, except in tests that choose the number themselves.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -16,6 +17,7 @@ mod cache;
 mod clean_stops;
 mod collection;
 mod commits;
+mod cores;
 mod crash;
 mod dependencies;
 mod durability;

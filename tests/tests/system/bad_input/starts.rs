@@ -1,7 +1,7 @@
 //! Starts that cannot work: with another Postgres, with files in place of directories, without permission.
 
 use super::{assert_no_panic, up_says};
-use ironpage_tests::Cluster;
+use ironpage_tests::{Cluster, forced_cores};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
@@ -66,12 +66,14 @@ fn assert_refused(output: &Output, parts: &[&str]) {
 fn safekeeper(program: &Path, dir: &Path) -> Command {
     let mut command = Command::new(program);
     command.args(["--id", "1", "--listen", "127.0.0.1:0", "--dir"]).arg(dir);
+    command.args(["--cores", forced_cores().as_deref().unwrap_or("1")]);
     command
 }
 
 fn pageserver(program: &Path, dir: &Path, bindir: &Path, library: &Path) -> Command {
     let mut command = safekeeper(program, dir);
     command.args(["--safekeepers", "127.0.0.1:9", "--postgres-bindir"]).arg(bindir).arg("--redo-library").arg(library);
+    command.args(forced_cores().map(|_| "--mib-per-core=0"));
     command
 }
 

@@ -18,11 +18,13 @@ const WITHOUT_BUCKET: [&str; 3] = ["0.1.0", "2026-12-22", "2026-12-25"];
 
 #[test]
 fn clusters_of_earlier_releases_open_with_all_they_have() {
-    for release in releases() {
+    // The number of cores for the first start, and for the second.
+    let cores = [(7, 1), (1, 3), (2, 7), (3, 2)];
+    for (release, (first, second)) in releases().into_iter().zip(cores.into_iter().cycle()) {
         println!("a cluster of {}", read(&release.join("made-by.txt")).trim());
         let cluster = Cluster::prepare("released");
         unpack(&release.join("cluster.tar.zst"), &cluster.dir);
-        cluster.start();
+        cluster.start_with_cores(first);
         assert_eq!(branches(&cluster), read(&release.join("branches.txt")));
         start_endpoints(&cluster);
         check(&cluster, &release);
@@ -33,7 +35,7 @@ fn clusters_of_earlier_releases_open_with_all_they_have() {
             cluster.sql_on(&endpoint, "create table written_since as select generate_series(1, 1000) i; checkpoint");
         }
         cluster.must(&["down"]);
-        cluster.start();
+        cluster.start_with_cores(second);
         start_endpoints(&cluster);
         check(&cluster, &release);
         for endpoint in endpoints(&cluster) {
