@@ -19,11 +19,13 @@
 //! A failure reports its seed and the [`shrink`]ed plan: fewer faults and an earlier end that fail in the same way.
 //!
 //! [`store`] is a second, smaller simulation, of the pageserver's stores alone. [`bucket`] is a third one, of clusters with a bucket.
+//! [`cores`] compares pageservers with different numbers of cores.
 
 mod branches;
 mod btree;
 pub mod bucket;
 mod compute;
+pub mod cores;
 mod follower;
 mod heap;
 mod history;

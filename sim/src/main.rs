@@ -3,15 +3,15 @@
 // This is a developers' tool. It uses the real clock to know when to stop, and to choose seeds.
 #![allow(clippy::disallowed_methods)]
 
-use clap::Parser;
-use ironpage_sim::bucket::{self, Scenario};
+use clap::{Parser, ValueEnum};
 use ironpage_sim::shrink::shrink;
 use ironpage_sim::tally::Tally;
-use ironpage_sim::{Plan, run, store};
+use ironpage_sim::{Plan, bucket, cores, run, store};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// For each seed, simulates the stores of a pageserver alone, then a cluster with a bucket, and then one without.
+/// For each seed, simulates the stores of a pageserver alone, then a cluster with a bucket, and then one without. Every fourth
+/// seed also compares pageservers with different numbers of cores.
 #[derive(Parser)]
 struct Arguments {
     /// Only the stores.
@@ -20,8 +20,8 @@ struct Arguments {
     /// Only the cluster with a bucket.
     #[arg(long)]
     bucket: bool,
-    /// Only the cluster with a bucket, and always in this scenario.
-    #[arg(long)]
+    /// Only this scenario: `cores`, `full-queues`, or one of the cluster with a bucket.
+    #[arg(long, conflicts_with = "bucket", value_parser = Scenario::parse)]
     scenario: Option<Scenario>,
     /// Go on after a seed has failed.
     #[arg(long)]
@@ -43,12 +43,29 @@ struct Arguments {
     no_shrink: bool,
 }
 
-/// What has happened in each of the three simulations.
+#[derive(Clone, Copy)]
+enum Scenario {
+    Bucket(bucket::Scenario),
+    Cores(cores::Scenario),
+}
+
+impl Scenario {
+    fn parse(name: &str) -> Result<Scenario, String> {
+        let of_bucket = bucket::Scenario::value_variants().iter().map(|it| (it.to_string(), Scenario::Bucket(*it)));
+        let of_cores = cores::Scenario::value_variants().iter().map(|it| (it.to_string(), Scenario::Cores(*it)));
+        let (names, all): (Vec<_>, Vec<_>) = of_bucket.chain(of_cores).unzip();
+        let found = names.iter().position(|known| known == name);
+        found.map(|index| all[index]).ok_or_else(|| format!("the scenarios are {}", names.join(", ")))
+    }
+}
+
+/// What has happened in each of the simulations.
 #[derive(Default)]
 struct Tallies {
     stores: Tally,
     bucket: Tally,
     cluster: Tally,
+    cores: Tally,
 }
 
 fn main() -> ExitCode {
@@ -72,7 +89,12 @@ fn main() -> ExitCode {
     }
     let seconds = begin.elapsed().as_secs_f64();
     println!("{seeds} seeds from {first} on in {seconds:.1} s, {:.2} seeds a second, {failures} failed", seeds as f64 / seconds);
-    let all = [("in the stores alone", tallies.stores), ("with a bucket", tallies.bucket), ("without a bucket", tallies.cluster)];
+    let all = [
+        ("in the stores alone", tallies.stores),
+        ("with a bucket", tallies.bucket),
+        ("without a bucket", tallies.cluster),
+        ("with several cores", tallies.cores),
+    ];
     for (name, tally) in all.iter().filter(|(_, tally)| *tally != Tally::default()) {
         println!("{name}: {tally}");
     }
@@ -81,24 +103,35 @@ fn main() -> ExitCode {
 
 /// Runs one seed in the simulations that the arguments choose.
 fn simulate(arguments: &Arguments, seed: u64, tallies: &mut Tallies) -> Result<(), String> {
-    let (is_alone, only_bucket) = (arguments.seed.is_some(), arguments.bucket || arguments.scenario.is_some());
+    let (is_alone, has_all) = (arguments.seed.is_some(), !arguments.store && !arguments.bucket && arguments.scenario.is_none());
     let log = move |line: &str| {
         if is_alone {
             print!("{line}");
         }
     };
-    if !only_bucket {
+    if has_all || arguments.store {
         tallies.stores.merge(&store::run(seed, log).map_err(|failure| format!("seed {seed}, in the stores alone: {failure}"))?);
     }
-    if !arguments.store {
-        let plan = arguments.scenario.map_or_else(|| bucket::Plan::new(seed), |scenario| bucket::Plan::of(scenario, seed));
+    let bucket_plan = match arguments.scenario {
+        Some(Scenario::Bucket(scenario)) => Some(bucket::Plan::of(scenario, seed)),
+        _ => (has_all || arguments.bucket).then(|| bucket::Plan::new(seed)),
+    };
+    if let Some(plan) = bucket_plan {
         tallies.bucket.merge(&bucket::run(&plan, log).map_err(|failure| format!("seed {seed}, with a bucket: {failure}"))?.tally);
     }
-    if !arguments.store && !only_bucket {
+    if has_all {
         tallies.cluster.add(&run(&Plan::new(seed), log).map_err(|failure| match is_alone || arguments.no_shrink {
             true => failure.to_string(),
             false => format!("{failure}\nthe least of it that fails so:\n{}", shrink(failure.clone())),
         })?);
+    }
+    let of_cores = match arguments.scenario {
+        Some(Scenario::Cores(scenario)) => Some(scenario),
+        _ if has_all && seed.is_multiple_of(16) => Some(cores::Scenario::FullQueues),
+        _ => (has_all && seed.is_multiple_of(4)).then_some(cores::Scenario::Cores),
+    };
+    if let Some(scenario) = of_cores {
+        tallies.cores.merge(&cores::run(scenario, seed, log).map_err(|failure| format!("seed {seed}, {failure}"))?.tally);
     }
     Ok(())
 }
