@@ -7,7 +7,7 @@ use crate::world::{DIR, POSTGRES_VERSION, Shared, TENANT, TIMELINE};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::warn;
 use ironpage_io::net::Listener;
-use ironpage_io::spawn;
+use ironpage_io::{cores, spawn};
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
 use ironpage_layout::wire::basebackup::Item;
@@ -32,7 +32,8 @@ pub async fn run(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>
 }
 
 async fn serve(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>) -> Result<(), Box<dyn Error>> {
-    let branches = open(store_config(&mut on_this_core()), safekeepers).await?;
+    let bytes_per_core = start_cores(shared.seed).await;
+    let branches = open(StoreConfig { bytes_per_core, ..store_config(&mut on_this_core()) }, safekeepers).await?;
     branches.start();
     if branches.state().branches().next().is_none() {
         let beginning = shared.oracle.borrow().beginning().clone();
@@ -45,6 +46,16 @@ async fn serve(shared: Rc<Shared>, address: Address, safekeepers: Vec<Address>) 
     spawn(crate::branches::run(shared, branches.clone()));
     Service::new(NodeId(9), branches).serve(listener).await;
     Ok(())
+}
+
+/// For half of the seeds, gives the program another number of cores at each start. Returns the `bytes_per_core` for its stores.
+pub async fn start_cores(seed: u64) -> u64 {
+    if Random(seed ^ 0xc07e5).chance(500) {
+        return StoreConfig::default().bytes_per_core;
+    }
+    let mut random = on_this_core();
+    cores::start(random.pick(&[1, 2, 3, 7])).await.unwrap_or_else(|error| panic!("{error}"));
+    random.pick(&[0, 0, 64 << 10])
 }
 
 /// Random limits that are small enough for a short run to reach them.

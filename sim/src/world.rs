@@ -35,6 +35,7 @@ const SUPERVISION: u64 = 100;
 
 /// State that the programs on all machines share with the test.
 pub struct Shared {
+    pub seed: u64,
     pub oracle: RefCell<Oracle>,
     /// How far the follower of each safekeeper has read.
     pub followed: RefCell<Vec<Lsn>>,
@@ -167,6 +168,7 @@ pub fn run(plan: &Plan) -> Outcome {
     };
     let beginning = Beginning::at(Lsn(page), 78);
     let shared = Rc::new(Shared {
+        seed: plan.seed,
         followed: RefCell::new(vec![beginning.start; SAFEKEEPERS]),
         oracle: RefCell::new(Oracle::new(beginning)),
         created: Cell::new(0),

@@ -3,7 +3,7 @@
 use super::executor::Connection;
 use super::model::{Seat, Site};
 use super::{Event, Shared, operator};
-use crate::pageserver::{TENANT_NAME, import, open, store_config};
+use crate::pageserver::{TENANT_NAME, import, open, start_cores, store_config};
 use crate::random::on_this_core;
 use ironpage_bucket::Bucket;
 use ironpage_bucket::owner::Verdict;
@@ -37,6 +37,7 @@ pub struct Process {
 /// Runs a pageserver for ever, unless its empty directory may not be filled.
 pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     let (plan, mut random) = (&shared.plan, on_this_core());
+    let bytes_per_core = start_cores(plan.seed).await;
     let bucket = Bucket::new("s3://simulated", Connection::new(shared.clone(), site.clone(), seat.clone()));
     if let Some(old) = site.predecessor.as_ref().filter(|_| site.serving().is_none()) {
         // `ironpage restore` does this before it starts the pageserver.
@@ -55,6 +56,7 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
             place: Place::Elsewhere,
             safekeepers_share_disk,
         }),
+        bytes_per_core,
         layer_bytes_max: plan.layer_bytes_max,
         memory_bytes_max: random.between(20_000, 200_000) as usize,
         memory_age_max: plan.pause(500, 6000, &mut random),
