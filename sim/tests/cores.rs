@@ -27,5 +27,6 @@ fn a_history_gives_the_same_pages_and_base_backups_with_any_number_of_cores() {
 fn a_run_with_full_queues_ends_and_is_the_same_the_second_time() {
     let first = outcome(Scenario::FullQueues, 1);
     println!("{}", first.tally);
+    assert!(WAITS.iter().all(|waits| first.tally.of(waits) > 0), "the queues were never full: {}", first.tally);
     assert_eq!(first, outcome(Scenario::FullQueues, 1));
 }

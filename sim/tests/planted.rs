@@ -88,6 +88,22 @@ mod bucket {
     }
 }
 
+/// The bugs that the simulation with several cores finds.
+mod cores {
+    use ironpage_sim::cores::{Scenario, run};
+
+    bugs! {
+        a_value_for_the_wrong_core, "value-to-the-wrong-core", 5;
+        a_term_that_reaches_a_core_late, "term-reaches-a-core-late", 5;
+        a_cutoff_that_a_core_does_not_know, "cutoff-unknown-to-a-core", 5;
+        a_file_unlinked_under_another_core, "unlinked-under-another-core", 5;
+    }
+
+    fn find(bug: &'static str, seeds: u64) {
+        super::find_with(bug, seeds, |seed| run(Scenario::Cores, seed, |_| {}).err());
+    }
+}
+
 /// `run` returns the failure of a seed.
 fn find_with(bug: &'static str, seeds: u64, run: impl Fn(u64) -> Option<String>) {
     let found = with(bug, || (1..=seeds).find_map(|seed| Some((seed, run(seed)?))));
