@@ -55,6 +55,21 @@ pub fn alone(target: &Target, pattern: Pattern, depth: usize, seed: usize, time:
     lanes.into_iter().next().context("a lane without figures")
 }
 
+/// The most operations per second that the disk delivers. Each CPU runs a ring with `depth` in flight, because one ring cannot keep
+/// several fast drives busy.
+pub fn most_per_second(target: &Target, pattern: Pattern, depth: usize, seed: usize, time: Duration) -> anyhow::Result<f64> {
+    let (lanes, cpus) = (&[Lane::closed(target, pattern, depth)], cpu::allowed());
+    let ring = |number: usize| {
+        cpu::pin(0, cpus[number]);
+        let measured = Loop::prepare(lanes, Pages::Huge, seed * cpus.len() + number)?.run(time)?;
+        anyhow::Ok(measured.iter().map(Measured::per_second).sum::<f64>())
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..cpus.len()).map(|number| scope.spawn(move || ring(number))).collect();
+        threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow::anyhow!("the load's thread panicked"))?).sum()
+    })
+}
+
 /// Whether this much memory may be registered with a ring. That saves a lookup for each operation.
 pub fn may_register(bytes: usize) -> anyhow::Result<bool> {
     let memory = Area::map(bytes, Pages::Ordinary)?;

@@ -1,6 +1,7 @@
 //! `hw`: finds out whether a machine, its disk and its network are good enough.
 
 mod advice;
+mod cores;
 mod disk;
 mod fio;
 pub mod flush;
@@ -132,10 +133,15 @@ impl Arguments {
     /// Expected duration: the requested one, unless a meaningful measurement takes longer.
     fn expected(&self) -> Duration {
         let has = |part: Part| self.only.contains(&part);
-        let disk = if has(Part::Disk) { least(disk::slices() + flush::SLICES) } else { Duration::ZERO };
+        let disk = if has(Part::Disk) { least(disk_slices()) } else { Duration::ZERO };
         let fio = if has(Part::Fio) { fio::least() } else { Duration::ZERO };
         self.time.max((disk + fio) * self.dir.len() as u32)
     }
+}
+
+/// Number of timed slices on each disk.
+fn disk_slices() -> usize {
+    disk::slices() + flush::SLICES + cores::SLICES
 }
 
 fn measure_disk(arguments: &Arguments, place: &Place, time: Duration, report: &mut Report) -> anyhow::Result<()> {
@@ -161,7 +167,7 @@ fn measure_disk(arguments: &Arguments, place: &Place, time: Duration, report: &m
         (true, false) => time,
     };
     if has(Part::Disk) {
-        let slice = slice(time, of_fio, disk::slices() + flush::SLICES);
+        let slice = slice(time, of_fio, disk_slices());
         let results = disk::measure(&files, slice)?;
         let piece = disk::piece(&results);
         let flushes = flush::measure(place.path(), &files.write, slice, !place.is_raw())?;
@@ -170,6 +176,7 @@ fn measure_disk(arguments: &Arguments, place: &Place, time: Duration, report: &m
         let shares = disk::shares(&files, piece, writes, slice)?;
         let mut sections = disk::sections(&results, &shares, piece);
         sections.push(flush::section(&flushes));
+        sections.push(cores::measure(&files, slice)?);
         report.notes.extend(advice::of(&sections));
         report.sections.extend(sections);
         let device_model = model::build(report, place, &results, (&shares, writes), &flushes);
