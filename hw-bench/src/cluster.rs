@@ -1,7 +1,7 @@
 //! An Ironpage cluster for measurements. It is controlled through the command line, like a user would do it.
 
 use crate::Options;
-use crate::command::{clean_up, run};
+use crate::command::{clean_up, has_option, run};
 use crate::stock::Server;
 use anyhow::Context;
 use serde_json::Value;
@@ -17,11 +17,17 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with `ironpage up --detach`.
+    /// Starts a cluster with `ironpage up --detach`. Each daemon gets one core, so that figures do not depend on the number of CPUs.
     pub fn up(options: &Options) -> anyhow::Result<Cluster> {
         let ironpage = options.bin_dir.join("ironpage");
         let cluster = Cluster { ironpage, dir: options.dir.join("ironpage"), port: options.port_base, tenant: "main" };
-        cluster.ironpage(&["up", "--detach", "--port-base", &options.port_base.to_string()])?;
+        let mut up = cluster.command("main", &["up", "--detach", "--port-base", &options.port_base.to_string()]);
+        if has_option(Command::new(&cluster.ironpage).arg("up"), "--cores")? {
+            up.args(["--cores", "1"]);
+        } else if has_option(&mut Command::new(options.bin_dir.join("pageserver")), "--cores")? {
+            eprintln!("ironpage-bench: `ironpage up` has no option --cores, so the daemons may use more than one core");
+        }
+        run(&mut up)?;
         Ok(cluster)
     }
 

@@ -21,6 +21,11 @@ pub fn run(command: &mut Command) -> anyhow::Result<String> {
     complete(command, interrupt::asked)
 }
 
+/// Whether the help of a command lists an option. Builds of different ages have different options.
+pub fn has_option(command: &mut Command, option: &str) -> anyhow::Result<bool> {
+    Ok(run(command.arg("--help"))?.lines().any(|line| line.split_whitespace().next() == Some(option)))
+}
+
 /// Runs a command to its end even if the measurement was interrupted. For cleaning up.
 pub fn clean_up(command: &mut Command) -> anyhow::Result<String> {
     complete(command, || false)
