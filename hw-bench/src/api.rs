@@ -1,6 +1,7 @@
 //! A small client for the pageserver's HTTP API. Like the command line, it opens a connection for each request.
 
 use anyhow::{Context, bail};
+use ironpage_layout::TenantId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -30,6 +31,17 @@ pub struct Tenant {
     pub branches: usize,
 }
 
+#[derive(Deserialize)]
+struct Layers {
+    compaction: Compaction,
+}
+
+#[derive(Deserialize)]
+struct Compaction {
+    merge_bytes: u64,
+    sweep_bytes: u64,
+}
+
 impl Api {
     /// A client for the branches of one tenant.
     pub fn new(address: &str, tenant: &str) -> Api {
@@ -42,12 +54,23 @@ impl Api {
         Api { branches: format!("http://{address}/v1/tenants/{tenant}/branches"), agent: config.into() }
     }
 
+    pub fn create_tenant(address: &str, name: &str, id: TenantId) -> anyhow::Result<()> {
+        let body = json!({ "name": name, "id": id.to_string() });
+        Api::new(address, name).send("POST", &format!("http://{address}/v1/tenants"), Some(body)).map(drop)
+    }
+
     pub fn tenant(&self) -> anyhow::Result<Tenant> {
         self.ask("GET", self.branches.trim_end_matches("/branches"), None)
     }
 
     pub fn branch(&self, name: &str) -> anyhow::Result<Branch> {
         self.ask("GET", &format!("{}/{name}", self.branches), None)
+    }
+
+    /// Size of the branch's files that wait for compaction.
+    pub fn bytes_to_compact(&self, name: &str) -> anyhow::Result<u64> {
+        let Layers { compaction } = self.ask("GET", &format!("{}/{name}/layers?largest=0", self.branches), None)?;
+        Ok(compaction.merge_bytes + compaction.sweep_bytes)
     }
 
     /// Creates a branch at the current head of `from`. It is durable when this returns.

@@ -27,11 +27,16 @@ impl Client {
         Ok(client)
     }
 
-    /// Sends one frame and returns the payload of the answer, which must be of kind `expected`.
-    pub fn ask(&mut self, kind: Kind, payload: impl FnOnce(&mut Vec<u8>), expected: Kind) -> anyhow::Result<&[u8]> {
+    /// Sends one frame that has no answer.
+    pub fn send(&mut self, kind: Kind, payload: impl FnOnce(&mut Vec<u8>)) -> anyhow::Result<()> {
         self.out.clear();
         encode_frame(&mut self.out, kind, 1, Term(0), payload);
-        self.stream.write_all(&self.out)?;
+        self.stream.write_all(&self.out).with_context(|| format!("sending {kind:?}"))
+    }
+
+    /// Sends one frame and returns the payload of the answer, which must be of kind `expected`.
+    pub fn ask(&mut self, kind: Kind, payload: impl FnOnce(&mut Vec<u8>), expected: Kind) -> anyhow::Result<&[u8]> {
+        self.send(kind, payload)?;
         let mut head = [0; HEADER_SIZE];
         self.stream.read_exact(&mut head)?;
         let header = Header::decode(&head)?;
@@ -59,6 +64,11 @@ impl Client {
         let payload = self.ask(Kind::Status, |out| Status::ALL.encode(out), Kind::StatusReply)?;
         Ok(StatusReply::decode(payload)?)
     }
+}
+
+/// A counter of a daemon's status. `None` if the daemon does not have it.
+pub fn counter(status: &StatusReply, name: &str) -> Option<u64> {
+    status.counters.iter().find(|(known, _)| known == name).map(|(_, value)| *value)
 }
 
 /// Connects to a daemon and asks for its status.

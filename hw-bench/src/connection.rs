@@ -15,7 +15,7 @@ pub struct Connection {
     stream: Stream,
     out: Vec<u8>,
     incoming: Vec<u8>,
-    /// Length of the last returned frame, which is still at the front of `incoming`.
+    /// Length of the returned frames that are still at the front of `incoming`.
     taken: usize,
 }
 
@@ -31,10 +31,18 @@ impl Connection {
 
     /// Sends one frame.
     pub async fn send(&mut self, kind: Kind, term: Term, payload: impl FnOnce(&mut Vec<u8>)) -> anyhow::Result<()> {
-        let mut out = std::mem::take(&mut self.out);
+        self.queue(kind, 1, term, payload);
+        self.send_queued().await
+    }
+
+    /// Adds a frame to those that [`Connection::send_queued`] sends together.
+    pub fn queue(&mut self, kind: Kind, request_id: u64, term: Term, payload: impl FnOnce(&mut Vec<u8>)) {
+        encode_frame(&mut self.out, kind, request_id, term, payload);
+    }
+
+    pub async fn send_queued(&mut self) -> anyhow::Result<()> {
+        let (result, mut out) = self.stream.write_all(std::mem::take(&mut self.out)).await;
         out.clear();
-        encode_frame(&mut out, kind, 1, term, payload);
-        let (result, out) = self.stream.write_all(out).await;
         self.out = out;
         Ok(result?)
     }
@@ -42,11 +50,11 @@ impl Connection {
     /// Waits for the next frame. It must be of kind `expected`; an error frame becomes an error. Dropping the future loses
     /// nothing.
     pub async fn receive(&mut self, expected: Kind) -> anyhow::Result<(Header, &[u8])> {
-        self.incoming.drain(..std::mem::take(&mut self.taken));
         let (header, end) = loop {
-            if let Some((header, _, end)) = split_frame(&self.incoming)? {
-                break (header, end);
+            if let Some((header, _, end)) = split_frame(&self.incoming[self.taken..])? {
+                break (header, self.taken + end);
             }
+            self.incoming.drain(..std::mem::take(&mut self.taken));
             if self.stream.read_into(&mut self.incoming, RECEIVE_MAX).await? == 0 {
                 bail!("{} closed the connection", self.stream.peer());
             }

@@ -33,10 +33,15 @@ impl Split {
 
 /// Binds a thread to a CPU; 0 means the calling thread. If that is not allowed, the thread runs anywhere, which is acceptable.
 pub fn pin(thread: libc::pid_t, cpu: usize) -> bool {
+    confine(thread, &[cpu])
+}
+
+/// Like [`pin`], but the thread may use any of `cpus`.
+pub fn confine(thread: libc::pid_t, cpus: &[usize]) -> bool {
     // SAFETY: the set is initialised, and the size given is its own.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(cpu, &mut set);
+        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
         libc::sched_setaffinity(thread, size_of::<libc::cpu_set_t>(), &set) == 0
     }
 }
@@ -54,7 +59,8 @@ pub fn pin_family(pid: u32, cpu: usize) {
     children(pid).into_iter().for_each(|child| pin_process(child, cpu));
 }
 
-fn threads(pid: u32) -> Vec<libc::pid_t> {
+/// The ids of a process's threads.
+pub fn threads(pid: u32) -> Vec<libc::pid_t> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }

@@ -40,25 +40,29 @@ impl PageClient {
 
 impl Client for PageClient {
     async fn operation(&mut self) -> anyhow::Result<()> {
-        let target = self.target;
-        let request = GetPages {
-            tablespace: U32::new(target.rel.tablespace),
-            database: U32::new(target.rel.database),
-            relation: U32::new(target.rel.relation),
-            fork: 0,
-            class: Class::Normal as u8,
-            reserved: [0; 2],
-            block: U32::new(self.choice.next(&mut self.random) as u32),
-            count: U32::new(1),
-            request_lsn: U64::new(target.lsn.0),
-            not_modified_since: U64::new(target.lsn.0),
-            wait_ms_max: U32::new(10_000),
-            reserved2: U32::ZERO,
-        };
+        let request = request((self.target.rel, self.choice.next(&mut self.random) as u32), self.target.lsn);
         let payload = self.connection.ask(Kind::GetPages, |out| request.encode(out), Kind::Pages).await?;
         let (head, _, _) = Pages::decode_with(payload)?;
         ensure!(head.count.get() == 1, "{} pages came, one was asked for", head.count);
         Ok(())
+    }
+}
+
+/// The request for one block of a main fork.
+pub fn request((rel, block): (RelTag, u32), lsn: Lsn) -> GetPages {
+    GetPages {
+        tablespace: U32::new(rel.tablespace),
+        database: U32::new(rel.database),
+        relation: U32::new(rel.relation),
+        fork: 0,
+        class: Class::Normal as u8,
+        reserved: [0; 2],
+        block: U32::new(block),
+        count: U32::new(1),
+        request_lsn: U64::new(lsn.0),
+        not_modified_since: U64::new(lsn.0),
+        wait_ms_max: U32::new(10_000),
+        reserved2: U32::ZERO,
     }
 }
 

@@ -7,6 +7,7 @@
 //! - [`bare`], [`area`]: the raw disk through a ring without an executor, and the memory for that.
 //! - [`device`], [`echo`], [`connection`], [`getpage`], [`proposer`], [`client`], [`api`], [`cluster`], [`daemons`], [`stock`],
 //!   [`pgbench`], [`command`]: the measured programs and devices.
+//! - [`scaling`]: what the curves of `--cores` share.
 //! - The rest: one module per subcommand.
 //!
 //! This is also a library, so that `engines`, which is outside the workspace, can make the same kind of report.
@@ -47,6 +48,7 @@ pub mod random;
 pub mod redo;
 pub mod report;
 pub mod safekeeper;
+pub mod scaling;
 pub mod scheduler;
 pub mod scratch;
 pub mod stock;

@@ -14,13 +14,13 @@ enum Command {
     /// This machine: CPU, memory, kernel, disk, network. Reports what is missing or slow, and how to fix it. Writes the device
     /// model.
     Hw(hw::Arguments),
-    /// Page reads, beside the raw disk and socket.
+    /// Page reads, beside the raw disk and socket. With --cores, their scaling curve.
     Pageserver(pageserver::Arguments),
     /// Page reads and WAL beside flush and compaction: what the scheduler of the disk achieves, and what is possible.
     Scheduler(scheduler::Arguments),
-    /// How fast a pageserver takes in WAL.
+    /// How fast a pageserver takes in WAL. With --cores, its scaling curve.
     Ingest(ingest::Arguments),
-    /// A safekeeper under commits, beside the raw disk and socket.
+    /// A safekeeper under commits, beside the raw disk and socket. With --cores, its scaling curve.
     Safekeeper(safekeeper::Arguments),
     /// pgbench, bulk load, index build, scan and start beside stock Postgres: alone, with a standby, full_page_writes on and off.
     Postgres(postgres::Arguments),

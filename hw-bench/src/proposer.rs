@@ -17,7 +17,7 @@ use zerocopy::little_endian::U64;
 pub const SYSTEM_ID: u64 = 7_700_000_000_000_000_001;
 const POSTGRES_VERSION: u32 = 150_000;
 /// Start of the WAL of those timelines: the start of a segment, like in a new cluster.
-const FIRST: Lsn = Lsn(0x100_0000);
+pub const FIRST: Lsn = Lsn(0x100_0000);
 
 /// The ids of a benchmark's timeline with this number.
 pub fn identity(number: usize) -> (TenantId, TimelineId) {
@@ -29,21 +29,26 @@ pub fn identity(number: usize) -> (TenantId, TimelineId) {
 /// Creates an empty timeline.
 pub fn create(address: &str, tenant: TenantId, timeline: TimelineId) -> anyhow::Result<()> {
     let mut client = Client::admin(address)?;
-    let create = TimelineCreate {
+    let create = creation(tenant, timeline, "bench");
+    let payload = client.ask(Kind::TimelineCreate, |out| create.encode(out), Kind::TimelineCreated)?;
+    TimelineCreated::decode(payload)?;
+    Ok(())
+}
+
+/// The request for a timeline that starts at [`FIRST`], for a safekeeper or a pageserver.
+pub fn creation(tenant: TenantId, timeline: TimelineId, name: &str) -> TimelineCreate {
+    TimelineCreate {
         tenant,
         timeline,
         start_lsn: FIRST,
         prev_record_lsn: Lsn(0),
         system_id: SYSTEM_ID,
         postgres_version: POSTGRES_VERSION,
-        name: "bench".into(),
+        name: name.into(),
         readable_lsn: Lsn(0),
         kind: 0,
         prefix_length: 0,
-    };
-    let payload = client.ask(Kind::TimelineCreate, |out| create.encode(out), Kind::TimelineCreated)?;
-    TimelineCreated::decode(payload)?;
-    Ok(())
+    }
 }
 
 /// A connection of a leader.

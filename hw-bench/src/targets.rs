@@ -1,6 +1,6 @@
 //! Compares results with promised numbers, whose limits were measured in the same run.
 
-use crate::report::{Better, Cell, Section, show};
+use crate::report::{Better, Cell, Report, Section, show};
 
 /// The rows of the section: each has a result, its limit, and whether the promise is kept.
 #[derive(Default)]
@@ -35,6 +35,13 @@ impl Targets {
         };
         let ratio = if limit > 0.0 { Cell::one(figure / limit) } else { Cell::none() };
         self.0.push((name.into(), vec![Cell::one(figure), Cell::one(limit), ratio, Cell::text(target), Cell::text(verdict)]));
+    }
+
+    /// Adds the section to the report, unless it would be empty.
+    pub fn add_to(self, report: &mut Report) {
+        if !self.0.is_empty() {
+            report.sections.push(self.section());
+        }
     }
 
     pub fn section(self) -> Section {

@@ -1,7 +1,9 @@
 //! `ingest`: measures how fast a pageserver ingests WAL that safekeepers have, and how far it lags behind at a fixed rate.
 
+mod cores;
+mod inserts;
 mod timeline;
-mod wal;
+pub(crate) mod wal;
 
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -9,6 +11,7 @@ use crate::frame;
 use crate::load::Measured;
 use crate::plan::{Budget, Size, ensure_fits, in_turn};
 use crate::report::{Better, Cell, Line, Plot, Report, Section, median};
+use crate::scaling::Scaling;
 use crate::scratch::{self, Scratch};
 use crate::targets::Targets;
 use crate::{Options, cpu, interrupt, progress};
@@ -32,11 +35,13 @@ pub struct Arguments {
     #[arg(long, default_value = "256M", value_name = "SIZE")]
     size: Size,
     /// Tenants that are written to side by side.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16), value_name = "N")]
+    #[arg(long, conflicts_with = "cores", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16), value_name = "N")]
     tenants: u16,
     /// Megabytes per second of the fixed rate, for all tenants together; by default half of what inserts reach.
-    #[arg(long, value_name = "MB")]
+    #[arg(long, conflicts_with = "cores", value_name = "MB")]
     rate: Option<f64>,
+    #[command(flatten)]
+    scaling: Scaling,
 }
 
 const ROUNDS: usize = 5;
@@ -75,6 +80,7 @@ struct Steady {
 }
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    let measure = if arguments.scaling.is_wanted() { cores::measure } else { measure };
     frame::measure("ingest", &arguments.options.output, |report| measure(arguments, report))
 }
 

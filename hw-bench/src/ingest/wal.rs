@@ -12,9 +12,10 @@ const PAGE: usize = 8192;
 pub const REL: RelTag = RelTag { tablespace: 1663, database: 5, relation: 900_001 };
 /// Number of blocks that are written to.
 pub const BLOCKS: u64 = 65_536;
-/// BKPBLOCK_HAS_IMAGE, BKPBLOCK_HAS_DATA and BKPIMAGE_APPLY (access/xlogrecord.h).
+/// BKPBLOCK_HAS_IMAGE, BKPBLOCK_HAS_DATA, BKPBLOCK_WILL_INIT and BKPIMAGE_APPLY (access/xlogrecord.h).
 const HAS_IMAGE: u8 = 0x10;
 const HAS_DATA: u8 = 0x20;
+const WILL_INIT: u8 = 0x40;
 const IMAGE_APPLY: u8 = 0x02;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,7 +55,7 @@ impl Maker {
 
     /// Creates the relation with all its blocks, because records may only change blocks that exist.
     pub fn create_relation(&mut self, wal: &mut WalWriter) {
-        let mut data = rel_bytes().to_vec();
+        let mut data = rel_bytes(REL).to_vec();
         // The main fork.
         data.extend_from_slice(&0u32.to_le_bytes());
         wal.append(Rmgr::Storage as u8, storage::CREATE, 0, &main_data_payload(&data));
@@ -74,32 +75,11 @@ impl Maker {
     fn add_image(&mut self, block: u32, wal: &mut WalWriter) {
         // Make each image different.
         self.random.fill(&mut self.page[64..128]);
-        let mut payload = Vec::with_capacity(PAGE + 64);
-        payload.extend_from_slice(&[0, HAS_IMAGE, 0, 0]);
-        payload.extend_from_slice(&(PAGE as u16).to_le_bytes());
-        // No hole.
-        payload.extend_from_slice(&[0, 0, IMAGE_APPLY]);
-        payload.extend_from_slice(&rel_bytes());
-        payload.extend_from_slice(&block.to_le_bytes());
-        payload.extend_from_slice(&self.page);
-        wal.append(Rmgr::Xlog as u8, xlog::FPI, 0, &payload);
+        append_image(wal, (REL, block), &self.page);
     }
 
     fn add_insert(&mut self, block: u32, wal: &mut WalWriter) {
-        // xl_heap_header and a tuple of such a length that the record has `SMALL` bytes; xl_heap_insert with an offset and no
-        // flags.
-        let data = SMALL - 24 - 4 - 12 - 4 - 2 - 3;
-        let mut payload = Vec::with_capacity(SMALL);
-        payload.extend_from_slice(&[0, HAS_DATA]);
-        payload.extend_from_slice(&(data as u16).to_le_bytes());
-        payload.extend_from_slice(&rel_bytes());
-        payload.extend_from_slice(&block.to_le_bytes());
-        payload.extend_from_slice(&[255, 3]);
-        let from = payload.len();
-        payload.resize(from + data, 0);
-        self.random.fill(&mut payload[from..]);
-        payload.extend_from_slice(&[1, 0, 0]);
-        wal.append(Rmgr::Heap as u8, heap::INSERT, 0, &payload);
+        Insert { place: (REL, block), offset: 1, begins_page: false }.append(wal, &mut self.random);
     }
 }
 
@@ -109,9 +89,52 @@ impl Default for Maker {
     }
 }
 
-fn rel_bytes() -> [u8; 12] {
+/// Appends a record with the image of one block.
+pub fn append_image(wal: &mut WalWriter, (rel, block): (RelTag, u32), page: &[u8]) {
+    let mut payload = Vec::with_capacity(PAGE + 64);
+    payload.extend_from_slice(&[0, HAS_IMAGE, 0, 0]);
+    payload.extend_from_slice(&(PAGE as u16).to_le_bytes());
+    // No hole.
+    payload.extend_from_slice(&[0, 0, IMAGE_APPLY]);
+    payload.extend_from_slice(&rel_bytes(rel));
+    payload.extend_from_slice(&block.to_le_bytes());
+    payload.extend_from_slice(page);
+    wal.append(Rmgr::Xlog as u8, xlog::FPI, 0, &payload);
+}
+
+/// The insert of a random tuple, in a record of [`SMALL`] bytes.
+pub struct Insert {
+    pub place: (RelTag, u32),
+    /// Number of the tuple's line pointer, from 1 on.
+    pub offset: u16,
+    /// Whether redo initialises the page first.
+    pub begins_page: bool,
+}
+
+impl Insert {
+    pub fn append(&self, wal: &mut WalWriter, random: &mut Random) {
+        let (flags, info) = if self.begins_page { (WILL_INIT, heap::INIT_PAGE) } else { (0, 0) };
+        // xl_heap_header and a tuple of such a length that the record has `SMALL` bytes; xl_heap_insert with an offset and no
+        // flags.
+        let data = SMALL - 24 - 4 - 12 - 4 - 2 - 3;
+        let mut payload = Vec::with_capacity(SMALL);
+        payload.extend_from_slice(&[0, HAS_DATA | flags]);
+        payload.extend_from_slice(&(data as u16).to_le_bytes());
+        payload.extend_from_slice(&rel_bytes(self.place.0));
+        payload.extend_from_slice(&self.place.1.to_le_bytes());
+        payload.extend_from_slice(&[255, 3]);
+        let from = payload.len();
+        payload.resize(from + data, 0);
+        random.fill(&mut payload[from..]);
+        payload.extend_from_slice(&self.offset.to_le_bytes());
+        payload.push(0);
+        wal.append(Rmgr::Heap as u8, heap::INSERT | info, 0, &payload);
+    }
+}
+
+fn rel_bytes(rel: RelTag) -> [u8; 12] {
     let mut bytes = [0; 12];
-    for (at, number) in [REL.tablespace, REL.database, REL.relation].into_iter().enumerate() {
+    for (at, number) in [rel.tablespace, rel.database, rel.relation].into_iter().enumerate() {
         bytes[at * 4..at * 4 + 4].copy_from_slice(&number.to_le_bytes());
     }
     bytes

@@ -1,6 +1,9 @@
 //! `pageserver`: measures page reads with its own client, and compares them with the limits of the disk and the socket.
 
+mod cores;
 mod data;
+mod isolation;
+mod readers;
 mod rows;
 
 use crate::api::Api;
@@ -9,6 +12,7 @@ use crate::device;
 use crate::frame;
 use crate::plan::{Budget, Size, ensure_fits, least, slice};
 use crate::report::Report;
+use crate::scaling::Scaling;
 use crate::scratch::{self, Scratch};
 use crate::{Options, cpu, progress};
 use rows::Bench;
@@ -25,14 +29,19 @@ pub struct Arguments {
     #[arg(long, default_value = "1G", value_name = "SIZE")]
     size: Size,
     /// Tenants the clients are spread over, each with data of its own.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16), value_name = "N")]
+    #[arg(long, conflicts_with = "cores", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16), value_name = "N")]
     tenants: u16,
-    /// Clients, each with a connection and one request at a time.
+    /// Clients, each with a connection and one request at a time. With --cores: the largest number is that of the connections.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64], value_name = "N,...")]
     clients: Vec<u16>,
     /// Pages per second of the fixed rate; by default half and four fifths of what the most clients reach.
-    #[arg(long, value_delimiter = ',', value_name = "N,...")]
+    #[arg(long, conflicts_with = "cores", value_delimiter = ',', value_name = "N,...")]
     rate: Vec<f64>,
+    #[command(flatten)]
+    scaling: Scaling,
+    /// With --cores: requests that each connection sends together. A pageserver works on up to 16 of them at once.
+    #[arg(long, requires = "cores", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=16), value_name = "N")]
+    depth: u16,
 }
 
 /// Time for two Postgres servers, an import and the raw file, even with little data.
@@ -42,6 +51,7 @@ const RAW_BYTES: u64 = 1 << 30;
 const REST_BYTES: u64 = 4 << 30;
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    let measure = if arguments.scaling.is_wanted() { cores::measure } else { measure };
     frame::measure("pageserver", &arguments.options.output, |report| measure(arguments, report))
 }
 

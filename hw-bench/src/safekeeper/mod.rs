@@ -1,11 +1,12 @@
 //! `safekeeper`: measures commits on one safekeeper, and compares them with the limits of its disk and a socket.
 
 mod commits;
+mod cores;
 mod raw;
 
 use crate::area::Pages;
 use crate::bare::{self, Lane};
-use crate::daemons::Safekeeper;
+use crate::daemons::{Daemon, Setup};
 use crate::device::{Direction, Pattern, Target, make_file};
 use crate::echo::{self, Beside};
 use crate::frame;
@@ -15,6 +16,7 @@ use crate::plan::{ensure_fits, in_turn, least, slice};
 use crate::proposer::{Proposer, add_noop, create, identity};
 use crate::random::Random;
 use crate::report::{Better, Cell, Plot, Report, Section, median};
+use crate::scaling::Scaling;
 use crate::scratch::{self, Scratch};
 use crate::targets::Targets;
 use crate::{Options, cpu, interrupt, progress};
@@ -39,8 +41,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(64..=65536), value_name = "BYTES")]
     record_bytes: u32,
     /// Commits per second of the steady stream; by default a quarter of what a closed loop reaches.
-    #[arg(long, value_name = "N")]
+    #[arg(long, conflicts_with = "cores", value_name = "N")]
     rate: Option<f64>,
+    #[command(flatten)]
+    scaling: Scaling,
 }
 
 const ROUNDS: usize = 5;
@@ -94,6 +98,7 @@ struct Steady {
 }
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    let measure = if arguments.scaling.is_wanted() { cores::measure } else { measure };
     frame::measure("safekeeper", &arguments.options.output, |report| measure(arguments, report))
 }
 
@@ -112,7 +117,10 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     report.set("slice", format!("{:.2} s", slice.as_secs_f64()));
 
     progress::step("starting a safekeeper");
-    let safekeeper = Safekeeper::start(options, 1)?;
+    let safekeeper = Daemon::safekeeper(options, &Setup::one_core(options), 1)?;
+    if let Some(split) = cpu::Split::of_machine() {
+        cpu::pin_process(safekeeper.pid(), split.server);
+    }
     let raw = Target { path: options.dir.join("raw.dat"), bytes: RAW_BYTES };
     make_file(&raw.path, RAW_BYTES)?;
     let load = cpu::Split::of_machine().map(|split| split.load);
@@ -161,7 +169,7 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
 }
 
 struct Bench {
-    safekeeper: Safekeeper,
+    safekeeper: Daemon,
     raw: Target,
     clients: usize,
     bytes: usize,
@@ -280,7 +288,7 @@ impl Bench {
             for (number, prev) in (1..).zip(prevs) {
                 let (tenant, timeline) = identity(number);
                 let proposer = Proposer::lead(&self.safekeeper.address, tenant, timeline, prev, Term(0)).await?;
-                committers.push(Committer { proposer, random: Random::new(number) });
+                committers.push(Committer { proposer, random: Random::new(number), bytes: LARGE });
             }
             let (measured, mut committers) = drive(committers, pace, self.slice).await?;
             let mut lasts = Vec::new();
@@ -456,12 +464,14 @@ fn middle(all: &[Measured], figure: impl Fn(&Measured) -> f64) -> f64 {
 struct Committer {
     proposer: Proposer,
     random: Random,
+    /// WAL of a commit.
+    bytes: usize,
 }
 
 impl Client for Committer {
     async fn operation(&mut self) -> anyhow::Result<()> {
         let mut wal = self.proposer.writer();
-        add_noop(&mut wal, LARGE, &mut self.random);
+        add_noop(&mut wal, self.bytes, &mut self.random);
         self.proposer.send(&wal).await?;
         while self.proposer.durable().await? < wal.position() {}
         Ok(())

@@ -3,6 +3,7 @@
 use crate::amount;
 use ironpage_tests::Cluster;
 use serde_json::Value;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 /// A subcommand that works below the cluster's directory and on its ports. The cluster itself is not started. Without
@@ -82,4 +83,79 @@ fn branches_are_measured() {
     let report = report(&cluster, "branches", &arguments);
     rows(&report, "1 MiB: what else copies a database");
     assert!(rows(&report, "Targets")[0].ends_with("idle, p50 ms"));
+}
+
+/// A directory with daemons like those of an early build, which know no options for cores.
+fn early_build(cluster: &Cluster) -> String {
+    let dir = cluster.dir.join("early");
+    std::fs::create_dir_all(&dir).unwrap();
+    for name in ["pageserver", "safekeeper"] {
+        let script = format!(
+            "#!/bin/sh\ncase \" $* \" in *' --help '*) exit 0;; *' --cores '*|*' --mib-per-core '*) exit 1;; esac\n\
+             exec '{}' \"$@\" --cores 1\n",
+            Cluster::program(name).display()
+        );
+        std::fs::write(dir.join(name), script).unwrap();
+        std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    dir.display().to_string()
+}
+
+/// Measures a short curve with one core, four cores and an early build.
+fn curve(name: &str, subcommand: &str, arguments: &[&str]) -> Value {
+    let cluster = Cluster::prepare(name);
+    let peer = early_build(&cluster);
+    let common = ["--cores", "4", "--peer-bin-dir", &peer, "--time", amount("1s", "30s"), "--rounds", amount("1", "3")];
+    report(&cluster, subcommand, &[&common, arguments].concat())
+}
+
+/// Checks the table of a curve, and returns the names of the rows after those of the daemons.
+fn rows_after_daemons(report: &Value, title: &str) -> Vec<String> {
+    let names = rows(report, title);
+    assert_eq!(names[..3], ["1 core", "4 cores", "peer"]);
+    let section = report["sections"].as_array().unwrap().iter().find(|section| section["title"] == title).unwrap();
+    let cell = |row: usize, name: &str| {
+        let column = section["columns"].as_array().unwrap().iter().position(|column| column["name"] == name).unwrap();
+        &section["rows"][row]["cells"][column]
+    };
+    let figure = |row, name| cell(row, name)[0].as_f64().unwrap();
+    assert_eq!((figure(0, "busiest/1 core"), figure(0, "total/1 core")), (1.0, 1.0));
+    assert!((0.2499..=1.0).contains(&(figure(1, "busiest CPU") / figure(1, "total CPU"))), "{section}");
+    assert_eq!(cell(1, "CPU by core").as_str().unwrap().split(' ').count(), 4);
+    names[3..].to_vec()
+}
+
+#[test]
+fn page_reads_are_measured_by_cores() {
+    let report = curve("bench-pages-cores", "pageserver", &["--size", amount("8M", "256M"), "--clients", amount("4", "64")]);
+    assert_eq!(rows_after_daemons(&report, "Pages on disk"), ["raw disk"]);
+    assert!(rows_after_daemons(&report, "Pages in memory").is_empty());
+    assert_eq!(rows(&report, "A light reader beside a busy tenant").len(), 6);
+    assert_eq!(rows(&report, "Targets").len(), 9);
+}
+
+#[test]
+fn ingest_is_measured_by_cores() {
+    let report = curve("bench-ingest-cores", "ingest", &["--size", amount("16M", "128M")]);
+    assert_eq!(rows_after_daemons(&report, "Ingest with flushes").len(), 1);
+    assert!(rows_after_daemons(&report, "Ingest into memory").is_empty());
+    assert_eq!(rows(&report, "Flushes and compaction").len(), 3);
+    assert_eq!(rows(&report, "Targets").len(), 8);
+}
+
+#[test]
+fn commits_are_measured_by_cores() {
+    let report = curve("bench-commits-cores", "safekeeper", &["--clients", amount("4", "64")]);
+    assert_eq!(rows_after_daemons(&report, "Commits"), ["raw disk"]);
+    assert_eq!(rows(&report, "Targets").len(), 2);
+}
+
+#[test]
+fn a_build_without_cores_is_not_passed_off_as_one_with_several() {
+    let cluster = Cluster::prepare("bench-no-cores");
+    let arguments = ["--cores", "2", "--clients", "1", "--time", "1s", "--bin-dir", &early_build(&cluster)];
+    let run = bench(&cluster, "safekeeper", &arguments).output().unwrap();
+    let errors = String::from_utf8_lossy(&run.stderr);
+    assert!(!run.status.success() && errors.contains("has no option --cores"), "{errors}");
+    assert!(!cluster.dir.join("bench").exists(), "its directory is still there");
 }
