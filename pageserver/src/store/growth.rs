@@ -12,6 +12,9 @@ impl SharedLimits {
     /// The placement of the store's tenant. A new tenant goes to the core that is the home of the fewest. The first core comes
     /// last, because it also works for all tenants.
     pub(super) fn placement_of(&self, store: &Store) -> Placement {
+        if cores::count() == 1 {
+            return Placement::FIRST;
+        }
         let (mut placements, tenant) = (self.placements.borrow_mut(), store.timeline().tenant);
         if let Some(placement) = placements.get(&tenant) {
             return *placement;

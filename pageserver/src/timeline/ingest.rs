@@ -158,12 +158,14 @@ impl Timeline {
     }
 
     async fn turn_at_home(&self, stream: &mut WalStream) -> Result<Turn, IngestStop> {
-        let (placement, bytes_max) = (self.store.placement(), self.store.memory_bytes_max() / TURNS_PER_LAYER_MIN);
+        let bytes_max = (self.store.memory_bytes_max() / TURNS_PER_LAYER_MIN).min(TURN_BYTES_MAX);
+        let _space = cores::reserve(self.store.placement().home(), bytes_max).await;
+        let placement = self.store.placement();
         let (head, _lent) = self.lend_head().ok_or(IngestError::NoControl)?;
         let stream_now = std::mem::replace(stream, WalStream::new(stream.record_end(), Verify::Crc));
         let mut loan =
             Box::new(Loan { head, stream: stream_now, values: Routed::new(placement), totals: self.totals.get(), last: None });
-        let decode = async move || (loan.turn(bytes_max.min(TURN_BYTES_MAX)), loan);
+        let decode = async move || (loan.turn(bytes_max), loan);
         let (turn, loan) = cores::call(placement.home(), decode).await;
         (*self.head.borrow_mut(), *stream) = (Some(loan.head), loan.stream);
         // A timeline that was retired meanwhile must not be left in the middle of a record.
