@@ -4,7 +4,7 @@
 #![cfg(feature = "planted")]
 
 use ironpage_consensus::planted::plant;
-use ironpage_sim::plan::Fault;
+use ironpage_sim::plan::{DiskTrouble, Fault, PAGESERVER};
 use ironpage_sim::shrink::shrink;
 use ironpage_sim::{Failure, Plan, run};
 
@@ -35,7 +35,7 @@ bugs! {
     a_reply_before_the_flush, "reply-before-flush", 100;
     a_stale_page_after_a_truncation, "stale-page-after-truncation", 40;
     a_branch_that_sees_its_parent_go_on, "branch-beyond-its-point", 40;
-    an_image_that_is_not_checked, "image-not-checked", 600;
+    an_image_that_is_not_checked, "image-not-checked", 100;
 }
 
 /// The bugs that the model of the stores finds.
@@ -112,7 +112,8 @@ fn find_with(bug: &'static str, seeds: u64, run: impl Fn(u64) -> Option<String>)
     println!("{bug}: found by the {seed}. seed: {what}");
 }
 
-/// A forgotten vote shows only if the power fails soon after an election. Random plans rarely have that, so it is added.
+/// A forgotten vote shows only if the power fails soon after an election. An unchecked image shows only if a wrong
+/// bit hits one that is read from a file. Random plans rarely have that, so it is added.
 fn plan(bug: &str, seed: u64) -> Plan {
     let mut plan = Plan::new(seed);
     if bug == "control-name-not-durable" {
@@ -120,6 +121,11 @@ fn plan(bug: &str, seed: u64) -> Plan {
             plan.faults.extend([(at, Fault::AnotherCompute), (at + 300, Fault::PowerCutOfAll { down_ms: 10 })]);
         }
         plan.faults.sort_by_key(|(at, _)| *at);
+    }
+    if bug == "image-not-checked" {
+        let flipped = Fault::Disk { machine: PAGESERVER, trouble: DiskTrouble::FlippedReads, ms: 300 };
+        plan.victim = Some(PAGESERVER);
+        plan.faults = (500..plan.duration_ms).step_by(400).map(|at| (at, flipped.clone())).collect();
     }
     plan
 }
