@@ -277,14 +277,12 @@ fn stopped_ingest(cluster: &Cluster, branch: &Branch, timeline: &TimelineStatus)
 }
 
 fn tables(status: &Status) -> Vec<String> {
-    let mut lines =
-        vec![format!("{:<11} {:<14} {:<8} {:<9} {:<5} {:<22} LOG", "KIND", "NAME", "PID", "STATE", "CORES", "LISTENS ON")];
+    let mut lines = vec![format!("{:<11} {:<14} {:<8} {:<9} {:<22} LOG", "KIND", "NAME", "PID", "STATE", "LISTENS ON")];
     for process in &status.processes {
         let pid = process.pid.map_or("-".into(), |pid| pid.to_string());
-        let cores = process.cores.map_or("-".into(), |cores| cores.to_string());
         let listen = process.listen.join(",");
         lines.push(format!(
-            "{:<11} {:<14} {pid:<8} {:<9} {cores:<5} {listen:<22} {}",
+            "{:<11} {:<14} {pid:<8} {:<9} {listen:<22} {}",
             process.kind,
             process.name,
             process.phase,
@@ -293,6 +291,10 @@ fn tables(status: &Status) -> Vec<String> {
         if !process.remark.is_empty() {
             lines.push(format!("{:<11} {}", "", process.remark));
         }
+    }
+    if status.processes.iter().any(|process| process.cores > Some(1)) {
+        let cores = status.processes.iter().filter_map(|process| Some(format!("{} has {}", process.name, process.cores?)));
+        lines.push(format!("cores: {}", cores.collect::<Vec<_>>().join(", ")));
     }
     for problem in &status.problems {
         lines.push(format!("! {problem}"));

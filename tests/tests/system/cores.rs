@@ -80,8 +80,10 @@ fn the_choice_is_remembered_and_takes_effect_at_a_restart() {
     assert!(!up(&cluster, "--safekeeper-cores 2").contains("note:"));
     assert_eq!(option(&cluster, "--mib-per-core").as_deref(), Some("64"));
     let status = cluster.must(&["status"]);
-    let column: Vec<_> = status.lines().take(6).filter_map(|line| line.split_whitespace().nth(4)).collect();
-    assert_eq!(column, ["CORES", "-", "3", "2", "2", "2"], "{status}");
+    assert!(
+        status.contains("\ncores: pageserver-1 has 3, safekeeper-1 has 2, safekeeper-2 has 2, safekeeper-3 has 2\n"),
+        "{status}"
+    );
 
     cluster.must(&["down"]);
     up(&cluster, "--cores auto --safekeeper-cores auto --mib-per-core auto");
