@@ -89,11 +89,6 @@ impl FrameWriter {
         }
     }
 
-    /// Like [`send`](Self::send), for a frame that is encoded already. It is not copied unless other frames are waiting.
-    pub async fn send_encoded(&self, frame: Vec<u8>) -> Result<(), FrameError> {
-        self.send_frame(|out| if out.is_empty() { *out = frame } else { out.extend_from_slice(&frame) }).await
-    }
-
     /// Sends an `Error` frame.
     pub async fn send_error(&self, request_id: u64, term: Term, error: &RemoteError) -> Result<(), FrameError> {
         self.send(Kind::Error, request_id, term, |out| error.encode(out)).await

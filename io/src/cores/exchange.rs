@@ -100,6 +100,13 @@ impl Exchange {
         }
     }
 
+    pub(super) fn drop_on(&self, to: CoreId, bytes: usize, value: impl Send + 'static) {
+        if to != self.id() && !self.is_closed.get() {
+            self.links.borrow_mut()[to.index()].push_patient(MESSAGE_BYTES + bytes, Message::Run(Box::new(|| drop(value))));
+            self.is_dirty.set(true);
+        }
+    }
+
     fn push(&self, to: CoreId, bytes: usize, message: Message) {
         let mut links = self.links.borrow_mut();
         links[to.index()].push(bytes, message);
@@ -228,7 +235,7 @@ impl Exchange {
     /// Drops the messages that nobody will run any more. They may own connections.
     pub(crate) fn close(&self) {
         self.is_closed.set(true);
-        let unsent: Vec<_> = self.links.borrow_mut().iter_mut().map(Link::take_batch).collect();
+        let unsent: Vec<_> = self.links.borrow_mut().iter_mut().map(Link::take_all).collect();
         drop(unsent);
         if let Some(inboxes) = self.inboxes.get() {
             inboxes.0[self.id().index()].clear();

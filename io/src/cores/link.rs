@@ -24,6 +24,8 @@ pub(super) struct Link<M> {
     next: Batch<M>,
     /// Bytes of the next batch, and of all that were sent and not reported as taken.
     queued: usize,
+    /// Number of messages in the next batch that can wait for others, and their bytes.
+    patient: (usize, usize),
     reserved: usize,
     /// The tickets of the requests that wait for a reservation, oldest first.
     waiting: VecDeque<u64>,
@@ -31,13 +33,25 @@ pub(super) struct Link<M> {
 
 impl<M> Link<M> {
     pub fn new() -> Link<M> {
-        Link { next: Batch { messages: Vec::new(), bytes: 0, taken: 0 }, queued: 0, reserved: 0, waiting: VecDeque::new() }
+        Link {
+            next: Batch { messages: Vec::new(), bytes: 0, taken: 0 },
+            queued: 0,
+            patient: (0, 0),
+            reserved: 0,
+            waiting: VecDeque::new(),
+        }
     }
 
     pub fn push(&mut self, bytes: usize, message: M) {
         self.next.messages.push(message);
         self.next.bytes += bytes;
         self.queued += bytes;
+    }
+
+    /// Adds a message that is no reason to send a batch, until such messages fill one. It takes no room in the queue.
+    pub fn push_patient(&mut self, bytes: usize, message: M) {
+        self.next.messages.push(message);
+        self.patient = (self.patient.0 + 1, self.patient.1 + bytes);
     }
 
     pub fn has_room(&self) -> bool {
@@ -50,8 +64,14 @@ impl<M> Link<M> {
 
     /// The batch to send, if there is a reason to send one.
     pub fn take_batch(&mut self) -> Option<Batch<M>> {
-        let is_due = !self.next.messages.is_empty() || self.next.taken >= REPORTED_BYTES;
-        is_due.then(|| std::mem::replace(&mut self.next, Batch { messages: Vec::new(), bytes: 0, taken: 0 }))
+        let is_due =
+            self.next.messages.len() > self.patient.0 || self.patient.1 >= BATCH_BYTES || self.next.taken >= REPORTED_BYTES;
+        is_due.then(|| self.take_all())
+    }
+
+    pub fn take_all(&mut self) -> Batch<M> {
+        self.patient = (0, 0);
+        std::mem::replace(&mut self.next, Batch { messages: Vec::new(), bytes: 0, taken: 0 })
     }
 
     /// Accounts for a batch from the other core.

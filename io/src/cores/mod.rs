@@ -104,6 +104,12 @@ pub fn post(to: CoreId, bytes: usize, message: impl FnOnce() + Send + 'static) {
     }
 }
 
+/// Gives buffers of about `bytes` back to the core that has made them, with a later batch. Each core has its own pool of buffers,
+/// which would otherwise drain into those of the others.
+pub fn drop_on(owner: CoreId, bytes: usize, buffers: impl Send + 'static) {
+    Core::current().exchange.drop_on(owner, bytes, buffers);
+}
+
 /// Waits until the queue to core `to` holds less than [`QUEUE_BYTES_MAX`].
 pub async fn room(to: CoreId) {
     let core = Core::current();

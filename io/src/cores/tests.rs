@@ -139,6 +139,23 @@ fn a_connection_continues_on_another_core() {
 }
 
 #[test]
+fn buffers_go_back_with_the_next_message_or_once_they_fill_a_batch() {
+    on_both(|| async {
+        start(2).await.unwrap();
+        let (other, buffer) = (CoreId::of(1), Arc::new(()));
+        drop_on(other, 8192, buffer.clone());
+        sleep(Duration::from_millis(20)).await;
+        assert_eq!(Arc::strong_count(&buffer), 2, "one buffer is no reason to wake a core");
+        call(other, async || ()).await;
+        assert_eq!(Arc::strong_count(&buffer), 1);
+        (0..8).for_each(|_| drop_on(other, 8192, buffer.clone()));
+        while Arc::strong_count(&buffer) > 1 {
+            sleep(Duration::from_millis(1)).await;
+        }
+    });
+}
+
+#[test]
 fn a_kept_value_stays_on_its_core_until_its_owner_is_dropped() {
     on_both(|| async {
         start(2).await.unwrap();

@@ -3,7 +3,7 @@
 use super::Service;
 use super::error::Failure;
 use super::lanes::Lanes;
-use super::reads::{self, Answer, WAIT_MAX};
+use super::reads::{self, WAIT_MAX};
 use crate::store::Pin;
 use crate::timeline::Timeline;
 use ironpage_daemon::frames::{Accepted, FrameError, FrameReader, FrameWriter};
@@ -109,13 +109,13 @@ async fn hold(main: &Kept<Main>, timeline: &Timeline, lsn: Lsn) -> Option<Held> 
 async fn answer(main: &Kept<Main>, timeline: &Rc<Timeline>, writer: &FrameWriter, asked: Asked) {
     let Asked { id, term, request, _held } = asked;
     let result = match request {
-        Request::Pages(Ok(request)) => match reads::get_pages(timeline, id, term, request).await {
-            Ok(Answer::Pages(pages)) => writer.send_frame(|out| pages.encode(out, id, timeline.term())).await,
-            Ok(Answer::Frame(frame)) => writer.send_encoded(frame).await,
+        Request::Pages(Ok(request)) => match reads::get_pages(timeline, term, request).await {
+            Ok(pages) => writer.send_frame(|out| pages.encode(out, id, timeline.term())).await,
             Err(failure) => send_failure(writer, id, timeline, &failure).await,
         },
         Request::Status(Ok(request)) => {
-            writer.send_encoded(main.call(async move |main| main.status_frame(id, term, request).await).await).await
+            let frame = main.call(async move |main| main.status_frame(id, term, request).await).await;
+            writer.send_frame(|out| out.extend_from_slice(&frame)).await
         }
         Request::Pages(Err(error)) | Request::Status(Err(error)) => send_failure(writer, id, timeline, &error.into()).await,
     };

@@ -16,23 +16,20 @@ use std::time::Duration;
 
 /// A request waits no longer than this, whatever it asks for.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
-/// More than a frame has beside its pages.
-const FRAME_BYTES: usize = 1024;
 
-pub enum Answer {
-    Pages(Read),
-    /// Another core has read the pages, and encoded the reply.
-    Frame(Vec<u8>),
-}
-
+/// The answer to a request.
 pub struct Read {
     head: Pages,
     pages: Vec<PageBuf>,
+    /// The core that has read the pages.
+    core: CoreId,
 }
 
 impl Read {
-    pub fn encode(&self, out: &mut Vec<u8>, id: u64, term: Term) {
+    /// Appends the reply to `out`, on any core.
+    pub fn encode(self, out: &mut Vec<u8>, id: u64, term: Term) {
         self.head.encode_frame(out, id, term, self.pages.iter().map(|page| (&**page, page.crc())));
+        cores::drop_on(self.core, self.pages.len() * PAGE_SIZE, self.pages);
     }
 }
 
@@ -83,7 +80,7 @@ impl Wanted {
     }
 }
 
-pub async fn get_pages(timeline: &Rc<Timeline>, id: u64, term: Term, request: GetPages) -> Result<Answer, Failure> {
+pub async fn get_pages(timeline: &Rc<Timeline>, term: Term, request: GetPages) -> Result<Read, Failure> {
     let counters = Counters::of_this_core();
     counters.getpages.update(|count| count + 1);
     let wanted = Wanted::check(&request, term, timeline)?;
@@ -94,27 +91,24 @@ pub async fn get_pages(timeline: &Rc<Timeline>, id: u64, term: Term, request: Ge
     timeline.wait_for(wanted.not_modified_since, wanted.wait).await?;
     let holder = timeline.store().holder_of(Key::page(wanted.rel, wanted.fork, BlockNumber(wanted.first)));
     let answer = match holder.is_current() {
-        true => Answer::Pages(read(timeline, wanted).await?),
+        true => read(timeline, wanted).await?,
         false => {
             counters.forwarded.update(|count| count + 1);
-            Answer::Frame(forward(timeline, holder, id, wanted).await?)
+            forward(timeline, holder, wanted).await?
         }
     };
     counters.pages_served.update(|count| count + u64::from(wanted.count));
     Ok(answer)
 }
 
-async fn forward(timeline: &Timeline, holder: CoreId, id: u64, wanted: Wanted) -> Result<Vec<u8>, Failure> {
+async fn forward(timeline: &Timeline, holder: CoreId, wanted: Wanted) -> Result<Read, Failure> {
     let (store, gone) = (timeline.store().id(), WaitError::Deleted { timeline: timeline.id() });
-    let bytes = FRAME_BYTES + wanted.count as usize * PAGE_SIZE;
-    let _space = cores::reserve(holder, bytes).await;
+    let _space = cores::reserve(holder, wanted.count as usize * PAGE_SIZE).await;
     let answer = async move || {
         let timeline = Timeline::here(store).await.ok_or(gone)?;
         // The first core has this LSN already, so this takes one exchange with it at most.
         timeline.wait_for(wanted.not_modified_since, wanted.wait).await?;
-        let (read, mut frame) = (read(&timeline, wanted).await?, Vec::with_capacity(bytes));
-        read.encode(&mut frame, id, timeline.term());
-        Ok(frame)
+        read(&timeline, wanted).await
     };
     cores::call(holder, answer).await
 }
@@ -158,7 +152,7 @@ async fn read(timeline: &Rc<Timeline>, wanted: Wanted) -> Result<Read, Failure> 
         slow_down: u32::from(try_room(Class::PageRead).is_err()).into(),
         reserved: 0.into(),
     };
-    Ok(Read { head, pages })
+    Ok(Read { head, pages, core: cores::current() })
 }
 
 /// Learns a higher term, and refuses a lower one.
@@ -198,8 +192,8 @@ mod tests {
             let slow_down = async || {
                 let mut request = GetPages::new_zeroed();
                 request.count = 1.into();
-                let Ok(Answer::Pages(read)) = get_pages(&timeline, 1, Term(0), request).await else { panic!("no pages") };
-                read.head.slow_down.get()
+                let read = get_pages(&timeline, Term(0), request).await;
+                read.unwrap_or_else(|failure| panic!("{}", failure.message())).head.slow_down.get()
             };
             assert_eq!(slow_down().await, 0);
             let options = Options { read: true, write: true, create: true, ..Options::default() };
