@@ -6,6 +6,7 @@
 #   tests/planted.sh simulator  those that daemons and stores on simulated machines find: one build, a few minutes
 #   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
 #   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, a quarter of a minute
+#   tests/planted.sh cores    those of them that the simulation with several cores finds: the same build, about a minute
 #   tests/planted.sh FEATURE  that one
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -72,7 +73,7 @@ case $wanted in
         simulator
         exit
         ;;
-    store | bucket)
+    store | bucket | cores)
         simulator "$wanted::"
         exit
         ;;
@@ -95,7 +96,7 @@ while read -r feature crate kind test; do
     rows+=$(printf '\n%-28s %-80s %-8s %s' "$feature" "$test" "$sound" "$planted")
 done <<<"$bugs"
 if [ "$ran" -eq 0 ]; then
-    say "planted: there is no $wanted; there are: sim simulator store bucket $(cut -d' ' -f1 <<<"$bugs" | xargs)"
+    say "planted: there is no $wanted; there are: sim simulator store bucket cores $(cut -d' ' -f1 <<<"$bugs" | xargs)"
     exit 2
 fi
 say "$rows"

@@ -93,10 +93,10 @@ mod cores {
     use ironpage_sim::cores::{Scenario, run};
 
     bugs! {
-        a_value_for_the_wrong_core, "value-to-the-wrong-core", 5;
-        a_term_that_reaches_a_core_late, "term-reaches-a-core-late", 5;
-        a_cutoff_that_a_core_does_not_know, "cutoff-unknown-to-a-core", 5;
-        a_file_unlinked_under_another_core, "unlinked-under-another-core", 5;
+        a_value_for_the_wrong_core, "value-to-the-wrong-core", 10;
+        a_term_that_reaches_a_core_late, "term-reaches-a-core-late", 10;
+        a_cutoff_that_a_core_does_not_know, "cutoff-unknown-to-a-core", 10;
+        a_file_unlinked_under_another_core, "unlinked-under-another-core", 10;
     }
 
     fn find(bug: &'static str, seeds: u64) {

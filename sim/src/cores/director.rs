@@ -19,7 +19,8 @@ use zerocopy::FromZeros;
 
 const READERS: usize = 5;
 /// The pageserver's counters that go into the tally.
-const COUNTERS: [(&str, Event); 4] = [
+const COUNTERS: [(&str, Event); 5] = [
+    ("getpages_forwarded", Event::Forwarded),
     ("store_flushes", Event::Flush),
     ("store_compactions", Event::Compaction),
     ("cores_room_waits", Event::RoomWait),

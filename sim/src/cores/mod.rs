@@ -29,8 +29,8 @@ use history::History;
 use std::fmt;
 use std::rc::Rc;
 
-/// With this, a tenant begins on one core and gets the others during the run.
-const GROWING_BYTES_PER_CORE: u64 = 256 << 10;
+/// With these, a tenant begins on one core and gets the others during the run. With the first, it has them before most branches.
+const GROWING_BYTES_PER_CORE: [u64; 2] = [256 << 10, 1 << 20];
 
 events! {
     Relation "relations_of_the_first_tenant",
@@ -58,6 +58,9 @@ events! {
     Page "pages_checked",
     BaseBackup "base_backups",
     SlruPage "slru_pages_checked",
+    Forwarded "requests_forwarded_to_another_core",
+    Growth "imports_that_got_more_cores",
+    GrowthOfBranch "branches_that_got_more_cores",
     Flush "flushes",
     Compaction "steps_of_compaction",
     Kill "kills",
@@ -124,9 +127,9 @@ fn setups(scenario: Scenario, random: &mut Random) -> Vec<Setup> {
     if scenario == Scenario::FullQueues {
         return vec![steady(2), steady(random.pick(&[3, 3, 7]))];
     }
-    let growing = Setup { bytes_per_core: GROWING_BYTES_PER_CORE, ..steady(random.pick(&[3, 7])) };
-    let crashing =
-        Setup { bytes_per_core: random.pick(&[0, GROWING_BYTES_PER_CORE]), crashes: 8, ..steady(random.pick(&[1, 2, 7])) };
+    let [early, late] = GROWING_BYTES_PER_CORE;
+    let growing = Setup { bytes_per_core: random.between(early, late), ..steady(random.pick(&[3, 7, 7])) };
+    let crashing = Setup { bytes_per_core: random.pick(&[0, early, late]), crashes: 8, ..steady(random.pick(&[1, 2, 7])) };
     vec![steady(1), steady(2), steady(7), growing, crashing]
 }
 

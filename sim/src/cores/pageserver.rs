@@ -3,7 +3,7 @@
 use super::history::{DATABASE, Step, TEMPLATE, TENANTS};
 use super::wal::FIRST_XID;
 use super::world::{Shared, tenant_id};
-use super::{Scenario, safekeeper};
+use super::{Event, Scenario, safekeeper};
 use crate::log::SYSTEM_ID;
 use crate::pageserver::{open, store_config};
 use crate::random::on_this_core;
@@ -22,6 +22,7 @@ use ironpage_pageserver::metadata::BranchKind;
 use ironpage_pageserver::service::Service;
 use ironpage_pageserver::store::{StoreConfig, TimelineRecord};
 use ironpage_pageserver::timeline::At;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
@@ -60,12 +61,22 @@ async fn serve(shared: &Shared, cores: usize) -> Result<()> {
     let (service, listener) = (Service::new(NodeId(9), branches.clone()), Listener::bind_tcp(shared.pageserver.socket)?);
     spawn(async move { service.serve(listener).await });
     shared.is_up.set(true);
+    let mut known_cores = BTreeMap::new();
     loop {
+        count_growth(shared, &branches, &mut known_cores);
         if let Some(order) = shared.order.get() {
             carry_out(shared, &branches, order).await?;
             shared.order.set(None);
         }
         sleep(LOOK).await;
+    }
+}
+
+fn count_growth(shared: &Shared, branches: &Branches, known_cores: &mut BTreeMap<TimelineId, usize>) {
+    for timeline in branches.timelines().all() {
+        let cores = timeline.store().placement().count();
+        let event = if timeline.record().ancestor.is_some() { Event::GrowthOfBranch } else { Event::Growth };
+        shared.count(event, known_cores.insert(timeline.id(), cores).is_some_and(|before| before < cores));
     }
 }
 
