@@ -157,11 +157,11 @@ pub fn unsplit_tier(set: &LayerSet, slot: SlotId) -> Option<Tier> {
     coarser.filter_map(|coarser| set.slots().get(&coarser)?.tiers.keys().next_back().copied()).max()
 }
 
-/// Whether slots with more bits have one of the merge's tiers, or an older one. The merge could then move versions past these, or
-/// add keys to a tier that is partly split.
-pub fn is_overtaken(set: &LayerSet, merge: &Merge) -> bool {
-    let finer = set.slots().range(SlotId { bits: merge.slot.bits + 1, slot: Slot(0) }..);
-    finer.filter(|(slot, _)| slot.overlaps(merge.slot)).any(|(_, files)| files.tiers.range(..=merge.newest).next().is_some())
+/// The newest tier up to `newest` that has keys of `slot` in files with more slot bits. A merge in `slot` must take only newer tiers.
+/// Otherwise it could move versions past these files, or add keys to a tier that is partly split.
+pub fn finer_tier(set: &LayerSet, slot: SlotId, newest: Tier) -> Option<Tier> {
+    let finer = set.slots().range(SlotId { bits: slot.bits + 1, slot: Slot(0) }..).filter(|(other, _)| other.overlaps(slot));
+    finer.filter_map(|(_, files)| files.tiers.range(..=newest).next_back().map(|(tier, _)| *tier)).max()
 }
 
 /// The next file of a slot that `is_free`, and that is due to be split into slots with `bits`. The newest tier goes first, so
@@ -306,9 +306,9 @@ mod tests {
         let with_finer = |tier| {
             let finer = LayerRecord { slot: Slot(1), slot_bits: 1, ..file(tier, (50, 99), 1) };
             let set = LayerSet::of([file(3, (0, 49), 1), file(5, (0, 99), 1), finer]).unwrap();
-            is_overtaken(&set, &due(&set).unwrap())
+            merge_of(SLOT, &set.slots()[&SLOT], finer_tier(&set, SLOT, Tier(5)), &StoreConfig::default()).is_some()
         };
-        assert_eq!([2, 3, 4, 5, 6].map(with_finer), [true, true, true, true, false]);
+        assert_eq!([2, 3, 4, 5, 6].map(with_finer), [true, false, false, false, true]);
     }
 
     #[test]

@@ -220,15 +220,16 @@ impl State {
     /// The merges that are under way and not finished, and those that are due.
     fn merges(&self, config: &StoreConfig) -> VecDeque<Merge> {
         let mut merges = self.compaction.merges.clone();
+        merges.retain(|merge| choice::finer_tier(&self.layers, merge.slot, merge.newest) < Some(merge.oldest));
         merges.retain(|merge| choice::step_of(&self.layers, merge, config).is_some());
         for (slot, files) in self.layers.slots() {
             let busy: Vec<_> = merges.iter().filter(|merge| merge.slot == *slot).map(|merge| merge.newest).collect();
             if busy.len() < MERGES_PER_SLOT {
-                let after = busy.into_iter().chain(choice::unsplit_tier(&self.layers, *slot)).max();
+                let finer = files.tiers.keys().next_back().and_then(|newest| choice::finer_tier(&self.layers, *slot, *newest));
+                let after = busy.into_iter().chain(choice::unsplit_tier(&self.layers, *slot)).chain(finer).max();
                 merges.extend(choice::merge_of(*slot, files, after, config));
             }
         }
-        merges.retain(|merge| !choice::is_overtaken(&self.layers, merge));
         merges
     }
 
