@@ -147,7 +147,7 @@ fn the_snapshot_of_a_daemon_with_one_core_is_ready_at_once() {
         assert_eq!(counters[..own.len()], own);
         assert_eq!(
             Vec::from_iter(counters[own.len()..].iter().map(|(name, _)| name)),
-            ["cores", "core_0_cpu_us", "core_0_messages"]
+            ["cores", "cores_room_waits", "cores_reply_waits", "core_0_cpu_us", "core_0_messages"]
         );
         let is_simulated = crate::executor::Core::current().threads.config.borrow().is_none();
         assert_eq!(all.cores[0].cpu.is_zero(), is_simulated);
