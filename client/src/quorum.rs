@@ -100,7 +100,7 @@ impl<'a> Quorum<'a> {
             let (peer, left, sender) = (peer.clone(), Arc::clone(&member.left), sender.clone());
             std::thread::spawn(move || listen(index, &peer, identity, timing, &left, &sender));
         }
-        let needed = config.quorum();
+        let needed = config.members / 2 + 1;
         Quorum { proposer: Proposer::launch(config), peers, members, needed, began: Instant::now(), sender, receiver }
     }
 
@@ -263,6 +263,7 @@ impl<'a> Quorum<'a> {
             Message::VoteRequest => {
                 encode_frame(&mut frame, Kind::VoteRequest, 0, term, |out| VoteRequest { reserved: U64::ZERO }.encode(out));
             }
+            Message::Configure(ours) => encode_frame(&mut frame, Kind::Configure, 0, term, |out| ours.encode(out)),
             Message::Elected(history) => encode_frame(&mut frame, Kind::Elected, 0, term, |out| Elected { history }.encode(out)),
             Message::Append { begin, length, commit } => {
                 let wal = if length == 0 { Some(Vec::new()) } else { wal(begin, length) };

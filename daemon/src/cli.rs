@@ -17,6 +17,12 @@ impl std::fmt::Display for Address {
     }
 }
 
+impl From<SocketAddr> for Address {
+    fn from(socket: SocketAddr) -> Address {
+        Address { text: socket.to_string(), socket }
+    }
+}
+
 impl std::str::FromStr for Address {
     type Err = String;
 

@@ -116,7 +116,7 @@ impl Leader<'_> {
             Action::Disconnect { member, why } => self.quorum.disconnect(member, why.to_string()),
             Action::Won { term, start } => info(&format!("term {term} is won, from {start} on")),
             Action::Committed(commit) if self.ready => log.committed(commit),
-            Action::Committed(_) => {}
+            Action::Committed(_) | Action::Connect { .. } | Action::Retire { .. } => {}
             Action::Lost { seen } => {
                 info(&format!("the election is lost to term {seen}: another begins"));
                 return Ok(Some(Ended::NewTerm));

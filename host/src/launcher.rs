@@ -107,7 +107,7 @@ impl Election<'_> {
                     }
                     Action::Disconnect { member, why } => self.quorum.disconnect(member, why.to_string()),
                     Action::Won { term, .. } => record.won = record.won.max(term),
-                    Action::Committed(_) => {}
+                    Action::Committed(_) | Action::Connect { .. } | Action::Retire { .. } => {}
                     Action::Lost { seen } | Action::Fenced { seen } => {
                         return Err(Error::Endpoint(format!(
                             "lost the election to term {seen}: another endpoint of the same branch is starting too"

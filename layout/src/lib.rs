@@ -2,8 +2,8 @@
 //!
 //! `postgres` reads the formats of Postgres (pages, WAL, pg_control). `key` and `value` define what a pageserver stores, `file`
 //! the files of a data directory that belong to a branch, `layer` is the pageserver's file format, `metadata` the journal of tenants
-//! and branches, `bundle` what a clean stop keeps, `bucket` the objects in a bucket, and `wire` has the frames that the processes
-//! exchange.
+//! and branches, `bundle` what a clean stop keeps, `bucket` the objects in a bucket, `members` sets of safekeepers, and `wire` has
+//! the frames that the processes exchange.
 
 pub mod bucket;
 pub mod bundle;
@@ -14,6 +14,7 @@ pub mod id;
 pub mod key;
 pub mod layer;
 pub mod lsn;
+pub mod members;
 pub mod metadata;
 pub mod postgres;
 pub mod rel;

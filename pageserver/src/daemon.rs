@@ -3,6 +3,7 @@
 use crate::api;
 use crate::branches::{BranchError, Branches};
 use crate::mirror::BucketOptions;
+use crate::pool::{Pool, PoolError};
 use crate::service::Service;
 use crate::store::StoreConfig;
 use crate::timeline::TimelinesConfig;
@@ -27,7 +28,7 @@ pub struct Config {
     pub listen: Address,
     pub http_listen: Option<Address>,
     pub dir: PathBuf,
-    pub safekeepers: Vec<Address>,
+    pub safekeepers: Safekeepers,
     /// The installed server's binary.
     pub postgres: PathBuf,
     /// redo.so, made for that binary.
@@ -46,6 +47,13 @@ pub struct Config {
     pub device_model: Option<PathBuf>,
 }
 
+#[derive(Clone, Debug)]
+pub enum Safekeepers {
+    Fixed(Vec<Address>),
+    /// The file of a roster.
+    Roster(PathBuf),
+}
+
 /// Why the daemon did not start, or had to end.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -62,6 +70,8 @@ pub enum Error {
     Listen { option: &'static str, address: String, error: IoError },
     #[error("data directory {}: {error}", dir.display())]
     Timelines { dir: PathBuf, error: Box<BranchError> },
+    #[error(transparent)]
+    Pool(#[from] PoolError),
     #[error(transparent)]
     Bucket(#[from] ironpage_s3::Error),
     #[error(transparent)]
@@ -117,8 +127,12 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
         ..StoreConfig::default()
     };
     let timelines = TimelinesConfig { dir: config.dir.clone(), store };
+    let pool = match config.safekeepers {
+        Safekeepers::Fixed(addresses) => Pool::from(addresses),
+        Safekeepers::Roster(path) => Pool::watch(&path).await?,
+    };
     // A recovery may wait for the bucket for ever.
-    let branches = match race(Branches::open(timelines, worker.clone(), config.safekeepers), &mut shutdown).await {
+    let branches = match race(Branches::open(timelines, worker.clone(), pool), &mut shutdown).await {
         First::Left(opened) => opened.map_err(|error| Error::Timelines { dir: config.dir.clone(), error: Box::new(error) })?,
         First::Right(signal) => {
             worker.stop();

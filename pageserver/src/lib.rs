@@ -21,6 +21,7 @@ pub mod metadata;
 pub mod mirror;
 pub mod page;
 pub mod planted;
+pub mod pool;
 pub mod receiver;
 pub mod reconstruct;
 pub mod recovery;

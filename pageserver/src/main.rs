@@ -5,7 +5,7 @@ use ironpage_daemon::cli::{Address, parse_addresses, parse_cores, parse_node_id}
 use ironpage_daemon::exit;
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Owner;
-use ironpage_pageserver::daemon::{Config, run};
+use ironpage_pageserver::daemon::{Config, Safekeepers, run};
 use ironpage_pageserver::mirror::BucketOptions;
 use ironpage_s3::Location;
 use std::path::PathBuf;
@@ -27,9 +27,12 @@ struct Arguments {
     /// Directory of the data; created if it is missing.
     #[arg(long)]
     dir: PathBuf,
-    /// The safekeepers whose WAL is read.
-    #[arg(long, value_name = "HOST:PORT,...")]
-    safekeepers: String,
+    /// The safekeepers whose WAL is read, if they never change. Each keeps all timelines.
+    #[arg(long, value_name = "HOST:PORT,...", required_unless_present = "roster", conflicts_with = "roster")]
+    safekeepers: Option<String>,
+    /// A file that names the safekeepers. Whenever it changes, timelines and registers move until they agree with it.
+    #[arg(long, value_name = "FILE")]
+    roster: Option<PathBuf>,
     /// Directory of PostgreSQL 15's programs: `pg_config --bindir` says which.
     #[arg(long, value_name = "DIR")]
     postgres_bindir: PathBuf,
@@ -102,8 +105,14 @@ fn main() -> ExitCode {
 
 fn start(arguments: Arguments) -> anyhow::Result<()> {
     ironpage_daemon::cli::begin_log(arguments.log.as_deref()).map_err(anyhow::Error::msg)?;
-    let safekeepers = parse_addresses(&arguments.safekeepers).map_err(anyhow::Error::msg)?;
-    anyhow::ensure!(!safekeepers.is_empty(), "--safekeepers is empty: name at least one, like 127.0.0.1:5440");
+    let safekeepers = match arguments.roster {
+        Some(path) => Safekeepers::Roster(path),
+        None => {
+            let addresses = parse_addresses(&arguments.safekeepers.unwrap_or_default()).map_err(anyhow::Error::msg)?;
+            anyhow::ensure!(!addresses.is_empty(), "--safekeepers is empty: name at least one, like 127.0.0.1:5440");
+            Safekeepers::Fixed(addresses)
+        }
+    };
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("redo.so"));
     let library = arguments.redo_library.or_else(beside).unwrap_or_else(|| PathBuf::from("redo.so"));
     let bucket = arguments.bucket.zip(arguments.bucket_owner).map(|(url, owner)| BucketOptions {

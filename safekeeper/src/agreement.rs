@@ -90,6 +90,7 @@ pub fn from_wire(standing: &walstream::Standing) -> Standing {
         flush_lsn: Lsn(standing.flush_lsn.get()),
         record_end: Lsn(standing.record_end.get()),
         commit_lsn: Lsn(standing.commit_lsn.get()),
+        revision: Default::default(),
     }
 }
 
@@ -186,7 +187,7 @@ async fn ask_all(timeline: &Rc<Timeline>, is_news: bool) -> bool {
                 match timeout(ANSWER_MAX, ask(&timeline, &peer)).await {
                     Ok(Ok((node, standing))) if node != timeline.context.node => {
                         answers.borrow_mut().insert(node, (peer, standing));
-                        let all: Vec<Standing> = answers.borrow().values().map(|(_, standing)| *standing).collect();
+                        let all: Vec<_> = answers.borrow().iter().map(|(node, (_, standing))| (*node, *standing)).collect();
                         timeline.compare(&all);
                     }
                     // The list of peers may contain this safekeeper's own address.

@@ -153,6 +153,9 @@ impl Replies {
                 Some((request_id, term, Reply::Vote(vote))) => {
                     writer.send(Kind::VoteReply, request_id, term, |out| vote.encode(out)).await
                 }
+                Some((request_id, term, Reply::Configured(state))) => {
+                    writer.send(Kind::Configured, request_id, term, |out| state.encode(out)).await
+                }
                 Some((request_id, term, Reply::Append(append))) => {
                     writer.send(Kind::AppendReply, request_id, term, |out| append.encode(out)).await
                 }

@@ -23,7 +23,7 @@ use crate::wal::scan::{self, Scanner};
 use crate::wal::trim;
 use crate::wal::writer::Wal;
 use ironpage_consensus::Standing;
-use ironpage_consensus::acceptor::{Acceptor, Action, ConnId, PersistentState, Recovery, Reply};
+use ironpage_consensus::acceptor::{Acceptor, Action, ConnId, Identity, PersistentState, Recovery, Reply};
 use ironpage_consensus::planted::planted;
 use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{error, info};
@@ -31,7 +31,7 @@ use ironpage_io::sync::{Notified, Notify, Permits};
 use ironpage_io::{fs, spawn};
 use ironpage_layout::wire::append::{AppendReply, TermHistory, VoteReply};
 use ironpage_layout::wire::hello::{Hello, Role};
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, NodeId, Term};
 use room::Room;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -97,13 +97,7 @@ impl Timeline {
             fs::remove_file(&crate::wal::segment::path(dir, number)).await?;
         }
         Wal::create(dir, properties.start_lsn, prefix).await?;
-        let state = PersistentState {
-            term: Term(0),
-            history: TermHistory::default(),
-            commit_lsn: properties.start_lsn,
-            start_lsn: properties.start_lsn,
-            wal_begin: properties.start_lsn.segment_start(),
-        };
+        let state = PersistentState::new(properties.start_lsn, properties.start_lsn.segment_start());
         let control = Control { properties: properties.clone(), state, in_use: Use::Written };
         fs::write_atomic(&dir.join(control::FILE_NAME), &control.encode()).await?;
         // An earlier process may have created the tenant's directory, and failed to make it durable.
@@ -130,7 +124,7 @@ impl Timeline {
         let wal = Rc::new(wal);
         let end = wal.durable();
         let control = ControlFile::new(dir, control);
-        let mut acceptor = Acceptor::new(state, properties.system_id, end, end);
+        let mut acceptor = Acceptor::new(state, Identity { node: context.node, system_id: properties.system_id }, end, end);
         acceptor.trim(trim::find_begin(dir, &control).await?);
         info!(
             "timeline {} of tenant {}: loaded, term {}, commit_lsn {}, WAL ends at {end}",
@@ -277,7 +271,7 @@ impl Timeline {
     }
 
     /// Learns from the standings of peers what is committed. `peers` must not have any of them twice.
-    pub fn compare(self: &Rc<Timeline>, peers: &[Standing]) {
+    pub fn compare(self: &Rc<Timeline>, peers: &[(NodeId, Standing)]) {
         let members = self.context.peers.len() + 1;
         self.step(Incoming::default(), |acceptor, _| acceptor.compare(peers, members));
     }
@@ -560,7 +554,7 @@ impl Timeline {
         if let Some(replies) = replies {
             let lsn = |lsn: Lsn| zerocopy::little_endian::U64::new(lsn.0);
             let (end, record_end) = (self.wal.end(), self.wal.record_end());
-            let reply = AppendReply { flush_lsn: lsn(end), record_end: lsn(record_end), commit_lsn: lsn(acceptor.commit_lsn()) };
+            let reply = AppendReply { flush_lsn: lsn(end), record_end: lsn(record_end), ..acceptor.acknowledgement() };
             replies.push(acceptor.term(), Reply::Append(reply));
         }
     }

@@ -195,6 +195,7 @@ impl Leader {
                         writer.shutdown();
                     }
                 }
+                Action::Connect { .. } | Action::Retire { .. } => unreachable!("the members never change"),
                 Action::Won { term, start } => {
                     let history = self.proposer.borrow().leading().map(|(history, _)| history.clone()).unwrap_or_default();
                     self.oracle(|oracle| oracle.won(term, start, &history));
@@ -273,6 +274,7 @@ impl Leader {
                 Message::VoteRequest => {
                     writer.send(Kind::VoteRequest, 1, term, |out| VoteRequest { reserved: U64::ZERO }.encode(out)).await
                 }
+                Message::Configure(_) => unreachable!("the members never change"),
                 Message::Elected(history) => {
                     // A process can be delayed at any point. If it is delayed here, another leader may go on meanwhile.
                     if random.chance(300) {

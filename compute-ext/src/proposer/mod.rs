@@ -237,7 +237,7 @@ impl Worker {
                         continue;
                     };
                     match message {
-                        Message::VoteRequest => {}
+                        Message::VoteRequest | Message::Configure(_) => {}
                         Message::Elected(history) => {
                             let elected = Elected { history };
                             encode_frame(&mut session.output, Kind::Elected, 0, term, |out| elected.encode(out));
@@ -254,7 +254,7 @@ impl Worker {
                     return Some(Work::Disconnect { member });
                 }
                 Action::Fenced { seen } | Action::Lost { seen } => self.fenced = self.fenced.max(seen),
-                Action::Won { .. } | Action::Committed(_) => {}
+                Action::Won { .. } | Action::Committed(_) | Action::Connect { .. } | Action::Retire { .. } => {}
             }
         }
         None

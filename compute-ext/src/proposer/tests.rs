@@ -8,6 +8,7 @@ fn greeting(term: u64, flush: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, Kind::HelloReply, 0, Term(0), |out| HelloReply::new(NodeId(term + flush)).encode(out));
     let greeting = VoteReply {
+        announcement: Default::default(),
         granted: false,
         start_lsn: Lsn(16),
         flush_lsn: Lsn(flush),
@@ -23,7 +24,7 @@ fn greeting(term: u64, flush: u64) -> Vec<u8> {
 fn reply(term: u64, flush: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     let lsn = U64::new(flush);
-    let reply = AppendReply { flush_lsn: lsn, record_end: lsn, commit_lsn: lsn };
+    let reply = AppendReply { flush_lsn: lsn, record_end: lsn, commit_lsn: lsn, revision: Default::default() };
     encode_frame(&mut bytes, Kind::AppendReply, 0, Term(term), |out| reply.encode(out));
     bytes
 }

@@ -7,9 +7,9 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 const FILE_MAGIC: [u8; 8] = *b"IPMETA\0\0";
-/// Version of the journal's format. Earlier ones are read too: version 3 has no archives, version 2 neither marks nor history
-/// windows, and in version 1 branches also remember no earlier timelines.
-pub const METADATA_VERSION: u32 = 4;
+/// Version of the journal's format. Earlier ones are read too: version 4 has no assignments, version 3 no archives, version 2
+/// neither marks nor history windows, and in version 1 branches also remember no earlier timelines.
+pub const METADATA_VERSION: u32 = 5;
 const METADATA_VERSION_MIN: u32 = 1;
 pub const FILE_HEAD_SIZE: usize = 32;
 const BATCH_MAGIC: [u8; 4] = *b"IPMB";

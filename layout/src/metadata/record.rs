@@ -3,6 +3,7 @@
 use super::{MetadataError, NAME_BYTES};
 use crate::id::{NodeId, TenantId, TimelineId};
 use crate::lsn::Lsn;
+use crate::members::{Assignment, Members, Membership};
 use std::time::Duration;
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -127,10 +128,19 @@ pub struct BranchRecord {
     /// When the branch expires, in microseconds since 1970 UTC. `None`: never. For a snapshot only the length of its lease counts,
     /// `expires_at_us - created_at_us`.
     pub expires_at_us: Option<i64>,
-    /// The safekeepers on which the branch was created, in ascending order. It is never created on them again.
+    /// The safekeepers that keep the branch's WAL, in ascending order. It is never created on them again.
     pub safekeepers: Vec<NodeId>,
+    /// Once set, its members are `safekeepers`, and only [`BranchRecord::assigned`] changes them. Until then they can only grow.
+    pub assignment: Option<Box<Assignment>>,
     /// What the branch was before its resets and restores, oldest first. A backup has none: its name is new.
     pub formers: Vec<Former>,
+}
+
+impl BranchRecord {
+    /// The same branch on other safekeepers.
+    pub fn assigned(&self, assignment: Assignment) -> BranchRecord {
+        BranchRecord { safekeepers: assignment.membership.members.to_vec(), assignment: Some(assignment.into()), ..self.clone() }
+    }
 }
 
 /// One change to the catalogue.
@@ -191,7 +201,8 @@ struct RawTenant {
 }
 const _: () = assert!(size_of::<RawTenant>() == 32);
 
-/// The name follows, then the mark if there is one, then the ids of the safekeepers, 8 bytes each, then the earlier timelines.
+/// The name follows, then the mark if there is one, then the ids of the safekeepers, 8 bytes each, then the assignment if
+/// there is one (its membership, and the untold safekeepers), then the earlier timelines.
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 struct RawBranch {
@@ -216,7 +227,8 @@ struct RawBranch {
     /// Always 0 in version 1.
     formers: U16,
     has_mark: u8,
-    reserved: u8,
+    /// Always 0 before version 5.
+    has_assignment: u8,
 }
 const _: () = assert!(size_of::<RawBranch>() == 128);
 
@@ -286,12 +298,16 @@ impl Record {
                     name_length: length_of(&branch.name),
                     formers: U16::new(branch.formers.len() as u16),
                     has_mark: u8::from(branch.mark.is_some()),
-                    reserved: 0,
+                    has_assignment: u8::from(branch.assignment.is_some()),
                 };
                 out.extend_from_slice(raw.as_bytes());
                 out.extend_from_slice(branch.name.as_bytes());
                 out.extend(branch.mark.iter().flat_map(|mark| mark.0.to_le_bytes()));
                 branch.safekeepers.iter().for_each(|id| out.extend_from_slice(&id.0.to_le_bytes()));
+                if let Some(assignment) = &branch.assignment {
+                    assignment.membership.encode(out);
+                    assignment.untold.encode(out);
+                }
                 for former in &branch.formers {
                     let raw = RawFormer {
                         timeline: former.timeline.0,
@@ -368,6 +384,10 @@ fn decode_branch(body: &[u8]) -> Result<BranchRecord, &'static str> {
     let (members, rest) =
         rest.split_at_checked(members * 8).filter(|_| members <= MAX_MEMBERS).ok_or("a branch's safekeepers")?;
     let (members, _) = members.as_chunks::<8>();
+    let (assignment, rest) = match raw.has_assignment {
+        0 => (None, rest),
+        _ => decode_assignment(rest).map(|(found, rest)| (Some(found.into()), rest)).ok_or("a branch's membership")?,
+    };
     let formers = decode_formers(rest, usize::from(raw.formers.get())).ok_or("the earlier timelines of a branch")?;
     Ok(BranchRecord {
         tenant: TenantId(raw.tenant),
@@ -386,8 +406,15 @@ fn decode_branch(body: &[u8]) -> Result<BranchRecord, &'static str> {
         created_at_us: raw.created_at_us.get(),
         expires_at_us: (raw.expires != 0).then_some(raw.expires_at_us.get()),
         safekeepers: members.iter().map(|id| NodeId(u64::from_le_bytes(*id))).collect(),
+        assignment,
         formers,
     })
+}
+
+fn decode_assignment(bytes: &[u8]) -> Option<(Assignment, &[u8])> {
+    let (membership, rest) = Membership::decode_prefix(bytes)?;
+    let (untold, rest) = Members::decode_prefix(rest)?;
+    Some((Assignment { membership, untold }, rest))
 }
 
 /// `None` unless `bytes` are exactly so many.

@@ -1,8 +1,9 @@
 //! Tests of the journal's bytes: they decode to what was encoded, match the golden file, and torn tails are told from damage.
 
 use super::*;
-use crate::id::{NodeId, TenantId, TimelineId};
+use crate::id::{NodeId, TenantId, Term, TimelineId};
 use crate::lsn::Lsn;
+use crate::members::{Assignment, Membership, Revision};
 
 fn tenant() -> TenantRecord {
     TenantRecord {
@@ -31,9 +32,16 @@ fn branch(number: u8, kind: BranchKind, state: BranchState) -> BranchRecord {
         created_at_us: -5,
         expires_at_us: number.is_multiple_of(2).then_some(i64::from(number)),
         safekeepers: (1..=u64::from(number % 4)).map(NodeId).collect(),
+        assignment: (number == 3).then(|| assignment().into()),
         mark: (number > 2).then_some(Lsn(0x1000)),
         formers: (1..number).map(former).collect(),
     }
+}
+
+fn assignment() -> Assignment {
+    let set = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+    let membership = Membership { revision: Revision(6), members: set(&[1, 2, 3]), next: set(&[1, 2, 4]), floor: Term(9) };
+    Assignment { membership, untold: set(&[4]) }
 }
 
 fn former(number: u8) -> Former {
@@ -65,8 +73,8 @@ fn journal() -> (Vec<u8>, Vec<usize>) {
 }
 
 #[test]
-fn the_bytes_are_those_of_version_4() {
-    let golden = include_bytes!("golden/metadata-v4.bin");
+fn the_bytes_are_those_of_version_5() {
+    let golden = include_bytes!("golden/metadata-v5.bin");
     let (bytes, _) = journal();
     assert!(bytes == golden, "the metadata journal's bytes changed: that is a new format version");
 }
@@ -77,14 +85,15 @@ fn journals_of_earlier_versions_are_read() {
         (1, &include_bytes!("golden/metadata-v1.bin")[..]),
         (2, include_bytes!("golden/metadata-v2.bin")),
         (3, include_bytes!("golden/metadata-v3.bin")),
+        (4, include_bytes!("golden/metadata-v4.bin")),
     ] {
         let mut reading = Batches::new(bytes).unwrap();
         for mut records in batches() {
-            for record in records.iter_mut().filter(|_| version < 3) {
+            for record in &mut records {
                 match record {
-                    Record::Tenant(tenant) => tenant.history_seconds = None,
+                    Record::Tenant(tenant) if version < 3 => tenant.history_seconds = None,
                     Record::Branch(branch) => {
-                        branch.mark = None;
+                        (branch.mark, branch.assignment) = (branch.mark.filter(|_| version >= 3), None);
                         branch.formers.retain(|_| version > 1);
                     }
                     _ => {}
@@ -202,5 +211,5 @@ fn garbage_is_refused_without_a_panic() {
 #[ignore = "writes a file"]
 #[allow(clippy::disallowed_methods)] // A tool, not the library.
 fn write_golden_file() {
-    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/src/metadata/golden/metadata-v4.bin"), journal().0).unwrap();
+    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/src/metadata/golden/metadata-v5.bin"), journal().0).unwrap();
 }

@@ -8,6 +8,8 @@
 //!                                       <-  AppendReply (flush, record end)
 //! Append (begin, commit) wal            ->  write, flush
 //!                                       <-  AppendReply, one for any number of appends
+//! Configure (announcement)              ->  flush, persist the membership if it is newer
+//!                                       <-  Configured, with the payload of a VoteReply
 //! ```
 //!
 //! On a `Proposer` connection, the safekeeper sends a `Greeting` right after `HelloReply`, without being asked. It is a
@@ -16,6 +18,7 @@
 use super::{WireError, payload};
 use crate::id::Term;
 use crate::lsn::Lsn;
+use crate::members::{Announcement, Revision};
 use zerocopy::little_endian::{U32, U64};
 
 /// Most entries that a term history may have. Each election adds one.
@@ -69,8 +72,8 @@ payload! {
     }
 }
 
-/// A safekeeper's state, and whether it grants its vote. Payload of `VoteReply` and `Greeting`. The header has the safekeeper's
-/// term, after the vote.
+/// A safekeeper's state, and whether it grants its vote. Payload of `VoteReply`, `Greeting` and `Configured`. The header has the
+/// safekeeper's term, after the vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VoteReply {
     pub granted: bool,
@@ -83,6 +86,8 @@ pub struct VoteReply {
     pub commit_lsn: Lsn,
     pub system_id: u64,
     pub history: TermHistory,
+    /// The safekeeper's membership. A vote counts only under this one.
+    pub announcement: Announcement,
 }
 
 impl VoteReply {
@@ -98,10 +103,13 @@ impl VoteReply {
         }
         .encode(out);
         self.history.encode(out);
+        self.announcement.encode(out);
     }
 
     pub fn decode(payload: &[u8]) -> Result<VoteReply, WireError> {
         let (raw, rest) = RawVoteReply::decode_prefix(payload)?;
+        let entries = raw.history_entries.get() as usize;
+        let (history, rest) = rest.split_at(rest.len().min(entries * 16));
         Ok(VoteReply {
             granted: raw.granted.get() == 1,
             start_lsn: Lsn(raw.start_lsn.get()),
@@ -109,7 +117,8 @@ impl VoteReply {
             record_end: Lsn(raw.record_end.get()),
             commit_lsn: Lsn(raw.commit_lsn.get()),
             system_id: raw.system_id.get(),
-            history: TermHistory::decode(rest, raw.history_entries.get() as usize, "VoteReply")?,
+            history: TermHistory::decode(history, entries, "VoteReply")?,
+            announcement: Configure::decode(rest)?.0,
         })
     }
 }
@@ -147,13 +156,62 @@ payload! {
 }
 
 payload! {
-    /// How far the safekeeper's log reaches. The header has the safekeeper's own term; if it is higher than the proposer's, the
-    /// proposer is fenced.
-    AppendReply, 24 {
-        flush_lsn: U64,
-        /// End of the last whole record at or before `flush_lsn`.
-        record_end: U64,
-        commit_lsn: U64,
+    RawAppendReply, 24 { flush_lsn: U64, record_end: U64, commit_lsn: U64 }
+}
+
+/// How far the safekeeper's log reaches. The header has the safekeeper's own term; if it is higher than the proposer's, the
+/// proposer is fenced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AppendReply {
+    pub flush_lsn: U64,
+    /// End of the last whole record at or before `flush_lsn`.
+    pub record_end: U64,
+    pub commit_lsn: U64,
+    /// The reply counts only under the membership of this revision.
+    pub revision: Revision,
+}
+
+impl AppendReply {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        RawAppendReply { flush_lsn: self.flush_lsn, record_end: self.record_end, commit_lsn: self.commit_lsn }.encode(out);
+        encode_revision(self.revision, out);
+    }
+
+    pub fn decode(payload: &[u8]) -> Result<AppendReply, WireError> {
+        let (RawAppendReply { flush_lsn, record_end, commit_lsn }, rest) = RawAppendReply::decode_prefix(payload)?;
+        Ok(AppendReply { flush_lsn, record_end, commit_lsn, revision: decode_revision(rest, "AppendReply")? })
+    }
+}
+
+/// Appends a revision to a payload, unless it is [`Revision::NONE`].
+pub fn encode_revision(revision: Revision, out: &mut Vec<u8>) {
+    if revision != Revision::NONE {
+        out.extend_from_slice(&revision.0.to_le_bytes());
+    }
+}
+
+/// Decodes the `rest` of the payload `what`, which [`encode_revision`] wrote.
+pub fn decode_revision(rest: &[u8], what: &'static str) -> Result<Revision, WireError> {
+    match rest.try_into() {
+        Ok(bytes) => Ok(Revision(u64::from_le_bytes(bytes))),
+        Err(_) if rest.is_empty() => Ok(Revision::NONE),
+        Err(_) => Err(WireError::BadPayload { what, why: "bytes behind its end" }),
+    }
+}
+
+/// Passes on the proposer's membership, and asks for the safekeeper's.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Configure(pub Announcement);
+
+impl Configure {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+
+    pub fn decode(payload: &[u8]) -> Result<Configure, WireError> {
+        Announcement::decode(payload)
+            .map(Configure)
+            .ok_or(WireError::BadPayload { what: "a membership", why: "it does not decode" })
     }
 }
 
@@ -171,6 +229,7 @@ mod tests {
             commit_lsn: Lsn(80),
             system_id: 5,
             history: TermHistory(vec![(Term(1), Lsn(1)), (Term(4), Lsn(50))]),
+            announcement: Announcement::default(),
         };
         let mut bytes = Vec::new();
         reply.encode(&mut bytes);

@@ -17,6 +17,7 @@ pub mod append;
 pub mod basebackup;
 pub mod clean_stop;
 pub mod hello;
+pub mod member;
 pub mod pages;
 pub mod register;
 pub mod walstream;
@@ -55,6 +56,8 @@ pub enum Kind {
     Elected = 0x13,
     Append = 0x14,
     AppendReply = 0x15,
+    Configure = 0x16,
+    Configured = 0x17,
     // WAL out of a safekeeper
     WalStart = 0x20,
     WalData = 0x21,
@@ -90,12 +93,15 @@ pub enum Kind {
     // generations, at a safekeeper
     RegisterRequest = 0x70,
     RegisterReply = 0x71,
+    // changes of members, at a safekeeper
+    MemberRequest = 0x80,
+    MemberReply = 0x81,
 }
 
 impl Kind {
     pub fn from_number(number: u16) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 39] = [
+        const ALL: [Kind; 43] = [
             Hello,
             HelloReply,
             Error,
@@ -135,6 +141,10 @@ impl Kind {
             TimelineTrimmed,
             RegisterRequest,
             RegisterReply,
+            Configure,
+            Configured,
+            MemberRequest,
+            MemberReply,
         ];
         ALL.into_iter().find(|kind| *kind as u16 == number)
     }

@@ -17,7 +17,7 @@ payload! {
         /// The stream stops after this LSN, with a last `WalKeepalive`. 0: it never stops.
         until: U64,
         /// 1: send WAL up to flush_lsn, not only up to commit_lsn. Only allowed for the holder of the safekeeper's term, which
-        /// must be in the header.
+        /// must be in the header. 2: the same for the term that the safekeeper has accepted, even if it has voted in a later one.
         uncommitted: U32,
         reserved: U32,
     }
@@ -45,7 +45,7 @@ payload! {
 payload! {
     /// How far the safekeeper's log reaches. Everything that it names was on disk when it was sent. A peer sends its own as
     /// `Standing`, and gets that of the other safekeeper back as `StandingReply`. Other clients ask with zeros. The header has
-    /// the highest term that the sender knows. Nothing follows.
+    /// the highest term that the sender knows. The revision of the sender's membership follows, if it has one.
     Standing, 40 {
         /// The newest term whose leader this safekeeper has accepted; 0 if none. Its log is a prefix of that leader's log.
         accepted_term: U64,

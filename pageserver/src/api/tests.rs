@@ -114,6 +114,7 @@ fn branch(number: u8) -> BranchRecord {
         created_at_us: 1,
         expires_at_us: (number > 1).then_some(7),
         safekeepers: vec![NodeId(1)],
+        assignment: None,
         formers: Vec::new(),
         mark: None,
     }

@@ -95,7 +95,7 @@ impl Branches {
         at: At,
         steps: &Steps,
     ) -> Result<Made, BranchError> {
-        let (timelines, safekeepers) = (&self.shared.timelines, &self.shared.safekeepers);
+        let (timelines, safekeepers) = (&self.shared.timelines, &self.pool().addresses());
         let (from, point) = self.branch_point(from, at).await?;
         let timeline = self.timeline(&from)?;
         let record = BranchRecord {
@@ -116,6 +116,7 @@ impl Branches {
             created_at_us: now_us(),
             expires_at_us: None,
             safekeepers: Vec::new(),
+            assignment: None,
             formers: Vec::new(),
         };
         // From here on, neither the parent nor the ancestor can be deleted, because they have a child.

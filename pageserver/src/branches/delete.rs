@@ -269,7 +269,7 @@ impl Branches {
             // At most an interrupted first start has left something, unless another pageserver has the tenant now.
             return;
         }
-        safekeepers::forget(branch, &self.shared.safekeepers, &self.shared.forgettings).await;
+        safekeepers::forget(branch, self.pool(), &self.shared.forgettings).await;
     }
 
     /// The first start of an endpoint on a branch reads the WAL before the branch's start from its ancestors (docs/decisions/0009).

@@ -78,6 +78,7 @@ impl Branches {
             created_at_us: now_us(),
             expires_at_us: None,
             safekeepers: Vec::new(),
+            assignment: None,
             formers: Vec::new(),
         };
         let make = |state: &State| {

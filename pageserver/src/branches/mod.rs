@@ -39,6 +39,7 @@ pub(crate) use retention::micros;
 use crate::clean_stops::CleanStops;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Journal, MetadataError, Record, State, TenantRecord};
 use crate::mirror::Mirrors;
+use crate::pool::Pool;
 use crate::receiver;
 use crate::recovery::recover;
 use crate::room::{Room, keep_room};
@@ -46,7 +47,6 @@ use crate::store::MANIFEST_NAME;
 use crate::timeline::{Keepers, Known, Timeline, Timelines, TimelinesConfig};
 use crate::worker::Worker;
 use expiry::Dates;
-use ironpage_daemon::cli::Address;
 use ironpage_daemon::troubles::Troubles;
 use ironpage_daemon::warn;
 use ironpage_io::futures::race;
@@ -79,7 +79,7 @@ struct Shared {
     timelines: Timelines,
     mirrors: Mirrors,
     room: Room,
-    safekeepers: Vec<Address>,
+    pool: Pool,
     dir: PathBuf,
     /// Branches whose removal is under way.
     removing: RefCell<BTreeSet<(TenantId, TimelineId)>>,
@@ -103,10 +103,10 @@ const FORGETTINGS_MAX: usize = 64;
 impl Branches {
     /// Opens the metadata and the timelines it names. An empty directory is first filled from the bucket.
     /// Nothing is ingested before [`Branches::start`].
-    pub async fn open(config: TimelinesConfig, worker: Worker, safekeepers: Vec<Address>) -> Result<Branches, BranchError> {
-        let dir = config.dir.clone();
+    pub async fn open(config: TimelinesConfig, worker: Worker, pool: impl Into<Pool>) -> Result<Branches, BranchError> {
+        let (dir, pool) = (config.dir.clone(), pool.into());
         ironpage_io::fs::create_durable_dir(&dir).await.map_err(MetadataError::from)?;
-        Box::pin(recover(&config, &worker, &safekeepers)).await.map_err(Box::new)?;
+        Box::pin(recover(&config, &worker, &pool)).await.map_err(Box::new)?;
         let troubles = config.store.troubles.clone();
         let journal = Journal::open(&dir, troubles.clone()).await?;
         let state = journal.state();
@@ -129,10 +129,10 @@ impl Branches {
             dates: Dates::default(),
             squeezed_us: Cell::new(None),
             waits_for_clock: Cell::new(false),
-            mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &safekeepers),
+            mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &pool),
             room: Room::default(),
             timelines,
-            safekeepers,
+            pool,
             dir,
             removing: RefCell::default(),
             removed: Notify::new(),
@@ -214,7 +214,11 @@ impl Branches {
         // A branch is registered here before its first endpoint writes to it (docs/decisions/0009). Until then no safekeeper has
         // WAL of it, so none is asked: there may be thousands of such branches.
         let is_there = record.is_none_or(|record| record.ancestor.is_none() || !record.safekeepers.is_empty());
-        let safekeepers = self.shared.safekeepers.clone();
+        let (branches, (tenant, id)) = (self.clone(), (timeline.tenant(), timeline.id()));
+        let safekeepers = move || match branches.state().branch(tenant, id) {
+            Some(record) => branches.pool().of(record),
+            None => branches.pool().addresses().to_vec(),
+        };
         drop(ironpage_io::spawn(async move {
             if !is_there {
                 race(timeline.receiver_woken(), timeline.wait_deleted()).await;
@@ -239,8 +243,8 @@ impl Branches {
         &self.shared.dir
     }
 
-    pub fn safekeepers(&self) -> &[Address] {
-        &self.shared.safekeepers
+    pub fn pool(&self) -> &Pool {
+        &self.shared.pool
     }
 
     /// Ready once tenants or branches have changed after this call.
@@ -287,9 +291,12 @@ impl Branches {
         found.filter(|_| branch.state == BranchState::Active).ok_or_else(|| BranchError::not_active(branch))
     }
 
-    fn keepers(&self, branch: &BranchRecord) -> Keepers<'_> {
+    fn keepers(&self, branch: &BranchRecord) -> Keepers {
+        let pool = self.pool();
         Keepers {
-            addresses: if branch.kind == BranchKind::Archive { &[] } else { &self.shared.safekeepers },
+            members: (branch.kind != BranchKind::Archive && !pool.addresses().is_empty()).then(|| pool.of(branch)),
+            majority: pool.majority(branch),
+            all: if branch.kind == BranchKind::Archive { Rc::default() } else { pool.addresses() },
             have_branch: !branch.safekeepers.is_empty(),
             follow: branch.kind == BranchKind::Follow,
         }

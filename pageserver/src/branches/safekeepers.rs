@@ -1,6 +1,7 @@
 //! Asks the safekeepers to delete the WAL of branches.
 
 use crate::metadata::{BranchKind, BranchRecord};
+use crate::pool::Pool;
 use crate::receiver::administer;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
@@ -21,29 +22,33 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Deletes a branch's WAL at all safekeepers. Returns once every safekeeper that is registered for the branch has deleted it, and
 /// the others were asked. A safekeeper may have the branch without being registered, if the branch's creation was interrupted.
 /// Each round of requests takes one of `permits`.
-pub async fn forget(branch: &BranchRecord, safekeepers: &[Address], permits: &Permits) {
+pub async fn forget(branch: &BranchRecord, pool: &Pool, permits: &Permits) {
     let mut members = branch.safekeepers.clone();
+    members
+        .extend(branch.assignment.iter().flat_map(|assignment| assignment.membership.next.ids().chain(assignment.untold.ids())));
     // An import creates a root at the safekeepers before they are registered here, so all of them have to answer.
     let needs_all = branch.ancestor.is_none() && branch.kind != BranchKind::Follow;
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-    let mut asked = vec![false; safekeepers.len()];
+    let mut asked = Vec::new();
     loop {
         let mut failure = None;
         let permit = permits.take().await;
-        for (address, asked) in safekeepers.iter().zip(&mut asked) {
-            if *asked {
+        let (safekeepers, roster) = (pool.addresses(), pool.roster());
+        for address in safekeepers.iter() {
+            if asked.contains(address) {
                 continue;
             }
             match forget_at(branch, address).await {
                 Ok(node) => {
                     members.retain(|member| *member != node);
-                    *asked = true;
+                    asked.push(address.clone());
                 }
                 Err(error) => failure = Some(error),
             }
         }
+        members.retain(|member| roster.as_ref().is_none_or(|roster| roster.get(*member).is_some()));
         drop(permit);
-        let all_asked = asked.iter().all(|asked| *asked);
+        let all_asked = safekeepers.iter().all(|address| asked.contains(address));
         if members.is_empty() && (all_asked || !needs_all) {
             return;
         }

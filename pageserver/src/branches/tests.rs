@@ -5,6 +5,7 @@ use crate::metadata::{Replacement, TenantState};
 use crate::store::{StoreConfig, TimelineRecord};
 use crate::timeline::{At, Import};
 use crate::worker::{Program, WorkerConfig};
+use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::accept;
 use ironpage_io::driver::simulator::{Cluster, Disk, Faults, Simulator};
 use ironpage_io::net::Listener;

@@ -16,7 +16,7 @@ const REPAIR_PERIOD: Duration = Duration::from_secs(10);
 
 impl Mirror {
     fn registers(&self) -> Registers<'_> {
-        Registers { safekeepers: &self.shared.safekeepers, tenant: self.tenant }
+        Registers { pool: &self.shared.pool, tenant: self.tenant }
     }
 
     /// Claims a generation.

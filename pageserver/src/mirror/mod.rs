@@ -28,10 +28,10 @@ pub use error::MirrorError;
 use crate::branches::Branches;
 use crate::metadata::BranchRecord;
 use crate::planted::planted;
+use crate::pool::Pool;
 use crate::timeline::Timeline;
 use heartbeat::Ownership;
 use ironpage_bucket::status::NOT_UPLOADED_FILE;
-use ironpage_daemon::cli::Address;
 use ironpage_daemon::warn;
 use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::{Notify, Permits};
@@ -72,7 +72,7 @@ pub struct Mirrors {
 struct Shared {
     config: BucketConfig,
     dir: PathBuf,
-    safekeepers: Vec<Address>,
+    pool: Pool,
     ownership: Ownership,
     problems: Problems,
     layers: Permits,
@@ -89,11 +89,11 @@ struct Shared {
 }
 
 impl Mirrors {
-    pub fn new(config: Option<BucketConfig>, dir: &Path, safekeepers: &[Address]) -> Mirrors {
+    pub fn new(config: Option<BucketConfig>, dir: &Path, pool: &Pool) -> Mirrors {
         let shared = config.map(|config| Shared {
             config,
             dir: dir.into(),
-            safekeepers: safekeepers.into(),
+            pool: pool.clone(),
             ownership: Ownership::default(),
             problems: Problems::of("the bucket".into()),
             layers: Permits::new(TRANSFERS_MAX),

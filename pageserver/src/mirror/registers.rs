@@ -1,6 +1,7 @@
 //! Asks the safekeepers' registers of a tenant.
 
 use super::MirrorError;
+use crate::pool::Pool;
 use crate::receiver::administer;
 use ironpage_bucket::generation::{Answer, Round};
 use ironpage_daemon::cli::Address;
@@ -19,7 +20,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 pub struct Registers<'a> {
-    pub safekeepers: &'a [Address],
+    pub pool: &'a Pool,
     pub tenant: TenantId,
 }
 
@@ -67,9 +68,9 @@ impl Answers {
 
 impl Registers<'_> {
     /// The tenants that a majority of the safekeepers knows, and perhaps others.
-    pub async fn tenants(safekeepers: &[Address]) -> Result<BTreeSet<TenantId>, MirrorError> {
+    pub async fn tenants(pool: &Pool) -> Result<BTreeSet<TenantId>, MirrorError> {
         // This waits for all answers, because one of a majority may have lost its disk.
-        let answers = Registers { safekeepers, tenant: TenantId::default() }.ask(Question::of(Operation::List), |_| false).await;
+        let answers = Registers { pool, tenant: TenantId::default() }.ask(Question::of(Operation::List), |_| false).await;
         let ids = answers.bodies.iter().flat_map(|body| body.as_chunks().0).map(|id| TenantId(*id));
         answers.round.majority_answered().then(|| ids.collect()).ok_or_else(|| answers.no_quorum())
     }
@@ -155,9 +156,10 @@ impl Registers<'_> {
 
     /// Asks all at once. Returns when all have answered or failed, or as soon as the answers are enough. The other requests go on.
     async fn ask(self, question: Question, is_enough: impl Fn(&Round) -> bool) -> Answers {
-        let (count, tenant) = (self.safekeepers.len(), self.tenant);
+        let safekeepers = self.pool.addresses();
+        let (count, tenant) = (safekeepers.len(), self.tenant);
         let (sender, mut results) = channel(count.max(1));
-        for (at, address) in self.safekeepers.iter().cloned().enumerate() {
+        for (at, address) in safekeepers.iter().cloned().enumerate() {
             let (question, sender) = (question.clone(), sender.clone());
             drop(ironpage_io::spawn(
                 async move { sender.send((at, ask_one(&address, at, tenant, &question).await)).await.is_ok() },

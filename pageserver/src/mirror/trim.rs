@@ -30,11 +30,22 @@ impl Mirror {
         if self.shared.config.place == Place::PageserverDisk {
             return std::future::pending().await;
         }
-        let mut begins = vec![Begins::new(); self.shared.safekeepers.len()];
+        let (mut begins, mut seen) = (Vec::new(), None);
         loop {
             sleep(TRIM_PERIOD).await;
+            // A safekeeper that has got a timeline since it was last asked has copied WAL that it may delete.
+            let present = Some((self.shared.pool.roster(), self.revisions(branches)));
+            if std::mem::replace(&mut seen, present) != seen {
+                begins = self.shared.pool.addresses().iter().map(|address| (address.clone(), Begins::new())).collect();
+            }
             self.retry(Task::Trim, async || self.trim_all(&self.allowed(branches), &mut begins).await).await;
         }
+    }
+
+    /// The sum of the revisions of all timelines whose members have changed.
+    fn revisions(&self, branches: &Branches) -> u64 {
+        let metadata = self.metadata(branches);
+        metadata.branches().filter_map(|branch| Some(branch.assignment.as_ref()?.membership.revision.0 - 1)).sum()
     }
 
     fn allowed(&self, branches: &Branches) -> Begins {
@@ -48,13 +59,15 @@ impl Mirror {
         allowed.collect()
     }
 
-    async fn trim_all(&self, allowed: &Begins, begins: &mut [Begins]) -> Result<(), MirrorError> {
-        begins.iter_mut().for_each(|begins| begins.retain(|id, begin| allowed.get(id).is_some_and(|allowed| *begin >= *allowed)));
-        if begins.iter().all(|begins| begins.len() == allowed.len()) {
+    async fn trim_all(&self, allowed: &Begins, begins: &mut [(Address, Begins)]) -> Result<(), MirrorError> {
+        for (_, begins) in begins.iter_mut() {
+            begins.retain(|id, begin| allowed.get(id).is_some_and(|allowed| *begin >= *allowed));
+        }
+        if begins.iter().all(|(_, begins)| begins.len() == allowed.len()) {
             return Ok(());
         }
         self.may_delete().await?;
-        let trim = async |(address, begins): (&Address, &mut Begins)| {
+        let trim = async |(address, begins): &mut (Address, Begins)| {
             for (id, before) in allowed.iter().filter(|(id, _)| !begins.contains_key(id)).collect::<Vec<_>>() {
                 match self.trim_one(address, *id, *before).await {
                     Ok(begin) => drop(begins.insert(*id, begin)),
@@ -68,7 +81,7 @@ impl Mirror {
             }
             Ok(())
         };
-        in_parallel(self.shared.safekeepers.iter().zip(begins), usize::MAX, trim).await
+        in_parallel(begins, usize::MAX, trim).await
     }
 
     async fn trim_one(&self, address: &Address, timeline: TimelineId, before: Lsn) -> Result<Lsn, FrameError> {

@@ -171,7 +171,7 @@ impl Mirror {
         let look = async |id| {
             let timeline = self.written(branches, id);
             if let Some(timeline) = &timeline {
-                self.ask_for_head(timeline).await;
+                self.ask_for_head(branches, timeline).await;
             }
             if let Some(archived) = self.wal.timelines.borrow_mut().get_mut(&id) {
                 (archived.head, archived.timeline) = (timeline.as_ref().map(|timeline| timeline.committed_lsn()), timeline);
@@ -195,10 +195,12 @@ impl Mirror {
     }
 
     /// The receiver hears of no new commits while ingest waits. And before a stop, the very last ones count.
-    async fn ask_for_head(&self, timeline: &Timeline) {
+    async fn ask_for_head(&self, branches: &Branches, timeline: &Timeline) {
         let is_behind = timeline.store().last_record_lsn() < timeline.committed_lsn();
         if is_behind || self.shared.is_stopping.get() && timeline.ingest_bytes() > 0 {
-            for position in positions(&self.shared.safekeepers, &timeline.hello()).await {
+            let Some(branch) = branches.state().branch(self.tenant, timeline.id()).cloned() else { return };
+            let pool = branches.pool();
+            for position in positions(&pool.of(&branch), pool.majority(&branch), &timeline.hello()).await {
                 if let Position::At(at) = position {
                     timeline.hear(timeline.heard().safekeeper, at.commit_lsn);
                 }
@@ -290,7 +292,7 @@ impl Mirror {
         let finding = if let Job::Check(Some(crc)) = job {
             self.examine(item, piece.length(), async |bytes| crc32c(&bytes) == crc).await?
         } else {
-            let Some(ours) = verified_wal::read(timeline, &self.shared.safekeepers, piece, timeline.committed_lsn()).await?
+            let Some(ours) = verified_wal::read(timeline, &self.shared.pool.addresses(), piece, timeline.committed_lsn()).await?
             else {
                 self.wal.with(id, |archive| archive.trimmed(piece));
                 return Ok(Finding::Intact);

@@ -64,18 +64,15 @@ enum Left {
     BadWal(IngestStop),
 }
 
-/// Ingests WAL into `timeline` until that stops or is deleted.
-pub async fn run(timeline: Rc<Timeline>, safekeepers: Vec<Address>) {
+/// Ingests WAL into `timeline` until that stops or is deleted. `safekeepers` gives those that keep it at present.
+pub async fn run(timeline: Rc<Timeline>, safekeepers: impl Fn() -> Vec<Address>) {
     let deleted = timeline.clone();
     race(deleted.wait_deleted(), feed(timeline, safekeepers)).await;
 }
 
-async fn feed(timeline: Rc<Timeline>, safekeepers: Vec<Address>) {
-    let chosen = first_choice(timeline.id(), safekeepers.len());
-    let mut receiver = Receiver { stream: timeline.wal_stream(), timeline, safekeepers, chosen, refused: BTreeSet::new() };
-    if receiver.safekeepers.is_empty() {
-        return;
-    }
+async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
+    let mut receiver =
+        Receiver { stream: timeline.wal_stream(), timeline, safekeepers: Vec::new(), chosen: 0, refused: BTreeSet::new() };
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut failures = 0;
     // Number of safekeepers in a row that did not know the timeline.
@@ -84,7 +81,10 @@ async fn feed(timeline: Rc<Timeline>, safekeepers: Vec<Address>) {
     loop {
         let opened = match next.take() {
             Some(source) => Ok(source),
-            None => receiver.open(receiver.chosen).await,
+            None => {
+                receiver.move_to(present());
+                receiver.open(receiver.chosen).await
+            }
         };
         let left = match opened {
             Ok(source) => receiver.follow(source, &mut failures).await,
@@ -115,8 +115,9 @@ async fn feed(timeline: Rc<Timeline>, safekeepers: Vec<Address>) {
             }
         }
         failures += 1;
-        receiver.chosen = (receiver.chosen + 1) % receiver.safekeepers.len();
-        if failures % receiver.safekeepers.len() == 0 {
+        let count = receiver.safekeepers.len().max(1);
+        receiver.chosen = (receiver.chosen + 1) % count;
+        if failures % count == 0 {
             backoff.set_max(if absent >= receiver.safekeepers.len() { ABSENT_MAX } else { RETRY_MAX });
             if let First::Right(()) = race(sleep(backoff.pause()), receiver.timeline.receiver_woken()).await {
                 backoff.reset();
@@ -143,10 +144,18 @@ struct Receiver {
 }
 
 impl Receiver {
+    /// Goes on with other safekeepers, if they have changed. The one whose turn it is keeps it if it stays.
+    fn move_to(&mut self, safekeepers: Vec<Address>) {
+        if safekeepers != self.safekeepers {
+            let stays = safekeepers.iter().position(|address| Some(address) == self.safekeepers.get(self.chosen));
+            self.chosen = stays.unwrap_or_else(|| first_choice(self.timeline.id(), safekeepers.len()));
+            self.safekeepers = safekeepers;
+            self.refused.clear();
+        }
+    }
+
     async fn open(&self, index: usize) -> Result<Source, Left> {
-        let Some(address) = self.safekeepers.get(index) else {
-            return Err(Left::Failed("no safekeepers are configured".into()));
-        };
+        let address = self.safekeepers.get(index).ok_or(Left::Absent)?;
         Source::open(address, index, &self.timeline.hello(), self.stream.position(), Lsn::INVALID).await.map_err(|error| {
             match error {
                 FrameError::Remote { error, .. } if error.code == ErrorCode::NotFound => Left::Absent,

@@ -51,7 +51,7 @@ pub enum Position {
 
 /// Asks all safekeepers at once, and returns as soon as a majority that has the timeline has answered, because every majority has
 /// all acknowledged commits. Safekeepers with WAL that may or may not be committed then begin to find that out.
-pub async fn positions(safekeepers: &[Address], hello: &Hello) -> Vec<Position> {
+pub async fn positions(safekeepers: &[Address], majority: usize, hello: &Hello) -> Vec<Position> {
     let answers = Rc::new((RefCell::new(Vec::with_capacity(safekeepers.len())), Notify::new()));
     let asked: Vec<_> = safekeepers
         .iter()
@@ -72,7 +72,7 @@ pub async fn positions(safekeepers: &[Address], hello: &Hello) -> Vec<Position> 
     loop {
         let answered = answers.1.notified();
         let known = answers.0.borrow().iter().filter(|answer| matches!(answer, Position::At(_))).count();
-        if known > safekeepers.len() / 2 || answers.0.borrow().len() >= safekeepers.len() {
+        if known >= majority || answers.0.borrow().len() >= safekeepers.len() {
             break;
         }
         answered.await;
@@ -93,7 +93,7 @@ async fn ask(address: &Address, hello: &Hello) -> Result<Position, FrameError> {
     };
     writer.send(Kind::Standing, 1, Term(0), |out| ours.encode(out)).await?;
     let frame = reader.expect(&[Kind::StandingReply], "StandingReply").await?;
-    let theirs = Standing::decode(frame.payload).map_err(|error| reader.malformed(error))?;
+    let theirs = Standing::decode_prefix(frame.payload).map(|(theirs, _)| theirs).map_err(|error| reader.malformed(error))?;
     Ok(Position::At(At {
         term: Term(theirs.accepted_term.get()),
         term_start: Lsn(theirs.term_start_lsn.get()),

@@ -13,12 +13,12 @@ use crate::metadata::{Invalid, Record, State, TenantState};
 use crate::mirror::contents::Contents;
 use crate::mirror::registers::{Claiming, Registers};
 use crate::mirror::{BucketConfig, MirrorError, attachment};
+use crate::pool::Pool;
 use crate::store::StoreConfig;
 use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig};
 use crate::worker::Worker;
 use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
 use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery, Restored};
-use ironpage_daemon::cli::Address;
 use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::timeout;
@@ -88,20 +88,20 @@ struct Attempt<'a> {
     config: &'a TimelinesConfig,
     bucket: &'a BucketConfig,
     worker: &'a Worker,
-    safekeepers: &'a [Address],
+    pool: &'a Pool,
     /// The last sign of life of the cluster that had the bucket before.
     heartbeat: Option<Heartbeat>,
     report: Recovery,
 }
 
 /// Does nothing if the directory has data, or if there is no bucket. Waits for as long as the bucket or the safekeepers are away.
-pub async fn recover(config: &TimelinesConfig, worker: &Worker, safekeepers: &[Address]) -> Result<(), RecoveryError> {
+pub async fn recover(config: &TimelinesConfig, worker: &Worker, pool: &Pool) -> Result<(), RecoveryError> {
     let (dir, marker, Some(bucket)) = (&config.dir, config.dir.join(RECOVERING_FILE), &config.store.bucket) else {
         return Ok(());
     };
     let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, RETRY_MAX), String::new());
     while !fs::exists(dir.join(JOURNAL_FILE)).await? && (fs::exists(&marker).await? || tenant_dirs(dir).await?.is_empty()) {
-        match (Attempt { config, bucket, worker, safekeepers, heartbeat: None, report: Recovery::default() }).run().await {
+        match (Attempt { config, bucket, worker, pool, heartbeat: None, report: Recovery::default() }).run().await {
             Err(error) if error.may_pass() => {
                 let text = format!("its directory is empty, and it waits to find out what belongs there: {error}");
                 if backoff.pause() >= QUIET {
@@ -197,7 +197,7 @@ impl Attempt<'_> {
     /// Finds all tenants, each with its newest version in the bucket. A new cluster has none.
     async fn survey(&mut self) -> Result<BTreeMap<TenantId, Version>, RecoveryError> {
         let (bucket, ours, url) = (&self.bucket.bucket, self.bucket.owner, self.bucket.bucket.url().to_string());
-        let (registered, owners) = (Registers::tenants(self.safekeepers).await?, bucket.owners().await?);
+        let (registered, owners) = (Registers::tenants(self.pool).await?, bucket.owners().await?);
         let mut tenants: BTreeMap<_, _> = registered.iter().map(|tenant| (*tenant, Version::default())).collect();
         for name in bucket.list(Name::PREFIX).await?.iter().filter_map(|object| Name::parse(&object.key)) {
             let newest = tenants.entry(name.tenant).or_default();
@@ -223,7 +223,7 @@ impl Attempt<'_> {
     }
 
     async fn recover_tenant(&mut self, tenant: TenantId, newest: Version) -> Result<Recovered, RecoveryError> {
-        let (registers, epoch) = (Registers { safekeepers: self.safekeepers, tenant }, self.bucket.owner.epoch);
+        let (registers, epoch) = (Registers { pool: self.pool, tenant }, self.bucket.owner.epoch);
         let claim =
             match registers.claim(Claiming { is_first: newest.epoch < epoch, above: newest.generation, copied: None }).await {
                 // Nobody replaces the lost registers of a deleted tenant.
@@ -247,7 +247,7 @@ impl Attempt<'_> {
             let timelines =
                 Timelines::open(TimelinesConfig { store, ..self.config.clone() }, self.worker.clone(), Known::Of(tenant)).await?;
             let is_restore = metadata.version.epoch < epoch;
-            let safekeepers = if is_restore { &[] } else { self.safekeepers };
+            let safekeepers = &if is_restore { Default::default() } else { self.pool.addresses() };
             let mut rebuild = Rebuild::new(record, &metadata.records, timelines, safekeepers, losses);
             let result = match is_restore {
                 true => rebuild.restore(&contents, self.heartbeat.as_ref(), &mut self.report).await,

@@ -46,7 +46,7 @@ impl Rebuild<'_> {
         }
         let expires_at_us = Some(now_us().saturating_add(micros(self.tenant.history())));
         for branch in &mut self.branches {
-            branch.safekeepers.clear();
+            (branch.safekeepers, branch.assignment) = (Vec::new(), None);
             if is_in_use(branch) {
                 let name = format!("{:.38}-archive-{:.16}", branch.name, branch.timeline.to_string());
                 *branch = BranchRecord {
@@ -96,7 +96,7 @@ impl Rebuild<'_> {
         from: &Rc<Timeline>,
         lsn: Lsn,
     ) -> Result<(BranchRecord, Option<i64>), TimelineError> {
-        let nobody = Keepers { addresses: &[], have_branch: false, follow: false };
+        let nobody = Keepers::default();
         let point = match lsn == from.store().last_record_lsn() {
             true => self.timelines.branch_point(from, nobody, At::Head).await?,
             false => from.last_mark(lsn).await?,
@@ -120,6 +120,7 @@ impl Rebuild<'_> {
             readable_lsn: point.lsn,
             prev_record_lsn: point.prev_record_lsn,
             safekeepers: Vec::new(),
+            assignment: None,
             formers,
             ..branch.clone()
         };

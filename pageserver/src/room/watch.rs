@@ -78,7 +78,7 @@ pub async fn keep_room(branches: Branches) {
     let questions = async {
         loop {
             if !bucket.safekeepers_share_disk {
-                safekeeper.set(disk_of_quorum(branches.safekeepers()).await.or(safekeeper.get()));
+                safekeeper.set(disk_of_quorum(&branches.pool().addresses()).await.or(safekeeper.get()));
             }
             sleep(config.upkeep_period).await;
         }

@@ -63,9 +63,14 @@ impl BranchPoint {
 }
 
 /// The safekeepers, and what the metadata says about a branch.
-#[derive(Clone, Copy)]
-pub struct Keepers<'a> {
-    pub addresses: &'a [Address],
+#[derive(Clone, Default)]
+pub struct Keepers {
+    /// Those that may keep the branch. `None` if it never gets WAL.
+    pub members: Option<Vec<Address>>,
+    /// How many of them have every acknowledged commit between them.
+    pub majority: usize,
+    /// Those that may have WAL of the branch's ancestors.
+    pub all: Rc<[Address]>,
     /// Whether some safekeepers were given the branch, according to the metadata.
     pub have_branch: bool,
     /// Whether the branch follows a server. Then the safekeepers only have the WAL that came from that server, and nobody asks it
@@ -100,8 +105,8 @@ impl Timelines {
     /// Fails if nobody can tell what was acknowledged. This happens if too few safekeepers answer. It also happens if some have
     /// WAL that the others may or may not have, because these do not answer, or because they have promised their votes to a
     /// leader that never came.
-    pub async fn acknowledged_head(&self, timeline: &Rc<Timeline>, safekeepers: Keepers<'_>) -> Result<Lsn, TimelineError> {
-        let mut known = self.ask_safekeepers(timeline, safekeepers).await?;
+    pub async fn acknowledged_head(&self, timeline: &Rc<Timeline>, safekeepers: Keepers) -> Result<Lsn, TimelineError> {
+        let mut known = self.ask_safekeepers(timeline, &safekeepers).await?;
         // If ingest is late, the WAL may be committed or not. Only the safekeepers know, so they are asked again.
         let begun = now();
         while let Some(seen) = known {
@@ -115,7 +120,7 @@ impl Timelines {
             if begun.elapsed() >= ACKNOWLEDGED_WAIT {
                 return Err(timeline.unsettled(&seen));
             }
-            if let Some(now) = self.ask_safekeepers(timeline, safekeepers).await? {
+            if let Some(now) = self.ask_safekeepers(timeline, &safekeepers).await? {
                 // Every answer is a valid limit. The lowest one is nearest to what was acknowledged before this call.
                 let acknowledged = seen.acknowledged.min(now.acknowledged);
                 known = Some(Acknowledged { acknowledged, committed: seen.committed.max(now.committed) });
@@ -128,32 +133,32 @@ impl Timelines {
     async fn ask_safekeepers(
         &self,
         timeline: &Rc<Timeline>,
-        safekeepers: Keepers<'_>,
+        safekeepers: &Keepers,
     ) -> Result<Option<Acknowledged>, TimelineError> {
-        let Keepers { addresses: safekeepers, have_branch, .. } = safekeepers;
+        let Keepers { majority, have_branch, .. } = *safekeepers;
+        let Some(safekeepers) = &safekeepers.members else { return Ok(None) };
         let (mut known, mut silent) = (Vec::new(), Vec::new());
-        for answer in positions(safekeepers, &timeline.hello()).await {
+        for answer in positions(safekeepers, majority, &timeline.hello()).await {
             match answer {
                 Position::At(at) => known.push(at),
                 Position::Unknown => {}
                 Position::Silent(why) => silent.push(why),
             }
         }
-        let majority = safekeepers.len() / 2 + 1;
         // A safekeeper that lost its disk does not know the timeline either. So such answers count only if no other safekeeper
         // ever accepted a leader, if the metadata names none that was given the timeline, and if no WAL ever came from any. After
         // a first start that found no quorum, some safekeepers know the timeline although nobody wrote to it.
         let is_at_start = timeline.store().last_record_lsn() == timeline.record().start_lsn;
         let had_no_leader = known.iter().all(|at| at.term == Term(0));
         let never_written = had_no_leader && !have_branch && is_at_start && safekeepers.len() - silent.len() >= majority;
-        if safekeepers.is_empty() || never_written {
+        if never_written {
             return Ok(None);
         }
         if known.len() < majority {
             let why = format!(
                 "{} of {} safekeepers say how far they are; {majority} must, for nothing acknowledged to be missed: {}",
                 known.len(),
-                safekeepers.len(),
+                safekeepers.len().max(majority),
                 if silent.is_empty() { "the others do not know the timeline".into() } else { silent.join("; ") }
             );
             return Err(TimelineError::Unavailable { timeline: timeline.id(), why });
@@ -163,12 +168,7 @@ impl Timelines {
     }
 
     /// Finds the point at which a branch of `parent` begins. It stays valid until the ancestor is deleted.
-    pub async fn branch_point(
-        &self,
-        parent: &Rc<Timeline>,
-        safekeepers: Keepers<'_>,
-        at: At,
-    ) -> Result<BranchPoint, TimelineError> {
+    pub async fn branch_point(&self, parent: &Rc<Timeline>, safekeepers: Keepers, at: At) -> Result<BranchPoint, TimelineError> {
         let (wanted, requested) = match at {
             At::Head => {
                 self.acknowledged_head(parent, safekeepers).await?;
@@ -176,11 +176,11 @@ impl Timelines {
             }
             At::Lsn(lsn) => {
                 if lsn.to_record_end() > parent.store().last_record_lsn() {
-                    self.acknowledged_head(parent, safekeepers).await?;
+                    self.acknowledged_head(parent, safekeepers.clone()).await?;
                 }
                 (lsn, Some(lsn))
             }
-            At::Time(time) => (self.lsn_at(parent, safekeepers, time).await?.lsn, None),
+            At::Time(time) => (self.lsn_at(parent, safekeepers.clone(), time).await?.lsn, None),
         };
         // After this, nothing waits before the head is used, so the head cannot move beyond the wanted LSN.
         parent.wait_for(Lsn::INVALID, COMMITTED_WAIT).await?;
@@ -198,7 +198,7 @@ impl Timelines {
         drop(holds);
         point.requested = requested;
         if point.mark < wanted {
-            (point.lsn, point.prev_record_lsn) = last_record_end(&owner, safekeepers.addresses, &point, wanted).await?;
+            (point.lsn, point.prev_record_lsn) = last_record_end(&owner, &safekeepers.all, &point, wanted).await?;
         }
         if point.lsn < first {
             return Err(parent.lsn_out_of_range(wanted));
@@ -228,7 +228,7 @@ impl Timelines {
 
     /// Finds the LSN of a timeline at `time`, with all commits that were acknowledged before the call. Fails if `time` is in the
     /// future, or if the server that the timeline follows may still send a commit from before `time`.
-    pub async fn lsn_at(&self, timeline: &Rc<Timeline>, safekeepers: Keepers<'_>, time: i64) -> Result<AtTime, TimelineError> {
+    pub async fn lsn_at(&self, timeline: &Rc<Timeline>, safekeepers: Keepers, time: i64) -> Result<AtTime, TimelineError> {
         let now = postgres_time(wall_clock());
         if time > now {
             return Err(timeline.in_the_future(time, now));
@@ -237,9 +237,10 @@ impl Timelines {
         if !found.is_head {
             return Ok(found);
         }
+        let follow = safekeepers.follow;
         self.acknowledged_head(timeline, safekeepers).await?;
         let found = timeline.lsn_at(time).await?;
-        if found.is_head && safekeepers.follow {
+        if found.is_head && follow {
             return Err(timeline.not_received(time, &found));
         }
         Ok(found)

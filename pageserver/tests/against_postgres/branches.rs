@@ -58,8 +58,9 @@ fn records(wal: &Wal) -> Vec<Entry> {
 }
 
 /// Safekeepers, none of which has the branch according to the metadata.
-fn keepers(addresses: &[Address]) -> Keepers<'_> {
-    Keepers { addresses, have_branch: false, follow: false }
+fn keepers(addresses: &[Address]) -> Keepers {
+    let (members, majority) = ((!addresses.is_empty()).then(|| addresses.to_vec()), addresses.len() / 2 + 1);
+    Keepers { members, majority, all: addresses.into(), have_branch: false, follow: false }
 }
 
 async fn open(dir: &Path, worker: &Worker) -> Timelines {
@@ -202,7 +203,7 @@ impl World<'_> {
         *safekeeper.only.borrow_mut() = Some(BTreeSet::from([ROOT]));
         let timelines = open(&scratch.dir.join("pageserver"), worker).await;
         let root = import(&timelines, scratch, wal).await;
-        drop(ironpage_io::spawn(receiver::run(root.clone(), vec![safekeeper.address.clone()])));
+        drop(ironpage_io::spawn(receiver::run(root.clone(), safekeeper.alone())));
         root.wait_for(wal.end, LONG).await.unwrap();
         let fresh = import(&open(&scratch.dir.join("fresh"), worker).await, scratch, wal).await;
         World { wal, records: records(wal), timelines, root, fresh, safekeeper, made: 2 }
@@ -427,7 +428,7 @@ fn branches_of_branches_go_on_from_where_they_came_off() {
         let all = timelines.all();
         assert_eq!(all.len(), 11);
         for timeline in &all {
-            drop(ironpage_io::spawn(receiver::run(timeline.clone(), vec![safekeeper.address.clone()])));
+            drop(ironpage_io::spawn(receiver::run(timeline.clone(), safekeeper.alone())));
         }
         leaf.wait_for(wal.end, LONG).await.unwrap();
         root.wait_for(wal.end, LONG).await.unwrap();

@@ -39,7 +39,7 @@ impl Pageserver {
     async fn start(dir: &Path, safekeepers: &[Safekeeper]) -> Pageserver {
         std::fs::create_dir_all(dir).unwrap();
         let config = TimelinesConfig { dir: dir.to_path_buf(), store: StoreConfig::default() };
-        let safekeepers = safekeepers.iter().map(|safekeeper| safekeeper.address.clone()).collect();
+        let safekeepers: Vec<_> = safekeepers.iter().map(|safekeeper| safekeeper.address.clone()).collect();
         let branches = Branches::open(config, worker(dir), safekeepers).await.unwrap();
         branches.create_tenant("tenant", Some(TENANT)).await.unwrap();
         branches.start();

@@ -33,6 +33,12 @@ pub struct Safekeeper {
 }
 
 impl Safekeeper {
+    /// For a receiver that has no other safekeeper.
+    pub fn alone(&self) -> impl Fn() -> Vec<Address> + use<> {
+        let address = self.address.clone();
+        move || vec![address.clone()]
+    }
+
     /// Serves `wal`, which begins at `start`, up to `commit`.
     pub fn new(start: Lsn, wal: Rc<Vec<u8>>, commit: Lsn) -> Safekeeper {
         let mut listener = Listener::bind_tcp("127.0.0.1:0").unwrap();

@@ -96,8 +96,7 @@ fn a_copy_waits_for_the_redo_worker() {
 
         let (postgres, away) = program(dir);
         fs::rename(&postgres, &away).unwrap();
-        let receiving =
-            [&patient, &deleted].map(|one| ironpage_io::spawn(receiver::run(one.clone(), vec![safekeeper.address.clone()])));
+        let receiving = [&patient, &deleted].map(|one| ironpage_io::spawn(receiver::run(one.clone(), safekeeper.alone())));
         while worker.counters().starts < 6 {
             assert_eq!((patient.stopped(), deleted.stopped()), (None, None));
             sleep(Duration::from_millis(1)).await;
@@ -140,7 +139,7 @@ fn the_first_wal_of_a_branch_waits_for_its_store() {
 
         let layers = dir.join("pageserver").join(TENANT.to_string()).join(branch.id().to_string()).join("layers");
         fs::rename(&layers, dir.join("away")).unwrap();
-        let receiving = ironpage_io::spawn(receiver::run(branch.clone(), vec![safekeeper.address.clone()]));
+        let receiving = ironpage_io::spawn(receiver::run(branch.clone(), safekeeper.alone()));
         let waited = branch.wait_for(end, Duration::from_millis(500)).await;
         assert!(matches!(waited, Err(WaitError::Late { .. })), "{waited:?}");
         fs::rename(dir.join("away"), &layers).unwrap();

@@ -1,5 +1,6 @@
 //! Errors between a proposer and an acceptor.
 
+use ironpage_layout::members::Revision;
 use ironpage_layout::{Lsn, NodeId, Term};
 
 /// A message broke the protocol, or an invariant does not hold any more. The input that caused the error has changed nothing.
@@ -32,6 +33,12 @@ pub enum Error {
     TwinMember { member: NodeId },
     #[error("no safekeeper with number {member} belongs to this timeline")]
     UnknownMember { member: NodeId },
+    #[error("two memberships have revision {revision}: two pageservers have changed the members of one timeline")]
+    TwoMemberships { revision: Revision },
+    #[error("safekeeper {node} is a member and has lost the timeline, so it has forgotten its votes: replace it")]
+    Refill { node: NodeId },
+    #[error("the request is for revision {theirs} of the members, and this safekeeper has seen revision {ours}")]
+    OldMembership { theirs: Revision, ours: Revision },
 }
 
 pub type Result<T> = std::result::Result<T, Error>;

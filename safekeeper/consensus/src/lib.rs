@@ -12,15 +12,17 @@
 //!    bucket has it.
 //! 4. `commit_lsn` is always the end of a WAL record.
 //! 5. Where members of a quorum can talk to each other, they find out what is committed, with a leader or without.
+//! 6. All of this holds while the `mover` changes the members.
 
 pub mod acceptor;
 mod error;
 pub mod history;
+pub mod mover;
 pub mod planted;
 pub mod proposer;
 pub mod standing;
 
-pub use acceptor::{Acceptor, ConnId, Jump, PersistentState, Recovery};
+pub use acceptor::{Acceptor, ConnId, Identity, Jump, PersistentState, Recovery};
 pub use error::{Error, Result};
 pub use proposer::Proposer;
 pub use standing::Standing;

@@ -217,6 +217,7 @@ impl Control {
                 commit_lsn: Lsn(head.commit_lsn.get()),
                 start_lsn: Lsn(head.start_lsn.get()),
                 wal_begin,
+                membership: Default::default(),
             },
             in_use: if flags & FLAG_AT_REST != 0 { Use::AtRest } else { Use::Written },
         })
@@ -257,6 +258,7 @@ mod tests {
                 commit_lsn: Lsn(0x1000100),
                 start_lsn: Lsn(0x1000028),
                 wal_begin: Lsn(0x1000000),
+                membership: Default::default(),
             },
             in_use: Use::AtRest,
         }

@@ -112,7 +112,9 @@ pub async fn wait_for_safekeepers(_: Rc<Shared>, site: Rc<Site>) {
     for branch in site.started() {
         let hello = Hello { timeline: branch.timeline, ..hello(Role::WalReader) };
         let has_all = |position: &Position| matches!(position, Position::At(at) if at.commit_lsn >= branch.committed());
-        while !branch.is_forgotten.get() && !positions(&site.safekeepers, &hello).await.iter().all(has_all) {
+        while !branch.is_forgotten.get()
+            && !positions(&site.safekeepers, site.safekeepers.len() / 2 + 1, &hello).await.iter().all(has_all)
+        {
             sleep(RETRY).await;
         }
     }

@@ -33,6 +33,7 @@ fn branch(number: u8, name: &str, state: BranchState) -> BranchRecord {
         created_at_us: 1,
         expires_at_us: None,
         safekeepers: Vec::new(),
+        assignment: None,
         formers: Vec::new(),
         mark: None,
     }

@@ -8,19 +8,21 @@
 //! vote      FlushWal -> Persist(term)                 -> Send(VoteReply granted)
 //! elected   FlushWal -> Truncate -> Persist(history)  -> Send(AppendReply), perhaps Recover
 //! append    Write -> FlushWal                         -> Send(AppendReply), one for all that was flushed
+//! configure FlushWal -> Persist(membership)           -> Send(Configured), and Send(AppendReply) to the leader
 //! jump      WriteAhead -> FlushWal -> Persist(wal_begin, commit_lsn) -> Send(AppendReply)
 //! ```
 //!
 //! Without a leader, acceptors find out from each other how much is committed, with [`Acceptor::standing`] and
 //! [`Acceptor::compare`]. [`crate::standing`] explains why that is safe.
 //!
-//! While a vote, an election or a [`Jump`] is becoming durable, the acceptor is [`Acceptor::busy`]. The daemon must then hold back further
-//! messages of this timeline, but must still pass in completions. Appends may arrive during a flush: they are written at once,
-//! and the next flush covers them all.
+//! While a vote, an election, a membership or a [`Jump`] is becoming durable, the acceptor is [`Acceptor::busy`]. The daemon must
+//! then hold back further messages of this timeline, but must still pass in completions. Appends may arrive during a flush: they
+//! are written at once, and the next flush covers them all.
 //!
 //! The acceptor truncates the WAL on disk before it persists the new history. In the other order, a crash in between would leave
 //! a deposed leader's WAL attributed to the new leader, and that WAL would win the next election.
 
+mod membership;
 mod trimming;
 
 pub use trimming::Jump;
@@ -29,8 +31,9 @@ use crate::error::{Error, Result};
 use crate::history;
 use crate::planted::planted;
 use crate::standing::{self, Standing};
+use ironpage_layout::members::{Addresses, Membership};
 use ironpage_layout::wire::append::{AppendReply, TermHistory, VoteReply};
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, NodeId, Term};
 use std::collections::VecDeque;
 use std::ops::Range;
 use zerocopy::little_endian::U64;
@@ -38,6 +41,19 @@ use zerocopy::little_endian::U64;
 /// A connection of a proposer. The daemon numbers them from 1 on and never reuses a number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnId(pub u64);
+
+impl ConnId {
+    /// Stands for a sender that is no proposer, or that is known only through a peer. Replies to it go nowhere.
+    pub const NOBODY: ConnId = ConnId(0);
+}
+
+/// Who an acceptor is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Identity {
+    pub node: NodeId,
+    /// The system identifier of the timeline's Postgres cluster.
+    pub system_id: u64,
+}
 
 /// The state that must survive a crash. It is written as a whole.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -51,6 +67,7 @@ pub struct PersistentState {
     pub start_lsn: Lsn,
     /// Start of the first segment that is kept. The timeline's WAL before it is committed, and the bucket has it.
     pub wal_begin: Lsn,
+    pub membership: Membership,
 }
 
 /// A message to a proposer. The frame's term is in [`Action::Send`].
@@ -58,6 +75,7 @@ pub struct PersistentState {
 pub enum Reply {
     Vote(VoteReply),
     Append(AppendReply),
+    Configured(VoteReply),
 }
 
 /// Work for the daemon, which must carry it out in the given order.
@@ -102,6 +120,8 @@ enum Phase {
     ElectedFlush(ConnId, TermHistory),
     ElectedTruncate(ConnId, TermHistory),
     ElectedPersist(ConnId),
+    ConfigureFlush(ConnId),
+    ConfigurePersist(ConnId),
     JumpFlush(Jump),
     JumpPersist(Jump),
 }
@@ -116,7 +136,9 @@ enum Persist {
 #[derive(Clone, Debug)]
 pub struct Acceptor {
     state: PersistentState,
+    node: NodeId,
     system_id: u64,
+    addresses: Addresses,
     /// End of the WAL that was handed to storage.
     written: Lsn,
     flush_lsn: Lsn,
@@ -137,12 +159,14 @@ pub struct Acceptor {
 impl Acceptor {
     /// Starts from the persisted state and from what recovery found: the end of the WAL, and the end of its last whole record.
     /// The WAL must be durable up to `flush_lsn`, with nothing but zeros after it.
-    pub fn new(state: PersistentState, system_id: u64, flush_lsn: Lsn, record_end: Lsn) -> Acceptor {
+    pub fn new(state: PersistentState, identity: Identity, flush_lsn: Lsn, record_end: Lsn) -> Acceptor {
         assert!(record_end <= flush_lsn && state.commit_lsn <= record_end, "{state:?} {flush_lsn} {record_end}");
         Acceptor {
             persisted_commit: state.commit_lsn,
             state,
-            system_id,
+            node: identity.node,
+            system_id: identity.system_id,
+            addresses: Addresses::new(),
             written: flush_lsn,
             flush_lsn,
             record_end,
@@ -155,7 +179,7 @@ impl Acceptor {
         }
     }
 
-    /// Whether a vote, an election or a jump is becoming durable. If so, hold back messages and pass in completions only.
+    /// Whether a vote, an election, a membership or a jump is becoming durable. If so, pass in completions only.
     pub fn busy(&self) -> bool {
         self.phase != Phase::Idle
     }
@@ -302,8 +326,7 @@ impl Acceptor {
         self.leader_commit = self.leader_commit.max(commit);
         self.advance_commit();
         if cfg!(feature = "planted-ack-before-flush") {
-            let reply =
-                AppendReply { flush_lsn: lsn(self.written), record_end: lsn(self.written), commit_lsn: lsn(self.commit_lsn()) };
+            let reply = AppendReply { flush_lsn: lsn(self.written), record_end: lsn(self.written), ..self.acknowledgement() };
             out.push(self.send(conn, Reply::Append(reply)));
         } else if begin + length as u64 <= self.flush_lsn || length == 0 {
             out.push(self.append_reply(conn));
@@ -342,14 +365,16 @@ impl Acceptor {
             flush_lsn: self.flush_lsn,
             record_end: self.record_end,
             commit_lsn: self.state.commit_lsn,
+            revision: self.state.membership.revision,
         })
     }
 
-    /// Finds out how much is committed from the standings of peers, which may be old. `peers` must have each peer once. `members`
-    /// is the number of safekeepers that keep the timeline, including this one. Has no effect while [`Acceptor::busy`].
-    pub fn compare(&mut self, peers: &[Standing], members: usize) {
+    /// Finds out how much is committed from the standings of peers, which may be old. `peers` must have each peer once. `all` is
+    /// the number of safekeepers including this one, which matters only without a membership. Has no effect while
+    /// [`Acceptor::busy`].
+    pub fn compare(&mut self, peers: &[(NodeId, Standing)], all: usize) {
         if let Some(ours) = self.standing() {
-            let committed = standing::committed(&ours, peers, members);
+            let committed = standing::committed((self.node, ours), peers, &self.state.membership, all);
             self.state.commit_lsn = self.state.commit_lsn.max(committed);
         }
     }
@@ -463,7 +488,7 @@ impl Acceptor {
 
     /// Goes through the phases until one has to wait for storage.
     fn advance_phase(&mut self, out: &mut Vec<Action>) {
-        let needs_flush = matches!(self.phase, Phase::VoteFlush(_) | Phase::ElectedFlush(..));
+        let needs_flush = matches!(self.phase, Phase::VoteFlush(_) | Phase::ElectedFlush(..) | Phase::ConfigureFlush(_));
         if needs_flush && self.written > self.flush_lsn && !self.flushing {
             self.flushing = true;
             out.push(Action::FlushWal);
@@ -473,6 +498,14 @@ impl Acceptor {
         }
         match std::mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle => {}
+            Phase::ConfigureFlush(conn) => {
+                self.phase = Phase::ConfigurePersist(conn);
+                self.persist(Persist::Phase, out);
+            }
+            Phase::ConfigurePersist(conn) => {
+                self.configured(conn, out);
+                out.extend(self.recovery().map(Action::Recover));
+            }
             Phase::JumpFlush(jump) => self.persist_jump(jump, out),
             Phase::JumpPersist(jump) => self.finish_jump(jump, out),
             Phase::VoteFlush(conn) if cfg!(feature = "planted-vote-not-persisted") => {
@@ -519,16 +552,22 @@ impl Acceptor {
             commit_lsn: self.state.commit_lsn,
             system_id: self.system_id,
             history: self.state.history.clone(),
+            announcement: self.announcement(),
         }
     }
 
     fn append_reply(&self, conn: ConnId) -> Action {
-        let reply = AppendReply {
+        Action::Send { conn, term: self.lowest_term(), reply: Reply::Append(self.acknowledgement()) }
+    }
+
+    /// What a leader is told about the log here.
+    pub fn acknowledgement(&self) -> AppendReply {
+        AppendReply {
             flush_lsn: lsn(self.flush_lsn),
             record_end: lsn(self.record_end),
             commit_lsn: lsn(self.state.commit_lsn),
-        };
-        Action::Send { conn, term: self.lowest_term(), reply: Reply::Append(reply) }
+            revision: self.state.membership.revision,
+        }
     }
 
     fn send(&self, conn: ConnId, reply: Reply) -> Action {

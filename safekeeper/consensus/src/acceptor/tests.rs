@@ -5,8 +5,8 @@ const A: ConnId = ConnId(1);
 fn acceptor(history: &[(u64, u64)], end: u64) -> Acceptor {
     let history = TermHistory(history.iter().map(|(term, start)| (Term(*term), Lsn(*start))).collect());
     let term = history::last_term(&history);
-    let state = PersistentState { term, history, commit_lsn: Lsn(16), start_lsn: Lsn(16), wal_begin: Lsn(0) };
-    Acceptor::new(state, 7, Lsn(end), Lsn(end))
+    let state = PersistentState { term, history, ..PersistentState::new(Lsn(16), Lsn(0)) };
+    Acceptor::new(state, Identity { node: NodeId(1), system_id: 7 }, Lsn(end), Lsn(end))
 }
 
 fn history(entries: &[(u64, u64)]) -> TermHistory {

@@ -8,9 +8,6 @@ use crate::history;
 use ironpage_layout::wire::append::TermHistory;
 use ironpage_layout::{Lsn, Term};
 
-/// Stands for a leader that is known only through a peer. Replies to it go nowhere.
-const ABSENT_LEADER: ConnId = ConnId(0);
-
 /// The beginning of a peer's WAL, which replaces a log that ends before it. Afterwards the acceptor is in the same state as if it
 /// had pulled all WAL up to `end`, and then trimmed like the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,17 +74,18 @@ impl Acceptor {
     }
 
     /// Whether the history of `term`'s leader would be accepted from a peer. An acceptor that never had a leader may not be a
-    /// member yet, so it must stay out of the peers' quorums.
+    /// member. It must stay out of the peers' quorums, unless a membership says who counts.
     pub fn may_adopt(&self, term: Term) -> bool {
         let accepted = history::last_term(&self.state.history);
-        !self.busy() && accepted != Term(0) && accepted < term && self.state.term <= term
+        let is_known = accepted != Term(0) || self.state.membership.is_set();
+        !self.busy() && is_known && accepted < term && self.state.term <= term
     }
 
     /// Accepts a newer leader's history from a peer. This is the same as if that leader's own message had arrived late.
     pub fn adopt(&mut self, theirs: &TermHistory, out: &mut Vec<Action>) {
         let term = history::last_term(theirs);
         if self.may_adopt(term) {
-            self.elected(ABSENT_LEADER, term, theirs, out);
+            self.elected(ConnId::NOBODY, term, theirs, out);
         }
     }
 }

@@ -7,24 +7,21 @@ use ironpage_layout::wire::append::VoteReply;
 use ironpage_layout::{Lsn, Term};
 
 impl Proposer {
-    /// Once a quorum has sent greetings, asks for votes in a term above all of theirs.
-    pub(super) fn gather(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        let terms: Vec<Term> = self.members.iter().filter_map(|member| Some(member.greeting.as_ref()?.0)).collect();
-        if terms.len() < self.config.quorum() {
-            return;
-        }
-        let highest = terms.into_iter().max().unwrap_or_default();
-        self.state = State::Voting { term: Term(highest.0.saturating_add(1)) };
-        for index in 0..self.members.len() {
-            self.ask(index, now_ms, out);
+    /// Once a quorum has sent greetings, stands for a term above all of theirs.
+    pub(super) fn gather(&mut self) {
+        if self.reached(|_, member| self.is_current(member).then_some(())).is_some() {
+            let terms = self.members.iter().filter(|member| member.stage != Stage::Absent).map(|member| member.term);
+            let highest = terms.fold(self.membership.floor, Term::max);
+            self.state = State::Voting { term: Term(highest.0.saturating_add(1)) };
         }
     }
 
     pub(super) fn ask(&mut self, index: usize, now_ms: u64, out: &mut Vec<Action>) {
         let term = self.term();
-        if let Some(member) = self.members.get_mut(index).filter(|member| member.stage == Stage::Greeted) {
-            member.stage = Stage::Asked;
-            member.sent_now(now_ms);
+        // A vote under an earlier revision would not count, and could not be repeated.
+        if self.members.get(index).is_some_and(|member| self.is_current(member)) {
+            self.members[index].stage = Stage::Asked;
+            self.members[index].sent_now(now_ms);
             out.push(Action::Send { member: index, term, message: Message::VoteRequest });
         }
     }
@@ -38,6 +35,9 @@ impl Proposer {
         now_ms: u64,
         out: &mut Vec<Action>,
     ) -> Result<()> {
+        if vote.announcement.membership.revision > self.membership.revision {
+            return self.learn(&vote.announcement, now_ms, out);
+        }
         if !vote.granted && term >= ours {
             self.end(Action::Lost { seen: term }, out);
             return Ok(());
@@ -45,7 +45,7 @@ impl Proposer {
         let Some(member) = self.members.get_mut(index) else {
             return Ok(());
         };
-        if !vote.granted || term != ours {
+        if !vote.granted || term != ours || vote.announcement.membership != self.membership {
             return Ok(());
         }
         let (flush_lsn, record_end) = (vote.flush_lsn, vote.record_end);
@@ -54,7 +54,7 @@ impl Proposer {
         }
         member.unanswered_since = None;
         member.vote = Some(vote);
-        if self.members.iter().filter(|member| member.vote.is_some()).count() < self.config.quorum() {
+        if self.reached(|_, member| member.vote.as_ref().map(drop)).is_none() {
             return Ok(());
         }
         let (start, history) = self.choose_donor(ours)?;
@@ -62,7 +62,7 @@ impl Proposer {
         self.state = State::Leading { term: ours, start, history };
         out.push(Action::Won { term: ours, start });
         for index in 0..self.members.len() {
-            if self.stage(index) != Stage::Absent {
+            if self.stage(index) != Stage::Absent && self.counts(&self.members[index]) {
                 self.tell(index, now_ms, out);
             }
         }

@@ -1,7 +1,9 @@
 //! What a proposer knows about one safekeeper.
 
+use ironpage_layout::members::Revision;
 use ironpage_layout::wire::append::VoteReply;
 use ironpage_layout::{Lsn, NodeId, Term};
+use std::net::SocketAddr;
 
 /// Progress of the conversation on the current connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,12 +24,21 @@ pub(super) struct Member {
     /// The id of the safekeeper at this address, once it has said so. The same id at two addresses is refused.
     pub node: Option<NodeId>,
     pub stage: Stage,
-    pub greeting: Option<(Term, VoteReply)>,
+    /// `None` for a first connection whose address the proposer was not given.
+    pub address: Option<SocketAddr>,
+    /// The driver has no connection under this index any more.
+    pub is_retired: bool,
+    /// The safekeeper's term before it was asked for anything.
+    pub term: Term,
+    /// The highest revision that the safekeeper has shown on this connection.
+    pub revision: Revision,
+    /// When the unanswered `Configure` was sent.
+    pub configure_sent_at: Option<u64>,
     pub vote: Option<VoteReply>,
     /// End of the WAL that the safekeeper has on disk, according to its newest reply on this connection.
     pub flush_lsn: Lsn,
-    /// Highest record end that the safekeeper has acknowledged in this term. It stays valid when the connection closes, unless
-    /// the safekeeper comes back with less.
+    /// Highest record end that the safekeeper has acknowledged in this term and under the proposer's membership. It stays valid
+    /// when the connection closes, unless the safekeeper comes back with less.
     pub acked: Lsn,
     pub commit_lsn: Lsn,
     /// End of the WAL that was sent on this connection.
@@ -40,11 +51,15 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub fn new() -> Member {
+    pub fn new(address: Option<SocketAddr>) -> Member {
         Member {
             node: None,
             stage: Stage::Absent,
-            greeting: None,
+            address,
+            is_retired: false,
+            term: Term(0),
+            revision: Revision::NONE,
+            configure_sent_at: None,
             vote: None,
             flush_lsn: Lsn::INVALID,
             acked: Lsn::INVALID,
@@ -60,7 +75,7 @@ impl Member {
     /// Forgets the connection, but keeps what is durable at the safekeeper.
     pub fn disconnected(&mut self) {
         self.stage = Stage::Absent;
-        self.greeting = None;
+        self.configure_sent_at = None;
         self.sent_commit = Lsn::INVALID;
         self.unanswered_since = None;
     }

@@ -7,24 +7,31 @@
 //!
 //! The driver passes in replies and the time, and carries out the [`Action`]s that each call appends to `out`. A connection
 //! begins with [`Proposer::greeting`] and ends with [`Proposer::disconnected`], which the driver must also call after every
-//! [`Action::Disconnect`].
+//! [`Action::Disconnect`]. When the members change, the proposer tells the driver which connections to open and to close.
 
 mod election;
 mod member;
+mod membership;
 
 use crate::error::{Error, Result};
 use crate::history;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
+use ironpage_layout::members::{Addresses, Announcement, Membership};
 use ironpage_layout::wire::append::{AppendReply, TermHistory, VoteReply};
 use ironpage_layout::{Lsn, NodeId, Term};
 use member::Member;
 pub use member::Stage;
+pub use membership::{MORE_CONNECTIONS_MAX, Voters};
+use std::net::SocketAddr;
 
 /// Limits and timeouts of a proposer.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Number of safekeepers. Each is named by its index, from 0 on.
+    /// Number of connections that the driver begins with. Each is named by its index, from 0 on.
     pub members: usize,
+    /// The addresses of these connections. Without them, a membership makes the proposer connect to its members again.
+    pub addresses: Vec<Option<SocketAddr>>,
+    pub voters: Voters,
     /// System identifier that all of them must have.
     pub system_id: u64,
     /// Most bytes of WAL in one Append.
@@ -43,6 +50,8 @@ impl Config {
     pub fn new(members: usize, system_id: u64) -> Config {
         Config {
             members,
+            addresses: Vec::new(),
+            voters: Voters::Given,
             system_id,
             chunk_bytes: 256 << 10,
             window_bytes: 4 << 20,
@@ -51,11 +60,6 @@ impl Config {
             reply_timeout_ms: 10_000,
         }
     }
-
-    /// The smallest number of safekeepers such that any two groups of that size share a member.
-    pub fn quorum(&self) -> usize {
-        self.members / 2 + 1
-    }
 }
 
 /// A message to a safekeeper. [`Action::Send`] has the term for its frame.
@@ -63,6 +67,7 @@ impl Config {
 pub enum Message {
     VoteRequest,
     Elected(TermHistory),
+    Configure(Announcement),
     /// `length` bytes of local WAL from `begin` on, within one segment. Without any, this is a heartbeat: the leader does not
     /// send WAL before `begin` any more, so a safekeeper that lacks it must fetch it from the others.
     Append {
@@ -85,6 +90,17 @@ pub enum Action {
         member: usize,
         why: &'static str,
     },
+    /// Connect to a member at once, under this index, which may be new. Close an earlier connection with the same index, and pass
+    /// in nothing more from it.
+    Connect {
+        member: usize,
+        node: NodeId,
+        address: SocketAddr,
+    },
+    /// Close the connection, pass in nothing more from it, and do not connect again. The safekeeper is no member.
+    Retire {
+        member: usize,
+    },
     /// A quorum has voted for this proposer. The term starts at `start`, and the WAL before it will never change.
     Won {
         term: Term,
@@ -92,7 +108,8 @@ pub enum Action {
     },
     /// A quorum has all WAL before this record end. Sent once for each step.
     Committed(Lsn),
-    /// The election is lost, because a safekeeper knows a term at or above this one. Start again with a new proposer.
+    /// The election is lost, because a safekeeper knows a term at or above this one, or because the members have changed meanwhile.
+    /// Start again with a new proposer.
     Lost {
         seen: Term,
     },
@@ -115,6 +132,8 @@ pub struct Proposer {
     config: Config,
     state: State,
     members: Vec<Member>,
+    membership: Membership,
+    addresses: Addresses,
     /// End of the local WAL that may be sent.
     wal_end: Lsn,
     /// The proposer does not read local WAL before this position any more; 0 while all of it is there.
@@ -125,9 +144,10 @@ pub struct Proposer {
 impl Proposer {
     /// A candidate: it wins a term and leads it without any WAL of its own.
     pub fn launch(config: Config) -> Proposer {
-        let members = (0..config.members).map(|_| Member::new()).collect();
+        let members = (0..config.members).map(|index| Member::new(config.addresses.get(index).copied().flatten())).collect();
+        let (membership, addresses) = (Membership::default(), Addresses::new());
         let (wal_end, kept, commit_lsn) = (Lsn::INVALID, Lsn::INVALID, Lsn::INVALID);
-        Proposer { config, state: State::Gathering, members, wal_end, kept, commit_lsn }
+        Proposer { config, state: State::Gathering, members, membership, addresses, wal_end, kept, commit_lsn }
     }
 
     /// Continues a term that was won before. The caller must be the only one to continue it. `history` ends with that term.
@@ -163,20 +183,20 @@ impl Proposer {
 
     /// The commit position that a quorum knows. The launcher has finished when this reaches the start of the term.
     pub fn commit_lsn_known(&self) -> Lsn {
-        self.quorum_th(|member| Some(member.commit_lsn)).unwrap_or_default()
+        self.reached(|_, member| Some(member.commit_lsn)).unwrap_or_default()
     }
 
     /// Whether every connected safekeeper knows that `lsn` is committed. Readers may follow any safekeeper, so once a quorum
     /// knows, a launcher still gives the others a moment.
     pub fn all_connected_know(&self, lsn: Lsn) -> bool {
-        self.members.iter().all(|member| member.stage == Stage::Absent || member.commit_lsn >= lsn)
+        self.members.iter().all(|member| member.stage == Stage::Absent || !self.counts(member) || member.commit_lsn >= lsn)
     }
 
     /// All safekeepers have the WAL before this position, so none will ask for it again. At least the term's start, because
     /// safekeepers get earlier WAL from each other.
     pub fn everywhere(&self) -> Lsn {
         let start = self.leading().map_or(Lsn::INVALID, |leading| leading.1);
-        let everywhere = self.members.iter().map(|member| member.acked).min().unwrap_or_default();
+        let everywhere = self.acknowledged().min().unwrap_or_default();
         everywhere.max(start)
     }
 
@@ -190,10 +210,10 @@ impl Proposer {
     pub fn keep(&mut self, begin: Lsn, laggard_bytes: u64) -> Lsn {
         let start = self.leading().map_or(Lsn::INVALID, |leading| leading.1);
         let before = self.kept.max(begin).max(start);
-        let wanted = self.members.iter().map(|member| member.acked.max(before));
+        let wanted = self.acknowledged().map(|acked| acked.max(before));
         // commit_lsn would be wrong here: if a safekeeper came back with less than it had acknowledged, there may be no quorum
         // left that has all WAL before commit_lsn.
-        let there = self.quorum_th(|member| Some(member.acked)).unwrap_or_default();
+        let there = self.reached(|_, member| Some(member.acked)).unwrap_or_default();
         let kept = wanted.filter(|from| there.since(*from) <= laggard_bytes).min().unwrap_or(before);
         assert!(before <= kept && kept <= self.commit_lsn.max(before), "{before} {kept} {}", self.commit_lsn);
         self.kept = kept;
@@ -202,7 +222,7 @@ impl Proposer {
 
     /// When a quorum was last heard from in this term; 0 if never.
     pub fn quorum_heard_at(&self) -> u64 {
-        self.quorum_th(|member| member.replied_at).unwrap_or(0)
+        self.reached(|_, member| member.replied_at).unwrap_or(0)
     }
 
     pub fn stage(&self, member: usize) -> Stage {
@@ -224,30 +244,50 @@ impl Proposer {
         now_ms: u64,
         out: &mut Vec<Action>,
     ) -> Result<()> {
-        if self.state == State::Ended {
+        if self.state == State::Ended || self.members.get(index).is_some_and(|member| member.is_retired) {
             return Ok(());
         }
-        let twin = self.members.iter().enumerate().any(|(other, it)| other != index && it.node == Some(node));
-        let member = self.members.get_mut(index).ok_or(Error::UnknownMember { member: node })?;
+        let known = self.members.get(index).ok_or(Error::UnknownMember { member: node })?.node;
         if greeting.system_id != self.config.system_id {
             return Err(Error::OtherSystem { member: node, ours: self.config.system_id, theirs: greeting.system_id });
         }
-        if twin || member.node.is_some_and(|known| known != node) {
+        // A membership counts ids. Without one, addresses count, so each must keep its safekeeper.
+        let revision = greeting.announcement.membership.revision;
+        let counts_ids =
+            self.membership.is_set() || greeting.announcement.membership.is_set() || self.config.voters == Voters::Unknown;
+        let twin = self.members.iter().enumerate().position(|(other, it)| other != index && it.node == Some(node));
+        if !counts_ids && (twin.is_some() || known.is_some_and(|known| known != node)) {
             return Err(Error::TwinMember { member: node });
         }
-        member.node = Some(node);
-        member.disconnected();
-        member.stage = Stage::Greeted;
-        member.greeting = Some((term, greeting));
-        match self.state {
-            State::Gathering => self.gather(now_ms, out),
-            State::Voting { term: ours } if term >= ours => self.end(Action::Lost { seen: term }, out),
-            State::Voting { .. } => self.ask(index, now_ms, out),
-            State::Leading { term: ours, .. } if term > ours => self.end(Action::Fenced { seen: term }, out),
-            State::Leading { .. } => self.tell(index, now_ms, out),
-            State::Ended => {}
+        if twin.is_some_and(|twin| self.members[twin].stage != Stage::Absent) {
+            self.retire(index, out);
+            return self.learn(&greeting.announcement, now_ms, out);
         }
-        Ok(())
+        for stale in twin.into_iter().chain((known != Some(node)).then_some(index)) {
+            self.members[stale] = Member::new(self.members[stale].address);
+        }
+        let member = &mut self.members[index];
+        member.disconnected();
+        (member.node, member.stage, member.term, member.revision) = (Some(node), Stage::Greeted, term, revision);
+        self.learn(&greeting.announcement, now_ms, out)
+    }
+
+    /// Takes the next step with each member that has only sent its greeting.
+    fn go_on(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+        if self.state == State::Gathering {
+            self.gather();
+        }
+        for index in 0..self.members.len() {
+            let (member, term) = (&self.members[index], self.members[index].term);
+            match self.state {
+                _ if member.stage != Stage::Greeted || !self.counts(member) => {}
+                State::Voting { term: ours } if term >= ours => self.end(Action::Lost { seen: term }, out),
+                State::Voting { .. } => self.ask(index, now_ms, out),
+                State::Leading { term: ours, .. } if term > ours => self.end(Action::Fenced { seen: term }, out),
+                State::Leading { .. } => self.tell(index, now_ms, out),
+                State::Gathering | State::Ended => {}
+            }
+        }
     }
 
     /// A safekeeper answered a vote request. Its term is now `term`.
@@ -305,10 +345,12 @@ impl Proposer {
         member.flush_lsn = flush_lsn;
         member.sent = member.sent.max(flush_lsn);
         member.commit_lsn = member.commit_lsn.max(Lsn(reply.commit_lsn.get()));
-        if record_end >= start {
+        member.revision = member.revision.max(reply.revision);
+        if record_end >= start && reply.revision == self.membership.revision {
             member.acked = member.acked.max(record_end);
         }
         self.advance_commit(start, out);
+        self.announce(now_ms, out);
         self.pump(now_ms, out);
         Ok(())
     }
@@ -337,6 +379,7 @@ impl Proposer {
                 out.push(Action::Disconnect { member: index, why: "it leaves our messages unanswered" });
             }
         }
+        self.announce(now_ms, out);
         self.pump(now_ms, out);
     }
 
@@ -388,20 +431,13 @@ impl Proposer {
     }
 
     fn advance_commit(&mut self, start: Lsn, out: &mut Vec<Action>) {
-        let acked = self.quorum_th(|member| member.acked.is_valid().then_some(member.acked));
+        let acked = self.reached(|_, member| member.acked.is_valid().then_some(member.acked));
         let Some(reached) = acked.filter(|acked| *acked >= start && *acked > self.commit_lsn) else {
             return;
         };
         assert!(reached <= self.wal_end, "{reached} committed, but our WAL ends at {}", self.wal_end);
         self.commit_lsn = reached;
         out.push(Action::Committed(reached));
-    }
-
-    /// The highest value that a quorum has reached.
-    fn quorum_th<V: Ord>(&self, value: impl Fn(&Member) -> Option<V>) -> Option<V> {
-        let mut values: Vec<V> = self.members.iter().filter_map(value).collect();
-        values.sort_unstable_by(|a, b| b.cmp(a));
-        values.into_iter().nth(self.config.quorum() - 1)
     }
 
     /// Sends the term history, which is the first message from a leader to a safekeeper.

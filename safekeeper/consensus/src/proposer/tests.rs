@@ -1,4 +1,5 @@
 use super::*;
+use ironpage_layout::members::Revision;
 use zerocopy::little_endian::U64;
 
 fn vote(term: u64, flush: u64, record_end: u64, commit: u64) -> VoteReply {
@@ -11,11 +12,12 @@ fn vote(term: u64, flush: u64, record_end: u64, commit: u64) -> VoteReply {
         commit_lsn: Lsn(commit),
         system_id: 7,
         history: TermHistory(history),
+        announcement: Announcement::default(),
     }
 }
 
 fn reply(flush: u64, record_end: u64) -> AppendReply {
-    AppendReply { flush_lsn: U64::new(flush), record_end: U64::new(record_end), commit_lsn: U64::ZERO }
+    AppendReply { flush_lsn: U64::new(flush), record_end: U64::new(record_end), commit_lsn: U64::ZERO, revision: Revision::NONE }
 }
 
 fn candidate() -> (Proposer, Vec<Action>) {

@@ -128,6 +128,9 @@ impl Leader {
             FromNode::Reply(term, Reply::Append(reply)) => {
                 self.proposer.append_reply(member, term, &reply, now, &mut self.actions)
             }
+            FromNode::Reply(term, Reply::Configured(reply)) => {
+                self.proposer.configured(member, term, reply, now, &mut self.actions)
+            }
             FromNode::Closed(error) => {
                 let expected = matches!(
                     error,

@@ -13,7 +13,7 @@ mod wal;
 use ironpage_consensus::proposer::{Action, Message, Stage};
 use ironpage_consensus::{ConnId, Jump, Standing};
 use ironpage_layout::wire::append::TermHistory;
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, NodeId, Term};
 use leader::Leader;
 use node::{FromNode, Node, ToNode};
 use oracle::Oracle;
@@ -213,7 +213,7 @@ impl<'a> World<'a> {
             now: 0,
             sequence: 0,
             events: BTreeMap::new(),
-            nodes: (0..NODES).map(|_| Node::new()).collect(),
+            nodes: (1..=NODES as u64).map(|id| Node::new(NodeId(id))).collect(),
             leaders: Vec::new(),
             conns: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -479,6 +479,7 @@ impl<'a> World<'a> {
                             self.stood.entry(term).or_default().insert(id);
                             ToNode::Vote(term)
                         }
+                        Message::Configure(_) => unreachable!("the members never change"),
                         Message::Elected(history) => ToNode::Elected(term, history),
                         Message::Append { begin, length, commit } => {
                             ToNode::Append { term, begin, commit, wal: leader.read(begin, length) }
@@ -491,6 +492,7 @@ impl<'a> World<'a> {
                     leader.conns[member] = None;
                     leader.proposer.disconnected(member);
                 }
+                Action::Connect { .. } | Action::Retire { .. } => unreachable!("the members never change"),
                 Action::Won { term, start } => self.oracle.won(id, term, start),
                 Action::Committed(commit) => {
                     let term = leader.term();

@@ -4,9 +4,9 @@ use super::Seen;
 use super::random::Random;
 use super::wal::{SEGMENT_BYTES, START, Wal};
 use ironpage_consensus::acceptor::{Action, Reply};
-use ironpage_consensus::{Acceptor, ConnId, Error, Jump, PersistentState, Recovery, Standing};
+use ironpage_consensus::{Acceptor, ConnId, Error, Identity, Jump, PersistentState, Recovery, Standing};
 use ironpage_layout::wire::append::{TermHistory, VoteReply};
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, NodeId, Term};
 use std::collections::{BTreeMap, VecDeque};
 
 pub const SYSTEM_ID: u64 = 77;
@@ -37,6 +37,7 @@ enum Work {
 }
 
 pub struct Node {
+    id: NodeId,
     /// None while it is down.
     pub acceptor: Option<Acceptor>,
     pub boot: u64,
@@ -60,9 +61,10 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new() -> Node {
+    pub fn new(id: NodeId) -> Node {
         let durable = PersistentState { start_lsn: START, commit_lsn: START, ..PersistentState::default() };
         let mut node = Node {
+            id,
             acceptor: None,
             boot: 0,
             wal: Wal::new(START),
@@ -88,7 +90,7 @@ impl Node {
         self.wal.cut(end);
         self.durable_end = end;
         self.boot += 1;
-        self.acceptor = Some(Acceptor::new(self.durable.clone(), SYSTEM_ID, end, end));
+        self.acceptor = Some(Acceptor::new(self.durable.clone(), Identity { node: self.id, system_id: SYSTEM_ID }, end, end));
     }
 
     /// Cuts the power. Any prefix of the unflushed WAL may survive, and so may any part of the work in progress.

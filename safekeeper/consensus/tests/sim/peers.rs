@@ -47,7 +47,7 @@ impl World<'_> {
         if (known.term, known.record_end) <= (standing.term, standing.record_end) || self.random.chance(500) {
             *known = standing;
         }
-        let peers: Vec<Standing> = node.peers.values().copied().collect();
+        let peers: Vec<_> = node.peers.iter().map(|(peer, it)| (ironpage_layout::NodeId(*peer as u64 + 1), *it)).collect();
         let Some(acceptor) = node.acceptor.as_mut() else {
             return;
         };

@@ -1,0 +1,73 @@
+use super::*;
+use ironpage_layout::Lsn;
+use ironpage_layout::members::Revision;
+
+const LIMITS: Limits = Limits { lag_bytes: 100, patience_ms: 1000 };
+
+fn set(ids: &[u64]) -> Members {
+    ids.iter().copied().map(NodeId).collect()
+}
+
+fn assignment(revision: u64, members: &[u64], next: &[u64]) -> Assignment {
+    let membership = Membership { revision: Revision(revision), members: set(members), next: set(next), floor: Term(0) };
+    Assignment { membership, untold: Members::default() }
+}
+
+/// A safekeeper with this revision that has voted in `term`, and has the log of term 1 up to `lsn`.
+fn has(revision: u64, term: u64, lsn: u64) -> Answer {
+    let end = LogEnd { term: Term(1), lsn: Lsn(lsn) };
+    Answer::Has(Report { revision: Revision(revision), term: Term(term), accepted: Term(1), end, commit_lsn: Lsn(0) })
+}
+
+/// The answers are those of safekeepers 1 to 4, and 3 is to be replaced by 4.
+fn decide(mover: &mut Mover, assignment: &Assignment, answers: [Answer; 4], now_ms: u64) -> Decision {
+    mover.decide(assignment, set(&[1, 2, 4]), &(1..).map(NodeId).zip(answers).collect(), now_ms)
+}
+
+fn copy_from(source: u64) -> Decision {
+    Decision::Send(vec![(NodeId(4), Order::Copy { source: NodeId(source) })])
+}
+
+#[test]
+fn a_newcomer_copies_the_log_before_it_counts() {
+    let (mut mover, plain) = (Mover::new(LIMITS), assignment(1, &[1, 2, 3], &[]));
+    let mut round = |end, newcomer| decide(&mut mover, &plain, [has(1, 1, end), has(1, 1, end), Answer::Gone, newcomer], 0);
+    assert_eq!(round(500, Answer::Silent), Decision::Wait(Obstacle::Silent(NodeId(4))));
+    assert_eq!(round(500, Answer::Missing), copy_from(2));
+    assert!(matches!(round(900, has(1, 1, 500)), Decision::Send(_)), "it lacks too much");
+    let joint = Assignment { untold: set(&[1, 2, 4]), ..assignment(2, &[1, 2, 3], &[1, 2, 4]) };
+    assert_eq!(round(950, has(1, 1, 900)), Decision::Record(joint));
+}
+
+#[test]
+fn the_joint_step_ends_once_the_next_members_have_what_a_majority_of_the_earlier_ones_had() {
+    let (mut mover, joint) = (Mover::new(LIMITS), assignment(2, &[1, 2, 3], &[1, 2, 4]));
+    let old = [has(2, 1, 500), has(1, 1, 500), Answer::Silent, has(2, 1, 500)];
+    assert_eq!(decide(&mut mover, &joint, old, 0), Decision::Wait(Obstacle::NoMajority(set(&[1, 2, 3]))));
+    assert_eq!(decide(&mut mover, &joint, [has(2, 1, 500), has(2, 7, 300), Answer::Silent, has(2, 1, 400)], 0), copy_from(1));
+    let Decision::Record(done) = decide(&mut mover, &joint, [has(2, 1, 600), has(2, 7, 300), Answer::Silent, has(2, 1, 500)], 0)
+    else {
+        panic!("it goes on")
+    };
+    assert_eq!(done.membership, Membership { floor: Term(7), ..assignment(3, &[1, 2, 4], &[]).membership });
+    assert_eq!(done.untold, set(&[1, 2, 3, 4]));
+}
+
+#[test]
+fn a_joint_step_that_does_not_get_on_is_rolled_back() {
+    let (mut mover, joint) = (Mover::new(LIMITS), assignment(2, &[1, 2, 3], &[1, 2, 4]));
+    let answers = [has(2, 1, 500), has(2, 1, 500), has(2, 1, 500), Answer::Silent];
+    assert_eq!(decide(&mut mover, &joint, answers, 5000), Decision::Wait(Obstacle::Silent(NodeId(4))));
+    let back = Assignment { untold: set(&[1, 2, 3, 4]), ..assignment(3, &[1, 2, 3], &[]) };
+    assert_eq!(decide(&mut mover, &joint, answers, 6001), Decision::Record(back));
+}
+
+#[test]
+fn a_copy_is_deleted_only_after_a_majority_knows_the_membership_without_it() {
+    let (mut mover, done) = (Mover::new(LIMITS), Assignment { untold: set(&[1, 2, 3, 4]), ..assignment(3, &[1, 2, 4], &[]) });
+    let mut round = |second, third| decide(&mut mover, &done, [has(3, 1, 9), second, third, Answer::Silent], 0);
+    assert_eq!(round(Answer::Silent, has(3, 1, 9)), Decision::Wait(Obstacle::NoMajority(set(&[1, 2, 4]))));
+    assert_eq!(round(has(3, 1, 9), has(3, 1, 9)), Decision::Send(vec![(NodeId(3), Order::Leave)]));
+    assert_eq!(round(has(3, 1, 9), Answer::Missing), Decision::Record(Assignment { untold: set(&[4]), ..done }));
+    assert_eq!(round(has(4, 1, 9), Answer::Missing), Decision::Wait(Obstacle::Outdated(NodeId(2))));
+}
