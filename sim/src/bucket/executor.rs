@@ -43,6 +43,13 @@ struct Change {
     result: Rc<Cell<Option<Result<(), Failure>>>>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Request {
+    Read,
+    Write,
+    Deletion,
+}
+
 /// The fate of one request.
 #[derive(Default)]
 struct Fate {
@@ -53,6 +60,13 @@ struct Fate {
     is_late: bool,
     loses_answer: bool,
     flips: bool,
+}
+
+impl Fate {
+    /// Makes the request arrive after its timeout.
+    fn delay(&mut self, ms_max: u64, random: &mut Random) {
+        (self.there, self.is_late) = (Duration::from_millis(random.between(LATE_MS_MIN, ms_max)), true);
+    }
 }
 
 impl Store {
@@ -117,7 +131,7 @@ impl Store {
         self.objects.damage(&mut self.random);
     }
 
-    fn fate(&mut self, sender: Machine, is_change: bool) -> Fate {
+    fn fate(&mut self, sender: Machine, request: Request) -> Fate {
         self.catch_up(now());
         let (random, events) = (&mut self.random, &self.events);
         let [there, back] = [(); 2].map(|()| Duration::from_micros(random.between(200, 15_000)));
@@ -137,12 +151,13 @@ impl Store {
                     let ms_max = random.pick(&[300, 1000, 3000]);
                     [fate.there, fate.back] = [(); 2].map(|()| Duration::from_millis(random.below(ms_max)));
                 }
-                Trouble::Late if is_change && random.chance(400) => {
-                    (fate.there, fate.is_late) = (Duration::from_millis(random.between(LATE_MS_MIN, self.late_ms_max)), true);
+                Trouble::Late if request != Request::Read && random.chance(400) => fate.delay(self.late_ms_max, random),
+                Trouble::DeletesLate if request == Request::Deletion && random.chance(300) => {
+                    fate.delay(self.late_ms_max, random)
                 }
                 Trouble::LosesAnswers => fate.loses_answer |= random.chance(400),
                 Trouble::FlipsReads => fate.flips |= random.chance(300),
-                Trouble::Fails | Trouble::Late => {}
+                Trouble::Fails | Trouble::Late | Trouble::DeletesLate => {}
             }
         }
         fate
@@ -176,7 +191,8 @@ impl Connection {
             assert!(write.is_some(), "a cluster that was replaced deletes {key}");
             assert!(store.borrow().objects.has_lost_owner, "a cluster that was replaced writes {key}");
         }
-        let fate = store.borrow_mut().fate(self.seat.machine, true);
+        let request = if write.is_some() { Request::Write } else { Request::Deletion };
+        let fate = store.borrow_mut().fate(self.seat.machine, request);
         let at = now() + fate.there;
         if !fate.is_refused {
             let store = &mut *store.borrow_mut();
@@ -191,7 +207,7 @@ impl Connection {
 
     async fn read<T>(&self, look: impl FnOnce(&mut Store, &Fate) -> Result<T, Failure>) -> Result<T, Failure> {
         let store = &self.shared.store;
-        let fate = store.borrow_mut().fate(self.seat.machine, false);
+        let fate = store.borrow_mut().fate(self.seat.machine, Request::Read);
         sleep(fate.there).await;
         store.borrow_mut().catch_up(now());
         let result = if fate.is_refused { passing("503 Service Unavailable") } else { look(&mut store.borrow_mut(), &fate) };

@@ -49,6 +49,8 @@ pub enum Trouble {
     FlipsReads,
     /// It carries writes and deletions out long after their timeout.
     Late,
+    /// The same, but only for deletions.
+    DeletesLate,
 }
 
 /// Which of its recent changes the store forgets in a power cut.
@@ -176,6 +178,10 @@ impl Plan {
         let loses = scenario != Scenario::Restore || random.chance(400);
         plan.add_background(loses, &mut random);
         plan.add_scenario(loses, &mut random);
+        // Deletions come in a few short bursts, which a trouble of some seconds rarely meets. So this one lasts the whole run.
+        if random.chance(400) {
+            plan.faults.push((0, Fault::Store { trouble: Trouble::DeletesLate, only: None, ms: duration_ms }));
+        }
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
