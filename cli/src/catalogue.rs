@@ -52,6 +52,7 @@ fn present(catalogue: &Catalogue) -> Vec<Branch> {
 
 fn from_record(catalogue: &Catalogue, record: &BranchRecord) -> Branch {
     let name = |id| catalogue.branches.get(&(record.tenant, id)).map(|branch| branch.name.clone());
+    let membership = record.assignment.as_ref().map(|assignment| assignment.membership).unwrap_or_default();
     Branch {
         id: record.timeline,
         tenant: tenant_name(catalogue, record.tenant),
@@ -80,6 +81,8 @@ fn from_record(catalogue: &Catalogue, record: &BranchRecord) -> Branch {
         expires_at_us: record.expires_at_us,
         replaced_at_us: record.formers.last().map(|former| former.until_us),
         safekeepers: record.safekeepers.iter().map(|id| id.0).collect(),
+        safekeepers_revision: membership.revision.0,
+        next_safekeepers: membership.next.ids().map(|id| id.0).collect(),
         // The journal does not know how far the branch has come.
         last_record_lsn: Lsn::INVALID,
         disk_consistent_lsn: Lsn::INVALID,

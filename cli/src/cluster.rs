@@ -18,6 +18,7 @@ use ironpage_host::paths::Paths;
 use ironpage_host::{Point, Specification};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Owner as BucketOwner;
+use ironpage_layout::members::Roster;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::net::SocketAddr;
@@ -344,6 +345,17 @@ impl Cluster {
         (1..=SAFEKEEPERS).map(peer).collect()
     }
 
+    /// The safekeepers that the cluster shall use.
+    pub fn roster(&self) -> Roster {
+        Roster::founding(self.safekeepers().into_iter().map(|peer| peer.address))
+    }
+
+    /// The file from which the pageserver and the followers read the roster.
+    #[expect(dead_code, reason = "no program is given the file yet")]
+    pub fn roster_file(&self) -> PathBuf {
+        self.run().join("roster")
+    }
+
     pub fn pageserver(&self) -> Peer {
         Peer { name: "pageserver-1".into(), address: self.address(PAGESERVER_OFFSET) }
     }
@@ -380,7 +392,7 @@ impl Cluster {
             branch: endpoint.branch.clone(),
             at: endpoint.at,
             address: self.endpoint_address(endpoint),
-            safekeepers: self.safekeepers(),
+            roster: self.roster(),
             pageserver: self.pageserver(),
             pageserver_http: self.pageserver_http(),
             paths: self.paths(endpoint),

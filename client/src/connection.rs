@@ -19,6 +19,10 @@ pub struct Peer {
 }
 
 impl Peer {
+    pub fn safekeeper(id: NodeId, address: SocketAddr) -> Peer {
+        Peer { name: format!("safekeeper-{id}"), address }
+    }
+
     pub fn unreachable(&self, source: io::Error) -> Error {
         Error::Unreachable { peer: self.name.clone(), address: self.address, source }
     }

@@ -212,6 +212,7 @@ mod tests {
             timeline: None,
             message: String::new(),
             warning: None,
+            follows_members: true,
         }
     }
 

@@ -50,7 +50,7 @@ const ANCESTORS_MAX: usize = 10_000;
 /// Returns the safekeepers that keep the branch's timeline, at least a quorum of all. Before that, gives the timeline
 /// to those that may get it.
 pub fn members(specification: &Specification, place: &Place) -> Result<Vec<Peer>> {
-    let all: Vec<(Member, Peer)> = (1..).zip(specification.safekeepers.iter().cloned()).collect();
+    let all: Vec<(Member, Peer)> = all(specification).collect();
     refuse_read_only(&place.branch)?;
     if all.iter().all(|(id, _)| place.branch.safekeepers.contains(id)) {
         return Ok(all.into_iter().map(|(_, peer)| peer).collect());
@@ -94,6 +94,10 @@ pub fn present(specification: &Specification, place: &Place) -> Result<Branch> {
         Err(Error::Api { code: ApiCode::NotFound, .. }) => Err(Error::BranchGone(place.branch.name.clone())),
         found => found,
     }
+}
+
+fn all(specification: &Specification) -> impl Iterator<Item = (Member, Peer)> {
+    specification.roster.safekeepers.iter().map(|it| (it.id.0, Peer::safekeeper(it.id, it.address)))
 }
 
 fn api(specification: &Specification) -> Api {
@@ -144,8 +148,8 @@ fn register(specification: &Specification, place: &Place, branch: &Branch, made:
     match api(specification).add_safekeepers(&place.tenant.to_string(), &branch.id.to_string(), made) {
         Err(Error::Api { code: ApiCode::NotFound, .. }) => {
             // The branch was deleted meanwhile. Its id is never used again, so what was just created would stay forever.
-            for peer in &specification.safekeepers {
-                if let Err(error) = timeline::delete(peer, place.identity()) {
+            for (_, peer) in all(specification) {
+                if let Err(error) = timeline::delete(&peer, place.identity()) {
                     log::line(
                         "WARN",
                         &format!("timeline {} of a deleted branch may be left on a safekeeper: {error}", branch.id),
@@ -167,18 +171,14 @@ fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Resu
     let blank = || ironpage_client::wal::blank(from, until, branch.system_id);
     let mut reasons = Vec::new();
     let mut source = branch.clone();
-    let quorum = specification.safekeepers.len() / 2 + 1;
+    let quorum = specification.roster.copies / 2 + 1;
     for _ in 0..ANCESTORS_MAX {
         // Only the bucket has the WAL of an archive, and of a written timeline that has no safekeepers any more.
         if source.kind == Kind::Archive || (source.safekeepers.is_empty() && source.start_lsn < until) {
             return Ok(blank());
         }
         let identity = Identity { timeline: source.id, ..place.identity() };
-        let peers: Vec<_> = (1..)
-            .zip(specification.safekeepers.iter().cloned())
-            .filter(|(id, _)| source.safekeepers.contains(id))
-            .map(|(_, peer)| peer)
-            .collect();
+        let peers: Vec<_> = all(specification).filter(|(id, _)| source.safekeepers.contains(id)).map(|(_, peer)| peer).collect();
         if peers.is_empty() {
             reasons.push(format!("'{}' was never written", source.name));
         } else {

@@ -37,7 +37,7 @@ const CACHE_NOTE: &str = "This is the data directory of an Ironpage endpoint, an
 /// Settings that the storage relies on. They are on the command line, where neither ALTER SYSTEM nor ALTER ROLE overrides them.
 fn fixed_settings(specification: &Specification, data_dir: &DataDir) -> Vec<(&'static str, String)> {
     let (address, paths) = (specification.address, &specification.paths);
-    let safekeepers = specification.safekeepers.iter().map(|peer| peer.address.to_string()).collect::<Vec<_>>().join(",");
+    let safekeepers = specification.roster.safekeepers.iter().map(|it| it.address.to_string()).collect::<Vec<_>>().join(",");
     vec![
         ("listen_addresses", address.ip().to_string()),
         ("port", address.port().to_string()),

@@ -4,6 +4,7 @@ use crate::api::{Api, text};
 use crate::error::Result;
 use crate::paths::Paths;
 use ironpage_client::Peer;
+use ironpage_layout::members::Roster;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -32,8 +33,8 @@ pub struct Specification {
     pub at: Option<Point>,
     /// Where Postgres listens.
     pub address: SocketAddr,
-    /// All safekeepers of the cluster. The first has number 1.
-    pub safekeepers: Vec<Peer>,
+    /// The safekeepers of the cluster. A branch's record says which of them keep it.
+    pub roster: Roster,
     pub pageserver: Peer,
     /// The same pageserver, where its HTTP API listens.
     pub pageserver_http: Peer,

@@ -5,14 +5,19 @@ use crate::error::{AtPath, Result};
 use crate::files::{self, Lasting};
 use crate::paths::Paths;
 use crate::process::Process;
-use ironpage_layout::TimelineId;
+use ironpage_layout::{Lsn, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// How long a supervisor tries to get its lock. Commands that look for a supervisor hold this lock for microseconds.
 const HOLD_PATIENCE: Duration = Duration::from_millis(100);
+/// A file in the data directory, with one line: term and commit LSN. The walproposer writes it (compute-ext/shim/stalled.c).
+const STALLED_FILE: &str = "ironpage.stalled";
+const STALLED_BYTES_MAX: u64 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -45,6 +50,9 @@ pub struct State {
     /// Something that its user should put right, although it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Whether its Postgres goes on committing when its branch moves to other safekeepers. Those of earlier releases do not.
+    #[serde(default)]
+    pub follows_members: bool,
 }
 
 impl State {
@@ -61,6 +69,20 @@ impl State {
     pub fn is_up(&self) -> bool {
         self.phase == Phase::Running && self.postmaster.as_ref().is_some_and(Process::is_alive)
     }
+}
+
+/// How far the endpoint's running or crashed Postgres had acknowledged commits when it lost its quorum. It has acknowledged none
+/// beyond this, apart from those with `synchronous_commit = off`. `None` if it has a quorum, or if nothing is known.
+pub fn committed_without_quorum(state: &State) -> Option<(Term, Lsn)> {
+    let path = state.data_dir.as_ref()?.join(STALLED_FILE);
+    // Postgres's user owns the directory, and could put a link or a pipe there.
+    let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
+    let mut text = String::new();
+    file.take(STALLED_BYTES_MAX).read_to_string(&mut text).ok()?;
+    // Without its line end, the file is cut off, and its LSN would be too low.
+    let (term, lsn) = text.strip_suffix('\n')?.split_once(' ')?;
+    let (term, lsn) = (term.parse().ok()?, lsn.parse().ok()?);
+    (term == state.term).then_some((Term(term), lsn))
 }
 
 /// A supervisor holds this lock while it lives, so there is never a second one.
@@ -105,6 +127,24 @@ pub fn is_supervised(paths: &Paths) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_whole_note_of_the_last_term_says_how_far_commits_were_acknowledged() {
+        let dir = std::env::temp_dir().join(format!("ironpage-stalled-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        let supervisor = Process::of(std::process::id() as i32).unwrap();
+        let earlier_release =
+            serde_json::json!({ "phase": "running", "supervisor": supervisor, "term": 7, "data_dir": dir, "message": "" });
+        let state: State = serde_json::from_value(earlier_release).unwrap();
+        assert!(!state.follows_members);
+        assert_eq!(committed_without_quorum(&state), None);
+        let cases = [("7 1/2A8\n", Some((Term(7), Lsn(0x1_0000_02A8)))), ("7 1/2A", None), ("6 1/2A8\n", None), ("", None)];
+        for (text, wanted) in cases {
+            fs::write(dir.join(STALLED_FILE), text).unwrap();
+            assert_eq!(committed_without_quorum(&state), wanted, "{text}");
+        }
+        fs::remove_dir_all(dir).unwrap();
+    }
 
     #[test]
     fn commands_that_look_for_a_supervisor_keep_none_out() {

@@ -94,6 +94,7 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         timeline: None,
         message: String::new(),
         warning: None,
+        follows_members: true,
     };
     let installed = Programs::with_postgres(postgres_bindir.to_path_buf())?;
     let mut supervisor = Supervisor {
@@ -116,6 +117,8 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         rule = Rule::StayFenced;
         // Keep the last term: if this supervisor is killed too while it starts, the endpoint still counts as one that ran.
         (supervisor.state.timeline, supervisor.state.term) = (previous.timeline, previous.term);
+        // That directory may say how far the last Postgres had acknowledged commits.
+        supervisor.state.data_dir.clone_from(&previous.data_dir);
         supervisor.record = Record::of_term(Term(previous.term));
     }
     supervisor.say(Phase::Starting, "");

@@ -65,6 +65,12 @@ pub struct Branch {
     pub replaced_at_us: Option<i64>,
     /// The safekeepers that have its timeline; none before its first endpoint started.
     pub safekeepers: Vec<Member>,
+    /// Numbers the changes of its safekeepers. 0 if it has no membership: it was never started, or an earlier release started it.
+    #[serde(default)]
+    pub safekeepers_revision: u64,
+    /// The safekeepers that it is moving to. Until the move ends, commits need a majority of these too.
+    #[serde(default)]
+    pub next_safekeepers: Vec<Member>,
     #[serde(with = "text")]
     pub last_record_lsn: Lsn,
     #[serde(with = "text")]
