@@ -4,7 +4,7 @@
 //! revision r       members                   the newcomers copy the log, and count for nothing
 //! revision r + 1   members and next (joint)  the newcomers reach everything that r can have committed
 //! revision r + 2   next                      the others delete their copies
-//!               or members                   if the joint step does not get on; the newcomers delete their copies
+//!               or members                   if the joint step does not get on
 //! ```
 //!
 //! The driver works in rounds. It announces the recorded membership to all safekeepers that [`asked`] names, and passes their
@@ -34,6 +34,7 @@ pub enum Answer {
 
 /// What the driver does before the next round.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::large_enum_variant, reason = "these are passed on at once, and never stored in numbers")]
 pub enum Decision {
     /// The timeline is where it is wanted, and everybody knows it.
     Done,
@@ -58,7 +59,7 @@ pub enum Obstacle {
 pub struct Limits {
     /// Most WAL that a newcomer may lack when the joint step begins. Commits may have to wait until it has copied that.
     pub lag_bytes: u64,
-    /// The joint step is rolled back after this long without progress.
+    /// The joint step is rolled back after this long without progress. Members that cannot catch up get as much time.
     pub patience_ms: u64,
 }
 
@@ -66,8 +67,10 @@ pub struct Mover {
     limits: Limits,
     /// The membership to which the other fields belong.
     membership: Membership,
-    /// The end of the best log in the round before.
+    /// How far the newcomers had to come in the round before.
     earlier_end: Option<LogEnd>,
+    /// Since when only members that cannot catch up have kept the joint step from beginning.
+    blocked_ms: Option<u64>,
     /// In the joint step: no commit under the earlier membership lies beyond this end, and no election beyond this term.
     goal: Option<(LogEnd, Term)>,
     /// How far each of the next members has come towards the goal, and when one last came further.
@@ -142,7 +145,7 @@ impl Round<'_> {
 impl Mover {
     pub fn new(limits: Limits) -> Mover {
         let (membership, progress) = (Membership::default(), BTreeMap::new());
-        Mover { limits, membership, earlier_end: None, goal: None, progress, progressed_ms: 0 }
+        Mover { limits, membership, earlier_end: None, blocked_ms: None, goal: None, progress, progressed_ms: 0 }
     }
 
     /// Decides what follows a round in which the membership of `assignment` was announced.
@@ -169,30 +172,41 @@ impl Mover {
         if !round.has_majority(membership.members) {
             return Decision::Wait(Obstacle::NoMajority(membership.members));
         }
-        let leaving = assignment.untold.ids().filter(|node| !membership.has(*node) && round.report(*node).is_some());
+        let is_newcomer = |node| wanted.has(node) && !membership.has(node);
+        let is_leaving = |node| !wanted.has(node) && !membership.has(node) && round.report(node).is_some();
+        let leaving = assignment.untold.ids().filter(|node| is_leaving(*node));
         let orders: Vec<_> = leaving.map(|node| (node, Order::Leave)).collect();
         if !orders.is_empty() {
             return Decision::Send(orders);
         }
-        let is_untold =
-            |node: &NodeId| round.report(*node).is_none() && !matches!(round.answer(*node), Answer::Gone | Answer::Missing);
-        let untold: Members = assignment.untold.ids().filter(is_untold).collect();
+        // A newcomer is recorded before it gets a copy, so that the copy is deleted if the operator decides otherwise.
+        let is_untold = |node: &NodeId| match round.answer(*node) {
+            Answer::Gone => false,
+            _ if is_newcomer(*node) => true,
+            Answer::Missing => false,
+            _ => round.report(*node).is_none(),
+        };
+        let untold: Members =
+            assignment.untold.ids().chain(wanted.ids().filter(|node| is_newcomer(*node))).filter(is_untold).collect();
         match untold.first() {
             _ if untold != assignment.untold => Decision::Record(Assignment { membership, untold }),
-            _ if wanted != membership.members => self.enter_joint(&round, wanted),
+            _ if wanted != membership.members => self.enter_joint(&round, wanted, now_ms),
             Some(node) => Decision::Wait(Obstacle::Silent(*node)),
             None => Decision::Done,
         }
     }
 
-    fn enter_joint(&mut self, round: &Round<'_>, wanted: Members) -> Decision {
+    fn enter_joint(&mut self, round: &Round<'_>, wanted: Members, now_ms: u64) -> Decision {
         let members = self.membership.members;
-        let Some((source, best)) = round.best() else { return Decision::Wait(Obstacle::NoMajority(members)) };
-        // The log may grow all the time. A copy that has come as far as the log was a round ago keeps up with it.
-        let enough = self.earlier_end.replace(best.end).unwrap_or(best.end).min(best.end);
-        let is_near = |node| {
-            round.report(node).is_some_and(|it| it.end >= enough && best.end.lsn.since(it.end.lsn) <= self.limits.lag_bytes)
+        // Nothing beyond `end` is committed, and the best log may go further than the others can ever follow.
+        let Some(((source, best), end)) = round.best().zip(round.bound(|report| report.end)) else {
+            return Decision::Wait(Obstacle::NoMajority(members));
         };
+        // The log may grow all the time. A copy that has come as far as the log was a round ago keeps up with it.
+        let enough = self.earlier_end.replace(end).unwrap_or(end).min(end);
+        let is_near =
+            |node| round.report(node).is_some_and(|it| it.end >= enough && end.lsn.since(it.end.lsn) <= self.limits.lag_bytes);
+        let blocked_ms = self.blocked_ms.take().unwrap_or(now_ms);
         if wanted.ids().all(|node| members.has(node) || is_near(node)) && wanted.is_majority(is_near) {
             let (members, next) = if planted("joint-step-skipped") { (wanted, Members::default()) } else { (members, wanted) };
             return round.record(self.membership.followed_by(members, next));
@@ -208,7 +222,19 @@ impl Mover {
                 (_, true) => {}
             }
         }
-        if orders.is_empty() { Decision::Wait(Obstacle::NoMajority(wanted)) } else { Decision::Send(orders) }
+        if !orders.is_empty() {
+            return Decision::Send(orders);
+        }
+        // Members that lag and have voted for a candidate take no WAL until the next election, which may never come. So the
+        // timeline first moves to those that have the log. The others then return as newcomers.
+        if wanted.is_majority(|node| round.report(node).is_some()) {
+            self.blocked_ms = Some(blocked_ms);
+            if now_ms.saturating_sub(blocked_ms) > self.limits.patience_ms {
+                let next = members.ids().chain(wanted.ids()).filter(|node| is_near(*node)).collect();
+                return round.record(self.membership.followed_by(members, next));
+            }
+        }
+        Decision::Wait(Obstacle::NoMajority(wanted))
     }
 
     fn leave_joint(&mut self, round: &Round<'_>, now_ms: u64) -> Decision {

@@ -100,3 +100,6 @@ impl Acceptor {
         !self.busy() && term == history::last_term(&self.state.history)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -30,7 +30,7 @@ fn copy_from(source: u64) -> Decision {
 
 #[test]
 fn a_newcomer_copies_the_log_before_it_counts() {
-    let (mut mover, plain) = (Mover::new(LIMITS), assignment(1, &[1, 2, 3], &[]));
+    let (mut mover, plain) = (Mover::new(LIMITS), Assignment { untold: set(&[4]), ..assignment(1, &[1, 2, 3], &[]) });
     let mut round = |end, newcomer| decide(&mut mover, &plain, [has(1, 1, end), has(1, 1, end), Answer::Gone, newcomer], 0);
     assert_eq!(round(500, Answer::Silent), Decision::Wait(Obstacle::Silent(NodeId(4))));
     assert_eq!(round(500, Answer::Missing), copy_from(2));
@@ -70,4 +70,31 @@ fn a_copy_is_deleted_only_after_a_majority_knows_the_membership_without_it() {
     assert_eq!(round(has(3, 1, 9), has(3, 1, 9)), Decision::Send(vec![(NodeId(3), Order::Leave)]));
     assert_eq!(round(has(3, 1, 9), Answer::Missing), Decision::Record(Assignment { untold: set(&[4]), ..done }));
     assert_eq!(round(has(4, 1, 9), Answer::Missing), Decision::Wait(Obstacle::Outdated(NodeId(2))));
+}
+
+#[test]
+fn a_newcomer_is_recorded_before_it_copies_and_deletes_its_copy_once_it_is_not_wanted() {
+    let (mut mover, plain) = (Mover::new(LIMITS), assignment(1, &[1, 2, 3], &[]));
+    let recorded = Assignment { untold: set(&[4]), ..plain };
+    let member = has(1, 1, 500);
+    assert_eq!(decide(&mut mover, &plain, [member, member, member, Answer::Missing], 0), Decision::Record(recorded));
+    let answers = (1..=4).map(|id| (NodeId(id), member)).collect();
+    assert_eq!(mover.decide(&recorded, set(&[1, 2, 3]), &answers, 0), Decision::Send(vec![(NodeId(4), Order::Leave)]));
+}
+
+#[test]
+fn wal_that_only_the_leaving_member_has_does_not_hold_a_change_up() {
+    let plain = Assignment { untold: set(&[4]), ..assignment(1, &[1, 2, 3], &[]) };
+    let answers = [has(1, 2, 500), has(1, 2, 500), has(1, 2, 550), has(1, 1, 550)];
+    let joint = Assignment { untold: set(&[1, 2, 3, 4]), ..assignment(2, &[1, 2, 3], &[1, 2, 4]) };
+    assert_eq!(decide(&mut Mover::new(LIMITS), &plain, answers, 0), Decision::Record(joint));
+}
+
+#[test]
+fn members_that_lag_and_have_voted_leave_for_a_while_if_the_wanted_majority_needs_them() {
+    let (mut mover, five, wanted) = (Mover::new(LIMITS), assignment(1, &[1, 2, 3, 4, 5], &[]), set(&[1, 2, 3]));
+    let answers = (1..).map(NodeId).zip([400, 450, 500, 500, 500].map(|lsn| has(1, 2, lsn))).collect();
+    assert_eq!(mover.decide(&five, wanted, &answers, 5000), Decision::Wait(Obstacle::NoMajority(wanted)));
+    let joint = Assignment { untold: five.membership.members, ..assignment(2, &[1, 2, 3, 4, 5], &[3, 4, 5]) };
+    assert_eq!(mover.decide(&five, wanted, &answers, 6001), Decision::Record(joint));
 }

@@ -101,9 +101,12 @@ impl Proposer {
             }
         }
         for (node, address) in self.addresses.clone() {
-            let index = match self.members.iter().position(|member| self.leads_to(member, node)) {
-                // A new safekeeper at the address of a dead one: the driver may be in a long pause between its attempts.
-                Some(index) if before.is_set() && !before.has(node) && self.members[index].stage == Stage::Absent => index,
+            let known = self.members.iter().position(|member| member.node == Some(node));
+            let is_open = known.is_some_and(|index| self.members[index].stage != Stage::Absent);
+            let index = match known.or_else(|| self.members.iter().position(|member| self.leads_to(member, node))) {
+                // A new safekeeper at the address of a dead one. The driver may be in a long pause between its attempts, or still
+                // wait for the dead one to answer.
+                Some(index) if before.is_set() && !before.has(node) && !is_open => index,
                 Some(_) => continue,
                 None => self.members.iter().position(|member| member.is_retired).unwrap_or_else(|| {
                     self.members.push(Member::new(None));
@@ -166,3 +169,6 @@ impl Proposer {
         self.members.iter().filter(|member| self.counts(member)).map(|member| member.acked).chain(absent.map(|_| Lsn::INVALID))
     }
 }
+
+#[cfg(test)]
+mod tests;
