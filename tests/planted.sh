@@ -2,7 +2,8 @@
 # Plants one bug at a time and runs the test that must find it: `./dev planted`. docs/planted.md says what they are.
 #
 #   tests/planted.sh          all of them; builds nearly everything once more, in target/planted
-#   tests/planted.sh sim      those that the simulation of consensus finds: three quarters of a minute
+#   tests/planted.sh sim      those that the simulation of consensus finds: about a minute
+#   tests/planted.sh members  those of them in a change of members: a few seconds
 #   tests/planted.sh simulator  those that daemons and stores on simulated machines find: one build, a few minutes
 #   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
 #   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, a quarter of a minute
@@ -68,7 +69,16 @@ simulator() {
     say "planted: in the simulator"
     cargo test --locked --profile "$profile" --target-dir "$apart" -p ironpage-sim --features planted --test planted -- --nocapture "$@"
 }
+members() {
+    say "planted: in a change of members"
+    cargo test --locked -q --profile "$profile" --target-dir "$target" -p ironpage-consensus --features planted --test simulation \
+        -- --nocapture planted::
+}
 case $wanted in
+    members)
+        members
+        exit
+        ;;
     simulator)
         simulator
         exit
@@ -77,7 +87,11 @@ case $wanted in
         simulator "$wanted::"
         exit
         ;;
-    all) simulator ;;
+    sim) members ;;
+    all)
+        simulator
+        members
+        ;;
 esac
 missed=0
 ran=0
@@ -96,7 +110,7 @@ while read -r feature crate kind test; do
     rows+=$(printf '\n%-28s %-80s %-8s %s' "$feature" "$test" "$sound" "$planted")
 done <<<"$bugs"
 if [ "$ran" -eq 0 ]; then
-    say "planted: there is no $wanted; there are: sim simulator store bucket cores $(cut -d' ' -f1 <<<"$bugs" | xargs)"
+    say "planted: there is no $wanted; there are: sim members simulator store bucket cores $(cut -d' ' -f1 <<<"$bugs" | xargs)"
     exit 2
 fi
 say "$rows"

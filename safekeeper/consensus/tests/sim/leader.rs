@@ -4,15 +4,36 @@ use super::node::{FromNode, SYSTEM_ID};
 use super::random::Random;
 use super::wal::Wal;
 use ironpage_consensus::acceptor::Reply;
-use ironpage_consensus::proposer::{Action, Config};
+use ironpage_consensus::proposer::{Action, Config, Voters};
 use ironpage_consensus::{ConnId, Error, Proposer};
 use ironpage_layout::wire::append::TermHistory;
 use ironpage_layout::{Lsn, NodeId, Term};
+use std::net::SocketAddr;
+
+/// What a launcher or a worker is told about the safekeepers when it starts.
+pub struct Start {
+    pub addresses: Vec<SocketAddr>,
+    pub voters: Voters,
+}
+
+/// What a leader has under one connection index.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Link {
+    /// `None` once it is retired.
+    pub address: Option<SocketAddr>,
+    pub conn: Option<ConnId>,
+}
+
+impl Start {
+    fn links(&self) -> Vec<Link> {
+        self.addresses.iter().map(|address| Link { address: Some(*address), conn: None }).collect()
+    }
+}
 
 pub struct Leader {
     pub proposer: Proposer,
-    /// The current connection to each node.
-    pub conns: Vec<Option<ConnId>>,
+    start: Start,
+    pub links: Vec<Link>,
     /// WAL of the term; None while the launcher runs.
     pub wal: Option<Wal>,
     /// Local WAL may be sent up to here, which may be inside a record.
@@ -26,22 +47,25 @@ pub struct Leader {
     pub actions: Vec<Action>,
 }
 
-fn config(nodes: usize, random: &mut Random) -> Config {
+fn config(start: &Start, random: &mut Random) -> Config {
     Config {
+        addresses: start.addresses.iter().copied().map(Some).collect(),
+        voters: start.voters,
         chunk_bytes: random.between(8, 300),
         window_bytes: random.between(200, 1500),
         heartbeat_ms: 20,
         commit_delay_ms: random.between(0, 10),
         reply_timeout_ms: 200,
-        ..Config::new(nodes, SYSTEM_ID)
+        ..Config::new(start.addresses.len(), SYSTEM_ID)
     }
 }
 
 impl Leader {
-    pub fn new(nodes: usize, random: &mut Random) -> Leader {
+    pub fn new(start: Start, random: &mut Random) -> Leader {
         Leader {
-            proposer: Proposer::launch(config(nodes, random)),
-            conns: vec![None; nodes],
+            proposer: Proposer::launch(config(&start, random)),
+            links: start.links(),
+            start,
             wal: None,
             flushed: Lsn::INVALID,
             begin: Lsn::INVALID,
@@ -54,7 +78,6 @@ impl Leader {
 
     /// Starts the worker, for the first time or again, with the same term and new connections.
     pub fn resume(&mut self, random: &mut Random, now: u64) {
-        let nodes = self.conns.len();
         let Some((history, start)) = self.proposer.leading() else {
             return;
         };
@@ -64,8 +87,12 @@ impl Leader {
             self.flushed = start;
             self.begin = start;
         }
-        self.proposer = Proposer::resume(config(nodes, random), history).expect("our own history");
-        self.conns.fill(None);
+        let announcement = self.proposer.announcement();
+        if announcement.membership.is_set() {
+            self.start = Start { addresses: announcement.addresses.into_values().collect(), voters: Voters::Unknown };
+        }
+        self.proposer = Proposer::resume(config(&self.start, random), history).expect("our own history");
+        self.links = self.start.links();
         self.proposer.keep(self.begin, self.laggard_bytes);
         self.proposer.wal_available(self.flushed, now, &mut self.actions);
     }
@@ -119,17 +146,22 @@ impl Leader {
         }
     }
 
-    pub fn receive(&mut self, member: usize, message: FromNode, now: u64) -> Result<(), Error> {
+    pub fn disconnect(&mut self, member: usize) {
+        self.links[member].conn = None;
+        self.proposer.disconnected(member);
+    }
+
+    pub fn receive(&mut self, member: usize, node: NodeId, message: FromNode, now: u64) -> Result<(), Error> {
         match message {
-            FromNode::Greeting(term, greeting) => {
-                self.proposer.greeting(member, NodeId(member as u64 + 1), term, greeting, now, &mut self.actions)
-            }
-            FromNode::Reply(term, Reply::Vote(vote)) => self.proposer.vote_reply(member, term, vote, now, &mut self.actions),
-            FromNode::Reply(term, Reply::Append(reply)) => {
-                self.proposer.append_reply(member, term, &reply, now, &mut self.actions)
-            }
-            FromNode::Reply(term, Reply::Configured(reply)) => {
-                self.proposer.configured(member, term, reply, now, &mut self.actions)
+            FromNode::Greeting(term, greeting) => self.proposer.greeting(member, node, term, *greeting, now, &mut self.actions),
+            FromNode::Reply(term, reply) => match *reply {
+                Reply::Vote(vote) => self.proposer.vote_reply(member, term, vote, now, &mut self.actions),
+                Reply::Append(reply) => self.proposer.append_reply(member, term, &reply, now, &mut self.actions),
+                Reply::Configured(reply) => self.proposer.configured(member, term, reply, now, &mut self.actions),
+            },
+            FromNode::Deleted => {
+                self.disconnect(member);
+                Ok(())
             }
             FromNode::Closed(error) => {
                 let expected = matches!(
@@ -137,8 +169,7 @@ impl Leader {
                     Error::Gap { .. } | Error::NotElected { .. } | Error::Superseded { .. } | Error::BeforeTerm { .. }
                 );
                 assert!(expected, "a node refused: {error}");
-                self.conns[member] = None;
-                self.proposer.disconnected(member);
+                self.disconnect(member);
                 Ok(())
             }
         }

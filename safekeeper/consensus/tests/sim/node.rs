@@ -1,13 +1,18 @@
 //! A safekeeper in the simulation: the acceptor on a disk that loses unflushed data.
 
-use super::Seen;
+use super::driver::Ticket;
 use super::random::Random;
 use super::wal::{SEGMENT_BYTES, START, Wal};
+use super::{Seen, Situation};
 use ironpage_consensus::acceptor::{Action, Reply};
-use ironpage_consensus::{Acceptor, ConnId, Error, Identity, Jump, PersistentState, Recovery, Standing};
+use ironpage_consensus::mover::Answer;
+use ironpage_consensus::{Acceptor, ConnId, Error, Identity, Jump, PersistentState, Standing};
+use ironpage_layout::members::{Addresses, Announcement, Membership, Revision};
 use ironpage_layout::wire::append::{TermHistory, VoteReply};
+use ironpage_layout::wire::member::Order;
 use ironpage_layout::{Lsn, NodeId, Term};
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 
 pub const SYSTEM_ID: u64 = 77;
 
@@ -17,13 +22,17 @@ pub enum ToNode {
     Vote(Term),
     Elected(Term, TermHistory),
     Append { term: Term, begin: Lsn, commit: Lsn, wal: Vec<u8> },
+    Configure(Box<Announcement>),
+    Order(Ticket, Order, Box<Announcement>),
     Gone,
 }
 
 #[derive(Clone, Debug)]
 pub enum FromNode {
-    Greeting(Term, VoteReply),
-    Reply(Term, Reply),
+    Greeting(Term, Box<VoteReply>),
+    Reply(Term, Box<Reply>),
+    /// The connection is closed, because the copy was deleted.
+    Deleted,
     Closed(Error),
 }
 
@@ -33,106 +42,150 @@ enum Work {
     /// Covers everything that was written before the flush began.
     Flush(Option<Lsn>),
     Truncate(Lsn),
-    Persist(PersistentState),
+    Persist(Box<PersistentState>),
 }
 
 pub struct Node {
-    id: NodeId,
-    /// None while it is down.
+    pub id: NodeId,
+    pub address: SocketAddr,
+    pub is_up: bool,
+    /// Its disk is lost, so it never starts again.
+    pub is_lost: bool,
+    pub has_copy: bool,
+    /// Whether the record has named this node since it got its copy. The driver must then delete it when it is not needed any more.
+    pub is_recorded: bool,
+    pub deletions: u64,
+    /// The revision under which it last deleted a copy.
+    left_at: Revision,
+    /// None while it is down, or has no copy.
     pub acceptor: Option<Acceptor>,
     pub boot: u64,
     /// The WAL as a read sees it, flushed or not. Trimmed WAL stays here for the oracle, but no peer gets it.
     pub wal: Wal,
     /// The log after the jump that is in progress.
     ahead: Option<Wal>,
-    durable_end: Lsn,
+    pub durable_end: Lsn,
     durable: PersistentState,
     work: VecDeque<Work>,
     held: VecDeque<(ConnId, ToNode)>,
     /// Set when the acceptor asks for WAL from its peers.
-    pub wants: Option<Recovery>,
+    pub wants_wal: bool,
+    pub is_pulling: bool,
+    /// Set when the node is ordered to follow the log of another one.
+    pub source: Option<NodeId>,
+    /// The order that is answered once the acceptor is not busy.
+    unanswered: Option<Ticket>,
     /// The standings that its peers have sent.
-    pub peers: BTreeMap<usize, Standing>,
+    pub peers: BTreeMap<NodeId, Standing>,
     /// The events since the world last looked.
     pub replies: Vec<(ConnId, FromNode)>,
+    pub answers: Vec<(Ticket, Answer)>,
     pub work_began: bool,
     pub seen: Seen,
     recovered: bool,
 }
 
 impl Node {
-    pub fn new(id: NodeId) -> Node {
-        let durable = PersistentState { start_lsn: START, commit_lsn: START, ..PersistentState::default() };
-        let mut node = Node {
+    pub fn new(id: NodeId, address: SocketAddr) -> Node {
+        Node {
             id,
+            address,
+            is_up: false,
+            is_lost: false,
+            has_copy: false,
+            is_recorded: false,
+            deletions: 0,
+            left_at: Revision::NONE,
             acceptor: None,
             boot: 0,
             wal: Wal::new(START),
             ahead: None,
             durable_end: START,
-            durable,
+            durable: PersistentState::new(START, Lsn(0)),
             work: VecDeque::new(),
             held: VecDeque::new(),
-            wants: None,
+            wants_wal: false,
+            is_pulling: false,
+            source: None,
+            unanswered: None,
+            answers: Vec::new(),
             peers: BTreeMap::new(),
             replies: Vec::new(),
             work_began: false,
             seen: Seen::default(),
             recovered: false,
-        };
-        node.start();
-        node
+        }
     }
 
-    pub fn start(&mut self) {
+    /// Gives the node the timeline at its creation.
+    pub fn found(&mut self, membership: Membership, peers: &Addresses) {
+        (self.durable.membership, self.has_copy, self.is_recorded) = (membership, true, true);
+        self.start(peers);
+    }
+
+    /// `peers` are the addresses on its command line.
+    pub fn start(&mut self, peers: &Addresses) {
+        self.is_up = true;
+        if !self.has_copy {
+            return;
+        }
         assert!(self.durable.wal_begin < self.durable.commit_lsn, "the scan would begin in trimmed WAL");
         let end = self.wal.record_end(self.wal.end());
         self.wal.cut(end);
         self.durable_end = end;
         self.boot += 1;
-        self.acceptor = Some(Acceptor::new(self.durable.clone(), Identity { node: self.id, system_id: SYSTEM_ID }, end, end));
+        let mut acceptor = Acceptor::new(self.durable.clone(), Identity { node: self.id, system_id: SYSTEM_ID }, end, end);
+        acceptor.locate(peers);
+        (self.acceptor, self.wants_wal) = (Some(acceptor), true);
     }
 
     /// Cuts the power. Any prefix of the unflushed WAL may survive, and so may any part of the work in progress.
     pub fn crash(&mut self, random: &mut Random) {
         let mut kept = random.between(self.durable_end.0, self.wal.end().0);
         let recovering = self.acceptor.as_ref().is_some_and(|acceptor| acceptor.recovery().is_some());
-        self.seen.crashes_in_recovery += u64::from(recovering && self.recovered);
-        self.seen.crashes_in_jump += u64::from(self.ahead.is_some());
+        self.seen.count_if(Situation::CrashInRecovery, recovering && self.recovered);
+        self.seen.count_if(Situation::CrashInJump, self.ahead.is_some());
+        if let Some(membership) = self.acceptor.as_ref().map(Acceptor::membership) {
+            self.seen.count_if(Situation::CrashWhileStoringMembership, *membership != self.durable.membership);
+            self.seen.count_if(Situation::CrashOfNewcomer, membership.is_set() && !membership.members.has(self.id));
+        }
         match self.work.pop_front() {
             // The interrupted truncation had already removed part of the tail.
             Some(Work::Truncate(to)) => {
-                self.seen.crashes_in_cut += 1;
+                self.seen.count(Situation::CrashInCut);
                 kept = random.between(to.0, self.durable_end.0);
             }
             Some(Work::Persist(state)) if random.chance(500) => {
-                self.store(state);
+                self.store(*state);
                 kept = kept.max(self.durable_end.0);
             }
             _ => {}
         }
         self.wal.cut(Lsn(kept));
-        self.ahead = None;
-        self.acceptor = None;
-        self.boot += 1;
-        self.work.clear();
+        self.durable_end = self.durable_end.min(Lsn(kept));
+        self.is_up = false;
         self.held.clear();
         self.replies.clear();
+        self.close_copy();
+    }
+
+    fn close_copy(&mut self) {
+        (self.ahead, self.acceptor, self.source, self.unanswered) = (None, None, None, None);
+        (self.wants_wal, self.is_pulling) = (false, false);
+        self.boot += 1;
+        self.work.clear();
         self.peers.clear();
-        self.wants = None;
     }
 
     pub fn receive(&mut self, conn: ConnId, message: ToNode) {
-        let Some(acceptor) = self.acceptor.as_mut() else {
-            return;
-        };
-        match message {
-            ToNode::Hello => {
+        match (message, self.acceptor.as_mut()) {
+            _ if !self.is_up => {}
+            (ToNode::Hello, Some(acceptor)) => {
                 let (term, greeting) = acceptor.greeting();
-                self.replies.push((conn, FromNode::Greeting(term, greeting)));
+                self.replies.push((conn, FromNode::Greeting(term, Box::new(greeting))));
             }
-            ToNode::Gone => acceptor.disconnected(conn),
-            message => {
+            (ToNode::Gone, Some(acceptor)) => acceptor.disconnected(conn),
+            (message, _) => {
                 self.held.push_back((conn, message));
                 self.take_held();
             }
@@ -140,22 +193,58 @@ impl Node {
     }
 
     fn take_held(&mut self) {
-        while let Some(acceptor) = self.acceptor.as_mut().filter(|acceptor| !acceptor.busy()) {
+        while self.acceptor.as_ref().is_none_or(|acceptor| !acceptor.busy()) {
+            if let Some(ticket) = self.unanswered.take() {
+                let report = self.acceptor.as_ref().and_then(Acceptor::report);
+                self.answers.push((ticket, report.map_or(Answer::Missing, Answer::Has)));
+            }
             let Some((conn, message)) = self.held.pop_front() else {
                 return;
             };
-            let (mut out, mut bytes) = (Vec::new(), Vec::new());
             match message {
-                ToNode::Vote(term) => acceptor.vote_request(conn, term, &mut out),
-                ToNode::Elected(term, history) => acceptor.elected(conn, term, &history, &mut out),
+                ToNode::Vote(term) => self.step(&[], |acceptor, out| acceptor.vote_request(conn, term, out)),
+                ToNode::Elected(term, history) => self.step(&[], |acceptor, out| acceptor.elected(conn, term, &history, out)),
                 ToNode::Append { term, begin, commit, wal } => {
-                    acceptor.append(conn, term, begin, commit, wal.len(), &mut out);
-                    bytes = wal;
+                    self.step(&wal, |acceptor, out| acceptor.append(conn, term, begin, commit, wal.len(), out))
                 }
+                ToNode::Configure(announcement) => self.configure(conn, &announcement),
+                ToNode::Order(ticket, order, announcement) => self.obey(ticket, order, &announcement),
                 ToNode::Hello | ToNode::Gone => {}
             }
-            self.carry_out(out, &bytes);
         }
+    }
+
+    fn configure(&mut self, conn: ConnId, announcement: &Announcement) {
+        let before = self.acceptor.as_ref().map(Acceptor::term);
+        self.step(&[], |acceptor, out| acceptor.configure(conn, announcement, out));
+        self.seen.count_if(Situation::FloorRaisedTerm, self.acceptor.as_ref().map(Acceptor::term) > before);
+    }
+
+    fn obey(&mut self, ticket: Ticket, order: Order, announcement: &Announcement) {
+        let membership = announcement.membership;
+        match (order, &self.acceptor) {
+            (Order::Copy { .. }, None) => {
+                let Ok(state) = PersistentState::new(START, Lsn(0)).into_copy(self.id, membership, self.left_at) else {
+                    return self.seen.count(Situation::LateCopyRefused);
+                };
+                (self.durable, self.has_copy) = (state, true);
+                self.seen.count(if self.deletions == 0 { Situation::CopyCreated } else { Situation::CopyCreatedAgain });
+                self.start(&announcement.addresses);
+            }
+            (Order::Leave, Some(acceptor)) if acceptor.may_leave(&membership) => {
+                self.close_copy();
+                self.held.retain(|(_, message)| matches!(message, ToNode::Order(..)));
+                (self.wal, self.durable_end, self.has_copy, self.is_recorded) = (Wal::new(START), START, false, false);
+                (self.left_at, self.deletions) = (membership.revision, self.deletions + 1);
+                self.seen.count(Situation::CopyDeleted);
+            }
+            (Order::Leave, Some(_)) => self.seen.count(Situation::LateLeaveRefused),
+            _ => self.configure(ConnId::NOBODY, announcement),
+        }
+        if let Order::Copy { source } = order {
+            self.source = Some(source);
+        }
+        self.unanswered = Some(ticket);
     }
 
     pub fn recovered(&mut self, term: Term, begin: Lsn, wal: &[u8]) {
@@ -165,9 +254,8 @@ impl Node {
             let has_start = acceptor.flush_lsn() >= acceptor.term_start();
             acceptor.recovered(term, begin, wal.len(), &mut out);
             if !out.is_empty() {
-                self.seen.pulled += u64::from(lacks);
-                self.seen.refilled += u64::from(lacks && has_start);
-                self.seen.levelled += u64::from(!lacks);
+                self.seen.count(if lacks { Situation::Pulled } else { Situation::Levelled });
+                self.seen.count_if(Situation::Refilled, lacks && has_start);
                 self.recovered |= lacks;
             }
         }
@@ -202,7 +290,7 @@ impl Node {
     /// The state has become durable. If it is that of a jump, the new log counts from now on.
     fn store(&mut self, state: PersistentState) {
         if let Some(ahead) = self.ahead.take_if(|ahead| ahead.end() == state.commit_lsn) {
-            self.seen.jumps += 1;
+            self.seen.count(Situation::Jump);
             self.durable_end = ahead.end();
             self.wal = ahead;
         }
@@ -218,20 +306,18 @@ impl Node {
             match action {
                 Action::Write { lsn, range } => {
                     assert_eq!(lsn, self.wal.end(), "writes follow each other");
-                    self.wal.bytes.extend_from_slice(&bytes[range]);
+                    self.wal.extend(&bytes[range]);
                 }
                 Action::WriteAhead { .. } => {
-                    assert!(bytes.starts_with(&self.wal.bytes), "a jump drops WAL that neither the bucket nor the peer has");
-                    self.ahead = Some(Wal { base: START, bytes: bytes.to_vec() });
+                    assert!(bytes.starts_with(self.wal.bytes()), "a jump drops WAL that neither the bucket nor the peer has");
+                    self.ahead.insert(Wal::new(START)).extend(bytes);
                 }
                 Action::FlushWal => self.add_work(Work::Flush(None)),
                 Action::Truncate { to } => self.add_work(Work::Truncate(to)),
-                Action::Persist(state) => self.add_work(Work::Persist(state)),
-                Action::Send { conn, term, reply } => self.replies.push((conn, FromNode::Reply(term, reply))),
-                Action::Recover(recovery) => {
-                    self.recovered = false;
-                    self.wants = Some(recovery);
-                }
+                Action::Persist(state) => self.add_work(Work::Persist(Box::new(state))),
+                Action::Send { conn, term, reply } => self.replies.push((conn, FromNode::Reply(term, Box::new(reply)))),
+                Action::Recover(_) => (self.recovered, self.wants_wal) = (false, true),
+                Action::Close { conn: ConnId::NOBODY, error } => panic!("a node refused a peer or a driver: {error}"),
                 Action::Close { conn, error } => self.replies.push((conn, FromNode::Closed(error))),
             }
         }
@@ -268,14 +354,14 @@ impl Node {
                 acceptor.flushed(end, wal.record_end(end), &mut out);
             }
             Work::Truncate(to) => {
-                self.seen.cuts += 1;
+                self.seen.count(Situation::LogCut);
                 self.wal.cut(to);
                 self.durable_end = to;
                 acceptor.truncated(self.wal.record_end(to), &mut out);
             }
             Work::Persist(state) => {
                 acceptor.persisted(&mut out);
-                self.store(state);
+                self.store(*state);
             }
         }
         self.begin_work();

@@ -3,6 +3,7 @@
 use super::node::Node;
 use super::wal::{START, Wal};
 use ironpage_consensus::history;
+use ironpage_layout::members::Members;
 use ironpage_layout::{Lsn, Term};
 use std::collections::BTreeMap;
 
@@ -54,7 +55,7 @@ impl Oracle {
         let before = nodes
             .iter()
             .filter_map(|node| Some((node, node.acceptor.as_ref()?)))
-            .find(|(_, acceptor)| acceptor.may_serve_uncommitted(term) && acceptor.flush_lsn() >= start)
+            .find(|(_, acceptor)| acceptor.holds_log_of(term) && acceptor.flush_lsn() >= start)
             .map(|(node, _)| node.wal.range(START, start));
         if let Some(before) = before {
             self.agree(START, before);
@@ -64,8 +65,7 @@ impl Oracle {
             self.agree(start, wal.range(start, commit));
         }
         if commit <= self.committed.end() {
-            let whole = Wal { base: START, bytes: self.committed.range(START, commit).to_vec() };
-            at_record_end(&whole, commit);
+            at_record_end(&self.committed, commit);
         }
     }
 
@@ -82,8 +82,18 @@ impl Oracle {
 
     fn agree(&mut self, from: Lsn, bytes: &[u8]) {
         let known = (self.committed.end().since(from) as usize).min(bytes.len());
-        assert_eq!(self.committed.range(from, from + known as u64), &bytes[..known], "committed bytes changed from {from} on");
-        self.committed.bytes.extend_from_slice(&bytes[known..]);
+        assert!(self.committed.range(from, from + known as u64) == &bytes[..known], "committed bytes changed from {from} on");
+        self.committed.extend(&bytes[known..]);
+    }
+
+    /// Every majority of the recorded members must include one that has all committed WAL on its disk. A lost disk counts with
+    /// what it had, because its node is part of no later majority.
+    pub fn check_disks(&self, nodes: &[Node], members: &Members) {
+        let end = self.committed.end();
+        let tail = Lsn(end.0.saturating_sub(32)).max(START);
+        let has_all = |node: &Node| node.durable_end >= end && node.wal.range(tail, end) == self.committed.range(tail, end);
+        let is_safe = members.is_majority(|id| nodes.iter().any(|node| node.id == id && has_all(node)));
+        assert!(is_safe, "WAL is committed up to {end}, and no majority of {members:?} has it on disk");
     }
 
     /// Checks all nodes that are up.
@@ -92,16 +102,15 @@ impl Oracle {
         for (node, acceptor) in &up {
             let commit = acceptor.commit_lsn();
             let agreed = commit.min(self.committed.end());
-            assert_eq!(node.wal.range(START, agreed), self.committed.range(START, agreed), "a node's committed bytes differ");
+            assert!(node.wal.range(START, agreed) == self.committed.range(START, agreed), "a node's committed bytes differ");
             at_record_end(&node.wal, commit);
         }
         let quiet: Vec<_> = up.iter().filter(|(_, acceptor)| !acceptor.busy()).collect();
-        for (one, a) in &quiet {
-            for (other, b) in &quiet {
+        for (index, (one, a)) in quiet.iter().enumerate() {
+            for (other, b) in &quiet[..index] {
                 let common = history::common_point(a.history(), one.wal.end().min(other.wal.end()), b.history());
-                assert_eq!(
-                    one.wal.range(START, common),
-                    other.wal.range(START, common),
+                assert!(
+                    one.wal.range(START, common) == other.wal.range(START, common),
                     "logs with one history differ before {common}: {:?} {:?}",
                     a.history(),
                     b.history()

@@ -1,6 +1,6 @@
 //! Shrinks a failure: looks for a run with fewer faults and an earlier end that fails in the same way.
 
-use super::{Faults, Plan, World};
+use super::{Diary, Faults, Plan, World};
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,9 +16,8 @@ thread_local! {
 /// A run that failed.
 pub struct Failure {
     plan: Plan,
-    what: String,
-    /// The faults until the failure, with their numbers.
-    mischief: Vec<(u64, String)>,
+    pub what: String,
+    mischief: Diary,
 }
 
 impl fmt::Display for Failure {
@@ -68,8 +67,11 @@ fn search(mut best: Failure) -> Failure {
         let mut plan = best.plan.clone();
         change(&mut plan);
         runs += 1;
+        if runs > RUNS_MAX {
+            return false;
+        }
         match run(plan) {
-            Err(found) if runs <= RUNS_MAX && kind(&found.what) == kind(&best.what) => {
+            Err(found) if kind(&found.what) == kind(&best.what) => {
                 *best = *found;
                 true
             }
@@ -80,14 +82,16 @@ fn search(mut best: Failure) -> Failure {
     for calm in calmer {
         fails(&mut best, &|plan| calm(&mut plan.faults));
     }
-    while fails(&mut best, &|plan| plan.faults.duration_ms = plan.faults.duration_ms * 4 / 5) {}
+    while best.plan.faults.duration_ms > 0 && fails(&mut best, &|plan| plan.faults.duration_ms = plan.faults.duration_ms * 4 / 5)
+    {
+    }
     // Leave out parts of the faults, large parts first.
     let mut part = best.mischief.len().div_ceil(2);
     while part > 0 {
         let mut from = 0;
         while from < best.mischief.len() {
-            let numbers: Vec<u64> = best.mischief.iter().skip(from).take(part).map(|(number, _)| *number).collect();
-            if !fails(&mut best, &|plan| plan.without.extend(&numbers)) {
+            let numbers: Vec<u64> = best.mischief.iter().skip(from).take(part).filter_map(|(number, _)| *number).collect();
+            if numbers.is_empty() || !fails(&mut best, &|plan| plan.without.extend(&numbers)) {
                 from += part;
             }
         }

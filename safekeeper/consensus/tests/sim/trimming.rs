@@ -1,7 +1,7 @@
 //! The bucket takes committed WAL, nodes trim it, and nodes that lack it jump over it.
 
 use super::wal::START;
-use super::{Event, NODES, Place, World};
+use super::{Event, Place, Situation, World};
 use ironpage_consensus::{Jump, Recovery, history};
 use ironpage_layout::Lsn;
 
@@ -11,15 +11,15 @@ impl World<'_> {
         if !self.random.chance(self.plan.faults.trim) {
             return;
         }
-        let (archived, peer) = (self.oracle.committed.end(), self.random.below(NODES));
+        let (archived, peer) = (self.oracle.committed.end(), self.random.below(self.nodes.len()));
         self.nodes[id].trim(archived);
         self.nodes[id].persist_commit();
         self.look_at(id);
         let (Some(ours), Some(theirs)) = (&self.nodes[id].acceptor, &self.nodes[peer].acceptor) else { return };
         if self.faults.is_some() && ours.commit_lsn() < archived && ours.may_adopt(history::last_term(theirs.history())) {
             let history = theirs.history().clone();
-            self.seen.histories += 1;
-            self.send(Place::Node(peer), Place::Node(id), move || Event::History { node: id, history: history.clone() });
+            self.seen.count(Situation::HistoryPassedOn);
+            self.send(Place::Node(peer), Place::Node(id), Event::History { node: id, history });
         }
     }
 
@@ -34,7 +34,7 @@ impl World<'_> {
         let end = theirs.wal.record_end(Lsn(self.random.between(begin.0, acceptor.commit_lsn().0)));
         let jump = Jump { term: wanted.term, begin, end: if end > begin { end } else { acceptor.commit_lsn() } };
         let wal = [self.oracle.committed.range(START, begin), theirs.wal.range(begin, jump.end)].concat();
-        self.send(Place::Node(peer), Place::Node(id), move || Event::Jump { node: id, jump, wal: wal.clone() });
+        self.send(Place::Node(peer), Place::Node(id), Event::Jump { node: id, jump, wal });
         true
     }
 }

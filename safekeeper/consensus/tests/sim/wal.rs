@@ -12,12 +12,28 @@ pub const SEGMENT_BYTES: u64 = 48;
 #[derive(Clone, Debug)]
 pub struct Wal {
     pub base: Lsn,
-    pub bytes: Vec<u8>,
+    bytes: Vec<u8>,
+    /// The ends of its whole records.
+    ends: Vec<Lsn>,
 }
 
 impl Wal {
     pub fn new(base: Lsn) -> Wal {
-        Wal { base, bytes: Vec::new() }
+        Wal { base, bytes: Vec::new(), ends: Vec::new() }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub fn extend(&mut self, bytes: &[u8]) {
+        self.bytes.extend_from_slice(bytes);
+        let mut at = self.ends.last().map_or(0, |end| end.since(self.base) as usize);
+        while let Some(end) = self.bytes.get(at).map(|length| at + *length as usize).filter(|end| *end <= self.bytes.len()) {
+            assert!(end > at, "a log has the pieces of two records in one");
+            self.ends.push(self.base + end as u64);
+            at = end;
+        }
     }
 
     pub fn end(&self) -> Lsn {
@@ -31,25 +47,20 @@ impl Wal {
 
     pub fn cut(&mut self, to: Lsn) {
         self.bytes.truncate(to.since(self.base) as usize);
+        self.ends.truncate(self.ends.partition_point(|end| *end <= to));
     }
 
     pub fn push_record(&mut self, term: Term, random: &mut Random) {
         let length = random.between(2, 60) as usize;
-        self.bytes.push(length as u8);
-        self.bytes.push(term.0 as u8);
-        self.bytes.extend((2..length).map(|_| random.next() as u8));
+        let mut record = [0; 64];
+        record[..length.next_multiple_of(8)].chunks_mut(8).for_each(|word| word.copy_from_slice(&random.next().to_le_bytes()));
+        (record[0], record[1]) = (length as u8, term.0 as u8);
+        self.extend(&record[..length]);
     }
 
     /// End of the last whole record at or before `end`. `base` must be the start of a record.
     pub fn record_end(&self, end: Lsn) -> Lsn {
-        let bytes = self.range(self.base, end);
-        let mut at = 0;
-        while let Some(length) = bytes.get(at).map(|byte| *byte as usize) {
-            if at + length > bytes.len() {
-                break;
-            }
-            at += length;
-        }
-        self.base + at as u64
+        assert!(end <= self.end());
+        self.ends[..self.ends.partition_point(|it| *it <= end)].last().copied().unwrap_or(self.base)
     }
 }
