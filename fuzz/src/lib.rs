@@ -196,6 +196,10 @@ fn message(kind: Kind, payload: &[u8]) {
         Kind::Configure => drop(append::Configure::decode(payload)),
         Kind::MemberRequest => drop(wire::member::MemberRequest::decode(payload)),
         Kind::MemberReply => drop(wire::member::Report::decode(payload)),
+        Kind::Describe => {}
+        Kind::Description => drop(wire::description::Description::decode(payload)),
+        Kind::WitnessRequest => drop(wire::witness::WitnessRequest::decode(payload)),
+        Kind::WitnessReply => drop(wire::witness::Mark::decode(payload)),
         Kind::WalStart => drop(walstream::WalStart::decode(payload)),
         Kind::WalData => drop(walstream::WalData::decode_prefix(payload)),
         Kind::WalKeepalive => drop(walstream::WalKeepalive::decode(payload)),

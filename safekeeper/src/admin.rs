@@ -1,15 +1,16 @@
-//! Serves administration: creates, trims and deletes timelines, and reports their state. This runs on the first core, and
+//! Serves administration: creates, trims, moves and deletes timelines, and reports their state. This runs on the first core, and
 //! passes the work on a timeline to its home.
 
 use crate::error::{Error, Result};
 use crate::registers::Registers;
 use crate::registry::Registry;
-use crate::{home, prefix, status};
+use crate::{copy, home, orders, prefix, status};
 use ironpage_daemon::frames::{FrameReader, FrameWriter};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{
     Status, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted, TimelineTrim, TimelineTrimmed,
 };
+use ironpage_layout::wire::member::MemberRequest;
 use ironpage_layout::wire::register::RegisterRequest;
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
 use std::convert::Infallible;
@@ -46,7 +47,11 @@ pub async fn serve(
             Kind::TimelineDelete => {
                 let delete = TimelineDelete::decode(frame.payload)?;
                 let (tenant, timeline) = (TenantId(delete.tenant), TimelineId(delete.timeline));
-                match home::visit(registry, (tenant, timeline), async move |home| home.delete(tenant, timeline).await).await {
+                let delete = async move |home: Rc<Registry>| {
+                    copy::call_off((tenant, timeline));
+                    home.delete(tenant, timeline).await
+                };
+                match home::visit(registry, (tenant, timeline), delete).await {
                     Ok(()) => {
                         let deleted = TimelineDeleted { reserved: U64::ZERO };
                         writer.send(Kind::TimelineDeleted, id, Term(0), |out| deleted.encode(out)).await?;
@@ -59,6 +64,7 @@ pub async fn serve(
                 }
             }
             Kind::TimelineTrim => trim(registry, TimelineTrim::decode(frame.payload)?, &writer, id).await?,
+            Kind::MemberRequest => order(registry, MemberRequest::decode(frame.payload)?, &writer, id).await?,
             Kind::RegisterRequest => {
                 let request = RegisterRequest::decode(frame.payload)?;
                 let metadata = reader.parts(request.length.get()).await?;
@@ -71,6 +77,21 @@ pub async fn serve(
                 writer.send(Kind::StatusReply, id, Term(0), |out| status.encode(out)).await?;
             }
             other => return Err(Error::NotAllowed { what: format!("a frame of kind {other:?}") }),
+        }
+    }
+}
+
+async fn order(registry: &Rc<Registry>, request: MemberRequest, writer: &FrameWriter, id: u64) -> Result<()> {
+    let (tenant, timeline) = (request.tenant, request.timeline);
+    match home::visit(registry, (tenant, timeline), async move |home| orders::carry_out(&home, &request).await).await {
+        Ok(report) => Ok(writer.send(Kind::MemberReply, id, report.term, |out| report.encode(out)).await?),
+        Err(error) => {
+            let Some(remote) = error.to_remote() else { return Err(error) };
+            // Orders are repeated, and the status shows a timeline that is stopped or damaged.
+            if matches!(error, Error::Io(_) | Error::Consensus(_)) {
+                ironpage_daemon::warn!("timeline {timeline}: an order about its members failed: {error}");
+            }
+            Ok(writer.send_error(id, Term(0), &remote).await?)
         }
     }
 }

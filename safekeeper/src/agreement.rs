@@ -19,10 +19,11 @@ use ironpage_io::backoff::Backoff;
 use ironpage_io::spawn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep, timeout};
-use ironpage_layout::wire::Kind;
-use ironpage_layout::wire::append::{TermHistory, VoteReply};
+use ironpage_layout::members::Revision;
+use ironpage_layout::wire::append::{TermHistory, VoteReply, decode_revision, encode_revision};
 use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::walstream;
+use ironpage_layout::wire::{Kind, WireError};
 use ironpage_layout::{Lsn, NodeId, Term};
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -66,13 +67,29 @@ impl Agreement {
         self.hurry.notify_all();
     }
 
+    /// Other peers may answer now, or answers may count that did not.
+    pub fn members_changed(&self) {
+        self.hurry.notify_all();
+    }
+
     /// How much longer the leader may be silent.
     fn patience(&self) -> Duration {
         self.heard_at.get().map_or(Duration::ZERO, |at| LEADER_SILENCE.saturating_sub(at.elapsed()))
     }
 }
 
-/// Converts a standing to its wire format.
+/// Appends the payload of `Standing` or `StandingReply`.
+pub fn encode(standing: &Standing, out: &mut Vec<u8>) {
+    to_wire(standing).encode(out);
+    encode_revision(standing.revision, out);
+}
+
+pub fn decode(payload: &[u8]) -> std::result::Result<Standing, WireError> {
+    let (standing, rest) = walstream::Standing::decode_prefix(payload)?;
+    Ok(from_wire(&standing, decode_revision(rest, "Standing")?))
+}
+
+/// Converts a standing to its wire format, which lacks the revision.
 pub fn to_wire(standing: &Standing) -> walstream::Standing {
     walstream::Standing {
         accepted_term: standing.term.0.into(),
@@ -83,14 +100,14 @@ pub fn to_wire(standing: &Standing) -> walstream::Standing {
     }
 }
 
-pub fn from_wire(standing: &walstream::Standing) -> Standing {
+pub fn from_wire(standing: &walstream::Standing, revision: Revision) -> Standing {
     Standing {
         term: Term(standing.accepted_term.get()),
         term_start: Lsn(standing.term_start_lsn.get()),
         flush_lsn: Lsn(standing.flush_lsn.get()),
         record_end: Lsn(standing.record_end.get()),
         commit_lsn: Lsn(standing.commit_lsn.get()),
-        revision: Default::default(),
+        revision,
     }
 }
 
@@ -126,7 +143,8 @@ impl Timeline {
     /// Starts a task that finds out what is committed, if something is open and there is no such task yet. To be called whenever
     /// something may have become open.
     pub fn look_after_open(self: &Rc<Timeline>) {
-        if self.context.peers.is_empty() || self.agreement.running.get() || !self.is_open() {
+        let is_alone = || self.context.peers.given().is_empty() && !self.membership().is_set();
+        if self.agreement.running.get() || !self.is_open() || is_alone() {
             return;
         }
         self.agreement.running.set(true);
@@ -154,7 +172,7 @@ async fn look_after(timeline: Weak<Timeline>) {
             let _ = timeout(patience, hurry).await;
             continue;
         }
-        let moved = ask_all(&there, is_news).await;
+        let moved = !there.is_left_to_copy() && ask_all(&there, is_news).await;
         drop(there);
         sleep(ASK_PAUSE_MIN).await;
         if moved {
@@ -177,12 +195,13 @@ async fn ask_all(timeline: &Rc<Timeline>, is_news: bool) -> bool {
     // If this safekeeper is still behind, the answers will show it.
     timeline.agreement.is_behind.set(false);
     let answers: Rc<RefCell<BTreeMap<NodeId, (Address, Standing)>>> = Rc::default();
+    // A single member is a quorum by itself.
+    timeline.compare(&[]);
     let asked: Vec<_> = timeline
-        .context
-        .peers
-        .iter()
+        .peers()
+        .into_iter()
         .map(|peer| {
-            let (timeline, peer, answers) = (timeline.clone(), peer.clone(), answers.clone());
+            let (timeline, answers) = (timeline.clone(), answers.clone());
             spawn(async move {
                 match timeout(ANSWER_MAX, ask(&timeline, &peer)).await {
                     Ok(Ok((node, standing))) if node != timeline.context.node => {
@@ -240,10 +259,10 @@ async fn level(timeline: &Rc<Timeline>, peer: &Address, wanted: Recovery, is_new
 async fn ask(timeline: &Rc<Timeline>, peer: &Address) -> Result<(NodeId, Standing)> {
     let (mut reader, writer, node) = frames::connect(peer, &timeline.hello(Role::WalReader)).await?;
     let ours = timeline.settled_standing().await?;
-    writer.send(Kind::Standing, 1, timeline.term(), |out| to_wire(&ours).encode(out)).await?;
+    writer.send(Kind::Standing, 1, timeline.term(), |out| encode(&ours, out)).await?;
     let reply = reader.expect(&[Kind::StandingReply], "StandingReply").await?;
-    let theirs = walstream::Standing::decode(reply.payload).map_err(|error| reader.malformed(error))?;
-    Ok((node, from_wire(&theirs)))
+    let theirs = decode(reply.payload).map_err(|error| reader.malformed(error))?;
+    Ok((node, theirs))
 }
 
 /// The history that a peer has accepted. Only candidates get it, so this connects as one, but asks for no vote.

@@ -1,7 +1,7 @@
 //! What all timelines of one core share.
 
+use crate::peers::Peers;
 use ironpage_consensus::ConnId;
-use ironpage_daemon::cli::Address;
 use ironpage_daemon::troubles::Troubles;
 use ironpage_io::fs::Durability;
 use ironpage_layout::NodeId;
@@ -10,7 +10,7 @@ use std::cell::Cell;
 /// The daemon's identity and peers, and one core's counters and troubles.
 pub struct Context {
     pub node: NodeId,
-    pub peers: Vec<Address>,
+    pub peers: Peers,
     /// How WAL is flushed.
     pub durability: Durability,
     pub counters: Counters,
@@ -20,7 +20,7 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(node: NodeId, peers: Vec<Address>, durability: Durability) -> Context {
+    pub fn new(node: NodeId, peers: Peers, durability: Durability) -> Context {
         Context { node, peers, durability, counters: Counters::default(), troubles: Troubles::default(), last_conn: Cell::new(0) }
     }
 

@@ -3,10 +3,11 @@
 use ironpage_daemon::frames::FrameError;
 use ironpage_daemon::lock::LockError;
 use ironpage_io::IoError;
+use ironpage_layout::members::Revision;
 use ironpage_layout::postgres::wal::WalError;
 use ironpage_layout::wire::{ErrorCode, RemoteError, WireError};
-use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
-use std::path::{Path, PathBuf};
+use ironpage_layout::{Lsn, NodeId, TenantId, Term, TimelineId};
+use std::path::PathBuf;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -18,6 +19,20 @@ pub enum Error {
     NotFound { tenant: TenantId, timeline: TimelineId },
     #[error("timeline {timeline} was deleted")]
     Deleted { timeline: TimelineId },
+    #[error(
+        "timeline {timeline} has moved away from this safekeeper (revision {revision} of its members): read the branch's members again"
+    )]
+    Left { timeline: TimelineId, revision: Revision },
+    #[error("timeline {timeline} has not been copied to this safekeeper: {why}")]
+    NotCopied { timeline: TimelineId, why: String },
+    #[error("the address of safekeeper {node} is not known: add {node}=HOST:PORT to --peers")]
+    NoAddress { node: NodeId },
+    #[error("safekeeper {found} answers at {address}, not safekeeper {expected}: check --peers and the roster")]
+    OtherPeer { address: String, expected: NodeId, found: NodeId },
+    #[error("{copies} timelines wait to be copied, no more at once: try again")]
+    TooManyCopies { copies: usize },
+    #[error("data directory {} is missing or empty, although safekeeper {node} has run before: mount its disk, or if that is lost, run `ironpage safekeeper replace {node}`", dir.display())]
+    EmptyDisk { dir: PathBuf, node: NodeId },
     #[error("timeline {timeline} exists with another {property}")]
     Exists { timeline: TimelineId, property: &'static str },
     #[error("timeline {timeline} belongs to system identifier {ours}, not {theirs}: this is another Postgres cluster")]
@@ -26,7 +41,7 @@ pub enum Error {
     PostgresVersion { version: u32 },
     #[error("timeline {timeline} cannot be created: {why}")]
     BadCreate { timeline: TimelineId, why: &'static str },
-    #[error("control file {}: {why}; {}", path.display(), replaced(path.parent().unwrap_or(path)))]
+    #[error("control file {}: {why}; {}", path.display(), replaced(None))]
     DamagedControl { path: PathBuf, why: String },
     #[error("WAL of timeline {timeline} in {}: {why}", dir.display())]
     DamagedWal { timeline: TimelineId, dir: PathBuf, why: String },
@@ -36,7 +51,8 @@ pub enum Error {
     ZeroWal { timeline: TimelineId, at: Lsn },
     /// A write or flush failed: nothing more is acknowledged until a restart has looked at what is on disk.
     #[error(
-        "timeline {timeline} stopped, nothing more is acknowledged: {error}; free space or replace the disk, then restart this safekeeper"
+        "timeline {timeline} stopped, nothing more is acknowledged: {error}; free space and restart this safekeeper, or if its disk is broken, {}",
+        replaced(None)
     )]
     Stopped { timeline: TimelineId, error: IoError },
     /// Nothing is broken, and no flushed WAL was lost.
@@ -80,37 +96,43 @@ pub enum Error {
     Core(String),
 }
 
-/// Says what to do with a timeline whose files cannot be trusted. An empty directory or an older copy would have forgotten votes
-/// and acknowledged WAL, and an election that counts this safekeeper could miss commits. After an election without it, the others
-/// have all acknowledged WAL.
-pub fn replaced(dir: &Path) -> String {
-    format!(
-        "replace {}: stop this safekeeper, start and stop an endpoint of the branch so that the other safekeepers agree, then stop one \
-         of those and copy the directory from it",
-        dir.display()
-    )
+/// Says what to do with a safekeeper whose files cannot be trusted. An empty directory or an older copy would have forgotten votes
+/// and acknowledged WAL, and an election that counts this safekeeper could miss commits. A replacement has another id.
+pub fn replaced(node: Option<NodeId>) -> String {
+    match node {
+        Some(node) => format!("replace this safekeeper with `ironpage safekeeper replace {node}`"),
+        None => "replace this safekeeper with `ironpage safekeeper replace N`, where N is its id".to_string(),
+    }
 }
 
 impl Error {
+    /// Whether the error only says that the timeline is not here. That is normal while members change, and before a first write.
+    pub fn is_absence(&self) -> bool {
+        matches!(self, Error::NotFound { .. } | Error::Deleted { .. } | Error::NotCopied { .. })
+    }
+
     /// The `Error` frame for the client, or `None` if the connection itself has failed.
     pub fn to_remote(&self) -> Option<RemoteError> {
         let code = match self {
-            Error::NotFound { .. } | Error::Deleted { .. } => ErrorCode::NotFound,
+            Error::NotFound { .. } | Error::Deleted { .. } | Error::NotCopied { .. } => ErrorCode::NotFound,
             Error::Exists { .. } => ErrorCode::Exists,
-            Error::OtherSystem { .. } | Error::WrongRole => ErrorCode::Refused,
+            Error::OtherSystem { .. } | Error::WrongRole | Error::Left { .. } | Error::OtherPeer { .. } => ErrorCode::Refused,
             Error::PostgresVersion { .. } => ErrorCode::Unsupported,
             Error::DamagedControl { .. } | Error::DamagedWal { .. } | Error::BadWal { .. } | Error::ZeroWal { .. } => {
                 ErrorCode::Corrupt
             }
             Error::Stopped { .. } | Error::NoRoom { .. } | Error::Io(_) | Error::Lock(_) => ErrorCode::Storage,
             Error::Frame(error) => return error.reply(),
-            Error::Closed | Error::Listen { .. } | Error::Model(_) | Error::Core(_) => return None,
+            Error::Closed | Error::EmptyDisk { .. } | Error::Listen { .. } | Error::Model(_) | Error::Core(_) => return None,
             Error::Consensus(_) | Error::Malformed(_) | Error::NotAllowed { .. } | Error::BadCreate { .. } => ErrorCode::Protocol,
             Error::Fenced { .. } => ErrorCode::Fenced,
             Error::OutOfRange { .. } => ErrorCode::OutOfRange,
-            Error::NotAccepted { .. } | Error::TooManyConnections { .. } | Error::TooManyCreations { .. } | Error::Stopping => {
-                ErrorCode::Unavailable
-            }
+            Error::NotAccepted { .. }
+            | Error::NoAddress { .. }
+            | Error::TooManyCopies { .. }
+            | Error::TooManyConnections { .. }
+            | Error::TooManyCreations { .. }
+            | Error::Stopping => ErrorCode::Unavailable,
         };
         Some(RemoteError { code, message: self.to_string() })
     }

@@ -4,17 +4,21 @@
 //! the timelines. A `timeline` is an acceptor of `ironpage_consensus` with its `control` file and its `wal`. `recovery` pulls WAL
 //! from peers if this safekeeper lacks it and the leader does not have it, after a `jump` if they have trimmed it. `agreement`
 //! finds out with the peers what is committed when there is no leader. `registers` say which pageserver owns a tenant. Each
-//! timeline lives on one core, its `home`, so nothing is locked. `status` adds up what the cores report.
+//! timeline lives on one core, its `home`, so nothing is locked. `status` adds up what the cores report. `orders` move a timeline
+//! to other members: a newcomer makes a `copy`, and a former member keeps only a `tombstone`. `peers` has their addresses.
 
 pub mod admin;
 pub mod agreement;
 pub mod context;
 pub mod control;
+pub mod copy;
 pub mod deletion;
 pub mod error;
 pub mod home;
 pub mod jump;
 pub mod limits;
+pub mod orders;
+pub mod peers;
 pub mod places;
 pub mod prefix;
 pub mod proposer_service;
@@ -25,11 +29,13 @@ pub mod registry;
 pub mod server;
 pub mod status;
 pub mod timeline;
+pub mod tombstone;
 pub mod wal;
 pub mod wal_service;
 
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::peers::Peers;
 use crate::registry::{Id, Registry};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::DirLock;
@@ -38,6 +44,7 @@ use ironpage_io::fs::{self, Durability};
 use ironpage_io::net::Listener;
 use ironpage_io::{IoError, cores, spawn};
 use ironpage_layout::NodeId;
+use ironpage_layout::members::Addresses;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -48,7 +55,10 @@ pub struct Config {
     pub node: NodeId,
     pub listen: Address,
     pub dir: PathBuf,
+    /// All other safekeepers.
     pub peers: Vec<Address>,
+    /// Those of `peers` whose ids are known.
+    pub addresses: Addresses,
     /// File that describes the disk's performance. If it is missing, a built-in model is used.
     pub device_model: Option<PathBuf>,
     /// Number of cores, 1 or more. Nothing on disk depends on it.
@@ -68,6 +78,19 @@ pub fn run(config: Config) -> Result<()> {
     };
     ironpage_io::run(core, || serve(config, ironpage_io::signal::shutdown()))
         .map_err(|error| Error::Core(ironpage_daemon::exit::chain(&error)))?
+}
+
+/// Fails if `dir` has nothing that a safekeeper has stored. Creates nothing.
+// No core runs yet, so there is no ring that could do this.
+#[allow(clippy::disallowed_methods)]
+pub fn check_known_disk(dir: &Path, node: NodeId) -> Result<()> {
+    let is_empty = match std::fs::read_dir(dir) {
+        // A new file system has `lost+found`.
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|it| it.file_name() == "lock" || it.file_name() == "lost+found")),
+        // Taking the lock reports any other error.
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    if is_empty { Err(Error::EmptyDisk { dir: dir.to_path_buf(), node }) } else { Ok(()) }
 }
 
 /// How WAL is flushed on the disk of `dir`.
@@ -109,8 +132,14 @@ pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result
 /// Starts the cores, and gives each its registry. Returns that of the first.
 async fn start_cores(config: &Config, durability: Durability) -> Result<Rc<Registry>> {
     cores::start(config.cores).await.map_err(|error| Error::Core(ironpage_daemon::exit::chain(&error)))?;
-    let Config { node, dir, peers, .. } = config.clone();
-    let begin = async move || cores::set_local(Rc::new(Registry::new(&dir, Rc::new(Context::new(node, peers, durability)))));
+    let Config { node, listen, dir, peers, mut addresses, .. } = config.clone();
+    if !listen.socket.ip().is_unspecified() && listen.socket.port() != 0 {
+        addresses.entry(node).or_insert(listen.socket);
+    }
+    let begin = async move || {
+        let context = Context::new(node, Peers::new(peers, addresses), durability);
+        cores::set_local(Rc::new(Registry::new(&dir, Rc::new(context))));
+    };
     cores::call_each(cores::all(), begin).await;
     Ok(home::registry())
 }

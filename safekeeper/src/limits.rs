@@ -50,6 +50,21 @@ pub const REST_TICKS: u32 = 6;
 pub const PREFIXES_MAX: usize = 8;
 /// How long a client may take to send a prefix.
 pub const PREFIX_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of timelines that are copied from peers at the same time, but each core may copy one. A copy has a prefix in
+/// memory, or [`COPY_PENDING_BYTES_MAX`]. As many again may be copied for members, because commits may wait for these.
+pub const COPIES_MAX: usize = 8;
+/// Maximum number of one core's copies, including those that wait for their turn.
+pub const COPIES_WAITING_MAX: usize = 1024;
+/// Bytes that a copy which is no member yet may have unflushed. The commits of other timelines share the disk with its writes.
+pub const COPY_PENDING_BYTES_MAX: u64 = 2 << 20;
+/// An order to copy is answered after this long, even if the copy goes on.
+pub const COPY_ANSWER: Duration = Duration::from_millis(500);
+/// How often a long copy notes how much of its WAL is committed.
+pub const COPY_COMMIT_PAUSE: Duration = Duration::from_millis(100);
+/// A core logs a failed copy at most this often, because orders are repeated.
+pub const COPY_COMPLAINT_PAUSE: Duration = Duration::from_secs(10);
+/// Maximum number of addresses that a core keeps from announcements. Those of the lowest ids, which are the oldest, go first.
+pub const LEARNED_ADDRESSES_MAX: usize = 64;
 /// Pause before storage work that found no room on the disk is tried again.
 pub const ROOM_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after all peers failed to give missing WAL.

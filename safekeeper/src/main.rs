@@ -1,7 +1,7 @@
 //! Command line of the safekeeper.
 
 use clap::Parser;
-use ironpage_daemon::cli::{Address, parse_addresses, parse_cores, parse_node_id};
+use ironpage_daemon::cli::{Address, parse_cores, parse_node_id};
 use ironpage_daemon::exit;
 use ironpage_layout::NodeId;
 use std::path::PathBuf;
@@ -19,8 +19,11 @@ struct Arguments {
     /// Directory of the data; created if it is missing.
     #[arg(long)]
     dir: PathBuf,
-    /// The other safekeepers, from which missing WAL is pulled.
-    #[arg(long, value_name = "HOST:PORT,...", default_value = "")]
+    /// This safekeeper has run before, so refuse a directory that is missing or empty.
+    #[arg(long)]
+    known_disk: bool,
+    /// The other safekeepers, from which missing WAL is pulled. Those with an id also check that this disk is no outdated copy.
+    #[arg(long, value_name = "[ID=]HOST:PORT,...", default_value = "")]
     peers: String,
     /// Number of threads that do the work, or `all` for one on each CPU that the process may use. It can change at any start.
     #[arg(long, value_name = "N", default_value = "all", value_parser = parse_cores)]
@@ -46,7 +49,10 @@ fn main() -> ExitCode {
 
 fn start(arguments: Arguments) -> anyhow::Result<()> {
     ironpage_daemon::cli::begin_log(arguments.log.as_deref()).map_err(anyhow::Error::msg)?;
-    let peers = parse_addresses(&arguments.peers).map_err(anyhow::Error::msg)?;
+    let (peers, addresses) = ironpage_safekeeper::peers::parse(&arguments.peers, arguments.id).map_err(anyhow::Error::msg)?;
+    if arguments.known_disk {
+        ironpage_safekeeper::check_known_disk(&arguments.dir, arguments.id)?;
+    }
     let Arguments { id, listen, dir, device_model, cores, .. } = arguments;
-    Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config { node: id, listen, dir, peers, device_model, cores })?)
+    Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config { node: id, listen, dir, peers, addresses, device_model, cores })?)
 }

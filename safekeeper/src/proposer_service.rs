@@ -12,7 +12,7 @@ use ironpage_daemon::frames::{FrameReader, FrameWriter};
 use ironpage_io::spawn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::timeout;
-use ironpage_layout::wire::append::{Append, Elected, TermHistory, VoteRequest};
+use ironpage_layout::wire::append::{Append, Configure, Elected, TermHistory, VoteRequest};
 use ironpage_layout::wire::{Kind, MAX_WAL_CHUNK, RemoteError, WireError};
 use ironpage_layout::{Lsn, Term};
 use std::cell::{Cell, RefCell};
@@ -58,6 +58,7 @@ async fn take_messages(timeline: &Rc<Timeline>, conn: ConnId, reader: &mut Frame
                 check_history(&elected.history, "Elected")?;
                 timeline.elected(conn, header.term, &elected.history);
             }
+            Kind::Configure => timeline.configure(conn, &Configure::decode(payload)?.0),
             Kind::Append => {
                 let (append, wal) = Append::decode_prefix(payload)?;
                 let begin = Lsn(append.begin_lsn.get());

@@ -9,30 +9,40 @@
 
 use crate::error::{Error, Result};
 use crate::jump;
-use crate::limits::{RECOVERY_PAUSE, RECOVERY_SILENCE};
+use crate::limits::{COPY_PENDING_BYTES_MAX, RECOVERY_PAUSE, RECOVERY_SILENCE};
 use crate::timeline::Timeline;
+use crate::wal_service::OF_ACCEPTED_TERM;
 use ironpage_consensus::Recovery;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{self, Frame, FrameError, FrameReader, FrameWriter};
 use ironpage_daemon::{info, warn};
 use ironpage_io::time::{sleep, timeout};
+use ironpage_io::yield_now;
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
 use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::walstream::{WalData, WalKeepalive, WalStart};
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, TimelineId};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use zerocopy::little_endian::{U32, U64};
 
 /// Pulls until nothing is missing, from one peer after the other, for as long as it takes.
 pub async fn run(timeline: &Rc<Timeline>) {
     let id = timeline.properties.timeline;
-    let mut complaints = vec![String::new(); timeline.context.peers.len()];
+    let mut complaints = BTreeMap::new();
     while let Some(wanted) = timeline.recovery() {
         if timeline.stopped().is_some() {
             return;
         }
-        for (peer, complaint) in timeline.context.peers.iter().zip(&mut complaints) {
+        if timeline.is_left_to_copy() {
+            timeline.moved().await;
+            continue;
+        }
+        // The members may have changed since the last round.
+        let peers = timeline.peers();
+        complaints.retain(|socket, _| peers.iter().any(|peer| peer.socket == *socket));
+        for peer in &peers {
             // The term may have changed, and the last peer may have sent a part of the WAL.
             let Some(wanted) = timeline.recovery() else { break };
             match pull(timeline, peer, wanted).await {
@@ -45,14 +55,14 @@ pub async fn run(timeline: &Rc<Timeline>) {
                 Err(error) => {
                     // The same error is logged once, not five times a second.
                     let text = format!("timeline {id}: WAL from {} to {} cannot be had: {error}", wanted.from, wanted.until);
-                    if text != *complaint {
+                    if complaints.get(&peer.socket) != Some(&text) && timeline.check_there().is_ok() {
                         warn!("{text}");
-                        *complaint = text;
+                        complaints.insert(peer.socket, text);
                     }
                 }
             }
         }
-        if timeline.context.peers.is_empty() {
+        if peers.is_empty() {
             warn!(
                 "timeline {id}: WAL from {} to {} is missing, and there are no --peers to have it from",
                 wanted.from, wanted.until
@@ -87,9 +97,14 @@ impl PeerWal {
     pub async fn open(timeline: &Timeline, peer: &Address, wanted: Recovery) -> Result<PeerWal> {
         let (reader, writer, _) = frames::connect(peer, &timeline.hello(Role::WalReader)).await?;
         let (from, until) = (U64::new(wanted.from.0), U64::new(wanted.until.0));
-        let start = WalStart { from, until, uncommitted: U32::new(1), reserved: U32::ZERO };
+        let start = WalStart { from, until, uncommitted: U32::new(OF_ACCEPTED_TERM), reserved: U32::ZERO };
         writer.send(Kind::WalStart, 1, wanted.term, |out| start.encode(out)).await?;
-        Ok(PeerWal { reader, _writer: writer })
+        Ok(PeerWal::on(reader, writer))
+    }
+
+    /// A connection on which something has been asked for.
+    pub fn on(reader: FrameReader, writer: FrameWriter) -> PeerWal {
+        PeerWal { reader, _writer: writer }
     }
 
     /// The next frame, which must be of one of these kinds.
@@ -126,6 +141,8 @@ async fn pull_records(timeline: &Rc<Timeline>, peer: &Address, wanted: Recovery)
             }
         }
         wait_for_flush(timeline, wanted).await?;
+        // Many frames may have arrived at once, and other timelines must not wait for all of them.
+        yield_now().await;
     }
     Ok(())
 }
@@ -167,12 +184,15 @@ impl Records {
     }
 }
 
-/// If all wanted WAL has been received, waits until it is flushed, because until then it counts as missing.
+/// If all wanted WAL has been received, waits until it is flushed, because until then it counts as missing. A copy
+/// that is no member yet also waits earlier, to keep its writes small.
 async fn wait_for_flush(timeline: &Timeline, wanted: Recovery) -> Result<()> {
     loop {
         let moved = timeline.moved();
         timeline.check_running()?;
-        if timeline.taken_in() < wanted.until || !timeline.lacks(&wanted) {
+        let pending = timeline.taken_in().since(timeline.position().flush_lsn);
+        let is_far_ahead = pending >= COPY_PENDING_BYTES_MAX && timeline.is_newcomer();
+        if (timeline.taken_in() < wanted.until && !is_far_ahead) || !timeline.lacks(&wanted) {
             return Ok(());
         }
         moved.await;

@@ -1,6 +1,10 @@
 //! The timelines whose home is one core. Each is loaded when it is first used, and unloaded when nobody has used it for a while.
 //! An unloaded timeline is just a directory.
 
+mod removal;
+#[cfg(test)]
+pub(crate) mod tests;
+
 use crate::context::Context;
 use crate::control::{self, Control, ControlFile, Properties, Use};
 use crate::deletion;
@@ -9,12 +13,15 @@ use crate::home;
 use crate::limits::{TICK, UNLOAD_TICKS};
 use crate::proposer_service::can_be_record_end;
 use crate::timeline::Timeline;
+use crate::tombstone;
 use crate::wal::trim;
+use ironpage_consensus::PersistentState;
 use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::sync::Notify;
 use ironpage_io::{fs, time};
 use ironpage_layout::lsn::WAL_PAGE_SIZE;
+use ironpage_layout::members::{Membership, Revision};
 use ironpage_layout::wire::admin::TimelineCreate;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 use std::cell::RefCell;
@@ -113,8 +120,46 @@ impl Registry {
     }
 
     /// Creates a timeline durably, with the WAL before its start. If it exists already with the same properties, this succeeds
-    /// too.
+    /// too. A timeline that has moved away from here is not created again.
     pub async fn create(&self, create: &TimelineCreate, prefix: &[u8]) -> Result<()> {
+        let first_state = |state, revision| match revision {
+            Revision::NONE => Ok(state),
+            revision => Err(Error::Left { timeline: create.timeline, revision }),
+        };
+        self.create_with(create, prefix, first_state).await
+    }
+
+    /// Like [`Registry::create`], for a copy that is to become a member after `membership`. `is_wanted` is asked at the last moment.
+    pub async fn create_copy(
+        &self,
+        create: &TimelineCreate,
+        prefix: &[u8],
+        membership: Membership,
+        is_wanted: impl FnOnce() -> bool,
+    ) -> Result<()> {
+        let first_state = |state: PersistentState, left_at| {
+            if !is_wanted() {
+                return Err(Error::Deleted { timeline: create.timeline });
+            }
+            Ok(state.into_copy(self.context.node, membership, left_at)?)
+        };
+        self.create_with(create, prefix, first_state).await
+    }
+
+    /// Fails if [`Registry::create_copy`] would refuse `membership` now.
+    pub async fn check_copy(&self, id: Id, membership: Membership) -> Result<()> {
+        let left_at = tombstone::read(&self.timeline_dir(id)).await?;
+        PersistentState::default().into_copy(self.context.node, membership, left_at)?;
+        Ok(())
+    }
+
+    /// `first_state` gets the state of an unwritten timeline, and the revision at which this safekeeper last left the timeline.
+    async fn create_with(
+        &self,
+        create: &TimelineCreate,
+        prefix: &[u8],
+        first_state: impl FnOnce(PersistentState, Revision) -> Result<PersistentState>,
+    ) -> Result<()> {
         let wanted = Properties::from(create);
         check_create(create, prefix.len() as u64)?;
         match self.get(create.tenant, create.timeline).await {
@@ -135,9 +180,11 @@ impl Registry {
         if fs::exists(dir.join(control::FILE_NAME)).await? {
             return compare(&control::read(&dir).await?.properties, &wanted);
         }
+        let unwritten = PersistentState::new(wanted.start_lsn, wanted.start_lsn.segment_start());
+        let state = first_state(unwritten, tombstone::read(&dir).await?)?;
         // Otherwise the marker of an old deletion would delete the new timeline too.
         deletion::finish(&dir).await?;
-        if let Err(error) = Timeline::create(&dir, &wanted, prefix).await {
+        if let Err(error) = Timeline::create(&dir, &wanted, state, prefix).await {
             if let Err(left) = deletion::take_back(&dir).await {
                 warn!("timeline {} of tenant {} was not made, and files of it are left: {left}", id.1, id.0);
             }
@@ -145,40 +192,6 @@ impl Registry {
         }
         drop(claim);
         info!("timeline {} of tenant {}: created as '{}' at {}", wanted.timeline, wanted.tenant, wanted.name, wanted.start_lsn);
-        Ok(())
-    }
-
-    /// Deletes a timeline durably: ends its connections, waits for storage work in progress, and removes its files. It is no
-    /// error if there is no such timeline. After an error the timeline serves nobody, and another attempt or a restart continues
-    /// the deletion.
-    pub async fn delete(&self, tenant: TenantId, timeline: TimelineId) -> Result<()> {
-        let id = (tenant, timeline);
-        let (claim, loaded) = loop {
-            match self.claim(id).await {
-                Ok(claim) => break (claim, None),
-                Err(loaded) => {
-                    let mut timelines = self.timelines.borrow_mut();
-                    // `claim` has just returned this timeline, and without an await in between nobody can have changed the entry.
-                    if let Some(entry @ Entry::Loaded(_)) = timelines.get_mut(&id) {
-                        *entry = Entry::Busy;
-                        break (Claim { registry: self, id }, Some(loaded));
-                    }
-                }
-            }
-        };
-        if let Some(loaded) = &loaded {
-            loaded.delete().await;
-        }
-        let deleted = deletion::delete(&self.timeline_dir(id)).await;
-        self.failed.borrow_mut().remove(&id);
-        if let (Err(_), Some(loaded)) = (&deleted, loaded) {
-            // The stopped timeline stays here, so that nobody loads it again while the state of its files is unknown.
-            self.timelines.borrow_mut().insert(id, Entry::Loaded(loaded));
-        }
-        drop(claim);
-        if deleted? {
-            info!("timeline {timeline} of tenant {tenant}: deleted");
-        }
         Ok(())
     }
 
@@ -391,181 +404,5 @@ fn compare(ours: &Properties, wanted: &Properties) -> Result<()> {
     match differs.iter().find(|(differs, _)| *differs) {
         Some((_, property)) => Err(Error::Exists { timeline: ours.timeline, property }),
         None => Ok(()),
-    }
-}
-
-#[cfg(test)]
-// The tests read /proc, which is not the daemon's data.
-#[allow(clippy::disallowed_methods)]
-pub(crate) mod tests {
-    use super::*;
-    use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
-    use ironpage_io::fs::Durability;
-    use ironpage_layout::NodeId;
-    use std::time::Duration;
-
-    pub(crate) fn creation() -> TimelineCreate {
-        TimelineCreate {
-            tenant: TenantId([1; 16]),
-            timeline: TimelineId([2; 16]),
-            start_lsn: Lsn(0x0100_0000),
-            prev_record_lsn: Lsn(0x00FF_FF00),
-            system_id: 5,
-            postgres_version: 150_000,
-            name: "main".into(),
-            readable_lsn: Lsn::INVALID,
-            kind: 0,
-            prefix_length: 0,
-        }
-    }
-
-    /// The power fails during a deletion, and again during the next start. The timeline must be either complete or gone, and gone
-    /// if the deletion was acknowledged. Once it is gone, it stays gone and can be created again.
-    #[test]
-    fn a_deletion_that_the_power_cuts_short_leaves_all_or_nothing() {
-        let (mut whole, mut cut_short) = (0, 0);
-        for seed in 1..=60u64 {
-            let (dir, disk, create) = (PathBuf::from("/safekeeper"), Disk::new(), creation());
-            let (tenant, timeline) = (create.tenant, create.timeline);
-            let simulator = |part: u64| {
-                let faults = match part {
-                    1 | 2 => Faults { failed_syncs: 300, failed_names: 30, ..Faults::default() },
-                    _ => Faults::default(),
-                };
-                Box::new(Simulator::new(seed * 10 + part, disk.clone(), faults))
-            };
-            let registry = || Registry::new(&dir, Rc::new(Context::new(NodeId(1), Vec::new(), Durability::Linked)));
-            let created = ironpage_io::run_on(simulator(0), || async {
-                fs::create_durable_dir(&dir).await.unwrap();
-                registry().create(&create, &[]).await.unwrap();
-            });
-            created.unwrap();
-            let said = ironpage_io::run_on(simulator(1), || async {
-                let registry = registry();
-                // In half of the runs, the timeline is loaded.
-                let loaded = if seed % 2 == 0 { registry.get(tenant, timeline).await.ok() } else { None };
-                let deleting = time::timeout(Duration::from_micros(seed * 22), registry.delete(tenant, timeline)).await;
-                if let (Some(loaded), Ok(_)) = (loaded, &deleting) {
-                    assert!(matches!(loaded.check_running(), Err(Error::Deleted { .. })));
-                    let another = registry.get(tenant, timeline).await.ok();
-                    assert!(another.is_none_or(|another| Rc::ptr_eq(&another, &loaded)), "two of one timeline");
-                }
-                matches!(deleting, Ok(Ok(())))
-            });
-            let said = said.unwrap();
-            disk.crash(seed);
-            let starting = ironpage_io::run_on(simulator(2), || async {
-                time::timeout(Duration::from_micros(seed * 10), registry().finish_deletions()).await.is_ok()
-            });
-            cut_short += u32::from(!starting.unwrap());
-            disk.crash(seed + 1000);
-            let gone = ironpage_io::run_on(simulator(3), || async {
-                let registry = registry();
-                registry.finish_deletions().await.unwrap();
-                match registry.get(tenant, timeline).await {
-                    Err(Error::NotFound { .. }) => true,
-                    Ok(found) => found.position().flush_lsn != create.start_lsn,
-                    Err(error) => panic!("seed {seed}: {error}"),
-                }
-            });
-            let gone = gone.unwrap();
-            assert!(gone || !said, "seed {seed}: it was said to be deleted");
-            whole += u32::from(!gone);
-            disk.crash(seed + 2000);
-            let again = ironpage_io::run_on(simulator(4), || async {
-                let registry = registry();
-                registry.finish_deletions().await.unwrap();
-                assert_eq!(registry.get(tenant, timeline).await.is_err(), gone, "seed {seed}");
-                registry.delete(tenant, timeline).await.unwrap();
-                registry.delete(tenant, timeline).await.unwrap();
-                registry.create(&create, &[]).await.unwrap();
-                registry.finish_deletions().await.unwrap();
-                registry.get(tenant, timeline).await.map(|found| found.position().flush_lsn)
-            });
-            assert_eq!(again.unwrap().unwrap(), create.start_lsn, "seed {seed}");
-        }
-        assert!(whole > 3 && cut_short > 3, "{whole} were whole, {cut_short} starts were cut short");
-    }
-
-    /// Whatever fails while a timeline is created, a later attempt creates it. Once that was acknowledged, the timeline survives
-    /// a power loss.
-    #[test]
-    fn a_creation_that_failed_is_repeated_until_it_is_done() {
-        let (mut failures, mut successes) = (0, 0);
-        for seed in 0..200u64 {
-            let (dir, disk, create) = (PathBuf::from("/safekeeper"), Disk::new(), creation());
-            let registry = || Registry::new(&dir, Rc::new(Context::new(NodeId(1), Vec::new(), Durability::Linked)));
-            let calm = || Box::new(Simulator::new(seed, disk.clone(), Faults::default()));
-            ironpage_io::run_on(calm(), || async { fs::create_durable_dir(&dir).await.unwrap() }).unwrap();
-            let mut said = false;
-            for process in 0..3 {
-                let faults =
-                    Faults { failed_syncs: 30, failed_names: 60, failed_reads: 10, failed_writes: 1, ..Faults::default() };
-                let simulator = Box::new(Simulator::new(seed * 10 + process, disk.clone(), faults));
-                let made = ironpage_io::run_on(simulator, || async {
-                    let registry = registry();
-                    registry.finish_deletions().await?;
-                    let first = registry.create(&create, &[]).await;
-                    if first.is_ok() { first } else { registry.create(&create, &[]).await }
-                });
-                let made = made.unwrap().is_ok();
-                said |= made;
-                failures += u32::from(!made);
-                successes += u32::from(made);
-                if (seed >> process) % 2 == 0 {
-                    disk.crash(seed * 10 + process);
-                }
-            }
-            disk.crash(seed);
-            let there = ironpage_io::run_on(calm(), || async {
-                let registry = registry();
-                registry.finish_deletions().await.unwrap();
-                let there = registry.get(create.tenant, create.timeline).await.is_ok();
-                registry.create(&create, &[]).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-                registry.get(create.tenant, create.timeline).await.unwrap();
-                there
-            });
-            assert!(there.unwrap() || !said, "seed {seed}: what was made is lost");
-        }
-        assert!(failures > 50 && successes > 50, "{failures} {successes}");
-    }
-
-    #[test]
-    fn a_timeline_nobody_uses_is_a_directory_and_nothing_else() {
-        let dir = std::env::temp_dir().join(format!("ironpage-registry-{}", std::process::id()));
-        let create = creation();
-        ironpage_io::run(ironpage_io::Config::default(), || async {
-            fs::create_dir_all(&dir).await.unwrap();
-            let registry = Registry::new(&dir, Rc::new(Context::new(NodeId(1), Vec::new(), Durability::Linked)));
-            registry.create(&create, &[]).await.unwrap();
-            assert!(registry.loaded().is_empty(), "creating does not load");
-            let used = registry.get(create.tenant, create.timeline).await.unwrap();
-            for _ in 0..UNLOAD_TICKS * 2 {
-                registry.tick();
-            }
-            assert_eq!(registry.loaded().len(), 1);
-            // Meanwhile the timeline comes to rest, and another task writes this to its control file.
-            while Rc::strong_count(&used) > 2 {
-                ironpage_io::yield_now().await;
-            }
-            drop(used);
-            for _ in 0..UNLOAD_TICKS * 2 {
-                registry.tick();
-                assert_eq!(registry.loaded().len(), 1);
-                registry.get(create.tenant, create.timeline).await.unwrap();
-            }
-            for _ in 0..UNLOAD_TICKS {
-                assert_eq!(registry.loaded().len(), 1);
-                registry.tick();
-            }
-            assert!(registry.loaded().is_empty());
-            let open = std::fs::read_dir("/proc/self/fd").unwrap();
-            let open = open.filter_map(|fd| std::fs::read_link(fd.ok()?.path()).ok());
-            assert_eq!(open.filter(|path| path.starts_with(&dir)).count(), 0);
-            let again = registry.get(create.tenant, create.timeline).await.unwrap();
-            assert_eq!(again.position().flush_lsn, create.start_lsn);
-            fs::remove_dir_all(&dir).await.unwrap();
-        })
-        .unwrap();
     }
 }

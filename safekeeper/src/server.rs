@@ -49,6 +49,7 @@ pub async fn run(mut listener: Listener, registry: Rc<Registry>) {
             let Err(error) = connection(stream, &registry, &registers, place).await;
             match error {
                 Error::Frame(error) if error.is_close() => debug!("{peer}: closed"),
+                error if error.is_absence() => debug!("{peer}: {error}"),
                 error => {
                     registry.context.counters.connections_refused.add(1);
                     warn!("connection ended: {}", told(&peer, &error));

@@ -4,6 +4,7 @@
 //! If a write or flush fails, the timeline stops: it acknowledges nothing more until a restart has found out what is on disk.
 //! Committed WAL can still be read. If the disk only has no `room`, the work waits for it.
 
+mod membership;
 mod room;
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,8 @@ pub struct Timeline {
     wal_room: Room,
     control_room: Room,
     recovering: Cell<bool>,
+    /// Whether an order to copy the log is being carried out.
+    copying: Cell<bool>,
     pub agreement: Agreement,
     pub readers: Readers,
     /// One permit, which a trim holds.
@@ -89,7 +92,7 @@ pub struct Position {
 
 impl Timeline {
     /// Creates the timeline's files in `dir`. The timeline exists once its control file does, which comes last.
-    pub async fn create(dir: &Path, properties: &Properties, prefix: &[u8]) -> Result<()> {
+    pub async fn create(dir: &Path, properties: &Properties, state: PersistentState, prefix: &[u8]) -> Result<()> {
         fs::create_dir_all(dir).await?;
         // Files from a failed attempt were never acknowledged, so delete them. Make the control file's removal durable first.
         fs::sync_dir_anew(dir).await?;
@@ -97,7 +100,6 @@ impl Timeline {
             fs::remove_file(&crate::wal::segment::path(dir, number)).await?;
         }
         Wal::create(dir, properties.start_lsn, prefix).await?;
-        let state = PersistentState::new(properties.start_lsn, properties.start_lsn.segment_start());
         let control = Control { properties: properties.clone(), state, in_use: Use::Written };
         fs::write_atomic(&dir.join(control::FILE_NAME), &control.encode()).await?;
         // An earlier process may have created the tenant's directory, and failed to make it durable.
@@ -149,6 +151,7 @@ impl Timeline {
             wal_room: Room::default(),
             control_room: Room::default(),
             recovering: Cell::new(false),
+            copying: Cell::new(false),
             agreement: Agreement::begin(),
             readers: Readers::default(),
             trimming: Permits::new(1),
@@ -169,6 +172,7 @@ impl Timeline {
     pub fn connect(&self, conn: ConnId, replies: Rc<Replies>) -> Result<(Term, VoteReply)> {
         self.check_running()?;
         self.proposers.borrow_mut().insert(conn, replies);
+        self.locate_members();
         Ok(self.acceptor.borrow().greeting())
     }
 
@@ -272,8 +276,8 @@ impl Timeline {
 
     /// Learns from the standings of peers what is committed. `peers` must not have any of them twice.
     pub fn compare(self: &Rc<Timeline>, peers: &[(NodeId, Standing)]) {
-        let members = self.context.peers.len() + 1;
-        self.step(Incoming::default(), |acceptor, _| acceptor.compare(peers, members));
+        let all = self.context.peers.given().len() + 1;
+        self.step(Incoming::default(), |acceptor, _| acceptor.compare(peers, all));
     }
 
     /// The WAL that this safekeeper lacks and a peer with this standing has, of the log that both follow.
@@ -318,9 +322,9 @@ impl Timeline {
         let Some(end) = broken else { return Ok(()) };
         let what = end.broken.map_or("zeros".to_string(), |error| error.to_string());
         let why = format!(
-            "what was flushed from {} on is not there any more: {what}; replace the disk if it is bad, and {}",
+            "what was flushed from {} on is not there any more: {what}; {}",
             end.record_end,
-            replaced(&self.dir)
+            replaced(Some(self.context.node))
         );
         let error = Error::DamagedWal { timeline: self.properties.timeline, dir: self.dir.clone(), why };
         self.stop(error.clone());
@@ -445,6 +449,7 @@ impl Timeline {
 
     /// Tells all clients that the timeline is being deleted. Returns once nothing of it will write to the disk any more.
     pub async fn delete(&self) {
+        // Nothing is awaited before the timeline has stopped, so that a caller's checks still hold then.
         let error = Error::Deleted { timeline: self.properties.timeline };
         for replies in self.proposers.borrow().values() {
             replies.close(&error, self.term());

@@ -1,5 +1,5 @@
 //! Sends WAL: to pageservers up to commit_lsn, and to supervisors and peers that follow the accepted term up to flush_lsn. A
-//! connection has one stream, which another `WalStart` replaces. Also tells peers the timeline's standing.
+//! connection has one stream, which another `WalStart` replaces. Also tells peers the timeline's standing, and describes it.
 
 use crate::agreement;
 use crate::error::{Error, Result};
@@ -14,7 +14,7 @@ use ironpage_io::spawn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{now, timeout};
 use ironpage_layout::wire::Kind;
-use ironpage_layout::wire::walstream::{Standing, WalData, WalKeepalive, WalStart};
+use ironpage_layout::wire::walstream::{WalData, WalKeepalive, WalStart};
 use ironpage_layout::{Lsn, Term};
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -23,6 +23,9 @@ use zerocopy::little_endian::U64;
 
 /// `WalStart::from` of a peer that wants uncommitted WAL from wherever it begins here.
 pub const FROM_THE_BEGINNING: Lsn = Lsn::INVALID;
+
+/// `WalStart::uncommitted` of a peer. It wants the log of the accepted term, even if this safekeeper has voted in a later one.
+pub const OF_ACCEPTED_TERM: u32 = 2;
 
 /// What a reader asked for.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +36,8 @@ struct Request {
     until: Lsn,
     /// The term whose log the reader follows, if it may also get uncommitted WAL.
     uncommitted: Option<Term>,
+    /// Whether a vote in a later term leaves the stream alone.
+    outlasts_votes: bool,
 }
 
 /// What the reading half of a connection tells the streaming half.
@@ -69,10 +74,15 @@ async fn take_orders(
     loop {
         let frame = reader.next().await?;
         if frame.header.kind == Kind::Standing {
-            let (id, theirs) = (frame.header.request_id, Standing::decode(frame.payload)?);
+            let (id, theirs) = (frame.header.request_id, agreement::decode(frame.payload)?);
             let ours = timeline.settled_standing().await?;
-            writer.send(Kind::StandingReply, id, timeline.term(), |out| agreement::to_wire(&ours).encode(out)).await?;
-            timeline.asked(&agreement::from_wire(&theirs));
+            writer.send(Kind::StandingReply, id, timeline.term(), |out| agreement::encode(&ours, out)).await?;
+            timeline.asked(&theirs);
+            continue;
+        }
+        if frame.header.kind == Kind::Describe {
+            let (id, description) = (frame.header.request_id, timeline.describe().await?);
+            writer.send(Kind::Description, id, timeline.term(), |out| description.encode(out)).await?;
             continue;
         }
         if frame.header.kind != Kind::WalStart {
@@ -88,6 +98,7 @@ async fn take_orders(
             from: Lsn(start.from.get()),
             until: if until.is_valid() { until } else { Lsn::MAX },
             uncommitted: (start.uncommitted.get() != 0).then_some(frame.header.term),
+            outlasts_votes: start.uncommitted.get() == OF_ACCEPTED_TERM,
         });
         orders.changed.notify_all();
     }
@@ -150,8 +161,8 @@ impl Stream {
             if self.orders.ended.get() || self.orders.request.borrow().is_some() {
                 return Ok(());
             }
+            let position = self.position(&request).await?;
             self.timeline.check_kept(at)?;
-            let position = self.position(&request)?;
             let end = self.end(&request, &position).min(request.until);
             if at < end {
                 at = self.send_data(&request, at, end).await?;
@@ -173,13 +184,21 @@ impl Stream {
     }
 
     /// The timeline's position. Fails if the reader's term is not the accepted one any more.
-    fn position(&self, request: &Request) -> Result<Position> {
+    async fn position(&self, request: &Request) -> Result<Position> {
         self.timeline.check_there()?;
-        if let Some(asked) = request.uncommitted
-            && !self.timeline.may_serve_uncommitted(asked)
-        {
-            let known = self.timeline.term();
-            return Err(if known > asked { Error::Fenced { known, asked } } else { Error::NotAccepted { known, asked } });
+        if let Some(asked) = request.uncommitted {
+            // A new membership must not end the stream, so this waits until it is known what has changed.
+            let is_steady = self.timeline.steady().await.is_ok();
+            self.timeline.check_there()?;
+            let is_served = if request.outlasts_votes {
+                self.timeline.holds_log_of(asked)
+            } else {
+                self.timeline.may_serve_uncommitted(asked)
+            };
+            if !is_steady || !is_served {
+                let known = self.timeline.term();
+                return Err(if known > asked { Error::Fenced { known, asked } } else { Error::NotAccepted { known, asked } });
+            }
         }
         let mut position = self.timeline.position();
         if request.uncommitted.is_none() && !planted("uncommitted-to-readers") {
@@ -212,7 +231,7 @@ impl Stream {
             }
         };
         // While the disk was being read, a new leader may have cut uncommitted WAL.
-        let position = self.position(request)?;
+        let position = self.position(request).await?;
         if at + wal.len() as u64 > self.end(request, &position) {
             self.reader.close();
             return Ok(at);

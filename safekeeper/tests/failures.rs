@@ -271,7 +271,7 @@ fn a_damaged_control_file_stops_one_timeline_and_is_named() {
     let line = daemon.wait_for_log("cannot be used");
     assert!(line.contains(path.to_str().unwrap()) && line.contains("CRC"), "{line}");
     let error = Client::connect(daemon.address, &hello(Role::Proposer)).err().unwrap();
-    assert!(error.code == ErrorCode::Corrupt && error.message.contains("stop this safekeeper"), "{error}");
+    assert!(error.code == ErrorCode::Corrupt && error.message.contains("ironpage safekeeper replace "), "{error}");
     let mut other = hello(Role::WalReader);
     other.timeline = second.timeline;
     Client::connect(daemon.address, &other).unwrap();

@@ -134,7 +134,7 @@ fn who_finds_its_uncommitted_wal_rotten_votes_no_more() {
     let connected = Client::connect(cluster.get(0).address, &client::hello(Role::Proposer));
     let refused = connected.and_then(|mut client| client.receive()).err().unwrap();
     assert_eq!(refused.code, ErrorCode::Corrupt);
-    assert!(refused.message.contains("stop this safekeeper"), "{}", refused.message);
+    assert!(refused.message.contains("ironpage safekeeper replace "), "{}", refused.message);
     // Member 0 must not pass for healthy, and must not count when the others find out what is committed.
     assert_eq!(Client::reader(cluster.get(0).address).standing().err().unwrap().code, ErrorCode::Corrupt);
     assert_eq!(Client::admin(cluster.get(0).address).create(&wal::create()).err().unwrap().code, ErrorCode::Corrupt);

@@ -17,7 +17,8 @@ const CORES: [usize; 4] = [1, 2, 3, 7];
 pub async fn run(index: usize, mut all: Vec<Address>) {
     let (node, listen) = (NodeId(index as u64 + 1), all.remove(index));
     let cores = random::on_this_core().pick(&CORES);
-    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers: all, device_model: None, cores };
+    let addresses = Default::default();
+    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers: all, addresses, device_model: None, cores };
     let never = std::future::pending::<Result<(), ironpage_io::IoError>>();
     if let Err(error) = ironpage_safekeeper::serve(config, never).await {
         ironpage_daemon::warn!("a safekeeper ends: {error}");

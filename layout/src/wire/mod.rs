@@ -16,11 +16,13 @@ pub mod admin;
 pub mod append;
 pub mod basebackup;
 pub mod clean_stop;
+pub mod description;
 pub mod hello;
 pub mod member;
 pub mod pages;
 pub mod register;
 pub mod walstream;
+pub mod witness;
 
 use crate::crc::{crc32c, crc32c_append};
 use crate::id::Term;
@@ -64,6 +66,8 @@ pub enum Kind {
     WalKeepalive = 0x22,
     Standing = 0x23,
     StandingReply = 0x24,
+    Describe = 0x25,
+    Description = 0x26,
     // pages out of a pageserver
     GetPages = 0x30,
     Pages = 0x31,
@@ -96,12 +100,15 @@ pub enum Kind {
     // changes of members, at a safekeeper
     MemberRequest = 0x80,
     MemberReply = 0x81,
+    // the identity of disks, between safekeepers
+    WitnessRequest = 0x90,
+    WitnessReply = 0x91,
 }
 
 impl Kind {
     pub fn from_number(number: u16) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 43] = [
+        const ALL: [Kind; 47] = [
             Hello,
             HelloReply,
             Error,
@@ -145,6 +152,10 @@ impl Kind {
             Configured,
             MemberRequest,
             MemberReply,
+            Describe,
+            Description,
+            WitnessRequest,
+            WitnessReply,
         ];
         ALL.into_iter().find(|kind| *kind as u16 == number)
     }

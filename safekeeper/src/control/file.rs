@@ -122,6 +122,8 @@ impl ControlFile {
     }
 
     async fn write(&self, state: &PersistentState, in_use: Use) -> Result<()> {
+        // The acceptor's states come in order, and all other writers read the state after they got their turn.
+        assert!(state.membership.revision >= self.state.borrow().membership.revision, "a membership is never taken back");
         // A trim may have overtaken a state that was waiting for its turn.
         let state = PersistentState { wal_begin: state.wal_begin.max(self.wal_begin()), ..state.clone() };
         let control = Control { properties: self.properties.clone(), state, in_use };

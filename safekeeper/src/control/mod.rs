@@ -6,17 +6,18 @@
 //! 64                72            80            88                92              96             100
 //! | prev_record_lsn | term        | commit_lsn  | postgres_version | history_count | name_length  |
 //! 100     104         112
-//! | flags | wal_begin | name, name_length bytes of UTF-8 | history_count x (term 8, start LSN 8) |
+//! | flags | wal_begin | name, name_length bytes of UTF-8 | history_count x (term 8, start LSN 8) | membership |
 //! ```
 //!
 //! Little-endian. Flag 1 says that the timeline rests: its WAL ends at commit_lsn and is durable, and only zeros follow. So a
 //! start need not search for the end. The flag is removed durably before any WAL is written again. `wal_begin` is the start
-//! of the first segment that is kept. Version 2 has no `wal_begin`, and version 1 no flags either. Such files can be read, and are
-//! replaced by version 3 with the next change.
+//! of the first segment that is kept. `ironpage_layout::members` has the layout of the membership. Version 3 has no membership,
+//! version 2 no `wal_begin` either, and version 1 no flags either. Such files can be read, and are replaced by version 4 with the
+//! next change.
 //!
 //! `crc` is the CRC-32C of the whole file with the crc field zero. The file is only ever
 //! replaced as a whole: written beside, flushed, renamed over the old one, the directory flushed. Its size
-//! follows from its counts and is bounded: 63 bytes of name, 65,536 entries of history.
+//! follows from its counts and is bounded: 63 bytes of name, 65,536 entries of history, twice 16 members.
 
 mod file;
 
@@ -28,7 +29,8 @@ use ironpage_consensus::planted::planted;
 use ironpage_io::IoBuf;
 use ironpage_io::fs::{self, File, Options};
 use ironpage_layout::crc::crc32c;
-use ironpage_layout::wire::admin::{MAX_NAME, TimelineCreate};
+use ironpage_layout::members::{MEMBERS_MAX, Membership};
+use ironpage_layout::wire::admin::{KIND_BRANCH, MAX_NAME, TimelineCreate};
 use ironpage_layout::wire::append::{MAX_HISTORY, TermHistory};
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
 use std::path::Path;
@@ -38,7 +40,9 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 /// Name of the control file in a timeline's directory.
 pub const FILE_NAME: &str = "control";
 const MAGIC: [u8; 8] = *b"IRPGCTL1";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
+/// The version before members could change.
+const VERSION_WITHOUT_MEMBERS: u32 = 3;
 /// The version before WAL was trimmed.
 const VERSION_WITHOUT_BEGIN: u32 = 2;
 /// The version before flags were added.
@@ -48,8 +52,9 @@ const HEAD_SIZE: usize = 100;
 const FLAGS_SIZE: usize = 4;
 const BEGIN_SIZE: usize = 8;
 const ENTRY_SIZE: usize = 16;
+const MEMBERSHIP_SIZE_MAX: usize = 16 + 2 * (1 + 8 * MEMBERS_MAX);
 /// No valid control file is longer.
-pub const MAX_SIZE: usize = HEAD_SIZE + FLAGS_SIZE + BEGIN_SIZE + MAX_NAME + MAX_HISTORY * ENTRY_SIZE;
+pub const MAX_SIZE: usize = HEAD_SIZE + FLAGS_SIZE + BEGIN_SIZE + MAX_NAME + MAX_HISTORY * ENTRY_SIZE + MEMBERSHIP_SIZE_MAX;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned, Clone, Copy)]
 #[repr(C)]
@@ -99,6 +104,23 @@ impl From<&TimelineCreate> for Properties {
     }
 }
 
+impl From<&Properties> for TimelineCreate {
+    fn from(properties: &Properties) -> TimelineCreate {
+        TimelineCreate {
+            tenant: properties.tenant,
+            timeline: properties.timeline,
+            start_lsn: properties.start_lsn,
+            prev_record_lsn: properties.prev_record_lsn,
+            system_id: properties.system_id,
+            postgres_version: properties.postgres_version,
+            name: properties.name.clone(),
+            readable_lsn: Lsn::INVALID,
+            kind: KIND_BRANCH,
+            prefix_length: 0,
+        }
+    }
+}
+
 /// Whether a start has to find out where WAL ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Use {
@@ -144,6 +166,7 @@ impl Control {
             bytes.extend_from_slice(&term.0.to_le_bytes());
             bytes.extend_from_slice(&start.0.to_le_bytes());
         }
+        state.membership.encode(&mut bytes);
         let head = RawHead { crc: U32::new(crc32c(&bytes)), ..head };
         bytes[..HEAD_SIZE].copy_from_slice(head.as_bytes());
         bytes
@@ -192,9 +215,16 @@ impl Control {
             return Err(format!("it has flags {flags:#x}, of which this release knows {FLAG_AT_REST:#x}"));
         }
         let (names, entries) = (head.name_length.get() as usize, head.history_count.get() as usize);
-        if names > MAX_NAME || entries > MAX_HISTORY || rest.len() != names + entries * ENTRY_SIZE {
+        if names > MAX_NAME || entries > MAX_HISTORY || rest.len() < names + entries * ENTRY_SIZE {
             return Err("its counts do not fit its size".into());
         }
+        let (rest, trailer) = rest.split_at(names + entries * ENTRY_SIZE);
+        let decoded = if version > VERSION_WITHOUT_MEMBERS {
+            Membership::decode_prefix(trailer)
+        } else {
+            Some((Membership::default(), trailer))
+        };
+        let Some((membership, [])) = decoded else { return Err("its membership does not decode, or bytes follow it".into()) };
         let (name, history) = rest.split_at(names);
         let word = |bytes: &[u8]| bytes.iter().rev().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
         let history = history.chunks_exact(ENTRY_SIZE).map(|entry| {
@@ -217,7 +247,7 @@ impl Control {
                 commit_lsn: Lsn(head.commit_lsn.get()),
                 start_lsn: Lsn(head.start_lsn.get()),
                 wal_begin,
-                membership: Default::default(),
+                membership,
             },
             in_use: if flags & FLAG_AT_REST != 0 { Use::AtRest } else { Use::Written },
         })
@@ -266,7 +296,7 @@ mod tests {
 
     /// The same file in an older version, in which the name begins at offset `name`.
     fn older(bytes: &[u8], version: u8, name: usize) -> Vec<u8> {
-        let mut old = [&bytes[..name], &bytes[112..]].concat();
+        let mut old = [&bytes[..name], &bytes[112..148]].concat();
         old[8] = version;
         old[12..16].fill(0);
         let crc = crc32c(&old);
@@ -277,9 +307,11 @@ mod tests {
     #[test]
     fn the_bytes_of_all_versions_are_pinned() {
         let bytes = control().encode();
-        assert_eq!((&bytes[..12], &bytes[100..104]), (&b"IRPGCTL1\x03\0\0\0"[..], &b"\x01\0\0\0"[..]));
+        assert_eq!((&bytes[..12], &bytes[100..104]), (&b"IRPGCTL1\x04\0\0\0"[..], &b"\x01\0\0\0"[..]));
         assert_eq!(Control::decode(&bytes), Ok(control()));
         assert_eq!(&bytes[104..112], &0x1000000u64.to_le_bytes());
+        assert_eq!(bytes[148..], [0; 18]);
+        assert_eq!(Control::decode(&older(&bytes, 3, 112)), Ok(control()));
         assert_eq!(Control::decode(&older(&bytes, 2, 104)), Ok(control()));
 
         let bytes = older(&bytes, 1, 100);
@@ -292,9 +324,24 @@ mod tests {
         assert_eq!(Control::decode(&bytes), Ok(Control { in_use: Use::Written, ..control() }));
     }
 
+    fn joint() -> Control {
+        let set = |ids: [u64; 2]| ids.map(ironpage_layout::NodeId).into_iter().collect();
+        let mut control = control();
+        control.state.membership =
+            Membership { floor: Term(4), ..Membership::first(set([1, 2])).followed_by(set([1, 2]), set([1, 3])) };
+        control
+    }
+
+    #[test]
+    fn the_membership_follows_the_history() {
+        let (bytes, word) = (joint().encode(), u64::to_le_bytes);
+        assert_eq!(bytes[148..], [&word(2)[..], &word(4), &[2], &word(1), &word(2), &[2], &word(1), &word(3)].concat());
+        assert_eq!(Control::decode(&bytes), Ok(joint()));
+    }
+
     #[test]
     fn any_damage_is_found() {
-        let bytes = control().encode();
+        let bytes = joint().encode();
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

@@ -45,7 +45,15 @@ fn address() -> Address {
 }
 
 fn config(cores: usize) -> Config {
-    Config { node: NodeId(1), listen: address(), dir: DIR.into(), peers: Vec::new(), device_model: None, cores }
+    Config {
+        node: NodeId(1),
+        listen: address(),
+        dir: DIR.into(),
+        peers: Vec::new(),
+        addresses: Default::default(),
+        device_model: None,
+        cores,
+    }
 }
 
 /// Runs one process. It is killed when `main` returns.

@@ -53,7 +53,7 @@ fn near_the_end_of_a_segment() -> TimelineCreate {
 async fn run(seen: Rc<Seen>) {
     let (dir, create) = (Path::new("/safekeeper"), near_the_end_of_a_segment());
     fs::create_durable_dir(dir).await.unwrap();
-    let registry = Rc::new(Registry::new(dir, Rc::new(Context::new(NodeId(1), Vec::new(), seen.durability.get()))));
+    let registry = Rc::new(Registry::new(dir, Rc::new(Context::new(NodeId(1), Default::default(), seen.durability.get()))));
     registry.create(&create, &[]).await.unwrap();
     let timeline = registry.get(create.tenant, create.timeline).await.unwrap();
     let position = timeline.position();
@@ -184,7 +184,7 @@ fn work_of_a_start(timelines: u8) -> Work {
     let write = async move {
         let dir = Path::new("/safekeeper");
         fs::create_durable_dir(dir).await.unwrap();
-        let registry = Rc::new(Registry::new(dir, Rc::new(Context::new(NodeId(1), Vec::new(), Durability::Linked))));
+        let registry = Rc::new(Registry::new(dir, Rc::new(Context::new(NodeId(1), Default::default(), Durability::Linked))));
         let upkeep = registry.clone();
         spawn(async move { upkeep.upkeep().await });
         for create in &all {
@@ -205,7 +205,15 @@ fn work_of_a_start(timelines: u8) -> Work {
     let before = cluster.work(machine);
     let address: Address = format!("{}:5440", cluster.address(machine)).parse().unwrap();
     let (listen, dir) = (address.clone(), "/safekeeper".into());
-    let config = crate::Config { node: NodeId(1), listen, dir, peers: Vec::new(), device_model: None, cores: 3 };
+    let config = crate::Config {
+        node: NodeId(1),
+        listen,
+        dir,
+        peers: Vec::new(),
+        addresses: Default::default(),
+        device_model: None,
+        cores: 3,
+    };
     let never = std::future::pending::<std::result::Result<(), IoError>>();
     cluster.start(machine, || async { crate::serve(config, never).await.unwrap() }).unwrap();
     cluster.run_for(Duration::from_secs(1));

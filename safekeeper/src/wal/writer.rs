@@ -396,7 +396,8 @@ async fn segments_with(committed: Range<Lsn>, dir: &Path, properties: &Propertie
     if let Some(gap) = (committed.start.segment()..=known).find(|number| segments.binary_search(number).is_err()) {
         let name = ironpage_layout::lsn::segment_file_name(gap);
         let why = format!(
-            "segment {name} is missing, WAL is committed up to {end}; copy it from another safekeeper, or from the bucket if they have trimmed it"
+            "segment {name} is missing, WAL is committed up to {end}; copy it from another safekeeper or from the bucket, or {}",
+            crate::error::replaced(None)
         );
         return Err(Error::DamagedWal { timeline: properties.timeline, dir: dir.to_path_buf(), why });
     }

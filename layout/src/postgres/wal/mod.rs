@@ -1,11 +1,13 @@
 //! The write-ahead log: its pages, the stream of records on them, and the contents of a record.
 
+mod blank;
 pub mod build;
 pub mod checkpoint;
 pub mod page_header;
 pub mod record;
 pub mod stream;
 
+pub use blank::blank;
 pub use checkpoint::{CheckpointWal, CheckpointWalError};
 pub use record::{DecodeRecordError, DecodedRecord};
 pub use stream::{Next, Record, Verify, WalError, WalStream};

@@ -44,7 +44,7 @@ fn wal(from: Lsn, to: Lsn) -> &'static [u8] {
 /// One process of a safekeeper, which is killed when `work` returns.
 fn process<T>(disk: &Disk, seed: u64, faults: Faults, work: impl AsyncFnOnce(Rc<Registry>) -> T) -> T {
     let run = ironpage_io::run_on(Box::new(Simulator::new(seed, disk.clone(), faults)), || async {
-        let context = Rc::new(Context::new(NodeId(1), Vec::new(), Durability::Linked));
+        let context = Rc::new(Context::new(NodeId(1), Default::default(), Durability::Linked));
         work(Rc::new(Registry::new(Path::new("/safekeeper"), context))).await
     });
     run.unwrap()
