@@ -5,6 +5,7 @@ use super::*;
 use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
 use ironpage_io::fs::Durability;
 use ironpage_layout::NodeId;
+use ironpage_layout::members::Members;
 use std::time::Duration;
 
 pub(crate) fn creation() -> TimelineCreate {
@@ -169,4 +170,65 @@ fn a_timeline_nobody_uses_is_a_directory_and_nothing_else() {
         fs::remove_dir_all(&dir).await.unwrap();
     })
     .unwrap();
+}
+
+/// The disk fails and then the power, at any moment of leaving. Afterwards the timeline is either complete, or gone with a
+/// tombstone that refuses late requests.
+#[test]
+fn a_timeline_that_leaves_is_never_gone_without_its_tombstone() {
+    let (mut whole, mut gone, mut acknowledged) = (0, 0, 0);
+    for seed in 1..=150u64 {
+        let (dir, disk, create) = (PathBuf::from("/safekeeper"), Disk::new(), creation());
+        let id = (create.tenant, create.timeline);
+        let of_revision =
+            |revision| Membership { revision: Revision(revision), ..Membership::first(Members::from_iter([NodeId(2)])) };
+        let simulator = |part: u64| {
+            let is_faulty = part == 1 && seed % 3 == 0;
+            let faults =
+                if is_faulty { Faults { failed_syncs: 150, failed_names: 30, ..Faults::default() } } else { Faults::default() };
+            Box::new(Simulator::new(seed * 10 + part, disk.clone(), faults))
+        };
+        let registry = || Registry::new(&dir, Rc::new(Context::new(NodeId(1), Default::default(), Durability::Linked)));
+        let created = ironpage_io::run_on(simulator(0), || async {
+            fs::create_durable_dir(&dir).await.unwrap();
+            registry().create_copy(&create, &[], of_revision(3), || true).await.unwrap();
+        });
+        created.unwrap();
+        disk.crash(seed);
+        let said = ironpage_io::run_on(simulator(1), || async {
+            let registry = registry();
+            if seed % 2 == 0 {
+                let _ = registry.get(id.0, id.1).await;
+            }
+            assert!(!matches!(registry.leave(id, &of_revision(2)).await, Ok(true)), "the copy knows a later membership");
+            let leaving = time::timeout(Duration::from_micros(seed * 30), registry.leave(id, &of_revision(5))).await;
+            matches!(leaving, Ok(Ok(true)))
+        });
+        let said = said.unwrap();
+        disk.crash(seed + 1000);
+        let is_whole = ironpage_io::run_on(simulator(2), || async {
+            let registry = registry();
+            registry.finish_deletions().await.unwrap();
+            let found = registry.get(id.0, id.1).await;
+            if let Ok(found) = &found {
+                assert_eq!((found.membership(), found.position().flush_lsn), (of_revision(3), create.start_lsn), "seed {seed}");
+                assert!(registry.leave(id, &of_revision(5)).await.unwrap());
+            }
+            assert!(matches!(registry.create(&create, &[]).await, Err(Error::Left { .. })), "seed {seed}");
+            assert!(matches!(registry.create_copy(&create, &[], of_revision(4), || true).await, Err(Error::Consensus(_))));
+            assert!(registry.create_copy(&create, &[], of_revision(5), || false).await.is_err());
+            registry.create_copy(&create, &[], of_revision(5), || true).await.unwrap();
+            found.is_ok()
+        });
+        let is_whole = is_whole.unwrap();
+        assert!(!(said && is_whole), "seed {seed}: it was said to have left");
+        *(if is_whole {
+            &mut whole
+        } else if said {
+            &mut acknowledged
+        } else {
+            &mut gone
+        }) += 1;
+    }
+    assert!(whole > 3 && gone > 3 && acknowledged > 3, "{whole} {gone} {acknowledged}");
 }

@@ -2,11 +2,13 @@
 
 use super::PATIENCE;
 use super::wal::{SYSTEM_ID, TENANT, TIMELINE};
+use ironpage_layout::members::Announcement;
 use ironpage_layout::wire::admin::{
     Status, StatusReply, TimelineCreate, TimelineDelete, TimelinePrefix, TimelineTrim, TimelineTrimmed,
 };
 use ironpage_layout::wire::append::{Append, AppendReply, Elected, TermHistory, VoteReply, VoteRequest};
 use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::wire::member::{MemberRequest, Order, Report};
 use ironpage_layout::wire::walstream::{Standing, WalData, WalStart};
 use ironpage_layout::wire::{self, Header, Kind, MAX_WAL_CHUNK, RemoteError};
 use ironpage_layout::{Lsn, Term, TimelineId};
@@ -126,6 +128,12 @@ impl Client {
         let trim = TimelineTrim { tenant: TENANT.0, timeline: timeline.0, before: before.0.into() };
         self.send(Kind::TimelineTrim, Term(0), |out| trim.encode(out));
         Ok(Lsn(TimelineTrimmed::decode(&self.receive()?.payload).unwrap().wal_begin.get()))
+    }
+
+    pub fn order(&mut self, order: Order, announcement: Announcement) -> Result<Report, RemoteError> {
+        let request = MemberRequest { tenant: TENANT, timeline: TIMELINE, order, announcement };
+        self.send(Kind::MemberRequest, Term(0), |out| request.encode(out));
+        Ok(Report::decode(&self.receive()?.payload).unwrap())
     }
 
     pub fn status(&mut self) -> StatusReply {

@@ -115,6 +115,12 @@ impl Daemon {
         }
     }
 
+    /// The warnings that it has logged so far.
+    pub fn warnings(&mut self) -> Vec<String> {
+        self.seen.extend(self.log.try_iter());
+        self.seen.iter().filter(|line| line.contains("WARN")).cloned().collect()
+    }
+
     /// kill -9.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
