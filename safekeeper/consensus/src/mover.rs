@@ -204,8 +204,9 @@ impl Mover {
         };
         // The log may grow all the time. A copy that has come as far as the log was a round ago keeps up with it.
         let enough = self.earlier_end.replace(end).unwrap_or(end).min(end);
-        let is_near =
-            |node| round.report(node).is_some_and(|it| it.end >= enough && end.lsn.since(it.end.lsn) <= self.limits.lag_bytes);
+        let keeps_up = |it: Report| it.end >= enough && end.lsn.since(it.end.lsn) <= self.limits.lag_bytes;
+        // The log of a later term may be shorter.
+        let is_near = |node| round.report(node).is_some_and(|it| it.end >= end || keeps_up(it));
         let blocked_ms = self.blocked_ms.take().unwrap_or(now_ms);
         if wanted.ids().all(|node| members.has(node) || is_near(node)) && wanted.is_majority(is_near) {
             let (members, next) = if planted("joint-step-skipped") { (wanted, Members::default()) } else { (members, wanted) };

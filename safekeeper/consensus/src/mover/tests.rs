@@ -98,3 +98,12 @@ fn members_that_lag_and_have_voted_leave_for_a_while_if_the_wanted_majority_need
     let joint = Assignment { untold: five.membership.members, ..assignment(2, &[1, 2, 3, 4, 5], &[3, 4, 5]) };
     assert_eq!(mover.decide(&five, wanted, &answers, 6001), Decision::Record(joint));
 }
+
+#[test]
+fn a_newcomer_with_the_log_of_a_later_term_needs_none_of_the_wal_that_this_term_has_dropped() {
+    let plain = Assignment { untold: set(&[4]), ..assignment(1, &[1, 2, 3], &[]) };
+    let end = LogEnd { term: Term(2), lsn: Lsn(300) };
+    let later = Answer::Has(Report { revision: Revision(1), term: Term(2), accepted: Term(2), end, commit_lsn: Lsn(0) });
+    let decision = decide(&mut Mover::new(LIMITS), &plain, [has(1, 3, 200), has(1, 3, 900), later, later], 0);
+    assert!(matches!(decision, Decision::Record(it) if it.membership.is_joint()), "{decision:?}");
+}

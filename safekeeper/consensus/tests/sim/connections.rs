@@ -141,7 +141,7 @@ impl World<'_> {
                     self.note(|_| {
                         format!("leader {id} wins term {term} from {start} on, under revision {}", membership.revision)
                     });
-                    self.oracle.won(id, term, start);
+                    self.oracle.won(id, term, start, &membership);
                 }
                 Action::Committed(commit) => {
                     self.oracle.committed(leader.term(), commit, leader.wal.as_ref(), &self.nodes);

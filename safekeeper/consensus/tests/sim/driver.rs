@@ -225,6 +225,9 @@ impl World<'_> {
         self.seen.count_if(Situation::ChangeOvertaken, is_completed && membership.members != self.roster.wanted);
         self.seen.count_if(Situation::GrownToFive, sizes == (3, 5));
         self.seen.count_if(Situation::ShrunkToThree, sizes == (5, 3));
+        if is_completed {
+            self.oracle.completed(membership);
+        }
         self.check_disks();
     }
 }

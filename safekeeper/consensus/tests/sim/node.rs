@@ -57,6 +57,8 @@ pub struct Node {
     pub deletions: u64,
     /// The revision under which it last deleted a copy.
     left_at: Revision,
+    /// The highest revision under which a deleted copy may have answered.
+    forgotten: Option<Revision>,
     /// None while it is down, or has no copy.
     pub acceptor: Option<Acceptor>,
     pub boot: u64,
@@ -96,6 +98,7 @@ impl Node {
             is_recorded: false,
             deletions: 0,
             left_at: Revision::NONE,
+            forgotten: None,
             acceptor: None,
             boot: 0,
             wal: Wal::new(START),
@@ -232,6 +235,7 @@ impl Node {
                 self.start(&announcement.addresses);
             }
             (Order::Leave, Some(acceptor)) if acceptor.may_leave(&membership) => {
+                self.forgotten = self.forgotten.max(Some(acceptor.membership().revision));
                 self.close_copy();
                 self.held.retain(|(_, message)| matches!(message, ToNode::Order(..)));
                 (self.wal, self.durable_end, self.has_copy, self.is_recorded) = (Wal::new(START), START, false, false);
@@ -289,6 +293,8 @@ impl Node {
 
     /// The state has become durable. If it is that of a jump, the new log counts from now on.
     fn store(&mut self, state: PersistentState) {
+        let counts_again = state.membership.has(self.id) && Some(state.membership.revision) <= self.forgotten;
+        assert!(!counts_again, "safekeeper {} has forgotten its answers under {}", self.id, state.membership);
         if let Some(ahead) = self.ahead.take_if(|ahead| ahead.end() == state.commit_lsn) {
             self.seen.count(Situation::Jump);
             self.durable_end = ahead.end();

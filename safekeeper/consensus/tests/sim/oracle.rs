@@ -3,7 +3,8 @@
 use super::node::Node;
 use super::wal::{START, Wal};
 use ironpage_consensus::history;
-use ironpage_layout::members::Members;
+use ironpage_consensus::planted::planted;
+use ironpage_layout::members::{Members, Membership, Revision};
 use ironpage_layout::{Lsn, Term};
 use std::collections::BTreeMap;
 
@@ -22,11 +23,21 @@ pub struct Oracle {
     won: BTreeMap<Term, (usize, Lsn)>,
     /// How far the leader of each term has committed.
     by_term: BTreeMap<Term, Lsn>,
+    /// The revision under which each term was won.
+    won_under: Vec<(Term, Revision)>,
+    /// The memberships with which changes were completed.
+    completed: Vec<Membership>,
 }
 
 impl Oracle {
     pub fn new() -> Oracle {
-        Oracle { committed: Wal::new(START), won: BTreeMap::new(), by_term: BTreeMap::new() }
+        Oracle {
+            committed: Wal::new(START),
+            won: BTreeMap::new(),
+            by_term: BTreeMap::new(),
+            won_under: Vec::new(),
+            completed: Vec::new(),
+        }
     }
 
     pub fn terms_won(&self) -> usize {
@@ -37,11 +48,29 @@ impl Oracle {
         self.won.contains_key(&term)
     }
 
-    pub fn won(&mut self, leader: usize, term: Term, start: Lsn) {
+    pub fn won(&mut self, leader: usize, term: Term, start: Lsn, membership: &Membership) {
         let other = self.won.insert(term, (leader, start));
         assert!(other.is_none(), "two leaders of term {term}: {other:?} and {leader}");
         for (older, commit) in self.by_term.range(..term) {
             assert!(*commit <= start, "term {term} starts at {start}, but term {older} committed up to {commit}");
+        }
+        assert!(term > membership.floor, "term {term} is won under {membership:?}");
+        self.won_under.push((term, membership.revision));
+        self.check_floors();
+    }
+
+    pub fn completed(&mut self, membership: Membership) {
+        self.completed.push(membership);
+        self.check_floors();
+    }
+
+    /// No term above the floor of a change is won under a membership before its joint step. Such a term does harm only in rare
+    /// runs, so it is checked for itself. The simulation must find that harm for the planted bug, so there this check is off.
+    fn check_floors(&self) {
+        for membership in self.completed.iter().filter(|_| !planted("floor-forgotten")) {
+            for (term, revision) in self.won_under.iter().filter(|(_, revision)| revision.next() < membership.revision) {
+                assert!(*term <= membership.floor, "term {term} is won under revision {revision}, before {membership:?}");
+            }
         }
     }
 
