@@ -4,7 +4,7 @@
 //! revision r       members                   the newcomers copy the log, and count for nothing
 //! revision r + 1   members and next (joint)  the newcomers reach everything that r can have committed
 //! revision r + 2   next                      the others delete their copies
-//!               or members                   if the joint step does not get on
+//!               or members                   if the joint step does not get on; the newcomers delete their copies
 //! ```
 //!
 //! The driver works in rounds. It announces the recorded membership to all safekeepers that [`asked`] names, and passes their
@@ -59,7 +59,7 @@ pub enum Obstacle {
 pub struct Limits {
     /// Most WAL that a newcomer may lack when the joint step begins. Commits may have to wait until it has copied that.
     pub lag_bytes: u64,
-    /// The joint step is rolled back after this long without progress. Members that cannot catch up get as much time.
+    /// The joint step is rolled back after this long without progress.
     pub patience_ms: u64,
 }
 
@@ -69,8 +69,8 @@ pub struct Mover {
     membership: Membership,
     /// How far the newcomers had to come in the round before.
     earlier_end: Option<LogEnd>,
-    /// Since when only members that cannot catch up have kept the joint step from beginning.
-    blocked_ms: Option<u64>,
+    /// The newcomers of a joint step that was rolled back. Their copies may be the reason, so they begin again.
+    failed: Members,
     /// In the joint step: no commit under the earlier membership lies beyond this end, and no election beyond this term.
     goal: Option<(LogEnd, Term)>,
     /// How far each of the next members has come towards the goal, and when one last came further.
@@ -145,7 +145,7 @@ impl Round<'_> {
 impl Mover {
     pub fn new(limits: Limits) -> Mover {
         let (membership, progress) = (Membership::default(), BTreeMap::new());
-        Mover { limits, membership, earlier_end: None, blocked_ms: None, goal: None, progress, progressed_ms: 0 }
+        Mover { limits, membership, earlier_end: None, failed: Members::default(), goal: None, progress, progressed_ms: 0 }
     }
 
     /// Decides what follows a round in which the membership of `assignment` was announced.
@@ -159,7 +159,8 @@ impl Mover {
         let membership = assignment.membership;
         assert!(membership.is_set() && !wanted.is_empty());
         if membership != self.membership {
-            *self = Mover { membership, progressed_ms: now_ms, ..Mover::new(self.limits) };
+            let failed = self.membership.next.ids().filter(|node| !membership.has(*node)).collect();
+            *self = Mover { membership, failed, progressed_ms: now_ms, ..Mover::new(self.limits) };
         }
         let is_later = |answer: &Answer| matches!(answer, Answer::Has(report) if report.revision > membership.revision);
         if let Some((node, _)) = answers.iter().find(|(_, answer)| is_later(answer)) {
@@ -173,8 +174,9 @@ impl Mover {
             return Decision::Wait(Obstacle::NoMajority(membership.members));
         }
         let is_newcomer = |node| wanted.has(node) && !membership.has(node);
-        let is_leaving = |node| !wanted.has(node) && !membership.has(node) && round.report(node).is_some();
-        let leaving = assignment.untold.ids().filter(|node| is_leaving(*node));
+        self.failed = self.failed.ids().filter(|node| round.answer(*node) != Answer::Missing).collect();
+        let is_leaving = |node| self.failed.has(node) || !(wanted.has(node) || membership.has(node));
+        let leaving = assignment.untold.ids().filter(|node| is_leaving(*node) && round.report(*node).is_some());
         let orders: Vec<_> = leaving.map(|node| (node, Order::Leave)).collect();
         if !orders.is_empty() {
             return Decision::Send(orders);
@@ -190,13 +192,13 @@ impl Mover {
             assignment.untold.ids().chain(wanted.ids().filter(|node| is_newcomer(*node))).filter(is_untold).collect();
         match untold.first() {
             _ if untold != assignment.untold => Decision::Record(Assignment { membership, untold }),
-            _ if wanted != membership.members => self.enter_joint(&round, wanted, now_ms),
+            _ if wanted != membership.members => self.enter_joint(&round, wanted),
             Some(node) => Decision::Wait(Obstacle::Silent(*node)),
             None => Decision::Done,
         }
     }
 
-    fn enter_joint(&mut self, round: &Round<'_>, wanted: Members, now_ms: u64) -> Decision {
+    fn enter_joint(&mut self, round: &Round<'_>, wanted: Members) -> Decision {
         let members = self.membership.members;
         // Nothing beyond `end` is committed, and the best log may go further than the others can ever follow.
         let Some(((source, best), end)) = round.best().zip(round.bound(|report| report.end)) else {
@@ -207,7 +209,6 @@ impl Mover {
         let keeps_up = |it: Report| it.end >= enough && end.lsn.since(it.end.lsn) <= self.limits.lag_bytes;
         // The log of a later term may be shorter.
         let is_near = |node| round.report(node).is_some_and(|it| it.end >= end || keeps_up(it));
-        let blocked_ms = self.blocked_ms.take().unwrap_or(now_ms);
         if wanted.ids().all(|node| members.has(node) || is_near(node)) && wanted.is_majority(is_near) {
             let (members, next) = if planted("joint-step-skipped") { (wanted, Members::default()) } else { (members, wanted) };
             return round.record(self.membership.followed_by(members, next));
@@ -229,11 +230,8 @@ impl Mover {
         // Members that lag and have voted for a candidate take no WAL until the next election, which may never come. So the
         // timeline first moves to those that have the log. The others then return as newcomers.
         if wanted.is_majority(|node| round.report(node).is_some()) {
-            self.blocked_ms = Some(blocked_ms);
-            if now_ms.saturating_sub(blocked_ms) > self.limits.patience_ms {
-                let next = members.ids().chain(wanted.ids()).filter(|node| is_near(*node)).collect();
-                return round.record(self.membership.followed_by(members, next));
-            }
+            let next = members.ids().chain(wanted.ids()).filter(|node| is_near(*node)).collect();
+            return round.record(self.membership.followed_by(members, next));
         }
         Decision::Wait(Obstacle::NoMajority(wanted))
     }

@@ -60,6 +60,9 @@ fn a_joint_step_that_does_not_get_on_is_rolled_back() {
     assert_eq!(decide(&mut mover, &joint, answers, 5000), Decision::Wait(Obstacle::Silent(NodeId(4))));
     let back = Assignment { untold: set(&[1, 2, 3, 4]), ..assignment(3, &[1, 2, 3], &[]) };
     assert_eq!(decide(&mut mover, &joint, answers, 6001), Decision::Record(back));
+    let (member, back) = (has(3, 1, 500), Assignment { untold: set(&[4]), ..back });
+    assert_eq!(decide(&mut mover, &back, [member; 4], 6002), Decision::Send(vec![(NodeId(4), Order::Leave)]));
+    assert_eq!(decide(&mut mover, &back, [member, member, member, Answer::Missing], 6003), copy_from(3));
 }
 
 #[test]
@@ -94,9 +97,8 @@ fn wal_that_only_the_leaving_member_has_does_not_hold_a_change_up() {
 fn members_that_lag_and_have_voted_leave_for_a_while_if_the_wanted_majority_needs_them() {
     let (mut mover, five, wanted) = (Mover::new(LIMITS), assignment(1, &[1, 2, 3, 4, 5], &[]), set(&[1, 2, 3]));
     let answers = (1..).map(NodeId).zip([400, 450, 500, 500, 500].map(|lsn| has(1, 2, lsn))).collect();
-    assert_eq!(mover.decide(&five, wanted, &answers, 5000), Decision::Wait(Obstacle::NoMajority(wanted)));
     let joint = Assignment { untold: five.membership.members, ..assignment(2, &[1, 2, 3, 4, 5], &[3, 4, 5]) };
-    assert_eq!(mover.decide(&five, wanted, &answers, 6001), Decision::Record(joint));
+    assert_eq!(mover.decide(&five, wanted, &answers, 0), Decision::Record(joint));
 }
 
 #[test]

@@ -28,6 +28,7 @@ enum Stage {
 
 pub struct Driver {
     mover: Mover,
+    limits: Limits,
     /// What the record and the roster said when the round began.
     assignment: Assignment,
     wanted: Members,
@@ -58,6 +59,7 @@ impl World<'_> {
         let limits = Limits { lag_bytes: self.random.between(300, 3000), patience_ms: self.random.between(100, 500) };
         self.drivers.push(Driver {
             mover: Mover::new(limits),
+            limits,
             assignment: *self.record(),
             wanted: self.roster.wanted,
             is_deposed: false,
@@ -204,6 +206,10 @@ impl World<'_> {
             }
         }
         let driver = &mut self.drivers[id];
+        // The pageserver ends an attempt at the first obstacle, unless the membership is joint.
+        if matches!(decision, Decision::Wait(_)) && !driver.assignment.membership.is_joint() {
+            driver.mover = Mover::new(driver.limits);
+        }
         driver.moved_to = (decision == Decision::Done).then_some(driver.wanted);
         driver.last_decision = Some(decision);
     }
