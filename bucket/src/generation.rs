@@ -13,7 +13,12 @@ pub fn accept(held: Register, wanted: Register) -> Option<Register> {
     let has_won =
         generation == held.claim.generation && generation == wanted.metadata.generation && generation > held.metadata.generation;
     let is_allowed = generation > held.claim.generation || wanted.claim == held.claim || has_won;
-    is_allowed.then_some(Register { claim: wanted.claim, metadata: wanted.metadata.max(held.metadata) })
+    is_allowed.then_some(if wanted.metadata > held.metadata { wanted } else { Register { claim: wanted.claim, ..held } })
+}
+
+/// The register that a request to create `wanted` begins with.
+pub fn empty(wanted: Register) -> Register {
+    Register { membership: wanted.membership, ..Register::default() }
 }
 
 /// What one safekeeper says.

@@ -8,7 +8,7 @@
 mod tests;
 
 use crate::error::{Error, Result};
-use ironpage_bucket::generation::accept;
+use ironpage_bucket::generation::{accept, empty};
 use ironpage_daemon::warn;
 use ironpage_io::fs;
 use ironpage_io::sync::Permits;
@@ -47,8 +47,7 @@ impl Registers {
 
     /// Carries out a request. Returns the reply, and the bytes that follow it.
     pub async fn serve(&self, request: &RegisterRequest, metadata: &[u8]) -> Result<(RegisterReply, Vec<u8>)> {
-        let operation = Operation::from_number(request.operation.get()).ok_or_else(|| bad("unknown operation"))?;
-        let tenant = TenantId(request.tenant);
+        let RegisterRequest { tenant, operation, register: wanted, .. } = *request;
         let _turn = self.turns[usize::from(tenant.0[0]) % TURNS].take().await;
         let (mut held, mut bytes) = (self.read(tenant).await?, Vec::new());
         match operation {
@@ -61,9 +60,9 @@ impl Registers {
             }
             Operation::Read | Operation::Fetch | Operation::List => {}
             Operation::Write | Operation::Create => {
-                let may_create = operation == Operation::Create && request.process.get() == self.process;
-                if let Some(before) = held.or(may_create.then(Register::default))
-                    && let Some(after) = accept(before, request.register.into())
+                let may_create = operation == Operation::Create && request.process == self.process;
+                if let Some(before) = held.or(may_create.then(|| empty(wanted)))
+                    && let Some(after) = accept(before, wanted)
                 {
                     self.write(tenant, after, (after.metadata > before.metadata).then_some(metadata)).await?;
                     held = Some(after);
@@ -74,13 +73,7 @@ impl Registers {
         if let Some(held) = held.filter(|_| !self.durable.borrow().contains(&tenant)) {
             self.write(tenant, held, None).await?;
         }
-        let reply = RegisterReply {
-            exists: u32::from(held.is_some()).into(),
-            register: held.unwrap_or_default().into(),
-            process: self.process.into(),
-            length: (bytes.len() as u32).into(),
-        };
-        Ok((reply, bytes))
+        Ok((RegisterReply { register: held, process: self.process, length: (bytes.len() as u32).into() }, bytes))
     }
 
     /// A damaged register counts as lost.
@@ -91,7 +84,7 @@ impl Registers {
         }
         let register = Register::decode(tenant, &fs::read(&path).await?);
         if register.is_none() {
-            warn!("{} is damaged; the pageserver replaces it once all other safekeepers answer", path.display());
+            warn!("{} is damaged; the pageserver replaces it once all other members answer", path.display());
         }
         Ok(register)
     }

@@ -1,6 +1,7 @@
 use super::*;
+use crate::members::{MEMBERS_MAX, Members, Membership};
 use crate::metadata::{Record, TenantRecord, TenantState};
-use crate::{Lsn, Slot, TenantId, TimelineId};
+use crate::{Lsn, NodeId, Slot, TenantId, TimelineId};
 
 const TENANT: TenantId = TenantId([0x11; 16]);
 const TIMELINE: TimelineId = TimelineId([0x22; 16]);
@@ -34,9 +35,29 @@ fn check(bytes: &[u8], pinned: &[&[u8]], decodes: impl Fn(&[u8]) -> bool) {
     }
 }
 
+fn register(membership: Membership) -> Register {
+    Register { claim: Claim { generation: Generation(2), claimant: Claimant(7) }, metadata: VERSION, membership }
+}
+
+#[test]
+fn a_register_with_members_is_pinned_and_keeps_its_length_within_a_sector() {
+    let set = |ids: std::ops::Range<u64>| ids.map(NodeId).collect::<Members>();
+    let small = register(Membership::first(set(1..2)).followed_by(set(1..2), set(4..5)));
+    let membership =
+        [&[2, 0, 0, 0, 0, 0, 0, 0][..], &[0; 8], &[1, 1, 0, 0, 0, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0, 0, 0, 0]].concat();
+    let pinned = [b"IPREGIS2", &TENANT.0[..], b"\x07\0\0\0\0\0\0\0\x02\0\0\0", VERSION_BYTES, &membership, &[0; 240]];
+    check(&small.encode(TENANT), &pinned, |bytes| Register::decode(TENANT, bytes).is_some());
+    let most = MEMBERS_MAX as u64;
+    let large = register(small.membership.followed_by(set(0..most), set(most..2 * most)));
+    for register in [small, large] {
+        let bytes = register.encode(TENANT);
+        assert_eq!((bytes.len(), Register::decode(TENANT, &bytes)), (330, Some(register)));
+    }
+}
+
 #[test]
 fn formats_are_pinned_and_any_damage_is_found() {
-    let register = Register { claim: Claim { generation: Generation(2), claimant: Claimant(7) }, metadata: VERSION };
+    let register = register(Membership::default());
     let pinned = [b"IPREGIS1", &TENANT.0[..], b"\x07\0\0\0\0\0\0\0\x02\0\0\0", VERSION_BYTES];
     check(&register.encode(TENANT), &pinned, |bytes| Register::decode(TENANT, bytes).is_some());
     assert_eq!([TENANT, TenantId([0; 16])].map(|id| Register::decode(id, &register.encode(TENANT))), [Some(register), None]);

@@ -3,7 +3,7 @@
 use super::problems::Task;
 use super::registers::{Claiming, Registers};
 use super::tenant::{Mirror, RETRY_MAX};
-use super::{MirrorError, attachment};
+use super::{MirrorError, RegisterPlace, attachment};
 use crate::branches::Branches;
 use crate::planted::planted;
 use ironpage_daemon::info;
@@ -17,6 +17,10 @@ const REPAIR_PERIOD: Duration = Duration::from_secs(10);
 impl Mirror {
     fn registers(&self) -> Registers<'_> {
         Registers { pool: &self.shared.pool, tenant: self.tenant }
+    }
+
+    pub fn register_place(&self) -> RegisterPlace {
+        RegisterPlace { tenant: self.tenant, membership: None, obstacle: self.problems.of_task(Task::Generation) }
     }
 
     /// Claims a generation.

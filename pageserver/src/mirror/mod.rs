@@ -40,6 +40,7 @@ use ironpage_io::{fs, spawn};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::LayerRecord;
+use ironpage_layout::members::Membership;
 use problems::Problems;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -66,6 +67,17 @@ const PERIOD: Duration = Duration::from_secs(1);
 pub struct Mirrors {
     shared: Option<Rc<Shared>>,
     tenants: RefCell<BTreeMap<TenantId, Rc<Mirror>>>,
+}
+
+/// Which safekeepers keep a tenant's register.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RegisterPlace {
+    pub tenant: TenantId,
+    /// The stored and confirmed membership, which is joint during a move. `None` before the claim is confirmed, and if all
+    /// safekeepers of a fixed list count.
+    pub membership: Option<Membership>,
+    /// Why the last attempt to claim or move the register failed.
+    pub obstacle: Option<String>,
 }
 
 /// What all mirrors share.
@@ -165,6 +177,11 @@ impl Mirrors {
         let Some(mirror) = self.wait_for_mirror(tenant).await else { return Ok(()) };
         let copied = timeout(METADATA_WAIT, mirror.wait_until_copied(branches)).await;
         copied.map_err(|_| mirror.problems.lasting().pop().unwrap_or_else(|| "they take too long".into()))
+    }
+
+    /// The registers of all tenants that have a mirror. That includes deleted ones, until the bucket has none of their data.
+    pub fn registers(&self) -> Vec<RegisterPlace> {
+        self.all().iter().map(|mirror| mirror.register_place()).collect()
     }
 
     /// Gives the data of a new root a moment to reach the bucket. A slow or failing bucket is no reason to refuse commits.

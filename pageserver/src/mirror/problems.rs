@@ -74,6 +74,11 @@ impl Problems {
         })
     }
 
+    /// The last error of a task that still fails.
+    pub fn of_task(&self, task: Task) -> Option<String> {
+        self.all.borrow().get(&task).map(|problem| problem.text.clone())
+    }
+
     pub fn lasting(&self) -> Vec<String> {
         let mut texts: Vec<_> =
             self.all.borrow().values().filter(|problem| problem.is_lasting).map(|problem| problem.text.clone()).collect();

@@ -126,7 +126,7 @@ impl Registers<'_> {
 
     /// Brings the registers up to date that have missed a write, and replaces lost ones. Returns whether all are up to date.
     pub async fn repair(self, claim: Claim, metadata: &Inventory) -> Result<bool, MirrorError> {
-        let wanted = Answer::Holds(Register { claim, metadata: metadata.version });
+        let wanted = Answer::Holds(Register { claim, metadata: metadata.version, ..Register::default() });
         let before = self.ask(Question::of(Operation::Read), |_| false).await.round;
         let mut round = before.clone();
         if !round.defeats(claim) && round.0.iter().any(|answer| ![wanted, Answer::Silent].contains(answer)) {
@@ -189,7 +189,7 @@ impl Registers<'_> {
 }
 
 fn writing(claim: Claim, metadata: &Inventory) -> Question {
-    let register = Register { claim, metadata: metadata.version };
+    let register = Register { claim, metadata: metadata.version, ..Register::default() };
     Question { register, metadata: metadata.encode().into(), ..Question::of(Operation::Write) }
 }
 
@@ -201,10 +201,10 @@ async fn ask_one(
 ) -> Result<(NodeId, (Answer, Vec<u8>)), FrameError> {
     let process = question.blanks.iter().find(|(blank, _)| *blank == at).map(|(_, process)| *process);
     let request = RegisterRequest {
-        tenant: tenant.0,
-        operation: (process.map_or(question.operation, |_| Operation::Create) as u32).into(),
-        register: question.register.into(),
-        process: process.unwrap_or_default().into(),
+        tenant,
+        operation: process.map_or(question.operation, |_| Operation::Create),
+        register: question.register,
+        process: process.unwrap_or_default(),
         length: (question.metadata.len() as u32).into(),
     };
     administer(address, tenant, ANSWER_MAX, async |reader, writer| {
@@ -212,10 +212,7 @@ async fn ask_one(
         writer.send_parts(1, &question.metadata).await?;
         let reply = RegisterReply::decode(reader.expect(&[Kind::RegisterReply], "RegisterReply").await?.payload);
         let reply = reply.map_err(|error| reader.malformed(error))?;
-        let answer = match reply.exists.get() {
-            0 => Answer::Blank { process: reply.process.get() },
-            _ => Answer::Holds(reply.register.into()),
-        };
+        let answer = reply.register.map_or(Answer::Blank { process: reply.process }, Answer::Holds);
         Ok((answer, reader.parts(reply.length.get()).await?))
     })
     .await

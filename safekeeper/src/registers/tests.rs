@@ -1,7 +1,9 @@
 use super::*;
 use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
 use ironpage_io::time::timeout;
+use ironpage_layout::NodeId;
 use ironpage_layout::bucket::{Claim, Claimant, Generation};
+use ironpage_layout::members::Membership;
 use ironpage_layout::metadata::{Record, TenantRecord, TenantState};
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ fn process<T>(disk: &Disk, seed: u64, faults: Faults, work: impl AsyncFnOnce(&Re
 
 fn register(generation: u32, claimant: u64, sequence: u64) -> Register {
     let claim = Claim { generation: Generation(generation), claimant: Claimant(claimant) };
-    Register { claim, metadata: Version { sequence, ..Version::default() } }
+    Register { claim, metadata: Version { sequence, ..Version::default() }, ..Register::default() }
 }
 
 /// Metadata in which the tenant has this name.
@@ -26,21 +28,16 @@ fn metadata(name: &str) -> Vec<u8> {
 }
 
 fn request(operation: Operation, register: Register, process: u64) -> RegisterRequest {
-    let (operation, register) = ((operation as u32).into(), register.into());
-    RegisterRequest { tenant: TENANT.0, operation, register, process: process.into(), length: 0.into() }
-}
-
-fn held(reply: &RegisterReply) -> Option<Register> {
-    (reply.exists.get() != 0).then(|| reply.register.into())
+    RegisterRequest { tenant: TENANT, operation, register, process, length: 0.into() }
 }
 
 async fn ask(registers: &Registers, operation: Operation, wanted: Register, name: &str) -> Result<Option<Register>> {
-    Ok(held(&registers.serve(&request(operation, wanted, registers.process), &metadata(name)).await?.0))
+    Ok(registers.serve(&request(operation, wanted, registers.process), &metadata(name)).await?.0.register)
 }
 
 async fn fetch(registers: &Registers) -> (Option<Register>, Vec<u8>) {
     let (reply, bytes) = registers.serve(&request(Operation::Fetch, Register::default(), 0), &[]).await.unwrap();
-    (held(&reply), bytes)
+    (reply.register, bytes)
 }
 
 #[test]
@@ -60,6 +57,28 @@ fn a_register_refuses_lower_claims_and_keeps_the_newest_metadata() {
     });
 }
 
+fn with_members(ids: &[u64], register: Register) -> Register {
+    Register { membership: Membership::first(ids.iter().copied().map(NodeId).collect()), ..register }
+}
+
+#[test]
+fn the_membership_changes_only_with_a_newer_version_and_even_on_a_full_disk() {
+    let (disk, founded) = (Disk::new(), with_members(&[1, 2, 3], Register::default()));
+    let (first, moved) = (with_members(&[1, 2, 4], register(1, 1, 1)), with_members(&[1, 2, 4, 5, 6], register(1, 1, 2)));
+    process(&disk, 1, Faults::default(), async |registers| {
+        assert_eq!(ask(registers, Operation::Create, founded, "same").await.unwrap(), Some(founded));
+        assert_eq!(ask(registers, Operation::Create, with_members(&[7], founded), "same").await.unwrap(), Some(founded));
+        for wanted in [first, with_members(&[7], first), register(1, 1, 0)] {
+            assert_eq!(ask(registers, Operation::Write, wanted, "same").await.unwrap(), Some(first));
+        }
+    });
+    process(&disk, 2, Faults { disk_full: true, ..Faults::default() }, async |registers| {
+        assert_eq!(ask(registers, Operation::Write, moved, "same").await.unwrap(), Some(moved));
+    });
+    disk.crash(2);
+    assert_eq!(process(&disk, 3, Faults::default(), fetch), (Some(moved), metadata("same")));
+}
+
 #[test]
 fn a_missing_or_damaged_register_takes_no_part_until_this_process_is_asked_to_create_it() {
     let (disk, wanted) = (Disk::new(), register(1, 1, 0));
@@ -68,8 +87,8 @@ fn a_missing_or_damaged_register_takes_no_part_until_this_process_is_asked_to_cr
         process(&disk, seed, Faults::default(), async |registers| {
             assert_eq!(ask(registers, Operation::Write, wanted, "a").await.unwrap(), None);
             let (reply, _) = registers.serve(&request(Operation::Create, wanted, earlier), &[]).await.unwrap();
-            assert_eq!(held(&reply), None);
-            earlier = reply.process.get();
+            assert_eq!(reply.register, None);
+            earlier = reply.process;
             assert_eq!(ask(registers, Operation::Create, wanted, "a").await.unwrap(), Some(wanted));
         });
         disk.flip_bit(seed, |_| true).unwrap();
