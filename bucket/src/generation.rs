@@ -1,10 +1,25 @@
-//! Decides which pageserver owns a tenant. Each safekeeper has a register for the tenant, and a claim counts while a majority of
-//! the registers hold exactly this claim.
+//! Decides which pageserver owns a tenant. Safekeepers keep a register for the tenant, and a claim counts while a quorum of the
+//! *members* holds exactly this claim. The register's newest value says who the members are.
 //!
-//! A claim takes two rounds: one writes it, and a later one confirms it. The second round makes it safe to replace a lost
-//! register (see [`Round::is_unanimous`]).
+//! This file has a safekeeper's rule. `round` counts answers, `claim` wins a [`Tenure`], and `tenure` keeps it and moves the
+//! register. They ask their questions through a [`Link`]. docs/bucket-design.md says why a move is safe.
 
-use ironpage_layout::bucket::{Claim, Generation, Register, Version};
+mod claim;
+mod round;
+mod tenure;
+#[cfg(test)]
+mod tests;
+
+pub use claim::{Claiming, Novelty, claim};
+pub use round::{Answer, Round};
+pub use tenure::{Tenure, Value};
+
+use ironpage_layout::NodeId;
+use ironpage_layout::bucket::Register;
+use ironpage_layout::members::Roster;
+use ironpage_layout::wire::register::Operation;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// The register after a request to write `wanted`. `None` if the request is refused.
 pub fn accept(held: Register, wanted: Register) -> Option<Register> {
@@ -21,77 +36,46 @@ pub fn empty(wanted: Register) -> Register {
     Register { membership: wanted.membership, ..Register::default() }
 }
 
-/// What one safekeeper says.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Answer {
-    Silent,
-    /// It has no register, and so takes no part. `process` identifies this run of the safekeeper.
-    Blank {
-        process: u64,
-    },
-    Holds(Register),
+/// A pageserver's way to one tenant's registers.
+pub trait Link {
+    /// `None` if the pageserver has a fixed list of safekeepers.
+    fn roster(&self) -> Option<Rc<Roster>>;
+
+    /// Asks all safekeepers at once. Returns when all have answered or failed, or as soon as the answers are enough. The other
+    /// requests may still arrive.
+    fn ask(&self, question: Question, is_enough: impl Fn(&Round) -> bool) -> impl Future<Output = Round>;
 }
 
-/// The answers to one question: one for each safekeeper.
-#[derive(Clone, Debug)]
-pub struct Round(pub Vec<Answer>);
+/// The same question for all safekeepers.
+#[derive(Clone)]
+pub struct Question {
+    pub operation: Operation,
+    pub register: Register,
+    pub metadata: Rc<[u8]>,
+    /// These safekeepers shall create a register instead, if they are still the process that was blank.
+    pub blanks: BTreeMap<NodeId, u64>,
+}
 
-impl Round {
-    pub fn registers(&self) -> impl Iterator<Item = &Register> {
-        self.0.iter().filter_map(|answer| if let Answer::Holds(register) = answer { Some(register) } else { None })
+impl Question {
+    pub fn of(operation: Operation) -> Question {
+        Question { operation, register: Register::default(), metadata: Rc::default(), blanks: BTreeMap::new() }
     }
+}
 
-    /// The positions and processes of the safekeepers without a register.
-    pub fn blanks(&self) -> impl Iterator<Item = (usize, u64)> {
-        (0..)
-            .zip(&self.0)
-            .filter_map(|(at, answer)| if let Answer::Blank { process } = answer { Some((at, *process)) } else { None })
-    }
-
-    fn is_majority(&self, count: usize) -> bool {
-        count > self.0.len() / 2
-    }
-
-    pub fn majority_answered(&self) -> bool {
-        self.is_majority(self.registers().count() + self.blanks().count())
-    }
-
-    /// Whether a majority answered, and none of them has ever seen a claim. Only then may a new tenant get its registers.
-    pub fn is_unclaimed(&self) -> bool {
-        self.majority_answered() && self.registers().all(|register| *register == Register::default())
-    }
-
-    /// The number to claim, which is higher than `above`. `None` without a majority of registers.
-    pub fn next_generation(&self, above: Generation) -> Option<Generation> {
-        let highest = self.registers().map(|register| register.claim.generation).fold(above, Generation::max);
-        highest.0.checked_add(1).map(Generation).filter(|_| self.is_majority(self.registers().count()))
-    }
-
-    /// Whether a majority holds this claim, with this version of the metadata or a newer one.
-    pub fn confirms(&self, wanted: Register) -> bool {
-        self.is_majority(self.registers().filter(|held| held.claim == wanted.claim && held.metadata >= wanted.metadata).count())
-    }
-
-    /// Whether so many registers refuse the claim that it can never be confirmed again.
-    pub fn defeats(&self, claim: Claim) -> bool {
-        let refusing = self.registers().filter(|held| accept(**held, Register { claim, ..**held }).is_none());
-        !self.is_majority(self.0.len() - refusing.count())
-    }
-
-    /// Whether all safekeepers hold the claim, apart from a minority that was blank in the `earlier` round. These may then get a
-    /// register with this claim. A higher claim that they have lost is on no other safekeeper yet, so its first round is not
-    /// over, and its second round cannot count what was lost.
-    pub fn is_unanimous(&self, claim: Claim, earlier: &Round) -> bool {
-        let agrees = |(now, before): (&Answer, &Answer)| match now {
-            Answer::Holds(held) => held.claim == claim,
-            Answer::Blank { .. } => now == before,
-            Answer::Silent => false,
-        };
-        self.is_majority(self.registers().count()) && self.0.iter().zip(&earlier.0).all(agrees)
-    }
-
-    /// The newest copy of the metadata.
-    pub fn newest_metadata(&self) -> Version {
-        self.registers().map(|register| register.metadata).max().unwrap_or_default()
-    }
+/// Why the registers do not allow a step.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    NoQuorum {
+        why: String,
+    },
+    /// The claim can never be confirmed again.
+    Superseded,
+    /// A register holds a higher claim, which has no quorum.
+    Contested,
+    /// The registers have newer metadata than the claimant.
+    Outdated,
+    /// The safekeepers of the roster cannot take the register over yet.
+    NotMoved {
+        why: String,
+    },
 }

@@ -1,12 +1,11 @@
-//! The rules for generations, owners, confirmation and deletion, one by one. `sim/src/bucket/` checks them together.
+//! The rules for owners, confirmation and deletion, one by one. `sim/src/bucket/` checks them together.
 
 use ironpage_bucket::archive::{Archive, Job, Needs};
-use ironpage_bucket::generation::{Answer, Round, accept};
 use ironpage_bucket::ledger::Ledger;
 use ironpage_bucket::owner::{Verdict, verdict};
 use ironpage_bucket::{Finding, Put};
 use ironpage_io::time::Instant;
-use ironpage_layout::bucket::{Claim, Claimant, Epoch, Generation, Item, LayerName, Owner, Register, Version, WalPiece};
+use ironpage_layout::bucket::{Epoch, Generation, Item, LayerName, Owner, Version, WalPiece};
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::{ClusterId, Lsn, Slot, TimelineId};
 use std::time::Duration;
@@ -15,37 +14,6 @@ const GRACE: Duration = Duration::from_secs(360);
 
 fn at(seconds: u64) -> Instant {
     Instant::from_nanos(seconds * 1_000_000_000)
-}
-
-fn register(generation: u32, claimant: u64) -> Register {
-    Register { claim: Claim { generation: Generation(generation), claimant: Claimant(claimant) }, ..Register::default() }
-}
-
-#[test]
-fn a_number_belongs_to_the_first_claimant() {
-    let accepted =
-        [(1, 7), (2, 8), (2, 7), (3, 8)].map(|(number, claimant)| accept(register(2, 7), register(number, claimant)).is_some());
-    assert_eq!(accepted, [false, false, true, true]);
-    let round = Round([7, 8, 8].map(|claimant| Answer::Holds(register(2, claimant))).into());
-    assert!(round.confirms(register(2, 8)) && !round.confirms(register(2, 7)) && round.defeats(register(2, 7).claim));
-}
-
-#[test]
-fn an_abandoned_claim_does_not_keep_a_register_from_the_winner_of_its_number() {
-    let storing = |claimant| Register { metadata: version(1), ..register(1, claimant) };
-    assert_eq!((accept(register(1, 7), storing(8)), accept(storing(7), storing(8))), (Some(storing(8)), None));
-}
-
-#[test]
-fn a_lost_register_takes_no_part_until_all_others_agree() {
-    let (ours, blank) = (register(2, 7), Answer::Blank { process: 1 });
-    let round = |second, third| Round(vec![Answer::Holds(ours), second, third]);
-    let alone = round(Answer::Silent, blank);
-    assert!(!alone.confirms(ours) && !alone.is_unclaimed() && alone.next_generation(Generation(0)).is_none());
-    let replaces = |second, third| round(second, third).is_unanimous(ours.claim, &alone);
-    assert!(replaces(Answer::Holds(ours), blank));
-    assert!(!replaces(Answer::Silent, blank) && !replaces(Answer::Holds(register(3, 8)), blank));
-    assert!(!replaces(Answer::Holds(ours), Answer::Blank { process: 2 }), "it may have had a register in between");
 }
 
 #[test]

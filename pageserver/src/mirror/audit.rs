@@ -89,7 +89,7 @@ impl Mirror {
         let is_known = ledger.confirmed().is_some_and(|facts| facts.metadata.number == metadata.number);
         metadata.records.is_empty()
             && is_known
-            && self.copied.borrow().1.number == metadata.number
+            && self.copied.borrow().number == metadata.number
             && ledger.is_idle()
             && self.wal.is_empty()
     }

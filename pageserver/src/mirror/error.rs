@@ -1,6 +1,7 @@
 //! What keeps a mirror from its work.
 
 use crate::timeline::TimelineError;
+use ironpage_bucket::generation::Refusal;
 use ironpage_layout::bucket::{InventoryError, Owner};
 use ironpage_layout::layer::LayerError;
 use std::path::PathBuf;
@@ -16,6 +17,10 @@ pub enum MirrorError {
     Wal(#[from] TimelineError),
     #[error("no majority of the safekeepers confirms this pageserver's generation: {why}")]
     NoQuorum { why: String },
+    #[error("no majority of the safekeepers says which tenants exist, and new ones cannot know: {why}")]
+    Unlisted { why: String },
+    #[error("its register cannot move to the safekeepers of the roster yet: {why}")]
+    NotMoved { why: String },
     #[error(
         "another pageserver has claimed the tenant, so this one neither uploads nor deletes anything of it. Stop one of the two, and restart the other"
     )]
@@ -40,6 +45,18 @@ pub enum MirrorError {
     LostLayer { path: PathBuf, key: String },
     #[error("{} cannot be uploaded, because it is damaged: {error}", path.display())]
     DamagedLayer { path: PathBuf, error: LayerError },
+}
+
+impl From<Refusal> for MirrorError {
+    fn from(refusal: Refusal) -> MirrorError {
+        match refusal {
+            Refusal::NoQuorum { why } => MirrorError::NoQuorum { why },
+            Refusal::Superseded => MirrorError::Superseded,
+            Refusal::Contested => MirrorError::Contested,
+            Refusal::Outdated => MirrorError::Outdated { holder: "the safekeepers have" },
+            Refusal::NotMoved { why } => MirrorError::NotMoved { why },
+        }
+    }
 }
 
 impl MirrorError {

@@ -1,90 +1,115 @@
-//! Gets and keeps a tenant's generation, and copies its metadata to the safekeepers.
+//! Gets and keeps a tenant's generation, copies its metadata to the safekeepers, and moves its register with them.
 
 use super::problems::Task;
-use super::registers::{Claiming, Registers};
-use super::tenant::{Mirror, RETRY_MAX};
+use super::tenant::{Metadata, Mirror, RETRY_MAX, RETRY_MIN};
 use super::{MirrorError, RegisterPlace, attachment};
 use crate::branches::Branches;
 use crate::planted::planted;
+use ironpage_bucket::generation::{self, Claiming, Novelty, Tenure, Value};
 use ironpage_daemon::info;
-use ironpage_io::time::sleep;
-use ironpage_layout::bucket::{Attachment, Claim, Version};
+use ironpage_io::backoff::Backoff;
+use ironpage_io::time::timeout;
+use ironpage_layout::bucket::{Attachment, Claimant, Version};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Time between two looks at all registers, while all are up to date.
 const REPAIR_PERIOD: Duration = Duration::from_secs(10);
 
 impl Mirror {
-    fn registers(&self) -> Registers<'_> {
-        Registers { pool: &self.shared.pool, tenant: self.tenant }
-    }
-
     pub fn register_place(&self) -> RegisterPlace {
-        RegisterPlace { tenant: self.tenant, membership: None, obstacle: self.problems.of_task(Task::Generation) }
+        let membership = self.tenure().ok().and_then(|tenure| tenure.membership(self.shared.pool.roster().as_deref()));
+        let obstacle = [Task::Generation, Task::Move, Task::Repair].into_iter().find_map(|task| self.problems.of_task(task));
+        RegisterPlace { tenant: self.tenant, membership, obstacle }
     }
 
     /// Claims a generation.
-    pub async fn attach(&self, branches: &Branches) -> Result<Claim, MirrorError> {
+    pub async fn attach(&self, branches: &Branches) -> Result<Rc<Tenure>, MirrorError> {
         let found = attachment::read(&self.shared.dir, self.tenant).await?;
         self.attachment.set(found.unwrap_or_default());
-        let copied = self.attachment.get().copied;
+        let (copied, novelty) = (self.attachment.get().copied, if found.is_none() { Novelty::New } else { Novelty::Old });
+        let claiming =
+            Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: copied.generation, copied: Some(copied) };
         let permit = self.shared.questions.take().await;
-        let claim = self
-            .registers()
-            .claim(Claiming { is_first: found.is_none(), above: copied.generation, copied: Some(copied) })
-            .await?;
+        let tenure = Rc::new(generation::claim(&self.registers, claiming).await?);
         drop(permit);
-        self.copy(branches, claim).await?;
-        info!("tenant {}: this pageserver has generation {}", self.tenant, claim.generation.0);
-        self.claim.set(Some(claim));
+        self.copy(branches, &tenure).await?;
+        info!("tenant {}: this pageserver has generation {}", self.tenant, tenure.claim().generation.0);
+        self.tenure.replace(Some(tenure.clone()));
         self.shared.claimed.notify_all();
-        Ok(claim)
+        Ok(tenure)
     }
 
-    /// Gives each change of the metadata to the safekeepers, for ever.
-    pub async fn copy_metadata(&self, branches: &Branches, claim: Claim) {
+    /// Gives each change of the metadata to the safekeepers, for ever. All changes that come during one copy share the next.
+    pub async fn copy_metadata(&self, branches: &Branches, tenure: &Tenure) {
         loop {
-            if self.metadata(branches).number == self.copied.borrow().1.number {
+            let before = self.copied.borrow().clone();
+            if self.metadata(branches).number == before.number {
                 branches.changed().await;
-            } else {
-                self.retry(Task::Generation, async || self.copy(branches, claim).await).await;
+                continue;
+            }
+            self.retry(Task::Generation, async || self.copy(branches, tenure).await).await;
+            // A move of many branches changes their members many times a second. The regular inventories are enough for that.
+            if !self.copied.borrow().differs_only_in_members(&before) {
                 self.wake.notify_all();
             }
         }
     }
 
-    async fn copy(&self, branches: &Branches, claim: Claim) -> Result<(), MirrorError> {
-        let (metadata, version) = (self.metadata(branches), self.next_version(claim));
-        self.note(|attachment| Attachment { copied: version, is_purged: false, ..attachment }).await?;
+    async fn copy(&self, branches: &Branches, tenure: &Tenure) -> Result<(), MirrorError> {
         let _permit = self.shared.questions.take().await;
-        self.registers().store(claim, &metadata.inventory(self.tenant, version)).await?;
-        self.copied.replace((version, metadata));
+        let (value, metadata) = self.next_value(branches, tenure).await?;
+        tenure.store(&self.registers, value).await?;
+        self.copied.replace(metadata);
         Ok(())
+    }
+
+    /// The present metadata under a new version. The caller must send it without an await in between, so versions go out in order.
+    async fn next_value(&self, branches: &Branches, tenure: &Tenure) -> Result<(Value, Rc<Metadata>), MirrorError> {
+        let _turn = self.attaching.take().await;
+        let (metadata, version) = (self.metadata(branches), self.next_version(tenure.claim()));
+        self.write_attachment(Attachment { copied: version, is_purged: false, ..self.attachment.get() }).await?;
+        Ok((Value { version, metadata: metadata.inventory(self.tenant, version).encode().into() }, metadata))
     }
 
     pub async fn wait_until_copied(&self, branches: &Branches) {
         let number = self.metadata(branches).number;
-        self.wait_until(|| self.copied.borrow().1.number >= number).await;
+        self.wait_until(|| self.copied.borrow().number >= number).await;
     }
 
-    /// Looks after the registers that were away or are lost, for ever. This is also how an idle tenant learns of another claim.
-    pub async fn repair_registers(&self, claim: Claim) {
+    /// Moves the register whenever the roster changes, and looks after the registers that were away or are lost, for ever. This is
+    /// also how an idle tenant learns of another claim.
+    pub async fn tend_registers(&self, branches: &Branches, tenure: &Tenure) {
+        let (pool, registers) = (&self.shared.pool, self.registers.until_roster_changes());
+        let fresh = async || Ok::<_, MirrorError>(self.next_value(branches, tenure).await?.0);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let permit = self.shared.repairs.take().await;
-            let (version, metadata) = self.copied.borrow().clone();
-            let are_fine =
-                self.attempt(Task::Repair, self.registers().repair(claim, &metadata.inventory(self.tenant, version))).await;
+            let (changed, roster) = (pool.changed(), pool.roster());
+            let before = tenure.membership(roster.as_deref());
+            let has_moved = self.attempt(Task::Move, tenure.follow(&registers, &fresh)).await.is_some();
+            if let Some(after) = tenure.membership(roster.as_deref()).filter(|after| has_moved && Some(*after) != before) {
+                info!("tenant {}: its register is on {after}", self.tenant);
+            }
+            let repair = async { Ok(tenure.repair(&registers).await?) };
+            let are_fine = pool.roster() == roster && self.attempt(Task::Repair, repair).await == Some(true);
             drop(permit);
-            sleep(if are_fine == Some(true) { REPAIR_PERIOD } else { RETRY_MAX }).await;
+            // A new safekeeper may be in the roster a moment before it listens.
+            let pause = match (has_moved, are_fine) {
+                (false, _) => backoff.pause(),
+                (true, false) => RETRY_MAX,
+                (true, true) => REPAIR_PERIOD,
+            };
+            if timeout(pause, changed).await.is_ok() || has_moved { backoff.reset() } else { backoff.grow() }
         }
     }
 
     pub async fn confirm_generation(&self) -> Result<(), MirrorError> {
-        if planted("generation-from-memory") && self.claim.get().is_some() {
+        if planted("generation-from-memory") && self.tenure().is_ok() {
             return Ok(());
         }
         let _permit = self.shared.questions.take().await;
-        self.registers().confirm(self.claim.get().ok_or(MirrorError::Superseded)?).await
+        Ok(self.tenure()?.confirm(&self.registers).await?)
     }
 
     /// Allows the deletions that were chosen before the call. Never answers from memory.
@@ -101,7 +126,11 @@ impl Mirror {
     /// Changes the attachment durably.
     pub async fn note(&self, change: impl FnOnce(Attachment) -> Attachment) -> Result<(), MirrorError> {
         let _turn = self.attaching.take().await;
-        let changed = change(self.attachment.get());
+        self.write_attachment(change(self.attachment.get())).await
+    }
+
+    /// The caller must hold the permit `attaching`.
+    async fn write_attachment(&self, changed: Attachment) -> Result<(), MirrorError> {
         attachment::write(&self.shared.dir, self.tenant, changed).await?;
         self.attachment.set(changed);
         Ok(())

@@ -94,5 +94,5 @@ impl Shared {
 }
 
 fn has_generation(branches: &Branches) -> bool {
-    branches.mirrors().tenants.borrow().values().any(|mirror| mirror.claim.get().is_some())
+    branches.mirrors().tenants.borrow().values().any(|mirror| mirror.tenure().is_ok())
 }

@@ -20,6 +20,7 @@ pub(super) enum Task {
     Audit,
     Deletion,
     Trim,
+    Move,
     Repair,
     Generation,
 }
@@ -70,7 +71,7 @@ impl Problems {
         self.all.borrow().iter().any(|(task, problem)| match task {
             Task::Generation => true,
             Task::Heartbeat | Task::Wal(_) | Task::Publish => problem.is_lasting,
-            Task::Metadata | Task::Audit | Task::Deletion | Task::Trim | Task::Repair => false,
+            Task::Metadata | Task::Audit | Task::Deletion | Task::Trim | Task::Move | Task::Repair => false,
         })
     }
 

@@ -101,8 +101,8 @@ impl Mirror {
         Some(Tenant {
             id: self.tenant,
             name: branches.state().tenant(self.tenant)?.name.clone(),
-            generation: self.claim.get().map(|claim| claim.generation.0),
-            metadata_at_safekeepers: self.copied.borrow().1.number == metadata.number,
+            generation: self.tenure().ok().map(|tenure| tenure.claim().generation.0),
+            metadata_at_safekeepers: self.copied.borrow().number == metadata.number,
             metadata_in_bucket: in_bucket.number == metadata.number && !self.is_deposed(),
             bytes: ledger.bytes() + self.wal.bytes(),
             branches: shown.collect(),

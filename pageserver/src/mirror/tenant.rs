@@ -2,11 +2,13 @@
 
 use super::problems::{Problems, Task};
 use super::publish::Facts;
+use super::registers::Registers;
 use super::wal::Wal;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::Branches;
 use crate::metadata::{BranchRecord, BranchState, Record, State};
 use crate::planted::planted;
+use ironpage_bucket::generation::Tenure;
 use ironpage_bucket::ledger::Ledger;
 use ironpage_bucket::{Bucket, Bytes, Put};
 use ironpage_io::backoff::Backoff;
@@ -19,14 +21,15 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-const RETRY_MIN: Duration = Duration::from_millis(50);
+pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct Mirror {
     pub tenant: TenantId,
     pub shared: Rc<Shared>,
+    pub registers: Registers,
     /// Set while the pageserver owns a generation.
-    pub claim: Cell<Option<Claim>>,
+    pub tenure: RefCell<Option<Rc<Tenure>>>,
     /// The sequence of the last version.
     pub sequence: Cell<u64>,
     /// What the tenant's attachment file has, and the one permit to change it.
@@ -34,8 +37,8 @@ pub(super) struct Mirror {
     pub attaching: Permits,
     /// The tenant's part of this state of the journal.
     metadata: RefCell<(Weak<State>, Rc<Metadata>)>,
-    /// The metadata that a majority of the safekeepers has.
-    pub copied: RefCell<(Version, Rc<Metadata>)>,
+    /// The metadata that a quorum of the registers has.
+    pub copied: RefCell<Rc<Metadata>>,
     /// The last metadata that was uploaded without an inventory.
     pub uploaded: RefCell<(Version, Rc<Metadata>)>,
     pub ledger: RefCell<Ledger<Rc<Facts>>>,
@@ -69,6 +72,17 @@ impl Metadata {
         self.records.iter().filter_map(|record| if let Record::Branch(branch) = record { Some(branch) } else { None })
     }
 
+    /// Whether nothing has changed but the members of branches that had safekeepers before.
+    pub fn differs_only_in_members(&self, before: &Metadata) -> bool {
+        let is_same = |pair: (&Record, &Record)| match pair {
+            (Record::Branch(new), Record::Branch(old)) if new != old && !old.safekeepers.is_empty() => {
+                *new == BranchRecord { safekeepers: new.safekeepers.clone(), assignment: new.assignment.clone(), ..old.clone() }
+            }
+            (new, old) => new == old,
+        };
+        self.records.len() == before.records.len() && self.records.iter().zip(&before.records).all(is_same)
+    }
+
     pub fn inventory(&self, tenant: TenantId, version: Version) -> Inventory {
         Inventory { tenant, version, records: self.records.clone(), entries: Vec::new() }
     }
@@ -82,7 +96,8 @@ impl Mirror {
             .map_or(format!("deleted tenant {tenant}"), |tenant| format!("tenant '{}'", tenant.name));
         let mirror = Rc::new(Mirror {
             tenant,
-            claim: Cell::new(None),
+            registers: Registers::new(&shared.pool, tenant),
+            tenure: RefCell::default(),
             sequence: Cell::new(0),
             attachment: Cell::default(),
             attaching: Permits::new(1),
@@ -114,8 +129,8 @@ impl Mirror {
 
     /// Returns once the tenant is deleted and purged.
     async fn run(&self, branches: &Branches) {
-        let claim = self.retry(Task::Generation, async || self.attach(branches).await).await;
-        let at_safekeepers = race(self.copy_metadata(branches, claim), self.repair_registers(claim));
+        let tenure = self.retry(Task::Generation, async || self.attach(branches).await).await;
+        let at_safekeepers = race(self.copy_metadata(branches, &tenure), Box::pin(self.tend_registers(branches, &tenure)));
         let in_bucket = async {
             let inherited = self.retry(Task::Audit, async || self.inherit(branches).await).await;
             let uploads = race(Box::pin(self.publish(branches, inherited)), Box::pin(self.archive(branches)));
@@ -150,7 +165,7 @@ impl Mirror {
                 self.problems.begin(task, error, begun);
                 if error.is_final() {
                     self.is_fenced.set(true);
-                    self.claim.set(None);
+                    self.tenure.take();
                 }
             }
         }
@@ -200,7 +215,12 @@ impl Mirror {
     /// Uploads other than inventories need no fresh confirmation, because they cannot harm another owner.
     pub fn may_write(&self) -> Result<Claim, MirrorError> {
         self.shared.ownership.check()?;
-        self.claim.get().ok_or(MirrorError::Superseded)
+        Ok(self.tenure()?.claim())
+    }
+
+    /// Fails before the claim is confirmed, and once it is lost.
+    pub fn tenure(&self) -> Result<Rc<Tenure>, MirrorError> {
+        self.tenure.borrow().clone().ok_or(MirrorError::Superseded)
     }
 
     /// Uploads an object of the ledger.

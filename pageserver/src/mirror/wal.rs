@@ -276,7 +276,7 @@ impl Mirror {
             };
             let done = async {
                 let (_permit, timeline) = (permits.take().await, self.written(branches, id)?);
-                self.attempt(Task::Wal(id), Box::pin(self.do_job(&timeline, piece, job))).await
+                self.attempt(Task::Wal(id), Box::pin(self.do_job(branches, &timeline, piece, job))).await
             };
             if done.await != Some(Finding::Intact) {
                 sleep(RETRY_MAX).await;
@@ -287,13 +287,13 @@ impl Mirror {
         }
     }
 
-    async fn do_job(&self, timeline: &Timeline, piece: WalPiece, job: Job) -> Result<Finding, MirrorError> {
+    async fn do_job(&self, branches: &Branches, timeline: &Timeline, piece: WalPiece, job: Job) -> Result<Finding, MirrorError> {
         let (id, item, sent) = (timeline.id(), Item::Wal(timeline.id(), piece), now());
         let finding = if let Job::Check(Some(crc)) = job {
             self.examine(item, piece.length(), async |bytes| crc32c(&bytes) == crc).await?
         } else {
-            let Some(ours) = verified_wal::read(timeline, &self.shared.pool.addresses(), piece, timeline.committed_lsn()).await?
-            else {
+            let members = branches.state().branch(self.tenant, id).map_or(Vec::new(), |branch| self.shared.pool.of(branch));
+            let Some(ours) = verified_wal::read(timeline, &members, piece, timeline.committed_lsn()).await? else {
                 self.wal.with(id, |archive| archive.trimmed(piece));
                 return Ok(Finding::Intact);
             };

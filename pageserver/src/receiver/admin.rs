@@ -14,6 +14,16 @@ pub async fn administer<T>(
     time_max: Duration,
     exchange: impl AsyncFnOnce(&mut FrameReader, &FrameWriter) -> Result<T, FrameError>,
 ) -> Result<(NodeId, T), FrameError> {
+    administer_node(address, tenant, time_max, async |_, reader, writer| exchange(reader, writer).await).await
+}
+
+/// Like [`administer`], for an exchange that depends on which safekeeper has answered.
+pub async fn administer_node<T>(
+    address: &Address,
+    tenant: TenantId,
+    time_max: Duration,
+    exchange: impl AsyncFnOnce(NodeId, &mut FrameReader, &FrameWriter) -> Result<T, FrameError>,
+) -> Result<(NodeId, T), FrameError> {
     let hello = Hello {
         role: Role::Admin,
         tenant,
@@ -24,7 +34,7 @@ pub async fn administer<T>(
     };
     let attempt = async {
         let (mut reader, writer, node) = connect(address, &hello).await?;
-        Ok((node, exchange(&mut reader, &writer).await?))
+        Ok((node, exchange(node, &mut reader, &writer).await?))
     };
     let late = || FrameError::Timeout { peer: address.text.clone(), what: "its answer", seconds: time_max.as_secs() };
     timeout(time_max, attempt).await.unwrap_or_else(|_| Err(late()))

@@ -12,7 +12,7 @@ mod position;
 mod source;
 mod wal_source;
 
-pub use admin::administer;
+pub use admin::{administer, administer_node};
 pub use position::{Position, acknowledged_at_most, positions};
 pub use wal_source::WalSource;
 

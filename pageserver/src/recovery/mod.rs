@@ -11,12 +11,13 @@ mod restore;
 use crate::branches::now_us;
 use crate::metadata::{Invalid, Record, State, TenantState};
 use crate::mirror::contents::Contents;
-use crate::mirror::registers::{Claiming, Registers};
+use crate::mirror::registers::Registers;
 use crate::mirror::{BucketConfig, MirrorError, attachment};
 use crate::pool::Pool;
 use crate::store::StoreConfig;
 use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig};
 use crate::worker::Worker;
+use ironpage_bucket::generation::{self, Claiming, Novelty};
 use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
 use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery, Restored};
 use ironpage_daemon::{info, warn};
@@ -24,11 +25,11 @@ use ironpage_io::backoff::Backoff;
 use ironpage_io::time::timeout;
 use ironpage_io::{IoError, fs};
 use ironpage_layout::TenantId;
-use ironpage_layout::bucket::{Attachment, Name, Owner, Version};
+use ironpage_layout::bucket::{Attachment, Claimant, Name, Owner, Version};
 use ironpage_layout::metadata::{JOURNAL_FILE, encode_journal};
 use rebuild::Rebuild;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -89,6 +90,8 @@ struct Attempt<'a> {
     bucket: &'a BucketConfig,
     worker: &'a Worker,
     pool: &'a Pool,
+    /// The tenants that have a register at some safekeeper.
+    registered: BTreeSet<TenantId>,
     /// The last sign of life of the cluster that had the bucket before.
     heartbeat: Option<Heartbeat>,
     report: Recovery,
@@ -101,7 +104,8 @@ pub async fn recover(config: &TimelinesConfig, worker: &Worker, pool: &Pool) -> 
     };
     let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, RETRY_MAX), String::new());
     while !fs::exists(dir.join(JOURNAL_FILE)).await? && (fs::exists(&marker).await? || tenant_dirs(dir).await?.is_empty()) {
-        match (Attempt { config, bucket, worker, pool, heartbeat: None, report: Recovery::default() }).run().await {
+        let (registered, report) = (BTreeSet::new(), Recovery::default());
+        match (Attempt { config, bucket, worker, pool, registered, heartbeat: None, report }).run().await {
             Err(error) if error.may_pass() => {
                 let text = format!("its directory is empty, and it waits to find out what belongs there: {error}");
                 if backoff.pause() >= QUIET {
@@ -214,6 +218,7 @@ impl Attempt<'_> {
         if let Some(owner) = owners.into_iter().rfind(|owner| Some(owner.epoch) == last_writer) {
             self.heartbeat = bucket.heartbeat(owner).await?;
         }
+        self.registered = registered;
         Ok(tenants)
     }
 
@@ -223,14 +228,19 @@ impl Attempt<'_> {
     }
 
     async fn recover_tenant(&mut self, tenant: TenantId, newest: Version) -> Result<Recovered, RecoveryError> {
-        let (registers, epoch) = (Registers { pool: self.pool, tenant }, self.bucket.owner.epoch);
-        let claim =
-            match registers.claim(Claiming { is_first: newest.epoch < epoch, above: newest.generation, copied: None }).await {
-                // Nobody replaces the lost registers of a deleted tenant.
-                Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Recovered::default()),
-                claim => claim?,
-            };
-        let copy = registers.fetch(claim).await?;
+        let (registers, epoch) = (Registers::new(self.pool, tenant), self.bucket.owner.epoch);
+        let novelty = match self.registered.contains(&tenant) {
+            _ if newest.epoch >= epoch => Novelty::Old,
+            true => Novelty::Listed,
+            false => Novelty::New,
+        };
+        let claiming = Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: newest.generation, copied: None };
+        let tenure = match generation::claim(&registers, claiming).await.map_err(MirrorError::from) {
+            // The registers of a deleted tenant stay behind when safekeepers are replaced.
+            Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Recovered::default()),
+            tenure => tenure?,
+        };
+        let (claim, copy) = (tenure.claim(), registers.fetch(&tenure).await?);
         // Only from now on is it certain that nobody deletes what the listing shows.
         let contents = Contents::list(&self.bucket.bucket, tenant).await?;
         let all = [copy, contents.newest_metadata().await?];

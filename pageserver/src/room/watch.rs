@@ -4,6 +4,7 @@ use super::eviction::{Census, Demand};
 use super::limit::{self, Backlog};
 use super::{Limit, default_reserve, evicts, reserve};
 use crate::branches::Branches;
+use crate::metadata::{BranchRecord, BranchState};
 use crate::mirror::BucketConfig;
 use crate::receiver::administer;
 use ironpage_daemon::cli::Address;
@@ -12,6 +13,7 @@ use ironpage_daemon::{info, warn};
 use ironpage_io::fs::{self, Space};
 use ironpage_io::futures::{race, try_join_all};
 use ironpage_io::time::{Instant, now, sleep};
+use ironpage_layout::members::{Members, Membership};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, Status, StatusReply, Trouble};
 use ironpage_layout::{Lsn, NodeId, TenantId, Term, TimelineId};
@@ -78,7 +80,7 @@ pub async fn keep_room(branches: Branches) {
     let questions = async {
         loop {
             if !bucket.safekeepers_share_disk {
-                safekeeper.set(disk_of_quorum(&branches.pool().addresses()).await.or(safekeeper.get()));
+                safekeeper.set(disk_of_quorum(&branches).await.or(safekeeper.get()));
             }
             sleep(config.upkeep_period).await;
         }
@@ -189,12 +191,31 @@ async fn own_space(branches: &Branches) -> Option<Space> {
     fs::space(branches.dir()).await.ok().filter(|space| space.total_bytes > 0)
 }
 
-/// The fullest disk of the majority that has the most free space. One full safekeeper stops no commit, so it slows down none either.
-async fn disk_of_quorum(safekeepers: &[Address]) -> Option<(NodeId, Space)> {
+/// The fullest disk that the quorum of some branch needs. One full safekeeper stops no commit, so it slows down none either.
+async fn disk_of_quorum(branches: &Branches) -> Option<(NodeId, Space)> {
+    let safekeepers = branches.pool().addresses();
     let Ok(answers) = try_join_all(safekeepers.iter().map(async |address| Ok::<_, Infallible>(disk_of(address).await))).await;
     let mut disks: Vec<_> = answers.into_iter().flatten().collect();
     disks.sort_by_key(|(_, space)| std::cmp::Reverse(space.free_bytes));
-    disks.get(safekeepers.len() / 2).copied()
+    let state = branches.state();
+    let memberships =
+        state.branches().filter(|branch| branch.state == BranchState::Active).filter_map(|branch| membership_of(branch));
+    let of_branches = branches.pool().roster().and_then(|_| limiting_disk(&disks, memberships));
+    of_branches.or(disks.get(safekeepers.len() / 2).copied())
+}
+
+fn membership_of(branch: &BranchRecord) -> Option<Membership> {
+    match &branch.assignment {
+        Some(assignment) => Some(assignment.membership),
+        None => Members::try_from_iter(branch.safekeepers.iter().copied()).map(Membership::first),
+    }
+}
+
+/// Each membership commits on the quorum that has the most free space. Returns the fullest disk of these quorums.
+fn limiting_disk(disks: &[(NodeId, Space)], memberships: impl Iterator<Item = Membership>) -> Option<(NodeId, Space)> {
+    let disk = |node| disks.iter().find(|(owner, _)| *owner == node).copied();
+    let limits = memberships.filter_map(|membership| membership.reached(|node| Some((disk(node)?.1.free_bytes, node))));
+    disk(limits.min()?.1)
 }
 
 async fn disk_of(address: &Address) -> Option<(NodeId, Space)> {
@@ -209,4 +230,23 @@ async fn disk_of(address: &Address) -> Option<(NodeId, Space)> {
         node,
         Space { free_bytes: counter(DISK_FREE_BYTES)?, total_bytes: counter(DISK_TOTAL_BYTES).filter(|bytes| *bytes > 0)? },
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_full_disks_of_five_slow_writers_only_if_one_branch_has_both() {
+        let disks = [10, 20, 500, 600, 700].map(|free_bytes| Space { free_bytes, total_bytes: 1000 });
+        let disks: Vec<_> = (1..).map(NodeId).zip(disks).collect();
+        let limit = |sets: &[[u64; 3]]| {
+            let memberships = sets.iter().map(|set| Membership::first(set.map(NodeId).into_iter().collect()));
+            limiting_disk(&disks, memberships).map(|(node, _)| node.0)
+        };
+        assert_eq!(
+            [limit(&[[1, 3, 4], [2, 4, 5]]), limit(&[[3, 4, 5], [1, 2, 5]]), limit(&[[1, 8, 9]])],
+            [Some(3), Some(2), None]
+        );
+    }
 }

@@ -1,0 +1,93 @@
+//! Wins a generation, and finds out who the members are.
+//!
+//! After a look at the registers, a claim takes two rounds: one writes it, and a later one confirms it. The second round makes it
+//! safe to replace a lost register (see [`Round::replaceable`]).
+
+use super::{Link, Question, Refusal, Round, Tenure};
+use ironpage_layout::bucket::{Claim, Claimant, Generation, Register, Version};
+use ironpage_layout::members::Membership;
+use ironpage_layout::wire::register::Operation;
+
+/// What a claim may assume.
+#[derive(Clone, Copy)]
+pub struct Claiming {
+    pub claimant: Claimant,
+    pub novelty: Novelty,
+    pub above: Generation,
+    /// The claimant is outdated if the safekeepers have newer metadata than this. `None` if it takes its state from them.
+    pub copied: Option<Version>,
+}
+
+/// Whether the tenant is new to these safekeepers, as far as the claimant knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Novelty {
+    New,
+    /// A safekeeper has a register, but perhaps nobody has claimed it yet.
+    Listed,
+    Old,
+}
+
+/// The metadata is not stored yet when this returns, so the next claim may find the same value.
+pub async fn claim(link: &impl Link, claiming: Claiming) -> Result<Tenure, Refusal> {
+    let check = |round: &Round| match claiming.copied {
+        Some(copied) if round.newest().metadata > copied => Err(Refusal::Outdated),
+        _ => Ok(()),
+    };
+    let read = look(link, claiming.novelty).await;
+    // An outdated pageserver must not even depose the present one.
+    check(&read)?;
+    let highest = read.registers().map(|register| register.claim.generation).fold(claiming.above, Generation::max);
+    let has_quorum = read.newest_with_quorum(|_| true).is_some() || read.remains(read.newest().membership).is_some();
+    let number = highest.0.checked_add(1).filter(|_| has_quorum).ok_or_else(|| read.no_quorum(read.newest().membership))?;
+    let claim = Claim { generation: Generation(number), claimant: claiming.claimant };
+
+    let won = |round: &Round| round.newest_with_quorum(|held| held.claim == claim);
+    let question = Question { register: Register { claim, ..Register::default() }, ..Question::of(Operation::Write) };
+    let written = link.ask(question, |round| won(round).is_some()).await;
+    check(&written)?;
+    let newest = written.newest();
+    let without_abandoned = || {
+        let membership = written.remains(newest.membership).filter(|_| written.is_undisputed(claim))?;
+        Some(Register { membership, ..newest })
+    };
+    let found = won(&written).or_else(without_abandoned).ok_or_else(|| written.no_quorum(newest.membership))?;
+
+    // A newer value here shows that the first round has counted a register that was lost since.
+    let confirms = |round: &Round| {
+        let supports = |node| round.register(node).is_some_and(|held| held.claim == claim && held.metadata <= found.metadata);
+        round.is_quorum(found.membership, supports)
+    };
+    let confirmed = link.ask(Question::of(Operation::Read), confirms).await;
+    check(&confirmed)?;
+    confirms(&confirmed).then(|| Tenure::new(Register { claim, ..found })).ok_or_else(|| confirmed.no_quorum(found.membership))
+}
+
+/// Reads the registers. Creates them first if the tenant is new, or if all of them are abandoned.
+async fn look(link: &impl Link, novelty: Novelty) -> Round {
+    let has_quorum = |round: &Round| round.newest_with_quorum(|_| true).is_some();
+    // Two slow safekeepers may be the members, and the quick ones blank newcomers.
+    let is_new = |round: &Round| round.silent() <= 1 && first_membership(round, novelty).is_some();
+    let read = link.ask(Question::of(Operation::Read), |round| has_quorum(round) || is_new(round)).await;
+    let anew = || read.begins_anew(read.newest().membership).filter(|_| !has_quorum(&read));
+    let Some(membership) = first_membership(&read, novelty).or_else(anew) else { return read };
+    let blanks = read.blanks(|node| read.is_member(membership, node));
+    if blanks.is_empty() {
+        return read;
+    }
+    let register = Register { membership, ..Register::default() };
+    link.ask(Question { register, blanks, ..Question::of(Operation::Read) }, has_quorum).await
+}
+
+/// The members of a tenant that nobody has ever claimed, if a quorum of them has answered. A claimant finishes the creation that
+/// another has begun, even if its own roster is different.
+fn first_membership(round: &Round, novelty: Novelty) -> Option<Membership> {
+    let begun = round.registers().next().map(|register| register.membership);
+    let is_allowed = match novelty {
+        Novelty::New => true,
+        Novelty::Listed => begun.is_some(),
+        Novelty::Old => round.silent() == 0 && round.roster.as_ref().is_some_and(|roster| !roster.abandoned.is_empty()),
+    };
+    let is_unclaimed = round.registers().all(|held| held.claim == Claim::default() && held.metadata == Version::default());
+    let membership = begun.or(round.roster.as_ref().map(|roster| Membership::first(roster.staying()))).unwrap_or_default();
+    (is_allowed && is_unclaimed && round.is_quorum(membership, |_| true)).then_some(membership)
+}

@@ -1,0 +1,15 @@
+//! `network` has safekeepers in memory. `cases` checks single rules on them, and `model` all rules under random faults.
+
+mod cases;
+mod model;
+mod network;
+
+use std::cell::Cell;
+
+thread_local! {
+    static SKIPS_JOINT_STEP: Cell<bool> = const { Cell::new(false) };
+}
+
+pub(super) fn skips_joint_step() -> bool {
+    SKIPS_JOINT_STEP.get()
+}
