@@ -68,14 +68,18 @@ async fn look(link: &impl Link, novelty: Novelty) -> Round {
     // Two slow safekeepers may be the members, and the quick ones blank newcomers.
     let is_new = |round: &Round| round.silent() <= 1 && first_membership(round, novelty).is_some();
     let read = link.ask(Question::of(Operation::Read), |round| has_quorum(round) || is_new(round)).await;
+    let first = first_membership(&read, novelty);
     let anew = || read.begins_anew(read.newest().membership).filter(|_| !has_quorum(&read));
-    let Some(membership) = first_membership(&read, novelty).or_else(anew) else { return read };
+    let Some(membership) = first.or_else(anew) else { return read };
     let blanks = read.blanks(|node| read.is_member(membership, node));
     if blanks.is_empty() {
         return read;
     }
-    let register = Register { membership, ..Register::default() };
-    link.ask(Question { register, blanks, ..Question::of(Operation::Read) }, has_quorum).await
+    // Former members may still have registers. The new ones must not give out their numbers again.
+    let claim = read.registers().map(|held| held.claim).max_by_key(|claim| claim.generation).unwrap_or_default();
+    let create =
+        Question { register: Register { claim, membership, ..Register::default() }, blanks, ..Question::of(Operation::Read) };
+    link.ask(create, |round| first.is_some() && has_quorum(round)).await
 }
 
 /// The members of a tenant that nobody has ever claimed, if a quorum of them has answered. A claimant finishes the creation that
