@@ -65,8 +65,9 @@ pub async fn claim(link: &impl Link, claiming: Claiming) -> Result<Tenure, Refus
 /// Reads the registers. Creates them first if the tenant is new, or if all of them are abandoned.
 async fn look(link: &impl Link, novelty: Novelty) -> Round {
     let has_quorum = |round: &Round| round.newest_with_quorum(|_| true).is_some();
-    // Two slow safekeepers may be the members, and the quick ones blank newcomers.
-    let is_new = |round: &Round| round.silent() <= 1 && first_membership(round, novelty).is_some();
+    // The quick safekeepers may be blank newcomers. A register is on two others, unless one of these is abandoned.
+    let is_new =
+        |round: &Round| round.silent() <= usize::from(!round.has_abandoned()) && first_membership(round, novelty).is_some();
     let read = link.ask(Question::of(Operation::Read), |round| has_quorum(round) || is_new(round)).await;
     let first = first_membership(&read, novelty);
     let anew = || read.begins_anew(read.newest().membership).filter(|_| !has_quorum(&read));
@@ -89,7 +90,7 @@ fn first_membership(round: &Round, novelty: Novelty) -> Option<Membership> {
     let is_allowed = match novelty {
         Novelty::New => true,
         Novelty::Listed => begun.is_some(),
-        Novelty::Old => round.silent() == 0 && round.roster.as_ref().is_some_and(|roster| !roster.abandoned.is_empty()),
+        Novelty::Old => round.silent() == 0 && round.has_abandoned(),
     };
     let is_unclaimed = round.registers().all(|held| held.claim == Claim::default() && held.metadata == Version::default());
     let membership = begun.or(round.roster.as_ref().map(|roster| Membership::first(roster.staying()))).unwrap_or_default();

@@ -76,6 +76,10 @@ impl Round {
         }
     }
 
+    pub(super) fn has_abandoned(&self) -> bool {
+        self.roster.as_ref().is_some_and(|roster| !roster.abandoned.is_empty())
+    }
+
     fn resolve(&self, membership: Membership) -> Membership {
         resolve(membership, self.roster.as_deref())
     }

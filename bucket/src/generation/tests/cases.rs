@@ -253,6 +253,13 @@ fn a_new_tenant_begins_on_the_staying_safekeepers() {
 }
 
 #[test]
+fn a_claimant_that_takes_a_tenant_for_new_waits_for_a_slow_survivor() {
+    let (cluster, _) = Cluster::owned();
+    cluster.set(&[4, 5, 1], &[], &[2, 3]);
+    assert_eq!(cluster.members(&cluster.attach(Novelty::New).unwrap()), "1");
+}
+
+#[test]
 fn blank_newcomers_make_no_majority_for_a_recovery() {
     let (cluster, owner) = Cluster::owned();
     let lists_all = |down: &[u64]| {
