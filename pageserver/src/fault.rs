@@ -4,7 +4,7 @@
 
 /// All fault points, in the order in which an operation passes them. Each lies between two steps of a change. After the next
 /// start, the change must be either complete or absent.
-pub const POINTS: [&str; 25] = [
+pub const POINTS: [&str; 28] = [
     "import-journalled",
     "import-made",
     "import-active",
@@ -30,6 +30,9 @@ pub const POINTS: [&str; 25] = [
     "compaction-published",
     "ancestor-copied",
     "ancestor-left",
+    "members-joint-journalled",
+    "members-joint-announced",
+    "members-final-journalled",
 ];
 
 /// Aborts the process if the test chose this point.

@@ -8,6 +8,7 @@ mod history;
 mod input;
 mod layers;
 mod route;
+mod safekeepers;
 mod status;
 mod storage_types;
 mod tenants;
@@ -67,6 +68,8 @@ impl Call<'_> {
         match endpoint {
             Endpoint::Status => self.status().await,
             Endpoint::Bucket => self.bucket().await,
+            Endpoint::Moves => self.moves(),
+            Endpoint::Losses => self.losses().await,
             Endpoint::OpenApi => {
                 self.query.none()?;
                 Ok(Response { status: 200, body: OPENAPI.as_bytes().to_vec(), allow: None })

@@ -8,6 +8,8 @@ use ironpage_daemon::http::Method;
 pub enum Endpoint {
     Status,
     Bucket,
+    Moves,
+    Losses,
     OpenApi,
     Tenants,
     CreateTenant,
@@ -46,6 +48,8 @@ pub const ROUTES: &[Route] = &[
     route(Method::GET, "/openapi.json", Endpoint::OpenApi),
     route(Method::GET, "/v1/status", Endpoint::Status),
     route(Method::GET, "/v1/bucket", Endpoint::Bucket),
+    route(Method::GET, "/v1/safekeepers", Endpoint::Moves),
+    route(Method::GET, "/v1/safekeepers/losses", Endpoint::Losses),
     route(Method::GET, "/v1/tenants", Endpoint::Tenants),
     route(Method::POST, "/v1/tenants", Endpoint::CreateTenant),
     route(Method::GET, "/v1/tenants/{tenant}", Endpoint::Tenant),

@@ -6,6 +6,7 @@ use super::types::*;
 use super::{OPENAPI, ROUTES, input};
 use crate::branches::Refusal;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, State, TenantRecord, TenantState};
+use ironpage_bucket::moves::{Load, Loss, Losses, Moves, MovingBranch, MovingRegister};
 use ironpage_daemon::http::Method;
 use ironpage_layout::{Lsn, NodeId, TenantId, TimelineId};
 use serde::Serialize;
@@ -160,6 +161,15 @@ fn answers_have_the_fields_of_their_description() {
         &Status { node: 1, version: "0", tenants: 1, branches: 2, metadata_failure: None, counters, notices, deleted_branches },
         "Status",
     );
+    let (tenant, name, id, lsn) = ("t".to_string(), "b1".to_string(), TimelineId([1; 16]), Lsn(24));
+    let moving =
+        MovingBranch { tenant: tenant.clone(), name: name.clone(), id, members: vec![1], wanted: vec![2], obstacle: None };
+    let (safekeepers, registers) =
+        (vec![Load { id: 1, branches: 1, registers: 1 }], vec![MovingRegister { tenant: tenant.clone(), obstacle: None }]);
+    fits(&Moves { serial: None, safekeepers, written_branches: 1, branches: vec![moving], registers }, "Moves");
+    let loss =
+        Loss { tenant, name, id, kept_lsn: lsn, last_commit_us: None, known_lsn: lsn, term: 1, survivor: None, silent: vec![3] };
+    fits(&Losses { branches: vec![loss] }, "Losses");
     let error = ApiError::BadRequest("why".into()).response();
     check(&serde_json::from_slice(&error.body).unwrap(), &openapi()["components"]["schemas"]["Error"], "Error");
 }

@@ -95,6 +95,8 @@ pub struct Branch {
     expires_at_us: Option<i64>,
     replaced_at_us: Option<i64>,
     safekeepers: Vec<u64>,
+    next_safekeepers: Vec<u64>,
+    safekeepers_revision: u64,
     last_record_lsn: String,
     disk_consistent_lsn: String,
     logical_size: u64,
@@ -109,6 +111,7 @@ impl Branch {
         let name = |id| state.branch(branch.tenant, id).map(|branch| branch.name.clone());
         let lsn = |lsn: Option<Lsn>| lsn.unwrap_or(branch.start_lsn).to_string();
         let base = timeline.as_ref().and_then(|timeline| timeline.store().base()).map(|base| base.timeline);
+        let membership = branch.assignment.as_ref().map(|assignment| assignment.membership).unwrap_or_default();
         Branch {
             id: branch.timeline.to_string(),
             tenant,
@@ -134,6 +137,8 @@ impl Branch {
             expires_at_us: branch.expires_at_us,
             replaced_at_us: branch.formers.last().map(|former| former.until_us),
             safekeepers: branch.safekeepers.iter().map(|member| member.0).collect(),
+            next_safekeepers: membership.next.iter().map(|member| member.0).collect(),
+            safekeepers_revision: membership.revision.0,
             last_record_lsn: lsn(timeline.as_ref().map(|timeline| timeline.store().last_record_lsn())),
             disk_consistent_lsn: lsn(timeline.as_ref().map(|timeline| timeline.store().disk_consistent_lsn())),
             logical_size: timeline.as_ref().and_then(|timeline| timeline.logical_size()).unwrap_or_default(),

@@ -2,7 +2,9 @@
 
 use super::{BranchError, Branches, find_branch, now_us, shown};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Record};
+use ironpage_consensus::mover;
 use ironpage_layout::NodeId;
+use ironpage_layout::members::{MEMBERS_MAX, Members};
 use std::rc::Rc;
 
 /// Longest time to live: a thousand years, in seconds.
@@ -63,11 +65,16 @@ impl Branches {
     /// Records durably that these safekeepers have the branch's WAL, so that the branch is never created on them again. If the
     /// branch is being deleted, this fails with [`BranchError::NoBranch`]: the deletion may have asked these safekeepers before
     /// they had the branch, so the caller has to delete it there.
+    ///
+    /// With a roster, only the first call counts. It sets the first membership, and the mover makes all later changes.
     pub async fn add_safekeepers(&self, tenant: &str, branch: &str, members: &[NodeId]) -> Result<Rc<BranchRecord>, BranchError> {
         if members.is_empty() || members.contains(&NodeId(0)) {
             let why = "members is a list of safekeepers' numbers, of 1 or more each".to_string();
             return Err(BranchError::BadRequest { why });
         }
+        let too_many = || BranchError::BadRequest { why: format!("a branch has at most {MEMBERS_MAX} safekeepers") };
+        let first = self.pool().roster().map(|_| Members::try_from_iter(members.iter().copied()).ok_or_else(too_many));
+        let first = first.transpose()?.map(mover::first);
         // A launcher does not ask again for members that are registered, so a refusal has to come before that.
         self.secure(&*self.branch(tenant, branch)?).await?;
         let changed = self
@@ -77,9 +84,15 @@ impl Branches {
                         why: format!("'{}' is an archive, which is never written again", branch.name),
                     });
                 }
-                branch.safekeepers.extend_from_slice(members);
-                branch.safekeepers.sort_unstable();
-                branch.safekeepers.dedup();
+                match first {
+                    Some(first) if branch.safekeepers.is_empty() => *branch = branch.assigned(first),
+                    None if branch.assignment.is_none() => {
+                        branch.safekeepers.extend_from_slice(members);
+                        branch.safekeepers.sort_unstable();
+                        branch.safekeepers.dedup();
+                    }
+                    _ => {}
+                }
                 Ok(())
             })
             .await;
@@ -93,6 +106,9 @@ impl Branches {
             timeline.wake_receiver();
         }
         self.secure(&branch).await?;
+        if let Some(assignment) = branch.assignment.as_ref().filter(|assignment| !assignment.untold.is_empty()) {
+            self.announce_first(&branch, assignment.membership).await;
+        }
         self.mirrors().wait_for_base(&branch).await;
         Ok(branch)
     }

@@ -95,9 +95,20 @@ impl Branches {
         at: At,
         steps: &Steps,
     ) -> Result<Made, BranchError> {
-        let (timelines, safekeepers) = (&self.shared.timelines, &self.pool().addresses());
         let (from, point) = self.branch_point(from, at).await?;
-        let timeline = self.timeline(&from)?;
+        self.make_at(&from, point, (name, kind), steps).await
+    }
+
+    /// Like [`Branches::make`], at a point that is known already.
+    pub(super) async fn make_at(
+        &self,
+        from: &BranchRecord,
+        point: BranchPoint,
+        (name, kind): (String, BranchKind),
+        steps: &Steps,
+    ) -> Result<Made, BranchError> {
+        let (timelines, safekeepers) = (&self.shared.timelines, &self.pool().addresses());
+        let timeline = self.timeline(from)?;
         let record = BranchRecord {
             tenant: from.tenant,
             timeline: TimelineId(random_id()),
@@ -121,7 +132,7 @@ impl Branches {
         };
         // From here on, neither the parent nor the ancestor can be deleted, because they have a child.
         let begin = |state: &State| {
-            unchanged(state, &from)?;
+            unchanged(state, from)?;
             Ok::<_, BranchError>((vec![Record::Branch(record.clone())], ()))
         };
         self.shared.journal.change(begin).await?;

@@ -38,6 +38,8 @@ pub enum BranchError {
     Recovery(#[from] Box<RecoveryError>),
     #[error("branch '{name}' cannot be written yet, because the safekeepers do not have its metadata: {why}")]
     NotCopied { name: String, why: String },
+    #[error("cannot find out what remains of the branches: {why}")]
+    Unknowable { why: String },
     #[error("this pageserver was started without --bucket")]
     NoBucket,
     #[error("there is no tenant '{name}'")]
@@ -149,7 +151,9 @@ impl BranchError {
             | BranchError::NotBegun { .. } => Refusal::OutOfRange,
             BranchError::BadRequest { .. } => Refusal::BadRequest,
             BranchError::NotActive { state: BranchState::Deleting, .. } | BranchError::Conflict { .. } => Refusal::Conflict,
-            BranchError::NotActive { .. } | BranchError::NotCopied { .. } => Refusal::Unavailable,
+            BranchError::NotActive { .. } | BranchError::NotCopied { .. } | BranchError::Unknowable { .. } => {
+                Refusal::Unavailable
+            }
         }
     }
 }

@@ -15,6 +15,7 @@ mod expiry;
 mod history;
 mod import;
 mod lease;
+mod moves;
 mod notices;
 mod past;
 mod replace;
@@ -55,6 +56,7 @@ use ironpage_io::sync::{Notified, Notify};
 use ironpage_io::time::wall_clock;
 use ironpage_layout::{TenantId, TimelineId};
 use lease::Leases;
+use moves::Moves;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -80,6 +82,7 @@ struct Shared {
     mirrors: Mirrors,
     room: Room,
     pool: Pool,
+    moves: Moves,
     dir: PathBuf,
     /// Branches whose removal is under way.
     removing: RefCell<BTreeSet<(TenantId, TimelineId)>>,
@@ -133,6 +136,7 @@ impl Branches {
             room: Room::default(),
             timelines,
             pool,
+            moves: Moves::default(),
             dir,
             removing: RefCell::default(),
             removed: Notify::new(),
@@ -201,6 +205,7 @@ impl Branches {
         drop(ironpage_io::spawn(self.clone().keep_up()));
         drop(ironpage_io::spawn(self.clone().leave_ancestors()));
         drop(ironpage_io::spawn(self.clone().grow()));
+        drop(ironpage_io::spawn(self.clone().keep_moving()));
         drop(ironpage_io::spawn(keep_room(self.clone())));
     }
 

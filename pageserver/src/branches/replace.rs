@@ -123,7 +123,7 @@ fn only_ordinary(branch: &BranchRecord, what: &str) -> Result<(), BranchError> {
 
 /// Makes the new timeline the parent of all branches that were made from the old one, whichever timeline they read. This excludes
 /// the branches that are deleted (`gone`), and snapshots, which belong to the timeline that they read.
-fn children_of(new: &BranchRecord, old: &BranchRecord, state: &State, gone: &[Rc<BranchRecord>]) -> Vec<Record> {
+pub(super) fn children_of(new: &BranchRecord, old: &BranchRecord, state: &State, gone: &[Rc<BranchRecord>]) -> Vec<Record> {
     let children = state.children(old.tenant, old.timeline).filter(|child| {
         child.parent == Some(old.timeline)
             && child.timeline != new.timeline
@@ -135,7 +135,7 @@ fn children_of(new: &BranchRecord, old: &BranchRecord, state: &State, gone: &[Rc
 }
 
 /// The record that puts the new timeline in the old one's place. It has no safekeepers yet.
-fn successor(made: &Made, old: &BranchRecord, formers: Vec<Former>) -> BranchRecord {
+pub(super) fn successor(made: &Made, old: &BranchRecord, formers: Vec<Former>) -> BranchRecord {
     BranchRecord {
         name: old.name.clone(),
         parent: old.parent,
@@ -149,7 +149,7 @@ fn successor(made: &Made, old: &BranchRecord, formers: Vec<Former>) -> BranchRec
 }
 
 /// The temporary name of the new timeline. If it exists already, which is very unlikely, the request is refused.
-fn hidden_name(old: &BranchRecord) -> String {
+pub(super) fn hidden_name(old: &BranchRecord) -> String {
     let id = old.timeline.to_string();
     format!("replacing-{}-{:x}", id.get(..8).unwrap_or_default(), ironpage_io::random())
 }

@@ -4,10 +4,12 @@
 //! told of a change, and no file of a branch is touched because of it. Nothing here knows timelines, so that the journal can be
 //! replaced by another store.
 
+mod archive;
 mod error;
 mod journal;
 mod state;
 
+pub use archive::archived;
 pub use error::{Invalid, MetadataError};
 pub use ironpage_layout::metadata::{
     BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Record, Replacement, TenantRecord, TenantState, is_name,

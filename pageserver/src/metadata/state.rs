@@ -1,6 +1,8 @@
 //! Keeps all tenants and branches in memory, and decides which changes are allowed.
 
 use super::{BranchRecord, BranchState, Invalid, Record, TenantRecord, TenantState, is_name};
+use ironpage_layout::members::Assignment;
+use ironpage_layout::metadata::BranchKind;
 use ironpage_layout::metadata::MAX_MEMBERS;
 use ironpage_layout::{TenantId, TimelineId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,7 +176,8 @@ impl State {
             return Err(Invalid::TooMany { what: "safekeepers of a branch", max: MAX_MEMBERS });
         }
         let fixed = |what| Err(Invalid::Fixed { timeline, what });
-        if !branch.safekeepers.is_sorted_by(|a, b| a < b) {
+        let is_assigned = |it: &Assignment| it.membership.is_set() && *it.membership.members == *branch.safekeepers;
+        if !branch.safekeepers.is_sorted_by(|a, b| a < b) || !branch.assignment.as_deref().is_none_or(is_assigned) {
             return fixed("the list of its safekeepers");
         }
         // An ancestor must exist before the branches that read it, so no branch can be its own ancestor.
@@ -281,11 +284,18 @@ fn forbidden(old: &BranchRecord, new: &BranchRecord) -> Option<&'static str> {
         (old.state, new.state),
         (Creating, Creating | Active | Deleting) | (Active, Active | Deleting) | (Deleting, Deleting)
     );
+    let membership = |branch: &BranchRecord| branch.assignment.as_ref().map(|assignment| assignment.membership);
+    let may_move = match (membership(old), membership(new)) {
+        _ if new.kind == BranchKind::Archive && new.safekeepers.is_empty() => true,
+        (None, None) => old.safekeepers.iter().all(|member| new.safekeepers.contains(member)),
+        (Some(_), None) => false,
+        (old, Some(new)) => old.is_none_or(|old| old == new || new.revision > old.revision && new.floor >= old.floor),
+    };
     [
         ("its state", !is_forward),
         ("its start", old.state != Creating && (old.start_lsn, old.prev_record_lsn) != (new.start_lsn, new.prev_record_lsn)),
         ("the server it belongs to", (old.system_id, old.postgres_version) != (new.system_id, new.postgres_version)),
-        ("the list of its safekeepers", !old.safekeepers.iter().all(|member| new.safekeepers.contains(member))),
+        ("the list of its safekeepers", !may_move),
     ]
     .into_iter()
     .find_map(|(what, changes)| changes.then_some(what))

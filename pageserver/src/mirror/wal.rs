@@ -202,7 +202,7 @@ impl Mirror {
             let pool = branches.pool();
             for position in positions(&pool.of(&branch), pool.majority(&branch), &timeline.hello()).await {
                 if let Position::At(at) = position {
-                    timeline.hear(timeline.heard().safekeeper, at.commit_lsn);
+                    timeline.hear(timeline.heard().safekeeper, at.term, at.commit_lsn);
                 }
             }
         }

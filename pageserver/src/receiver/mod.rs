@@ -14,6 +14,7 @@ mod wal_source;
 
 pub use admin::{administer, administer_node};
 pub use position::{Position, acknowledged_at_most, positions};
+pub use source::{Event, Source};
 pub use wal_source::WalSource;
 
 use crate::timeline::{IngestStop, Timeline};
@@ -27,7 +28,6 @@ use ironpage_io::time::{Instant, now, sleep, timeout};
 use ironpage_layout::postgres::wal::WalStream;
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::{Lsn, TimelineId};
-use source::{Event, Source};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,6 +51,8 @@ const ABSENT_MAX: Duration = Duration::from_secs(10);
 const WAIT_OUT_MAX: Duration = Duration::from_secs(30);
 /// Time after which the log says again that ingest is still waiting.
 const REMINDER: Duration = Duration::from_secs(300);
+
+const ARCHIVE_WANTED: &str = "the bucket may have had more WAL than the safekeepers";
 
 /// Why the receiver changes to another safekeeper.
 enum Left {
@@ -87,6 +89,7 @@ async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
             }
         };
         let left = match opened {
+            _ if receiver.timeline.take_wish_for_archive() => receiver.follow_archive(ARCHIVE_WANTED.into()).await,
             Ok(source) => receiver.follow(source, &mut failures).await,
             Err(left) => Ok(left),
         };
@@ -184,8 +187,7 @@ impl Receiver {
             *failures = 0;
             match event {
                 Event::Wal { begin, bytes, commit_lsn, term } => {
-                    self.timeline.learn_term(term);
-                    self.timeline.hear(source.index, commit_lsn);
+                    self.timeline.hear(Some(source.address.socket), term, commit_lsn);
                     known_commit = known_commit.max(commit_lsn);
                     let before = self.stream.record_end();
                     if let Err(error) = self.take(begin, &bytes).await {
@@ -202,11 +204,13 @@ impl Receiver {
                     }
                 }
                 Event::Idle { commit_lsn, term } => {
-                    self.timeline.learn_term(term);
-                    self.timeline.hear(source.index, commit_lsn);
+                    self.timeline.hear(Some(source.address.socket), term, commit_lsn);
                     known_commit = known_commit.max(commit_lsn);
                 }
                 Event::Trimmed(why) | Event::Ended(why) => return Ok(Left::Failed(why)),
+            }
+            if self.timeline.take_wish_for_archive() {
+                return self.follow_archive(ARCHIVE_WANTED.into()).await;
             }
             let pause = if self.timeline.is_awaited() { STALL_MAX } else { probe.backoff.pause() };
             if moved_at.elapsed() > pause && self.safekeepers.len() > 1 {
@@ -217,7 +221,7 @@ impl Receiver {
     }
 
     /// Ingests WAL from the bucket, because a safekeeper has deleted it. This happens only if the pageserver's files are older than
-    /// the ones that it had uploaded.
+    /// the ones that it had uploaded, or if safekeepers are lost.
     async fn follow_archive(&mut self, why: String) -> Result<Left, IngestStop> {
         let timeline = self.timeline.clone();
         let mut wal = WalSource::new(&timeline, &[], Lsn::MAX);
@@ -230,6 +234,7 @@ impl Receiver {
                 taken => taken?,
             }
         }
+        timeline.note_archive_read(self.stream.position());
         self.stream.rewind();
         Ok(Left::Failed(why))
     }

@@ -8,6 +8,7 @@ use ironpage_layout::wire::hello::Hello;
 use ironpage_layout::wire::walstream::{WalData, WalKeepalive, WalStart};
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, Term};
+use std::ops::Range;
 
 /// Number of frames that are read ahead of ingest. Each has up to 1 MiB of WAL (MAX_WAL_CHUNK).
 const CHUNKS_AHEAD: usize = 2;
@@ -44,9 +45,24 @@ pub struct Source {
 impl Source {
     /// Connects and asks for WAL from `from` up to `until`, or for ever if that is [`Lsn::INVALID`].
     pub async fn open(address: &Address, index: usize, hello: &Hello, from: Lsn, until: Lsn) -> Result<Source, FrameError> {
-        let (reader, writer, _) = connect(address, hello).await?;
         let start = WalStart { from: from.0.into(), until: until.0.into(), uncommitted: 0.into(), reserved: 0.into() };
-        writer.send(Kind::WalStart, 1, Term(0), |out| start.encode(out)).await?;
+        Source::start(address, index, hello, (Term(0), start)).await
+    }
+
+    /// Asks for a part of the log of `term`, committed or not. Such WAL must never be ingested.
+    pub async fn open_log_of(term: Term, address: &Address, hello: &Hello, wal: Range<Lsn>) -> Result<Source, FrameError> {
+        let start = WalStart { from: wal.start.0.into(), until: wal.end.0.into(), uncommitted: 2.into(), reserved: 0.into() };
+        Source::start(address, 0, hello, (term, start)).await
+    }
+
+    async fn start(
+        address: &Address,
+        index: usize,
+        hello: &Hello,
+        (term, start): (Term, WalStart),
+    ) -> Result<Source, FrameError> {
+        let (reader, writer, _) = connect(address, hello).await?;
+        writer.send(Kind::WalStart, 1, term, |out| start.encode(out)).await?;
         let (sender, events) = channel(CHUNKS_AHEAD);
         let task = ironpage_io::spawn(async move {
             if let Err(error) = pump(reader, &writer, &sender).await {

@@ -151,7 +151,8 @@ impl<'a> WalSource<'a> {
             Some((source, _)) => source,
             None => {
                 // The safekeeper that feeds ingest is known to be up, and to have the newest WAL.
-                let index = (self.timeline.heard().safekeeper + self.place) % self.safekeepers.len();
+                let feeds = self.safekeepers.iter().position(|address| Some(address.socket) == self.timeline.heard().safekeeper);
+                let index = (feeds.unwrap_or_default() + self.place) % self.safekeepers.len();
                 let opened = Source::open(&self.safekeepers[index], index, &self.timeline.hello(), at, self.until).await;
                 opened.map_err(|error| match &error {
                     FrameError::Remote { error: remote, .. } if remote.code == ErrorCode::NotFound => {

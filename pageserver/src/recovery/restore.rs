@@ -3,7 +3,7 @@
 
 use super::rebuild::Rebuild;
 use crate::branches::{micros, now_us, random_id, to_unix_us};
-use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Replacement};
+use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Replacement, archived};
 use crate::mirror::contents::Contents;
 use crate::timeline::{At, Keepers, NewBranch, Timeline, TimelineError};
 use ironpage_bucket::owner::{Head, Heartbeat};
@@ -44,19 +44,11 @@ impl Rebuild<'_> {
             report.restored.push(Restored { tenant, branch: branch.name.clone(), lsn, last_commit_us, known_lsn });
             successors.insert(branch.timeline, successor);
         }
-        let expires_at_us = Some(now_us().saturating_add(micros(self.tenant.history())));
+        let expires_at_us = now_us().saturating_add(micros(self.tenant.history()));
         for branch in &mut self.branches {
             (branch.safekeepers, branch.assignment) = (Vec::new(), None);
             if is_in_use(branch) {
-                let name = format!("{:.38}-archive-{:.16}", branch.name, branch.timeline.to_string());
-                *branch = BranchRecord {
-                    name,
-                    kind: BranchKind::Archive,
-                    parent: None,
-                    expires_at_us,
-                    formers: Vec::new(),
-                    ..branch.clone()
-                };
+                *branch = archived(branch, expires_at_us);
             }
         }
         let parent_of = |branch: &BranchRecord| Some(successors.get(&branch.parent?)?.timeline);

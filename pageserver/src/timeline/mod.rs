@@ -41,6 +41,7 @@ use ironpage_layout::postgres::wal::{Verify, WalStream};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{BlockNumber, Fork, Key, Lsn, RelTag, TenantId, Term, TimelineId};
 use std::cell::{Cell, OnceCell, RefCell};
+use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -77,14 +78,17 @@ pub struct Timeline {
     /// The highest LSN for which a task ever waited.
     awaited: Cell<Lsn>,
     heard: Cell<Heard>,
+    /// Whether the receiver is to read the bucket's WAL, and how far it has read that.
+    wants_archive: Cell<bool>,
+    archive_read_to: Cell<Lsn>,
 }
 
 /// What the safekeepers last said.
 #[derive(Clone, Copy, Default)]
 pub struct Heard {
-    /// The index of the safekeeper that feeds ingest.
-    pub safekeeper: usize,
-    commit_lsn: Lsn,
+    /// The safekeeper that feeds ingest.
+    pub safekeeper: Option<SocketAddr>,
+    pub commit_lsn: Lsn,
 }
 
 /// The timelines that a timeline comes from (see `lineage`). An import has none.
@@ -144,6 +148,8 @@ impl Timeline {
             receiver_wake: Notify::new(),
             awaited: Cell::new(Lsn::INVALID),
             heard: Cell::default(),
+            wants_archive: Cell::new(false),
+            archive_read_to: Cell::default(),
             store,
         });
         if let Some(control) = whole.map(|whole| whole.control).or(control) {
@@ -198,7 +204,9 @@ impl Timeline {
         self.term.get()
     }
 
-    pub fn hear(&self, safekeeper: usize, commit_lsn: Lsn) {
+    /// Notes what a safekeeper knows to be committed, and the newest term that it has accepted.
+    pub fn hear(&self, safekeeper: Option<SocketAddr>, term: Term, commit_lsn: Lsn) {
+        self.learn_term(term);
         self.heard.update(|heard| Heard { safekeeper, commit_lsn: commit_lsn.max(heard.commit_lsn) });
     }
 
@@ -262,6 +270,27 @@ impl Timeline {
     /// Waits for [`Timeline::wake_receiver`]. Only one task may wait. A call from before the wait counts too.
     pub async fn receiver_woken(&self) {
         self.receiver_wake.notified().await;
+    }
+
+    /// Asks the receiver to ingest what the bucket has, because the safekeepers may have less.
+    pub fn ask_for_archive(&self) {
+        if !self.wants_archive.replace(true) {
+            self.wake_receiver();
+        }
+    }
+
+    /// Whether [`Timeline::ask_for_archive`] was called since the last time.
+    pub fn take_wish_for_archive(&self) -> bool {
+        self.wants_archive.take()
+    }
+
+    /// The end of the WAL that the receiver has taken from the bucket, which may lie within a record.
+    pub fn archive_read_to(&self) -> Lsn {
+        self.archive_read_to.get()
+    }
+
+    pub fn note_archive_read(&self, end: Lsn) {
+        self.archive_read_to.set(end);
     }
 
     /// A WAL stream that begins where ingest has to continue.

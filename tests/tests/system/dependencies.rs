@@ -11,7 +11,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("daemon", &["layout", "io"]),
     ("bucket", &["layout", "io"]),
     ("safekeeper", &["layout", "io", "daemon", "bucket", "consensus"]),
-    ("pageserver", &["layout", "io", "daemon", "bucket", "s3", "redo"]),
+    ("pageserver", &["layout", "io", "daemon", "bucket", "s3", "redo", "consensus"]),
     ("pageserver/redo", &["layout"]),
     ("compute-ext", &["layout", "consensus", "files"]),
     ("files", &["layout"]),

@@ -112,6 +112,25 @@ fn states_go_forward_and_identities_stay() {
 }
 
 #[test]
+fn safekeepers_leave_a_branch_only_under_a_later_revision() {
+    use ironpage_layout::members::{Assignment, Members, Membership};
+    let set = |ids: [u64; 3]| Members::from_iter(ids.map(NodeId));
+    let on = |membership| branch(1, "main", Active).assigned(Assignment { membership, untold: Members::default() });
+    let first = Membership { floor: ironpage_layout::Term(2), ..Membership::first(set([1, 2, 3])) };
+    let state = after(&[b(branch(1, "main", Creating)), b(on(first))]);
+    let later = first.followed_by(set([1, 2, 4]), Members::default());
+    for wrong in [
+        on(Membership { revision: first.revision, ..later }),
+        on(Membership { floor: ironpage_layout::Term(1), ..later }),
+        BranchRecord { assignment: None, ..on(first) },
+        BranchRecord { safekeepers: set([1, 2, 3]).to_vec(), ..on(later) },
+    ] {
+        assert!(matches!(state.with(&[b(wrong.clone())]), Err(Invalid::Fixed { .. })), "{wrong:?}");
+    }
+    assert!(state.with(&[b(on(later))]).is_ok() && state.with(&[b(crate::metadata::archived(&on(first), 9))]).is_ok());
+}
+
+#[test]
 fn tenants_go_when_they_are_empty() {
     let id = TenantId([1; 16]);
     let state = after(&[b(branch(1, "main", Active))]);

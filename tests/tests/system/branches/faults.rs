@@ -528,8 +528,8 @@ fn arguments(change: Change, at: &str) -> Vec<String> {
 #[test]
 fn a_change_is_made_or_not_wherever_the_pageserver_ends() {
     let mut points = fault_points();
-    // The test beside that list interrupts compaction.
-    points.retain(|point| !COMPACTION_POINTS.contains(&point.as_str()));
+    // The test beside that list interrupts compaction, and those of the safekeepers interrupt moves.
+    points.retain(|point| !COMPACTION_POINTS.contains(&point.as_str()) && !point.starts_with("members-"));
     let (leavings, points): (Vec<_>, Vec<_>) = points.into_iter().partition(|point| point.starts_with("ancestor-"));
     assert!(!points.is_empty() && !leavings.is_empty());
     let mut world = World::new();
