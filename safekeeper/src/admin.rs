@@ -2,6 +2,7 @@
 //! passes the work on a timeline to its home.
 
 use crate::error::{Error, Result};
+use crate::identity::Identity;
 use crate::registers::Registers;
 use crate::registry::Registry;
 use crate::{copy, home, orders, prefix, status};
@@ -10,8 +11,9 @@ use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{
     Status, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted, TimelineTrim, TimelineTrimmed,
 };
-use ironpage_layout::wire::member::MemberRequest;
-use ironpage_layout::wire::register::RegisterRequest;
+use ironpage_layout::wire::member::{MemberRequest, Order};
+use ironpage_layout::wire::register::{Operation, RegisterRequest};
+use ironpage_layout::wire::witness::WitnessRequest;
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -21,6 +23,7 @@ use zerocopy::little_endian::U64;
 pub async fn serve(
     registry: &Rc<Registry>,
     registers: &Registers,
+    identity: &Rc<Identity>,
     reader: &mut FrameReader,
     writer: FrameWriter,
 ) -> Result<Infallible> {
@@ -32,8 +35,12 @@ pub async fn serve(
                 let create = TimelineCreate::decode(frame.payload)?;
                 let (tenant, timeline) = (create.tenant, create.timeline);
                 let (prefix, _place) = prefix::receive(reader, &create).await?;
+                if !is_admitted(identity, &writer, id).await? {
+                    continue;
+                }
                 match home::visit(registry, (tenant, timeline), async move |home| home.create(&create, &prefix).await).await {
                     Ok(()) => {
+                        identity.note_write();
                         let created = TimelineCreated { reserved: U64::ZERO };
                         writer.send(Kind::TimelineCreated, id, Term(0), |out| created.encode(out)).await?;
                     }
@@ -53,6 +60,7 @@ pub async fn serve(
                 };
                 match home::visit(registry, (tenant, timeline), delete).await {
                     Ok(()) => {
+                        identity.note_write();
                         let deleted = TimelineDeleted { reserved: U64::ZERO };
                         writer.send(Kind::TimelineDeleted, id, Term(0), |out| deleted.encode(out)).await?;
                     }
@@ -64,13 +72,23 @@ pub async fn serve(
                 }
             }
             Kind::TimelineTrim => trim(registry, TimelineTrim::decode(frame.payload)?, &writer, id).await?,
-            Kind::MemberRequest => order(registry, MemberRequest::decode(frame.payload)?, &writer, id).await?,
+            Kind::MemberRequest => order(registry, identity, MemberRequest::decode(frame.payload)?, &writer, id).await?,
             Kind::RegisterRequest => {
                 let request = RegisterRequest::decode(frame.payload)?;
                 let metadata = reader.parts(request.length.get()).await?;
+                if !is_admitted(identity, &writer, id).await? {
+                    continue;
+                }
                 let (reply, bytes) = registers.serve(&request, &metadata).await?;
+                if matches!(request.operation, Operation::Write | Operation::Create) {
+                    identity.note_write();
+                }
                 writer.send(Kind::RegisterReply, id, Term(0), |out| reply.encode(out)).await?;
                 writer.send_parts(id, &bytes).await?;
+            }
+            Kind::WitnessRequest => {
+                let held = identity.testify(&WitnessRequest::decode(frame.payload)?).await?;
+                writer.send(Kind::WitnessReply, id, Term(0), |out| held.encode(out)).await?;
             }
             Kind::Status => {
                 let status = status::collect(registry, Status::decode(frame.payload)?).await?;
@@ -81,9 +99,32 @@ pub async fn serve(
     }
 }
 
-async fn order(registry: &Rc<Registry>, request: MemberRequest, writer: &FrameWriter, id: u64) -> Result<()> {
-    let (tenant, timeline) = (request.tenant, request.timeline);
-    match home::visit(registry, (tenant, timeline), async move |home| orders::carry_out(&home, &request).await).await {
+/// Whether the safekeeper may make promises. If not, this answers the request.
+async fn is_admitted(identity: &Identity, writer: &FrameWriter, id: u64) -> Result<bool> {
+    let Some(remote) = identity.admitted().await.err().as_ref().and_then(Error::to_remote) else { return Ok(true) };
+    writer.send_error(id, Term(0), &remote).await?;
+    Ok(false)
+}
+
+async fn order(
+    registry: &Rc<Registry>,
+    identity: &Rc<Identity>,
+    request: MemberRequest,
+    writer: &FrameWriter,
+    id: u64,
+) -> Result<()> {
+    let MemberRequest { tenant, timeline, order, ref announcement } = request;
+    // Such a request changes nothing. It shows what the last survivor of a cluster has, for which no peer can vouch any more.
+    let only_asks = order == Order::Configure && !announcement.membership.is_set();
+    if !only_asks && !is_admitted(identity, writer, id).await? {
+        return Ok(());
+    }
+    identity.meet(&announcement.addresses);
+    let outcome = home::visit(registry, (tenant, timeline), async move |home| orders::carry_out(&home, &request).await).await;
+    if order != Order::Configure {
+        identity.note_write();
+    }
+    match outcome {
         Ok(report) => Ok(writer.send(Kind::MemberReply, id, report.term, |out| report.encode(out)).await?),
         Err(error) => {
             let Some(remote) = error.to_remote() else { return Err(error) };

@@ -227,7 +227,7 @@ async fn ask_all(timeline: &Rc<Timeline>, is_news: bool) -> bool {
     for (peer, standing) in answers {
         if let Some(wanted) = timeline.behind(&standing) {
             level(timeline, &peer, wanted, is_news).await;
-        } else if timeline.lags_behind_bucket() && timeline.may_adopt(standing.term) {
+        } else if timeline.lags_behind_bucket() && timeline.may_adopt(standing.term) && timeline.context.admitted.get() {
             match timeout(ANSWER_MAX, history_of(timeline, &peer)).await {
                 Ok(Ok(history)) => timeline.adopt(&history),
                 Ok(Err(error)) => debug!("timeline {}: {error}", timeline.properties.timeline),

@@ -4,6 +4,7 @@ use crate::peers::Peers;
 use ironpage_consensus::ConnId;
 use ironpage_daemon::troubles::Troubles;
 use ironpage_io::fs::Durability;
+use ironpage_io::sync::Watch;
 use ironpage_layout::NodeId;
 use std::cell::Cell;
 
@@ -16,12 +17,22 @@ pub struct Context {
     pub counters: Counters,
     /// Problems that keep it from acknowledging WAL.
     pub troubles: Troubles,
+    /// Whether the safekeeper may make promises. It may not before a peer has confirmed its disk.
+    pub admitted: Watch<bool>,
     last_conn: Cell<u64>,
 }
 
 impl Context {
     pub fn new(node: NodeId, peers: Peers, durability: Durability) -> Context {
-        Context { node, peers, durability, counters: Counters::default(), troubles: Troubles::default(), last_conn: Cell::new(0) }
+        Context {
+            node,
+            peers,
+            durability,
+            counters: Counters::default(),
+            troubles: Troubles::default(),
+            admitted: Watch::new(true),
+            last_conn: Cell::new(0),
+        }
     }
 
     /// A number that no earlier connection of this core had.
@@ -58,6 +69,13 @@ macro_rules! counters {
             }
         }
     };
+}
+
+impl Counters {
+    /// Grows whenever a timeline makes something durable.
+    pub fn durable_writes(&self) -> u64 {
+        self.flushes.get().wrapping_add(self.control_writes.get())
+    }
 }
 
 counters! {

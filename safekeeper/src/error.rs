@@ -33,6 +33,17 @@ pub enum Error {
     TooManyCopies { copies: usize },
     #[error("data directory {} is missing or empty, although safekeeper {node} has run before: mount its disk, or if that is lost, run `ironpage safekeeper replace {node}`", dir.display())]
     EmptyDisk { dir: PathBuf, node: NodeId },
+    #[error("data directory {} was removed, emptied or exchanged while safekeeper {node} ran: put its disk back, or {}", dir.display(), replaced(Some(*node)))]
+    Vanished { dir: PathBuf, node: NodeId },
+    #[error("{} is damaged, or of a later release: {}", path.display(), replaced(Some(*node)))]
+    DamagedIdentity { path: PathBuf, node: NodeId },
+    /// The disk is outdated, or that of another safekeeper. The text is that of the file `refused`.
+    #[error("{text}")]
+    Refused { text: String },
+    #[error(
+        "safekeeper {node} waits for one of its --peers to confirm that its disk is current: start one, or if all are lost for good, restart it without them"
+    )]
+    NotAdmitted { node: NodeId },
     #[error("timeline {timeline} exists with another {property}")]
     Exists { timeline: TimelineId, property: &'static str },
     #[error("timeline {timeline} belongs to system identifier {ours}, not {theirs}: this is another Postgres cluster")]
@@ -123,11 +134,19 @@ impl Error {
             }
             Error::Stopped { .. } | Error::NoRoom { .. } | Error::Io(_) | Error::Lock(_) => ErrorCode::Storage,
             Error::Frame(error) => return error.reply(),
-            Error::Closed | Error::EmptyDisk { .. } | Error::Listen { .. } | Error::Model(_) | Error::Core(_) => return None,
+            Error::Closed
+            | Error::EmptyDisk { .. }
+            | Error::Vanished { .. }
+            | Error::DamagedIdentity { .. }
+            | Error::Refused { .. }
+            | Error::Listen { .. }
+            | Error::Model(_)
+            | Error::Core(_) => return None,
             Error::Consensus(_) | Error::Malformed(_) | Error::NotAllowed { .. } | Error::BadCreate { .. } => ErrorCode::Protocol,
             Error::Fenced { .. } => ErrorCode::Fenced,
             Error::OutOfRange { .. } => ErrorCode::OutOfRange,
             Error::NotAccepted { .. }
+            | Error::NotAdmitted { .. }
             | Error::NoAddress { .. }
             | Error::TooManyCopies { .. }
             | Error::TooManyConnections { .. }

@@ -6,6 +6,7 @@
 //! finds out with the peers what is committed when there is no leader. `registers` say which pageserver owns a tenant. Each
 //! timeline lives on one core, its `home`, so nothing is locked. `status` adds up what the cores report. `orders` move a timeline
 //! to other members: a newcomer makes a `copy`, and a former member keeps only a `tombstone`. `peers` has their addresses.
+//! `identity` finds out with the peers whether the disk is an outdated copy.
 
 pub mod admin;
 pub mod agreement;
@@ -15,6 +16,7 @@ pub mod copy;
 pub mod deletion;
 pub mod error;
 pub mod home;
+pub mod identity;
 pub mod jump;
 pub mod limits;
 pub mod orders;
@@ -35,12 +37,14 @@ pub mod wal_service;
 
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::identity::Identity;
 use crate::peers::Peers;
 use crate::registry::{Id, Registry};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::DirLock;
 use ironpage_daemon::{info, warn};
 use ironpage_io::fs::{self, Durability};
+use ironpage_io::futures::{First, race};
 use ironpage_io::net::Listener;
 use ironpage_io::{IoError, cores, spawn};
 use ironpage_layout::NodeId;
@@ -80,19 +84,6 @@ pub fn run(config: Config) -> Result<()> {
         .map_err(|error| Error::Core(ironpage_daemon::exit::chain(&error)))?
 }
 
-/// Fails if `dir` has nothing that a safekeeper has stored. Creates nothing.
-// No core runs yet, so there is no ring that could do this.
-#[allow(clippy::disallowed_methods)]
-pub fn check_known_disk(dir: &Path, node: NodeId) -> Result<()> {
-    let is_empty = match std::fs::read_dir(dir) {
-        // A new file system has `lost+found`.
-        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|it| it.file_name() == "lock" || it.file_name() == "lost+found")),
-        // Taking the lock reports any other error.
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-    };
-    if is_empty { Err(Error::EmptyDisk { dir: dir.to_path_buf(), node }) } else { Ok(()) }
-}
-
 /// How WAL is flushed on the disk of `dir`.
 async fn durability(dir: &Path) -> Durability {
     match fs::choose_durability(dir).await {
@@ -108,10 +99,11 @@ async fn durability(dir: &Path) -> Durability {
     }
 }
 
-/// Serves until `shutdown` is ready. No other process may use the directory.
+/// Serves until `shutdown` is ready, or until the disk turns out to be outdated or gone. No other process may use the directory.
 pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result::Result<T, IoError>>) -> Result<()> {
     fs::create_durable_dir(&config.dir).await?;
     let registry = start_cores(&config, durability(&config.dir).await).await?;
+    let identity = Identity::begin(&config.dir, registry.context.clone()).await?;
     let finished = home::visit_all(async |registry| registry.finish_deletions().await).await;
     finished.into_iter().collect::<Result<()>>()?;
     let timelines: Arc<[Id]> = registry.list().await?.into();
@@ -119,11 +111,16 @@ pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result
     let listener = Listener::bind_tcp(config.listen.socket).map_err(busy)?;
     info!("safekeeper {} with {} timelines in {}, cores: {}", config.node, timelines.len(), config.dir.display(), config.cores);
     info!("listening on {}", listener.name());
-    let server = spawn(server::run(listener, registry));
+    let server = spawn(server::run(listener, registry, identity.clone()));
     spawn(home::visit_all(async |registry| registry.upkeep().await));
     spawn(home::visit_all(async move |registry| registry.inspect(&timelines).await));
-    shutdown.await?;
+    let end = race(identity.watch(), shutdown).await;
     server.abort();
+    match end {
+        // Nothing more may be written to a disk that cannot be trusted.
+        First::Left(error) => return Err(error),
+        First::Right(signal) => drop(signal?),
+    }
     home::visit_all(async |registry| registry.settle().await).await;
     info!("stopped");
     Ok(())

@@ -79,6 +79,14 @@ pub const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Pause after questions that led to no result, doubled up to the maximum. It ends early if a reader waits for the result.
 pub const ASK_PAUSE_MIN: Duration = Duration::from_millis(50);
 pub const ASK_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How often the file `identity` is checked, and gets a new tick if anything was written.
+pub const IDENTITY_TICK: Duration = Duration::from_secs(1);
+/// How long a request may wait for a peer to confirm the disk after a start. One peer that hangs costs [`ANSWER_MAX`].
+pub const ADMISSION_WAIT: Duration = Duration::from_millis(1500);
+/// Pause after a witness has failed, doubled up to the maximum. That is lower while the disk is not confirmed.
+pub const WITNESS_PAUSE_MIN: Duration = Duration::from_millis(10);
+pub const WITNESS_PAUSE_UNADMITTED: Duration = Duration::from_millis(50);
+pub const WITNESS_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Pause after a connection could not be accepted, as when all file descriptors are in use.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long it may take to send the last frames on a connection that ends.

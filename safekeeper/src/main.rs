@@ -51,7 +51,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
     ironpage_daemon::cli::begin_log(arguments.log.as_deref()).map_err(anyhow::Error::msg)?;
     let (peers, addresses) = ironpage_safekeeper::peers::parse(&arguments.peers, arguments.id).map_err(anyhow::Error::msg)?;
     if arguments.known_disk {
-        ironpage_safekeeper::check_known_disk(&arguments.dir, arguments.id)?;
+        ironpage_safekeeper::identity::check_known_disk(&arguments.dir, arguments.id)?;
     }
     let Arguments { id, listen, dir, device_model, cores, .. } = arguments;
     Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config { node: id, listen, dir, peers, addresses, device_model, cores })?)

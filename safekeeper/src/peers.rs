@@ -28,6 +28,11 @@ impl Peers {
         &self.given
     }
 
+    /// The safekeepers whose addresses were known at the start. This one may be among them.
+    pub fn named(&self) -> impl Iterator<Item = NodeId> {
+        self.named.keys().copied()
+    }
+
     pub fn learn(&self, addresses: &Addresses) {
         let mut learned = self.learned.borrow_mut();
         learned.extend(addresses);

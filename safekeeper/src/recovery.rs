@@ -77,6 +77,8 @@ pub async fn run(timeline: &Rc<Timeline>) {
 
 /// Pulls WAL from one peer, and skips what it has trimmed. Returns once nothing of `wanted` is missing or needed any more.
 pub async fn pull(timeline: &Rc<Timeline>, peer: &Address, wanted: Recovery) -> Result<()> {
+    // An outdated disk may have forgotten a vote that forbids this WAL.
+    timeline.context.admitted.wait_for(|is_admitted| *is_admitted).await;
     match pull_records(timeline, peer, wanted).await {
         Err(Error::Frame(FrameError::Remote { error, .. })) if error.code == ErrorCode::OutOfRange => {
             jump::run(timeline, peer, wanted.term).await?;

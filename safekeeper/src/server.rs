@@ -6,6 +6,7 @@
 use crate::admin;
 use crate::error::{Error, Result};
 use crate::home;
+use crate::identity::Identity;
 use crate::limits::{ACCEPT_PAUSE, CLOSE_TIMEOUT};
 use crate::places::{self, Place};
 use crate::proposer_service;
@@ -25,7 +26,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 /// Accepts connections for ever.
-pub async fn run(mut listener: Listener, registry: Rc<Registry>) {
+pub async fn run(mut listener: Listener, registry: Rc<Registry>, identity: Rc<Identity>) {
     let (places, registers) = (places::of_daemon(), Rc::new(Registers::below(&registry.dir)));
     loop {
         let stream = match listener.accept().await {
@@ -43,13 +44,14 @@ pub async fn run(mut listener: Listener, registry: Rc<Registry>) {
                 continue;
             }
         };
-        let (registry, registers) = (registry.clone(), registers.clone());
+        let (registry, registers, identity) = (registry.clone(), registers.clone(), identity.clone());
         spawn(async move {
             let peer = stream.peer().to_string();
-            let Err(error) = connection(stream, &registry, &registers, place).await;
+            let Err(error) = connection(stream, &registry, &registers, &identity, place).await;
             match error {
                 Error::Frame(error) if error.is_close() => debug!("{peer}: closed"),
-                error if error.is_absence() => debug!("{peer}: {error}"),
+                // The wait for admission is logged once.
+                error if error.is_absence() || matches!(error, Error::NotAdmitted { .. }) => debug!("{peer}: {error}"),
                 error => {
                     registry.context.counters.connections_refused.add(1);
                     warn!("connection ended: {}", told(&peer, &error));
@@ -65,13 +67,22 @@ fn told(peer: &str, error: &Error) -> String {
     if text.contains(peer) { text } else { format!("{peer}: {text}") }
 }
 
-async fn connection(stream: Stream, registry: &Rc<Registry>, registers: &Registers, mut place: Place) -> Result<Infallible> {
+async fn connection(
+    stream: Stream,
+    registry: &Rc<Registry>,
+    registers: &Registers,
+    identity: &Rc<Identity>,
+    mut place: Place,
+) -> Result<Infallible> {
     let mut accepted = frames::accept(stream).await?;
     or_refuse(&accepted, exchange(&mut place, accepted.hello.role)).await?;
     if accepted.hello.role == Role::Admin {
         welcome(&accepted, registry).await?;
-        let Err(error) = admin::serve(registry, registers, &mut accepted.reader, accepted.writer.clone()).await;
+        let Err(error) = admin::serve(registry, registers, identity, &mut accepted.reader, accepted.writer.clone()).await;
         return close(&accepted.writer, error).await;
+    }
+    if accepted.hello.role == Role::Proposer {
+        or_refuse(&accepted, identity.admitted().await).await?;
     }
     let id = (accepted.hello.tenant, accepted.hello.timeline);
     if home::of(id).is_current() {

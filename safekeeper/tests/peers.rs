@@ -142,7 +142,7 @@ fn who_finds_its_uncommitted_wal_rotten_votes_no_more() {
     for index in 1..3 {
         append_all(&mut cluster.elect(index, 3, &[(3, START)]), 3, &writer, START, after);
     }
-    // The advice in the message works.
+    // After an election without it, the files of a peer can take the place of the damaged ones.
     let dir = |index: usize| cluster.dir.0.join(index.to_string()).join(wal::TENANT.to_string()).join(wal::TIMELINE.to_string());
     for index in 0..2 {
         assert!(cluster.daemons[index].take().unwrap().stop().success());

@@ -42,6 +42,10 @@ impl Timeline {
             info!("timeline {}: kept by {}", self.properties.timeline, theirs.membership);
             self.agreement.members_changed();
         }
+        // A recovery gives up if it knows no peer's address, which a restart forgets.
+        if self.recovery().is_some() && !self.peers().is_empty() {
+            self.recover();
+        }
     }
 
     /// Stores an announced membership if it is newer. Returns once it is durable.

@@ -134,6 +134,12 @@ impl Daemon {
         self.child.wait().unwrap()
     }
 
+    /// Waits until it ends by itself, and returns its exit code.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        wait_until(|| !self.is_running());
+        self.child.wait().unwrap().code()
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }

@@ -152,7 +152,9 @@ fn a_reader_keeps_its_wal_until_it_stalls() {
     process(&written(WAL.position()), 1, Faults::default(), async |registry| {
         let listener = Listener::bind_tcp("127.0.0.1:0").unwrap();
         let address = listener.name().parse().unwrap();
-        let _server = ironpage_io::spawn(server::run(listener, registry.clone()));
+        ironpage_io::cores::set_local(registry.clone());
+        let identity = crate::identity::Identity::begin(&registry.dir, registry.context.clone()).await.unwrap();
+        let _server = ironpage_io::spawn(server::run(listener, registry.clone(), identity));
         let wanted = Recovery { term: Term(1), from: START, until: WAL.position() };
         let mut reader = PeerWal::open(&*load(&registry).await, &address, wanted).await.unwrap();
         for _ in 0..4 {
