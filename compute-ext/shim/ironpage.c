@@ -41,7 +41,7 @@ static void
 define_settings(void)
 {
 	DefineCustomStringVariable("ironpage.safekeepers", "Safekeepers that make the WAL durable.",
-							   "host:port of each, separated by commas.",
+							   "host:port of each at the start, separated by commas. They name their successors.",
 							   &ironpage_safekeepers, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
 	DefineCustomStringVariable("ironpage.pageserver", "Pageserver that pages are read from.", "host:port",
 							   &ironpage_pageserver, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);

@@ -30,7 +30,8 @@
  * and nothing changes it.
  *
  * A primary runs in the term that its supervisor won. `history` is "term:lsn,term:lsn", oldest first. Its last entry is
- * (term, start_lsn).
+ * (term, start_lsn). Until a safekeeper shows a membership, a majority of `voters` safekeepers commits. Those that
+ * ironpage.safekeepers does not name are lost.
  *
  * A read-only endpoint is a hot standby that stays at start_lsn. It won no term, so `term` is 0 and `history` is NULL.
  * It writes no WAL, reads pages as they were at start_lsn, and holds nothing that the pageserver does not have.
@@ -45,7 +46,16 @@ typedef struct IronpageTicket
 	uint64		system_id;
 	bool		subscriptions_inherited;
 	char	   *history;
+	uint32		voters;			/* or IRONPAGE_VOTERS_UNKNOWN */
 } IronpageTicket;
+
+/* Nothing commits until a safekeeper shows a membership. The addresses only serve to find the members. */
+#define IRONPAGE_VOTERS_UNKNOWN 0
+
+/* Room for the connections that a proposer begins with: one for each safekeeper of a joint membership. */
+#define IRONPAGE_FIRST_CONNECTIONS_MAX 32
+/* Room for IP:PORT with a final zero or a comma. */
+#define IRONPAGE_ADDRESS_SIZE 64
 
 extern IronpageTicket ironpage_ticket;
 
@@ -127,6 +137,11 @@ typedef struct IronpageShared
 	/* Below: maintained by the walproposer (walproposer.c). */
 	pg_atomic_uint64 quorum_contact_us; /* ironpage_now_us() when a quorum was last heard from */
 	ConditionVariable commit_moved; /* broadcast when commit_lsn grows */
+
+	/* What a walproposer leaves for its successor. No other process reads these. */
+	uint64		members_revision;	/* of the newest known membership; 0 if there is none */
+	char		members_addresses[IRONPAGE_FIRST_CONNECTIONS_MAX * IRONPAGE_ADDRESS_SIZE];	/* like ironpage.safekeepers */
+	bool		stall_noted;	/* the file of stalled.c may exist */
 } IronpageShared;
 
 extern IronpageShared *ironpage_shared;

@@ -12,11 +12,12 @@ typedef struct IronpageProposer IronpageProposer;
 typedef struct IronpageProposerConfig
 {
 	const char *history;
+	const char *addresses;		/* of the first connections */
 	uint8		tenant[IRONPAGE_ID_SIZE];
 	uint8		timeline[IRONPAGE_ID_SIZE];
 	uint64		system_id;
 	uint32		postgres_version;
-	uint32		members;
+	uint32		voters;			/* as in the ticket; each address counts even if this is less */
 } IronpageProposerConfig;
 
 typedef struct IronpageProposerStatus
@@ -34,6 +35,11 @@ typedef struct IronpageProposerStatus
 #define IPW_NOTHING 0
 #define IPW_READ_WAL 1
 #define IPW_DISCONNECT 2
+#define IPW_CONNECT 3
+#define IPW_RETIRE 4
+
+/* Most connections that a proposer asks for beyond those that it began with. */
+#define IRONPAGE_MORE_CONNECTIONS_MAX 32
 
 typedef struct IronpageProposerWork
 {
@@ -41,9 +47,11 @@ typedef struct IronpageProposerWork
 	uint32		member;
 	uint64		begin;
 	uint64		length;
+	char		address[IRONPAGE_ADDRESS_SIZE];
 } IronpageProposerWork;
 
 extern IronpageProposer *ironpage_rs_proposer_new(const IronpageProposerConfig *config);
+extern void ironpage_rs_proposer_free(IronpageProposer *proposer);
 extern int	ironpage_rs_proposer_connected(IronpageProposer *proposer, uint32 member);
 extern int	ironpage_rs_proposer_disconnected(IronpageProposer *proposer, uint32 member);
 extern int	ironpage_rs_proposer_received(IronpageProposer *proposer, uint32 member, const uint8 *bytes, size_t length,
@@ -55,6 +63,7 @@ extern int	ironpage_rs_proposer_supply(IronpageProposer *proposer, const uint8 *
 extern const uint8 *ironpage_rs_proposer_output(IronpageProposer *proposer, uint32 member, size_t *length);
 extern int	ironpage_rs_proposer_sent(IronpageProposer *proposer, uint32 member, size_t bytes);
 extern int	ironpage_rs_proposer_status(IronpageProposer *proposer, IronpageProposerStatus *status);
+extern const char *ironpage_rs_proposer_members(IronpageProposer *proposer, uint64 *revision, size_t *length);
 extern int	ironpage_rs_proposer_message(IronpageProposer *proposer, uint8 *buffer, size_t size);
 
 /* Raises an error if a call into Rust failed. The worker then ends, and starts again a second later in the same term. */
@@ -62,8 +71,14 @@ extern void ironpage_proposer_check(int status);
 
 /* safekeepers.c: sockets of the walproposer. */
 
-/* Reads ironpage.safekeepers; returns how many there are. */
-extern uint32 ironpage_safekeepers_init(void);
+/* Closes all connections, and begins anew with `addresses`, a list like that of ironpage.safekeepers. */
+extern void ironpage_safekeepers_init(const char *addresses);
+
+/* Closes the connection with this index for good, if there is one. */
+extern void ironpage_safekeepers_retire(IronpageProposer *proposer, uint32 member);
+
+/* The same, and connects to `address` under this index at once. */
+extern void ironpage_safekeepers_replace(IronpageProposer *proposer, uint32 member, const char *address, uint64 now_ms);
 
 /* Begins connections that are due. */
 extern void ironpage_safekeepers_connect(IronpageProposer *proposer, uint64 now_ms);
@@ -76,6 +91,17 @@ extern void ironpage_safekeepers_send(IronpageProposer *proposer, uint64 now_ms)
 
 /* Waits for the sockets or the latch, until `until_ms` at the latest. Passes received bytes to the proposer. */
 extern void ironpage_safekeepers_wait(IronpageProposer *proposer, uint64 now_ms, uint64 until_ms);
+
+/* stalled.c: the files through which a walproposer without a quorum and its supervisor speak. */
+
+/* Writes down the term and the commit position, unless that is done. Call it while there is no quorum. */
+extern void ironpage_stall_note(void);
+
+/* Removes that note durably, if there is one. Call it before any further commit is acknowledged. May raise an error. */
+extern void ironpage_stall_end(void);
+
+/* Returns whether the supervisor names the members of a newer revision than shared memory does. Copies them there if so. */
+extern bool ironpage_stall_find_members(uint64 now_ms);
 
 /* drain.c */
 

@@ -14,7 +14,7 @@
 #include "utils/memutils.h"
 #include "utils/wait_event.h"
 
-#define SAFEKEEPERS_MAX 9
+#define SAFEKEEPERS_MAX (IRONPAGE_FIRST_CONNECTIONS_MAX + IRONPAGE_MORE_CONNECTIONS_MAX)
 #define BACKOFF_MS_MIN 100
 #define BACKOFF_MS_MAX 1000
 #define CONNECT_MS_MAX 2000
@@ -22,6 +22,7 @@
 
 typedef enum
 {
+	SK_UNUSED,					/* no connection is wanted under this index */
 	SK_DOWN,
 	SK_CONNECTING,
 	SK_UP
@@ -43,52 +44,85 @@ typedef struct Safekeeper
 } Safekeeper;
 
 static Safekeeper safekeepers[SAFEKEEPERS_MAX];
-static uint32 safekeeper_count;
+static uint32 safekeeper_count;	/* all from this index on are unused */
 
 static WaitEventSet *wait_set;
 static bool wait_set_stale = true;
 
-uint32
-ironpage_safekeepers_init(void)
+static bool
+has_socket(const Safekeeper *sk)
 {
-	char	   *rest = pstrdup(ironpage_safekeepers);
-	char	   *item;
+	return sk->state == SK_CONNECTING || sk->state == SK_UP;
+}
 
-	safekeeper_count = 0;
-	for (item = strtok_r(rest, ", ", &rest); item != NULL; item = strtok_r(NULL, ", ", &rest))
+static void
+close_socket(Safekeeper *sk)
+{
+	if (sk->fd < 0)
+		return;
+	close(sk->fd);
+	sk->fd = -1;
+	wait_set_stale = true;
+}
+
+static void
+forget(Safekeeper *sk)
+{
+	if (has_socket(sk))
+		close_socket(sk);
+	sk->state = SK_UNUSED;
+}
+
+/* Gives an unused index its address. The first attempt to connect is due at once. */
+static void
+assign(uint32 member, const char *address)
+{
+	Safekeeper *sk = &safekeepers[member];
+	const char *colon = strrchr(address, ':');
+	size_t		host_length;
+
+	if (colon == NULL || colon == address || colon[1] == '\0' || strlen(colon + 1) >= sizeof(sk->port) ||
+		colon - address >= (ptrdiff_t) sizeof(sk->host))
+		ereport(FATAL,
+				(errcode(ERRCODE_CONFIG_FILE_ERROR),
+				 errmsg("\"%s\" in ironpage.safekeepers is not host:port", address)));
+	memset(sk, 0, sizeof(*sk));
+	sk->state = SK_DOWN;
+	sk->fd = -1;
+	sk->backoff_ms = BACKOFF_MS_MIN;
+	host_length = colon - address;
+	if (address[0] == '[' && colon[-1] == ']')
 	{
-		char	   *colon = strrchr(item, ':');
-		Safekeeper *sk = &safekeepers[safekeeper_count];
-		size_t		host_length;
-
-		if (safekeeper_count == SAFEKEEPERS_MAX)
-			ereport(FATAL,
-					(errcode(ERRCODE_CONFIG_FILE_ERROR),
-					 errmsg("ironpage.safekeepers names more than %d safekeepers", SAFEKEEPERS_MAX)));
-		if (colon == NULL || colon == item || colon[1] == '\0' || strlen(colon + 1) >= sizeof(sk->port) ||
-			colon - item >= (ptrdiff_t) sizeof(sk->host))
-			ereport(FATAL,
-					(errcode(ERRCODE_CONFIG_FILE_ERROR),
-					 errmsg("\"%s\" in ironpage.safekeepers is not host:port", item)));
-		memset(sk, 0, sizeof(*sk));
-		sk->fd = -1;
-		sk->backoff_ms = BACKOFF_MS_MIN;
-		host_length = colon - item;
-		if (item[0] == '[' && colon[-1] == ']')
-		{
-			item++;
-			host_length -= 2;
-		}
-		memcpy(sk->host, item, host_length);
-		strcpy(sk->port, colon + 1);
-		safekeeper_count++;
+		address++;
+		host_length -= 2;
 	}
+	memcpy(sk->host, address, host_length);
+	strcpy(sk->port, colon + 1);
+	safekeeper_count = Max(safekeeper_count, member + 1);
+}
+
+void
+ironpage_safekeepers_init(const char *addresses)
+{
+	char	   *copy = pstrdup(addresses);
+	char	   *rest;
+
+	while (safekeeper_count > 0)
+		forget(&safekeepers[--safekeeper_count]);
+	for (char *item = strtok_r(copy, ", ", &rest); item != NULL; item = strtok_r(NULL, ", ", &rest))
+	{
+		if (safekeeper_count == IRONPAGE_FIRST_CONNECTIONS_MAX)
+			ereport(FATAL,
+					(errcode(ERRCODE_CONFIG_FILE_ERROR),
+					 errmsg("ironpage.safekeepers names more than %d safekeepers", IRONPAGE_FIRST_CONNECTIONS_MAX)));
+		assign(safekeeper_count, item);
+	}
+	pfree(copy);
 	if (safekeeper_count == 0)
 		ereport(FATAL,
 				(errcode(ERRCODE_CONFIG_FILE_ERROR),
 				 errmsg("ironpage.safekeepers is empty"),
 				 errhint("Start the endpoint with the ironpage command; it fills in the addresses.")));
-	return safekeeper_count;
 }
 
 static void
@@ -98,12 +132,7 @@ later(Safekeeper *sk, uint64 now_ms)
 	sk->greeted = false;
 	sk->retry_at_ms = now_ms + sk->backoff_ms;
 	sk->backoff_ms = Min(sk->backoff_ms * 2, BACKOFF_MS_MAX);
-	if (sk->fd >= 0)
-	{
-		close(sk->fd);
-		sk->fd = -1;
-		wait_set_stale = true;
-	}
+	close_socket(sk);
 	ironpage_count(IPC_RECONNECTS);
 }
 
@@ -163,7 +192,7 @@ ironpage_safekeepers_connect(IronpageProposer *proposer, uint64 now_ms)
 
 		if (sk->state == SK_DOWN && now_ms >= sk->retry_at_ms)
 			begin(sk, now_ms);
-		else if (sk->state != SK_DOWN && !sk->greeted && now_ms - sk->since_ms > CONNECT_MS_MAX)
+		else if (has_socket(sk) && !sk->greeted && now_ms - sk->since_ms > CONNECT_MS_MAX)
 		{
 			complain(sk, now_ms, "it does not answer");
 			ironpage_safekeepers_close(proposer, i, now_ms);
@@ -174,9 +203,26 @@ ironpage_safekeepers_connect(IronpageProposer *proposer, uint64 now_ms)
 void
 ironpage_safekeepers_close(IronpageProposer *proposer, uint32 member, uint64 now_ms)
 {
-	if (safekeepers[member].state != SK_DOWN)
+	if (has_socket(&safekeepers[member]))
 		later(&safekeepers[member], now_ms);
 	ironpage_proposer_check(ironpage_rs_proposer_disconnected(proposer, member));
+}
+
+void
+ironpage_safekeepers_retire(IronpageProposer *proposer, uint32 member)
+{
+	if (member >= SAFEKEEPERS_MAX)
+		elog(ERROR, "the proposer asks for connection %u, and %d are possible", member, SAFEKEEPERS_MAX);
+	forget(&safekeepers[member]);
+	ironpage_proposer_check(ironpage_rs_proposer_disconnected(proposer, member));
+}
+
+void
+ironpage_safekeepers_replace(IronpageProposer *proposer, uint32 member, const char *address, uint64 now_ms)
+{
+	ironpage_safekeepers_retire(proposer, member);
+	assign(member, address);
+	begin(&safekeepers[member], now_ms);
 }
 
 static void
@@ -290,7 +336,7 @@ update_wait_set(IronpageProposer *proposer)
 		Safekeeper *sk = &safekeepers[i];
 		uint32		events;
 
-		if (sk->state == SK_DOWN)
+		if (!has_socket(sk))
 			continue;
 		events = wanted_events(proposer, i);
 		if (wait_set_stale)

@@ -28,9 +28,9 @@ malformed(const char *key)
 			 errhint("Start the endpoint with the ironpage command: it makes a new data directory.")));
 }
 
-/* Returns the value of `key`, or raises FATAL. `text` has lines of key=value, each of which ends with a zero. */
+/* Returns the value of `key`, or NULL. `text` has lines of key=value, each of which ends with a zero. */
 static const char *
-value_of(const char *text, size_t length, const char *key)
+find_value(const char *text, size_t length, const char *key)
 {
 	size_t		key_length = strlen(key);
 	const char *line = text;
@@ -41,7 +41,18 @@ value_of(const char *text, size_t length, const char *key)
 			return line + key_length + 1;
 		line += strlen(line) + 1;
 	}
-	malformed(key);
+	return NULL;
+}
+
+/* The same, but raises FATAL if the key is missing. */
+static const char *
+value_of(const char *text, size_t length, const char *key)
+{
+	const char *value = find_value(text, length, key);
+
+	if (value == NULL)
+		malformed(key);
+	return value;
 }
 
 static bool
@@ -68,6 +79,23 @@ number_of(const char *text, size_t length, const char *key)
 	if (errno != 0 || end == value || *end != '\0')
 		malformed(key);
 	return number;
+}
+
+static uint32
+voters_of(const char *text, size_t length)
+{
+	const char *value = find_value(text, length, "voters");
+	uint64		voters;
+
+	/* A supervisor of an earlier release may still run after an upgrade. It means that all addresses count, and 1 does that. */
+	if (value == NULL)
+		return 1;
+	if (strcmp(value, "unknown") == 0)
+		return IRONPAGE_VOTERS_UNKNOWN;
+	voters = number_of(text, length, "voters");
+	if (voters == 0 || voters > IRONPAGE_FIRST_CONNECTIONS_MAX)
+		malformed("voters");
+	return (uint32) voters;
 }
 
 static void
@@ -149,6 +177,7 @@ ironpage_ticket_consume(void)
 		ironpage_ticket.history = strdup(value_of(text, length, "history"));
 		if (ironpage_ticket.history == NULL || ironpage_ticket.history[0] == '\0')
 			malformed("history");
+		ironpage_ticket.voters = voters_of(text, length);
 	}
 	if ((ironpage_ticket.term == 0) != ironpage_ticket.read_only)
 		malformed("term");

@@ -7,7 +7,8 @@
  * client is to deliver.
  *
  * If this worker fails, it starts again a second later and continues the same term: the WAL that it sends is in local
- * files, with the same bytes at the same positions. It never starts an election.
+ * files, with the same bytes at the same positions. It never starts an election. It looks for the safekeepers of the
+ * newest membership that its predecessor knew, because those of ironpage.safekeepers may all have been replaced.
  *
  * The physical slot 'ironpage' keeps local WAL until every safekeeper has it, or until a quorum has it and the others
  * lack more than ironpage.laggard_wal_size. Those then get it from the other safekeepers (docs/decisions/0018).
@@ -38,6 +39,7 @@
 #define SLOT_NAME "ironpage"
 #define SLOT_STEP (1024 * 1024) /* bytes by which restart_lsn moves */
 #define WAL_CHUNK_MAX (1024 * 1024)
+#define STALL_MS 1000			/* time without a quorum after which the supervisor is told */
 #define DRAIN_COMPLAINT_MS 5000
 #define DRAIN_TELL_MS 200		/* longest wait for safekeepers to hear what is committed */
 
@@ -48,6 +50,7 @@ extern int	ironpage_rs_proposer_keep(IronpageProposer *proposer, uint64 begin, u
 
 static IronpageProposer *proposer;
 static bool contact_lost;
+static bool stalled;
 
 uint64
 ironpage_now_us(void)
@@ -157,6 +160,10 @@ do_work(uint64 now_ms)
 			return;
 		if (work.kind == IPW_READ_WAL)
 			ironpage_proposer_check(ironpage_rs_proposer_supply(proposer, read_wal(work.begin, work.length), work.length));
+		else if (work.kind == IPW_CONNECT)
+			ironpage_safekeepers_replace(proposer, work.member, work.address, now_ms);
+		else if (work.kind == IPW_RETIRE)
+			ironpage_safekeepers_retire(proposer, work.member);
 		else
 			ironpage_safekeepers_close(proposer, work.member, now_ms);
 	}
@@ -221,6 +228,11 @@ watch_contact(uint64 heard_ms, uint64 now_us)
 
 	ironpage_raise(&ironpage_shared->quorum_contact_us, heard_ms * 1000);
 	silent_ms = (now_us - Min(now_us, pg_atomic_read_u64(&ironpage_shared->quorum_contact_us))) / 1000;
+	stalled = silent_ms > STALL_MS;
+	if (stalled)
+		ironpage_stall_note();
+	else
+		ironpage_stall_end();
 	if (silent_ms <= ironpage_fence_after_ms)
 	{
 		if (contact_lost)
@@ -244,6 +256,24 @@ watch_contact(uint64 heard_ms, uint64 now_us)
 	}
 }
 
+/* Keeps the addresses of the newest membership for the next worker. A new proposer may first hear an old one, or only a part. */
+static void
+remember_members(void)
+{
+	uint64		revision;
+	size_t		length;
+	const char *addresses = ironpage_rs_proposer_members(proposer, &revision, &length);
+
+	if (addresses == NULL || length == 0 || length >= sizeof(ironpage_shared->members_addresses))
+		return;
+	if (revision < ironpage_shared->members_revision ||
+		(revision == ironpage_shared->members_revision && length < strlen(ironpage_shared->members_addresses)))
+		return;
+	memcpy(ironpage_shared->members_addresses, addresses, length);
+	ironpage_shared->members_addresses[length] = '\0';
+	ironpage_shared->members_revision = revision;
+}
+
 static void
 publish(IronpageProposerStatus *status, uint64 now_us)
 {
@@ -251,12 +281,14 @@ publish(IronpageProposerStatus *status, uint64 now_us)
 
 	ironpage_proposer_check(ironpage_rs_proposer_status(proposer, status));
 	log_messages();
+	remember_members();
 	if (status->fenced_term != 0)
 		ironpage_fence(status->fenced_term, "a safekeeper");
 	if (status->broken)
 		stop_postmaster("a safekeeper has WAL of this endpoint's term that this endpoint never wrote");
 	if (status->commit_lsn > known)
 	{
+		ironpage_stall_end();
 		ironpage_raise(&ironpage_shared->commit_lsn, status->commit_lsn);
 		confirm(status->commit_lsn);
 		known = status->commit_lsn;
@@ -343,18 +375,33 @@ become_walsender(void)
 static void
 make_proposer(void)
 {
+	bool		knows_members = ironpage_shared->members_revision != 0;
 	IronpageProposerConfig config = {
 		.history = ironpage_ticket.history,
+		.addresses = knows_members ? ironpage_shared->members_addresses : ironpage_safekeepers,
 		.system_id = ironpage_ticket.system_id,
 		.postgres_version = PG_VERSION_NUM,
-		.members = ironpage_safekeepers_init(),
+		.voters = knows_members ? IRONPAGE_VOTERS_UNKNOWN : ironpage_ticket.voters,
 	};
 
+	ironpage_safekeepers_init(config.addresses);
 	memcpy(config.tenant, ironpage_ticket.tenant, IRONPAGE_ID_SIZE);
 	memcpy(config.timeline, ironpage_ticket.timeline, IRONPAGE_ID_SIZE);
 	proposer = ironpage_rs_proposer_new(&config);
 	if (proposer == NULL)
 		stop_postmaster("the term history in the launch ticket is invalid");
+}
+
+/* Begins anew with the members that the supervisor has named, just as a restarted worker would. */
+static void
+replace_proposer(void)
+{
+	ereport(LOG,
+			(errmsg("the branch has moved: walproposer looks for the safekeepers of revision " UINT64_FORMAT " at %s",
+					ironpage_shared->members_revision, ironpage_shared->members_addresses)));
+	ironpage_rs_proposer_free(proposer);
+	make_proposer();
+	move_slot(pg_atomic_read_u64(&ironpage_shared->commit_lsn), InvalidXLogRecPtr);
 }
 
 void
@@ -394,6 +441,8 @@ ironpage_walproposer_main(Datum arg)
 			SyncRepInitConfig();
 		}
 
+		if (stalled && ironpage_stall_find_members(now_ms))
+			replace_proposer();
 		ironpage_safekeepers_connect(proposer, now_ms);
 		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, GetFlushRecPtr(NULL), now_ms));
 		ironpage_proposer_check(ironpage_rs_proposer_tick(proposer, now_ms));

@@ -1,20 +1,29 @@
 //! The proposer as the C worker sees it. Declared in `../../shim/proposer.h`.
 
-use super::{Identity, Work, Worker};
+use super::{FirstConnections, Identity, Work, Worker};
 use crate::{Status, guard};
+use ironpage_consensus::proposer::MORE_CONNECTIONS_MAX;
 use ironpage_layout::Lsn;
 use ironpage_layout::id::{TenantId, TimelineId};
+use ironpage_layout::members::MEMBERS_MAX;
 use std::ffi::{CStr, c_char};
+
+/// IRONPAGE_ADDRESS_SIZE: room for the longest socket address, which has 58 characters, and a zero.
+const ADDRESS_SIZE: usize = 64;
+// IRONPAGE_FIRST_CONNECTIONS_MAX and IRONPAGE_MORE_CONNECTIONS_MAX.
+const _: () = assert!(2 * MEMBERS_MAX == 32 && MORE_CONNECTIONS_MAX == 32);
 
 /// The configuration of a proposer. Mirrors IronpageProposerConfig.
 #[repr(C)]
 pub struct CConfig {
     history: *const c_char,
+    addresses: *const c_char,
     tenant: [u8; 16],
     timeline: [u8; 16],
     system_id: u64,
     postgres_version: u32,
-    members: u32,
+    /// 0 if they are unknown.
+    voters: u32,
 }
 
 /// Mirrors IronpageProposerStatus.
@@ -30,13 +39,14 @@ pub struct CStatus {
     padding: u32,
 }
 
-/// Mirrors IronpageProposerWork. `kind` is 0 for nothing, 1 for reading WAL, 2 for closing a connection.
+/// Mirrors IronpageProposerWork. `kind` is 0 for nothing, and then counts the kinds of [`Work`].
 #[repr(C)]
 pub struct CWork {
     kind: u32,
     member: u32,
     begin: u64,
     length: u64,
+    address: [u8; ADDRESS_SIZE],
 }
 
 /// Runs `body` on a proposer.
@@ -54,7 +64,7 @@ unsafe fn with(worker: *mut Worker, body: impl FnOnce(&mut Worker) -> Result<i32
 /// Makes a proposer that continues the ticket's term. Null if the history is malformed or memory is out.
 ///
 /// # Safety
-/// `config` must be valid, its history a C string.
+/// `config` must be valid, its history and its addresses C strings.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ironpage_rs_proposer_new(config: *const CConfig) -> *mut Worker {
     let mut made = std::ptr::null_mut();
@@ -62,13 +72,16 @@ pub unsafe extern "C" fn ironpage_rs_proposer_new(config: *const CConfig) -> *mu
         // SAFETY: the caller's promise.
         let (config, history) = unsafe { (&*config, CStr::from_ptr((*config).history)) };
         let history = history.to_str().map_err(|_| Status::Malformed)?;
+        // SAFETY: the caller's promise.
+        let addresses = unsafe { CStr::from_ptr(config.addresses) }.to_str().map_err(|_| Status::Malformed)?;
+        let first = FirstConnections { addresses, voters: (config.voters > 0).then_some(config.voters as usize) };
         let identity = Identity {
             tenant: TenantId(config.tenant),
             timeline: TimelineId(config.timeline),
             system_id: config.system_id,
             postgres_version: config.postgres_version,
         };
-        let worker = Worker::new(history, identity, config.members as usize).map_err(|error| {
+        let worker = Worker::new(history, identity, first).map_err(|error| {
             eprintln!("ironpage: {error}");
             Status::Malformed
         })?;
@@ -76,6 +89,14 @@ pub unsafe extern "C" fn ironpage_rs_proposer_new(config: *const CConfig) -> *mu
         Ok(0)
     });
     if status < 0 { std::ptr::null_mut() } else { made }
+}
+
+/// # Safety
+/// As for [`with`]; `worker` must not be null, and must not be used again.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_proposer_free(worker: *mut Worker) {
+    // SAFETY: the caller's promise.
+    drop(unsafe { Box::from_raw(worker) });
 }
 
 /// # Safety
@@ -162,12 +183,20 @@ pub unsafe extern "C" fn ironpage_rs_proposer_next(worker: *mut Worker, work: *m
     // SAFETY: the caller's promise.
     unsafe {
         with(worker, |worker| {
+            let plain =
+                |kind, member: usize| CWork { kind, member: member as u32, begin: 0, length: 0, address: [0; ADDRESS_SIZE] };
             *work = match worker.next_work() {
-                None => CWork { kind: 0, member: 0, begin: 0, length: 0 },
+                None => plain(0, 0),
                 Some(Work::ReadWal { member, begin, length }) => {
-                    CWork { kind: 1, member: member as u32, begin: begin.0, length: length as u64 }
+                    CWork { begin: begin.0, length: length as u64, ..plain(1, member) }
                 }
-                Some(Work::Disconnect { member }) => CWork { kind: 2, member: member as u32, begin: 0, length: 0 },
+                Some(Work::Disconnect { member }) => plain(2, member),
+                Some(Work::Connect { member, address }) => {
+                    let (mut connect, text) = (plain(3, member), address.to_string());
+                    connect.address[..ADDRESS_SIZE - 1][..text.len()].copy_from_slice(text.as_bytes());
+                    connect
+                }
+                Some(Work::Retire { member }) => plain(4, member),
             };
             Ok(0)
         })
@@ -253,6 +282,20 @@ pub unsafe extern "C" fn ironpage_rs_proposer_status(worker: *mut Worker, status
             Ok(0)
         })
     }
+}
+
+/// If the membership or its addresses have changed since the last call, sets `revision` and returns the addresses, separated by commas
+/// and without a final zero. They are valid until the next call. Returns null otherwise.
+///
+/// # Safety
+/// As for [`with`]; `revision` and `length` must be valid.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_proposer_members(worker: *mut Worker, revision: *mut u64, length: *mut usize) -> *const u8 {
+    // SAFETY: the caller's promise.
+    let Some((newest, addresses)) = unsafe { worker.as_mut() }.and_then(Worker::take_members) else { return std::ptr::null() };
+    // SAFETY: the caller's promise.
+    unsafe { (*revision, *length) = (newest.0, addresses.len()) };
+    addresses.as_ptr()
 }
 
 /// Copies the oldest line for the log into `buffer`, cut to fit, with a final zero. Returns its length, 0 if there is none.

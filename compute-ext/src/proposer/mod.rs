@@ -6,15 +6,17 @@
 mod ffi;
 mod session;
 
-use ironpage_consensus::proposer::{Action, Config, Message};
+use ironpage_consensus::proposer::{Action, Config, Message, Voters};
 use ironpage_consensus::{Error as ConsensusError, Proposer};
 use ironpage_layout::id::{TenantId, Term, TimelineId};
+use ironpage_layout::members::Revision;
 use ironpage_layout::wire::append::{Append, AppendReply, Elected, TermHistory, VoteReply};
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
 use ironpage_layout::wire::{ErrorCode, Header, Kind, RemoteError, WireError, encode_frame};
 use ironpage_layout::{Lsn, NodeId};
 use session::Session;
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use zerocopy::little_endian::U64;
 
 /// What can go wrong. After an error on a connection, it is closed and opened again.
@@ -40,6 +42,20 @@ pub enum Work {
     ReadWal { member: usize, begin: Lsn, length: usize },
     /// Close the connection, call [`Worker::disconnected`], and connect anew after a pause.
     Disconnect { member: usize },
+    /// Close the connection with this index if there is one, call [`Worker::disconnected`], and connect to `address` at once.
+    Connect { member: usize, address: SocketAddr },
+    /// Close the connection, call [`Worker::disconnected`], and do not connect again.
+    Retire { member: usize },
+}
+
+/// The connections that a worker begins with.
+#[derive(Clone, Copy, Debug)]
+pub struct FirstConnections<'a> {
+    /// `HOST:PORT` of each, separated by commas or spaces.
+    pub addresses: &'a str,
+    /// Until a safekeeper shows a membership, a majority of so many commits. Those beyond the addresses are lost. With `None`,
+    /// nothing commits until then.
+    pub voters: Option<usize>,
 }
 
 /// Who we are, in the hello.
@@ -76,14 +92,26 @@ pub struct Worker {
     messages: VecDeque<String>,
     /// Why each connection last ended. Each reason is logged once, however often the connection is tried.
     complaints: Vec<String>,
+    /// Where each connection leads, unless it was given by a host name.
+    addresses: Vec<Option<SocketAddr>>,
+    /// The revision of the proposer's membership and the addresses of its members, as last reported.
+    members: (Revision, String),
+    /// Whether [`Worker::take_members`] has something new.
+    members_changed: bool,
 }
 
 impl Worker {
     /// Continues the term that the supervisor won. `history` is the ticket's: `term:lsn,term:lsn`.
-    pub fn new(history: &str, identity: Identity, members: usize) -> Result<Worker, ProposerError> {
+    pub fn new(history: &str, identity: Identity, first: FirstConnections<'_>) -> Result<Worker, ProposerError> {
         let history = parse_history(history)?;
         let term = history.0.last().map_or(Term(0), |entry| entry.0);
-        let proposer = Proposer::resume(Config::new(members, identity.system_id), history)?;
+        let given = first.addresses.split([',', ' ']).filter(|address| !address.is_empty());
+        let mut addresses: Vec<Option<SocketAddr>> = given.map(|address| address.parse().ok()).collect();
+        let members = addresses.len().max(first.voters.unwrap_or(0));
+        addresses.resize(members, None);
+        let voters = first.voters.map_or(Voters::Unknown, |_| Voters::Given);
+        let config = Config { addresses: addresses.clone(), voters, ..Config::new(members, identity.system_id) };
+        let proposer = Proposer::resume(config, history)?;
         let sessions = (0..members).map(|_| Session::default()).collect();
         Ok(Worker {
             proposer,
@@ -97,6 +125,9 @@ impl Worker {
             broken: None,
             messages: VecDeque::new(),
             complaints: vec![String::new(); members],
+            addresses,
+            members: (Revision::NONE, String::new()),
+            members_changed: false,
         })
     }
 
@@ -132,19 +163,61 @@ impl Worker {
             return;
         };
         session.input.extend_from_slice(bytes);
-        let mut out = Vec::new();
         while let Some(next) = self.sessions.get_mut(member).map(Session::next_frame) {
+            let mut out = Vec::new();
             let handled = match next {
                 Ok(None) => break,
                 Ok(Some((header, payload))) => self.frame(member, header, &payload, now_ms, &mut out),
                 Err(error) => Err(error.into()),
             };
-            if let Err(error) = handled {
-                self.failed(member, &error);
+            if let Err(error) = &handled {
+                self.failed(member, error);
+            }
+            self.queue(out);
+            if handled.is_err() {
                 break;
             }
         }
-        self.actions.extend(out);
+    }
+
+    /// Adds to the waiting actions. A connection that they replace or retire is silent from now on, although the C worker closes
+    /// it later.
+    fn queue(&mut self, actions: Vec<Action>) {
+        for action in actions {
+            if let Action::Connect { member, .. } | Action::Retire { member } = action {
+                let count = self.sessions.len().max(member + 1);
+                self.sessions.resize_with(count, Session::default);
+                self.complaints.resize(count, String::new());
+                self.addresses.resize(count, None);
+                (self.sessions[member], self.complaints[member]) = (Session::default(), String::new());
+                self.addresses[member] = if let Action::Connect { address, .. } = action { Some(address) } else { None };
+                self.disconnects.retain(|other| *other != member);
+                self.actions.retain(
+                    |it| !matches!(it, Action::Send { member: to, .. } | Action::Disconnect { member: to, .. } if *to == member),
+                );
+            }
+            self.actions.push_back(action);
+        }
+    }
+
+    /// Notes the proposer's membership, after a safekeeper has shown its own.
+    fn note_members(&mut self) {
+        let shown = self.proposer.announcement();
+        // A safekeeper need not know its own address.
+        let connected = |node| self.sessions.iter().zip(&self.addresses).find(|it| it.0.node == Some(node)).and_then(|it| *it.1);
+        let addresses = shown.membership.ids().filter_map(|node| shown.addresses.get(&node).copied().or_else(|| connected(node)));
+        let members = (shown.membership.revision, addresses.map(|address| address.to_string()).collect::<Vec<_>>().join(","));
+        if members.0 > self.members.0 {
+            self.messages.push_back(format!("WAL goes to {}", shown.membership));
+        }
+        if members != self.members {
+            (self.members, self.members_changed) = (members, true);
+        }
+    }
+
+    /// The revision of the newest membership and its members' addresses, separated by commas, if they have changed since the last call.
+    pub fn take_members(&mut self) -> Option<&(Revision, String)> {
+        std::mem::take(&mut self.members_changed).then_some(&self.members)
     }
 
     fn frame(
@@ -173,6 +246,11 @@ impl Worker {
                 if let Some(session) = self.sessions.get_mut(member) {
                     session.greeted = true;
                 }
+                self.note_members();
+            }
+            (Kind::Configured, Some(_)) => {
+                self.proposer.configured(member, header.term, VoteReply::decode(payload)?, now_ms, out)?;
+                self.note_members();
             }
             (Kind::AppendReply, Some(_)) => {
                 let reply = AppendReply::decode(payload)?;
@@ -237,7 +315,10 @@ impl Worker {
                         continue;
                     };
                     match message {
-                        Message::VoteRequest | Message::Configure(_) => {}
+                        Message::VoteRequest => {}
+                        Message::Configure(ours) => {
+                            encode_frame(&mut session.output, Kind::Configure, 0, term, |out| ours.encode(out))
+                        }
                         Message::Elected(history) => {
                             let elected = Elected { history };
                             encode_frame(&mut session.output, Kind::Elected, 0, term, |out| elected.encode(out));
@@ -254,7 +335,9 @@ impl Worker {
                     return Some(Work::Disconnect { member });
                 }
                 Action::Fenced { seen } | Action::Lost { seen } => self.fenced = self.fenced.max(seen),
-                Action::Won { .. } | Action::Committed(_) | Action::Connect { .. } | Action::Retire { .. } => {}
+                Action::Connect { member, address, .. } => return Some(Work::Connect { member, address }),
+                Action::Retire { member } => return Some(Work::Retire { member }),
+                Action::Won { .. } | Action::Committed(_) => {}
             }
         }
         None

@@ -1,14 +1,24 @@
 use super::*;
+use ironpage_layout::members::{Announcement, Members, Membership};
 use ironpage_layout::wire::split_frame;
 
 const IDENTITY: Identity =
     Identity { tenant: TenantId([1; 16]), timeline: TimelineId([2; 16]), system_id: 7, postgres_version: 150020 };
 
 fn greeting(term: u64, flush: u64) -> Vec<u8> {
+    greeting_of(1, term, flush, Announcement::default())
+}
+
+fn greeting_of(node: u64, term: u64, flush: u64, announcement: Announcement) -> Vec<u8> {
     let mut bytes = Vec::new();
-    encode_frame(&mut bytes, Kind::HelloReply, 0, Term(0), |out| HelloReply::new(NodeId(term + flush)).encode(out));
+    encode_frame(&mut bytes, Kind::HelloReply, 0, Term(0), |out| HelloReply::new(NodeId(node)).encode(out));
+    [bytes, state(Kind::Greeting, term, flush, announcement)].concat()
+}
+
+fn state(kind: Kind, term: u64, flush: u64, announcement: Announcement) -> Vec<u8> {
+    let mut bytes = Vec::new();
     let greeting = VoteReply {
-        announcement: Default::default(),
+        announcement,
         granted: false,
         start_lsn: Lsn(16),
         flush_lsn: Lsn(flush),
@@ -17,14 +27,18 @@ fn greeting(term: u64, flush: u64) -> Vec<u8> {
         system_id: 7,
         history: TermHistory::default(),
     };
-    encode_frame(&mut bytes, Kind::Greeting, 0, Term(term), |out| greeting.encode(out));
+    encode_frame(&mut bytes, kind, 0, Term(term), |out| greeting.encode(out));
     bytes
 }
 
 fn reply(term: u64, flush: u64) -> Vec<u8> {
+    reply_under(0, term, flush)
+}
+
+fn reply_under(revision: u64, term: u64, flush: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     let lsn = U64::new(flush);
-    let reply = AppendReply { flush_lsn: lsn, record_end: lsn, commit_lsn: lsn, revision: Default::default() };
+    let reply = AppendReply { flush_lsn: lsn, record_end: lsn, commit_lsn: lsn, revision: Revision(revision) };
     encode_frame(&mut bytes, Kind::AppendReply, 0, Term(term), |out| reply.encode(out));
     bytes
 }
@@ -42,7 +56,71 @@ fn kinds(worker: &mut Worker, member: usize) -> Vec<Kind> {
 }
 
 fn worker() -> Worker {
-    Worker::new("1:0/10,3:0/40", IDENTITY, 1).unwrap()
+    worker_of("localhost:1", Some(1))
+}
+
+fn worker_of(addresses: &str, voters: Option<usize>) -> Worker {
+    Worker::new("1:0/10,3:0/40", IDENTITY, FirstConnections { addresses, voters }).unwrap()
+}
+
+fn address(node: u64) -> SocketAddr {
+    ([127, 0, 0, 1], node as u16).into()
+}
+
+fn announced(revision: u64, members: &[u64], next: &[u64]) -> Announcement {
+    let set = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Members>();
+    let membership = Membership { revision: Revision(revision), members: set(members), next: set(next), floor: Term(0) };
+    Announcement::new(membership, &membership.ids().map(|node| (node, address(node.0))).collect())
+}
+
+fn work(worker: &mut Worker) -> Vec<Work> {
+    std::iter::from_fn(|| worker.next_work()).collect()
+}
+
+#[test]
+fn one_safekeeper_commits_nothing_if_the_ticket_counts_more_or_knows_no_voters() {
+    for (voters, committed) in [(Some(1), 64), (Some(3), 0), (None, 0)] {
+        let mut it = worker_of("127.0.0.1:1", voters);
+        it.connected(0);
+        it.received(0, &[greeting(3, 64), reply(3, 64)].concat(), 1);
+        assert_eq!(it.proposer.commit_lsn(), Lsn(committed), "{voters:?}");
+    }
+}
+
+#[test]
+fn connections_follow_the_members_and_each_membership_is_logged_once() {
+    let mut it = worker_of("127.0.0.1:1", None);
+    it.connected(0);
+    let without_own_address = Announcement { addresses: Default::default(), ..announced(1, &[1], &[]) };
+    it.received(0, &[greeting_of(1, 3, 64, without_own_address), reply_under(1, 3, 64)].concat(), 1);
+    assert_eq!((kinds(&mut it, 0), it.proposer.commit_lsn()), (vec![Kind::Hello, Kind::Elected], Lsn(64)));
+    assert_eq!(it.take_members(), Some(&(Revision(1), "127.0.0.1:1".to_string())));
+    assert_eq!(it.take_members(), None);
+
+    it.received(0, &reply_under(2, 3, 64), 2);
+    assert_eq!(kinds(&mut it, 0), [Kind::Configure]);
+    it.received(0, &state(Kind::Configured, 3, 64, announced(2, &[1], &[2])), 2);
+    assert_eq!(work(&mut it), [Work::Connect { member: 1, address: address(2) }]);
+    it.connected(1);
+    it.received(1, &greeting_of(2, 3, 64, announced(2, &[1], &[2])), 3);
+    assert_eq!(it.take_members(), Some(&(Revision(2), "127.0.0.1:1,127.0.0.1:2".to_string())));
+
+    it.received(1, &state(Kind::Configured, 3, 64, announced(3, &[2], &[])), 4);
+    assert_eq!(work(&mut it), [Work::Retire { member: 0 }]);
+    assert_eq!(it.take_members(), Some(&(Revision(3), "127.0.0.1:2".to_string())));
+    let logged: Vec<_> = it.messages.iter().filter_map(|line| line.strip_prefix("WAL goes to safekeepers ")).collect();
+    assert_eq!(logged, ["1 (revision 1)", "1, changing to 2 (revision 2)", "2 (revision 3)"]);
+}
+
+#[test]
+fn a_replaced_connection_is_not_heard_even_before_it_is_closed() {
+    let mut it = worker_of("127.0.0.1:1", None);
+    it.connected(0);
+    // Safekeeper 2 takes over the index. If the frames that follow counted as its own, their term would fence the endpoint.
+    it.received(0, &[greeting_of(1, 3, 64, announced(3, &[2], &[])), reply_under(3, 4, 64)].concat(), 1);
+    it.received(0, &greeting_of(2, 4, 64, announced(3, &[2], &[])), 1);
+    assert_eq!(work(&mut it), [Work::Retire { member: 0 }, Work::Connect { member: 0, address: address(2) }]);
+    assert_eq!(it.fenced, Term(0));
 }
 
 #[test]
@@ -102,6 +180,6 @@ fn damage_ends_the_connection_and_foreign_wal_everything() {
 #[test]
 fn a_ticket_that_makes_no_sense_is_refused() {
     for bad in ["", "3", "3:0", "x:0/1", "3:0/10,2:0/20", "1:0/10,"] {
-        assert!(Worker::new(bad, IDENTITY, 3).is_err(), "{bad}");
+        assert!(Worker::new(bad, IDENTITY, FirstConnections { addresses: "", voters: Some(3) }).is_err(), "{bad}");
     }
 }
