@@ -1,7 +1,7 @@
 //! What can go wrong while talking to a daemon. Each message names the daemon.
 
-use ironpage_layout::Lsn;
 use ironpage_layout::wire::{ErrorCode, RemoteError, WireError};
+use ironpage_layout::{Lsn, NodeId};
 use std::io;
 use std::net::SocketAddr;
 
@@ -22,6 +22,10 @@ pub enum Error {
     Remote { peer: String, source: RemoteError },
     #[error("{peer} does not give the WAL from {from} on: {why}")]
     Wal { peer: String, from: Lsn, why: String },
+    #[error(
+        "{peer} does not listen at {address}: the process there is safekeeper {node}. `ironpage status` shows which ones run"
+    )]
+    OtherNode { peer: String, address: SocketAddr, node: NodeId },
     /// The safekeeper belongs to another cluster, or its answer breaks an invariant of consensus.
     #[error("{peer}: {source}")]
     Consensus { peer: String, source: ironpage_consensus::Error },

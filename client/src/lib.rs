@@ -1,15 +1,21 @@
 //! How blocking programs, such as the command line and follow mode, talk to the daemons in frames.
 //!
-//! `connection` holds one conversation. `timeline` and `wal` contain the requests that more than one program makes. `quorum`
-//! holds a proposer's conversations with all its safekeepers, both to win a term and to lead one.
+//! `connection` holds one conversation. `timeline` and `wal` contain the requests that more than one program makes. `founding`
+//! gives a new timeline to its first safekeepers, and `contacts` says where to look for them later. `quorum` holds a proposer's
+//! conversations with all its safekeepers, both to win a term and to lead one.
 // Blocking calls are fine here: this crate is no part of a daemon, and the simulator does not run it.
 #![allow(clippy::disallowed_methods)]
 
 pub mod connection;
+pub mod contacts;
 pub mod error;
+pub mod founding;
 pub mod quorum;
+#[cfg(test)]
+mod scripted;
 pub mod timeline;
 pub mod wal;
 
 pub use connection::{Client, Identity, Peer, status};
+pub use contacts::Contacts;
 pub use error::{Error, Result};

@@ -2,7 +2,8 @@
 
 use crate::error::{AtPath, Error, Result};
 use ironpage_client::Peer;
-use ironpage_layout::TenantId;
+use ironpage_layout::members::{Addresses, MEMBERS_MAX, Roster};
+use ironpage_layout::{NodeId, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -35,29 +36,55 @@ pub struct Config {
     pub dir: PathBuf,
     pub settings: Settings,
     pub tenant: TenantId,
-    /// In the order of their numbers, from 1 on.
-    pub safekeepers: Vec<Peer>,
+    pub safekeepers: Safekeepers,
     pub pageserver: Peer,
     /// Where the pageserver's HTTP API listens.
     pub http: SocketAddr,
 }
 
+/// The safekeepers of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Safekeepers {
+    /// A fixed set, all of which shall keep the timeline.
+    Listed(Addresses),
+    /// The file of a roster. It is read whenever it is needed, because it changes.
+    Roster(PathBuf),
+}
+
+impl Safekeepers {
+    /// `list` has addresses separated by commas, in the order of the safekeepers' ids from 1 on.
+    pub fn listed(list: &str) -> Result<Safekeepers> {
+        let addresses = (1..).zip(list.split(',')).map(|(id, text)| Ok((NodeId(id), address(text)?)));
+        match addresses.collect::<Result<Addresses>>()? {
+            all if all.len() <= MEMBERS_MAX => Ok(Safekeepers::Listed(all)),
+            all => Err(Error::Refused(format!("--safekeepers names {} safekeepers, and {MEMBERS_MAX} are possible", all.len()))),
+        }
+    }
+
+    pub fn addresses(&self) -> Result<Addresses> {
+        match self {
+            Safekeepers::Listed(addresses) => Ok(addresses.clone()),
+            Safekeepers::Roster(path) => Ok(read_roster(path)?.addresses()),
+        }
+    }
+}
+
+pub fn read_roster(path: &Path) -> Result<Roster> {
+    let text = std::fs::read_to_string(path).at("read", path)?;
+    text.parse().map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error)).at("use the roster", path)
+}
+
+fn address(text: &str) -> Result<SocketAddr> {
+    text.parse().map_err(|_| Error::Refused(format!("'{text}' is no address like 127.0.0.1:25433")))
+}
+
 impl Config {
-    /// `safekeepers` are addresses separated by commas.
-    pub fn read(dir: &Path, safekeepers: &str, pageserver: &str, http: &str) -> Result<Config> {
+    pub fn read(dir: &Path, safekeepers: Safekeepers, pageserver: &str, http: &str) -> Result<Config> {
         let path = dir.join(SETTINGS_FILE);
         let bad = |why: String| Error::Refused(format!("{}: {why}", path.display()));
         let text = std::fs::read_to_string(&path).at("read", &path)?;
         let settings: Settings = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
         let tenant = settings.tenant_id.parse().map_err(|_| bad("tenant_id is not 32 hex digits".into()))?;
-        let address = |text: &str| {
-            text.parse::<SocketAddr>().map_err(|_| Error::Refused(format!("'{text}' is no address like 127.0.0.1:25433")))
-        };
-        let safekeepers: Vec<Peer> = safekeepers
-            .split(',')
-            .enumerate()
-            .map(|(index, text)| Ok(Peer { name: format!("safekeeper-{}", index + 1), address: address(text)? }))
-            .collect::<Result<_>>()?;
         let pageserver = Peer { name: "pageserver-1".into(), address: address(pageserver)? };
         Ok(Config { dir: dir.to_path_buf(), settings, tenant, safekeepers, pageserver, http: address(http)? })
     }

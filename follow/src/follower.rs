@@ -5,21 +5,20 @@ use crate::error::{AtPath, Error, Result};
 use crate::import::{self, Imported};
 use crate::leader::{self, Ended};
 use crate::log::{info, warn};
+use crate::members::{Members, read_wal};
 use crate::metadata::{self, Known};
 use crate::pq;
 use crate::progress::Progress;
 use crate::slot::{self, Keeper};
 use crate::source::Source;
-use crate::state::{Copy, Slot, Store};
+use crate::state::{Copy, Slot, Store, damaged_state};
 use crate::stream::{Shared, SourceState, Stream};
 use crate::suitability;
 use crate::wal::{WalLog, last_record};
 use ironpage_client::quorum::Event;
-use ironpage_client::wal::{Run, Upto};
 use ironpage_client::{Identity, Peer};
 use ironpage_layout::postgres::wal::{Verify, WalStream};
-use ironpage_layout::wire::ErrorCode;
-use ironpage_layout::{Lsn, Term, TimelineId};
+use ironpage_layout::{Lsn, TimelineId};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
@@ -31,8 +30,6 @@ use std::time::{Duration, Instant};
 /// has other work.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_LAST: Duration = Duration::from_secs(60);
-/// How long a daemon may take to answer.
-const ANSWER: Duration = Duration::from_secs(30);
 /// How long safekeepers may take to answer before the follower is said to wait for them.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long a quorum may take to get the last WAL of a source that is refused.
@@ -100,8 +97,9 @@ impl Follower {
         }
         let copy = self.copy()?;
         self.progress.timeline = copy.timeline.clone();
-        self.create_at_safekeepers()?;
-        self.follow()
+        let members = self.members(&copy)?;
+        members.create()?;
+        self.follow(copy, &members)
     }
 
     fn copy(&self) -> Result<Copy> {
@@ -154,6 +152,7 @@ impl Follower {
                     readable_lsn: imported.readable_lsn.to_string(),
                     imported: false,
                     safekeepers: Vec::new(),
+                    safekeepers_revision: 0,
                 });
             })
         };
@@ -166,90 +165,20 @@ impl Follower {
         })
     }
 
-    fn identity(&self, copy: &Copy) -> Result<Identity> {
-        Ok(Identity {
+    fn members(&self, copy: &Copy) -> Result<Members> {
+        let identity = Identity {
             tenant: self.config.tenant,
             timeline: copy.timeline.parse().map_err(|_| damaged_state())?,
             system_id: copy.system_id,
             postgres_version: copy.postgres_version,
-        })
-    }
-
-    /// Creates the timeline at the safekeepers that never had it. A quorum must have it; the others get it at a later start.
-    fn create_at_safekeepers(&mut self) -> Result<()> {
-        let mut copy = self.copy()?;
-        let identity = self.identity(&copy)?;
-        let lsn = |text: &str| text.parse::<Lsn>().map_err(|_| damaged_state());
-        let start = Imported {
-            start_lsn: lsn(&copy.start_lsn)?,
-            prev_record_lsn: lsn(&copy.prev_record_lsn)?,
-            readable_lsn: lsn(&copy.readable_lsn)?,
         };
-        // A safekeeper's number is its place in the list. It may never be given the timeline twice, or it could come
-        // back without its log.
-        let number = |index: usize| index as u64 + 1;
-        let missing: Vec<usize> =
-            (0..self.config.safekeepers.len()).filter(|index| !copy.safekeepers.contains(&number(*index))).collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        let quorum = self.config.safekeepers.len() / 2 + 1;
-        let prefix = match self.prefix(&copy, identity, start.start_lsn) {
-            Ok(prefix) => prefix,
-            Err(error) if copy.safekeepers.len() >= quorum => {
-                warn(&format!("not all safekeepers have the timeline, and it cannot be created on the others now: {error}"));
-                return Ok(());
-            }
-            Err(error) => return Err(error),
-        };
-        let mut failure = None;
-        let mut made = Vec::new();
-        for index in missing {
-            let Some(peer) = self.config.safekeepers.get(index) else { continue };
-            match import::create_at(&self.config, peer, identity, start, &prefix) {
-                Ok(node) if node == number(index) => made.push(node),
-                Ok(node) => return Err(Error::Refused(format!("{} at {} is number {node}", peer.name, peer.address))),
-                Err(error) => {
-                    warn(&format!("{}: cannot create the timeline there: {error}", peer.name));
-                    failure = Some(error);
-                }
-            }
-        }
-        if !made.is_empty() {
-            metadata::put_safekeepers(&self.config, &copy.timeline, &made)?;
-            copy.safekeepers.extend(&made);
-            self.store.update(|state| state.copy = Some(copy.clone()))?;
-        }
-        match failure {
-            Some(error) if copy.safekeepers.len() < quorum => Err(error),
-            _ => Ok(()),
-        }
+        Ok(Members { config: self.config.clone(), store: Arc::clone(&self.store), identity })
     }
 
-    /// Reads the WAL before the timeline's start, from a safekeeper that has the timeline, or from the source, whose
-    /// slot keeps it until it first moves forward. If the safekeepers have trimmed it, blank pages take its place.
-    fn prefix(&self, copy: &Copy, identity: Identity, start: Lsn) -> Result<Vec<u8>> {
-        let has = |index: &usize| copy.safekeepers.contains(&(*index as u64 + 1));
-        let mut is_trimmed = false;
-        for index in (0..self.config.safekeepers.len()).filter(has) {
-            let Some(peer) = self.config.safekeepers.get(index) else { continue };
-            match read_wal(peer, identity, start.segment_start(), start) {
-                Ok(prefix) => return Ok(prefix),
-                Err(error) => is_trimmed |= error.code() == Some(ErrorCode::OutOfRange),
-            }
-        }
-        if is_trimmed {
-            return Ok(ironpage_client::wal::blank(start.segment_start(), start, copy.system_id));
-        }
-        import::prefix(&self.config, &self.store.get().lineage, start)
-    }
-
-    fn follow(&mut self) -> Result<std::convert::Infallible> {
-        let copy = self.copy()?;
-        let identity = self.identity(&copy)?;
+    fn follow(&mut self, copy: Copy, members: &Members) -> Result<std::convert::Infallible> {
         let mut log = FollowedLog {
             follower: self,
-            identity,
+            identity: members.identity,
             copy,
             shared: None,
             wake: None,
@@ -259,29 +188,9 @@ impl Follower {
             refused_at: None,
         };
         loop {
-            let peers = members(&log.follower.config.safekeepers, &log.copy.safekeepers);
-            let Ended::NewTerm = leader::lead(&peers, identity, &mut log)?;
+            let Ended::NewTerm = leader::lead(members, &mut log)?;
         }
     }
-}
-
-/// Returns the safekeepers that may vote and acknowledge: only those that are noted to have the timeline. Others may
-/// have been given it while their answer was lost. If such a safekeeper lost its disk, it would be given the timeline
-/// again, and come back empty into a quorum.
-fn members(all: &[Peer], numbers: &[u64]) -> Vec<Peer> {
-    (1..).zip(all).filter(|(number, _)| numbers.contains(number)).map(|(_, peer)| peer.clone()).collect()
-}
-
-fn damaged_state() -> Error {
-    Error::Refused("state.json is damaged; follow anew into another tenant".into())
-}
-
-/// Reads committed WAL of a timeline in `from..until` from one safekeeper.
-fn read_wal(peer: &Peer, identity: Identity, from: Lsn, until: Lsn) -> ironpage_client::Result<Vec<u8>> {
-    // The safekeeper may learn from its next leader what is committed, a little later than we do.
-    let keepalives_max = ANSWER.as_secs() as u32;
-    let run = Run { from, until, upto: Upto::Commit, term: Term(0), silence: ANSWER, keepalives_max };
-    ironpage_client::wal::read(peer, identity, run)
 }
 
 /// The stream's log, as the leader sees it.
@@ -305,11 +214,11 @@ impl FollowedLog<'_> {
     /// Loads the log from a safekeeper, from the start of the segment that contains `end`, or ends there. Also returns
     /// a checker for the WAL that follows: if nothing of a segment is received again, only the link to the last record
     /// tells histories apart.
-    fn load(&self, end: Lsn) -> Result<(WalLog, WalStream)> {
+    fn load(&self, end: Lsn, peers: &[Peer]) -> Result<(WalLog, WalStream)> {
         let start: Lsn = self.copy.start_lsn.parse().map_err(|_| damaged_state())?;
         let from = Lsn(end.0.saturating_sub(1)).segment_start().max(start);
         let mut failure = Error::Wal { at: end, why: "no safekeeper has it".into() };
-        for peer in &self.follower.config.safekeepers {
+        for peer in peers {
             match read_wal(peer, self.identity, from, end) {
                 Ok(wal) => {
                     let prev = if end == start { self.copy.prev_record_lsn.parse().ok() } else { last_record(from, &wal, end) };
@@ -380,7 +289,7 @@ impl leader::Log for FollowedLog<'_> {
         }
     }
 
-    fn ready(&mut self, start: Lsn) -> Result<()> {
+    fn ready(&mut self, start: Lsn, peers: &[Peer]) -> Result<()> {
         if let Some(shared) = &self.shared {
             let inner = shared.lock();
             if start < inner.log.start() || start > inner.log.end() {
@@ -390,7 +299,7 @@ impl leader::Log for FollowedLog<'_> {
             }
             return Ok(());
         }
-        let (log, checker) = self.load(start)?;
+        let (log, checker) = self.load(start, peers)?;
         info(&format!("following continues at {start}"));
         self.start_stream(log, checker, start)
     }
@@ -459,19 +368,5 @@ impl leader::Log for FollowedLog<'_> {
             let _ = progress.write(&self.follower.config.dir);
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_those_that_are_remembered_to_have_the_timeline_vote() {
-        let peer = |number: u16| Peer { name: format!("safekeeper-{number}"), address: ([127, 0, 0, 1], number).into() };
-        let all = [peer(1), peer(2), peer(3)];
-        assert_eq!(members(&all, &[1, 3]), [peer(1), peer(3)]);
-        assert_eq!(members(&all, &[3, 2, 1]), all);
-        assert!(members(&all, &[]).is_empty());
     }
 }

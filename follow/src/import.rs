@@ -8,8 +8,7 @@ use crate::log::info;
 use crate::progress::Progress;
 use crate::source::{Said, Source};
 use crate::wal::put_on_our_timeline;
-use ironpage_client::timeline::{self, Start};
-use ironpage_client::{Client, Identity, Peer};
+use ironpage_client::{Client, Identity};
 use ironpage_layout::postgres::control::{CheckPoint, ControlFile, state};
 use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::{DecodedRecord, Next, Verify, WalStream};
@@ -23,8 +22,6 @@ use zerocopy::little_endian::{I32, U32, U64};
 
 /// How long a daemon may take for one step of an import, such as the final flush.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a safekeeper may take to answer a hello.
-const CONNECT: Duration = Duration::from_secs(10);
 /// How long the source may take to send WAL that it has.
 const WAL_PATIENCE: Duration = Duration::from_secs(60);
 /// How often the source hears from us without asking. On a slow connection, its request comes after much WAL.
@@ -32,7 +29,7 @@ const ANSWER_EVERY: Duration = Duration::from_millis(200);
 /// How often the progress file is written while files come.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 /// TimelineCreate.kind of a branch that follows another server.
-const KIND_FOLLOW: u32 = 3;
+pub const KIND_FOLLOW: u32 = 3;
 
 /// Where a base backup begins, found in the WAL itself.
 #[derive(Clone, Debug)]
@@ -221,12 +218,4 @@ pub fn prefix(config: &Config, lineage: &Lineage, until: Lsn) -> Result<Vec<u8>>
         Ok(prefix.len() == wanted)
     })?;
     Ok(prefix)
-}
-
-/// Creates the timeline at one safekeeper, and returns that safekeeper's number. Safe to repeat.
-pub fn create_at(config: &Config, peer: &Peer, identity: Identity, start: Imported, prefix: &[u8]) -> Result<u64> {
-    let mut client = timeline::connect(peer, identity, CONNECT)?;
-    let at = Start { lsn: start.start_lsn, prev_record_lsn: start.prev_record_lsn };
-    timeline::create(&mut client, identity, &config.settings.branch, KIND_FOLLOW, at, prefix)?;
-    Ok(client.node.0)
 }

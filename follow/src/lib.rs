@@ -22,6 +22,7 @@ pub mod leader;
 pub mod lineage;
 pub mod locale;
 pub mod log;
+pub mod members;
 pub mod metadata;
 pub mod pq;
 pub mod progress;

@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods)]
 
 use clap::{Parser, Subcommand};
-use ironpage_follow::config::Config;
+use ironpage_follow::config::{Config, Safekeepers};
 use ironpage_follow::follower::Follower;
 use ironpage_follow::verify::{self, Request};
 use ironpage_follow::{log, slot};
@@ -17,8 +17,12 @@ struct Arguments {
     /// The follower's directory, with its settings.json
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
+    /// The file that says which safekeepers the cluster has; the pageserver must have the same
+    #[arg(long, value_name = "FILE", required_unless_present = "safekeepers", conflicts_with = "safekeepers")]
+    roster: Option<PathBuf>,
+    /// A fixed set of safekeepers instead, in the order of their ids from 1 on
     #[arg(long, value_name = "HOST:PORT,...")]
-    safekeepers: String,
+    safekeepers: Option<String>,
     #[arg(long, value_name = "HOST:PORT")]
     pageserver: String,
     /// The pageserver's HTTP API
@@ -60,7 +64,11 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let config = Config::read(&arguments.dir, &arguments.safekeepers, &arguments.pageserver, &arguments.http)?;
+    let safekeepers = match &arguments.roster {
+        Some(path) => Safekeepers::Roster(path.clone()),
+        None => Safekeepers::listed(arguments.safekeepers.as_deref().unwrap_or_default())?,
+    };
+    let config = Config::read(&arguments.dir, safekeepers, &arguments.pageserver, &arguments.http)?;
     if arguments.drop_slot {
         slot::drop(&config)?;
         log::info(&format!("slot {} is dropped", config.settings.slot));

@@ -3,23 +3,41 @@
 use crate::config::Config;
 use crate::error::{Error, Result};
 use ironpage_client::Peer;
+use serde::Deserialize;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest answer that is looked at.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// Adds `members` to the branch's safekeepers. Durable when this returns.
+/// Registers `members` as the branch's safekeepers, durably. A pageserver with a roster only takes the first registration.
 pub fn put_safekeepers(config: &Config, timeline: &str, members: &[u64]) -> Result<()> {
     let body = serde_json::json!({ "members": members }).to_string();
     let path = format!("/v1/tenants/{}/branches/{timeline}/safekeepers", config.settings.tenant_id);
-    let (status, said) = request(config, "PUT", &path, &body)?;
+    let (status, said) = request(config, "PUT", &path, &body, TIMEOUT)?;
     if (200..300).contains(&status) {
         return Ok(());
     }
     Err(Error::Backup(format!("the pageserver answered PUT {path} with {status}: {said}")))
+}
+
+/// What a branch's record says about its safekeepers.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+pub struct Recorded {
+    pub safekeepers: Vec<u64>,
+    #[serde(default)]
+    pub next_safekeepers: Vec<u64>,
+    #[serde(default)]
+    pub safekeepers_revision: u64,
+}
+
+pub fn recorded(config: &Config, timeline: &str, timeout: Duration) -> Result<Recorded> {
+    let path = format!("/v1/tenants/{}/branches/{timeline}", config.settings.tenant_id);
+    let (status, said) = request(config, "GET", &path, "", timeout)?;
+    let recorded = serde_json::from_str(&said).ok().filter(|_| status == 200);
+    recorded.ok_or_else(|| Error::Backup(format!("the pageserver answered GET {path} with {status}: {said}")))
 }
 
 /// What the pageserver knows of a branch.
@@ -34,7 +52,7 @@ pub enum Known {
 
 pub fn known(config: &Config, timeline: &str) -> Result<Known> {
     let path = format!("/v1/tenants/{}/branches/{timeline}", config.settings.tenant_id);
-    let (status, said) = request(config, "GET", &path, "")?;
+    let (status, said) = request(config, "GET", &path, "", TIMEOUT)?;
     let strange = || Error::Backup(format!("the pageserver answered GET {path} with {status}: {said}"));
     match status {
         404 => Ok(Known::Nothing),
@@ -50,12 +68,12 @@ pub fn known(config: &Config, timeline: &str) -> Result<Known> {
     }
 }
 
-fn request(config: &Config, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
+fn request(config: &Config, method: &str, path: &str, body: &str, timeout: Duration) -> Result<(u16, String)> {
     let api = Peer { name: "the pageserver's API".into(), address: config.http };
-    let mut stream = TcpStream::connect_timeout(&api.address, TIMEOUT).map_err(|error| api.unreachable(error))?;
+    let mut stream = TcpStream::connect_timeout(&api.address, timeout).map_err(|error| api.unreachable(error))?;
     let ask = || {
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
             config.http,

@@ -57,6 +57,10 @@ pub struct Copy {
     pub imported: bool,
     /// Numbers of the safekeepers that have the timeline. They may never be given it again.
     pub safekeepers: Vec<u64>,
+    /// The newest revision of the timeline's membership that the follower has heard of; 0 if none. From revision 1 on, `safekeepers`
+    /// only says where to begin looking for the members.
+    #[serde(default)]
+    pub safekeepers_revision: u64,
 }
 
 impl State {
@@ -86,6 +90,10 @@ impl State {
         fs::rename(&new, &path).at("rename", &new)?;
         File::open(dir).and_then(|dir| dir.sync_all()).at("flush", dir)
     }
+}
+
+pub fn damaged_state() -> Error {
+    Error::Refused("state.json is damaged; follow anew into another tenant".into())
 }
 
 /// The state of a follower that runs. The thread that reads the source's WAL and the one that leads the safekeepers share it.

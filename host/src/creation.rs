@@ -6,85 +6,96 @@
 //! take its place: Postgres starts at X and replays nothing before it.
 //!
 //! **No acknowledged commit is lost by this.** If a member of an election had acknowledged WAL and came back empty, a
-//! quorum that lacks this WAL could win. So a safekeeper that took part and lost its disk must never be given the
-//! timeline again: it has to answer NotFound until somebody replaces it knowingly. Three rules ensure that:
+//! quorum that lacks this WAL could win. So a safekeeper that took part and lost its copy must never be given the
+//! timeline here again. Three rules ensure that:
 //!
-//! 1. The metadata holds, durably, the set of safekeepers that were given the timeline. Elections, and the Postgres
-//!    that follows one, only use members of that set, and the set never shrinks. Nobody stands for election before the
-//!    set is durable and has a quorum of all safekeepers. So a safekeeper outside the set has acknowledged nothing.
-//! 2. Only safekeepers outside the set are given the timeline. The set is read *after* the safekeeper has answered on
-//!    the connection that the creation uses. So from that reading to the creation, the same process runs at the other
-//!    end, on the same disk. If the safekeeper was not in the set, it had acknowledged nothing that its disk could have
-//!    lost. If it has joined meanwhile, because another launcher was faster, it has its files, and the repeated
-//!    creation changes nothing. Without this order, a launcher that slept could empty a member that lost its disk
-//!    meanwhile.
-//! 3. A larger set keeps the promises of a smaller one. Sets have two or three of three members, and quorums of both
-//!    have two, so any two quorums share a member. A new term is therefore won with a member that has everything
-//!    acknowledged before, and it fences the old term.
+//! 1. Nobody stands for election before the branch's record names its safekeepers, and elections only count the recorded
+//!    ones or their successors. So while the record names none, no safekeeper has acknowledged anything.
+//! 2. The timeline is only created while the record names no safekeepers. The record is read *after* the safekeeper has
+//!    answered on the connection that the creation uses. So from that reading to the creation, the same process runs at the
+//!    other end, on the same disk. If it has become a member meanwhile, because another launcher was faster, it has its files,
+//!    and the repeated creation changes nothing. Without this order, a launcher that slept could empty a member that lost its
+//!    disk meanwhile.
+//! 3. The first registration wins. Two launchers may have chosen different safekeepers, so each reads the record again after
+//!    its own registration, and uses the safekeepers that it finds there.
 //!
 //! If this process or the pageserver ends between the creation and its registration, the new timeline is empty and
 //! votes nowhere. Creating it again has no effect.
 //!
-//! A safekeeper that is away at the first start is given the timeline at a later one. Until then, both others must
-//! answer.
+//! If a safekeeper is away at the first start, the next one in the roster's ranking takes its place, or the branch begins with
+//! a mere majority of its copies. The pageserver moves it to the wanted safekeepers later (docs/decisions/0030).
 
-use crate::api::{Api, ApiCode, Branch, Kind, Member};
+use crate::api::{Api, ApiCode, Branch, Kind};
 use crate::error::{Error, Result};
 use crate::log;
 use crate::place::Place;
 use crate::settled;
 use crate::specification::Specification;
+use ironpage_client::founding::Founding;
 use ironpage_client::timeline::{self, Start};
-use ironpage_client::{Client, Identity, Peer};
-use ironpage_layout::Lsn;
+use ironpage_client::{Contacts, Identity, Peer};
+use ironpage_layout::members::Revision;
 use ironpage_layout::wire::admin::KIND_BRANCH;
+use ironpage_layout::{Lsn, NodeId};
 use std::time::Duration;
 
-/// How long a safekeeper may take to answer a hello. One that takes longer is left out until a later start.
-const CONNECT: Duration = Duration::from_secs(5);
 /// How long the pageserver may take to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest line of ancestors that is followed.
 const ANCESTORS_MAX: usize = 10_000;
+/// How often the WAL before a branch is looked for, if its source moves to other safekeepers each time.
+const READS_MAX: usize = 8;
 
-/// Returns the safekeepers that keep the branch's timeline, at least a quorum of all. Before that, gives the timeline
-/// to those that may get it.
-pub fn members(specification: &Specification, place: &Place) -> Result<Vec<Peer>> {
-    let all: Vec<(Member, Peer)> = all(specification).collect();
+/// Returns the safekeepers that keep the branch's timeline. If it has none yet, creates it first.
+pub fn members(specification: &Specification, place: &Place) -> Result<Contacts> {
     refuse_read_only(&place.branch)?;
-    if all.iter().all(|(id, _)| place.branch.safekeepers.contains(id)) {
-        return Ok(all.into_iter().map(|(_, peer)| peer).collect());
+    if !place.branch.safekeepers.is_empty() {
+        return contacts(specification, &place.branch);
     }
-    let mut trouble = Vec::new();
-    // Connect before reading the set. The module's documentation says why.
-    let strangers = all.iter().filter(|(id, _)| !place.branch.safekeepers.contains(id));
-    let connected = each(strangers, &mut trouble, |(id, peer)| Ok((*id, timeline::connect(peer, place.identity(), CONNECT)?)));
-    let branch = present(specification, place)?;
-    let candidates: Vec<_> = connected.into_iter().filter(|(id, _)| !branch.safekeepers.contains(id)).collect();
-    let made = give(specification, place, &branch, candidates, &mut trouble);
-
-    let set: Vec<Member> = branch.safekeepers.iter().chain(&made).copied().collect();
-    let quorum = all.len() / 2 + 1;
-    if set.len() < quorum {
+    let mut founding = Founding::new(&specification.roster, place.identity());
+    let (mut wal, mut unreadable) = (None, None);
+    // Connect before reading the record. The module's documentation says why.
+    while let Some(connected) = founding.connect() {
+        let branch = present(specification, place)?;
+        if !branch.safekeepers.is_empty() {
+            return contacts(specification, &branch);
+        }
+        let start = Start { lsn: branch.start_lsn, prev_record_lsn: branch.prev_record_lsn };
+        match wal.take().map_or_else(|| prefix(specification, place, &branch), Ok) {
+            Ok(read) => founding.create(connected, &branch.name, KIND_BRANCH, start, wal.insert(read)),
+            Err(error) => {
+                unreadable = Some(error.to_string());
+                break;
+            }
+        }
+    }
+    let (name, trouble) = (&place.branch.name, founding.failures_in_words());
+    if founding.made.len() < founding.needed() {
+        let trouble: Vec<_> = [trouble].into_iter().filter(|text| !text.is_empty()).chain(unreadable).collect();
         return Err(Error::NoQuorum {
-            branch: branch.name.clone(),
-            answered: set.len(),
-            members: all.len(),
-            needed: quorum,
+            branch: name.clone(),
+            answered: founding.made.len(),
+            members: specification.roster.copies,
+            needed: founding.needed(),
             reasons: format!("The first start on a branch must create it on a quorum of safekeepers: {}", trouble.join("; ")),
         });
     }
-    if !made.is_empty() {
-        register(specification, place, &branch, &made)?;
-        let names: Vec<_> = made.iter().map(|id| format!("safekeeper-{id}")).collect();
-        log::line("INFO", &format!("branch '{}' begins at {} on {}", branch.name, branch.start_lsn, names.join(", ")));
-    }
+    register(specification, place, &founding.made)?;
+    let branch = present(specification, place)?;
+    let names: Vec<_> = branch.safekeepers.iter().map(|id| format!("safekeeper-{id}")).collect();
+    log::line("INFO", &format!("branch '{name}' begins at {} on {}", branch.start_lsn, names.join(", ")));
     if !trouble.is_empty() {
-        let text =
-            format!("branch '{}' is not on all safekeepers, a later start tries again: {}", branch.name, trouble.join("; "));
-        log::line("WARN", &text);
+        log::line("WARN", &format!("branch '{name}' is not on all its safekeepers, the pageserver adds them later: {trouble}"));
     }
-    Ok(all.into_iter().filter(|(id, _)| set.contains(id)).map(|(_, peer)| peer).collect())
+    contacts(specification, &branch)
+}
+
+/// The safekeepers that a branch's record names.
+pub fn contacts(specification: &Specification, branch: &Branch) -> Result<Contacts> {
+    let (revision, addresses) = (Revision(branch.safekeepers_revision), specification.roster.addresses());
+    Contacts::recorded(&branch.safekeepers, &branch.next_safekeepers, revision, addresses).ok_or_else(|| {
+        Error::Refused(format!("the record of branch '{}' names more safekeepers than a cluster can have", branch.name))
+    })
 }
 
 /// Returns the branch as it is now, by its id. If it is gone, the error says so.
@@ -94,10 +105,6 @@ pub fn present(specification: &Specification, place: &Place) -> Result<Branch> {
         Err(Error::Api { code: ApiCode::NotFound, .. }) => Err(Error::BranchGone(place.branch.name.clone())),
         found => found,
     }
-}
-
-fn all(specification: &Specification) -> impl Iterator<Item = (Member, Peer)> {
-    specification.roster.safekeepers.iter().map(|it| (it.id.0, Peer::safekeeper(it.id, it.address)))
 }
 
 fn api(specification: &Specification) -> Api {
@@ -118,37 +125,13 @@ fn refuse_read_only(branch: &Branch) -> Result<()> {
     )))
 }
 
-/// Creates the timeline at all of `candidates`. Returns the ids of those that have it now.
-fn give(
-    specification: &Specification,
-    place: &Place,
-    branch: &Branch,
-    candidates: Vec<(Member, Client)>,
-    trouble: &mut Vec<String>,
-) -> Vec<Member> {
-    if candidates.is_empty() {
-        return Vec::new();
-    }
-    let wal = match prefix(specification, place, branch) {
-        Ok(wal) => wal,
-        Err(error) => {
-            trouble.push(error.to_string());
-            return Vec::new();
-        }
-    };
-    let start = Start { lsn: branch.start_lsn, prev_record_lsn: branch.prev_record_lsn };
-    each(candidates, trouble, |(id, mut client)| {
-        timeline::create(&mut client, place.identity(), &branch.name, KIND_BRANCH, start, &wal)?;
-        Ok(id)
-    })
-}
-
 /// Notes durably which safekeepers have the timeline.
-fn register(specification: &Specification, place: &Place, branch: &Branch, made: &[Member]) -> Result<()> {
-    match api(specification).add_safekeepers(&place.tenant.to_string(), &branch.id.to_string(), made) {
+fn register(specification: &Specification, place: &Place, made: &[NodeId]) -> Result<()> {
+    let (branch, made) = (&place.branch, made.iter().map(|id| id.0).collect::<Vec<_>>());
+    match api(specification).add_safekeepers(&place.tenant.to_string(), &branch.id.to_string(), &made) {
         Err(Error::Api { code: ApiCode::NotFound, .. }) => {
             // The branch was deleted meanwhile. Its id is never used again, so what was just created would stay forever.
-            for (_, peer) in all(specification) {
+            for peer in specification.roster.safekeepers.iter().map(|it| Peer::safekeeper(it.id, it.address)) {
                 if let Err(error) = timeline::delete(&peer, place.identity()) {
                     log::line(
                         "WARN",
@@ -171,29 +154,45 @@ fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Resu
     let blank = || ironpage_client::wal::blank(from, until, branch.system_id);
     let mut reasons = Vec::new();
     let mut source = branch.clone();
-    let quorum = specification.roster.copies / 2 + 1;
     for _ in 0..ANCESTORS_MAX {
         // Only the bucket has the WAL of an archive, and of a written timeline that has no safekeepers any more.
         if source.kind == Kind::Archive || (source.safekeepers.is_empty() && source.start_lsn < until) {
             return Ok(blank());
         }
-        let identity = Identity { timeline: source.id, ..place.identity() };
-        let peers: Vec<_> = all(specification).filter(|(id, _)| source.safekeepers.contains(id)).map(|(_, peer)| peer).collect();
-        if peers.is_empty() {
+        if source.safekeepers.is_empty() {
             reasons.push(format!("'{}' was never written", source.name));
         } else {
-            match settled::read(&peers, quorum, identity, from, until) {
+            match read_settled(specification, place, &source, from, until) {
                 Ok(wal) => return Ok(wal.unwrap_or_else(blank)),
                 Err(error) => reasons.push(format!("'{}': {error}", source.name)),
             }
         }
         // If a timeline begins before the branch point, it has the WAL up to there, and its ancestors have different WAL.
         // So may the ancestor of a written branch, if it has taken the place of a deleted one.
-        let ancestor = source.ancestor_id.filter(|_| source.start_lsn == until && peers.is_empty());
+        let ancestor = source.ancestor_id.filter(|_| source.start_lsn == until && source.safekeepers.is_empty());
         let Some(ancestor) = ancestor else { break };
         source = api(specification).ancestor(place.tenant, ancestor)?;
     }
     Err(no_prefix(branch, from, &reasons))
+}
+
+/// Reads committed WAL of `source`, see [`settled::read`]. Safekeepers that a timeline has left say that they do not have it, so
+/// their word only counts if the record has not changed meanwhile.
+fn read_settled(specification: &Specification, place: &Place, source: &Branch, from: Lsn, until: Lsn) -> Result<Option<Vec<u8>>> {
+    let identity = Identity { timeline: source.id, ..place.identity() };
+    let mut asked = contacts(specification, source)?;
+    for _ in 0..READS_MAX {
+        let read = settled::read(asked.clone(), identity, from, until);
+        if matches!(read, Ok(Some(_))) {
+            return read;
+        }
+        let now = contacts(specification, &api(specification).ancestor(place.tenant, source.id)?)?;
+        if now == asked {
+            return read;
+        }
+        asked = now;
+    }
+    Err(Error::Endpoint("it keeps moving to other safekeepers".into()))
 }
 
 fn no_prefix(branch: &Branch, from: Lsn, reasons: &[String]) -> Error {
@@ -204,26 +203,4 @@ fn no_prefix(branch: &Branch, from: Lsn, reasons: &[String]) -> Error {
         reasons.join("; ")
     );
     Error::Endpoint(text)
-}
-
-/// Does `what` with all `items` at the same time. Errors go into `trouble`.
-fn each<I: Send, O: Send>(
-    items: impl IntoIterator<Item = I>,
-    trouble: &mut Vec<String>,
-    what: impl Fn(I) -> Result<O> + Sync,
-) -> Vec<O> {
-    let what = &what;
-    let results: Vec<Result<O>> = std::thread::scope(|scope| {
-        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(move || what(item))).collect();
-        let ended = |_| Err(Error::Endpoint("a thread of the creation panicked".into()));
-        threads.into_iter().map(|thread| thread.join().unwrap_or_else(ended)).collect()
-    });
-    let mut done = Vec::new();
-    for result in results {
-        match result {
-            Ok(output) => done.push(output),
-            Err(error) => trouble.push(error.to_string()),
-        }
-    }
-    done
 }

@@ -5,9 +5,10 @@
 
 use crate::error::{Error, Result};
 use crate::sys::Signals;
-use ironpage_client::quorum::{Event, Quorum, Timing};
-use ironpage_client::{Identity, Peer};
+use ironpage_client::quorum::{Count, Event, Quorum, Timing};
+use ironpage_client::{Contacts, Identity};
 use ironpage_consensus::proposer::{Action, Config};
+use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::append::{TermHistory, VoteReply};
 use ironpage_layout::{Lsn, Term};
 use std::time::{Duration, Instant};
@@ -51,6 +52,15 @@ impl Record {
     pub fn of_term(term: Term) -> Record {
         Record { asked: term, won: term }
     }
+
+    /// The term of another endpoint, if a safekeeper with this `term` and `state` shows one: it knows a term that this supervisor
+    /// never asked for, or has WAL of a term that it never won.
+    fn foreign_term(&self, term: Term, state: &VoteReply) -> Option<Term> {
+        // The floor is a term in which earlier members have voted, and these may be gone by now. Our own terms become floors too.
+        let known = term.max(state.announcement.membership.floor);
+        let written = ironpage_consensus::history::last_term(&state.history);
+        (known > self.asked || written > self.won).then_some(known.max(written))
+    }
 }
 
 /// Whether our election may end another launcher's term.
@@ -62,40 +72,49 @@ pub enum Rule {
     StayFenced,
 }
 
-/// Stands for election among `peers`, which keep the timeline of `identity`.
+/// Stands for election among the safekeepers that keep the timeline of `identity`, and notes in `contacts` who these are by the end.
+/// Returns `None` if they changed during the vote. The next attempt may then begin at once.
 pub fn elect(
     branch: &str,
-    peers: &[Peer],
+    contacts: &mut Contacts,
     identity: Identity,
     rule: Rule,
     record: &mut Record,
     signals: &Signals,
-) -> Result<Won> {
-    let config = Config { commit_delay_ms: 0, ..Config::new(peers.len(), identity.system_id) };
-    let quorum = Quorum::connect(peers, identity, config, TIMING);
-    Election { quorum, moved: Instant::now(), reached: 0 }.run(branch, rule, record, signals)
+) -> Result<Option<Won>> {
+    let config = Config { commit_delay_ms: 0, ..contacts.config(identity.system_id) };
+    let quorum = Quorum::connect(contacts, identity, config, TIMING);
+    let mut election = Election { quorum, moved: Instant::now(), reached: 0 };
+    let outcome = election.run(branch, rule, record, signals);
+    *contacts = election.quorum.contacts();
+    outcome
 }
 
-struct Election<'a> {
-    quorum: Quorum<'a>,
+struct Election {
+    quorum: Quorum,
     /// When the election last made progress, and the sum of the safekeepers' flush positions at that time.
     moved: Instant,
     reached: u64,
 }
 
-impl Election<'_> {
-    fn run(&mut self, branch: &str, rule: Rule, record: &mut Record, signals: &Signals) -> Result<Won> {
+impl Election {
+    fn run(&mut self, branch: &str, rule: Rule, record: &mut Record, signals: &Signals) -> Result<Option<Won>> {
         let mut actions = Vec::new();
         let mut known_at = None;
         loop {
             if signals.take().is_some() {
                 return Err(Error::Interrupted);
             }
+            let before = self.quorum.proposer.announcement().membership;
             if let Some(event) = self.quorum.next(TURN) {
-                if let (Rule::StayFenced, Event::Connected { member, term, greeting, .. }) = (rule, &event) {
-                    self.check_unfenced(*member, *term, greeting, record)?;
+                if rule == Rule::StayFenced {
+                    self.check_unfenced(&event, record)?;
                 }
                 self.feed(event, &mut actions)?;
+            }
+            let members_changed = self.quorum.proposer.announcement().membership != before;
+            if members_changed {
+                (self.moved, self.reached) = (Instant::now(), 0);
             }
             self.quorum.proposer.tick(self.quorum.now_ms(), &mut actions);
             for action in actions.drain(..) {
@@ -108,6 +127,7 @@ impl Election<'_> {
                     Action::Disconnect { member, why } => self.quorum.disconnect(member, why.to_string()),
                     Action::Won { term, .. } => record.won = record.won.max(term),
                     Action::Committed(_) | Action::Connect { .. } | Action::Retire { .. } => {}
+                    Action::Lost { .. } if members_changed => return Ok(None),
                     Action::Lost { seen } | Action::Fenced { seen } => {
                         return Err(Error::Endpoint(format!(
                             "lost the election to term {seen}: another endpoint of the same branch is starting too"
@@ -121,7 +141,7 @@ impl Election<'_> {
                 && (self.all_told(start_lsn) || known_at.get_or_insert_with(Instant::now).elapsed() > STRAGGLERS)
             {
                 let history = history.clone();
-                return Ok(Won { term: record.won, start_lsn, history });
+                return Ok(Some(Won { term: record.won, start_lsn, history }));
             }
             let patience = if proposer.leading().is_some() { RECOVERY } else { VOTES };
             self.note_progress();
@@ -133,7 +153,7 @@ impl Election<'_> {
 
     fn note_progress(&mut self) {
         let flushed = |member| self.quorum.proposer.flush_lsn(member).0;
-        let reached = (0..self.quorum.len()).map(flushed).fold(0, u64::saturating_add);
+        let reached = (0..self.quorum.proposer.connections()).map(flushed).fold(0, u64::saturating_add);
         if reached > self.reached {
             self.reached = reached;
             self.moved = Instant::now();
@@ -145,20 +165,21 @@ impl Election<'_> {
         self.quorum.proposer.all_connected_know(lsn) && self.quorum.all_tried()
     }
 
-    /// Returns an error if somebody took over: a safekeeper knows a term that this supervisor never asked for, or has
-    /// WAL of a term that it never won.
-    fn check_unfenced(&self, member: usize, term: Term, greeting: &VoteReply, record: &Record) -> Result<()> {
-        let written = ironpage_consensus::history::last_term(&greeting.history);
-        let name = self.quorum.name(member);
-        if term > record.asked || written > record.won {
-            let seen = term.max(written);
-            let message = format!(
-                "another endpoint took over the branch: {name} knows term {seen}, and this endpoint ran with {}",
-                record.won
-            );
-            return Err(Error::Fenced(message));
-        }
-        Ok(())
+    /// Returns an error if the event shows that another endpoint took over.
+    fn check_unfenced(&self, event: &Event, record: &Record) -> Result<()> {
+        let (origin, seen) = match event {
+            Event::Connected { origin, term, greeting, .. } => (origin, record.foreign_term(*term, greeting)),
+            // The next term is chosen above the terms and the floor in these answers too.
+            Event::Frame { origin, header, payload } if header.kind == Kind::Configured => {
+                (origin, VoteReply::decode(payload).ok().and_then(|state| record.foreign_term(header.term, &state)))
+            }
+            _ => return Ok(()),
+        };
+        let Some(seen) = seen else { return Ok(()) };
+        let (name, won) = (self.quorum.name(origin.member), record.won);
+        Err(Error::Fenced(format!(
+            "another endpoint took over the branch: {name} knows term {seen}, and this endpoint ran with {won}"
+        )))
     }
 
     fn feed(&mut self, event: Event, actions: &mut Vec<Action>) -> Result<()> {
@@ -170,17 +191,44 @@ impl Election<'_> {
     }
 
     fn no_quorum(&self, branch: &str) -> Error {
-        let silent = self.quorum.silent_in_words();
+        let (silent, Count { answering, members, needed }) = (self.quorum.silent_in_words(), self.quorum.count());
+        let is_untold = self.quorum.membership().is_set() && !self.quorum.proposer.announcement().membership.is_set();
         let reasons = match silent.as_slice() {
+            [] if is_untold => {
+                "All are connected, but the pageserver has not told them yet that they are the members".to_string()
+            }
             [] => "All are connected, but too few have recovered the WAL up to the end of the log".to_string(),
             some => some.join("; "),
         };
-        Error::NoQuorum {
-            branch: branch.to_string(),
-            answered: self.quorum.answering(),
-            members: self.quorum.len(),
-            needed: self.quorum.needed(),
-            reasons,
-        }
+        Error::NoQuorum { branch: branch.to_string(), answered: answering, members, needed, reasons }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ironpage_layout::NodeId;
+    use ironpage_layout::members::{Addresses, Announcement, Membership};
+
+    #[test]
+    fn only_a_floor_above_the_own_terms_shows_another_endpoint() {
+        // The supervisor ran in term 4, and lost the vote for term 5 when the members changed.
+        let record = Record { asked: Term(5), won: Term(4) };
+        let foreign = |term, floor, written| {
+            let membership = Membership { floor: Term(floor), ..Membership::first([NodeId(1)].into_iter().collect()) };
+            let state = VoteReply {
+                announcement: Announcement::new(membership, &Addresses::new()),
+                granted: false,
+                start_lsn: Lsn(8),
+                flush_lsn: Lsn(8),
+                record_end: Lsn(8),
+                commit_lsn: Lsn(8),
+                system_id: 0,
+                history: TermHistory(vec![(Term(written), Lsn(8))]),
+            };
+            record.foreign_term(Term(term), &state).map(|term| term.0)
+        };
+        assert_eq!([foreign(4, 0, 4), foreign(4, 4, 4), foreign(5, 5, 4)], [None; 3]);
+        assert_eq!([foreign(6, 0, 4), foreign(4, 6, 4), foreign(5, 0, 5)], [Some(6), Some(6), Some(5)]);
     }
 }

@@ -7,41 +7,53 @@
 
 use crate::error::{Error, Result};
 use crate::wal;
-use ironpage_client::{Client, Identity, Peer};
+use ironpage_client::{Client, Contacts, Identity, Peer};
+use ironpage_layout::members::{MEMBERS_MAX, Membership};
 use ironpage_layout::wire::append::VoteReply;
 use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::{ErrorCode, Kind};
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, NodeId, Term};
 use std::time::Duration;
 
 /// How long a safekeeper may take to say where it stands.
 const GREETING: Duration = Duration::from_secs(1);
+/// Most safekeepers that one read asks: all of the recorded joint membership, and all of a newer one.
+const ASKED_MAX: usize = 4 * MEMBERS_MAX;
 
 /// Where one safekeeper stands.
-struct Standing<'a> {
-    peer: &'a Peer,
+struct Standing {
+    node: NodeId,
+    peer: Peer,
     term: Term,
     state: VoteReply,
 }
 
-/// Reads the WAL from `from` to `until`, which is known to be committed, from `peers`. `quorum` is the number of
-/// safekeepers that decide. Returns `None` if they have trimmed this WAL or deleted the timeline.
-pub fn read(peers: &[Peer], quorum: usize, identity: Identity, from: Lsn, until: Lsn) -> Result<Option<Vec<u8>>> {
-    let mut errors = Vec::new();
-    let standings: Vec<_> =
-        peers.iter().filter_map(|peer| greet(peer, identity).map_err(|error| errors.push(error)).ok()).collect();
+/// Reads the WAL from `from` to `until`, which is known to be committed, from `contacts` or from the newer members that they name.
+/// Returns `None` if they have trimmed this WAL or deleted the timeline.
+pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -> Result<Option<Vec<u8>>> {
+    let (mut asked, mut standings, mut missing, mut errors) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..ASKED_MAX {
+        let Some((node, peer)) = contacts.reachable().find(|(node, _)| !asked.contains(node)) else { break };
+        asked.push(node);
+        match greet(peer, identity) {
+            Ok(standing) => {
+                contacts.learn(standing.state.announcement.membership, &standing.state.announcement.addresses);
+                standings.push(standing);
+            }
+            Err(error) => {
+                missing.extend(has_code(&error, ErrorCode::NotFound).then_some(node));
+                errors.push(error);
+            }
+        }
+    }
     for standing in standings.iter().filter(|standing| standing.state.commit_lsn >= until) {
-        match wal::read_committed(standing.peer, identity, from, until) {
+        match wal::read_committed(&standing.peer, identity, from, until) {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(error) => errors.push(error),
         }
     }
-    let donor = standings.iter().max_by_key(|standing| {
-        let flush_lsn = standing.state.flush_lsn;
-        (standing.state.history.term_at(flush_lsn), flush_lsn)
-    });
-    match donor.filter(|donor| standings.len() >= quorum && donor.state.flush_lsn >= until) {
-        Some(donor) => match wal::read_flushed(donor.peer, identity, donor.term, from, until) {
+    match donor(&contacts.expected, &standings).filter(|donor| donor.state.flush_lsn >= until) {
+        Some(donor) => match wal::read_flushed(&donor.peer, identity, donor.term, from, until) {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(error) => errors.push(error),
         },
@@ -50,19 +62,74 @@ pub fn read(peers: &[Peer], quorum: usize, identity: Identity, from: Lsn, until:
             errors.extend(stand.map(Error::Endpoint));
         }
     }
-    let said = |code| errors.iter().filter(|error| matches!(error, Error::Daemon(error) if error.code() == Some(code))).count();
     // As long as a quorum may still have the timeline, "not found" only means that a safekeeper has lost its disk.
-    if said(ErrorCode::OutOfRange) > 0 || said(ErrorCode::NotFound) > peers.len().saturating_sub(quorum) {
+    let is_deleted = !contacts.expected.is_quorum(|node| !missing.contains(&node));
+    if is_deleted || errors.iter().any(|error| has_code(error, ErrorCode::OutOfRange)) {
         return Ok(None);
     }
-    let reasons: Vec<_> = errors.iter().map(Error::to_string).collect();
+    let lost = contacts.expected.ids().filter(|node| !contacts.addresses.contains_key(node));
+    let lost = lost.map(|node| format!("safekeeper-{node} is not in the cluster any more"));
+    let reasons: Vec<_> = errors.iter().map(Error::to_string).chain(lost).collect();
     Err(Error::Endpoint(format!("no safekeeper gives the WAL from {from} to {until}: {}", reasons.join("; "))))
 }
 
+/// The member with the newest log, if a quorum has answered under the revision of `membership`.
+fn donor<'a>(membership: &Membership, standings: &'a [Standing]) -> Option<&'a Standing> {
+    let counts = |it: &&Standing| membership.has(it.node) && it.state.announcement.membership.revision == membership.revision;
+    let voters = || standings.iter().filter(counts);
+    let newest = voters().max_by_key(|it| (it.state.history.term_at(it.state.flush_lsn), it.state.flush_lsn));
+    newest.filter(|_| membership.is_quorum(|node| voters().any(|it| it.node == node)))
+}
+
+fn has_code(error: &Error, code: ErrorCode) -> bool {
+    matches!(error, Error::Daemon(error) if error.code() == Some(code))
+}
+
 /// Asks a safekeeper for its state. Only candidates get a greeting, so this connects as one, but asks for no vote.
-fn greet(peer: &Peer, identity: Identity) -> Result<Standing<'_>> {
-    let mut client = Client::connect(peer, Role::Proposer, identity, GREETING)?;
+fn greet(peer: Peer, identity: Identity) -> Result<Standing> {
+    let mut client = Client::connect(&peer, Role::Proposer, identity, GREETING)?;
     let (header, payload) = client.expect(Kind::Greeting, "Greeting")?;
     let state = VoteReply::decode(&payload).map_err(|error| peer.wire(error))?;
-    Ok(Standing { peer, term: header.term, state })
+    Ok(Standing { node: client.node, peer, term: header.term, state })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ironpage_layout::members::{Addresses, Announcement, Members, Revision};
+    use ironpage_layout::wire::append::TermHistory;
+
+    /// The donor among safekeepers that are given as id, revision and end of the log.
+    fn donor_of(membership: Membership, standings: &[(u64, u64, u64)]) -> Option<u64> {
+        let standing = |&(id, revision, end): &(u64, u64, u64)| Standing {
+            node: NodeId(id),
+            peer: Peer::safekeeper(NodeId(id), ([127, 0, 0, 1], 0).into()),
+            term: Term(1),
+            state: VoteReply {
+                announcement: Announcement::new(Membership { revision: Revision(revision), ..membership }, &Addresses::new()),
+                granted: false,
+                start_lsn: Lsn(8),
+                flush_lsn: Lsn(end),
+                record_end: Lsn(end),
+                commit_lsn: Lsn(8),
+                system_id: 0,
+                history: TermHistory(vec![(Term(1), Lsn(8))]),
+            },
+        };
+        donor(&membership, &standings.iter().map(standing).collect::<Vec<_>>()).map(|it| it.node.0)
+    }
+
+    #[test]
+    fn wal_beyond_the_known_commits_needs_a_quorum_of_the_present_members() {
+        let set = |ids: [u64; 3]| ids.map(NodeId).into_iter().collect::<Members>();
+        let plain = Membership::first(set([1, 2, 3]));
+        assert_eq!(donor_of(plain, &[(1, 1, 40), (3, 1, 48), (4, 1, 56)]), Some(3));
+        assert_eq!(donor_of(plain, &[(1, 1, 40), (4, 1, 56)]), None, "safekeeper 4 is no member");
+        let joint = plain.followed_by(plain.members, set([1, 4, 5]));
+        assert_eq!(donor_of(joint, &[(1, 2, 40), (3, 2, 48)]), None, "the next members have no majority");
+        assert_eq!(donor_of(joint, &[(1, 2, 40), (3, 2, 48), (4, 1, 56)]), None, "safekeeper 4 has an earlier revision");
+        assert_eq!(donor_of(joint, &[(1, 2, 40), (3, 2, 48), (4, 2, 56)]), Some(4));
+        let unset = Membership { revision: Revision::NONE, ..plain };
+        assert_eq!((donor_of(unset, &[(2, 0, 40)]), donor_of(unset, &[(2, 0, 40), (3, 0, 32)])), (None, Some(2)));
+    }
 }

@@ -34,7 +34,7 @@ use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket};
 use crate::user::Owner;
 use crate::vigil::Vigil;
 use crate::wal;
-use ironpage_client::{Identity, Peer};
+use ironpage_client::{Contacts, Identity};
 use ironpage_layout::Term;
 use ironpage_layout::file::known::KnownFiles;
 use ironpage_layout::wire::ErrorCode;
@@ -367,20 +367,19 @@ impl Supervisor {
             self.record = Record::default();
             self.tell();
         }
-        let (won, members) = self.elect(&place, rule)?;
+        let (won, mut members) = self.elect(&place, rule)?;
         let elected = began.elapsed();
         log::line("INFO", &format!("won term {} of branch '{}': WAL ends at {}", won.term, place.branch.name, won.start_lsn));
         self.state.term = won.term.0;
         let data_dir = self.endpoint.paths.data_dir(won.term, &self.owner);
         self.clear_other_data_dirs(&data_dir);
-        let mut settings = self.fill_data_dir(&place, &won, &members, &data_dir)?;
+        let mut settings = self.fill_data_dir(&place, &won, &mut members, &data_dir)?;
         self.remove_other_data_dirs(&data_dir);
         self.state.data_dir = Some(data_dir.path.clone());
         let backed_up = began.elapsed();
         port::check_free(self.endpoint.address.port(), &format!("endpoint '{}'", self.endpoint.name))?;
-        // Safekeepers that took no part in the election may not acknowledge WAL either.
-        let safekeepers = members.iter().map(|peer| peer.address.to_string()).collect::<Vec<_>>().join(",");
-        settings.push(("ironpage.safekeepers", safekeepers));
+        // The ticket says how the walproposer counts these.
+        settings.push(("ironpage.safekeepers", members.address_list()));
         let child = postgres::start(&self.endpoint, &self.programs, &data_dir, settings)?;
         let is_ready = |ready: Instant| {
             let ms = |time: Duration| time.as_millis();
@@ -395,7 +394,7 @@ impl Supervisor {
                 ),
             );
         };
-        let vigil = Vigil::start(&self.endpoint, &self.source, &place);
+        let vigil = Vigil::start(&self.endpoint, &self.source, &place, &data_dir, members.expected.revision);
         self.watch(child, &data_dir, is_ready, || vigil.pointless())
     }
 
@@ -432,22 +431,54 @@ impl Supervisor {
         Place::find(&self.endpoint.api(), &self.endpoint.tenant, self.endpoint.tenant_id, branch)
     }
 
-    /// Tries until it wins a term, and says what is missing. Also returns the safekeepers that took part.
-    fn elect(&mut self, place: &Place, rule: Rule) -> Result<(Won, Vec<Peer>)> {
-        let mut attempts = 0;
+    /// Tries until it wins a term, and says what is missing. Also returns the newest members that it has heard of.
+    fn elect(&mut self, place: &Place, rule: Rule) -> Result<(Won, Contacts)> {
+        let (mut attempts, mut known) = (0, None);
         loop {
-            let attempt = creation::members(&self.endpoint, place).and_then(|members| {
-                let name = &place.branch.name;
-                let won = launcher::elect(name, &members, place.identity(), rule, &mut self.record, &self.signals)?;
-                Ok((won, members))
-            });
-            match attempt {
+            match self.try_elect(place, rule, &mut known) {
+                Ok(Some(elected)) => return Ok(elected),
+                // The members have changed, which is no failure.
+                Ok(None) => {}
                 Err(error @ (Error::NoQuorum { .. } | Error::Endpoint(_))) => {
                     self.wait_out_unless_gone(&error, place, &mut attempts)?
                 }
                 Err(error) if error.may_pass() => self.wait_out(&error, &mut attempts)?,
-                done => return done,
+                Err(error) => return Err(error),
             }
+            if known.is_none() {
+                self.refresh_roster();
+            }
+        }
+    }
+
+    /// One attempt. `known` carries the members from each attempt to the next.
+    fn try_elect(&mut self, place: &Place, rule: Rule, known: &mut Option<Contacts>) -> Result<Option<(Won, Contacts)>> {
+        let members = match known {
+            Some(members) => {
+                self.refresh(place, members);
+                members
+            }
+            None => known.insert(creation::members(&self.endpoint, place)?),
+        };
+        let won = launcher::elect(&place.branch.name, members, place.identity(), rule, &mut self.record, &self.signals)?;
+        Ok(won.map(|won| (won, members.clone())))
+    }
+
+    /// Takes in what the roster and the branch's record say now, as far as they can be read. Returns whether anything was new.
+    fn refresh(&mut self, place: &Place, members: &mut Contacts) -> bool {
+        let before = members.clone();
+        let recorded = creation::present(&self.endpoint, place).and_then(|branch| creation::contacts(&self.endpoint, &branch));
+        if let Some(recorded) = recorded.ok().filter(|it| it.expected.revision >= members.expected.revision) {
+            members.expected = recorded.expected;
+        }
+        self.refresh_roster();
+        members.addresses = self.endpoint.roster.addresses();
+        *members != before
+    }
+
+    fn refresh_roster(&mut self) {
+        if let Ok(now) = (self.source)() {
+            self.endpoint.roster = now.roster;
         }
     }
 
@@ -460,7 +491,7 @@ impl Supervisor {
     }
 
     /// Tries until the data directory is complete, and says what is missing.
-    fn fill_data_dir(&mut self, place: &Place, won: &Won, members: &[Peer], data_dir: &DataDir) -> Result<Settings> {
+    fn fill_data_dir(&mut self, place: &Place, won: &Won, members: &mut Contacts, data_dir: &DataDir) -> Result<Settings> {
         let mut attempts = 0;
         loop {
             match self.try_fill_data_dir(place, won, members, data_dir) {
@@ -474,13 +505,14 @@ impl Supervisor {
         }
     }
 
-    fn try_fill_data_dir(&mut self, place: &Place, won: &Won, members: &[Peer], data_dir: &DataDir) -> Result<Settings> {
+    fn try_fill_data_dir(&mut self, place: &Place, won: &Won, members: &mut Contacts, data_dir: &DataDir) -> Result<Settings> {
         let (lsn, system_id, identity) = (won.start_lsn, place.branch.system_id, place.identity());
         data_dir.create()?;
         basebackup::create_tree(data_dir)?;
         let fetch = || basebackup::fetch(&self.endpoint.pageserver, identity, won.term, lsn, data_dir);
         let received = postgres::with_library(&self.endpoint.paths, &self.programs, fetch)?;
-        let prefix = wal::read(members, identity, won.term, lsn.segment_start(), lsn)?;
+        let read = |members: &Contacts| wal::read(&members.peers(), identity, won.term, lsn.segment_start(), lsn);
+        let prefix = read(members).or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;
         control::write(data_dir, &received, lsn, system_id, &prefix)?;
         let files = self.write_files(place, won, data_dir, received.files.clone())?;
         let settings = postgres::settings_beside(&files, &received)?;
@@ -492,7 +524,7 @@ impl Supervisor {
         }
         let is_own = marker.is_some_and(|id| id.trim() == place.branch.id.to_string()) || is_of_earlier_release;
         let ticket = Ticket {
-            mode: Mode::Primary { term: won.term, history: won.history.clone() },
+            mode: Mode::Primary { term: won.term, history: won.history.clone(), voters: members.voters() },
             start_lsn: lsn,
             tenant: place.tenant,
             timeline: place.branch.id,

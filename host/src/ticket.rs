@@ -14,8 +14,9 @@ const FILE: &str = "ironpage.launch";
 /// What Postgres is started as.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// With a term that was won; the history ends with it.
-    Primary { term: Term, history: TermHistory },
+    /// With a term that was won; the history ends with it. On a timeline without a membership, a majority of `voters` safekeepers
+    /// commits, although the setting `ironpage.safekeepers` may have fewer addresses. With `None`, only a membership decides.
+    Primary { term: Term, history: TermHistory, voters: Option<usize> },
     /// A hot standby that stays where it starts.
     ReadOnly,
 }
@@ -46,9 +47,10 @@ pub const SUBSCRIPTIONS_MARKER: &str = "ironpage-subscriptions";
 impl Ticket {
     fn text(&self) -> String {
         let mode = match &self.mode {
-            Mode::Primary { term, history } => {
+            Mode::Primary { term, history, voters } => {
+                let voters = voters.map_or("unknown".to_string(), |count| count.to_string());
                 let history: Vec<String> = history.0.iter().map(|(term, start)| format!("{term}:{start}")).collect();
-                format!("mode=primary\nterm={term}\nhistory={}", history.join(","))
+                format!("mode=primary\nterm={term}\nvoters={voters}\nhistory={}", history.join(","))
             }
             Mode::ReadOnly => "mode=read-only\nterm=0".to_string(),
         };
@@ -78,7 +80,7 @@ mod tests {
     fn the_text_is_what_the_extension_reads() {
         let history = TermHistory(vec![(Term(1), Lsn(0x1953000)), (Term(7), Lsn(0x1_0000_0028))]);
         let ticket = Ticket {
-            mode: Mode::Primary { term: Term(7), history },
+            mode: Mode::Primary { term: Term(7), history: history.clone(), voters: Some(3) },
             start_lsn: Lsn(0x1_0000_0028),
             tenant: TenantId([0xab; 16]),
             timeline: TimelineId([1; 16]),
@@ -87,7 +89,9 @@ mod tests {
         };
         let rest = "start_lsn=1/28\ntenant=abababababababababababababababab\n\
             timeline=01010101010101010101010101010101\nsystem_id=99\nsubscriptions=inherited\n";
-        assert_eq!(ticket.text(), format!("mode=primary\nterm=7\nhistory=1:0/1953000,7:1/28\n{rest}"));
+        assert_eq!(ticket.text(), format!("mode=primary\nterm=7\nvoters=3\nhistory=1:0/1953000,7:1/28\n{rest}"));
+        let ticket = Ticket { mode: Mode::Primary { term: Term(7), history, voters: None }, ..ticket };
+        assert!(ticket.text().contains("\nvoters=unknown\n"));
         let ticket = Ticket { mode: Mode::ReadOnly, ..ticket };
         assert_eq!(ticket.text(), format!("mode=read-only\nterm=0\n{rest}"));
     }

@@ -212,7 +212,8 @@ impl Api {
         self.ask(Method::Post, &format!("{}/restore", branch_path(tenant, branch)), Some(to_json(&at)?))
     }
 
-    /// Notes durably that these safekeepers have the branch's timeline, so that it is never created there again.
+    /// Notes durably that these safekeepers have the branch's timeline. A pageserver with a roster only takes the first such note, so
+    /// read the branch again afterwards.
     pub fn add_safekeepers(&self, tenant: &str, branch: &str, members: &[Member]) -> Result<()> {
         self.tell(Method::Put, &format!("{}/safekeepers", branch_path(tenant, branch)), Some(json!({ "members": members })))
     }
