@@ -42,6 +42,10 @@ pub fn members(cluster: &Cluster, name: &str) -> Vec<u64> {
     listed(cluster, name)["safekeepers"].as_array().unwrap().iter().map(|id| id.as_u64().unwrap()).collect()
 }
 
+fn wait_for_members(cluster: &Cluster, name: &str, wanted: &[u64]) {
+    wait_until(&format!("branch {name} is on safekeepers {wanted:?}"), MINUTE, || members(cluster, name) == wanted);
+}
+
 /// The directory of the branch's files at a safekeeper, if it has any.
 pub fn files_at(safekeeper: &Process, id: &str) -> Option<PathBuf> {
     let tenants = std::fs::read_dir(&safekeeper.data_dir).unwrap().flatten();
@@ -55,7 +59,7 @@ fn start_in_background(cluster: &Cluster, branch: &str) -> Child {
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("running ironpage")
 }
 
-fn log_of(cluster: &Cluster, endpoint: &str) -> String {
+pub fn log_of(cluster: &Cluster, endpoint: &str) -> String {
     let log = std::fs::read(cluster.dir.join(format!("logs/postgres-{endpoint}.log"))).unwrap_or_default();
     String::from_utf8_lossy(&log).into_owned()
 }
@@ -191,11 +195,9 @@ fn a_safekeeper_that_dies_during_the_first_start_costs_nothing() {
         assert_eq!(count(&cluster, &branch), "1000 1000");
         cluster.sql_on(&branch, "insert into t select generate_series(2001, 2100)");
         assert!(members(&cluster, &branch).len() >= 2);
-        // The safekeeper comes back, and gets what it lacks at the next start. Then one of the others may go.
+        // The safekeeper comes back, and the pageserver gives it the branch if it lacks it. Then one of the others may go.
         cluster.start();
-        stop(&cluster, &branch);
-        start(&cluster, &branch);
-        assert_eq!(members(&cluster, &branch), [1, 2, 3]);
+        wait_for_members(&cluster, &branch, &[1, 2, 3]);
         cluster.sql_on(&branch, "insert into t values (2101)");
         let other = cluster.nth("safekeeper", (round + 1) % 3);
         let id = cluster.branch(&branch).id;
@@ -212,7 +214,7 @@ fn a_safekeeper_that_dies_during_the_first_start_costs_nothing() {
 }
 
 #[test]
-fn a_safekeeper_that_was_away_is_given_the_branch_at_a_later_start() {
+fn a_safekeeper_that_was_away_is_given_the_branch_when_it_is_back() {
     let cluster = with_table("start-away");
     cluster.must(&["branch", "create", "dev"]);
     let (second, third) = (cluster.nth("safekeeper", 1), cluster.nth("safekeeper", 2));
@@ -229,14 +231,12 @@ fn a_safekeeper_that_was_away_is_given_the_branch_at_a_later_start() {
     assert_eq!(members(&cluster, "dev"), [1, 2]);
     cluster.sql_on("dev", "insert into t select generate_series(2001, 2100)");
 
-    // The third safekeeper is back, but was not given the branch. So it is not one of those that may acknowledge.
-    let third_again = start_again(&mut third_again, &third);
-    cluster.sql_on("dev", "insert into t values (2101)");
+    // A start never gives a written branch to a safekeeper. The pageserver does, while the endpoint goes on.
     let id = cluster.branch("dev").id;
     assert_eq!(files_at(&third, &id), None);
-    stop(&cluster, "dev");
-    start(&cluster, "dev");
-    assert_eq!(members(&cluster, "dev"), [1, 2, 3]);
+    let third_again = start_again(&mut third_again, &third);
+    cluster.sql_on("dev", "insert into t values (2101)");
+    wait_for_members(&cluster, "dev", &[1, 2, 3]);
     assert!(files_at(&third, &id).is_some());
     cluster.sql_on("dev", "insert into t values (2102)");
 

@@ -30,6 +30,7 @@ mod follow;
 mod import_export;
 mod keeper;
 mod load;
+mod moving;
 mod other_users;
 mod planted;
 mod quorum;

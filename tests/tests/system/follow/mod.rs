@@ -3,6 +3,7 @@
 mod branches;
 mod collations;
 mod failures;
+mod moves;
 mod passwords;
 mod promotions;
 mod proxy;
