@@ -5,13 +5,13 @@ use crate::oracle::Oracle;
 use crate::random::{Random, on_this_core};
 use crate::world::hello;
 use ironpage_consensus::Proposer;
-use ironpage_consensus::proposer::{Action, Config, Message};
+use ironpage_consensus::proposer::{Action, Config, Message, Voters};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{self, FrameError, FrameReader, FrameWriter};
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{now, sleep, timeout};
 use ironpage_io::{JoinHandle, spawn};
-use ironpage_layout::wire::append::{Append, AppendReply, Elected, VoteReply, VoteRequest};
+use ironpage_layout::wire::append::{Append, AppendReply, Configure, Elected, VoteReply, VoteRequest};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, NodeId, Term, TimelineId};
@@ -48,6 +48,14 @@ pub trait Work {
 
     /// Called for an append with WAL that the same safekeeper was sent before.
     fn sent_again(&self) {}
+
+    /// Whether the timeline may move, so that a safekeeper may lack it.
+    fn may_move(&self) -> bool {
+        false
+    }
+
+    /// Called when WAL is committed under a joint membership.
+    fn committed_while_joint(&self) {}
 }
 
 /// The leader's state for one safekeeper.
@@ -58,25 +66,44 @@ struct Member {
     queued: Notify,
     /// End of all WAL that was ever sent to this safekeeper.
     sent: Cell<Lsn>,
+    /// Set once the proposer wants to hear nothing more from this address.
+    is_retired: Cell<bool>,
+}
+
+impl Member {
+    fn disconnect(&self) {
+        self.queue.borrow_mut().clear();
+        if let Some(writer) = self.writer.borrow_mut().take() {
+            writer.shutdown();
+        }
+    }
+
+    fn retire(&self) {
+        self.is_retired.set(true);
+        self.disconnect();
+    }
 }
 
 struct Leader {
     work: Rc<dyn Work>,
     proposer: RefCell<Proposer>,
-    members: Vec<Member>,
+    members: RefCell<Vec<Rc<Member>>>,
+    tasks: RefCell<Vec<JoinHandle<()>>>,
     changed: Notify,
     /// Set once a higher term is known.
     over: Cell<bool>,
 }
 
-fn config(work: &dyn Work, members: usize, random: &mut Random) -> Config {
+fn config(work: &dyn Work, safekeepers: &[Address], voters: Voters, random: &mut Random) -> Config {
     Config {
+        addresses: safekeepers.iter().map(|address| Some(address.socket)).collect(),
+        voters,
         chunk_bytes: random.between(work.chunk_bytes_min(), 40_000),
         window_bytes: random.between(20_000, 200_000),
         heartbeat_ms: random.between(50, 250),
         commit_delay_ms: random.between(0, 10),
         reply_timeout_ms: random.between(1000, 5000),
-        ..Config::new(members, crate::log::SYSTEM_ID)
+        ..Config::new(safekeepers.len(), crate::log::SYSTEM_ID)
     }
 }
 
@@ -85,22 +112,15 @@ fn now_ms() -> u64 {
 }
 
 /// Wins a term and writes WAL until a higher term is known, or the work is over.
-pub async fn run(work: Rc<dyn Work>, safekeepers: Vec<Address>) {
+pub async fn run(work: Rc<dyn Work>, safekeepers: Vec<Address>, voters: Voters) {
     let mut random = on_this_core();
-    let proposer = RefCell::new(Proposer::launch(config(&*work, safekeepers.len(), &mut random)));
-    let members = safekeepers.iter().map(|_| Member::default()).collect();
-    let leader = Rc::new(Leader { work, proposer, members, changed: Notify::new(), over: Cell::new(false) });
-    let tasks: Vec<JoinHandle<()>> = safekeepers
-        .into_iter()
-        .enumerate()
-        .map(|(index, address)| {
-            let leader = leader.clone();
-            spawn(async move { leader.talk_to(index, address).await })
-        })
-        .collect();
+    let proposer = RefCell::new(Proposer::launch(config(&*work, &safekeepers, voters, &mut random)));
+    let (members, tasks) = Default::default();
+    let leader = Rc::new(Leader { work, proposer, members, tasks, changed: Notify::new(), over: Cell::new(false) });
+    safekeepers.iter().enumerate().for_each(|(index, address)| leader.connect(index, address.clone()));
     leader.launch(&mut random).await;
-    leader.write(&mut random).await;
-    for task in tasks {
+    leader.write(&safekeepers, &mut random).await;
+    for task in leader.tasks.take() {
         task.abort();
     }
 }
@@ -110,8 +130,18 @@ impl Leader {
         self.over.get() || self.work.is_over()
     }
 
+    /// Talks to this address under `index`, in place of any earlier one.
+    fn connect(self: &Rc<Self>, index: usize, address: Address) {
+        let (member, mut members) = (Rc::<Member>::default(), self.members.borrow_mut());
+        match members.get_mut(index) {
+            Some(earlier) => std::mem::replace(earlier, member.clone()).retire(),
+            None => members.push(member.clone()),
+        }
+        self.tasks.borrow_mut().push(spawn(self.clone().talk_to(index, member, address)));
+    }
+
     /// Runs the launcher until a quorum knows that everything before the term's start is committed.
-    async fn launch(&self, random: &mut Random) {
+    async fn launch(self: &Rc<Self>, random: &mut Random) {
         let begin = now();
         while !self.is_over() {
             if begin.elapsed() > PATIENCE {
@@ -134,18 +164,22 @@ impl Leader {
     }
 
     /// Continues the term on new connections, like Postgres's worker.
-    async fn write(&self, random: &mut Random) {
+    async fn write(self: &Rc<Self>, given: &[Address], random: &mut Random) {
         let leading = self.proposer.borrow().leading().map(|(history, start)| (history.clone(), start));
         let Some((history, start)) = leading else { return };
         let term = self.proposer.borrow().term();
-        let resumed = Proposer::resume(config(&*self.work, self.members.len(), random), history);
+        let announcement = self.proposer.borrow().announcement();
+        let config = if announcement.membership.is_set() {
+            let members: Vec<Address> = announcement.addresses.into_values().map(Address::from).collect();
+            self.members.take().iter().for_each(|member| member.retire());
+            members.iter().enumerate().for_each(|(index, address)| self.connect(index, address.clone()));
+            config(&*self.work, &members, Voters::Unknown, random)
+        } else {
+            self.members.borrow().iter().for_each(|member| member.disconnect());
+            config(&*self.work, given, Voters::Given, random)
+        };
+        let resumed = Proposer::resume(config, history);
         *self.proposer.borrow_mut() = resumed.unwrap_or_else(|error| panic!("our own history: {error}"));
-        for member in &self.members {
-            member.queue.borrow_mut().clear();
-            if let Some(writer) = member.writer.borrow_mut().take() {
-                writer.shutdown();
-            }
-        }
         let mut flushed = start;
         let pace = random.between(4, 60);
         // This is less than a safekeeper misses while it is down for some time. So leaders sometimes drop WAL that a safekeeper
@@ -176,7 +210,7 @@ impl Leader {
         Lsn(random.between(flushed.0, log.end().0) & !7).max(flushed)
     }
 
-    fn feed(&self, input: impl FnOnce(&mut Proposer, u64, &mut Vec<Action>) -> ironpage_consensus::Result<()>) {
+    fn feed(self: &Rc<Self>, input: impl FnOnce(&mut Proposer, u64, &mut Vec<Action>) -> ironpage_consensus::Result<()>) {
         let mut out = Vec::new();
         let term = {
             let mut proposer = self.proposer.borrow_mut();
@@ -186,21 +220,27 @@ impl Leader {
         for action in out {
             match action {
                 Action::Send { member, term, message } => {
-                    let member = &self.members[member];
+                    let member = &self.members.borrow()[member];
                     member.queue.borrow_mut().push_back((term, message));
                     member.queued.notify_one();
                 }
                 Action::Disconnect { member, .. } => {
-                    if let Some(writer) = &*self.members[member].writer.borrow() {
+                    if let Some(writer) = &*self.members.borrow()[member].writer.borrow() {
                         writer.shutdown();
                     }
                 }
-                Action::Connect { .. } | Action::Retire { .. } => unreachable!("the members never change"),
+                Action::Connect { member, address, .. } => self.connect(member, address.into()),
+                Action::Retire { member } => self.members.borrow()[member].retire(),
                 Action::Won { term, start } => {
                     let history = self.proposer.borrow().leading().map(|(history, _)| history.clone()).unwrap_or_default();
                     self.oracle(|oracle| oracle.won(term, start, &history));
                 }
-                Action::Committed(lsn) => self.oracle(|oracle| oracle.committed(term, lsn, "a leader")),
+                Action::Committed(lsn) => {
+                    self.oracle(|oracle| oracle.committed(term, lsn, "a leader"));
+                    if self.work.may_move() && self.proposer.borrow().announcement().membership.is_joint() {
+                        self.work.committed_while_joint();
+                    }
+                }
                 Action::Lost { .. } | Action::Fenced { .. } => self.over.set(true),
             }
         }
@@ -212,48 +252,59 @@ impl Leader {
     }
 
     /// Connects to a safekeeper, again and again.
-    async fn talk_to(self: Rc<Self>, index: usize, address: Address) {
-        loop {
-            if let Err(error) = self.conversation(index, &address).await
-                && !self.work.is_over()
-            {
-                check(&error, || self.work.excuses(index));
+    async fn talk_to(self: Rc<Self>, index: usize, member: Rc<Member>, address: Address) {
+        while !member.is_retired.get() {
+            match self.conversation(index, &member, &address).await {
+                Err(FrameError::Remote { error, .. }) if error.code == ErrorCode::NotFound && self.work.may_move() => {}
+                Err(error) if !self.work.is_over() => check(&error, || self.work.excuses(index)),
+                _ => {}
             }
-            let member = &self.members[index];
-            if let Some(writer) = member.writer.borrow_mut().take() {
-                writer.shutdown();
+            member.disconnect();
+            if !member.is_retired.get() {
+                self.proposer.borrow_mut().disconnected(index);
             }
-            member.queue.borrow_mut().clear();
-            self.proposer.borrow_mut().disconnected(index);
             sleep(Duration::from_millis(5 + ironpage_io::random() % 150)).await;
         }
     }
 
-    async fn conversation(self: &Rc<Self>, index: usize, address: &Address) -> Result<(), FrameError> {
+    async fn conversation(self: &Rc<Self>, index: usize, member: &Rc<Member>, address: &Address) -> Result<(), FrameError> {
         let hello = Hello { timeline: self.work.timeline(), ..hello(Role::Proposer) };
         let (mut reader, writer, node) = frames::connect(address, &hello).await?;
         let frame = reader.expect(&[Kind::Greeting], "Greeting").await?;
         let (term, greeting) = (frame.header.term, VoteReply::decode(frame.payload));
         let greeting = greeting.unwrap_or_else(|error| panic!("a greeting does not decode: {error}"));
-        let member = &self.members[index];
+        if member.is_retired.get() {
+            return Ok(());
+        }
         member.queue.borrow_mut().clear();
         *member.writer.borrow_mut() = Some(writer.clone());
         self.feed(|proposer, now, out| proposer.greeting(index, node, term, greeting, now, out));
-        let leader = self.clone();
-        let sending = spawn(async move { leader.send_all(index, writer).await });
-        let result = self.take_replies(index, node, &mut reader).await;
+        let sending = spawn(self.clone().send_all(member.clone(), writer));
+        let result = self.take_replies(index, member, node, &mut reader).await;
         sending.abort();
         result
     }
 
-    async fn take_replies(&self, index: usize, node: NodeId, reader: &mut FrameReader) -> Result<(), FrameError> {
+    async fn take_replies(
+        self: &Rc<Self>,
+        index: usize,
+        member: &Member,
+        node: NodeId,
+        reader: &mut FrameReader,
+    ) -> Result<(), FrameError> {
         loop {
-            let frame = reader.expect(&[Kind::VoteReply, Kind::AppendReply], "a reply").await?;
+            let frame = reader.expect(&[Kind::VoteReply, Kind::AppendReply, Kind::Configured], "a reply").await?;
+            if member.is_retired.get() {
+                return Ok(());
+            }
             let (kind, term) = (frame.header.kind, frame.header.term);
             let bad = |error| panic!("a reply of safekeeper {node} does not decode: {error}");
             if kind == Kind::VoteReply {
                 let vote = VoteReply::decode(frame.payload).unwrap_or_else(bad);
                 self.feed(|proposer, now, out| proposer.vote_reply(index, term, vote, now, out));
+            } else if kind == Kind::Configured {
+                let reply = VoteReply::decode(frame.payload).unwrap_or_else(bad);
+                self.feed(|proposer, now, out| proposer.configured(index, term, reply, now, out));
             } else {
                 let reply = AppendReply::decode(frame.payload).unwrap_or_else(|error| panic!("safekeeper {node}: {error}"));
                 self.feed(|proposer, now, out| proposer.append_reply(index, term, &reply, now, out));
@@ -261,8 +312,7 @@ impl Leader {
         }
     }
 
-    async fn send_all(&self, index: usize, writer: FrameWriter) {
-        let member = &self.members[index];
+    async fn send_all(self: Rc<Self>, member: Rc<Member>, writer: FrameWriter) {
         let mut random = on_this_core();
         loop {
             let next = member.queue.borrow_mut().pop_front();
@@ -274,7 +324,9 @@ impl Leader {
                 Message::VoteRequest => {
                     writer.send(Kind::VoteRequest, 1, term, |out| VoteRequest { reserved: U64::ZERO }.encode(out)).await
                 }
-                Message::Configure(_) => unreachable!("the members never change"),
+                Message::Configure(announcement) => {
+                    writer.send(Kind::Configure, 1, term, |out| Configure(announcement).encode(out)).await
+                }
                 Message::Elected(history) => {
                     // A process can be delayed at any point. If it is delayed here, another leader may go on meanwhile.
                     if random.chance(300) {

@@ -13,6 +13,7 @@ use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{Lsn, NodeId};
 use ironpage_pageserver::branches::{Admission, BranchError, Branches};
+use ironpage_pageserver::pool::Pool;
 use ironpage_pageserver::service::Service;
 use ironpage_pageserver::store::{StoreConfig, TimelineRecord};
 use ironpage_pageserver::timeline::TimelinesConfig;
@@ -72,7 +73,7 @@ pub fn store_config(random: &mut Random) -> StoreConfig {
     }
 }
 
-pub async fn open(store: StoreConfig, safekeepers: Vec<Address>) -> Result<Branches, BranchError> {
+pub async fn open(store: StoreConfig, safekeepers: impl Into<Pool>) -> Result<Branches, BranchError> {
     // There is no redo worker. The generator writes only records that native redo can apply; any other record would make reads of
     // its page fail.
     let program = Program { postgres: "/no/postgres".into(), library: "/no/redo.so".into() };

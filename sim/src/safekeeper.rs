@@ -5,6 +5,7 @@ use crate::random;
 use crate::world::{DIR, POSTGRES_VERSION, TENANT, hello};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{self, FrameError};
+use ironpage_layout::members::{Addresses, Roster, Safekeeper};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{TimelineCreate, TimelinePrefix};
 use ironpage_layout::wire::hello::{Hello, Role};
@@ -16,9 +17,19 @@ const CORES: [usize; 4] = [1, 2, 3, 7];
 /// Runs the safekeeper with this index among `all` for ever, or until it fails. Each start chooses its number of cores.
 pub async fn run(index: usize, mut all: Vec<Address>) {
     let (node, listen) = (NodeId(index as u64 + 1), all.remove(index));
+    serve(node, listen, all, Addresses::new()).await;
+}
+
+/// The same for a safekeeper of a roster.
+pub async fn run_in(roster: Roster, own: Safekeeper) {
+    let mut addresses = roster.addresses();
+    addresses.remove(&own.id);
+    serve(own.id, own.address.into(), addresses.values().copied().map(Address::from).collect(), addresses).await;
+}
+
+async fn serve(node: NodeId, listen: Address, peers: Vec<Address>, addresses: Addresses) {
     let cores = random::on_this_core().pick(&CORES);
-    let addresses = Default::default();
-    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers: all, addresses, device_model: None, cores };
+    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers, addresses, device_model: None, cores };
     let never = std::future::pending::<Result<(), ironpage_io::IoError>>();
     if let Err(error) = ironpage_safekeeper::serve(config, never).await {
         ironpage_daemon::warn!("a safekeeper ends: {error}");

@@ -11,6 +11,7 @@ use crate::pageserver;
 use crate::plan::{COMPUTES, DiskTrouble, Fault, MACHINES, PAGESERVER, Plan, READER, SAFEKEEPERS};
 use crate::random::Random;
 use crate::safekeeper;
+use ironpage_consensus::proposer::Voters;
 use ironpage_daemon::cli::Address;
 use ironpage_io::driver::simulator::{Cluster, Disk, Faults, Happened, Link, Machine};
 use ironpage_io::time::{Instant, sleep};
@@ -266,7 +267,7 @@ impl World {
             })
         } else {
             let safekeepers = self.safekeepers();
-            self.cluster.start(at, || compute::run(shared, safekeepers))
+            self.cluster.start(at, || compute::run(shared, safekeepers, Voters::Given))
         };
         started.unwrap_or_else(|error| panic!("machine {machine} does not start: {error}"));
     }

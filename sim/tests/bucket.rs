@@ -11,7 +11,8 @@ fn outcome(scenario: Scenario, seed: u64) -> Outcome {
 fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
     use Scenario::*;
     let mut tally = Tally::default();
-    for (scenario, seeds) in [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4)] {
+    for (scenario, seeds) in [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4), (Members, 8)]
+    {
         (1..=seeds).for_each(|seed| tally.merge(&outcome(scenario, seed).tally));
     }
     println!("{tally}");
@@ -20,7 +21,7 @@ fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for scenario in [Scenario::Restore, Scenario::Rivals] {
+    for scenario in [Scenario::Restore, Scenario::Rivals, Scenario::Members] {
         let [first, again, other] = [1, 1, 2].map(|seed| outcome(scenario, seed));
         assert_eq!(first, again);
         assert_ne!(first.trace, other.trace);

@@ -18,10 +18,18 @@ impl World {
         self.heal();
         self.expect("no pageserver gets a generation", |world| world.follow_advice());
         self.site().is_quiet.set(true);
+        if self.site().roster.borrow().is_some() {
+            // No more starts are under way, and one that has failed leaves nothing to move.
+            self.site().branches().iter().filter(|branch| !branch.is_started.get()).for_each(|branch| drop(branch.given.take()));
+            self.expect("the moves do not end", |world| world.follow_advice() && world.site().is_settled());
+        }
         self.finish(CLIENT, "nothing is committed, although nothing fails any more", computes::commit_on_all);
         self.expect("uploads do not catch up", |world| world.follow_advice() && world.is_confirmed());
         self.finish(CLIENT, "not all pages can be read", reads::read_all);
         self.finish(CLIENT, "not all safekeepers have what is committed", reads::wait_for_safekeepers);
+        if self.site().roster.borrow().is_some() {
+            self.finish(CLIENT, "a member does not give its WAL, or another safekeeper keeps a copy", reads::check_copies);
+        }
         if let Some(safekeeper) = self.lost_register {
             self.finish(safekeeper, "a lost register is not replaced", |shared, _| async move {
                 while !fs::exists(register_path()).await.unwrap_or_else(|error| panic!("{error}")) {
@@ -37,7 +45,7 @@ impl World {
     fn heal(&mut self) {
         let (now, site, rival) = (self.cluster.now(), self.site(), 1 - self.owning_seat());
         self.shared.store.borrow_mut().troubles.clear();
-        for index in 0..=CLIENT {
+        for index in 0..self.rooms[self.rooms.len() - 1].nodes.len() {
             self.node(index).down_until = now;
             self.isolate(index, now);
         }
@@ -51,7 +59,7 @@ impl World {
     }
 
     /// Does what the status asks of an operator after a contest of two claims. Returns whether the pageserver has a generation.
-    fn follow_advice(&mut self) -> bool {
+    pub fn follow_advice(&mut self) -> bool {
         let (seat, had_rival) = (self.seat(), self.shared.plan.has_rival());
         if seat.has_problem(OUTDATED) {
             assert!(had_rival, "the only pageserver is said to be outdated");

@@ -1,7 +1,7 @@
 //! Carries out the faults of a plan.
 
 use super::plan::{Fault, Target, Trouble};
-use super::world::{CLIENT, FIRST_PAGESERVER, NEVER, World};
+use super::world::{CLIENT, FIRST_PAGESERVER, FIRST_SPARE, NEVER, World};
 use super::{Event, computes, reads};
 use crate::world::{DIR, TENANT};
 use ironpage_io::fs;
@@ -40,6 +40,8 @@ impl World {
                 shared.events.note(Event::Isolation);
             }
             Fault::LoseRegister { safekeeper } => self.lose_register(safekeeper),
+            Fault::Roster(change) => self.change_roster(change),
+            Fault::JointBegins => self.wait_for_joint(),
             Fault::Wipe(target) => self.wipe(self.index_of(target) - FIRST_PAGESERVER),
             Fault::Restore { takes_over } => {
                 if takes_over {
@@ -70,6 +72,7 @@ impl World {
     fn index_of(&self, target: Target) -> usize {
         match target {
             Target::Safekeeper(index) => index,
+            Target::Spare(index) => FIRST_SPARE + index,
             Target::Owner => FIRST_PAGESERVER + self.owning_seat(),
             Target::Rival => FIRST_PAGESERVER + 1 - self.owning_seat(),
         }
@@ -90,7 +93,7 @@ impl World {
 
     /// Cuts the power of a whole cluster, until then.
     pub fn switch_off(&mut self, room: usize, until: Instant) {
-        for index in 0..=CLIENT {
+        for index in 0..self.rooms[room].nodes.len() {
             self.cut_power(room, index, until);
             self.rooms[room].nodes[index].down_until = until;
         }

@@ -11,6 +11,7 @@
 //! - After each deletion and each trim, a complete inventory would survive a power cut of the store (`durable`).
 //! - A deposed pageserver publishes no changes, and chooses no more deletions. A replaced cluster that starts again neither writes nor deletes.
 //! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
+//! - After changes of the `roster`, the register and all branches are where it wants them, and each member has all WAL.
 
 mod computes;
 mod durable;
@@ -23,6 +24,7 @@ mod operator;
 mod pageserver;
 pub mod plan;
 mod reads;
+mod roster;
 mod succession;
 mod world;
 
@@ -74,6 +76,17 @@ events! {
     Deposition "depositions",
     DeposedDeletion "branches_deleted_on_a_deposed_pageserver",
     Outdated "outdated_disks_refused",
+    Upgrade "upgrades_to_a_roster",
+    Added "safekeepers_added",
+    Removed "safekeepers_removed",
+    Replaced "safekeepers_replaced",
+    LostReplaced "lost_safekeepers_replaced",
+    RemovalTakenBack "removals_taken_back",
+    CopiesChanged "numbers_of_copies_changed",
+    BranchMoved "branches_moved",
+    CommitWhileJoint "commits_under_joint_memberships",
+    FaultWhileJoint "faults_under_joint_memberships",
+    RecoveryAfterMove "generations_of_new_disks_after_a_register_moved",
     BranchStarted "branches_started",
     BranchDeleted "branches_deleted",
     Commits "computes_that_committed",

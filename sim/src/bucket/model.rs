@@ -2,10 +2,12 @@
 
 use crate::log::Beginning;
 use crate::oracle::Oracle;
+use ironpage_bucket::moves::Moves;
 use ironpage_bucket::status::Status;
 use ironpage_daemon::cli::Address;
 use ironpage_io::driver::simulator::Machine;
 use ironpage_layout::bucket::{Inventory, Owner};
+use ironpage_layout::members::{Members, Membership, Roster};
 use ironpage_layout::{Lsn, TimelineId};
 use ironpage_pageserver::metadata::{BranchState, Record};
 use std::cell::{Cell, RefCell};
@@ -15,7 +17,10 @@ use std::rc::Rc;
 /// A cluster. Each restore makes a new one.
 pub struct Site {
     pub owner: Owner,
+    /// The addresses of its first safekeepers.
     pub safekeepers: Vec<Address>,
+    /// `None` for a cluster like those of earlier releases.
+    pub roster: RefCell<Option<Roster>>,
     /// The cluster from whose bucket this one is restored.
     pub predecessor: Option<Rc<Site>>,
     /// The branches that must exist.
@@ -34,11 +39,12 @@ pub struct Site {
 
 impl Site {
     pub fn new(owner: Owner, safekeepers: Vec<Address>, predecessor: Option<Rc<Site>>) -> Site {
-        let (branches, seats, serving) = Default::default();
+        let (roster, branches, seats, serving) = Default::default();
         let [is_replaced, has_lost_bucket, is_quiet, has_switched_segment] = Default::default();
         Site {
             owner,
             safekeepers,
+            roster,
             predecessor,
             branches,
             seats,
@@ -88,14 +94,15 @@ pub struct Seat {
     pub is_wiped: Cell<bool>,
     /// The last status of its present process.
     pub status: RefCell<Option<Status>>,
+    pub moves: RefCell<Option<Moves>>,
     /// The branches that were deleted here after it was deposed.
     pub deleted_too_late: RefCell<BTreeSet<TimelineId>>,
 }
 
 impl Seat {
     pub fn new(index: usize, machine: Machine, address: Address) -> Seat {
-        let (has_served, is_wiped, status, deleted_too_late) = Default::default();
-        Seat { index, machine, address, has_served, is_wiped, status, deleted_too_late }
+        let (has_served, is_wiped, status, moves, deleted_too_late) = Default::default();
+        Seat { index, machine, address, has_served, is_wiped, status, moves, deleted_too_late }
     }
 
     pub fn has_problem(&self, words: &str) -> bool {
@@ -124,6 +131,10 @@ pub struct Branch {
     /// Set once computes may write to it.
     pub is_started: Cell<bool>,
     pub is_forgotten: Cell<bool>,
+    /// The sets of safekeepers that its starts have given it to.
+    pub given: RefCell<Vec<Members>>,
+    /// The membership that a pageserver has last shown.
+    pub membership: Cell<Membership>,
     /// The highest LSNs that a status has reported.
     pub uploaded: Cell<Lsn>,
     pub confirmed: Cell<Lsn>,
@@ -134,8 +145,21 @@ pub struct Branch {
 impl Branch {
     pub fn new(name: String, timeline: TimelineId, beginning: Beginning, parent: Option<Rc<Branch>>) -> Rc<Branch> {
         let (wal_begin, oracle) = (Cell::new(beginning.start), RefCell::new(Oracle::new(beginning)));
-        let (is_secured, is_started, is_forgotten, uploaded, confirmed) = Default::default();
-        Rc::new(Branch { name, timeline, oracle, parent, is_secured, is_started, is_forgotten, uploaded, confirmed, wal_begin })
+        let (is_secured, is_started, is_forgotten, given, membership, uploaded, confirmed) = Default::default();
+        Rc::new(Branch {
+            name,
+            timeline,
+            oracle,
+            parent,
+            is_secured,
+            is_started,
+            is_forgotten,
+            given,
+            membership,
+            uploaded,
+            confirmed,
+            wal_begin,
+        })
     }
 
     pub fn start(&self) -> Lsn {

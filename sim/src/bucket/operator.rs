@@ -8,7 +8,8 @@ use crate::random::{Random, on_this_core};
 use crate::safekeeper;
 use ironpage_daemon::info;
 use ironpage_io::time::{sleep, timeout};
-use ironpage_layout::{NodeId, TimelineId};
+use ironpage_layout::TimelineId;
+use ironpage_layout::members::Members;
 use ironpage_pageserver::branches::{Children, CreateBranch, Expiry};
 use ironpage_pageserver::metadata::{BranchKind, BranchState};
 use ironpage_pageserver::timeline::At;
@@ -81,14 +82,18 @@ impl Process {
     /// Does what the first start of an endpoint does.
     pub async fn start(&self, branch: &Branch) {
         let beginning = branch.oracle.borrow().beginning().clone();
-        for address in &self.site.safekeepers {
+        let wanted = self.site.wanted(branch.timeline);
+        let members: Members = wanted.iter().map(|(id, _)| *id).collect();
+        let is_registered = self.branches.branch(TENANT_NAME, &branch.name).is_ok_and(|record| !record.safekeepers.is_empty());
+        branch.given.borrow_mut().push(members);
+        for (_, address) in wanted.iter().filter(|_| !is_registered) {
             if !matches!(timeout(CREATION_MAX, safekeeper::create(address, branch.timeline, &beginning)).await, Ok(Ok(()))) {
                 return;
             }
         }
-        let members: Vec<_> = (1..=self.site.safekeepers.len() as u64).map(NodeId).collect();
         match self.branches.add_safekeepers(TENANT_NAME, &branch.name, &members).await {
             Ok(_) => {
+                self.note_memberships();
                 branch.is_secured.set(true);
                 branch.is_started.set(true);
                 self.shared.events.note(Event::BranchStarted);

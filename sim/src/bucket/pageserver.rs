@@ -15,6 +15,7 @@ use ironpage_io::time::{now, sleep};
 use ironpage_layout::{NodeId, TimelineId};
 use ironpage_pageserver::branches::Branches;
 use ironpage_pageserver::mirror::BucketConfig;
+use ironpage_pageserver::pool::Pool;
 use ironpage_pageserver::service::Service;
 use ironpage_pageserver::store::StoreConfig;
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ use std::time::Duration;
 pub const OUTDATED: &str = "directory is older than";
 /// The status is read this often at first, so that a new generation is seen soon.
 const FIRST_LOOK: Duration = Duration::from_millis(50);
+/// The real pageserver reads its roster as often.
+const ROSTER_PERIOD: Duration = Duration::from_millis(250);
 
 /// A running pageserver.
 pub struct Process {
@@ -63,7 +66,12 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
         upkeep_period: plan.pause(200, 600, &mut random).min(Duration::from_secs(5)),
         ..store_config(&mut random)
     };
-    let branches = match open(store, site.safekeepers.clone()).await {
+    let pool = Pool::from(site.safekeepers.clone());
+    if site.roster.borrow().is_some() {
+        pool.set(site.roster());
+        spawn(follow_roster(site.clone(), pool.clone()));
+    }
+    let branches = match open(store, pool).await {
         Ok(branches) => branches,
         Err(error) => {
             let is_not_its_bucket =
@@ -83,6 +91,9 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     let listener = Listener::bind_tcp(seat.address.socket).unwrap_or_else(|error| panic!("{error}"));
     let process = Rc::new(Process { shared: shared.clone(), site, seat, branches: branches.clone() });
     spawn(process.clone().watch());
+    if process.site.roster.borrow().is_some() {
+        spawn(process.clone().watch_memberships());
+    }
     if let Some(main) = &imported {
         process.start(main).await;
     }
@@ -90,9 +101,34 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     Service::new(NodeId(9), branches).serve(listener).await;
 }
 
+async fn follow_roster(site: Rc<Site>, pool: Pool) {
+    loop {
+        sleep(ROSTER_PERIOD).await;
+        pool.set(site.roster());
+    }
+}
+
 impl Process {
     pub fn is_serving(&self) -> bool {
         self.site.is_served_by(&self.seat)
+    }
+
+    async fn watch_memberships(self: Rc<Self>) {
+        loop {
+            let changed = self.branches.changed();
+            self.note_memberships();
+            changed.await;
+        }
+    }
+
+    /// Tells the model the members that a launcher would find in the branches' records.
+    pub fn note_memberships(&self) {
+        for branch in self.site.branches().iter().filter(|_| !self.site.has_deposed(&self.seat)) {
+            let Ok(record) = self.branches.branch(TENANT_NAME, &branch.name) else { continue };
+            let Some(membership) = record.assignment.as_ref().map(|assignment| assignment.membership) else { continue };
+            let before = branch.membership.replace(membership);
+            self.shared.events.count(Event::BranchMoved, u64::from(before.is_joint() && before.next == membership.members));
+        }
     }
 
     /// Tells the model what the status says, for ever.
@@ -106,7 +142,9 @@ impl Process {
             }
             if self.is_serving() {
                 self.believe(&status);
+                self.note_memberships();
             }
+            self.seat.moves.replace(Some(self.branches.moves()));
             self.count_layers(&mut counted);
             let (was_outdated, events) = (self.seat.has_problem(OUTDATED), &self.shared.events);
             let is_taken = status.taken_by.is_some();

@@ -1,5 +1,6 @@
 //! The plan of a run with a bucket: its settings, and which faults occur when.
 
+use super::world::SPARES;
 use crate::plan::SAFEKEEPERS;
 use crate::random::Random;
 use std::fmt;
@@ -30,6 +31,8 @@ pub enum Scenario {
     Rivals,
     /// WAL segments get full, and are trimmed while a safekeeper is away.
     Trim,
+    /// Safekeepers are added, removed and replaced, also after their disks are lost.
+    Members,
 }
 
 impl fmt::Display for Scenario {
@@ -69,10 +72,26 @@ pub enum Forgets {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
     Safekeeper(usize),
+    /// A machine for a safekeeper that is added later.
+    Spare(usize),
     /// The pageserver that last got a generation.
     Owner,
     /// The other pageserver.
     Rival,
+}
+
+/// What the operator does to the roster, if that is possible then.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Change {
+    Add,
+    Remove,
+    /// A safekeeper that is leaving stays after all.
+    TakeBack,
+    Replace,
+    /// The safekeeper first loses its disk.
+    ReplaceLost,
+    /// From three copies to five, or back.
+    Copies,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,6 +133,9 @@ pub enum Fault {
         takes_over: bool,
     },
     OldClusterStarts,
+    Roster(Change),
+    /// Not a fault: holds the next ones back until a branch has a joint membership.
+    JointBegins,
     /// Not a fault: checks that commits and reads work, although the store has been down for an hour.
     HourIsOver,
 }
@@ -132,6 +154,8 @@ pub struct Plan {
     pub fills_segment: bool,
     /// Whether a compute switches to a new WAL segment once.
     pub switches_segment: bool,
+    /// Otherwise the cluster is like one of an earlier release, until its roster first changes.
+    pub begins_with_roster: bool,
     pub duration_ms: u64,
     /// The faults and their times, in order.
     pub faults: Vec<(u64, Fault)>,
@@ -146,7 +170,8 @@ impl Plan {
             17..40 => Scenario::Wipe,
             40..41 => Scenario::Hour,
             41..65 => Scenario::Restore,
-            65..90 => Scenario::Rivals,
+            65..80 => Scenario::Rivals,
+            80..92 => Scenario::Members,
             _ => Scenario::Trim,
         };
         Plan::of(scenario, seed)
@@ -169,8 +194,10 @@ impl Plan {
             window_seconds: random.pick(&[0, 2, LONG_WINDOW_SECONDS]),
             ignores_conditions: random.chance(500),
             layer_bytes_max: random.chance(400).then(|| random.pick(&[1, 50_000, 200_000])),
-            fills_segment: scenario == Scenario::Trim || scenario == Scenario::Restore && random.chance(250),
+            fills_segment: scenario == Scenario::Trim
+                || matches!(scenario, Scenario::Restore | Scenario::Members) && random.chance(250),
             switches_segment: scenario == Scenario::Trim && random.chance(250),
+            begins_with_roster: scenario == Scenario::Members && random.chance(600),
             duration_ms,
             faults: Vec::new(),
         };
@@ -194,6 +221,10 @@ impl Plan {
         self.faults.iter().any(|(_, fault)| *fault == Fault::Wipe(Target::Rival))
     }
 
+    pub(super) fn wipes_pageserver(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Wipe(_)))
+    }
+
     /// A pause of `low` to `high` milliseconds in a usual run, and a longer one in a longer run.
     pub(super) fn pause(&self, low: u64, high: u64, random: &mut Random) -> Duration {
         Duration::from_millis(random.between(low, high) * self.duration_ms.max(USUAL_MS) / USUAL_MS)
@@ -215,7 +246,7 @@ impl Plan {
             self.faults.push((random.below(self.duration_ms), fault));
         }
         // A second lost register would leave no majority, and the safekeepers of a restore may not all have theirs yet.
-        if self.scenario != Scenario::Restore && random.chance(200) {
+        if !matches!(self.scenario, Scenario::Restore | Scenario::Members) && random.chance(200) {
             let safekeeper = random.below(SAFEKEEPERS as u64) as usize;
             self.faults.push((random.below(self.duration_ms), Fault::LoseRegister { safekeeper }));
         }
@@ -248,6 +279,10 @@ impl Plan {
             Scenario::Rivals => {
                 (0..random.between(1, 3)).for_each(|_| add_rival(faults, random.between(2000, end - 3000), random))
             }
+            Scenario::Members => {
+                let wipes = random.chance(600);
+                (0..random.between(3, 6)).for_each(|_| add_change(faults, random.between(2000, end - 2000), wipes, random));
+            }
             Scenario::Trim => {
                 if random.chance(600) {
                     add_wipe(faults, random.between(end / 4, end), random);
@@ -259,6 +294,30 @@ impl Plan {
                 faults.push((random.below(3000), Fault::PowerCut { target, down_ms: random.between(end / 3, end) }));
             }
         }
+    }
+}
+
+/// A change of the roster, and often a fault or another change in the middle of the moves.
+fn add_change(faults: &mut Vec<(u64, Fault)>, mut at: u64, wipes: bool, random: &mut Random) {
+    use Change::*;
+    faults
+        .push((at, Fault::Roster(random.pick(&[Add, Remove, Replace, Replace, ReplaceLost, ReplaceLost, ReplaceLost, Copies]))));
+    if random.chance(500) {
+        faults.push((at, Fault::JointBegins));
+    } else {
+        at += random.below(700);
+    }
+    let (first, spare) = (random.below(SAFEKEEPERS as u64) as usize, random.below(SPARES as u64 / 2) as usize);
+    let target = random.pick(&[Target::Owner, Target::Owner, Target::Safekeeper(first), Target::Spare(spare)]);
+    let down_ms = random.pick(&[1, 500, 7000]);
+    match random.below(12) {
+        0..2 => faults.push((at, Fault::Kill { target, down_ms })),
+        2..4 => faults.push((at, Fault::PowerCut { target, down_ms })),
+        4 => faults.push((at, Fault::Isolate { target, ms: down_ms })),
+        5..7 => faults.push((at, Fault::Roster(random.pick(&[TakeBack, TakeBack, Remove, Add])))),
+        7..9 if wipes => add_wipe(faults, at, random),
+        9..11 if wipes => add_rival(faults, at, random),
+        _ => {}
     }
 }
 

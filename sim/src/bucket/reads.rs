@@ -12,6 +12,7 @@ use ironpage_daemon::frames::{self, FrameError};
 use ironpage_io::time::{now, sleep, timeout};
 use ironpage_layout::wire::admin::{TimelineTrim, TimelineTrimmed};
 use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::wire::walstream::{WalData, WalStart};
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, Term};
 use ironpage_pageserver::receiver::{Position, administer, positions};
@@ -112,10 +113,51 @@ pub async fn wait_for_safekeepers(_: Rc<Shared>, site: Rc<Site>) {
     for branch in site.started() {
         let hello = Hello { timeline: branch.timeline, ..hello(Role::WalReader) };
         let has_all = |position: &Position| matches!(position, Position::At(at) if at.commit_lsn >= branch.committed());
-        while !branch.is_forgotten.get()
-            && !positions(&site.safekeepers, site.safekeepers.len() / 2 + 1, &hello).await.iter().all(has_all)
-        {
+        let members: Vec<Address> = site.wanted(branch.timeline).into_iter().map(|(_, address)| address).collect();
+        while !branch.is_forgotten.get() && !positions(&members, members.len() / 2 + 1, &hello).await.iter().all(has_all) {
             sleep(RETRY).await;
         }
     }
+}
+
+/// Returns once each member of each branch has given all committed WAL that it keeps, and no other safekeeper has a copy.
+pub async fn check_copies(shared: Rc<Shared>, site: Rc<Site>) {
+    for branch in site.started() {
+        // No record knows the copies of a failed start, and a new disk may not know those that its predecessor has just ordered.
+        let are_all_known = branch.given.borrow().len() == 1 && !shared.plan.wipes_pageserver();
+        for safekeeper in site.roster().safekeepers {
+            let (address, is_member) = (safekeeper.address.into(), site.roster().wanted(branch.timeline).has(safekeeper.id));
+            while !branch.is_forgotten.get() {
+                match timeout(SILENCE, read_wal(&address, &branch)).await {
+                    Ok(Ok(())) if is_member => break,
+                    Ok(Err(FrameError::Remote { error, .. })) if error.code == ErrorCode::NotFound => {
+                        assert!(!is_member, "safekeeper {} has lost branch '{}'", safekeeper.id, branch.name);
+                        break;
+                    }
+                    _ if !is_member && !are_all_known => break,
+                    _ => sleep(RETRY).await,
+                }
+            }
+        }
+    }
+}
+
+/// Checks a safekeeper's WAL, from where it begins up to the last commit.
+async fn read_wal(address: &Address, branch: &Branch) -> Result<(), FrameError> {
+    let (mut reader, writer, node) =
+        frames::connect(address, &Hello { timeline: branch.timeline, ..hello(Role::WalReader) }).await?;
+    let mut at = wal_begin(address, branch).await?.max(branch.start());
+    let start = WalStart { from: at.0.into(), until: 0.into(), uncommitted: 0.into(), reserved: 0.into() };
+    writer.send(Kind::WalStart, 1, Term(0), |out| start.encode(out)).await?;
+    while at < branch.committed() {
+        let frame = reader.expect(&[Kind::WalData, Kind::WalKeepalive], "WAL").await?;
+        if frame.header.kind == Kind::WalData {
+            let (data, wal) = WalData::decode_prefix(frame.payload).unwrap_or_else(|error| panic!("safekeeper {node}: {error}"));
+            assert_eq!(Lsn(data.begin_lsn.get()), at, "safekeeper {node} left a gap");
+            let (commit, who) = (Lsn(data.commit_lsn.get()), format!("safekeeper {node}"));
+            branch.oracle.borrow_mut().delivered(frame.header.term, at, wal, commit, &who);
+            at = at + wal.len() as u64;
+        }
+    }
+    Ok(())
 }

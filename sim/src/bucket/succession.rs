@@ -27,6 +27,8 @@ impl Process {
             }
             (Some((_, before)), _) => {
                 events.note(if before.is_wiped.get() { Event::Recovery } else { Event::Deposition });
+                let has_moved = site.roster().staying().ids().any(|id| id.0 > site.safekeepers.len() as u64);
+                events.count(Event::RecoveryAfterMove, has_moved.into());
                 self.check_recovery(status);
             }
         }

@@ -1,7 +1,8 @@
 //! The machines of a run with a bucket, and the supervisor that keeps their programs running.
 
 use super::model::{Branch, Seat, Site};
-use super::{Shared, computes, pageserver, reads};
+use super::plan::Fault;
+use super::{Scenario, Shared, computes, pageserver, reads};
 use crate::log::Beginning;
 use crate::plan::SAFEKEEPERS;
 use crate::random::Random;
@@ -18,9 +19,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A cluster's machines are its safekeepers, two for pageservers, and one for computes and readers.
+/// A cluster's machines are its safekeepers, two for pageservers, and one for computes and readers. A cluster whose
+/// roster changes also has spare ones for more safekeepers.
 pub const FIRST_PAGESERVER: usize = SAFEKEEPERS;
 pub const CLIENT: usize = FIRST_PAGESERVER + 2;
+pub const FIRST_SPARE: usize = CLIENT + 1;
+pub const SPARES: usize = 4;
 pub const NEVER: Instant = Instant::from_nanos(u64::MAX);
 /// Time between two looks for programs that should run.
 const SUPERVISION: Duration = Duration::from_millis(50);
@@ -48,19 +52,27 @@ pub struct World {
     pub random: Random,
     /// The safekeeper that has lost its register.
     pub lost_register: Option<usize>,
+    /// No safekeeper has ever had a higher id.
+    pub highest_id: u64,
 }
 
 /// Carries out the plan, and returns the trace. Panics if an invariant does not hold.
 pub fn run(shared: Rc<Shared>) -> u64 {
     let plan = &shared.plan;
     let (cluster, random) = (Cluster::new(plan.seed), Random(plan.seed ^ 0x5eed));
-    let mut world = World { shared: shared.clone(), cluster, rooms: Vec::new(), random, lost_register: None };
+    let mut world =
+        World { shared: shared.clone(), cluster, rooms: Vec::new(), random, lost_register: None, highest_id: SAFEKEEPERS as u64 };
     world.create();
-    let begin = world.cluster.now();
+    let mut begin = world.cluster.now();
     for (at, fault) in &plan.faults {
         world.run_until(begin + Duration::from_millis(*at), |_| false);
         info!("{at} ms: {fault:?}");
+        let before = world.cluster.now();
         world.fault(*fault);
+        // These wait for the cluster, and the next faults are meant to follow right after them.
+        if matches!(fault, Fault::Roster(_) | Fault::JointBegins) {
+            begin += world.cluster.now() - before;
+        }
     }
     world.run_until(begin + Duration::from_millis(plan.duration_ms), |_| false);
     world.end();
@@ -85,11 +97,13 @@ impl World {
         let (now, number) = (self.cluster.now(), self.rooms.len() as u8 + 1);
         let node =
             |disk: Disk| Node { machine: self.cluster.add_machine(disk.clone()), disk, down_until: now, isolated_until: None };
-        let nodes: Vec<Node> = std::iter::repeat_with(Disk::new).take(CLIENT + 1).map(node).collect();
+        let spares = if self.shared.plan.scenario == Scenario::Members { SPARES } else { 0 };
+        let nodes: Vec<Node> = std::iter::repeat_with(Disk::new).take(FIRST_SPARE + spares).map(node).collect();
         let safekeepers = nodes[..SAFEKEEPERS].iter().map(|node| address_of(&self.cluster, node.machine)).collect();
         let owner = Owner { epoch: Epoch(number.into()), cluster: ClusterId([number; 16]) };
         let predecessor = self.rooms.last().map(|room| room.site.clone()).inspect(|site| site.is_replaced.set(true));
         let site = Rc::new(Site::new(owner, safekeepers, predecessor));
+        site.roster.replace(self.shared.plan.begins_with_roster.then(|| site.roster()));
         self.rooms.push(Room { site: site.clone(), nodes });
         self.wipe(0);
         site
@@ -153,7 +167,7 @@ impl World {
     pub fn expect(&mut self, failure: &str, done: impl FnMut(&mut World) -> bool) {
         if !self.run_until(self.cluster.now() + PATIENCE + 4 * self.shared.plan.grace(), done) {
             let seat = self.site().seats.borrow()[self.owning_seat()].clone();
-            panic!("{failure}: {:?}", seat.and_then(|seat| seat.status.take()));
+            panic!("{failure}: {:?}", seat.map(|seat| (seat.moves.take(), seat.status.take())));
         }
     }
 
@@ -176,9 +190,10 @@ impl World {
     }
 
     fn supervise(&mut self) {
+        self.dismiss_leavers();
         let now = self.cluster.now();
         for room in 0..self.rooms.len() {
-            for index in 0..=CLIENT {
+            for index in 0..self.rooms[room].nodes.len() {
                 let node = &mut self.rooms[room].nodes[index];
                 let is_due = node.down_until <= now && !self.cluster.is_running(node.machine);
                 if node.isolated_until.take_if(|until| *until <= now).is_some() {
@@ -195,6 +210,12 @@ impl World {
         let (shared, site, machine) = (self.shared.clone(), self.rooms[room].site.clone(), self.rooms[room].nodes[index].machine);
         self.cluster.power_on(machine);
         let started = match index {
+            0..SAFEKEEPERS | FIRST_SPARE.. if site.roster.borrow().is_some() => {
+                let (roster, address) = (site.roster(), address_of(&self.cluster, machine).socket);
+                let Some(own) = roster.safekeepers.iter().copied().find(|line| line.address == address) else { return };
+                self.cluster.start(machine, move || safekeeper::run_in(roster, own))
+            }
+            FIRST_SPARE.. => return,
             0..SAFEKEEPERS => self.cluster.start(machine, || safekeeper::run(index, site.safekeepers.clone())),
             CLIENT => self.cluster.start(machine, || client(shared, site)),
             _ => {
