@@ -1,14 +1,17 @@
 //! Page-aligned byte buffers. Direct I/O accepts no others.
 
+mod budget;
 mod slab;
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
+pub(crate) use budget::Budget;
 pub use slab::huge_pages;
 use slab::{SLAB_BYTES, Slab};
 
@@ -17,14 +20,10 @@ pub const ALIGNMENT: usize = 4096;
 
 /// Freed buffers of up to this size are kept for reuse.
 const POOLED_BYTES_MAX: usize = 1 << 20;
-/// Most memory that one thread keeps for reuse, over all sizes. Memory in slabs does not count.
-const POOL_BYTES_MAX: usize = 16 << 20;
 /// Allocate and free every buffer on its own. Miri needs that because it does not know the flags of mappings. The
 /// AddressSanitizer can then see accesses beyond a buffer's end and to freed buffers.
 const PLAIN: bool = cfg!(any(miri, feature = "plain-buffers"));
-/// Most slabs that one thread creates. Beyond that, buffers come from ordinary memory.
-const SLABS_MAX: usize = 16;
-/// Number of slabs that a core creates at its start.
+/// Number of slabs that a core creates at its start, and never gives back.
 const SLABS_AT_START: usize = 2;
 
 /// An owned byte buffer, aligned to [`ALIGNMENT`]. An operation takes it by value and gives it back.
@@ -213,21 +212,21 @@ const CLASSES: usize = (POOLED_BYTES_MAX / ALIGNMENT).ilog2() as usize + 1;
 #[derive(Default)]
 struct Pool {
     classes: [Vec<Piece>; CLASSES],
-    /// Total size of the free pieces that are not part of a slab.
-    bytes: usize,
-    slabs: usize,
+    budget: Arc<Budget>,
+    /// The slabs that the core made at its start.
+    first_slabs: Vec<Arc<Slab>>,
 }
 
 impl Pool {
     fn take(&mut self, class: usize) -> Option<Piece> {
         if let Some(piece) = self.classes[class].pop() {
             if piece.slab.is_none() {
-                self.bytes -= ALIGNMENT << class;
+                self.budget.remove_loose(ALIGNMENT << class);
             }
             return Some(piece);
         }
         // Halve the smallest larger slab piece until it fits. Halves are never merged again, because a daemon needs about the
-        // same sizes all its life.
+        // same sizes for as long as it is busy.
         let larger = (class + 1..CLASSES).find_map(|from| Some((from, self.take_of_slab(from)?)));
         let (from, piece) = match larger {
             Some(larger) => larger,
@@ -250,11 +249,7 @@ impl Pool {
 
     /// A piece of the largest class, from a new slab.
     fn take_of_new_slab(&mut self) -> Option<Piece> {
-        if self.slabs >= SLABS_MAX {
-            return None;
-        }
-        let slab = Slab::new()?;
-        self.slabs += 1;
+        let slab = Slab::new(&self.budget)?;
         for at in (POOLED_BYTES_MAX..SLAB_BYTES).step_by(POOLED_BYTES_MAX) {
             // SAFETY: within the slab.
             let memory = unsafe { slab.memory().add(at) };
@@ -262,25 +257,64 @@ impl Pool {
         }
         Some(Piece { memory: slab.memory(), slab: Some(slab) })
     }
+
+    /// Frees all pieces of ordinary memory, and those of the slabs that `may_go` chooses.
+    fn release(&mut self, may_go: impl Fn(&Arc<Slab>) -> bool) {
+        for (class, pieces) in self.classes.iter_mut().enumerate() {
+            for piece in pieces.extract_if(.., |piece| piece.slab.as_ref().is_none_or(&may_go)) {
+                if piece.slab.is_none() {
+                    self.budget.remove_loose(ALIGNMENT << class);
+                }
+                free(piece, ALIGNMENT << class);
+            }
+        }
+    }
 }
 
 /// Creates this thread's first slabs, as far as there is memory. The kernel takes a fraction of a millisecond to clear one, and
 /// otherwise the first operations would have to wait for that.
 pub(crate) fn prepare() {
     POOL.with_borrow_mut(|pool| {
-        while pool.slabs < SLABS_AT_START
+        while pool.first_slabs.len() < SLABS_AT_START
             && let Some(piece) = pool.take_of_new_slab()
         {
+            pool.first_slabs.extend(piece.slab.clone());
             pool.classes[CLASSES - 1].push(piece);
         }
     });
 }
 
+/// Returns this thread's budget, enlarged for a daemon of `cores` cores. The other cores [`join`] it.
+pub(crate) fn share(cores: usize) -> Arc<Budget> {
+    let budget = POOL.with_borrow(|pool| pool.budget.clone());
+    budget.set_cores(cores);
+    budget
+}
+
+/// Gives this thread a new pool, which counts against `budget`.
+pub(crate) fn join(budget: Arc<Budget>) {
+    POOL.set(Pool { classes: Default::default(), budget, first_slabs: Vec::new() });
+}
+
+/// Frees what this thread keeps for reuse, except its first slabs. A slab stays while a piece of it is in use or in another pool.
+pub(crate) fn shrink() {
+    POOL.with_borrow_mut(|pool| {
+        let mut free_bytes = BTreeMap::new();
+        for (class, pieces) in pool.classes.iter().enumerate() {
+            for slab in pieces.iter().filter_map(|piece| piece.slab.as_ref()) {
+                *free_bytes.entry(slab.memory()).or_insert(0) += ALIGNMENT << class;
+            }
+        }
+        for slab in &pool.first_slabs {
+            free_bytes.remove(&slab.memory());
+        }
+        pool.release(|slab| free_bytes.get(&slab.memory()) == Some(&SLAB_BYTES));
+    });
+}
+
 impl Drop for Pool {
     fn drop(&mut self) {
-        for (class, pieces) in self.classes.iter_mut().enumerate() {
-            pieces.drain(..).for_each(|piece| free(piece, ALIGNMENT << class));
-        }
+        self.release(|_| true);
     }
 }
 
@@ -297,17 +331,14 @@ fn take_pooled(capacity: usize) -> Option<Piece> {
     POOL.try_with(|pool| pool.borrow_mut().take(class)).ok()?
 }
 
-/// Keeps a piece for reuse, or frees it if the thread's pool is full or already gone. Pieces of slabs are always kept, because
-/// their number is limited.
+/// Keeps a piece for reuse, or frees it if the pools are full or this thread's is already gone. Pieces of slabs are always kept,
+/// because their number is limited.
 fn give_back(piece: Piece, capacity: usize) {
     let mut piece = Some(piece);
     if !PLAIN && let Some(class) = class_of(capacity) {
         let _ = POOL.try_with(|pool| {
             let mut pool = pool.borrow_mut();
-            if let Some(piece) = piece.take_if(|piece| piece.slab.is_some() || pool.bytes + capacity <= POOL_BYTES_MAX) {
-                if piece.slab.is_none() {
-                    pool.bytes += capacity;
-                }
+            if let Some(piece) = piece.take_if(|piece| piece.slab.is_some() || pool.budget.add_loose(capacity)) {
                 pool.classes[class].push(piece);
             }
         });
@@ -319,7 +350,18 @@ fn give_back(piece: Piece, capacity: usize) {
 
 #[cfg(test)]
 mod tests {
+    use super::budget::{LOOSE_BYTES_MAX, SLABS_MAX, SLABS_PER_CORE};
     use super::*;
+    use crate::cores;
+    use std::sync::atomic::Ordering::Relaxed;
+
+    fn slabs() -> usize {
+        POOL.with_borrow(|pool| pool.budget.slabs.load(Relaxed))
+    }
+
+    fn loose_bytes() -> usize {
+        POOL.with_borrow(|pool| pool.budget.loose_bytes.load(Relaxed))
+    }
 
     #[test]
     #[cfg_attr(any(miri, feature = "plain-buffers"), ignore = "nothing is reused")]
@@ -375,10 +417,9 @@ mod tests {
             let kept = IoBuf::copy_of(b"outlives the thread");
             let (len, sizes) = (bufs.len(), bufs.iter().map(IoBuf::capacity).collect::<Vec<_>>());
             drop(bufs);
-            let bytes = POOL.with_borrow(|pool| pool.bytes);
-            assert!(bytes <= POOL_BYTES_MAX);
+            assert!(loose_bytes() <= LOOSE_BYTES_MAX);
             let again: Vec<IoBuf> = sizes.into_iter().map(IoBuf::with_capacity).collect();
-            assert_eq!((again.len(), POOL.with_borrow(|pool| pool.slabs)), (len, SLABS_MAX));
+            assert_eq!((again.len(), slabs()), (len, SLABS_MAX));
             kept
         };
         let kept = std::thread::spawn(fresh_thread).join().unwrap();
@@ -388,7 +429,6 @@ mod tests {
     #[test]
     #[cfg_attr(any(miri, feature = "plain-buffers"), ignore = "there are no slabs")]
     fn the_first_buffers_of_a_core_find_their_memory_made() {
-        let slabs = || POOL.with_borrow(|pool| pool.slabs);
         let on_a_core = move || {
             let before = slabs();
             let bufs: Vec<IoBuf> = (0..SLABS_AT_START * SLAB_BYTES / 8192).map(|_| IoBuf::with_capacity(8192)).collect();
@@ -397,6 +437,30 @@ mod tests {
         };
         let fresh_thread = move || crate::run(crate::Config::default(), || async move { on_a_core() }).unwrap();
         assert_eq!(std::thread::spawn(fresh_thread).join().unwrap(), (SLABS_AT_START, SLABS_AT_START));
+    }
+
+    #[test]
+    #[cfg_attr(any(miri, feature = "plain-buffers"), ignore = "there are no slabs")]
+    fn cores_share_the_limits_and_shrink_to_their_first_slabs() {
+        let daemon = || async {
+            cores::start(3).await.unwrap();
+            let fill = async || drop((0..80).map(|_| IoBuf::with_capacity(POOLED_BYTES_MAX)).collect::<Vec<_>>());
+            cores::call_each(cores::all(), fill).await;
+            assert_eq!((slabs(), loose_bytes()), (SLABS_MAX + 2 * SLABS_PER_CORE, LOOSE_BYTES_MAX));
+            cores::call_each(cores::all(), async || shrink()).await;
+            assert_eq!((slabs(), loose_bytes()), (3 * SLABS_AT_START, 0));
+
+            // The budget is free again, and a slab with one buffer in use stays.
+            let mut bufs: Vec<_> = (0..=SLABS_AT_START * SLAB_BYTES / 8192).map(|_| IoBuf::copy_of(&[7; 8192])).collect();
+            let last = bufs.pop().unwrap();
+            drop(bufs);
+            shrink();
+            assert_eq!((slabs(), &last[..]), (3 * SLABS_AT_START + 1, &[7; 8192][..]));
+            drop(last);
+            shrink();
+            assert_eq!(slabs(), 3 * SLABS_AT_START);
+        };
+        std::thread::spawn(move || crate::run(crate::Config::default(), daemon).unwrap()).join().unwrap();
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! - [`sync`]: queues and events between the tasks of a core, and the doorbell for other threads. [`futures`]: several at once in one
 //!   task.
 //! - [`buf`]: page-aligned buffers for direct I/O. [`collections`]: hash tables without random numbers.
+//! - `memory`: makes an idle daemon give its free memory back.
 //!
 //! Invariant: tasks never leave their core. Only the messages of [`cores`], [`sync::doorbell`]s and wakers cross threads.
 
@@ -29,6 +30,7 @@ mod error;
 pub mod executor;
 pub mod fs;
 pub mod futures;
+mod memory;
 pub mod metrics;
 pub mod net;
 pub mod process;

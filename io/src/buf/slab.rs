@@ -6,7 +6,7 @@
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::PLAIN;
+use super::{Budget, PLAIN};
 
 /// Size and alignment: one huge page on x86-64, and on aarch64 with 4 KiB pages.
 pub(super) const SLAB_BYTES: usize = 2 << 20;
@@ -14,6 +14,7 @@ pub(super) const SLAB_BYTES: usize = 2 << 20;
 /// One mapping. It is unmapped when its last piece is dropped.
 pub(super) struct Slab {
     memory: NonNull<u8>,
+    budget: Arc<Budget>,
 }
 
 // SAFETY: a mapping belongs to no thread, and this gives no access to it.
@@ -22,13 +23,16 @@ unsafe impl Send for Slab {}
 unsafe impl Sync for Slab {}
 
 impl Slab {
-    /// A new slab, filled with zeros and present in memory; `None` if there is no memory for it.
-    pub(super) fn new() -> Option<Arc<Self>> {
-        if PLAIN {
+    /// A new slab, filled with zeros and present in memory; `None` if there is no budget or no memory for it.
+    pub(super) fn new(budget: &Arc<Budget>) -> Option<Arc<Self>> {
+        if PLAIN || !budget.add_slab() {
             return None;
         }
-        let memory = explicit().or_else(transparent)?;
-        Some(Arc::new(Self { memory }))
+        let Some(memory) = explicit().or_else(transparent) else {
+            budget.remove_slab();
+            return None;
+        };
+        Some(Arc::new(Self { memory, budget: budget.clone() }))
     }
 
     pub(super) fn memory(&self) -> NonNull<u8> {
@@ -40,6 +44,7 @@ impl Drop for Slab {
     fn drop(&mut self) {
         // SAFETY: the mapping is ours alone, and no piece of it is left.
         unsafe { libc::munmap(self.memory.as_ptr().cast(), SLAB_BYTES) };
+        self.budget.remove_slab();
     }
 }
 
@@ -120,7 +125,7 @@ mod tests {
             // SAFETY: one page, one byte for the answer.
             unsafe { libc::mincore(address as *mut libc::c_void, 4096, &mut present) == 0 }
         };
-        let slab = Slab::new().unwrap();
+        let slab = Slab::new(&Arc::default()).unwrap();
         let address = slab.memory().as_ptr() as usize;
         assert_eq!(address % SLAB_BYTES, 0);
         // SAFETY: the slab's own memory, which nobody else uses.

@@ -6,8 +6,8 @@ use super::exchange::Inboxes;
 use super::{CoreId, local, set_local};
 use crate::error::{Errno, Error};
 use crate::executor::{Config, Core, run, spawn_named};
-use crate::signal;
 use crate::sync::{Notify, doorbell};
+use crate::{buf, memory, signal};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,11 +40,20 @@ pub fn available() -> usize {
 /// first does. If one of them panics, so does the first.
 ///
 /// Each core gets its own share of the process's CPUs. So with as many cores as CPUs, each is pinned to one.
+///
+/// From now on, the daemon gives free memory back to the kernel whenever it is idle, also if it has only one core.
 pub async fn start(count: usize) -> Result<(), Error> {
     assert!((1..=CORES_MAX).contains(&count), "a daemon cannot have {count} cores");
-    if count == 1 {
-        return Ok(());
+    if count > 1 {
+        start_others(count).await?;
     }
+    if Core::current().threads.config.borrow().is_some() {
+        memory::give_back_when_idle();
+    }
+    Ok(())
+}
+
+async fn start_others(count: usize) -> Result<(), Error> {
     let (first, inboxes) = (Core::current(), Inboxes::new(count));
     first.exchange.join(CoreId::FIRST, inboxes.clone());
     let disk = SharedDisk::new(count, first.with_model(Clone::clone));
@@ -56,12 +65,17 @@ pub async fn start(count: usize) -> Result<(), Error> {
         return Ok(());
     };
     let (cpus, (report, mut reports)) = (own_cpus(), doorbell(count));
+    let budget = buf::share(count);
     for id in others {
         let config = Config { seed: config.seed.map(|seed| seed.wrapping_add(id.0.into())), ..config.clone() };
         let (its_inboxes, report, share) = (inboxes.clone(), report.clone(), share_of(&cpus, id, count).to_vec());
-        let disk = disk.clone();
+        let (disk, budget) = (disk.clone(), budget.clone());
         let builder = Builder::new().name(format!("core-{id}")).stack_size(STACK_BYTES);
-        let thread = signal::blocked(|| builder.spawn(move || run_thread(id, config, &share, its_inboxes, disk, report)));
+        let main = move || {
+            buf::join(budget);
+            run_thread(id, config, &share, its_inboxes, disk, report)
+        };
+        let thread = signal::blocked(|| builder.spawn(main));
         let thread = thread.map_err(|error| Error::Thread { core: id.index(), errno: Errno::from(error) })?;
         first.threads.running.borrow_mut().push((id, inboxes.clone(), thread));
     }
