@@ -1,5 +1,6 @@
 //! Errors: [`Error`] for starting and stopping a core, [`IoError`] for operations on one.
 
+use crate::cores::FILES_PER_CORE;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -71,6 +72,12 @@ pub enum Error {
 
     #[error("cannot start the thread of core {core}: {errno}; give fewer --cores, or raise the limit on threads")]
     Thread { core: usize, errno: Errno },
+
+    #[error(
+        "the limit of {limit} open files is too low for {cores} cores, which take {FILES_PER_CORE} each: give fewer --cores, \
+         or raise the limit (`ulimit -n`, or LimitNOFILE= under systemd)"
+    )]
+    OpenFiles { cores: usize, limit: usize },
 
     #[error("this thread already runs a core; one thread runs one core")]
     Nested,

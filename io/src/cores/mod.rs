@@ -10,7 +10,8 @@
 //!
 //! `link` does the accounting, `exchange` moves the batches to each core's `inbox`, `threads` starts and ends the cores, `cpus`
 //! pins them, `socket` moves a connection, and `kept` lets another core own a value that cannot move. `disk` is the one exception
-//! to messages: the cores' schedulers share a few atomics, so that none has to wait for another core.
+//! to messages: the cores' schedulers share a few atomics, so that none has to wait for another core. (The limits of
+//! the buffer pools in [`crate::buf`] are shared in the same way.)
 
 mod cpus;
 mod disk;
@@ -32,8 +33,8 @@ pub use exchange::{Call, Reservation};
 pub use kept::Kept;
 pub use link::{QUEUE_BYTES_MAX, REPLY_BYTES_MAX};
 pub use socket::Socket;
-pub(crate) use threads::Threads;
 pub use threads::{CORES_MAX, available, start};
+pub(crate) use threads::{FILES_PER_CORE, Threads};
 
 use crate::executor::Core;
 use crate::sync::primitives;

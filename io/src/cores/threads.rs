@@ -5,7 +5,7 @@ use super::disk::SharedDisk;
 use super::exchange::Inboxes;
 use super::{CoreId, local, set_local};
 use crate::error::{Errno, Error};
-use crate::executor::{Config, Core, run, spawn_named};
+use crate::executor::{Config, Core, open_files_max, run, spawn_named};
 use crate::sync::{Notify, doorbell};
 use crate::{buf, memory, signal};
 use std::cell::RefCell;
@@ -16,6 +16,10 @@ use std::time::Duration;
 
 /// Most cores that a daemon may have.
 pub const CORES_MAX: usize = 256;
+/// Open files that a core takes: its ring, and the descriptor that wakes it.
+pub(crate) const FILES_PER_CORE: usize = 2;
+/// Open files that the cores must leave. With fewer, the daemon's start would fail later, with an error that does not name them.
+const OTHER_FILES_MIN: usize = 32;
 /// As large as the stack of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -64,6 +68,11 @@ async fn start_others(count: usize) -> Result<(), Error> {
         others.for_each(|id| first.start_simulated(Box::pin(serve(id, inboxes.clone(), disk.clone()))));
         return Ok(());
     };
+    let limit = open_files_max();
+    let too_few_files = Error::OpenFiles { cores: count, limit };
+    if count * FILES_PER_CORE + OTHER_FILES_MIN > limit {
+        return Err(too_few_files);
+    }
     let (cpus, (report, mut reports)) = (own_cpus(), doorbell(count));
     let budget = buf::share(count);
     for id in others {
@@ -81,7 +90,12 @@ async fn start_others(count: usize) -> Result<(), Error> {
     }
     pin(share_of(&cpus, CoreId::FIRST, count));
     for _ in 1..count {
-        reports.recv().await.transpose()?;
+        match reports.recv().await {
+            // The process may have inherited more open files than the check above allows for.
+            Some(Err(Error::Ring { errno: Errno(libc::EMFILE), .. })) => return Err(too_few_files),
+            Some(Err(error)) => return Err(error),
+            Some(Ok(())) | None => {}
+        }
     }
     Ok(())
 }

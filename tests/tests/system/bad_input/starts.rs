@@ -78,6 +78,28 @@ fn pageserver(program: &Path, dir: &Path, bindir: &Path, library: &Path) -> Comm
 }
 
 #[test]
+fn too_many_cores_for_the_limit_on_open_files_are_named_as_the_cause() {
+    let scratch = Scratch::new("bad-cores");
+    let library = Cluster::program("redo.so");
+    let for_pageserver =
+        ["--safekeepers", "127.0.0.1:9", "--postgres-bindir", POSTGRES_BIN, "--redo-library", library.to_str().unwrap()];
+    // The rings of 124 cores would fit, but little else. Those of 100 do not fit beside the files that the daemon inherits.
+    for (cores, inherited) in [(256, 0), (124, 0), (100, 80)] {
+        for (daemon, options) in [("safekeeper", &[][..]), ("pageserver", &for_pageserver)] {
+            let script =
+                format!("ulimit -n 256; for ((i = 0; i < {inherited}; i++)); do exec {{fd}}</dev/null; done; exec \"$@\"");
+            let mut command = Command::new("bash");
+            command.args(["-c", &script, "bash"]).arg(Cluster::program(daemon)).args(options);
+            command
+                .args(["--id", "1", "--listen", "127.0.0.1:0", "--cores", &cores.to_string(), "--dir"])
+                .arg(scratch.join(daemon));
+            let cause = format!("the limit of 256 open files is too low for {cores} cores");
+            assert_refused(&run(&mut command), &[&cause, "fewer --cores", "ulimit -n"]);
+        }
+    }
+}
+
+#[test]
 fn the_pageserver_refuses_what_is_no_postgres_15() {
     let scratch = Scratch::new("bad-postgres");
     let (program, library) = (Cluster::program("pageserver"), Cluster::program("redo.so"));
