@@ -55,6 +55,7 @@ impl Call<'_> {
             },
             reads_from: self.bases(&timeline),
             compaction: Compaction { merge_bytes, sweep_bytes, slowdown_percent, failure },
+            cores: store.placement().count() as u64,
             files: Vec::new(),
         };
         if let Some(count) = largest {

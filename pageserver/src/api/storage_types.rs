@@ -32,6 +32,8 @@ pub struct Layers {
     /// Nearest first.
     pub reads_from: Vec<Base>,
     pub compaction: Compaction,
+    /// Number of the pageserver's cores that hold the tenant's pages.
+    pub cores: u64,
     pub files: Vec<LayerFile>,
 }
 

@@ -91,6 +91,17 @@ fn the_choice_is_remembered_and_takes_effect_at_a_restart() {
 }
 
 #[test]
+fn layers_shows_how_many_cores_a_tenant_has() {
+    let cluster = Cluster::prepare("cores-layers");
+    for (options, cores) in [("--cores 3", 1), ("--cores 3 --mib-per-core 0", 3)] {
+        up(&cluster, options);
+        let answer = cluster.http("GET", "/v1/tenants/main/branches/main/layers", "");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&answer.body).unwrap()["cores"], cores, "{options}");
+        cluster.must(&["down"]);
+    }
+}
+
+#[test]
 fn bad_values_are_refused_before_anything_is_made() {
     let cluster = Cluster::prepare("cores-bad");
     let bad_counts = ["0", "257", "-1", "all", "1.5", ""];
