@@ -62,6 +62,7 @@ fn summary(layers: &Layers, pins_max: usize) -> Vec<(&'static str, String)> {
             .push(("reads from", format!("{} at {}, whose files have {}", name(&base.branch), base.lsn, bytes(base.disk_bytes))));
     }
     lines.push(("compaction", pending(&layers.compaction)));
+    lines.extend(layers.cores.map(|cores| ("cores", format!("{cores}, for all branches of the tenant"))));
     lines
 }
 

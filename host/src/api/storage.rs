@@ -40,6 +40,8 @@ pub struct Layers {
     /// Nearest first.
     pub reads_from: Vec<Base>,
     pub compaction: Compaction,
+    /// Number of the pageserver's cores that hold the tenant's pages. Earlier releases do not report it.
+    pub cores: Option<u64>,
     pub files: Vec<LayerFile>,
 }
 

@@ -95,8 +95,9 @@ fn layers_shows_how_many_cores_a_tenant_has() {
     let cluster = Cluster::prepare("cores-layers");
     for (options, cores) in [("--cores 3", 1), ("--cores 3 --mib-per-core 0", 3)] {
         up(&cluster, options);
-        let answer = cluster.http("GET", "/v1/tenants/main/branches/main/layers", "");
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&answer.body).unwrap()["cores"], cores, "{options}");
+        assert_eq!(cluster.json(&["layers"])["cores"], cores, "{options}");
+        let text = cluster.must(&["layers"]);
+        assert!(text.contains(&format!("\ncores       {cores}, ")), "{text}");
         cluster.must(&["down"]);
     }
 }
