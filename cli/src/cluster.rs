@@ -1,5 +1,7 @@
 //! A cluster: its directory, and `cluster.json`, the only copy of its ports, places and endpoints.
 
+mod roster;
+
 use crate::api::{Api, Branch, text};
 use crate::bucket;
 use crate::cores;
@@ -11,6 +13,8 @@ use crate::follow;
 use crate::port;
 use crate::progress;
 use crate::restore;
+use crate::safekeeper::disk;
+use crate::safekeeper::set::Set;
 use crate::sys;
 use crate::user::Owner;
 use ironpage_client::Peer;
@@ -18,7 +22,6 @@ use ironpage_host::paths::Paths;
 use ironpage_host::{Point, Specification};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Owner as BucketOwner;
-use ironpage_layout::members::Roster;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::net::SocketAddr;
@@ -31,11 +34,8 @@ use std::time::{Duration, Instant};
 pub const DEFAULT_PORT_BASE: u16 = 25432;
 /// Name of the first branch, and of the endpoint `up` starts on it.
 pub const MAIN: &str = "main";
-/// Safekeepers of a cluster; two are a quorum.
-pub const SAFEKEEPERS: u16 = 3;
 
-// Offsets from the port base. Endpoint main has offset 0.
-const SAFEKEEPER_OFFSET: u16 = 1;
+// Offsets from the port base. Endpoint main has offset 0, and `roster` has those of the safekeepers.
 const PAGESERVER_OFFSET: u16 = 4;
 const PAGESERVER_HTTP_OFFSET: u16 = 5;
 const ENDPOINTS_OFFSET: u16 = 10;
@@ -85,6 +85,9 @@ pub struct Settings {
     #[serde(default)]
     pub has_main: bool,
     pub endpoints: Vec<Endpoint>,
+    /// Earlier formats have safekeepers 1 to 3, whatever this says.
+    #[serde(default)]
+    pub safekeepers: Set,
     /// Earlier releases ignore this, and run on one core.
     #[serde(default, skip_serializing_if = "cores::Choice::is_automatic")]
     pub cores: cores::Choice,
@@ -95,8 +98,9 @@ pub struct Settings {
     pub restore: Option<restore::Plan>,
 }
 
-/// Earlier releases must not start a cluster with a bucket, because some of its data may be only there.
-const FORMAT: u32 = 4;
+/// Earlier releases must not start a cluster that this one has run: they know only safekeepers 1 to 3, and would give a lost one an
+/// empty directory. Format 4 added the bucket.
+const FORMAT: u32 = 5;
 const FORMAT_WITHOUT_BUCKET: u32 = 3;
 
 /// Identifies a directory by its path, or by its inode if it was renamed or is reached by another path.
@@ -157,18 +161,36 @@ impl Cluster {
         let missing = || Error::NoCluster(dir.to_path_buf());
         let dir = fs::canonicalize(dir).map_err(|_| missing())?;
         let path = dir.join("cluster.json");
-        let settings: Settings = files::read_json(&path)?.ok_or_else(missing)?;
+        let mut settings: Settings = files::read_json(&path)?.ok_or_else(missing)?;
         if !(FORMAT_WITHOUT_BUCKET..=FORMAT).contains(&settings.format) {
-            let why = format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} and {FORMAT}", settings.format);
+            let why = format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} to {FORMAT}", settings.format);
             return Err(HostError::Damaged { path, why }.into());
         }
+        if settings.format < FORMAT {
+            // Until the first `up` or the restore was complete, the safekeepers may not have started, and no commit was made.
+            let was_ready = settings.has_main && settings.restore.is_none();
+            settings.safekeepers = Set::founding();
+            settings.safekeepers.list.iter_mut().for_each(|entry| entry.was_ready = was_ready);
+        }
+        settings.safekeepers.check(ENDPOINTS_OFFSET + ENDPOINTS_MAX).map_err(|why| HostError::Damaged { path, why })?;
         Ok(Cluster { dir, settings })
     }
 
     /// Refuses a copy of a cluster whose bucket is elsewhere. Such a copy lacks data, and must not share the original's bucket.
+    /// The same goes for safekeepers on other disks.
     pub fn check_copy(dir: &Path) -> Result<()> {
         let Err(Error::Copied { dir, from }) = Cluster::open(dir) else { return Ok(()) };
-        let Some(url) = bucket::url_if_outside(&Cluster::read(&dir)?) else { return Ok(()) };
+        let copy = Cluster::read(&dir)?;
+        if let Some(link) = disk::shared_links(&copy, &from).first() {
+            return Err(Error::Refused(format!(
+                "{} is a copy of the cluster in {}, and its link {} leads to a safekeeper of the original. Copy the stopped \
+                 cluster again with `cp -aL`, which follows links",
+                dir.display(),
+                from.display(),
+                link.display()
+            )));
+        }
+        let Some(url) = bucket::url_if_outside(&copy) else { return Ok(()) };
         Err(Error::Refused(format!(
             "{} is a copy of the cluster in {}, and two clusters cannot share the bucket {url}. In an empty directory, \
              `ironpage restore --bucket {url} --to URL` makes a copy with its own bucket; without --to, it replaces the original",
@@ -203,6 +225,10 @@ impl Cluster {
             ));
         }
         files::remove_if_there(&cluster.run())?;
+        disk::shared_links(&cluster, &from).iter().try_for_each(|link| files::remove_if_there(link))?;
+        // The original may have moved, so that its links are not recognised. Never delete what they lead to.
+        cluster.settings.safekeepers.list.iter_mut().for_each(|entry| entry.outside = None);
+        cluster.settings.safekeepers.paused = Default::default();
         if bucket::url_if_outside(&cluster).is_some() {
             files::remove_if_there(&cluster.dir.join(bucket::DIR_NAME))?;
         }
@@ -238,6 +264,7 @@ impl Cluster {
             compute_dir,
             has_main,
             endpoints,
+            safekeepers: Set::founding(),
             cores: cores::Choice::default(),
             bucket: None,
             restore: None,
@@ -340,22 +367,6 @@ impl Cluster {
         self.settings.compute_dir != self.dir
     }
 
-    pub fn safekeepers(&self) -> Vec<Peer> {
-        let peer = |id| Peer { name: format!("safekeeper-{id}"), address: self.address(SAFEKEEPER_OFFSET + id - 1) };
-        (1..=SAFEKEEPERS).map(peer).collect()
-    }
-
-    /// The safekeepers that the cluster shall use.
-    pub fn roster(&self) -> Roster {
-        Roster::founding(self.safekeepers().into_iter().map(|peer| peer.address))
-    }
-
-    /// The file from which the pageserver and the followers read the roster.
-    #[expect(dead_code, reason = "no program is given the file yet")]
-    pub fn roster_file(&self) -> PathBuf {
-        self.run().join("roster")
-    }
-
     pub fn pageserver(&self) -> Peer {
         Peer { name: "pageserver-1".into(), address: self.address(PAGESERVER_OFFSET) }
     }
@@ -399,8 +410,14 @@ impl Cluster {
         }
     }
 
-    fn address(&self, offset: u16) -> SocketAddr {
+    pub fn address(&self, offset: u16) -> SocketAddr {
         port::address(self.settings.port_base + offset)
+    }
+
+    /// Retired safekeepers count too, because their processes may still run.
+    fn taken_offsets(&self) -> Vec<u16> {
+        let safekeepers = self.settings.safekeepers.list.iter().map(|entry| entry.port_offset);
+        self.settings.endpoints.iter().map(|endpoint| endpoint.port_offset).chain(safekeepers).collect()
     }
 
     /// Moves the endpoints of a renamed branch to its new name, and saves that.
@@ -464,7 +481,7 @@ impl Cluster {
                 }),
             };
         }
-        let taken: Vec<u16> = self.settings.endpoints.iter().map(|endpoint| endpoint.port_offset).collect();
+        let taken = self.taken_offsets();
         let port_offset = match name {
             MAIN => 0,
             _ => (ENDPOINTS_OFFSET..ENDPOINTS_OFFSET + ENDPOINTS_MAX)
@@ -546,7 +563,7 @@ fn outside(place: &Place) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn scratch(name: &str) -> PathBuf {
+    pub fn scratch(name: &str) -> PathBuf {
         let dir = std::env::temp_dir().join(format!("ironpage-cluster-{name}-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         dir
@@ -571,7 +588,7 @@ mod tests {
         let port = |name: &str| opened.endpoint_address(opened.endpoint(name).unwrap()).port();
         assert_eq!((port(MAIN), port("second"), port("third")), (40000, 40010, 40011));
         assert_eq!(third.branch, MAIN);
-        assert_eq!(opened.safekeepers().iter().map(|peer| peer.address.port()).collect::<Vec<_>>(), [40001, 40002, 40003]);
+        assert_eq!(opened.roster().addresses().values().map(SocketAddr::port).collect::<Vec<_>>(), [40001, 40002, 40003]);
         assert_eq!((opened.pageserver().address.port(), opened.pageserver_http().address.port()), (40004, 40005));
         fs::remove_dir_all(dir).unwrap();
     }

@@ -1,11 +1,15 @@
 //! The safekeepers and the pageserver of a cluster: how each is started, found and stopped.
 
+use crate::api::Member;
 use crate::cluster::Cluster;
 use crate::error::{AtPath, Error, HostError, Result, log_tail};
 use crate::port;
 use crate::process::{Process, spawn_detached};
 use crate::programs::Programs;
 use crate::progress;
+use crate::safekeeper::disk::Fault;
+use crate::safekeeper::earlier::Earlier;
+use crate::safekeeper::set::{Entry, Set};
 use crate::sys::{Signals, Woken};
 use ironpage_bucket::status::{RECOVERING_FILE, RECOVERY_FILE, Recovery};
 use ironpage_client::{self as client, Peer};
@@ -21,6 +25,9 @@ use std::time::{Duration, Instant};
 const READY_SECONDS_MAX: u64 = 60;
 /// How long a daemon may take to end.
 const STOP_SECONDS_MAX: u64 = 30;
+const KILL_SECONDS_MAX: u64 = 5;
+/// How long a daemon may take to answer before it counts as starting.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
@@ -42,7 +49,9 @@ impl Kind {
 pub struct Daemon {
     pub kind: Kind,
     pub peer: Peer,
-    id: usize,
+    pub id: Member,
+    /// Whether this is a safekeeper that has been ready, so that its directory must have data.
+    has_known_disk: bool,
     pub dir: PathBuf,
     pub log: PathBuf,
     pid_file: PathBuf,
@@ -56,23 +65,54 @@ pub enum State {
     Running(Process, StatusReply),
 }
 
-/// Whether a user stopped all daemons. Those that have died may come back by themselves.
-pub fn are_stopped(cluster: &Cluster) -> bool {
-    all(cluster).iter().all(|daemon| matches!(daemon.process(), Ok(None)) && !daemon.has_died())
+impl State {
+    pub fn reply(&self) -> Option<&StatusReply> {
+        if let State::Running(_, reply) = self { Some(reply) } else { None }
+    }
 }
 
-/// All daemons of a cluster in the order they start.
+/// Whether a user stopped all daemons. Those that have died may come back by themselves, unless their directory is lost.
+pub fn are_stopped(cluster: &Cluster) -> bool {
+    all(cluster).iter().all(|daemon| matches!(daemon.process(), Ok(None)) && (!daemon.has_died() || daemon.fault().is_some()))
+}
+
+/// Whether any daemon runs. If none does, another cluster may answer on the same ports.
+pub fn any_runs(cluster: &Cluster) -> bool {
+    all(cluster).iter().any(|daemon| matches!(daemon.process(), Ok(Some(_))))
+}
+
+/// The daemons that should run, in the order they start.
 pub fn all(cluster: &Cluster) -> Vec<Daemon> {
-    let daemon = |kind: Kind, id, peer: Peer| Daemon {
-        kind,
-        id,
-        dir: cluster.dir.join(&peer.name),
-        log: cluster.logs().join(format!("{}.log", peer.name)),
-        pid_file: cluster.run().join(format!("{}.pid", peer.name)),
-        peer,
-    };
-    let safekeepers = cluster.safekeepers().into_iter().enumerate().map(|(i, peer)| daemon(Kind::Safekeeper, i + 1, peer));
-    safekeepers.chain([daemon(Kind::Pageserver, 1, cluster.pageserver())]).collect()
+    safekeepers(cluster).into_iter().chain([pageserver(cluster)]).collect()
+}
+
+/// Also the safekeepers outside the roster, whose processes may still run.
+pub fn with_retired(cluster: &Cluster) -> Vec<Daemon> {
+    let safekeepers = cluster.settings.safekeepers.list.iter().map(|entry| Daemon::safekeeper(cluster, entry));
+    safekeepers.chain([pageserver(cluster)]).collect()
+}
+
+/// The safekeepers of the roster.
+pub fn safekeepers(cluster: &Cluster) -> Vec<Daemon> {
+    cluster.settings.safekeepers.in_roster().map(|entry| Daemon::safekeeper(cluster, entry)).collect()
+}
+
+pub fn pageserver(cluster: &Cluster) -> Daemon {
+    Daemon::new(cluster, Kind::Pageserver, 1, cluster.pageserver())
+}
+
+/// Asks all these daemons at once, so that the timeouts of several do not add up.
+pub fn states(daemons: &[Daemon], timeout: Duration) -> Result<Vec<State>> {
+    std::thread::scope(|scope| {
+        let asked: Vec<_> = daemons.iter().map(|daemon| scope.spawn(move || daemon.state(timeout))).collect();
+        asked.into_iter().map(|thread| thread.join().unwrap_or(Ok(State::Dead))).collect()
+    })
+}
+
+/// Whether the process was started with this option.
+pub fn has_option(process: &Process, option: &str) -> bool {
+    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+    line.split(|byte| *byte == 0).any(|word| word == option.as_bytes())
 }
 
 /// How the pageserver's directory was filled from the bucket, if it was.
@@ -80,11 +120,33 @@ pub fn last_recovery(cluster: &Cluster) -> Option<Recovery> {
     crate::files::read_json(&cluster.pageserver_dir().join(RECOVERY_FILE)).ok().flatten()
 }
 
-fn address_list<'a>(peers: impl Iterator<Item = &'a Peer>) -> String {
-    peers.map(|peer| peer.address.to_string()).collect::<Vec<_>>().join(",")
-}
-
 impl Daemon {
+    fn new(cluster: &Cluster, kind: Kind, id: Member, peer: Peer) -> Daemon {
+        Daemon {
+            kind,
+            id,
+            has_known_disk: false,
+            dir: cluster.dir.join(&peer.name),
+            log: cluster.logs().join(format!("{}.log", peer.name)),
+            pid_file: cluster.run().join(format!("{}.pid", peer.name)),
+            peer,
+        }
+    }
+
+    pub fn safekeeper(cluster: &Cluster, entry: &Entry) -> Daemon {
+        let peer = Peer { name: crate::safekeeper::name(entry.id), address: cluster.address(entry.port_offset) };
+        Daemon { has_known_disk: entry.was_ready, ..Daemon::new(cluster, Kind::Safekeeper, entry.id, peer) }
+    }
+
+    /// Why a safekeeper must not be started. The pageserver has no such reason, because it recovers from the bucket.
+    pub fn fault(&self) -> Option<Fault> {
+        match self.kind {
+            Kind::Safekeeper if self.has_known_disk => Fault::of(&self.dir, self.id),
+            Kind::Safekeeper => Fault::refusal(&self.dir, self.id),
+            Kind::Pageserver => None,
+        }
+    }
+
     pub fn name(&self) -> &str {
         &self.peer.name
     }
@@ -113,10 +175,16 @@ impl Daemon {
         }
     }
 
-    /// Starts the daemon. It may not answer yet when this returns.
+    pub fn answers(&self) -> bool {
+        matches!(self.state(ANSWER_TIMEOUT), Ok(State::Running(..)))
+    }
+
+    /// Starts the daemon, after [`Cluster::prepare_for_daemons`]. It may not answer yet when this returns.
     pub fn spawn(&self, cluster: &Cluster, programs: &Programs) -> Result<Process> {
         self.ports(cluster).into_iter().try_for_each(|port| port::check_free(port, self.name()))?;
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).at("create directory", &self.dir)?;
+        if !self.has_known_disk {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).at("create directory", &self.dir)?;
+        }
         let mut command = Command::new(match self.kind {
             Kind::Safekeeper => &programs.safekeeper,
             Kind::Pageserver => &programs.pageserver,
@@ -124,7 +192,6 @@ impl Daemon {
         let mut option = |name: &str, value: OsString| {
             command.arg(name).arg(value);
         };
-        let safekeepers = cluster.safekeepers();
         option("--id", self.id.to_string().into());
         option("--listen", self.peer.address.to_string().into());
         option("--dir", self.dir.clone().into());
@@ -135,11 +202,22 @@ impl Daemon {
         }
         match self.kind {
             Kind::Safekeeper => {
-                option("--peers", address_list(safekeepers.iter().filter(|peer| **peer != self.peer)).into());
+                // A replacement starts while the roster still has its predecessor at the same address.
+                let others = safekeepers(cluster).into_iter().filter(|other| other.peer.address != self.peer.address);
+                let peers: Vec<_> = others.map(|other| format!("{}={}", other.id, other.peer.address)).collect();
+                option("--peers", peers.join(",").into());
+                command.args(self.has_known_disk.then_some("--known-disk"));
             }
             Kind::Pageserver => {
                 option("--http-listen", cluster.pageserver_http().address.to_string().into());
-                option("--safekeepers", address_list(safekeepers.iter()).into());
+                // With a roster, the pageserver gives branches memberships, which would cut off processes of an earlier release.
+                // While such processes run, the roster cannot have changed.
+                if cluster.settings.safekeepers.serial == Set::founding().serial && Earlier::find(cluster)?.is_some() {
+                    let addresses: Vec<_> = safekeepers(cluster).iter().map(|other| other.peer.address.to_string()).collect();
+                    option("--safekeepers", addresses.join(",").into());
+                } else {
+                    option("--roster", cluster.roster_file().into());
+                }
                 option("--postgres-bindir", programs.postgres_bindir.clone().into());
                 option("--redo-library", programs.redo_library.clone().into());
                 command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket.pageserver_arguments(cluster)));
@@ -192,10 +270,29 @@ impl Daemon {
 
     /// Asks the daemon to end, and waits for it. Succeeds if it is down already.
     pub fn stop(&self) -> Result<()> {
-        let Some(process) = self.process()? else { return Ok(()) };
-        if !process.end(libc::SIGTERM, Duration::from_secs(STOP_SECONDS_MAX)) {
+        if self.process()?.is_none() { Ok(()) } else { self.end(libc::SIGTERM, STOP_SECONDS_MAX) }
+    }
+
+    /// Ends a safekeeper whose data nobody needs.
+    pub fn kill(&self) -> Result<()> {
+        self.end(libc::SIGKILL, KILL_SECONDS_MAX)
+    }
+
+    /// Removes the log and its older parts, as far as that works.
+    pub fn remove_logs(&self) {
+        let (entries, log) = (self.log.parent().and_then(|logs| logs.read_dir().ok()), format!("{}.log", self.name()));
+        for entry in entries.into_iter().flatten().flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(&log))
+        {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+
+    fn end(&self, signal: i32, seconds: u64) -> Result<()> {
+        if let Some(process) = self.process()?
+            && !process.end(signal, Duration::from_secs(seconds))
+        {
             let (name, log) = (self.name().into(), self.log.clone());
-            return Err(HostError::DoesNotEnd { name, pid: process.pid, seconds: STOP_SECONDS_MAX, log }.into());
+            return Err(HostError::DoesNotEnd { name, pid: process.pid, seconds, log }.into());
         }
         Ok(crate::files::remove_if_there(&self.pid_file)?)
     }

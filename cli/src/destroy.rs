@@ -2,13 +2,15 @@
 
 use crate::bucket;
 use crate::cluster::{Cluster, LOCK_FILE};
-use crate::daemons;
+use crate::confirm;
+use crate::daemons::Daemon;
 use crate::down;
 use crate::endpoint::Stop;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::files;
 use crate::follow;
 use crate::progress;
+use crate::safekeeper::disk;
 use ironpage_bucket::owner::{Verdict, verdict};
 use ironpage_layout::bucket::Owner;
 use std::fs;
@@ -22,20 +24,10 @@ pub fn confirm(cluster: &Cluster) -> Result<()> {
     }
     let Some(running) = down::first_running(cluster)? else { return Ok(()) };
     let dir = cluster.dir.display();
-    let name = cluster.dir.file_name().map_or_else(|| dir.to_string(), |name| name.to_string_lossy().into_owned());
-    progress::line(&format!(
-        "The cluster in {dir} is running ({running}). Everything in it will be deleted: all tenants, branches and their history.\n\
-         Type its name, {name}, to go on:"
-    ));
-    let mut answer = String::new();
-    stdin().read_line(&mut answer).map_err(|error| Error::Refused(format!("cannot read the answer: {error}")))?;
-    if answer.trim() == name {
-        return Ok(());
-    }
-    Err(Error::Refused(format!(
-        "'{}' is not the cluster's name, so nothing was deleted; `ironpage destroy --yes` does not ask",
-        answer.trim()
-    )))
+    let warning = format!(
+        "The cluster in {dir} is running ({running}). Everything in it will be deleted: all tenants, branches and their history."
+    );
+    confirm::by_name(cluster, &warning, "nothing was deleted; `ironpage destroy --yes` does not ask")
 }
 
 /// Removes everything that `up` and its processes made, and the directory too if nothing else is in it.
@@ -43,7 +35,10 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
     down::stop_all(cluster, Stop::Immediate)?;
     follow::tell_of_slots(cluster);
     let compute_dir = &cluster.settings.compute_dir;
-    let mut ours: Vec<PathBuf> = daemons::all(cluster).into_iter().map(|daemon| daemon.dir).collect();
+    for entry in &cluster.settings.safekeepers.list {
+        disk::remove(&Daemon::safekeeper(cluster, entry), entry)?;
+    }
+    let mut ours = vec![cluster.pageserver_dir()];
     ours.extend(["endpoints", "servers", "template"].map(|name| compute_dir.join(name)));
     ours.extend([cluster.logs(), cluster.run(), cluster.dir.join("follow")]);
     if cluster.computes_elsewhere() {

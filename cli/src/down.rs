@@ -43,7 +43,7 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
         }
     }
     // Stop the pageserver before the safekeepers that it reads from.
-    for daemon in daemons::all(cluster).iter().rev() {
+    for daemon in daemons::with_retired(cluster).iter().rev() {
         if daemon.process()?.is_some() {
             note(daemon.name(), daemon.stop());
             if how == Stop::Fast && daemon.dir.join(NOT_UPLOADED_FILE).exists() {
@@ -77,7 +77,7 @@ pub fn first_running(cluster: &Cluster) -> Result<Option<String>> {
     if let Some(endpoint) = cluster.settings.endpoints.iter().find(|endpoint| endpoint::runs(cluster, endpoint)) {
         return Ok(Some(format!("endpoint '{}'", endpoint.name)));
     }
-    for daemon in daemons::all(cluster) {
+    for daemon in daemons::with_retired(cluster) {
         if daemon.process()?.is_some() {
             return Ok(Some(daemon.name().to_string()));
         }
@@ -90,11 +90,11 @@ pub fn first_running(cluster: &Cluster) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Everything that should run and does not, each with its log. Endpoints that somebody stopped should not.
+/// Everything that should run and does not, each with its log. Lost safekeepers, and endpoints that somebody stopped, should not.
 pub fn not_running(cluster: &Cluster) -> Result<Vec<(String, PathBuf)>> {
     let mut missing = Vec::new();
     for daemon in daemons::all(cluster) {
-        if daemon.process()?.is_none() {
+        if daemon.process()?.is_none() && daemon.fault().is_none() {
             missing.push((daemon.name().to_string(), daemon.log.clone()));
         }
     }

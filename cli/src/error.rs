@@ -49,6 +49,9 @@ pub enum Error {
     BadName(String),
     #[error("cannot import {what}: {why}. What to do: {way_out}")]
     NotImportable { what: PathBuf, why: String, way_out: String },
+    /// The daemons run, but lost safekeepers keep branches from committing.
+    #[error("{0}")]
+    MajorityLost(String),
     #[error("{0}")]
     Refused(String),
 }

@@ -133,9 +133,12 @@ impl Follower {
             }
             .into());
         }
-        let safekeepers: Vec<String> = cluster.safekeepers().iter().map(|peer| peer.address.to_string()).collect();
+        // Only if an earlier release has started the daemons is the file missing. The roster cannot change then.
+        if !cluster.roster_file().exists() {
+            cluster.write_roster()?;
+        }
         let mut command = Command::new(program);
-        command.arg("--dir").arg(&self.dir).arg("--safekeepers").arg(safekeepers.join(","));
+        command.arg("--dir").arg(&self.dir).arg("--roster").arg(cluster.roster_file());
         command.arg("--pageserver").arg(cluster.pageserver().address.to_string());
         command.arg("--http").arg(cluster.pageserver_http().address.to_string());
         for (name, _) in conninfo::environment() {

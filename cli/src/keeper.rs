@@ -1,11 +1,12 @@
-//! Restarts processes that died: safekeepers, the pageserver, followers, and endpoints whose supervisor was killed.
+//! Restarts processes that died: safekeepers, the pageserver, followers, and endpoints whose supervisor was killed. Also
+//! completes changes of the safekeepers.
 //!
 //! One process keeps a cluster: `ironpage up` while it stays in the foreground, or a process that `ironpage up --detach` leaves
 //! behind. `run/keeper.json` names this process, and means that the cluster should run. `ironpage down` removes the file before
 //! it stops anything, so that nothing is restarted. The keeper and `down` both work under the cluster's lock.
 
 use crate::cluster::{Cluster, Endpoint};
-use crate::daemons;
+use crate::daemons::{self, Daemon};
 use crate::endpoint;
 use crate::error::Result;
 use crate::files;
@@ -13,6 +14,7 @@ use crate::follow;
 use crate::log;
 use crate::process::{Process, spawn_detached};
 use crate::programs::Programs;
+use crate::safekeeper::finish;
 use crate::sys::{Signals, Woken};
 use ironpage_host::state::{Phase, State};
 use std::collections::BTreeMap;
@@ -73,14 +75,17 @@ pub fn keep(dir: &Path, postgres_bindir: &Path) -> Result<()> {
         if let Woken::Signal(_) = signals.wait(None, LOOK_EVERY) {
             return Ok(());
         }
-        let Ok(cluster) = Cluster::open(dir) else { return Ok(()) };
-        // The command that started this process writes `keeper.json`, and holds the lock until then. So read the file under the
-        // lock.
+        if Cluster::open(dir).is_err() {
+            return Ok(());
+        }
+        // The command that started this process writes `keeper.json`, and holds the lock until then. So read that file under the
+        // lock, and also the settings, which the keeper may write.
         let Some(_lock) = Cluster::try_lock(dir)? else { continue };
+        let Ok(mut cluster) = Cluster::open(dir) else { return Ok(()) };
         if running(&cluster)? != own {
             return Ok(());
         }
-        keeper.look(&cluster, &programs);
+        keeper.look(&mut cluster, &programs);
     }
 }
 
@@ -88,6 +93,8 @@ pub fn keep(dir: &Path, postgres_bindir: &Path) -> Result<()> {
 #[derive(Default)]
 pub struct Keeper {
     restarts: BTreeMap<String, Restarts>,
+    /// The lasting problems that have been logged, by subject.
+    complaints: BTreeMap<String, String>,
 }
 
 struct Restarts {
@@ -119,12 +126,13 @@ impl Keeper {
 
     /// Restarts dead processes that should run. Logs failures, and tries again after a pause. The caller holds the cluster's
     /// lock.
-    pub fn look(&mut self, cluster: &Cluster, programs: &Programs) {
-        for daemon in daemons::all(cluster) {
-            if matches!(daemon.process(), Ok(None)) {
-                self.restart(daemon.name(), &daemon.log, || daemon.spawn(cluster, programs).map(|process| process.pid));
-            }
+    pub fn look(&mut self, cluster: &mut Cluster, programs: &Programs) {
+        for daemon in daemons::all(cluster).iter().filter(|daemon| matches!(daemon.process(), Ok(None))) {
+            self.restart_daemon(cluster, daemon, programs);
         }
+        let failure = finish::look(cluster, programs).err();
+        self.complain("the change of the safekeepers", failure.map(|error| format!("cannot be completed: {error}")));
+        let cluster = &*cluster;
         for follower in follow::all(cluster) {
             if follower.should_run() && !follower.is_refused() && matches!(follower.process(), Ok(None)) {
                 let name = format!("follower of tenant {}", follower.tenant);
@@ -139,6 +147,26 @@ impl Keeper {
         for log in follow::all(cluster).into_iter().map(|follower| follower.log).chain([log_file(cluster)]) {
             // Fails if there is no log yet. On a full disk, the log stays as it is.
             let _ = log::keep_short(&log);
+        }
+    }
+
+    fn restart_daemon(&mut self, cluster: &mut Cluster, daemon: &Daemon, programs: &Programs) {
+        let fault = daemon.fault().map(|fault| fault.in_words(&daemon.dir));
+        if fault.is_none() {
+            self.restart(daemon.name(), &daemon.log, || {
+                cluster.prepare_for_daemons()?;
+                Ok(daemon.spawn(cluster, programs)?.pid)
+            });
+        }
+        self.complain(daemon.name(), fault.map(|fault| format!("{fault}. It stays down; `ironpage status` says what to do")));
+    }
+
+    /// Logs a problem once for as long as it lasts.
+    fn complain(&mut self, subject: &str, problem: Option<String>) {
+        let Some(problem) = problem else { return drop(self.complaints.remove(subject)) };
+        if self.complaints.get(subject) != Some(&problem) {
+            log::line("ERROR", &format!("{subject} {problem}"));
+            self.complaints.insert(subject.into(), problem);
         }
     }
 

@@ -8,6 +8,7 @@ mod branch;
 mod bucket;
 mod catalogue;
 mod cluster;
+mod confirm;
 mod conninfo;
 mod connstr;
 mod cores;
@@ -30,6 +31,7 @@ mod place;
 mod psql;
 mod restore;
 mod s3;
+mod safekeeper;
 mod source;
 mod status;
 mod system_catalog;
@@ -112,6 +114,11 @@ enum Verb {
     S3 {
         #[command(subcommand)]
         verb: s3::Verb,
+    },
+    /// List, add, remove and replace safekeepers, while the cluster runs
+    Safekeeper {
+        #[command(subcommand)]
+        verb: safekeeper::Verb,
     },
     /// Start, stop, delete and list endpoints: Postgres servers that run on a branch
     Endpoint {
@@ -346,6 +353,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Verb::Doctor => return Ok(doctor::doctor(dir)?),
         Verb::S3 { verb } => s3::run(verb)?,
+        Verb::Safekeeper { verb } => safekeeper::run(dir, verb)?,
         Verb::Import { source, tenant, branch, scratch, config } => {
             let cluster = Cluster::open(dir)?;
             let tenant = &tenant.clone().map_or_else(|| import::tenant_for(&cluster, source), Ok)?;

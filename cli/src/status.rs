@@ -4,18 +4,23 @@ mod bucket;
 mod problems;
 
 use crate::api::storage::Report;
-use crate::api::{Api, Branch, Kind};
+use crate::api::{Api, Branch, Kind, Member};
 use crate::branch::remains;
 use crate::catalogue;
 use crate::cluster::{Cluster, Endpoint, MAIN, branch_in_words, branch_label};
 use crate::connstr;
-use crate::daemons::{self, State as DaemonState};
+use crate::daemons::{self, ANSWER_TIMEOUT, State as DaemonState};
 use crate::endpoint::{self, orphan};
 use crate::error::Result;
 use crate::follow::{self, FollowerStatus, StoppedIngest};
 use crate::moment;
 use crate::output::{self, Format};
 use crate::progress;
+use crate::safekeeper::joined;
+use crate::safekeeper::losses::{self, Account};
+use crate::safekeeper::moves::{self, Progress};
+use crate::safekeeper::shortfall::Shortfall;
+use crate::safekeeper::survey::Survey;
 use bucket::BucketStatus;
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::wire::admin::{StatusReply, TimelineStatus};
@@ -24,10 +29,6 @@ use problems::Problem;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
-
-/// How long a daemon may take to answer before it counts as starting.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What `status --json` prints. Scripts rely on it.
 #[derive(Serialize)]
@@ -36,6 +37,9 @@ struct Status {
     branches: Vec<BranchStatus>,
     followers: Vec<FollowerStatus>,
     problems: Vec<Problem>,
+    /// What would remain of each branch whose majority of safekeepers is lost.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    losses: Vec<Account>,
     /// Left out while the pageserver does not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     bucket: Option<BucketStatus>,
@@ -54,7 +58,7 @@ struct ProcessStatus {
     /// Null if there is no such process.
     pid: Option<i32>,
     state: &'static str,
-    /// The state in more detail: running, starting, stopping, stopped, fenced, failed, dead.
+    /// The state in more detail: running, starting, stopping, stopped, fenced, failed, dead, lost, refused.
     phase: &'static str,
     /// The number of cores of a daemon that answers.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,6 +98,34 @@ struct BranchStatus {
     /// Why the pageserver cannot ingest the branch's next record, and after which LSN it stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
     ingest_stopped: Option<String>,
+    /// Empty until an endpoint has started on the branch.
+    safekeepers: Vec<Member>,
+    /// Empty unless the branch is in the middle of a move, when it needs a majority of these too.
+    next_safekeepers: Vec<Member>,
+    /// How many more safekeepers may fail before its commits stop; negative if they have stopped. Null if it has no safekeepers,
+    /// or if the cluster is stopped.
+    survives_failures: Option<i64>,
+}
+
+impl BranchStatus {
+    /// `1,2,3`, or `1,2,3>1,2,4` in the middle of a move.
+    fn members(&self) -> String {
+        match (joined(&self.safekeepers, ","), joined(&self.next_safekeepers, ",")) {
+            (members, _) if members.is_empty() => "-".into(),
+            (members, next) if next.is_empty() => members,
+            (members, next) => format!("{members}>{next}"),
+        }
+    }
+
+    fn survives(&self) -> String {
+        match self.survives_failures {
+            None => "-".into(),
+            Some(..0) => "no quorum".into(),
+            Some(0) => "no failure".into(),
+            Some(1) => "1 failure".into(),
+            Some(count) => format!("{count} failures"),
+        }
+    }
 }
 
 /// Prints the status, and returns whether anything is wrong. A stopped cluster serves nobody, so it counts as that.
@@ -117,20 +149,23 @@ fn collect(cluster: &Cluster) -> Result<Status> {
         // Show the processes even if the branches are not known.
         Err(error) => (Vec::new(), error.to_string()),
     };
-    // Ask all daemons at once, so that the timeouts of several do not add up.
-    let states: Vec<Result<DaemonState>> = std::thread::scope(|scope| {
-        let asked: Vec<_> = daemons.iter().map(|daemon| scope.spawn(|| daemon.state(ANSWER_TIMEOUT))).collect();
-        asked.into_iter().map(|thread| thread.join().unwrap_or(Ok(DaemonState::Dead))).collect()
-    });
+    let states = daemons::states(&daemons, ANSWER_TIMEOUT)?;
+    let faults: Vec<_> = daemons.iter().map(daemons::Daemon::fault).collect();
+    let working = daemons.iter().zip(&faults).map(|(daemon, fault)| daemon.kind == daemons::Kind::Safekeeper && fault.is_none());
+    let survey =
+        Survey::new(cluster, &known, states.iter().zip(working).filter_map(|(state, is_it)| state.reply().filter(|_| is_it)));
+    let shortfall = Shortfall::find(cluster, &known);
     let (mut processes, mut problems) = (Vec::new(), Vec::new());
     for endpoint in &cluster.settings.endpoints {
         problems.extend(problems::of_endpoint(cluster, endpoint, EndpointState::read(&cluster.paths(endpoint))?.as_ref()));
         processes.push(postgres(cluster, endpoint, remark.is_empty().then_some(known.as_slice()))?);
     }
     let (mut safekeepers, mut pageserver) = (Vec::new(), None);
-    for (daemon, state) in daemons.iter().zip(states).rev() {
-        let state = state?;
-        problems.extend(problems::of_daemon(cluster, daemon, &state));
+    for ((daemon, state), fault) in daemons.iter().zip(states).zip(faults).rev() {
+        match &fault {
+            Some(fault) => problems.push(problems::of_fault(cluster, daemon, fault, shortfall.as_ref())),
+            None => problems.extend(problems::of_daemon(cluster, daemon, &state)),
+        }
         let (pid, state, reply) = match state {
             DaemonState::Dead => (None, "dead", None),
             DaemonState::Starting(process) => (Some(process.pid), "starting", None),
@@ -141,7 +176,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
         let cores = reply.is_some().then(|| counters.get("cores").copied().unwrap_or(1));
         match daemon.kind {
             daemons::Kind::Safekeeper => {
-                problems.extend(reply.as_ref().and_then(|reply| problems::of_lost_wal(daemon, reply, &known)));
+                problems.extend(problems::of_lost_wal(daemon, &survey));
                 safekeepers.extend(reply);
             }
             daemons::Kind::Pageserver => pageserver = reply,
@@ -151,7 +186,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
             name: daemon.name().to_string(),
             pid,
             state,
-            phase: if state == "dead" && !daemon.has_died() { "stopped" } else { state },
+            phase: fault.map_or(if state == "dead" && !daemon.has_died() { "stopped" } else { state }, |fault| fault.word()),
             cores,
             listen: vec![daemon.peer.address.to_string()],
             data_dir: daemon.dir.clone(),
@@ -168,7 +203,9 @@ fn collect(cluster: &Cluster) -> Result<Status> {
         safekeepers.reverse();
     }
     let shown = known.iter().filter(|branch| branch.kind != Kind::Archive);
-    let branches: Vec<_> = shown.map(|branch| branch_status(cluster, branch, &safekeepers, pageserver.as_ref())).collect();
+    let survey = (!daemons::are_stopped(cluster)).then_some(&survey);
+    let branches: Vec<_> =
+        shown.map(|branch| branch_status(cluster, branch, &safekeepers, pageserver.as_ref(), survey)).collect();
     let mut followers: Vec<_> = follow::all(cluster).iter().map(follow::Follower::status).collect();
     for branch in &known {
         let timeline = pageserver.as_ref().and_then(|reply| find(reply, branch.id));
@@ -183,10 +220,16 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     problems.extend(followers.iter().filter_map(problems::of_follower));
     problems.extend(problems::of_keeper(cluster));
     let api = pageserver.map(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT));
-    let report = api.as_ref().and_then(|api| api.report().ok());
+    let mut report = api.as_ref().and_then(|api| api.report().ok()).unwrap_or_default();
+    let set = &cluster.settings.safekeepers;
+    let moves = api.as_ref().and_then(|_| moves::ask(cluster).ok()?);
+    report.notices.extend(moves.and_then(|moves| Progress::of_change(set, &moves)).map(|progress| progress.note(set)));
+    let losses = api.as_ref().and(shortfall.as_ref()).and_then(|shortfall| losses::ask(cluster, &shortfall.lost).ok());
     let bucket = api.and_then(|api| api.bucket().ok()?).map(|status| BucketStatus::new(cluster, status, &known));
     problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
-    Ok(Status { processes, branches, followers, problems, bucket, report: report.unwrap_or_default(), remark })
+    // This comes last, because the text goes on with the losses.
+    problems.extend(shortfall.map(|shortfall| problems::of_shortfall(cluster, &shortfall)));
+    Ok(Status { processes, branches, followers, problems, losses: losses.unwrap_or_default(), bucket, report, remark })
 }
 
 /// A daemon's own counters, and the position and term of each timeline as `flush_lsn:BRANCH` and `term:BRANCH` (TENANT/BRANCH if
@@ -247,6 +290,7 @@ fn branch_status(
     branch: &Branch,
     safekeepers: &[StatusReply],
     pageserver: Option<&StatusReply>,
+    survey: Option<&Survey>,
 ) -> BranchStatus {
     let pages = pageserver.and_then(|reply| find(reply, branch.id)).cloned().unwrap_or_default();
     let kept = safekeepers.iter().filter_map(|reply| find(reply, branch.id));
@@ -266,6 +310,9 @@ fn branch_status(
         disk_size: branch.disk_size,
         endpoint: connstr::serving(cluster, &branch.tenant, &branch.name).map(|endpoint| endpoint.name.clone()),
         ingest_stopped: Some(pages.stopped).filter(|stopped| !stopped.is_empty()),
+        safekeepers: branch.safekeepers.clone(),
+        next_safekeepers: branch.next_safekeepers.clone(),
+        survives_failures: survey.and_then(|survey| survey.failures_survived(branch)),
     }
 }
 
@@ -299,6 +346,7 @@ fn tables(status: &Status) -> Vec<String> {
     for problem in &status.problems {
         lines.push(format!("! {problem}"));
     }
+    lines.extend(losses::in_words(&status.losses).iter().map(|line| format!("  {line}")));
     lines.extend(status.report.notices.iter().map(|notice| format!("note: {notice}")));
     lines.extend(status.report.deleted_branches.iter().map(|left| format!("note: {}", remains::in_words(left))));
     lines.push(String::new());
@@ -309,16 +357,18 @@ fn tables(status: &Status) -> Vec<String> {
     let label = |branch: &BranchStatus| branch_label(&branch.tenant, &branch.name);
     let width = status.branches.iter().map(|branch| label(branch).len()).max().unwrap_or(0).max(12);
     let parents = status.branches.iter().filter_map(|branch| branch.parent.as_ref()).map(String::len).max().unwrap_or(0).max(12);
+    let endpoints = status.branches.iter().filter_map(|branch| branch.endpoint.as_ref()).map(String::len).fold(8, usize::max);
+    let members = status.branches.iter().map(|branch| branch.members().len()).fold(11, usize::max);
     lines.push(format!(
-        "{:<width$} {:<32} {:<parents$} {:<14} {:<14} {:<14} {:>10} {:>10} ENDPOINT",
-        "BRANCH", "ID", "PARENT", "COMMIT", "INGESTED", "FLUSHED", "LIVE", "DISK"
+        "{:<width$} {:<32} {:<parents$} {:<14} {:<14} {:<14} {:>10} {:>10} {:<endpoints$} {:<members$} SURVIVES",
+        "BRANCH", "ID", "PARENT", "COMMIT", "INGESTED", "FLUSHED", "LIVE", "DISK", "ENDPOINT", "SAFEKEEPERS"
     ));
     // What no daemon can tell would otherwise look like lost data.
     let known = |lsn: &str| if lsn == "0/0" { "-" } else { lsn }.to_string();
     let size = |bytes: u64| if bytes == 0 { "-".to_string() } else { progress::bytes(bytes) };
     for branch in &status.branches {
         lines.push(format!(
-            "{:<width$} {:<32} {:<parents$} {:<14} {:<14} {:<14} {:>10} {:>10} {}",
+            "{:<width$} {:<32} {:<parents$} {:<14} {:<14} {:<14} {:>10} {:>10} {:<endpoints$} {:<members$} {}",
             label(branch),
             branch.id,
             branch.parent.as_deref().unwrap_or("-"),
@@ -327,7 +377,9 @@ fn tables(status: &Status) -> Vec<String> {
             known(&branch.disk_consistent_lsn),
             size(branch.logical_size),
             size(branch.disk_size),
-            branch.endpoint.as_deref().unwrap_or("-")
+            branch.endpoint.as_deref().unwrap_or("-"),
+            branch.members(),
+            branch.survives()
         ));
     }
     lines.extend(follower_table(&status.followers));
@@ -403,12 +455,16 @@ mod tests {
             disk_size: 2,
             endpoint: Some("main".into()),
             ingest_stopped: None,
+            safekeepers: vec![1, 2, 3],
+            next_safekeepers: Vec::new(),
+            survives_failures: Some(1),
         };
         let text = serde_json::to_string(&Status {
             processes: vec![process],
             branches: vec![branch],
             followers: Vec::new(),
             problems: Vec::new(),
+            losses: Vec::new(),
             bucket: None,
             report: Report::default(),
             remark: "not shown".into(),
@@ -417,7 +473,8 @@ mod tests {
         let wanted = concat!(
             r#"{"processes":[{"kind":"postgres","name":"main","pid":1,"state":"running","phase":"running","listen":["127.0.0.1:5432"],"data_dir":"/d","log":"/l","counters":{"getpages":3}}],"#,
             r#""branches":[{"name":"main","tenant":"main","id":"00","parent":null,"parent_lsn":null,"last_record_lsn":"0/1","commit_lsn":"0/1","#,
-            r#""disk_consistent_lsn":"0/0","logical_size":1,"disk_size":2,"endpoint":"main"}],"followers":[],"problems":[],"#,
+            r#""disk_consistent_lsn":"0/0","logical_size":1,"disk_size":2,"endpoint":"main","#,
+            r#""safekeepers":[1,2,3],"next_safekeepers":[],"survives_failures":1}],"followers":[],"problems":[],"#,
             r#""notices":[],"deleted_branches":[]}"#
         );
         assert_eq!(text, wanted);

@@ -1,10 +1,12 @@
 //! `ironpage up`: starts the daemons, the followers and endpoint main, as far as they are down. Leaves alone what runs.
 
+use crate::api::Branch;
 use crate::bucket;
+use crate::catalogue;
 use crate::cluster::{Cluster, ClusterLock, DEFAULT_PORT_BASE, LOCK_FILE, MAIN, branch_in_words};
 use crate::connstr;
 use crate::cores;
-use crate::daemons::{self, Daemon};
+use crate::daemons::{self, Daemon, Kind};
 use crate::down;
 use crate::endpoint;
 use crate::error::{AtPath, Error, HostError, Result};
@@ -15,6 +17,8 @@ use crate::port;
 use crate::process::Process;
 use crate::programs::Programs;
 use crate::progress;
+use crate::safekeeper::finish;
+use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::sys::{Signals, Woken};
 use crate::template::Template;
 use crate::tenant;
@@ -77,6 +81,16 @@ pub fn up(dir: &Path, wishes: Wishes<'_>, mode: Mode, deaths: Deaths) -> Result<
             }
             Err(HostError::Interrupted.into())
         }
+        // The commands that repair this need the daemons.
+        (_, Err(error @ Error::MajorityLost(_))) => {
+            let cluster = Cluster::open(dir)?;
+            match deaths {
+                Deaths::Restart => keeper::leave_behind(&cluster, &programs)?,
+                Deaths::Report => keeper::dismiss(&cluster)?,
+            }
+            progress::line("the other daemons keep running until `ironpage down`");
+            Err(error)
+        }
         (Mode::Foreground, Err(error)) if !ran_before => {
             if let Ok(cluster) = Cluster::open(dir) {
                 progress::line("the start failed: stopping the cluster again");
@@ -136,18 +150,51 @@ fn start(dir: &Path, wishes: Wishes<'_>, programs: &Programs, signals: &Signals)
     }
     bucket::tell(&cluster);
     let earlier = daemons::last_recovery(&cluster);
-    start_daemons(&cluster, programs, signals)?;
+    start_daemons(&mut cluster, programs, signals)?;
     if let Some(recovery) = daemons::last_recovery(&cluster).filter(|last| Some(last) != earlier.as_ref()) {
         progress::line("the pageserver's directory was empty, and was filled from the bucket");
         recovery.losses.iter().for_each(|loss| progress::line(&format!("WARNING: {loss}")));
     }
-    create_main(&mut cluster, programs, &owner)?;
-    follow::start_all(&cluster)?;
+    finish::if_moved(&mut cluster, programs)?;
+    let shortfall = tell_of_lost(&cluster)?;
+    if !shortfall.as_ref().is_some_and(|shortfall| holds_up_main(&cluster, shortfall)) {
+        create_main(&mut cluster, programs, &owner)?;
+        follow::start_all(&cluster)?;
+        start_main(&cluster, programs, signals)?;
+    }
+    match shortfall {
+        Some(shortfall) => Err(Error::MajorityLost(shortfall.in_words(&cluster))),
+        None => Ok(cluster),
+    }
+}
+
+/// Warns of lost safekeepers, and returns what has no majority without them.
+fn tell_of_lost(cluster: &Cluster) -> Result<Option<Shortfall>> {
+    let lost: Vec<_> = daemons::safekeepers(cluster).into_iter().filter_map(|daemon| Some((daemon.fault()?, daemon))).collect();
+    if lost.is_empty() && cluster.settings.safekeepers.is_settled() {
+        return Ok(None);
+    }
+    let shortfall = Shortfall::find(cluster, &catalogue::branches(cluster)?);
+    for (fault, daemon) in lost {
+        let way_out = shortfall::way_out(cluster, &daemon, &fault, shortfall.as_ref());
+        progress::line(&format!("WARNING: {} {}. {way_out}", daemon.name(), fault.in_words(&daemon.dir)));
+    }
+    Ok(shortfall)
+}
+
+/// Whether the start of endpoint main could wait for lost safekeepers. A first start needs those of the branch's ancestor.
+fn holds_up_main(cluster: &Cluster, shortfall: &Shortfall) -> bool {
+    let branch = cluster.endpoint(MAIN).ok().and_then(|main| cluster.api().find_branch(&main.tenant, &main.branch).ok()?);
+    let lacks = |branch: Branch| branch.safekeepers.is_empty() || shortfall.branches.iter().any(|other| other.id == branch.id);
+    shortfall.has_registers || branch.is_some_and(lacks)
+}
+
+fn start_main(cluster: &Cluster, programs: &Programs, signals: &Signals) -> Result<()> {
     let main = cluster.endpoint(MAIN).cloned().ok();
     // The branch of endpoint main may have been renamed.
     let (tenant, branch) = main.as_ref().map_or((MAIN, MAIN), |main| (main.tenant.as_str(), main.branch.as_str()));
     if main.as_ref().is_none_or(|main| main.at.is_none())
-        && let Some(other) = connstr::serving(&cluster, tenant, branch).filter(|endpoint| endpoint.name != MAIN)
+        && let Some(other) = connstr::serving(cluster, tenant, branch).filter(|endpoint| endpoint.name != MAIN)
     {
         // Endpoint main would fence the other endpoint.
         progress::line(&format!(
@@ -155,20 +202,20 @@ fn start(dir: &Path, wishes: Wishes<'_>, programs: &Programs, signals: &Signals)
             other.name,
             branch_in_words(tenant, branch)
         ));
-        tell(&connstr::of(&cluster, other));
-        return Ok(cluster);
+        tell(&connstr::of(cluster, other));
+        return Ok(());
     }
     let Some(main) = main else {
         // Endpoint main was deleted together with its branch.
         progress::line("there is no endpoint main any more: `ironpage endpoint start NAME --branch B` starts another");
-        return Ok(cluster);
+        return Ok(());
     };
     let was_up = State::read(&cluster.paths(&main))?.is_some_and(|state| state.is_up());
-    let state = endpoint::start(&cluster, &main, programs, signals)?;
+    let state = endpoint::start(cluster, &main, programs, signals)?;
     let pid = state.postmaster.map(|postmaster| postmaster.pid).unwrap_or_default();
     report(MAIN_ENDPOINT, if was_up { "runs" } else { "started" }, pid, &cluster.endpoint_address(&main).to_string());
-    tell(&connstr::of(&cluster, &main));
-    Ok(cluster)
+    tell(&connstr::of(cluster, &main));
+    Ok(())
 }
 
 pub fn create(dir: &Path, port_base: Option<u16>, owner: &Owner) -> Result<Cluster> {
@@ -216,22 +263,49 @@ pub fn moved(mut cluster: Cluster, port_base: Option<u16>) -> Result<Cluster> {
     Ok(cluster)
 }
 
-pub fn start_daemons(cluster: &Cluster, programs: &Programs, signals: &Signals) -> Result<()> {
+/// Starts the daemons that are down, except for lost safekeepers.
+pub fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals: &Signals) -> Result<()> {
+    let is_new = |cluster: &Cluster, daemon: &Daemon| {
+        daemon.kind == Kind::Safekeeper && cluster.settings.safekeepers.get(daemon.id).is_some_and(|entry| !entry.was_ready)
+    };
+    // A killed command may have left a process on the port of a lost safekeeper, or a roster that is out of date.
+    finish::finish(cluster, None, programs)?;
     let mut started: Vec<(Daemon, Process)> = Vec::new();
-    for daemon in daemons::all(cluster) {
+    for daemon in daemons::all(cluster).into_iter().filter(|daemon| daemon.fault().is_none()) {
         match daemon.process()? {
-            Some(process) if daemon.recovering().is_some() || cluster.settings.restore.is_some() => {
+            Some(process) if daemon.recovering().is_some() || cluster.settings.restore.is_some() || is_new(cluster, &daemon) => {
                 started.push((daemon, process))
             }
             Some(process) => report(daemon.name(), "runs", process.pid, &daemon.peer.address.to_string()),
             None => {
+                if cluster.is_of_earlier_release() {
+                    // The keeper of that release cannot read the new format.
+                    keeper::dismiss(cluster)?;
+                }
+                cluster.prepare_for_daemons()?;
                 let process = daemon.spawn(cluster, programs)?;
                 started.push((daemon, process));
             }
         }
     }
     for (daemon, process) in &started {
-        daemon.wait_ready(cluster, process, signals)?;
+        if daemon.kind == Kind::Pageserver {
+            check_recoverable(cluster)?;
+        }
+        match daemon.wait_ready(cluster, process, signals) {
+            // It has found out that its disk is an outdated copy.
+            Err(Error::Host(HostError::DiedAtStart { .. })) if daemon.fault().is_some() => continue,
+            Err(error @ Error::Host(HostError::DiedAtStart { .. })) if daemon.kind == Kind::Safekeeper => {
+                let (name, id) = (daemon.name(), daemon.id);
+                progress::line(&format!("if the disk of {name} is broken, `ironpage safekeeper replace {id}` replaces it"));
+                return Err(error);
+            }
+            outcome => outcome?,
+        }
+        if is_new(cluster, daemon) {
+            cluster.settings.safekeepers.update(daemon.id, |entry| entry.was_ready = true);
+            cluster.save()?;
+        }
         report(daemon.name(), "started", process.pid, &daemon.peer.address.to_string());
     }
     for daemon in daemons::all(cluster) {
@@ -242,6 +316,20 @@ pub fn start_daemons(cluster: &Cluster, programs: &Programs, signals: &Signals) 
         }
     }
     Ok(())
+}
+
+/// A pageserver without a journal must recover, and would wait forever for registers whose majority is lost.
+fn check_recoverable(cluster: &Cluster) -> Result<()> {
+    let Some(shortfall) = Shortfall::find(cluster, &[]).filter(|_| cluster.settings.has_main) else { return Ok(()) };
+    if daemons::pageserver(cluster).recovering().is_none() && !catalogue::journal(cluster)?.tenants.is_empty() {
+        return Ok(());
+    }
+    Err(Error::MajorityLost(format!(
+        "the pageserver's directory is empty, and it cannot be filled without {}. If a disk is only not mounted, mount it and run \
+         the command again. Otherwise {}",
+        crate::safekeeper::names(&shortfall.lost),
+        shortfall::restore_in_words(cluster)
+    )))
 }
 
 /// Makes tenant main with branch main from the template, at the first `up` or after an earlier one was interrupted. Never makes
@@ -295,9 +383,10 @@ fn stay(cluster: &Cluster, programs: &Programs, mut keeper: Option<Keeper>, sign
         let Ok(now) = Cluster::open(&cluster.dir) else { return Ok(()) };
         if let Some(keeper) = &mut keeper
             && let Some(_lock) = Cluster::try_lock(&now.dir)?
-            && Keeper::is_ours(&now)
+            && let Ok(mut locked) = Cluster::open(&now.dir)
+            && Keeper::is_ours(&locked)
         {
-            keeper.look(&now, programs);
+            keeper.look(&mut locked, programs);
         }
         let down_now = down::not_running(&now)?;
         if down::first_running(&now)?.is_none() {

@@ -45,6 +45,9 @@ pub struct Branch {
     pub logical_size: u64,
     pub endpoint: Option<String>,
     pub ingest_stopped: Option<String>,
+    pub safekeepers: Vec<u64>,
+    pub next_safekeepers: Vec<u64>,
+    pub survives_failures: Option<i64>,
 }
 
 /// A running cluster in a directory of its own; stopped and removed when dropped.

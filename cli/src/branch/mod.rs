@@ -152,7 +152,7 @@ pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<ExitCode> {
 
 /// A branch with this id that was made from `parent` and reads from `ancestor`.
 #[cfg(test)]
-fn sample(id: u8, name: &str, parent: Option<u8>, ancestor: Option<u8>) -> crate::api::Branch {
+pub fn sample(id: u8, name: &str, parent: Option<u8>, ancestor: Option<u8>) -> crate::api::Branch {
     use ironpage_layout::TimelineId;
     let id_of = |id: Option<u8>| id.map(|id| TimelineId([id; 16]).to_string());
     let branch = serde_json::json!({

@@ -30,6 +30,7 @@ use std::time::Duration;
 
 /// Name of the default bucket in a cluster's directory.
 pub const DIR_NAME: &str = "bucket";
+const SHARE_DISK: &str = "--safekeepers-share-disk";
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How long `up` waits for a store that may be down.
 const OWNER_PATIENCE: Duration = Duration::from_secs(2);
@@ -71,11 +72,29 @@ impl Settings {
             ("--bucket-grace-seconds", number(self.limits.grace_seconds)),
             ("--max-layer-mib", number(self.limits.max_layer_mib)),
         ];
-        let disk = file_system(&cluster.pageserver_dir());
-        let is_shared = daemons::all(cluster).iter().all(|daemon| file_system(&daemon.dir) == disk);
         let given = options.into_iter().filter_map(|(name, value)| Some([name.into(), value?])).flatten();
-        given.chain(is_shared.then(|| "--safekeepers-share-disk".into())).collect()
+        given.chain(safekeepers_share_disk(cluster).then(|| SHARE_DISK.into())).collect()
     }
+}
+
+/// Whether all safekeepers that stay use the pageserver's disk. A link that leads nowhere stands for another disk.
+fn safekeepers_share_disk(cluster: &Cluster) -> bool {
+    let (disk, staying) = (file_system(&cluster.pageserver_dir()), cluster.settings.safekeepers.staying());
+    let shares = |dir: &Path| file_system(dir) == disk && (dir.exists() || !dir.is_symlink());
+    daemons::safekeepers(cluster).iter().filter(|daemon| staying.contains(&daemon.id)).all(|daemon| shares(&daemon.dir))
+}
+
+/// A note for the user if the running pageserver was told otherwise about the safekeepers' disks than a restart would tell it.
+pub fn restart_note(cluster: &Cluster) -> Option<String> {
+    let process = daemons::pageserver(cluster).process().ok()??;
+    let is_shared = safekeepers_share_disk(cluster);
+    (cluster.settings.bucket.is_some() && daemons::has_option(&process, SHARE_DISK) != is_shared).then(|| {
+        let (now, gain) = match is_shared {
+            true => ("all safekeepers now use its disk", "they may keep more WAL than necessary"),
+            false => ("a safekeeper now has another disk", "it does not watch the free space there"),
+        };
+        format!("note: the pageserver learns at its next start that {now}. Until `ironpage down` and `ironpage up`, {gain}")
+    })
 }
 
 fn new_owner(epoch: Epoch) -> Result<Owner> {

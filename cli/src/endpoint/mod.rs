@@ -25,7 +25,10 @@ use ironpage_layout::TimelineId;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// How long a new supervisor may take to write its first state.
+const BEGIN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The command that runs an endpoint's supervisor.
 fn supervisor(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs) -> Command {
@@ -69,6 +72,25 @@ pub fn resume(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs) -> Re
     let mut command = supervisor(cluster, endpoint, programs);
     let process = spawn_detached(command.arg("--resume").current_dir("/"), &cluster.paths(endpoint).log)?;
     Ok(process.pid)
+}
+
+/// Starts a stopped endpoint, and returns once its supervisor has begun.
+pub fn spawn(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs) -> Result<()> {
+    let paths = cluster.paths(endpoint);
+    let process = spawn_detached(supervisor(cluster, endpoint, programs).current_dir("/"), &paths.log)?;
+    let deadline = Instant::now() + BEGIN_PATIENCE;
+    while process.is_alive() && !runs(cluster, endpoint) && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(())
+}
+
+/// Waits until an endpoint accepts connections after [`spawn`]. Leaves it alone if it has been stopped or fenced since.
+pub fn wait_started(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs, signals: &Signals) -> Result<()> {
+    match phase_in_words(State::read(&cluster.paths(endpoint))?.as_ref()) {
+        "stopping" | "stopped" | "fenced" => Ok(()),
+        _ => start(cluster, endpoint, programs, signals).map(drop),
+    }
 }
 
 /// Runs the endpoint until it is stopped, fenced, or cannot start.

@@ -2,7 +2,7 @@
 
 use crate::api::{self, Kind};
 use crate::bucket::file_system;
-use crate::cluster::{Cluster, SAFEKEEPERS, branch_label};
+use crate::cluster::{Cluster, branch_label};
 use crate::progress::bytes;
 use crate::{daemons, moment, output};
 use ironpage_bucket::status::{Branch, Status};
@@ -33,7 +33,8 @@ impl BucketStatus {
         let archives: BTreeSet<_> = known.iter().filter(|branch| branch.kind == Kind::Archive).map(|branch| branch.id).collect();
         let evicted_bytes = branches(&status).map(|(_, branch)| branch.evicted_bytes).sum();
         status.tenants.iter_mut().for_each(|tenant| tenant.branches.retain(|branch| !archives.contains(&branch.id)));
-        let risks = disks(cluster).into_iter().map(|of| Risk { cost: cost(&status, evicted_bytes, &of), of }).collect();
+        let copies = cluster.settings.safekeepers.copies;
+        let risks = disks(cluster).into_iter().map(|of| Risk { cost: cost(&status, evicted_bytes, copies, &of), of }).collect();
         BucketStatus { status, risks }
     }
 
@@ -93,10 +94,10 @@ fn disks(cluster: &Cluster) -> Vec<Vec<String>> {
     disks.into_values().rev().chain((of_daemons.len() > 1).then_some(machine)).collect()
 }
 
-fn cost(status: &Status, evicted_bytes: u64, lost: &[String]) -> String {
+fn cost(status: &Status, evicted_bytes: u64, copies: usize, lost: &[String]) -> String {
     let count = |kind: &str| lost.iter().filter(|name| name.starts_with(kind)).count();
     let pageserver = count(daemons::Kind::Pageserver.name()) > 0;
-    let quorum = count(daemons::Kind::Safekeeper.name()) > usize::from(SAFEKEEPERS / 2);
+    let quorum = count(daemons::Kind::Safekeeper.name()) > copies / 2;
     match (count(BUCKET) > 0, pageserver, quorum) {
         (true, true, _) => "all data. `ironpage up --bucket URL` moves the bucket of a stopped cluster elsewhere".into(),
         (true, false, true) => "all WAL, so no endpoint could write again; only the pageserver's layers would be left".into(),
@@ -157,10 +158,11 @@ mod tests {
             ("bucket", 9, "layers that only the bucket has"),
             ("pageserver-1 bucket", 0, "all data"),
         ] {
-            let said = cost(&status, evicted_bytes, &lost.split(' ').map(String::from).collect::<Vec<_>>());
+            let said = cost(&status, evicted_bytes, 3, &lost.split(' ').map(String::from).collect::<Vec<_>>());
             assert!(said.contains(expected), "{lost}: {said}");
         }
+        assert!(cost(&status, 0, 5, &["safekeeper-1".into(), "safekeeper-2".into()]).starts_with("nothing"));
         status.tenants[0].branches[0].has_base = false;
-        assert!(cost(&status, 0, &["pageserver-1".into()]).starts_with("all of dev"));
+        assert!(cost(&status, 0, 3, &["pageserver-1".into()]).starts_with("all of dev"));
     }
 }

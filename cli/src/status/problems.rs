@@ -1,22 +1,20 @@
 //! Finds out what is wrong with a cluster, and what to do about it.
 
-use crate::api::{Branch, BranchState};
 use crate::cluster::{Cluster, Endpoint, branch_in_words};
 use crate::daemons::{Daemon, State as DaemonState};
 use crate::down;
 use crate::endpoint;
 use crate::follow::FollowerStatus;
 use crate::keeper;
-use crate::{moment, progress};
+use crate::safekeeper::disk::Fault;
+use crate::safekeeper::shortfall::{self, Shortfall};
+use crate::safekeeper::survey::Survey;
+use crate::{moment, progress, safekeeper};
 use ironpage_bucket::status::Status;
 use ironpage_host::state::State as EndpointState;
-use ironpage_layout::wire::admin::{StatusReply, Trouble};
+use ironpage_layout::wire::admin::Trouble;
 use serde::Serialize;
-use std::collections::BTreeSet;
 use std::fmt;
-
-/// A daemon's status has room for this many timelines.
-const LISTED_TIMELINES_MAX: usize = 4096;
 
 /// Something that needs attention. `status --check` fails if there is any.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -75,23 +73,22 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
     }
 }
 
-/// A safekeeper whose directory was emptied runs, but has none of the WAL that it once promised to keep.
-pub fn of_lost_wal(daemon: &Daemon, reply: &StatusReply, known: &[Branch]) -> Option<Problem> {
-    let present: BTreeSet<_> = reply.timelines.iter().map(|timeline| timeline.timeline).collect();
-    let is_member = |branch: &&Branch| branch.safekeepers.contains(&reply.node.0);
-    let mut lost =
-        known.iter().filter(is_member).filter(|branch| branch.state == BranchState::Active && !present.contains(&branch.id));
-    let first = lost.next().filter(|_| present.len() < LISTED_TIMELINES_MAX)?;
-    let more = Some(lost.count()).filter(|count| *count > 0).map(|count| format!(" and of {count} more")).unwrap_or_default();
+/// A safekeeper whose directory is lost, or that refuses it.
+pub fn of_fault(cluster: &Cluster, daemon: &Daemon, fault: &Fault, shortfall: Option<&Shortfall>) -> Problem {
+    Problem::new(daemon.name(), fault.in_words(&daemon.dir), shortfall::way_out(cluster, daemon, fault, shortfall))
+}
+
+/// A safekeeper that runs, but lacks WAL that it once promised to keep. Earlier releases started one on an emptied directory.
+pub fn of_lost_wal(daemon: &Daemon, survey: &Survey) -> Option<Problem> {
     Some(Problem::new(
         daemon.name(),
-        format!("has lost the WAL of {}{more}", branch_in_words(&first.tenant, &first.name)),
-        format!(
-            "Commits there need both other safekeepers, and it cannot be refilled. Check that the disk of {} is mounted. If that \
-             is lost, `ironpage down` and then `ironpage restore` into a new directory give three copies again",
-            daemon.dir.display()
-        ),
+        format!("has lost the WAL of {}", shortfall::some_branches(survey.missing_at(daemon.id))?),
+        format!("`ironpage safekeeper replace {}` puts a new safekeeper in its place, which gets all copies again", daemon.id),
     ))
+}
+
+pub fn of_shortfall(cluster: &Cluster, shortfall: &Shortfall) -> Problem {
+    Problem::new(safekeeper::names(&shortfall.lost), shortfall.what(), shortfall.way_out(cluster))
 }
 
 fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {

@@ -1,6 +1,23 @@
-//! The API's JSON objects that describe what is stored. They are only shown, so LSNs and ids stay text.
+//! The part of the API that describes what is stored, and where. Its objects are only shown, so LSNs and ids stay text.
 
+use super::{Api, Member, Method, found};
+use crate::error::Result;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+impl Api {
+    /// What has yet to move to other safekeepers, as `ironpage_bucket::moves::Moves`. `None` from an earlier release.
+    pub fn moves<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        found(self.ask(Method::Get, "/v1/safekeepers", None))
+    }
+
+    /// The branches that have no majority without these safekeepers, as `ironpage_bucket::moves::Losses`.
+    pub fn losses<T: DeserializeOwned>(&self, lost: &BTreeSet<Member>) -> Result<T> {
+        let lost: Vec<_> = lost.iter().map(Member::to_string).collect();
+        self.ask(Method::Get, &format!("/v1/safekeepers/losses?lost={}", lost.join(",")), None)
+    }
+}
 
 /// The part of the pageserver's status that is meant for operators. Earlier releases have none of it.
 #[derive(Default, Debug, Serialize, Deserialize)]

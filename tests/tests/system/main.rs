@@ -36,6 +36,7 @@ mod planted;
 mod quorum;
 mod released;
 mod replication_origins;
+mod safekeepers;
 mod stopped_ingest;
 mod subscriptions;
 mod time_travel;

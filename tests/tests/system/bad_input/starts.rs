@@ -169,6 +169,11 @@ fn directories_that_are_none_are_named() {
         fs::write(&path, "not a directory").unwrap();
         if what == "endpoints" {
             assert!(up_says(&cluster, named), "{named} was not named");
+        } else if what == "safekeeper-2" {
+            // The other two are a quorum.
+            let output = cluster.ironpage(&["up", "--detach"]);
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success() && said.contains(named) && said.contains("safekeeper replace 2"), "{said}");
         } else {
             assert_refused(&cluster.ironpage(&["up", "--detach"]), &[named]);
         }

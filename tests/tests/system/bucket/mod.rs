@@ -11,7 +11,7 @@ mod room;
 mod setup;
 mod stores;
 mod trimming;
-mod writer;
+pub mod writer;
 
 use ironpage_tests::s3::{Logged, Server, Verb};
 use ironpage_tests::{Branch, Cluster, Status, wait_until};
@@ -102,11 +102,11 @@ fn switch_wal(cluster: &Cluster) -> String {
 }
 
 #[track_caller]
-fn assert_says(said: &str, expected: &str) {
+pub fn assert_says(said: &str, expected: &str) {
     assert!(said.contains(expected), "no '{expected}' in: {said}");
 }
 
-fn items(list: &Value) -> &[Value] {
+pub fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 

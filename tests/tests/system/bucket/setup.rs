@@ -52,7 +52,7 @@ fn status_reports_a_safekeeper_that_lost_its_disk_and_a_start_that_ended_half_wa
     drop(taken);
     cluster.start();
     let [said, _] = exits(1, cluster.command(&["status", "--check"]));
-    assert_says(&said, "safekeeper-1: has lost the WAL of branch 'main'");
+    assert_says(&said, "safekeeper-1: has lost its disk");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod clusters;
 pub mod faults;
 mod interfaces;
+mod safekeepers;
 
 use std::path::{Path, PathBuf};
 

@@ -1,0 +1,142 @@
+//! Two of three safekeepers are lost for good.
+
+use super::{MINUTE, assert_settled, kill, said, wipe};
+use crate::bucket::writer::Writer;
+use crate::bucket::{assert_says, wait_uploaded};
+use crate::crash::lsn;
+use ironpage_tests::{Cluster, Outcome, eventually, wait_until};
+use serde_json::{Value, json};
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::FromRawFd;
+use std::process::Output;
+use std::ptr::{null, null_mut};
+
+/// Runs a command with a terminal as its input, on which `answer` is typed.
+fn on_terminal(cluster: &Cluster, arguments: &[&str], answer: &str) -> Output {
+    let (mut ours, mut theirs) = (0, 0);
+    // SAFETY: openpty fills in two new descriptors, which nobody else owns, and accepts null for the rest.
+    let (mut ours, theirs) = unsafe {
+        assert_eq!(libc::openpty(&mut ours, &mut theirs, null_mut(), null(), null()), 0);
+        (File::from_raw_fd(ours), File::from_raw_fd(theirs))
+    };
+    writeln!(ours, "{answer}").unwrap();
+    cluster.command(arguments).stdin(theirs).output().unwrap()
+}
+
+fn lsn_of(text: &Value) -> u64 {
+    lsn(text.as_str().unwrap_or_else(|| panic!("{text} is no LSN")))
+}
+
+fn flushed(cluster: &Cluster) -> u64 {
+    lsn(&cluster.sql("select pg_current_wal_flush_lsn()"))
+}
+
+/// What `status` says about branch main, once its endpoint has noticed that it has no quorum.
+fn exact_loss(cluster: &Cluster) -> Value {
+    eventually("the endpoint has told how far it acknowledged", MINUTE, || {
+        Some(cluster.json(&["status"])["losses"][0].take()).filter(|loss| loss["more_may_be_lost"] == false)
+    })
+}
+
+/// `up` must start the daemons that are left, and name the way out.
+fn failed_up(cluster: &Cluster) {
+    assert_says(&cluster.must_fail(1, &["up", "--no-restart"]), "`ironpage safekeeper abandon 1 2`");
+    assert_eq!(cluster.branch("main").survives_failures, Some(-1));
+}
+
+#[test]
+fn a_current_survivor_goes_on_with_every_commit() {
+    let cluster = Cluster::up("abandon-current");
+    let written = Writer::start(&cluster, "main").stop();
+    let (timeline, committed) = (cluster.branch("main").id, flushed(&cluster));
+    cluster.wait_safekeepers_level(MINUTE);
+    for id in [1, 2] {
+        kill(&cluster, id);
+        wipe(&cluster, id);
+    }
+    let mut waiting = cluster.session();
+    waiting.send("create table never_acknowledged()");
+    let loss = exact_loss(&cluster);
+    assert!(lsn_of(&loss["kept_lsn"]) >= committed && loss["certainly_lost_to_lsn"].is_null(), "{loss}");
+    assert!(loss["kept_time"].is_string(), "{loss}");
+    let status = cluster.must(&["status"]);
+    for part in ["branch 'main' cannot commit", "`ironpage safekeeper abandon 1 2`", "nothing is lost", "no quorum"] {
+        assert_says(&status, part);
+    }
+
+    let (abandon, name) = (["safekeeper", "abandon", "1", "2"], cluster.dir.file_name().unwrap().to_str().unwrap());
+    let refused = on_terminal(&cluster, &abandon, "yes");
+    assert_says(&String::from_utf8_lossy(&refused.stderr), "'yes' is not the cluster's name");
+    assert_eq!((refused.status.code(), waiting.answer(Default::default())), (Some(1), Outcome::Waiting));
+    let confirmed = on_terminal(&cluster, &abandon, name);
+    assert!(confirmed.status.success(), "{confirmed:?}\n{}", cluster.log_ends());
+    assert!(matches!(waiting.answer(MINUTE), Outcome::Failed(_)));
+    assert_settled(&cluster, &[3, 4, 5], 3);
+    assert_eq!(cluster.branch("main").id, timeline);
+    kill(&cluster, 3);
+    cluster.sql("create table afterwards()");
+    written.check(&cluster);
+    wait_uploaded(&cluster);
+}
+
+#[test]
+fn the_bucket_and_the_pageserver_make_up_for_a_survivor_that_is_far_behind() {
+    let cluster = Cluster::up("abandon-behind");
+    kill(&cluster, 3);
+    let writer = Writer::start(&cluster, "main");
+    cluster.sql("select pg_switch_wal()");
+    let (written, committed) = (writer.stop(), flushed(&cluster));
+    wait_uploaded(&cluster);
+    cluster.must(&["down"]);
+    [1, 2].into_iter().for_each(|id| wipe(&cluster, id));
+    failed_up(&cluster);
+    let loss = &cluster.json(&["status"])["losses"][0];
+    assert!(lsn_of(&loss["kept_lsn"]) >= committed && loss["certainly_lost_to_lsn"].is_null(), "{loss}");
+    assert_says(&cluster.must(&["status"]), "may be lost: anything later");
+
+    // The command can be continued, also after a restart, and then asks nothing.
+    assert_says(&said(&cluster, &["safekeeper", "abandon", "1", "2", "--yes", "--no-wait"]), "may be lost");
+    cluster.must(&["down"]);
+    cluster.ironpage(&["up", "--detach", "--no-restart"]);
+    cluster.must(&["safekeeper", "abandon", "1", "2"]);
+    cluster.start();
+    assert_settled(&cluster, &[3, 4, 5], 3);
+    written.check(&cluster);
+    Writer::start(&cluster, "main").stop().check(&cluster);
+    wait_uploaded(&cluster);
+}
+
+#[test]
+fn commits_that_only_the_lost_safekeepers_had_are_reported_as_certainly_lost() {
+    let cluster = Cluster::up("abandon-lost");
+    cluster.sql("create table t(i int); insert into t values (1)");
+    let mut session = cluster.session();
+    session.must("insert into t values (2)");
+    let kept = flushed(&cluster);
+    cluster.wait_safekeepers_level(MINUTE);
+    kill(&cluster, 3);
+    cluster.kill(&cluster.nth("pageserver", 0));
+    let acknowledged = lsn(&session.must("insert into t values (3) returning pg_current_wal_insert_lsn()"));
+    for id in [1, 2] {
+        kill(&cluster, id);
+        wipe(&cluster, id);
+    }
+    // A running Postgres would send its WAL to the survivor. So it crashes, once it has noticed that it has no quorum.
+    let postgres = cluster.process("postgres", "main");
+    wait_until("Postgres has noticed", MINUTE, || postgres.data_dir.join("ironpage.stalled").exists());
+    cluster.kill(&postgres);
+    failed_up(&cluster);
+    let loss = exact_loss(&cluster);
+    assert!((kept..acknowledged).contains(&lsn_of(&loss["kept_lsn"])), "{loss}");
+    assert!(lsn_of(&loss["certainly_lost_to_lsn"]) > acknowledged, "{loss}");
+    let status = cluster.must(&["status"]);
+    assert!(status.contains("certainly lost: the commits from there to") && status.contains("nothing else is lost"), "{status}");
+
+    let answer = cluster.json(&["safekeeper", "abandon", "1", "2", "--yes"]);
+    assert_eq!((&answer["added"], &answer["losses"][0]["kept_lsn"]), (&json!([4, 5]), &loss["kept_lsn"]));
+    assert_settled(&cluster, &[3, 4, 5], 3);
+    cluster.sql("insert into t values (4)");
+    cluster.set_and_restart(&[]);
+    assert_eq!(cluster.sql("select string_agg(i::text, ' ' order by i) from t"), "1 2 4");
+}

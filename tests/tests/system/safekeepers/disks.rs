@@ -1,0 +1,100 @@
+//! Directories that are lost, outdated, or on other disks.
+
+use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said};
+use crate::bucket::assert_says;
+use crate::bucket::writer::Writer;
+use ironpage_tests::stock::must;
+use ironpage_tests::{Cluster, eventually};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const UP: [&str; 3] = ["up", "--detach", "--no-restart"];
+
+/// A directory beside the cluster's, which stands for another disk. It is removed when dropped.
+struct Elsewhere(PathBuf);
+
+impl Elsewhere {
+    fn of(cluster: &Cluster) -> Elsewhere {
+        let dir = cluster.dir.with_extension("disk");
+        fs::create_dir(&dir).unwrap();
+        Elsewhere(dir)
+    }
+}
+
+impl Drop for Elsewhere {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    must(Command::new("cp").arg("-a").args([from, to]));
+}
+
+#[test]
+fn an_outdated_copy_of_a_directory_is_refused_with_instructions() {
+    let cluster = Cluster::up("outdated-copy");
+    let (dir, snapshot) = (dir_of(&cluster, 2), cluster.dir.join("snapshot"));
+    cluster.must(&["down"]);
+    copy(&dir, &snapshot);
+    cluster.start();
+    let written = Writer::start(&cluster, "main").stop();
+    cluster.must(&["down"]);
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&snapshot, &dir).unwrap();
+
+    cluster.start();
+    let status = eventually("the safekeeper has refused its directory", MINUTE, || {
+        Some(cluster.must(&["status"])).filter(|status| status.contains("safekeeper-2: refuses to run"))
+    });
+    assert_says(&status, "`ironpage safekeeper replace 2`");
+    cluster.must(&["down"]);
+    assert_says(&said(&cluster, &UP), "WARNING: safekeeper-2 refuses to run");
+    assert_eq!(safekeeper(&cluster, 2).pid, None);
+    assert_eq!(replace(&cluster, 2), 4);
+    assert_settled(&cluster, &[1, 3, 4], 3);
+    assert_eq!(safekeeper(&cluster, 4).listen, [format!("127.0.0.1:{}", cluster.port_base + 2)]);
+    kill(&cluster, 1);
+    written.check(&cluster);
+}
+
+#[test]
+fn safekeepers_on_other_disks_are_replaced_there_and_never_shared_with_a_copy() {
+    let cluster = Cluster::up("other-disks");
+    let disk = Elsewhere::of(&cluster);
+    let (link, by_hand, parent) = (dir_of(&cluster, 1), disk.0.join("by-hand"), disk.0.to_str().unwrap());
+    let written = Writer::start(&cluster, "main").stop();
+    cluster.must(&["down"]);
+    fs::rename(&link, &by_hand).unwrap();
+
+    // A disk that is not mounted leaves an empty directory or a link that leads nowhere. Neither is filled.
+    fs::create_dir(&link).unwrap();
+    assert_says(&said(&cluster, &UP), "has none of its data. If the disk is only not mounted");
+    fs::remove_dir(&link).unwrap();
+    std::os::unix::fs::symlink(disk.0.join("unmounted"), &link).unwrap();
+    assert_says(&said(&cluster, &UP), "`ironpage safekeeper replace 1`");
+    assert!(!disk.0.join("unmounted").exists());
+    fs::remove_file(&link).unwrap();
+    std::os::unix::fs::symlink(&by_hand, &link).unwrap();
+    cluster.start();
+    assert_settled(&cluster, &[1, 2, 3], 3);
+
+    assert_says(&cluster.must_fail(1, &["safekeeper", "replace", "1"]), "has a disk of its own");
+    assert_says(&said(&cluster, &["safekeeper", "replace", "1", "--data-dir", parent]), "by-hand, which is left alone");
+    assert!(by_hand.exists() && disk.0.join("safekeeper-4/identity").exists());
+    cluster.must(&["safekeeper", "replace", "4", "--data-dir", parent]);
+    assert_settled(&cluster, &[2, 3, 5], 3);
+    assert!(!disk.0.join("safekeeper-4").exists());
+
+    cluster.must(&["down"]);
+    let other = Cluster::prepare("other-disks-copy");
+    copy(&cluster.dir, &other.dir);
+    assert_says(&other.must_fail(1, &UP), "leads to a safekeeper of the original");
+    other.must(&["destroy"]);
+    cluster.start();
+    kill(&cluster, 2);
+    written.check(&cluster);
+    cluster.must(&["destroy"]);
+    assert!(!disk.0.join("safekeeper-5").exists() && !cluster.dir.exists());
+}
