@@ -119,6 +119,10 @@ impl Members {
                 }
             }
         }
+        // The first registration may become the membership, so it must not be less than a quorum.
+        if let Some(error) = failure.filter(|_| copy.safekeepers.len() + made.len() < quorum) {
+            return Err(error.into());
+        }
         if !made.is_empty() {
             metadata::put_safekeepers(&self.config, &copy.timeline, &made)?;
             // A pageserver with a roster may have kept an earlier registration.
@@ -128,10 +132,7 @@ impl Members {
             }
             self.note([&copy.safekeepers[..], &made].concat(), Revision::NONE)?;
         }
-        match failure {
-            Some(error) if copy.safekeepers.len() + made.len() < quorum => Err(error.into()),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Reads the WAL before the timeline's start, from a safekeeper that has the timeline, or from the source, whose

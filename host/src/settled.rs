@@ -29,7 +29,7 @@ struct Standing {
 }
 
 /// Reads the WAL from `from` to `until`, which is known to be committed, from `contacts` or from the newer members that they name.
-/// Returns `None` if they have trimmed this WAL or deleted the timeline.
+/// Returns `None` if they have trimmed this WAL, deleted the timeline, or left the cluster.
 pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -> Result<Option<Vec<u8>>> {
     let (mut asked, mut standings, mut missing, mut errors) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ASKED_MAX {
@@ -62,8 +62,9 @@ pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -
             errors.extend(stand.map(Error::Endpoint));
         }
     }
-    // As long as a quorum may still have the timeline, "not found" only means that a safekeeper has lost its disk.
-    let is_deleted = !contacts.expected.is_quorum(|node| !missing.contains(&node));
+    // As long as a quorum may still have the timeline, "not found" only means that a safekeeper has lost its disk. A deleted
+    // timeline does not move, so its WAL goes with the safekeepers that leave the cluster.
+    let is_deleted = !contacts.expected.is_quorum(|node| !missing.contains(&node) && contacts.addresses.contains_key(&node));
     if is_deleted || errors.iter().any(|error| has_code(error, ErrorCode::OutOfRange)) {
         return Ok(None);
     }

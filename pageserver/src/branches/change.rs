@@ -85,7 +85,10 @@ impl Branches {
                     });
                 }
                 match first {
-                    Some(first) if branch.safekeepers.is_empty() => *branch = branch.assigned(first),
+                    Some(first) if branch.safekeepers.is_empty() => {
+                        self.check_first(&branch.name, members)?;
+                        *branch = branch.assigned(first);
+                    }
                     None if branch.assignment.is_none() => {
                         branch.safekeepers.extend_from_slice(members);
                         branch.safekeepers.sort_unstable();
@@ -111,6 +114,20 @@ impl Branches {
         }
         self.mirrors().wait_for_base(&branch).await;
         Ok(branch)
+    }
+
+    /// The first members must be a majority of the copies, or commits would rest on too few disks. All must stay, because a
+    /// safekeeper that leaves may be deleted as soon as no record names it.
+    fn check_first(&self, name: &str, members: &[NodeId]) -> Result<(), BranchError> {
+        let Some(roster) = self.pool().roster() else { return Ok(()) };
+        if let Some(node) = members.iter().find(|node| !roster.staying().has(**node)) {
+            return Err(BranchError::NotStaying { name: name.into(), node: *node });
+        }
+        let needed = roster.copies / 2 + 1;
+        if members.iter().copied().collect::<Members>().len() < needed {
+            return Err(BranchError::BadRequest { why: format!("a branch begins on at least {needed} safekeepers") });
+        }
+        Ok(())
     }
 
     async fn secure(&self, branch: &BranchRecord) -> Result<(), BranchError> {

@@ -7,7 +7,7 @@ use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, Invalid, Me
 use crate::recovery::RecoveryError;
 use crate::store::StoreError;
 use crate::timeline::{HeadError, TimelineError, utc};
-use ironpage_layout::Lsn;
+use ironpage_layout::{Lsn, NodeId};
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -38,6 +38,8 @@ pub enum BranchError {
     Recovery(#[from] Box<RecoveryError>),
     #[error("branch '{name}' cannot be written yet, because the safekeepers do not have its metadata: {why}")]
     NotCopied { name: String, why: String },
+    #[error("branch '{name}' cannot begin on safekeeper {node}, which is leaving or not in the roster: read the roster again")]
+    NotStaying { name: String, node: NodeId },
     #[error("cannot find out what remains of the branches: {why}")]
     Unknowable { why: String },
     #[error("this pageserver was started without --bucket")]
@@ -151,9 +153,10 @@ impl BranchError {
             | BranchError::NotBegun { .. } => Refusal::OutOfRange,
             BranchError::BadRequest { .. } => Refusal::BadRequest,
             BranchError::NotActive { state: BranchState::Deleting, .. } | BranchError::Conflict { .. } => Refusal::Conflict,
-            BranchError::NotActive { .. } | BranchError::NotCopied { .. } | BranchError::Unknowable { .. } => {
-                Refusal::Unavailable
-            }
+            BranchError::NotActive { .. }
+            | BranchError::NotCopied { .. }
+            | BranchError::NotStaying { .. }
+            | BranchError::Unknowable { .. } => Refusal::Unavailable,
         }
     }
 }
