@@ -61,6 +61,9 @@ mv "$scratch/bucket" "$scratch/cluster/bucket"
 ironpage restore --bucket "$scratch/cluster/bucket" --port-base 26000 >/dev/null
 ironpage endpoint start dev --branch dev >/dev/null
 ironpage endpoint start bt --branch before-truncate >/dev/null
+# Change the safekeepers, so that branches and registers have later memberships, and safekeepers have deleted copies.
+ironpage safekeeper replace 1 >/dev/null
+ironpage safekeeper add >/dev/null
 # Let the safekeepers trim a segment. Then give the bucket a finished segment and an unfinished one.
 ironpage psql -- -qc "create table commits (at timestamptz default now())"
 switch_wal >/dev/null

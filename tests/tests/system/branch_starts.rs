@@ -304,7 +304,7 @@ fn nothing_comes_off_a_branch_that_safekeepers_forgot() {
     let again = again.map(|(process, mut command)| start_again(&mut command, process));
     let output = cluster.ironpage(&["branch", "create", "new", "--from", "dev"]);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success() && said.contains("0 of 3 safekeepers say how far they are"), "{said}");
+    assert!(!output.status.success() && said.contains("0 of 2 safekeepers say how far they are"), "{said}");
     again.into_iter().for_each(end);
 }
 

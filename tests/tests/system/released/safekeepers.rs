@@ -3,8 +3,13 @@
 use super::clusters::{check, start_endpoints, unpack};
 use super::{read, releases};
 use crate::bucket::assert_says;
-use crate::safekeepers::{assert_settled, replace, said, wipe};
+use crate::safekeepers::{assert_settled, kill, replace, said, wipe};
 use ironpage_tests::Cluster;
+
+/// The ids of the safekeepers that have a directory, in ascending order.
+fn safekeepers_in(cluster: &Cluster) -> Vec<u64> {
+    (1..10).filter(|id| cluster.dir.join(format!("safekeeper-{id}")).exists()).collect()
+}
 
 #[test]
 fn safekeepers_of_earlier_releases_are_replaced() {
@@ -12,19 +17,22 @@ fn safekeepers_of_earlier_releases_are_replaced() {
         println!("a cluster of {}", read(&release.join("made-by.txt")).trim());
         let cluster = Cluster::prepare("released-replace");
         unpack(&release.join("cluster.tar.zst"), &cluster.dir);
+        let before = safekeepers_in(&cluster);
+        let first = before[0];
         if number % 2 == 0 {
-            wipe(&cluster, 1);
+            wipe(&cluster, first);
             let up = said(&cluster, &["up", "--detach", "--no-restart", "--port-base", &cluster.port_base.to_string()]);
-            assert_says(&up, "`ironpage safekeeper replace 1`");
+            assert_says(&up, &format!("`ironpage safekeeper replace {first}`"));
         } else {
             cluster.start();
         }
         assert_says(&read(&cluster.dir.join("cluster.json")), "\"format\": 5");
-        assert_eq!([1, 2].map(|id| replace(&cluster, id)), [4, 5]);
-        assert_settled(&cluster, &[3, 4, 5], 3);
+        let (last, others) = before.split_last().unwrap();
+        let after: Vec<_> = [*last].into_iter().chain(others.iter().map(|id| replace(&cluster, *id))).collect();
+        assert_settled(&cluster, &after, 3);
 
         // The new safekeepers alone have every branch.
-        cluster.kill(&cluster.process("safekeeper", "safekeeper-3"));
+        kill(&cluster, *last);
         start_endpoints(&cluster);
         check(&cluster, &release);
         cluster.sql("commit prepared 'held'");

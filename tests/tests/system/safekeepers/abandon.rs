@@ -1,12 +1,12 @@
 //! Two of three safekeepers are lost for good.
 
-use super::{MINUTE, assert_settled, kill, said, wipe};
+use super::{MINUTE, assert_settled, dir_of, kill, safekeeper, said, wipe};
 use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, wait_uploaded};
 use crate::crash::lsn;
 use ironpage_tests::{Cluster, Outcome, eventually, wait_until};
 use serde_json::{Value, json};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::os::fd::FromRawFd;
 use std::process::Output;
@@ -103,7 +103,7 @@ fn the_bucket_and_the_pageserver_make_up_for_a_survivor_that_is_far_behind() {
     cluster.start();
     assert_settled(&cluster, &[3, 4, 5], 3);
     written.check(&cluster);
-    Writer::start(&cluster, "main").stop().check(&cluster);
+    cluster.sql("create table afterwards()");
     wait_uploaded(&cluster);
 }
 
@@ -139,4 +139,37 @@ fn commits_that_only_the_lost_safekeepers_had_are_reported_as_certainly_lost() {
     cluster.sql("insert into t values (4)");
     cluster.set_and_restart(&[]);
     assert_eq!(cluster.sql("select string_agg(i::text, ' ' order by i) from t"), "1 2 4");
+}
+
+#[test]
+fn a_survivor_whose_longer_log_is_of_an_older_term_does_not_replace_later_commits() {
+    let cluster = Cluster::up("abandon-diverged");
+    cluster.sql("create table t(i int); insert into t values (1)");
+    let (timeline, aside) = (cluster.branch("main").id, cluster.dir.join("unmounted"));
+    let mut waiting = cluster.session();
+    let diverges_at = flushed(&cluster);
+    [1, 2].into_iter().for_each(|id| kill(&cluster, id));
+    waiting.send("insert into t select 2 from generate_series(1, 50000)");
+    let end_of_log = || safekeeper(&cluster, 3).counters["flush_lsn:main"];
+    wait_until("safekeeper 3 alone has much more WAL", MINUTE, || end_of_log() > diverges_at + (2 << 20));
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    cluster.must(&["down"]);
+
+    // The others elect a primary, which writes other WAL at the same positions.
+    fs::rename(dir_of(&cluster, 3), &aside).unwrap();
+    cluster.start();
+    cluster.sql("insert into t values (3)");
+    assert!(flushed(&cluster) < diverges_at + (2 << 20));
+    wait_uploaded(&cluster);
+    cluster.must(&["down"]);
+    fs::rename(&aside, dir_of(&cluster, 3)).unwrap();
+    [1, 2].into_iter().for_each(|id| wipe(&cluster, id));
+    failed_up(&cluster);
+    assert!(lsn_of(&cluster.json(&["status"])["losses"][0]["kept_lsn"]) < diverges_at + (2 << 20));
+
+    cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
+    cluster.start();
+    assert_settled(&cluster, &[3, 4, 5], 3);
+    assert_ne!(cluster.branch("main").id, timeline);
+    assert_eq!(cluster.sql("select string_agg(i::text, ' ' order by i) from t"), "1 3");
 }

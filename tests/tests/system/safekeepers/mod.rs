@@ -24,7 +24,7 @@ fn dir_of(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.dir.join(format!("safekeeper-{id}"))
 }
 
-fn kill(cluster: &Cluster, id: u64) {
+pub fn kill(cluster: &Cluster, id: u64) {
     cluster.kill(&safekeeper(cluster, id));
 }
 

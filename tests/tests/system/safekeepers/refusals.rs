@@ -1,6 +1,6 @@
 //! Commands that are refused change nothing, and say what to do instead.
 
-use super::{assert_settled, dir_of, kill, wipe};
+use super::{assert_settled, dir_of, kill, replace, wipe};
 use crate::bucket::assert_says;
 use ironpage_tests::Cluster;
 use serde_json::Value;
@@ -84,4 +84,42 @@ fn bad_arguments_and_unsafe_changes_are_refused() {
     // Without its directory, the pageserver would wait for the registers for ever.
     fs::remove_dir_all(cluster.dir.join("pageserver-1")).unwrap();
     assert_says(&cluster.must_fail(1, &["up", "--detach", "--no-restart"]), "`ironpage restore --bucket");
+}
+
+#[test]
+fn a_branch_begins_only_on_a_majority_of_safekeepers_that_stay() {
+    let cluster = Cluster::up("first-members");
+    cluster.must(&["branch", "create", "dev"]);
+    replace(&cluster, 2);
+    for (members, status) in [("[1]", 400), ("[1,1]", 400), ("[1,2]", 503), ("[1,3,9]", 503)] {
+        let answer = cluster.http("PUT", "/v1/tenants/main/branches/dev/safekeepers", &format!("{{\"members\":{members}}}"));
+        assert_eq!(answer.status, status, "{members}: {answer:?}");
+    }
+    cluster.must(&["endpoint", "start", "dev"]);
+    assert_settled(&cluster, &[1, 3, 4], 3);
+}
+
+#[test]
+fn no_branch_gets_a_membership_while_an_endpoint_of_an_earlier_release_runs() {
+    let cluster = Cluster::up("mixed-releases");
+    let revision = |branch: &str| {
+        let answer = cluster.http("GET", &format!("/v1/tenants/main/branches/{branch}"), "");
+        serde_json::from_str::<Value>(&answer.body).unwrap()["safekeepers_revision"].as_u64().unwrap()
+    };
+    while_edited(&cluster.dir.join("run/endpoint-main.json"), ("follows_members", "unknown"), || {
+        cluster.kill(&cluster.nth("pageserver", 0));
+        cluster.start();
+    });
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    cluster.sql_on("dev", "create table t as select 7 i");
+    assert_eq!(revision("dev"), 0);
+    refused(&cluster, "replace 1", 1, "`ironpage down`, and then `ironpage up`");
+
+    cluster.must(&["down"]);
+    cluster.start();
+    replace(&cluster, 1);
+    assert!(revision("dev") > 0);
+    cluster.must(&["endpoint", "start", "dev"]);
+    assert_eq!(cluster.sql_on("dev", "select i from t"), "7");
 }
