@@ -34,7 +34,6 @@ pub enum Answer {
 
 /// What the driver does before the next round.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::large_enum_variant, reason = "these are passed on at once, and never stored in numbers")]
 pub enum Decision {
     /// The timeline is where it is wanted, and everybody knows it.
     Done,

@@ -64,7 +64,6 @@ impl Config {
 
 /// A message to a safekeeper. [`Action::Send`] has the term for its frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::large_enum_variant, reason = "these are passed on at once, and never stored in numbers")]
 pub enum Message {
     VoteRequest,
     Elected(TermHistory),
@@ -80,7 +79,6 @@ pub enum Message {
 
 /// Work for the driver, in the given order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::large_enum_variant, reason = "these are passed on at once, and never stored in numbers")]
 pub enum Action {
     Send {
         member: usize,
