@@ -143,6 +143,8 @@ fn buffers_go_back_with_the_next_message_or_once_they_fill_a_batch() {
     on_both(|| async {
         start(2).await.unwrap();
         let (other, buffer) = (CoreId::of(1), Arc::new(()));
+        // The start itself sends a message, which asks for each core's CPU time.
+        call(other, async || ()).await;
         drop_on(other, 8192, buffer.clone());
         sleep(Duration::from_millis(20)).await;
         assert_eq!(Arc::strong_count(&buffer), 2, "one buffer is no reason to wake a core");
