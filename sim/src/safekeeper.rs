@@ -10,29 +10,33 @@ use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{TimelineCreate, TimelinePrefix};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{Lsn, NodeId, TimelineId};
+use ironpage_safekeeper::error::Error;
 use zerocopy::little_endian::U64;
 
 const CORES: [usize; 4] = [1, 2, 3, 7];
 
-/// Runs the safekeeper with this index among `all` for ever, or until it fails. Each start chooses its number of cores.
-pub async fn run(index: usize, mut all: Vec<Address>) {
+/// Runs the safekeeper with this index among `all` for ever, or until it fails. Each start chooses its number of cores. `excused`
+/// is asked if it finds its identity damaged.
+pub async fn run(index: usize, mut all: Vec<Address>, excused: impl FnOnce() -> bool) {
     let (node, listen) = (NodeId(index as u64 + 1), all.remove(index));
-    serve(node, listen, all, Addresses::new()).await;
+    serve(node, listen, all, Addresses::new(), excused).await;
 }
 
 /// The same for a safekeeper of a roster.
 pub async fn run_in(roster: Roster, own: Safekeeper) {
     let mut addresses = roster.addresses();
     addresses.remove(&own.id);
-    serve(own.id, own.address.into(), addresses.values().copied().map(Address::from).collect(), addresses).await;
+    serve(own.id, own.address.into(), addresses.values().copied().map(Address::from).collect(), addresses, || false).await;
 }
 
-async fn serve(node: NodeId, listen: Address, peers: Vec<Address>, addresses: Addresses) {
+async fn serve(node: NodeId, listen: Address, peers: Vec<Address>, addresses: Addresses, excused: impl FnOnce() -> bool) {
     let cores = random::on_this_core().pick(&CORES);
     let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers, addresses, device_model: None, cores };
     let never = std::future::pending::<Result<(), ironpage_io::IoError>>();
     if let Err(error) = ironpage_safekeeper::serve(config, never).await {
         ironpage_daemon::warn!("a safekeeper ends: {error}");
+        assert!(!matches!(error, Error::DamagedIdentity { .. }) || excused(), "{error}");
+        assert!(!matches!(error, Error::Refused { .. }), "no disk is an outdated copy: {error}");
     }
 }
 

@@ -253,7 +253,7 @@ impl World {
         let shared = self.shared.clone();
         let started = if machine < SAFEKEEPERS {
             let safekeepers = self.safekeepers();
-            self.cluster.start(at, || safekeeper::run(machine, safekeepers))
+            self.cluster.start(at, move || safekeeper::run(machine, safekeepers, move || shared.excuses(machine)))
         } else if machine == PAGESERVER {
             let (address, safekeepers) = (self.address(PAGESERVER), self.safekeepers());
             self.cluster.start(at, || pageserver::run(shared, address, safekeepers))

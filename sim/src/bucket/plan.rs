@@ -300,8 +300,8 @@ impl Plan {
 /// A change of the roster, and often a fault or another change in the middle of the moves.
 fn add_change(faults: &mut Vec<(u64, Fault)>, mut at: u64, wipes: bool, random: &mut Random) {
     use Change::*;
-    faults
-        .push((at, Fault::Roster(random.pick(&[Add, Remove, Replace, Replace, ReplaceLost, ReplaceLost, ReplaceLost, Copies]))));
+    let change = random.pick(&[Add, Remove, Replace, Replace, ReplaceLost, ReplaceLost, ReplaceLost, Copies]);
+    faults.push((at, Fault::Roster(change)));
     if random.chance(500) {
         faults.push((at, Fault::JointBegins));
     } else {
@@ -311,10 +311,11 @@ fn add_change(faults: &mut Vec<(u64, Fault)>, mut at: u64, wipes: bool, random: 
     let target = random.pick(&[Target::Owner, Target::Owner, Target::Safekeeper(first), Target::Spare(spare)]);
     let down_ms = random.pick(&[1, 500, 7000]);
     match random.below(12) {
+        _ if matches!(change, Remove | Replace) && random.chance(250) => faults.push((at, Fault::Roster(TakeBack))),
         0..2 => faults.push((at, Fault::Kill { target, down_ms })),
         2..4 => faults.push((at, Fault::PowerCut { target, down_ms })),
         4 => faults.push((at, Fault::Isolate { target, ms: down_ms })),
-        5..7 => faults.push((at, Fault::Roster(random.pick(&[TakeBack, TakeBack, Remove, Add])))),
+        5..7 => faults.push((at, Fault::Roster(random.pick(&[Replace, Remove, Add])))),
         7..9 if wipes => add_wipe(faults, at, random),
         9..11 if wipes => add_rival(faults, at, random),
         _ => {}

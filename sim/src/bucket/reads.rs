@@ -120,16 +120,22 @@ pub async fn wait_for_safekeepers(_: Rc<Shared>, site: Rc<Site>) {
     }
 }
 
-/// Returns once each member of each branch has given all committed WAL that it keeps, and no other safekeeper has a copy.
+/// Returns once each member of each branch has given its WAL, and no other safekeeper has a copy. A majority must have all commits.
+/// The others may have missed the last leader, and nothing makes them catch up while the branch is idle.
 pub async fn check_copies(shared: Rc<Shared>, site: Rc<Site>) {
     for branch in site.started() {
         // No record knows the copies of a failed start, and a new disk may not know those that its predecessor has just ordered.
         let are_all_known = branch.given.borrow().len() == 1 && !shared.plan.wipes_pageserver();
+        let mut lagging = 0;
         for safekeeper in site.roster().safekeepers {
             let (address, is_member) = (safekeeper.address.into(), site.roster().wanted(branch.timeline).has(safekeeper.id));
             while !branch.is_forgotten.get() {
                 match timeout(SILENCE, read_wal(&address, &branch)).await {
                     Ok(Ok(())) if is_member => break,
+                    Err(_) if is_member && lagging < site.roster().copies / 2 => {
+                        lagging += 1;
+                        break;
+                    }
                     Ok(Err(FrameError::Remote { error, .. })) if error.code == ErrorCode::NotFound => {
                         assert!(!is_member, "safekeeper {} has lost branch '{}'", safekeeper.id, branch.name);
                         break;

@@ -70,7 +70,7 @@ impl World {
             Change::Add => (Event::Added, self.add_safekeeper(&mut roster, None)),
             Change::Remove => {
                 roster.safekeepers[at].is_leaving = true;
-                (Event::Removed, true)
+                (Event::Removed, roster.staying().len() >= roster.copies || self.add_safekeeper(&mut roster, None))
             }
             Change::Copies => {
                 roster.copies = if roster.copies == 3 { 5 } else { 3 };

@@ -216,7 +216,7 @@ impl World {
                 self.cluster.start(machine, move || safekeeper::run_in(roster, own))
             }
             FIRST_SPARE.. => return,
-            0..SAFEKEEPERS => self.cluster.start(machine, || safekeeper::run(index, site.safekeepers.clone())),
+            0..SAFEKEEPERS => self.cluster.start(machine, || safekeeper::run(index, site.safekeepers.clone(), || false)),
             CLIENT => self.cluster.start(machine, || client(shared, site)),
             _ => {
                 let Some(seat) = site.seats.borrow()[index - FIRST_PAGESERVER].clone() else { return };
