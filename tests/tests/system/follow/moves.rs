@@ -29,7 +29,7 @@ fn a_follower_goes_on_across_replacements_of_its_safekeepers_whether_it_runs_or_
     let pageserver = cluster.nth("pageserver", 0);
     let mut command = std::process::Command::new(Cluster::program("ironpage-follow"));
     command.arg("--dir").arg(cluster.dir.join("follow/prod")).arg("--roster").arg(cluster.dir.join("run/roster"));
-    command.args(["--pageserver", &pageserver.listen[0], "--http", &pageserver.listen[1]]);
+    command.args(["--pageserver", &pageserver.listen[0], "--http", &format!("127.0.0.1:{}", cluster.port_base + 5)]);
     cluster.kill(&pageserver);
     let by_hand = Load(command.stderr(std::process::Stdio::null()).spawn().unwrap());
     let end = super::number(&stock.sql("select pg_current_wal_flush_lsn()"));
