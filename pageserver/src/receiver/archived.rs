@@ -34,6 +34,17 @@ impl ArchivedWal {
         if let Some(bytes) = self.read_listed(at).await? {
             return Ok(Some(bytes));
         }
+        self.list(at).await?;
+        self.read_listed(at).await
+    }
+
+    /// The end of the last WAL in the segment of `at`; [`Lsn::INVALID`] if there is none.
+    pub async fn end_of_segment(&mut self, at: Lsn) -> Result<Lsn, Error> {
+        self.list(at).await?;
+        Ok(self.pieces.first().map_or(Lsn::INVALID, |piece| piece.end))
+    }
+
+    async fn list(&mut self, at: Lsn) -> Result<(), Error> {
         let listed = self.bucket.list(&Name::prefix_of_segment(self.tenant, self.timeline, at)).await?;
         let pieces = listed.iter().filter_map(|object| match Name::parse(&object.key)?.item {
             Item::Wal(_, piece) if piece.length() == object.length => Some(piece),
@@ -41,7 +52,7 @@ impl ArchivedWal {
         });
         self.pieces = pieces.collect();
         self.pieces.sort_by_key(|piece| std::cmp::Reverse(piece.end));
-        self.read_listed(at).await
+        Ok(())
     }
 
     /// From now on, reads exclude damage on the way, and try another object if there is one.

@@ -13,6 +13,7 @@ mod source;
 mod wal_source;
 
 pub use admin::{administer, administer_node};
+pub use archived::ArchivedWal;
 pub use position::{Position, acknowledged_at_most, positions};
 pub use source::{Event, Source};
 pub use wal_source::WalSource;

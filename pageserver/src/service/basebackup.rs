@@ -2,6 +2,7 @@
 
 use super::admin::Refused;
 use super::error::{Failure, refusal};
+use super::forgotten;
 use super::reads::accept_term;
 use crate::reconstruct::ReconstructError;
 use crate::store::StoreError;
@@ -44,6 +45,9 @@ pub async fn send(
     if lsn < timeline.record().readable_lsn {
         let text = format!("timeline {} is readable from {} on, not at {lsn}", timeline.id(), timeline.record().readable_lsn);
         return Err(Refused::Request(refusal(ErrorCode::OutOfRange, text)));
+    }
+    if term != Term(0) {
+        forgotten::check(timeline, lsn).await.map_err(Refused::Request)?;
     }
     let wait = Duration::from_millis(request.wait_ms_max.get().into()).min(WAIT_MAX);
     let there = async {

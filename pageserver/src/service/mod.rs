@@ -6,6 +6,7 @@ mod admin;
 mod basebackup;
 mod clean_stop;
 mod error;
+mod forgotten;
 mod import;
 mod lanes;
 mod pages;

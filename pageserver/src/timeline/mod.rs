@@ -80,6 +80,8 @@ pub struct Timeline {
     heard: Cell<Heard>,
     /// Whether the receiver is to read the bucket's WAL, and how far it has read that.
     wants_archive: Cell<bool>,
+    /// Whether a primary's start was compared with the bucket's WAL.
+    is_start_checked: Cell<bool>,
     archive_read_to: Cell<Lsn>,
 }
 
@@ -149,6 +151,7 @@ impl Timeline {
             awaited: Cell::new(Lsn::INVALID),
             heard: Cell::default(),
             wants_archive: Cell::new(false),
+            is_start_checked: Cell::new(false),
             archive_read_to: Cell::default(),
             store,
         });
@@ -291,6 +294,14 @@ impl Timeline {
 
     pub fn note_archive_read(&self, end: Lsn) {
         self.archive_read_to.set(end);
+    }
+
+    pub fn is_start_checked(&self) -> bool {
+        self.is_start_checked.get()
+    }
+
+    pub fn note_start_checked(&self) {
+        self.is_start_checked.set(true);
     }
 
     /// A WAL stream that begins where ingest has to continue.
