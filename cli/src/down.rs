@@ -48,8 +48,8 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
             note(daemon.name(), daemon.stop());
             if how == Stop::Fast && daemon.dir.join(NOT_UPLOADED_FILE).exists() {
                 progress::line(
-                    "warning: the last uploads did not finish, so the bucket may lack commits. They are safe on this machine, and \
-                     the next `ironpage up` uploads them",
+                    "warning: the last uploads did not finish, so the bucket may lack commits. The next `ironpage up` uploads \
+                     them from the safekeepers",
                 );
             }
         }

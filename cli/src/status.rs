@@ -177,6 +177,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
         match daemon.kind {
             daemons::Kind::Safekeeper => {
                 problems.extend(problems::of_lost_wal(daemon, &survey));
+                problems.extend(reply.as_ref().and_then(|reply| problems::of_stopped_copies(daemon, reply, &survey)));
                 safekeepers.extend(reply);
             }
             daemons::Kind::Pageserver => pageserver = reply,

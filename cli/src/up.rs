@@ -17,6 +17,7 @@ use crate::port;
 use crate::process::Process;
 use crate::programs::Programs;
 use crate::progress;
+use crate::safekeeper::disk::replace_command;
 use crate::safekeeper::finish;
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::sys::{Signals, Woken};
@@ -270,7 +271,7 @@ pub fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals: &Signa
     };
     // A killed command may have left a process on the port of a lost safekeeper, or a roster that is out of date.
     finish::finish(cluster, None, programs)?;
-    let mut started: Vec<(Daemon, Process)> = Vec::new();
+    let (mut started, mut failed) = (Vec::<(Daemon, Process)>::new(), 0);
     for daemon in daemons::all(cluster).into_iter().filter(|daemon| daemon.fault().is_none()) {
         match daemon.process()? {
             Some(process) if daemon.recovering().is_some() || cluster.settings.restore.is_some() || is_new(cluster, &daemon) => {
@@ -283,8 +284,10 @@ pub fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals: &Signa
                     keeper::dismiss(cluster)?;
                 }
                 cluster.prepare_for_daemons()?;
-                let process = daemon.spawn(cluster, programs)?;
-                started.push((daemon, process));
+                match daemon.spawn(cluster, programs) {
+                    Ok(process) => started.push((daemon, process)),
+                    Err(error) => go_on_without(cluster, &daemon, error, &mut failed)?,
+                }
             }
         }
     }
@@ -292,15 +295,9 @@ pub fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals: &Signa
         if daemon.kind == Kind::Pageserver {
             check_recoverable(cluster)?;
         }
-        match daemon.wait_ready(cluster, process, signals) {
-            // It has found out that its disk is an outdated copy.
-            Err(Error::Host(HostError::DiedAtStart { .. })) if daemon.fault().is_some() => continue,
-            Err(error @ Error::Host(HostError::DiedAtStart { .. })) if daemon.kind == Kind::Safekeeper => {
-                let (name, id) = (daemon.name(), daemon.id);
-                progress::line(&format!("if the disk of {name} is broken, `ironpage safekeeper replace {id}` replaces it"));
-                return Err(error);
-            }
-            outcome => outcome?,
+        if let Err(error) = daemon.wait_ready(cluster, process, signals) {
+            go_on_without(cluster, daemon, error, &mut failed)?;
+            continue;
         }
         if is_new(cluster, daemon) {
             cluster.settings.safekeepers.update(daemon.id, |entry| entry.was_ready = true);
@@ -315,6 +312,36 @@ pub fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals: &Signa
             progress::line(&note);
         }
     }
+    Ok(())
+}
+
+/// Returns `error` unless a safekeeper has failed at its start, and every branch can do without it. `failed` counts those.
+fn go_on_without(cluster: &Cluster, daemon: &Daemon, error: Error, failed: &mut usize) -> Result<()> {
+    let has_failed = matches!(error, Error::Host(HostError::DiedAtStart { .. }) | Error::NotReady { .. });
+    if daemon.kind != Kind::Safekeeper || !has_failed {
+        return Err(error);
+    }
+    // It has found out that its disk is an outdated copy. The warning comes with those of the lost ones.
+    if daemon.fault().is_some() {
+        return Ok(());
+    }
+    *failed += 1;
+    let set = &cluster.settings.safekeepers;
+    let lost = daemons::safekeepers(cluster).iter().filter(|other| other.fault().is_some()).count();
+    if !set.get(daemon.id).is_some_and(|entry| entry.was_ready) {
+        return Err(error);
+    }
+    let name = daemon.name();
+    if *failed + lost > set.copies / 2 {
+        progress::line(&format!(
+            "too few safekeepers are left without {name}. Repair its disk, or copy its directory to another with `cp -a`. If its \
+             data cannot be read, move {} away, and run `ironpage up` again",
+            daemon.dir.display()
+        ));
+        return Err(error);
+    }
+    progress::line(&format!("WARNING: {error}"));
+    progress::line(&format!("going on without {name}. If its disk is broken, run {}", replace_command(daemon)));
     Ok(())
 }
 

@@ -206,7 +206,8 @@ impl Round {
         let mut reasons = self.failures.clone();
         reasons.sort();
         reasons.extend(blanks.keys().map(|node| format!("safekeeper {node} has no register for the tenant")));
-        if let Some(roster) = &self.roster {
+        // Without any register, the members are not known.
+        if let Some(roster) = self.roster.as_ref().filter(|_| membership.is_set() || self.registers().next().is_some()) {
             let gone = self.resolve(membership).ids().filter(|node| roster.get(*node).is_none());
             reasons.extend(gone.map(|node| match roster.abandoned.has(node) {
                 true => format!("safekeeper {node} is abandoned, and going on without a majority needs answers from all others"),

@@ -2,9 +2,10 @@
 //! give up acknowledged commits.
 
 use super::change::{Change, Outcome, check_running};
+use super::disk::replace_command;
 use super::losses::{self, Account};
 use super::set::{Entry, Paused, Role};
-use super::shortfall::{Shortfall, restore_in_words, survivors};
+use super::shortfall::Shortfall;
 use super::survey::spare;
 use super::{Disks, Manner, joined, name, names};
 use crate::api::Member;
@@ -72,10 +73,6 @@ fn examine(cluster: &Cluster, ids: &BTreeSet<Member>, moves: &Moves) -> Result<O
         return Ok(None);
     }
     new.iter().filter(|entry| entry.role.is_in_roster()).try_for_each(|entry| check_lost(cluster, entry))?;
-    let survivors = survivors(cluster);
-    if survivors.is_empty() {
-        return Err(Error::Refused(format!("no safekeeper is left to go on with: {}", restore_in_words(cluster))));
-    }
     let all: BTreeSet<_> = ids.union(&set.abandoned).copied().collect();
     let shortfall = Shortfall::find(cluster, &catalogue::branches(cluster)?);
     if let Some(shortfall) = shortfall.as_ref().filter(|shortfall| !shortfall.lost.is_subset(&all)) {
@@ -108,11 +105,12 @@ fn check_lost(cluster: &Cluster, entry: &Entry) -> Result<()> {
         return Ok(());
     }
     let (state, instead) = match daemon.process()? {
-        Some(_) => ("still runs", format!("`ironpage safekeeper replace {}` replaces it without a loss", entry.id)),
+        Some(_) => ("still runs", format!("if its disk works, {} replaces it without a loss", replace_command(&daemon))),
         None => ("is only down", "`ironpage up` starts it".into()),
     };
     Err(Error::Refused(format!(
-        "{} {state}, and may have commits that would be given up: {instead}. If its data is of no use, move {} away first",
+        "{} {state}, and may have commits that would be given up: {instead}. If its disk can only be read, copy its \
+         directory to another with `cp -a`. If its data is of no use, move {} away first",
         name(entry.id),
         daemon.dir.display()
     )))

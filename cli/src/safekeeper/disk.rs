@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 /// Safekeepers of earlier releases did not write this file.
 const IDENTITY_FILE: &str = "identity";
+const LOCK_FILE: &str = "lock";
 /// A safekeeper that must never start again says why in this file.
 const REFUSED_FILE: &str = "refused";
 const REASON_CHARS_MAX: usize = 1000;
@@ -94,6 +95,11 @@ pub fn is_apart(dir: &Path) -> bool {
     dir.is_symlink() || is_mount_point(dir)
 }
 
+/// The command that replaces a safekeeper, in backticks.
+pub fn replace_command(daemon: &Daemon) -> String {
+    format!("`ironpage safekeeper replace {}{}`", daemon.id, if is_apart(&daemon.dir) { " --data-dir DIR" } else { "" })
+}
+
 /// Checks a `--data-dir`, and returns the directory in it that safekeeper `name` will get. `None` if it is the cluster's own.
 pub fn place_in(cluster: &Cluster, parent: &Path, name: &str) -> Result<Option<PathBuf>> {
     let refused = |why: String| Error::Refused(format!("cannot put {name} into {}: {why}", parent.display()));
@@ -105,6 +111,13 @@ pub fn place_in(cluster: &Cluster, parent: &Path, name: &str) -> Result<Option<P
         return Err(refused(
             "it would be deleted with other files of the cluster. Choose a directory outside the cluster's".into(),
         ));
+    }
+    let is_safekeepers = |dir: &Path| dir.join(LOCK_FILE).is_file() && has_identity(dir);
+    if let Some(other) = found.ancestors().find(|dir| is_safekeepers(dir)) {
+        return Err(refused(format!(
+            "it would be deleted with the safekeeper in {}. Choose a directory outside that one",
+            other.display()
+        )));
     }
     let own = found.join(name);
     if own.to_str().is_none() {

@@ -21,7 +21,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const SAY_EVERY: Duration = Duration::from_secs(1);
 /// A command stops waiting if there is an obstacle, and nothing has moved for this long.
 const STUCK_MAX: Duration = Duration::from_secs(15);
-const OBSTACLES_MAX: usize = 5;
+const OBSTACLES_MAX: usize = 3;
+/// The pageserver's log has the rest.
+const OBSTACLE_CHARS_MAX: usize = 300;
 const GOES_ON: &str = "`ironpage safekeeper list` shows how far it is, and the same command again waits for it";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -52,6 +54,13 @@ pub fn need(moves: &Moves, id: Member) -> bool {
         || !moves.registers.is_empty()
 }
 
+fn shortened(text: String) -> String {
+    match text.char_indices().nth(OBSTACLE_CHARS_MAX) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text,
+    }
+}
+
 impl Progress {
     pub fn of(moves: &Moves) -> Progress {
         let branches = moves.branches.iter().map(|branch| (&branch.obstacle, branch_in_words(&branch.tenant, &branch.name)));
@@ -69,7 +78,7 @@ impl Progress {
             branches: moves.written_branches,
             branches_left: moves.branches.len(),
             registers_left: moves.registers.len(),
-            obstacles: held_up.into_iter().take(OBSTACLES_MAX).map(in_words).collect(),
+            obstacles: held_up.into_iter().take(OBSTACLES_MAX).map(in_words).map(shortened).collect(),
         }
     }
 

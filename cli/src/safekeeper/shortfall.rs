@@ -1,6 +1,6 @@
 //! Finds the branches and registers whose majority of safekeepers is lost, and says what to do about lost safekeepers.
 
-use super::disk::Fault;
+use super::disk::{Fault, replace_command};
 use super::set::Role;
 use super::survey::{is_written, spare};
 use super::{joined, names};
@@ -19,7 +19,7 @@ pub struct Shortfall {
 }
 
 /// The safekeepers of the roster whose directories are not lost.
-pub fn survivors(cluster: &Cluster) -> BTreeSet<Member> {
+fn survivors(cluster: &Cluster) -> BTreeSet<Member> {
     daemons::safekeepers(cluster).iter().filter(|daemon| daemon.fault().is_none()).map(|daemon| daemon.id).collect()
 }
 
@@ -58,11 +58,10 @@ impl Shortfall {
         if self.lost.is_subset(&cluster.settings.safekeepers.abandoned) {
             return format!("They are being abandoned; {abandon} shows how far that is");
         }
-        let for_good = match survivors(cluster).is_empty() {
-            true => format!("no safekeeper is left: {}", restore_in_words(cluster)),
-            false => format!("{abandon} goes on without them, and gives up the commits that only they had"),
-        };
-        format!("If a disk is only not mounted, mount it and run `ironpage up`. If they are lost for good, {for_good}")
+        format!(
+            "If a disk is only not mounted, or in another safekeeper's place, put that right and run `ironpage up`. If they are \
+             lost for good, {abandon} goes on without them, and gives up the commits that only they had. Stop nothing before that"
+        )
     }
 
     pub fn in_words(&self, cluster: &Cluster) -> String {
@@ -70,7 +69,7 @@ impl Shortfall {
     }
 }
 
-/// The way out if `abandon` has nothing to go on with.
+/// The way out if the pageserver's disk is lost too.
 pub fn restore_in_words(cluster: &Cluster) -> String {
     let url = cluster.settings.bucket.as_ref().map_or_else(|| "URL".into(), |bucket| bucket.location(cluster).url);
     format!("run `ironpage down`, and then `ironpage restore --bucket {url}` with a new --dir")
@@ -84,7 +83,7 @@ pub fn way_out(cluster: &Cluster, daemon: &Daemon, fault: &Fault, shortfall: Opt
     if cluster.settings.safekeepers.get(daemon.id).is_some_and(|entry| entry.role == Role::Leaving) {
         return "It is leaving anyway; `ironpage safekeeper list` shows how far that is".into();
     }
-    let replace = format!("`ironpage safekeeper replace {}` puts a new safekeeper in its place", daemon.id);
+    let replace = format!("{} puts a new safekeeper in its place", replace_command(daemon));
     match fault {
         Fault::Refused(_) => format!("If you have its current disk, put that back and run `ironpage up`. Otherwise {replace}"),
         _ => format!("If the disk is only not mounted, mount it and run `ironpage up`. Otherwise {replace}"),

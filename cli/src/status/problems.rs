@@ -1,19 +1,20 @@
 //! Finds out what is wrong with a cluster, and what to do about it.
 
 use crate::cluster::{Cluster, Endpoint, branch_in_words};
-use crate::daemons::{Daemon, State as DaemonState};
+use crate::daemons::{Daemon, Kind, State as DaemonState};
 use crate::down;
 use crate::endpoint;
 use crate::follow::FollowerStatus;
 use crate::keeper;
-use crate::safekeeper::disk::Fault;
+use crate::safekeeper::disk::{Fault, replace_command};
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::safekeeper::survey::Survey;
 use crate::{moment, progress, safekeeper};
 use ironpage_bucket::status::Status;
 use ironpage_host::state::State as EndpointState;
-use ironpage_layout::wire::admin::Trouble;
+use ironpage_layout::wire::admin::{StatusReply, Trouble};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// Something that needs attention. `status --check` fails if there is any.
@@ -57,9 +58,14 @@ pub fn of_keeper(cluster: &Cluster) -> Option<Problem> {
 /// The problems of a safekeeper or the pageserver. A stopped cluster has none.
 pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
     let log = daemon.log.display();
+    let if_broken = if_broken(daemon);
     match state {
         DaemonState::Dead if daemon.has_died() => {
-            vec![Problem::new(daemon.name(), "died", format!("`ironpage up` starts it again; {log} says why it ended"))]
+            vec![Problem::new(
+                daemon.name(),
+                "died",
+                format!("`ironpage up` starts it again; {log} says why it ended{if_broken}"),
+            )]
         }
         DaemonState::Dead if matches!(down::first_running(cluster), Ok(Some(_))) => {
             vec![Problem::new(daemon.name(), "is stopped, while other processes run", "`ironpage up` starts it")]
@@ -67,9 +73,17 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
         DaemonState::Dead => Vec::new(),
         DaemonState::Starting(_) => {
             let what = daemon.recovering().unwrap_or("does not answer".into());
-            vec![Problem::new(daemon.name(), what, format!("It may still be starting; its log is {log}"))]
+            vec![Problem::new(daemon.name(), what, format!("It may still be starting; its log is {log}{if_broken}"))]
         }
         DaemonState::Running(_, reply) => reply.troubles.iter().map(|trouble| of_trouble(daemon, trouble)).collect(),
+    }
+}
+
+/// Further advice for a safekeeper.
+fn if_broken(daemon: &Daemon) -> String {
+    match daemon.kind {
+        Kind::Safekeeper => format!(". If its disk is broken, run {}", replace_command(daemon)),
+        Kind::Pageserver => String::new(),
     }
 }
 
@@ -83,7 +97,19 @@ pub fn of_lost_wal(daemon: &Daemon, survey: &Survey) -> Option<Problem> {
     Some(Problem::new(
         daemon.name(),
         format!("has lost the WAL of {}", shortfall::some_branches(survey.missing_at(daemon.id))?),
-        format!("`ironpage safekeeper replace {}` puts a new safekeeper in its place, which gets all copies again", daemon.id),
+        format!("{} puts a new safekeeper in its place, which gets all copies again", replace_command(daemon)),
+    ))
+}
+
+/// A safekeeper that cannot use its copy of some branches. If it reports a trouble, that says more.
+pub fn of_stopped_copies(daemon: &Daemon, reply: &StatusReply, survey: &Survey) -> Option<Problem> {
+    let stopped = reply.timelines.iter().filter(|timeline| !timeline.stopped.is_empty() && reply.troubles.is_empty());
+    let reasons: BTreeMap<_, _> = stopped.map(|timeline| (timeline.timeline, &timeline.stopped)).collect();
+    let affected = || survey.branches.iter().filter(|it| it.safekeepers.contains(&daemon.id) && reasons.contains_key(&it.id));
+    Some(Problem::new(
+        daemon.name(),
+        format!("cannot keep {}: {}", shortfall::some_branches(affected())?, reasons.get(&affected().next()?.id)?),
+        format!("{} puts a new safekeeper in its place, which gets all copies again", replace_command(daemon)),
     ))
 }
 
@@ -116,7 +142,7 @@ fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {
             "Reads and compactions that need the damaged part fail. {log} names the file. Check the disk of {dir}, then put the \
              file back from a copy and restart the cluster, or delete its branch. Do not just remove the file"
         ),
-        what if what.starts_with("disk fails") => format!("Check the disk of {dir}; the log is {log}"),
+        what if what.starts_with("disk fails") => format!("Check the disk of {dir}; the log is {log}{}", if_broken(daemon)),
         _ => format!("Its log is {log}"),
     };
     let since = i64::try_from(trouble.since).ok().map(|seconds| moment::utc(seconds.saturating_mul(1_000_000)));

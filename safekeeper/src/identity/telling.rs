@@ -22,6 +22,7 @@ use std::time::Duration;
 pub async fn run(identity: Rc<Identity>, witness: NodeId) {
     let mut backoff = Backoff::new(WITNESS_PAUSE_MIN, WITNESS_PAUSE_MAX);
     let unknown_kind = WireError::UnknownKind(Kind::WitnessRequest as u16).to_string();
+    let is_successor = |found| identity.context.peers.named().all(|node| node < found || node == identity.context.node);
     while let Some(address) = identity.context.peers.socket(witness).map(Address::from) {
         let asked = identity.asked.notified();
         match converse(&identity, witness, &address, &mut backoff).await {
@@ -35,9 +36,7 @@ pub async fn run(identity: Rc<Identity>, witness: NodeId) {
                 identity.admit_if(|admission| admission.vouches(witness));
             }
             // A successor has taken over the port. If all given peers are lost, only a successor can end the wait.
-            Err(Error::OtherPeer { found, .. })
-                if !identity.context.admitted.get() && identity.context.peers.named().all(|node| node < found) =>
-            {
+            Err(Error::OtherPeer { found, .. }) if !identity.context.admitted.get() && is_successor(found) => {
                 identity.meet(&[(found, address.socket)].into());
                 identity.admit_if(|admission| admission.silent(witness));
             }

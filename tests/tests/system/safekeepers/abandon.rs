@@ -1,6 +1,6 @@
 //! Two of three safekeepers are lost for good.
 
-use super::{MINUTE, assert_settled, dir_of, kill, safekeeper, said, wipe};
+use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said, wipe};
 use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, wait_uploaded};
 use crate::crash::lsn;
@@ -172,4 +172,47 @@ fn a_survivor_whose_longer_log_is_of_an_older_term_does_not_replace_later_commit
     assert_settled(&cluster, &[3, 4, 5], 3);
     assert_ne!(cluster.branch("main").id, timeline);
     assert_eq!(cluster.sql("select string_agg(i::text, ' ' order by i) from t"), "1 3");
+}
+
+#[test]
+fn the_pageserver_goes_on_with_commits_that_the_bucket_lacks_when_all_safekeepers_are_lost() {
+    let cluster = Cluster::up("abandon-all");
+    assert_eq!([1, 2].map(|id| replace(&cluster, id)), [4, 5]);
+    let (written, committed) = (Writer::start(&cluster, "main").stop(), flushed(&cluster));
+    wait_until("the pageserver has all", MINUTE, || lsn(&cluster.branch("main").last_record_lsn) >= committed);
+    for id in [3, 4, 5] {
+        kill(&cluster, id);
+        wipe(&cluster, id);
+    }
+    assert_says(&cluster.must(&["status"]), "`ironpage safekeeper abandon 3 4 5`");
+    cluster.must(&["safekeeper", "abandon", "3", "4", "5", "--yes"]);
+    assert_settled(&cluster, &[6, 7, 8], 3);
+    written.check(&cluster);
+    cluster.sql("create table afterwards()");
+    wait_uploaded(&cluster);
+}
+
+#[test]
+fn wal_that_a_child_has_come_off_is_never_written_again() {
+    let cluster = Cluster::up("abandon-child");
+    cluster.sql("create table t(i int); insert into t values (1)");
+    let timeline = cluster.branch("main").id;
+    wait_uploaded(&cluster);
+    kill(&cluster, 3);
+    cluster.sql("insert into t values (2)");
+    cluster.must(&["branch", "create", "kid"]);
+    let fork = lsn(&cluster.branch("kid").parent_lsn.unwrap());
+    // The pageserver forgets what it had in memory. The bucket may or may not have it.
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    for id in [1, 2] {
+        kill(&cluster, id);
+        wipe(&cluster, id);
+    }
+    failed_up(&cluster);
+    let loss = &cluster.json(&["safekeeper", "abandon", "1", "2", "--yes"])["losses"][0];
+    assert!(lsn_of(&loss["kept_lsn"]) >= fork || lsn_of(&loss["certainly_lost_to_lsn"]) >= fork, "{loss}");
+    cluster.start();
+    assert_ne!(cluster.branch("main").id, timeline);
+    assert_eq!(cluster.sql("select min(i) from t"), "1");
 }

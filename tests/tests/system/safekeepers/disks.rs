@@ -1,8 +1,8 @@
 //! Directories that are lost, outdated, or on other disks.
 
-use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said};
-use crate::bucket::assert_says;
+use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said, wipe};
 use crate::bucket::writer::Writer;
+use crate::bucket::{assert_says, wait_uploaded};
 use ironpage_tests::stock::must;
 use ironpage_tests::{Cluster, eventually};
 use std::fs;
@@ -73,7 +73,7 @@ fn safekeepers_on_other_disks_are_replaced_there_and_never_shared_with_a_copy() 
     assert_says(&said(&cluster, &UP), "has none of its data. If the disk is only not mounted");
     fs::remove_dir(&link).unwrap();
     std::os::unix::fs::symlink(disk.0.join("unmounted"), &link).unwrap();
-    assert_says(&said(&cluster, &UP), "`ironpage safekeeper replace 1`");
+    assert_says(&said(&cluster, &UP), "`ironpage safekeeper replace 1 --data-dir DIR`");
     assert!(!disk.0.join("unmounted").exists());
     fs::remove_file(&link).unwrap();
     std::os::unix::fs::symlink(&by_hand, &link).unwrap();
@@ -83,6 +83,9 @@ fn safekeepers_on_other_disks_are_replaced_there_and_never_shared_with_a_copy() 
     assert_says(&cluster.must_fail(1, &["safekeeper", "replace", "1"]), "has a disk of its own");
     assert_says(&said(&cluster, &["safekeeper", "replace", "1", "--data-dir", parent]), "by-hand, which is left alone");
     assert!(by_hand.exists() && disk.0.join("safekeeper-4/identity").exists());
+    let inside = disk.0.join("safekeeper-4");
+    let nested = cluster.must_fail(1, &["safekeeper", "replace", "4", "--data-dir", inside.to_str().unwrap()]);
+    assert_says(&nested, "it would be deleted with the safekeeper in");
     cluster.must(&["safekeeper", "replace", "4", "--data-dir", parent]);
     assert_settled(&cluster, &[2, 3, 5], 3);
     assert!(!disk.0.join("safekeeper-4").exists());
@@ -97,4 +100,58 @@ fn safekeepers_on_other_disks_are_replaced_there_and_never_shared_with_a_copy() 
     written.check(&cluster);
     cluster.must(&["destroy"]);
     assert!(!disk.0.join("safekeeper-5").exists() && !cluster.dir.exists());
+}
+
+#[test]
+fn no_primary_starts_on_copies_of_all_disks_that_lack_commits_of_the_bucket() {
+    let cluster = Cluster::up("all-outdated");
+    let snapshot = |id| cluster.dir.join(format!("snapshot-{id}"));
+    cluster.must(&["down"]);
+    (1..=3).for_each(|id| copy(&dir_of(&cluster, id), &snapshot(id)));
+    cluster.start();
+    let written = Writer::start(&cluster, "main").stop();
+    wait_uploaded(&cluster);
+    cluster.must(&["down"]);
+    for id in 1..=3 {
+        wipe(&cluster, id);
+        fs::rename(snapshot(id), dir_of(&cluster, id)).unwrap();
+    }
+    assert_says(&cluster.must_fail(1, &UP), "a majority of their disks are outdated copies");
+    cluster.must_fail(1, &["status", "--check"]);
+
+    cluster.must(&["down"]);
+    (1..=3).for_each(|id| wipe(&cluster, id));
+    assert_says(&cluster.must_fail(1, &UP), "`ironpage safekeeper abandon 1 2 3`");
+    cluster.must(&["safekeeper", "abandon", "1", "2", "3", "--yes"]);
+    cluster.start();
+    assert_settled(&cluster, &[4, 5, 6], 3);
+    written.check(&cluster);
+    cluster.sql("create table afterwards()");
+    wait_uploaded(&cluster);
+}
+
+#[test]
+fn a_safekeeper_with_damaged_files_is_named_and_does_not_keep_the_cluster_down() {
+    let cluster = Cluster::up("damaged-keeper");
+    let (written, timeline) = (Writer::start(&cluster, "main").stop(), cluster.branch("main").id);
+    cluster.must(&["down"]);
+    fs::write(dir_of(&cluster, 1).join("identity"), "damaged").unwrap();
+    assert_says(
+        &said(&cluster, &UP),
+        "going on without safekeeper-1. If its disk is broken, run `ironpage safekeeper replace 1`",
+    );
+    written.check(&cluster);
+    assert_eq!(replace(&cluster, 1), 4);
+
+    cluster.must(&["down"]);
+    let controls =
+        fs::read_dir(dir_of(&cluster, 2)).unwrap().map(|tenant| tenant.unwrap().path().join(&timeline).join("control"));
+    controls.filter(|control| control.exists()).for_each(|control| fs::write(control, [0; 512]).unwrap());
+    cluster.start();
+    cluster.must_fail(1, &["status", "--check"]);
+    let status = cluster.must(&["status"]);
+    assert!(status.contains("safekeeper-2: cannot keep branch 'main'") && status.contains("safekeeper replace 2`"), "{status}");
+    assert_eq!(replace(&cluster, 2), 5);
+    assert_settled(&cluster, &[3, 4, 5], 3);
+    written.check(&cluster);
 }

@@ -74,7 +74,7 @@ fn bad_arguments_and_unsafe_changes_are_refused() {
     refused(&cluster, "abandon 1 --yes", 1, "run `ironpage safekeeper abandon 1 2`");
     refused(&cluster, "abandon 1 2", 1, "no terminal");
     wipe(&cluster, 3);
-    refused(&cluster, "abandon 1 2 3 --yes", 1, "`ironpage restore --bucket");
+    refused(&cluster, "abandon 1 2 --yes", 1, "run `ironpage safekeeper abandon 1 2 3`");
     assert_eq!(roster(), before);
 
     cluster.must(&["down"]);
