@@ -498,6 +498,8 @@ impl Supervisor {
                 Err(Error::Daemon(ironpage_client::Error::Remote { peer, source })) if source.code == ErrorCode::Fenced => {
                     return Err(Error::Fenced(format!("{peer}: {source}")));
                 }
+                // Commits exist after the end of the safekeepers' WAL. Only an operator can mend that.
+                Err(Error::Daemon(error)) if error.code() == Some(ErrorCode::Exists) => return Err(Error::Daemon(error)),
                 Err(Error::Interrupted) => return Err(Error::Interrupted),
                 Err(error) => self.wait_out_unless_gone(&error, place, &mut attempts)?,
                 done => return done,

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// A slow or failing bucket is no reason to refuse commits.
 const BUCKET_WAIT: Duration = Duration::from_secs(1);
 
-/// Fails if commits after `start` are known.
+/// Fails with [`ErrorCode::Exists`] if commits after `start` are known.
 pub async fn check(timeline: &Timeline, start: Lsn) -> Result<(), Failure> {
     let known = archived_end(timeline, start).await.max(timeline.committed_lsn());
     if known <= start {
@@ -26,7 +26,7 @@ pub async fn check(timeline: &Timeline, start: Lsn) -> Result<(), Failure> {
          Run `ironpage down`, and put the current disks back. If these are lost, move the outdated directories away, and run \
          `ironpage up`, which says how to go on"
     );
-    Err(refusal(ErrorCode::OutOfRange, text))
+    Err(refusal(ErrorCode::Exists, text))
 }
 
 /// How far the bucket has the segment of `start`. Once a primary has started, all later uploads are this process's own.
