@@ -241,7 +241,7 @@ async fn base_backups(pageserver: &Pageserver, wal: &Wal) {
     let (_, reply) = admin.base_backup(Term(3), wal.end + 8, 20).await;
     assert_eq!(reply.code(), ErrorCode::Unavailable);
     let (_, reply) = admin.base_backup(Term(3), wal.start, 20).await;
-    assert_eq!(reply.code(), ErrorCode::OutOfRange);
+    assert_eq!(reply.code(), ErrorCode::Exists, "a primary that starts there would write over commits");
     assert!(reply.error().message.contains(&wal.end.to_string()));
 
     let (items, reply) = admin.base_backup(Term(3), wal.end, 20).await;
