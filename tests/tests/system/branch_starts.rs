@@ -38,11 +38,11 @@ fn listed(cluster: &Cluster, name: &str) -> Value {
 }
 
 /// The safekeepers that were given the branch, according to the metadata.
-pub fn members(cluster: &Cluster, name: &str) -> Vec<u64> {
+fn members(cluster: &Cluster, name: &str) -> Vec<u64> {
     listed(cluster, name)["safekeepers"].as_array().unwrap().iter().map(|id| id.as_u64().unwrap()).collect()
 }
 
-fn wait_for_members(cluster: &Cluster, name: &str, wanted: &[u64]) {
+pub fn wait_for_members(cluster: &Cluster, name: &str, wanted: &[u64]) {
     wait_until(&format!("branch {name} is on safekeepers {wanted:?}"), MINUTE, || members(cluster, name) == wanted);
 }
 

@@ -1,6 +1,6 @@
 //! Safekeepers give up the WAL that the bucket has, and nothing that used this WAL stops working.
 
-use crate::branch_starts::{files_at, members, records};
+use crate::branch_starts::{files_at, records, wait_for_members};
 use crate::collection::{LONG, NOISE, files_in, flush_early};
 use crate::crash::lsn;
 use ironpage_tests::{Cluster, wait_until};
@@ -61,7 +61,7 @@ fn branches_in_the_past_and_returning_safekeepers_need_no_trimmed_wal() {
     drop(pageserver);
     cluster.start();
     restart(&cluster, "past");
-    assert_eq!(members(&cluster, "past"), [1, 2, 3]);
+    wait_for_members(&cluster, "past", &[1, 2, 3]);
     cluster.kill(&cluster.nth("safekeeper", 0));
     for (branch, segment, expected) in [("main", of_main, "1 2 3 5"), ("past", of_past, "1 2 4 5")] {
         cluster.session_on(branch).must("insert into t values (5)");
