@@ -1,4 +1,4 @@
-//! What a pageserver tells operators about its safekeepers: the answers to `GET /v1/safekeepers` and `GET /v1/safekeepers/losses`.
+//! The pageserver's answers to `GET /v1/safekeepers` and `GET /v1/safekeepers/losses`.
 
 use crate::status::text;
 use ironpage_layout::{Lsn, TimelineId};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Moves {
     /// The serial of the roster that this answer is about. `None` if the pageserver has a fixed list of safekeepers.
     pub serial: Option<u64>,
-    /// Those of the roster, and others that are still members somewhere.
+    /// The safekeepers of the roster, and any other that a branch or register still names.
     pub safekeepers: Vec<Load>,
     /// Number of branches that safekeepers keep.
     pub written_branches: usize,

@@ -8,7 +8,7 @@ use ironpage_layout::bucket::{Claim, Claimant, Generation, Register, Version};
 use ironpage_layout::members::Membership;
 use ironpage_layout::wire::register::Operation;
 
-/// What a claim may assume.
+/// The claimant, and its knowledge of the tenant before it claims a generation.
 #[derive(Clone, Copy)]
 pub struct Claiming {
     pub claimant: Claimant,

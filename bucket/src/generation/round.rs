@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// What one safekeeper says.
+/// One safekeeper's answer about a tenant's register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// It has no register, and so takes no part. `process` identifies this run of the safekeeper.
@@ -32,8 +32,8 @@ pub struct Round {
     pub failures: Vec<String>,
 }
 
-/// Who counts for a register with this membership. Before there were rosters, every cluster had safekeepers 1, 2 and 3. The
-/// result is still not set if there is no roster, and then all addresses count.
+/// The safekeepers that count for a register. If its membership is not set, these are 1, 2 and 3, because every cluster of an
+/// earlier release had those. Without a roster the result stays unset, and then all addresses count.
 pub(super) fn resolve(membership: Membership, roster: Option<&Roster>) -> Membership {
     match roster {
         Some(_) if !membership.is_set() => Membership::first((1..=3).map(NodeId).collect()),

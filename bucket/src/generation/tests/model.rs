@@ -42,7 +42,7 @@ struct History {
     secured: Vec<u8>,
 }
 
-/// What survives a restart of a pageserver.
+/// The state that a pageserver keeps across a restart.
 #[derive(Clone)]
 struct Disk {
     copied: Version,
