@@ -2,7 +2,7 @@
 //!
 //! The rules are state machines without I/O: `generation` says which pageserver owns a tenant, `ledger` and `archive` say what to
 //! upload, read back and delete. `owner` says which cluster owns the bucket. A [`Bucket`] adds deadlines and retries to an
-//! [`Executor`], which only carries out requests. `status` and `moves` have what operators are told.
+//! [`Executor`], which only carries out requests.
 
 pub mod archive;
 mod client;
@@ -10,10 +10,9 @@ mod directory;
 mod executor;
 pub mod generation;
 pub mod ledger;
-pub mod moves;
+pub mod marks;
 mod object;
 pub mod owner;
-pub mod status;
 
 pub use bytes::Bytes;
 pub use client::{Bucket, Error};

@@ -1,8 +1,8 @@
 //! Decides which cluster owns a bucket. Each owner writes an object with its name, and the highest epoch counts. These objects are
 //! never replaced, so a write that arrives late cannot give the bucket back to an earlier owner.
 
-use crate::status::text;
 use crate::{Bucket, Error, Put};
+use ironpage_api::text;
 use ironpage_layout::bucket::Owner;
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::{Lsn, TenantId, TimelineId};

@@ -7,7 +7,7 @@ use crate::error::{Error, HostError, Result};
 use crate::follow;
 use crate::keeper;
 use crate::progress;
-use ironpage_bucket::status::NOT_UPLOADED_FILE;
+use ironpage_bucket::marks::NOT_UPLOADED_FILE;
 use ironpage_host::state::State;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 mod bucket;
 mod problems;
 
-use crate::api::storage::Report;
+use crate::api::Report;
 use crate::api::{Api, Branch, Kind, Member};
 use crate::branch::remains;
 use crate::catalogue;

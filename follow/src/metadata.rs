@@ -2,8 +2,8 @@
 
 use crate::config::Config;
 use crate::error::{Error, Result};
+use ironpage_api::{AddSafekeepers, Branch, BranchState};
 use ironpage_client::Peer;
-use serde::Deserialize;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// Registers `members` as the branch's safekeepers, durably. A pageserver with a roster only takes the first registration.
 pub fn put_safekeepers(config: &Config, timeline: &str, members: &[u64]) -> Result<()> {
-    let body = serde_json::json!({ "members": members }).to_string();
+    let body = serde_json::json!(AddSafekeepers { members: members.into() }).to_string();
     let path = format!("/v1/tenants/{}/branches/{timeline}/safekeepers", config.settings.tenant_id);
     let (status, said) = request(config, "PUT", &path, &body, TIMEOUT)?;
     if (200..300).contains(&status) {
@@ -24,20 +24,20 @@ pub fn put_safekeepers(config: &Config, timeline: &str, members: &[u64]) -> Resu
 }
 
 /// What a branch's record says about its safekeepers.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recorded {
     pub safekeepers: Vec<u64>,
-    #[serde(default)]
     pub next_safekeepers: Vec<u64>,
-    #[serde(default)]
     pub safekeepers_revision: u64,
 }
 
 pub fn recorded(config: &Config, timeline: &str, timeout: Duration) -> Result<Recorded> {
     let path = format!("/v1/tenants/{}/branches/{timeline}", config.settings.tenant_id);
     let (status, said) = request(config, "GET", &path, "", timeout)?;
-    let recorded = serde_json::from_str(&said).ok().filter(|_| status == 200);
-    recorded.ok_or_else(|| Error::Backup(format!("the pageserver answered GET {path} with {status}: {said}")))
+    let branch = serde_json::from_str(&said).ok().filter(|_| status == 200);
+    let Branch { safekeepers, next_safekeepers, safekeepers_revision, .. } =
+        branch.ok_or_else(|| Error::Backup(format!("the pageserver answered GET {path} with {status}: {said}")))?;
+    Ok(Recorded { safekeepers, next_safekeepers, safekeepers_revision })
 }
 
 /// What the pageserver knows of a branch.
@@ -56,14 +56,10 @@ pub fn known(config: &Config, timeline: &str) -> Result<Known> {
     let strange = || Error::Backup(format!("the pageserver answered GET {path} with {status}: {said}"));
     match status {
         404 => Ok(Known::Nothing),
-        200 => {
-            let branch: serde_json::Value = serde_json::from_str(&said).map_err(|_| strange())?;
-            match branch.get("state").and_then(serde_json::Value::as_str) {
-                Some("active") => Ok(Known::There),
-                Some(_) => Ok(Known::Making),
-                None => Err(strange()),
-            }
-        }
+        200 => match serde_json::from_str::<Branch>(&said).map_err(|_| strange())?.state {
+            BranchState::Active => Ok(Known::There),
+            BranchState::Creating | BranchState::Deleting => Ok(Known::Making),
+        },
         _ => Err(strange()),
     }
 }

@@ -59,7 +59,7 @@ pub fn is_lease_of(branch: &Branch, endpoint: &Specification) -> bool {
 pub fn create(api: &Api, tenant: &str, endpoint: &str, from: &str, at: Option<At>) -> Result<Created> {
     let name = snapshot_name(endpoint)?;
     remove_if_there(api, tenant, &name)?;
-    let new = NewBranch { name, from: from.into(), at, ttl_seconds: Some(ttl_seconds()), kind: Kind::Snapshot };
+    let new = NewBranch { ttl_seconds: Some(ttl_seconds()), ..NewBranch::new(&name, Kind::Snapshot, from, at) };
     api.create_branch(tenant, &new)
 }
 

@@ -1,8 +1,9 @@
 //! A small client for the pageserver's HTTP API. Like the command line, it opens a connection for each request.
 
 use anyhow::{Context, bail};
+use ironpage_api::storage::Layers;
+use ironpage_api::{Branch, Created, Kind, NewBranch, NewTenant, Tenant};
 use ironpage_layout::TenantId;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -12,34 +13,6 @@ const ANSWER: Duration = Duration::from_secs(120);
 pub struct Api {
     branches: String,
     agent: ureq::Agent,
-}
-
-#[derive(Deserialize)]
-pub struct Branch {
-    pub id: String,
-    pub last_record_lsn: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Created {
-    branch: Branch,
-}
-
-#[derive(Deserialize)]
-pub struct Tenant {
-    pub id: String,
-    pub branches: usize,
-}
-
-#[derive(Deserialize)]
-struct Layers {
-    compaction: Compaction,
-}
-
-#[derive(Deserialize)]
-struct Compaction {
-    merge_bytes: u64,
-    sweep_bytes: u64,
 }
 
 impl Api {
@@ -55,7 +28,7 @@ impl Api {
     }
 
     pub fn create_tenant(address: &str, name: &str, id: TenantId) -> anyhow::Result<()> {
-        let body = json!({ "name": name, "id": id.to_string() });
+        let body = json!(NewTenant { name: name.into(), id: Some(id.to_string()) });
         Api::new(address, name).send("POST", &format!("http://{address}/v1/tenants"), Some(body)).map(drop)
     }
 
@@ -69,14 +42,14 @@ impl Api {
 
     /// Size of the branch's files that wait for compaction.
     pub fn bytes_to_compact(&self, name: &str) -> anyhow::Result<u64> {
-        let Layers { compaction } = self.ask("GET", &format!("{}/{name}/layers?largest=0", self.branches), None)?;
+        let Layers { compaction, .. } = self.ask("GET", &format!("{}/{name}/layers?largest=0", self.branches), None)?;
         Ok(compaction.merge_bytes + compaction.sweep_bytes)
     }
 
     /// Creates a branch at the current head of `from`. It is durable when this returns.
     pub fn create(&self, name: &str, from: &str) -> anyhow::Result<Branch> {
-        let body = json!({ "name": name, "from": from });
-        self.ask("POST", &self.branches, Some(body)).map(|Created { branch }| branch)
+        let body = json!(NewBranch::new(name, Kind::Branch, from, None));
+        self.ask("POST", &self.branches, Some(body)).map(|Created { branch, .. }| branch)
     }
 
     pub fn delete(&self, name: &str) -> anyhow::Result<()> {

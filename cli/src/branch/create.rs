@@ -15,13 +15,7 @@ pub struct Wanted<'a> {
 }
 
 pub fn create(cluster: &Cluster, tenant: &str, wanted: Wanted<'_>, format: Format) -> Result<()> {
-    let new = NewBranch {
-        name: wanted.name.into(),
-        from: wanted.from.into(),
-        at: wanted.at,
-        ttl_seconds: wanted.ttl_seconds,
-        kind: Kind::Branch,
-    };
+    let new = NewBranch { ttl_seconds: wanted.ttl_seconds, ..NewBranch::new(wanted.name, Kind::Branch, wanted.from, wanted.at) };
     let api = cluster.api();
     let created = api.create_branch(tenant, &new)?;
     let since = match wanted.at {

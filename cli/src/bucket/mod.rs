@@ -14,8 +14,8 @@ use crate::cluster::{Cluster, random};
 use crate::error::{AtPath, Error, HostError, Result};
 use crate::sys::Signals;
 use crate::{daemons, files, progress};
+use ironpage_api::bucket::{Branch, Tenant};
 use ironpage_bucket::owner::{Verdict, verdict};
-use ironpage_bucket::status::{Branch, Status, Tenant};
 use ironpage_io::futures::{First, race};
 use ironpage_io::time::{sleep, timeout};
 use ironpage_layout::ClusterId;
@@ -168,7 +168,7 @@ pub fn wait_for_upload(
     signals: Option<&Signals>,
     is_uploaded: impl Fn(&Tenant, &Branch) -> bool,
 ) -> Result<()> {
-    while let Some(status) = cluster.api().bucket::<Status>()? {
+    while let Some(status) = cluster.api().bucket()? {
         if status.tenants.iter().all(|tenant| tenant.branches.iter().all(|branch| is_uploaded(tenant, branch))) {
             break;
         }

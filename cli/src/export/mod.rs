@@ -86,13 +86,8 @@ fn snapshot_of<'a>(cluster: &'a Cluster, request: Request<'a>) -> Result<Snapsho
     let mut unique = [0; 6];
     random(&mut unique)?;
     let name = format!("export-{}", unique.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
-    let new = NewBranch {
-        name: name.clone(),
-        from: request.branch.to_string(),
-        at: request.at,
-        ttl_seconds: Some(SNAPSHOT_SECONDS),
-        kind: Kind::Snapshot,
-    };
+    let new =
+        NewBranch { ttl_seconds: Some(SNAPSHOT_SECONDS), ..NewBranch::new(&name, Kind::Snapshot, request.branch, request.at) };
     let created = cluster.api().create_branch(request.tenant, &new)?;
     if created.rounded {
         progress::line(&format!("no WAL record ends at that LSN; exporting the state at {} instead", created.lsn));

@@ -14,7 +14,7 @@ use crate::daemons::Daemon;
 use crate::endpoint::{self, Stop};
 use crate::error::{Error, Result};
 use crate::{catalogue, confirm, down, follow, progress};
-use ironpage_bucket::moves::Moves;
+use ironpage_api::moves::Moves;
 use ironpage_host::state::State;
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, stdin};

@@ -17,7 +17,7 @@ use crate::output::{self, Format};
 use crate::programs::Programs;
 use crate::sys::Signals;
 use crate::{bucket, endpoint, progress};
-use ironpage_bucket::moves::Moves;
+use ironpage_api::moves::Moves;
 use ironpage_layout::members::MEMBERS_MAX;
 use serde::Serialize;
 use std::path::{Path, PathBuf};

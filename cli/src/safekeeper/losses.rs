@@ -5,7 +5,7 @@ use crate::api::{Api, Member, text};
 use crate::cluster::{Cluster, branch_in_words};
 use crate::error::Result;
 use crate::{moment, progress};
-use ironpage_bucket::moves::{Loss, Losses};
+use ironpage_api::moves::{Loss, Losses};
 use ironpage_host::state::{State, committed_without_quorum};
 use ironpage_layout::{Lsn, Term, TimelineId};
 use serde::Serialize;

@@ -5,7 +5,7 @@ use crate::bucket::file_system;
 use crate::cluster::{Cluster, branch_label};
 use crate::progress::bytes;
 use crate::{daemons, moment, output};
-use ironpage_bucket::status::{Branch, Status};
+use ironpage_api::bucket::{Branch, Status};
 use ironpage_layout::Lsn;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ use crate::safekeeper::disk::{Fault, replace_command};
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::safekeeper::survey::Survey;
 use crate::{moment, progress, safekeeper};
-use ironpage_bucket::status::Status;
+use ironpage_api::bucket::Status;
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::wire::admin::{StatusReply, Trouble};
 use serde::Serialize;

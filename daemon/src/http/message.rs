@@ -1,6 +1,7 @@
 //! HTTP requests and responses, held in memory as a whole.
 
 use hyper::Method;
+use ironpage_api::{ApiCode, Failure, FailureBody};
 use serde::Serialize;
 
 /// A request whose body has been read completely.
@@ -33,17 +34,7 @@ impl Response {
         Response { status, body, allow: None }
     }
 
-    /// An error in the form that all errors have: `{"error":{"code":...,"message":...}}`.
-    pub fn error(status: u16, code: &str, message: impl Into<String>) -> Response {
-        #[derive(Serialize)]
-        struct Body<'a> {
-            error: Error<'a>,
-        }
-        #[derive(Serialize)]
-        struct Error<'a> {
-            code: &'a str,
-            message: String,
-        }
-        Response::json(status, &Body { error: Error { code, message: message.into() } })
+    pub fn error(status: u16, code: ApiCode, message: impl Into<String>) -> Response {
+        Response::json(status, &Failure { error: FailureBody { code, message: message.into() } })
     }
 }

@@ -5,6 +5,7 @@ use super::socket::Socket;
 use crate::{debug, warn};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use ironpage_api::ApiCode;
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::sync::Notify;
@@ -117,7 +118,11 @@ impl Server {
         // Any web page can make a browser on this machine send requests here. The browser adds an `Origin` header to all requests
         // that could change something.
         if head.headers.contains_key(hyper::header::ORIGIN) {
-            return encode(Response::error(403, "bad_request", "requests of web pages are not served: this one has an Origin"));
+            return encode(Response::error(
+                403,
+                ApiCode::BadRequest,
+                "requests of web pages are not served: this one has an Origin",
+            ));
         }
         let response = match timeout(limits.body_time, collect(body, limits.body_bytes)).await {
             Ok(Ok(body)) => {
@@ -127,9 +132,11 @@ impl Server {
                 self.answer(request).await
             }
             Ok(Err(response)) => response,
-            Err(_) => {
-                Response::error(408, "bad_request", format!("the request's body took more than {} s", limits.body_time.as_secs()))
-            }
+            Err(_) => Response::error(
+                408,
+                ApiCode::BadRequest,
+                format!("the request's body took more than {} s", limits.body_time.as_secs()),
+            ),
         };
         phase.ends_in(limits.send_time);
         encode(response)
@@ -138,7 +145,7 @@ impl Server {
     async fn answer(self: &Rc<Self>, request: Request) -> Response {
         if self.requests.get() >= self.limits.requests {
             let text = format!("{} requests are under way already; try again", self.limits.requests);
-            return Response::error(503, "unavailable", text);
+            return Response::error(503, ApiCode::Unavailable, text);
         }
         let counted = Counted::new(self, |server| &server.requests);
         let handling = (self.handler)(request);
@@ -149,10 +156,10 @@ impl Server {
         });
         match timeout(self.limits.answer_time, answer).await {
             Ok(Ok(response)) => response,
-            Ok(Err(_)) => Response::error(503, "unavailable", "the daemon is stopping"),
+            Ok(Err(_)) => Response::error(503, ApiCode::Unavailable, "the daemon is stopping"),
             Err(_) => {
                 let seconds = self.limits.answer_time.as_secs();
-                Response::error(504, "unavailable", format!("not done within {seconds} s; it goes on, look again later"))
+                Response::error(504, ApiCode::Unavailable, format!("not done within {seconds} s; it goes on, look again later"))
             }
         }
     }
@@ -201,13 +208,13 @@ impl Phase {
 
 /// Collects the whole body. If it is too long or cut short, returns the answer to send instead.
 async fn collect(mut body: Incoming, max: usize) -> Result<Vec<u8>, Response> {
-    let too_long = || Response::error(413, "bad_request", format!("the request's body has more than {max} bytes"));
+    let too_long = || Response::error(413, ApiCode::BadRequest, format!("the request's body has more than {max} bytes"));
     if body.size_hint().lower() > max as u64 {
         return Err(too_long());
     }
     let mut bytes = Vec::new();
     while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        let frame = frame.map_err(|error| Response::error(400, "bad_request", format!("the request's body: {error}")))?;
+        let frame = frame.map_err(|error| Response::error(400, ApiCode::BadRequest, format!("the request's body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         if bytes.len() + data.len() > max {
             return Err(too_long());

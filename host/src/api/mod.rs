@@ -4,22 +4,23 @@
 //! [`Error::Api`] with its code. If there is no valid answer, the error names the pageserver, the request and the way
 //! out.
 
-pub mod storage;
-pub mod text;
-mod types;
-
-pub use types::{
-    ApiCode, At, Branch, BranchState, Created, Kind, LsnOfTime, Member, NewBranch, Point, Reset, Restored, Tenant, TimeOfLsn,
+pub use ironpage_api::{
+    ApiCode, At, Branch, BranchState, Created, Kind, LsnOfTime, Member, NewBranch, Point, Report, Restored, Tenant, TimeOfLsn,
+    storage, text,
 };
 
 use crate::error::{Error, Result};
+use ironpage_api::moves::{Losses, Moves};
+use ironpage_api::{
+    AddSafekeepers, Branches, Failure, Moment, NewTenant, PatchBranch, PatchTenant, Reset, ResetBranch, Tenants, bucket,
+};
 use ironpage_client::Peer;
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, TenantId, TimelineId};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
+use std::collections::BTreeSet;
 use std::time::Duration;
-use storage::{ExplainedPage, Layers, Report};
-use types::{Branches, Failure, Tenants};
+use storage::{ExplainedPage, Layers};
 
 /// How long a connect may take. The pageserver is on this machine.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -119,9 +120,20 @@ impl Api {
         self.ask(Method::Get, "/v1/status", None)
     }
 
-    /// How much the bucket has, as `ironpage_bucket::status::Status`. `None` if the pageserver has no bucket.
-    pub fn bucket<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+    /// How much the bucket has. `None` if the pageserver has no bucket.
+    pub fn bucket(&self) -> Result<Option<bucket::Status>> {
         found(self.ask(Method::Get, "/v1/bucket", None))
+    }
+
+    /// What has yet to move to other safekeepers. `None` from an earlier release.
+    pub fn moves(&self) -> Result<Option<Moves>> {
+        found(self.ask(Method::Get, "/v1/safekeepers", None))
+    }
+
+    /// The branches that have no majority without these safekeepers.
+    pub fn losses(&self, lost: &BTreeSet<Member>) -> Result<Losses> {
+        let lost: Vec<_> = lost.iter().map(Member::to_string).collect();
+        self.ask(Method::Get, &format!("/v1/safekeepers/losses?lost={}", lost.join(",")), None)
     }
 
     pub fn tenants(&self) -> Result<Vec<Tenant>> {
@@ -139,15 +151,12 @@ impl Api {
     }
 
     pub fn create_tenant(&self, name: &str, id: Option<TenantId>) -> Result<Tenant> {
-        let mut body = json!({ "name": name });
-        if let Some(id) = id {
-            body["id"] = Value::String(id.to_string());
-        }
-        self.ask(Method::Post, "/v1/tenants", Some(body))
+        let new = NewTenant { name: name.into(), id: id.map(|id| id.to_string()) };
+        self.ask(Method::Post, "/v1/tenants", Some(to_json(&new)?))
     }
 
     pub fn set_history(&self, tenant: &str, seconds: u32) -> Result<Tenant> {
-        self.ask(Method::Patch, &tenant_path(tenant), Some(json!({ "history_seconds": seconds })))
+        self.ask(Method::Patch, &tenant_path(tenant), Some(to_json(&PatchTenant { history_seconds: Some(seconds) })?))
     }
 
     pub fn delete_tenant(&self, tenant: &str, reach: Reach) -> Result<()> {
@@ -188,12 +197,20 @@ impl Api {
     }
 
     pub fn rename_branch(&self, tenant: &str, branch: &str, name: &str) -> Result<Branch> {
-        self.ask(Method::Patch, &branch_path(tenant, branch), Some(json!({ "name": name })))
+        self.ask(
+            Method::Patch,
+            &branch_path(tenant, branch),
+            Some(to_json(&PatchBranch { name: Some(name.into()), ttl_seconds: None })?),
+        )
     }
 
     /// Makes the branch expire after so many seconds, or never with `None`.
     pub fn set_ttl(&self, tenant: &str, branch: &str, seconds: Option<u64>) -> Result<Branch> {
-        self.ask(Method::Patch, &branch_path(tenant, branch), Some(json!({ "ttl_seconds": seconds })))
+        self.ask(
+            Method::Patch,
+            &branch_path(tenant, branch),
+            Some(to_json(&PatchBranch { name: None, ttl_seconds: Some(seconds) })?),
+        )
     }
 
     pub fn delete_branch(&self, tenant: &str, branch: &str, reach: Reach) -> Result<()> {
@@ -202,20 +219,24 @@ impl Api {
 
     /// A new timeline from the parent's present head takes the branch's name.
     pub fn reset_branch(&self, tenant: &str, branch: &str, reach: Reach) -> Result<Branch> {
-        let body = json!({ "recursive": reach == Reach::Recursive });
+        let body = to_json(&ResetBranch { recursive: reach == Reach::Recursive })?;
         let reset: Reset = self.ask(Method::Post, &format!("{}/reset", branch_path(tenant, branch)), Some(body))?;
         Ok(reset.branch)
     }
 
     /// A new timeline from the branch at `at` takes its name; the old one stays as a backup.
     pub fn restore_branch(&self, tenant: &str, branch: &str, at: At) -> Result<Restored> {
-        self.ask(Method::Post, &format!("{}/restore", branch_path(tenant, branch)), Some(to_json(&at)?))
+        self.ask(Method::Post, &format!("{}/restore", branch_path(tenant, branch)), Some(to_json(&Moment::from(at))?))
     }
 
     /// Notes durably that these safekeepers have the branch's timeline. A pageserver with a roster only takes the first such note, so
     /// read the branch again afterwards.
     pub fn add_safekeepers(&self, tenant: &str, branch: &str, members: &[Member]) -> Result<()> {
-        self.tell(Method::Put, &format!("{}/safekeepers", branch_path(tenant, branch)), Some(json!({ "members": members })))
+        self.tell(
+            Method::Put,
+            &format!("{}/safekeepers", branch_path(tenant, branch)),
+            Some(to_json(&AddSafekeepers { members: members.into() })?),
+        )
     }
 
     /// The LSN just before the first commit after this time, which is in microseconds since 1970.

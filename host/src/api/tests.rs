@@ -1,4 +1,5 @@
 use super::*;
+use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
@@ -44,13 +45,7 @@ fn response(status: &str, body: &str) -> String {
 fn a_create_says_where_it_branched() {
     let body = format!(r#"{{"branch":{BRANCH},"requested_lsn":"0/1500030","lsn":"0/1500028","rounded":true}}"#);
     let (api, asked) = pageserver(response("201 Created", &body));
-    let new = NewBranch {
-        name: "dev".into(),
-        from: "main".into(),
-        at: Some(At::Lsn(Lsn(0x1500030))),
-        ttl_seconds: Some(60),
-        kind: Kind::Branch,
-    };
+    let new = NewBranch { ttl_seconds: Some(60), ..NewBranch::new("dev", Kind::Branch, "main", Some(At::Lsn(Lsn(0x1500030)))) };
     let created = api.create_branch("main", &new).unwrap();
     assert!(created.rounded);
     assert_eq!((created.lsn, created.requested_lsn), (Lsn(0x1500028), Some(Lsn(0x1500030))));
@@ -71,9 +66,9 @@ fn a_branch_that_is_being_deleted_is_not_found_by_its_id() {
 
 #[test]
 fn what_is_not_asked_for_is_not_sent() {
-    let new = NewBranch { name: "b".into(), from: "main".into(), at: None, ttl_seconds: None, kind: Kind::Snapshot };
+    let new = NewBranch::new("b", Kind::Snapshot, "main", None);
     assert_eq!(to_json(&new).unwrap(), json!({"name": "b", "from": "main", "kind": "snapshot"}));
-    assert_eq!(to_json(&At::TimestampUs(-1)).unwrap(), json!({"at_timestamp_us": -1}));
+    assert_eq!(to_json(&Moment::from(At::TimestampUs(-1))).unwrap(), json!({"at_timestamp_us": -1}));
 }
 
 #[test]

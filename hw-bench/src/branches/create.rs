@@ -52,7 +52,7 @@ pub fn rows(
     seconds: u64,
     budget: Budget,
 ) -> anyhow::Result<Vec<CreateRow>> {
-    let branches = api.tenant()?.branches;
+    let branches = api.tenant()?.branches as usize;
     let disk = DurableWrites::create(&options.dir.join("durable.dat"))?;
     let samples = Sampling { api, disk, time: Duration::from_secs(seconds), budget };
     progress::step(format!("creates with {branches} branches, idle"));
@@ -83,7 +83,7 @@ impl Sampling<'_> {
 
 /// Creates branches until there are `wanted`, or the time is over.
 pub fn fill(api: &Api, wanted: usize, budget: Budget) -> anyhow::Result<()> {
-    let have = api.tenant()?.branches;
+    let have = api.tenant()?.branches as usize;
     progress::step(format!("up to {wanted} branches"));
     for number in have..wanted {
         interrupt::check()?;

@@ -38,7 +38,7 @@ pub fn rows(
     let names = chain(options, cluster, data, budget)?;
     let (rel, blocks) = getpage::relation(options, cluster.server_of("main")?.of(DATABASE), "numbers")?;
     let address = cluster.address("pageserver")?;
-    let tenant = api.tenant()?.id.parse()?;
+    let tenant = api.tenant()?.id;
     let (raw, time) = (raw_file(options), Duration::from_secs(seconds));
     let mut rows = Vec::new();
     for clients in CLIENTS {
@@ -51,8 +51,8 @@ pub fn rows(
             }
             progress::step(format!("getpage at depth {depth} with {clients} clients"));
             let branch = api.branch(name)?;
-            let lsn = branch.last_record_lsn.with_context(|| format!("branch '{name}' is not open"))?.parse()?;
-            let target = Target { tenant, timeline: branch.id.parse()?, lsn, rel, blocks };
+            let lsn = branch.last_record_lsn;
+            let target = Target { tenant, timeline: branch.id, lsn, rel, blocks };
             let getpage = getpage::random_reads(&address, target, clients, time)?;
             rows.push(GetpageRow { depth, clients, getpage, raw_device: raw_device.clone() });
         }

@@ -123,7 +123,7 @@ fn measure(arguments: &Arguments, asked: Size, budget: Budget) -> anyhow::Result
     let getpage = depth::rows(options, &cluster, &api, data, seconds, budget)?;
     let wanted = arguments.branches as usize;
     create::fill(&api, wanted, budget.part(2))?;
-    let branches = api.tenant()?.branches;
+    let branches = api.tenant()?.branches as usize;
     if branches < wanted {
         notes.push(format!("only {branches} of {wanted} branches were made: there was no time for more"));
     }

@@ -94,9 +94,7 @@ fn head(
     cluster: &Cluster,
     tenant: &str,
 ) -> anyhow::Result<(ironpage_layout::TenantId, ironpage_layout::TimelineId, ironpage_layout::Lsn)> {
-    use anyhow::Context;
     let api = Api::new(&cluster.api_address(), tenant);
     let branch = api.branch("main")?;
-    let lsn = branch.last_record_lsn.context("the branch is not open")?.parse()?;
-    Ok((api.tenant()?.id.parse()?, branch.id.parse()?, lsn))
+    Ok((api.tenant()?.id, branch.id, branch.last_record_lsn))
 }

@@ -1,14 +1,11 @@
 //! `/v1/tenants/{tenant}/branches`.
 
 use super::error::ApiError;
-use super::types::{
-    AddSafekeepers, Branch, BranchCreated, BranchList, BranchReset, BranchRestored, NewBranch, PatchBranch, ResetBranch,
-    RestoreBranch,
-};
-use super::{Call, deleted, input};
+use super::{Call, deleted, input, shown};
 use crate::branches::{Change, Children, CreateBranch, Created, Expiry, Restored, to_postgres_us};
 use crate::metadata::{BranchKind, BranchRecord};
 use crate::timeline::At;
+use ironpage_api::{self as api, AddSafekeepers, Branch, Branches, Moment, NewBranch, PatchBranch, Reset, ResetBranch};
 use ironpage_daemon::http::Response;
 use ironpage_layout::lsn::ParseLsnError;
 use ironpage_layout::{Lsn, NodeId};
@@ -20,7 +17,7 @@ impl Call<'_> {
         let branches = self.service.branches();
         let (tenant, state) = (branches.tenant(self.name(0))?, branches.state());
         let shown = |branch: &Rc<BranchRecord>| self.shown(branch);
-        Ok(Response::json(200, &BranchList { branches: state.branches_of(tenant.id).map(shown).collect() }))
+        Ok(Response::json(200, &Branches { branches: state.branches_of(tenant.id).map(shown).collect() }))
     }
 
     pub(super) fn branch(&self) -> Result<Response, ApiError> {
@@ -61,9 +58,8 @@ impl Call<'_> {
             from: new.from,
         };
         let Created { branch, point } = self.service.branches().create(self.name(0), request).await?;
-        let requested_lsn = point.requested.map(|lsn| lsn.to_string());
-        let (lsn, rounded) = (point.lsn.to_string(), point.is_rounded());
-        Ok(Response::json(201, &BranchCreated { branch: self.shown(&branch), requested_lsn, lsn, rounded }))
+        let (requested_lsn, lsn, rounded) = (point.requested, point.lsn, point.is_rounded());
+        Ok(Response::json(201, &api::Created { branch: self.shown(&branch), requested_lsn, lsn, rounded }))
     }
 
     pub(super) async fn delete_branch(&self) -> Result<Response, ApiError> {
@@ -80,24 +76,23 @@ impl Call<'_> {
         self.query.none()?;
         let ResetBranch { recursive } = input::body_or_default(self.body)?;
         let branch = self.service.branches().reset(self.name(0), self.name(1), Children::of(recursive)).await?;
-        Ok(Response::json(200, &BranchReset { branch: self.shown(&branch) }))
+        Ok(Response::json(200, &Reset { branch: self.shown(&branch) }))
     }
 
     pub(super) async fn restore_branch(&self) -> Result<Response, ApiError> {
         self.query.none()?;
-        let RestoreBranch { at_lsn, at_timestamp_us } = input::body(self.body)?;
+        let Moment { at_lsn, at_timestamp_us } = input::body(self.body)?;
         let missing = || ApiError::BadRequest("give at_lsn or at_timestamp_us".into());
         let at = at(at_lsn.as_deref(), at_timestamp_us)?.ok_or_else(missing)?;
         let Restored { branch, backup, point } = self.service.branches().restore(self.name(0), self.name(1), at).await?;
-        let requested_lsn = point.requested.map(|lsn| lsn.to_string());
-        let (lsn, rounded) = (point.lsn.to_string(), point.is_rounded());
+        let (requested_lsn, lsn, rounded) = (point.requested, point.lsn, point.is_rounded());
         let (branch, backup) = (self.shown(&branch), self.shown(&backup));
-        Ok(Response::json(200, &BranchRestored { branch, backup, requested_lsn, lsn, rounded }))
+        Ok(Response::json(200, &api::Restored { branch, backup, requested_lsn, lsn, rounded }))
     }
 
     pub(super) fn shown(&self, branch: &BranchRecord) -> Branch {
         let branches = self.service.branches();
-        Branch::of(&branches.shown(branch), &branches.state(), branches.timelines().get(branch.tenant, branch.timeline))
+        shown::branch(&branches.shown(branch), &branches.state(), branches.timelines().get(branch.tenant, branch.timeline))
     }
 }
 

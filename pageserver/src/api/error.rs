@@ -2,6 +2,7 @@
 
 use crate::branches::{BranchError, Refusal};
 use crate::reconstruct::ReconstructError;
+use ironpage_api::ApiCode;
 use ironpage_daemon::http::Response;
 
 /// Why a request was refused.
@@ -20,16 +21,16 @@ pub enum ApiError {
 }
 
 /// HTTP status, and the API's error code, which is more specific.
-pub fn status_and_code(refusal: Refusal) -> (u16, &'static str) {
+pub fn status_and_code(refusal: Refusal) -> (u16, ApiCode) {
     match refusal {
-        Refusal::NotFound => (404, "not_found"),
-        Refusal::Exists => (409, "exists"),
-        Refusal::BadRequest => (400, "bad_request"),
-        Refusal::HasChildren => (409, "has_children"),
-        Refusal::OutOfRange => (422, "out_of_range"),
-        Refusal::Conflict => (409, "conflict"),
-        Refusal::Unavailable => (503, "unavailable"),
-        Refusal::Internal => (500, "internal"),
+        Refusal::NotFound => (404, ApiCode::NotFound),
+        Refusal::Exists => (409, ApiCode::Exists),
+        Refusal::BadRequest => (400, ApiCode::BadRequest),
+        Refusal::HasChildren => (409, ApiCode::HasChildren),
+        Refusal::OutOfRange => (422, ApiCode::OutOfRange),
+        Refusal::Conflict => (409, ApiCode::Conflict),
+        Refusal::Unavailable => (503, ApiCode::Unavailable),
+        Refusal::Internal => (500, ApiCode::Internal),
     }
 }
 
@@ -39,15 +40,15 @@ impl ApiError {
         self.status_and_code().0 >= 500
     }
 
-    fn status_and_code(&self) -> (u16, &'static str) {
+    fn status_and_code(&self) -> (u16, ApiCode) {
         match self {
             ApiError::Branch(error) => status_and_code(error.refusal()),
             ApiError::Page(ReconstructError::Deleted { .. }) => status_and_code(Refusal::Conflict),
             ApiError::Page(error) if error.may_pass() => status_and_code(Refusal::Unavailable),
             ApiError::Page(_) => status_and_code(Refusal::Internal),
-            ApiError::BadRequest(_) => (400, "bad_request"),
-            ApiError::NoRoute(_) => (404, "not_found"),
-            ApiError::Method { .. } => (405, "bad_request"),
+            ApiError::BadRequest(_) => (400, ApiCode::BadRequest),
+            ApiError::NoRoute(_) => (404, ApiCode::NotFound),
+            ApiError::Method { .. } => (405, ApiCode::BadRequest),
         }
     }
 

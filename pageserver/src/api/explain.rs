@@ -1,10 +1,10 @@
 //! `.../explain`.
 
 use super::error::ApiError;
-use super::storage_types::{ExplainedPage, PageVersion};
 use super::{Call, layers};
 use crate::reconstruct::ReconstructError;
 use crate::store::Source;
+use ironpage_api::storage::{ExplainedPage, PageVersion};
 use ironpage_daemon::http::Response;
 use ironpage_layout::postgres::rmgr::rmgr_name;
 use ironpage_layout::postgres::wal::DecodedRecord;

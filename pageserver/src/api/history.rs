@@ -2,9 +2,9 @@
 
 use super::Call;
 use super::error::ApiError;
-use super::types::{LsnOfTime, Point, TimeOfLsn};
 use crate::branches::to_postgres_us;
 use crate::timeline::At;
+use ironpage_api::{LsnOfTime, Point, TimeOfLsn};
 use ironpage_daemon::http::Response;
 use ironpage_layout::Lsn;
 
@@ -13,7 +13,7 @@ impl Call<'_> {
         self.query.only(&["timestamp_us"])?;
         let time: i64 = self.query.required("timestamp_us", "a number of microseconds since 1970 UTC")?;
         let at = self.service.branches().lsn_at(self.name(0), self.name(1), time).await?;
-        let answer = LsnOfTime { lsn: at.lsn.to_string(), last_commit_timestamp_us: at.last_commit_time };
+        let answer = LsnOfTime { lsn: at.lsn, last_commit_timestamp_us: at.last_commit_time };
         Ok(Response::json(200, &answer))
     }
 
@@ -21,8 +21,9 @@ impl Call<'_> {
         self.query.only(&["lsn"])?;
         let lsn: Lsn = self.query.required("lsn", "an LSN like 0/16B3748")?;
         let timestamp_us = self.service.branches().time_at(self.name(0), self.name(1), lsn).await?;
-        Ok(Response::json(200, &TimeOfLsn { timestamp_us, lsn: lsn.to_string() }))
+        Ok(Response::json(200, &TimeOfLsn { timestamp_us, lsn }))
     }
+
     /// Where a branch made at a moment would begin.
     pub(super) async fn point(&self) -> Result<Response, ApiError> {
         self.query.only(&["lsn", "timestamp_us"])?;
@@ -34,8 +35,8 @@ impl Call<'_> {
         let (ancestor, point) = self.service.branches().point(self.name(0), self.name(1), at).await?;
         let answer = Point {
             ancestor: ancestor.name.clone(),
-            requested_lsn: point.requested.map(|lsn| lsn.to_string()),
-            lsn: point.lsn.to_string(),
+            requested_lsn: point.requested,
+            lsn: point.lsn,
             rounded: point.is_rounded(),
         };
         Ok(Response::json(200, &answer))

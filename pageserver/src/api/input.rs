@@ -1,7 +1,6 @@
 //! Parses the paths, queries and bodies of requests.
 
 use super::error::ApiError;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
@@ -108,9 +107,4 @@ pub fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
 /// Like [`body`], but an empty body stands for an object without fields.
 pub fn body_or_default<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, ApiError> {
     if bytes.iter().all(u8::is_ascii_whitespace) { Ok(T::default()) } else { body(bytes) }
-}
-
-/// Together with `#[serde(default)]`, distinguishes `null` (`Some(None)`) from a missing field (`None`).
-pub fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<Option<T>>, D::Error> {
-    Option::deserialize(from).map(Some)
 }

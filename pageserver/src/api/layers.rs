@@ -2,12 +2,12 @@
 
 use super::Call;
 use super::error::ApiError;
-use super::storage_types::{Base, BranchName, Compaction, History, LayerFile, Layers, Pin, RoleTotal};
 use crate::branches::to_unix_us;
 use crate::layers::bytes_of;
 use crate::metadata::BranchState;
 use crate::store::Backlog;
 use crate::timeline::Timeline;
+use ironpage_api::storage::{Base, BranchName, Compaction, History, LayerFile, Layers, Pin, RoleTotal};
 use ironpage_daemon::http::Response;
 use ironpage_layout::layer::{LayerRecord, Role};
 use ironpage_layout::{TenantId, TimelineId};
@@ -55,7 +55,7 @@ impl Call<'_> {
             },
             reads_from: self.bases(&timeline),
             compaction: Compaction { merge_bytes, sweep_bytes, slowdown_percent, failure },
-            cores: store.placement().count() as u64,
+            cores: Some(store.placement().count() as u64),
             files: Vec::new(),
         };
         if let Some(count) = largest {

@@ -9,12 +9,11 @@ mod input;
 mod layers;
 mod route;
 mod safekeepers;
+mod shown;
 mod status;
-mod storage_types;
 mod tenants;
 #[cfg(test)]
 mod tests;
-mod types;
 
 pub use route::{ROUTES, Route};
 

@@ -2,10 +2,10 @@
 
 use super::Call;
 use super::error::ApiError;
-use super::storage_types::DeletedBranch;
-use super::types::Status;
 use crate::branches::Branches;
 use crate::metadata::{BranchRecord, BranchState};
+use ironpage_api::storage::DeletedBranch;
+use ironpage_api::{Report, Status};
 use ironpage_daemon::http::Response;
 use std::collections::BTreeMap;
 
@@ -17,13 +17,15 @@ impl Call<'_> {
         let slowdowns = state.branches().filter_map(|branch| slowdown(branches, branch));
         let status = Status {
             node: self.service.node().0,
-            version: env!("CARGO_PKG_VERSION"),
+            version: env!("CARGO_PKG_VERSION").into(),
             tenants: state.tenants().count(),
             branches: state.branches().filter(|branch| branch.state != BranchState::Deleting).count(),
             metadata_failure: branches.failure().map(|failure| failure.to_string()),
             counters,
-            notices: branches.notices().into_iter().chain(slowdowns).chain(branches.room().notice()).collect(),
-            deleted_branches: deleted_branches(branches),
+            report: Report {
+                notices: branches.notices().into_iter().chain(slowdowns).chain(branches.room().notice()).collect(),
+                deleted_branches: deleted_branches(branches),
+            },
         };
         Ok(Response::json(200, &status))
     }

@@ -1,16 +1,16 @@
 //! `/v1/tenants`.
 
 use super::error::ApiError;
-use super::types::{NewTenant, PatchTenant, Tenant, Tenants};
-use super::{Call, deleted, input};
+use super::{Call, deleted, input, shown};
 use crate::branches::Children;
+use ironpage_api::{NewTenant, PatchTenant, Tenants};
 use ironpage_daemon::http::Response;
 
 impl Call<'_> {
     pub(super) fn tenants(&self) -> Result<Response, ApiError> {
         self.query.none()?;
         let state = self.service.branches().state();
-        let tenants = state.tenants().map(|tenant| Tenant::of(tenant, &state)).collect();
+        let tenants = state.tenants().map(|tenant| shown::tenant(tenant, &state)).collect();
         Ok(Response::json(200, &Tenants { tenants }))
     }
 
@@ -21,14 +21,14 @@ impl Call<'_> {
         let id = id.map_err(|error: ironpage_layout::id::ParseIdError| ApiError::BadRequest(error.to_string()))?;
         let branches = self.service.branches();
         let tenant = branches.create_tenant(&name, id).await?;
-        Ok(Response::json(201, &Tenant::of(&tenant, &branches.state())))
+        Ok(Response::json(201, &shown::tenant(&tenant, &branches.state())))
     }
 
     pub(super) fn tenant(&self) -> Result<Response, ApiError> {
         self.query.none()?;
         let branches = self.service.branches();
         let tenant = branches.tenant(self.name(0))?;
-        Ok(Response::json(200, &Tenant::of(&tenant, &branches.state())))
+        Ok(Response::json(200, &shown::tenant(&tenant, &branches.state())))
     }
 
     pub(super) async fn patch_tenant(&self) -> Result<Response, ApiError> {
@@ -36,7 +36,7 @@ impl Call<'_> {
         let PatchTenant { history_seconds: Some(seconds) } = input::body(self.body)? else { return self.tenant() };
         let branches = self.service.branches();
         let tenant = branches.set_history(self.name(0), seconds).await?;
-        Ok(Response::json(200, &Tenant::of(&tenant, &branches.state())))
+        Ok(Response::json(200, &shown::tenant(&tenant, &branches.state())))
     }
 
     pub(super) async fn delete_tenant(&self) -> Result<Response, ApiError> {

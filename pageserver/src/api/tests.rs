@@ -2,11 +2,14 @@
 
 use super::error::ApiError;
 use super::route::{self, Found};
-use super::types::*;
-use super::{OPENAPI, ROUTES, input};
+use super::{OPENAPI, ROUTES, input, shown};
 use crate::branches::Refusal;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, State, TenantRecord, TenantState};
-use ironpage_bucket::moves::{Load, Loss, Losses, Moves, MovingBranch, MovingRegister};
+use ironpage_api::moves::{Load, Loss, Losses, Moves, MovingBranch, MovingRegister};
+use ironpage_api::{
+    AddSafekeepers, Branches, Created, LsnOfTime, Moment, NewBranch, NewTenant, PatchBranch, PatchTenant, Point, Report, Reset,
+    ResetBranch, Restored, Status, Tenants, TimeOfLsn,
+};
 use ironpage_daemon::http::Method;
 use ironpage_layout::{Lsn, NodeId, TenantId, TimelineId};
 use serde::Serialize;
@@ -133,34 +136,25 @@ fn answers_have_the_fields_of_their_description() {
     let branches = [1, 2, 3].map(|number| Record::Branch(branch(number)));
     let records: Vec<_> = std::iter::once(Record::Tenant(tenant.clone())).chain(branches).collect();
     let state = State::default().with(&records).unwrap();
-    let shown = |number| Branch::of(&branch(number), &state, None);
-    fits(&Tenant::of(&tenant, &state), "Tenant");
-    fits(&Tenants { tenants: vec![Tenant::of(&tenant, &state)] }, "Tenants");
+    let shown = |number| shown::branch(&branch(number), &state, None);
+    fits(&shown::tenant(&tenant, &state), "Tenant");
+    fits(&Tenants { tenants: vec![shown::tenant(&tenant, &state)] }, "Tenants");
     fits(&shown(1), "Branch");
     fits(&shown(2), "Branch");
     let third = serde_json::to_value(shown(3)).unwrap();
     assert_eq!((third["parent"].as_str(), third["ancestor"].as_str()), (Some("b1"), Some("b2")));
     assert_eq!(serde_json::to_value(shown(1)).unwrap()["system_id"], u64::MAX.to_string());
-    fits(&BranchList { branches: vec![shown(1)] }, "Branches");
-    let (lsn, requested_lsn) = ("0/18".to_string(), None);
-    fits(
-        &BranchCreated { branch: shown(2), requested_lsn: Some("0/19".into()), lsn: lsn.clone(), rounded: true },
-        "BranchCreated",
-    );
-    fits(&BranchReset { branch: shown(2) }, "BranchReset");
-    fits(
-        &BranchRestored { branch: shown(2), backup: shown(1), requested_lsn, lsn: lsn.clone(), rounded: false },
-        "BranchRestored",
-    );
-    fits(&LsnOfTime { lsn: lsn.clone(), last_commit_timestamp_us: None }, "LsnOfTime");
-    fits(&Point { ancestor: "b1".into(), requested_lsn: None, lsn: lsn.clone(), rounded: false }, "Point");
+    fits(&Branches { branches: vec![shown(1)] }, "Branches");
+    let (lsn, requested_lsn) = (Lsn(24), None);
+    fits(&Created { branch: shown(2), requested_lsn: Some(Lsn(25)), lsn, rounded: true }, "BranchCreated");
+    fits(&Reset { branch: shown(2) }, "BranchReset");
+    fits(&Restored { branch: shown(2), backup: shown(1), requested_lsn, lsn, rounded: false }, "BranchRestored");
+    fits(&LsnOfTime { lsn, last_commit_timestamp_us: None }, "LsnOfTime");
+    fits(&Point { ancestor: "b1".into(), requested_lsn: None, lsn, rounded: false }, "Point");
     fits(&TimeOfLsn { timestamp_us: -1, lsn }, "TimeOfLsn");
     let counters = [("getpages".to_string(), 1)].into();
-    let (notices, deleted_branches) = (vec!["notice".to_string()], Vec::new());
-    fits(
-        &Status { node: 1, version: "0", tenants: 1, branches: 2, metadata_failure: None, counters, notices, deleted_branches },
-        "Status",
-    );
+    let report = Report { notices: vec!["notice".to_string()], deleted_branches: Vec::new() };
+    fits(&Status { node: 1, version: "0".into(), tenants: 1, branches: 2, metadata_failure: None, counters, report }, "Status");
     let (tenant, name, id, lsn) = ("t".to_string(), "b1".to_string(), TimelineId([1; 16]), Lsn(24));
     let moving =
         MovingBranch { tenant: tenant.clone(), name: name.clone(), id, members: vec![1], wanted: vec![2], obstacle: None };
@@ -181,7 +175,7 @@ fn every_refusal_has_a_code_of_the_description() {
         let (status, code) = super::error::status_and_code(refusal);
         assert!((400..600).contains(&status));
         let codes = &openapi()["components"]["schemas"]["Error"]["properties"]["error"]["properties"]["code"]["enum"];
-        assert!(codes.as_array().unwrap().iter().any(|known| known == code), "{code}");
+        assert!(codes.as_array().unwrap().contains(&serde_json::to_value(code).unwrap()), "{code:?}");
     }
 }
 
@@ -204,7 +198,7 @@ fn requests_have_the_fields_of_their_description() {
     takes::<PatchBranch>("PatchBranch", r#"{"name":"a","ttl_seconds":null}"#);
     takes::<PatchTenant>("PatchTenant", r#"{"history_seconds":0}"#);
     takes::<ResetBranch>("ResetBranch", r#"{"recursive":true}"#);
-    takes::<RestoreBranch>("RestoreBranch", r#"{"at_lsn":"0/1","at_timestamp_us":1}"#);
+    takes::<Moment>("RestoreBranch", r#"{"at_lsn":"0/1","at_timestamp_us":1}"#);
     takes::<AddSafekeepers>("AddSafekeepers", r#"{"members":[1,2]}"#);
     let patch = |body: &str| input::body::<PatchBranch>(body.as_bytes()).unwrap().ttl_seconds;
     assert_eq!((patch("{}"), patch(r#"{"ttl_seconds":null}"#), patch(r#"{"ttl_seconds":5}"#)), (None, Some(None), Some(Some(5))));

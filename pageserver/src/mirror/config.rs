@@ -1,7 +1,7 @@
 //! The bucket of a pageserver.
 
+use ironpage_api::bucket::Place;
 use ironpage_bucket::Bucket;
-use ironpage_bucket::status::Place;
 use ironpage_layout::bucket::Owner;
 use ironpage_s3::Location;
 use std::os::unix::fs::MetadataExt;

@@ -31,7 +31,7 @@ use crate::planted::planted;
 use crate::pool::Pool;
 use crate::timeline::Timeline;
 use heartbeat::Ownership;
-use ironpage_bucket::status::NOT_UPLOADED_FILE;
+use ironpage_bucket::marks::NOT_UPLOADED_FILE;
 use ironpage_daemon::warn;
 use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::{Notify, Permits};

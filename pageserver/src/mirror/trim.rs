@@ -6,7 +6,7 @@ use super::{MirrorError, in_parallel};
 use crate::branches::Branches;
 use crate::planted::planted;
 use crate::receiver::administer;
-use ironpage_bucket::status::Place;
+use ironpage_api::bucket::Place;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::debug;
 use ironpage_daemon::frames::FrameError;

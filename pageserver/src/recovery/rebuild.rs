@@ -5,7 +5,7 @@ use crate::metadata::{BranchRecord, BranchState, Record, TenantRecord};
 use crate::receiver::WalSource;
 use crate::store::StoreError;
 use crate::timeline::{IngestStop, NewBranch, Timeline, TimelineError, Timelines};
-use ironpage_bucket::status::Recovery;
+use ironpage_api::bucket::Recovery;
 use ironpage_daemon::cli::Address;
 use ironpage_io::backoff::Backoff;
 use ironpage_io::fs;

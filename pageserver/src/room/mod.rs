@@ -12,7 +12,7 @@ pub use watch::keep_room;
 
 use crate::store::StoreConfig;
 use crate::timeline::Timeline;
-use ironpage_bucket::status::Place;
+use ironpage_api::bucket::Place;
 use ironpage_io::fs::Space;
 use ironpage_layout::{TenantId, TimelineId};
 use std::cell::{Cell, RefCell};

@@ -2,8 +2,8 @@
 
 use crate::log::Beginning;
 use crate::oracle::Oracle;
-use ironpage_bucket::moves::Moves;
-use ironpage_bucket::status::Status;
+use ironpage_api::bucket::Status;
+use ironpage_api::moves::Moves;
 use ironpage_daemon::cli::Address;
 use ironpage_io::driver::simulator::Machine;
 use ironpage_layout::bucket::{Inventory, Owner};

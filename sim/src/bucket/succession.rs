@@ -4,7 +4,7 @@ use super::Event;
 use super::model::Site;
 use super::pageserver::Process;
 use crate::pageserver::TENANT_NAME;
-use ironpage_bucket::status::Status;
+use ironpage_api::bucket::Status;
 use ironpage_layout::Lsn;
 use std::rc::Rc;
 

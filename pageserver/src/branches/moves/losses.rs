@@ -7,7 +7,7 @@ use crate::mirror::contents::Contents;
 use crate::mirror::in_parallel;
 use crate::receiver::{Event, Source, WalSource};
 use crate::timeline::Timeline;
-use ironpage_bucket::moves::{Loss, Losses};
+use ironpage_api::moves::{Loss, Losses};
 use ironpage_consensus::mover::Answer;
 use ironpage_io::time::timeout;
 use ironpage_layout::members::{Members, Membership};

@@ -2,7 +2,7 @@
 
 use super::Branches;
 use crate::metadata::{BranchRecord, BranchState};
-use ironpage_bucket::moves::{Load, Moves, MovingBranch, MovingRegister};
+use ironpage_api::moves::{Load, Moves, MovingBranch, MovingRegister};
 use ironpage_layout::NodeId;
 use ironpage_layout::members::Members;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The pageserver's answers to `GET /v1/safekeepers` and `GET /v1/safekeepers/losses`.
 
-use crate::status::text;
+use crate::text;
 use ironpage_layout::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 

@@ -1,15 +1,8 @@
-//! What a pageserver tells operators about its bucket: the answer to `GET /v1/bucket`. Times are microseconds since 1970 UTC.
+//! What a pageserver tells operators about its bucket: the answer to `GET /v1/bucket`.
 
+use crate::text;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 use serde::{Deserialize, Serialize};
-
-/// This file is in a pageserver's directory while that is being filled from the bucket. Its text says what the pageserver is doing
-/// or waiting for. The pageserver does not listen before the file is gone.
-pub const RECOVERING_FILE: &str = "recovering";
-/// This file in a pageserver's directory has the last [`Recovery`] as JSON.
-pub const RECOVERY_FILE: &str = "recovery.json";
-/// This empty file is in a pageserver's directory if the uploads before its last orderly stop did not finish.
-pub const NOT_UPLOADED_FILE: &str = "not-uploaded";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {
@@ -105,18 +98,4 @@ pub struct Restored {
     /// The old cluster is known to have committed up to here. At least `lsn`.
     #[serde(with = "text")]
     pub known_lsn: Lsn,
-}
-
-/// Writes ids and LSNs as text.
-pub(crate) mod text {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-    use std::{fmt::Display, str::FromStr};
-
-    pub fn serialize<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(value)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(deserializer: D) -> Result<T, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
-    }
 }

@@ -1,22 +1,9 @@
-//! The API's JSON objects, as docs/openapi.json describes them. Unknown fields are ignored, so later releases can add some.
+//! Branches.
 
-use super::text;
-use ironpage_layout::{Lsn, TenantId, TimelineId};
-use serde::{Deserialize, Serialize};
+use crate::{At, Moment, text};
+use ironpage_layout::{Lsn, TimelineId};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Tenant {
-    #[serde(with = "text")]
-    pub id: TenantId,
-    pub name: String,
-    pub state: BranchState,
-    /// How many branches it has.
-    pub branches: u64,
-    /// How long the past of its branches stays readable. A pageserver of an earlier release has no limit.
-    #[serde(default)]
-    pub history_seconds: Option<u64>,
-}
 
 /// A safekeeper's number.
 pub type Member = u64;
@@ -138,28 +125,36 @@ impl fmt::Display for BranchState {
     }
 }
 
-/// A moment in a branch's history.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub enum At {
-    #[serde(rename = "at_lsn", with = "text")]
-    Lsn(Lsn),
-    /// Microseconds since 1970, UTC.
-    #[serde(rename = "at_timestamp_us")]
-    TimestampUs(i64),
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Branches {
+    pub branches: Vec<Branch>,
 }
 
-/// A branch to be made.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+/// A branch to be made. Without `at_lsn` and `at_timestamp_us`, it begins at its parent's head.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct NewBranch {
     pub name: String,
-    /// Name of the parent.
+    /// Name or id of the parent.
     pub from: String,
-    /// The parent's head if none.
-    #[serde(flatten)]
-    pub at: Option<At>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_lsn: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_timestamp_us: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
-    pub kind: Kind,
+    /// `branch`, which is the default, or `snapshot`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+}
+
+impl NewBranch {
+    /// A branch that never expires.
+    pub fn new(name: &str, kind: Kind, from: &str, at: Option<At>) -> NewBranch {
+        let Moment { at_lsn, at_timestamp_us } = at.map(Moment::from).unwrap_or_default();
+        let kind = Some(kind.to_string());
+        NewBranch { name: name.into(), from: from.into(), at_lsn, at_timestamp_us, ttl_seconds: None, kind }
+    }
 }
 
 /// Answer to a create.
@@ -176,16 +171,36 @@ pub struct Created {
     pub rounded: bool,
 }
 
-/// Where a branch made at a moment would begin.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
-pub struct Point {
-    /// Name of the branch whose history has `lsn`.
-    pub ancestor: String,
-    #[serde(with = "text")]
-    pub lsn: Lsn,
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PatchBranch {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// `Some(None)` means that the branch never expires. `None` leaves its expiry as it is.
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    pub ttl_seconds: Option<Option<u64>>,
 }
 
-#[derive(Deserialize)]
+/// Distinguishes `null`, which becomes `Some(None)`, from a missing field.
+fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<Option<T>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddSafekeepers {
+    pub members: Vec<Member>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ResetBranch {
+    #[serde(default)]
+    pub recursive: bool,
+}
+
+/// Answer to a reset.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reset {
     pub branch: Branch,
 }
@@ -201,60 +216,4 @@ pub struct Restored {
     #[serde(with = "text")]
     pub lsn: Lsn,
     pub rounded: bool,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct LsnOfTime {
-    #[serde(with = "text")]
-    pub lsn: Lsn,
-    /// Time of the last commit before `lsn`.
-    #[serde(default)]
-    pub last_commit_timestamp_us: Option<i64>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct TimeOfLsn {
-    /// Time of the last commit at or before `lsn`.
-    pub timestamp_us: i64,
-    /// End of that commit's record, or the LSN asked for.
-    #[serde(with = "text")]
-    pub lsn: Lsn,
-}
-
-/// What kind of refusal it is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ApiCode {
-    NotFound,
-    Exists,
-    BadRequest,
-    HasChildren,
-    OutOfRange,
-    Conflict,
-    Unavailable,
-    Internal,
-    /// A code of a later release.
-    #[serde(other)]
-    Other,
-}
-
-#[derive(Deserialize)]
-pub struct Failure {
-    pub error: FailureBody,
-}
-
-#[derive(Deserialize)]
-pub struct FailureBody {
-    pub code: ApiCode,
-    pub message: String,
-}
-
-#[derive(Deserialize)]
-pub struct Tenants {
-    pub tenants: Vec<Tenant>,
-}
-
-#[derive(Deserialize)]
-pub struct Branches {
-    pub branches: Vec<Branch>,
 }

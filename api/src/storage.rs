@@ -1,9 +1,9 @@
-//! Bodies of the responses that describe what is stored.
+//! What is stored, and where. These objects are only shown, so LSNs and ids stay text.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// A deleted branch of which others still need something.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct DeletedBranch {
     pub tenant: String,
     /// The name that it had. Another branch may have it now.
@@ -18,7 +18,7 @@ pub struct DeletedBranch {
 }
 
 /// What the pageserver stores for a branch.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Layers {
     /// Size of all relations; 0 if it is not known.
     pub live_bytes: u64,
@@ -32,13 +32,13 @@ pub struct Layers {
     /// Nearest first.
     pub reads_from: Vec<Base>,
     pub compaction: Compaction,
-    /// Number of the pageserver's cores that hold the tenant's pages.
-    pub cores: u64,
+    /// Number of the pageserver's cores that hold the tenant's pages. Earlier releases do not report it.
+    pub cores: Option<u64>,
     pub files: Vec<LayerFile>,
 }
 
 /// All files of one role.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct RoleTotal {
     pub role: String,
     pub files: u64,
@@ -46,7 +46,7 @@ pub struct RoleTotal {
 }
 
 /// The past of a branch that can be read.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct History {
     /// Size of the history files. Fresh files also contain history until they are compacted.
     pub bytes: u64,
@@ -59,7 +59,7 @@ pub struct History {
 }
 
 /// An LSN that stays readable when it leaves the window.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Pin {
     pub lsn: String,
     /// Empty if a read holds the pin, or if it was just released.
@@ -67,7 +67,7 @@ pub struct Pin {
 }
 
 /// Names a branch that may be deleted.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct BranchName {
     pub name: String,
     pub id: String,
@@ -75,7 +75,7 @@ pub struct BranchName {
 }
 
 /// A branch in whose files reads continue.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Base {
     pub branch: BranchName,
     pub lsn: String,
@@ -83,7 +83,7 @@ pub struct Base {
 }
 
 /// The work that waits for compaction.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Compaction {
     /// Size of the files that are due for a merge.
     pub merge_bytes: u64,
@@ -96,7 +96,7 @@ pub struct Compaction {
 }
 
 /// A layer file.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct LayerFile {
     pub name: String,
     /// `fresh`, `current` or `history`.
@@ -115,7 +115,7 @@ pub struct LayerFile {
 }
 
 /// How the pageserver produces a page.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct ExplainedPage {
     /// Tablespace, database and file number: `1663/5/16384`.
     pub relation: String,
@@ -133,7 +133,7 @@ pub struct ExplainedPage {
 }
 
 /// An image of a page, or a change to it.
-#[derive(Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct PageVersion {
     pub lsn: String,
     /// `image`, `delta`, or `record` for a whole WAL record that the redo worker applies.

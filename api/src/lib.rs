@@ -1,0 +1,23 @@
+//! The JSON objects of every HTTP API, for servers and clients alike. docs/openapi.json describes them.
+//!
+//! Readers of an answer ignore unknown fields, so later releases can add some. Readers of a request refuse them, because a
+//! misspelt field would otherwise be ignored silently. Requests keep LSNs and ids as text, so that the server can say which
+//! field is wrong. Times are microseconds since 1970 UTC.
+
+mod branch;
+pub mod bucket;
+mod failure;
+mod history;
+pub mod moves;
+mod status;
+pub mod storage;
+mod tenant;
+pub mod text;
+
+pub use branch::{
+    AddSafekeepers, Branch, BranchState, Branches, Created, Kind, Member, NewBranch, PatchBranch, Reset, ResetBranch, Restored,
+};
+pub use failure::{ApiCode, Failure, FailureBody};
+pub use history::{At, LsnOfTime, Moment, Point, TimeOfLsn};
+pub use status::{Report, Status};
+pub use tenant::{NewTenant, PatchTenant, Tenant, Tenants};

@@ -1,0 +1,9 @@
+//! Files in a pageserver's directory that tell the command line about its bucket.
+
+/// This file is in a pageserver's directory while that is being filled from the bucket. Its text says what the pageserver is doing
+/// or waiting for. The pageserver does not listen before the file is gone.
+pub const RECOVERING_FILE: &str = "recovering";
+/// This file in a pageserver's directory has the last `ironpage_api::bucket::Recovery` as JSON.
+pub const RECOVERY_FILE: &str = "recovery.json";
+/// This empty file is in a pageserver's directory if the uploads before its last orderly stop did not finish.
+pub const NOT_UPLOADED_FILE: &str = "not-uploaded";
