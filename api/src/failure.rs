@@ -25,6 +25,8 @@ pub enum ApiCode {
     Conflict,
     Unavailable,
     Internal,
+    /// The request has no valid token (401), or its token does not allow it (403).
+    Denied,
     /// A code of a later release.
     #[serde(other)]
     Other,

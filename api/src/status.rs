@@ -13,6 +13,12 @@ pub struct Status {
     /// Why tenants and branches cannot be changed at present.
     pub metadata_failure: Option<String>,
     pub counters: BTreeMap<String, u64>,
+    /// The port at which the pageserver serves pages.
+    #[serde(default)]
+    pub page_port: Option<u16>,
+    /// The addresses of its safekeepers.
+    #[serde(default)]
+    pub safekeepers: Vec<String>,
     #[serde(flatten)]
     pub report: Report,
 }

@@ -407,6 +407,11 @@ impl Cluster {
             pageserver: self.pageserver(),
             pageserver_http: self.pageserver_http(),
             paths: self.paths(endpoint),
+            credentials: None,
+            remote: None,
+            metrics: SocketAddr::from(([127, 0, 0, 2], self.endpoint_address(endpoint).port())),
+            log_format: Default::default(),
+            collector: None,
         }
     }
 

@@ -165,7 +165,7 @@ impl Keeper {
     fn complain(&mut self, subject: &str, problem: Option<String>) {
         let Some(problem) = problem else { return drop(self.complaints.remove(subject)) };
         if self.complaints.get(subject) != Some(&problem) {
-            log::line("ERROR", &format!("{subject} {problem}"));
+            log::write(log::Level::Error, &format!("{subject} {problem}"));
             self.complaints.insert(subject.into(), problem);
         }
     }
@@ -179,10 +179,11 @@ impl Keeper {
         restarts.in_a_row = if now - restarts.last > STEADY { 1 } else { restarts.in_a_row + 1 };
         restarts.last = now;
         match start() {
-            Ok(pid) => {
-                log::line("WARN", &format!("{name} had died and was started again, pid {pid}; its log is {}", its_log.display()))
-            }
-            Err(error) => log::line("ERROR", &format!("{name} died and does not start: {error}")),
+            Ok(pid) => log::write(
+                log::Level::Warn,
+                &format!("{name} had died and was started again, pid {pid}; its log is {}", its_log.display()),
+            ),
+            Err(error) => log::write(log::Level::Error, &format!("{name} died and does not start: {error}")),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A blocking connection to a daemon, which exchanges frames. Every wait has a time limit.
 
 use crate::error::{Error, Result};
+use crate::transport::{self, Stream};
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
 use ironpage_layout::wire::{HEADER_SIZE, Header, Kind, RemoteError, WireError, admin, encode_frame};
 use ironpage_layout::{NodeId, TenantId, Term, TimelineId};
@@ -52,7 +53,7 @@ pub struct Client {
     pub peer: Peer,
     /// The node id that the daemon gave in its answer.
     pub node: NodeId,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Stream>,
     out: Vec<u8>,
 }
 
@@ -62,6 +63,8 @@ impl Client {
         let stream = TcpStream::connect_timeout(&peer.address, timeout).map_err(|error| peer.unreachable(error))?;
         let set = stream.set_nodelay(true).and_then(|()| stream.set_write_timeout(Some(timeout)));
         set.and_then(|()| stream.set_read_timeout(Some(timeout))).map_err(|error| peer.broken(error))?;
+        let credentials = transport::credentials();
+        let stream = Stream::connect(stream, credentials.as_deref()).map_err(|error| peer.unreachable(readable(error)))?;
         let stream = BufReader::with_capacity(READ_AHEAD, stream);
         let mut client = Client { peer: peer.clone(), node: NodeId(0), stream, out: Vec::new() };
         let hello = Hello {
@@ -70,7 +73,7 @@ impl Client {
             timeline: identity.timeline,
             system_id: identity.system_id,
             postgres_version: identity.postgres_version,
-            token: Vec::new(),
+            token: credentials.map(|credentials| credentials.token().to_vec()).unwrap_or_default(),
         };
         client.send(Kind::Hello, 0, Term(0), |out| hello.encode(out))?;
         let (_, payload) = client.expect(Kind::HelloReply, "HelloReply")?;
@@ -80,19 +83,19 @@ impl Client {
     }
 
     /// A second handle to the same socket, so that one thread can read while another writes.
-    pub fn writer(&self) -> Result<TcpStream> {
+    pub fn writer(&self) -> Result<Stream> {
         self.stream.get_ref().try_clone().map_err(|error| self.peer.broken(error))
     }
 
     /// Limits each read and each write to `timeout` from now on.
     pub fn set_timeouts(&self, timeout: Duration) -> Result<()> {
-        let set = self.stream.get_ref().set_write_timeout(Some(timeout));
+        let set = self.stream.get_ref().socket().set_write_timeout(Some(timeout));
         set.map_err(|error| self.peer.broken(error))?;
         self.set_read_timeout(timeout)
     }
 
     pub fn set_read_timeout(&self, timeout: Duration) -> Result<()> {
-        self.stream.get_ref().set_read_timeout(Some(timeout)).map_err(|error| self.peer.broken(error))
+        self.stream.get_ref().socket().set_read_timeout(Some(timeout)).map_err(|error| self.peer.broken(error))
     }
 
     pub fn send(&mut self, kind: Kind, request_id: u64, term: Term, payload: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
@@ -136,7 +139,7 @@ impl Client {
 }
 
 /// Rewords a timeout and an end of stream, whose own messages say little.
-fn readable(error: io::Error) -> io::Error {
+pub(crate) fn readable(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => io::Error::new(io::ErrorKind::TimedOut, "no answer in time"),
         io::ErrorKind::UnexpectedEof => io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection"),

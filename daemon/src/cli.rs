@@ -2,7 +2,6 @@
 
 use ironpage_io::cores::{self, CORES_MAX};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::Path;
 
 /// An address `HOST:PORT` where a daemon listens or is reached. The text is kept as written, for messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,13 +39,6 @@ impl std::str::FromStr for Address {
 /// Parses a comma-separated list of addresses. An empty text gives an empty list.
 pub fn parse_addresses(text: &str) -> Result<Vec<Address>, String> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::parse).collect()
-}
-
-/// Sends the log to the file that `--log` names, if there is one.
-pub fn begin_log(file: Option<&Path>) -> Result<(), String> {
-    let Some(file) = file else { return Ok(()) };
-    crate::log::write_to(file)
-        .map_err(|error| format!("the log {} cannot be written: {error}; give another --log, or none", file.display()))
 }
 
 /// Parses the number of cores. `all` means one for each CPU that the process can use.

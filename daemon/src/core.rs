@@ -28,6 +28,10 @@ pub fn device_model(path: Option<&Path>) -> Result<DeviceModel, ModelError> {
     Ok(model)
 }
 
+pub fn check_device_model(path: Option<&Path>) -> Result<(), String> {
+    path.map(DeviceModel::load).transpose().map(drop).map_err(|error| crate::exit::chain(&error))
+}
+
 /// Warns if this machine gives no huge pages for buffers.
 pub fn report_huge_pages() {
     if !ironpage_io::buf::huge_pages() {

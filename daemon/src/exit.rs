@@ -1,6 +1,7 @@
 //! How a daemon ends. If it fails, one line says what failed and what to do about it.
 
 use crate::log::{self, Level};
+use ironpage_telemetry::notice::{self, Notice};
 use std::process::ExitCode;
 
 /// Turns the result of a daemon's main function into its exit code: 0, or 1 after logging the error in one line. See [`chain`]
@@ -9,7 +10,9 @@ pub fn code<E: AsRef<dyn std::error::Error + 'static>>(result: Result<(), E>) ->
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::write(Level::Error, format_args!("{}", chain(error.as_ref())));
+            let why = chain(error.as_ref());
+            log::write(Level::Error, format_args!("{why}"));
+            notice::send(Notice::Status, &why);
             ExitCode::FAILURE
         }
     }

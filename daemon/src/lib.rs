@@ -1,5 +1,5 @@
-//! What both daemons share: the log, framed connections, HTTP, addresses, the lock on the data directory, start-up errors, and what
-//! their status says is wrong.
+//! What both daemons share: `settings`, the `log`, `metrics`, the `transport` under `frames` and `http`, the lock on the data
+//! directory, start-up errors, and what their status and systemd are told.
 
 pub mod cli;
 pub mod core;
@@ -8,4 +8,9 @@ pub mod frames;
 pub mod http;
 pub mod lock;
 pub mod log;
+pub mod metrics;
+pub mod newcomers;
+pub mod settings;
+pub mod transport;
 pub mod troubles;
+pub mod watchdog;

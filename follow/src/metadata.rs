@@ -4,13 +4,10 @@ use crate::config::Config;
 use crate::error::{Error, Result};
 use ironpage_api::{AddSafekeepers, Branch, BranchState};
 use ironpage_client::Peer;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use ironpage_client::http::Http;
 use std::time::Duration;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest answer that is looked at.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// Registers `members` as the branch's safekeepers, durably. A pageserver with a roster only takes the first registration.
 pub fn put_safekeepers(config: &Config, timeline: &str, members: &[u64]) -> Result<()> {
@@ -66,25 +63,5 @@ pub fn known(config: &Config, timeline: &str) -> Result<Known> {
 
 fn request(config: &Config, method: &str, path: &str, body: &str, timeout: Duration) -> Result<(u16, String)> {
     let api = Peer { name: "the pageserver's API".into(), address: config.http };
-    let mut stream = TcpStream::connect_timeout(&api.address, timeout).map_err(|error| api.unreachable(error))?;
-    let ask = || {
-        stream.set_read_timeout(Some(timeout))?;
-        stream.set_write_timeout(Some(timeout))?;
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-            config.http,
-            body.len()
-        );
-        stream.write_all(head.as_bytes())?;
-        stream.write_all(body.as_bytes())?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-        Ok(answer)
-    };
-    let answer = ask().map_err(|error| api.broken(error))?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, said) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let status = status.ok_or_else(|| Error::Backup(format!("the pageserver's API at {} answers no HTTP", config.http)))?;
-    Ok((status, said.trim().to_string()))
+    Ok(Http::new(api.address, timeout).send(method, path, body.into()).map_err(|error| api.unreachable(error))?)
 }

@@ -128,7 +128,7 @@ impl<'a> BranchFiles<'a> {
         if !changed.is_empty() {
             let text =
                 format!("taken over from the last data directory, as the branch did not have it yet: {}", changed.join(", "));
-            log::line("INFO", &text);
+            log::write(log::Level::Info, &text);
         }
         Ok(())
     }

@@ -83,9 +83,12 @@ pub fn members(specification: &Specification, place: &Place) -> Result<Contacts>
     register(specification, place, &founding.made)?;
     let branch = present(specification, place)?;
     let names: Vec<_> = branch.safekeepers.iter().map(|id| format!("safekeeper-{id}")).collect();
-    log::line("INFO", &format!("branch '{name}' begins at {} on {}", branch.start_lsn, names.join(", ")));
+    log::write(log::Level::Info, &format!("branch '{name}' begins at {} on {}", branch.start_lsn, names.join(", ")));
     if !trouble.is_empty() {
-        log::line("WARN", &format!("branch '{name}' is not on all its safekeepers, the pageserver adds them later: {trouble}"));
+        log::write(
+            log::Level::Warn,
+            &format!("branch '{name}' is not on all its safekeepers, the pageserver adds them later: {trouble}"),
+        );
     }
     contacts(specification, &branch)
 }
@@ -133,8 +136,8 @@ fn register(specification: &Specification, place: &Place, made: &[NodeId]) -> Re
             // The branch was deleted meanwhile. Its id is never used again, so what was just created would stay forever.
             for peer in specification.roster.safekeepers.iter().map(|it| Peer::safekeeper(it.id, it.address)) {
                 if let Err(error) = timeline::delete(&peer, place.identity()) {
-                    log::line(
-                        "WARN",
+                    log::write(
+                        log::Level::Warn,
                         &format!("timeline {} of a deleted branch may be left on a safekeeper: {error}", branch.id),
                     );
                 }

@@ -58,11 +58,11 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the same request may succeed soon, because the pageserver is only down or busy.
+    /// Whether the same request may succeed soon, because the pageserver is only down or busy, or a token is being renewed.
     pub fn may_pass(&self) -> bool {
         match self {
             Error::ApiUnreachable { .. } | Error::ApiStrange { .. } => true,
-            Error::Api { code, .. } => matches!(code, ApiCode::Unavailable | ApiCode::Internal),
+            Error::Api { code, .. } => matches!(code, ApiCode::Unavailable | ApiCode::Internal | ApiCode::Denied),
             _ => false,
         }
     }

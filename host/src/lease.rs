@@ -155,7 +155,10 @@ impl Renewal {
                         return;
                     }
                     Err(error) if !troubled => {
-                        log::line("WARN", &format!("cannot renew snapshot '{}': {error}; trying again", snapshot.name));
+                        log::write(
+                            log::Level::Warn,
+                            &format!("cannot renew snapshot '{}': {error}; trying again", snapshot.name),
+                        );
                         troubled = true;
                     }
                     Err(_) => {}

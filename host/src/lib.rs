@@ -49,5 +49,5 @@ mod vigil;
 mod wal;
 
 pub use error::{Error, Result};
-pub use specification::{Point, Source, Specification};
+pub use specification::{Point, Remote, Source, Specification};
 pub use ticket::SUBSCRIPTIONS_MARKER;

@@ -167,7 +167,10 @@ fn headers_version(headers: &Path) -> Option<u32> {
 /// should wait for it.
 pub fn save(programs: &Programs, paths: &Paths) {
     if let Err(error) = try_save(programs, &paths.servers()) {
-        log::line("WARN", &format!("cannot save a copy of this PostgreSQL, which endpoints may need after an upgrade: {error}"));
+        log::write(
+            log::Level::Warn,
+            &format!("cannot save a copy of this PostgreSQL, which endpoints may need after an upgrade: {error}"),
+        );
     }
 }
 

@@ -6,8 +6,11 @@ use crate::paths::Paths;
 use ironpage_client::Peer;
 use ironpage_layout::members::Roster;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
+use ironpage_telemetry::log::Format;
+use ironpage_telemetry::traces::Collector;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +21,16 @@ pub struct Point {
     pub timeline: TimelineId,
     #[serde(with = "text")]
     pub lsn: Lsn,
+}
+
+/// An address for clients on other machines. The files belong to the endpoint and not to its branch, so no child inherits them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Remote {
+    pub listen: IpAddr,
+    /// Takes the place of the branch's pg_hba.conf.
+    pub hba: PathBuf,
+    /// Postgres's certificate and key.
+    pub identity: PathBuf,
 }
 
 /// Everything that a supervisor must know to run an endpoint.
@@ -39,6 +52,15 @@ pub struct Specification {
     /// The same pageserver, where its HTTP API listens.
     pub pageserver_http: Peer,
     pub paths: Paths,
+    /// The directory with its token and certificates. `None` in a cluster without TLS.
+    pub credentials: Option<PathBuf>,
+    /// How it serves clients on other machines, if it does.
+    pub remote: Option<Remote>,
+    /// Where its supervisor serves `/metrics`.
+    pub metrics: SocketAddr,
+    pub log_format: Format,
+    /// Where its traces go.
+    pub collector: Option<Collector>,
 }
 
 impl Specification {

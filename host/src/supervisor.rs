@@ -123,8 +123,8 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
     }
     supervisor.say(Phase::Starting, "");
     if let Some(postmaster) = previous.and_then(|previous| previous.postmaster).filter(Process::is_alive) {
-        log::line(
-            "WARN",
+        log::write(
+            log::Level::Warn,
             &format!("a postmaster of a supervisor that was killed is still there (pid {}): stopping it", postmaster.pid),
         );
         if !postmaster.end(libc::SIGINT, LEFTOVER_STOP) {
@@ -138,11 +138,11 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         Err(Error::Interrupted) => supervisor.say(Phase::Stopped, "stopped while it started"),
         Err(Error::Fenced(why)) => {
             let message = format!("{why}; `ironpage endpoint start {name}` takes the branch back");
-            log::line("ERROR", &format!("fenced: {message}"));
+            log::write(log::Level::Error, &format!("fenced: {message}"));
             supervisor.say(Phase::Fenced, &message);
         }
         Err(error) => {
-            log::line("ERROR", &error.to_string());
+            log::write(log::Level::Error, &error.to_string());
             supervisor.say(Phase::Failed, &error.to_string());
         }
     }
@@ -157,7 +157,7 @@ type Settings = Vec<(&'static str, String)>;
 
 fn log_left(why: &str, settings: &[String]) {
     if !settings.is_empty() {
-        log::line("INFO", &format!("{why}: {}", settings.join(", ")));
+        log::write(log::Level::Info, &format!("{why}: {}", settings.join(", ")));
     }
 }
 
@@ -191,7 +191,7 @@ impl Crashes {
 
 fn bar_further_starts(data_dir: &DataDir) {
     if let Err(error) = postgres::bar_further_starts(&data_dir.path) {
-        log::line("WARN", &format!("a stock server could be started on the data directory: {error}"));
+        log::write(log::Level::Warn, &format!("a stock server could be started on the data directory: {error}"));
     }
 }
 
@@ -255,7 +255,7 @@ impl Supervisor {
                 message += &format!(" in {} s: it crashes again and again", pause.as_secs());
                 self.say(Phase::Pausing, &message);
             }
-            log::line("WARN", &message);
+            log::write(log::Level::Warn, &message);
             self.pause(pause)?;
             rule = Rule::StayFenced;
             self.say(Phase::Starting, "restarting after a crash");
@@ -292,12 +292,12 @@ impl Supervisor {
     fn choose_server(&mut self) -> Result<()> {
         let (installed, paths) = (self.installed.clone(), self.endpoint.paths.clone());
         let Choice { programs, warning } = server::choose(&installed, &paths, |doing| {
-            log::line("INFO", doing);
+            log::write(log::Level::Info, doing);
             self.say(Phase::Starting, doing);
         })?;
         self.programs = programs;
         if let Some(warning) = &warning {
-            log::line("WARN", warning);
+            log::write(log::Level::Warn, warning);
             self.say(Phase::Starting, warning);
         }
         self.state.warning = warning;
@@ -325,8 +325,8 @@ impl Supervisor {
         let child = postgres::start(&self.endpoint, &self.programs, &data_dir, prepared.settings)?;
         let is_ready = |ready: Instant| {
             let (lsn, all, first) = (point.lsn, (ready - began).as_millis(), backed_up.as_millis());
-            log::line(
-                "INFO",
+            log::write(
+                log::Level::Info,
                 &format!("ready after {all} ms, read-only at {lsn}: base backup {first}, postgres {}", all - first),
             );
         };
@@ -355,7 +355,7 @@ impl Supervisor {
             return;
         }
         if let Err(error) = lease::release(&self.endpoint) {
-            log::line("WARN", &format!("cannot delete the snapshot, which expires by itself: {error}"));
+            log::write(log::Level::Warn, &format!("cannot delete the snapshot, which expires by itself: {error}"));
         }
     }
 
@@ -369,7 +369,10 @@ impl Supervisor {
         }
         let (won, mut members) = self.elect(&place, rule)?;
         let elected = began.elapsed();
-        log::line("INFO", &format!("won term {} of branch '{}': WAL ends at {}", won.term, place.branch.name, won.start_lsn));
+        log::write(
+            log::Level::Info,
+            &format!("won term {} of branch '{}': WAL ends at {}", won.term, place.branch.name, won.start_lsn),
+        );
         self.state.term = won.term.0;
         let data_dir = self.endpoint.paths.data_dir(won.term, &self.owner);
         self.clear_other_data_dirs(&data_dir);
@@ -383,8 +386,8 @@ impl Supervisor {
         let child = postgres::start(&self.endpoint, &self.programs, &data_dir, settings)?;
         let is_ready = |ready: Instant| {
             let ms = |time: Duration| time.as_millis();
-            log::line(
-                "INFO",
+            log::write(
+                log::Level::Info,
                 &format!(
                     "ready after {} ms: election {}, base backup {}, postgres {}",
                     ms(ready - began),
@@ -648,7 +651,7 @@ impl Supervisor {
             stopping |= self.clean_stop(data_dir, identity).keep();
         }
         if stopping {
-            log::line("INFO", &format!("stopped: postgres {}", in_words(status)));
+            log::write(log::Level::Info, &format!("stopped: postgres {}", in_words(status)));
             return Ok(End::Stopped);
         }
         if data_dir.path.join("ironpage.fenced").exists() {
@@ -681,7 +684,7 @@ impl Supervisor {
         if let Some(error) = &unkept
             && unkept != self.unkept
         {
-            log::line("WARN", &format!("what ALTER SYSTEM set may be lost at the next start: {error}"));
+            log::write(log::Level::Warn, &format!("what ALTER SYSTEM set may be lost at the next start: {error}"));
         }
         self.unkept = unkept;
     }
@@ -715,7 +718,7 @@ impl Supervisor {
             for path in paths {
                 // Backends of a killed postmaster may still write there. The next start removes what is left.
                 if let Err(error) = files::remove_if_there(&path) {
-                    log::line("WARN", &error.to_string());
+                    log::write(log::Level::Warn, &error.to_string());
                 }
             }
         }));
@@ -725,7 +728,7 @@ impl Supervisor {
     fn wait_out(&mut self, error: &Error, attempts: &mut u32) -> Result<()> {
         let message = error.to_string();
         if self.state.message != message {
-            log::line("WARN", &format!("{message}; trying again"));
+            log::write(log::Level::Warn, &format!("{message}; trying again"));
             self.say(Phase::Starting, &message);
         }
         *attempts += 1;
@@ -751,7 +754,7 @@ impl Supervisor {
         if let Err(error) = &written
             && !self.untold
         {
-            log::line("ERROR", &format!("cannot write the state of the endpoint: {error}"));
+            log::write(log::Level::Error, &format!("cannot write the state of the endpoint: {error}"));
         }
         self.untold = written.is_err();
     }

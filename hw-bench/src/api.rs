@@ -3,6 +3,7 @@
 use anyhow::{Context, bail};
 use ironpage_api::storage::Layers;
 use ironpage_api::{Branch, Created, Kind, NewBranch, NewTenant, Tenant};
+use ironpage_client::http::Http;
 use ironpage_layout::TenantId;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -12,24 +13,19 @@ const ANSWER: Duration = Duration::from_secs(120);
 
 pub struct Api {
     branches: String,
-    agent: ureq::Agent,
+    http: Http,
 }
 
 impl Api {
     /// A client for the branches of one tenant.
     pub fn new(address: &str, tenant: &str) -> Api {
-        let config = ureq::Agent::config_builder()
-            .timeout_global(Some(ANSWER))
-            .http_status_as_error(false)
-            .proxy(None)
-            .max_idle_connections(0)
-            .build();
-        Api { branches: format!("http://{address}/v1/tenants/{tenant}/branches"), agent: config.into() }
+        let address = address.parse().expect("the benchmark has chosen this address");
+        Api { branches: format!("/v1/tenants/{tenant}/branches"), http: Http::new(address, ANSWER) }
     }
 
     pub fn create_tenant(address: &str, name: &str, id: TenantId) -> anyhow::Result<()> {
         let body = json!(NewTenant { name: name.into(), id: Some(id.to_string()) });
-        Api::new(address, name).send("POST", &format!("http://{address}/v1/tenants"), Some(body)).map(drop)
+        Api::new(address, name).send("POST", "/v1/tenants", Some(body)).map(drop)
     }
 
     pub fn tenant(&self) -> anyhow::Result<Tenant> {
@@ -63,10 +59,8 @@ impl Api {
 
     fn send(&self, method: &str, url: &str, body: Option<Value>) -> anyhow::Result<String> {
         let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let request = ureq::http::Request::builder().method(method).uri(url).header("content-type", "application/json");
-        let mut response = self.agent.run(request.body(body)?).with_context(|| format!("{method} {url}"))?;
-        let (status, text) = (response.status(), response.body_mut().read_to_string()?);
-        if !status.is_success() {
+        let (status, text) = self.http.send(method, url, body).with_context(|| format!("{method} {url}"))?;
+        if !(200..300).contains(&status) {
             bail!("{method} {url} was answered {status}: {text}");
         }
         Ok(text)

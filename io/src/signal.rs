@@ -1,4 +1,4 @@
-//! Waiting for the signals that ask the process to stop.
+//! Waiting for the signals that ask the process to stop, or to read its settings again.
 
 use std::os::fd::{FromRawFd, OwnedFd};
 
@@ -44,6 +44,30 @@ pub fn blocked<T>(start: impl FnOnce() -> T) -> T {
     // SAFETY: `before` was written above.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &before, std::ptr::null_mut()) };
     started
+}
+
+/// SIGHUP, for a thread that is no core.
+pub struct Hangups(libc::sigset_t);
+
+impl Hangups {
+    /// Keeps SIGHUP from ending the process. Call this before any other thread starts.
+    pub fn catch() -> Hangups {
+        // SAFETY: sigemptyset initialises the set. pthread_sigmask only fails for an unknown first argument.
+        unsafe {
+            let mut set: libc::sigset_t = std::mem::zeroed();
+            libc::sigemptyset(&mut set);
+            libc::sigaddset(&mut set, libc::SIGHUP);
+            libc::pthread_sigmask(libc::SIG_BLOCK, &set, std::ptr::null_mut());
+            Hangups(set)
+        }
+    }
+
+    /// Blocks the thread for at most `seconds`. Returns whether the signal has arrived.
+    pub fn wait(&self, seconds: u32) -> bool {
+        let limit = libc::timespec { tv_sec: seconds.into(), tv_nsec: 0 };
+        // SAFETY: the set and the limit are initialised, and no details are asked for.
+        unsafe { libc::sigtimedwait(&self.0, std::ptr::null_mut(), &limit) == libc::SIGHUP }
+    }
 }
 
 fn failed(operation: &'static str, errno: Errno) -> IoError {

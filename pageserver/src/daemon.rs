@@ -10,11 +10,12 @@ use crate::timeline::TimelinesConfig;
 use crate::worker::{Worker, WorkerConfig, WorkerError, check_version, pin};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::{DirLock, LockError};
-use ironpage_daemon::{http, info};
+use ironpage_daemon::{http, info, watchdog};
 use ironpage_io::IoError;
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::Listener;
 use ironpage_layout::NodeId;
+use ironpage_telemetry::notice::{self, Notice};
 use std::path::PathBuf;
 
 /// Subdirectory of the data directory from which the redo worker runs. Tenants' directories are named after ids, so none has this
@@ -131,6 +132,7 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
         Safekeepers::Fixed(addresses) => Pool::from(addresses),
         Safekeepers::Roster(path) => Pool::watch(&path).await?,
     };
+    notice::send(Notice::Status, "opening the data directory, or filling it from the bucket; the log says more");
     // A recovery may wait for the bucket for ever.
     let branches = match race(Branches::open(timelines, worker.clone(), pool), &mut shutdown).await {
         First::Left(opened) => opened.map_err(|error| Error::Timelines { dir: config.dir.clone(), error: Box::new(error) })?,
@@ -151,13 +153,18 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
     branches.clean_stops().remove_leftovers(branches.timelines()).await;
     branches.start();
     let service = Service::new(config.node, branches.clone());
+    let port = listener.local_addr().map(|address| address.port());
     let api = http.map(|listener| {
         info!("HTTP on {}", listener.name());
-        ironpage_io::spawn(http::serve(listener, http::Limits::default(), api::handler(service.clone())))
+        ironpage_io::spawn(http::serve(listener, http::Limits::default(), api::handler(service.clone(), &config.dir, port)))
     });
     info!("listening on {}", listener.name());
     let serving = ironpage_io::spawn(async move { service.serve(listener).await });
+    let troubles = branches.troubles().clone();
+    let feeding = ironpage_io::spawn(watchdog::feed(async move || troubles.all()));
     let signal = shutdown.await?;
+    feeding.abort();
+    notice::send(Notice::Stopping, "uploading the last WAL");
     serving.abort();
     if let Some(api) = api {
         api.abort();

@@ -26,6 +26,7 @@ pub mod receiver;
 pub mod reconstruct;
 pub mod recovery;
 pub mod room;
+mod scope;
 pub mod service;
 pub mod store;
 pub mod timeline;

@@ -3,17 +3,22 @@
 use clap::Parser;
 use ironpage_daemon::cli::{Address, parse_addresses, parse_cores, parse_node_id};
 use ironpage_daemon::exit;
+use ironpage_daemon::settings::{self, Common, Settings};
+use ironpage_daemon::transport::check_listener;
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Owner;
+use ironpage_layout::members::Roster;
 use ironpage_pageserver::daemon::{Config, Safekeepers, run};
 use ironpage_pageserver::mirror::BucketOptions;
 use ironpage_s3::Location;
+use ironpage_telemetry::traces::{self, Collector};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Serves any page at any LSN, out of the WAL that safekeepers keep.
 #[derive(Parser)]
+#[command(name = "ironpage-pageserver", version)]
 struct Arguments {
     /// Number of this pageserver in its cluster, 1 or more.
     #[arg(long, value_parser = parse_node_id)]
@@ -28,13 +33,13 @@ struct Arguments {
     #[arg(long)]
     dir: PathBuf,
     /// The safekeepers whose WAL is read, if they never change. Each keeps all timelines.
-    #[arg(long, value_name = "HOST:PORT,...", required_unless_present = "roster", conflicts_with = "roster")]
+    #[arg(long, value_name = "HOST:PORT,...", conflicts_with = "roster")]
     safekeepers: Option<String>,
     /// A file that names the safekeepers. Whenever it changes, timelines and registers move until they agree with it.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", required_unless_present = "safekeepers")]
     roster: Option<PathBuf>,
     /// Directory of PostgreSQL 15's programs: `pg_config --bindir` says which.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", default_value = "/usr/lib/postgresql/15/bin")]
     postgres_bindir: PathBuf,
     /// The library that makes `postgres` a redo worker; beside this program if not given.
     #[arg(long, value_name = "FILE")]
@@ -81,9 +86,52 @@ struct Arguments {
     /// What the disk of --dir can do, as `ironpage-bench hw` writes it.
     #[arg(long, value_name = "FILE")]
     device_model: Option<PathBuf>,
-    /// Where the log goes instead of standard error. A file that has become long is renamed FILE.1, and another begins.
-    #[arg(long, value_name = "FILE")]
-    log: Option<PathBuf>,
+    /// A page read that takes this long is logged, with the request id of its statement. With 0, every read is.
+    #[arg(long, value_name = "MS", default_value_t = 1000)]
+    slow_read_ms: u32,
+    /// The collector that gets traces by OTLP over HTTP, like http://127.0.0.1:4318.
+    #[arg(long, value_name = "URL")]
+    otlp_endpoint: Option<Collector>,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Settings for Arguments {
+    const DAEMON: &str = "pageserver";
+    const RELOADABLE: &[&str] = &["slow_read_ms", "otlp_endpoint"];
+
+    fn common(&self) -> &Common {
+        &self.common
+    }
+
+    // No core runs yet.
+    #[allow(clippy::disallowed_methods)]
+    fn check(&self) -> Result<(), String> {
+        check_listener("listen", &self.listen)?;
+        self.http_listen.iter().try_for_each(|address| check_listener("http_listen", address))?;
+        ironpage_daemon::core::check_device_model(self.device_model.as_deref())?;
+        if let Safekeepers::Roster(path) = self.safekeepers()? {
+            let text = std::fs::read(&path).map_err(|error| format!("cannot read the roster {}: {error}", path.display()))?;
+            let roster = String::from_utf8_lossy(&text).parse::<Roster>();
+            roster.map_err(|error| format!("the roster {} is wrong: {error}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    fn apply(&self) {
+        ironpage_pageserver::service::log_reads_from(Duration::from_millis(self.slow_read_ms.into()));
+        traces::export_to(self.otlp_endpoint.as_ref(), "ironpage-pageserver");
+    }
+}
+
+impl Arguments {
+    fn safekeepers(&self) -> Result<Safekeepers, String> {
+        match (&self.roster, parse_addresses(self.safekeepers.as_deref().unwrap_or_default())?) {
+            (Some(path), _) => Ok(Safekeepers::Roster(path.clone())),
+            (None, none) if none.is_empty() => Err("--safekeepers is empty: name at least one, like 127.0.0.1:5440".into()),
+            (None, addresses) => Ok(Safekeepers::Fixed(addresses)),
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -93,26 +141,11 @@ fn main() -> ExitCode {
         ironpage_pageserver::fault::POINTS.iter().for_each(|point| println!("{point}"));
         return ExitCode::SUCCESS;
     }
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
-        Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(u8::from(error.use_stderr()));
-        }
-    };
-    exit::code(start(arguments))
+    settings::main(start)
 }
 
 fn start(arguments: Arguments) -> anyhow::Result<()> {
-    ironpage_daemon::cli::begin_log(arguments.log.as_deref()).map_err(anyhow::Error::msg)?;
-    let safekeepers = match arguments.roster {
-        Some(path) => Safekeepers::Roster(path),
-        None => {
-            let addresses = parse_addresses(&arguments.safekeepers.unwrap_or_default()).map_err(anyhow::Error::msg)?;
-            anyhow::ensure!(!addresses.is_empty(), "--safekeepers is empty: name at least one, like 127.0.0.1:5440");
-            Safekeepers::Fixed(addresses)
-        }
-    };
+    let safekeepers = arguments.safekeepers().map_err(anyhow::Error::msg)?;
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("redo.so"));
     let library = arguments.redo_library.or_else(beside).unwrap_or_else(|| PathBuf::from("redo.so"));
     let bucket = arguments.bucket.zip(arguments.bucket_owner).map(|(url, owner)| BucketOptions {

@@ -6,7 +6,7 @@ use crate::identity::Identity;
 use crate::registers::Registers;
 use crate::registry::Registry;
 use crate::{copy, home, orders, prefix, status};
-use ironpage_daemon::frames::{FrameReader, FrameWriter};
+use ironpage_daemon::frames::{Accepted, FrameError, FrameWriter};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{
     Status, TimelineCreate, TimelineCreated, TimelineDelete, TimelineDeleted, TimelineTrim, TimelineTrimmed,
@@ -15,6 +15,7 @@ use ironpage_layout::wire::member::{MemberRequest, Order};
 use ironpage_layout::wire::register::{Operation, RegisterRequest};
 use ironpage_layout::wire::witness::WitnessRequest;
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
+use ironpage_trust::{Denied, Rights, Scope};
 use std::convert::Infallible;
 use std::rc::Rc;
 use zerocopy::little_endian::U64;
@@ -24,12 +25,13 @@ pub async fn serve(
     registry: &Rc<Registry>,
     registers: &Registers,
     identity: &Rc<Identity>,
-    reader: &mut FrameReader,
-    writer: FrameWriter,
+    Accepted { reader, writer, rights, .. }: &mut Accepted,
 ) -> Result<Infallible> {
+    let writer = writer.clone();
     loop {
         let frame = reader.next().await?;
         let id = frame.header.request_id;
+        check(rights, frame.header.kind, frame.payload).map_err(|why| FrameError::denied(writer.peer(), why))?;
         match frame.header.kind {
             Kind::TimelineCreate => {
                 let create = TimelineCreate::decode(frame.payload)?;
@@ -96,6 +98,19 @@ pub async fn serve(
             }
             other => return Err(Error::NotAllowed { what: format!("a frame of kind {other:?}") }),
         }
+    }
+}
+
+/// An endpoint may only create its own timeline. It may not delete it, because that would destroy history.
+fn check(rights: &Rights, kind: Kind, payload: &[u8]) -> std::result::Result<(), Denied> {
+    let is_own = |scope: &Scope| match (scope, TimelineCreate::decode(payload)) {
+        (Scope::Branch(own), Ok(create)) => (own.tenant, own.timeline) == (create.tenant, create.timeline),
+        _ => false,
+    };
+    match kind {
+        Kind::TimelineCreate => rights.check("creating this timeline", is_own),
+        Kind::TimelineDelete | Kind::Status => rights.check("administration", |_| false),
+        _ => rights.check_daemon("the requests of daemons"),
     }
 }
 

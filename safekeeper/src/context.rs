@@ -19,6 +19,8 @@ pub struct Context {
     pub troubles: Troubles,
     /// Whether the safekeeper may make promises. It may not before a peer has confirmed its disk.
     pub admitted: Watch<bool>,
+    /// Where `/metrics` is served. Only the first core knows.
+    pub http_port: Cell<Option<u16>>,
     last_conn: Cell<u64>,
 }
 
@@ -31,6 +33,7 @@ impl Context {
             counters: Counters::default(),
             troubles: Troubles::default(),
             admitted: Watch::new(true),
+            http_port: Cell::new(None),
             last_conn: Cell::new(0),
         }
     }

@@ -95,6 +95,9 @@ pub enum Error {
     TooManyCreations { creations: usize },
     #[error("this is a safekeeper: it does not serve pages; check the address")]
     WrongRole,
+    /// Anybody who reaches the port can cause this.
+    #[error("no valid hello: {0}")]
+    Stranger(String),
     #[error("the connection is being closed")]
     Closed,
     #[error("the daemon is stopping")]
@@ -135,6 +138,7 @@ impl Error {
             Error::Stopped { .. } | Error::NoRoom { .. } | Error::Io(_) | Error::Lock(_) => ErrorCode::Storage,
             Error::Frame(error) => return error.reply(),
             Error::Closed
+            | Error::Stranger(_)
             | Error::EmptyDisk { .. }
             | Error::Vanished { .. }
             | Error::DamagedIdentity { .. }

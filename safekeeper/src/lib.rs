@@ -4,7 +4,7 @@
 //! the timelines. A `timeline` is an acceptor of `ironpage_consensus` with its `control` file and its `wal`. `recovery` pulls WAL
 //! from peers if this safekeeper lacks it and the leader does not have it, after a `jump` if they have trimmed it. `agreement`
 //! finds out with the peers what is committed when there is no leader. `registers` say which pageserver owns a tenant. Each
-//! timeline lives on one core, its `home`, so nothing is locked. `status` adds up what the cores report. `orders` move a timeline
+//! timeline lives on one core, its `home`, so nothing is locked. `status` and `metrics` add up what the cores report. `orders` move a timeline
 //! to other members: a newcomer makes a `copy`, and a former member keeps only a `tombstone`. `peers` has their addresses.
 //! `identity` finds out with the peers whether the disk is an outdated copy.
 
@@ -19,7 +19,9 @@ pub mod home;
 pub mod identity;
 pub mod jump;
 pub mod limits;
+pub mod metrics;
 pub mod orders;
+pub mod pass;
 pub mod peers;
 pub mod places;
 pub mod prefix;
@@ -42,13 +44,14 @@ use crate::peers::Peers;
 use crate::registry::{Id, Registry};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::DirLock;
-use ironpage_daemon::{info, warn};
+use ironpage_daemon::{http, info, warn, watchdog};
 use ironpage_io::fs::{self, Durability};
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::Listener;
 use ironpage_io::{IoError, cores, spawn};
 use ironpage_layout::NodeId;
 use ironpage_layout::members::Addresses;
+use ironpage_telemetry::notice::{self, Notice};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -58,6 +61,7 @@ use std::sync::Arc;
 pub struct Config {
     pub node: NodeId,
     pub listen: Address,
+    pub http_listen: Option<Address>,
     pub dir: PathBuf,
     /// All other safekeepers.
     pub peers: Vec<Address>,
@@ -107,15 +111,25 @@ pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result
     let finished = home::visit_all(async |registry| registry.finish_deletions().await).await;
     finished.into_iter().collect::<Result<()>>()?;
     let timelines: Arc<[Id]> = registry.list().await?.into();
-    let busy = |error| Error::Listen { address: config.listen.text.clone(), error };
-    let listener = Listener::bind_tcp(config.listen.socket).map_err(busy)?;
+    let listen = |address: &Address| {
+        Listener::bind_tcp(address.socket).map_err(|error| Error::Listen { address: address.text.clone(), error })
+    };
+    let listener = listen(&config.listen)?;
+    if let Some(listener) = config.http_listen.as_ref().map(listen).transpose()? {
+        info!("metrics on {}", listener.name());
+        registry.context.http_port.set(listener.local_addr().map(|address| address.port()));
+        spawn(http::serve(listener, http::Limits::default(), metrics::handler(registry.clone())));
+    }
     info!("safekeeper {} with {} timelines in {}, cores: {}", config.node, timelines.len(), config.dir.display(), config.cores);
     info!("listening on {}", listener.name());
     let server = spawn(server::run(listener, registry, identity.clone()));
     spawn(home::visit_all(async |registry| registry.upkeep().await));
     spawn(home::visit_all(async move |registry| registry.inspect(&timelines).await));
+    let feeding = notice::is_wanted().then(|| spawn(report_to_systemd(identity.clone())));
     let end = race(identity.watch(), shutdown).await;
     server.abort();
+    feeding.inspect(|task| task.abort());
+    notice::send(Notice::Stopping, "stopping");
     match end {
         // Nothing more may be written to a disk that cannot be trusted.
         First::Left(error) => return Err(error),
@@ -124,6 +138,13 @@ pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result
     home::visit_all(async |registry| registry.settle().await).await;
     info!("stopped");
     Ok(())
+}
+
+async fn report_to_systemd(identity: Rc<Identity>) {
+    // A rolling restart must not go on before this safekeeper votes again. But the first one of a cold cluster has no peer that
+    // could confirm its disk, so this wait is short, and the status then says what is missing.
+    let _ = identity.admitted().await;
+    watchdog::feed(status::all_troubles).await;
 }
 
 /// Starts the cores, and gives each its registry. Returns that of the first.

@@ -3,9 +3,6 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Maximum number of connections that have not sent their hello yet, or that are being refused. Any further one is closed at
-/// once.
-pub const NEWCOMERS_MAX: usize = 1024;
 /// Maximum number of connections of proposers and for administration. Any further one gets an error and is closed.
 pub const CONNECTIONS_MAX: usize = 1024;
 /// Maximum number of connections of WAL readers. A pageserver keeps one open for each branch that was ever written. Any further

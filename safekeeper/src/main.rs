@@ -2,13 +2,15 @@
 
 use clap::Parser;
 use ironpage_daemon::cli::{Address, parse_cores, parse_node_id};
-use ironpage_daemon::exit;
+use ironpage_daemon::settings::{self, Common, Settings};
+use ironpage_daemon::transport::check_listener;
 use ironpage_layout::NodeId;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Makes WAL durable, by quorum with its peers.
 #[derive(Parser)]
+#[command(name = "ironpage-safekeeper", version)]
 struct Arguments {
     /// Number of this safekeeper in its cluster, 1 or more.
     #[arg(long, value_parser = parse_node_id)]
@@ -16,6 +18,9 @@ struct Arguments {
     /// Where to listen.
     #[arg(long, value_name = "HOST:PORT")]
     listen: Address,
+    /// Where `/metrics` is served; nowhere if not given.
+    #[arg(long, value_name = "HOST:PORT")]
+    http_listen: Option<Address>,
     /// Directory of the data; created if it is missing.
     #[arg(long)]
     dir: PathBuf,
@@ -31,28 +36,43 @@ struct Arguments {
     /// What the disk of --dir can do, as `ironpage-bench hw` writes it.
     #[arg(long, value_name = "FILE")]
     device_model: Option<PathBuf>,
-    /// Where the log goes instead of standard error. A file that has become long is renamed FILE.1, and another begins.
-    #[arg(long, value_name = "FILE")]
-    log: Option<PathBuf>,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Settings for Arguments {
+    const DAEMON: &str = "safekeeper";
+
+    fn common(&self) -> &Common {
+        &self.common
+    }
+
+    fn check(&self) -> Result<(), String> {
+        check_listener("listen", &self.listen)?;
+        self.http_listen.iter().try_for_each(|address| check_listener("http_listen", address))?;
+        ironpage_daemon::core::check_device_model(self.device_model.as_deref())?;
+        ironpage_safekeeper::peers::parse(&self.peers, self.id).map(drop)
+    }
 }
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
-        Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(u8::from(error.use_stderr()));
-        }
-    };
-    exit::code(start(arguments))
+    settings::main(start)
 }
 
 fn start(arguments: Arguments) -> anyhow::Result<()> {
-    ironpage_daemon::cli::begin_log(arguments.log.as_deref()).map_err(anyhow::Error::msg)?;
     let (peers, addresses) = ironpage_safekeeper::peers::parse(&arguments.peers, arguments.id).map_err(anyhow::Error::msg)?;
     if arguments.known_disk {
         ironpage_safekeeper::identity::check_known_disk(&arguments.dir, arguments.id)?;
     }
-    let Arguments { id, listen, dir, device_model, cores, .. } = arguments;
-    Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config { node: id, listen, dir, peers, addresses, device_model, cores })?)
+    let Arguments { id, listen, http_listen, dir, device_model, cores, .. } = arguments;
+    Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config {
+        node: id,
+        listen,
+        http_listen,
+        dir,
+        peers,
+        addresses,
+        device_model,
+        cores,
+    })?)
 }

@@ -4,7 +4,7 @@
 
 use crate::error::{Error, Result};
 use crate::home;
-use crate::limits::{CONNECTIONS_MAX, FILES_PER_CORE, FILES_PER_READER, NEWCOMERS_MAX, PREFIXES_MAX, READERS_MAX};
+use crate::limits::{CONNECTIONS_MAX, FILES_PER_CORE, FILES_PER_READER, PREFIXES_MAX, READERS_MAX};
 use ironpage_io::cores::{self, CoreId};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -57,8 +57,6 @@ impl Places {
 
 /// All places of a safekeeper.
 pub struct AllPlaces {
-    /// Connections that have not sent their hello yet.
-    pub newcomers: Places,
     pub readers: Places,
     /// Proposers and administration.
     pub others: Places,
@@ -70,11 +68,6 @@ impl Default for AllPlaces {
     fn default() -> AllPlaces {
         let files = ironpage_io::open_files_max().saturating_sub((cores::count() - 1) * FILES_PER_CORE);
         let readers_max = READERS_MAX.min(files / FILES_PER_READER);
-        AllPlaces {
-            newcomers: Places::new(NEWCOMERS_MAX),
-            readers: Places::new(readers_max),
-            others: Places::new(CONNECTIONS_MAX),
-            prefixes: Places::new(PREFIXES_MAX),
-        }
+        AllPlaces { readers: Places::new(readers_max), others: Places::new(CONNECTIONS_MAX), prefixes: Places::new(PREFIXES_MAX) }
     }
 }

@@ -6,6 +6,7 @@
 
 use crate::error::{Error, Result};
 use crate::limits::{CLOSE_TIMEOUT, REPLIES_MAX};
+use crate::pass::Pass;
 use crate::timeline::Timeline;
 use ironpage_consensus::acceptor::{ConnId, Reply};
 use ironpage_daemon::frames::{FrameReader, FrameWriter};
@@ -21,7 +22,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 /// Serves one connection until it ends. The hello has been answered.
-pub async fn serve(timeline: Rc<Timeline>, reader: &mut FrameReader, writer: FrameWriter) -> Result<Infallible> {
+pub async fn serve(timeline: Rc<Timeline>, pass: &Pass, reader: &mut FrameReader, writer: FrameWriter) -> Result<Infallible> {
     let conn = timeline.context.next_conn();
     let replies = Rc::new(Replies::default());
     let (term, greeting) = timeline.connect(conn, replies.clone())?;
@@ -31,7 +32,7 @@ pub async fn serve(timeline: Rc<Timeline>, reader: &mut FrameReader, writer: Fra
         let (replies, writer) = (replies.clone(), writer.clone());
         spawn(async move { replies.send_all(&writer).await })
     };
-    let Err(error) = take_messages(&timeline, conn, reader, &replies).await;
+    let Err(error) = take_messages(&timeline, conn, pass, reader, &replies).await;
     drop(guard);
     replies.close(&error, timeline.term());
     // The proposer may not read the queued replies any more, so the wait is limited.
@@ -41,10 +42,17 @@ pub async fn serve(timeline: Rc<Timeline>, reader: &mut FrameReader, writer: Fra
 }
 
 /// Hands the proposer's messages to the timeline, one after the other, until something ends the connection.
-async fn take_messages(timeline: &Rc<Timeline>, conn: ConnId, reader: &mut FrameReader, replies: &Replies) -> Result<Infallible> {
+async fn take_messages(
+    timeline: &Rc<Timeline>,
+    conn: ConnId,
+    pass: &Pass,
+    reader: &mut FrameReader,
+    replies: &Replies,
+) -> Result<Infallible> {
     loop {
         let frame = reader.next().await?;
         let (header, payload) = (frame.header, frame.payload);
+        pass.check_write()?;
         replies.room().await?;
         timeline.ready().await?;
         replies.request_id.set(header.request_id);

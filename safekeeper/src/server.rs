@@ -8,26 +8,29 @@ use crate::error::{Error, Result};
 use crate::home;
 use crate::identity::Identity;
 use crate::limits::{ACCEPT_PAUSE, CLOSE_TIMEOUT};
+use crate::pass::Pass;
 use crate::places::{self, Place};
 use crate::proposer_service;
 use crate::registers::Registers;
 use crate::registry::Registry;
 use crate::timeline::Timeline;
 use crate::wal_service;
-use ironpage_daemon::frames::{self, Accepted, FrameWriter};
+use ironpage_daemon::frames::{self, Accepted, FrameError, FrameWriter};
 use ironpage_daemon::log::Level;
+use ironpage_daemon::newcomers::{NEWCOMERS_MAX, Newcomer, Newcomers};
 use ironpage_daemon::{debug, log, warn};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::spawn;
 use ironpage_io::time::{self, timeout};
 use ironpage_layout::Term;
 use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_trust::Reach;
 use std::convert::Infallible;
 use std::rc::Rc;
 
 /// Accepts connections for ever.
 pub async fn run(mut listener: Listener, registry: Rc<Registry>, identity: Rc<Identity>) {
-    let (places, registers) = (places::of_daemon(), Rc::new(Registers::below(&registry.dir)));
+    let (newcomers, registers) = (Newcomers::new(NEWCOMERS_MAX), Rc::new(Registers::below(&registry.dir)));
     loop {
         let stream = match listener.accept().await {
             Ok(stream) => stream,
@@ -37,19 +40,17 @@ pub async fn run(mut listener: Listener, registry: Rc<Registry>, identity: Rc<Id
                 continue;
             }
         };
-        let place = match places.newcomers.take() {
-            Ok(place) => place,
-            Err(error) => {
-                warn!("{}: closed before its hello: {error}", stream.peer());
-                continue;
-            }
-        };
+        let newcomer = newcomers.enter().await;
         let (registry, registers, identity) = (registry.clone(), registers.clone(), identity.clone());
         spawn(async move {
             let peer = stream.peer().to_string();
-            let Err(error) = connection(stream, &registry, &registers, &identity, place).await;
+            let Err(error) = connection(stream, &registry, &registers, &identity, newcomer).await;
             match error {
                 Error::Frame(error) if error.is_close() => debug!("{peer}: closed"),
+                // Refusals are logged where they are counted.
+                error @ (Error::Frame(FrameError::Denied(_) | FrameError::Tls(_)) | Error::Stranger(_)) => {
+                    debug!("{peer}: {error}")
+                }
                 // The wait for admission is logged once.
                 error if error.is_absence() || matches!(error, Error::NotAdmitted { .. }) => debug!("{peer}: {error}"),
                 error => {
@@ -72,13 +73,23 @@ async fn connection(
     registry: &Rc<Registry>,
     registers: &Registers,
     identity: &Rc<Identity>,
-    mut place: Place,
+    newcomer: Newcomer,
 ) -> Result<Infallible> {
-    let mut accepted = frames::accept(stream).await?;
-    or_refuse(&accepted, exchange(&mut place, accepted.hello.role)).await?;
+    let mut accepted = match newcomer.unless_evicted(frames::accept(stream)).await {
+        Some(Ok(accepted)) => accepted,
+        Some(Err(error)) if error.is_close() => return Err(error.into()),
+        failed => {
+            registry.context.counters.connections_refused.add(1);
+            return Err(Error::Stranger(failed.and_then(|it| it.err()).map_or("it was too slow".into(), |it| it.to_string())));
+        }
+    };
+    drop(newcomer);
+    let reach = accepted.or_deny(accepted.rights.reach(accepted.hello.tenant, accepted.hello.timeline)).await?;
+    let _place = or_refuse(&accepted, place_for(accepted.hello.role)).await?;
     if accepted.hello.role == Role::Admin {
+        accepted.or_deny(accepted.rights.check("administration of an ancestor", |_| reach == Reach::Whole)).await?;
         welcome(&accepted, registry).await?;
-        let Err(error) = admin::serve(registry, registers, identity, &mut accepted.reader, accepted.writer.clone()).await;
+        let Err(error) = admin::serve(registry, registers, identity, &mut accepted).await;
         return close(&accepted.writer, error).await;
     }
     if accepted.hello.role == Role::Proposer {
@@ -86,35 +97,33 @@ async fn connection(
     }
     let id = (accepted.hello.tenant, accepted.hello.timeline);
     if home::of(id).is_current() {
-        return serve_timeline(accepted, registry).await;
+        return serve_timeline(accepted, reach, registry).await;
     }
     let detached = accepted.detach();
-    home::visit(registry, id, async move |home| serve_timeline(detached.attach(), &home).await).await
+    home::visit(registry, id, async move |home| serve_timeline(detached.attach(), reach, &home).await).await
 }
 
-/// Exchanges a connection's place among the newcomers for one of its own kind.
-fn exchange(place: &mut Place, role: Role) -> Result<()> {
-    let places = places::of_daemon();
-    *place = match role {
-        Role::PageReader => return Err(Error::WrongRole),
-        Role::WalReader => places.readers.take()?,
-        Role::Proposer | Role::Admin => places.others.take()?,
-    };
-    Ok(())
+fn place_for(role: Role) -> Result<Place> {
+    match role {
+        Role::PageReader => Err(Error::WrongRole),
+        Role::WalReader => places::of_daemon().readers.take(),
+        Role::Proposer | Role::Admin => places::of_daemon().others.take(),
+    }
 }
 
 /// Serves a proposer or a reader on the home of its timeline.
-async fn serve_timeline(accepted: Accepted, registry: &Registry) -> Result<Infallible> {
+async fn serve_timeline(accepted: Accepted, reach: Reach, registry: &Registry) -> Result<Infallible> {
     let timeline = or_refuse(&accepted, admit(&accepted.hello, registry).await).await?;
     welcome(&accepted, registry).await?;
-    let Accepted { hello, mut reader, writer, .. } = accepted;
+    let Accepted { hello, rights, mut reader, writer, .. } = accepted;
+    let pass = Pass { peer: writer.peer().into(), rights, reach };
     if hello.role == Role::Proposer {
         // A proposer gets the error through the queue of its replies.
-        let ended = proposer_service::serve(timeline, &mut reader, writer.clone()).await;
+        let ended = proposer_service::serve(timeline, &pass, &mut reader, writer.clone()).await;
         writer.shutdown();
         return ended;
     }
-    let Err(error) = wal_service::serve(timeline, &mut reader, writer.clone()).await;
+    let Err(error) = wal_service::serve(timeline, &pass, &mut reader, writer.clone()).await;
     close(&writer, error).await
 }
 

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::home;
 use crate::registry::{Id, Registry};
 use ironpage_io::cores;
-use ironpage_layout::wire::admin::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, Status, StatusReply, TimelineStatus, Trouble};
+use ironpage_layout::wire::admin::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, HTTP_PORT, Status, StatusReply, TimelineStatus, Trouble};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,10 +31,16 @@ pub async fn collect(registry: &Registry, request: Status) -> Result<StatusReply
         counters.extend([(DISK_FREE_BYTES.to_string(), space.free_bytes), (DISK_TOTAL_BYTES.to_string(), space.total_bytes)]);
     }
     counters.extend(ironpage_io::metrics::snapshot_of_all().await.counters());
+    counters.extend(registry.context.http_port.get().map(|port| (HTTP_PORT.to_string(), port.into())));
     let troubles = troubles(&parts);
     let mut timelines: Vec<_> = parts.into_iter().flat_map(|part| part.timelines).collect();
     timelines.sort_by_key(|status| (status.tenant, status.timeline));
     Ok(StatusReply { node: registry.context.node, timelines, counters, troubles })
+}
+
+/// This reads no file.
+pub async fn all_troubles() -> Vec<Trouble> {
+    troubles(&home::visit_all(|registry| part(registry, Arc::default())).await)
 }
 
 /// The sums over all cores, and the number of timelines that each has loaded.

@@ -4,6 +4,7 @@
 use crate::agreement;
 use crate::error::{Error, Result};
 use crate::limits::{CLOSE_TIMEOUT, KEEPALIVE, WAL_DATA_BYTES_MAX};
+use crate::pass::Pass;
 use crate::places;
 use crate::timeline::{Position, Timeline};
 use crate::wal::reader::Reader;
@@ -49,13 +50,13 @@ struct Orders {
 }
 
 /// Serves one connection until it ends. The hello has been answered.
-pub async fn serve(timeline: Rc<Timeline>, reader: &mut FrameReader, writer: FrameWriter) -> Result<Infallible> {
+pub async fn serve(timeline: Rc<Timeline>, pass: &Pass, reader: &mut FrameReader, writer: FrameWriter) -> Result<Infallible> {
     let orders = Rc::new(Orders::default());
     let streaming = {
         let (orders, writer) = (orders.clone(), writer.clone());
         spawn(Stream { reader: timeline.wal_reader(), timeline: timeline.clone(), writer, orders, checked: false }.run())
     };
-    let Err(error) = take_orders(&timeline, reader, &writer, &orders).await;
+    let Err(error) = take_orders(&timeline, pass, reader, &writer, &orders).await;
     orders.ended.set(true);
     orders.changed.notify_all();
     // The reader may not read what is being sent any more, so the wait is limited.
@@ -67,6 +68,7 @@ pub async fn serve(timeline: Rc<Timeline>, reader: &mut FrameReader, writer: Fra
 
 async fn take_orders(
     timeline: &Rc<Timeline>,
+    pass: &Pass,
     reader: &mut FrameReader,
     writer: &FrameWriter,
     orders: &Orders,
@@ -74,6 +76,7 @@ async fn take_orders(
     loop {
         let frame = reader.next().await?;
         if frame.header.kind == Kind::Standing {
+            pass.check_peer()?;
             let (id, theirs) = (frame.header.request_id, agreement::decode(frame.payload)?);
             let ours = timeline.settled_standing().await?;
             writer.send(Kind::StandingReply, id, timeline.term(), |out| agreement::encode(&ours, out)).await?;
@@ -81,6 +84,7 @@ async fn take_orders(
             continue;
         }
         if frame.header.kind == Kind::Describe {
+            pass.check_peer()?;
             let (id, description) = (frame.header.request_id, timeline.describe().await?);
             writer.send(Kind::Description, id, timeline.term(), |out| description.encode(out)).await?;
             continue;
@@ -90,6 +94,7 @@ async fn take_orders(
         }
         let start = WalStart::decode(frame.payload)?;
         let until = Lsn(start.until.get());
+        pass.check_read(if until.is_valid() { until } else { Lsn::MAX })?;
         if !until.is_valid() {
             places::may_reader_stay().await?;
         }

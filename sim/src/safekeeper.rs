@@ -31,7 +31,16 @@ pub async fn run_in(roster: Roster, own: Safekeeper) {
 
 async fn serve(node: NodeId, listen: Address, peers: Vec<Address>, addresses: Addresses, excused: impl FnOnce() -> bool) {
     let cores = random::on_this_core().pick(&CORES);
-    let config = ironpage_safekeeper::Config { node, listen, dir: DIR.into(), peers, addresses, device_model: None, cores };
+    let config = ironpage_safekeeper::Config {
+        node,
+        listen,
+        http_listen: None,
+        dir: DIR.into(),
+        peers,
+        addresses,
+        device_model: None,
+        cores,
+    };
     let never = std::future::pending::<Result<(), ironpage_io::IoError>>();
     if let Err(error) = ironpage_safekeeper::serve(config, never).await {
         ironpage_daemon::warn!("a safekeeper ends: {error}");

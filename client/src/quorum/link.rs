@@ -3,11 +3,12 @@
 use super::{Event, Origin, Timing};
 use crate::connection::{Client, Identity, Peer};
 use crate::error::{Error, Result};
+use crate::transport::Stream;
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::append::VoteReply;
 use ironpage_layout::wire::hello::Role;
 use ironpage_layout::{Lsn, NodeId};
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
@@ -30,7 +31,7 @@ pub(super) struct Link {
 }
 
 /// The sending side of a connection. Dropping it also ends the read that waits on the socket.
-pub struct Writer(pub(super) TcpStream);
+pub struct Writer(pub(super) Stream);
 
 /// How often in a row a safekeeper refused for a reason that does not pass by itself.
 #[derive(Default)]
@@ -90,7 +91,7 @@ impl Drop for Link {
 impl Drop for Writer {
     fn drop(&mut self) {
         // An error only means that the socket is closed already.
-        let _ = self.0.shutdown(Shutdown::Both);
+        let _ = self.0.socket().shutdown(Shutdown::Both);
     }
 }
 

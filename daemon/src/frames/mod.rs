@@ -1,4 +1,4 @@
-//! Framed connections: the frames of `layout::wire` over the sockets of `io`.
+//! Framed connections: the frames of `layout::wire` over a channel of `transport`.
 //!
 //! A connection has two halves. One task owns the [`FrameReader`]. Any number of tasks on the core share the [`FrameWriter`], so
 //! replies can go out in any order, each frame in one piece. Both halves limit how many bytes they hold.
@@ -12,10 +12,11 @@ pub use handshake::{Accepted, Detached, HELLO_TIMEOUT, accept, connect};
 pub use reader::{Frame, FrameReader};
 pub use writer::{FrameWriter, WRITE_BUFFER_MAX};
 
+use crate::transport::{Channel, TransportError};
 use ironpage_io::IoError;
-use ironpage_io::net::Stream;
 use ironpage_layout::Term;
 use ironpage_layout::wire::{ErrorCode, Kind, RemoteError, WireError};
+use ironpage_trust::Denied;
 use std::rc::Rc;
 
 /// What can go wrong on a framed connection. Each of these errors ends it.
@@ -24,6 +25,11 @@ use std::rc::Rc;
 pub enum FrameError {
     #[error("{0}")]
     Io(#[from] IoError),
+    #[error("{0}")]
+    Tls(TransportError),
+    /// This side has refused the client. [`FrameError::denied`] makes this.
+    #[error("{0}")]
+    Denied(Denied),
     #[error("{peer} closed the connection{within}")]
     Closed { peer: String, within: &'static str },
     #[error("{peer}: {error}")]
@@ -37,13 +43,29 @@ pub enum FrameError {
     Timeout { peer: String, what: &'static str, seconds: u64 },
 }
 
+impl From<TransportError> for FrameError {
+    fn from(error: TransportError) -> FrameError {
+        match error {
+            TransportError::Io(error) => FrameError::Io(error),
+            other => FrameError::Tls(other),
+        }
+    }
+}
+
 impl FrameError {
+    /// Refuses the client `peer`, and counts that.
+    pub fn denied(peer: &str, why: Denied) -> FrameError {
+        crate::transport::note_denial(peer, &why);
+        FrameError::Denied(why)
+    }
+
     /// The `Error` frame that tells the other side why the connection ends, or `None` if it would not help to send one.
     pub fn reply(&self) -> Option<RemoteError> {
         let code = match self {
             FrameError::Wire { .. } | FrameError::Unexpected { .. } => ErrorCode::Protocol,
             FrameError::Timeout { .. } => ErrorCode::Unavailable,
-            FrameError::Io(_) | FrameError::Closed { .. } | FrameError::Remote { .. } => return None,
+            FrameError::Denied(_) => ErrorCode::Denied,
+            FrameError::Io(_) | FrameError::Tls(_) | FrameError::Closed { .. } | FrameError::Remote { .. } => return None,
         };
         Some(RemoteError { code, message: self.to_string() })
     }
@@ -58,11 +80,10 @@ impl FrameError {
     }
 }
 
-/// Splits a connected stream into its two halves.
-pub fn split(stream: Stream) -> (FrameReader, FrameWriter) {
-    let peer: Rc<str> = stream.peer().to_string().into();
-    let (reader, writer) = stream.split();
-    (FrameReader::new(reader, peer.clone()), FrameWriter::new(writer, peer))
+/// Splits a channel into the two halves of a connection.
+pub fn split(Channel { incoming, outgoing }: Channel) -> (FrameReader, FrameWriter) {
+    let peer: Rc<str> = incoming.peer().to_string().into();
+    (FrameReader::new(incoming, peer.clone()), FrameWriter::new(outgoing, peer))
 }
 
 #[cfg(test)]

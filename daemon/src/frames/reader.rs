@@ -1,7 +1,7 @@
 //! The reading half of a connection.
 
 use super::FrameError;
-use ironpage_io::net::Reader;
+use crate::transport::{Gate, Incoming};
 use ironpage_io::time::{now, timeout};
 use ironpage_layout::wire::{self, HEADER_SIZE, Header, Kind, MAX_PAYLOAD, RemoteError};
 use std::rc::Rc;
@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// How many bytes to ask of the socket at once.
 const READ_SIZE: usize = 64 << 10;
+/// Most bytes that are held for a client which has not said who it is. A token has about 600.
+const STRANGER_BYTES_MAX: usize = 4 << 10;
 /// An empty buffer larger than this is freed, since most connections are idle most of the time.
 const KEEP_SIZE: usize = 64 << 10;
 /// Longest time from the first byte of a frame to its last. Between frames a connection may stay idle as long as it likes.
@@ -23,16 +25,17 @@ pub struct Frame<'a> {
 
 /// Reads frames, for one task. Holds at most one frame and the bytes of one read.
 pub struct FrameReader {
-    socket: Reader,
+    socket: Incoming,
     peer: Rc<str>,
     buffer: Vec<u8>,
     /// How many bytes at the start of `buffer` belong to frames that were already returned.
     taken: usize,
+    pub(super) is_stranger: bool,
 }
 
 impl FrameReader {
-    pub(super) fn new(socket: Reader, peer: Rc<str>) -> FrameReader {
-        FrameReader { socket, peer, buffer: Vec::new(), taken: 0 }
+    pub(super) fn new(socket: Incoming, peer: Rc<str>) -> FrameReader {
+        FrameReader { socket, peer, buffer: Vec::new(), taken: 0, is_stranger: false }
     }
 
     pub(super) fn with_unread(self, buffer: Vec<u8>) -> FrameReader {
@@ -40,8 +43,12 @@ impl FrameReader {
     }
 
     /// The socket, and the bytes that were received but not returned yet.
-    pub(super) fn into_parts(self) -> (Reader, Vec<u8>) {
+    pub(super) fn into_parts(self) -> (Incoming, Vec<u8>) {
         (self.socket, self.buffer[self.taken..].to_vec())
+    }
+
+    pub(super) fn gate(&self) -> Gate {
+        self.socket.gate()
     }
 
     /// The name of the other side, for messages.
@@ -106,7 +113,10 @@ impl FrameReader {
         // `split_frame` has refused any header that claims more than this, so a whole frame fits.
         debug_assert!(buffer.len() < HEADER_SIZE + MAX_PAYLOAD);
         let before = buffer.len();
-        let (result, buffer) = self.socket.read(buffer, READ_SIZE).await;
+        if self.is_stranger && before >= STRANGER_BYTES_MAX {
+            return Err(self.malformed(wire::WireError::BadPayload { what: "Hello", why: "it has more than 4 KiB" }));
+        }
+        let (result, buffer) = self.socket.read(buffer, if self.is_stranger { STRANGER_BYTES_MAX } else { READ_SIZE }).await;
         self.buffer = buffer;
         match result? {
             0 if before == 0 => Err(FrameError::Closed { peer: self.peer.to_string(), within: "" }),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cli::Address;
 use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
-use ironpage_io::net::Listener;
+use ironpage_io::net::{Listener, Stream};
 use ironpage_io::time::{now, sleep};
 use ironpage_io::{Config, run, run_on, spawn};
 use ironpage_layout::wire::admin::Status;
@@ -106,7 +106,7 @@ fn garbage_is_answered_with_an_error_and_the_end() {
         run(Config::default(), || async {
             let (address, served) = serve();
             let stream = Stream::connect_tcp(address.socket, Duration::from_secs(5)).await.unwrap();
-            let (read, mut write) = stream.split();
+            let Channel { incoming: read, outgoing: mut write } = Channel::plain(stream);
             write.write_all(bytes).await.0.unwrap();
             let mut reader = FrameReader::new(read, "server".into());
             let error = reader.expect(&[], "nothing").await.unwrap_err();
@@ -126,7 +126,7 @@ fn a_connection_may_rest_between_frames_and_not_within_one() {
         let mut listener = Listener::bind_tcp(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address: Address = listener.name().parse().unwrap();
         let client = Stream::connect_tcp(address.socket, Duration::from_secs(5)).await.unwrap();
-        let (mut reader, _writer) = split(listener.accept().await.unwrap());
+        let (mut reader, _writer) = split(Channel::plain(listener.accept().await.unwrap()));
         let (_read, mut write) = client.split();
         let mut frame = Vec::new();
         wire::encode_frame(&mut frame, Kind::Append, 1, Term(0), |out| out.extend([7; 100]));
@@ -157,7 +157,7 @@ fn shutdown_ends_a_write_nobody_reads() {
         let mut listener = Listener::bind_tcp(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address: Address = listener.name().parse().unwrap();
         let _silent = Stream::connect_tcp(address.socket, Duration::from_secs(5)).await.unwrap();
-        let (_reader, writer) = split(listener.accept().await.unwrap());
+        let (_reader, writer) = split(Channel::plain(listener.accept().await.unwrap()));
         let sender = writer.clone();
         let sending = spawn(async move {
             loop {

@@ -1,7 +1,7 @@
 //! The writing half of a connection.
 
 use super::FrameError;
-use ironpage_io::net::Writer;
+use crate::transport::Outgoing;
 use ironpage_io::sync::Notify;
 use ironpage_layout::Term;
 use ironpage_layout::wire::{self, Kind, RemoteError};
@@ -27,7 +27,7 @@ struct Shared {
     waiting: RefCell<Vec<u8>>,
     /// `None` while a sender is writing; that sender also writes what others queue meanwhile. Stays `None` once the connection is
     /// broken.
-    socket: RefCell<Option<Writer>>,
+    socket: RefCell<Option<Outgoing>>,
     broken: RefCell<Option<FrameError>>,
     closing: Cell<bool>,
     /// Notified when there is room again, and when the connection breaks or closes.
@@ -35,7 +35,7 @@ struct Shared {
 }
 
 impl FrameWriter {
-    pub(super) fn new(socket: Writer, peer: Rc<str>) -> FrameWriter {
+    pub(super) fn new(socket: Outgoing, peer: Rc<str>) -> FrameWriter {
         FrameWriter {
             shared: Rc::new(Shared {
                 peer,
@@ -48,7 +48,7 @@ impl FrameWriter {
         }
     }
 
-    pub(super) fn into_socket(self) -> Writer {
+    pub(super) fn into_socket(self) -> Outgoing {
         self.shared.socket.take().expect("nothing has been sent")
     }
 
@@ -126,7 +126,7 @@ impl Shared {
 /// A write in progress. If it is dropped before its end, the stream may hold part of a frame, so the connection counts as broken.
 struct Writing<'a> {
     shared: &'a Shared,
-    socket: Option<Writer>,
+    socket: Option<Outgoing>,
 }
 
 impl Writing<'_> {

@@ -2,36 +2,52 @@
 
 use hyper::Method;
 use ironpage_api::{ApiCode, Failure, FailureBody};
+use ironpage_trust::{Denied, Rights};
 use serde::Serialize;
 
 /// A request whose body has been read completely.
 #[derive(Clone, Debug)]
 pub struct Request {
+    /// The address of the client.
+    pub peer: String,
     pub method: Method,
     /// As sent, still percent-encoded.
     pub path: String,
     /// The part after the `?`, as sent.
     pub query: String,
     pub body: Vec<u8>,
+    /// What the client may do. The handler must check it.
+    pub rights: Rights,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Response {
     /// 200 to 599.
     pub status: u16,
-    /// JSON, or empty.
+    pub content_type: &'static str,
     pub body: Vec<u8>,
     /// The header `Allow`: with a 405, it tells the client which methods the path allows.
     pub allow: Option<String>,
 }
 
 impl Response {
+    /// `body` is JSON, or empty.
+    pub fn new(status: u16, body: Vec<u8>) -> Response {
+        Response { status, content_type: "application/json", body, allow: None }
+    }
+
+    /// Refuses the client `peer`, and counts that.
+    pub fn denied(peer: &str, why: &Denied) -> Response {
+        crate::transport::note_denial(peer, why);
+        Response::error(if matches!(why, Denied::Beyond { .. }) { 403 } else { 401 }, ApiCode::Denied, why.to_string())
+    }
+
     /// Encodes `body` as JSON.
     pub fn json(status: u16, body: &impl Serialize) -> Response {
         // Encoding can only fail for maps whose keys are not text, and our answers contain none.
         let body = serde_json::to_vec(body)
             .unwrap_or_else(|error| format!("{{\"error\":{{\"code\":\"internal\",\"message\":\"{error}\"}}}}").into_bytes());
-        Response { status, body, allow: None }
+        Response::new(status, body)
     }
 
     pub fn error(status: u16, code: ApiCode, message: impl Into<String>) -> Response {

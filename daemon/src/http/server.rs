@@ -2,9 +2,11 @@
 
 use super::message::{Request, Response};
 use super::socket::Socket;
+use crate::newcomers::{NEWCOMERS_MAX, Newcomer, Newcomers};
+use crate::transport::{Channel, Gate};
 use crate::{debug, warn};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use ironpage_api::ApiCode;
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::{Listener, Stream};
@@ -24,6 +26,9 @@ pub type Handler = Rc<dyn Fn(Request) -> Pin<Box<dyn Future<Output = Response>>>
 /// Limits for connections and requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
+    /// How many connections may be open whose clients have not shown a valid token yet. The oldest makes room for another.
+    pub newcomers: usize,
+    /// How many other connections may be open. Another one is answered with 503.
     pub connections: usize,
     /// How many requests may be in progress. Another one is answered with 503.
     pub requests: usize,
@@ -44,6 +49,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
+            newcomers: NEWCOMERS_MAX,
             connections: 256,
             requests: 128,
             head_bytes: 16 << 10,
@@ -69,17 +75,10 @@ struct Server {
 /// Accepts connections forever.
 pub async fn serve(mut listener: Listener, limits: Limits, handler: Handler) {
     let server = Rc::new(Server { limits, handler, connections: Cell::new(0), requests: Cell::new(0) });
+    let newcomers = Newcomers::new(limits.newcomers);
     loop {
         match listener.accept().await {
-            Ok(stream) if server.connections.get() < limits.connections => {
-                let server = server.clone();
-                let counted = Counted::new(&server, |server| &server.connections);
-                drop(ironpage_io::spawn(async move {
-                    server.connection(stream).await;
-                    drop(counted);
-                }));
-            }
-            Ok(stream) => debug!("{}: refused, there are {} HTTP connections already", stream.peer(), limits.connections),
+            Ok(stream) => drop(ironpage_io::spawn(server.clone().connection(stream, newcomers.enter().await))),
             Err(error) => {
                 warn!("{error}");
                 sleep(ACCEPT_PAUSE).await;
@@ -89,13 +88,21 @@ pub async fn serve(mut listener: Listener, limits: Limits, handler: Handler) {
 }
 
 impl Server {
-    async fn connection(self: &Rc<Self>, stream: Stream) {
-        let peer = stream.peer().to_string();
-        let phase = Rc::new(Phase { deadline: Cell::new(now() + self.limits.head_time), changed: Notify::new() });
-        let service = hyper::service::service_fn(|request| {
-            let (server, phase) = (self.clone(), phase.clone());
-            async move { Ok::<_, Infallible>(server.request(request, &phase).await) }
-        });
+    async fn connection(self: Rc<Self>, stream: Stream, newcomer: Newcomer) {
+        let phase = Phase { deadline: Cell::new(now() + self.limits.head_time), changed: Notify::new() };
+        let client = Client { peer: stream.peer().to_string(), phase, newcomer, place: Cell::new(None) };
+        let served = client.newcomer.unless_evicted(race(self.converse(stream, &client), client.phase.late())).await;
+        if let Some(First::Left(Err(error))) = served {
+            // Log this at debug level only, since clients that send garbage could fill the log.
+            debug!("{}: {error}", client.peer);
+        }
+    }
+
+    async fn converse(self: &Rc<Self>, stream: Stream, client: &Client) -> Result<(), Box<dyn std::error::Error>> {
+        let channel = Channel::accept(stream).await?;
+        let gate = &channel.incoming.gate();
+        let service =
+            hyper::service::service_fn(|request| async move { Ok::<_, Infallible>(self.request(request, gate, client).await) });
         let connection = hyper::server::conn::http1::Builder::new()
             .keep_alive(false)
             // Some clients close their sending direction once they have sent the request.
@@ -103,14 +110,23 @@ impl Server {
             .max_header_size(self.limits.head_bytes)
             // This limits how much hyper reads ahead of the body. hyper demands at least 8 KiB.
             .max_buf_size(self.limits.head_bytes.max(8 << 10) + 8192)
-            .serve_connection(Socket::new(stream), service);
-        if let First::Left(Err(error)) = race(connection, phase.late()).await {
-            // Log this at debug level only, since clients that send garbage could fill the log.
-            debug!("{peer}: {error}");
-        }
+            .serve_connection(Socket::new(channel), service);
+        Ok(connection.await?)
     }
 
-    async fn request(self: Rc<Self>, request: hyper::Request<Incoming>, phase: &Phase) -> hyper::Response<Whole> {
+    async fn request(self: &Rc<Self>, request: hyper::Request<Incoming>, gate: &Gate, client: &Client) -> hyper::Response<Whole> {
+        let Client { peer, phase, .. } = client;
+        let header = request.headers().get(AUTHORIZATION).map_or(&[][..], HeaderValue::as_bytes);
+        let rights = match gate.rights(ironpage_trust::token::of_header(header)) {
+            Ok(rights) => rights,
+            Err(why) => return encode(Response::denied(peer, &why)),
+        };
+        if self.connections.get() >= self.limits.connections {
+            let text = format!("{} connections are open already; try again", self.limits.connections);
+            return encode(Response::error(503, ApiCode::Unavailable, text));
+        }
+        client.newcomer.leave();
+        client.place.set(Some(Counted::new(self, |server| &server.connections)));
         let limits = self.limits;
         // A slow body is answered after `body_time`. This later deadline is for a client that does not take that answer.
         phase.ends_in(limits.body_time + limits.send_time);
@@ -127,7 +143,7 @@ impl Server {
         let response = match timeout(limits.body_time, collect(body, limits.body_bytes)).await {
             Ok(Ok(body)) => {
                 let (path, query) = (head.uri.path().to_string(), head.uri.query().unwrap_or_default().to_string());
-                let request = Request { method: head.method, path, query, body };
+                let request = Request { peer: peer.clone(), method: head.method, path, query, body, rights };
                 phase.ends_in(limits.answer_time + limits.send_time);
                 self.answer(request).await
             }
@@ -163,6 +179,15 @@ impl Server {
             }
         }
     }
+}
+
+/// The state of one connection.
+struct Client {
+    peer: String,
+    phase: Phase,
+    newcomer: Newcomer,
+    /// Its place among the connections, once it has left the newcomers.
+    place: Cell<Option<Counted>>,
 }
 
 /// Counts a connection or a request for as long as it lives.
@@ -230,7 +255,10 @@ fn encode(response: Response) -> hyper::Response<Whole> {
     *encoded.status_mut() = hyper::StatusCode::from_u16(response.status).unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
     let headers = encoded.headers_mut();
     if has_body {
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(response.content_type));
+    }
+    if response.status == 401 {
+        headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if let Some(allow) = response.allow.and_then(|allow| HeaderValue::from_str(&allow).ok()) {

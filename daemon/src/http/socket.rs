@@ -1,8 +1,7 @@
-//! Adapts a stream of `io` to the interface that hyper polls.
+//! Adapts a channel to the interface that hyper polls.
 
+use crate::transport::{Channel, Incoming, Outgoing, TransportError};
 use hyper::rt::{Read, ReadBufCursor, Write};
-use ironpage_io::IoError;
-use ironpage_io::net::{Reader, Stream, Writer};
 use ironpage_io::time::{Sleep, sleep};
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -17,27 +16,31 @@ const READ_MAX: usize = 16 << 10;
 const LINGER: Duration = Duration::from_secs(2);
 const LINGER_BYTES_MAX: usize = 64 << 20;
 
-type Sending = Pin<Box<dyn Future<Output = (Writer, Result<(), IoError>)>>>;
+type Sending = Pin<Box<dyn Future<Output = (Outgoing, Result<(), TransportError>)>>>;
 
 /// A connection between hyper and the ring. A write returns at once and is sent in the background, one at a time.
 pub struct Socket {
-    reader: Reader,
-    writer: Option<Writer>,
+    reader: Incoming,
+    /// Received, and not taken by hyper yet.
+    left: Vec<u8>,
+    writer: Option<Outgoing>,
     sending: Option<Sending>,
     closing: Option<(Pin<Box<Sleep>>, usize)>,
 }
 
 impl Socket {
-    pub fn new(stream: Stream) -> Socket {
-        let (reader, writer) = stream.split();
-        Socket { reader, writer: Some(writer), sending: None, closing: None }
+    pub fn new(channel: Channel) -> Socket {
+        Socket { reader: channel.incoming, left: Vec::new(), writer: Some(channel.outgoing), sending: None, closing: None }
     }
 
     /// Receives what has arrived. Nothing is lost if this is not polled again.
     fn poll_receive(&mut self, cx: &mut Context<'_>, max: usize) -> Poll<std::io::Result<Vec<u8>>> {
-        let mut bytes = Vec::new();
-        let received = pin!(self.reader.read_into(&mut bytes, max.min(READ_MAX))).poll(cx);
-        received.map(|result| result.map(|_| bytes).map_err(std::io::Error::other))
+        if self.left.is_empty() {
+            let read;
+            (read, self.left) = std::task::ready!(pin!(self.reader.read(Vec::new(), READ_MAX)).poll(cx));
+            read.map_err(std::io::Error::other)?;
+        }
+        Poll::Ready(Ok(self.left.drain(..max.min(self.left.len())).collect()))
     }
 
     /// Ready as soon as no write is in progress.
@@ -88,10 +91,14 @@ impl Write for Socket {
             return Poll::Pending;
         }
         if this.closing.is_none() {
-            if let Some(writer) = &this.writer {
-                writer.shutdown_write();
-            }
             this.closing = Some((Box::pin(sleep(LINGER)), LINGER_BYTES_MAX));
+            if let Some(mut writer) = this.writer.take() {
+                this.sending = Some(Box::pin(async move {
+                    writer.finish().await;
+                    (writer, Ok(()))
+                }));
+                std::task::ready!(this.poll_sent(cx))?;
+            }
         }
         loop {
             let received = this.poll_receive(cx, READ_MAX);

@@ -117,11 +117,25 @@ fn slow_clients_and_slow_answers_have_an_end() {
 }
 
 #[test]
-fn more_connections_than_allowed_are_closed() {
+fn a_silent_connection_makes_room_for_a_client() {
     run(Config::default(), || async {
-        let address = start(Limits { connections: 1, head_time: PATIENCE, ..limits() }, echo());
-        let held = Stream::connect_tcp(address, PATIENCE).await.unwrap();
-        assert_eq!(exchange(address, "GET / HTTP/1.1\r\n\r\n").await, "");
+        let address = start(Limits { newcomers: 1, head_time: PATIENCE * 9, ..limits() }, echo());
+        let mut silent = Stream::connect_tcp(address, PATIENCE).await.unwrap();
+        assert!(exchange(address, "GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200"));
+        let closed = ironpage_io::time::timeout(PATIENCE, silent.read_into(&mut Vec::new(), 1)).await;
+        assert!(matches!(closed, Ok(Ok(0))));
+    })
+    .unwrap();
+}
+
+#[test]
+fn more_connections_than_allowed_are_refused() {
+    run(Config::default(), || async {
+        let address = start(Limits { connections: 1, body_time: PATIENCE * 9, ..limits() }, echo());
+        let mut held = Stream::connect_tcp(address, PATIENCE).await.unwrap();
+        held.write_all("PUT / HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 9\r\n\r\n".into()).await.0.unwrap();
+        held.read_into(&mut Vec::new(), 99).await.unwrap();
+        assert!(exchange(address, "GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 503"));
         drop(held);
         let until = now() + PATIENCE;
         while !exchange(address, "GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200") {

@@ -15,6 +15,7 @@ use ironpage_api::{
     AddSafekeepers, Branches, Failure, Moment, NewTenant, PatchBranch, PatchTenant, Reset, ResetBranch, Tenants, bucket,
 };
 use ironpage_client::Peer;
+use ironpage_client::http::Http;
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, TenantId, TimelineId};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -22,19 +23,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use storage::{ExplainedPage, Layers};
 
-/// How long a connect may take. The pageserver is on this machine.
-const CONNECT: Duration = Duration::from_secs(2);
 /// How long an answer may take. A create waits for WAL to be ingested and flushed, a delete for files to go.
 const ANSWER: Duration = Duration::from_secs(120);
-/// Longest answer that is read: some 100,000 branches.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
 /// How much an error shows of an answer that is not the pageserver's.
 const SHOWN_MAX: usize = 200;
 
 /// A client of one pageserver.
 pub struct Api {
     peer: Peer,
-    agent: ureq::Agent,
+    http: Http,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,17 +95,7 @@ impl Api {
     }
 
     pub fn with_patience(peer: Peer, answer: Duration) -> Api {
-        let config = ureq::Agent::config_builder()
-            .timeout_connect(Some(CONNECT.min(answer)))
-            .timeout_global(Some(answer))
-            // The body of a refusal says why.
-            .http_status_as_error(false)
-            // A proxy that the environment names is not for this machine's own ports.
-            .proxy(None)
-            .max_redirects(0)
-            .max_idle_connections(0)
-            .build();
-        Api { peer, agent: config.into() }
+        Api { http: Http::new(peer.address, answer), peer }
     }
 
     /// Checks that the pageserver answers.
@@ -285,32 +272,22 @@ impl Api {
     /// The body of a success.
     fn send(&self, method: Method, path: &str, body: Option<Value>) -> Result<String> {
         let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let url = format!("http://{}{path}", self.peer.address);
-        let request = ureq::http::Request::builder().method(method.word()).uri(url).header("content-type", "application/json");
-        let request = request.body(body).map_err(|error| self.no_answer(method, path, &error.into()))?;
-        let mut response = self.agent.run(request).map_err(|error| self.no_answer(method, path, &error))?;
-        let status = response.status();
-        let text = response.body_mut().with_config().limit(ANSWER_BYTES_MAX).lossy_utf8(true).read_to_string();
-        let text = text.map_err(|error| self.no_answer(method, path, &error))?;
-        if status.is_success() {
+        let (status, text) = self.http.send(method.word(), path, body).map_err(|error| self.no_answer(method, path, &error))?;
+        if (200..300).contains(&status) {
             return Ok(text);
         }
         match serde_json::from_str::<Failure>(&text) {
             Ok(Failure { error }) => Err(Error::Api { peer: self.peer.name.clone(), code: error.code, message: error.message }),
-            Err(_) => Err(self.strange(method, path, &format!("status {} with {}", status.as_u16(), shown(&text)))),
+            Err(_) => Err(self.strange(method, path, &format!("status {status} with {}", shown(&text)))),
         }
     }
 
-    fn no_answer(&self, method: Method, path: &str, error: &ureq::Error) -> Error {
+    fn no_answer(&self, method: Method, path: &str, error: &std::io::Error) -> Error {
         Error::ApiUnreachable {
             peer: self.peer.name.clone(),
             address: self.peer.address,
             request: format!("{} {path}", method.word()),
-            why: match error {
-                ureq::Error::Timeout(_) => "no answer in time".into(),
-                ureq::Error::Io(source) => source.to_string(),
-                other => other.to_string(),
-            },
+            why: error.to_string(),
         }
     }
 

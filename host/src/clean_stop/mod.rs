@@ -56,14 +56,16 @@ impl Run<'_> {
             Ok(None) => {}
             Ok(Some(note)) => match self.send(&note, &give_up) {
                 Ok(()) => {
-                    log::line("INFO", &format!("the pageserver has {WHAT} for the branch's next start"));
+                    log::write(log::Level::Info, &format!("the pageserver has {WHAT} for the branch's next start"));
                     if let Err(error) = (Note { is_sent: true, ..note }).write(self.paths) {
-                        log::line("WARN", &error.to_string());
+                        log::write(log::Level::Warn, &error.to_string());
                     }
                 }
-                Err(error) => log::line("WARN", &format!("{WHAT} stay on this machine, for this endpoint only: {error}")),
+                Err(error) => {
+                    log::write(log::Level::Warn, &format!("{WHAT} stay on this machine, for this endpoint only: {error}"))
+                }
             },
-            Err(error) => log::line("WARN", &format!("{WHAT} are lost with this stop: {error}")),
+            Err(error) => log::write(log::Level::Warn, &format!("{WHAT} are lost with this stop: {error}")),
         }
         signalled.get()
     }
@@ -81,14 +83,17 @@ impl Run<'_> {
     pub fn take_over(&self, start: Lsn) -> Result<bool> {
         let note = self.find(start)?;
         if let Err(error) = Remote::connect(self, &|| None).and_then(Remote::remove) {
-            log::line("WARN", &format!("the pageserver may keep an outdated copy of {WHAT} until the next stop: {error}"));
+            log::write(
+                log::Level::Warn,
+                &format!("the pageserver may keep an outdated copy of {WHAT} until the next stop: {error}"),
+            );
         }
         if let Err(error) = local::take_over(self.data_dir, self.paths, note.as_ref()) {
-            log::line("WARN", &format!("{WHAT} of the last stop are lost: {error}"));
+            log::write(log::Level::Warn, &format!("{WHAT} of the last stop are lost: {error}"));
             return Ok(false);
         }
         if note.is_some() {
-            log::line("INFO", &format!("{WHAT} are as the last stop left them"));
+            log::write(log::Level::Info, &format!("{WHAT} are as the last stop left them"));
         }
         Ok(note.is_some())
     }
@@ -96,7 +101,7 @@ impl Run<'_> {
     /// Returns the note of the files to take over, once they are on this machine.
     fn find(&self, start: Lsn) -> Result<Option<Note>> {
         let mut note = Note::read(self.paths, self.identity.timeline, start).unwrap_or_else(|error| {
-            log::line("WARN", &format!("this machine's copy of {WHAT} is unusable: {error}"));
+            log::write(log::Level::Warn, &format!("this machine's copy of {WHAT} is unusable: {error}"));
             None
         });
         // Without a term in between, no other server has run since that stop.
@@ -112,7 +117,7 @@ impl Run<'_> {
             }
             if note.is_some() || attempt == FETCH_ATTEMPTS || error.kind() != remote::NO_ANSWER {
                 let instead = if note.is_some() { "this machine's copy is used" } else { "they start empty" };
-                log::line("WARN", &format!("cannot get {WHAT} from the pageserver, so {instead}: {error}"));
+                log::write(log::Level::Warn, &format!("cannot get {WHAT} from the pageserver, so {instead}: {error}"));
                 break;
             }
             if let Woken::Signal(_) = self.signals.wait(None, FETCH_PAUSE) {
@@ -138,7 +143,7 @@ impl Run<'_> {
                     .map_err(io::Error::other)?;
                 let rest = BufReader::with_capacity(PIECE_BYTES_MAX, remote);
                 *note = Some(bundle::unpack(&head, rest, &local::files_dir(self.paths), &self.data_dir.owner)?);
-                log::line("INFO", &format!("fetched {WHAT} from the pageserver"));
+                log::write(log::Level::Info, &format!("fetched {WHAT} from the pageserver"));
             }
         }
         Ok(())

@@ -28,6 +28,7 @@ pub async fn snapshot_of_all() -> Snapshot {
     parts.insert(cores::current().index(), own);
     let mut all = parts.into_iter().reduce(Part::merge).expect("a daemon has a core");
     all.snapshot.describe(&all.classes);
+    all.snapshot.times = all.classes.into_iter().map(|class| (class.waited, class.took)).collect();
     all.snapshot
 }
 

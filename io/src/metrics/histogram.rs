@@ -11,16 +11,17 @@ const FINE: usize = 1 << FINE_BITS;
 const BUCKETS: usize = (43 - UNIT_BITS as usize) * FINE;
 
 /// Counts durations. Recording one is a single increment, and a quantile is off by an eighth at most.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Histogram {
     counts: [u64; BUCKETS],
     count: u64,
+    sum_ns: u64,
     max: Duration,
 }
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { counts: [0; BUCKETS], count: 0, max: Duration::ZERO }
+        Self { counts: [0; BUCKETS], count: 0, sum_ns: 0, max: Duration::ZERO }
     }
 }
 
@@ -49,6 +50,7 @@ impl Histogram {
         let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.counts[bucket_of(ns)] += 1;
         self.count += 1;
+        self.sum_ns = self.sum_ns.wrapping_add(ns);
         self.max = self.max.max(took);
     }
 
@@ -56,11 +58,21 @@ impl Histogram {
     pub fn merge(&mut self, other: &Histogram) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(count, more)| *count += more);
         self.count += other.count;
+        self.sum_ns = self.sum_ns.wrapping_add(other.sum_ns);
         self.max = self.max.max(other.max);
     }
 
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    pub fn sum(&self) -> Duration {
+        Duration::from_nanos(self.sum_ns)
+    }
+
+    /// How many durations were shorter than `bound`. This is exact if `bound` is a power of two in nanoseconds.
+    pub fn count_below(&self, bound: Duration) -> u64 {
+        self.counts[..bucket_of(u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX))].iter().sum()
     }
 
     pub fn max(&self) -> Duration {

@@ -72,6 +72,8 @@ pub struct Snapshot {
     pub background_share: u64,
     /// One entry per core. Only [`snapshot_of_all`] fills it.
     pub cores: Vec<CoreSnapshot>,
+    /// For each class, the times in the scheduler and in the device. Only [`snapshot_of_all`] fills it.
+    pub times: Vec<(Histogram, Histogram)>,
 }
 
 /// The file operations of one class. `queued` and `in_flight` are current values, the others count since the start of the core.

@@ -18,6 +18,8 @@ pub const TIMELINES_LEFT_OUT: &str = "timelines_left_out";
 /// Counters in a safekeeper's `StatusReply` that describe the file system of its directory.
 pub const DISK_FREE_BYTES: &str = "disk_free_bytes";
 pub const DISK_TOTAL_BYTES: &str = "disk_total_bytes";
+/// The counter with the port at which a daemon serves `/metrics`.
+pub const HTTP_PORT: &str = "http_port";
 
 payload! {
     RawTimelineCreate, 80 {

@@ -45,7 +45,7 @@ payload! {
 }
 
 /// A decoded and checked [`RawHello`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Hello {
     pub role: Role,
     pub tenant: TenantId,
@@ -53,6 +53,14 @@ pub struct Hello {
     pub system_id: u64,
     pub postgres_version: u32,
     pub token: Vec<u8>,
+}
+
+/// Leaves the token out, because it is a secret.
+impl std::fmt::Debug for Hello {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Hello { role, tenant, timeline, system_id, postgres_version, token: _ } = self;
+        write!(f, "{role:?} of {tenant}/{timeline}, system {system_id}, version {postgres_version}")
+    }
 }
 
 impl Hello {

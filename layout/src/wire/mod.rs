@@ -21,6 +21,7 @@ pub mod hello;
 pub mod member;
 pub mod pages;
 pub mod register;
+pub mod statement;
 pub mod walstream;
 pub mod witness;
 
@@ -321,14 +322,29 @@ pub enum ErrorCode {
     UnknownRecord = 10,
     /// The other side is not the expected one: its tenant, timeline or system identifier differs.
     Refused = 11,
+    /// The client has no valid token for this. That may pass, because tokens are renewed.
+    Denied = 12,
 }
 
 impl ErrorCode {
     pub fn from_number(number: u16) -> Option<ErrorCode> {
         use ErrorCode::*;
-        [Protocol, Unsupported, NotFound, Exists, Fenced, OutOfRange, Unavailable, Storage, Corrupt, UnknownRecord, Refused]
-            .into_iter()
-            .find(|code| *code as u16 == number)
+        [
+            Protocol,
+            Unsupported,
+            NotFound,
+            Exists,
+            Fenced,
+            OutOfRange,
+            Unavailable,
+            Storage,
+            Corrupt,
+            UnknownRecord,
+            Refused,
+            Denied,
+        ]
+        .into_iter()
+        .find(|code| *code as u16 == number)
     }
 }
 

@@ -17,6 +17,13 @@ pub enum Class {
     Background = 2,
 }
 
+impl GetPages {
+    /// A bit of `reserved[0]`: the statement is traced. Earlier releases ignore it.
+    pub const TRACED: u8 = 1;
+    /// A bit of `reserved[0]`: the frame's request id contains a [`super::statement::StatementId`].
+    pub const OF_STATEMENT: u8 = 2;
+}
+
 payload! {
     /// Asks for blocks of one fork. The answer is `Pages` or `Error`.
     GetPages, 48 {

@@ -1,5 +1,6 @@
 //! The HTTP API: tenants, branches, their storage, and conversion between times and LSNs. docs/openapi.json describes it.
 
+mod access;
 mod branches;
 mod bucket;
 mod error;
@@ -7,6 +8,7 @@ mod explain;
 mod history;
 mod input;
 mod layers;
+mod metrics;
 mod route;
 mod safekeepers;
 mod shown;
@@ -21,27 +23,39 @@ use crate::branches::Deletion;
 use crate::service::Service;
 use error::ApiError;
 use ironpage_daemon::http::{Handler, Request, Response};
+use ironpage_daemon::metrics::Exporter;
 use ironpage_daemon::warn;
 use route::{Endpoint, Found};
+use std::path::Path;
 use std::rc::Rc;
 
 /// The description of the API, as it is served.
 pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
-/// Answers the requests of the HTTP server.
-pub fn handler(service: Service) -> Handler {
+struct Api {
+    service: Service,
+    exporter: Rc<Exporter>,
+    page_port: Option<u16>,
+}
+
+/// Answers the requests of the HTTP server, for a pageserver with its data in `dir` that serves pages at `page_port`.
+pub fn handler(service: Service, dir: &Path, page_port: Option<u16>) -> Handler {
+    let api = Rc::new(Api { service, exporter: Exporter::start("pageserver", dir), page_port });
     Rc::new(move |request| {
-        let service = service.clone();
-        Box::pin(async move { answer(&service, request).await })
+        let api = api.clone();
+        Box::pin(async move { answer(&api, request).await })
     })
 }
 
-async fn answer(service: &Service, request: Request) -> Response {
+async fn answer(api: &Api, request: Request) -> Response {
     let parsed = input::path(&request.path);
     let result = match parsed.and_then(|path| Ok((route::find(&request.method, &path)?, input::Query::parse(&request.query)?))) {
         Ok((Found { endpoint, names }, query)) => {
-            let call = Call { service, names: &names, query: &query, body: &request.body };
-            call.run(endpoint).await
+            let call = Call { api, service: &api.service, request: &request, names: &names, query: &query, body: &request.body };
+            match request.rights.check("this request", |scope| call.is_within(scope, endpoint)) {
+                Ok(()) => call.run(endpoint).await,
+                Err(why) => Ok(Response::denied(&request.peer, &why)),
+            }
         }
         Err(error) => Err(error),
     };
@@ -55,7 +69,9 @@ async fn answer(service: &Service, request: Request) -> Response {
 
 /// A request whose route was found.
 struct Call<'a> {
+    api: &'a Api,
     service: &'a Service,
+    request: &'a Request,
     /// Values of the path's parameters, in order.
     names: &'a [String],
     query: &'a input::Query,
@@ -66,12 +82,13 @@ impl Call<'_> {
     async fn run(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
         match endpoint {
             Endpoint::Status => self.status().await,
+            Endpoint::Metrics => Ok(Exporter::answer(self.request, self.metrics()).await),
             Endpoint::Bucket => self.bucket().await,
             Endpoint::Moves => self.moves(),
             Endpoint::Losses => self.losses().await,
             Endpoint::OpenApi => {
                 self.query.none()?;
-                Ok(Response { status: 200, body: OPENAPI.as_bytes().to_vec(), allow: None })
+                Ok(Response::new(200, OPENAPI.into()))
             }
             Endpoint::Tenants => self.tenants(),
             Endpoint::CreateTenant => self.create_tenant().await,
@@ -106,5 +123,5 @@ fn deleted(deletion: Deletion) -> Response {
         Deletion::Done => 204,
         Deletion::GoesOn => 202,
     };
-    Response { status, body: Vec::new(), allow: None }
+    Response::new(status, Vec::new())
 }

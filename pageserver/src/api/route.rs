@@ -7,6 +7,7 @@ use ironpage_daemon::http::Method;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Endpoint {
     Status,
+    Metrics,
     Bucket,
     Moves,
     Losses,
@@ -46,6 +47,7 @@ const fn route(method: Method, path: &'static str, endpoint: Endpoint) -> Route 
 /// All of the API.
 pub const ROUTES: &[Route] = &[
     route(Method::GET, "/openapi.json", Endpoint::OpenApi),
+    route(Method::GET, "/metrics", Endpoint::Metrics),
     route(Method::GET, "/v1/status", Endpoint::Status),
     route(Method::GET, "/v1/bucket", Endpoint::Bucket),
     route(Method::GET, "/v1/safekeepers", Endpoint::Moves),

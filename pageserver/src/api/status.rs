@@ -22,6 +22,8 @@ impl Call<'_> {
             branches: state.branches().filter(|branch| branch.state != BranchState::Deleting).count(),
             metadata_failure: branches.failure().map(|failure| failure.to_string()),
             counters,
+            page_port: self.api.page_port,
+            safekeepers: branches.pool().addresses().iter().map(|address| address.socket.to_string()).collect(),
             report: Report {
                 notices: branches.notices().into_iter().chain(slowdowns).chain(branches.room().notice()).collect(),
                 deleted_branches: deleted_branches(branches),

@@ -154,7 +154,20 @@ fn answers_have_the_fields_of_their_description() {
     fits(&TimeOfLsn { timestamp_us: -1, lsn }, "TimeOfLsn");
     let counters = [("getpages".to_string(), 1)].into();
     let report = Report { notices: vec!["notice".to_string()], deleted_branches: Vec::new() };
-    fits(&Status { node: 1, version: "0".into(), tenants: 1, branches: 2, metadata_failure: None, counters, report }, "Status");
+    fits(
+        &Status {
+            node: 1,
+            version: "0".into(),
+            tenants: 1,
+            branches: 2,
+            metadata_failure: None,
+            counters,
+            page_port: Some(1),
+            safekeepers: vec!["a".into()],
+            report,
+        },
+        "Status",
+    );
     let (tenant, name, id, lsn) = ("t".to_string(), "b1".to_string(), TimelineId([1; 16]), Lsn(24));
     let moving =
         MovingBranch { tenant: tenant.clone(), name: name.clone(), id, members: vec![1], wanted: vec![2], obstacle: None };

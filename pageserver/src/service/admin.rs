@@ -1,15 +1,16 @@
 //! Serves connections of the command line.
 
-use super::error::Failure;
+use super::error::{Failure, refusal};
 use super::{Service, basebackup, clean_stop, import};
 use ironpage_daemon::frames::{Accepted, FrameError};
 use ironpage_daemon::warn;
 use ironpage_io::IoBuf;
 use ironpage_io::time::timeout;
 use ironpage_layout::Term;
-use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{Status, TimelineCreate};
 use ironpage_layout::wire::basebackup::BaseBackup;
+use ironpage_layout::wire::{ErrorCode, Kind};
+use ironpage_trust::Scope;
 use std::time::Duration;
 
 /// How long the rest of a refused import is read and ignored.
@@ -33,7 +34,7 @@ impl From<FrameError> for Refused {
 
 /// Serves one request after the other until the client disconnects.
 pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameError> {
-    let Accepted { hello, mut reader, writer, .. } = accepted;
+    let Accepted { hello, rights, mut reader, writer, .. } = accepted;
     const EXPECTED: &str = "Status, BaseBackup, TimelineCreate or a CleanStop request";
     const KINDS: &[Kind] =
         &[Kind::Status, Kind::BaseBackup, Kind::TimelineCreate, Kind::CleanStopWrite, Kind::CleanStopRead, Kind::CleanStopRemove];
@@ -48,6 +49,16 @@ pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameErr
             }
         };
         let (id, term) = (frame.header.request_id, frame.header.term);
+        // The hello has shown that its timeline is the client's own. A snapshot has no term, and no clean stop.
+        let allows = |scope: &Scope| match frame.header.kind {
+            Kind::Status | Kind::TimelineCreate => false,
+            kind => matches!(scope, Scope::Branch(_)) || kind == Kind::BaseBackup,
+        };
+        if let Err(why) = rights.check("this request", allows) {
+            let error = FrameError::denied(writer.peer(), why);
+            writer.send_error(id, Term(0), &refusal(ErrorCode::Denied, error.to_string()).remote()).await?;
+            return Err(error);
+        }
         let result = match frame.header.kind {
             Kind::Status => match Status::decode(frame.payload) {
                 Ok(_) => {

@@ -9,16 +9,21 @@ mod error;
 mod forgotten;
 mod import;
 mod lanes;
+mod observation;
 mod pages;
 mod reads;
 mod status;
 #[cfg(test)]
 mod tests;
 
+pub use observation::{Observed, log_reads_from};
+
 use crate::branches::Branches;
+use crate::scope;
 use crate::timeline::Timeline;
 use error::{Failure, refusal};
 use ironpage_daemon::frames::{Accepted, FrameError, accept};
+use ironpage_daemon::newcomers::{NEWCOMERS_MAX, Newcomer, Newcomers};
 use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::{self, Kept};
 use ironpage_io::net::{Listener, Stream};
@@ -65,17 +70,10 @@ impl Service {
 
     /// Accepts connections for ever.
     pub async fn serve(&self, mut listener: Listener) {
+        let newcomers = Newcomers::new(NEWCOMERS_MAX);
         loop {
             match listener.accept().await {
-                Ok(stream) if self.shared.connections.get() < CONNECTIONS_MAX => {
-                    let service = self.clone();
-                    self.shared.connections.set(self.shared.connections.get() + 1);
-                    drop(ironpage_io::spawn(async move {
-                        service.connection(stream).await;
-                        service.shared.connections.set(service.shared.connections.get() - 1);
-                    }));
-                }
-                Ok(stream) => warn!("{}: refused, there are {CONNECTIONS_MAX} connections already", stream.peer()),
+                Ok(stream) => drop(ironpage_io::spawn(self.clone().connection(stream, newcomers.enter().await))),
                 Err(error) => {
                     warn!("{error}");
                     sleep(ACCEPT_PAUSE).await;
@@ -84,10 +82,24 @@ impl Service {
         }
     }
 
-    async fn connection(&self, stream: Stream) {
+    async fn connection(self, stream: Stream, newcomer: Newcomer) {
         let result = async {
-            let accepted = accept(stream).await?;
-            self.role(accepted).await
+            let Some(accepted) = newcomer.unless_evicted(accept(stream)).await.transpose()? else { return Ok(()) };
+            drop(newcomer);
+            let Hello { tenant, timeline, .. } = accepted.hello;
+            let record = self.shared.branches.state().branch(tenant, timeline).cloned();
+            let owns = |own: &_| scope::owns(own, (tenant, timeline), record.as_deref());
+            accepted.or_deny(accepted.rights.check(&format!("access to timeline {timeline}"), owns)).await?;
+            let connections = &self.shared.connections;
+            if connections.get() >= CONNECTIONS_MAX {
+                let text = format!("there are {CONNECTIONS_MAX} connections already");
+                warn!("{}: refused, {text}", accepted.writer.peer());
+                return accepted.refuse(&refusal(ErrorCode::Unavailable, text).remote()).await;
+            }
+            connections.update(|count| count + 1);
+            let served = self.role(accepted).await;
+            connections.update(|count| count - 1);
+            served
         };
         match result.await {
             Err(error) if error.is_close() => {}

@@ -3,13 +3,14 @@
 use super::Service;
 use super::error::Failure;
 use super::lanes::Lanes;
+use super::observation::observe;
 use super::reads::{self, WAIT_MAX};
 use crate::store::Pin;
 use crate::timeline::Timeline;
 use ironpage_daemon::frames::{Accepted, FrameError, FrameReader, FrameWriter};
 use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::Kept;
-use ironpage_io::time::timeout;
+use ironpage_io::time::{now, timeout};
 use ironpage_layout::wire::pages::{GetPages, IngestStatus, IngestStatusReply, WriteLimit};
 use ironpage_layout::wire::{ErrorCode, Kind, WireError, encode_frame};
 use ironpage_layout::{Lsn, Term};
@@ -109,10 +110,15 @@ async fn hold(main: &Kept<Main>, timeline: &Timeline, lsn: Lsn) -> Option<Held> 
 async fn answer(main: &Kept<Main>, timeline: &Rc<Timeline>, writer: &FrameWriter, asked: Asked) {
     let Asked { id, term, request, _held } = asked;
     let result = match request {
-        Request::Pages(Ok(request)) => match reads::get_pages(timeline, term, request).await {
-            Ok(pages) => writer.send_frame(|out| pages.encode(out, id, timeline.term())).await,
-            Err(failure) => send_failure(writer, id, timeline, &failure).await,
-        },
+        Request::Pages(Ok(request)) => {
+            let began = now();
+            let read = reads::get_pages(timeline, term, request).await;
+            observe(timeline.id(), (id, &request), began.elapsed(), read.as_ref().err());
+            match read {
+                Ok(pages) => writer.send_frame(|out| pages.encode(out, id, timeline.term())).await,
+                Err(failure) => send_failure(writer, id, timeline, &failure).await,
+            }
+        }
         Request::Status(Ok(request)) => {
             let frame = main.call(async move |main| main.status_frame(id, term, request).await).await;
             writer.send_frame(|out| out.extend_from_slice(&frame)).await

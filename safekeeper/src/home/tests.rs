@@ -46,6 +46,7 @@ fn address() -> Address {
 
 fn config(cores: usize) -> Config {
     Config {
+        http_listen: None,
         node: NodeId(1),
         listen: address(),
         dir: DIR.into(),

@@ -52,8 +52,16 @@ impl World {
         let sockets = self.machines.map(|machine| SocketAddr::new(self.cluster.address(machine), 5440));
         let addresses: Addresses = (1..).map(NodeId).zip(sockets).filter(|(peer, _)| *peer != node).collect();
         let (listen, peers) = (Address::from(sockets[index]), addresses.values().copied().map(Address::from).collect());
-        let config =
-            Config { node, listen: listen.clone(), dir: DIR.into(), peers, addresses, device_model: None, cores: 1 + index };
+        let config = Config {
+            node,
+            listen: listen.clone(),
+            http_listen: None,
+            dir: DIR.into(),
+            peers,
+            addresses,
+            device_model: None,
+            cores: 1 + index,
+        };
         self.seen[index] = Rc::default();
         let (seen, is_busy) = (self.seen[index].clone(), self.is_busy.clone());
         let main = async move || {

@@ -206,6 +206,7 @@ fn work_of_a_start(timelines: u8) -> Work {
     let address: Address = format!("{}:5440", cluster.address(machine)).parse().unwrap();
     let (listen, dir) = (address.clone(), "/safekeeper".into());
     let config = crate::Config {
+        http_listen: None,
         node: NodeId(1),
         listen,
         dir,

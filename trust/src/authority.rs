@@ -1,0 +1,71 @@
+//! The private certificate authority. Everything goes in and out as PEM; the caller keeps the files.
+
+use crate::certificate::DAEMON_NAME;
+use crate::error::Error;
+use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use std::ops::Range;
+use std::time::{Duration, SystemTime};
+
+/// A certificate is valid from this long before it was made, because clocks differ.
+const CLOCK_SKEW: Duration = Duration::from_secs(3600);
+
+/// Whose identity a certificate is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Holder {
+    /// It has all rights in the cluster.
+    Daemon,
+    /// It only proves an address to clients, and has no rights.
+    Postgres,
+}
+
+pub struct Authority(Issuer<'static, KeyPair>);
+
+fn failed(error: rcgen::Error) -> Error {
+    Error::Make { what: "a certificate", why: error.to_string() }
+}
+
+fn named(mut params: CertificateParams, name: &str, valid: Range<SystemTime>) -> CertificateParams {
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = ((valid.start - CLOCK_SKEW).into(), valid.end.into());
+    params
+}
+
+fn own_params(valid: Range<SystemTime>) -> CertificateParams {
+    let mut params = named(CertificateParams::default(), "Ironpage authority", valid);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+impl Authority {
+    /// Makes a new authority. Returns its certificate and its key.
+    pub fn found(valid: Range<SystemTime>) -> Result<(String, String), Error> {
+        let key = KeyPair::generate().map_err(failed)?;
+        Ok((own_params(valid).self_signed(&key).map_err(failed)?.pem(), key.serialize_pem()))
+    }
+
+    /// `None` if the text has no key.
+    pub fn with_key(pem: &str) -> Option<Authority> {
+        // An issuer only uses the name of these parameters, not their times.
+        let any = SystemTime::UNIX_EPOCH + CLOCK_SKEW;
+        Some(Authority(Issuer::new(own_params(any..any), KeyPair::from_pem(pem).ok()?)))
+    }
+
+    /// Makes a certificate and a new key, in one text. `addresses` are the host names and IP addresses that clients may check.
+    pub fn issue(&self, holder: Holder, name: &str, addresses: &[String], valid: Range<SystemTime>) -> Result<String, Error> {
+        let mut addresses: Vec<_> = addresses.iter().filter(|address| !is_reserved(address)).cloned().collect();
+        addresses.extend((holder == Holder::Daemon).then(|| DAEMON_NAME.into()));
+        let mut params = named(CertificateParams::new(addresses).map_err(failed)?, name, valid);
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.extended_key_usages.extend((holder == Holder::Daemon).then_some(ExtendedKeyUsagePurpose::ClientAuth));
+        let key = KeyPair::generate().map_err(failed)?;
+        Ok(params.signed_by(&key, &self.0).map_err(failed)?.pem() + &key.serialize_pem())
+    }
+}
+
+/// Whether a certificate with this name would pass for a daemon's. That includes a wildcard.
+fn is_reserved(address: &str) -> bool {
+    address.trim_end_matches('.').to_ascii_lowercase().ends_with(".ironpage.internal")
+}

@@ -1,0 +1,46 @@
+//! What a certificate says about its holder.
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use std::time::SystemTime;
+use yasna::tags::TAG_UTCTIME;
+use yasna::{ASN1Result, BERReader};
+
+/// Every daemon's certificate has this name, and no other certificate does. Clients check it in place of the address, so a daemon
+/// may move. The hello then says which daemon it is. Nobody can register a name under `.internal`.
+pub const DAEMON_NAME: &str = "daemon.ironpage.internal";
+
+pub(crate) fn daemon_name() -> ServerName<'static> {
+    ServerName::try_from(DAEMON_NAME).expect("this is a valid name")
+}
+
+/// This only reads the name. It does not check the signature.
+pub(crate) fn is_of_daemon(certificate: &CertificateDer<'_>) -> bool {
+    ParsedCertificate::try_from(certificate)
+        .is_ok_and(|parsed| rustls::client::verify_server_name(&parsed, &daemon_name()).is_ok())
+}
+
+/// When the first certificate in a PEM file expires. `None` if it has none.
+pub fn expiry(pem: &[u8]) -> Option<SystemTime> {
+    let certificate = CertificateDer::from_pem_slice(pem).ok()?;
+    // RFC 5280, 4.1: the validity is the fifth field of the signed part, and has two times.
+    yasna::parse_der(&certificate, |whole| nth(whole, 0, |signed| nth(signed, 4, |validity| nth(validity, 1, time)))).ok()
+}
+
+/// Reads one field of a sequence, and skips the others.
+fn nth<T>(sequence: BERReader<'_, '_>, index: usize, read: impl FnOnce(BERReader<'_, '_>) -> ASN1Result<T>) -> ASN1Result<T> {
+    sequence.read_sequence(|fields| {
+        (0..index).try_for_each(|_| fields.next().read_der().map(drop))?;
+        let value = read(fields.next())?;
+        while fields.read_optional(|field| field.read_der())?.is_some() {}
+        Ok(value)
+    })
+}
+
+fn time(field: BERReader<'_, '_>) -> ASN1Result<SystemTime> {
+    Ok(match field.lookahead_tag()? {
+        TAG_UTCTIME => (*field.read_utctime()?.datetime()).into(),
+        _ => (*field.read_generalized_time()?.datetime()).into(),
+    })
+}

@@ -1,0 +1,22 @@
+//! Who may talk to whom. This crate opens no socket: `Session` turns bytes into bytes, and each program drives it.
+//!
+//! An `authority` issues `certificate`s and holds the key that signs each `token`. A process finds what it was given in one
+//! directory, its `credentials`. Daemons know each other by their certificates. Everybody else shows a token, whose scope gives
+//! `rights`. docs/operations.md explains the trust model.
+
+pub mod authority;
+pub mod certificate;
+pub mod credentials;
+mod error;
+mod rights;
+mod session;
+pub mod token;
+
+pub use credentials::{Credentials, Keyring};
+pub use error::{Denied, Error};
+pub use rights::{Reach, Rights};
+pub use session::{Session, TlsError, is_tls};
+pub use token::{Claims, Scope};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! One TLS 1.3 connection, as a state machine.
+
+use crate::certificate::{self, daemon_name};
+use crate::credentials::Credentials;
+use rustls::{AlertDescription, CertificateError, ClientConnection, Connection, ServerConnection};
+use std::io::{BufRead, Write};
+
+/// Why a connection must end.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("TLS failed: {0}")]
+pub struct TlsError(String);
+
+/// Whether a connection that begins with this byte is TLS. 22 is the content type of a handshake (RFC 8446, 5.1).
+pub fn is_tls(first: u8) -> bool {
+    first == 22
+}
+
+/// Encrypts and decrypts the bytes of one connection. The caller moves them to and from the socket, in the order in which it got
+/// them from here.
+pub struct Session(Connection);
+
+impl Session {
+    /// Begins a connection to a daemon. Call [`Session::flush`] for its first bytes.
+    pub fn client(credentials: &Credentials) -> Result<Session, TlsError> {
+        Ok(Session::new(ClientConnection::new(credentials.client.clone(), daemon_name()).map_err(explain)?.into()))
+    }
+
+    pub fn server(credentials: &Credentials) -> Result<Session, TlsError> {
+        let config = credentials.server.clone().ok_or_else(|| TlsError("this server has no identity.pem".into()))?;
+        Ok(Session::new(ServerConnection::new(config).map_err(explain)?.into()))
+    }
+
+    fn new(mut connection: Connection) -> Session {
+        // The callers limit what they send, and take all output at once.
+        connection.set_buffer_limit(None);
+        Session(connection)
+    }
+
+    pub fn is_handshaking(&self) -> bool {
+        self.0.is_handshaking()
+    }
+
+    /// Whether the other side has proved that it is a daemon of this cluster.
+    pub fn is_peer_daemon(&self) -> bool {
+        !self.is_handshaking() && self.0.peer_certificates().and_then(<[_]>::first).is_some_and(certificate::is_of_daemon)
+    }
+
+    /// Takes bytes from the socket, and appends what they decrypt to. After an error, [`Session::flush`] gives the alert.
+    pub fn receive(&mut self, mut wire: &[u8], plain: &mut Vec<u8>) -> Result<(), TlsError> {
+        while !wire.is_empty() {
+            // rustls takes nothing after the other side has said goodbye.
+            if self.0.read_tls(&mut wire).map_err(|error| TlsError(error.to_string()))? == 0 {
+                break;
+            }
+            self.0.process_new_packets().map_err(explain)?;
+            let mut reader = self.0.reader();
+            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+                let length = chunk.len();
+                plain.extend_from_slice(chunk);
+                reader.consume(length);
+            }
+        }
+        Ok(())
+    }
+
+    /// Encrypts `plain`, and appends it to `wire`. During the handshake it waits here for a later [`Session::flush`].
+    pub fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) {
+        self.0.writer().write_all(plain).expect("the buffer has no limit");
+        self.flush(wire);
+    }
+
+    /// Appends all bytes that wait for the socket.
+    pub fn flush(&mut self, wire: &mut Vec<u8>) {
+        while self.0.wants_write() {
+            self.0.write_tls(wire).expect("a vector takes any bytes");
+        }
+    }
+
+    /// Appends the notice that nothing more follows.
+    pub fn close(&mut self, wire: &mut Vec<u8>) {
+        self.0.send_close_notify();
+        self.flush(wire);
+    }
+}
+
+/// Adds the usual cause and its fix.
+fn explain(error: rustls::Error) -> TlsError {
+    use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
+    let hint = match &error {
+        InvalidMessage(rustls::InvalidMessage::InvalidContentType) => "the other side does not use TLS; give it credentials too",
+        InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)
+        | AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
+            "the two sides have certificates of different authorities; compare their ca.crt"
+        }
+        InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+            "the other side's certificate has expired; run `ironpage certs renew`, and copy the result there"
+        }
+        AlertReceived(AlertDescription::CertificateExpired) => {
+            "this side's certificate has expired, or a clock is wrong; run `ironpage certs renew`, and copy the result here"
+        }
+        InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
+            "this machine's clock is probably behind"
+        }
+        InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }) => {
+            "the other side is no daemon; check the address"
+        }
+        _ => return TlsError(error.to_string()),
+    };
+    TlsError(format!("{error} ({hint})"))
+}
