@@ -3,6 +3,7 @@
 # target/stores.
 #
 #   tests/stores.sh radosgw|rclone DIR PORT  runs a store in the new directory DIR, on ports PORT to PORT+19, until it gets a signal
+#   tests/stores.sh install radosgw|rclone   only unpacks it
 #
 # The store is ready when DIR/credentials exists. It then has the empty bucket s3://ironpage at http://127.0.0.1:PORT.
 set -euo pipefail
@@ -112,5 +113,6 @@ serve() {
 
 case ${1:-} in
     radosgw | rclone) serve "$@" ;;
-    *) die "usage: tests/stores.sh radosgw|rclone DIR PORT" ;;
+    install) install_if_missing "${2:?radosgw or rclone}" ;;
+    *) die "usage: tests/stores.sh radosgw|rclone DIR PORT, or tests/stores.sh install radosgw|rclone" ;;
 esac
