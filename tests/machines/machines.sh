@@ -141,7 +141,7 @@ remove_machines() {
         for name in "${machine_names[@]}"; do
             ! is_on "$name" || save_journal "$name" "$machines/logs/$name.log"
         done
-        rm -rf "$logs" && mkdir -p "${logs%/*}" && cp -r "$machines/logs" "$logs" && say "the machines' journals are in $logs"
+        rm -rf "$logs" && mkdir -p "${logs%/*}" && cp -r "$machines/logs" "$logs" && say "the test failed; the machines' journals are in $logs"
     fi
     kill "$machines_janitor"
     wait "$machines_janitor" || true

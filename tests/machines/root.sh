@@ -32,7 +32,7 @@ make_root() {
     inside() { LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive chroot "$new" "$@"; }
     inside apt-get update -q
     if inside apt-cache madison postgresql-15 | grep -F "| $postgres |"; then
-        packages+=("postgresql-15=$postgres" "postgresql-client-15=$postgres")
+        packages+=("postgresql-15=$postgres" "postgresql-client-15=$postgres" "libpq5=$postgres")
     else
         packages+=(postgresql-15 postgresql-server-dev-15 gcc libc6-dev make)
     fi
@@ -41,7 +41,10 @@ make_root() {
     echo 'create_main_cluster = false' >>"$new/etc/postgresql-common/createcluster.conf"
     inside apt-get install -y -q --no-install-recommends -o Dpkg::Options::=--force-unsafe-io "${packages[@]}"
     inside apt-get clean
-    # The machines have no route to a mirror, and these timers would only take CPU time from the tests.
+    # The machines have no route to a mirror. Without sources, apt works with local files and says at once if a package is missing.
+    : >"$new/etc/apt/sources.list"
+    inside apt-get update -q
+    # These timers would only take CPU time from the tests.
     inside systemctl mask apt-daily.timer apt-daily-upgrade.timer man-db.timer fstrim.timer e2scrub_all.timer e2scrub_reap.service
     # The kernel is not the machine's own, so nothing may load modules or binary formats, or set the clock.
     inside systemctl mask modprobe@.service systemd-modules-load.service systemd-binfmt.service proc-sys-fs-binfmt_misc.automount \
