@@ -2,6 +2,7 @@
 # The first process of a simulated machine: it sets up the disk and the network, and then becomes systemd.
 # machines.sh starts it in new namespaces, so all of these mounts end with the machine.
 set -euo pipefail
+[ $$ = 1 ] || { echo "init.sh: only machines.sh may start this, in new namespaces" >&2; exit 1; }
 name=$1 dir=$2 lower=$3 switch=$4
 source "$(dirname "${BASH_SOURCE[0]}")/hardware.sh"
 
