@@ -27,6 +27,7 @@ LWLockPadded *ironpage_locks;
 
 char	   *ironpage_safekeepers;
 char	   *ironpage_pageserver;
+static char *credentials;
 int			ironpage_cache_size_mb;
 bool		ironpage_paranoid;
 int			ironpage_max_lag_mb;
@@ -45,6 +46,9 @@ define_settings(void)
 							   &ironpage_safekeepers, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
 	DefineCustomStringVariable("ironpage.pageserver", "Pageserver that pages are read from.", "host:port",
 							   &ironpage_pageserver, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
+	DefineCustomStringVariable("ironpage.credentials", "Directory with the certificate authority and this endpoint's token.",
+							   "It is read again for each new connection to a daemon. If this is empty, TLS is not used.",
+							   &credentials, "", PGC_POSTMASTER, GUC_SUPERUSER_ONLY, NULL, NULL, NULL);
 	DefineCustomIntVariable("ironpage.cache_size", "Space the local copies of pages may take in the data directory.",
 							"Grows past it, with a warning, while pages cannot be dropped safely.",
 							&ironpage_cache_size_mb, 1024, 1, INT_MAX, PGC_SIGHUP, GUC_UNIT_MB, NULL, NULL, NULL);
@@ -90,6 +94,15 @@ check_environment(void)
 				 errmsg("%s, this is %s", built_for, running),
 				 errdetail("Minor releases of distributions have changed the storage manager's functions."),
 				 errhint("Build it again against this server's headers: ./dev build.")));
+}
+
+static void
+open_credentials(void)
+{
+	char		why[IRONPAGE_REASON_SIZE] = "";
+
+	if (credentials[0] != '\0' && ironpage_rs_use_credentials(credentials, why) < 0)
+		ereport(FATAL, (errcode(ERRCODE_CONFIG_FILE_ERROR), errmsg("could not use the endpoint's credentials: %s", why)));
 }
 
 /* Refuses settings that would break a promise. Called when all settings have their final values. */
@@ -177,6 +190,7 @@ _PG_init(void)
 {
 	check_environment();
 	define_settings();
+	open_credentials();
 	have_room_for_workers();
 
 	previous_shmem_request = shmem_request_hook;

@@ -318,6 +318,17 @@ extern XLogRecPtr ironpage_insert_record_end(void);
 /* Rust functions (ironpage_rs_*) return a negative number on errors, and never unwind into C. */
 extern uint64 ironpage_rs_to_record_end(uint64 lsn);
 
+/* TLS (../src/tunnel.rs). Each `why` has room for IRONPAGE_REASON_SIZE bytes. */
+typedef struct IronpageTunnel IronpageTunnel;
+
+extern int	ironpage_rs_use_credentials(const char *dir, char *why);
+extern int	ironpage_rs_tunnel_open(IronpageTunnel **tunnel, char *why);
+extern void ironpage_rs_tunnel_free(IronpageTunnel *tunnel);
+extern int	ironpage_rs_tunnel_encrypt(IronpageTunnel *tunnel, const uint8 *plain, uint32 length);
+extern const uint8 *ironpage_rs_tunnel_output(IronpageTunnel *tunnel, uint32 sent, size_t *length);
+extern int	ironpage_rs_tunnel_decrypt(IronpageTunnel *tunnel, const uint8 *wire, uint32 length, char *why);
+extern uint32 ironpage_rs_tunnel_read(IronpageTunnel *tunnel, uint8 *out, uint32 room);
+
 /* readonly.c */
 extern void ironpage_readonly_init(void);
 

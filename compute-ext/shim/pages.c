@@ -34,6 +34,10 @@
 #define EXIT_PATIENCE_MS	2000
 /* How long the janitor waits for a status, which the pageserver sends without waiting for WAL. */
 #define STATUS_TIMEOUT_MS	2000
+/* Room for a hello with the longest token. */
+#define HELLO_BYTES_MAX		(8192 + 256)
+/* The daemon does not accept our token (ErrorCode::Denied). */
+#define ERROR_DENIED		12
 
 typedef struct IronpageReply
 {
@@ -63,9 +67,9 @@ enum
 };
 
 extern uint32 ironpage_rs_reply_bytes_max(void);
-extern int	ironpage_rs_encode_hello(const uint8 *tenant, const uint8 *timeline, uint64 system_id, uint32 postgres_version,
-									 uint64 term, uint8 *out, uint32 room);
-extern int	ironpage_rs_encode_get_pages(uint64 request_id, uint64 term, const IronpageKey *key, uint32 count,
+extern int	ironpage_rs_encode_hello(const IronpageTunnel *tunnel, const uint8 *tenant, const uint8 *timeline, uint64 system_id,
+									 uint32 postgres_version, uint64 term, uint8 *out, uint32 room);
+extern int	ironpage_rs_encode_get_pages(uint64 request_id, uint8 flags, uint64 term, const IronpageKey *key, uint32 count,
 										 uint64 request_lsn, uint64 not_modified_since, uint32 wait_ms_max, uint8 *out, uint32 room);
 extern int	ironpage_rs_encode_ingest_status(uint64 request_id, uint64 term, uint64 wait_for, uint32 wait_ms_max, uint8 *out,
 											 uint32 room);
@@ -74,6 +78,8 @@ extern int	ironpage_rs_decode_reply(const uint8 *bytes, uint32 length, IronpageR
 static struct
 {
 	int			fd;				/* -1: not connected */
+	IronpageTunnel *tunnel;		/* NULL without TLS */
+	bool		distrusted;		/* the last exchange failed over a token or a certificate */
 	bool		welcome;		/* hello answered */
 	bool		busy;			/* an exchange has begun; stays set if an error interrupted it */
 	uint64		next_id;
@@ -97,6 +103,9 @@ disconnect(void)
 		close(server.fd);
 		ReleaseExternalFD();
 	}
+	if (server.tunnel != NULL)
+		ironpage_rs_tunnel_free(server.tunnel);
+	server.tunnel = NULL;
 	server.fd = -1;
 	server.welcome = false;
 	server.busy = false;
@@ -161,7 +170,7 @@ remaining_ms(TimestampTz deadline)
 }
 
 static bool
-send_all(const uint8 *bytes, uint32 length, TimestampTz deadline)
+send_bytes(const uint8 *bytes, uint32 length, TimestampTz deadline)
 {
 	while (length > 0)
 	{
@@ -183,6 +192,74 @@ send_all(const uint8 *bytes, uint32 length, TimestampTz deadline)
 	return true;
 }
 
+/* Sends the tunnel's output: requests, the rest of one that was sent ahead, and the messages of TLS itself. */
+static bool
+flush_tunnel(TimestampTz deadline)
+{
+	size_t		length;
+	const uint8 *bytes = ironpage_rs_tunnel_output(server.tunnel, 0, &length);
+
+	if (!send_bytes(bytes, length, deadline))
+		return false;
+	ironpage_rs_tunnel_output(server.tunnel, length, &length);
+	return true;
+}
+
+/* The caller has set server.busy, so a connection on which an interrupt ends this is not used again. */
+static bool
+send_all(const uint8 *bytes, uint32 length, TimestampTz deadline)
+{
+	if (server.tunnel == NULL)
+		return send_bytes(bytes, length, deadline);
+	if (ironpage_rs_tunnel_encrypt(server.tunnel, bytes, length) < 0)
+		return trouble("the request could not be encrypted");
+	return flush_tunnel(deadline);
+}
+
+/* Waits for bytes from the socket. Returns how many came, or 0 if the connection has failed. */
+static uint32
+receive_bytes(uint8 *bytes, uint32 room, TimestampTz deadline)
+{
+	for (;;)
+	{
+		ssize_t		got = recv(server.fd, bytes, room, 0);
+
+		if (got > 0)
+			return got;
+		if (got == 0)
+			return trouble("it closed the connection");
+		if (errno == EAGAIN || errno == EWOULDBLOCK)
+		{
+			if (!wait_for(WL_SOCKET_READABLE, remaining_ms(deadline)) && remaining_ms(deadline) <= 0)
+				return trouble("it gave no answer in time");
+		}
+		else if (errno != EINTR)
+			return trouble("could not receive: %s", strerror(errno));
+	}
+}
+
+/* The same through the tunnel. The encrypted bytes pass through `bytes` too. */
+static uint32
+receive_decrypted(uint8 *bytes, uint32 room, TimestampTz deadline)
+{
+	uint32		got;
+
+	while ((got = ironpage_rs_tunnel_read(server.tunnel, bytes, room)) == 0)
+	{
+		char		why[IRONPAGE_REASON_SIZE];
+
+		if (!flush_tunnel(deadline) || (got = receive_bytes(bytes, room, deadline)) == 0)
+			return 0;
+		why[0] = '\0';
+		if (ironpage_rs_tunnel_decrypt(server.tunnel, bytes, got, why) < 0)
+		{
+			server.distrusted = true;
+			return trouble("%s", why);
+		}
+	}
+	return got;
+}
+
 /* Receives the reply to request `id`, or to the hello if `id` is 0. Skips replies to abandoned requests. */
 static bool
 receive(uint64 id, IronpageReply *reply, TimestampTz deadline)
@@ -190,7 +267,8 @@ receive(uint64 id, IronpageReply *reply, TimestampTz deadline)
 	for (;;)
 	{
 		int			result;
-		ssize_t		got;
+		uint32		room,
+					got;
 
 		if (server.taken > 0)
 		{
@@ -202,6 +280,12 @@ receive(uint64 id, IronpageReply *reply, TimestampTz deadline)
 		if (result == 0)
 		{
 			server.taken = reply->taken;
+			/* Only a new connection can show a renewed token. */
+			if (reply->kind == REPLY_ERROR && reply->code == ERROR_DENIED)
+			{
+				server.distrusted = true;
+				return trouble("%s", reply->message);
+			}
 			if (reply->request_id == id || reply->kind == REPLY_WELCOME)
 				return true;
 			continue;
@@ -210,21 +294,14 @@ receive(uint64 id, IronpageReply *reply, TimestampTz deadline)
 			return trouble("%s", reply->message);
 		if (result != IRONPAGE_RS_MISSING)
 			return trouble("its reply could not be decoded");
-		if (server.length == ironpage_rs_reply_bytes_max())
+		room = ironpage_rs_reply_bytes_max() - server.length;
+		if (room == 0)
 			return trouble("its reply is too long");
 
-		got = recv(server.fd, server.bytes + server.length, ironpage_rs_reply_bytes_max() - server.length, 0);
-		if (got > 0)
-			server.length += got;
-		else if (got == 0)
-			return trouble("it closed the connection");
-		else if (errno == EAGAIN || errno == EWOULDBLOCK)
-		{
-			if (!wait_for(WL_SOCKET_READABLE, remaining_ms(deadline)) && remaining_ms(deadline) <= 0)
-				return trouble("it gave no answer in time");
-		}
-		else if (errno != EINTR)
-			return trouble("could not receive: %s", strerror(errno));
+		got = (server.tunnel != NULL ? receive_decrypted : receive_bytes) (server.bytes + server.length, room, deadline);
+		if (got == 0)
+			return false;
+		server.length += got;
 	}
 }
 
@@ -302,7 +379,8 @@ heed_term(const IronpageReply *reply)
 static bool
 say_hello(void)
 {
-	uint8		hello[256];
+	uint8		hello[HELLO_BYTES_MAX];
+	char		why[IRONPAGE_REASON_SIZE] = "";
 	IronpageReply reply = {0};
 	TimestampTz deadline = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), CONNECT_TIMEOUT_MS);
 	int			length;
@@ -310,10 +388,12 @@ say_hello(void)
 	if (!start_connecting())
 		return false;
 	server.busy = true;
-	length = ironpage_rs_encode_hello(ironpage_ticket.tenant, ironpage_ticket.timeline, ironpage_ticket.system_id, PG_VERSION_NUM,
-									  pg_atomic_read_u64(&ironpage_shared->term), hello, sizeof(hello));
+	if (ironpage_rs_tunnel_open(&server.tunnel, why) < 0)
+		return trouble("%s", why);
+	length = ironpage_rs_encode_hello(server.tunnel, ironpage_ticket.tenant, ironpage_ticket.timeline, ironpage_ticket.system_id,
+									  PG_VERSION_NUM, pg_atomic_read_u64(&ironpage_shared->term), hello, sizeof(hello));
 	if (length < 0)
-		return trouble("the hello could not be encoded");
+		return trouble("the hello could not be encoded: the file of the token may be too large");
 
 	/* A refused connection shows here: until it is established, send() fails with EAGAIN and the socket is not writable. */
 	if (!send_all(hello, length, deadline) || !receive(0, &reply, deadline))
@@ -349,6 +429,7 @@ exchange(uint64 id, const uint8 *request, int length, IronpageReply *reply, int 
 {
 	TimestampTz deadline;
 
+	server.distrusted = false;
 	if (length < 0)
 		return trouble("the request could not be encoded");
 	if (server.bytes == NULL)
@@ -424,7 +505,7 @@ encode_request(uint64 id, const IronpageKey *key, uint32 count, XLogRecPtr not_m
 	/* 0 asks for the newest. */
 	XLogRecPtr	lsn = ironpage_ticket.read_only ? ironpage_ticket.start_lsn : InvalidXLogRecPtr;
 
-	return ironpage_rs_encode_get_pages(id, pg_atomic_read_u64(&ironpage_shared->term), key, count, lsn, not_modified_since,
+	return ironpage_rs_encode_get_pages(id, 0, pg_atomic_read_u64(&ironpage_shared->term), key, count, lsn, not_modified_since,
 										SERVER_WAIT_MS, request, room);
 }
 
@@ -445,26 +526,48 @@ fetched(const IronpageReply *reply)
 	};
 }
 
+/* Sends a request without waiting. Returns whether its reply will come. */
+static bool
+send_ahead(const uint8 *bytes, size_t length)
+{
+	ssize_t		sent;
+	size_t		unsent;
+
+	if (server.tunnel != NULL)
+	{
+		/* Requests must not pile up in the tunnel while the socket is full. */
+		ironpage_rs_tunnel_output(server.tunnel, 0, &unsent);
+		if (unsent > 0)
+			return false;
+		if (ironpage_rs_tunnel_encrypt(server.tunnel, bytes, length) < 0)
+			return trouble("the request could not be encrypted");
+		bytes = ironpage_rs_tunnel_output(server.tunnel, 0, &length);
+	}
+	sent = send(server.fd, bytes, length, MSG_NOSIGNAL);
+	if (sent < 0 && errno != EAGAIN && errno != EWOULDBLOCK && errno != EINTR)
+		return trouble("could not send: %s", strerror(errno));
+	if (server.tunnel != NULL)
+	{
+		/* The tunnel keeps the rest, which is sent before this process waits for any reply. */
+		ironpage_rs_tunnel_output(server.tunnel, Max(sent, 0), &unsent);
+		return true;
+	}
+	/* A full socket takes nothing, and stays usable. After half a request, the connection is useless. */
+	if (sent >= 0 && sent != length)
+		return trouble("it took only a part of a request");
+	return sent >= 0;
+}
+
 void
 ironpage_fetch_ahead(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since)
 {
 	uint8		request[256];
 	uint64		id = server.next_id++;
 	int			length = encode_request(id, key, count, not_modified_since, request, sizeof(request));
-	ssize_t		sent;
 
 	/* Reading ahead is optional, so it never opens a connection or waits for one. */
-	if (!server.welcome || server.busy || length < 0)
+	if (!server.welcome || server.busy || length < 0 || !send_ahead(request, length))
 		return;
-	sent = send(server.fd, request, length, MSG_NOSIGNAL);
-	/* A full socket takes nothing, and stays usable. After half a request, the connection is useless. */
-	if (sent < 0 && (errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR))
-		return;
-	if (sent != length)
-	{
-		disconnect();
-		return;
-	}
 	server.ahead.id = id;
 	server.ahead.key = *key;
 	server.ahead.count = count;
@@ -538,6 +641,19 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 	}
 }
 
+/* An endpoint that has all its pages in the cache would otherwise not say that the pageserver refuses it. */
+static void
+complain_about_trust(void)
+{
+	static TimestampTz complained;
+	TimestampTz now = GetCurrentTimestamp();
+
+	if (!server.distrusted || (complained != 0 && !TimestampDifferenceExceeds(complained, now, COMPLAIN_EVERY_MS)))
+		return;
+	complained = now;
+	ereport(LOG, (errmsg("could not connect to the pageserver at %s: %s", ironpage_pageserver, server.trouble)));
+}
+
 bool
 ironpage_ask_ingest(IronpageIngest *ingest)
 {
@@ -550,7 +666,10 @@ ironpage_ask_ingest(IronpageIngest *ingest)
 														  sizeof(request));
 
 	if (!exchange(id, request, length, &reply, STATUS_TIMEOUT_MS) || reply.kind != REPLY_INGEST)
+	{
+		complain_about_trust();
 		return false;
+	}
 	ingest->last_record_lsn = reply.lsn;
 	ingest->disk_consistent_lsn = reply.disk_consistent_lsn;
 	ingest->limit_bytes_per_s = reply.limit_bytes_per_s;

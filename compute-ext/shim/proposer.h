@@ -60,7 +60,7 @@ extern int	ironpage_rs_proposer_wal(IronpageProposer *proposer, uint64 end, uint
 extern int	ironpage_rs_proposer_tick(IronpageProposer *proposer, uint64 now_ms);
 extern int	ironpage_rs_proposer_next(IronpageProposer *proposer, IronpageProposerWork *work);
 extern int	ironpage_rs_proposer_supply(IronpageProposer *proposer, const uint8 *wal, size_t length);
-extern const uint8 *ironpage_rs_proposer_output(IronpageProposer *proposer, uint32 member, size_t *length);
+extern int	ironpage_rs_proposer_output(IronpageProposer *proposer, uint32 member, const uint8 **bytes, size_t *length);
 extern int	ironpage_rs_proposer_sent(IronpageProposer *proposer, uint32 member, size_t bytes);
 extern int	ironpage_rs_proposer_status(IronpageProposer *proposer, IronpageProposerStatus *status);
 extern const char *ironpage_rs_proposer_members(IronpageProposer *proposer, uint64 *revision, size_t *length);

@@ -245,10 +245,11 @@ ironpage_safekeepers_send(IronpageProposer *proposer, uint64 now_ms)
 		while (safekeepers[i].state == SK_UP)
 		{
 			size_t		length;
-			const uint8 *bytes = ironpage_rs_proposer_output(proposer, i, &length);
+			const uint8 *bytes;
 			ssize_t		sent;
 
-			if (bytes == NULL)
+			ironpage_proposer_check(ironpage_rs_proposer_output(proposer, i, &bytes, &length));
+			if (length == 0)
 				break;
 			sent = send(safekeepers[i].fd, bytes, length, MSG_NOSIGNAL | MSG_DONTWAIT);
 			if (sent >= 0)
@@ -308,11 +309,13 @@ connected(IronpageProposer *proposer, uint32 member, uint64 now_ms)
 static uint32
 wanted_events(IronpageProposer *proposer, uint32 member)
 {
+	const uint8 *bytes;
 	size_t		length;
 
 	if (safekeepers[member].state == SK_CONNECTING)
 		return WL_SOCKET_WRITEABLE;
-	if (ironpage_rs_proposer_output(proposer, member, &length) != NULL)
+	ironpage_proposer_check(ironpage_rs_proposer_output(proposer, member, &bytes, &length));
+	if (length > 0)
 		return WL_SOCKET_READABLE | WL_SOCKET_WRITEABLE;
 	return WL_SOCKET_READABLE;
 }

@@ -2,7 +2,7 @@
 //!
 //! `cache` is the map of the blocks that the local files hold, in memory that all processes share. `pins` decides which
 //! of them must stay. `pages` encodes and decodes the page protocol. `proposer` sends WAL to the safekeepers. `files`
-//! finds changes among the files that belong to the branch.
+//! finds changes among the files that belong to the branch. `tunnel` encrypts the connections.
 //!
 //! Invariant: nothing here calls Postgres, and no panic unwinds into it. Exported functions that can panic go through
 //! [`guard`].
@@ -12,6 +12,7 @@ pub mod files;
 pub mod pages;
 pub mod pins;
 pub mod proposer;
+pub mod tunnel;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -36,6 +37,13 @@ pub fn guard(body: impl FnOnce() -> Result<i32, Status>) -> i32 {
         Ok(Err(status)) => status as i32,
         Err(_) => Status::Panicked as i32,
     }
+}
+
+/// Copies a text for C: cut to fit, with a final zero.
+fn put_message(message: &mut [u8; 512], text: &str) {
+    let length = text.floor_char_boundary(message.len() - 1);
+    message[..length].copy_from_slice(&text.as_bytes()[..length]);
+    message[length] = 0;
 }
 
 /// [`ironpage_layout::Lsn::to_record_end`] for C.

@@ -4,6 +4,7 @@ use ironpage_layout::id::{TenantId, Term, TimelineId};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
 use ironpage_layout::wire::pages::{Class, GetPages, IngestStatus, IngestStatusReply, Pages, WriteLimit};
+use ironpage_layout::wire::statement::StatementId;
 use ironpage_layout::wire::{ErrorCode, HEADER_SIZE, Kind, RemoteError, WireError, encode_frame, split_frame};
 use zerocopy::little_endian::{U32, U64};
 
@@ -38,8 +39,15 @@ pub enum Reply<'a> {
 /// The next reply of a stream: its request id, its term, what it says, and the bytes it took.
 pub type Next<'a> = (u64, Term, Reply<'a>, usize);
 
-pub fn encode_hello(tenant: TenantId, timeline: TimelineId, system_id: u64, postgres_version: u32, term: Term) -> Vec<u8> {
-    let hello = Hello { role: Role::PageReader, tenant, timeline, system_id, postgres_version, token: Vec::new() };
+pub fn encode_hello(
+    tenant: TenantId,
+    timeline: TimelineId,
+    system_id: u64,
+    postgres_version: u32,
+    term: Term,
+    token: &[u8],
+) -> Vec<u8> {
+    let hello = Hello { role: Role::PageReader, tenant, timeline, system_id, postgres_version, token: token.to_vec() };
     let mut out = Vec::new();
     encode_frame(&mut out, Kind::Hello, 0, term, |out| hello.encode(out));
     out
@@ -54,15 +62,26 @@ pub struct Version {
     pub not_modified_since: u64,
 }
 
+/// What a request says about its origin.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Label {
+    pub request_id: u64,
+    /// [`GetPages::OF_STATEMENT`] and [`GetPages::TRACED`].
+    pub flags: u8,
+}
+
+// IRONPAGE_OF_STATEMENT, IRONPAGE_TRACED and SEQUENCE_BITS in the shim.
+const _: () = assert!(GetPages::OF_STATEMENT == 2 && GetPages::TRACED == 1 && StatementId::SEQUENCE_BITS == 16);
+
 /// Asks for `count` blocks from `key` on.
-pub fn encode_get_pages(request_id: u64, term: Term, key: &BlockKey, count: u32, version: Version, wait_ms_max: u32) -> Vec<u8> {
+pub fn encode_get_pages(label: Label, term: Term, key: &BlockKey, count: u32, version: Version, wait_ms_max: u32) -> Vec<u8> {
     let request = GetPages {
         tablespace: U32::new(key.tablespace),
         database: U32::new(key.database),
         relation: U32::new(key.relation),
         fork: key.fork as u8,
         class: Class::Normal as u8,
-        reserved: [0; 2],
+        reserved: [label.flags, 0],
         block: U32::new(key.block),
         count: U32::new(count),
         request_lsn: U64::new(version.request_lsn),
@@ -71,7 +90,7 @@ pub fn encode_get_pages(request_id: u64, term: Term, key: &BlockKey, count: u32,
         reserved2: U32::ZERO,
     };
     let mut out = Vec::new();
-    encode_frame(&mut out, Kind::GetPages, request_id, term, |out| request.encode(out));
+    encode_frame(&mut out, Kind::GetPages, label.request_id, term, |out| request.encode(out));
     out
 }
 
@@ -121,9 +140,12 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
     Ok(Some((header.request_id, header.term, reply, taken)))
 }
 
+// ERROR_DENIED in pages.c.
+const _: () = assert!(ErrorCode::Denied as u16 == 12);
+
 /// May the request that got this error be sent again, unchanged?
 pub fn retryable(code: ErrorCode) -> bool {
-    code == ErrorCode::Unavailable
+    matches!(code, ErrorCode::Unavailable | ErrorCode::Denied)
 }
 
 #[cfg(test)]
@@ -148,17 +170,26 @@ mod tests {
 
     #[test]
     fn requests_are_what_the_pageserver_decodes() {
-        let bytes = encode_get_pages(3, Term(2), &KEY, 5, Version { request_lsn: 0, not_modified_since: 77 }, 1000);
+        let bytes = encode_get_pages(
+            Label { request_id: 3, flags: GetPages::OF_STATEMENT },
+            Term(2),
+            &KEY,
+            5,
+            Version { request_lsn: 0, not_modified_since: 77 },
+            1000,
+        );
         let (header, payload, taken) = split_frame(&bytes).unwrap().unwrap();
         assert_eq!((header.kind, header.request_id, header.term, taken), (Kind::GetPages, 3, Term(2), bytes.len()));
         let request = GetPages::decode(payload).unwrap();
         assert_eq!((request.block.get(), request.count.get(), request.request_lsn.get()), (7, 5, 0));
         assert_eq!((request.not_modified_since.get(), request.wait_ms_max.get()), (77, 1000));
+        assert_eq!(request.reserved, [GetPages::OF_STATEMENT, 0]);
 
-        let bytes = encode_hello(TenantId([1; 16]), TimelineId([2; 16]), 5, 150020, Term(2));
+        let bytes = encode_hello(TenantId([1; 16]), TimelineId([2; 16]), 5, 150020, Term(2), b"v4.public.x");
         let (_, payload, _) = split_frame(&bytes).unwrap().unwrap();
         let hello = Hello::decode(payload).unwrap();
         assert_eq!((hello.role, hello.tenant, hello.system_id), (Role::PageReader, TenantId([1; 16]), 5));
+        assert_eq!(hello.token, b"v4.public.x");
     }
 
     #[test]
@@ -177,7 +208,14 @@ mod tests {
     #[test]
     fn what_is_no_reply_is_refused() {
         assert!(decode_reply(&pages_frame(&[])).is_err());
-        let request = encode_get_pages(1, Term(1), &KEY, 1, Version { request_lsn: 0, not_modified_since: 0 }, 0);
+        let request = encode_get_pages(
+            Label { request_id: 1, flags: 0 },
+            Term(1),
+            &KEY,
+            1,
+            Version { request_lsn: 0, not_modified_since: 0 },
+            0,
+        );
         assert!(decode_reply(&request).is_err());
         assert!(decode_reply(b"HTTP/1.1 400 Bad Request, and some more").is_err());
     }

@@ -1,8 +1,9 @@
 //! The codec for C: pages.c declares these.
 
-use super::codec::{self, REPLY_BYTES_MAX, RUN_MAX, Reply, Version};
+use super::codec::{self, Label, REPLY_BYTES_MAX, RUN_MAX, Reply, Version};
 use crate::cache::BlockKey;
-use crate::{Status, guard};
+use crate::tunnel::Tunnel;
+use crate::{Status, guard, put_message};
 use ironpage_layout::id::{TenantId, Term, TimelineId};
 use ironpage_layout::rel::PAGE_SIZE;
 use std::slice;
@@ -36,12 +37,6 @@ pub struct FlatReply {
     pub limit_reason: [u8; 512],
 }
 
-fn put_message(message: &mut [u8; 512], text: &str) {
-    let length = text.floor_char_boundary(message.len() - 1);
-    message[..length].copy_from_slice(&text.as_bytes()[..length]);
-    message[length] = 0;
-}
-
 /// # Safety
 /// `out` has room for `room` bytes.
 unsafe fn copy_out(bytes: &[u8], out: *mut u8, room: u32) -> Result<i32, Status> {
@@ -60,9 +55,10 @@ pub extern "C" fn ironpage_rs_reply_bytes_max() -> u32 {
 }
 
 /// # Safety
-/// `tenant` and `timeline` point to 16 bytes, `out` to `room`.
+/// `tenant` and `timeline` point to 16 bytes, `out` to `room`. `tunnel` is open or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ironpage_rs_encode_hello(
+    tunnel: *const Tunnel,
     tenant: *const [u8; 16],
     timeline: *const [u8; 16],
     system_id: u64,
@@ -73,7 +69,8 @@ pub unsafe extern "C" fn ironpage_rs_encode_hello(
 ) -> i32 {
     // SAFETY: the caller's promise.
     guard(|| unsafe {
-        let bytes = codec::encode_hello(TenantId(*tenant), TimelineId(*timeline), system_id, postgres_version, Term(term));
+        let token = tunnel.as_ref().map(Tunnel::token).unwrap_or_default();
+        let bytes = codec::encode_hello(TenantId(*tenant), TimelineId(*timeline), system_id, postgres_version, Term(term), token);
         copy_out(&bytes, out, room)
     })
 }
@@ -89,6 +86,7 @@ pub extern "C" fn ironpage_rs_run_max() -> u32 {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ironpage_rs_encode_get_pages(
     request_id: u64,
+    flags: u8,
     term: u64,
     key: *const BlockKey,
     count: u32,
@@ -101,7 +99,7 @@ pub unsafe extern "C" fn ironpage_rs_encode_get_pages(
     // SAFETY: the caller's promise.
     guard(|| unsafe {
         let version = Version { request_lsn, not_modified_since };
-        copy_out(&codec::encode_get_pages(request_id, Term(term), &*key, count, version, wait_ms_max), out, room)
+        copy_out(&codec::encode_get_pages(Label { request_id, flags }, Term(term), &*key, count, version, wait_ms_max), out, room)
     })
 }
 

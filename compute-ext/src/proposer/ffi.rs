@@ -232,19 +232,25 @@ pub unsafe extern "C" fn ironpage_rs_proposer_keep(worker: *mut Worker, begin: u
     }
 }
 
-/// Bytes to send to a safekeeper, valid until the next call. Null if there are none.
+/// Finds the bytes to send to a safekeeper. They are valid until the next call.
 ///
 /// # Safety
-/// As for [`with`]; `length` must be valid.
+/// As for [`with`]; `bytes` and `length` must be valid.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn ironpage_rs_proposer_output(worker: *mut Worker, member: u32, length: *mut usize) -> *const u8 {
+pub unsafe extern "C" fn ironpage_rs_proposer_output(
+    worker: *mut Worker,
+    member: u32,
+    bytes: *mut *const u8,
+    length: *mut usize,
+) -> i32 {
     // SAFETY: the caller's promise.
-    let unsent =
-        unsafe { worker.as_ref() }.and_then(|worker| worker.sessions.get(member as usize)).map(|session| session.unsent());
-    let unsent = unsent.unwrap_or_default();
-    // SAFETY: the caller's promise.
-    unsafe { *length = unsent.len() };
-    if unsent.is_empty() { std::ptr::null() } else { unsent.as_ptr() }
+    unsafe {
+        with(worker, |worker| {
+            let unsent = worker.sessions.get_mut(member as usize).map(|session| session.unsent()).unwrap_or_default();
+            (*bytes, *length) = (unsent.as_ptr(), unsent.len());
+            Ok(0)
+        })
+    }
 }
 
 /// Notes that `bytes` of the output were sent.

@@ -6,6 +6,7 @@
 mod ffi;
 mod session;
 
+use crate::tunnel::Tunnel;
 use ironpage_consensus::proposer::{Action, Config, Message, Voters};
 use ironpage_consensus::{Error as ConsensusError, Proposer};
 use ironpage_layout::id::{TenantId, Term, TimelineId};
@@ -14,6 +15,7 @@ use ironpage_layout::wire::append::{Append, AppendReply, Elected, TermHistory, V
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
 use ironpage_layout::wire::{ErrorCode, Header, Kind, RemoteError, WireError, encode_frame};
 use ironpage_layout::{Lsn, NodeId};
+use ironpage_trust::TlsError;
 use session::Session;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -27,6 +29,8 @@ pub enum ProposerError {
     Wire(#[from] WireError),
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     #[error("safekeeper refused us: {0}")]
     Remote(#[from] RemoteError),
     #[error("{0:?} frame where none belongs")]
@@ -133,20 +137,27 @@ impl Worker {
 
     /// Says hello on a socket that was just opened.
     pub fn connected(&mut self, member: usize) {
+        match Tunnel::open() {
+            Ok(tunnel) => self.say_hello(member, tunnel),
+            Err(error) => self.failed(member, &error.into()),
+        }
+    }
+
+    fn say_hello(&mut self, member: usize, tunnel: Option<Tunnel>) {
         let (identity, term) = (self.identity.clone(), self.term);
         let Some(session) = self.sessions.get_mut(member) else {
             return;
         };
-        *session = Session { open: true, ..Session::default() };
         let hello = Hello {
             role: Role::Proposer,
             tenant: identity.tenant,
             timeline: identity.timeline,
             system_id: identity.system_id,
             postgres_version: identity.postgres_version,
-            token: Vec::new(),
+            token: tunnel.as_ref().map(Tunnel::token).unwrap_or_default().to_vec(),
         };
-        encode_frame(&mut session.output, Kind::Hello, 0, term, |out| hello.encode(out));
+        *session = Session::over(tunnel);
+        encode_frame(&mut session.output.bytes, Kind::Hello, 0, term, |out| hello.encode(out));
     }
 
     pub fn disconnected(&mut self, member: usize) {
@@ -162,7 +173,9 @@ impl Worker {
         let Some(session) = self.sessions.get_mut(member).filter(|session| session.open) else {
             return;
         };
-        session.input.extend_from_slice(bytes);
+        if let Err(error) = session.receive(bytes) {
+            return self.failed(member, &error.into());
+        }
         while let Some(next) = self.sessions.get_mut(member).map(Session::next_frame) {
             let mut out = Vec::new();
             let handled = match next {
@@ -317,11 +330,11 @@ impl Worker {
                     match message {
                         Message::VoteRequest => {}
                         Message::Configure(ours) => {
-                            encode_frame(&mut session.output, Kind::Configure, 0, term, |out| ours.encode(out))
+                            encode_frame(&mut session.output.bytes, Kind::Configure, 0, term, |out| ours.encode(out))
                         }
                         Message::Elected(history) => {
                             let elected = Elected { history };
-                            encode_frame(&mut session.output, Kind::Elected, 0, term, |out| elected.encode(out));
+                            encode_frame(&mut session.output.bytes, Kind::Elected, 0, term, |out| elected.encode(out));
                         }
                         Message::Append { begin, length: 0, commit } => encode_append(session, term, begin, commit, &[]),
                         Message::Append { begin, length, commit } => {
@@ -356,7 +369,7 @@ impl Worker {
 }
 
 fn encode_append(session: &mut Session, term: Term, begin: Lsn, commit: Lsn, wal: &[u8]) {
-    encode_frame(&mut session.output, Kind::Append, 0, term, |out| {
+    encode_frame(&mut session.output.bytes, Kind::Append, 0, term, |out| {
         Append { begin_lsn: U64::new(begin.0), commit_lsn: U64::new(commit.0) }.encode(out);
         out.extend_from_slice(wal);
     });

@@ -1,7 +1,12 @@
 //! The bytes of one connection.
 
+use crate::tunnel::{Queue, Tunnel};
 use ironpage_layout::NodeId;
 use ironpage_layout::wire::{Header, WireError, split_frame};
+use ironpage_trust::TlsError;
+
+/// Most bytes that are encrypted in one step, so that a backlog for one safekeeper does not hold up the others.
+const ENCRYPT_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Session {
@@ -10,13 +15,29 @@ pub(super) struct Session {
     pub node: Option<NodeId>,
     /// The safekeeper told its state: the connection works.
     pub greeted: bool,
-    pub input: Vec<u8>,
-    pub output: Vec<u8>,
-    /// Bytes of `output` that were sent.
-    pub sent: usize,
+    input: Vec<u8>,
+    /// Frames that were neither sent nor given to the tunnel yet.
+    pub output: Queue,
+    tunnel: Option<Tunnel>,
 }
 
 impl Session {
+    pub fn over(tunnel: Option<Tunnel>) -> Session {
+        Session { open: true, tunnel, ..Session::default() }
+    }
+
+    /// Takes bytes from the socket.
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<(), TlsError> {
+        match &mut self.tunnel {
+            Some(tunnel) => {
+                tunnel.decrypt(bytes)?;
+                self.input.append(&mut tunnel.input.bytes);
+            }
+            None => self.input.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
     /// Takes the first whole frame out of what came. Replies are small, so their payload is copied.
     pub fn next_frame(&mut self) -> Result<Option<(Header, Vec<u8>)>, WireError> {
         let Some((header, payload, taken)) = split_frame(&self.input)? else {
@@ -27,18 +48,18 @@ impl Session {
         Ok(Some((header, payload)))
     }
 
-    pub fn unsent(&self) -> &[u8] {
-        self.output.get(self.sent..).unwrap_or_default()
+    /// The next bytes for the socket.
+    pub fn unsent(&mut self) -> &[u8] {
+        let Some(tunnel) = &mut self.tunnel else { return self.output.waiting() };
+        let count = self.output.waiting().len().min(ENCRYPT_BYTES_MAX);
+        if count > 0 && tunnel.output.waiting().is_empty() {
+            tunnel.encrypt(&self.output.waiting()[..count]);
+            self.output.remove(count);
+        }
+        tunnel.output.waiting()
     }
 
     pub fn mark_sent(&mut self, bytes: usize) {
-        self.sent += bytes;
-        if self.sent >= self.output.len() {
-            self.output.clear();
-            self.sent = 0;
-        } else if self.sent > 1 << 20 {
-            self.output.drain(..self.sent);
-            self.sent = 0;
-        }
+        self.tunnel.as_mut().map_or(&mut self.output, |tunnel| &mut tunnel.output).remove(bytes);
     }
 }
