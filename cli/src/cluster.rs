@@ -1,6 +1,12 @@
 //! A cluster: its directory, and `cluster.json`, the only copy of its ports, places and endpoints.
 
+mod endpoints;
+mod installation;
 mod roster;
+mod watching;
+
+pub use installation::{CONFIG_DIR, INSTALLED_DIR, Installation};
+pub use watching::Watching;
 
 use crate::api::{Api, Branch, text};
 use crate::bucket;
@@ -18,8 +24,7 @@ use crate::safekeeper::set::Set;
 use crate::sys;
 use crate::user::Owner;
 use ironpage_client::Peer;
-use ironpage_host::paths::Paths;
-use ironpage_host::{Point, Specification};
+use ironpage_host::Point;
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Owner as BucketOwner;
 use serde::{Deserialize, Serialize};
@@ -53,9 +58,15 @@ pub struct Endpoint {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Point>,
     port_offset: u16,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<endpoint::remote::Settings>,
 }
 
 impl Endpoint {
+    pub fn with_remote(&self, remote: Option<endpoint::remote::Settings>) -> Endpoint {
+        Endpoint { remote, ..self.clone() }
+    }
+
     /// Whether the endpoint is on this branch. A read-only endpoint stays with the timeline that it shows, even if the branch is
     /// renamed. Other endpoints stay with the name.
     pub fn is_on(&self, branch: &Branch) -> bool {
@@ -96,6 +107,14 @@ pub struct Settings {
     pub bucket: Option<bucket::Settings>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<restore::Plan>,
+    /// Whether the cluster has an authority of its own, so that all its connections use TLS and tokens.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tls: bool,
+    #[serde(flatten)]
+    pub watching: Watching,
+    /// `None` if the command line runs all daemons itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub installation: Option<Installation>,
 }
 
 /// Earlier releases must not start a cluster that this one has run: they know only safekeepers 1 to 3, and would give a lost one an
@@ -171,6 +190,9 @@ impl Cluster {
             let was_ready = settings.has_main && settings.restore.is_none();
             settings.safekeepers = Set::founding();
             settings.safekeepers.list.iter_mut().for_each(|entry| entry.was_ready = was_ready);
+        }
+        if let Some(roster) = settings.installation.as_ref().and_then(|installation| installation.read_roster().ok()) {
+            settings.safekeepers = Set::of_roster(&roster);
         }
         settings.safekeepers.check(ENDPOINTS_OFFSET + ENDPOINTS_MAX).map_err(|why| HostError::Damaged { path, why })?;
         Ok(Cluster { dir, settings })
@@ -268,6 +290,9 @@ impl Cluster {
             cores: cores::Choice::default(),
             bucket: None,
             restore: None,
+            tls: false,
+            watching: Watching::default(),
+            installation: None,
         };
         let mut cluster = Cluster { dir, settings };
         cluster.check_ports()?;
@@ -368,51 +393,27 @@ impl Cluster {
     }
 
     pub fn pageserver(&self) -> Peer {
-        Peer { name: "pageserver-1".into(), address: self.address(PAGESERVER_OFFSET) }
+        Peer {
+            name: "pageserver-1".into(),
+            address: self.installed().map_or(self.address(PAGESERVER_OFFSET), Installation::pages),
+        }
     }
 
     pub fn pageserver_dir(&self) -> PathBuf {
-        self.dir.join(self.pageserver().name)
+        self.installed().map_or_else(|| self.dir.join(self.pageserver().name), |installation| installation.dir.clone())
     }
 
     /// Address of the same pageserver's HTTP API.
     pub fn pageserver_http(&self) -> Peer {
-        Peer { name: "pageserver-1".into(), address: self.address(PAGESERVER_HTTP_OFFSET) }
+        Peer {
+            name: "pageserver-1".into(),
+            address: self.installed().map_or(self.address(PAGESERVER_HTTP_OFFSET), Installation::http),
+        }
     }
 
     /// The pageserver's HTTP API, which knows the tenants and branches.
     pub fn api(&self) -> Api {
         Api::new(self.pageserver_http())
-    }
-
-    pub fn endpoint_address(&self, endpoint: &Endpoint) -> SocketAddr {
-        self.address(endpoint.port_offset)
-    }
-
-    /// Where the files of an endpoint are.
-    pub fn paths(&self, endpoint: &Endpoint) -> Paths {
-        Paths::new(&endpoint.name, &self.settings.compute_dir, &self.logs(), &self.run())
-    }
-
-    /// What the endpoint's supervisor must know.
-    pub fn specification(&self, endpoint: &Endpoint) -> Specification {
-        Specification {
-            name: endpoint.name.clone(),
-            tenant: endpoint.tenant.clone(),
-            tenant_id: (endpoint.tenant == MAIN).then_some(self.settings.tenant),
-            branch: endpoint.branch.clone(),
-            at: endpoint.at,
-            address: self.endpoint_address(endpoint),
-            roster: self.roster(),
-            pageserver: self.pageserver(),
-            pageserver_http: self.pageserver_http(),
-            paths: self.paths(endpoint),
-            credentials: None,
-            remote: None,
-            metrics: SocketAddr::from(([127, 0, 0, 2], self.endpoint_address(endpoint).port())),
-            log_format: Default::default(),
-            collector: None,
-        }
     }
 
     pub fn address(&self, offset: u16) -> SocketAddr {
@@ -422,7 +423,9 @@ impl Cluster {
     /// Retired safekeepers count too, because their processes may still run.
     fn taken_offsets(&self) -> Vec<u16> {
         let safekeepers = self.settings.safekeepers.list.iter().map(|entry| entry.port_offset);
-        self.settings.endpoints.iter().map(|endpoint| endpoint.port_offset).chain(safekeepers).collect()
+        let chosen =
+            self.settings.endpoints.iter().filter_map(|it| it.remote.as_ref()?.port?.checked_sub(self.settings.port_base));
+        self.settings.endpoints.iter().map(|endpoint| endpoint.port_offset).chain(safekeepers).chain(chosen).collect()
     }
 
     /// Moves the endpoints of a renamed branch to its new name, and saves that.
@@ -486,6 +489,9 @@ impl Cluster {
                 }),
             };
         }
+        if self.has_units() {
+            crate::units::check_name(name)?;
+        }
         let taken = self.taken_offsets();
         let port_offset = match name {
             MAIN => 0,
@@ -493,7 +499,8 @@ impl Cluster {
                 .find(|offset| !taken.contains(offset))
                 .ok_or_else(|| Error::Refused(format!("a cluster has {ENDPOINTS_MAX} endpoints at most")))?,
         };
-        let endpoint = Endpoint { name: name.into(), tenant: tenant.into(), branch: branch.into(), at: None, port_offset };
+        let endpoint =
+            Endpoint { name: name.into(), tenant: tenant.into(), branch: branch.into(), at: None, port_offset, remote: None };
         self.settings.endpoints.push(endpoint.clone());
         Ok(endpoint)
     }

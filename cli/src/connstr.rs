@@ -1,15 +1,45 @@
 //! How a client reaches a branch.
 
+use crate::certs;
 use crate::cluster::{Cluster, Endpoint, MAIN, branch_in_words};
 use crate::endpoint::phase_in_words;
 use crate::error::{Error, Result};
 use crate::place;
 use crate::progress;
 use ironpage_host::state::State;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The connection string for the cluster's owner on this machine.
 pub fn of(cluster: &Cluster, endpoint: &Endpoint) -> String {
-    format!("postgresql://{USER}@{}/postgres", cluster.endpoint_address(endpoint))
+    let address = cluster.endpoint_address(endpoint);
+    match socket_dir(cluster, endpoint) {
+        Some(dir) => format!("postgresql://{USER}@/postgres?host={}&port={}", escaped(&dir), address.port()),
+        None => format!("postgresql://{USER}@{address}/postgres"),
+    }
+}
+
+/// The connection string for other machines. It has no role, because each application has its own.
+pub fn remote(cluster: &Cluster, endpoint: &Endpoint) -> Result<String> {
+    let name = &endpoint.name;
+    let closed = || format!("endpoint '{name}' serves only this machine: see `ironpage endpoint set {name} --help`");
+    let remote = endpoint.remote.as_ref().ok_or_else(|| Error::Refused(closed()))?;
+    let host = remote.host.clone().unwrap_or_else(certs::host_name);
+    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    Ok(format!("postgresql://{host}:{}/postgres?sslmode=verify-full", cluster.endpoint_address(endpoint).port()))
+}
+
+/// In a cluster with TLS, TCP needs a password, so the owner comes in by the unix socket.
+fn socket_dir(cluster: &Cluster, endpoint: &Endpoint) -> Option<PathBuf> {
+    cluster.credentials().and_then(|_| cluster.paths(endpoint).socket_dir())
+}
+
+fn escaped(path: &Path) -> String {
+    let escape = |byte: &u8| match byte {
+        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' | b'-' | b'_' => char::from(*byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    path.as_os_str().as_encoded_bytes().iter().map(escape).collect()
 }
 
 /// The superuser that `up` creates. An imported cluster may have another one.
@@ -20,7 +50,9 @@ pub fn connect(command: &mut Command, cluster: &Cluster, endpoint: &Endpoint, us
     let address = cluster.endpoint_address(endpoint);
     // Both variables would override the address.
     command.env_remove("PGSERVICE").env_remove("PGHOSTADDR");
-    command.env("PGHOST", address.ip().to_string()).env("PGPORT", address.port().to_string());
+    command
+        .env("PGHOST", socket_dir(cluster, endpoint).unwrap_or(address.ip().to_string().into()))
+        .env("PGPORT", address.port().to_string());
     command.env("PGUSER", user).env("PGDATABASE", "postgres");
 }
 

@@ -27,6 +27,12 @@ pub struct Options {
     mib_per_core: Option<Value>,
 }
 
+impl Options {
+    pub fn are_given(&self) -> bool {
+        self.cores.or(self.safekeeper_cores).or(self.mib_per_core).is_some()
+    }
+}
+
 /// What the user has chosen. `None` stands for `auto`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Choice {

@@ -11,12 +11,14 @@ use crate::safekeeper::disk::Fault;
 use crate::safekeeper::earlier::Earlier;
 use crate::safekeeper::set::{Entry, Set};
 use crate::sys::{Signals, Woken};
+use crate::units::Unit;
 use ironpage_api::bucket::Recovery;
 use ironpage_bucket::marks::{RECOVERING_FILE, RECOVERY_FILE};
 use ironpage_client::{self as client, Peer};
-use ironpage_layout::wire::admin::StatusReply;
+use ironpage_layout::wire::admin::{HTTP_PORT, StatusReply};
 use std::ffi::OsString;
 use std::fs::DirBuilder;
+use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -55,7 +57,18 @@ pub struct Daemon {
     has_known_disk: bool,
     pub dir: PathBuf,
     pub log: PathBuf,
-    pid_file: PathBuf,
+    runner: Runner,
+}
+
+/// What starts and stops a daemon.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Runner {
+    Us {
+        pid_file: PathBuf,
+    },
+    Systemd(Unit),
+    /// A safekeeper of an installed cluster. We can only ask it.
+    Elsewhere,
 }
 
 /// What a daemon is doing.
@@ -64,11 +77,13 @@ pub enum State {
     Dead,
     Starting(Process),
     Running(Process, StatusReply),
+    /// The answer of a daemon on another machine, or why there is none.
+    Elsewhere(std::result::Result<StatusReply, String>),
 }
 
 impl State {
     pub fn reply(&self) -> Option<&StatusReply> {
-        if let State::Running(_, reply) = self { Some(reply) } else { None }
+        if let State::Running(_, reply) | State::Elsewhere(Ok(reply)) = self { Some(reply) } else { None }
     }
 }
 
@@ -99,7 +114,11 @@ pub fn safekeepers(cluster: &Cluster) -> Vec<Daemon> {
 }
 
 pub fn pageserver(cluster: &Cluster) -> Daemon {
-    Daemon::new(cluster, Kind::Pageserver, 1, cluster.pageserver())
+    let mut daemon = Daemon { dir: cluster.pageserver_dir(), ..Daemon::new(cluster, Kind::Pageserver, 1, cluster.pageserver()) };
+    if cluster.has_units() {
+        (daemon.log, daemon.runner) = (Unit::pageserver().journal(), Runner::Systemd(Unit::pageserver()));
+    }
+    Daemon { log: cluster.installed().and_then(|installation| installation.log.clone()).unwrap_or(daemon.log), ..daemon }
 }
 
 /// Asks all these daemons at once, so that the timeouts of several do not add up.
@@ -129,19 +148,42 @@ impl Daemon {
             has_known_disk: false,
             dir: cluster.dir.join(&peer.name),
             log: cluster.logs().join(format!("{}.log", peer.name)),
-            pid_file: cluster.run().join(format!("{}.pid", peer.name)),
+            runner: Runner::Us { pid_file: cluster.run().join(format!("{}.pid", peer.name)) },
             peer,
         }
     }
 
     pub fn safekeeper(cluster: &Cluster, entry: &Entry) -> Daemon {
-        let peer = Peer { name: crate::safekeeper::name(entry.id), address: cluster.address(entry.port_offset) };
-        Daemon { has_known_disk: entry.was_ready, ..Daemon::new(cluster, Kind::Safekeeper, entry.id, peer) }
+        let address = entry.address.unwrap_or_else(|| cluster.address(entry.port_offset));
+        let daemon = Daemon::new(cluster, Kind::Safekeeper, entry.id, Peer { name: crate::safekeeper::name(entry.id), address });
+        if entry.address.is_none() {
+            return Daemon { has_known_disk: entry.was_ready, ..daemon };
+        }
+        // These two only appear in messages.
+        let (dir, log) = (format!("its directory on {}", address.ip()), format!("the journal on {}", address.ip()));
+        Daemon { dir: dir.into(), log: log.into(), runner: Runner::Elsewhere, ..daemon }
+    }
+
+    pub fn is_elsewhere(&self) -> bool {
+        self.runner == Runner::Elsewhere
+    }
+
+    /// Where it serves `/metrics`. `None` if only the daemon knows, and `reply` does not tell.
+    pub fn metrics(&self, cluster: &Cluster, reply: Option<&StatusReply>) -> Option<SocketAddr> {
+        if self.kind == Kind::Pageserver {
+            return Some(cluster.pageserver_http().address);
+        }
+        if !self.is_elsewhere() {
+            return Some(Cluster::metrics_beside(self.peer.address));
+        }
+        let (_, port) = reply?.counters.iter().find(|(name, _)| name == HTTP_PORT)?;
+        Some(SocketAddr::new(self.peer.address.ip(), u16::try_from(*port).ok()?))
     }
 
     /// Why a safekeeper must not be started. The pageserver has no such reason, because it recovers from the bucket.
     pub fn fault(&self) -> Option<Fault> {
         match self.kind {
+            _ if self.is_elsewhere() => None,
             Kind::Safekeeper if self.has_known_disk => Fault::of(&self.dir, self.id),
             Kind::Safekeeper => Fault::refusal(&self.dir, self.id),
             Kind::Pageserver => None,
@@ -152,23 +194,37 @@ impl Daemon {
         &self.peer.name
     }
 
-    /// All ports that the daemon listens on.
+    /// All ports that the daemon needs on 127.0.0.1.
     pub fn ports(&self, cluster: &Cluster) -> Vec<u16> {
         let http = (self.kind == Kind::Pageserver).then(|| cluster.pageserver_http().address.port());
-        [self.peer.address.port()].into_iter().chain(http).collect()
+        [self.peer.address.port()].into_iter().chain(http).filter(|_| cluster.installed().is_none()).collect()
     }
 
     /// The daemon's process, if it is alive.
     pub fn process(&self) -> Result<Option<Process>> {
-        Ok(Process::read(&self.pid_file)?.filter(Process::is_alive))
+        match &self.runner {
+            Runner::Us { pid_file } => Ok(Process::read(pid_file)?.filter(Process::is_alive)),
+            Runner::Systemd(unit) => unit.process(),
+            Runner::Elsewhere => Ok(None),
+        }
     }
 
     /// Whether the daemon ended without being stopped: a stop removes the pid file.
     pub fn has_died(&self) -> bool {
-        matches!(Process::read(&self.pid_file), Ok(Some(process)) if !process.is_alive())
+        match &self.runner {
+            Runner::Us { pid_file } => matches!(Process::read(pid_file), Ok(Some(process)) if !process.is_alive()),
+            Runner::Systemd(unit) => unit.has_died(),
+            Runner::Elsewhere => false,
+        }
     }
 
     pub fn state(&self, timeout: Duration) -> Result<State> {
+        if self.is_elsewhere() {
+            return Ok(State::Elsewhere(match client::status(&self.peer, timeout) {
+                Ok(reply) if reply.node.0 != self.id => Err(format!("safekeeper {} answers at its address", reply.node)),
+                answer => answer.map_err(|error| error.to_string()),
+            }));
+        }
         let Some(process) = self.process()? else { return Ok(State::Dead) };
         match client::status(&self.peer, timeout) {
             Ok(reply) => Ok(State::Running(process, reply)),
@@ -177,11 +233,28 @@ impl Daemon {
     }
 
     pub fn answers(&self) -> bool {
-        matches!(self.state(ANSWER_TIMEOUT), Ok(State::Running(..)))
+        self.state(ANSWER_TIMEOUT).is_ok_and(|state| state.reply().is_some())
     }
 
     /// Starts the daemon, after [`Cluster::prepare_for_daemons`]. It may not answer yet when this returns.
     pub fn spawn(&self, cluster: &Cluster, programs: &Programs) -> Result<Process> {
+        let pid_file = match &self.runner {
+            Runner::Us { pid_file } => pid_file,
+            Runner::Systemd(unit) => return unit.enable_and_start(),
+            Runner::Elsewhere => return Err(Error::Refused(format!("{} runs on another machine: start it there", self.name()))),
+        };
+        let mut command = Command::new(&programs.pageserver);
+        match cluster.installed() {
+            Some(installation) => _ = command.arg("--config").arg(&installation.config).arg("--log").arg(&self.log),
+            None => command = self.prepare(cluster, programs)?,
+        }
+        let process = spawn_detached(command.current_dir("/"), &self.log)?;
+        process.write(pid_file)?;
+        Ok(process)
+    }
+
+    /// Checks the ports of a daemon that has no configuration file, makes its directory, and returns its command.
+    fn prepare(&self, cluster: &Cluster, programs: &Programs) -> Result<Command> {
         self.ports(cluster).into_iter().try_for_each(|port| port::check_free(port, self.name()))?;
         if !self.has_known_disk {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).at("create directory", &self.dir)?;
@@ -206,6 +279,7 @@ impl Daemon {
                 // A replacement starts while the roster still has its predecessor at the same address.
                 let others = safekeepers(cluster).into_iter().filter(|other| other.peer.address != self.peer.address);
                 let peers: Vec<_> = others.map(|other| format!("{}={}", other.id, other.peer.address)).collect();
+                option("--http-listen", Cluster::metrics_beside(self.peer.address).to_string().into());
                 option("--peers", peers.join(",").into());
                 command.args(self.has_known_disk.then_some("--known-disk"));
             }
@@ -219,15 +293,16 @@ impl Daemon {
                 } else {
                     option("--roster", cluster.roster_file().into());
                 }
+                if let Some(collector) = &cluster.settings.watching.otlp_endpoint {
+                    option("--otlp-endpoint", collector.to_string().into());
+                }
                 option("--postgres-bindir", programs.postgres_bindir.clone().into());
                 option("--redo-library", programs.redo_library.clone().into());
                 command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket.pageserver_arguments(cluster)));
             }
         }
-        command.args(cluster.settings.cores.arguments(self.kind));
-        let process = spawn_detached(command.current_dir("/"), &self.log)?;
-        process.write(&self.pid_file)?;
-        Ok(process)
+        command.args(cluster.settings.cores.arguments(self.kind)).args(cluster.common_arguments());
+        Ok(command)
     }
 
     /// What the daemon is doing, if it is filling its directory from the bucket.
@@ -238,7 +313,10 @@ impl Daemon {
     /// Waits until the daemon answers. An error if it ends or takes too long. A recovery may take any time.
     pub fn wait_ready(&self, cluster: &Cluster, process: &Process, signals: &Signals) -> Result<()> {
         let (mut since, mut said) = (Instant::now(), String::new());
-        let log = || (self.log.clone(), log_tail(&self.log));
+        let log = || match &self.runner {
+            Runner::Systemd(unit) if self.log == unit.journal() => (self.log.clone(), unit.journal_tail()),
+            _ => (self.log.clone(), log_tail(&self.log)),
+        };
         loop {
             let status = client::status(&self.peer, Duration::from_secs(5)).map_err(Error::from);
             let answer = status.and_then(|_| match self.kind {
@@ -271,7 +349,11 @@ impl Daemon {
 
     /// Asks the daemon to end, and waits for it. Succeeds if it is down already.
     pub fn stop(&self) -> Result<()> {
-        if self.process()?.is_none() { Ok(()) } else { self.end(libc::SIGTERM, STOP_SECONDS_MAX) }
+        match &self.runner {
+            Runner::Systemd(unit) => unit.stop(),
+            _ if self.process()?.is_none() => Ok(()),
+            _ => self.end(libc::SIGTERM, STOP_SECONDS_MAX),
+        }
     }
 
     /// Ends a safekeeper whose data nobody needs.
@@ -289,12 +371,13 @@ impl Daemon {
     }
 
     fn end(&self, signal: i32, seconds: u64) -> Result<()> {
+        let Runner::Us { pid_file } = &self.runner else { return Ok(()) };
         if let Some(process) = self.process()?
             && !process.end(signal, Duration::from_secs(seconds))
         {
             let (name, log) = (self.name().into(), self.log.clone());
             return Err(HostError::DoesNotEnd { name, pid: process.pid, seconds, log }.into());
         }
-        Ok(crate::files::remove_if_there(&self.pid_file)?)
+        Ok(crate::files::remove_if_there(pid_file)?)
     }
 }

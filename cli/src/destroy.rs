@@ -1,6 +1,7 @@
 //! `ironpage destroy`: stops the cluster and deletes all its data.
 
 use crate::bucket;
+use crate::certs;
 use crate::cluster::{Cluster, LOCK_FILE};
 use crate::confirm;
 use crate::daemons::Daemon;
@@ -32,6 +33,7 @@ pub fn confirm(cluster: &Cluster) -> Result<()> {
 
 /// Removes everything that `up` and its processes made, and the directory too if nothing else is in it.
 pub fn destroy(cluster: &Cluster) -> Result<()> {
+    cluster.refuse_if_installed("`destroy`", "run `ironpage down`, and delete /var/lib/ironpage on each machine")?;
     down::stop_all(cluster, Stop::Immediate)?;
     follow::tell_of_slots(cluster);
     let compute_dir = &cluster.settings.compute_dir;
@@ -39,8 +41,11 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
         disk::remove(&Daemon::safekeeper(cluster, entry), entry)?;
     }
     let mut ours = vec![cluster.pageserver_dir()];
-    ours.extend(["endpoints", "servers", "template"].map(|name| compute_dir.join(name)));
+    ours.extend(["endpoints", "access", "servers", "template"].map(|name| compute_dir.join(name)));
     ours.extend([cluster.logs(), cluster.run(), cluster.dir.join("follow")]);
+    if cluster.settings.tls {
+        ours.extend([certs::CREDENTIALS_LINK, certs::AUTHORITY_DIR].map(|name| cluster.dir.join(name)));
+    }
     if cluster.computes_elsewhere() {
         ours.push(compute_dir.clone());
     }

@@ -201,7 +201,7 @@ fn postgres() -> Vec<Finding> {
 }
 
 fn programs() -> Finding {
-    match Programs::find() {
+    match Programs::find().and_then(|programs| programs.check_daemons().map(|()| programs)) {
         Ok(programs) => ok("extension", programs.extension.display().to_string()),
         Err(error) => fail("extension", error.to_string()),
     }

@@ -44,7 +44,8 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
     }
     // Stop the pageserver before the safekeepers that it reads from.
     for daemon in daemons::with_retired(cluster).iter().rev() {
-        if daemon.process()?.is_some() {
+        // systemd would restart a daemon that has died.
+        if daemon.process()?.is_some() || cluster.has_units() && daemon.has_died() {
             note(daemon.name(), daemon.stop());
             if how == Stop::Fast && daemon.dir.join(NOT_UPLOADED_FILE).exists() {
                 progress::line(
@@ -53,6 +54,9 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
                 );
             }
         }
+    }
+    if cluster.installed().is_some() {
+        progress::line("the safekeepers keep running: `systemctl stop ironpage-safekeeper` stops one on its machine");
     }
     failure.map_or(Ok(()), Err)
 }
@@ -94,7 +98,7 @@ pub fn first_running(cluster: &Cluster) -> Result<Option<String>> {
 pub fn not_running(cluster: &Cluster) -> Result<Vec<(String, PathBuf)>> {
     let mut missing = Vec::new();
     for daemon in daemons::all(cluster) {
-        if daemon.process()?.is_none() && daemon.fault().is_none() {
+        if daemon.process()?.is_none() && daemon.fault().is_none() && !daemon.is_elsewhere() {
             missing.push((daemon.name().to_string(), daemon.log.clone()));
         }
     }

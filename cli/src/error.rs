@@ -62,6 +62,14 @@ impl Error {
         matches!(self, Error::Host(error) if error.may_pass())
     }
 
+    /// For callers in `ironpage_host`.
+    pub fn into_host(self) -> HostError {
+        match self {
+            Error::Host(error) => error,
+            other => HostError::Endpoint(other.to_string()),
+        }
+    }
+
     /// Whether a file was missing.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Error::Host(HostError::File { source, .. }) if source.kind() == io::ErrorKind::NotFound)
@@ -70,6 +78,12 @@ impl Error {
 
 impl From<client::Error> for Error {
     fn from(error: client::Error) -> Error {
+        Error::Host(error.into())
+    }
+}
+
+impl From<ironpage_trust::Error> for Error {
+    fn from(error: ironpage_trust::Error) -> Error {
         Error::Host(error.into())
     }
 }

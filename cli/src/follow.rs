@@ -141,6 +141,7 @@ impl Follower {
         command.arg("--dir").arg(&self.dir).arg("--roster").arg(cluster.roster_file());
         command.arg("--pageserver").arg(cluster.pageserver().address.to_string());
         command.arg("--http").arg(cluster.pageserver_http().address.to_string());
+        command.args(cluster.common_arguments());
         for (name, _) in conninfo::environment() {
             command.env_remove(name);
         }

@@ -1,5 +1,5 @@
 //! Restarts processes that died: safekeepers, the pageserver, followers, and endpoints whose supervisor was killed. Also
-//! completes changes of the safekeepers.
+//! completes changes of the safekeepers, and renews the tokens of endpoints. Where there are units, systemd does the restarts.
 //!
 //! One process keeps a cluster: `ironpage up` while it stays in the foreground, or a process that `ironpage up --detach` leaves
 //! behind. `run/keeper.json` names this process, and means that the cluster should run. `ironpage down` removes the file before
@@ -7,7 +7,7 @@
 
 use crate::cluster::{Cluster, Endpoint};
 use crate::daemons::{self, Daemon};
-use crate::endpoint;
+use crate::endpoint::{self, access};
 use crate::error::Result;
 use crate::files;
 use crate::follow;
@@ -16,6 +16,7 @@ use crate::process::{Process, spawn_detached};
 use crate::programs::Programs;
 use crate::safekeeper::finish;
 use crate::sys::{Signals, Woken};
+use crate::units::Unit;
 use ironpage_host::state::{Phase, State};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,8 @@ use std::time::{Duration, Instant};
 
 /// How often the keeper looks for dead processes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often it checks that the tokens still fit, for example after a reset over HTTP.
+const TOKENS_EVERY: Duration = Duration::from_secs(2);
 /// Pause before the second restart in a row; doubled for each further one, up to the maximum.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -50,6 +53,9 @@ pub fn has_died(cluster: &Cluster) -> bool {
 
 /// Dismisses the keeper: from now on nothing is restarted. The caller holds the cluster's lock.
 pub fn dismiss(cluster: &Cluster) -> Result<()> {
+    if cluster.has_units() {
+        Unit::keeper().stop()?;
+    }
     Ok(files::remove_if_there(&file(cluster))?)
 }
 
@@ -57,6 +63,9 @@ pub fn dismiss(cluster: &Cluster) -> Result<()> {
 pub fn leave_behind(cluster: &Cluster, programs: &Programs) -> Result<()> {
     if running(cluster)?.is_some() {
         return Ok(());
+    }
+    if cluster.has_units() {
+        return Ok(Unit::keeper().enable_and_start()?.write(&file(cluster))?);
     }
     let mut command = Command::new(&programs.ironpage);
     command.arg("--dir").arg(&cluster.dir).arg("keep").arg(&programs.postgres_bindir);
@@ -71,6 +80,13 @@ pub fn keep(dir: &Path, postgres_bindir: &Path) -> Result<()> {
     let programs = Programs::with_postgres(postgres_bindir.to_path_buf())?;
     let own = Process::of(std::process::id() as i32);
     let mut keeper = Keeper::default();
+    if let Ok(cluster) = Cluster::open(dir) {
+        ironpage_telemetry::log::set_format(cluster.settings.watching.log_format.unwrap_or_default());
+        if cluster.has_units() {
+            // systemd has started this process, perhaps at boot.
+            own.as_ref().map(|own| own.write(&file(&cluster))).transpose()?;
+        }
+    }
     loop {
         if let Woken::Signal(_) = signals.wait(None, LOOK_EVERY) {
             return Ok(());
@@ -95,6 +111,7 @@ pub struct Keeper {
     restarts: BTreeMap<String, Restarts>,
     /// The lasting problems that have been logged, by subject.
     complaints: BTreeMap<String, String>,
+    tokens_checked: Option<Instant>,
 }
 
 struct Restarts {
@@ -127,19 +144,22 @@ impl Keeper {
     /// Restarts dead processes that should run. Logs failures, and tries again after a pause. The caller holds the cluster's
     /// lock.
     pub fn look(&mut self, cluster: &mut Cluster, programs: &Programs) {
-        for daemon in daemons::all(cluster).iter().filter(|daemon| matches!(daemon.process(), Ok(None))) {
+        let has_units = cluster.has_units();
+        let is_ours = |daemon: &&Daemon| !has_units && !daemon.is_elsewhere();
+        for daemon in daemons::all(cluster).iter().filter(is_ours).filter(|daemon| matches!(daemon.process(), Ok(None))) {
             self.restart_daemon(cluster, daemon, programs);
         }
         let failure = finish::look(cluster, programs).err();
         self.complain("the change of the safekeepers", failure.map(|error| format!("cannot be completed: {error}")));
         let cluster = &*cluster;
+        self.renew_tokens(cluster);
         for follower in follow::all(cluster) {
             if follower.should_run() && !follower.is_refused() && matches!(follower.process(), Ok(None)) {
                 let name = format!("follower of tenant {}", follower.tenant);
                 self.restart(&name, &follower.log, || follower.spawn(cluster).map(|process| process.pid));
             }
         }
-        for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| was_killed(cluster, endpoint)) {
+        for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| !has_units && was_killed(cluster, endpoint)) {
             let name = format!("endpoint {}", endpoint.name);
             self.restart(&name, &cluster.paths(endpoint).log, || endpoint::resume(cluster, endpoint, programs));
         }
@@ -148,6 +168,21 @@ impl Keeper {
             // Fails if there is no log yet. On a full disk, the log stays as it is.
             let _ = log::keep_short(&log);
         }
+    }
+
+    fn renew_tokens(&mut self, cluster: &Cluster) {
+        if cluster.credentials().is_none() || self.tokens_checked.is_some_and(|at| at.elapsed() < TOKENS_EVERY) {
+            return;
+        }
+        // A pageserver that hangs must not cost a time limit for each endpoint.
+        let is_answered = access::is_answered(cluster);
+        for endpoint in &cluster.settings.endpoints {
+            let renew =
+                if is_answered && endpoint::runs(cluster, endpoint) { access::Renew::IfDue } else { access::Renew::IfOld };
+            let failure = access::refresh(cluster, endpoint, renew).err().map(|error| format!("is not renewed: {error}"));
+            self.complain(&format!("the token of endpoint {}", endpoint.name), failure);
+        }
+        self.tokens_checked = Some(Instant::now());
     }
 
     fn restart_daemon(&mut self, cluster: &mut Cluster, daemon: &Daemon, programs: &Programs) {

@@ -7,7 +7,9 @@
 mod branch;
 mod bucket;
 mod catalogue;
+mod certs;
 mod cluster;
+mod config;
 mod confirm;
 mod conninfo;
 mod connstr;
@@ -29,6 +31,7 @@ mod moment;
 mod output;
 mod place;
 mod psql;
+mod restart;
 mod restore;
 mod s3;
 mod safekeeper;
@@ -37,11 +40,13 @@ mod status;
 mod system_catalog;
 mod template;
 mod tenant;
+mod tokens;
+mod units;
 mod up;
 mod verify;
 
-use clap::{Parser, Subcommand};
-use cluster::{Cluster, MAIN, branch_in_words};
+use clap::{CommandFactory, Parser, Subcommand};
+use cluster::{Cluster, INSTALLED_DIR, MAIN, branch_in_words};
 use endpoint::{Begin, Claimed, Stop, Takeover};
 use error::Error;
 use ironpage_host::lease;
@@ -58,9 +63,9 @@ use std::time::Duration;
 #[derive(Parser)]
 #[command(name = "ironpage", version)]
 struct Arguments {
-    /// Directory of the cluster
-    #[arg(long, global = true, default_value = "./.ironpage", value_name = "DIR")]
-    dir: PathBuf,
+    /// Directory of the cluster [default: ./.ironpage, or if that does not exist, the installed cluster of this machine]
+    #[arg(long, global = true, value_name = "DIR")]
+    dir: Option<PathBuf>,
     /// Tenant to work on [default: main; for follow: one named after the source's host]
     #[arg(long, global = true, value_name = "NAME")]
     tenant: Option<String>,
@@ -72,9 +77,6 @@ struct Arguments {
 enum Verb {
     /// Create the cluster if there is none, and start whatever is down: daemons, followers and endpoint main
     Up {
-        /// First of the cluster's ports; remembered for later starts [default: 25432]
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
-        port_base: Option<u16>,
         /// Return when everything is ready, instead of staying until Ctrl-C
         #[arg(long)]
         detach: bool,
@@ -82,10 +84,10 @@ enum Verb {
         #[arg(long)]
         no_restart: bool,
         #[command(flatten)]
-        cores: cores::Options,
-        #[command(flatten)]
-        bucket: bucket::Options,
+        wishes: up::Wishes,
     },
+    /// Restart the processes of a running cluster one after the other, for example after an upgrade
+    Restart,
     /// Rebuild a whole cluster from its bucket in an empty directory, and start it
     Restore {
         #[command(flatten)]
@@ -110,6 +112,20 @@ enum Verb {
     },
     /// Check whether this machine can run a cluster, and say how to fix what is missing
     Doctor,
+    /// Check and show the configuration files of daemons
+    Config {
+        #[command(subcommand)]
+        verb: config::Verb,
+    },
+    /// Run the private certificate authority
+    Certs(certs::Request),
+    /// Issue and renew tokens
+    Tokens {
+        #[command(subcommand)]
+        verb: tokens::Verb,
+    },
+    /// Print the completions for a shell
+    Completions { shell: clap_complete::Shell },
     /// Test an S3-compatible store
     S3 {
         #[command(subcommand)]
@@ -244,6 +260,9 @@ enum Verb {
         /// Branch to connect to
         #[arg(default_value = MAIN)]
         branch: String,
+        /// Print the one for other machines, after `endpoint set --listen`
+        #[arg(long)]
+        remote: bool,
     },
 }
 
@@ -266,6 +285,8 @@ enum EndpointVerb {
         #[arg(long, value_name = "SETTING")]
         reset_setting: Vec<String>,
     },
+    /// Let clients on other machines connect to an endpoint, with TLS and passwords
+    Set(endpoint::remote::Request),
     /// Stop an endpoint
     Stop {
         /// Name of the endpoint
@@ -286,6 +307,9 @@ enum EndpointVerb {
         /// Continue for a supervisor that was killed, unless another endpoint has taken over the branch
         #[arg(long)]
         resume: bool,
+        /// Run in a unit of systemd
+        #[arg(long)]
+        unit: bool,
         #[arg(long)]
         reset_setting: Vec<String>,
     },
@@ -295,6 +319,12 @@ enum EndpointVerb {
 const STOP_PATIENCE: Duration = Duration::from_secs(300);
 
 fn main() -> ExitCode {
+    if let [_, flag, dir] = &std::env::args_os().collect::<Vec<_>>()[..]
+        && flag == "--write-man-pages"
+    {
+        let written = clap_mangen::generate_to(Arguments::command(), dir);
+        return ExitCode::from(u8::from(written.inspect_err(|error| progress::line(&format!("ironpage: {error}"))).is_err()));
+    }
     let arguments = Arguments::parse();
     // Overwrite passwords before anything else starts: no other thread may read the arguments meanwhile.
     if let Verb::Import { source, .. } | Verb::Follow { source: Some(source), .. } = &arguments.verb {
@@ -314,24 +344,52 @@ fn main() -> ExitCode {
     })
 }
 
+impl Arguments {
+    fn dir(&self) -> &Path {
+        let (here, installed) = (Path::new("./.ironpage"), Path::new(INSTALLED_DIR));
+        let is_installed = match &self.verb {
+            Verb::Up { wishes, .. } if wishes.config.is_some() => true,
+            Verb::Restore { .. } => false,
+            _ => !here.exists() && installed.join("cluster.json").exists(),
+        };
+        self.dir.as_deref().unwrap_or(if is_installed { installed } else { here })
+    }
+}
+
+impl Verb {
+    /// Whether the command needs the credentials of an existing cluster. `up` finds them itself, and a supervisor has its own.
+    fn logs_in(&self) -> bool {
+        let is_supervisor = matches!(self, Verb::Endpoint { verb: EndpointVerb::Supervise { .. } });
+        let is_apart = matches!(self, Verb::Config { .. } | Verb::Certs(_) | Verb::Completions { .. } | Verb::S3 { .. });
+        !is_supervisor && !is_apart && !matches!(self, Verb::Up { .. } | Verb::Down | Verb::Destroy { .. })
+    }
+}
+
 fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let dir = arguments.dir.as_path();
+    let dir = arguments.dir();
+    if let Some(cluster) = Cluster::open(dir).ok().filter(|_| arguments.verb.logs_in()) {
+        cluster.log_in()?;
+    }
     let named = arguments.tenant.as_deref().unwrap_or(MAIN);
     let tenant: &str = match named.parse::<TenantId>() {
         Ok(_) => &place::tenant_name(&Cluster::open(dir)?, named)?,
         Err(_) => named,
     };
     match &arguments.verb {
-        Verb::Up { port_base, detach, no_restart, cores, bucket } => {
+        Verb::Up { detach, no_restart, wishes } => {
             let mode = if *detach { up::Mode::Detach } else { up::Mode::Foreground };
-            up::up(
-                dir,
-                up::Wishes { port_base: *port_base, cores: *cores, bucket },
-                mode,
-                if *no_restart { up::Deaths::Report } else { up::Deaths::Restart },
-            )?;
+            up::up(dir, wishes, mode, if *no_restart { up::Deaths::Report } else { up::Deaths::Restart })?;
         }
         Verb::Restore { request } => restore::restore(dir, request)?,
+        Verb::Restart => restart::restart(dir)?,
+        Verb::Config { verb } => config::run(verb)?,
+        Verb::Certs(request) => certs::run(dir, request)?,
+        Verb::Tokens { verb } => tokens::run(dir, tenant, verb)?,
+        Verb::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(*shell, &mut Arguments::command(), "ironpage", &mut script);
+            output::print(&String::from_utf8_lossy(&script))?;
+        }
         Verb::Keep { postgres_bindir } => keeper::keep(dir, postgres_bindir)?,
         Verb::Down => {
             let (cluster, _lock) = Cluster::locked(dir)?;
@@ -393,19 +451,24 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Verb::Verify { request } => verify::verify(&Cluster::open(dir)?, tenant, request)?,
         Verb::Psql { branch, arguments } => psql::psql(&Cluster::open(dir)?, tenant, branch, arguments)?,
-        Verb::Connstr { branch } => {
+        Verb::Connstr { branch, remote } => {
             let cluster = Cluster::open(dir)?;
-            output::line(&connstr::of(&cluster, connstr::endpoint_of(&cluster, tenant, branch)?))?;
+            let endpoint = connstr::endpoint_of(&cluster, tenant, branch)?;
+            output::line(&if *remote { connstr::remote(&cluster, endpoint)? } else { connstr::of(&cluster, endpoint) })?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn endpoint(dir: &Path, tenant: &str, verb: &EndpointVerb) -> error::Result<()> {
+    let catch = || {
+        sys::Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
+            .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))
+    };
     match verb {
+        EndpointVerb::Set(request) => endpoint::remote::set(dir, request, &catch()?),
         EndpointVerb::Start { name, branch, take_over, at, reset_setting } => {
-            let signals = sys::Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
-                .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))?;
+            let signals = catch()?;
             let programs = programs::Programs::find()?;
             let (cluster, Claimed { endpoint, displaced }) = {
                 let (mut cluster, _lock) = Cluster::locked(dir)?;
@@ -431,6 +494,7 @@ fn endpoint(dir: &Path, tenant: &str, verb: &EndpointVerb) -> error::Result<()> 
             let cluster = Cluster::open(dir)?;
             let how = if *immediate { Stop::Immediate } else { Stop::Fast };
             let endpoint = cluster.endpoint(name)?;
+            endpoint::launch::disable(&cluster, endpoint)?;
             endpoint::stop(&cluster, endpoint, how, STOP_PATIENCE)?;
             lease::release_of_stopped(&cluster.specification(endpoint));
             Ok(())
@@ -440,7 +504,12 @@ fn endpoint(dir: &Path, tenant: &str, verb: &EndpointVerb) -> error::Result<()> 
             endpoint::delete(&mut cluster, name)
         }
         EndpointVerb::List => endpoint::list(&Cluster::open(dir)?),
-        EndpointVerb::Supervise { name, postgres_bindir, resume, reset_setting } => {
+        EndpointVerb::Supervise { name, postgres_bindir, unit: true, .. } => {
+            ironpage_telemetry::notice::begin();
+            let cluster = Cluster::open(dir)?;
+            endpoint::supervise(dir, name, postgres_bindir, endpoint::launch::begin_in_unit(&cluster, cluster.endpoint(name)?)?)
+        }
+        EndpointVerb::Supervise { name, postgres_bindir, resume, reset_setting, .. } => {
             let start = || Begin::Start { reset: reset_setting.clone() };
             endpoint::supervise(dir, name, postgres_bindir, if *resume { Begin::Resume } else { start() })
         }

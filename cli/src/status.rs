@@ -58,12 +58,14 @@ struct ProcessStatus {
     /// Null if there is no such process.
     pid: Option<i32>,
     state: &'static str,
-    /// The state in more detail: running, starting, stopping, stopped, fenced, failed, dead, lost, refused.
+    /// The state in more detail: running, starting, stopping, stopped, fenced, failed, dead, lost, refused, unreachable.
     phase: &'static str,
     /// The number of cores of a daemon that answers.
     #[serde(skip_serializing_if = "Option::is_none")]
     cores: Option<u64>,
     listen: Vec<String>,
+    /// The URL for Prometheus. Null for a safekeeper on another machine that does not answer, or that serves no metrics.
+    metrics: Option<String>,
     /// For an endpoint that never started, the place of its future data directories.
     data_dir: PathBuf,
     log: PathBuf,
@@ -170,10 +172,17 @@ fn collect(cluster: &Cluster) -> Result<Status> {
             DaemonState::Dead => (None, "dead", None),
             DaemonState::Starting(process) => (Some(process.pid), "starting", None),
             DaemonState::Running(process, reply) => (Some(process.pid), "running", Some(reply)),
+            DaemonState::Elsewhere(reply) => (None, if reply.is_ok() { "running" } else { "dead" }, reply.ok()),
         };
         let counters = reply.as_ref().map(|reply| counters(&known, reply)).unwrap_or_default();
         // Daemons of earlier releases do not have this counter.
         let cores = reply.is_some().then(|| counters.get("cores").copied().unwrap_or(1));
+        let metrics = daemon.metrics(cluster, reply.as_ref()).map(|address| cluster.metrics_url(address));
+        let phase = match state {
+            "dead" if daemon.is_elsewhere() => "unreachable",
+            "dead" if !daemon.has_died() => "stopped",
+            other => other,
+        };
         match daemon.kind {
             daemons::Kind::Safekeeper => {
                 problems.extend(problems::of_lost_wal(daemon, &survey));
@@ -187,9 +196,10 @@ fn collect(cluster: &Cluster) -> Result<Status> {
             name: daemon.name().to_string(),
             pid,
             state,
-            phase: fault.map_or(if state == "dead" && !daemon.has_died() { "stopped" } else { state }, |fault| fault.word()),
+            phase: fault.map_or(phase, |fault| fault.word()),
             cores,
             listen: vec![daemon.peer.address.to_string()],
+            metrics,
             data_dir: daemon.dir.clone(),
             log: daemon.log.clone(),
             read_only_at: None,
@@ -220,6 +230,8 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     }
     problems.extend(followers.iter().filter_map(problems::of_follower));
     problems.extend(problems::of_keeper(cluster));
+    problems.extend(problems::of_credentials(cluster));
+    problems.extend(problems::of_roster(cluster));
     let api = pageserver.map(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT));
     let mut report = api.as_ref().and_then(|api| api.report().ok()).unwrap_or_default();
     let set = &cluster.settings.safekeepers;
@@ -264,7 +276,8 @@ fn postgres(cluster: &Cluster, endpoint: &Endpoint, branches: Option<&[Branch]>)
         },
         phase: words,
         cores: None,
-        listen: vec![cluster.endpoint_address(endpoint).to_string()],
+        listen: cluster.endpoint_addresses(endpoint),
+        metrics: Some(cluster.metrics_url(cluster.endpoint_metrics(endpoint))),
         data_dir: state.as_ref().and_then(|state| state.data_dir.clone()).unwrap_or(paths.dir),
         log: paths.log,
         read_only_at: endpoint.at.map(|point| point.lsn.to_string()),
@@ -429,6 +442,7 @@ mod tests {
     #[test]
     fn json_has_the_fields_and_order_that_scripts_rely_on() {
         let process = ProcessStatus {
+            metrics: None,
             kind: "postgres",
             name: "main".into(),
             pid: Some(1),

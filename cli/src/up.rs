@@ -1,8 +1,11 @@
 //! `ironpage up`: starts the daemons, the followers and endpoint main, as far as they are down. Leaves alone what runs.
 
+mod installed;
+
 use crate::api::Branch;
 use crate::bucket;
 use crate::catalogue;
+use crate::certs;
 use crate::cluster::{Cluster, ClusterLock, DEFAULT_PORT_BASE, LOCK_FILE, MAIN, branch_in_words};
 use crate::connstr;
 use crate::cores;
@@ -25,9 +28,11 @@ use crate::template::Template;
 use crate::tenant;
 use crate::user::Owner;
 use ironpage_host::state::State;
+use ironpage_telemetry::log::Format;
+use ironpage_telemetry::traces::Collector;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How often `up` in the foreground checks that the whole cluster still runs.
@@ -50,19 +55,45 @@ pub enum Deaths {
 }
 
 /// The settings that the user asks for.
-#[derive(Clone, Copy)]
-pub struct Wishes<'a> {
-    pub port_base: Option<u16>,
-    pub cores: cores::Options,
-    pub bucket: &'a bucket::Options,
+#[derive(clap::Args)]
+#[group(skip)]
+pub struct Wishes {
+    /// First of the cluster's ports; remembered for later starts [default: 25432]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    port_base: Option<u16>,
+    /// Make this machine the head of an installed cluster, whose pageserver has this configuration; remembered
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Give the cluster an authority, and use TLS and tokens for all its connections; remembered
+    #[arg(long)]
+    tls: bool,
+    /// The form of all logs; remembered, and taken by each process at its next start [default: text]
+    #[arg(long, value_name = "text|json")]
+    log_format: Option<Format>,
+    /// The collector that gets traces, like http://127.0.0.1:4318; remembered, and taken by each process at its next start
+    #[arg(long, value_name = "URL|none", value_parser = parse_collector)]
+    otlp_endpoint: Option<Traces>,
+    #[command(flatten)]
+    cores: cores::Options,
+    #[command(flatten)]
+    bucket: bucket::Options,
 }
 
-pub fn up(dir: &Path, wishes: Wishes<'_>, mode: Mode, deaths: Deaths) -> Result<()> {
+#[derive(Clone)]
+struct Traces(Option<Collector>);
+
+fn parse_collector(text: &str) -> std::result::Result<Traces, &'static str> {
+    (text != "none").then(|| text.parse()).transpose().map(Traces)
+}
+
+pub fn up(dir: &Path, wishes: &Wishes, mode: Mode, deaths: Deaths) -> Result<()> {
     // If the start fails, keep the lock until everything is stopped again. Otherwise another command could use the cluster in
     // between.
     let (signals, programs, lock) = begin(dir)?;
     let ran_before = matches!(Cluster::open(dir).as_ref().map(down::first_running), Ok(Ok(Some(_))));
     let outcome = start(dir, wishes, &programs, &signals);
+    // An installed cluster outlives the terminal.
+    let mode = if outcome.as_ref().is_ok_and(|cluster| cluster.installed().is_some()) { Mode::Detach } else { mode };
     match (mode, outcome) {
         (Mode::Foreground, Ok(cluster)) => {
             let keeper = match deaths {
@@ -122,34 +153,71 @@ pub fn remove_unused(dir: &Path) {
     }
 }
 
-fn configure(dir: &Path, wishes: Wishes<'_>, owner: &Owner, signals: &Signals) -> Result<Cluster> {
+fn configure(dir: &Path, wishes: &Wishes, programs: &Programs, signals: &Signals) -> Result<Cluster> {
+    let owner = &Owner::of_postgres()?;
     let mut cluster = match Cluster::open(dir) {
+        Err(Error::NoCluster(_)) if wishes.config.is_some() => {
+            Cluster::create(dir, wishes.port_base.unwrap_or(DEFAULT_PORT_BASE), owner)?
+        }
         Err(Error::NoCluster(_)) => create(dir, wishes.port_base, owner)?,
+        Ok(cluster) if wishes.config.is_some() && cluster.installed().is_none() => {
+            return Err(Error::Refused(format!(
+                "the cluster in {} has its own daemons: choose another --dir",
+                cluster.dir.display()
+            )));
+        }
         opened => moved(opened?, wishes.port_base)?,
     };
     if let Some(plan) = &cluster.settings.restore {
         return Err(plan.refusal());
     }
-    bucket::choice::apply(&mut cluster, wishes.bucket, signals)?;
-    cluster.settings.cores.apply(wishes.cores);
+    if let Some(file) = wishes.config.clone().or_else(|| Some(cluster.installed()?.config.clone())) {
+        let has_own = wishes.tls || wishes.log_format.is_some() || wishes.otlp_endpoint.is_some() || wishes.cores.are_given();
+        if has_own || wishes.bucket != bucket::Options::default() {
+            return Err(Error::Refused(format!("an installed cluster takes such settings from {}: edit that", file.display())));
+        }
+        cluster.read_installation(&file)?;
+        return Ok(cluster);
+    }
+    programs.check_daemons()?;
+    if wishes.tls
+        && !cluster.settings.tls
+        && let Some(name) = down::first_running(&cluster)?
+    {
+        return Err(Error::Refused(format!("cannot turn TLS on while {name} runs: run `ironpage down` first")));
+    }
+    bucket::choice::apply(&mut cluster, &wishes.bucket, signals)?;
+    let settings = &mut cluster.settings;
+    settings.cores.apply(wishes.cores);
+    settings.tls |= wishes.tls;
+    settings.watching.log_format = wishes.log_format.or(settings.watching.log_format);
+    wishes.otlp_endpoint.iter().for_each(|Traces(collector)| settings.watching.otlp_endpoint.clone_from(collector));
     Ok(cluster)
 }
 
 /// Starts the cluster, whose lock the caller holds, and prints how to connect to it.
-fn start(dir: &Path, wishes: Wishes<'_>, programs: &Programs, signals: &Signals) -> Result<Cluster> {
+fn start(dir: &Path, wishes: &Wishes, programs: &Programs, signals: &Signals) -> Result<Cluster> {
     let owner = Owner::of_postgres()?;
-    let mut cluster = configure(dir, wishes, &owner, signals).inspect_err(|_| remove_unused(dir))?;
+    let mut cluster = configure(dir, wishes, programs, signals).inspect_err(|_| remove_unused(dir))?;
     // Write `cluster.json` first. Without it, no command knows that the other files in the directory are a cluster's.
     cluster.save()?;
     cluster.make_directories()?;
-    progress::line(&format!("cluster in {}, logs in {}", cluster.dir.display(), cluster.logs().display()));
+    if cluster.settings.tls {
+        certs::provide(&cluster)?;
+    }
+    cluster.log_in()?;
+    let logs = if cluster.has_units() { format!("the journal and {}", crate::units::LOGS).into() } else { cluster.logs() };
+    progress::line(&format!("cluster in {}, logs in {}", cluster.dir.display(), logs.display()));
     if cluster.computes_elsewhere() {
         let (elsewhere, name) = (cluster.settings.compute_dir.display(), &owner.name);
         progress::line(&format!(
             "data directories are in {elsewhere}, because Postgres runs as user {name}, who cannot enter the cluster's directory"
         ));
     }
-    bucket::tell(&cluster);
+    match cluster.installed() {
+        Some(_) => installed::check_safekeepers(&cluster)?,
+        None => bucket::tell(&cluster),
+    }
     let earlier = daemons::last_recovery(&cluster);
     start_daemons(&mut cluster, programs, signals)?;
     if let Some(recovery) = daemons::last_recovery(&cluster).filter(|last| Some(last) != earlier.as_ref()) {
@@ -272,7 +340,7 @@ pub fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals: &Signa
     // A killed command may have left a process on the port of a lost safekeeper, or a roster that is out of date.
     finish::finish(cluster, None, programs)?;
     let (mut started, mut failed) = (Vec::<(Daemon, Process)>::new(), 0);
-    for daemon in daemons::all(cluster).into_iter().filter(|daemon| daemon.fault().is_none()) {
+    for daemon in daemons::all(cluster).into_iter().filter(|daemon| daemon.fault().is_none() && !daemon.is_elsewhere()) {
         match daemon.process()? {
             Some(process) if daemon.recovering().is_some() || cluster.settings.restore.is_some() || is_new(cluster, &daemon) => {
                 started.push((daemon, process))
@@ -305,7 +373,7 @@ pub fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals: &Signa
         }
         report(daemon.name(), "started", process.pid, &daemon.peer.address.to_string());
     }
-    for daemon in daemons::all(cluster) {
+    for daemon in daemons::all(cluster).iter().filter(|_| cluster.installed().is_none()) {
         if let Some(process) = daemon.process()?
             && let Some(note) = cluster.settings.cores.restart_note(daemon.name(), daemon.kind, &process)
         {
@@ -362,6 +430,9 @@ fn check_recoverable(cluster: &Cluster) -> Result<()> {
 /// Makes tenant main with branch main from the template, at the first `up` or after an earlier one was interrupted. Never makes
 /// the tenant a second time: if the pageserver has lost its directory, the user must hear of it, not find an empty database.
 fn create_main(cluster: &mut Cluster, programs: &Programs, owner: &Owner) -> Result<()> {
+    if cluster.installed().is_some() && !cluster.settings.has_main {
+        installed::adopt_main(cluster)?;
+    }
     let api = cluster.api();
     let tenant = match api.find_tenant(MAIN)? {
         Some(tenant) if tenant.id == cluster.settings.tenant => tenant,

@@ -28,6 +28,12 @@ struct Arguments {
     /// The pageserver's HTTP API
     #[arg(long, value_name = "HOST:PORT")]
     http: String,
+    /// The directory with certificates and keys, if the cluster uses TLS
+    #[arg(long, value_name = "DIR")]
+    credentials: Option<PathBuf>,
+    /// The form of the log's lines
+    #[arg(long, value_name = "text|json", default_value = "text")]
+    log_format: ironpage_telemetry::log::Format,
     /// Drop the slot at the source instead of following
     #[arg(long)]
     drop_slot: bool,
@@ -64,6 +70,8 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    ironpage_telemetry::log::set_format(arguments.log_format);
+    ironpage_client::transport::use_credentials(arguments.credentials.as_deref())?;
     let safekeepers = match &arguments.roster {
         Some(path) => Safekeepers::Roster(path.clone()),
         None => Safekeepers::listed(arguments.safekeepers.as_deref().unwrap_or_default())?,

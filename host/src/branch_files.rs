@@ -229,7 +229,7 @@ mod tests {
         fn new(name: &str) -> Endpoint {
             let dir = std::env::temp_dir().join(format!("ironpage-branch-files-{name}-{}", std::process::id()));
             let none = PathBuf::new();
-            let paths = Paths { dir, log: none.clone(), state: none.clone(), lock: none };
+            let paths = Paths { dir, log: none.clone(), state: none.clone(), lock: none, ..Paths::of_nobody() };
             Endpoint { paths, owner: Owner::of_postgres().unwrap() }
         }
 

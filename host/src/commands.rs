@@ -4,12 +4,11 @@ use crate::api::Branch;
 use crate::error::{Error, Result, log_tail};
 use crate::paths::Paths;
 use crate::port;
-use crate::process::{Process, spawn_detached};
+use crate::process::Process;
 use crate::progress;
 use crate::specification::Specification;
 use crate::state::{self, Phase, State};
 use crate::sys::{Signals, Woken};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// How long a start may take before the command gives up on it; the supervisor does not.
@@ -28,9 +27,18 @@ pub enum Stop {
     Immediate,
 }
 
+/// Starts the processes that run [`crate::supervisor::supervise`] for one endpoint.
+pub trait Launch {
+    /// Returns at once.
+    fn spawn(&self) -> Result<Process>;
+
+    /// Asks a supervisor to end. Returns at once.
+    fn interrupt(&self, supervisor: &Process);
+}
+
 /// Starts an endpoint, or finds it running. Returns when it accepts connections. After crashes it does not wait for the
-/// supervisor's pause to end. `supervisor` is the command that runs [`crate::supervisor::supervise`] for this endpoint.
-pub fn start(endpoint: &Specification, supervisor: impl Fn() -> Command, signals: &Signals) -> Result<State> {
+/// supervisor's pause to end.
+pub fn start(endpoint: &Specification, launch: &impl Launch, signals: &Signals) -> Result<State> {
     let paths = &endpoint.paths;
     let began = Instant::now();
     let (mut spawned, mut said, mut said_at): (Option<Process>, String, _) = (None, String::new(), Instant::now());
@@ -61,7 +69,7 @@ pub fn start(endpoint: &Specification, supervisor: impl Fn() -> Command, signals
             }
             Some(state) if supervised && spawned.is_none() && state.phase == Phase::Pausing => {
                 // This supervisor only waits after crashes. End it, so that a new one starts at once.
-                state.supervisor.end(libc::SIGINT, Duration::ZERO);
+                launch.interrupt(&state.supervisor);
             }
             Some(state) if state.message != said => {
                 said = state.message;
@@ -86,7 +94,7 @@ pub fn start(endpoint: &Specification, supervisor: impl Fn() -> Command, signals
             if !leftover_postmaster(paths)? {
                 port::check_free(endpoint.address.port(), &format!("endpoint '{}'", endpoint.name))?;
             }
-            spawned = Some(spawn_detached(supervisor().current_dir("/"), &paths.log)?);
+            spawned = Some(launch.spawn()?);
         }
         let stuck = !said.is_empty() && said_at.elapsed() > Duration::from_secs(STUCK_SECONDS_MAX);
         if stuck || began.elapsed() > Duration::from_secs(START_SECONDS_MAX) {
@@ -165,6 +173,9 @@ pub fn stop(endpoint: &Specification, how: Stop, patience: Duration) -> Result<(
     })
 }
 
+/// Makes a supervisor pass SIGHUP on to Postgres, which then reads its certificate and its pg_hba.conf again.
+pub const RELOAD: i32 = libc::SIGUSR1;
+
 /// Whether an endpoint's supervisor or postmaster runs.
 pub fn runs(paths: &Paths) -> bool {
     let state = State::read(paths).ok().flatten();
@@ -201,6 +212,7 @@ fn leftover_postmaster(paths: &Paths) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::process::Command;
 
     fn in_phase(phase: Phase, supervisor: &Process) -> State {
         State {

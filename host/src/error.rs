@@ -35,6 +35,8 @@ pub enum Error {
     ApiStrange { peer: String, address: SocketAddr, request: String, why: String },
     #[error("{message}")]
     Api { peer: String, code: ApiCode, message: String },
+    #[error(transparent)]
+    Credentials(#[from] ironpage_trust::Error),
     #[error("{0}")]
     Postgres(#[from] ironpage_layout::postgres::control::ControlError),
     #[error(

@@ -3,6 +3,7 @@
 //! An election is done when a quorum has all WAL up to the start of the term and knows that it is committed.
 //! `ironpage_client::quorum` handles the conversations with the safekeepers.
 
+use crate::commands::RELOAD;
 use crate::error::{Error, Result};
 use crate::sys::Signals;
 use ironpage_client::quorum::{Count, Event, Quorum, Timing};
@@ -102,7 +103,7 @@ impl Election {
         let mut actions = Vec::new();
         let mut known_at = None;
         loop {
-            if signals.take().is_some() {
+            if signals.take().is_some_and(|signal| signal != RELOAD) {
                 return Err(Error::Interrupted);
             }
             let before = self.quorum.proposer.announcement().membership;

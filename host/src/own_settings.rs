@@ -87,7 +87,7 @@ mod tests {
     fn a_read_only_endpoint_keeps_its_own_settings_and_not_those_of_its_branch() {
         let dir = std::env::temp_dir().join(format!("ironpage-own-settings-{}", std::process::id()));
         let none = PathBuf::new();
-        let paths = Paths { dir: dir.clone(), log: none.clone(), state: none.clone(), lock: none };
+        let paths = Paths { dir: dir.clone(), log: none.clone(), state: none.clone(), lock: none, ..Paths::of_nobody() };
         let data_dir = dir.join("r1");
         fs::create_dir_all(&data_dir).unwrap();
         let set = |text: &str| fs::write(data_dir.join(AUTO_CONF), text).unwrap();

@@ -4,6 +4,7 @@
 //! DIR/run/endpoint-NAME.json, .lock       what its supervisor says; held while it lives
 //! DIR/logs/postgres-NAME.log              the supervisor's lines and Postgres's
 //! COMPUTE_DIR/servers/                        copies of servers and builds of the extension, for upgrades
+//! COMPUTE_DIR/access/NAME/                    its token, certificates and pg_hba.conf; it can read them, but not change them
 //! COMPUTE_DIR/endpoints/NAME/
 //!     t<TERM>/                            data directory of one start; all in it is a cache
 //!     r<NUMBER>/                          that of a start of a read-only endpoint, which has no term
@@ -17,7 +18,7 @@
 //! data directory once it is complete.
 
 use crate::error::{AtPath, Result};
-use crate::files;
+use crate::files::{self, Lasting};
 use crate::user::Owner;
 use ironpage_layout::Term;
 use std::fs::{self, DirBuilder, File};
@@ -36,6 +37,10 @@ pub struct Paths {
     pub log: PathBuf,
     pub state: PathBuf,
     pub lock: PathBuf,
+    /// Servers and extensions for upgrades, see `server`.
+    pub(crate) servers: PathBuf,
+    /// How long the state must last. A unit starts again after a reboot, and must then know its last term.
+    pub lasting: Lasting,
 }
 
 /// A data directory and its owner.
@@ -70,7 +75,15 @@ impl Paths {
             log: logs.join(format!("postgres-{name}.log")),
             state: run.join(format!("endpoint-{name}.json")),
             lock: run.join(format!("endpoint-{name}.lock")),
+            servers: compute_dir.join("servers"),
+            lasting: Lasting::ThisBoot,
         }
+    }
+
+    /// The same for an endpoint whose supervisor runs as a user of its own, who can write only to `dir` and to `logs`.
+    pub fn for_own_user(self, logs: &Path) -> Paths {
+        let (state, servers) = (self.dir.join("state.json"), self.dir.join("servers"));
+        Paths { log: logs.join("postgres.log"), state, servers, lasting: Lasting::Durable, ..self }
     }
 
     /// The data directory for a new start. It is named after the term, or has a higher number if there are directories
@@ -110,10 +123,8 @@ impl Paths {
         self.dir.join("postgresql.auto.conf")
     }
 
-    /// Servers and extensions for all endpoints, see `server`.
     pub fn servers(&self) -> PathBuf {
-        let compute_dir = self.dir.parent().and_then(Path::parent).unwrap_or(Path::new("/"));
-        compute_dir.join("servers")
+        self.servers.clone()
     }
 
     /// What ALTER SYSTEM set on a read-only endpoint.
@@ -130,10 +141,17 @@ impl Paths {
         self.dir.join("lib")
     }
 
-    /// `None` if a socket's path there would be too long. In any other place, strangers could write too, and all of our
-    /// programs connect by TCP.
+    /// `None` if a socket's path there would be too long. In any other place, strangers could write too.
     pub fn socket_dir(&self) -> Option<PathBuf> {
         Some(self.dir.join("socket")).filter(|dir| dir.as_os_str().len() <= SOCKET_DIR_LENGTH_MAX)
+    }
+}
+
+#[cfg(test)]
+impl Paths {
+    /// For tests that set the paths which they use.
+    pub(crate) fn of_nobody() -> Paths {
+        Paths::new("", Path::new("/nowhere"), Path::new("/nowhere"), Path::new("/nowhere"))
     }
 }
 
@@ -150,7 +168,7 @@ mod tests {
     fn no_data_directory_takes_the_place_of_another() {
         let dir = std::env::temp_dir().join(format!("ironpage-paths-{}", std::process::id()));
         let none = PathBuf::new();
-        let paths = Paths { dir: dir.clone(), log: none.clone(), state: none.clone(), lock: none };
+        let paths = Paths { dir: dir.clone(), log: none.clone(), state: none.clone(), lock: none, ..Paths::of_nobody() };
         let owner = Owner::of_postgres().unwrap();
         let (primary, reader) = (|term| paths.data_dir(Term(term), &owner).path, || paths.read_only_data_dir(&owner).path);
         assert_eq!((primary(1), reader()), (dir.join("t1"), dir.join("r1")));

@@ -6,10 +6,11 @@ use crate::error::{AtPath, Error, Result};
 use crate::files;
 use crate::paths::{CACHE_NOTE_FILE, DataDir, Paths};
 use crate::programs::Programs;
-use crate::specification::Specification;
+use crate::specification::{Remote, Specification};
 use crate::sys;
 use crate::user::Owner;
 use ironpage_layout::postgres::control::ControlFile;
+use ironpage_telemetry::notice;
 use std::fs::{self, DirBuilder, File};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -60,6 +61,27 @@ fn fixed_settings(specification: &Specification, data_dir: &DataDir) -> Vec<(&'s
         ("ironpage.safekeepers", safekeepers),
         ("ironpage.pageserver", specification.pageserver.address.to_string()),
     ]
+}
+
+/// Settings that say who may connect, and how. They come after [`fixed_settings`], and override them.
+fn access_settings(specification: &Specification) -> Vec<(&'static str, String)> {
+    let text = |path: &Path| path.display().to_string();
+    let mut settings = Vec::new();
+    settings.extend(specification.credentials.as_deref().map(|dir| ("ironpage.credentials", text(dir))));
+    settings.extend(specification.hba.as_deref().map(|file| ("hba_file", text(file))));
+    if let Some(Remote { listen, identity }) = &specification.remote {
+        let own = specification.address.ip();
+        // Postgres keeps IPv4 out of its IPv6 sockets (StreamServerPort, libpq/pqcomm.c).
+        let is_covered = *listen == own || listen.is_unspecified() && listen.is_ipv4();
+        settings.extend([
+            ("listen_addresses", if is_covered { listen.to_string() } else { format!("{own},{listen}") }),
+            ("ssl", "on".into()),
+            ("ssl_min_protocol_version", "TLSv1.3".into()),
+            ("ssl_cert_file", text(identity)),
+            ("ssl_key_file", text(identity)),
+        ]);
+    }
+    settings
 }
 
 /// Settings that depend on the branch's files, for the command line.
@@ -165,7 +187,7 @@ pub fn start(
     let program = programs.postgres("postgres");
     let mut command = Command::new(&program);
     command.arg("-D").arg(&data_dir.path).current_dir("/").stdin(Stdio::null()).stdout(Stdio::inherit());
-    for (name, value) in fixed_settings(specification, data_dir).into_iter().chain(more) {
+    for (name, value) in fixed_settings(specification, data_dir).into_iter().chain(access_settings(specification)).chain(more) {
         command.arg("-c").arg(format!("{name}={value}"));
     }
     // The server must not depend on the environment of the user who started the endpoint.
@@ -174,6 +196,8 @@ pub fn start(
             command.env_remove(name);
         }
     }
+    // Debian's Postgres would tell systemd about itself.
+    notice::VARIABLES.iter().for_each(|name| _ = command.env_remove(name));
     command.env("LC_ALL", "C.UTF-8");
     data_dir.owner.run_as(&mut command);
     sys::in_own_session(&mut command);
@@ -205,7 +229,7 @@ mod tests {
 
     fn paths_in(dir: &Path) -> Paths {
         let none = PathBuf::new();
-        Paths { dir: dir.to_path_buf(), log: none.clone(), state: none.clone(), lock: none }
+        Paths { dir: dir.to_path_buf(), log: none.clone(), state: none.clone(), lock: none, ..Paths::of_nobody() }
     }
 
     #[test]

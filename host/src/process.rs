@@ -77,6 +77,7 @@ pub fn spawn_detached(command: &mut Command, log: &Path) -> Result<Process> {
     let error_output = output.try_clone().at("open", log)?;
     let program = Path::new(command.get_program()).to_path_buf();
     command.stdin(Stdio::null()).stdout(output).stderr(error_output);
+    ironpage_telemetry::notice::VARIABLES.iter().for_each(|name| _ = command.env_remove(name));
     let child = sys::in_own_session(command).spawn().map_err(|source| Error::Program { program: program.clone(), source })?;
     let pid = child.id() as i32;
     // A child that has ended at once is still listed until we wait for it, but as a zombie.

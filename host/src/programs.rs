@@ -19,7 +19,7 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Finds them all, or says which is missing. Ours lie beside this program; the extension may be where Postgres looks instead.
+    /// Finds what an endpoint needs, or says which file is missing. Ours lie beside this program; the extension may be where Postgres looks instead.
     pub fn find() -> Result<Programs> {
         Self::with_postgres(postgres_bindir()?)
     }
@@ -41,13 +41,20 @@ impl Programs {
             }
         };
         Ok(Programs {
-            safekeeper: ours("safekeeper")?,
-            pageserver: ours("pageserver")?,
-            redo_library: ours("redo.so")?,
+            safekeeper: beside.join("safekeeper"),
+            pageserver: beside.join("pageserver"),
+            redo_library: beside.join("redo.so"),
             extension,
             postgres_bindir,
             ironpage,
         })
+    }
+
+    /// Checks that this machine has the daemons too.
+    pub fn check_daemons(&self) -> Result<()> {
+        let lacking = [&self.safekeeper, &self.pageserver, &self.redo_library].into_iter().find(|path| !path.is_file());
+        let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
+        lacking.map_or(Ok(()), |path| Err(missing(&name(path), path.parent().unwrap_or(path))))
     }
 
     pub fn postgres(&self, program: &str) -> PathBuf {
@@ -55,8 +62,15 @@ impl Programs {
     }
 }
 
-fn missing(name: &str, dir: &Path) -> Error {
-    Error::Missing { what: format!("{name} in {}", dir.display()), way_out: "`./dev build` makes it".into() }
+pub fn missing(name: &str, dir: &Path) -> Error {
+    let package = match name {
+        "ironpage.so" => "postgresql-15-ironpage",
+        "safekeeper" => "ironpage-safekeeper",
+        _ => "ironpage-pageserver",
+    };
+    let way_out =
+        format!("`./dev build` makes it, and the package {package} has it; the README lists what `cargo install` needs");
+    Error::Missing { what: format!("{name} in {}", dir.display()), way_out }
 }
 
 /// Where PostgreSQL 15's server programs are: what `$PG_CONFIG` says, Debian's place, or the PATH.

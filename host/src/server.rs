@@ -79,7 +79,9 @@ pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -
         return as_installed(None);
     }
     let extension = dir.join(format!("ironpage-{server}.so"));
-    let reason = match is_newer(&extension, &installed.extension) {
+    // A package gives its files the time at which it was built, so times cannot tell whether this build is current.
+    let origin = extension.with_extension("json");
+    let reason = match extension.exists() && files::read_json(&origin).is_ok_and(|known| known.as_ref() == Some(&now.extension)) {
         true => None,
         false => {
             tell(&format!("PostgreSQL is {} now: building the extension for it", in_words(server)));
@@ -87,6 +89,7 @@ pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -
         }
     };
     let Some(reason) = reason else {
+        files::write_json(&origin, &now.extension, Lasting::ThisBoot)?;
         return Ok(Choice { programs: Programs { extension, ..installed.clone() }, warning: None });
     };
     let (new, old) = (in_words(server), in_words(built_for));
@@ -111,11 +114,6 @@ fn built_for(extension: &Path) -> Result<Option<u32>> {
     let bytes = fs::read(extension).at("read", extension)?;
     let found = bytes.split(|byte| *byte == 0).find_map(|text| text.strip_prefix(BUILT_FOR));
     Ok(found.and_then(|version| std::str::from_utf8(version).ok()?.parse().ok()))
-}
-
-fn is_newer(built: &Path, than: &Path) -> bool {
-    let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
-    matches!((modified(built), modified(than)), (Some(built), Some(than)) if built > than)
 }
 
 /// Builds the extension against the headers of the installed server.

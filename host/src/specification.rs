@@ -23,12 +23,10 @@ pub struct Point {
     pub lsn: Lsn,
 }
 
-/// An address for clients on other machines. The files belong to the endpoint and not to its branch, so no child inherits them.
+/// How an endpoint serves clients on other machines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remote {
     pub listen: IpAddr,
-    /// Takes the place of the branch's pg_hba.conf.
-    pub hba: PathBuf,
     /// Postgres's certificate and key.
     pub identity: PathBuf,
 }
@@ -56,6 +54,8 @@ pub struct Specification {
     pub credentials: Option<PathBuf>,
     /// How it serves clients on other machines, if it does.
     pub remote: Option<Remote>,
+    /// Takes the place of the branch's pg_hba.conf. It belongs to the endpoint, so no child of the branch inherits it.
+    pub hba: Option<PathBuf>,
     /// Where its supervisor serves `/metrics`.
     pub metrics: SocketAddr,
     pub log_format: Format,

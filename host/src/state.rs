@@ -2,7 +2,7 @@
 
 use crate::api::text;
 use crate::error::{AtPath, Result};
-use crate::files::{self, Lasting};
+use crate::files;
 use crate::paths::Paths;
 use crate::process::Process;
 use ironpage_layout::{Lsn, Term, TimelineId};
@@ -62,7 +62,7 @@ impl State {
     }
 
     pub fn write(&self, paths: &Paths) -> Result<()> {
-        files::write_json(&paths.state, self, Lasting::ThisBoot)
+        files::write_json(&paths.state, self, paths.lasting)
     }
 
     /// Whether the endpoint accepts connections, as far as the last state and the process table say.
@@ -90,7 +90,9 @@ pub struct SupervisorLock(#[expect(dead_code, reason = "its drop unlocks")] File
 
 /// Takes the supervisor's lock. `None` if another supervisor holds it.
 pub fn hold(paths: &Paths) -> Result<Option<SupervisorLock>> {
-    let open = || File::options().write(true).create(true).truncate(false).open(&paths.lock).at("open", &paths.lock);
+    // A supervisor with a user of its own may only read the file, which is enough for a lock.
+    let create = |_| File::options().write(true).create(true).truncate(false).open(&paths.lock);
+    let open = || File::open(&paths.lock).or_else(create).at("open", &paths.lock);
     let mut file = open()?;
     let mut deadline = Instant::now() + HOLD_PATIENCE;
     loop {
@@ -149,7 +151,7 @@ mod tests {
     #[test]
     fn commands_that_look_for_a_supervisor_keep_none_out() {
         let lock = std::env::temp_dir().join(format!("ironpage-supervisor-{}", std::process::id()));
-        let paths = Paths { dir: PathBuf::new(), log: PathBuf::new(), state: PathBuf::new(), lock };
+        let paths = Paths { dir: PathBuf::new(), log: PathBuf::new(), state: PathBuf::new(), lock, ..Paths::of_nobody() };
         std::thread::scope(|scope| {
             let looking = scope.spawn(|| {
                 for _ in 0..20_000 {

@@ -8,6 +8,7 @@ use crate::api::{ApiCode, Kind};
 use crate::basebackup;
 use crate::branch_files::{self, BranchFiles};
 use crate::clean_stop;
+use crate::commands::RELOAD;
 use crate::control;
 use crate::creation;
 use crate::error::{Error, Result};
@@ -38,6 +39,7 @@ use ironpage_client::{Contacts, Identity};
 use ironpage_layout::Term;
 use ironpage_layout::file::known::KnownFiles;
 use ironpage_layout::wire::ErrorCode;
+use ironpage_telemetry::notice::{self, Notice};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::ExitStatusExt;
@@ -81,7 +83,9 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
     };
     // The previous lock holder may have deleted the endpoint.
     let endpoint = source()?;
-    let signals = Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGQUIT, libc::SIGHUP])
+    ironpage_telemetry::log::set_format(endpoint.log_format);
+    ironpage_client::transport::use_credentials(endpoint.credentials.as_deref())?;
+    let signals = Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGQUIT, libc::SIGHUP, RELOAD])
         .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))?;
     let previous = State::read(&paths)?;
     let us = Process::of(std::process::id() as i32).ok_or_else(|| Error::Refused("/proc does not list this process".into()))?;
@@ -590,7 +594,7 @@ impl Supervisor {
             PidFd::open(pid as i32).map_err(|source| Error::Program { program: self.programs.postgres("postgres"), source })?;
         let mut ready_since: Option<Instant> = None;
         let (mut stopping, mut shared_memory) = (false, None);
-        let mut ended_because = None;
+        let (mut ended_because, mut is_reload_due) = (None, false);
         let mut log_checked = Instant::now();
         loop {
             if ended_because.is_none()
@@ -602,6 +606,9 @@ impl Supervisor {
             let timeout = if ready_since.is_some() || stopping { KEEP_CONF_EVERY } else { Duration::from_millis(2) };
             match self.signals.wait(Some(&held), timeout) {
                 Woken::ProcessEnded => break,
+                // A postmaster that is not ready may not have a handler yet.
+                Woken::Signal(RELOAD) if ready_since.is_none() => is_reload_due = true,
+                Woken::Signal(RELOAD) => drop(held.signal(libc::SIGHUP)),
                 Woken::Signal(signal) => {
                     // Fast shutdown, or immediate (pmdie, postmaster.c).
                     let forwarded = if signal == libc::SIGQUIT { libc::SIGQUIT } else { libc::SIGINT };
@@ -628,6 +635,9 @@ impl Supervisor {
                         let (programs, paths) = (self.programs.clone(), self.endpoint.paths.clone());
                         std::thread::spawn(move || server::save(&programs, &paths));
                         shared_memory = SharedMemory::of(&data_dir.path);
+                        if is_reload_due {
+                            let _ = held.signal(libc::SIGHUP);
+                        }
                         on_ready(now);
                         self.say(Phase::Running, "");
                     }
@@ -737,7 +747,7 @@ impl Supervisor {
 
     fn pause(&self, pause: Duration) -> Result<()> {
         match self.signals.wait(None, pause) {
-            Woken::Signal(_) => Err(Error::Interrupted),
+            Woken::Signal(signal) if signal != RELOAD => Err(Error::Interrupted),
             _ => Ok(()),
         }
     }
@@ -746,6 +756,11 @@ impl Supervisor {
         self.state.phase = phase;
         self.state.message = message.to_string();
         self.tell();
+        match phase {
+            Phase::Running => notice::send(Notice::Ready, "accepts connections"),
+            Phase::Stopping => notice::send(Notice::Stopping, message),
+            _ => notice::send(Notice::Status, message),
+        }
     }
 
     /// Writes the state for every command to read. That fails on a full disk, and `watch` tries again.

@@ -22,20 +22,21 @@ impl Owner {
         if !sys::is_root() {
             return Ok(Owner { other: None, name: "you".into() });
         }
-        let path = Path::new("/etc/passwd");
-        let passwd = fs::read_to_string(path).at("read", path)?;
-        let find = |name: &str| {
-            passwd.lines().find_map(|line| {
-                let mut fields = line.split(':');
-                (fields.next() == Some(name)).then_some(())?;
-                let uid = fields.nth(1)?.parse().ok().filter(|uid| *uid != 0)?;
-                Some(Owner { other: Some((uid, fields.next()?.parse().ok()?)), name: name.to_string() })
-            })
-        };
-        find("postgres").or_else(|| find("nobody")).ok_or_else(|| Error::Missing {
+        Owner::named("postgres")?.or(Owner::named("nobody")?).ok_or_else(|| Error::Missing {
             what: "an unprivileged user for Postgres".into(),
             way_out: "Postgres refuses to run as root, and /etc/passwd has neither 'postgres' nor 'nobody'; `adduser --system postgres` makes one".into(),
         })
+    }
+
+    /// `None` if /etc/passwd has no such unprivileged user.
+    pub fn named(name: &str) -> Result<Option<Owner>> {
+        let path = Path::new("/etc/passwd");
+        Ok(fs::read_to_string(path).at("read", path)?.lines().find_map(|line| {
+            let mut fields = line.split(':');
+            (fields.next() == Some(name)).then_some(())?;
+            let uid = fields.nth(1)?.parse().ok().filter(|uid| *uid != 0)?;
+            Some(Owner { other: Some((uid, fields.next()?.parse().ok()?)), name: name.to_string() })
+        }))
     }
 
     /// Its user and group, if they are not our own.

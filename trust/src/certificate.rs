@@ -1,8 +1,9 @@
 //! What a certificate says about its holder.
 
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
 use std::time::SystemTime;
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader};
@@ -26,6 +27,17 @@ pub fn expiry(pem: &[u8]) -> Option<SystemTime> {
     let certificate = CertificateDer::from_pem_slice(pem).ok()?;
     // RFC 5280, 4.1: the validity is the fifth field of the signed part, and has two times.
     yasna::parse_der(&certificate, |whole| nth(whole, 0, |signed| nth(signed, 4, |validity| nth(validity, 1, time)))).ok()
+}
+
+/// Checks that a PEM text has a certificate, and the key that belongs to it.
+pub fn check_pair(pem: &[u8]) -> Result<(), &'static str> {
+    let certificate = CertificateDer::from_pem_slice(pem).map_err(|_| "there is no certificate in PEM format")?;
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| "there is no key in PEM format, or it has a passphrase")?;
+    // OpenSSL knows more kinds of keys and certificates than rustls does, so only a certain mismatch counts.
+    match CertifiedKey::from_der(vec![certificate], key, &crate::credentials::provider()) {
+        Err(rustls::Error::InconsistentKeys(_)) => Err("the key does not belong to the certificate"),
+        _ => Ok(()),
+    }
 }
 
 /// Reads one field of a sequence, and skips the others.

@@ -70,6 +70,12 @@ pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
+// rustls marks ring as deprecated because it has no post-quantum key exchange. The alternative takes minutes to build.
+#[allow(deprecated)]
+pub(crate) fn provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 pub(crate) fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }
@@ -80,9 +86,7 @@ impl Credentials {
         let of_identity = |error: rustls::Error| unusable(IDENTITY, &error);
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&files.authorities).flatten());
-        // rustls marks ring as deprecated because it has no post-quantum key exchange. The alternative takes minutes to build.
-        #[allow(deprecated)]
-        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
         let clients =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).allow_unauthenticated().build();
         let clients = clients.map_err(|_| unusable(AUTHORITIES, &"it has no certificate in PEM format"))?;

@@ -19,7 +19,7 @@ impl Cluster {
 
     /// The file from which the pageserver and the followers read the roster.
     pub fn roster_file(&self) -> PathBuf {
-        self.run().join("roster")
+        self.installed().map_or_else(|| self.run().join("roster"), |installation| installation.roster.clone())
     }
 
     /// Saves another set of safekeepers, and passes it on to the pageserver and the followers.
@@ -47,7 +47,8 @@ impl Cluster {
     /// Brings the roster's file up to date. The caller holds the lock, so that no older roster replaces a newer one.
     pub fn write_roster(&self) -> Result<()> {
         let (path, text) = (self.roster_file(), self.roster().to_string());
-        if fs::read(&path).is_ok_and(|there| there == text.as_bytes()) {
+        // The roster of an installed cluster is the operator's.
+        if self.installed().is_some() || fs::read(&path).is_ok_and(|there| there == text.as_bytes()) {
             return Ok(());
         }
         Ok(files::replace(&path, text.as_bytes(), 0o644, Lasting::ThisBoot)?)

@@ -1,9 +1,14 @@
 //! The endpoints of a cluster. `ironpage_host` runs them; this module knows which ones exist, and their names.
 //!
-//! `claim` finds or makes the endpoint that a start is for, and `orphan` deals with endpoints whose branch is gone.
+//! `claim` finds or makes the endpoint that a start is for, and `orphan` deals with endpoints whose branch is gone. `launch`
+//! starts its supervisor, after `access` has given it a token. `remote` and `hba` open it to other machines.
 
+pub mod access;
 mod claim;
+mod hba;
+pub mod launch;
 pub mod orphan;
+pub mod remote;
 
 pub use claim::{Claimed, Takeover, Wanted, claim};
 pub use ironpage_host::commands::{Stop, phase_in_words};
@@ -12,31 +17,23 @@ pub use ironpage_host::supervisor::Begin;
 use crate::api::{Branch, Kind};
 use crate::catalogue;
 use crate::cluster::{Cluster, Endpoint, MAIN, branch_in_words, branch_label};
-use crate::error::{Error, HostError, Result};
+use crate::error::{Error, Result};
 use crate::files;
 use crate::output;
-use crate::process::spawn_detached;
 use crate::programs::Programs;
 use crate::progress;
 use crate::sys::Signals;
+use ironpage_host::commands::Launch;
 use ironpage_host::state::{self, State};
 use ironpage_host::{commands, lease, supervisor};
 use ironpage_layout::TimelineId;
+use launch::Launcher;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a new supervisor may take to write its first state.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(5);
-
-/// The command that runs an endpoint's supervisor.
-fn supervisor(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs) -> Command {
-    let mut command = Command::new(&programs.ironpage);
-    command.arg("--dir").arg(&cluster.dir).args(["endpoint", "supervise", &endpoint.name]);
-    command.arg(&programs.postgres_bindir);
-    command
-}
 
 /// Starts an endpoint, or finds it running. Returns when it accepts connections.
 pub fn start(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs, signals: &Signals) -> Result<State> {
@@ -58,26 +55,19 @@ pub fn start_without(
             "endpoint '{name}' runs: `ALTER SYSTEM RESET {setting}` there, or `ironpage endpoint stop {name}` first"
         )));
     }
-    let supervisor = || {
-        let mut command = supervisor(cluster, endpoint, programs);
-        reset.iter().for_each(|setting| _ = command.arg("--reset-setting").arg(setting));
-        command
-    };
-    Ok(commands::start(&cluster.specification(endpoint), supervisor, signals)?)
+    let launcher = Launcher { cluster, endpoint, programs, begin: Begin::Start { reset: reset.into() } };
+    Ok(commands::start(&cluster.specification(endpoint), &launcher, signals)?)
 }
 
 /// Starts an endpoint whose supervisor was killed, unless another endpoint has taken over its branch meanwhile. Returns at once,
 /// with the pid of the new supervisor.
 pub fn resume(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs) -> Result<i32> {
-    let mut command = supervisor(cluster, endpoint, programs);
-    let process = spawn_detached(command.arg("--resume").current_dir("/"), &cluster.paths(endpoint).log)?;
-    Ok(process.pid)
+    Ok(Launcher { cluster, endpoint, programs, begin: Begin::Resume }.spawn()?.pid)
 }
 
 /// Starts a stopped endpoint, and returns once its supervisor has begun.
 pub fn spawn(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs) -> Result<()> {
-    let paths = cluster.paths(endpoint);
-    let process = spawn_detached(supervisor(cluster, endpoint, programs).current_dir("/"), &paths.log)?;
+    let process = Launcher { cluster, endpoint, programs, begin: Begin::Start { reset: Vec::new() } }.spawn()?;
     let deadline = Instant::now() + BEGIN_PATIENCE;
     while process.is_alive() && !runs(cluster, endpoint) && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(5));
@@ -101,16 +91,16 @@ pub fn supervise(dir: &Path, name: &str, postgres_bindir: &Path, begin: Begin) -
             let cluster = Cluster::open(&dir)?;
             Ok(cluster.specification(cluster.endpoint(&name)?))
         };
-        find().map_err(|error: Error| match error {
-            Error::Host(error) => error,
-            other => HostError::Endpoint(other.to_string()),
-        })
+        find().map_err(Error::into_host)
     };
     Ok(supervisor::supervise(Arc::new(specification), postgres_bindir, begin)?)
 }
 
 /// Stops an endpoint. Succeeds if it is down already.
 pub fn stop(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Duration) -> Result<()> {
+    if cluster.has_units() {
+        return launch::stop_unit(cluster, endpoint, how, patience);
+    }
     Ok(commands::stop(&cluster.specification(endpoint), how, patience)?)
 }
 
@@ -169,7 +159,8 @@ pub fn delete(cluster: &mut Cluster, name: &str) -> Result<()> {
 /// Removes the files of a stopped endpoint, except its log.
 pub fn remove_files(cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
     let paths = cluster.paths(endpoint);
-    [&paths.dir, &paths.state].into_iter().try_for_each(|path| Ok(files::remove_if_there(path)?))
+    launch::disable(cluster, endpoint)?;
+    [&paths.dir, &paths.state, &cluster.access_dir(endpoint)].into_iter().try_for_each(|path| Ok(files::remove_if_there(path)?))
 }
 
 /// Which moment of its branch an endpoint shows.
@@ -197,7 +188,7 @@ pub fn list(cluster: &Cluster) -> Result<()> {
             shows(endpoint),
             if orphan::is_left(cluster, endpoint, branches.as_deref()) { "orphaned" } else { phase_in_words(state.as_ref()) },
             pid.unwrap_or_else(|| "-".into()),
-            cluster.endpoint_address(endpoint),
+            cluster.endpoint_addresses(endpoint).join(","),
             data_dir.unwrap_or_else(|| "-".into())
         ));
     }

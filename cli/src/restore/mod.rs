@@ -97,6 +97,7 @@ impl Request {
 
 pub fn restore(dir: &Path, request: &Request) -> Result<()> {
     let (signals, programs, _lock) = up::begin(dir)?;
+    programs.check_daemons().inspect_err(|_| up::remove_unused(dir))?;
     let (mut cluster, mut plan) = match Cluster::open(dir) {
         Err(Error::NoCluster(_)) => bucket::run_until(&signals, create(dir, request)).inspect_err(|_| up::remove_unused(dir))?,
         opened => bucket::run_until(&signals, resume(opened?, request))?,

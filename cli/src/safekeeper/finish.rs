@@ -53,6 +53,9 @@ pub fn is_due(set: &Set, moves: &Moves) -> bool {
 
 /// Takes the steps that `moves` allows. Each can be repeated after a kill. The caller holds the cluster's lock.
 pub fn finish(cluster: &mut Cluster, moves: Option<&Moves>, programs: &Programs) -> Result<()> {
+    if cluster.installed().is_some() {
+        return Ok(());
+    }
     cluster.write_roster()?;
     let set = cluster.settings.safekeepers.clone();
     let (next, gone) = next(&set, moves);

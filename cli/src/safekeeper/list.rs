@@ -27,7 +27,7 @@ pub struct Listing {
 struct Row {
     id: Member,
     name: String,
-    /// running, starting, stopped, dead, lost or refused.
+    /// running, starting, stopped, dead, lost or refused; on another machine, running or unreachable.
     state: &'static str,
     role: Role,
     /// Null once it has left the roster.
@@ -80,6 +80,13 @@ impl Row {
             name: daemon.name().into(),
             state: match (daemon.fault(), daemon.process()?) {
                 (Some(fault), _) => fault.word(),
+                _ if daemon.is_elsewhere() => {
+                    if daemon.answers() {
+                        "running"
+                    } else {
+                        "unreachable"
+                    }
+                }
                 (None, Some(_)) if daemon.answers() => "running",
                 (None, Some(_)) => "starting",
                 (None, None) if daemon.has_died() => "dead",

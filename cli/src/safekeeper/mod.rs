@@ -100,6 +100,11 @@ pub struct Manner {
 }
 
 pub fn run(dir: &Path, verb: &Verb) -> Result<()> {
+    if !matches!(verb, Verb::List { .. }) {
+        let cluster = Cluster::open(dir)?;
+        let instead = format!("start the new safekeeper on its machine, and edit {}", cluster.roster_file().display());
+        cluster.refuse_if_installed("this command", &instead)?;
+    }
     match verb {
         Verb::List { json } => list::list(&Cluster::open(dir)?, Format::of(*json)),
         Verb::Add { copies, disks, manner } => resize::add(dir, *copies, disks, *manner),

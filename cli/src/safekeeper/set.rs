@@ -38,6 +38,9 @@ pub struct Entry {
     /// The directory that `--data-dir` had us make. The cluster's directory has a link to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outside: Option<PathBuf>,
+    /// Only in an installed cluster, where `port_offset` means nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<SocketAddr>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -93,9 +96,29 @@ impl Set {
     pub fn founding() -> Set {
         let entry = |offset: u16| {
             let id = Member::from(offset);
-            Entry { id, port_offset: offset, seat: id, role: Role::Staying, was_ready: false, outside: None }
+            Entry { id, port_offset: offset, seat: id, role: Role::Staying, was_ready: false, outside: None, address: None }
         };
         Set { serial: 1, copies: COPIES_DEFAULT, next_id: 4, list: (1..=3).map(entry).collect(), ..Set::default() }
+    }
+
+    /// The safekeepers of an installed cluster.
+    pub fn of_roster(roster: &Roster) -> Set {
+        let entry = |it: &Safekeeper| {
+            let role = if it.is_leaving { Role::Leaving } else { Role::Staying };
+            Entry { id: it.id.0, port_offset: 0, seat: it.seat, role, was_ready: true, outside: None, address: Some(it.address) }
+        };
+        let mut list: Vec<_> = roster.safekeepers.iter().map(entry).collect();
+        list.sort_by_key(|entry| entry.id);
+        let (next_id, abandoned) =
+            (list.last().map_or(1, |last| last.id.saturating_add(1)), roster.abandoned.ids().map(|id| id.0));
+        Set {
+            serial: roster.serial,
+            copies: roster.copies,
+            next_id,
+            list,
+            abandoned: abandoned.collect(),
+            paused: Paused::default(),
+        }
     }
 
     /// Says why the set cannot be used, if `cluster.json` was edited. Port offsets must lie below `ports`.
@@ -114,7 +137,7 @@ impl Set {
     pub fn roster(&self, address: impl Fn(u16) -> SocketAddr) -> Roster {
         let line = |entry: &Entry| Safekeeper {
             id: NodeId(entry.id),
-            address: address(entry.port_offset),
+            address: entry.address.unwrap_or_else(|| address(entry.port_offset)),
             seat: entry.seat,
             is_leaving: entry.role == Role::Leaving,
         };
@@ -168,7 +191,8 @@ impl Set {
     /// Takes the next id for a new safekeeper. Without a `seat`, it gets one that no other has had.
     pub fn reserve(&mut self, port_offset: u16, seat: Option<u64>, outside: Option<PathBuf>) -> Entry {
         let id = self.next_id;
-        let entry = Entry { id, port_offset, seat: seat.unwrap_or(id), role: Role::Reserved, was_ready: false, outside };
+        let entry =
+            Entry { id, port_offset, seat: seat.unwrap_or(id), role: Role::Reserved, was_ready: false, outside, address: None };
         self.next_id = id.saturating_add(1);
         self.list.push(entry.clone());
         entry

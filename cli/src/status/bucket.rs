@@ -84,14 +84,17 @@ fn row((label, branch): (String, &Branch)) -> [String; 8] {
 /// What lies on each file system and in the store, and then what lies on this machine.
 fn disks(cluster: &Cluster) -> Vec<Vec<String>> {
     let mut disks = BTreeMap::<_, Vec<String>>::new();
-    for daemon in daemons::all(cluster) {
+    let (elsewhere, here): (Vec<_>, Vec<_>) = daemons::all(cluster).into_iter().partition(daemons::Daemon::is_elsewhere);
+    for daemon in here {
         disks.entry(file_system(&daemon.dir)).or_default().push(daemon.name().into());
     }
     let of_daemons: Vec<_> = disks.keys().copied().collect();
     let dir = cluster.settings.bucket.as_ref().and_then(|bucket| bucket.location(cluster).directory());
+    let dir = dir.or_else(|| cluster.installed()?.bucket_dir.clone());
     disks.entry(dir.and_then(|dir| file_system(&dir))).or_default().push(BUCKET.into());
     let machine = of_daemons.iter().filter_map(|disk| disks.get(disk)).flatten().cloned().collect();
-    disks.into_values().rev().chain((of_daemons.len() > 1).then_some(machine)).collect()
+    let elsewhere = elsewhere.iter().map(|daemon| vec![daemon.name().to_string()]);
+    disks.into_values().rev().chain(elsewhere).chain((of_daemons.len() > 1).then_some(machine)).collect()
 }
 
 fn cost(status: &Status, evicted_bytes: u64, copies: usize, lost: &[String]) -> String {

@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Endpoint, branch_in_words};
 use crate::daemons::{Daemon, Kind, State as DaemonState};
 use crate::down;
-use crate::endpoint;
+use crate::endpoint::{self, access};
 use crate::follow::FollowerStatus;
 use crate::keeper;
 use crate::safekeeper::disk::{Fault, replace_command};
@@ -13,9 +13,14 @@ use crate::{moment, progress, safekeeper};
 use ironpage_api::bucket::Status;
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::wire::admin::{StatusReply, Trouble};
+use ironpage_trust::token;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::{Duration, SystemTime};
+
+/// How long before its end a certificate counts as a problem.
+const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
 
 /// Something that needs attention. `status --check` fails if there is any.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -55,6 +60,27 @@ pub fn of_keeper(cluster: &Cluster) -> Option<Problem> {
     })
 }
 
+/// This machine's certificate, or the token of a running endpoint, is about to expire.
+pub fn of_credentials(cluster: &Cluster) -> Vec<Problem> {
+    let ends_within = |time: Duration| move |end: &SystemTime| *end < SystemTime::now() + time;
+    let expiry = ironpage_client::transport::credentials().and_then(|credentials| credentials.expiry());
+    let certificate = expiry.filter(ends_within(CERTIFICATE_NOTICE)).map(|end| {
+        let way_out = "Run `ironpage certs renew`; in an installed cluster, copy the result to each machine";
+        Problem::new("certificate", format!("is valid until {}", token::in_words(end)), way_out)
+    });
+    let tokens = cluster.settings.endpoints.iter().filter(|endpoint| endpoint::runs(cluster, endpoint)).filter_map(|endpoint| {
+        let end = access::claims(cluster, endpoint).map(|claims| claims.expires).filter(ends_within(access::NOTICE))?;
+        let what = format!("its token is valid until {}, and nothing has renewed it", token::in_words(end));
+        Some(Problem::new(format!("endpoint {}", endpoint.name), what, "Run `ironpage tokens renew`, which says what is missing"))
+    });
+    certificate.into_iter().chain(tokens).collect()
+}
+
+pub fn of_roster(cluster: &Cluster) -> Option<Problem> {
+    let error = cluster.installed()?.read_roster().err()?;
+    Some(Problem::new("roster", error.to_string(), "Correct the file; until then, the last good one counts"))
+}
+
 /// The problems of a safekeeper or the pageserver. A stopped cluster has none.
 pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
     let log = daemon.log.display();
@@ -75,7 +101,13 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
             let what = daemon.recovering().unwrap_or("does not answer".into());
             vec![Problem::new(daemon.name(), what, format!("It may still be starting; its log is {log}{if_broken}"))]
         }
-        DaemonState::Running(_, reply) => reply.troubles.iter().map(|trouble| of_trouble(daemon, trouble)).collect(),
+        DaemonState::Running(_, reply) | DaemonState::Elsewhere(Ok(reply)) => {
+            reply.troubles.iter().map(|trouble| of_trouble(daemon, trouble)).collect()
+        }
+        DaemonState::Elsewhere(Err(why)) => {
+            let way_out = format!("Check the network, and `systemctl status ironpage-safekeeper` on its machine{if_broken}");
+            vec![Problem::new(daemon.name(), format!("does not answer ({why})"), way_out)]
+        }
     }
 }
 

@@ -250,7 +250,7 @@ mod tests {
         fn new(name: &str) -> Endpoint {
             let dir = std::env::temp_dir().join(format!("ironpage-clean-stop-{name}-{}", std::process::id()));
             let none = PathBuf::new();
-            Endpoint(Paths { dir, log: none.clone(), state: none.clone(), lock: none })
+            Endpoint(Paths { dir, log: none.clone(), state: none.clone(), lock: none, ..Paths::of_nobody() })
         }
 
         fn data_dir(&self, name: &str, files: &[(&str, &str)]) -> DataDir {

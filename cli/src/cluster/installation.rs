@@ -1,0 +1,129 @@
+//! An installed cluster: its daemons have configuration files, and its safekeepers may be on other machines. The command line runs
+//! on the pageserver's machine. It controls the pageserver and the endpoints, and only asks the safekeepers.
+
+use super::{Cluster, Watching};
+use crate::config;
+use crate::daemons::Kind;
+use crate::error::{AtPath, Error, Result};
+use crate::safekeeper::set::Set;
+use crate::{bucket, port, units};
+use ironpage_layout::members::Roster;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+/// The directories that the units name.
+pub const INSTALLED_DIR: &str = "/var/lib/ironpage/cluster";
+pub const CONFIG_DIR: &str = "/etc/ironpage";
+
+/// What the pageserver's configuration said at the last `up` or `restart`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Installation {
+    pub config: PathBuf,
+    listen: SocketAddr,
+    pub http_listen: SocketAddr,
+    pub dir: PathBuf,
+    pub roster: PathBuf,
+    pub credentials: Option<PathBuf>,
+    pub log: Option<PathBuf>,
+    /// The bucket's directory, unless it is in a store.
+    pub bucket_dir: Option<PathBuf>,
+    /// Whether systemd runs the processes.
+    has_units: bool,
+}
+
+impl Installation {
+    pub fn pages(&self) -> SocketAddr {
+        reachable(self.listen)
+    }
+
+    pub fn http(&self) -> SocketAddr {
+        reachable(self.http_listen)
+    }
+
+    pub fn read_roster(&self) -> Result<Roster> {
+        let text = std::fs::read(&self.roster).at("read", &self.roster)?;
+        let wrong = |error| Error::Refused(format!("the roster {} is wrong: {error}", self.roster.display()));
+        String::from_utf8_lossy(&text).parse().map_err(wrong)
+    }
+}
+
+fn reachable(address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() { port::address(address.port()) } else { address }
+}
+
+impl Cluster {
+    pub fn installed(&self) -> Option<&Installation> {
+        self.settings.installation.as_ref()
+    }
+
+    pub fn has_units(&self) -> bool {
+        self.installed().is_some_and(|installation| installation.has_units)
+    }
+
+    /// The directory with this machine's certificates and keys. `None` in a cluster without TLS.
+    pub fn credentials(&self) -> Option<PathBuf> {
+        match self.installed() {
+            Some(installation) => installation.credentials.clone(),
+            None => self.settings.tls.then(|| self.dir.join(crate::certs::CREDENTIALS_LINK)),
+        }
+    }
+
+    /// From now on, this process connects with the cluster's credentials.
+    pub fn log_in(&self) -> Result<()> {
+        ironpage_client::transport::use_credentials(self.credentials().as_deref()).map_err(|error| match error {
+            ironpage_trust::Error::Read { .. } if !crate::sys::is_root() => Error::Refused(format!("{error}; try it with sudo")),
+            other => other.into(),
+        })
+    }
+
+    /// Refuses `what` in an installed cluster, and says what to do `instead`.
+    pub fn refuse_if_installed(&self, what: &str, instead: &str) -> Result<()> {
+        let refusal =
+            || Error::Refused(format!("{what} does not work on an installed cluster: {instead}; see docs/operations.md"));
+        self.installed().map_or(Ok(()), |_| Err(refusal()))
+    }
+
+    /// Takes over what the pageserver's configuration file says now. The caller saves.
+    pub fn read_installation(&mut self, file: &Path) -> Result<()> {
+        let file = std::path::absolute(file).at("find", file)?;
+        let has_units = self.dir == Path::new(INSTALLED_DIR) && units::is_running();
+        if has_units && file != config::default_file(Kind::Pageserver) {
+            let wanted = config::default_file(Kind::Pageserver);
+            return Err(Error::Refused(format!("the pageserver's unit reads {}: move the file there", wanted.display())));
+        }
+        let values = config::values(Kind::Pageserver, &file)?;
+        let text = |name: &str| values.get(name).map(String::as_str);
+        let needed = |name: &str| {
+            text(name)
+                .ok_or_else(|| Error::Refused(format!("{} lacks the setting {name}, which `ironpage` needs", file.display())))
+        };
+        let address = |name: &str| {
+            let found = std::net::ToSocketAddrs::to_socket_addrs(needed(name)?).ok().and_then(|mut all| all.next());
+            found.ok_or_else(|| Error::Refused(format!("{name} in {} leads to no address", file.display())))
+        };
+        let location = text("bucket").map(|url| bucket::StoreOptions::default().location(url)).transpose()?;
+        let installation = Installation {
+            listen: address("listen")?,
+            http_listen: address("http_listen")?,
+            dir: needed("dir")?.into(),
+            roster: needed("roster")?.into(),
+            credentials: text("credentials").map(Into::into),
+            log: text("log").map(Into::into),
+            bucket_dir: location.and_then(|location| location.directory()),
+            has_units,
+            config: file.clone(),
+        };
+        self.settings.safekeepers = Set::of_roster(&installation.read_roster()?);
+        self.settings.watching =
+            Watching { log_format: parsed(text("log_format")), otlp_endpoint: parsed(text("otlp_endpoint")) };
+        self.settings.installation = Some(installation);
+        Ok(())
+    }
+}
+
+/// The pageserver has checked the text.
+fn parsed<T: FromStr>(text: Option<&str>) -> Option<T> {
+    text?.parse().ok()
+}

@@ -1,0 +1,103 @@
+//! `ironpage restart`: restarts the processes of a running cluster one after the other, with the programs that are installed now.
+
+use crate::cluster::Cluster;
+use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State};
+use crate::endpoint::{self, Stop};
+use crate::error::{Error, HostError, Result};
+use crate::programs::Programs;
+use crate::sys::{Signals, Woken};
+use crate::{bucket, down, follow, keeper, progress, up};
+use ironpage_host::state::State as EndpointState;
+use ironpage_layout::bucket::Epoch;
+use ironpage_layout::wire::admin::TimelineStatus;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How long a restarted safekeeper may take to get the WAL that it has missed.
+const CATCH_UP: Duration = Duration::from_secs(120);
+
+pub fn restart(dir: &Path) -> Result<()> {
+    Cluster::open(dir)?;
+    let (signals, programs, _lock) = up::begin(dir)?;
+    let mut cluster = Cluster::open(dir)?;
+    match cluster.installed().map(|installation| installation.config.clone()) {
+        Some(file) => cluster.read_installation(&file).and_then(|()| cluster.save())?,
+        None => programs.check_daemons()?,
+    }
+    if daemons::are_stopped(&cluster) {
+        return Err(Error::Refused("the cluster is stopped: run `ironpage up`".into()));
+    }
+    if let Some(silent) = daemons::safekeepers(&cluster).iter().find(|daemon| !daemon.answers()) {
+        return Err(Error::Refused(format!(
+            "{} does not answer, so a restart could stop all commits: repair that first; `ironpage status` says how",
+            silent.name()
+        )));
+    }
+    // The keeper may be of an earlier release, and would start its own programs.
+    let had_keeper = keeper::running(&cluster)?.is_some() || keeper::has_died(&cluster);
+    keeper::dismiss(&cluster)?;
+    let restarted = restart_all(&mut cluster, &programs, &signals);
+    if had_keeper {
+        keeper::leave_behind(&cluster, &programs)?;
+    }
+    restarted
+}
+
+fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) -> Result<()> {
+    cluster.prepare_for_daemons()?;
+    for daemon in daemons::safekeepers(cluster).iter().filter(|daemon| !daemon.is_elsewhere()) {
+        restart_daemon(cluster, daemon, programs, signals)?;
+        wait_until_caught_up(cluster, daemon, signals)?;
+    }
+    let pageserver = daemons::pageserver(cluster);
+    restart_daemon(cluster, &pageserver, programs, signals)?;
+    for follower in follow::all(cluster) {
+        if follower.process()?.is_some() {
+            follower.pause()?;
+        }
+    }
+    follow::start_all(cluster)?;
+    for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| endpoint::runs(cluster, endpoint)) {
+        down::stop_endpoint(cluster, endpoint, Stop::Fast)?;
+        endpoint::start(cluster, endpoint, programs, signals)?;
+        progress::line(&format!("endpoint {} restarted", endpoint.name));
+    }
+    // The pageserver could not get a roster or a bucket beside the processes of an earlier release.
+    let lacks_bucket = cluster.settings.bucket.is_none() && cluster.installed().is_none();
+    if lacks_bucket {
+        cluster.save_bucket(bucket::Settings::new(Epoch(1))?)?;
+        cluster.make_directories()?;
+    }
+    if lacks_bucket || pageserver.process()?.is_some_and(|process| daemons::has_option(&process, "--safekeepers")) {
+        restart_daemon(cluster, &pageserver, programs, signals)?;
+    }
+    Ok(())
+}
+
+fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signals: &Signals) -> Result<()> {
+    daemon.stop()?;
+    daemon.wait_ready(cluster, &daemon.spawn(cluster, programs)?, signals)?;
+    progress::line(&format!("{} restarted", daemon.name()));
+    Ok(())
+}
+
+/// Waits until the safekeeper has all that running endpoints have committed so far. Commits need it when the next one stops.
+fn wait_until_caught_up(cluster: &Cluster, daemon: &Daemon, signals: &Signals) -> Result<()> {
+    let states = cluster.settings.endpoints.iter().filter_map(|endpoint| EndpointState::read(&cluster.paths(endpoint)).ok()?);
+    let written: Vec<_> = states.filter(EndpointState::is_up).filter_map(|state| state.timeline).collect();
+    let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
+    let all = states.iter().filter_map(State::reply).flat_map(|reply| &reply.timelines);
+    let goals: Vec<_> = all.filter(|timeline| written.contains(&timeline.timeline)).collect();
+    let lags = |own: &TimelineStatus| goals.iter().any(|goal| goal.timeline == own.timeline && own.flush_lsn < goal.commit_lsn);
+    let began = Instant::now();
+    while daemon.state(ANSWER_TIMEOUT)?.reply().is_none_or(|reply| reply.timelines.iter().any(lags)) {
+        if began.elapsed() > CATCH_UP {
+            let (name, log) = (daemon.name(), daemon.log.display());
+            return Err(Error::Refused(format!("{name} does not catch up, so nothing more is restarted; its log is {log}")));
+        }
+        if let Woken::Signal(_) = signals.wait(None, Duration::from_millis(20)) {
+            return Err(HostError::Interrupted.into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! What `up` checks in an installed cluster, whose safekeepers and bucket may be older than this machine.
+
+use crate::cluster::{Cluster, MAIN};
+use crate::daemons::{self, ANSWER_TIMEOUT, State};
+use crate::error::{Error, Result};
+use crate::{progress, tenant};
+
+/// Says which safekeepers answer. Fails if too few do, because everything else would wait for them.
+pub fn check_safekeepers(cluster: &Cluster) -> Result<()> {
+    let safekeepers = daemons::safekeepers(cluster);
+    let states = daemons::states(&safekeepers, ANSWER_TIMEOUT)?;
+    for (daemon, state) in safekeepers.iter().zip(&states) {
+        progress::line(&match state {
+            State::Elsewhere(Err(why)) => format!("WARNING: {why}"),
+            _ => format!("{:<14} {:<8} {}", daemon.name(), "answers", daemon.peer.address),
+        });
+    }
+    let (answering, all) = (states.iter().filter_map(State::reply).count(), states.len());
+    if answering > all / 2 {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "{answering} of the {all} safekeepers in {} answer, and a majority is needed: check `systemctl status ironpage-safekeeper` on \
+         their machines",
+        cluster.roster_file().display()
+    )))
+}
+
+/// The first `up` on this machine takes over the tenant main that the pageserver has recovered. If there is none although the
+/// safekeepers have data, a new and empty database would hide that loss.
+pub fn adopt_main(cluster: &mut Cluster) -> Result<()> {
+    if let Some(main) = cluster.api().find_tenant(MAIN)? {
+        (cluster.settings.tenant, cluster.settings.has_main) = (main.id, tenant::is_complete(&main));
+        if cluster.settings.has_main && cluster.api().find_branch(MAIN, MAIN)?.is_none() {
+            cluster.settings.endpoints.clear();
+        }
+        return cluster.save();
+    }
+    let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
+    if states.iter().filter_map(State::reply).all(|reply| reply.timelines.is_empty()) {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "the safekeepers have the data of a cluster, but the pageserver has found no tenant main. Run `ironpage down`, give it that \
+         cluster's `bucket` and `bucket_owner`, empty {}, and try again",
+        cluster.pageserver_dir().display()
+    )))
+}
