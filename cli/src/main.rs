@@ -349,7 +349,7 @@ impl Arguments {
         let (here, installed) = (Path::new("./.ironpage"), Path::new(INSTALLED_DIR));
         let is_installed = match &self.verb {
             Verb::Up { wishes, .. } if wishes.config.is_some() => true,
-            Verb::Restore { .. } => false,
+            Verb::Restore { request } => request.config.is_some(),
             _ => !here.exists() && installed.join("cluster.json").exists(),
         };
         self.dir.as_deref().unwrap_or(if is_installed { installed } else { here })

@@ -1,6 +1,6 @@
 //! `ironpage up`: starts the daemons, the followers and endpoint main, as far as they are down. Leaves alone what runs.
 
-mod installed;
+pub mod installed;
 
 use crate::api::Branch;
 use crate::bucket;

@@ -4,6 +4,7 @@
 //! may happen (`source`), goes back to `--at` (`rewind`), and says what came back (`report`). A [`Plan`] in `cluster.json` lets
 //! it continue after a kill, and keeps `up` from serving a half-restored cluster.
 
+mod installed;
 mod report;
 mod rewind;
 mod source;
@@ -22,13 +23,22 @@ use ironpage_s3::Location;
 use report::Report;
 use serde::{Deserialize, Serialize};
 use source::Source;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 pub struct Request {
     /// Bucket of the cluster to bring back
-    #[arg(long, value_name = "DIR|s3://NAME/PREFIX")]
+    #[arg(
+        long,
+        value_name = "DIR|s3://NAME/PREFIX",
+        required_unless_present = "config",
+        default_value = "",
+        hide_default_value = true
+    )]
     bucket: String,
+    /// Restore into newly installed daemons instead, from the bucket in this configuration of the pageserver
+    #[arg(long, value_name = "FILE", conflicts_with_all = installed::EXCLUDED)]
+    pub config: Option<PathBuf>,
     #[command(flatten)]
     store: StoreOptions,
     /// Take all branches back to a time, like 2026-11-22T14:00:00Z or '5 minutes ago' [default: as late as possible]
@@ -96,6 +106,9 @@ impl Request {
 }
 
 pub fn restore(dir: &Path, request: &Request) -> Result<()> {
+    if let Some(file) = &request.config {
+        return installed::restore(dir, file, request);
+    }
     let (signals, programs, _lock) = up::begin(dir)?;
     programs.check_daemons().inspect_err(|_| up::remove_unused(dir))?;
     let (mut cluster, mut plan) = match Cluster::open(dir) {

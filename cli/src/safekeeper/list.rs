@@ -5,12 +5,16 @@ use super::set::{Entry, Role};
 use super::survey::is_written;
 use crate::api::{Branch, Member};
 use crate::catalogue;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Installation};
 use crate::daemons::Daemon;
 use crate::error::Result;
 use crate::output::{self, Format};
 use serde::Serialize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const SAY_EVERY: Duration = Duration::from_secs(5);
 
 /// What `--json` prints. Scripts rely on it.
 #[derive(Serialize)]
@@ -42,6 +46,28 @@ struct Row {
 pub fn list(cluster: &Cluster, format: Format) -> Result<()> {
     let listing = Listing::of(cluster)?;
     output::answer(format, &listing, || listing.in_words())
+}
+
+/// Waits until the pageserver has carried out the present roster. Says now and then what it waits for.
+pub fn wait(dir: &Path) -> Result<()> {
+    let mut said_at = Instant::now();
+    loop {
+        // This also gives the pageserver time to read a roster that was just edited.
+        std::thread::sleep(LOOK_EVERY);
+        let cluster = Cluster::open(dir)?;
+        cluster.installed().map(Installation::read_roster).transpose()?;
+        let moves = moves::ask(&cluster)?.filter(|moves| moves.serial == Some(cluster.settings.safekeepers.serial));
+        let text = match moves.as_ref().map(Progress::of) {
+            Some(progress) if progress.is_done() => return Ok(()),
+            Some(progress) => progress.in_words(),
+            None => format!("waiting for the pageserver to read {}", cluster.roster_file().display()),
+        };
+        if said_at.elapsed() > SAY_EVERY {
+            said_at = Instant::now();
+            let obstacle = moves.iter().flat_map(|moves| &moves.branches).find_map(|branch| branch.obstacle.as_ref());
+            crate::progress::line(&obstacle.map_or(text.clone(), |obstacle| format!("{text}: {obstacle}")));
+        }
+    }
 }
 
 impl Listing {

@@ -32,6 +32,9 @@ use std::path::{Path, PathBuf};
 pub enum Verb {
     /// List the safekeepers, and show how far a change has come
     List {
+        /// First wait until all branches are where the roster wants them
+        #[arg(long)]
+        wait: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -106,7 +109,12 @@ pub fn run(dir: &Path, verb: &Verb) -> Result<()> {
         cluster.refuse_if_installed("this command", &instead)?;
     }
     match verb {
-        Verb::List { json } => list::list(&Cluster::open(dir)?, Format::of(*json)),
+        Verb::List { wait, json } => {
+            if *wait {
+                list::wait(dir)?;
+            }
+            list::list(&Cluster::open(dir)?, Format::of(*json))
+        }
         Verb::Add { copies, disks, manner } => resize::add(dir, *copies, disks, *manner),
         Verb::Remove { id, copies, manner } => resize::remove(dir, *id, *copies, *manner),
         Verb::Replace { id, disks, manner } => replace::replace(dir, *id, disks, *manner),

@@ -36,8 +36,7 @@ pub fn adopt_main(cluster: &mut Cluster) -> Result<()> {
         }
         return cluster.save();
     }
-    let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
-    if states.iter().filter_map(State::reply).all(|reply| reply.timelines.is_empty()) {
+    if !have_timelines(cluster)? {
         return Ok(());
     }
     Err(Error::Refused(format!(
@@ -45,4 +44,9 @@ pub fn adopt_main(cluster: &mut Cluster) -> Result<()> {
          cluster's `bucket` and `bucket_owner`, empty {}, and try again",
         cluster.pageserver_dir().display()
     )))
+}
+
+pub fn have_timelines(cluster: &Cluster) -> Result<bool> {
+    let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
+    Ok(states.iter().filter_map(State::reply).any(|reply| !reply.timelines.is_empty()))
 }

@@ -1,0 +1,99 @@
+//! `ironpage restore --config`: gives a bucket to a newly installed cluster, whose pageserver then rebuilds the data.
+
+use super::Request;
+use super::report::Report;
+use super::source::{self, Source};
+use crate::bucket::{self, Settings, choice};
+use crate::cluster::{Cluster, DEFAULT_PORT_BASE, MAIN};
+use crate::daemons::{self, Kind};
+use crate::error::{Error, Result};
+use crate::output::{self, Format};
+use crate::sys::Signals;
+use crate::user::Owner;
+use crate::{config, connstr, keeper, up};
+use ironpage_layout::bucket::{Epoch, Owner as BucketOwner};
+use ironpage_s3::Location;
+use std::path::Path;
+
+/// The options that the file replaces, or that need daemons of our own.
+pub const EXCLUDED: [&str; 12] = [
+    "bucket",
+    "s3_endpoint",
+    "s3_region",
+    "s3_credentials",
+    "at",
+    "to",
+    "grace_seconds",
+    "max_layer_mib",
+    "cores",
+    "safekeeper_cores",
+    "mib_per_core",
+    "no_restart",
+];
+
+pub fn restore(dir: &Path, file: &Path, request: &Request) -> Result<()> {
+    let (signals, programs, _lock) = up::begin(dir)?;
+    let mut cluster = acquire(dir, file, request, &signals).inspect_err(|_| up::remove_unused(dir))?;
+    cluster.save()?;
+    cluster.make_directories()?;
+    up::start_daemons(&mut cluster, &programs, &signals)?;
+    let emptied = || Error::Refused("the pageserver has restored nothing: check that its directory was empty".into());
+    let recovery = daemons::last_recovery(&cluster).ok_or_else(emptied)?;
+    up::installed::adopt_main(&mut cluster)?;
+    let started = super::start_main(&cluster, &programs, &signals);
+    let connstr = cluster.endpoint(MAIN).ok().filter(|_| started.is_ok()).map(|main| connstr::of(&cluster, main));
+    let report = Report { recovery, at_us: None, rewound: Vec::new(), connstr };
+    output::answer(Format::of(request.json), &report, || report.in_words())?;
+    keeper::leave_behind(&cluster, &programs)?;
+    started.and_then(|_| report.verdict())
+}
+
+/// Checks all that can be checked before the old cluster is affected, and then takes the bucket. This can be repeated.
+fn acquire(dir: &Path, file: &Path, request: &Request, signals: &Signals) -> Result<Cluster> {
+    let mut cluster = match Cluster::open(dir) {
+        Err(Error::NoCluster(_)) => Cluster::create(dir, request.port_base.unwrap_or(DEFAULT_PORT_BASE), &Owner::of_postgres()?)?,
+        Ok(cluster) if cluster.settings.has_main || cluster.installed().is_none() => {
+            return Err(Error::Refused(format!("there is a cluster in {} already: `ironpage up` starts it", dir.display())));
+        }
+        opened => opened?,
+    };
+    cluster.read_installation(file)?;
+    cluster.log_in()?;
+    up::installed::check_safekeepers(&cluster)?;
+    let mut values = config::values(Kind::Pageserver, file)?;
+    let owner: Option<BucketOwner> = values.get("bucket_owner").and_then(|text| text.parse().ok());
+    let (url, owner) =
+        values.remove("bucket").zip(owner).ok_or_else(|| Error::Refused(format!("{} names no bucket", file.display())))?;
+    let (endpoint, region) = (values.remove("s3_endpoint"), values.remove("s3_region"));
+    let location = Location { url, endpoint, region, credentials: values.remove("s3_credentials").map(Into::into) };
+    let has_wal = up::installed::have_timelines(&cluster)?;
+    bucket::run_until(signals, async {
+        let source = Source::open(&location).await?;
+        if source.owner == owner {
+            return Ok(());
+        }
+        if has_wal {
+            return Err(Error::Refused(
+                "the safekeepers have data, and a restore would give up their last commits: keep the old bucket_owner, and run \
+                 `ironpage up --config` instead"
+                    .into(),
+            ));
+        }
+        let next = Settings::new(Epoch(source.owner.epoch.0.saturating_add(1)))?.owner;
+        if owner.epoch != next.epoch {
+            return Err(Error::Refused(format!(
+                "a restore needs a new name in the bucket: write bucket_owner = \"{next}\" into {}",
+                file.display()
+            )));
+        }
+        source.check_tenants(None).await?;
+        if !request.take_over {
+            source.check_silent().await?;
+        }
+        location.probe().await?;
+        let bucket = location.open()?;
+        choice::own(&bucket, owner).await?;
+        if request.take_over { source::let_old_owner_notice(&bucket, owner).await } else { Ok(()) }
+    })?;
+    Ok(cluster)
+}

@@ -1,0 +1,166 @@
+#!/usr/bin/env bash
+# Follows docs/operations.md on simulated machines while a client writes, and cuts off and loses each machine in turn.
+# It needs the packages in target/debian and target/debian/upgrade, which `./dev package --test` builds.
+source "$(dirname "$0")/machines.sh"
+source "$machines_source/manual.sh"
+source "$machines_source/ledger.sh"
+
+# The longest pause of commits that the loss of one safekeeper's machine may cause, in seconds.
+pause_max=1
+
+new_machines() {
+    local name
+    for name; do lose "$name"; done
+    boot "$@"
+    for name; do
+        put "$name" "$repository"/target/debian/*.deb
+        on "$name" mkdir new
+        tar -C "$repository/target/debian/upgrade" -c . | on "$name" tar -C new -x --no-same-owner
+    done
+}
+
+# follow_with SED_SCRIPT HEADING [N...]: follows the manual with other machines or numbers, as a reader would.
+follow_with() (
+    sed "$1" "$manual_file" >"$machines/changed.md"
+    manual=$machines/changed manual_file=$machines/changed.md
+    rm -rf "$manual" && mkdir "$manual"
+    awk -v dir="$manual" -f "$machines_source/blocks.awk" "$manual_file"
+    follow "${@:2}"
+)
+
+packages_on() { follow_with "s/^# on db1, db2 and db3/# on $1/" Packages 1; }
+is_healthy() { on "$1" ironpage status --check >"$machines/status" 2>&1; }
+wait_until_healthy() { (eventually 90 is_healthy "$1") || { cat "$machines/status" >&2; exit 1; }; }
+has_phase() { on "$1" ironpage endpoint list | grep -Eq "^$2 .* $3 "; }
+
+configure() {
+    new_machines db1 db2 db3
+    follow Packages
+    follow Certificates
+    follow Safekeepers
+    follow Pageserver 1
+}
+
+install_cluster() {
+    lose store
+    boot_store YOUR-KEY YOUR-SECRET
+    configure
+    follow Pageserver 2
+    follow Applications
+    open_ledger db1
+}
+
+check_isolation() {
+    say "an endpoint's superuser reaches no other endpoint, and no key"
+    local path run=(ironpage psql dev -- -v ON_ERROR_STOP=1 -Atc)
+    [ "$(on db1 "${run[@]}" "create temp table t(a text); copy t from program 'id -un'; table t" | tail -1)" = ironpg-dev ] ||
+        fail "endpoint dev does not run as its own user"
+    for path in /var/lib/ironpage/{cluster/{access,endpoints}/main,pageserver,safekeeper} /etc/ironpage/{credentials,authority}; do
+        ! on db1 "${run[@]}" "select pg_ls_dir('$path')" 2>/dev/null || fail "endpoint dev can list $path"
+    done
+    ! on db1 psql -w -h 127.0.0.1 -p 25432 -U postgres -c select 2>/dev/null || fail "loopback needs no password"
+}
+
+check_restarts() {
+    say "systemd restarts what is killed, and everything starts at boot"
+    on db1 systemctl kill --signal KILL ironpage-pageserver ironpage-postgres@main
+    wait_for_commits
+    power_off db1
+    boot db1
+    wait_for_commits
+    eventually 60 has_phase db1 dev running
+    wait_until_healthy db1
+}
+
+lose_safekeepers() {
+    local name
+    for name in db2 db3; do
+        without_pause "$name cut off" hold 7 cut_off $name
+        ! is_healthy db1 || fail "status does not notice that $name is cut off"
+        without_pause "$name back" reconnect $name
+        wait_until_healthy db1
+    done
+    without_pause "db2 lost" hold 7 lose db2
+    new_machines db2
+    packages_on db2
+    without_pause "db2 replaced" follow "Replace a safekeeper"
+    without_pause "db3 lost" hold 7 lose db3
+    new_machines db3
+    packages_on db3
+    without_pause "db3 replaced" replace db3 3 5 3 "db1 db2" db1
+    wait_until_healthy db1
+}
+
+# replace MACHINE OLD_ID NEW_ID SERIAL OTHERS HEAD
+replace() {
+    follow_with "/^### Replace a safekeeper/,/^### Move/ {
+        s/db2/$1/g; s/10.0.0.2/10.0.0.${1#db}/g; s/in db1 db3/in $5/; s/^# on db1/# on $6/
+        s/\"2=/\"$2=/; s/\"4=/\"$3=/; s/id = 4/id = $3/; s/safekeeper 2 /safekeeper $2 /; s/safekeeper 4 /safekeeper $3 /
+        s/seat 2/seat $2/; s/serial 2/serial $4/
+    }" "Replace a safekeeper"
+}
+
+lose_head() {
+    follow Backup
+    say "the head is cut off, and comes back"
+    hold 3 cut_off db1
+    reconnect db1
+    wait_for_commits
+    say "the head is cut off for long, and comes back beside its successor"
+    cut_off db1
+    follow "Move the head" 1
+    move_ledger db2
+    reconnect db1
+    eventually 60 has_phase db1 main fenced
+    power_off db1
+    # Its endpoints refuse to start, which counts as a failed boot.
+    power_on db1
+    eventually 60 has_systemd db1
+    eventually 60 has_phase db1 main fenced
+    wait_for_commits
+    follow "Move the head" 2
+    without_pause "db1 lost" hold 7 lose db1
+    new_machines db1
+    packages_on db1
+    without_pause "db1 replaced" replace db1 1 6 4 "db2 db3" db2
+    wait_until_healthy db2
+    check_ledger db2
+}
+
+is_uploaded() { on db1 ironpage status --json | grep -Eq '"committed_lsn":("[^"]*"),"uploaded_lsn":\1'; }
+
+open_manual "$repository/docs/operations.md"
+if [ "${1:-all}" != disasters ]; then
+    install_cluster
+    follow Prometheus
+    follow Branches
+    check_isolation
+    without_pause "a reload" follow "Change a setting"
+    without_pause "new certificates" follow "Renew certificates"
+    check_restarts
+    lose_safekeepers
+    follow Upgrade
+    wait_for_commits
+    # The manual's next steps install from /root, and all packages of a machine have one version.
+    for name in db1 db2 db3; do on $name sh -c 'rm ./*.deb; cp new/*.deb .'; done
+    lose_head
+fi
+
+if [ "${1:-all}" != failures ]; then
+    install_cluster
+    say "two safekeepers are lost"
+    lose db2
+    new_machines db2 db3
+    packages_on "db2 and db3"
+    follow "Lose a majority of safekeepers"
+    wait_for_commits
+    wait_until_healthy db1
+    check_ledger db1
+    say "all machines are lost"
+    eventually 60 is_uploaded
+    configure
+    follow "Restore from the bucket"
+    check_ledger db1
+fi
+[ $# -gt 0 ] || close_manual
+say "passed"
