@@ -52,7 +52,7 @@ install: all
 	install -d '$(DESTDIR)$(shell $(PG_CONFIG) --pkglibdir)' '$(DESTDIR)$(shell $(PG_CONFIG) --sharedir)/extension'
 	install -m 755 $(SO) '$(DESTDIR)$(shell $(PG_CONFIG) --pkglibdir)/ironpage.so.new'
 	mv '$(DESTDIR)$(shell $(PG_CONFIG) --pkglibdir)/ironpage.so.new' '$(DESTDIR)$(shell $(PG_CONFIG) --pkglibdir)/ironpage.so'
-	install -m 644 ironpage.control ironpage--0.1.sql '$(DESTDIR)$(shell $(PG_CONFIG) --sharedir)/extension/'
+	install -m 644 ironpage.control $(wildcard ironpage--*.sql) '$(DESTDIR)$(shell $(PG_CONFIG) --sharedir)/extension/'
 
 clean:
 	rm -rf $(OBJ_DIR) $(SO) $(SO).new

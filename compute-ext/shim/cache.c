@@ -2,6 +2,7 @@
  * cache.c: the map of valid blocks, which all processes share, and what it notes of each written page.
  */
 #include "cache.h"
+#include "monitor.h"
 
 #include <sys/mman.h>
 #include <unistd.h>
@@ -299,6 +300,5 @@ ironpage_cache_throttle(void)
 		pause_us = Min(2000, 100 * count / target);
 	else
 		pause_us = Min(100, 10 * count / target);
-	pg_usleep((long) pause_us);
-	pg_atomic_fetch_add_u64(&ironpage_shared->counters[IPC_THROTTLED_US], pause_us);
+	ironpage_pause(pause_us, IPWAIT_THROTTLE_CACHE, IPC_CACHE_THROTTLED_US);
 }

@@ -35,6 +35,7 @@
 #include "executor/executor.h"
 #include "libpq/pqsignal.h"
 #include "miscadmin.h"
+#include "monitor.h"
 #include "proposer.h"
 #include "replication/logicalworker.h"
 #include "replication/syncrep.h"
@@ -55,6 +56,8 @@ static pqsigfunc stock_quit_handler;
 
 /* Stock Postgres flushes this transaction's commit whatever synchronous_commit is. */
 static bool commit_forced;
+
+static uint64 commit_began_us;
 
 static void
 remember_cancel(SIGNAL_ARGS)
@@ -288,6 +291,7 @@ transaction_event(XactEvent event, void *arg)
 				ironpage_wal_throttle();
 				ironpage_commit_hold_cancels();
 			}
+			commit_began_us = ironpage_now_us();
 			break;
 		case XACT_EVENT_COMMIT:
 			if (wrote && (synchronous_commit > SYNCHRONOUS_COMMIT_OFF || commit_forced))
@@ -295,7 +299,10 @@ transaction_event(XactEvent event, void *arg)
 				/* Stock Postgres leaves the flush to the walwriter if only the commit was written, as with temporary tables. */
 				XLogFlush(XactLastCommitEnd);
 				ironpage_commit_wait(XactLastCommitEnd);
+				ironpage_observe(&ironpage_shared->commit_times, commit_began_us);
 			}
+			if (wrote)
+				ironpage_count(IPC_COMMITS);
 			/* Wait even if the transaction wrote nothing itself: it may have finished a prepared one. */
 			if (IsLogicalWorker())
 			{
@@ -335,6 +342,7 @@ ironpage_commit_wait_last(void)
 static void
 executor_run(QueryDesc *query, ScanDirection direction, uint64 count, bool execute_once)
 {
+	ironpage_statement_trace();
 	ironpage_check_contact();
 	if (query->operation != CMD_SELECT)
 	{

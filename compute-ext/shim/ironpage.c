@@ -1,7 +1,7 @@
 /*
  * ironpage.c: loads the extension: defines its settings and shared memory, and starts its parts in the right order.
  */
-#include "ironpage.h"
+#include "monitor.h"
 
 #include <fcntl.h>
 #include <limits.h>
@@ -66,7 +66,6 @@ define_settings(void)
 	DefineCustomIntVariable("ironpage.fence_after_ms", "Time without a quorum after which nothing is served any more.",
 							NULL, &ironpage_fence_after_ms, 30000, 1000, INT_MAX, PGC_SIGHUP, GUC_UNIT_MS,
 							NULL, NULL, NULL);
-	MarkGUCPrefixReserved("ironpage");
 }
 
 /* The supervisor searches the library for this text, to choose a build that fits the server (../../host/src/server.rs). */
@@ -133,6 +132,8 @@ shmem_request(void)
 		previous_shmem_request();
 	RequestAddinShmemSpace(MAXALIGN(sizeof(IronpageShared)));
 	RequestNamedLWLockTranche("ironpage_cache", IRONPAGE_PARTITIONS);
+	RequestNamedLWLockTranche("ironpage_lags", 1);
+	ironpage_waits_request();
 }
 
 static void
@@ -162,9 +163,11 @@ shmem_startup(void)
 		ConditionVariableInit(&ironpage_shared->commit_moved);
 		pg_atomic_init_u64(&ironpage_shared->limit_bytes_per_s, IRONPAGE_NO_LIMIT);
 		SpinLockInit(&ironpage_shared->reason_lock);
+		ironpage_shared->lags_lock = &GetNamedLWLockTranche("ironpage_lags")->lock;
 	}
 	LWLockRelease(AddinShmemInitLock);
 	ironpage_locks = GetNamedLWLockTranche("ironpage_cache");
+	ironpage_waits_startup();
 
 	ironpage_cache_create();
 	ironpage_selftest_postmaster();
@@ -190,6 +193,12 @@ _PG_init(void)
 {
 	check_environment();
 	define_settings();
+	ironpage_report_init();
+	ironpage_statement_init();
+	/* The hook of readonly.c drops lines, so it must run before that of log.c. */
+	ironpage_readonly_init();
+	ironpage_log_init();
+	MarkGUCPrefixReserved("ironpage");
 	open_credentials();
 	have_room_for_workers();
 
@@ -205,7 +214,6 @@ _PG_init(void)
 	ironpage_subscriptions_register();
 	ironpage_commit_init();
 	ironpage_utility_init();
-	ironpage_readonly_init();
 }
 
 void

@@ -90,7 +90,12 @@ typedef enum IronpageCounter
 	IPC_THROTTLED_US,
 	IPC_INGEST_THROTTLED_US,	/* the part of the above that was for the pageserver's ingest */
 	IPC_BUCKET_THROTTLED_US,	/* the part that was for data that waits for the bucket */
+	IPC_QUORUM_THROTTLED_US,	/* the part that was for the safekeepers */
+	IPC_CACHE_THROTTLED_US,		/* the part that was for room in the cache */
 	IPC_RECONNECTS,
+	IPC_READ_ERRORS,
+	IPC_COMMITS,				/* of transactions that wrote */
+	IPC_DROPPED_SPANS,
 	IPC_COUNT
 } IronpageCounter;
 
@@ -98,6 +103,39 @@ typedef enum IronpageCounter
 #define IRONPAGE_REASON_SIZE 512
 
 #define IRONPAGE_NO_LIMIT PG_UINT64_MAX
+
+/* Durations below 2^14, 2^15, ... 2^34 nanoseconds (telemetry/src/metrics.rs), and longer ones. */
+#define IRONPAGE_HISTOGRAM_BUCKETS 22
+
+typedef struct IronpageHistogram
+{
+	pg_atomic_uint64 sum_us;
+	pg_atomic_uint64 counts[IRONPAGE_HISTOGRAM_BUCKETS];
+} IronpageHistogram;
+
+/* WAL that somebody lacks, and the age of its oldest part (../src/proposer/lag.rs). */
+typedef struct IronpageLag
+{
+	uint64		bytes;
+	uint64		ms;
+} IronpageLag;
+
+typedef struct IronpageSafekeeperLag
+{
+	char		address[IRONPAGE_ADDRESS_SIZE];
+	bool		connected;
+	XLogRecPtr	flush_lsn;		/* invalid if it has never answered */
+	IronpageLag lag;
+} IronpageSafekeeperLag;
+
+typedef struct IronpageLags
+{
+	uint64		noted_ms;		/* 0: never */
+	IronpageLag quorum;
+	IronpageLag ingest;
+	uint32		safekeeper_count;
+	IronpageSafekeeperLag safekeepers[2 * IRONPAGE_FIRST_CONNECTIONS_MAX];
+} IronpageLags;
 
 /* Shared by all processes. shmem_startup() in ironpage.c sets the first values. */
 typedef struct IronpageShared
@@ -116,6 +154,8 @@ typedef struct IronpageShared
 	pg_atomic_uint32 subscriptions_inherited;	/* 1 until subscriptions.c has disabled inherited subscriptions */
 	Latch	   *volatile janitor_latch;
 	pg_atomic_uint64 counters[IPC_COUNT];
+	IronpageHistogram read_times;
+	IronpageHistogram commit_times;
 
 	/* The pace of writers while ingest lags (throttle.c). Times are those of ironpage_now_us(). */
 	pg_atomic_uint64 ingest_bytes_per_s;	/* recent average */
@@ -137,6 +177,8 @@ typedef struct IronpageShared
 	/* Below: maintained by the walproposer (walproposer.c). */
 	pg_atomic_uint64 quorum_contact_us; /* ironpage_now_us() when a quorum was last heard from */
 	ConditionVariable commit_moved; /* broadcast when commit_lsn grows */
+	LWLock	   *lags_lock;
+	IronpageLags lags;			/* only for statistics */
 
 	/* What a walproposer leaves for its successor. No other process reads these. */
 	uint64		members_revision;	/* of the newest known membership; 0 if there is none */

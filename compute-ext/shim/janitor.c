@@ -6,6 +6,7 @@
  * last change the pageserver has, that no pin holds, and that nobody has read since the clock's last turn.
  */
 #include "cache.h"
+#include "monitor.h"
 
 #include <fcntl.h>
 #include <unistd.h>
@@ -386,6 +387,7 @@ make_room(void)
 			/* During a bulk load, one turn can take many seconds. */
 			if (ironpage_ingested_is_stale())
 				ask_pageserver();
+			ironpage_report_numbers();
 		}
 	}
 	for (int verdict = IPV_PIN_XID; verdict < IPV_UNACKNOWLEDGED; verdict++)
@@ -483,6 +485,7 @@ ironpage_janitor_main(Datum argument)
 			ProcessConfigFile(PGC_SIGHUP);
 		}
 		ask_pageserver();
+		ironpage_report_numbers();
 		advance_generation();
 		if (ironpage_rs_map_count(ironpage_map) <= ironpage_cache_target())
 			nap_ms = NAP_MS;

@@ -2,7 +2,7 @@
  * limit.c: holds writers to the limit that the pageserver sets while a disk fills with data that waits for the bucket
  * (pageserver/src/room/limit.rs).
  */
-#include "ironpage.h"
+#include "monitor.h"
 
 #include "access/xact.h"
 #include "access/xlog.h"
@@ -10,7 +10,6 @@
 #include "miscadmin.h"
 #include "storage/pmsignal.h"
 #include "storage/proc.h"
-#include "utils/wait_event.h"
 
 /* Writers pause in turns of at most this length, so a small commit does not queue behind the whole pause of a bulk load. */
 #define TURN_US 10000
@@ -102,12 +101,8 @@ obey(uint64 pause_us_max)
 			unreported_us = 0;
 			next_warning_us = ironpage_now_us() + WARN_EVERY_US;
 		}
-		pgstat_report_wait_start(PG_WAIT_EXTENSION);
-		pg_usleep(sleep_us);
-		pgstat_report_wait_end();
+		ironpage_pause(sleep_us, IPWAIT_THROTTLE_BUCKET, IPC_BUCKET_THROTTLED_US);
 		paused_us += sleep_us;
-		ironpage_count_many(IPC_THROTTLED_US, sleep_us);
-		ironpage_count_many(IPC_BUCKET_THROTTLED_US, sleep_us);
 	}
 }
 

@@ -6,6 +6,7 @@
  * is an error. ../src/pages encodes and decodes the bytes.
  */
 #include "cache.h"
+#include "monitor.h"
 
 #include <fcntl.h>
 #include <netdb.h>
@@ -36,6 +37,8 @@
 #define STATUS_TIMEOUT_MS	2000
 /* Room for a hello with the longest token. */
 #define HELLO_BYTES_MAX		(8192 + 256)
+/* The lower bits of a request's id number the requests. The upper ones are the id of the statement. */
+#define SEQUENCE_BITS		16
 /* The daemon does not accept our token (ErrorCode::Denied). */
 #define ERROR_DENIED		12
 
@@ -82,7 +85,8 @@ static struct
 	bool		distrusted;		/* the last exchange failed over a token or a certificate */
 	bool		welcome;		/* hello answered */
 	bool		busy;			/* an exchange has begun; stays set if an error interrupted it */
-	uint64		next_id;
+	uint32		sequence;		/* of the last request */
+	uint32		unanswered;		/* requests on this connection whose replies have not been read */
 	uint8	   *bytes;			/* received: the last reply, valid until more is received, and the bytes after it */
 	uint32		length;
 	uint32		taken;			/* length of the last reply, which is removed before more is received */
@@ -93,7 +97,7 @@ static struct
 		uint32		count;
 	}			ahead;			/* the request that was sent ahead */
 	char		trouble[640];	/* why the last exchange failed */
-} server = {.fd = -1, .next_id = 1};
+} server = {.fd = -1};
 
 static void
 disconnect(void)
@@ -111,7 +115,24 @@ disconnect(void)
 	server.busy = false;
 	server.length = 0;
 	server.taken = 0;
+	server.unanswered = 0;
 	server.ahead.id = 0;
+}
+
+/*
+ * Returns the id for the next request. The reply to an abandoned request may come arbitrarily late, and must never be
+ * taken for that of a later one. So a connection that still owes a reply ends before the numbers begin again.
+ */
+static uint64
+next_id(uint64 statement)
+{
+	if (++server.sequence == 1 << SEQUENCE_BITS)
+	{
+		server.sequence = 1;
+		if (server.unanswered != 0)
+			disconnect();
+	}
+	return statement << SEQUENCE_BITS | server.sequence;
 }
 
 static bool trouble(const char *format,...) pg_attribute_printf(1, 2);
@@ -153,7 +174,8 @@ wait_for(int events, long timeout_ms)
 	if (MyLatch == NULL)
 		return false;
 	happened = WaitLatchOrSocket(MyLatch, WL_LATCH_SET | WL_EXIT_ON_PM_DEATH | WL_TIMEOUT | events,
-								 events ? server.fd : PGINVALID_SOCKET, Max(timeout_ms, 0), PG_WAIT_EXTENSION);
+								 events ? server.fd : PGINVALID_SOCKET, Max(timeout_ms, 0),
+								 ironpage_wait_events[events ? IPWAIT_PAGE_READ : IPWAIT_PAGE_RETRY]);
 	if (happened & WL_LATCH_SET)
 	{
 		ResetLatch(MyLatch);
@@ -280,6 +302,8 @@ receive(uint64 id, IronpageReply *reply, TimestampTz deadline)
 		if (result == 0)
 		{
 			server.taken = reply->taken;
+			if (reply->request_id != 0)
+				server.unanswered--;
 			/* Only a new connection can show a renewed token. */
 			if (reply->kind == REPLY_ERROR && reply->code == ERROR_DENIED)
 			{
@@ -444,6 +468,7 @@ exchange(uint64 id, const uint8 *request, int length, IronpageReply *reply, int 
 	}
 	deadline = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), timeout_ms);
 	server.busy = true;
+	server.unanswered++;
 	if (!send_all(request, length, deadline) || !receive(id, reply, deadline))
 		return false;
 	server.busy = false;
@@ -486,9 +511,9 @@ wait_for_better_times(Patience *patience, const IronpageKey *key, bool connected
 	{
 		ereport(LOG,
 				(errmsg("waiting for the pageserver at %s: %s", ironpage_pageserver, server.trouble),
-				 errdetail("It was asked for block %u of relation %u/%u/%u fork %u, %ld ms ago.", key->block, key->tablespace,
+				 errdetail("It was asked for block %u of relation %u/%u/%u fork %u, %ld ms ago.%s", key->block, key->tablespace,
 						   key->database, key->relation, key->fork,
-						   TimestampDifferenceMilliseconds(patience->since, now))));
+						   TimestampDifferenceMilliseconds(patience->since, now), ironpage_statement_mention())));
 		patience->complained = now;
 	}
 	if (!connected)
@@ -504,9 +529,10 @@ encode_request(uint64 id, const IronpageKey *key, uint32 count, XLogRecPtr not_m
 {
 	/* 0 asks for the newest. */
 	XLogRecPtr	lsn = ironpage_ticket.read_only ? ironpage_ticket.start_lsn : InvalidXLogRecPtr;
+	uint8		flags = id >> SEQUENCE_BITS == 0 ? 0 : IRONPAGE_OF_STATEMENT | (ironpage_statement_trace() ? IRONPAGE_TRACED : 0);
 
-	return ironpage_rs_encode_get_pages(id, 0, pg_atomic_read_u64(&ironpage_shared->term), key, count, lsn, not_modified_since,
-										SERVER_WAIT_MS, request, room);
+	return ironpage_rs_encode_get_pages(id, flags, pg_atomic_read_u64(&ironpage_shared->term), key, count, lsn,
+										not_modified_since, SERVER_WAIT_MS, request, room);
 }
 
 static bool
@@ -516,8 +542,9 @@ is_answer(const IronpageReply *reply, uint32 count, XLogRecPtr not_modified_sinc
 }
 
 static IronpageFetched
-fetched(const IronpageReply *reply)
+fetched(const IronpageReply *reply, uint64 began_us)
 {
+	ironpage_statement_note_read(ironpage_observe(&ironpage_shared->read_times, began_us));
 	ironpage_count(IPC_FETCHES);
 	ironpage_count_many(IPC_FETCHED_PAGES, reply->count);
 	return (IronpageFetched) {
@@ -562,12 +589,13 @@ void
 ironpage_fetch_ahead(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since)
 {
 	uint8		request[256];
-	uint64		id = server.next_id++;
+	uint64		id = next_id(ironpage_statement_id());
 	int			length = encode_request(id, key, count, not_modified_since, request, sizeof(request));
 
 	/* Reading ahead is optional, so it never opens a connection or waits for one. */
 	if (!server.welcome || server.busy || length < 0 || !send_ahead(request, length))
 		return;
+	server.unanswered++;
 	server.ahead.id = id;
 	server.ahead.key = *key;
 	server.ahead.count = count;
@@ -598,15 +626,16 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 {
 	Patience	patience = {0};
 	IronpageReply early = {0};
+	uint64		began_us = ironpage_now_us();
 
 	check_interrupts();
 	if (receive_ahead(key, not_modified_since, &early))
-		return fetched(&early);
+		return fetched(&early, began_us);
 	for (;;)
 	{
 		uint8		request[256];
 		IronpageReply reply = {0};
-		uint64		id = server.next_id++;
+		uint64		id = next_id(ironpage_statement_id());
 		int			length = encode_request(id, key, count, not_modified_since, request, sizeof(request));
 
 		if (!exchange(id, request, length, &reply, ANSWER_TIMEOUT_MS))
@@ -615,7 +644,7 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 			continue;
 		}
 		if (is_answer(&reply, count, not_modified_since))
-			return fetched(&reply);
+			return fetched(&reply, began_us);
 		if (reply.kind == REPLY_ERROR && reply.retryable)
 		{
 			strlcpy(server.trouble, reply.message, sizeof(server.trouble));
@@ -628,6 +657,7 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 			count = 1;
 			continue;
 		}
+		ironpage_count(IPC_READ_ERRORS);
 		ereport(ERROR,
 				(errcode(ERRCODE_IO_ERROR),
 				 errmsg("could not read block %u of relation %u/%u/%u fork %u from the pageserver at %s: %s", key->block,
@@ -636,8 +666,10 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 						reply.kind == REPLY_PAGES && reply.count == count ? "it sent an older state" :
 						"it sent an unexpected answer"),
 				 ironpage_ticket.read_only
-				 ? errdetail("It was asked for the state at %X/%X.", LSN_FORMAT_ARGS(ironpage_ticket.start_lsn))
-				 : errdetail("It was asked for its newest state, at least %X/%X.", LSN_FORMAT_ARGS(not_modified_since))));
+				 ? errdetail("It was asked for the state at %X/%X.%s", LSN_FORMAT_ARGS(ironpage_ticket.start_lsn),
+							 ironpage_statement_mention())
+				 : errdetail("It was asked for its newest state, at least %X/%X.%s", LSN_FORMAT_ARGS(not_modified_since),
+							 ironpage_statement_mention())));
 	}
 }
 
@@ -659,7 +691,7 @@ ironpage_ask_ingest(IronpageIngest *ingest)
 {
 	uint8		request[128];
 	IronpageReply reply = {0};
-	uint64		id = server.next_id++;
+	uint64		id = next_id(0);
 	/* Tells the pageserver how much WAL there is, so that it looks for a safekeeper with it, but does not wait for that. */
 	int			length = ironpage_rs_encode_ingest_status(id, pg_atomic_read_u64(&ironpage_shared->term),
 														  pg_atomic_read_u64(&ironpage_shared->commit_lsn), 0, request,

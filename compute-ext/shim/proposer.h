@@ -63,6 +63,10 @@ extern int	ironpage_rs_proposer_supply(IronpageProposer *proposer, const uint8 *
 extern int	ironpage_rs_proposer_output(IronpageProposer *proposer, uint32 member, const uint8 **bytes, size_t *length);
 extern int	ironpage_rs_proposer_sent(IronpageProposer *proposer, uint32 member, size_t bytes);
 extern int	ironpage_rs_proposer_status(IronpageProposer *proposer, IronpageProposerStatus *status);
+extern int	ironpage_rs_proposer_lags(IronpageProposer *proposer, uint64 commit, uint64 ingested, uint64 now_ms,
+									  IronpageLag lags[2]);
+extern int	ironpage_rs_proposer_lag_of(IronpageProposer *proposer, uint32 member, uint64 now_ms, uint64 *flush_lsn,
+										IronpageLag *lag);
 extern const char *ironpage_rs_proposer_members(IronpageProposer *proposer, uint64 *revision, size_t *length);
 extern int	ironpage_rs_proposer_message(IronpageProposer *proposer, uint8 *buffer, size_t size);
 
@@ -91,6 +95,9 @@ extern void ironpage_safekeepers_send(IronpageProposer *proposer, uint64 now_ms)
 
 /* Waits for the sockets or the latch, until `until_ms` at the latest. Passes received bytes to the proposer. */
 extern void ironpage_safekeepers_wait(IronpageProposer *proposer, uint64 now_ms, uint64 until_ms);
+
+/* Fills in the safekeepers of `lags`. */
+extern void ironpage_safekeepers_describe(IronpageProposer *proposer, uint64 now_ms, IronpageLags *lags);
 
 /* stalled.c: the files through which a walproposer without a quorum and its supervisor speak. */
 

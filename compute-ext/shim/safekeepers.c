@@ -306,6 +306,25 @@ connected(IronpageProposer *proposer, uint32 member, uint64 now_ms)
 	ironpage_proposer_check(ironpage_rs_proposer_connected(proposer, member));
 }
 
+void
+ironpage_safekeepers_describe(IronpageProposer *proposer, uint64 now_ms, IronpageLags *lags)
+{
+	StaticAssertStmt(lengthof(lags->safekeepers) >= SAFEKEEPERS_MAX, "each connection has a row");
+	lags->safekeeper_count = 0;
+	for (uint32 i = 0; i < safekeeper_count; i++)
+	{
+		const Safekeeper *sk = &safekeepers[i];
+		IronpageSafekeeperLag *row = &lags->safekeepers[lags->safekeeper_count];
+
+		if (sk->state == SK_UNUSED)
+			continue;
+		snprintf(row->address, sizeof(row->address), strchr(sk->host, ':') != NULL ? "[%s]:%s" : "%s:%s", sk->host, sk->port);
+		row->connected = sk->greeted;
+		ironpage_proposer_check(ironpage_rs_proposer_lag_of(proposer, i, now_ms, &row->flush_lsn, &row->lag));
+		lags->safekeeper_count++;
+	}
+}
+
 static uint32
 wanted_events(IronpageProposer *proposer, uint32 member)
 {

@@ -1,15 +1,20 @@
 /*
- * stats.c: ironpage_stats(), what the cache and the page client have done since the postmaster started.
+ * stats.c: what the endpoint has done since the postmaster started, and ironpage_stats(), which lists it.
  */
 #include "cache.h"
+#include "monitor.h"
 
 #include "fmgr.h"
 #include "funcapi.h"
+#include "port/pg_bitutils.h"
 #include "utils/builtins.h"
+
+/* The walproposer notes the lags several times a second. After this time, it counts as gone. */
+#define LAGS_STALE_MS 2000
 
 PG_FUNCTION_INFO_V1(ironpage_stats);
 
-static const char *const ironpage_counter_names[IPC_COUNT] = {
+const char *const ironpage_counter_names[IPC_COUNT] = {
 	[IPC_HITS] = "hits",
 	[IPC_FETCHES] = "fetches",
 	[IPC_FETCHED_PAGES] = "fetched_pages",
@@ -38,8 +43,61 @@ static const char *const ironpage_counter_names[IPC_COUNT] = {
 	[IPC_THROTTLED_US] = "throttled_us",
 	[IPC_INGEST_THROTTLED_US] = "ingest_throttled_us",
 	[IPC_BUCKET_THROTTLED_US] = "bucket_throttled_us",
+	[IPC_QUORUM_THROTTLED_US] = "quorum_throttled_us",
+	[IPC_CACHE_THROTTLED_US] = "cache_throttled_us",
 	[IPC_RECONNECTS] = "reconnects",
+	[IPC_READ_ERRORS] = "read_errors",
+	[IPC_COMMITS] = "commits",
+	[IPC_DROPPED_SPANS] = "dropped_spans",
 };
+
+uint64
+ironpage_observe(IronpageHistogram *histogram, uint64 began_us)
+{
+	uint64		took_us = ironpage_now_us() - began_us;
+	uint64		units = took_us * 1000 >> 14;
+	int			bucket = units == 0 ? 0 : pg_leftmost_one_pos64(units) + 1;
+
+	pg_atomic_fetch_add_u64(&histogram->counts[Min(bucket, IRONPAGE_HISTOGRAM_BUCKETS - 1)], 1);
+	pg_atomic_fetch_add_u64(&histogram->sum_us, took_us);
+	return took_us;
+}
+
+uint64
+ironpage_wal_written(void)
+{
+	XLogRecPtr	end = ironpage_insert_record_end();
+
+	return end - Min(end, ironpage_ticket.start_lsn);
+}
+
+static void
+grow_older(IronpageLag *lag, uint64 ms)
+{
+	if (lag->bytes > 0)
+		lag->ms += ms;
+}
+
+bool
+ironpage_read_lags(IronpageLags *lags)
+{
+	uint64		age_ms;
+
+	LWLockAcquire(ironpage_shared->lags_lock, LW_SHARED);
+	*lags = ironpage_shared->lags;
+	LWLockRelease(ironpage_shared->lags_lock);
+	age_ms = ironpage_now_us() / 1000 - lags->noted_ms;
+	if (age_ms > LAGS_STALE_MS)
+	{
+		grow_older(&lags->quorum, age_ms);
+		for (uint32 i = 0; i < lags->safekeeper_count; i++)
+		{
+			lags->safekeepers[i].connected = false;
+			grow_older(&lags->safekeepers[i].lag, age_ms);
+		}
+	}
+	return lags->noted_ms != 0;
+}
 
 static void
 put(ReturnSetInfo *result, const char *name, uint64 value)

@@ -2,7 +2,7 @@
  * throttle.c: slows writers down while the safekeepers or the pageserver are behind, refuses statements while no quorum
  * answers, and refuses commits while the pageserver cannot process a WAL record.
  */
-#include "ironpage.h"
+#include "monitor.h"
 
 #include "access/xact.h"
 #include "access/xlog.h"
@@ -49,8 +49,7 @@ ironpage_wal_throttle(void)
 
 	/* The pause reaches its maximum at twice the limit. It never gets longer, so that every writer still gets through. */
 	sleep_us = Min((inserted - commit_lsn - limit) * SLEEP_US_MAX / limit, SLEEP_US_MAX);
-	pg_usleep(sleep_us);
-	pg_atomic_fetch_add_u64(&ironpage_shared->counters[IPC_THROTTLED_US], sleep_us);
+	ironpage_pause(sleep_us, IPWAIT_THROTTLE_QUORUM, IPC_QUORUM_THROTTLED_US);
 }
 
 void
@@ -110,9 +109,7 @@ take_turn(uint64 length_us)
 	end_us = pg_atomic_add_fetch_u64(&ironpage_shared->turns_end_us, length_us);
 	if (end_us <= now_us)
 		return 0;
-	pg_usleep(end_us - now_us);
-	ironpage_count_many(IPC_THROTTLED_US, end_us - now_us);
-	ironpage_count_many(IPC_INGEST_THROTTLED_US, end_us - now_us);
+	ironpage_pause(end_us - now_us, IPWAIT_THROTTLE_INGEST, IPC_INGEST_THROTTLED_US);
 	return end_us - now_us;
 }
 

@@ -13,6 +13,7 @@
 #include "commands/tablespace.h"
 #include "commit.h"
 #include "miscadmin.h"
+#include "monitor.h"
 #include "move.h"
 #include "nodes/makefuncs.h"
 #include "nodes/parsenodes.h"
@@ -231,6 +232,7 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	IronpageMove move;
 	Oid			dropped = InvalidOid;
 
+	ironpage_statement_trace();
 	if (!IsA(statement, TransactionStmt))
 		ironpage_check_contact();
 

@@ -40,6 +40,7 @@
 #define SLOT_STEP (1024 * 1024) /* bytes by which restart_lsn moves */
 #define WAL_CHUNK_MAX (1024 * 1024)
 #define STALL_MS 1000			/* time without a quorum after which the supervisor is told */
+#define NOTE_LAGS_EVERY_MS 100
 #define DRAIN_COMPLAINT_MS 5000
 #define DRAIN_TELL_MS 200		/* longest wait for safekeepers to hear what is committed */
 
@@ -274,6 +275,29 @@ remember_members(void)
 	ironpage_shared->members_revision = revision;
 }
 
+/* Notes the lags for views and metrics. Commits never wait for a reader of them. */
+static void
+note_lags(XLogRecPtr commit_lsn, uint64 now_ms)
+{
+	static IronpageLags lags;
+	XLogRecPtr	ingested = pg_atomic_read_u64(&ironpage_shared->ingested_lsn);
+	IronpageLag both[2];
+
+	if (now_ms < lags.noted_ms + NOTE_LAGS_EVERY_MS)
+		return;
+	if (ingested == InvalidXLogRecPtr)
+		ingested = ironpage_ticket.start_lsn;
+	ironpage_proposer_check(ironpage_rs_proposer_lags(proposer, commit_lsn, ingested, now_ms, both));
+	lags.noted_ms = now_ms;
+	lags.quorum = both[0];
+	lags.ingest = both[1];
+	ironpage_safekeepers_describe(proposer, now_ms, &lags);
+	if (!LWLockConditionalAcquire(ironpage_shared->lags_lock, LW_EXCLUSIVE))
+		return;
+	ironpage_shared->lags = lags;
+	LWLockRelease(ironpage_shared->lags_lock);
+}
+
 static void
 publish(IronpageProposerStatus *status, uint64 now_us)
 {
@@ -295,6 +319,7 @@ publish(IronpageProposerStatus *status, uint64 now_us)
 	}
 	move_slot(known, status->everywhere);
 	watch_contact(status->quorum_heard_ms, now_us);
+	note_lags(known, now_us / 1000);
 }
 
 /*

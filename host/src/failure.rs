@@ -11,7 +11,7 @@ pub struct Blame {
 
 /// Reads what a postmaster logged before it ended. `None` if nothing there speaks of its configuration.
 pub fn blame(log: &str) -> Option<Blame> {
-    let lines: Vec<&str> = log.lines().filter_map(message).collect();
+    let lines: Vec<String> = log.lines().filter_map(message).collect();
     lines.iter().find_map(|line| {
         let setting = setting_in(line);
         let is_bad_file =
@@ -20,9 +20,15 @@ pub fn blame(log: &str) -> Option<Blame> {
     })
 }
 
-/// The message of a log line, without time, process and level.
-fn message(line: &str) -> Option<&str> {
-    ["FATAL:  ", "ERROR:  ", "LOG:  "].iter().find_map(|level| line.split_once(level)).map(|found| found.1)
+/// The message of a log line, without time, process and level. Even a JSON log begins with text, because Postgres reads its
+/// configuration before it loads the extension.
+fn message(line: &str) -> Option<String> {
+    const SEVERITIES: [&str; 3] = ["FATAL", "ERROR", "LOG"];
+    if let Ok(serde_json::Value::Object(event)) = serde_json::from_str(line) {
+        let field = |name| event.get(name)?.as_str();
+        return field("severity").filter(|severity| SEVERITIES.contains(severity)).and(field("message")).map(String::from);
+    }
+    SEVERITIES.iter().find_map(|severity| line.split_once(&format!("{severity}:  "))).map(|found| found.1.into())
 }
 
 /// The setting that a message calls wrong (guc.c, guc-file.l, dfmgr.c, sysv_shmem.c).
@@ -71,5 +77,14 @@ mod tests {
         assert_eq!(blamed("FATAL:  could not map anonymous shared memory: Cannot allocate memory"), setting("shared_buffers"));
         assert_eq!(blamed("LOG:  syntax error in file \"/d/postgresql.conf\" line 7, near token \"=\""), Some(None));
         assert_eq!(blamed("LOG:  database system is shut down"), None);
+    }
+
+    #[test]
+    fn a_json_log_names_the_setting_too() {
+        let of_supervisor = r#"{"level":"warn","message":"invalid value for parameter \"work_mem\""}"#;
+        let of_postgres = r#"{"level":"error","message":"could not access file \"pgaudit\"","severity":"FATAL"}"#;
+        let expected =
+            Blame { setting: Some("shared_preload_libraries".into()), line: "could not access file \"pgaudit\"".into() };
+        assert_eq!(blame(&format!("{of_supervisor}\n{of_postgres}\n")), Some(expected));
     }
 }

@@ -26,6 +26,7 @@ pub mod files;
 mod launcher;
 pub mod lease;
 pub mod log;
+mod monitor;
 mod own_settings;
 pub mod paths;
 pub mod place;

@@ -66,8 +66,10 @@ fn holder(port: u16) -> Option<String> {
     let inode = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let local = u16::from_str_radix(fields.get(1)?.rsplit_once(':')?.1, 16).ok()?;
+        // Metrics use the same port at 127.0.0.2, which is in nobody's way.
+        let is_in_the_way = local == port && !fields.get(1)?.starts_with("0200007F:");
         // 0A is TCP_LISTEN (net/tcp_states.h).
-        (local == port && *fields.get(3)? == "0A").then(|| fields.get(9).map(|inode| inode.to_string()))?
+        (is_in_the_way && *fields.get(3)? == "0A").then(|| fields.get(9).map(|inode| inode.to_string()))?
     })?;
     let wanted = format!("socket:[{inode}]");
     let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());

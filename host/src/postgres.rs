@@ -4,6 +4,7 @@ use crate::basebackup::{ORIGINS_MAX, Received};
 use crate::branch_files::{AUTO_CONF, BranchFiles};
 use crate::error::{AtPath, Error, Result};
 use crate::files;
+use crate::monitor::Link;
 use crate::paths::{CACHE_NOTE_FILE, DataDir, Paths};
 use crate::programs::Programs;
 use crate::specification::{Remote, Specification};
@@ -180,6 +181,7 @@ pub fn start(
     programs: &Programs,
     data_dir: &DataDir,
     more: Vec<(&'static str, String)>,
+    link: Link,
 ) -> Result<Child> {
     if let Some(dir) = specification.paths.socket_dir() {
         prepare_socket_dir(&dir, specification.address.port(), &data_dir.owner)?;
@@ -201,6 +203,7 @@ pub fn start(
     command.env("LC_ALL", "C.UTF-8");
     data_dir.owner.run_as(&mut command);
     sys::in_own_session(&mut command);
+    link.hand_to(&mut command);
     sys::dies_with_us(&mut command, libc::SIGQUIT);
     command.spawn().map_err(|source| Error::Program { program, source })
 }

@@ -17,6 +17,7 @@ use crate::files;
 use crate::launcher::{self, Record, Rule, Won};
 use crate::lease::{self, Renewal};
 use crate::log;
+use crate::monitor::Monitor;
 use crate::own_settings;
 use crate::paths::DataDir;
 use crate::place::Place;
@@ -106,6 +107,7 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         programs: installed.clone(),
         installed,
         source,
+        monitor: Monitor::start(&endpoint),
         endpoint,
         signals,
         state,
@@ -228,6 +230,7 @@ struct Supervisor {
     clearing: Option<JoinHandle<()>>,
     /// `None` for a read-only endpoint.
     primary: Option<Primary>,
+    monitor: Monitor,
 }
 
 /// What the end of a primary needs to know about its start.
@@ -326,7 +329,8 @@ impl Supervisor {
         self.state.data_dir = Some(data_dir.path.clone());
         let backed_up = began.elapsed();
         port::check_free(self.endpoint.address.port(), &format!("endpoint '{}'", self.endpoint.name))?;
-        let child = postgres::start(&self.endpoint, &self.programs, &data_dir, prepared.settings)?;
+        let link = self.monitor.link(&self.endpoint, place.branch.id);
+        let child = postgres::start(&self.endpoint, &self.programs, &data_dir, prepared.settings, link)?;
         let is_ready = |ready: Instant| {
             let (lsn, all, first) = (point.lsn, (ready - began).as_millis(), backed_up.as_millis());
             log::write(
@@ -387,7 +391,8 @@ impl Supervisor {
         port::check_free(self.endpoint.address.port(), &format!("endpoint '{}'", self.endpoint.name))?;
         // The ticket says how the walproposer counts these.
         settings.push(("ironpage.safekeepers", members.address_list()));
-        let child = postgres::start(&self.endpoint, &self.programs, &data_dir, settings)?;
+        let link = self.monitor.link(&self.endpoint, place.branch.id);
+        let child = postgres::start(&self.endpoint, &self.programs, &data_dir, settings, link)?;
         let is_ready = |ready: Instant| {
             let ms = |time: Duration| time.as_millis();
             log::write(
@@ -754,6 +759,7 @@ impl Supervisor {
 
     fn say(&mut self, phase: Phase, message: &str) {
         self.state.phase = phase;
+        self.monitor.note(phase);
         self.state.message = message.to_string();
         self.tell();
         match phase {

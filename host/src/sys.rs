@@ -3,7 +3,8 @@
 use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -80,6 +81,52 @@ pub fn dies_with_us(command: &mut Command, signal: i32) -> &mut Command {
             Ok(())
         })
     }
+}
+
+/// The child keeps `file` under its present number, and we close it together with `command`.
+pub fn inherits(command: &mut Command, file: OwnedFd) -> &mut Command {
+    // SAFETY: fcntl is async-signal-safe, and only changes a flag of the child's own descriptor.
+    unsafe {
+        command.pre_exec(move || match libc::fcntl(file.as_raw_fd(), libc::F_SETFD, 0) {
+            -1 => Err(io::Error::last_os_error()),
+            _ => Ok(()),
+        })
+    }
+}
+
+/// Two connected sockets that keep messages apart. Unlike with datagrams, the first receives 0 bytes once all copies of the second
+/// are closed.
+pub fn message_pair() -> io::Result<(UnixDatagram, OwnedFd)> {
+    let mut ends = [0; 2];
+    // SAFETY: socketpair fills the two integers it is given.
+    if unsafe { libc::socketpair(libc::AF_UNIX, libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC, 0, ends.as_mut_ptr()) } == -1 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptors are new and nobody else owns them.
+    Ok(unsafe { (UnixDatagram::from_raw_fd(ends[0]), OwnedFd::from_raw_fd(ends[1])) })
+}
+
+/// Lets as many connections wait for `accept` as the kernel allows. With std's 128, a burst of others would delay a client by a second.
+pub fn lengthen_backlog(listener: &std::net::TcpListener) {
+    // SAFETY: a plain call on an open descriptor. If it fails, the old length stays.
+    unsafe { libc::listen(listener.as_raw_fd(), libc::SOMAXCONN) };
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    Read,
+    Write,
+}
+
+/// Waits until a socket is ready or has failed, for at most `timeout`. Says for each whether it is. A signal ends the wait.
+pub fn ready_sockets<'a>(sockets: impl Iterator<Item = (BorrowedFd<'a>, Wanted)>, timeout: Option<Duration>) -> Vec<bool> {
+    let events = |wanted| if wanted == Wanted::Read { libc::POLLIN } else { libc::POLLOUT };
+    let mut polled: Vec<_> =
+        sockets.map(|(fd, wanted)| libc::pollfd { fd: fd.as_raw_fd(), events: events(wanted), revents: 0 }).collect();
+    let ms = timeout.map_or(-1, |timeout| i32::try_from(timeout.as_millis() + 1).unwrap_or(i32::MAX));
+    // SAFETY: the array is ours, of the length passed, for the length of the call.
+    unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, ms) };
+    polled.iter().map(|fd| fd.revents != 0).collect()
 }
 
 /// A descriptor of a process. Unlike a pid, it never comes to mean another one.

@@ -1,5 +1,6 @@
 //! The proposer as the C worker sees it. Declared in `../../shim/proposer.h`.
 
+use super::lag::Lag;
 use super::{FirstConnections, Identity, Work, Worker};
 use crate::{Status, guard};
 use ironpage_consensus::proposer::MORE_CONNECTIONS_MAX;
@@ -285,6 +286,48 @@ pub unsafe extern "C" fn ironpage_rs_proposer_status(worker: *mut Worker, status
                 broken: u32::from(worker.broken.is_some()),
                 padding: 0,
             };
+            Ok(0)
+        })
+    }
+}
+
+/// Sets `lags` to those of the quorum and of the pageserver.
+///
+/// # Safety
+/// As for [`with`]; `lags` must be valid.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_proposer_lags(
+    worker: *mut Worker,
+    commit: u64,
+    ingested: u64,
+    now_ms: u64,
+    lags: *mut [Lag; 2],
+) -> i32 {
+    // SAFETY: the caller's promise.
+    unsafe {
+        with(worker, |worker| {
+            *lags = worker.lags(Lsn(commit), Lsn(ingested), now_ms);
+            Ok(0)
+        })
+    }
+}
+
+/// Sets the flush position of a safekeeper, which is 0 if it has never answered, and its lag.
+///
+/// # Safety
+/// As for [`with`]; `flush_lsn` and `lag` must be valid.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_proposer_lag_of(
+    worker: *mut Worker,
+    member: u32,
+    now_ms: u64,
+    flush_lsn: *mut u64,
+    lag: *mut Lag,
+) -> i32 {
+    // SAFETY: the caller's promise.
+    unsafe {
+        with(worker, |worker| {
+            (Lsn(*flush_lsn), *lag) = worker.lag_of(member as usize, now_ms);
             Ok(0)
         })
     }

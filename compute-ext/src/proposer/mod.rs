@@ -4,6 +4,7 @@
 //! arrived, takes out what is to be sent, and reads the WAL that [`Work::ReadWal`] names.
 
 mod ffi;
+mod lag;
 mod session;
 
 use crate::tunnel::Tunnel;
@@ -16,6 +17,7 @@ use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
 use ironpage_layout::wire::{ErrorCode, Header, Kind, RemoteError, WireError, encode_frame};
 use ironpage_layout::{Lsn, NodeId};
 use ironpage_trust::TlsError;
+use lag::{Lag, WalAges};
 use session::Session;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -102,6 +104,7 @@ pub struct Worker {
     members: (Revision, String),
     /// Whether [`Worker::take_members`] has something new.
     members_changed: bool,
+    ages: WalAges,
 }
 
 impl Worker {
@@ -132,6 +135,7 @@ impl Worker {
             addresses,
             members: (Revision::NONE, String::new()),
             members_changed: false,
+            ages: WalAges::default(),
         })
     }
 
@@ -299,8 +303,24 @@ impl Worker {
 
     pub fn wal_available(&mut self, end: Lsn, now_ms: u64) {
         let mut out = Vec::new();
+        self.ages.note(end, now_ms);
         self.proposer.wal_available(end, now_ms, &mut out);
         self.actions.extend(out);
+    }
+
+    /// The lag of the quorum behind the flushed WAL, and that of the pageserver behind the committed WAL.
+    fn lags(&self, commit: Lsn, ingested: Lsn, now_ms: u64) -> [Lag; 2] {
+        // Flushed WAL may end within a record, where no commit position can be.
+        let has_all = self.proposer.is_quorum(|member| self.proposer.flush_lsn(member) == self.ages.end);
+        let quorum = if has_all { self.ages.end } else { commit };
+        [self.ages.lag(quorum, self.ages.end, now_ms), self.ages.lag(ingested, commit, now_ms)]
+    }
+
+    /// The flush position of a safekeeper, and its lag. One that has never answered is assumed to lack the whole term.
+    fn lag_of(&self, member: usize, now_ms: u64) -> (Lsn, Lag) {
+        let flush = self.proposer.flush_lsn(member);
+        let has = if flush.is_valid() { flush } else { self.proposer.leading().map_or(flush, |(_, start)| start) };
+        (flush, self.ages.lag(has, self.ages.end, now_ms))
     }
 
     pub fn tick(&mut self, now_ms: u64) {

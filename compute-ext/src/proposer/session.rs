@@ -63,3 +63,45 @@ impl Session {
         self.tunnel.as_mut().map_or(&mut self.output, |tunnel| &mut tunnel.output).remove(bytes);
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods)]
+mod tests {
+    use super::*;
+    use ironpage_trust::Keyring;
+    use ironpage_trust::authority::{Authority, Holder};
+    use ironpage_trust::credentials::{AUTHORITIES, IDENTITY};
+    use std::fs;
+    use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn no_byte_is_lost_in_a_tunnel_whose_socket_takes_little() {
+        let valid = SystemTime::now()..SystemTime::now() + Duration::from_secs(3600);
+        let (certificate, key) = Authority::found(valid.clone()).unwrap();
+        let identity = Authority::with_key(&key).unwrap().issue(Holder::Daemon, "db1", &[], valid).unwrap();
+        let dir = std::env::temp_dir().join(format!("ironpage-tunnel-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join(AUTHORITIES), certificate).unwrap();
+        fs::write(dir.join(IDENTITY), identity).unwrap();
+        let credentials = Keyring::open(&dir).unwrap().current();
+        fs::remove_dir_all(dir).unwrap();
+
+        let mut server = ironpage_trust::Session::server(&credentials).unwrap();
+        let mut session = Session::over(Some(Tunnel::with(credentials).unwrap()));
+        let all: Vec<u8> = (0..3_000_000u32).map(|number| (number % 251) as u8).collect();
+        let (mut pieces, mut arrived) = (all.chunks(100_003), Vec::new());
+        // More is queued than the socket takes, also during the handshake.
+        for room in [1, 700, 40_001].into_iter().cycle().take(1000) {
+            session.output.bytes.extend(pieces.next().unwrap_or_default());
+            let unsent = session.unsent();
+            let count = unsent.len().min(room);
+            server.receive(&unsent[..count], &mut arrived).unwrap();
+            session.mark_sent(count);
+            let mut answer = Vec::new();
+            server.flush(&mut answer);
+            session.receive(&answer).unwrap();
+        }
+        assert!(arrived == all && session.unsent().is_empty(), "{} bytes arrived", arrived.len());
+        assert!(session.receive(b"not a record of TLS").is_err());
+    }
+}

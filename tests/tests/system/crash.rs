@@ -136,7 +136,7 @@ fn a_cancel_does_not_end_a_split_that_waits_for_a_page() {
     cluster.must(&["endpoint", "start", "main"]);
     let (mut session, mut observer) = (cluster.session(), cluster.session());
     let backend: i32 = session.must("select pg_backend_pid()").parse().unwrap();
-    let waits = format!("select count(*) from pg_stat_activity where pid = {backend} and wait_event = 'Extension'");
+    let waits = format!("select count(*) from pg_stat_activity where pid = {backend} and wait_event = 'IronpagePageRead'");
     assert_eq!(observer.must(&waits), "0");
     let insert = |rows: u32| format!("insert into t select 100000 from generate_series(1, {rows})");
     session.must(&insert(1));
