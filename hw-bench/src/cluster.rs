@@ -19,6 +19,11 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster with `ironpage up --detach`. Each daemon gets one core, so that figures do not depend on the number of CPUs.
     pub fn up(options: &Options) -> anyhow::Result<Cluster> {
+        Cluster::up_with(options, &[])
+    }
+
+    /// Like [`Cluster::up`], with more arguments for `ironpage up`.
+    pub fn up_with(options: &Options, arguments: &[&str]) -> anyhow::Result<Cluster> {
         let ironpage = options.bin_dir.join("ironpage");
         let cluster = Cluster { ironpage, dir: options.dir.join("ironpage"), port: options.port_base, tenant: "main" };
         let mut up = cluster.command("main", &["up", "--detach", "--port-base", &options.port_base.to_string()]);
@@ -27,7 +32,7 @@ impl Cluster {
         } else if has_option(&mut Command::new(options.bin_dir.join("pageserver")), "--cores")? {
             eprintln!("ironpage-bench: `ironpage up` has no option --cores, so the daemons may use more than one core");
         }
-        run(&mut up)?;
+        run(up.args(arguments))?;
         Ok(cluster)
     }
 
@@ -75,11 +80,20 @@ impl Cluster {
         pid.with_context(|| format!("{kind} does not run"))
     }
 
+    /// Process ids of all processes of this kind.
+    pub fn pids(&self, kind: &str) -> anyhow::Result<Vec<u32>> {
+        let pid = |process: &Value| process["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
+        self.processes(kind)?.iter().map(|process| pid(process).with_context(|| format!("a {kind} does not run"))).collect()
+    }
+
     fn process(&self, kind: &str) -> anyhow::Result<Value> {
+        self.processes(kind)?.into_iter().next().with_context(|| format!("status shows no {kind}"))
+    }
+
+    fn processes(&self, kind: &str) -> anyhow::Result<Vec<Value>> {
         let status: Value = serde_json::from_str(&self.ironpage(&["status", "--json"])?).context("parsing the status")?;
         let processes = status["processes"].as_array().context("status has no processes")?;
-        let process = processes.iter().find(|process| process["kind"] == kind);
-        process.cloned().with_context(|| format!("status shows no {kind}"))
+        Ok(processes.iter().filter(|process| process["kind"] == kind).cloned().collect())
     }
 
     /// Address of the pageserver's HTTP API, which has the sixth of a cluster's ports.

@@ -8,6 +8,7 @@
 //! - [`device`], [`echo`], [`connection`], [`getpage`], [`proposer`], [`client`], [`api`], [`cluster`], [`daemons`], [`stock`],
 //!   [`pgbench`], [`command`]: the measured programs and devices.
 //! - [`scaling`]: what the curves of `--cores` share.
+//! - [`connect`]: measures a running cluster, from any machine.
 //! - The rest: one module per subcommand.
 //!
 //! This is also a library, so that `engines`, which is outside the workspace, can make the same kind of report.
@@ -22,6 +23,7 @@ pub mod branches;
 pub mod client;
 pub mod cluster;
 pub mod command;
+pub mod connect;
 pub mod connection;
 pub mod cpu;
 pub mod daemons;
@@ -54,5 +56,6 @@ pub mod scratch;
 pub mod stock;
 pub mod student;
 pub mod targets;
+pub mod tls;
 
 pub use options::Options;

@@ -3,13 +3,23 @@
 use anyhow::Context;
 use clap::Parser;
 use ironpage_bench::report::compare;
-use ironpage_bench::{branches, first_light, hw, ingest, interrupt, pageserver, postgres, redo, safekeeper, scheduler};
+use ironpage_bench::{
+    branches, connect, first_light, hw, ingest, interrupt, pageserver, postgres, redo, safekeeper, scheduler, tls,
+};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Measures this machine, and Ironpage on it beside its peers and the raw limits, in one run.
 #[derive(Parser)]
-#[command(version)]
+#[command(version, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, arg_required_else_help = true)]
+struct CommandLine {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    connect: connect::Arguments,
+}
+
+#[derive(clap::Subcommand)]
 enum Command {
     /// This machine: CPU, memory, kernel, disk, network. Reports what is missing or slow, and how to fix it. Writes the device
     /// model.
@@ -30,6 +40,8 @@ enum Command {
     Branches(branches::Arguments),
     /// Redo of a stock Postgres's WAL in Rust, by record type, beside the stock redo worker.
     Redo(redo::Arguments),
+    /// The cost of TLS per page and per commit, beside a cluster without it.
+    Tls(tls::Arguments),
     /// What changed between two reports (--save, --json) beyond noise. Exits with 2 if they cannot be compared.
     Compare {
         before: PathBuf,
@@ -41,8 +53,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let command = Command::parse();
+    let CommandLine { command, connect } = CommandLine::parse();
     interrupt::install();
+    let Some(command) = command else { return exit_code(connect::run(&connect)) };
     let outcome = match command {
         Command::Hw(arguments) => hw::run(&arguments),
         Command::Pageserver(arguments) => pageserver::run(&arguments),
@@ -53,6 +66,7 @@ fn main() -> ExitCode {
         Command::FirstLight(arguments) => first_light::run(&arguments),
         Command::Branches(arguments) => branches::run(&arguments),
         Command::Redo(arguments) => redo::run(&arguments),
+        Command::Tls(arguments) => tls::run(&arguments),
         Command::Compare { before, after, fail_above } => {
             return match compared(&before, &after, fail_above) {
                 Ok(code) => code,
@@ -63,6 +77,10 @@ fn main() -> ExitCode {
             };
         }
     };
+    exit_code(outcome)
+}
+
+fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -88,6 +106,6 @@ mod tests {
 
     #[test]
     fn the_command_line_holds_together() {
-        super::Command::command().debug_assert();
+        super::CommandLine::command().debug_assert();
     }
 }

@@ -1,10 +1,11 @@
 //! Short runs of `ironpage-bench` against running daemons. Their figures mean nothing, but they must work.
 
 use crate::amount;
-use ironpage_tests::Cluster;
+use ironpage_tests::{Cluster, signal, wait_until};
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// A subcommand that works below the cluster's directory and on its ports. The cluster itself is not started. Without
 /// `--bin-dir` and outside the checkout, the benchmark has to find `ironpage` and the daemons next to itself.
@@ -83,6 +84,81 @@ fn branches_are_measured() {
     let report = report(&cluster, "branches", &arguments);
     rows(&report, "1 MiB: what else copies a database");
     assert!(rows(&report, "Targets")[0].ends_with("idle, p50 ms"));
+}
+
+#[test]
+fn the_cost_of_tls_is_measured() {
+    let cluster = Cluster::prepare("bench-tls");
+    let report = report(&cluster, "tls", &["--time", amount("1s", "20s"), "--size", amount("1M", "16M"), "--clients", "2"]);
+    let sections = report["sections"].as_array().unwrap();
+    let titles: Vec<_> = sections.iter().map(|section| section["title"].as_str().unwrap()).collect();
+    assert!(
+        titles.len() == 5 && titles[0] == "TLS per page, 1 reader" && titles[2] == "TLS per commit, 1 committer",
+        "{titles:?}"
+    );
+    for section in sections {
+        for (row, name) in section["rows"].as_array().unwrap().iter().zip(["unencrypted", "TLS", "ratio"]) {
+            let has_figure = |cell: &Value| cell.as_array().unwrap().iter().any(|figure| figure.as_f64().unwrap() > 0.0);
+            assert!(row["name"] == name && row["cells"].as_array().unwrap().iter().all(has_figure), "{row}");
+        }
+    }
+    // A handshake costs so much that any run shows whether the second cluster uses TLS.
+    let ratios = sections[4]["rows"][2]["cells"][4].as_array().unwrap();
+    assert!(ratios.iter().filter(|ratio| ratio.as_f64().unwrap() > 1.5).count() >= 3, "{ratios:?}");
+}
+
+#[test]
+fn a_running_cluster_is_measured_over_tls_and_left_as_it_was() {
+    let cluster = Cluster::prepare("bench-connect");
+    cluster.must(&["up", "--detach", "--no-restart", "--tls", "--port-base", &cluster.port_base.to_string()]);
+    let directory = |name: &str, arguments: &[&str]| {
+        let dir = cluster.dir.join(name).display().to_string();
+        cluster.must(&[&["tokens", "issue", "--out", &dir], arguments].concat());
+        dir
+    };
+    let (expired, admin) = (directory("expired", &["--admin", "--ttl", "1s"]), directory("admin", &["--admin"]));
+    let connect = |port: u16, arguments: &[&str]| {
+        let mut command = Command::new(Cluster::program("ironpage-bench"));
+        command.args(["--connect", &format!("127.0.0.1:{port}"), "--json", "--clients", "4"]).args(arguments);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let timelines = || {
+        let find =
+            Command::new("find").arg(&cluster.dir).args(["-mindepth", "3", "-type", "d", "-path", "*/safekeeper-*"]).output();
+        String::from_utf8(find.unwrap().stdout).unwrap().lines().count()
+    };
+    let postgres = || cluster.process("postgres", "main").pid;
+    let state = || (cluster.json(&["tenant", "list"]), timelines(), postgres());
+    let (api, before) = (cluster.port_base + 5, state());
+
+    let run = connect(api, &["--credentials", &admin, "--time", amount("1s", "20s"), "--size", "1M"]).wait_with_output().unwrap();
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+    let report = serde_json::from_slice(&run.stdout).unwrap();
+    assert_eq!(rows(&report, "Round trips").len(), 5);
+    assert_eq!(rows(&report, "Page reads"), ["1 reader", "4 readers"]);
+    assert_eq!(rows(&report, "Commits"), ["1 committer", "4 committers"]);
+    assert_eq!(state(), before);
+
+    let daemon = cluster.dir.join("credentials").display().to_string();
+    let endless = connect(api, &["--credentials", &daemon, "--time", "1h", "--size", "1M"]);
+    wait_until("the safekeepers have the scratch branch", Duration::from_secs(60), || timelines() > before.1);
+    signal(endless.id() as i32, libc::SIGINT);
+    let said = String::from_utf8(endless.wait_with_output().unwrap().stderr).unwrap();
+    assert!(said.contains("interrupted"), "{said}");
+    assert_eq!(state(), before);
+
+    let pages = cluster.nth("pageserver", 0).listen[0].rsplit_once(':').unwrap().1.parse().unwrap();
+    for (port, arguments, advice) in [
+        (api, &[][..], "pass --credentials DIR"),
+        (api, &["--credentials", &expired], "the token expired"),
+        (pages, &["--credentials", &admin], "the address of the pageserver's HTTP API"),
+    ] {
+        let run = connect(port, arguments).wait_with_output().unwrap();
+        let said = String::from_utf8_lossy(&run.stderr);
+        assert!(run.status.code() == Some(1) && said.contains(advice), "{said}");
+    }
+    cluster.must(&["psql", "--", "-c", "create table still_writable ()"]);
+    cluster.must(&["status", "--check"]);
 }
 
 /// A directory with daemons like those of an early build, which know no options for cores.
