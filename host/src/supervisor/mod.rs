@@ -4,6 +4,9 @@
 //! crash begins the next round: at once, or after a pause if Postgres crashes again and again. But if another endpoint
 //! took over the branch, this one stays down.
 
+mod old_dirs;
+mod watch;
+
 use crate::api::{ApiCode, Kind};
 use crate::basebackup;
 use crate::branch_files::{self, BranchFiles};
@@ -13,12 +16,10 @@ use crate::control;
 use crate::creation;
 use crate::error::{Error, Result};
 use crate::failure;
-use crate::files;
 use crate::launcher::{self, Record, Rule, Won};
 use crate::lease::{self, Renewal};
 use crate::log;
 use crate::monitor::Monitor;
-use crate::own_settings;
 use crate::paths::DataDir;
 use crate::place::Place;
 use crate::port;
@@ -28,10 +29,9 @@ use crate::programs::Programs;
 use crate::readonly;
 use crate::server::{self, Choice};
 use crate::settings;
-use crate::shared_memory::SharedMemory;
 use crate::specification::{Point, Source, Specification};
 use crate::state::{self, Phase, State};
-use crate::sys::{PidFd, Signals, Woken};
+use crate::sys::{Signals, Woken};
 use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket};
 use crate::user::Owner;
 use crate::vigil::Vigil;
@@ -43,9 +43,7 @@ use ironpage_layout::wire::ErrorCode;
 use ironpage_telemetry::notice::{self, Notice};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
-use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus};
+use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -61,10 +59,6 @@ const STEADY: Duration = Duration::from_secs(30);
 const LEFTOVER_STOP: Duration = Duration::from_secs(10);
 /// How much of Postgres's log is searched for the reason of a failed start.
 const START_LOG_BYTES_MAX: u64 = 1 << 20;
-/// How often the settings of a read-only endpoint are looked at while Postgres runs.
-const KEEP_CONF_EVERY: Duration = Duration::from_millis(500);
-/// How often the length of the log is checked while Postgres runs.
-const KEEP_LOG_SHORT_EVERY: Duration = Duration::from_secs(60);
 
 /// Why a supervisor begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -583,162 +577,6 @@ impl Supervisor {
         Ok(!matches!(self.endpoint.api().ancestor(place.tenant, ancestor)?.kind, Kind::Backup | Kind::Archive))
     }
 
-    /// Waits until Postgres ends. Calls `on_ready` when it accepts connections. As soon as `pointless` returns a
-    /// reason, Postgres is stopped, which counts as a crash.
-    fn watch(
-        &mut self,
-        mut child: Child,
-        data_dir: &DataDir,
-        on_ready: impl Fn(Instant),
-        pointless: impl Fn() -> Option<&'static str>,
-    ) -> Result<End> {
-        let pid = child.id();
-        self.state.postmaster = Process::of(pid as i32);
-        self.say(Phase::Starting, "waiting for postgres to accept connections");
-        let held =
-            PidFd::open(pid as i32).map_err(|source| Error::Program { program: self.programs.postgres("postgres"), source })?;
-        let mut ready_since: Option<Instant> = None;
-        let (mut stopping, mut shared_memory) = (false, None);
-        let (mut ended_because, mut is_reload_due) = (None, false);
-        let mut log_checked = Instant::now();
-        loop {
-            if ended_because.is_none()
-                && let Some(why) = pointless()
-            {
-                ended_because = Some(why);
-                let _ = held.signal(libc::SIGQUIT);
-            }
-            let timeout = if ready_since.is_some() || stopping { KEEP_CONF_EVERY } else { Duration::from_millis(2) };
-            match self.signals.wait(Some(&held), timeout) {
-                Woken::ProcessEnded => break,
-                // A postmaster that is not ready may not have a handler yet.
-                Woken::Signal(RELOAD) if ready_since.is_none() => is_reload_due = true,
-                Woken::Signal(RELOAD) => drop(held.signal(libc::SIGHUP)),
-                Woken::Signal(signal) => {
-                    // Fast shutdown, or immediate (pmdie, postmaster.c).
-                    let forwarded = if signal == libc::SIGQUIT { libc::SIGQUIT } else { libc::SIGINT };
-                    let _ = held.signal(forwarded);
-                    stopping = true;
-                    self.say(Phase::Stopping, "waiting for postgres to end");
-                }
-                Woken::Timeout if ready_since.is_some() => {
-                    self.keep_settings(data_dir);
-                    if self.untold {
-                        self.tell();
-                    }
-                    if log_checked.elapsed() > KEEP_LOG_SHORT_EVERY {
-                        log_checked = Instant::now();
-                        // A log that stays long, for example on a full disk, does not matter to the endpoint.
-                        let _ = log::keep_short(&self.endpoint.paths.log);
-                    }
-                }
-                Woken::Timeout => {
-                    if !stopping && postgres::is_ready(&data_dir.path, pid) {
-                        let now = Instant::now();
-                        ready_since = Some(now);
-                        bar_further_starts(data_dir);
-                        let (programs, paths) = (self.programs.clone(), self.endpoint.paths.clone());
-                        std::thread::spawn(move || server::save(&programs, &paths));
-                        shared_memory = SharedMemory::of(&data_dir.path);
-                        if is_reload_due {
-                            let _ = held.signal(libc::SIGHUP);
-                        }
-                        on_ready(now);
-                        self.say(Phase::Running, "");
-                    }
-                }
-            }
-        }
-        let status = child.wait().map_err(|source| Error::Program { program: self.programs.postgres("postgres"), source })?;
-        self.state.postmaster = None;
-        if ready_since.is_none() {
-            bar_further_starts(data_dir);
-        }
-        self.keep_settings(data_dir);
-        if status.signal().is_some() {
-            shared_memory.iter().for_each(SharedMemory::remove);
-        }
-        // A Postgres that could not start, for example because of a setting, has left the files as the last stop did.
-        // If it got none, its empty tables must not outrank the copy that another machine may have.
-        if let Some(Primary { identity, took_over }) = self.primary.take()
-            && (if ready_since.is_some() { stopping } else { took_over })
-        {
-            stopping |= self.clean_stop(data_dir, identity).keep();
-        }
-        if stopping {
-            log::write(log::Level::Info, &format!("stopped: postgres {}", in_words(status)));
-            return Ok(End::Stopped);
-        }
-        if data_dir.path.join("ironpage.fenced").exists() {
-            return Err(Error::Fenced("another endpoint took over the branch".into()));
-        }
-        let how = match ended_because {
-            Some(why) => format!("was stopped: {why}"),
-            None => in_words(status),
-        };
-        Ok(End::Crashed { ran: ready_since.map(|ready| ready.elapsed()), how })
-    }
-
-    /// Keeps what ALTER SYSTEM set on a read-only endpoint. On a primary, such settings belong to the branch.
-    fn keep_settings(&mut self, data_dir: &DataDir) {
-        if self.endpoint.at.is_some() {
-            self.note_kept(own_settings::keep(&data_dir.path, &self.endpoint.paths));
-        }
-    }
-
-    /// Does the same for the data directories of earlier starts.
-    fn keep_last_settings(&mut self) {
-        for path in self.endpoint.paths.data_dirs() {
-            self.note_kept(own_settings::keep_last(&path, &self.endpoint.paths));
-        }
-    }
-
-    /// Says once if what ALTER SYSTEM set could not be kept.
-    fn note_kept(&mut self, kept: Result<()>) {
-        let unkept = kept.err().map(|error| error.to_string());
-        if let Some(error) = &unkept
-            && unkept != self.unkept
-        {
-            log::write(log::Level::Warn, &format!("what ALTER SYSTEM set may be lost at the next start: {error}"));
-        }
-        self.unkept = unkept;
-    }
-
-    /// Makes room by removing the caches of earlier starts, whose postmasters have ended. Files that belong to the
-    /// branch stay until the new data directory has them. Removing a full cache takes time, so it happens in the
-    /// background.
-    fn clear_other_data_dirs(&mut self, ours: &DataDir) {
-        let old = self.other_data_dirs(ours);
-        let directories = old.iter().flat_map(|path| basebackup::DIRECTORIES.map(|name| path.join(name)));
-        // Files that extensions keep beside the shared tables belong to the branch.
-        let directories: Vec<_> = directories.filter(|path| !path.ends_with("global")).collect();
-        self.remove_in_background(directories);
-    }
-
-    /// Removes what earlier starts left.
-    fn remove_other_data_dirs(&mut self, ours: &DataDir) {
-        let old = self.other_data_dirs(ours);
-        self.remove_in_background(old);
-    }
-
-    fn other_data_dirs(&self, ours: &DataDir) -> Vec<PathBuf> {
-        self.endpoint.paths.data_dirs().into_iter().filter(|path| *path != ours.path).collect()
-    }
-
-    fn remove_in_background(&mut self, paths: Vec<PathBuf>) {
-        let before = self.clearing.take();
-        self.clearing = Some(std::thread::spawn(move || {
-            // Two threads that remove the same tree would get in each other's way.
-            let _ = before.map(JoinHandle::join);
-            for path in paths {
-                // Backends of a killed postmaster may still write there. The next start removes what is left.
-                if let Err(error) = files::remove_if_there(&path) {
-                    log::write(log::Level::Warn, &error.to_string());
-                }
-            }
-        }));
-    }
-
     /// Logs why an attempt failed, tells the waiting command, and pauses before the next.
     fn wait_out(&mut self, error: &Error, attempts: &mut u32) -> Result<()> {
         let message = error.to_string();
@@ -778,14 +616,6 @@ impl Supervisor {
             log::write(log::Level::Error, &format!("cannot write the state of the endpoint: {error}"));
         }
         self.untold = written.is_err();
-    }
-}
-
-fn in_words(status: ExitStatus) -> String {
-    match (status.code(), status.signal()) {
-        (Some(code), _) => format!("ended with exit code {code}"),
-        (_, Some(signal)) => format!("was ended by signal {signal}"),
-        _ => "ended".into(),
     }
 }
 
