@@ -82,8 +82,8 @@ for program in ironpage ironpage-safekeeper ironpage-pageserver ironpage-follow 
     [[ $(realpath "/usr/bin/$program") = /usr/lib/ironpage/* ]]
     "$program" --help >/dev/null
 done
-for program in ironpage ironpage-safekeeper ironpage-pageserver; do
-    [[ $(man "$program") = *SYNOPSIS* ]]
+for page in ironpage.1 ironpage-safekeeper.8 ironpage-pageserver.8; do
+    [[ $(man "$page") = *SYNOPSIS* ]]
 done
 users=$(awk '$1 == "u" { print $2 }' /usr/lib/sysusers.d/ironpage.conf)
 [ -n "$users" ]

@@ -141,6 +141,7 @@ fn apply(settings: &impl Settings) {
 }
 
 fn write_man_page<S: Settings>(dir: &Path) -> std::io::Result<()> {
-    let mut file = std::fs::File::create(dir.join(format!("ironpage-{}.1", S::DAEMON)))?;
-    clap_mangen::Man::new(S::command()).render(&mut file)
+    // ironpage-safekeeper(1) describes the verb of the command line.
+    let mut file = std::fs::File::create(dir.join(format!("ironpage-{}.8", S::DAEMON)))?;
+    clap_mangen::Man::new(S::command()).section("8").render(&mut file)
 }
