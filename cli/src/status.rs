@@ -486,7 +486,7 @@ mod tests {
         })
         .unwrap();
         let wanted = concat!(
-            r#"{"processes":[{"kind":"postgres","name":"main","pid":1,"state":"running","phase":"running","listen":["127.0.0.1:5432"],"data_dir":"/d","log":"/l","counters":{"getpages":3}}],"#,
+            r#"{"processes":[{"kind":"postgres","name":"main","pid":1,"state":"running","phase":"running","listen":["127.0.0.1:5432"],"metrics":null,"data_dir":"/d","log":"/l","counters":{"getpages":3}}],"#,
             r#""branches":[{"name":"main","tenant":"main","id":"00","parent":null,"parent_lsn":null,"last_record_lsn":"0/1","commit_lsn":"0/1","#,
             r#""disk_consistent_lsn":"0/0","logical_size":1,"disk_size":2,"endpoint":"main","#,
             r#""safekeepers":[1,2,3],"next_safekeepers":[],"survives_failures":1}],"followers":[],"problems":[],"#,

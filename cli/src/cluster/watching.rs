@@ -23,7 +23,11 @@ impl Cluster {
         credentials.into_iter().chain(format).flatten().collect()
     }
 
-    pub fn metrics_url(&self, address: std::net::SocketAddr) -> String {
+    pub fn metrics_url(&self, mut address: std::net::SocketAddr) -> String {
+        // No certificate is valid for 0.0.0.0.
+        if address.ip().is_unspecified() {
+            address.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+        }
         format!("{}://{address}/metrics", if self.credentials().is_some() { "https" } else { "http" })
     }
 }

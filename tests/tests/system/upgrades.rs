@@ -76,7 +76,7 @@ fn stopped(name: &str) -> Cluster {
 }
 
 #[test]
-fn after_an_upgrade_the_next_start_builds_the_extension_for_the_new_server() {
+fn after_an_upgrade_of_postgres_or_ironpage_the_next_start_builds_the_extension() {
     let cluster = stopped("upgrade-build");
     let before = Before::new(&cluster, Change::All);
     cluster.must(&["endpoint", "stop", "main"]);
@@ -87,6 +87,18 @@ fn after_an_upgrade_the_next_start_builds_the_extension_for_the_new_server() {
     assert!(started.status.success() && said(&started).contains("building the extension"), "{}", said(&started));
     assert_eq!(cluster.sql("select count(*) from acked"), "1");
     cluster.must(&["status", "--check"]);
+
+    let builds_again = || {
+        cluster.must(&["endpoint", "stop", "main"]);
+        let started = before.start(&cluster);
+        assert!(started.status.success(), "{}", said(&started));
+        said(&started).contains("building the extension")
+    };
+    assert!(!builds_again(), "a current build was not kept");
+    // The files of a package have the time of its build, which may be long ago.
+    let extension = fs::File::options().write(true).open(before.dir.join("ironpage.so")).unwrap();
+    extension.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1 << 30)).unwrap();
+    assert!(builds_again(), "the build outlived an upgrade of Ironpage");
 }
 
 #[test]
