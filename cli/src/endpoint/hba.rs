@@ -64,26 +64,65 @@ fn check_rule(words: &[String]) -> Result<bool, String> {
         true => Ok(()),
         false => Err(format!("has the unknown method '{}'; the usual one is scram-sha-256", method.escape_debug())),
     };
-    let (kind, address, method) = match words[..] {
+    if words.iter().flat_map(|word| word.split(',')).any(|name| name.starts_with('@')) {
+        return Err("names another file with '@', which would not be copied; write its content here".into());
+    }
+    let is_ipv4 = |word: &str| word.parse::<IpAddr>().ok().map(|ip| ip.is_ipv4());
+    let (kind, address, method, options) = match words[..] {
         [] => return Ok(false),
-        ["local", _, _, method, ..] => return known(method).map(|()| false),
-        [kind, _, _, address, mask, method, ..] if mask.parse::<IpAddr>().is_ok() && address.parse::<IpAddr>().is_ok() => {
-            (kind, address, method)
+        ["local", _, _, method, ref options @ ..] => return known(method).and(check_options(method, options)).map(|()| false),
+        [kind, _, _, address, mask, method, ref options @ ..]
+            if is_ipv4(address).is_some() && is_ipv4(address) == is_ipv4(mask) =>
+        {
+            (kind, address, method, options)
         }
         [_, _, _, address, ..] if address.parse::<IpAddr>().is_ok() => return Err(format!("needs a mask, like {address}/32")),
-        [kind, _, _, address, method, ..] => (kind, address, method),
+        [kind, _, _, address, method, ref options @ ..] => (kind, address, method, options),
         _ => return Err("is too short; it needs `hostssl DATABASE ROLE ADDRESS METHOD`".into()),
     };
     if let Some((ip, bits)) = address.split_once('/') {
         let fits = |ip: IpAddr| bits.parse::<u8>().is_ok_and(|bits| bits <= if ip.is_ipv4() { 32 } else { 128 });
         ip.parse().ok().filter(|ip| fits(*ip)).ok_or("has no valid network; write one like 10.0.0.0/8")?;
     }
+    if address.contains(',') {
+        return Err("may have only one address; write a line for each".into());
+    }
     known(method)?;
+    check_options(method, options)?;
     match (kind, method) {
         ("host" | "hostssl" | "hostnossl" | "hostgssenc" | "hostnogssenc", "reject") => Ok(false),
         ("hostssl", "trust" | "ident" | "peer") => Err(format!("checks no secret with '{method}'; write scram-sha-256")),
         ("hostssl", _) => Ok(true),
         _ => Err(format!("begins with '{}', but connections need TLS; write hostssl", kind.escape_debug())),
+    }
+}
+
+/// Postgres does not start if a method has an option of another one, or lacks one that it needs (parse_hba_auth_opt, libpq/hba.c).
+fn check_options(method: &str, options: &[&str]) -> Result<(), String> {
+    let known = match method {
+        "ident" | "peer" | "cert" => "map",
+        "gss" => "map krb_realm include_realm",
+        "pam" => "pamservice pam_use_hostname",
+        "radius" => "radiusservers radiussecrets radiusports radiusidentifiers",
+        "ldap" => {
+            "ldapurl ldapserver ldapport ldapscheme ldaptls ldapbasedn ldapbinddn ldapbindpasswd ldapsearchattribute \
+             ldapsearchfilter ldapprefix ldapsuffix"
+        }
+        _ => "",
+    };
+    let names: Vec<_> = options.iter().map(|option| option.split_once('=').map_or("", |(name, _)| name)).collect();
+    let is_known = |name: &&str| known.split_whitespace().chain(["clientcert", "clientname"]).any(|it| it == *name);
+    let has = |name: &str| names.contains(&name);
+    // The message leaves the option out, because it may contain a password.
+    match (names.iter().position(|name| !is_known(name)), method) {
+        (Some(at), _) => Err(format!("has an option that {method} does not know: word {} behind the method", at + 1)),
+        (_, "ldap") if !["ldapurl", "ldapbasedn", "ldapprefix", "ldapsuffix"].into_iter().any(has) => {
+            Err("needs one of the options ldapurl, ldapbasedn, ldapprefix and ldapsuffix".into())
+        }
+        (_, "radius") if !has("radiusservers") || !has("radiussecrets") => {
+            Err("needs the options radiusservers and radiussecrets".into())
+        }
+        _ => Ok(()),
     }
 }
 
@@ -97,6 +136,7 @@ mod tests {
             "\u{feff}# app\r\nhost all bad all reject\r\nhostssl \"a b\", c app \\\r\n 10.0.0.0 255.0.0.0 scram-sha-256 # x";
         let text = check(file.as_bytes()).unwrap();
         assert!(text.starts_with("# app\nhost") && text.ends_with("# x\n") && !text.contains('\r'), "{text}");
+        check(b"hostssl all all ::1 ffff:: ldap ldapserver=a ldapprefix=\"cn=\" clientcert=verify-ca").unwrap();
     }
 
     #[test]
