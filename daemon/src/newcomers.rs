@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Places for each listener.
-pub const NEWCOMERS_MAX: usize = 1024;
+/// Places for each listener. A connection in its TLS handshake can occupy about 80 KiB.
+pub const NEWCOMERS_MAX: usize = 512;
 /// No connection is closed sooner. Further ones wait in the kernel meanwhile.
 const GRACE: Duration = Duration::from_millis(100);
 

@@ -49,7 +49,8 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
-            newcomers: NEWCOMERS_MAX,
+            // Each can hold about 130 KiB in the buffers of TLS and of hyper.
+            newcomers: NEWCOMERS_MAX / 2,
             connections: 256,
             requests: 128,
             head_bytes: 16 << 10,
