@@ -212,7 +212,9 @@ impl Cluster {
         let address = process.listen.first().unwrap_or_else(|| panic!("{process:?} listens nowhere"));
         let (host, port) = address.rsplit_once(':').unwrap_or_else(|| panic!("no port in {address}"));
         let mut command = Command::new(Path::new(POSTGRES_BIN).join(program));
-        command.args(["-h", host, "-p", port, "-U", "postgres"]).env("PGCONNECT_TIMEOUT", "10");
+        // In a cluster with TLS, only the unix socket lets a client in without a password.
+        let host = if self.dir.join("credentials").exists() { process.data_dir.with_file_name("socket") } else { host.into() };
+        command.arg("-h").arg(host).args(["-p", port, "-U", "postgres"]).env("PGCONNECT_TIMEOUT", "10");
         command
     }
 

@@ -12,6 +12,7 @@ pub mod secrets;
 mod session;
 pub mod stock;
 mod tenant;
+pub mod tls;
 mod wait;
 
 pub use cluster::{Branch, Cluster, Process, Status, alive, forced_cores, signal};

@@ -3,7 +3,7 @@
 use std::process::Child;
 
 /// Arguments of all processes, by pid.
-fn command_lines() -> Vec<(i32, String)> {
+pub fn command_lines() -> Vec<(i32, String)> {
     let pids = std::fs::read_dir("/proc").expect("/proc").flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let line = |pid: i32| std::fs::read(format!("/proc/{pid}/cmdline")).ok();

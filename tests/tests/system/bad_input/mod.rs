@@ -3,7 +3,7 @@
 
 pub mod disk;
 mod files;
-mod frames;
+pub mod frames;
 mod full_disks;
 mod http;
 mod impostors;
