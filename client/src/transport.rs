@@ -95,7 +95,7 @@ impl Stream {
 
     fn send(&self, session: &Mutex<Session>, bytes: &[u8]) -> io::Result<()> {
         let mut wire = Vec::new();
-        lock(session).send(bytes, &mut wire);
+        lock(session).send(bytes, &mut wire).map_err(failed)?;
         (&self.socket).write_all(&wire)
     }
 }

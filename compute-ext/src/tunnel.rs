@@ -65,8 +65,8 @@ impl Tunnel {
     }
 
     /// Adds to the output. During the handshake, `plain` is held back until the daemon has proved who it is.
-    pub fn encrypt(&mut self, plain: &[u8]) {
-        self.session.send(plain, &mut self.output.bytes);
+    pub fn encrypt(&mut self, plain: &[u8]) -> Result<(), TlsError> {
+        self.session.send(plain, &mut self.output.bytes)
     }
 
     /// Adds to the input, and to the output if TLS itself has something to answer.
@@ -125,10 +125,7 @@ pub unsafe extern "C" fn ironpage_rs_tunnel_free(tunnel: *mut Tunnel) {
 pub unsafe extern "C" fn ironpage_rs_tunnel_encrypt(tunnel: *mut Tunnel, plain: *const u8, length: u32) -> i32 {
     // SAFETY: the caller's promise.
     let (tunnel, plain) = unsafe { (&mut *tunnel, slice::from_raw_parts(plain, length as usize)) };
-    guard(|| {
-        tunnel.encrypt(plain);
-        Ok(0)
-    })
+    guard(|| tunnel.encrypt(plain).map(|()| 0).map_err(|_| Status::Malformed))
 }
 
 /// Forgets the first `sent` bytes of the output, and returns the rest. It is valid until the next call for this tunnel.

@@ -64,9 +64,11 @@ impl Session {
     }
 
     /// Encrypts `plain`, and appends it to `wire`. During the handshake it waits here for a later [`Session::flush`].
-    pub fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) {
-        self.0.writer().write_all(plain).expect("the buffer has no limit");
+    /// Fails once [`Session::receive`] has failed.
+    pub fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> Result<(), TlsError> {
+        self.0.writer().write_all(plain).map_err(|error| TlsError(error.to_string()))?;
         self.flush(wire);
+        Ok(())
     }
 
     /// Appends all bytes that wait for the socket.

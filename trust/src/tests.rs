@@ -55,7 +55,7 @@ impl Drop for World {
 fn converse(client: &Credentials, server: &Credentials) -> Result<Session, TlsError> {
     let message: Vec<u8> = (0..100_000u32).map(|number| (number % 251) as u8).collect();
     let (mut sides, mut wire, mut plain) = ([Session::client(client)?, Session::server(server)?], Vec::new(), Vec::new());
-    sides[0].send(&message, &mut wire);
+    sides[0].send(&message, &mut wire)?;
     for from in [0, 1, 0] {
         sides[from].flush(&mut wire);
         assert!(!wire.windows(16).any(|bytes| bytes == &message[..16]));
@@ -69,6 +69,16 @@ fn converse(client: &Credentials, server: &Credentials) -> Result<Session, TlsEr
 fn branch() -> Scope {
     let inherits = Some(token::Moment { timeline: TimelineId([3; 16]), lsn: Lsn(80) });
     Scope::Branch(token::Branch { tenant: TenantId([1; 16]), name: "dev".into(), timeline: TimelineId([2; 16]), inherits })
+}
+
+#[test]
+fn after_a_damaged_record_a_session_refuses_to_send() {
+    let world = World::new("damaged");
+    let daemon = world.credentials(Holder::Daemon);
+    let mut server = converse(&daemon, &daemon).unwrap();
+    assert!(server.receive(b"junk!", &mut Vec::new()).is_err());
+    assert!(server.send(b"an answer that was under way", &mut Vec::new()).is_err());
+    server.close(&mut Vec::new());
 }
 
 #[test]

@@ -52,8 +52,8 @@ impl Session {
     pub fn unsent(&mut self) -> &[u8] {
         let Some(tunnel) = &mut self.tunnel else { return self.output.waiting() };
         let count = self.output.waiting().len().min(ENCRYPT_BYTES_MAX);
-        if count > 0 && tunnel.output.waiting().is_empty() {
-            tunnel.encrypt(&self.output.waiting()[..count]);
+        // Encryption fails only after a failed read, which ends the connection.
+        if count > 0 && tunnel.output.waiting().is_empty() && tunnel.encrypt(&self.output.waiting()[..count]).is_ok() {
             self.output.remove(count);
         }
         tunnel.output.waiting()

@@ -82,7 +82,9 @@ impl Outgoing {
         };
         let mut wire = std::mem::take(&mut self.wire);
         wire.clear();
-        session.borrow_mut().send(&bytes, &mut wire);
+        if let Err(error) = session.borrow_mut().send(&bytes, &mut wire) {
+            return (Err(TransportError::Tls { peer: self.socket.peer().clone(), error }), bytes);
+        }
         let (sent, wire) = self.socket.write_all(wire).await;
         if wire.capacity() <= KEEP_BYTES {
             self.wire = wire;

@@ -174,7 +174,7 @@ impl Listener<'_> {
             connection.is_answered = true;
             match &mut connection.session {
                 Some(session) => {
-                    session.send(answer.as_bytes(), &mut connection.unsent);
+                    session.send(answer.as_bytes(), &mut connection.unsent).map_err(io::Error::other)?;
                     session.close(&mut connection.unsent);
                 }
                 None => connection.unsent = answer.into(),
