@@ -41,6 +41,16 @@ impl Peers {
         }
     }
 
+    /// Takes addresses from an endpoint. All timelines share them, so it may add to them, but not change or evict any.
+    pub fn learn_missing(&self, addresses: &Addresses) {
+        let mut learned = self.learned.borrow_mut();
+        for (node, socket) in addresses {
+            if learned.len() < LEARNED_ADDRESSES_MAX {
+                learned.entry(*node).or_insert(*socket);
+            }
+        }
+    }
+
     pub fn socket(&self, node: NodeId) -> Option<SocketAddr> {
         self.named.get(&node).copied().or_else(|| self.learned.borrow().get(&node).copied())
     }
@@ -103,6 +113,14 @@ mod tests {
         peers.learn(&[(2, 22), (4, 4), (5, 5)].map(|(id, port)| (NodeId(id), SocketAddr::from(([127, 0, 0, 1], port)))).into());
         assert_eq!(ports(membership), [2, 4, 5, 9]);
         assert_eq!(ports(Membership::default()), [2, 3, 9, 5]);
+    }
+
+    #[test]
+    fn an_endpoint_neither_changes_nor_evicts_an_address() {
+        let (peers, at) = (Peers::default(), |port| SocketAddr::from(([127, 0, 0, 1], port)));
+        peers.learn(&[(NodeId(4), at(4))].into());
+        peers.learn_missing(&(4..1000).map(|id| (NodeId(id), at(9))).collect());
+        assert_eq!([4, 5, 999].map(|id| peers.socket(NodeId(id))), [Some(at(4)), Some(at(9)), None]);
     }
 
     #[test]

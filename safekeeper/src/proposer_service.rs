@@ -66,7 +66,14 @@ async fn take_messages(
                 check_history(&elected.history, "Elected")?;
                 timeline.elected(conn, header.term, &elected.history);
             }
-            Kind::Configure => timeline.configure(conn, &Configure::decode(payload)?.0),
+            Kind::Configure => {
+                let (theirs, peers) = (Configure::decode(payload)?.0, &timeline.context.peers);
+                match pass.rights.confined_to() {
+                    Some(_) => peers.learn_missing(&theirs.addresses),
+                    None => peers.learn(&theirs.addresses),
+                }
+                timeline.configure(conn, &theirs);
+            }
             Kind::Append => {
                 let (append, wal) = Append::decode_prefix(payload)?;
                 let begin = Lsn(append.begin_lsn.get());

@@ -35,7 +35,6 @@ impl Timeline {
     /// Passes an announcement to the acceptor, which must not be busy. It answers `conn`.
     pub fn configure(self: &Rc<Timeline>, conn: ConnId, theirs: &Announcement) {
         let before = self.membership();
-        self.context.peers.learn(&theirs.addresses);
         self.acceptor.borrow_mut().locate(&self.context.peers.addresses(&theirs.membership));
         self.step(Incoming::default(), |acceptor, out| acceptor.configure(conn, theirs, out));
         if self.membership() != before {
@@ -56,6 +55,7 @@ impl Timeline {
         if ours.revision == theirs.membership.revision && ours != theirs.membership {
             return Err(ironpage_consensus::Error::TwoMemberships { revision: ours.revision }.into());
         }
+        self.context.peers.learn(&theirs.addresses);
         self.configure(ConnId::NOBODY, theirs);
         self.steady().await
     }
