@@ -203,6 +203,7 @@ impl Cluster {
     pub fn check_copy(dir: &Path) -> Result<()> {
         let Err(Error::Copied { dir, from }) = Cluster::open(dir) else { return Ok(()) };
         let copy = Cluster::read(&dir)?;
+        copy.refuse_installed_copy(&from)?;
         if let Some(link) = disk::shared_links(&copy, &from).first() {
             return Err(Error::Refused(format!(
                 "{} is a copy of the cluster in {}, and its link {} leads to a safekeeper of the original. Copy the stopped \
@@ -239,6 +240,7 @@ impl Cluster {
         let _lock = Cluster::lock(dir)?;
         let Err(Error::Copied { from, .. }) = Cluster::open(dir) else { return Ok(()) };
         let mut cluster = Cluster::read(dir)?;
+        cluster.refuse_installed_copy(&from)?;
         progress::line(&format!("{} is a copy of {}: it is a cluster of its own now", cluster.dir.display(), from.display()));
         for follower in follow::all(&cluster).iter().filter(|follower| follower.should_run()) {
             let tenant = &follower.tenant;

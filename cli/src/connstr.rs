@@ -6,6 +6,7 @@ use crate::endpoint::phase_in_words;
 use crate::error::{Error, Result};
 use crate::place;
 use crate::progress;
+use crate::units;
 use ironpage_host::state::State;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +15,10 @@ use std::process::Command;
 pub fn of(cluster: &Cluster, endpoint: &Endpoint) -> String {
     let address = cluster.endpoint_address(endpoint);
     match socket_dir(cluster, endpoint) {
-        Some(dir) => format!("postgresql://{USER}@/postgres?host={}&port={}", escaped(&dir), address.port()),
+        Some(dir) => {
+            let peer = peer(cluster, endpoint).map(|user| format!("&requirepeer={user}")).unwrap_or_default();
+            format!("postgresql://{USER}@/postgres?host={}&port={}{peer}", escaped(&dir), address.port())
+        }
         None => format!("postgresql://{USER}@{address}/postgres"),
     }
 }
@@ -32,6 +36,11 @@ pub fn remote(cluster: &Cluster, endpoint: &Endpoint) -> Result<String> {
 /// In a cluster with TLS, TCP needs a password, so the owner comes in by the unix socket.
 fn socket_dir(cluster: &Cluster, endpoint: &Endpoint) -> Option<PathBuf> {
     cluster.credentials().and_then(|_| cluster.paths(endpoint).socket_dir())
+}
+
+/// The user that must own the socket. An endpoint's superuser could replace it by a link to that of another endpoint.
+fn peer(cluster: &Cluster, endpoint: &Endpoint) -> Option<String> {
+    cluster.has_units().then(|| units::user_name(&endpoint.name))
 }
 
 fn escaped(path: &Path) -> String {
@@ -54,6 +63,7 @@ pub fn connect(command: &mut Command, cluster: &Cluster, endpoint: &Endpoint, us
         .env("PGHOST", socket_dir(cluster, endpoint).unwrap_or(address.ip().to_string().into()))
         .env("PGPORT", address.port().to_string());
     command.env("PGUSER", user).env("PGDATABASE", "postgres");
+    command.envs(peer(cluster, endpoint).map(|user| ("PGREQUIREPEER", user)));
 }
 
 /// The endpoint to connect to for a branch: the one that writes to it, running or not. A read-only one shows the past, so it only

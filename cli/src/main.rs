@@ -350,7 +350,7 @@ impl Arguments {
         let is_installed = match &self.verb {
             Verb::Up { wishes, .. } if wishes.config.is_some() => true,
             Verb::Restore { request } => request.config.is_some(),
-            _ => !here.exists() && installed.join("cluster.json").exists(),
+            _ => !here.exists() && Cluster::is_installed_in(installed),
         };
         self.dir.as_deref().unwrap_or(if is_installed { installed } else { here })
     }

@@ -58,6 +58,14 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
     }
     follow::start_all(cluster)?;
     for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| endpoint::runs(cluster, endpoint)) {
+        // A stop gives up the moment, which may be older than the history by now.
+        if endpoint.at.is_some() {
+            progress::line(&format!(
+                "note: endpoint {} is read-only and keeps running: stop and start it yourself",
+                endpoint.name
+            ));
+            continue;
+        }
         down::stop_endpoint(cluster, endpoint, Stop::Fast)?;
         endpoint::start(cluster, endpoint, programs, signals)?;
         progress::line(&format!("endpoint {} restarted", endpoint.name));

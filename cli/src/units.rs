@@ -1,6 +1,6 @@
 //! Controls the units of the folder systemd/, with `systemctl`.
 
-use crate::error::{Error, HostError, Result};
+use crate::error::{AtPath, Error, HostError, Result};
 use crate::process::Process;
 use crate::user::Owner;
 use std::path::{Path, PathBuf};
@@ -30,9 +30,23 @@ pub fn check_name(endpoint: &str) -> Result<()> {
     )))
 }
 
+pub fn user_name(endpoint: &str) -> String {
+    format!("{USER_PREFIX}{endpoint}")
+}
+
+/// Frees the id of a deleted endpoint's user, because a machine has fewer than a thousand. Its logs go to root, so that the next
+/// user with that id cannot read them.
+pub fn remove_user(endpoint: &str, logs: &Path) -> Result<()> {
+    if logs.exists() {
+        std::os::unix::fs::lchown(logs, Some(0), Some(0)).at("change the owner of", logs)?;
+    }
+    let name = user_name(endpoint);
+    Owner::named(&name)?.map_or(Ok(()), |_| run("userdel", &[&name]).map(drop))
+}
+
 /// The endpoint's own user, who is created if necessary.
 pub fn user_of(endpoint: &str) -> Result<Owner> {
-    let name = format!("{USER_PREFIX}{endpoint}");
+    let name = user_name(endpoint);
     if Owner::named(&name)?.is_none() {
         run("systemd-sysusers", &["--inline", &format!("u {name} - \"Ironpage endpoint {endpoint}\"")])?;
     }

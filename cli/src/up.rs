@@ -93,7 +93,7 @@ pub fn up(dir: &Path, wishes: &Wishes, mode: Mode, deaths: Deaths) -> Result<()>
     let ran_before = matches!(Cluster::open(dir).as_ref().map(down::first_running), Ok(Ok(Some(_))));
     let outcome = start(dir, wishes, &programs, &signals);
     // An installed cluster outlives the terminal.
-    let mode = if outcome.as_ref().is_ok_and(|cluster| cluster.installed().is_some()) { Mode::Detach } else { mode };
+    let mode = if Cluster::open(dir).is_ok_and(|cluster| cluster.installed().is_some()) { Mode::Detach } else { mode };
     match (mode, outcome) {
         (Mode::Foreground, Ok(cluster)) => {
             let keeper = match deaths {

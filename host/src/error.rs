@@ -85,8 +85,8 @@ impl<T> AtPath<T> for io::Result<T> {
 
 /// The last lines of a log, for an error that names the log.
 pub fn log_tail(log: &Path) -> String {
-    let Ok(text) = std::fs::read(log) else { return String::new() };
-    let text = String::from_utf8_lossy(&text[text.len().saturating_sub(8192)..]).into_owned();
+    let Ok(text) = crate::files::read_untrusted(log, 8192) else { return String::new() };
+    let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
     let tail = &lines[lines.len().saturating_sub(12)..];
     tail.iter().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n")

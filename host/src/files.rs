@@ -4,7 +4,7 @@ use crate::error::{AtPath, Error, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -58,10 +58,24 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     }
 }
 
+/// Reads the last `bytes_max` bytes of a file in a directory that Postgres's user can write to. That user could put a link to a
+/// secret there, or a pipe that never ends.
+pub fn read_untrusted(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not an ordinary file"));
+    }
+    file.seek(SeekFrom::Start(metadata.len().saturating_sub(bytes_max)))?;
+    let mut bytes = Vec::new();
+    file.take(bytes_max).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// Reads a file that was written with [`Lasting::ThisBoot`]. A crash of the machine may leave any part of it. If it is
 /// not JSON, nothing that it describes still runs.
 pub fn read_json_of_this_boot<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
-    match fs::read(path) {
+    match read_untrusted(path, 1 << 20) {
         Ok(text) => match serde_json::from_slice(&text) {
             Err(error) if error.is_eof() || error.is_syntax() => Ok(None),
             parsed => parsed.map(Some).map_err(|error| damaged(path, &error)),
@@ -97,6 +111,18 @@ pub fn is_at(file: &File, path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn links_and_pipes_in_the_directories_of_postgres_are_not_read() {
+        let dir = std::env::temp_dir().join(format!("ironpage-untrusted-{}", std::process::id()));
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("file"), "secret").unwrap();
+        std::os::unix::fs::symlink("file", dir.join("link")).unwrap();
+        assert!(std::process::Command::new("mkfifo").arg(dir.join("pipe")).status().unwrap().success());
+        assert_eq!(read_untrusted(&dir.join("file"), 3).unwrap(), b"ret");
+        assert!(read_untrusted(&dir.join("link"), 99).is_err() && read_untrusted(&dir.join("pipe"), 99).is_err());
+        fs::remove_dir_all(dir).unwrap();
+    }
 
     #[test]
     fn what_a_crash_of_the_machine_tore_speaks_of_nothing() {

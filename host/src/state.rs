@@ -8,8 +8,6 @@ use crate::process::Process;
 use ironpage_layout::{Lsn, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::Read;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -75,10 +73,7 @@ impl State {
 /// beyond this, apart from those with `synchronous_commit = off`. `None` if it has a quorum, or if nothing is known.
 pub fn committed_without_quorum(state: &State) -> Option<(Term, Lsn)> {
     let path = state.data_dir.as_ref()?.join(STALLED_FILE);
-    // Postgres's user owns the directory, and could put a link or a pipe there.
-    let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
-    let mut text = String::new();
-    file.take(STALLED_BYTES_MAX).read_to_string(&mut text).ok()?;
+    let text = String::from_utf8(files::read_untrusted(&path, STALLED_BYTES_MAX).ok()?).ok()?;
     // Without its line end, the file is cut off, and its LSN would be too low.
     let (term, lsn) = text.strip_suffix('\n')?.split_once(' ')?;
     let (term, lsn) = (term.parse().ok()?, lsn.parse().ok()?);

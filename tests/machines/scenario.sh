@@ -61,6 +61,28 @@ check_isolation() {
     ! on db1 psql -w -h 127.0.0.1 -p 25432 -U postgres -c select 2>/dev/null || fail "loopback needs no password"
 }
 
+check_commands() {
+    say "a copy of the head's directory controls nothing"
+    on db1 cp -a /var/lib/ironpage/cluster/. /root/copy
+    [[ $(on db1 ironpage --dir /root/copy up 2>&1) = *"copy of the installed cluster"* ]] || fail "a copy was not refused"
+    say "temporary endpoints leave no user, and a restart keeps a moment of the past"
+    on db1 <<'COMMANDS'
+rm -r /root/copy
+ironpage branch create other --from dev
+ironpage branch diff dev other
+[ "$(grep -c ^ironpg- /etc/passwd)" = 2 ]
+ironpage endpoint start past --branch main --at '1 second ago'
+ironpage layers --check
+before=$(systemctl show --property MainPID ironpage-postgres@past)
+ironpage restart
+[ "$(systemctl show --property MainPID ironpage-postgres@past)" = "$before" ]
+ironpage endpoint stop past
+ironpage endpoint delete past
+[ "$(grep -c ^ironpg- /etc/passwd)" = 2 ]
+COMMANDS
+    wait_for_commits
+}
+
 check_restarts() {
     say "systemd restarts what is killed, and everything starts at boot"
     on db1 systemctl kill --signal KILL ironpage-pageserver ironpage-postgres@main
@@ -135,6 +157,7 @@ if [ "${1:-all}" != disasters ]; then
     follow Prometheus
     follow Branches
     check_isolation
+    check_commands
     without_pause "a reload" follow "Change a setting"
     without_pause "new certificates" follow "Renew certificates"
     check_restarts

@@ -8,6 +8,7 @@ use crate::error::{AtPath, Error, Result};
 use crate::safekeeper::set::Set;
 use crate::{bucket, port, units};
 use ironpage_layout::members::Roster;
+use ironpage_s3::Location;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -58,6 +59,11 @@ impl Cluster {
         self.settings.installation.as_ref()
     }
 
+    /// Also true if the cluster cannot be opened, so that the command says why.
+    pub fn is_installed_in(dir: &Path) -> bool {
+        Cluster::open(dir).map_or_else(|_| dir.join("cluster.json").exists(), |cluster| cluster.installed().is_some())
+    }
+
     pub fn has_units(&self) -> bool {
         self.installed().is_some_and(|installation| installation.has_units)
     }
@@ -85,10 +91,33 @@ impl Cluster {
         self.installed().map_or(Ok(()), |_| Err(refusal()))
     }
 
+    /// A copy has no data of its own, and would control the original's daemons.
+    pub(super) fn refuse_installed_copy(&self, from: &Path) -> Result<()> {
+        let (dir, from) = (self.dir.display(), from.display());
+        let refusal = || {
+            Error::Refused(format!(
+                "{dir} is a copy of the installed cluster in {from}, and has none of its data. Remove it by hand; for a real copy, \
+                 run `ironpage restore --bucket URL --to URL`"
+            ))
+        };
+        self.installed().map_or(Ok(()), |_| Err(refusal()))
+    }
+
+    /// Where the bucket is, if there is one.
+    pub fn bucket_location(&self) -> Result<Option<Location>> {
+        let Some(installation) = self.installed() else {
+            return Ok(self.settings.bucket.as_ref().map(|settings| settings.location(self)));
+        };
+        let mut values = config::values(Kind::Pageserver, &installation.config)?;
+        let (endpoint, region) = (values.remove("s3_endpoint"), values.remove("s3_region"));
+        let credentials = values.remove("s3_credentials").map(Into::into);
+        Ok(values.remove("bucket").map(|url| Location { url, endpoint, region, credentials }))
+    }
+
     /// Takes over what the pageserver's configuration file says now. The caller saves.
     pub fn read_installation(&mut self, file: &Path) -> Result<()> {
         let file = std::path::absolute(file).at("find", file)?;
-        let has_units = self.dir == Path::new(INSTALLED_DIR) && units::is_running();
+        let has_units = std::fs::canonicalize(INSTALLED_DIR).is_ok_and(|dir| dir == self.dir) && units::is_running();
         if has_units && file != config::default_file(Kind::Pageserver) {
             let wanted = config::default_file(Kind::Pageserver);
             return Err(Error::Refused(format!("the pageserver's unit reads {}: move the file there", wanted.display())));

@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 pub const HBA_FILE: &str = "pg_hba.conf";
+/// The part of pg_hba.conf that the user gave.
+pub const RULES_FILE: &str = "remote.hba";
 pub const SERVER_FILE: &str = "server.pem";
 
 /// A token is renewed long before its end, so endpoints outlast more than a day without the signer.
@@ -68,6 +70,13 @@ impl Access {
         }
         Ok(is_new)
     }
+
+    /// Our own rules change when the cluster gets TLS, so the file is made anew each time.
+    pub fn write_hba(&self, cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
+        let path = self.dir.join(RULES_FILE);
+        let rules = endpoint.remote.as_ref().map(|_| fs::read_to_string(&path).at("read", &path)).transpose()?;
+        self.put(HBA_FILE, hba::complete(cluster, &rules.unwrap_or_default()).as_bytes()).map(drop)
+    }
 }
 
 /// What the endpoint's token says, if it has one with a valid signature.
@@ -98,9 +107,7 @@ pub fn refresh(cluster: &Cluster, endpoint: &Endpoint, renew: Renew) -> Result<(
         )));
     }
     let (access, old) = (Access::open(cluster, endpoint)?, claims(cluster, endpoint));
-    if endpoint.remote.is_none() {
-        access.put(HBA_FILE, hba::complete(cluster, "").as_bytes())?;
-    }
+    access.write_hba(cluster, endpoint)?;
     for public in [AUTHORITIES, TOKEN_KEYS] {
         access.put(public, &read(&source, public)?)?;
     }

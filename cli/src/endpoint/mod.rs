@@ -160,7 +160,8 @@ pub fn delete(cluster: &mut Cluster, name: &str) -> Result<()> {
 pub fn remove_files(cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
     let paths = cluster.paths(endpoint);
     launch::disable(cluster, endpoint)?;
-    [&paths.dir, &paths.state, &cluster.access_dir(endpoint)].into_iter().try_for_each(|path| Ok(files::remove_if_there(path)?))
+    [&paths.dir, &paths.state, &cluster.access_dir(endpoint)].into_iter().try_for_each(|path| files::remove_if_there(path))?;
+    paths.log.parent().filter(|_| cluster.has_units()).map_or(Ok(()), |logs| crate::units::remove_user(&endpoint.name, logs))
 }
 
 /// Which moment of its branch an endpoint shows.

@@ -1,6 +1,6 @@
 //! `ironpage endpoint set`: lets clients on other machines connect to an endpoint.
 
-use super::access::{Access, HBA_FILE, SERVER_FILE};
+use super::access::{Access, RULES_FILE, SERVER_FILE};
 use super::{Stop, hba, launch};
 use crate::cluster::{Cluster, Endpoint};
 use crate::error::{AtPath, Error, Result};
@@ -69,7 +69,8 @@ pub fn set(dir: &Path, request: &Request, signals: &Signals) -> Result<()> {
     if runs && needs_restart && !request.restart {
         return Err(Error::Refused(format!(
             "endpoint '{name}' runs, and Postgres takes this change only when it starts: add --restart, which ends its sessions, or \
-             run `ironpage endpoint stop {name}` first"
+             run `ironpage endpoint stop {name}` first{}",
+            if old.at.is_some() { ". Both give up its moment, if that has left the history" } else { "" }
         )));
     }
     check_address(&cluster, &old, &new)?;
@@ -77,7 +78,8 @@ pub fn set(dir: &Path, request: &Request, signals: &Signals) -> Result<()> {
         down::stop_endpoint(&cluster, &old, Stop::Fast)?;
     }
     let access = Access::open(&cluster, &new)?;
-    rules.map(|rules| access.put(HBA_FILE, hba::complete(&cluster, &rules).as_bytes())).transpose()?;
+    rules.map(|rules| access.put(RULES_FILE, rules.as_bytes())).transpose()?;
+    access.write_hba(&cluster, &new)?;
     identity.map(|identity| access.put(SERVER_FILE, &identity)).transpose()?;
     cluster.update_endpoint(&new);
     cluster.save()?;

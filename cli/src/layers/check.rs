@@ -67,10 +67,8 @@ impl Report {
     /// A layer that is not on the disk must be in the bucket, unless compaction has replaced it meanwhile.
     fn add_absent(&mut self, cluster: &Cluster, dir: &Path, absent: Vec<(&LayerRecord, Error)>) -> Result<()> {
         let timeline = read_manifest(dir)?.timeline;
-        let objects = match &cluster.settings.bucket {
-            Some(settings) => {
-                bucket::run(async { contents::of_tenant(&settings.location(cluster).open()?, timeline.tenant).await })?
-            }
+        let objects = match cluster.bucket_location()? {
+            Some(location) => bucket::run(async { contents::of_tenant(&location.open()?, timeline.tenant).await })?,
             None => contents::Objects::new(),
         };
         let manifest = read_manifest(dir)?;

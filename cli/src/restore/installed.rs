@@ -5,14 +5,13 @@ use super::report::Report;
 use super::source::{self, Source};
 use crate::bucket::{self, Settings, choice};
 use crate::cluster::{Cluster, DEFAULT_PORT_BASE, MAIN};
-use crate::daemons::{self, Kind};
+use crate::daemons::{self, ANSWER_TIMEOUT, Kind};
 use crate::error::{Error, Result};
 use crate::output::{self, Format};
 use crate::sys::Signals;
 use crate::user::Owner;
 use crate::{config, connstr, keeper, up};
 use ironpage_layout::bucket::{Epoch, Owner as BucketOwner};
-use ironpage_s3::Location;
 use std::path::Path;
 
 /// The options that the file replaces, or that need daemons of our own.
@@ -60,25 +59,17 @@ fn acquire(dir: &Path, file: &Path, request: &Request, signals: &Signals) -> Res
     cluster.read_installation(file)?;
     cluster.log_in()?;
     up::installed::check_safekeepers(&cluster)?;
-    let mut values = config::values(Kind::Pageserver, file)?;
+    let values = config::values(Kind::Pageserver, file)?;
     let owner: Option<BucketOwner> = values.get("bucket_owner").and_then(|text| text.parse().ok());
-    let (url, owner) =
-        values.remove("bucket").zip(owner).ok_or_else(|| Error::Refused(format!("{} names no bucket", file.display())))?;
-    let (endpoint, region) = (values.remove("s3_endpoint"), values.remove("s3_region"));
-    let location = Location { url, endpoint, region, credentials: values.remove("s3_credentials").map(Into::into) };
-    let has_wal = up::installed::have_timelines(&cluster)?;
+    let (location, owner) =
+        cluster.bucket_location()?.zip(owner).ok_or_else(|| Error::Refused(format!("{} names no bucket", file.display())))?;
+    let is_new = check_new(&cluster);
     bucket::run_until(signals, async {
         let source = Source::open(&location).await?;
         if source.owner == owner {
             return Ok(());
         }
-        if has_wal {
-            return Err(Error::Refused(
-                "the safekeepers have data, and a restore would give up their last commits: keep the old bucket_owner, and run \
-                 `ironpage up --config` instead"
-                    .into(),
-            ));
-        }
+        is_new?;
         let next = Settings::new(Epoch(source.owner.epoch.0.saturating_add(1)))?.owner;
         if owner.epoch != next.epoch {
             return Err(Error::Refused(format!(
@@ -96,4 +87,23 @@ fn acquire(dir: &Path, file: &Path, request: &Request, signals: &Signals) -> Res
         if request.take_over { source::let_old_owner_notice(&bucket, owner).await } else { Ok(()) }
     })?;
     Ok(cluster)
+}
+
+/// Refuses daemons that have data, or may have some.
+fn check_new(cluster: &Cluster) -> Result<()> {
+    let safekeepers = daemons::safekeepers(cluster);
+    for (daemon, state) in safekeepers.iter().zip(daemons::states(&safekeepers, ANSWER_TIMEOUT)?) {
+        let (name, roster) = (daemon.name(), cluster.roster_file());
+        let why = match state.reply() {
+            Some(reply) if reply.timelines.is_empty() => continue,
+            Some(_) => format!("{name} has data: keep the old bucket_owner, and run `ironpage up --config` instead"),
+            None => format!("{name} does not answer, and may have data: start it, or take it out of {}", roster.display()),
+        };
+        return Err(Error::Refused(format!("a restore gives up the commits that only the safekeepers have, and {why}")));
+    }
+    let dir = cluster.pageserver_dir();
+    match std::fs::read_dir(&dir).is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found")) {
+        true => Err(Error::Refused(format!("a restore needs an empty pageserver: move the content of {} away", dir.display()))),
+        false => Ok(()),
+    }
 }

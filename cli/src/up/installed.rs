@@ -46,7 +46,7 @@ pub fn adopt_main(cluster: &mut Cluster) -> Result<()> {
     )))
 }
 
-pub fn have_timelines(cluster: &Cluster) -> Result<bool> {
+fn have_timelines(cluster: &Cluster) -> Result<bool> {
     let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
     Ok(states.iter().filter_map(State::reply).any(|reply| !reply.timelines.is_empty()))
 }
