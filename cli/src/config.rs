@@ -1,11 +1,13 @@
-//! `ironpage config`: checks and shows the configuration files of daemons. The daemon itself does the work, so the answer is
-//! exactly what its start would find.
+//! `ironpage config`: checks and shows the configuration files of daemons. The daemon itself reads them, so the answer is
+//! what its start would find.
 
 use crate::cluster::CONFIG_DIR;
 use crate::daemons::Kind;
 use crate::error::{Error, HostError, Result};
-use crate::{output, programs};
+use crate::{bucket, output, programs};
+use ironpage_s3::Location;
 use std::collections::BTreeMap;
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -61,7 +63,8 @@ impl Files {
 pub fn run(verb: &Verb) -> Result<()> {
     match verb {
         Verb::Check(files) => files.find()?.into_iter().try_for_each(|(kind, file)| {
-            output::print(&format!("{}: {}", file.display(), ask(kind, &file, &["--check-config"])?))
+            values(kind, &file)?;
+            output::line(&format!("{}: the settings are valid", file.display()))
         }),
         Verb::Show { files, json } => files.find()?.into_iter().try_for_each(|(kind, file)| match json {
             true => output::print(&ask(kind, &file, &["--show-config", "json"])?),
@@ -75,7 +78,38 @@ pub fn values(kind: Kind, file: &Path) -> Result<BTreeMap<String, String>> {
     ask(kind, file, &["--check-config"])?;
     let shown: BTreeMap<String, serde_json::Value> = serde_json::from_str(&ask(kind, file, &["--show-config", "json"])?)
         .map_err(|error| Error::Refused(format!("the {} is of another release: {error}", kind.name())))?;
-    Ok(shown.into_iter().filter_map(|(name, setting)| Some((name, setting["value"].as_str()?.to_string()))).collect())
+    let values = shown.into_iter().filter_map(|(name, setting)| Some((name, setting["value"].as_str()?.to_string()))).collect();
+    check_places(&values).map_err(|why| Error::Refused(format!("{}: {why}", file.display())))?;
+    Ok(values)
+}
+
+pub fn bucket_location(values: &BTreeMap<String, String>) -> Option<Location> {
+    let text = |name: &str| values.get(name).cloned();
+    let credentials = text("s3_credentials").map(Into::into);
+    Some(Location { url: text("bucket")?, endpoint: text("s3_endpoint"), region: text("s3_region"), credentials })
+}
+
+/// Finds what a daemon only notices when it opens its ports, its files and its bucket. By then, a restart has stopped the old one.
+fn check_places(values: &BTreeMap<String, String>) -> std::result::Result<(), String> {
+    let address = |name: &str| values.get(name)?.to_socket_addrs().ok()?.next();
+    if let Some((one, other)) = address("listen").zip(address("http_listen"))
+        && one.port() == other.port()
+        && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
+    {
+        return Err("listen and http_listen have the same port: change one of them".into());
+    }
+    let path = |name: &str| values.get(name).map(Path::new);
+    let needed = [
+        ("log", path("log").and_then(Path::parent).map(PathBuf::from)),
+        ("postgres_bindir", path("postgres_bindir").map(|dir| dir.join("postgres"))),
+        ("redo_library", path("redo_library").map(PathBuf::from)),
+    ];
+    if let Some((name, Some(path))) = needed.iter().find(|(_, path)| path.as_ref().is_some_and(|path| !path.exists())) {
+        return Err(format!("{name} needs {}, which does not exist", path.display()));
+    }
+    // Without a file, the keys of a store come from the daemon's environment, which is not ours.
+    let location = bucket_location(values).filter(|it| it.credentials.is_some() || it.directory().is_some());
+    location.map_or(Ok(()), |location| bucket::run(async { Ok(location.open().map(drop)?) }).map_err(|error| error.to_string()))
 }
 
 fn ask(kind: Kind, file: &Path, flags: &[&str]) -> Result<String> {
@@ -91,4 +125,28 @@ fn ask(kind: Kind, file: &Path, flags: &[&str]) -> Result<String> {
         return Err(Error::Refused(said.split_once(" ERROR ").map_or(&*said, |(_, message)| message).trim().into()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_that_would_end_a_start_are_found_before_it() {
+        let check = |settings: &str| {
+            let pairs = settings.split(' ').filter_map(|setting| setting.split_once('='));
+            check_places(&pairs.map(|(name, value)| (name.into(), value.into())).collect())
+        };
+        assert_eq!(check("listen=127.0.0.1:1 http_listen=127.0.0.2:1 log=/x.log bucket=s3://name/prefix"), Ok(()));
+        for (settings, reason) in [
+            ("listen=0.0.0.0:1 http_listen=127.0.0.1:1", "same port"),
+            ("log=/nowhere/x.log", "log needs /nowhere"),
+            ("postgres_bindir=/nowhere", "/nowhere/postgres"),
+            ("bucket=name/prefix s3_endpoint=http://127.0.0.1:9", "is a directory"),
+            ("bucket=s3://name/prefix s3_endpoint=127.0.0.1:9 s3_credentials=/nowhere", "not an HTTP URL"),
+            ("bucket=s3://name/prefix s3_endpoint=http://127.0.0.1:9 s3_credentials=/nowhere", "/nowhere"),
+        ] {
+            assert!(check(settings).is_err_and(|why| why.contains(reason)), "{settings}: {:?}", check(settings));
+        }
+    }
 }

@@ -86,7 +86,7 @@ pub fn endpoint_of<'c>(cluster: &'c Cluster, tenant: &str, branch: &str) -> Resu
     // If there is no such branch, say so: a wrong name is the likelier mistake.
     place::find(cluster, tenant, branch).map_err(|error| match cluster.endpoint(branch) {
         Ok(endpoint) => Error::Refused(format!(
-            "'{branch}' is an endpoint, not a branch. To connect to it, run `psql {}`",
+            "'{branch}' is an endpoint, not a branch. To connect to it, run `psql '{}'`",
             of(cluster, endpoint)
         )),
         Err(_) => error,

@@ -67,7 +67,7 @@ pub fn parse_ttl(text: &str) -> Result<u64, String> {
     match span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())) {
         Ok(seconds) if (1.0..=1e11).contains(&seconds) => Ok(seconds as u64),
         Ok(_) => Err(way_out.into()),
-        Err(error) => Err(format!("{error}: {way_out}")),
+        Err(_) => Err(format!("months and years differ in length: {way_out}")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `ironpage status`: shows what runs, and the position of each branch. Works when nothing runs.
 
 mod bucket;
+mod idle_copies;
 mod problems;
 
 use crate::api::Report;
@@ -154,10 +155,14 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     let states = daemons::states(&daemons, ANSWER_TIMEOUT)?;
     let faults: Vec<_> = daemons.iter().map(daemons::Daemon::fault).collect();
     let working = daemons.iter().zip(&faults).map(|(daemon, fault)| daemon.kind == daemons::Kind::Safekeeper && fault.is_none());
-    let survey =
-        Survey::new(cluster, &known, states.iter().zip(working).filter_map(|(state, is_it)| state.reply().filter(|_| is_it)));
+    let replies: Vec<_> = states.iter().zip(working).filter_map(|(state, is_it)| state.reply().filter(|_| is_it)).collect();
+    let mut survey = Survey::new(cluster, &known, replies.iter().copied());
     let shortfall = Shortfall::find(cluster, &known);
     let (mut processes, mut problems) = (Vec::new(), Vec::new());
+    for copy in idle_copies::find(cluster, &known, &replies) {
+        survey.discount(copy.member, copy.timeline);
+        problems.push(problems::of_idle_copy(cluster, copy.member, copy.endpoint));
+    }
     for endpoint in &cluster.settings.endpoints {
         problems.extend(problems::of_endpoint(cluster, endpoint, EndpointState::read(&cluster.paths(endpoint))?.as_ref()));
         processes.push(postgres(cluster, endpoint, remark.is_empty().then_some(known.as_slice()))?);

@@ -87,8 +87,12 @@ check_restarts() {
     say "systemd restarts what is killed, and everything starts at boot"
     on db1 systemctl kill --signal KILL ironpage-pageserver ironpage-postgres@main
     wait_for_commits
-    power_off db1
-    boot db1
+    say "after a power cut, the head boots without the others, and waits for them"
+    for name in db1 db2 db3; do power_off $name; done
+    power_on db1
+    eventually 60 has_systemd db1
+    eventually 60 on db1 systemctl is-active --quiet multi-user.target
+    boot db2 db3
     wait_for_commits
     eventually 60 has_phase db1 dev running
     wait_until_healthy db1
@@ -122,6 +126,28 @@ replace() {
     }" "Replace a safekeeper"
 }
 
+# The old head may refuse only once its pageserver has found out.
+knows_its_successor() {
+    [[ $(on db1 ironpage status) =~ "has claimed the tenant"|"directory is older" ]] || return 1
+    [[ $(on db1 ironpage endpoint start main 2>&1) = *"no longer the head"* ]] || fail "the old head takes the branch back"
+}
+
+check_forgotten_key() {
+    say "status notices a safekeeper that lacks the new signing key"
+    on db1 <<'COMMANDS'
+ironpage certs renew --new-signing-key
+scp /etc/ironpage/authority/issued/db2/* db2:/etc/ironpage/credentials/
+cp /etc/ironpage/authority/issued/db1/* /etc/ironpage/credentials/
+ironpage tokens renew
+ssh db3 systemctl restart ironpage-safekeeper
+COMMANDS
+    wait_for_commits
+    ! is_healthy db1 && grep -q 'safekeeper-3: gets no WAL from endpoint main' "$machines/status" && grep -q 'no failure' "$machines/status" ||
+        fail "status counts on safekeeper 3: $(<"$machines/status")"
+    on db1 sh -c 'scp /etc/ironpage/authority/issued/db3/* db3:/etc/ironpage/credentials/'
+    wait_until_healthy db1
+}
+
 lose_head() {
     follow Backup
     say "the head is cut off, and comes back"
@@ -134,11 +160,13 @@ lose_head() {
     move_ledger db2
     reconnect db1
     eventually 60 has_phase db1 main fenced
+    eventually 60 knows_its_successor
     power_off db1
     # Its endpoints refuse to start, which counts as a failed boot.
     power_on db1
     eventually 60 has_systemd db1
     eventually 60 has_phase db1 main fenced
+    eventually 60 knows_its_successor
     wait_for_commits
     follow "Move the head" 2
     without_pause "db1 lost" hold 7 lose db1
@@ -160,6 +188,7 @@ if [ "${1:-all}" != disasters ]; then
     check_commands
     without_pause "a reload" follow "Change a setting"
     without_pause "new certificates" follow "Renew certificates"
+    check_forgotten_key
     check_restarts
     lose_safekeepers
     follow Upgrade

@@ -108,10 +108,7 @@ impl Cluster {
         let Some(installation) = self.installed() else {
             return Ok(self.settings.bucket.as_ref().map(|settings| settings.location(self)));
         };
-        let mut values = config::values(Kind::Pageserver, &installation.config)?;
-        let (endpoint, region) = (values.remove("s3_endpoint"), values.remove("s3_region"));
-        let credentials = values.remove("s3_credentials").map(Into::into);
-        Ok(values.remove("bucket").map(|url| Location { url, endpoint, region, credentials }))
+        Ok(config::bucket_location(&config::values(Kind::Pageserver, &installation.config)?))
     }
 
     /// Takes over what the pageserver's configuration file says now. The caller saves.

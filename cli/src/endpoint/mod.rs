@@ -55,6 +55,9 @@ pub fn start_without(
             "endpoint '{name}' runs: `ALTER SYSTEM RESET {setting}` there, or `ironpage endpoint stop {name}` first"
         )));
     }
+    if endpoint.at.is_none() && !runs(cluster, endpoint) {
+        crate::up::installed::refuse_if_replaced(cluster)?;
+    }
     let launcher = Launcher { cluster, endpoint, programs, begin: Begin::Start { reset: reset.into() } };
     Ok(commands::start(&cluster.specification(endpoint), &launcher, signals)?)
 }

@@ -15,7 +15,8 @@ use ironpage_layout::bucket::{Epoch, Owner as BucketOwner};
 use std::path::Path;
 
 /// The options that the file replaces, or that need daemons of our own.
-pub const EXCLUDED: [&str; 12] = [
+pub const EXCLUDED: [&str; 13] = [
+    "tls",
     "bucket",
     "s3_endpoint",
     "s3_region",

@@ -17,7 +17,7 @@ use crate::output::{self, Format};
 use crate::programs::Programs;
 use crate::sys::Signals;
 use crate::user::Owner;
-use crate::{connstr, daemons, down, endpoint, keeper, moment, progress, up};
+use crate::{certs, connstr, daemons, down, endpoint, keeper, moment, progress, up};
 use ironpage_layout::bucket::Epoch;
 use ironpage_s3::Location;
 use report::Report;
@@ -57,6 +57,9 @@ pub struct Request {
     port_base: Option<u16>,
     #[command(flatten)]
     cores: cores::Options,
+    /// Give the new cluster an authority, and use TLS and tokens; the bucket does not say whether the old one did
+    #[arg(long)]
+    tls: bool,
     /// Do not restart processes that die, for example because another program does
     #[arg(long)]
     no_restart: bool,
@@ -115,6 +118,20 @@ pub fn restore(dir: &Path, request: &Request) -> Result<()> {
         Err(Error::NoCluster(_)) => bucket::run_until(&signals, create(dir, request)).inspect_err(|_| up::remove_unused(dir))?,
         opened => bucket::run_until(&signals, resume(opened?, request))?,
     };
+    if request.tls && !cluster.settings.tls {
+        // An interrupted restore may have left daemons without TLS.
+        if down::first_running(&cluster)?.is_some() {
+            down::down(&cluster)?;
+        }
+        cluster.settings.tls = true;
+        cluster.save()?;
+    }
+    if cluster.settings.tls {
+        certs::provide(&cluster)?;
+        cluster.log_in()?;
+    } else {
+        progress::line("note: without --tls, the new cluster trusts every user of this machine, whatever the old one did");
+    }
     let rebuilt = bucket::run_until(&signals, acquire(&mut cluster, &mut plan, request))
         .and_then(|()| rebuild(&mut cluster, plan, &programs, &signals));
     let mut report = rebuilt.inspect_err(|_| {

@@ -61,6 +61,11 @@ impl Survey {
         survey
     }
 
+    /// Notes that a safekeeper has the timeline, but stores no more of it.
+    pub fn discount(&mut self, id: Member, timeline: TimelineId) {
+        self.answers.entry(id).or_default().insert(timeline, false);
+    }
+
     pub fn answers(&self, id: Member) -> bool {
         self.answers.contains_key(&id)
     }

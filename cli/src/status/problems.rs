@@ -1,5 +1,6 @@
 //! Finds out what is wrong with a cluster, and what to do about it.
 
+use crate::api::Member;
 use crate::cluster::{Cluster, Endpoint, branch_in_words};
 use crate::daemons::{Daemon, Kind, State as DaemonState};
 use crate::down;
@@ -9,7 +10,7 @@ use crate::keeper;
 use crate::safekeeper::disk::{Fault, replace_command};
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::safekeeper::survey::Survey;
-use crate::{moment, progress, safekeeper};
+use crate::{connstr, moment, progress, safekeeper};
 use ironpage_api::bucket::Status;
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::wire::admin::{StatusReply, Trouble};
@@ -145,6 +146,16 @@ pub fn of_stopped_copies(daemon: &Daemon, reply: &StatusReply, survey: &Survey) 
     ))
 }
 
+/// A safekeeper that answers us, but not the endpoint.
+pub fn of_idle_copy(cluster: &Cluster, id: Member, endpoint: &Endpoint) -> Problem {
+    let log = cluster.paths(endpoint).log;
+    Problem::new(
+        format!("safekeeper-{id}"),
+        format!("gets no WAL from endpoint {}", endpoint.name),
+        format!("{} says why. If it refuses the token, copy its current credentials to its machine", log.display()),
+    )
+}
+
 pub fn of_shortfall(cluster: &Cluster, shortfall: &Shortfall) -> Problem {
     Problem::new(safekeeper::names(&shortfall.lost), shortfall.what(), shortfall.way_out(cluster))
 }
@@ -181,7 +192,7 @@ fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {
     Problem { since, ..Problem::new(daemon.name(), &trouble.what, way_out) }
 }
 
-/// What is wrong with an endpoint. One that was stopped, or that another endpoint replaced, has no problem.
+/// What is wrong with an endpoint. One that was stopped, or that another endpoint of this machine replaced, has no problem.
 pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&EndpointState>) -> Option<Problem> {
     let (subject, log) = (format!("endpoint {}", endpoint.name), cluster.paths(endpoint).log);
     let start = format!("`ironpage endpoint start {}` starts it again", endpoint.name);
@@ -191,6 +202,10 @@ pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&Endpoi
             Some(Problem::new(subject, format!("does not start: {}", state.message), format!("Its log is {}", log.display())))
         }
         "dead" => Some(Problem::new(subject, "died", format!("{start}; {} says why it ended", log.display()))),
+        "fenced" if cluster.installed().is_some() && connstr::serving(cluster, &endpoint.tenant, &endpoint.branch).is_none() => {
+            let way_out = format!("If this machine is the head, {start}. Run `ironpage down` on any earlier head");
+            Some(Problem::new(subject, "was ended by an endpoint that does not run on this machine", way_out))
+        }
         "running" => {
             let warning = state.warning.as_ref()?;
             Some(Problem::new(subject, warning, "Its sessions are not affected"))

@@ -1,5 +1,6 @@
 //! What `up` checks in an installed cluster, whose safekeepers and bucket may be older than this machine.
 
+use crate::api::Api;
 use crate::cluster::{Cluster, MAIN};
 use crate::daemons::{self, ANSWER_TIMEOUT, State};
 use crate::error::{Error, Result};
@@ -49,4 +50,18 @@ pub fn adopt_main(cluster: &mut Cluster) -> Result<()> {
 fn have_timelines(cluster: &Cluster) -> Result<bool> {
     let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
     Ok(states.iter().filter_map(State::reply).any(|reply| !reply.timelines.is_empty()))
+}
+
+/// A head that another one has replaced must not take the branches back from it.
+pub fn refuse_if_replaced(cluster: &Cluster) -> Result<()> {
+    const SIGNS: [&str; 2] = ["another pageserver has claimed", "the pageserver's directory is older"];
+    let status = cluster.installed().and_then(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT).bucket().ok()?);
+    match status.iter().flat_map(|status| &status.problems).any(|problem| SIGNS.iter().any(|sign| problem.contains(sign))) {
+        true => Err(Error::Refused(
+            "this machine is no longer the head: its pageserver was replaced, or its directory is out of date. An endpoint here \
+             would end the one on the new head. See `ironpage status`, and \"Move the head\" in docs/operations.md"
+                .into(),
+        )),
+        false => Ok(()),
+    }
 }

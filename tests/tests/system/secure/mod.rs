@@ -1,5 +1,6 @@
 //! Clusters with TLS and tokens: who is refused, what still works, floods, rotation, and SQL clients on other machines.
 
+mod changes;
 mod floods;
 mod life;
 mod listeners;
