@@ -27,10 +27,15 @@ pub fn restart(dir: &Path) -> Result<()> {
     if daemons::are_stopped(&cluster) {
         return Err(Error::Refused("the cluster is stopped: run `ironpage up`".into()));
     }
-    if let Some(silent) = daemons::safekeepers(&cluster).iter().find(|daemon| !daemon.answers()) {
+    for daemon in daemons::safekeepers(&cluster) {
+        let why = match daemon.state(ANSWER_TIMEOUT)? {
+            State::Running(..) | State::Elsewhere(Ok(_)) => continue,
+            State::Elsewhere(Err(why)) => format!(" ({why})"),
+            State::Dead | State::Starting(_) => String::new(),
+        };
         return Err(Error::Refused(format!(
-            "{} does not answer, so a restart could stop all commits: repair that first; `ironpage status` says how",
-            silent.name()
+            "{} does not answer{why}, so a restart could stop all commits: repair that first; `ironpage status` says how",
+            daemon.name()
         )));
     }
     // The keeper may be of an earlier release, and would start its own programs.

@@ -62,7 +62,11 @@ impl Stream {
         let mut stream = Stream { session: Some(session.clone()), ..Stream::plain(socket) };
         stream.send(&session, &[])?;
         while lock(&session).is_handshaking() {
-            let received = stream.receive(&session);
+            let received = match stream.receive(&session) {
+                // A socket with a timeout is never restarted (signal(7)), and even the end of an io_uring interrupts its thread.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                other => other,
+            };
             // After a failure, this sends the alert.
             let sent = stream.send(&session, &[]);
             if received? == 0 {
