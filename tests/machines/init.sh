@@ -16,8 +16,9 @@ nsenter --net="$switch" ip link set "$name" master switch up
 ip address add "$(address_of "$name")/24" dev eth0
 ip link set eth0 up
 # If ARP were used, its failure would tell a sender that a machine is unreachable. Real outages are often silent.
+# A packet that has arrived by now has made an entry already.
 for other in "${machine_names[@]}"; do
-    [ "$other" = "$name" ] || ip neighbour add "$(address_of "$other")" lladdr "$(mac_of "$other")" dev eth0 nud permanent
+    [ "$other" = "$name" ] || ip neighbour replace "$(address_of "$other")" lladdr "$(mac_of "$other")" dev eth0 nud permanent
 done
 
 mount -t overlay disk -o "lowerdir=$lower,upperdir=$dir/disk,workdir=$dir/work" "$dir/root"
