@@ -225,6 +225,7 @@ mod tests {
             message: String::new(),
             warning: None,
             follows_members: true,
+            unconnected: Vec::new(),
         }
     }
 

@@ -8,6 +8,7 @@ use crate::process::Process;
 use ironpage_layout::{Lsn, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -51,6 +52,9 @@ pub struct State {
     /// Whether its Postgres goes on committing when its branch moves to other safekeepers. Those of earlier releases do not.
     #[serde(default)]
     pub follows_members: bool,
+    /// With TLS: the safekeepers to which its Postgres has no connection. Others may reach them, while they refuse its token.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconnected: Vec<SocketAddr>,
 }
 
 impl State {

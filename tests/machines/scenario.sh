@@ -31,6 +31,7 @@ follow_with() (
 packages_on() { follow_with "s/^# on db1, db2 and db3/# on $1/" Packages 1; }
 is_healthy() { on "$1" ironpage status --check >"$machines/status" 2>&1; }
 wait_until_healthy() { (eventually 90 is_healthy "$1") || { cat "$machines/status" >&2; exit 1; }; }
+has_problem() { ! is_healthy "$1" && grep -q "$2" "$machines/status"; }
 has_phase() { on "$1" ironpage endpoint list | grep -Eq "^$2 .* $3 "; }
 
 configure() {
@@ -42,7 +43,8 @@ configure() {
 }
 
 install_cluster() {
-    lose store
+    # A pageserver that still ran would write to the new bucket.
+    for name in db1 db2 db3 store; do lose $name; done
     boot_store YOUR-KEY YOUR-SECRET
     configure
     follow Pageserver 2
@@ -142,8 +144,8 @@ ironpage tokens renew
 ssh db3 systemctl restart ironpage-safekeeper
 COMMANDS
     wait_for_commits
-    ! is_healthy db1 && grep -q 'safekeeper-3: gets no WAL from endpoint main' "$machines/status" && grep -q 'no failure' "$machines/status" ||
-        fail "status counts on safekeeper 3: $(<"$machines/status")"
+    eventually 30 has_problem db1 'safekeeper-3: gets no WAL from endpoint main'
+    grep -q 'no failure' "$machines/status" || fail "status counts on safekeeper 3: $(<"$machines/status")"
     on db1 sh -c 'scp /etc/ironpage/authority/issued/db3/* db3:/etc/ironpage/credentials/'
     wait_until_healthy db1
 }

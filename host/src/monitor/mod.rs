@@ -15,6 +15,7 @@ use ironpage_layout::TimelineId;
 use ironpage_telemetry::traces;
 use report::{Message, Numbers};
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
@@ -53,6 +54,13 @@ impl Monitor {
 
     pub fn note(&self, phase: Phase) {
         self.observed().phase = phase;
+    }
+
+    /// The safekeepers that the last report calls unconnected.
+    pub fn unconnected(&self) -> Vec<SocketAddr> {
+        let observed = self.observed();
+        let safekeepers = observed.numbers.iter().flat_map(|(numbers, _)| &numbers.safekeepers);
+        safekeepers.filter(|(_, it)| !it.is_connected).filter_map(|(address, _)| address.parse().ok()).collect()
     }
 
     /// Prepares for the reports of the Postgres that is about to start on `timeline`.

@@ -94,6 +94,7 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         message: String::new(),
         warning: None,
         follows_members: true,
+        unconnected: Vec::new(),
     };
     let installed = Programs::with_postgres(postgres_bindir.to_path_buf())?;
     let mut supervisor = Supervisor {

@@ -59,7 +59,9 @@ impl Supervisor {
                 }
                 Woken::Timeout if ready_since.is_some() => {
                     self.keep_settings(data_dir);
-                    if self.untold {
+                    let unconnected = self.endpoint.credentials.as_ref().map(|_| self.monitor.unconnected()).unwrap_or_default();
+                    if self.untold || unconnected != self.state.unconnected {
+                        self.state.unconnected = unconnected;
                         self.tell();
                     }
                     if log_checked.elapsed() > KEEP_LOG_SHORT_EVERY {
