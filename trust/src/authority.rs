@@ -20,6 +20,11 @@ pub enum Holder {
 
 pub struct Authority(Issuer<'static, KeyPair>);
 
+/// rcgen's default is P-384, for which ring has no fast code: a handshake then takes milliseconds.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 fn failed(error: rcgen::Error) -> Error {
     Error::Make { what: "a certificate", why: error.to_string() }
 }
@@ -40,7 +45,7 @@ fn own_params(valid: Range<SystemTime>) -> CertificateParams {
 impl Authority {
     /// Makes a new authority. Returns its certificate and its key.
     pub fn found(valid: Range<SystemTime>) -> Result<(String, String), Error> {
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = new_key().map_err(failed)?;
         Ok((own_params(valid).self_signed(&key).map_err(failed)?.pem(), key.serialize_pem()))
     }
 
@@ -60,7 +65,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.extended_key_usages.extend((holder == Holder::Daemon).then_some(ExtendedKeyUsagePurpose::ClientAuth));
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = new_key().map_err(failed)?;
         Ok(params.signed_by(&key, &self.0).map_err(failed)?.pem() + &key.serialize_pem())
     }
 }
