@@ -38,7 +38,8 @@ impl Load<'_> {
     pub fn wait_for_progress(&self) {
         let mut session = self.cluster.session();
         let mut count = || session.must("select count(*) from ledger").parse::<u64>().unwrap();
-        let (before, reads) = (count(), self.cluster.pageserver_counter("getpages"));
+        // In the other order, all these commits could come before the counter is read.
+        let (reads, before) = (self.cluster.pageserver_counter("getpages"), count());
         wait_for("pgbench commits", || count() >= before + 4);
         assert!(self.cluster.pageserver_counter("getpages") > reads);
     }
