@@ -128,8 +128,8 @@ impl Credentials {
         }
         let shake_hands = || {
             let mut sides = [Session::client(self)?, Session::server(self)?];
-            // TLS 1.3 has three flights.
-            for from in [0, 1, 0] {
+            // TLS 1.3 has three flights, or five if the server asks for another key share (RFC 8446, 2.1).
+            for from in [0, 1, 0, 1, 0] {
                 let mut wire = Vec::new();
                 sides[from].flush(&mut wire);
                 sides[1 - from].receive(&wire, &mut Vec::new())?;
