@@ -6,6 +6,7 @@
 
 mod branch;
 pub mod bucket;
+pub mod catalog;
 mod failure;
 mod history;
 pub mod moves;

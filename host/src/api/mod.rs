@@ -10,6 +10,7 @@ pub use ironpage_api::{
 };
 
 use crate::error::{Error, Result};
+use ironpage_api::catalog::Catalog;
 use ironpage_api::moves::{Losses, Moves};
 use ironpage_api::{
     AddSafekeepers, Branches, Failure, Moment, NewTenant, PatchBranch, PatchTenant, Reset, ResetBranch, Tenants, bucket,
@@ -243,6 +244,12 @@ impl Api {
     /// The time of the last commit at or before `lsn`.
     pub fn time_of_lsn(&self, tenant: &str, branch: &str, lsn: Lsn) -> Result<TimeOfLsn> {
         self.ask(Method::Get, &format!("{}/timestamp?lsn={lsn}", branch_path(tenant, branch)), None)
+    }
+
+    /// The roles and databases of a branch at an LSN, or else after all acknowledged commits.
+    pub fn catalog(&self, tenant: &str, branch: &str, at: Option<Lsn>) -> Result<Catalog> {
+        let query = at.map(|lsn| format!("?lsn={lsn}")).unwrap_or_default();
+        self.ask(Method::Get, &format!("{}/catalog{query}", branch_path(tenant, branch)), None)
     }
 
     /// What is stored for a branch. Lists all its files, or only so many of the largest.

@@ -1,0 +1,1 @@
+//! Wakes, suspends and sizes the endpoints of a control plane.

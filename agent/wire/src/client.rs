@@ -1,0 +1,148 @@
+//! Asks the agent.
+
+use crate::{Admission, Answer, Code, Definition, EndpointId, Refusal, Report, Request, Target};
+use ironpage_api::catalog::Catalog;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::{AsyncWriteExt, Interest};
+use tokio::net::UnixStream;
+
+/// The agent gives up on a start or a stop before this.
+const PATIENCE: Duration = Duration::from_secs(180);
+/// Enough for the reports of 65,000 endpoints.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("the agent does not answer ({0}); `ironpage status` on the server shows why")]
+    Unreachable(#[from] io::Error),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+impl Error {
+    /// An agent that does not answer counts as [`Code::Unavailable`].
+    pub fn code(&self) -> Code {
+        if let Error::Refused(refusal) = self { refusal.code } else { Code::Unavailable }
+    }
+}
+
+/// Each method sends the [`Request`] of its name once.
+#[derive(Clone, Debug)]
+pub struct Agent {
+    socket: PathBuf,
+}
+
+impl Agent {
+    /// `dir` is the service's directory.
+    pub fn new(dir: &Path) -> Agent {
+        Agent { socket: dir.join(crate::service::SOCKET) }
+    }
+
+    pub async fn admit(&self, id: &EndpointId, role: &str, client: IpAddr) -> Result<Admission, Error> {
+        match self.ask(Request::Admit { id: id.clone(), role: role.into(), client }).await? {
+            (Answer::Admission(admission), _) => Ok(admission),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn connect(&self, id: &EndpointId, target: Target) -> Result<UnixStream, Error> {
+        match self.ask(Request::Connect { id: id.clone(), target }).await? {
+            (Answer::Connected, Some(socket)) => {
+                let socket = std::os::unix::net::UnixStream::from(socket);
+                socket.set_nonblocking(true)?;
+                Ok(UnixStream::from_std(socket)?)
+            }
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn used(&self, id: &EndpointId, idle: Duration) -> Result<(), Error> {
+        self.tell(Request::Used { id: id.clone(), idle_ms: idle.as_millis().try_into().unwrap_or(u64::MAX) }).await
+    }
+
+    pub async fn define(&self, definition: &Definition) -> Result<(), Error> {
+        self.tell(Request::Define(definition.clone())).await
+    }
+
+    pub async fn remove(&self, id: &EndpointId) -> Result<(), Error> {
+        self.tell(Request::Remove { id: id.clone() }).await
+    }
+
+    pub async fn wake(&self, id: &EndpointId) -> Result<(), Error> {
+        self.tell(Request::Wake { id: id.clone() }).await
+    }
+
+    pub async fn suspend(&self, id: &EndpointId) -> Result<(), Error> {
+        self.tell(Request::Suspend { id: id.clone() }).await
+    }
+
+    pub async fn report(&self, id: Option<&EndpointId>) -> Result<Vec<Report>, Error> {
+        match self.ask(Request::Report { id: id.cloned() }).await? {
+            (Answer::Reports(reports), _) => Ok(reports),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn catalog(&self, id: &EndpointId) -> Result<Catalog, Error> {
+        match self.ask(Request::Catalog { id: id.clone() }).await? {
+            (Answer::Catalog(catalog), _) => Ok(catalog),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn create_tenant(&self, name: &str) -> Result<(), Error> {
+        self.tell(Request::CreateTenant { name: name.into() }).await
+    }
+
+    async fn tell(&self, request: Request) -> Result<(), Error> {
+        self.ask(request).await.map(drop)
+    }
+
+    async fn ask(&self, request: Request) -> Result<(Answer, Option<OwnedFd>), Error> {
+        let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
+        match tokio::time::timeout(PATIENCE, self.exchange(request)).await.map_err(timed_out)?? {
+            (Answer::Refused(refusal), _) => Err(refusal.into()),
+            answered => Ok(answered),
+        }
+    }
+
+    async fn exchange(&self, request: Request) -> io::Result<(Answer, Option<OwnedFd>)> {
+        let mut stream = UnixStream::connect(&self.socket).await?;
+        stream.write_all((serde_json::to_string(&request)? + "\n").as_bytes()).await?;
+        let (mut line, mut socket) = (Vec::new(), None);
+        while !line.ends_with(b"\n") {
+            if stream.async_io(Interest::READABLE, || receive(&stream, &mut line, &mut socket)).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            if line.len() > ANSWER_BYTES_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+        }
+        Ok((serde_json::from_slice(&line)?, socket))
+    }
+}
+
+fn receive(stream: &UnixStream, line: &mut Vec<u8>, socket: &mut Option<OwnedFd>) -> io::Result<usize> {
+    let (mut bytes, mut space) = ([0; 8192], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let length = recvmsg(stream, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
+    for message in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(mut sockets) = message {
+            *socket = sockets.next();
+        }
+    }
+    line.extend_from_slice(&bytes[..length]);
+    Ok(length)
+}
+
+/// The kernel drops a passed socket if the receiver has too many open files (unix(7), SCM_RIGHTS).
+fn strange() -> Error {
+    io::Error::new(io::ErrorKind::InvalidData, "its answer does not fit the request, or this process has too many open files").into()
+}

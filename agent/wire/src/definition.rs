@@ -1,0 +1,125 @@
+//! What the control plane says about an endpoint. The agent keeps it on disk, so endpoints wake while the control plane is down.
+
+use ipnet::IpNet;
+use ironpage_api::text;
+use ironpage_layout::{Lsn, TimelineId};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// Names an endpoint in host names, paths and logs: `ep-` and up to 20 lower-case letters or digits, or [`crate::METADATA`].
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct EndpointId(String);
+
+impl EndpointId {
+    pub fn of_metadata() -> EndpointId {
+        EndpointId(crate::METADATA.into())
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for EndpointId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<EndpointId, &'static str> {
+        let is_plain = |rest: &str| rest.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+        let fits = text.strip_prefix("ep-").is_some_and(|rest| (1..=20).contains(&rest.len()) && is_plain(rest));
+        if fits || text == crate::METADATA { Ok(EndpointId(text)) } else { Err("an endpoint's id looks like ep-k3x9q2w7hd") }
+    }
+}
+
+impl FromStr for EndpointId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<EndpointId, &'static str> {
+        text.to_string().try_into()
+    }
+}
+
+impl fmt::Display for EndpointId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Definition {
+    pub id: EndpointId,
+    /// The names that the pageserver knows.
+    pub tenant: String,
+    pub branch: String,
+    /// The moment that a read-only endpoint shows. It never changes.
+    pub at: Option<Moment>,
+    pub gate: Gate,
+    /// New limits apply at once, and Postgres's memory settings at the next start.
+    pub size: Size,
+    /// How long it may run no query before it is suspended; for ever if `None`.
+    pub suspend_after_seconds: Option<u32>,
+    /// Clients must come from one of these networks, unless there is none.
+    pub allowed_networks: Vec<IpNet>,
+    /// How many direct connections the proxy allows at once.
+    pub connections_max: u32,
+    pub pool: Pool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Moment {
+    #[serde(with = "text")]
+    pub timeline: TimelineId,
+    #[serde(with = "text")]
+    pub lsn: Lsn,
+}
+
+/// Whether the proxy's clients get in. The control plane always does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Gate {
+    Open,
+    /// An operation is at work, and clients wait for its end. The branch need not exist.
+    Held,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Size {
+    /// Thousandths of a CPU.
+    pub millicpus: Range,
+    pub memory_mib: Range,
+}
+
+impl Size {
+    /// The bounds of every size. Postgres does not run well with less.
+    pub const LIMITS: Size = Size { millicpus: Range { min: 100, max: 1_024_000 }, memory_mib: Range { min: 256, max: 4 << 20 } };
+    pub const DEFAULT: Size = Size { millicpus: Range { min: 500, max: 2000 }, memory_mib: Range { min: 512, max: 2048 } };
+}
+
+/// Both ends are included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Range {
+    pub min: u32,
+    pub max: u32,
+}
+
+/// The settings of the endpoint's PgBouncer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Pool {
+    pub mode: PoolMode,
+    /// Connections to Postgres for each pair of role and database.
+    pub size: u32,
+    /// How many pooled connections the proxy allows at once.
+    pub clients_max: u32,
+}
+
+impl Pool {
+    pub const DEFAULT: Pool = Pool { mode: PoolMode::Transaction, size: 20, clients_max: 1000 };
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PoolMode {
+    Transaction,
+    Session,
+}

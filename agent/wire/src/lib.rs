@@ -1,0 +1,33 @@
+//! What the control plane and the SQL proxy ask of the agent, which runs their endpoints on this machine.
+//!
+//! Both are *services*: programs without privileges, each with a directory that the agent fills ([`service`]). They reach
+//! nothing else on the machine. For a connection to an endpoint they ask the agent, which passes them an open socket.
+//!
+//! A request is one line of JSON on a new connection to the agent's unix socket, and so is its answer.
+
+// These programs are no storage daemons, and the simulator never runs them.
+#![allow(clippy::disallowed_methods)]
+
+mod client;
+mod definition;
+mod message;
+pub mod service;
+pub mod tls;
+
+pub use client::{Agent, Error};
+pub use definition::{Definition, EndpointId, Gate, Moment, Pool, PoolMode, Range, Size};
+pub use message::{Admission, Answer, Code, Refusal, Report, Request, State, Target};
+
+/// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.
+pub const ADMINISTRATOR: &str = "postgres";
+/// The database in which the agent and the control plane work.
+pub const ADMINISTRATION_DATABASE: &str = "postgres";
+/// Settings for these sessions. They override those of the branch, which its users can change.
+pub const ADMINISTRATION_OPTIONS: &str = "-c search_path=pg_catalog -c role=none -c default_transaction_read_only=off \
+    -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=0 -c lock_timeout=0 \
+    -c idle_session_timeout=0 -c standard_conforming_strings=on -c log_statement=none -c log_min_duration_statement=-1 \
+    -c log_min_error_statement=panic";
+/// The name of the tenant and of the endpoint that keep the control plane's tables. The proxy cannot reach that endpoint.
+pub const METADATA: &str = "control";
+/// The end of an endpoint's name in its pooled address.
+pub const POOLED_SUFFIX: &str = "-pooler";

@@ -1,0 +1,1 @@
+//! The JSON objects of the control plane's HTTP API.

@@ -1,0 +1,3 @@
+//! The control plane: an HTTP API for projects, branches and endpoints, and its workers.
+
+fn main() {}

@@ -1,0 +1,3 @@
+//! The SQL proxy: one address for all branches.
+
+fn main() {}
