@@ -1,0 +1,194 @@
+//! Branches and their history.
+
+use crate::{Connection, Endpoint, Operation, SettingsChange};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A writable copy of a project's data. It shares unchanged pages with its parent.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Branch {
+    /// It stays the same through a rename, a reset and a restore.
+    #[schema(example = "br-5t0m8c1vzq")]
+    pub id: String,
+    pub project_id: String,
+    #[schema(example = "feature/checkout")]
+    pub name: String,
+    pub state: BranchState,
+    /// The branch that it was made from. Null for a project's first branch, for a backup, and after the parent's deletion.
+    pub parent_id: Option<String>,
+    /// The name of that branch.
+    pub parent: Option<String>,
+    /// The id of the branch whose restore left this one as its backup.
+    pub backup_of: Option<String>,
+    /// Whether it is the project's default branch.
+    pub default: bool,
+    /// A protected branch cannot be deleted, reset or restored, and cannot have an expiry.
+    pub protected: bool,
+    /// Its read-write endpoint, if it has one.
+    pub endpoint_id: Option<String>,
+    #[schema(format = DateTime)]
+    pub created_at: String,
+    /// When it will be deleted, with its endpoints. Its children stay.
+    #[schema(format = DateTime)]
+    pub expires_at: Option<String>,
+    /// Null until the branch is created, and while the storage does not answer.
+    pub storage: Option<BranchStorage>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BranchState {
+    Creating,
+    Ready,
+    Resetting,
+    Restoring,
+    Deleting,
+}
+
+/// What the storage has of a branch. An LSN is a position in Postgres's write-ahead log.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BranchStorage {
+    /// Where its own history begins.
+    #[schema(example = "0/1500028")]
+    pub start_lsn: String,
+    /// Older states cannot be read.
+    pub oldest_lsn: String,
+    /// Its present state.
+    pub head_lsn: String,
+    /// The size of all its tables and indexes.
+    pub logical_bytes: u64,
+    /// The size of its own files, without what it shares with its parent.
+    pub disk_bytes: u64,
+    /// When it was last reset or restored. Its LSNs belong to its history since then.
+    #[schema(format = DateTime)]
+    pub replaced_at: Option<String>,
+}
+
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewBranch {
+    /// Printable characters, without a space at either end. It must not look like an id. If the project has a branch of this
+    /// name, the answer is 409 with the code `branch_exists`.
+    #[schema(min_length = 1, max_length = 128, example = "feature/checkout")]
+    pub name: String,
+    /// The id or name of its parent. Default: the project's default branch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub parent: Option<String>,
+    /// Begins with the parent's state at this LSN, instead of its present state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(pattern = "^[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}$")]
+    pub at_lsn: Option<String>,
+    /// Begins with the parent's state at this time. Give at most one of `at_lsn` and `at_time`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub at_time: Option<String>,
+    /// Deletes the branch at this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub expires_at: Option<String>,
+    /// Deletes the branch after this long. Give at most one of `expires_at` and `ttl_seconds`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 315360000)]
+    pub ttl_seconds: Option<u32>,
+    /// A protected branch cannot be deleted, reset or restored, and cannot have an expiry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
+    /// By default, the roles that this API manages get new passwords, so that the branch's connection string does not open its
+    /// parent. With true they keep the parent's passwords, and no Postgres is started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_passwords: Option<bool>,
+    /// With true, the branch gets no endpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_endpoint: Option<bool>,
+    /// Where its endpoint differs from the project's defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<SettingsChange>,
+}
+
+/// Fields that are left out keep their values.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BranchChange {
+    /// Connection strings stay valid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
+    /// Null removes the expiry.
+    #[serde(default, deserialize_with = "crate::nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub expires_at: Option<Option<String>>,
+    /// Sets the expiry to so many seconds from now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 315360000)]
+    pub ttl_seconds: Option<u32>,
+}
+
+/// Replaces a branch's data with its parent's present data. Its connection strings stay valid.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Reset {
+    /// Also deletes the branches and read-only endpoints that need the branch's present data. Otherwise they prevent the reset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recursive: Option<bool>,
+}
+
+/// Takes a branch back to a moment of its past. Give exactly one of `at_lsn` and `at_time`.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(pattern = "^[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}$")]
+    pub at_lsn: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub at_time: Option<String>,
+    /// The name of the new branch that keeps the present state. Default: `NAME-before-TIME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub backup_name: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BranchCreated {
+    pub branch: Branch,
+    /// Null with `no_endpoint`.
+    pub endpoint: Option<Endpoint>,
+    /// Null with `no_endpoint`, and if the branch has no role or no database to connect to.
+    pub connection: Option<Connection>,
+    pub operation: Operation,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BranchChanged {
+    pub branch: Branch,
+    pub operation: Operation,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BranchRestored {
+    pub branch: Branch,
+    /// The state before the restore. It has no endpoint, and stays until it is deleted.
+    pub backup: Branch,
+    pub operation: Operation,
+}
+
+/// Branches, oldest first.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Branches {
+    pub branches: Vec<Branch>,
+    /// The `cursor` of the next page. Null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// A moment in a branch's history.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Moment {
+    #[schema(example = "0/1500028")]
+    pub lsn: String,
+    /// The time of the last commit up to that LSN, if there is one.
+    #[schema(format = DateTime)]
+    pub committed_at: Option<String>,
+}

@@ -1,0 +1,112 @@
+//! Projects.
+
+use crate::{Branch, Connection, Endpoint, EndpointSettings, Operation, SettingsChange};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A Postgres cluster with all its branches. Projects share no data.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Project {
+    #[schema(example = "pr-k3x9q2w7hd")]
+    pub id: String,
+    #[schema(example = "shop")]
+    pub name: String,
+    pub state: ProjectState,
+    /// A protected project cannot be deleted.
+    pub protected: bool,
+    /// How far back its branches can be restored or branched.
+    pub history_seconds: u32,
+    /// The parent of new branches, unless a request names another. It cannot be deleted.
+    pub default_branch_id: String,
+    /// The settings that new endpoints begin with.
+    pub endpoint_defaults: EndpointSettings,
+    #[schema(format = DateTime)]
+    pub created_at: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProjectState {
+    Creating,
+    Ready,
+    Deleting,
+}
+
+/// A new project has one branch with a read-write endpoint, one role, and one database that the role owns.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewProject {
+    /// Printable characters, without a space at either end. No other project may have it, and it must not look like an id.
+    #[schema(min_length = 1, max_length = 128, example = "shop")]
+    pub name: String,
+    /// The name of its first branch. Default: `main`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub branch: Option<String>,
+    /// The name of its first role. Default: `app`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 63)]
+    pub role: Option<String>,
+    /// The name of its first database. Default: `app`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 63)]
+    pub database: Option<String>,
+    /// Makes the first role a superuser. Only a server that isolates its endpoints allows that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub superuser: Option<bool>,
+    /// A protected project cannot be deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
+    /// How far back its branches can be restored or branched. Default: seven days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 315360000)]
+    pub history_seconds: Option<u32>,
+    /// The settings that its endpoints begin with, including the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint_defaults: Option<SettingsChange>,
+}
+
+/// Fields that are left out keep their values.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProjectChange {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
+    /// History that a shorter window drops does not come back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 315360000)]
+    pub history_seconds: Option<u32>,
+    /// The id or name of a branch that has no expiry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub default_branch: Option<String>,
+    /// Existing endpoints keep their settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint_defaults: Option<SettingsChange>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ProjectCreated {
+    pub project: Project,
+    pub branch: Branch,
+    pub endpoint: Endpoint,
+    pub connection: Connection,
+    pub operation: Operation,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ProjectChanged {
+    pub project: Project,
+    pub operation: Operation,
+}
+
+/// Projects, oldest first.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Projects {
+    pub projects: Vec<Project>,
+    /// The `cursor` of the next page. Null on the last page.
+    pub next_cursor: Option<String>,
+}
