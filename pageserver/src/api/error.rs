@@ -14,6 +14,8 @@ pub enum ApiError {
     Page(#[from] ReconstructError),
     #[error("{0}")]
     BadRequest(String),
+    #[error("{0} is too large to be read without Postgres: start an endpoint, drop what is unused, and run VACUUM FULL {0}")]
+    CatalogTooLarge(&'static str),
     #[error("there is no {0} here: see /openapi.json")]
     NoRoute(String),
     #[error("this path does not support {method}, only {allow}")]
@@ -47,6 +49,7 @@ impl ApiError {
             ApiError::Page(error) if error.may_pass() => status_and_code(Refusal::Unavailable),
             ApiError::Page(_) => status_and_code(Refusal::Internal),
             ApiError::BadRequest(_) => (400, ApiCode::BadRequest),
+            ApiError::CatalogTooLarge(_) => status_and_code(Refusal::Conflict),
             ApiError::NoRoute(_) => (404, ApiCode::NotFound),
             ApiError::Method { .. } => (405, ApiCode::BadRequest),
         }

@@ -3,6 +3,7 @@
 mod access;
 mod branches;
 mod bucket;
+mod catalog;
 mod error;
 mod explain;
 mod history;
@@ -107,6 +108,7 @@ impl Call<'_> {
             Endpoint::Point => self.point().await,
             Endpoint::Layers => self.layers().await,
             Endpoint::ExplainPage => self.explain_page().await,
+            Endpoint::Catalog => self.catalog().await,
             Endpoint::AddSafekeepers => self.add_safekeepers().await,
         }
     }

@@ -30,6 +30,7 @@ pub enum Endpoint {
     Point,
     Layers,
     ExplainPage,
+    Catalog,
 }
 
 /// A path with its method; parts in braces are parameters.
@@ -70,6 +71,7 @@ pub const ROUTES: &[Route] = &[
     route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/point", Endpoint::Point),
     route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/layers", Endpoint::Layers),
     route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/explain", Endpoint::ExplainPage),
+    route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}/catalog", Endpoint::Catalog),
 ];
 
 #[derive(Debug)]

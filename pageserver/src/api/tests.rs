@@ -5,6 +5,7 @@ use super::route::{self, Found};
 use super::{OPENAPI, ROUTES, input, shown};
 use crate::branches::Refusal;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, State, TenantRecord, TenantState};
+use ironpage_api::catalog::{Catalog, Database, Role, Verifier};
 use ironpage_api::moves::{Load, Loss, Losses, Moves, MovingBranch, MovingRegister};
 use ironpage_api::{
     AddSafekeepers, Branches, Created, LsnOfTime, Moment, NewBranch, NewTenant, PatchBranch, PatchTenant, Point, Report, Reset,
@@ -177,6 +178,11 @@ fn answers_have_the_fields_of_their_description() {
     let loss =
         Loss { tenant, name, id, kept_lsn: lsn, last_commit_us: None, known_lsn: lsn, term: 1, survivor: None, silent: vec![3] };
     fits(&Losses { branches: vec![loss] }, "Losses");
+    let (verifier, valid_until_us) = (Some(Verifier("md5".into())), Some(1));
+    let role =
+        Role { oid: 10, name: "a".into(), superuser: true, can_login: true, create_databases: true, verifier, valid_until_us };
+    let roles = vec![Role { verifier: None, valid_until_us: None, ..role.clone() }, role];
+    fits(&Catalog { roles, databases: vec![Database { oid: 5, name: "b".into(), owner: 10, is_template: false }] }, "Catalog");
     let error = ApiError::BadRequest("why".into()).response();
     check(&serde_json::from_slice(&error.body).unwrap(), &openapi()["components"]["schemas"]["Error"], "Error");
 }

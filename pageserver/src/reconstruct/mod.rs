@@ -77,7 +77,7 @@ impl ForkState {
 }
 
 /// The newest blob of `key` at `lsn`; `None` if there is none, or it is gone.
-async fn newest_blob(store: &Store, key: Key, lsn: Lsn) -> Result<Option<Vec<u8>>, ReconstructError> {
+pub async fn newest_blob(store: &Store, key: Key, lsn: Lsn) -> Result<Option<Vec<u8>>, ReconstructError> {
     let versions = store.values(key, lsn, Lsn::INVALID).await?;
     let Some(version) = versions.first() else { return Ok(None) };
     match Value::decode(&version.bytes).map_err(|error| ReconstructError::value(key, version.lsn, error))? {

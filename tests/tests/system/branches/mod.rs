@@ -1,5 +1,6 @@
 //! Branches and time, through the command line and SQL alone.
 
+mod catalog;
 mod deleted;
 mod depth;
 mod faults;

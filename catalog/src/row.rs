@@ -1,5 +1,7 @@
 //! Reads the columns of a catalog's row (heap_deform_tuple, access/common/heaptuple.c).
 
+use crate::{half, number};
+
 /// NAMEDATALEN.
 const NAME: usize = 64;
 /// Bytes of a tuple's header before its null bitmap (SizeofHeapTupleHeader).
@@ -8,6 +10,8 @@ const HEADER: usize = 23;
 const HAS_NULLS: u16 = 0x0001;
 /// Bits of t_infomask2 that count the row's columns.
 const COLUMNS_MASK: u16 = 0x07FF;
+/// Bytes of a pointer into a TOAST table: two of header, and a varatt_external (postgres.h).
+const TOAST_POINTER: usize = 18;
 
 /// How a column is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,9 +22,23 @@ pub enum Column {
     Half,
     /// int4, oid and xid.
     Word,
+    /// timestamptz.
+    Long,
     Name,
     /// text, int2vector and oidvector: a length, followed by the value.
     Variable,
+}
+
+/// Where a value of variable length lies in its row.
+enum Variable {
+    Plain {
+        start: usize,
+        length: usize,
+    },
+    /// It is compressed, or stored in a TOAST table.
+    Toasted {
+        end: usize,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,17 +52,16 @@ pub struct Row {
 impl Row {
     /// `None` if the bytes are no tuple.
     pub fn of_tuple(tuple: &[u8]) -> Option<Row> {
-        let half = |at: usize| Some(u16::from_le_bytes(*tuple.get(at..)?.first_chunk()?));
         let start = usize::from(*tuple.get(22)?);
-        let present = match half(20)? & HAS_NULLS {
+        let present = match half(tuple, 20)? & HAS_NULLS {
             0 => None,
             _ => Some(tuple.get(HEADER..start)?.to_vec()),
         };
-        Some(Row { columns: usize::from(half(18)? & COLUMNS_MASK), present, bytes: tuple.get(start..)?.to_vec() })
+        Some(Row { columns: usize::from(half(tuple, 18)? & COLUMNS_MASK), present, bytes: tuple.get(start..)?.to_vec() })
     }
 
     /// The value of column `index` in a catalog that begins with `columns`. `None` if the value is null, compressed, or stored
-    /// outside the row. The latter two happen only to long values in rows above 2 kB, and no value that we read is that long.
+    /// outside the row. The latter two happen only to long values in rows above 2 kB.
     pub fn field(&self, columns: &[Column], index: usize) -> Option<&[u8]> {
         let mut at: usize = 0;
         for (number, column) in columns.iter().enumerate().take(index + 1) {
@@ -58,8 +75,13 @@ impl Row {
                 Column::Byte => (at, 1),
                 Column::Half => (at.next_multiple_of(2), 2),
                 Column::Word => (at.next_multiple_of(4), 4),
+                Column::Long => (at.next_multiple_of(8), 8),
                 Column::Name => (at, NAME),
-                Column::Variable => self.variable(at)?,
+                Column::Variable => match self.variable(at)? {
+                    Variable::Plain { start, length } => (start, length),
+                    Variable::Toasted { .. } if number == index => return None,
+                    Variable::Toasted { end } => (end, 0),
+                },
             };
             if number == index {
                 return self.bytes.get(start..start.checked_add(length)?);
@@ -69,34 +91,47 @@ impl Row {
         None
     }
 
-    fn has(&self, column: usize) -> bool {
+    /// Whether a column is not null.
+    pub fn has(&self, column: usize) -> bool {
         let is_set = |bits: &Vec<u8>| bits.get(column / 8).is_some_and(|byte| byte >> (column % 8) & 1 == 1);
         column < self.columns && self.present.as_ref().is_none_or(is_set)
     }
 
-    /// Place and length of a value that begins with its length (varatt.h, little-endian). The length takes one byte, or four
-    /// aligned ones.
-    fn variable(&self, at: usize) -> Option<(usize, usize)> {
+    /// Finds a value that begins with its length (postgres.h, little-endian). The length takes one byte, or four aligned ones.
+    fn variable(&self, at: usize) -> Option<Variable> {
+        let at = if *self.bytes.get(at)? == 0 { at.next_multiple_of(4) } else { at };
         let first = *self.bytes.get(at)?;
-        if first & 1 == 1 {
-            // A first byte of 1 means that the value is stored elsewhere.
-            return Some((at + 1, usize::from(first >> 1).checked_sub(1)?));
+        if first == 1 {
+            return Some(Variable::Toasted { end: at + TOAST_POINTER });
         }
-        let at = at.next_multiple_of(4);
-        let word = u32::from_le_bytes(*self.bytes.get(at..)?.first_chunk()?);
-        let length = (word >> 2).checked_sub(4)? as usize;
-        (word & 3 == 0).then_some((at + 4, length))
+        if first & 1 == 1 {
+            return Some(Variable::Plain { start: at + 1, length: usize::from(first >> 1) - 1 });
+        }
+        let word = number(&self.bytes, at)?;
+        let (start, length) = (at + 4, (word >> 2).checked_sub(4)? as usize);
+        Some(if word & 2 == 0 { Variable::Plain { start, length } } else { Variable::Toasted { end: start + length } })
+    }
+
+    pub fn flag(&self, columns: &[Column], index: usize) -> Option<bool> {
+        Some(*self.field(columns, index)?.first()? != 0)
     }
 
     pub fn number(&self, columns: &[Column], index: usize) -> Option<u32> {
         Some(u32::from_le_bytes(self.field(columns, index)?.try_into().ok()?))
     }
 
-    /// A name or a text.
+    /// A name or a text, for people to read.
     pub fn text(&self, columns: &[Column], index: usize) -> Option<String> {
-        let bytes = self.field(columns, index)?;
-        let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-        Some(String::from_utf8_lossy(bytes.get(..end)?).into_owned())
+        Some(String::from_utf8_lossy(self.string(columns, index)?).into_owned())
+    }
+
+    /// A name or a text; `None` if it is not UTF-8.
+    pub fn utf8(&self, columns: &[Column], index: usize) -> Option<&str> {
+        str::from_utf8(self.string(columns, index)?).ok()
+    }
+
+    fn string(&self, columns: &[Column], index: usize) -> Option<&[u8]> {
+        self.field(columns, index)?.split(|byte| *byte == 0).next()
     }
 }
 
