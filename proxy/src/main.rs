@@ -1,3 +1,132 @@
-//! The SQL proxy: one address for all branches.
+//! The SQL proxy: one address for all branches. docs/proxy.md is its manual.
+//!
+//! [`session`] takes a connection through its steps: [`greeting`] (TLS and the startup packet), [`admission`] (the password),
+//! [`backend`] (the wake-up and the login at Postgres or PgBouncer) and [`relay`]. The modules [`message`], [`startup`], [`route`],
+//! [`scram`], [`frames`] and [`pooling`] do no I/O.
 
-fn main() {}
+// This program is no storage daemon, and the simulator never runs it.
+#![allow(clippy::disallowed_methods)]
+
+mod admission;
+mod backend;
+mod cancel;
+mod failure;
+mod frames;
+mod greeting;
+mod journal;
+mod limits;
+mod message;
+mod pooling;
+mod relay;
+mod route;
+mod scram;
+mod session;
+mod startup;
+mod stream;
+
+use anyhow::Context;
+use clap::Parser;
+use ironpage_agent_wire::service::{self, Settings};
+use ironpage_agent_wire::{Agent, tls::IdentityFile};
+use ironpage_telemetry::log::{self, Level};
+use ironpage_telemetry::notice::{self, Notice};
+use ring::rand::SecureRandom;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The SQL proxy of Ironpage: one address for all branches. `ironpage up --control` starts it.
+#[derive(Parser)]
+#[command(version)]
+struct Arguments {
+    /// The proxy's directory, which `ironpage up --control` fills
+    #[arg(long)]
+    dir: PathBuf,
+}
+
+/// What all connections share.
+struct Proxy {
+    settings: Settings,
+    agent: Agent,
+    identity: IdentityFile,
+    /// Makes the salts of roles that do not exist.
+    name_key: ring::hmac::Key,
+    lobby: limits::Lobby,
+    brake: limits::Brake,
+    places: limits::Places,
+    cancels: cancel::Keys,
+    journal: journal::Journal,
+}
+
+fn main() -> ExitCode {
+    match run(&Arguments::parse().dir) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            log::write(Level::Error, &format!("{error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(dir: &Path) -> anyhow::Result<()> {
+    let (settings, listener) = service::begin(dir)?;
+    let path = dir.join(service::NAME_KEY);
+    let name_key = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    anyhow::ensure!(name_key.len() >= 16, "{} must hold at least 16 random bytes", path.display());
+    let proxy = Proxy {
+        settings,
+        agent: Agent::new(dir),
+        identity: IdentityFile::open(dir, greeting::ALPN)?,
+        name_key: ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &name_key),
+        lobby: Default::default(),
+        brake: Default::default(),
+        places: Default::default(),
+        cancels: Default::default(),
+        journal: Default::default(),
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
+    runtime.block_on(serve(Arc::new(proxy), listener))
+}
+
+async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener) -> anyhow::Result<()> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let listener = TcpListener::from_std(listener)?;
+    let status = format!("listening at {}", proxy.settings.listen);
+    log::write(Level::Info, &status);
+    notice::send(Notice::Ready, &status);
+    tokio::select! {
+        _ = tokio::spawn(accept(proxy, listener)) => anyhow::bail!("the task that accepts connections has failed"),
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    notice::send(Notice::Stopping, "stopping");
+    log::write(Level::Info, "stopping, which closes all connections");
+    Ok(())
+}
+
+async fn accept(proxy: Arc<Proxy>, listener: TcpListener) {
+    loop {
+        match listener.accept().await {
+            Ok((socket, peer)) => drop(tokio::spawn(session::run(proxy.clone(), socket, peer.ip().to_canonical()))),
+            Err(error) => {
+                proxy.journal.warn(&format!("cannot accept a connection: {error}"));
+                // A lack of files or memory does not end at once.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+/// A panic in one connection must not end the others, and no holder of a lock leaves its table half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    ring::rand::SystemRandom::new().fill(&mut bytes).expect("the kernel gives random bytes");
+    bytes
+}

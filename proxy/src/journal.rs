@@ -1,0 +1,50 @@
+//! Logs events that strangers can cause, at a rate that cannot fill the disk.
+
+use ironpage_telemetry::log::{self, Level};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+const LINES_MAX: u32 = 60;
+const PERIOD: Duration = Duration::from_secs(60);
+const CHARACTERS_MAX: usize = 500;
+
+/// The start of the current period, and the number of events in it.
+#[derive(Default)]
+pub struct Journal(Mutex<Option<(Instant, u32)>>);
+
+impl Journal {
+    pub fn warn(&self, text: &str) {
+        for line in self.lines(text, Instant::now()) {
+            log::write(Level::Warn, &line);
+        }
+    }
+
+    fn lines(&self, text: &str, now: Instant) -> Vec<String> {
+        let (mut lines, mut period) = (Vec::new(), crate::lock(&self.0));
+        if let Some((_, events @ LINES_MAX..)) = period.take_if(|(start, _)| now.saturating_duration_since(*start) >= PERIOD) {
+            lines.push(format!("{} warnings were not logged", events - LINES_MAX));
+        }
+        let (_, events) = period.get_or_insert((now, 0));
+        *events = events.saturating_add(1);
+        if *events <= LINES_MAX {
+            let escape = |letter: char| if letter.is_control() { letter.escape_default().to_string() } else { letter.into() };
+            lines.push(text.chars().take(CHARACTERS_MAX).map(escape).collect());
+        }
+        if *events == LINES_MAX {
+            lines.push("too many warnings: for up to a minute they are only counted".into());
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_is_counted_and_control_characters_are_escaped() {
+        let (journal, now) = (Journal::default(), Instant::now());
+        assert_eq!((0..1000).map(|_| journal.lines("x", now).len()).sum::<usize>(), 61);
+        assert_eq!(journal.lines("a\n\x1bb", now + PERIOD), ["940 warnings were not logged", r"a\n\u{1b}b"]);
+    }
+}

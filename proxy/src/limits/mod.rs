@@ -1,0 +1,25 @@
+//! What keeps one client from using up the proxy or an endpoint.
+
+mod brake;
+mod lobby;
+mod places;
+
+pub use brake::Brake;
+pub use lobby::Lobby;
+pub use places::{Place, Places, Purpose};
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+/// How long a client has for TLS with its startup packet, and again for the proof of its password.
+pub const STEP_TIME: Duration = Duration::from_secs(15);
+/// How long a connection waits for its endpoint.
+pub const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The address that limits count. One IPv6 host usually has a whole /64.
+fn origin(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+    }
+}

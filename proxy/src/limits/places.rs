@@ -1,0 +1,43 @@
+//! Counts the connections of each endpoint.
+
+use crate::lock;
+use ironpage_agent_wire::EndpointId;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Purpose {
+    Direct,
+    Pooled,
+    /// A login that only finds out why PgBouncer does not answer.
+    Probe,
+}
+
+#[derive(Default)]
+pub struct Places(Mutex<BTreeMap<(EndpointId, Purpose), u32>>);
+
+pub struct Place<'a> {
+    places: &'a Places,
+    key: (EndpointId, Purpose),
+}
+
+impl Places {
+    pub fn take(&self, id: &EndpointId, purpose: Purpose, limit: u32) -> Option<Place<'_>> {
+        let (key, mut counts) = ((id.clone(), purpose), lock(&self.0));
+        if counts.get(&key).copied().unwrap_or(0) >= limit {
+            return None;
+        }
+        *counts.entry(key.clone()).or_default() += 1;
+        Some(Place { places: self, key })
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.places.0);
+        match counts.get_mut(&self.key) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(counts.remove(&self.key)),
+        }
+    }
+}

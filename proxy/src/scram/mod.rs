@@ -1,0 +1,83 @@
+//! SCRAM-SHA-256 (RFC 5802 and RFC 7677), as a [`server`] to clients and as a [`client`] to Postgres and PgBouncer.
+//!
+//! The proxy never learns a password. A correct proof reveals the ClientKey to a holder of the verifier, and that key is all that a
+//! second login with the same verifier needs.
+
+pub mod binding;
+pub mod client;
+pub mod server;
+#[cfg(test)]
+pub mod tests;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use ring::{digest, hmac};
+
+pub const PLAIN: &str = "SCRAM-SHA-256";
+pub const PLUS: &str = "SCRAM-SHA-256-PLUS";
+
+type Key = [u8; 32];
+
+/// A password as pg_authid keeps it.
+#[derive(Clone)]
+pub struct Verifier {
+    iterations: u32,
+    salt: Vec<u8>,
+    stored_key: Key,
+    server_key: Key,
+}
+
+/// What a client has proved to know.
+pub struct Credentials {
+    verifier: Verifier,
+    client_key: Key,
+}
+
+impl Verifier {
+    /// Reads `SCRAM-SHA-256$ITERATIONS:SALT$STORED_KEY:SERVER_KEY`.
+    pub fn parse(text: &str) -> Option<Verifier> {
+        let (derivation, keys) = text.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
+        let ((iterations, salt), (stored_key, server_key)) = (derivation.split_once(':')?, keys.split_once(':')?);
+        let (iterations, salt) = (iterations.parse().ok()?, BASE64.decode(salt).ok()?);
+        Some(Verifier { iterations, salt, stored_key: decode_key(stored_key)?, server_key: decode_key(server_key)? })
+    }
+
+    /// A verifier that no password fits. It has Postgres's default sizes and a stable salt, so it does not show that a role is missing.
+    pub fn mock(name_key: &hmac::Key, endpoint: &str, role: &str) -> Verifier {
+        let salt = hmac::sign(name_key, format!("{endpoint}\0{role}").as_bytes()).as_ref()[..16].to_vec();
+        Verifier { iterations: 4096, salt, stored_key: crate::random(), server_key: crate::random() }
+    }
+
+    /// The end of the server's first message.
+    fn derivation(&self) -> String {
+        format!("s={},i={}", BASE64.encode(&self.salt), self.iterations)
+    }
+}
+
+pub fn nonce() -> String {
+    BASE64.encode(crate::random::<18>())
+}
+
+fn decode_key(text: &str) -> Option<Key> {
+    BASE64.decode(text).ok()?.try_into().ok()
+}
+
+fn sign(key: &Key, text: &str) -> Key {
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes());
+    std::array::from_fn(|index| signature.as_ref()[index])
+}
+
+fn hash(key: &Key) -> Key {
+    let hash = digest::digest(&digest::SHA256, key);
+    std::array::from_fn(|index| hash.as_ref()[index])
+}
+
+fn xor(a: &Key, b: &Key) -> Key {
+    std::array::from_fn(|index| a[index] ^ b[index])
+}
+
+/// Takes the same time wherever the keys differ: ring compares signatures in constant time.
+fn is_same(a: &Key, b: &Key) -> bool {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
+    hmac::verify(&key, a, hmac::sign(&key, b).as_ref()).is_ok()
+}
