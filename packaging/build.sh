@@ -17,6 +17,7 @@ die() { echo "package: $*" >&2; exit 1; }
 units_of() {
     case $1 in
         ironpage) echo 'ironpage-keeper.service ironpage-postgres@*.service' ;;
+        ironpage-control) echo 'ironpage-control.service ironpage-proxy.service ironpage-agent.service' ;;
         ironpage-*) echo "$1.service" ;;
     esac
 }
@@ -53,7 +54,7 @@ $(find "$2" -type f -printf '["root/%P", "%P", "%m"],\n' -o -type l -printf '{ d
 TOML
 }
 
-for file in ironpage ironpage-bench ironpage-follow ironpage.so redo.so libironpage_compute.a extension/Makefile; do
+for file in ironpage ironpage-bench ironpage-follow ironpage-control ironpage-proxy ironpage.so redo.so libironpage_compute.a extension/Makefile; do
     [ -f "$programs/$file" ] || die "$programs has no $file: it should be a directory like target/release after ./dev build"
 done
 command -v dpkg-shlibdeps >/dev/null || die "dpkg-shlibdeps is missing: apt-get install dpkg-dev"

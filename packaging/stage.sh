@@ -48,6 +48,11 @@ case $package in
         daemon pageserver
         files usr/lib/ironpage "$programs/redo.so"
         ;;
+    ironpage-control)
+        program ironpage-control
+        program ironpage-proxy
+        files usr/lib/systemd/system systemd/ironpage-{agent,proxy,control}.service
+        ;;
     postgresql-15-ironpage)
         # The archive and the sources are for rebuilding ironpage.so after an upgrade of Postgres.
         files usr/lib/ironpage "$programs"/{ironpage.so,libironpage_compute.a}

@@ -142,6 +142,15 @@ pub fn provide(cluster: &Cluster) -> Result<()> {
     symlink(Path::new(AUTHORITY_DIR).join("issued").join(LOCAL), &link).at("create the link", &link)
 }
 
+/// A certificate and key that only prove these names to clients. `None` if the authority is not on this machine.
+pub fn issue_for_clients(cluster_dir: &Path, names: &[String]) -> Result<Option<String>> {
+    let dir = default_dir(cluster_dir);
+    if !dir.join(AUTHORITY_KEY).exists() {
+        return Ok(None);
+    }
+    Ok(Some(Office::open(&dir)?.authority.issue(Holder::Postgres, "Ironpage", names, from_now(CERTIFICATE_DAYS))?))
+}
+
 fn put(dir: &Path, name: &str, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     Ok(files::replace(&dir.join(name), bytes.as_ref(), mode, Lasting::Durable)?)
 }

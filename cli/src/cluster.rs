@@ -5,11 +5,12 @@ mod installation;
 mod roster;
 mod watching;
 
-pub use installation::{CONFIG_DIR, INSTALLED_DIR, Installation};
+pub use installation::{CONFIG_DIR, INSTALLED_DIR, Installation, reachable};
 pub use watching::Watching;
 
 use crate::api::{Api, Branch, text};
 use crate::bucket;
+use crate::control;
 use crate::cores;
 use crate::down;
 use crate::endpoint;
@@ -23,6 +24,7 @@ use crate::safekeeper::disk;
 use crate::safekeeper::set::Set;
 use crate::sys;
 use crate::user::Owner;
+use ironpage_agent::record::Record;
 use ironpage_client::Peer;
 use ironpage_host::Point;
 use ironpage_layout::TenantId;
@@ -60,9 +62,25 @@ pub struct Endpoint {
     port_offset: u16,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<endpoint::remote::Settings>,
+    /// The agent's record, if the endpoint belongs to the control plane. It is not in `cluster.json` then, and has no port.
+    #[serde(skip)]
+    pub hosted: Option<Record>,
 }
 
 impl Endpoint {
+    pub fn hosted(record: Record) -> Endpoint {
+        let definition = &record.definition;
+        Endpoint {
+            name: definition.id.to_string(),
+            tenant: definition.tenant.clone(),
+            branch: definition.branch.clone(),
+            at: definition.at.map(|at| Point { timeline: at.timeline, lsn: at.lsn }),
+            port_offset: 0,
+            remote: None,
+            hosted: Some(record),
+        }
+    }
+
     pub fn with_remote(&self, remote: Option<endpoint::remote::Settings>) -> Endpoint {
         Endpoint { remote, ..self.clone() }
     }
@@ -115,6 +133,8 @@ pub struct Settings {
     /// `None` if the command line runs all daemons itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub installation: Option<Installation>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub control: Option<control::Settings>,
 }
 
 /// Earlier releases must not start a cluster that this one has run: they know only safekeepers 1 to 3, and would give a lost one an
@@ -259,6 +279,12 @@ impl Cluster {
         if let Some(bucket) = &mut cluster.settings.bucket {
             (bucket.outside, bucket.next_owner) = (None, None);
         }
+        cluster.settings.control.iter_mut().try_for_each(control::Settings::choose_users)?;
+        if cluster.settings.control.is_some() {
+            // These directories belong to the original's users, and a start would keep them.
+            let hosted = control::hosted::all(&cluster).into_iter().map(|it| cluster.dir.join("endpoints").join(it.name));
+            hosted.map(|dir| dir.join("socket")).try_for_each(|dir| files::remove_if_there(&dir))?;
+        }
         cluster.settings.compute_dir = compute_dir(&cluster.dir, &Owner::of_postgres()?)?;
         cluster.settings.place = Place::of(&cluster.dir)?;
         cluster.save()
@@ -295,6 +321,7 @@ impl Cluster {
             tls: false,
             watching: Watching::default(),
             installation: None,
+            control: None,
         };
         let mut cluster = Cluster { dir, settings };
         cluster.check_ports()?;
@@ -423,10 +450,11 @@ impl Cluster {
     }
 
     /// Retired safekeepers count too, because their processes may still run.
-    fn taken_offsets(&self) -> Vec<u16> {
+    pub fn taken_offsets(&self) -> Vec<u16> {
         let safekeepers = self.settings.safekeepers.list.iter().map(|entry| entry.port_offset);
-        let chosen =
-            self.settings.endpoints.iter().filter_map(|it| it.remote.as_ref()?.port?.checked_sub(self.settings.port_base));
+        let services = self.settings.control.iter().flat_map(|control| [control.api.port(), control.proxy.port()]);
+        let chosen = self.settings.endpoints.iter().filter_map(|it| it.remote.as_ref()?.port).chain(services);
+        let chosen = chosen.filter_map(|port| port.checked_sub(self.settings.port_base));
         self.settings.endpoints.iter().map(|endpoint| endpoint.port_offset).chain(safekeepers).chain(chosen).collect()
     }
 
@@ -491,6 +519,12 @@ impl Cluster {
                 }),
             };
         }
+        control::hosted::refuse_change(self, tenant)?;
+        if control::hosted::find(self, name)?.is_some() {
+            return Err(Error::Refused(format!(
+                "endpoint '{name}' belongs to the control plane: give --project, or another name"
+            )));
+        }
         if self.has_units() {
             crate::units::check_name(name)?;
         }
@@ -501,8 +535,8 @@ impl Cluster {
                 .find(|offset| !taken.contains(offset))
                 .ok_or_else(|| Error::Refused(format!("a cluster has {ENDPOINTS_MAX} endpoints at most")))?,
         };
-        let endpoint =
-            Endpoint { name: name.into(), tenant: tenant.into(), branch: branch.into(), at: None, port_offset, remote: None };
+        let (name, tenant, branch) = (name.into(), tenant.into(), branch.into());
+        let endpoint = Endpoint { name, tenant, branch, at: None, port_offset, remote: None, hosted: None };
         self.settings.endpoints.push(endpoint.clone());
         Ok(endpoint)
     }

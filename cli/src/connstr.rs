@@ -106,6 +106,6 @@ pub fn serving<'c>(cluster: &'c Cluster, tenant: &str, branch: &str) -> Option<&
     cluster.endpoints_of(tenant, branch).find(|endpoint| endpoint.at.is_none() && is_up(cluster, endpoint))
 }
 
-fn is_up(cluster: &Cluster, endpoint: &Endpoint) -> bool {
+pub fn is_up(cluster: &Cluster, endpoint: &Endpoint) -> bool {
     State::read(&cluster.paths(endpoint)).ok().flatten().is_some_and(|state| state.is_up())
 }

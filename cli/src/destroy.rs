@@ -43,6 +43,7 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
     let mut ours = vec![cluster.pageserver_dir()];
     ours.extend(["endpoints", "access", "servers", "template"].map(|name| compute_dir.join(name)));
     ours.extend([cluster.logs(), cluster.run(), cluster.dir.join("follow")]);
+    ours.extend(cluster.settings.control.iter().flat_map(|_| [cluster.dir.join("control"), compute_dir.join("services")]));
     if cluster.settings.tls {
         ours.extend([certs::CREDENTIALS_LINK, certs::AUTHORITY_DIR].map(|name| cluster.dir.join(name)));
     }

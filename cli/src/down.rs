@@ -1,6 +1,7 @@
 //! `ironpage down`: stops everything. Endpoints come first, so that their WAL still reaches a quorum of safekeepers.
 
 use crate::cluster::{Cluster, Endpoint};
+use crate::control::{Service, hosted};
 use crate::daemons;
 use crate::endpoint::{self, Stop};
 use crate::error::{Error, HostError, Result};
@@ -31,6 +32,16 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
             failure.get_or_insert(error);
         }
     };
+    // These go first, because they would wake endpoints again.
+    for service in Service::all(cluster).into_iter().rev() {
+        match service.process(cluster)? {
+            Some(_) => note(service.name(), service.stop(cluster)),
+            None => service.stop(cluster)?,
+        }
+    }
+    if let Err(error) = hosted::stop_all(cluster, how) {
+        note("the endpoints of the control plane", Err(error));
+    }
     for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| endpoint::runs(cluster, endpoint)) {
         if how == Stop::Fast {
             progress::line(&format!("endpoint {}: stopping, its WAL goes to a quorum first", endpoint.name));
@@ -78,7 +89,7 @@ pub fn stop_endpoint(cluster: &Cluster, endpoint: &Endpoint, how: Stop) -> Resul
 
 /// The name of a process of the cluster that runs, if there is one.
 pub fn first_running(cluster: &Cluster) -> Result<Option<String>> {
-    if let Some(endpoint) = cluster.settings.endpoints.iter().find(|endpoint| endpoint::runs(cluster, endpoint)) {
+    if let Some(endpoint) = cluster.all_endpoints().iter().find(|endpoint| endpoint::runs(cluster, endpoint)) {
         return Ok(Some(format!("endpoint '{}'", endpoint.name)));
     }
     for daemon in daemons::with_retired(cluster) {
@@ -89,6 +100,11 @@ pub fn first_running(cluster: &Cluster) -> Result<Option<String>> {
     for follower in follow::all(cluster) {
         if follower.process()?.is_some() {
             return Ok(Some(format!("the follower of tenant '{}'", follower.tenant)));
+        }
+    }
+    for service in Service::all(cluster) {
+        if service.process(cluster)?.is_some() {
+            return Ok(Some(service.name().into()));
         }
     }
     Ok(None)
@@ -112,6 +128,11 @@ pub fn not_running(cluster: &Cluster) -> Result<Vec<(String, PathBuf)>> {
     for follower in follow::all(cluster) {
         if follower.should_run() && follower.process()?.is_none() {
             missing.push((format!("follower of tenant {}", follower.tenant), follower.log));
+        }
+    }
+    for service in Service::all(cluster) {
+        if service.process(cluster)?.is_none() {
+            missing.push((service.name().into(), service.log(cluster)));
         }
     }
     Ok(missing)

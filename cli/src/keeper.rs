@@ -1,11 +1,13 @@
-//! Restarts processes that died: safekeepers, the pageserver, followers, and endpoints whose supervisor was killed. Also
-//! completes changes of the safekeepers, and renews the tokens of endpoints. Where there are units, systemd does the restarts.
+//! Restarts processes that died: safekeepers, the pageserver, followers, the control plane's services, and endpoints whose
+//! supervisor was killed. Also completes changes of the safekeepers, and renews the tokens of endpoints. Where there are units,
+//! systemd does the restarts.
 //!
 //! One process keeps a cluster: `ironpage up` while it stays in the foreground, or a process that `ironpage up --detach` leaves
 //! behind. `run/keeper.json` names this process, and means that the cluster should run. `ironpage down` removes the file before
 //! it stops anything, so that nothing is restarted. The keeper and `down` both work under the cluster's lock.
 
 use crate::cluster::{Cluster, Endpoint};
+use crate::control::Service;
 use crate::daemons::{self, Daemon};
 use crate::endpoint::{self, access};
 use crate::error::Result;
@@ -162,6 +164,9 @@ impl Keeper {
         for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| !has_units && was_killed(cluster, endpoint)) {
             let name = format!("endpoint {}", endpoint.name);
             self.restart(&name, &cluster.paths(endpoint).log, || endpoint::resume(cluster, endpoint, programs));
+        }
+        for service in Service::all(cluster).into_iter().filter(|it| !has_units && matches!(it.process(cluster), Ok(None))) {
+            self.restart(service.name(), &service.log(cluster), || Ok(service.spawn(cluster, programs)?.pid));
         }
         // Daemons and the supervisors of endpoints keep their own logs short.
         for log in follow::all(cluster).into_iter().map(|follower| follower.log).chain([log_file(cluster)]) {

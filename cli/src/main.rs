@@ -13,6 +13,7 @@ mod config;
 mod confirm;
 mod conninfo;
 mod connstr;
+mod control;
 mod cores;
 mod daemons;
 mod destroy;
@@ -116,6 +117,11 @@ enum Verb {
     Config {
         #[command(subcommand)]
         verb: config::Verb,
+    },
+    /// Look after the control plane on this machine
+    Control {
+        #[command(subcommand)]
+        verb: control::Verb,
     },
     /// Run the private certificate authority
     Certs(certs::Request),
@@ -383,6 +389,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Verb::Restore { request } => restore::restore(dir, request)?,
         Verb::Restart => restart::restart(dir)?,
         Verb::Config { verb } => config::run(verb)?,
+        Verb::Control { verb } => control::run(dir, verb)?,
         Verb::Certs(request) => certs::run(dir, request)?,
         Verb::Tokens { verb } => tokens::run(dir, tenant, verb)?,
         Verb::Completions { shell } => {

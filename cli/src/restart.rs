@@ -1,6 +1,7 @@
 //! `ironpage restart`: restarts the processes of a running cluster one after the other, with the programs that are installed now.
 
 use crate::cluster::Cluster;
+use crate::control::{self, Service, hosted};
 use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State};
 use crate::endpoint::{self, Stop};
 use crate::error::{Error, HostError, Result};
@@ -75,6 +76,12 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
         endpoint::start(cluster, endpoint, programs, signals)?;
         progress::line(&format!("endpoint {} restarted", endpoint.name));
     }
+    for service in Service::all(cluster).into_iter().rev() {
+        service.stop(cluster)?;
+    }
+    // Each starts again at its next connection.
+    hosted::stop_all(cluster, Stop::Fast)?;
+    control::start(cluster, &control::Options::default(), programs, signals)?;
     // The pageserver could not get a roster or a bucket beside the processes of an earlier release.
     let lacks_bucket = cluster.settings.bucket.is_none() && cluster.installed().is_none();
     if lacks_bucket {
@@ -96,7 +103,8 @@ fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signa
 
 /// Waits until the safekeeper has all that running endpoints have committed so far. Commits need it when the next one stops.
 fn wait_until_caught_up(cluster: &Cluster, daemon: &Daemon, signals: &Signals) -> Result<()> {
-    let states = cluster.settings.endpoints.iter().filter_map(|endpoint| EndpointState::read(&cluster.paths(endpoint)).ok()?);
+    let states =
+        cluster.all_endpoints().into_iter().filter_map(|endpoint| EndpointState::read(&cluster.paths(&endpoint)).ok()?);
     let written: Vec<_> = states.filter(EndpointState::is_up).filter_map(|state| state.timeline).collect();
     let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
     let all = states.iter().filter_map(State::reply).flat_map(|reply| &reply.timelines);

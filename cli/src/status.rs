@@ -3,6 +3,7 @@
 mod bucket;
 mod idle_copies;
 mod problems;
+mod services;
 
 use crate::api::Report;
 use crate::api::{Api, Branch, Kind, Member};
@@ -161,9 +162,10 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     let (mut processes, mut problems) = (Vec::new(), Vec::new());
     for copy in idle_copies::find(cluster, &known, &replies) {
         survey.discount(copy.member, copy.timeline);
-        problems.push(problems::of_idle_copy(cluster, copy.member, copy.endpoint));
+        problems.push(problems::of_idle_copy(cluster, copy.member, &copy.endpoint));
     }
-    for endpoint in &cluster.settings.endpoints {
+    let endpoints = cluster.all_endpoints();
+    for endpoint in &endpoints {
         problems.extend(problems::of_endpoint(cluster, endpoint, EndpointState::read(&cluster.paths(endpoint))?.as_ref()));
         processes.push(postgres(cluster, endpoint, remark.is_empty().then_some(known.as_slice()))?);
     }
@@ -221,7 +223,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     let shown = known.iter().filter(|branch| branch.kind != Kind::Archive);
     let survey = (!daemons::are_stopped(cluster)).then_some(&survey);
     let branches: Vec<_> =
-        shown.map(|branch| branch_status(cluster, branch, &safekeepers, pageserver.as_ref(), survey)).collect();
+        shown.map(|branch| branch_status(cluster, &endpoints, branch, &safekeepers, pageserver.as_ref(), survey)).collect();
     let mut followers: Vec<_> = follow::all(cluster).iter().map(follow::Follower::status).collect();
     for branch in &known {
         let timeline = pageserver.as_ref().and_then(|reply| find(reply, branch.id));
@@ -242,6 +244,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     let set = &cluster.settings.safekeepers;
     let moves = api.as_ref().and_then(|_| moves::ask(cluster).ok()?);
     report.notices.extend(moves.and_then(|moves| Progress::of_change(set, &moves)).map(|progress| progress.note(set)));
+    report.notices.extend(services::collect(cluster, &mut processes, &mut problems)?);
     let losses = api.as_ref().and(shortfall.as_ref()).and_then(|shortfall| losses::ask(cluster, &shortfall.lost).ok());
     let bucket = api.and_then(|api| api.bucket().ok()?).map(|status| BucketStatus::new(cluster, status, &known));
     problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
@@ -306,6 +309,7 @@ fn find(reply: &StatusReply, id: TimelineId) -> Option<&TimelineStatus> {
 
 fn branch_status(
     cluster: &Cluster,
+    endpoints: &[Endpoint],
     branch: &Branch,
     safekeepers: &[StatusReply],
     pageserver: Option<&StatusReply>,
@@ -327,7 +331,10 @@ fn branch_status(
         disk_consistent_lsn: pages.disk_consistent_lsn.max(branch.disk_consistent_lsn).to_string(),
         logical_size: if pages.logical_size > 0 { pages.logical_size } else { branch.logical_size },
         disk_size: branch.disk_size,
-        endpoint: connstr::serving(cluster, &branch.tenant, &branch.name).map(|endpoint| endpoint.name.clone()),
+        endpoint: endpoints
+            .iter()
+            .find(|it| it.at.is_none() && it.is_on(branch) && connstr::is_up(cluster, it))
+            .map(|it| it.name.clone()),
         ingest_stopped: Some(pages.stopped).filter(|stopped| !stopped.is_empty()),
         safekeepers: branch.safekeepers.clone(),
         next_safekeepers: branch.next_safekeepers.clone(),

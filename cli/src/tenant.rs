@@ -142,6 +142,7 @@ fn delete(cluster: &mut Cluster, name: &str, reach: Reach, format: Format) -> Re
             "tenant main cannot be deleted alone: it is the cluster's own, and `ironpage destroy` deletes both".into(),
         ));
     }
+    crate::control::hosted::refuse_change(cluster, name)?;
     let running = cluster.settings.endpoints.iter().find(|endpoint| endpoint.tenant == name && endpoint::runs(cluster, endpoint));
     if let Some(endpoint) = running {
         return Err(Error::EndpointRuns { endpoint: endpoint.name.clone(), on: branch_in_words(name, &endpoint.branch) });

@@ -93,7 +93,8 @@ fn without_tls() -> Error {
 fn renew(dir: &Path) -> Result<()> {
     let (cluster, _lock) = Cluster::locked(dir)?;
     cluster.credentials().ok_or_else(without_tls)?;
-    let renewed = cluster.settings.endpoints.iter().map(|endpoint| {
+    let endpoints = cluster.all_endpoints();
+    let renewed = endpoints.iter().map(|endpoint| {
         access::refresh(&cluster, endpoint, Renew::Now)?;
         let until = access::claims(&cluster, endpoint).map(|claims| format!("valid until {}", in_words(claims.expires)));
         output::line(&format!(

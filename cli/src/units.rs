@@ -76,6 +76,11 @@ impl Unit {
         Unit("ironpage-keeper.service".into())
     }
 
+    /// The agent, the proxy or the control plane.
+    pub fn service(name: &str) -> Unit {
+        Unit(format!("ironpage-{name}.service"))
+    }
+
     /// Names of endpoints need no escapes.
     pub fn endpoint(name: &str) -> Unit {
         Unit(format!("ironpage-postgres@{name}.service"))

@@ -8,6 +8,7 @@ use crate::catalogue;
 use crate::certs;
 use crate::cluster::{Cluster, ClusterLock, DEFAULT_PORT_BASE, LOCK_FILE, MAIN, branch_in_words};
 use crate::connstr;
+use crate::control;
 use crate::cores;
 use crate::daemons::{self, Daemon, Kind};
 use crate::down;
@@ -77,6 +78,8 @@ pub struct Wishes {
     cores: cores::Options,
     #[command(flatten)]
     bucket: bucket::Options,
+    #[command(flatten)]
+    control: control::Options,
 }
 
 #[derive(Clone)]
@@ -177,19 +180,22 @@ fn configure(dir: &Path, wishes: &Wishes, programs: &Programs, signals: &Signals
             return Err(Error::Refused(format!("an installed cluster takes such settings from {}: edit that", file.display())));
         }
         cluster.read_installation(&file)?;
+        wishes.control.apply(&mut cluster)?;
         return Ok(cluster);
     }
     programs.check_daemons()?;
-    if wishes.tls
+    let wants_tls = wishes.tls || wishes.control.control;
+    if wants_tls
         && !cluster.settings.tls
         && let Some(name) = down::first_running(&cluster)?
     {
         return Err(Error::Refused(format!("cannot turn TLS on while {name} runs: run `ironpage down` first")));
     }
+    wishes.control.apply(&mut cluster)?;
     bucket::choice::apply(&mut cluster, &wishes.bucket, signals)?;
     let settings = &mut cluster.settings;
     settings.cores.apply(wishes.cores);
-    settings.tls |= wishes.tls;
+    settings.tls |= wants_tls;
     settings.watching.log_format = wishes.log_format.or(settings.watching.log_format);
     wishes.otlp_endpoint.iter().for_each(|Traces(collector)| settings.watching.otlp_endpoint.clone_from(collector));
     Ok(cluster)
@@ -230,6 +236,7 @@ fn start(dir: &Path, wishes: &Wishes, programs: &Programs, signals: &Signals) ->
         create_main(&mut cluster, programs, &owner)?;
         follow::start_all(&cluster)?;
         start_main(&cluster, programs, signals)?;
+        control::start(&cluster, &wishes.control, programs, signals)?;
     }
     match shortfall {
         Some(shortfall) => Err(Error::MajorityLost(shortfall.in_words(&cluster))),
@@ -302,7 +309,7 @@ fn tell(connstr: &str) {
 
 const MAIN_ENDPOINT: &str = "endpoint main";
 
-fn report(name: &str, what: &str, pid: i32, address: &str) {
+pub fn report(name: &str, what: &str, pid: i32, address: &str) {
     progress::line(&format!("{name:<14} {what:<8} {address:<22} pid {pid}"));
 }
 
@@ -326,7 +333,8 @@ pub fn moved(mut cluster: Cluster, port_base: Option<u16>) -> Result<Cluster> {
             "cannot move the cluster's ports from {old} to {base} while {name} runs: run `ironpage down` first"
         )));
     }
-    cluster.settings.port_base = base;
+    let old = std::mem::replace(&mut cluster.settings.port_base, base);
+    cluster.settings.control.iter_mut().for_each(|control| control.follow_port_base(old, base));
     cluster.check_ports()?;
     check_ports(&cluster)?;
     Ok(cluster)

@@ -3,7 +3,6 @@
 use crate::api::Branch;
 use crate::error::{Error, Result, log_tail};
 use crate::paths::Paths;
-use crate::port;
 use crate::process::Process;
 use crate::progress;
 use crate::specification::Specification;
@@ -92,7 +91,7 @@ pub fn start(endpoint: &Specification, launch: &impl Launch, signals: &Signals) 
         }
         if !supervised && spawned.is_none() {
             if !leftover_postmaster(paths)? {
-                port::check_free(endpoint.address.port(), &format!("endpoint '{}'", endpoint.name))?;
+                endpoint.check_port()?;
             }
             spawned = Some(launch.spawn()?);
         }

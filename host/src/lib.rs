@@ -18,6 +18,7 @@ pub mod basebackup;
 mod branch_files;
 mod clean_stop;
 pub mod commands;
+pub mod confine;
 mod control;
 mod creation;
 pub mod error;
@@ -50,5 +51,5 @@ mod vigil;
 mod wal;
 
 pub use error::{Error, Result};
-pub use specification::{Point, Remote, Source, Specification};
+pub use specification::{Confinement, Point, Remote, Source, Specification};
 pub use ticket::SUBSCRIPTIONS_MARKER;

@@ -17,6 +17,12 @@ pub fn keep_short(log: &Path) -> io::Result<()> {
     keep_shorter_than(log, BYTES_MAX)
 }
 
+/// Removes a log and its copies.
+pub fn remove(log: &Path) -> crate::Result<()> {
+    let copies = (1..=KEPT).map(|number| beside(log, &number.to_string()));
+    copies.chain([log.to_path_buf()]).try_for_each(|path| crate::files::remove_if_there(&path))
+}
+
 fn keep_shorter_than(log: &Path, bytes_max: u64) -> io::Result<()> {
     if fs::metadata(log)?.len() <= bytes_max {
         return Ok(());

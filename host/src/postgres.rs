@@ -2,6 +2,7 @@
 
 use crate::basebackup::{ORIGINS_MAX, Received};
 use crate::branch_files::{AUTO_CONF, BranchFiles};
+use crate::confine::confine;
 use crate::error::{AtPath, Error, Result};
 use crate::files;
 use crate::monitor::Link;
@@ -81,6 +82,10 @@ fn access_settings(specification: &Specification) -> Vec<(&'static str, String)>
             ("ssl_cert_file", text(identity)),
             ("ssl_key_file", text(identity)),
         ]);
+    }
+    if let Some(confinement) = &specification.confinement {
+        settings.extend([("listen_addresses", String::new()), ("ssl", "off".into())]);
+        settings.extend(confinement.settings.iter().cloned());
     }
     settings
 }
@@ -200,6 +205,9 @@ pub fn start(
     }
     // Debian's Postgres would tell systemd about itself.
     notice::VARIABLES.iter().for_each(|name| _ = command.env_remove(name));
+    if let Some(confinement) = &specification.confinement {
+        confine(&mut command, confinement)?;
+    }
     command.env("LC_ALL", "C.UTF-8");
     data_dir.owner.run_as(&mut command);
     sys::in_own_session(&mut command);
@@ -208,9 +216,15 @@ pub fn start(
     command.spawn().map_err(|source| Error::Program { program, source })
 }
 
+/// The content of postmaster.pid.
+pub fn pid_file(data_dir: &Path) -> Option<String> {
+    let bytes = files::read_untrusted(&data_dir.join("postmaster.pid"), 16 << 10).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
 /// Whether the postmaster says that it accepts connections: line 8 of postmaster.pid (utils/pidfile.h), as pg_ctl reads it.
 pub fn is_ready(data_dir: &Path, pid: u32) -> bool {
-    let Ok(text) = fs::read_to_string(data_dir.join("postmaster.pid")) else { return false };
+    let Some(text) = pid_file(data_dir) else { return false };
     let mut lines = text.lines();
     lines.next() == Some(&pid.to_string()) && lines.nth(6).is_some_and(|status| status.trim() == "ready")
 }

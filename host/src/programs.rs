@@ -66,6 +66,7 @@ pub fn missing(name: &str, dir: &Path) -> Error {
     let package = match name {
         "ironpage.so" => "postgresql-15-ironpage",
         "safekeeper" => "ironpage-safekeeper",
+        "ironpage-control" | "ironpage-proxy" => "ironpage-control",
         _ => "ironpage-pageserver",
     };
     let way_out =

@@ -1,9 +1,11 @@
 //! Removes what a killed postmaster leaves in shared memory. Postgres does so at the next start in the same data
 //! directory (dsm_cleanup_using_control_segment, dsm.c). An endpoint never starts twice in one directory, so its
-//! supervisor does it.
+//! supervisor does it. Postgres's user can name any segment in these files, so only that user's own are removed.
 
-use crate::sys;
+use crate::paths::DataDir;
+use crate::{files, postgres, sys};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// PGShmemMagic (storage/pg_shmem.h) and where PGShmemHeader has the handle of the control segment.
@@ -13,6 +15,8 @@ const HEADER_CONTROL_OFFSET: usize = 24;
 const CONTROL_MAGIC: u32 = 0x9a50_3d32;
 const CONTROL_ITEMS_OFFSET: usize = 16;
 const CONTROL_ITEM_SIZE: usize = 40;
+/// Room for the items of the largest server.
+const CONTROL_BYTES_MAX: u64 = 64 << 20;
 /// Directory of POSIX shared memory on Linux, shm_overview(7).
 const DIRECTORY: &str = "/dev/shm";
 
@@ -23,24 +27,27 @@ pub struct SharedMemory {
     id: i32,
     /// Handle of the segment that lists the dynamic ones.
     control: u32,
+    owner: u32,
 }
 
 impl SharedMemory {
     /// Finds the segments of the postmaster that runs in `data_dir`. Line 7 of its postmaster.pid names the first
     /// (utils/pidfile.h).
-    pub fn of(data_dir: &Path) -> Option<SharedMemory> {
-        let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
+    pub fn of(data_dir: &DataDir) -> Option<SharedMemory> {
+        let (text, owner) = (postgres::pid_file(&data_dir.path)?, data_dir.owner.ids().map_or_else(sys::user, |(user, _)| user));
         let id = text.lines().nth(6)?.split_whitespace().nth(1)?.parse().ok()?;
-        let header: [u8; HEADER_CONTROL_OFFSET + 4] = sys::read_shared_memory(id)?;
+        let header: [u8; HEADER_CONTROL_OFFSET + 4] = sys::read_shared_memory(id, owner)?;
         (word(&header, 0) == Some(HEADER_MAGIC)).then_some(())?;
-        Some(SharedMemory { id, control: word(&header, HEADER_CONTROL_OFFSET)? })
+        Some(SharedMemory { id, control: word(&header, HEADER_CONTROL_OFFSET)?, owner })
     }
 
     /// Removes all names. Backends that still run keep what they have mapped.
     pub fn remove(&self) {
         let control = segment(self.control);
-        let handles = fs::read(&control).ok().and_then(|bytes| listed(&bytes)).unwrap_or_default();
-        for path in handles.into_iter().map(segment).chain([control]) {
+        let handles =
+            files::read_untrusted(&control, CONTROL_BYTES_MAX).ok().and_then(|bytes| listed(&bytes)).unwrap_or_default();
+        let is_own = |path: &PathBuf| fs::symlink_metadata(path).is_ok_and(|file| file.uid() == self.owner);
+        for path in handles.into_iter().map(segment).chain([control]).filter(is_own) {
             // The postmaster's children may have removed some of them already.
             let _ = fs::remove_file(path);
         }

@@ -3,6 +3,8 @@
 use crate::api::{Api, text};
 use crate::error::Result;
 use crate::paths::Paths;
+use crate::port;
+use crate::user::Owner;
 use ironpage_client::Peer;
 use ironpage_layout::members::Roster;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
@@ -29,6 +31,19 @@ pub struct Remote {
     pub listen: IpAddr,
     /// Postgres's certificate and key.
     pub identity: PathBuf,
+}
+
+/// What keeps an endpoint apart from the others, if its users are not trusted. It listens only on its unix socket.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Confinement {
+    /// The user that Postgres runs as.
+    pub owner: Owner,
+    /// The files through which Postgres joins its control groups. Those that are missing are left out.
+    pub groups: Vec<PathBuf>,
+    /// Postgres's settings for the endpoint's size. They override those of the branch.
+    pub settings: Vec<(&'static str, String)>,
+    /// The credentials with which the supervisor serves metrics. Postgres must not have their key.
+    pub metrics_credentials: Option<PathBuf>,
 }
 
 /// Everything that a supervisor must know to run an endpoint.
@@ -61,9 +76,23 @@ pub struct Specification {
     pub log_format: Format,
     /// Where its traces go.
     pub collector: Option<Collector>,
+    pub confinement: Option<Confinement>,
 }
 
 impl Specification {
+    /// The user that Postgres runs as.
+    pub fn owner(&self) -> Result<Owner> {
+        self.confinement.as_ref().map_or_else(Owner::of_postgres, |confinement| Ok(confinement.owner.clone()))
+    }
+
+    /// Fails if Postgres could not listen at its address.
+    pub fn check_port(&self) -> Result<()> {
+        match self.confinement {
+            Some(_) => Ok(()),
+            None => port::check_free(self.address.port(), &format!("endpoint '{}'", self.name)),
+        }
+    }
+
     pub fn api(&self) -> Api {
         Api::new(self.pageserver_http.clone())
     }

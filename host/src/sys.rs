@@ -83,6 +83,24 @@ pub fn dies_with_us(command: &mut Command, signal: i32) -> &mut Command {
     }
 }
 
+/// Set-user-id programs give the child and its descendants no rights (prctl(2), PR_SET_NO_NEW_PRIVS).
+pub fn gains_no_privileges(command: &mut Command) -> &mut Command {
+    // SAFETY: prctl is async-signal-safe, and only sets a flag of the child.
+    unsafe {
+        command.pre_exec(|| match libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) {
+            -1 => Err(io::Error::last_os_error()),
+            _ => Ok(()),
+        })
+    }
+}
+
+/// The child joins control groups by writing 0 to these files. That works after its change of user, because the kernel checks the
+/// rights of whoever opened a file (__cgroup_procs_write, kernel/cgroup/cgroup.c).
+pub fn joins(command: &mut Command, groups: Vec<File>) -> &mut Command {
+    // SAFETY: the closure only calls write, which is async-signal-safe, and allocates nothing.
+    unsafe { command.pre_exec(move || groups.iter().try_for_each(|mut group| io::Write::write_all(&mut group, b"0"))) }
+}
+
 /// The child keeps `file` under its present number, and we close it together with `command`.
 pub fn inherits(command: &mut Command, file: OwnedFd) -> &mut Command {
     // SAFETY: fcntl is async-signal-safe, and only changes a flag of the child's own descriptor.
@@ -257,14 +275,14 @@ pub fn remove_shared_memory(id: i32) {
     }
 }
 
-/// The first bytes of a System V shared memory segment; `None` if it is gone, shorter, or not ours to read.
-pub fn read_shared_memory<const N: usize>(id: i32) -> Option<[u8; N]> {
+/// The first bytes of a System V shared memory segment; `None` if it is gone, shorter, or not that of `owner`.
+pub fn read_shared_memory<const N: usize>(id: i32, owner: u32) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     // SAFETY: the segment is mapped read-only at an address of the kernel's choice, its size is checked before N bytes
     // are copied, and it is unmapped before the function returns; others may write to it, so the copy is of plain bytes.
     unsafe {
         let mut about: libc::shmid_ds = std::mem::zeroed();
-        if libc::shmctl(id, libc::IPC_STAT, &mut about) == -1 || about.shm_segsz < N {
+        if libc::shmctl(id, libc::IPC_STAT, &mut about) == -1 || about.shm_segsz < N || about.shm_perm.uid != owner {
             return None;
         }
         let mapped = libc::shmat(id, std::ptr::null(), libc::SHM_RDONLY);

@@ -20,12 +20,22 @@ impl Owner {
     /// `postgres`, or else `nobody`, if we are root; ourselves otherwise.
     pub fn of_postgres() -> Result<Owner> {
         if !sys::is_root() {
-            return Ok(Owner { other: None, name: "you".into() });
+            return Ok(Owner::ourselves());
         }
         Owner::named("postgres")?.or(Owner::named("nobody")?).ok_or_else(|| Error::Missing {
             what: "an unprivileged user for Postgres".into(),
             way_out: "Postgres refuses to run as root, and /etc/passwd has neither 'postgres' nor 'nobody'; `adduser --system postgres` makes one".into(),
         })
+    }
+
+    pub fn ourselves() -> Owner {
+        Owner { other: None, name: "you".into() }
+    }
+
+    /// A user and a group of this number, which need no entry in /etc/passwd. Only root can become it.
+    pub fn numbered(id: u32) -> Owner {
+        assert!(id != 0, "root is no unprivileged user");
+        Owner { other: Some((id, id)), name: id.to_string() }
     }
 
     /// `None` if /etc/passwd has no such unprivileged user.

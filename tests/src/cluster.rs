@@ -56,7 +56,7 @@ pub struct Cluster {
     pub port_base: u16,
 }
 
-const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
+pub(crate) const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Each cluster takes 40 ports, and each test process has 100 such ranges.

@@ -48,7 +48,7 @@ impl Cluster {
 }
 
 /// Reads to the end of the connection.
-pub fn read_answer(stream: &mut TcpStream) -> Answer {
+pub fn read_answer(stream: &mut impl Read) -> Answer {
     let mut bytes = Vec::new();
     let mut piece = [0; 4096];
     // If the connection is reset, what came before is still the answer.

@@ -7,6 +7,8 @@
 
 mod cluster;
 pub mod http;
+pub mod platform;
+mod remover;
 pub mod s3;
 pub mod secrets;
 mod session;
@@ -16,6 +18,7 @@ pub mod tls;
 mod wait;
 
 pub use cluster::{Branch, Cluster, Process, Status, alive, forced_cores, signal};
+pub use platform::{Platform, Project};
 pub use session::{Outcome, Session};
 pub use stock::Stock;
 pub use tenant::Tenant;

@@ -1,9 +1,9 @@
 //! A tenant in the cluster that tests share. It suits tests that neither stop daemons nor look at the whole cluster.
 
+use crate::remover::{keep_if_asked, remove_at_exit};
 use crate::{Branch, Cluster};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::process::Output;
+use std::sync::LazyLock;
 
 /// One test's tenant. Its endpoints and its follower stop when this is dropped.
 ///
@@ -73,12 +73,7 @@ impl Drop for Tenant {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.cluster.log_ends());
-            if std::env::var_os("IRONPAGE_KEEP").is_some()
-                && let Some(mut remover) = take_remover()
-            {
-                let _ = remover.kill();
-                let _ = remover.wait();
-            }
+            keep_if_asked();
             return;
         }
         // This fails if the tenant follows no server.
@@ -99,24 +94,3 @@ static SHARED: LazyLock<Cluster> = LazyLock::new(|| {
     cluster.must(&["endpoint", "stop", "main"]);
     cluster
 });
-
-/// A shell that destroys the shared cluster once its standard input closes. That also happens if the test program is killed.
-static REMOVER: Mutex<Option<Child>> = Mutex::new(None);
-
-fn take_remover() -> Option<Child> {
-    REMOVER.lock().unwrap_or_else(PoisonError::into_inner).take()
-}
-
-fn remove_at_exit(cluster: &Cluster) {
-    extern "C" fn wait_for_removal() {
-        // `wait` closes the child's standard input first.
-        let _ = take_remover().map(|mut remover| remover.wait());
-    }
-    let mut shell = Command::new("sh");
-    shell.args(["-c", r#"read -r line; said=$("$0" --dir "$1" destroy --yes 2>&1) || echo "$said" >&2"#]);
-    // In its own process group, the shell survives a Ctrl-C.
-    shell.arg(Cluster::program("ironpage")).arg(&cluster.dir).stdin(Stdio::piped()).process_group(0);
-    *REMOVER.lock().unwrap_or_else(PoisonError::into_inner) = Some(shell.spawn().expect("starting sh"));
-    // SAFETY: the function lives as long as the program, and does not unwind.
-    assert_eq!(unsafe { libc::atexit(wait_for_removal) }, 0);
-}

@@ -144,5 +144,6 @@ fn receive(stream: &UnixStream, line: &mut Vec<u8>, socket: &mut Option<OwnedFd>
 
 /// The kernel drops a passed socket if the receiver has too many open files (unix(7), SCM_RIGHTS).
 fn strange() -> Error {
-    io::Error::new(io::ErrorKind::InvalidData, "its answer does not fit the request, or this process has too many open files").into()
+    io::Error::new(io::ErrorKind::InvalidData, "its answer does not fit the request, or this process has too many open files")
+        .into()
 }

@@ -52,7 +52,8 @@ fn parse(pem: &[u8], protocol: &[u8]) -> io::Result<Identity> {
     // trust/src/credentials.rs says why this is ring.
     #[allow(deprecated)]
     let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(io::Error::other)?;
+    let builder =
+        ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(io::Error::other)?;
     let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(io::Error::other)?;
     config.alpn_protocols = vec![protocol.to_vec()];
     Ok(Identity { config: Arc::new(config), certificate })

@@ -113,6 +113,11 @@ pub enum Verb {
 pub const DIFF_FAILED: u8 = 2;
 
 pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<ExitCode> {
+    if !matches!(verb, Verb::List { .. } | Verb::Diff { .. })
+        && let Ok(cluster) = Cluster::open(dir)
+    {
+        crate::control::hosted::refuse_change(&cluster, tenant)?;
+    }
     match verb {
         Verb::Create { name, from, at, ttl, json } => {
             check_name(name)?;

@@ -50,7 +50,8 @@ impl Installation {
     }
 }
 
-fn reachable(address: SocketAddr) -> SocketAddr {
+/// The address by which this machine reaches a listener.
+pub fn reachable(address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() { port::address(address.port()) } else { address }
 }
 

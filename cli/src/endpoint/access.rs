@@ -7,8 +7,8 @@ use crate::api::{Api, ApiCode};
 use crate::cluster::{Cluster, Endpoint};
 use crate::error::{AtPath, Error, HostError, Result};
 use crate::files::{self, Lasting};
+use crate::tokens;
 use crate::user::Owner;
-use crate::{tokens, units};
 use ironpage_host::lease;
 use ironpage_host::place::Place;
 use ironpage_trust::credentials::{AUTHORITIES, IDENTITY, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN, TOKEN_KEYS};
@@ -51,8 +51,11 @@ pub struct Access {
 impl Access {
     /// Creates the directory if it is missing.
     pub fn open(cluster: &Cluster, endpoint: &Endpoint) -> Result<Access> {
-        let owner = if cluster.has_units() { units::user_of(&endpoint.name)? } else { Owner::of_postgres()? };
-        let dir = cluster.access_dir(endpoint);
+        Access::at(cluster.access_dir(endpoint), &cluster.owner_of(endpoint)?)
+    }
+
+    /// The same for any directory that `owner` shall read.
+    pub fn at(dir: PathBuf, owner: &Owner) -> Result<Access> {
         DirBuilder::new().recursive(true).mode(0o755).create(&dir).at("create directory", &dir)?;
         let (mode, dir_mode) = if owner.ids().is_some() { (0o640, 0o2750) } else { (0o600, 0o700) };
         // New files get the directory's group.
@@ -73,15 +76,35 @@ impl Access {
 
     /// Our own rules change when the cluster gets TLS, so the file is made anew each time.
     pub fn write_hba(&self, cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
+        if endpoint.hosted.is_some() {
+            return self.put(HBA_FILE, crate::control::hosted::HBA.as_bytes()).map(drop);
+        }
         let path = self.dir.join(RULES_FILE);
         let rules = endpoint.remote.as_ref().map(|_| fs::read_to_string(&path).at("read", &path)).transpose()?;
         self.put(HBA_FILE, hba::complete(cluster, &rules.unwrap_or_default()).as_bytes()).map(drop)
+    }
+
+    /// Signs a new token with the key in `source`, unless the present one is fresh and has this scope.
+    pub fn renew_token(&self, source: &Path, scope: Scope, renew: Renew) -> Result<()> {
+        let now = SystemTime::now();
+        let is_fresh =
+            |it: Claims| it.scope == scope && (now + LIFE - RENEW_AFTER..now + LIFE + RENEW_AFTER).contains(&it.expires);
+        if renew == Renew::Now || !claims_in(&self.dir).is_some_and(is_fresh) {
+            read(source, SIGNING_KEY)?;
+            let token = Signer::read(&source.join(SIGNING_KEY))?.sign(&Claims { scope, expires: now + LIFE })?;
+            self.put(TOKEN, format!("{token}\n").as_bytes())?;
+        }
+        Ok(())
     }
 }
 
 /// What the endpoint's token says, if it has one with a valid signature.
 pub fn claims(cluster: &Cluster, endpoint: &Endpoint) -> Option<Claims> {
-    let read = |name: &str| fs::read_to_string(cluster.access_dir(endpoint).join(name)).ok();
+    claims_in(&cluster.access_dir(endpoint))
+}
+
+fn claims_in(dir: &Path) -> Option<Claims> {
+    let read = |name: &str| fs::read_to_string(dir.join(name)).ok();
     Verifier::parse(&read(TOKEN_KEYS)?)?.open(read(TOKEN)?.trim().as_bytes()).ok()
 }
 
@@ -112,7 +135,8 @@ pub fn refresh(cluster: &Cluster, endpoint: &Endpoint, renew: Renew) -> Result<(
         access.put(public, &read(&source, public)?)?;
     }
     let had_identity = access.dir.join(IDENTITY).exists();
-    if access.put(IDENTITY, &read(&source, POSTGRES_IDENTITY)?)? && had_identity {
+    // With this key, the superuser of a hosted endpoint could pass for the machine.
+    if endpoint.hosted.is_none() && access.put(IDENTITY, &read(&source, POSTGRES_IDENTITY)?)? && had_identity {
         launch::reload(cluster, endpoint)?;
     }
     let asked = if renew == Renew::IfOld { Ok(None) } else { scope(cluster, endpoint) };
@@ -123,17 +147,11 @@ pub fn refresh(cluster: &Cluster, endpoint: &Endpoint, renew: Renew) -> Result<(
         (Ok(None), None) => return Ok(()),
         (Err(error), None) => return Err(error),
     };
-    let now = SystemTime::now();
-    let is_fresh = |it: Claims| it.scope == scope && (now + LIFE - RENEW_AFTER..now + LIFE + RENEW_AFTER).contains(&it.expires);
-    if renew == Renew::Now || !claims(cluster, endpoint).is_some_and(is_fresh) {
-        read(&source, SIGNING_KEY)?;
-        let token = Signer::read(&source.join(SIGNING_KEY))?.sign(&Claims { scope, expires: now + LIFE })?;
-        access.put(TOKEN, format!("{token}\n").as_bytes())?;
-    }
-    Ok(())
+    access.renew_token(&source, scope, renew)
 }
 
-fn read(source: &Path, name: &str) -> Result<Vec<u8>> {
+/// Reads one of this machine's credentials.
+pub fn read(source: &Path, name: &str) -> Result<Vec<u8>> {
     let path = source.join(name);
     fs::read(&path).at("read", &path).map_err(|error| match error.is_not_found() {
         true => {

@@ -62,7 +62,7 @@ impl Launcher<'_> {
 
 impl Launch for Launcher<'_> {
     fn spawn(&self) -> ironpage_host::Result<Process> {
-        let spawn = |()| if self.cluster.has_units() { self.start_unit() } else { self.spawn_process() };
+        let spawn = |()| if self.cluster.unit_of(self.endpoint).is_some() { self.start_unit() } else { self.spawn_process() };
         access::prepare(self.cluster, self.endpoint).and_then(spawn).map_err(|error| error.into_host())
     }
 
@@ -73,8 +73,8 @@ impl Launch for Launcher<'_> {
 
 fn signal(cluster: &Cluster, endpoint: &Endpoint, supervisor: &Process, signal: i32) -> Result<()> {
     // The endpoint's user writes the file that names the process, and could name any.
-    if cluster.has_units() {
-        return Unit::endpoint(&endpoint.name).systemctl(&["kill", "--kill-who=main", &format!("--signal={signal}")]).map(drop);
+    if let Some(unit) = cluster.unit_of(endpoint) {
+        return unit.systemctl(&["kill", "--kill-who=main", &format!("--signal={signal}")]).map(drop);
     }
     supervisor.end(signal, Duration::ZERO);
     Ok(())
@@ -107,7 +107,7 @@ pub fn stop_unit(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Du
 
 /// Keeps systemd from starting the endpoint at the next boot.
 pub fn disable(cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
-    if cluster.has_units() { Unit::endpoint(&endpoint.name).systemctl(&["disable"]).map(drop) } else { Ok(()) }
+    cluster.unit_of(endpoint).map_or(Ok(()), |unit| unit.systemctl(&["disable"]).map(drop))
 }
 
 /// The first step of a supervisor in a unit: opens its log, and finds out why it was started.

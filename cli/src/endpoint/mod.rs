@@ -92,7 +92,8 @@ pub fn supervise(dir: &Path, name: &str, postgres_bindir: &Path, begin: Begin) -
     let specification = move || {
         let find = || {
             let cluster = Cluster::open(&dir)?;
-            Ok(cluster.specification(cluster.endpoint(&name)?))
+            let hosted = crate::control::hosted::find(&cluster, &name)?;
+            Ok(cluster.specification(hosted.as_ref().map_or_else(|| cluster.endpoint(&name), Ok)?))
         };
         find().map_err(Error::into_host)
     };
@@ -101,7 +102,7 @@ pub fn supervise(dir: &Path, name: &str, postgres_bindir: &Path, begin: Begin) -
 
 /// Stops an endpoint. Succeeds if it is down already.
 pub fn stop(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Duration) -> Result<()> {
-    if cluster.has_units() {
+    if cluster.unit_of(endpoint).is_some() {
         return launch::stop_unit(cluster, endpoint, how, patience);
     }
     Ok(commands::stop(&cluster.specification(endpoint), how, patience)?)
@@ -164,7 +165,11 @@ pub fn remove_files(cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
     let paths = cluster.paths(endpoint);
     launch::disable(cluster, endpoint)?;
     [&paths.dir, &paths.state, &cluster.access_dir(endpoint)].into_iter().try_for_each(|path| files::remove_if_there(path))?;
-    paths.log.parent().filter(|_| cluster.has_units()).map_or(Ok(()), |logs| crate::units::remove_user(&endpoint.name, logs))
+    paths
+        .log
+        .parent()
+        .filter(|_| cluster.unit_of(endpoint).is_some())
+        .map_or(Ok(()), |logs| crate::units::remove_user(&endpoint.name, logs))
 }
 
 /// Which moment of its branch an endpoint shows.

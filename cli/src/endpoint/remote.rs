@@ -3,6 +3,7 @@
 use super::access::{Access, RULES_FILE, SERVER_FILE};
 use super::{Stop, hba, launch};
 use crate::cluster::{Cluster, Endpoint};
+use crate::control::Service;
 use crate::error::{AtPath, Error, Result};
 use crate::programs::Programs;
 use crate::sys::Signals;
@@ -51,7 +52,7 @@ pub struct Request {
     restart: bool,
 }
 
-fn parse_listen(text: &str) -> std::result::Result<(IpAddr, Option<u16>), &'static str> {
+pub fn parse_listen(text: &str) -> std::result::Result<(IpAddr, Option<u16>), &'static str> {
     let with_port = text.parse::<SocketAddr>().ok().filter(|it| it.port() > 0).map(|it| (it.ip(), Some(it.port())));
     with_port
         .or(text.parse().ok().map(|ip| (ip, None)))
@@ -119,7 +120,8 @@ fn check_address(cluster: &Cluster, old: &Endpoint, new: &Endpoint) -> Result<()
     let endpoints = others.map(|other| (cluster.endpoint_address(other).port(), format!("endpoint '{}'", other.name)));
     let daemons =
         daemons::all(cluster).into_iter().flat_map(|it| it.ports(cluster).into_iter().map(move |port| (port, it.name().into())));
-    if let Some((_, holder)) = endpoints.chain(daemons).find(|(taken, _)| *taken == port) {
+    let services = Service::all(cluster).into_iter().filter_map(|it| Some((it.listen(cluster)?.port(), it.name().into())));
+    if let Some((_, holder)) = endpoints.chain(daemons).chain(services).find(|(taken, _)| *taken == port) {
         return Err(Error::Refused(format!("port {port} belongs to {holder}: choose another")));
     }
     if port < 1024 {
@@ -135,7 +137,7 @@ fn read_rules(file: &Path) -> Result<String> {
     hba::check(&fs::read(file).at("read", file)?).map_err(|why| Error::Refused(format!("cannot use {}: {why}", file.display())))
 }
 
-fn read_identity((certificate, key): (&Path, &Path)) -> Result<Vec<u8>> {
+pub fn read_identity((certificate, key): (&Path, &Path)) -> Result<Vec<u8>> {
     let pem = [fs::read(certificate).at("read", certificate)?, fs::read(key).at("read", key)?].join(&b'\n');
     ironpage_trust::certificate::check_pair(&pem)
         .map_err(|why| Error::Refused(format!("cannot use {} with {}: {why}", certificate.display(), key.display())))?;

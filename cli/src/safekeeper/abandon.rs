@@ -133,7 +133,7 @@ fn pause_writers(cluster: &mut Cluster, accounts: &[Account]) -> Result<()> {
         let is_on = |it: &Account| timeline == Some(it.id) || (it.tenant == endpoint.tenant && it.name == endpoint.branch);
         endpoint.at.is_none() && endpoint::runs(cluster, endpoint) && accounts.iter().any(is_on)
     };
-    let endpoints: Vec<Endpoint> = cluster.settings.endpoints.iter().filter(is_affected).cloned().collect();
+    let endpoints: Vec<Endpoint> = cluster.all_endpoints().iter().filter(is_affected).cloned().collect();
     let mut followers = follow::all(cluster);
     followers
         .retain(|follower| follower.should_run() && accounts.iter().any(|it| it.tenant == follower.tenant && it.name == MAIN));

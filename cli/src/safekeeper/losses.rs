@@ -48,7 +48,8 @@ struct Witness {
 /// The branches that have no majority without `lost`, those with a certain loss first.
 pub fn ask(cluster: &Cluster, lost: &BTreeSet<Member>) -> Result<Vec<Account>> {
     let Losses { branches } = Api::with_patience(cluster.pageserver_http(), PATIENCE).losses(lost)?;
-    let writers = cluster.settings.endpoints.iter().filter(|endpoint| endpoint.at.is_none());
+    let hosted = crate::control::hosted::all(cluster);
+    let writers = cluster.settings.endpoints.iter().chain(&hosted).filter(|endpoint| endpoint.at.is_none());
     let states: Vec<State> = writers.filter_map(|endpoint| State::read(&cluster.paths(endpoint)).ok().flatten()).collect();
     let witness = |state: &State| match committed_without_quorum(state) {
         Some((term, lsn)) => Witness { term, acknowledged: Some(lsn) },

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 /// A safekeeper may just have started. Within this time, the endpoint connects to it and says so.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-pub struct IdleCopy<'a> {
+pub struct IdleCopy {
     pub member: Member,
     pub timeline: TimelineId,
-    pub endpoint: &'a Endpoint,
+    pub endpoint: Endpoint,
 }
 
-pub fn find<'a>(cluster: &'a Cluster, branches: &[Branch], replies: &[&StatusReply]) -> Vec<IdleCopy<'a>> {
+pub fn find(cluster: &Cluster, branches: &[Branch], replies: &[&StatusReply]) -> Vec<IdleCopy> {
     let began = Instant::now();
     let mut found = look(cluster, branches, replies);
     while !found.is_empty() && began.elapsed() < PATIENCE {
@@ -28,16 +28,16 @@ pub fn find<'a>(cluster: &'a Cluster, branches: &[Branch], replies: &[&StatusRep
     found
 }
 
-fn look<'a>(cluster: &'a Cluster, branches: &[Branch], replies: &[&StatusReply]) -> Vec<IdleCopy<'a>> {
+fn look(cluster: &Cluster, branches: &[Branch], replies: &[&StatusReply]) -> Vec<IdleCopy> {
     let (safekeepers, mut found) = (daemons::safekeepers(cluster), Vec::new());
-    for endpoint in &cluster.settings.endpoints {
+    for endpoint in &cluster.all_endpoints() {
         let Some(state) = State::read(&cluster.paths(endpoint)).ok().flatten().filter(State::is_up) else { continue };
         let Some(branch) = branches.iter().find(|branch| Some(branch.id) == state.timeline) else { continue };
         for daemon in safekeepers.iter().filter(|daemon| state.unconnected.contains(&daemon.peer.address)) {
             // A copy that is missing or stopped is reported as that.
             let copy = replies.iter().find(|reply| reply.node.0 == daemon.id).and_then(|reply| super::find(reply, branch.id));
             if branch.safekeepers.contains(&daemon.id) && copy.is_some_and(|copy| copy.stopped.is_empty()) {
-                found.push(IdleCopy { member: daemon.id, timeline: branch.id, endpoint });
+                found.push(IdleCopy { member: daemon.id, timeline: branch.id, endpoint: endpoint.clone() });
             }
         }
     }

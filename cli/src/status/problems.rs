@@ -45,7 +45,7 @@ impl fmt::Display for Problem {
 }
 
 impl Problem {
-    fn new(subject: impl Into<String>, what: impl Into<String>, way_out: impl Into<String>) -> Problem {
+    pub fn new(subject: impl Into<String>, what: impl Into<String>, way_out: impl Into<String>) -> Problem {
         Problem { subject: subject.into(), what: what.into(), since: None, way_out: way_out.into() }
     }
 }
@@ -69,7 +69,8 @@ pub fn of_credentials(cluster: &Cluster) -> Vec<Problem> {
         let way_out = "Run `ironpage certs renew`; in an installed cluster, copy the result to each machine";
         Problem::new("certificate", format!("is valid until {}", token::in_words(end)), way_out)
     });
-    let tokens = cluster.settings.endpoints.iter().filter(|endpoint| endpoint::runs(cluster, endpoint)).filter_map(|endpoint| {
+    let endpoints = cluster.all_endpoints();
+    let tokens = endpoints.iter().filter(|endpoint| endpoint::runs(cluster, endpoint)).filter_map(|endpoint| {
         let end = access::claims(cluster, endpoint).map(|claims| claims.expires).filter(ends_within(access::NOTICE))?;
         let what = format!("its token is valid until {}, and nothing has renewed it", token::in_words(end));
         Some(Problem::new(format!("endpoint {}", endpoint.name), what, "Run `ironpage tokens renew`, which says what is missing"))

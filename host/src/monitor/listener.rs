@@ -45,7 +45,8 @@ pub fn serve(endpoint: &Specification, page: MakePage<'_>) {
 }
 
 fn open(endpoint: &Specification) -> Result<(TcpListener, Option<Keyring>), String> {
-    let keyring = endpoint.credentials.as_deref().map(Keyring::open).transpose().map_err(|error| error.to_string())?;
+    let credentials = endpoint.confinement.as_ref().map_or(&endpoint.credentials, |it| &it.metrics_credentials);
+    let keyring = credentials.as_deref().map(Keyring::open).transpose().map_err(|error| error.to_string())?;
     match &keyring {
         Some(keyring) => _ = Session::server(&keyring.current()).map_err(|error| error.to_string())?,
         None if !endpoint.metrics.ip().is_loopback() => {

@@ -22,7 +22,6 @@ use crate::log;
 use crate::monitor::Monitor;
 use crate::paths::DataDir;
 use crate::place::Place;
-use crate::port;
 use crate::postgres;
 use crate::process::Process;
 use crate::programs::Programs;
@@ -98,7 +97,7 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
     };
     let installed = Programs::with_postgres(postgres_bindir.to_path_buf())?;
     let mut supervisor = Supervisor {
-        owner: Owner::of_postgres()?,
+        owner: endpoint.owner()?,
         programs: installed.clone(),
         installed,
         source,
@@ -323,7 +322,7 @@ impl Supervisor {
         };
         self.state.data_dir = Some(data_dir.path.clone());
         let backed_up = began.elapsed();
-        port::check_free(self.endpoint.address.port(), &format!("endpoint '{}'", self.endpoint.name))?;
+        self.endpoint.check_port()?;
         let link = self.monitor.link(&self.endpoint, place.branch.id);
         let child = postgres::start(&self.endpoint, &self.programs, &data_dir, prepared.settings, link)?;
         let is_ready = |ready: Instant| {
@@ -383,7 +382,7 @@ impl Supervisor {
         self.remove_other_data_dirs(&data_dir);
         self.state.data_dir = Some(data_dir.path.clone());
         let backed_up = began.elapsed();
-        port::check_free(self.endpoint.address.port(), &format!("endpoint '{}'", self.endpoint.name))?;
+        self.endpoint.check_port()?;
         // The ticket says how the walproposer counts these.
         settings.push(("ironpage.safekeepers", members.address_list()));
         let link = self.monitor.link(&self.endpoint, place.branch.id);

@@ -77,7 +77,7 @@ impl Supervisor {
                         bar_further_starts(data_dir);
                         let (programs, paths) = (self.programs.clone(), self.endpoint.paths.clone());
                         std::thread::spawn(move || server::save(&programs, &paths));
-                        shared_memory = SharedMemory::of(&data_dir.path);
+                        shared_memory = SharedMemory::of(data_dir);
                         if is_reload_due {
                             let _ = held.signal(libc::SIGHUP);
                         }

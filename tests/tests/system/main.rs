@@ -17,6 +17,7 @@ mod cache;
 mod clean_stops;
 mod collection;
 mod commits;
+mod control;
 mod cores;
 mod crash;
 mod dependencies;

@@ -159,8 +159,9 @@ fn installed_units() -> (PathBuf, Vec<String>) {
     }
     // Every service depends on this one.
     fs::write(units.join("sysinit.target"), "[Unit]\n").unwrap();
-    let ours = ["ironpage", "safekeeper", "pageserver"].into_iter().filter(|name| Cluster::program(name).exists());
-    for program in ours.map(|name| root.join("usr/lib/ironpage").join(name)).chain([root.join("bin/kill")]) {
+    let ours = ["ironpage", "safekeeper", "pageserver", "ironpage-proxy", "ironpage-control"];
+    let ours = ours.into_iter().filter(|name| Cluster::program(name).exists());
+    for program in ours.map(|name| root.join("usr/lib/ironpage").join(name)).chain([root.join("bin/kill"), root.join("bin/sh")]) {
         fs::create_dir_all(program.parent().unwrap()).unwrap();
         fs::write(&program, "").unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -188,12 +189,12 @@ fn the_units_are_valid_and_confine_whatever_listens() {
         let score = report.rsplit_once(&format!("{name}: ")).and_then(|(_, rest)| rest.split(' ').next()?.parse::<f64>().ok());
         let score = score.unwrap_or_else(|| panic!("no score in {report}"));
         println!("{name}: exposure {score}");
-        // The keeper runs as root, and listens on no port.
-        if *name != "ironpage-keeper.service" {
+        // These two run as root, and listen on no port.
+        if !["ironpage-keeper.service", "ironpage-agent.service"].contains(name) {
             assert!(score <= 2.0, "{report}");
             confined += 1;
         }
     }
-    assert_eq!(confined, 3, "{names:?}");
+    assert_eq!(confined, 5, "{names:?}");
     fs::remove_dir_all(root).unwrap();
 }

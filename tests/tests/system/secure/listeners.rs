@@ -100,9 +100,15 @@ pub enum Outcome {
 
 /// What a hello says to name a branch of tenant main.
 pub fn identity(cluster: &Cluster, branch: &str) -> Identity {
+    identity_in(cluster, "main", branch)
+}
+
+pub fn identity_in(cluster: &Cluster, tenant: &str, branch: &str) -> Identity {
+    let branches = cluster.status().branches;
+    let branch = branches.iter().find(|it| it.tenant == tenant && it.name == branch).unwrap();
     let tenants = cluster.json(&["tenant", "list"]);
-    let tenant = tenants.as_array().unwrap().iter().find(|tenant| tenant["name"] == "main").unwrap();
-    let (tenant, timeline) = (id(tenant["id"].as_str().unwrap()), id(&cluster.branch(branch).id));
+    let tenant = tenants.as_array().unwrap().iter().find(|it| it["name"] == tenant).unwrap();
+    let (tenant, timeline) = (id(tenant["id"].as_str().unwrap()), id(&branch.id));
     Identity { tenant, timeline, system_id: 0, postgres_version: 0 }
 }
 

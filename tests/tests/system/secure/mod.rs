@@ -3,7 +3,7 @@
 mod changes;
 mod floods;
 mod life;
-mod listeners;
+pub mod listeners;
 mod load;
 mod refusals;
 mod remote;

@@ -1,0 +1,90 @@
+//! Finds out whether an endpoint is in use, and what else keeps it awake.
+
+use crate::sql::Row;
+use std::time::Duration;
+
+/// Sessions in the state `disabled` have turned `track_activities` off, so they may be running anything. The slot `ironpage` is the
+/// extension's own.
+pub const QUERY: &str = "select \
+    count(*) filter (where state in ('active', 'fastpath function call')), \
+    (extract(epoch from clock_timestamp() - max(state_change)) * 1000)::int8, \
+    count(*) filter (where state like 'idle in transaction%'), \
+    count(*) filter (where state = 'disabled'), \
+    (select count(*) from pg_subscription where subenabled), \
+    (select count(*) from pg_replication_slots where slot_name <> 'ironpage'), \
+    (select count(*) from pg_prepared_xact()) \
+    from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()";
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Activity {
+    /// How long ago one of the present sessions last ran a query. `None` if there is no session.
+    pub idle: Option<Duration>,
+    open_transactions: u32,
+    untracked_sessions: u32,
+    subscriptions: u32,
+    slots: u32,
+    prepared_transactions: u32,
+}
+
+impl Activity {
+    /// Reads the answer to [`QUERY`].
+    pub fn parse(rows: &[Row]) -> Option<Activity> {
+        let [active, idle_ms, open, untracked, subscriptions, slots, prepared] = &rows.first()?[..] else { return None };
+        let count = |text: &Option<String>| text.as_ref()?.parse::<u32>().ok();
+        // A clock that was set back makes this negative.
+        let idle_ms = idle_ms.as_ref().map(|text| text.parse::<u64>().unwrap_or(0));
+        Some(Activity {
+            idle: if count(active)? > 0 { Some(Duration::ZERO) } else { idle_ms.map(Duration::from_millis) },
+            open_transactions: count(open)?,
+            untracked_sessions: count(untracked)?,
+            subscriptions: count(subscriptions)?,
+            slots: count(slots)?,
+            prepared_transactions: count(prepared)?,
+        })
+    }
+
+    /// Whether it has work that outlasts all sessions, and goes on after a restart.
+    pub fn has_lasting_work(&self) -> bool {
+        self.subscriptions > 0 || self.slots > 0 || self.prepared_transactions > 0
+    }
+
+    /// One warning for each thing that keeps it awake without queries.
+    pub fn holds(&self) -> Vec<String> {
+        let holds = [
+            (self.subscriptions, "enabled subscription", "ALTER SUBSCRIPTION ... DISABLE"),
+            (self.slots, "replication slot", "pg_drop_replication_slot()"),
+            (self.prepared_transactions, "prepared transaction", "COMMIT PREPARED or ROLLBACK PREPARED"),
+            (self.open_transactions, "open transaction", "idle_in_transaction_session_timeout"),
+            (self.untracked_sessions, "untracked session", "track_activities = on"),
+        ];
+        let in_words = |(count, what, way_out): (u32, &str, &str)| {
+            format!("it is not suspended, because it has {count} {what}{}; see {way_out}", if count == 1 { "" } else { "s" })
+        };
+        holds.into_iter().filter(|(count, ..)| *count > 0).map(in_words).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(row: [&str; 7]) -> Option<Activity> {
+        Activity::parse(&[row.map(|text| (!text.is_empty()).then(|| text.to_string())).into()])
+    }
+
+    #[test]
+    fn a_running_query_counts_as_use_however_long_ago_it_began() {
+        assert_eq!(parse(["1", "90000", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
+        assert_eq!(parse(["0", "90000", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::from_secs(90)));
+        assert_eq!(parse(["0", "-5", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
+        assert_eq!(parse(["0", "", "0", "0", "0", "0", "0"]), Some(Activity::default()));
+        assert_eq!(parse(["x", "", "0", "0", "0", "0", "0"]), None);
+    }
+
+    #[test]
+    fn an_open_transaction_holds_the_endpoint_but_does_not_outlast_a_restart() {
+        let open = parse(["0", "1", "2", "0", "0", "0", "0"]).unwrap();
+        assert!(!open.has_lasting_work() && open.holds().concat().contains("2 open transactions;"));
+        assert!(parse(["0", "", "0", "0", "0", "1", "0"]).unwrap().has_lasting_work());
+    }
+}

@@ -1,0 +1,333 @@
+//! One endpoint, as the threads that answer requests see it. They say what they want and wait; only its minder starts and stops it.
+
+use crate::groups::Group;
+use crate::minder::Minder;
+use crate::record::{Record, Records};
+use crate::scaling::Share;
+use crate::sql::{self, Session};
+use crate::{Machine, POSTGRES_PORT, lock, pool, pooler, roles};
+use ironpage_agent_wire::{Code, Definition, Refusal, Report, State, Target};
+use ironpage_api::catalog::{Catalog, Role};
+use ironpage_host::process::Process;
+use ironpage_host::{Specification, sys};
+use rustix::process::{Pid, WaitOptions, waitpid};
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+/// How long a request waits for a start before it is told to ask again, and why.
+const WAKE_PATIENCE: Duration = Duration::from_secs(20);
+/// The minder's stop takes less than this.
+const SUSPEND_PATIENCE: Duration = Duration::from_secs(150);
+const POOL_PATIENCE: Duration = Duration::from_secs(10);
+const PAGESERVER_PATIENCE: Duration = Duration::from_secs(15);
+
+pub type Answer<T> = Result<T, Refusal>;
+
+/// What all endpoints share.
+pub struct Context {
+    pub machine: Box<dyn Machine>,
+    pub records: Records,
+    /// `None` unless we are root.
+    pub groups: Option<Group>,
+    /// Supervisors and poolers that nobody has waited for yet.
+    pub children: Mutex<Vec<Pid>>,
+}
+
+impl Context {
+    pub fn adopt(&self, child: &Process) {
+        lock(&self.children).extend(Pid::from_raw(child.pid));
+    }
+
+    /// Removes the children that have ended from the table of processes.
+    pub fn reap(&self) {
+        lock(&self.children).retain(|pid| matches!(waitpid(Some(*pid), WaitOptions::NOHANG), Ok(None)));
+    }
+}
+
+pub struct Endpoint {
+    pub context: Arc<Context>,
+    life: Mutex<Life>,
+    /// Signalled at each change of the state, and of what is wanted.
+    changed: Condvar,
+    session: Mutex<Option<Session>>,
+    /// Held while PgBouncer is started or stopped.
+    pub pooling: Mutex<()>,
+}
+
+pub struct Life {
+    pub record: Record,
+    /// A minder exists in the states starting, running and suspending.
+    pub state: State,
+    pub message: Option<String>,
+    pub warnings: Vec<String>,
+    pub share: Option<Share>,
+    pub last_used: Option<Instant>,
+    /// The requests that wait for it to run.
+    pub waiting: u32,
+    pub must_suspend: bool,
+    /// The number of minders that have ended.
+    pub ends: u64,
+    is_removed: bool,
+}
+
+impl Life {
+    pub fn is_minded(&self) -> bool {
+        !matches!(self.state, State::Suspended | State::Failed)
+    }
+
+    /// Notes that a query ran `ago`.
+    pub fn note_use(&mut self, ago: Duration) {
+        self.last_used = self.last_used.max(Instant::now().checked_sub(ago));
+    }
+}
+
+pub fn refusal(error: ironpage_host::Error) -> Refusal {
+    Refusal::new(if error.may_pass() { Code::Unavailable } else { Code::Failed }, error)
+}
+
+impl Endpoint {
+    pub fn new(context: Arc<Context>, record: Record) -> Arc<Endpoint> {
+        let life = Life {
+            record,
+            state: State::Suspended,
+            message: None,
+            warnings: Vec::new(),
+            share: None,
+            last_used: None,
+            waiting: 0,
+            must_suspend: false,
+            ends: 0,
+            is_removed: false,
+        };
+        let (changed, session, pooling) = Default::default();
+        Arc::new(Endpoint { context, life: Mutex::new(life), changed, session, pooling })
+    }
+
+    pub fn life(&self) -> MutexGuard<'_, Life> {
+        lock(&self.life)
+    }
+
+    pub fn record(&self) -> Record {
+        self.life().record.clone()
+    }
+
+    /// Changes the endpoint's life, and tells everybody who waits.
+    pub fn change<T>(&self, change: impl FnOnce(&mut Life) -> T) -> T {
+        let done = change(&mut self.life());
+        self.changed.notify_all();
+        done
+    }
+
+    pub fn wait_while<'a>(
+        &self,
+        life: MutexGuard<'a, Life>,
+        time: Duration,
+        goes_on: impl Fn(&Life) -> bool,
+    ) -> MutexGuard<'a, Life> {
+        self.changed.wait_timeout_while(life, time, |life| goes_on(life)).unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// Changes the record, on disk first.
+    pub fn save(&self, change: impl FnOnce(&mut Record)) -> ironpage_host::Result<()> {
+        let mut life = self.life();
+        let mut record = life.record.clone();
+        change(&mut record);
+        if record != life.record && !life.is_removed {
+            self.context.records.write(&record)?;
+            life.record = record;
+        }
+        Ok(())
+    }
+
+    pub fn specification(&self) -> Answer<Specification> {
+        self.context.machine.specification(&self.record()).map_err(refusal)
+    }
+
+    pub fn define(&self, new: Definition) -> Answer<()> {
+        let old = self.record().definition;
+        if (&old.tenant, &old.branch, old.at) != (&new.tenant, &new.branch, new.at) {
+            return Err(Refusal::new(Code::Failed, format!("endpoint {} exists, and stays on its branch", old.id)));
+        }
+        self.save(|record| record.definition = new.clone()).map_err(refusal)?;
+        if (old.pool, old.connections_max) != (new.pool, new.connections_max) {
+            let (specification, _pooling) = (self.specification()?, lock(&self.pooling));
+            pool::reload(&specification.paths, &new, &socket_dir(&specification)?).map_err(refusal)?;
+        }
+        Ok(())
+    }
+
+    pub fn report(&self) -> Report {
+        let life = self.life();
+        let used_at =
+            life.last_used.and_then(|at| (SystemTime::now() - at.elapsed()).duration_since(SystemTime::UNIX_EPOCH).ok());
+        Report {
+            definition: life.record.definition.clone(),
+            state: life.state,
+            message: life.message.clone(),
+            warnings: life.warnings.clone(),
+            millicpus: life.share.map(|share| share.millicpus),
+            memory_mib: life.share.map(|share| share.memory_mib),
+            last_used_at_us: used_at.and_then(|time| time.as_micros().try_into().ok()),
+        }
+    }
+
+    /// Gives the endpoint a minder, which starts it, or adopts the processes that are there.
+    pub fn begin(self: &Arc<Self>, life: &mut Life) -> Answer<()> {
+        assert!(!life.is_minded(), "an endpoint has one minder");
+        let endpoint = self.clone();
+        let thread = std::thread::Builder::new().name(life.record.id().to_string()).spawn(move || Minder::run(&endpoint));
+        thread.map_err(|error| Refusal::new(Code::Unavailable, format!("the agent cannot start a thread: {error}")))?;
+        (life.state, life.message, life.must_suspend) = (State::Starting, None, false);
+        life.note_use(Duration::ZERO);
+        Ok(())
+    }
+
+    /// Returns when the endpoint runs. `allows` is asked under the same lock as each start, so no start slips past a held gate.
+    pub fn wake(self: &Arc<Self>, allows: &dyn Fn(&Definition) -> Answer<()>) -> Answer<()> {
+        let (mut life, deadline) = (self.life(), Instant::now() + WAKE_PATIENCE);
+        let (id, ends) = (life.record.id().clone(), life.ends);
+        life.waiting += 1;
+        let outcome = loop {
+            let why = life.message.clone().unwrap_or("it is not ready yet".into());
+            if let Err(refusal) = allows(&life.record.definition) {
+                break Err(refusal);
+            }
+            match life.state {
+                _ if life.is_removed => break Err(Refusal::new(Code::NoEndpoint, format!("endpoint {id} was deleted"))),
+                State::Running if !life.must_suspend => break Ok(()),
+                State::Failed if life.ends > ends => {
+                    break Err(Refusal::new(Code::Failed, format!("endpoint {id} does not start: {why}")));
+                }
+                _ if Instant::now() >= deadline => break Err(Refusal::new(Code::Unavailable, format!("endpoint {id}: {why}"))),
+                State::Suspended | State::Failed => {
+                    if let Err(refusal) = self.begin(&mut life) {
+                        break Err(refusal);
+                    }
+                }
+                _ => {}
+            }
+            let seen = (life.state, life.ends);
+            life = self.wait_while(life, deadline.saturating_duration_since(Instant::now()), |now| (now.state, now.ends) == seen);
+        };
+        life.waiting -= 1;
+        life.note_use(Duration::ZERO);
+        outcome
+    }
+
+    /// Returns when the processes that ran at the call are gone.
+    pub fn suspend(&self) -> Answer<()> {
+        self.save(|record| record.stays_awake = false).map_err(refusal)?;
+        let (ends, was_minded) = self.change(|life| {
+            life.must_suspend = life.is_minded();
+            (life.ends, life.is_minded())
+        });
+        let life = self.wait_while(self.life(), SUSPEND_PATIENCE, |life| was_minded && life.ends == ends);
+        match was_minded && life.ends == ends {
+            true => Err(Refusal::new(Code::Unavailable, format!("endpoint {} does not stop", life.record.id()))),
+            false => Ok(()),
+        }
+    }
+
+    /// The record goes last, so that an interrupted removal can be repeated.
+    pub fn remove(&self) -> Answer<()> {
+        self.change(|life| life.is_removed = true);
+        self.suspend()?;
+        let record = self.record();
+        self.context.machine.remove_files(&record).and_then(|()| self.context.records.remove(record.id())).map_err(refusal)
+    }
+
+    pub fn connect(self: &Arc<Self>, target: Target, allows: &dyn Fn(&Definition) -> Answer<()>) -> Answer<UnixStream> {
+        if matches!(target, Target::Postgres | Target::Pool) {
+            self.wake(allows)?;
+        }
+        let specification = self.specification()?;
+        let connected = match target {
+            Target::Postgres | Target::RunningPostgres => connect(&specification, &postgres_socket()),
+            Target::RunningPool => connect(&specification, pooler::SOCKET),
+            Target::Pool => self.connect_to_pool(&specification)?,
+        };
+        connected.map_err(|error| Refusal::new(Code::Unavailable, format!("endpoint {}: {error}", specification.name)))
+    }
+
+    fn connect_to_pool(&self, specification: &Specification) -> Answer<io::Result<UnixStream>> {
+        let pooling = lock(&self.pooling);
+        let process = match pool::process(&specification.paths) {
+            Some(process) => process,
+            None if self.life().state != State::Running => return Ok(Err(io::Error::other("it is being suspended"))),
+            None => {
+                let process = pool::spawn(specification, &self.record().definition, &socket_dir(specification)?);
+                process.inspect(|process| self.context.adopt(process)).map_err(refusal)?
+            }
+        };
+        drop(pooling);
+        let began = Instant::now();
+        loop {
+            match connect(specification, pooler::SOCKET) {
+                Err(_) if process.is_alive() && began.elapsed() < POOL_PATIENCE => std::thread::sleep(Duration::from_millis(1)),
+                Err(_) if self.life().state == State::Running => {
+                    let log = specification.paths.log.display();
+                    return Err(Refusal::new(Code::Failed, format!("PgBouncer does not start; its log is {log} on the server")));
+                }
+                connected => return Ok(connected),
+            }
+        }
+    }
+
+    /// Does `work` in the agent's own session. Tries a second one if that has ended, for example at a restart of Postgres.
+    pub fn in_session<T>(&self, work: impl Fn(&mut Session) -> io::Result<T>) -> io::Result<T> {
+        let mut kept = lock(&self.session);
+        if let Some(mut session) = kept.take()
+            && let Ok(done) = work(&mut session)
+        {
+            *kept = Some(session);
+            return Ok(done);
+        }
+        let specification = self.specification().map_err(io::Error::other)?;
+        let mut session = Session::open(connect(&specification, &postgres_socket())?)?;
+        let done = work(&mut session)?;
+        *kept = Some(session);
+        Ok(done)
+    }
+
+    pub fn close_session(&self) {
+        *lock(&self.session) = None;
+    }
+
+    pub fn role(&self, name: &str) -> Answer<Option<Role>> {
+        let stored = || Ok(self.stored_catalog()?.roles.into_iter().find(|role| role.name == name));
+        self.ask_if_running(|session| roles::find(session, name)).map_or_else(stored, Ok)
+    }
+
+    pub fn catalog(&self) -> Answer<Catalog> {
+        self.ask_if_running(roles::catalog).map_or_else(|| self.stored_catalog(), Ok)
+    }
+
+    fn ask_if_running<T>(&self, work: impl Fn(&mut Session) -> io::Result<T>) -> Option<T> {
+        let is_running = self.life().state == State::Running;
+        is_running.then(|| self.in_session(work).ok())?
+    }
+
+    /// The catalog in the branch's pages, after all acknowledged commits.
+    fn stored_catalog(&self) -> Answer<Catalog> {
+        let specification = self.specification()?;
+        let branch = specification.at.map_or(specification.branch.clone(), |point| point.timeline.to_string());
+        let api = specification.api_with_patience(PAGESERVER_PATIENCE);
+        api.catalog(&specification.tenant, &branch, specification.at.map(|point| point.lsn)).map_err(refusal)
+    }
+}
+
+fn postgres_socket() -> String {
+    format!(".s.PGSQL.{POSTGRES_PORT}")
+}
+
+fn socket_dir(specification: &Specification) -> Answer<PathBuf> {
+    specification.paths.socket_dir().ok_or_else(|| Refusal::new(Code::Failed, "the cluster's path is too long for a unix socket"))
+}
+
+fn connect(specification: &Specification, socket: &str) -> io::Result<UnixStream> {
+    let owner = specification.owner().map_err(io::Error::other)?.ids().map_or_else(sys::user, |(user, _)| user);
+    sql::connect(&socket_dir(specification).map_err(io::Error::other)?.join(socket), owner)
+}

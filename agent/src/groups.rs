@@ -1,0 +1,184 @@
+//! The control groups that limit an endpoint's CPU and memory, and that find all its processes.
+//!
+//! The kernel's Documentation/admin-guide has the files: cgroup-v2.rst, and cgroup-v1/ for machines that still bind the controllers
+//! to the first version.
+
+use crate::scaling::Share;
+use ironpage_agent_wire::EndpointId;
+use ironpage_host::Result;
+use ironpage_host::error::AtPath;
+use ironpage_host::sys::PidFd;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const MOUNT: &str = "/sys/fs/cgroup";
+const PERIOD_US: u64 = 100_000;
+/// The number of processes that stops a fork bomb, beyond one for each connection.
+const PROCESSES_SPARE: u32 = 1000;
+/// How long killed processes may take to end.
+const KILL_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The parent of the groups of one cluster, or the group of one endpoint.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Group {
+    Unified(PathBuf),
+    Split { cpu: PathBuf, accounting: PathBuf, memory: PathBuf, processes: PathBuf },
+}
+
+/// Counters since the group was made, and its memory now.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Usage {
+    pub cpu: Duration,
+    pub pinned_bytes: u64,
+    pub refaults: u64,
+    /// Processes that the kernel has killed for their memory.
+    pub kills: u64,
+}
+
+impl Group {
+    /// The parent group of this name. It is at the top, because endpoints outlive the process and the unit that start them.
+    pub fn of_cluster(name: &str) -> Group {
+        let mount = Path::new(MOUNT);
+        if !mount.join("memory").join("tasks").exists() {
+            return Group::Unified(mount.join(name));
+        }
+        let [cpu, accounting, memory, processes] = ["cpu", "cpuacct", "memory", "pids"].map(|it| mount.join(it).join(name));
+        Group::Split { cpu, accounting, memory, processes }
+    }
+
+    pub fn of(&self, id: &EndpointId) -> Group {
+        let below = |dir: &PathBuf| dir.join(id.as_str());
+        match self {
+            Group::Unified(dir) => Group::Unified(below(dir)),
+            Group::Split { cpu, accounting, memory, processes } => Group::Split {
+                cpu: below(cpu),
+                accounting: below(accounting),
+                memory: below(memory),
+                processes: below(processes),
+            },
+        }
+    }
+
+    fn dirs(&self) -> Vec<&PathBuf> {
+        match self {
+            Group::Unified(dir) => vec![dir],
+            Group::Split { cpu, accounting, memory, processes } => vec![cpu, accounting, memory, processes],
+        }
+    }
+
+    /// The files through which a process with one thread joins.
+    pub fn doors(&self) -> Vec<PathBuf> {
+        let name = if matches!(self, Group::Unified(_)) { "cgroup.procs" } else { "tasks" };
+        self.dirs().into_iter().map(|dir| dir.join(name)).collect()
+    }
+
+    /// Makes an endpoint's group, and its parent if that is missing.
+    pub(crate) fn create(&self, connections_max: u32) -> Result<()> {
+        for dir in self.dirs() {
+            fs::create_dir_all(dir).at("create the control group", dir)?;
+        }
+        if let Group::Unified(dir) = self {
+            let above: Vec<_> = dir.ancestors().skip(1).take(2).collect();
+            above.iter().rev().try_for_each(|dir| write(dir, "cgroup.subtree_control", "+cpu +memory +pids"))?;
+        }
+        let (Group::Unified(dir) | Group::Split { processes: dir, .. }) = self;
+        write(dir, "pids.max", connections_max + PROCESSES_SPARE)
+    }
+
+    fn hard_limit(&self) -> (&Path, &'static str) {
+        match self {
+            Group::Unified(dir) => (dir, "memory.max"),
+            Group::Split { memory, .. } => (memory, "memory.limit_in_bytes"),
+        }
+    }
+
+    /// The memory at which the kernel kills a process.
+    pub(crate) fn ceiling_mib(&self) -> Option<u32> {
+        let (dir, name) = self.hard_limit();
+        (read(dir, name).ok()?.trim().parse::<u64>().ok()? >> 20).try_into().ok()
+    }
+
+    /// Above its share of memory the kernel takes the endpoint's cache away, and slows it down. It kills only at the ceiling, so a
+    /// query that needs memory faster than the share grows does not fail.
+    pub(crate) fn limit(&self, share: Share, ceiling_mib: u32) -> Result<()> {
+        let (quota_us, bytes) = (u64::from(share.millicpus) * PERIOD_US / 1000, |mib: u32| u64::from(mib) << 20);
+        let (dir, name) = self.hard_limit();
+        write(dir, name, bytes(ceiling_mib))?;
+        match self {
+            Group::Unified(dir) => {
+                write(dir, "cpu.max", format!("{quota_us} {PERIOD_US}"))?;
+                // At the ceiling, a query should fail rather than crawl for ever.
+                let high = if share.memory_mib < ceiling_mib { bytes(share.memory_mib).to_string() } else { "max".into() };
+                write(dir, "memory.high", high)
+            }
+            Group::Split { cpu, memory, .. } => {
+                write(cpu, "cpu.cfs_quota_us", quota_us)?;
+                write(memory, "memory.soft_limit_in_bytes", bytes(share.memory_mib))
+            }
+        }
+    }
+
+    pub(crate) fn usage(&self) -> Result<Usage> {
+        let (cpu, memory, anonymous, events) = match self {
+            Group::Unified(dir) => {
+                (Duration::from_micros(field(&read(dir, "cpu.stat")?, "usage_usec")), dir, "anon", "memory.events")
+            }
+            Group::Split { accounting, memory, .. } => (
+                Duration::from_nanos(read(accounting, "cpuacct.usage")?.trim().parse().unwrap_or(0)),
+                memory,
+                "rss",
+                "memory.oom_control",
+            ),
+        };
+        let (kills, memory) = (field(&read(memory, events)?, "oom_kill"), read(memory, "memory.stat")?);
+        let pinned_bytes = field(&memory, anonymous) + field(&memory, "shmem");
+        Ok(Usage { cpu, pinned_bytes, refaults: field(&memory, "workingset_refault_file"), kills })
+    }
+
+    /// Kills what is left in the group, such as the programs that a superuser has started, and removes it.
+    pub fn remove(&self) -> Result<()> {
+        let began = Instant::now();
+        let (Group::Unified(counted) | Group::Split { processes: counted, .. }) = self;
+        // No new process can outrun the loop. This fails if the group is gone.
+        let _ = write(counted, "pids.max", 0);
+        for dir in self.dirs() {
+            loop {
+                kill_all(dir);
+                match fs::remove_dir(dir) {
+                    Err(_) if !dir.exists() => break,
+                    Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy && began.elapsed() < KILL_PATIENCE => {
+                        std::thread::sleep(Duration::from_millis(2));
+                    }
+                    removed => break removed.at("remove the control group", dir)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn kill_all(dir: &Path) {
+    let members =
+        || read(dir, "cgroup.procs").unwrap_or_default().lines().filter_map(|pid| pid.parse().ok()).collect::<Vec<i32>>();
+    let held: Vec<_> = members().into_iter().filter_map(|pid| Some((pid, PidFd::open(pid).ok()?))).collect();
+    // A pid may have gone to another process before it was held.
+    let still = members();
+    held.iter().filter(|(pid, _)| still.contains(pid)).for_each(|(_, process)| _ = process.signal(libc::SIGKILL));
+}
+
+fn read(dir: &Path, name: &str) -> Result<String> {
+    fs::read_to_string(dir.join(name)).at("read", &dir.join(name))
+}
+
+/// Never creates the file: outside a control group it would limit nothing.
+fn write(dir: &Path, name: &str, value: impl ToString) -> Result<()> {
+    let (path, text) = (dir.join(name), value.to_string());
+    let file = fs::File::options().write(true).open(&path);
+    file.and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes())).at("write", &path)
+}
+
+/// The number in the line `NAME NUMBER`, or 0.
+fn field(text: &str, name: &str) -> u64 {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or(0)
+}

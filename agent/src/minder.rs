@@ -1,0 +1,266 @@
+//! The thread of an endpoint that is awake. It starts the supervisor, watches the load, and in the end leaves no process behind.
+
+use crate::activity::{self, Activity};
+use crate::endpoint::Endpoint;
+use crate::groups::{Group, Usage};
+use crate::scaling::{Load, Scaler};
+use crate::{lock, pool, sql};
+use ironpage_agent_wire::{Range, Size, State};
+use ironpage_host::commands::{self, Stop};
+use ironpage_host::log::{self, Level};
+use ironpage_host::process::Process;
+use ironpage_host::state::{Phase, State as Supervised};
+use ironpage_host::supervisor::Begin;
+use ironpage_host::{Error, Result, Specification, files};
+use std::time::{Duration, Instant};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// In the first second of a start, a client is waiting. A start that takes longer is stuck.
+const LOOK_EVERY_AT_START: Duration = Duration::from_millis(2);
+const LOOK_EVERY_WHILE_STUCK: Duration = Duration::from_millis(25);
+const RENEW_EVERY: Duration = Duration::from_secs(20);
+/// How long Postgres may take to bring its WAL to a quorum and send what a clean stop keeps.
+const FAST_STOP: Duration = Duration::from_secs(60);
+const IMMEDIATE_STOP: Duration = Duration::from_secs(30);
+/// The directories of a data directory that only cache pages and WAL. No later start reads them.
+const CACHES: [&str; 3] = ["base", "pg_tblspc", "pg_wal"];
+
+pub struct Minder<'a> {
+    endpoint: &'a Endpoint,
+    specification: Specification,
+    /// `None` if sizes cannot be enforced.
+    sizing: Option<Sizing>,
+    /// Why they cannot.
+    unsized_because: Option<String>,
+    looked: Instant,
+    renewed: Instant,
+    renewal_failure: Option<String>,
+}
+
+struct Sizing {
+    group: Group,
+    scaler: Scaler,
+    /// Never falls while Postgres runs, whose shared buffers were chosen for it.
+    ceiling_mib: u32,
+    last: (Instant, Usage),
+    /// The ceiling at which a process was last killed.
+    killed_at_mib: Option<u32>,
+}
+
+impl Minder<'_> {
+    pub fn run(endpoint: &Endpoint) {
+        let id = endpoint.record().id().clone();
+        let outcome = endpoint.context.machine.specification(&endpoint.record()).and_then(|specification| {
+            let (looked, renewed) = (Instant::now(), Instant::now());
+            let mut minder =
+                Minder { endpoint, specification, sizing: None, unsized_because: None, looked, renewed, renewal_failure: None };
+            let minded = minder.mind();
+            endpoint.change(|life| life.state = State::Suspending);
+            minded.and(minder.stop())
+        });
+        let failure = outcome.err().map(|error| error.to_string());
+        match &failure {
+            Some(why) => log::write(Level::Error, &format!("endpoint {id}: {why}")),
+            None => log::write(Level::Info, &format!("endpoint {id} is suspended")),
+        }
+        endpoint.close_session();
+        endpoint.context.reap();
+        endpoint.change(|life| {
+            life.state = if failure.is_some() { State::Failed } else { State::Suspended };
+            (life.message, life.warnings, life.share, life.ends) = (failure, Vec::new(), None, life.ends + 1);
+        });
+    }
+
+    /// Returns when the endpoint shall be suspended, or somebody else has stopped it.
+    fn mind(&mut self) -> Result<()> {
+        let (mut supervisor, mut since) = (self.begin()?, Instant::now());
+        loop {
+            // A supervisor writes its last state before it ends, so look at the process first.
+            let is_alive = supervisor.is_alive();
+            let state = Supervised::read(&self.specification.paths)?.filter(|state| state.supervisor == supervisor);
+            let pause = match state {
+                Some(state) if is_alive && state.is_up() => {
+                    since = Instant::now();
+                    self.look_after_running(state.warning);
+                    LOOK_EVERY
+                }
+                state if is_alive => {
+                    let message = state.map(|state| state.message).filter(|message| !message.is_empty());
+                    self.endpoint.change(|life| (life.state, life.message) = (State::Starting, message));
+                    self.renew_if_due();
+                    self.suspend_if_idle(Vec::new(), Vec::new());
+                    if since.elapsed() < LOOK_EVERY { LOOK_EVERY_AT_START } else { LOOK_EVERY_WHILE_STUCK }
+                }
+                Some(Supervised { phase: Phase::Stopped | Phase::Stopping, .. }) => return Ok(()),
+                Some(Supervised { phase: Phase::Failed | Phase::Fenced, message, .. }) => return Err(Error::Endpoint(message)),
+                Some(state) if state.phase == Phase::Running => {
+                    self.say(Level::Warn, "its supervisor was killed, and is started again");
+                    supervisor = self.spawn(Begin::Resume)?;
+                    LOOK_EVERY_AT_START
+                }
+                _ => {
+                    let log = self.specification.paths.log.display();
+                    return Err(Error::Endpoint(format!(
+                        "its supervisor ended during the start; its log is {log} on the server"
+                    )));
+                }
+            };
+            if self.endpoint.wait_while(self.endpoint.life(), pause, |life| !life.must_suspend).must_suspend {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the supervisor: a new one, or the one that an earlier agent started.
+    fn begin(&mut self) -> Result<Process> {
+        let left = Supervised::read(&self.specification.paths)?.map(|state| state.supervisor).filter(Process::is_alive);
+        if left.is_none() {
+            self.clear()?;
+        }
+        match self.begin_sizing() {
+            Ok(sizing) => self.sizing = Some(sizing),
+            Err(error) => self.unsized_because = Some(format!("its size is not enforced: {error}")),
+        }
+        self.say(Level::Info, if left.is_some() { "runs" } else { "wakes" });
+        left.map_or_else(|| self.spawn(Begin::Start { reset: Vec::new() }), Ok)
+    }
+
+    fn spawn(&self, begin: Begin) -> Result<Process> {
+        let context = &self.endpoint.context;
+        context.machine.spawn(&self.endpoint.record(), begin).inspect(|supervisor| context.adopt(supervisor))
+    }
+
+    fn group(&self) -> Option<Group> {
+        Some(self.endpoint.context.groups.as_ref()?.of(self.endpoint.record().id()))
+    }
+
+    fn begin_sizing(&self) -> Result<Sizing> {
+        let group = self.group().ok_or_else(|| Error::Refused("that needs a cluster that root runs".into()))?;
+        let definition = self.endpoint.record().definition;
+        group.create(definition.connections_max + definition.pool.size)?;
+        let (scaler, ceiling_mib) = (Scaler::new(definition.size), definition.size.memory_mib.max);
+        let ceiling_mib = group.ceiling_mib().map_or(ceiling_mib, |earlier| earlier.max(ceiling_mib));
+        group.limit(scaler.share(), ceiling_mib)?;
+        self.endpoint.life().share = Some(scaler.share());
+        Ok(Sizing { last: (Instant::now(), group.usage()?), group, scaler, ceiling_mib, killed_at_mib: None })
+    }
+
+    fn look_after_running(&mut self, of_supervisor: Option<String>) {
+        let has_started = self.endpoint.change(|life| {
+            let was = std::mem::replace(&mut life.state, State::Running);
+            if was != State::Running {
+                life.message = None;
+                life.note_use(Duration::ZERO);
+            }
+            was != State::Running
+        });
+        // The first client should have the new Postgres to itself.
+        if has_started || self.looked.elapsed() < LOOK_EVERY / 2 {
+            return;
+        }
+        self.looked = Instant::now();
+        self.renew_if_due();
+        let mut warnings: Vec<_> =
+            [of_supervisor, self.unsized_because.clone(), self.renewal_failure.clone()].into_iter().flatten().collect();
+        warnings.extend(self.scale().unwrap_or_else(|error| vec![format!("its size is not adjusted: {error}")]));
+        let asked =
+            self.endpoint.in_session(|session| Activity::parse(&session.query(activity::QUERY)?).ok_or_else(sql::strange));
+        let holds = match asked {
+            Ok(activity) => {
+                activity.idle.into_iter().for_each(|idle| self.endpoint.life().note_use(idle));
+                let saved = self.endpoint.save(|record| {
+                    record.stays_awake = activity.has_lasting_work() || record.definition.suspend_after_seconds.is_none();
+                });
+                warnings.extend(saved.err().map(|error| error.to_string()));
+                activity.holds()
+            }
+            Err(error) => vec![format!("it is not suspended, because the agent cannot see its sessions: {error}")],
+        };
+        self.suspend_if_idle(holds, warnings);
+    }
+
+    /// `holds` keep it awake. They become warnings once it would otherwise be suspended.
+    fn suspend_if_idle(&self, holds: Vec<String>, mut warnings: Vec<String>) {
+        let mut life = self.endpoint.life();
+        let after = life.record.definition.suspend_after_seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        let is_due = life.waiting == 0 && after.zip(life.last_used).is_some_and(|(after, used)| used.elapsed() >= after);
+        let waits_for_storage = life.state == State::Starting && life.record.stays_awake;
+        // From here on, new connections wait for the next start.
+        life.must_suspend |= is_due && holds.is_empty() && !waits_for_storage;
+        if is_due || after.is_some() && life.record.stays_awake {
+            warnings.extend(holds);
+        }
+        let earlier = std::mem::replace(&mut life.warnings, warnings.clone());
+        drop(life);
+        warnings.iter().filter(|warning| !earlier.contains(warning)).for_each(|warning| self.say(Level::Warn, warning));
+    }
+
+    fn renew_if_due(&mut self) {
+        if self.renewed.elapsed() >= RENEW_EVERY {
+            let renewed = self.endpoint.context.machine.renew(&self.endpoint.record());
+            self.renewal_failure = renewed.err().map(|error| format!("its token is not renewed: {error}"));
+            self.renewed = Instant::now();
+        }
+    }
+
+    /// Returns warnings about its memory.
+    fn scale(&mut self) -> Result<Vec<String>> {
+        let Some(sizing) = &mut self.sizing else { return Ok(Vec::new()) };
+        let (wanted, now) = (self.endpoint.record().definition.size, (Instant::now(), sizing.group.usage()?));
+        let (before, ceiling_before) = (sizing.scaler.share(), sizing.ceiling_mib);
+        let last = std::mem::replace(&mut sizing.last, now);
+        let seconds = (now.0 - last.0).as_secs_f64();
+        let load = Load {
+            millicpus: (now.1.cpu.saturating_sub(last.1.cpu).as_secs_f64() * 1000.0 / seconds) as u32,
+            pinned_mib: (now.1.pinned_bytes >> 20).try_into().unwrap_or(u32::MAX),
+            refaults_per_second: (now.1.refaults.saturating_sub(last.1.refaults) as f64 / seconds) as u64,
+        };
+        sizing.ceiling_mib = sizing.ceiling_mib.max(wanted.memory_mib.max);
+        let share =
+            sizing.scaler.look(Size { memory_mib: Range { max: sizing.ceiling_mib, ..wanted.memory_mib }, ..wanted }, load);
+        let is_applied = self.endpoint.life().share == Some(before);
+        if (share, sizing.ceiling_mib) != (before, ceiling_before) || !is_applied {
+            self.endpoint.life().share = None;
+            sizing.group.limit(share, sizing.ceiling_mib)?;
+            self.endpoint.life().share = Some(share);
+        }
+        let ceiling = sizing.ceiling_mib;
+        if now.1.kills > last.1.kills {
+            sizing.killed_at_mib = Some(ceiling_before);
+        }
+        let killed = sizing.killed_at_mib.filter(|mib| *mib == ceiling).map(|mib| {
+            format!(
+                "the kernel has ended a process, because the endpoint needed more than its {mib} MiB; raise its maximum memory"
+            )
+        });
+        let too_large = (ceiling > wanted.memory_mib.max).then(|| format!("it may use up to {ceiling} MiB until its next start"));
+        Ok(killed.into_iter().chain(too_large).collect())
+    }
+
+    fn stop(&self) -> Result<()> {
+        self.endpoint.close_session();
+        if let Err(error) = commands::stop(&self.specification, Stop::Fast, FAST_STOP) {
+            self.say(Level::Warn, &format!("{error}; stopping it at once"));
+            if commands::stop(&self.specification, Stop::Immediate, IMMEDIATE_STOP).is_err() {
+                self.clear()?;
+                commands::stop(&self.specification, Stop::Immediate, IMMEDIATE_STOP)?;
+            }
+        }
+        self.clear()?;
+        let caches = self.specification.paths.data_dirs().into_iter().flat_map(|dir| CACHES.map(|name| dir.join(name)));
+        // The next start removes whatever stays.
+        caches.for_each(|cache| _ = files::remove_if_there(&cache));
+        Ok(())
+    }
+
+    /// Ends PgBouncer, and whatever else runs in the endpoint's name.
+    fn clear(&self) -> Result<()> {
+        let _pooling = lock(&self.endpoint.pooling);
+        pool::stop(&self.specification.paths)?;
+        self.group().map_or(Ok(()), |group| group.remove())
+    }
+
+    fn say(&self, level: Level, message: &str) {
+        log::write(level, &format!("endpoint {}: {message}", self.specification.name));
+    }
+}

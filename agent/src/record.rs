@@ -1,0 +1,77 @@
+//! What the agent keeps of each endpoint: one JSON file, which is replaced as a whole.
+
+use ironpage_agent_wire::{Definition, EndpointId};
+use ironpage_host::error::AtPath;
+use ironpage_host::files::{self, Lasting};
+use ironpage_host::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::path::PathBuf;
+
+const FORMAT: u32 = 1;
+/// A machine has at most this many endpoints, numbered from 0.
+pub const NUMBERS: u16 = 65_000;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Record {
+    format: u32,
+    pub definition: Definition,
+    /// No other endpoint has this number. The user and the address of the metrics follow from it.
+    pub number: u16,
+    /// Whether something kept it awake when it last ran. If so, it starts together with the agent.
+    pub stays_awake: bool,
+}
+
+impl Record {
+    pub fn new(definition: Definition, number: u16) -> Record {
+        assert!(number < NUMBERS, "the caller has checked the number");
+        Record { format: FORMAT, definition, number, stays_awake: false }
+    }
+
+    pub fn id(&self) -> &EndpointId {
+        &self.definition.id
+    }
+}
+
+/// The directory of all records. Only the agent writes to it.
+#[derive(Clone, Debug)]
+pub struct Records(pub PathBuf);
+
+impl Records {
+    fn path(&self, id: &EndpointId) -> PathBuf {
+        self.0.join(format!("{id}.json"))
+    }
+
+    pub fn ids(&self) -> Result<Vec<EndpointId>> {
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+            listed => listed.and_then(Iterator::collect::<std::io::Result<Vec<_>>>).at("list", &self.0)?,
+        };
+        let id = |entry: &fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok();
+        let mut ids: Vec<_> = entries.iter().filter_map(id).collect();
+        ids.sort();
+        Ok(ids)
+    }
+
+    pub fn read(&self, id: &EndpointId) -> Result<Option<Record>> {
+        let path = self.path(id);
+        let unusable = |why: String| Error::Refused(format!("cannot use {}: {why}", path.display()));
+        match files::read_json::<Record>(&path) {
+            Ok(Some(record)) if record.format != FORMAT => {
+                Err(unusable(format!("it has format {}, and this release reads {FORMAT}", record.format)))
+            }
+            Ok(Some(record)) if record.number >= NUMBERS || record.id() != id => Err(unusable("it was edited".into())),
+            Err(Error::Damaged { why, .. }) => Err(unusable(why)),
+            read => read,
+        }
+    }
+
+    pub(crate) fn write(&self, record: &Record) -> Result<()> {
+        files::write_json(&self.path(record.id()), record, Lasting::Durable)
+    }
+
+    pub(crate) fn remove(&self, id: &EndpointId) -> Result<()> {
+        files::remove_if_there(&self.path(id))?;
+        files::sync_parent(&self.path(id))
+    }
+}

@@ -1,0 +1,219 @@
+//! Answers the requests of the proxy and the control plane, each in a thread of its own.
+
+use crate::endpoint::{Answer as Answered, Context, Endpoint, refusal};
+use crate::groups::Group;
+use crate::record::{NUMBERS, Record, Records};
+use crate::{Machine, lock, pool};
+use ironpage_agent_wire::{Admission, Answer, Code, Definition, EndpointId, Gate, Range, Refusal, Request, Size};
+use ironpage_host::commands;
+use ironpage_host::log::{self, Level};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead, BufReader, IoSlice, Read, Write};
+use std::mem::MaybeUninit;
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Requests that one service may have under way. Clients that wait for a start have one each.
+const REQUESTS_MAX: usize = 2048;
+const REQUEST_BYTES_MAX: u64 = 1 << 20;
+/// How long a service may take to send its request, and to read the answer.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The most connections that Postgres or PgBouncer are set up for.
+const CONNECTIONS_MAX: u32 = 100_000;
+
+/// Who listens at a socket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    Proxy,
+    Control,
+}
+
+struct Server {
+    context: Arc<Context>,
+    endpoints: Mutex<BTreeMap<EndpointId, Arc<Endpoint>>>,
+    /// The number for the next endpoint, unless it is taken. Held while one is added.
+    next_number: Mutex<u16>,
+    creating_tenant: Mutex<()>,
+}
+
+/// Serves the listeners in other threads, until this process ends.
+pub fn serve(
+    machine: impl Machine,
+    records: Records,
+    groups: Option<Group>,
+    listeners: Vec<(Role, UnixListener)>,
+) -> ironpage_host::Result<()> {
+    let context = Arc::new(Context { machine: Box::new(machine), records, groups, children: Mutex::default() });
+    let (mut endpoints, mut next_number) = (BTreeMap::new(), 0);
+    for id in context.records.ids()? {
+        match context.records.read(&id) {
+            Ok(record) => {
+                next_number = record.iter().map(|record| (record.number + 1) % NUMBERS).fold(next_number, u16::max);
+                endpoints.extend(record.map(|record| (id, Endpoint::new(context.clone(), record))));
+            }
+            Err(error) => {
+                log::write(Level::Error, &format!("endpoint {id} waits for the control plane to define it again: {error}"))
+            }
+        }
+    }
+    for (id, endpoint) in &endpoints {
+        if let Err(error) = adopt(endpoint) {
+            log::write(Level::Error, &format!("endpoint {id}: {error}"));
+        }
+    }
+    let (endpoints, next_number) = (Mutex::new(endpoints), Mutex::new(next_number));
+    let server = Arc::new(Server { context, endpoints, next_number, creating_tenant: Mutex::default() });
+    for (role, listener) in listeners {
+        let server = server.clone();
+        std::thread::spawn(move || accept(&server, role, &listener));
+    }
+    Ok(())
+}
+
+/// Takes over an endpoint that an earlier agent left running, or that has work to do.
+fn adopt(endpoint: &Arc<Endpoint>) -> Answered<()> {
+    let paths = endpoint.specification()?.paths;
+    let mut life = endpoint.life();
+    let must_run = life.record.stays_awake && life.record.definition.gate == Gate::Open;
+    if must_run || commands::runs(&paths) || pool::process(&paths).is_some() { endpoint.begin(&mut life) } else { Ok(()) }
+}
+
+fn accept(server: &Arc<Server>, role: Role, listener: &UnixListener) {
+    let under_way = Arc::new(());
+    loop {
+        let accepted = if Arc::strong_count(&under_way) > REQUESTS_MAX { None } else { listener.accept().ok() };
+        let Some((stream, _)) = accepted else {
+            std::thread::sleep(Duration::from_millis(10));
+            continue;
+        };
+        let (server, under_way) = (server.clone(), under_way.clone());
+        // After a failure the service finds its connection closed, and asks again.
+        let _ = std::thread::Builder::new().spawn(move || {
+            let _ = server.converse(role, stream);
+            drop(under_way);
+        });
+    }
+}
+
+impl Server {
+    fn converse(&self, role: Role, mut stream: UnixStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(PATIENCE))?;
+        let mut line = Vec::new();
+        BufReader::new((&stream).take(REQUEST_BYTES_MAX)).read_until(b'\n', &mut line)?;
+        let unknown =
+            |error| Refusal::new(Code::Failed, format!("the agent does not know this request ({error}): run `ironpage restart`"));
+        let answered = serde_json::from_slice(&line).map_err(unknown).and_then(|request| self.answer(role, request));
+        let (answer, socket) = answered.unwrap_or_else(|refusal| (Answer::Refused(refusal), None));
+        let line = serde_json::to_string(&answer)? + "\n";
+        let sent = socket.map_or(Ok(0), |socket| send_socket(&stream, line.as_bytes(), &socket))?;
+        stream.write_all(&line.as_bytes()[sent..])
+    }
+
+    fn answer(&self, role: Role, request: Request) -> Answered<(Answer, Option<UnixStream>)> {
+        let gate = |definition: &Definition| match (role, definition.gate) {
+            (Role::Proxy, Gate::Held) => {
+                Err(Refusal::new(Code::Unavailable, format!("the control plane is changing endpoint {}", definition.id)))
+            }
+            _ => Ok(()),
+        };
+        let done = |()| Answer::Done;
+        let answer = match request {
+            Request::Admit { id, role: name, client } => {
+                let endpoint = self.find(role, &id)?;
+                let definition = endpoint.record().definition;
+                check_address(&definition, client)?;
+                gate(&definition)?;
+                // A reset or a deletion may have begun meanwhile.
+                let role = endpoint.role(&name).or_else(|refusal| gate(&endpoint.record().definition).and(Err(refusal)))?;
+                let (connections_max, pooled_connections_max) = (definition.connections_max, definition.pool.clients_max);
+                Answer::Admission(Admission { role, connections_max, pooled_connections_max })
+            }
+            Request::Connect { id, target } => {
+                return Ok((Answer::Connected, Some(self.find(role, &id)?.connect(target, &gate)?)));
+            }
+            Request::Used { id, idle_ms } => done(self.find(role, &id)?.life().note_use(Duration::from_millis(idle_ms))),
+            _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
+            Request::Define(definition) => self.define(definition).map(done)?,
+            Request::Remove { id } => self.remove(&id).map(done)?,
+            Request::Wake { id } => self.find(role, &id)?.wake(&gate).map(done)?,
+            Request::Suspend { id } => self.find(role, &id)?.suspend().map(done)?,
+            Request::Report { id: Some(id) } => Answer::Reports(vec![self.find(role, &id)?.report()]),
+            Request::Report { id: None } => Answer::Reports(self.all().iter().map(|endpoint| endpoint.report()).collect()),
+            Request::Catalog { id } => Answer::Catalog(self.find(role, &id)?.catalog()?),
+            Request::CreateTenant { name } => {
+                // A control plane that was killed asks again, perhaps while its first request is still at work.
+                let _one_at_a_time = lock(&self.creating_tenant);
+                self.context.machine.create_tenant(&name).map(done).map_err(refusal)?
+            }
+        };
+        Ok((answer, None))
+    }
+
+    fn all(&self) -> Vec<Arc<Endpoint>> {
+        lock(&self.endpoints).values().cloned().collect()
+    }
+
+    fn find(&self, role: Role, id: &EndpointId) -> Answered<Arc<Endpoint>> {
+        let found = lock(&self.endpoints).get(id).cloned().filter(|_| role == Role::Control || *id != EndpointId::of_metadata());
+        found.ok_or_else(|| Refusal::new(Code::NoEndpoint, format!("there is no endpoint {id}")))
+    }
+
+    fn define(&self, definition: Definition) -> Answered<()> {
+        check_definition(&definition)?;
+        let mut next_number = lock(&self.next_number);
+        if let Ok(endpoint) = self.find(Role::Control, &definition.id) {
+            drop(next_number);
+            return endpoint.define(definition);
+        }
+        // A number rests for long before it is used again, because its user may have left files in /tmp.
+        let taken: BTreeSet<_> = self.all().iter().map(|endpoint| endpoint.life().record.number).collect();
+        let number = (*next_number..NUMBERS).chain(0..*next_number).find(|number| !taken.contains(number));
+        let number = number.ok_or_else(|| Refusal::new(Code::Failed, format!("a machine has {NUMBERS} endpoints at most")))?;
+        let record = Record::new(definition, number);
+        // An endpoint whose record was lost has left files, which belong to another user.
+        self.context.machine.remove_files(&record).and_then(|()| self.context.records.write(&record)).map_err(refusal)?;
+        *next_number = (number + 1) % NUMBERS;
+        lock(&self.endpoints).insert(record.id().clone(), Endpoint::new(self.context.clone(), record));
+        Ok(())
+    }
+
+    fn remove(&self, id: &EndpointId) -> Answered<()> {
+        let Ok(endpoint) = self.find(Role::Control, id) else { return Ok(()) };
+        endpoint.remove()?;
+        lock(&self.endpoints).remove(id);
+        Ok(())
+    }
+}
+
+fn check_address(definition: &Definition, client: IpAddr) -> Answered<()> {
+    // A socket for both families shows IPv4 clients as ::ffff:a.b.c.d.
+    let (client, networks) = (client.to_canonical(), &definition.allowed_networks);
+    if networks.is_empty() || networks.iter().any(|network| network.contains(&client)) {
+        return Ok(());
+    }
+    Err(Refusal::new(Code::Denied, format!("the address {client} is not on the allow list of endpoint {}", definition.id)))
+}
+
+fn check_definition(definition: &Definition) -> Answered<()> {
+    let fits = |range: Range, limits: Range| limits.min <= range.min && range.min <= range.max && range.max <= limits.max;
+    let (size, pool) = (definition.size, definition.pool);
+    let counts_fit =
+        [definition.connections_max, pool.size, pool.clients_max].iter().all(|it| (1..=CONNECTIONS_MAX).contains(it));
+    match fits(size.millicpus, Size::LIMITS.millicpus) && fits(size.memory_mib, Size::LIMITS.memory_mib) && counts_fit {
+        true => Ok(()),
+        false => Err(Refusal::new(Code::Failed, format!("the size or a limit of endpoint {} is out of range", definition.id))),
+    }
+}
+
+/// Returns how many of the bytes went with the socket.
+fn send_socket(stream: &UnixStream, bytes: &[u8], socket: &UnixStream) -> io::Result<usize> {
+    let (mut space, sockets) = ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], [socket.as_fd()]);
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    assert!(control.push(SendAncillaryMessage::ScmRights(&sockets)), "there is space for one socket");
+    Ok(sendmsg(stream, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?)
+}

@@ -1,0 +1,24 @@
+//! Postgres's settings for an endpoint's size.
+
+use ironpage_agent_wire::Definition;
+
+/// Connections beyond the limits of the proxy and the pool. Postgres keeps them for superusers, so the agent and the control plane
+/// always get in.
+const RESERVED_CONNECTIONS: u32 = 8;
+
+/// Shared buffers cannot change while Postgres runs, so they follow the smallest size. The other settings only allow or assume memory,
+/// and follow the largest size, to which the endpoint grows when it uses them.
+pub fn of(definition: &Definition) -> Vec<(&'static str, String)> {
+    let (memory, mib) = (definition.size.memory_mib, |amount: u32| format!("{amount}MB"));
+    let cpus = definition.size.millicpus.max.div_ceil(1000);
+    vec![
+        ("shared_buffers", mib(memory.min / 4)),
+        ("effective_cache_size", mib(memory.max / 4 * 3)),
+        ("maintenance_work_mem", mib((memory.max / 16).min(2048))),
+        ("work_mem", mib((memory.max / 256).clamp(4, 256))),
+        // The leader of a parallel query works too.
+        ("max_parallel_workers_per_gather", (cpus - 1).min(4).to_string()),
+        ("max_connections", (definition.connections_max + definition.pool.size + RESERVED_CONNECTIONS).to_string()),
+        ("superuser_reserved_connections", RESERVED_CONNECTIONS.to_string()),
+    ]
+}

@@ -1,0 +1,87 @@
+//! Hosted endpoints: those that the agent runs for the control plane. Each has a user and a control group of its own.
+
+use crate::cluster::{Cluster, Endpoint};
+use crate::endpoint::{self, Stop};
+use crate::error::{Error, Result};
+use crate::user::Owner;
+use crate::{down, progress, sys};
+use ironpage_agent::groups::Group;
+use ironpage_agent::record::{Record, Records};
+use ironpage_host::Confinement;
+
+/// The ids before this one, counted from the cluster's first, are for its services.
+const FIRST_ENDPOINT_USER: u32 = 16;
+/// How many endpoints are stopped at once.
+const STOPS_AT_ONCE: usize = 16;
+
+/// The proxy checks passwords too, and lets no client be `postgres`. Only the agent can reach the socket.
+pub const HBA: &str = "# Made by Ironpage.\nlocal all postgres trust\nlocal all all scram-sha-256\n";
+
+pub fn records(cluster: &Cluster) -> Records {
+    Records(cluster.dir.join("control").join("endpoints"))
+}
+
+/// Leaves out records that cannot be read. The agent logs those.
+pub fn all(cluster: &Cluster) -> Vec<Endpoint> {
+    let records = records(cluster);
+    records.ids().unwrap_or_default().iter().filter_map(|id| records.read(id).ok()?).map(Endpoint::hosted).collect()
+}
+
+pub fn find(cluster: &Cluster, name: &str) -> Result<Option<Endpoint>> {
+    let Some(id) = name.parse().ok().filter(|_| cluster.settings.control.is_some()) else { return Ok(None) };
+    Ok(records(cluster).read(&id)?.map(Endpoint::hosted))
+}
+
+/// The parent of the endpoints' control groups. `None` unless we are root.
+pub fn groups(cluster: &Cluster) -> Option<Group> {
+    let control = cluster.settings.control.as_ref().filter(|_| sys::is_root())?;
+    Some(Group::of_cluster(&format!("ironpage-{}-{:x}", cluster.settings.tenant, control.first_user >> 16)))
+}
+
+pub fn owner(cluster: &Cluster, record: &Record) -> Owner {
+    match cluster.settings.control.as_ref().filter(|_| sys::is_root()) {
+        Some(control) => Owner::numbered(control.first_user + FIRST_ENDPOINT_USER + u32::from(record.number)),
+        None => Owner::ourselves(),
+    }
+}
+
+pub fn confinement(cluster: &Cluster, record: &Record) -> Confinement {
+    Confinement {
+        owner: owner(cluster, record),
+        groups: groups(cluster).map(|groups| groups.of(record.id()).doors()).unwrap_or_default(),
+        settings: ironpage_agent::settings::of(&record.definition),
+        metrics_credentials: cluster.credentials(),
+    }
+}
+
+/// Refuses a change that the control plane would not hear of.
+pub fn refuse_change(cluster: &Cluster, tenant: &str) -> Result<()> {
+    if tenant == crate::cluster::MAIN || !all(cluster).iter().any(|endpoint| endpoint.tenant == tenant) {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "tenant '{tenant}' belongs to the control plane, which would not hear of this change: give --project instead of --tenant, \
+         or use `ironpage project`"
+    )))
+}
+
+/// Stops all that run. If the agent runs, it finds them stopped and cleans up after them.
+pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
+    let (endpoints, has_agent) = (all(cluster), super::Service::Agent.process(cluster)?.is_some());
+    let stop = |endpoint: &Endpoint| {
+        if endpoint::runs(cluster, endpoint) {
+            down::stop_endpoint(cluster, endpoint, how)?;
+            progress::line(&format!("endpoint {} stopped", endpoint.name));
+        }
+        let Some(record) = endpoint.hosted.as_ref().filter(|_| !has_agent) else { return Ok(()) };
+        ironpage_agent::stop_pool(&cluster.paths(endpoint))?;
+        Ok(groups(cluster).map_or(Ok(()), |groups| groups.of(record.id()).remove())?)
+    };
+    let stopped: Vec<Result<()>> = std::thread::scope(|scope| {
+        let shares = endpoints.chunks(endpoints.len().div_ceil(STOPS_AT_ONCE).max(1));
+        let threads: Vec<_> = shares.map(|share| scope.spawn(|| share.iter().map(stop).collect::<Vec<_>>())).collect();
+        threads.into_iter().flat_map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    });
+    stopped.into_iter().collect::<Result<()>>()?;
+    Ok(groups(cluster).filter(|_| !has_agent).map_or(Ok(()), |groups| groups.remove())?)
+}

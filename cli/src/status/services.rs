@@ -1,0 +1,55 @@
+//! The control plane's part of the status.
+
+use super::ProcessStatus;
+use super::problems::Problem;
+use crate::cluster::Cluster;
+use crate::control::{self, Service};
+use crate::down;
+use crate::error::Result;
+use ironpage_agent_wire::State;
+
+/// Adds the services and what is wrong with them. Returns notes.
+pub fn collect(cluster: &Cluster, processes: &mut Vec<ProcessStatus>, problems: &mut Vec<Problem>) -> Result<Vec<String>> {
+    let mut notes = Vec::new();
+    for service in Service::all(cluster) {
+        let (process, name, log) = (service.process(cluster)?, service.name(), service.log(cluster));
+        let (state, phase) = match process.as_ref().map(|_| service.check(cluster)) {
+            Some(Ok(())) => ("running", "running"),
+            Some(Err(why)) => {
+                problems.push(Problem::new(name, format!("is not ready: {why}"), format!("Its log is {}", log.display())));
+                ("starting", "starting")
+            }
+            None if down::first_running(cluster)?.is_some() => {
+                problems.push(Problem::new(name, "is down", format!("`ironpage up` starts it; its log is {}", log.display())));
+                ("dead", "dead")
+            }
+            None => ("dead", "stopped"),
+        };
+        if service == Service::Agent && state == "running" {
+            let reports = control::reports(cluster).unwrap_or_default();
+            problems.extend(reports.iter().filter(|report| report.state == State::Failed).map(|report| {
+                let what = format!("does not start: {}", report.message.as_deref().unwrap_or_default());
+                Problem::new(format!("endpoint {}", report.definition.id), what, "Its next connection tries again")
+            }));
+            notes = control::notes(&reports);
+        }
+        let listen = service.listen(cluster);
+        processes.push(ProcessStatus {
+            kind: name,
+            name: name.into(),
+            pid: process.map(|process| process.pid),
+            state,
+            phase,
+            cores: None,
+            listen: listen.iter().map(ToString::to_string).collect(),
+            metrics: None,
+            data_dir: service.dir(cluster),
+            log,
+            read_only_at: None,
+            orphaned: false,
+            counters: Default::default(),
+            remark: String::new(),
+        });
+    }
+    Ok(notes)
+}

@@ -1,0 +1,37 @@
+//! The control plane, the SQL proxy and the agent.
+
+mod isolation;
+mod size;
+mod sleep;
+
+use ironpage_tests::platform::text;
+use ironpage_tests::{Platform, Project};
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Only root can give endpoints their own users and sizes.
+fn is_root() -> bool {
+    std::fs::metadata("/proc/self").unwrap().uid() == 0
+}
+
+fn state(platform: &Platform, project: &Project) -> String {
+    text(&platform.get(&project.endpoint_path())["state"]).into()
+}
+
+/// Runs a command as a superuser can. Returns its output and its errors.
+fn shell(platform: &Platform, project: &Project, command: &str) -> String {
+    let program = format!("$sh$({command}) 2>&1; true$sh$ (format csv, delimiter e'\\x01', quote e'\\x02')");
+    platform.sql(&project.uri, &format!("create temp table said(line text); copy said from program {program}; table said"))
+}
+
+fn parent_of(pid: i32) -> i32 {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse().unwrap()
+}
+
+fn processes_of(user: u32) -> Vec<i32> {
+    let own = std::fs::read_dir("/proc").unwrap().flatten().filter(|entry| entry.metadata().is_ok_and(|it| it.uid() == user));
+    own.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(|pid| ironpage_tests::alive(*pid)).collect()
+}

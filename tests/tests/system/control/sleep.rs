@@ -1,0 +1,134 @@
+//! When endpoints sleep, what keeps them awake, and that they wake whatever else is down.
+
+use super::{MINUTE, state};
+use ironpage_tests::{Outcome, Platform, Project, alive, signal, wait_until};
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+fn sleepy(platform: &Platform, name: &str) -> Project {
+    platform.project_from(&json!({ "name": name, "superuser": super::is_root(), "endpoint_defaults": { "suspend_seconds": 2 } }))
+}
+
+fn wait_asleep(platform: &Platform, project: &Project) {
+    wait_until("the endpoint is suspended", MINUTE, || state(platform, project) == "suspended");
+}
+
+const STARTED: &str = "select pg_postmaster_start_time()";
+
+#[test]
+fn queries_keep_an_endpoint_awake_and_idle_connections_do_not() {
+    let platform = Platform::shared();
+    let project = sleepy(platform, "sleepy");
+    let (mut direct, mut pooled) = (platform.session(&project.uri), platform.session(&project.pooled_uri));
+    let ask = |session: &mut ironpage_tests::Session, sql: &str| {
+        session.send(sql);
+        session.answer(MINUTE)
+    };
+    let started = ask(&mut direct, &format!("create table t as select 1; select pg_sleep(3.5); {STARTED}"));
+    let Outcome::Success(started) = started else { panic!("a long query was cut off: {started:?}") };
+    let (began, started) = (Instant::now(), Outcome::Success(started.trim().into()));
+    while began.elapsed() < Duration::from_secs(4) {
+        assert_eq!(ask(&mut pooled, STARTED), started, "short queries count too");
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    let process = platform.cluster.process("postgres", &project.endpoint);
+    wait_asleep(platform, &project);
+    assert!(!alive(process.pid.unwrap()) && !process.data_dir.join("base").exists());
+    assert!(matches!(ask(&mut direct, "select 1"), Outcome::Failed(_)));
+    assert_eq!(platform.sql(&project.uri, "select * from t"), "1");
+}
+
+#[test]
+fn subscriptions_slots_and_transactions_keep_an_endpoint_awake_with_a_warning() {
+    if !super::is_root() {
+        return;
+    }
+    let platform = Platform::shared();
+    let project = sleepy(platform, "held awake");
+    let sql = |sql: &str| platform.sql(&project.uri, sql);
+    let mut open = platform.session(&project.uri);
+    open.send("begin; select 1");
+    assert_eq!(open.answer(MINUTE), Outcome::Success("1".into()));
+    // Nothing listens in that directory.
+    sql("create subscription s connection 'host=/nonexistent' publication p with (connect = false); alter subscription s enable");
+    sql("select pg_create_physical_replication_slot('mine')");
+    sql("begin; create table t(); prepare transaction 'p'");
+    let started = sql(STARTED);
+    let warnings = || platform.get(&project.endpoint_path())["warnings"].to_string();
+    let holds = ["1 enabled subscription", "1 replication slot", "1 prepared transaction", "1 open transaction"];
+    wait_until("all four are named", MINUTE, || holds.iter().all(|hold| warnings().contains(hold)));
+    assert!(platform.cluster.must(&["status"]).contains(&format!("endpoint {}: it is not suspended", project.endpoint)));
+    std::thread::sleep(Duration::from_millis(3500));
+    assert_eq!(sql(STARTED), started);
+
+    drop(open);
+    ["alter subscription s disable", "select pg_drop_replication_slot('mine')", "commit prepared 'p'"].map(sql);
+    wait_asleep(platform, &project);
+    assert_eq!(warnings(), "[]");
+}
+
+#[test]
+fn branches_work_and_wake_while_the_control_plane_and_its_database_are_down() {
+    let platform = Platform::up("outage", &[]);
+    let (cluster, running) = (&platform.cluster, platform.project("running"));
+    platform.sql(&running.uri, "create table t as select 1 as i");
+    let (sleeping, doomed) =
+        (platform.branch(&running, &json!({ "name": "a" })), platform.branch(&running, &json!({ "name": "b" })));
+    platform.suspend(&sleeping);
+    let mut session = platform.session(&running.pooled_uri);
+    let mut insert = || {
+        session.send("insert into t values (1)");
+        assert_eq!(session.answer(MINUTE), Outcome::Success(String::new()));
+    };
+    insert();
+
+    cluster.kill(&cluster.process("control", "control"));
+    let database = cluster.process("postgres", "control").pid.unwrap();
+    signal(super::parent_of(database), libc::SIGQUIT);
+    wait_until("the database is down", MINUTE, || !alive(database));
+    insert();
+    assert_eq!(platform.sql(&running.uri, "select count(*) from t"), "3");
+    assert_eq!(platform.sql(&sleeping.pooled_uri, "select count(*) from t"), "1");
+    let status = cluster.must(&["status"]);
+    assert!(status.contains("! control: is down") && !status.contains("postgres    control"), "{status}");
+
+    // A new agent adopts what runs. Connections that come meanwhile wait for it.
+    let postgres = cluster.process("postgres", &running.endpoint).pid;
+    cluster.kill(&cluster.process("agent", "agent"));
+    insert();
+    signal(super::parent_of(cluster.process("postgres", &doomed.endpoint).pid.unwrap()), libc::SIGKILL);
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| platform.sql(&running.uri, "select count(*) from t"));
+        platform.start();
+        assert_eq!(waiting.join().unwrap(), "4");
+    });
+    assert_eq!(cluster.process("postgres", &running.endpoint).pid, postgres);
+    assert_eq!(platform.sql(&doomed.uri, "select count(*) from t"), "1");
+    signal(super::parent_of(postgres.unwrap()), libc::SIGKILL);
+    wait_until("Postgres ends with its supervisor", MINUTE, || !alive(postgres.unwrap()));
+    assert_eq!(platform.sql(&running.uri, "select count(*) from t"), "4");
+
+    // Only an endpoint with work of its own comes back by itself.
+    platform.sql(&sleeping.uri, "begin; insert into t values (2); prepare transaction 'p'");
+    wait_until("the agent has seen it", MINUTE, || {
+        platform.get(&sleeping.endpoint_path())["warnings"].to_string().contains("prepared")
+    });
+    let pids: Vec<_> = cluster.status().processes.iter().filter_map(|process| process.pid).collect();
+    cluster.must(&["down"]);
+    assert!(!pids.into_iter().any(alive));
+    platform.start();
+    wait_until("it runs again", MINUTE, || state(&platform, &sleeping) == "running");
+    assert_eq!(state(&platform, &running), "suspended");
+    cluster.must(&["restart"]);
+    assert_eq!(platform.sql(&running.uri, "select count(*) from t"), "4");
+    cluster.must(&["status", "--check"]);
+
+    let tenant = running.path.rsplit('/').next().unwrap();
+    for change in [&["--tenant", tenant, "endpoint", "start", "x"][..], &["tenant", "delete", tenant, "--recursive"]] {
+        assert!(cluster.must_fail(1, change).contains("belongs to the control plane"));
+    }
+    let key = cluster.must(&["control", "new-key"]);
+    let status = |key: &str| platform.request("GET", "/v1/projects", &[("Authorization", &format!("Bearer {key}"))], "").status;
+    platform.wait_healthy();
+    assert_eq!([status(&platform.key), status(key.trim())], [401, 200]);
+}
