@@ -95,10 +95,12 @@ struct Leader {
 }
 
 fn config(work: &dyn Work, safekeepers: &[Address], voters: Voters, random: &mut Random) -> Config {
+    let chunk_bytes = random.between(work.chunk_bytes_min(), 40_000);
     Config {
         addresses: safekeepers.iter().map(|address| Some(address.socket)).collect(),
         voters,
-        chunk_bytes: random.between(work.chunk_bytes_min(), 40_000),
+        chunk_bytes,
+        history_entries_max: [2, 3, 5, 1024][chunk_bytes as usize % 4],
         window_bytes: random.between(20_000, 200_000),
         heartbeat_ms: random.between(50, 250),
         commit_delay_ms: random.between(0, 10),

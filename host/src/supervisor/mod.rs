@@ -50,7 +50,7 @@ use std::time::{Duration, Instant};
 const FAILED_STARTS_MAX: u32 = 3;
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Longest pause after a crash. Every start takes one of the limited number of entries in the branch's term history.
+/// Longest pause after a crash.
 const CRASH_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long Postgres must have run for its crashes to be counted anew.
 const STEADY: Duration = Duration::from_secs(30);

@@ -297,11 +297,20 @@ impl Acceptor {
         if history::last_term(&self.state.history) == term && self.state.history != *theirs {
             return Err(Error::TwoLeaders { term });
         }
-        let cut = history::common_point(&self.state.history, self.written, theirs);
+        let cut = self.cut_for(theirs, self.written);
         if cut < self.state.commit_lsn {
             return Err(Error::CutBelowCommit { term, cut, commit_lsn: self.state.commit_lsn });
         }
         Ok(())
+    }
+
+    /// How much of the log, which ends at `end`, stays under a leader with the history `theirs`.
+    fn cut_for(&self, theirs: &TermHistory, end: Lsn) -> Lsn {
+        // No entry says how far the logs agree. The rest may go, because a quorum has the leader's first entry, and all WAL before it.
+        if history::is_outrun(&self.state.history, theirs, self.state.start_lsn) {
+            return self.state.commit_lsn.max(self.state.start_lsn).min(theirs.0[0].1);
+        }
+        history::common_point(&self.state.history, end, theirs)
     }
 
     /// The leader sends `length` bytes of WAL from `begin` on. Without any it is a heartbeat, and `begin` is where the leader
@@ -517,7 +526,7 @@ impl Acceptor {
             }
             Phase::VotePersist(conn) => out.push(self.send(conn, Reply::Vote(self.vote_reply(true)))),
             Phase::ElectedFlush(conn, theirs) => {
-                let cut = history::common_point(&self.state.history, self.flush_lsn, &theirs);
+                let cut = self.cut_for(&theirs, self.flush_lsn);
                 assert!(cut >= self.state.commit_lsn, "checked when the message came");
                 let shorter = cut < self.flush_lsn;
                 self.phase = Phase::ElectedTruncate(conn, theirs);

@@ -48,6 +48,22 @@ fn an_election_cuts_before_its_history_is_persisted() {
 }
 
 #[test]
+fn a_history_that_has_dropped_all_known_terms_leaves_only_committed_wal() {
+    let with_commit = || {
+        let mut it = acceptor(&[(1, 16), (2, 32)], 96);
+        it.state.commit_lsn = Lsn(48);
+        (it, Vec::new())
+    };
+    let (mut it, mut out) = with_commit();
+    it.elected(A, Term(9), &history(&[(7, 200), (9, 300)]), &mut out);
+    assert_eq!(out, [Action::Truncate { to: Lsn(48) }]);
+    // Term 7 cannot have begun inside the committed WAL of term 2.
+    let (mut it, mut out) = with_commit();
+    it.elected(A, Term(9), &history(&[(7, 40), (9, 300)]), &mut out);
+    assert!(matches!(&out[..], [Action::Close { error: Error::CutBelowCommit { .. }, .. }]));
+}
+
+#[test]
 fn appends_are_acknowledged_when_flushed_and_flushes_cover_what_came_meanwhile() {
     let (mut it, mut out) = (acceptor(&[], 16), Vec::new());
     it.elected(A, Term(1), &history(&[(1, 16)]), &mut out);

@@ -1,7 +1,7 @@
 //! The rules for a log whose beginning is trimmed, and for an acceptor whose peers have trimmed the WAL that it lacks.
 //!
 //! Only committed WAL that the bucket has is ever trimmed. Every later leader's log contains that WAL, so elections need only its
-//! positions and terms, and the history keeps those.
+//! positions.
 
 use super::{Acceptor, Action, ConnId, Persist, PersistentState, Phase};
 use crate::history;

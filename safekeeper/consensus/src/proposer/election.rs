@@ -82,7 +82,9 @@ impl Proposer {
         if let Some((member, vote)) = voters().find(|(_, vote)| vote.commit_lsn > start) {
             return Err(Error::CommittedPastElection { member, commit_lsn: vote.commit_lsn, start });
         }
+        let committed = voters().map(|(_, vote)| vote.commit_lsn).fold(Lsn::INVALID, Lsn::max);
         let history = history::extended(&donor.history, term, start);
+        let history = history::shortened(history, self.config.history_entries_max, committed);
         history::check(&history, term)?;
         Ok((start, history))
     }

@@ -44,6 +44,8 @@ pub struct Config {
     pub commit_delay_ms: u64,
     /// If a safekeeper leaves a message unanswered for this long, the connection is replaced.
     pub reply_timeout_ms: u64,
+    /// A new leader shortens the term history to this length.
+    pub history_entries_max: usize,
 }
 
 impl Config {
@@ -58,6 +60,7 @@ impl Config {
             heartbeat_ms: 250,
             commit_delay_ms: 5,
             reply_timeout_ms: 10_000,
+            history_entries_max: 1024,
         }
     }
 }

@@ -48,10 +48,12 @@ pub struct Leader {
 }
 
 fn config(start: &Start, random: &mut Random) -> Config {
+    let chunk_bytes = random.between(8, 300);
     Config {
         addresses: start.addresses.iter().copied().map(Some).collect(),
         voters: start.voters,
-        chunk_bytes: random.between(8, 300),
+        chunk_bytes,
+        history_entries_max: [2, 3, 5, 1024][chunk_bytes as usize % 4],
         window_bytes: random.between(200, 1500),
         heartbeat_ms: 20,
         commit_delay_ms: random.between(0, 10),

@@ -5,6 +5,7 @@ use super::random::Random;
 use super::wal::{SEGMENT_BYTES, START, Wal};
 use super::{Seen, Situation};
 use ironpage_consensus::acceptor::{Action, Reply};
+use ironpage_consensus::history::is_outrun;
 use ironpage_consensus::mover::Answer;
 use ironpage_consensus::{Acceptor, ConnId, Error, Identity, Jump, PersistentState, Standing};
 use ironpage_layout::members::{Addresses, Announcement, Membership, Revision};
@@ -206,7 +207,11 @@ impl Node {
             };
             match message {
                 ToNode::Vote(term) => self.step(&[], |acceptor, out| acceptor.vote_request(conn, term, out)),
-                ToNode::Elected(term, history) => self.step(&[], |acceptor, out| acceptor.elected(conn, term, &history, out)),
+                ToNode::Elected(term, history) => {
+                    let is_outrun = |it: &Acceptor| it.flush_lsn() > it.commit_lsn() && is_outrun(it.history(), &history, START);
+                    self.seen.count_if(Situation::HistoryOutrun, self.acceptor.as_ref().is_some_and(is_outrun));
+                    self.step(&[], |acceptor, out| acceptor.elected(conn, term, &history, out))
+                }
                 ToNode::Append { term, begin, commit, wal } => {
                     self.step(&wal, |acceptor, out| acceptor.append(conn, term, begin, commit, wal.len(), out))
                 }

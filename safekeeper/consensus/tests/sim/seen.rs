@@ -32,6 +32,8 @@ situations! {
     Jump,
     CrashInJump,
     HistoryPassedOn,
+    /// A node with WAL that it did not know to be committed got a history that had dropped all its terms.
+    HistoryOutrun,
     /// At the end of a run, the nodes agreed on one log by themselves. All later situations need a change of members.
     Settled,
     /// A timeline of an earlier release got its first membership while it had a leader.
