@@ -3,9 +3,10 @@
 //! PgBouncer stores no passwords. At each login it reads the role's verifier from Postgres, and it logs in there with the key that
 //! it recovers from the proxy's proof (`start_auth_query` and `handle_client_startup` in its src/client.c).
 
-use ironpage_agent_wire::{ADMINISTRATOR, Pool, PoolMode};
+use ironpage_agent_wire::{ADMINISTRATOR, Keeps, Pool, PoolMode};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 /// Only names the socket: PgBouncer listens on no TCP port.
 pub const POOL_PORT: u16 = 1;
@@ -15,6 +16,8 @@ pub const SOCKET: &str = ".s.PGSQL.1";
 /// This runs as a superuser in the client's database, whose owner chooses `search_path`. So even the operator has a schema.
 const AUTH_QUERY: &str =
     "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname OPERATOR(pg_catalog.=) $1 AND rolcanlogin";
+/// For [`AUTH_QUERY`]. Without a limit, a crowd of logins would open a whole pool of them.
+const AUTH_CONNECTIONS: u32 = 2;
 /// The first version that keeps prepared statements across transactions.
 const STATEMENTS_SINCE: (u32, u32) = (1, 21);
 /// The proxy enforces the limit on clients. PgBouncer also counts cancel requests, and clients that left while they waited.
@@ -27,7 +30,7 @@ pub fn program() -> Result<PathBuf, String> {
     found.ok_or_else(|| "pooled addresses need PgBouncer on the server: run `apt-get install pgbouncer` there".into())
 }
 
-/// The content of pgbouncer.ini. The pools of one database together open at most `connections_max` connections to Postgres.
+/// The content of pgbouncer.ini. `connections_max` bounds the pools of one database together, unless one pool is larger.
 pub fn configuration(program: &Path, socket_dir: &Path, postgres_port: u16, pool: &Pool, connections_max: u32) -> String {
     let dir = socket_dir.display().to_string();
     let host = dir.replace('\'', "''");
@@ -36,8 +39,7 @@ pub fn configuration(program: &Path, socket_dir: &Path, postgres_port: u16, pool
         PoolMode::Session => "session",
     };
     let (size, clients) = (pool.size.max(1), pool.clients_max.saturating_add(SPARE_CLIENTS));
-    // One more, because each login needs a connection for AUTH_QUERY, also while clients hold all the others.
-    let per_database = connections_max.max(1).saturating_add(1);
+    let per_database = connections_max.max(size).saturating_add(AUTH_CONNECTIONS);
     // Older versions refuse to start with a setting that they do not know.
     let statements = if keeps_statements(program) { "max_prepared_statements = 200\n" } else { "" };
     // `admin_users` and `stats_users` stay empty, and the proxy never asks PgBouncer for the database of its console.
@@ -45,6 +47,9 @@ pub fn configuration(program: &Path, socket_dir: &Path, postgres_port: u16, pool
     format!(
         "[databases]
 * = host='{host}' port={postgres_port}
+
+[users]
+{ADMINISTRATOR} = max_user_connections={AUTH_CONNECTIONS}
 
 [pgbouncer]
 listen_port = {POOL_PORT}
@@ -67,9 +72,22 @@ log_stats = 0
     )
 }
 
+/// The proxy gives a client that needs more a direct connection.
+pub fn keeps(pool: &Pool) -> Keeps {
+    match pool.mode {
+        PoolMode::Session => Keeps::Session,
+        PoolMode::Transaction if program().is_ok_and(|program| keeps_statements(&program)) => Keeps::Statements,
+        PoolMode::Transaction => Keeps::Nothing,
+    }
+}
+
+/// Each login needs the answer, so the program is asked once. An upgrade of PgBouncer counts from the agent's next start.
 fn keeps_statements(program: &Path) -> bool {
-    let output = Command::new(program).arg("--version").output();
-    output.ok().and_then(|output| version(&String::from_utf8_lossy(&output.stdout))).is_some_and(|it| it >= STATEMENTS_SINCE)
+    static KEEPS: OnceLock<bool> = OnceLock::new();
+    *KEEPS.get_or_init(|| {
+        let output = Command::new(program).arg("--version").output();
+        output.ok().and_then(|output| version(&String::from_utf8_lossy(&output.stdout))).is_some_and(|it| it >= STATEMENTS_SINCE)
+    })
 }
 
 /// Reads `PgBouncer 1.18.0`.

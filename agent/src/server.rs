@@ -131,7 +131,8 @@ impl Server {
                 // A reset or a deletion may have begun meanwhile.
                 let role = endpoint.role(&name).or_else(|refusal| gate(&endpoint.record().definition).and(Err(refusal)))?;
                 let (connections_max, pooled_connections_max) = (definition.connections_max, definition.pool.clients_max);
-                Answer::Admission(Admission { role, connections_max, pooled_connections_max })
+                let pool_keeps = crate::pooler::keeps(&definition.pool);
+                Answer::Admission(Admission { role, connections_max, pooled_connections_max, pool_keeps })
             }
             Request::Connect { id, target } => {
                 return Ok((Answer::Connected, Some(self.find(role, &id)?.connect(target, &gate)?)));

@@ -6,6 +6,7 @@
 use crate::frames::Frames;
 use crate::message;
 use crate::startup::Startup;
+use ironpage_agent_wire::Keeps;
 use std::collections::BTreeMap;
 
 /// PgBouncer restores these settings for each transaction (its src/varcache.c).
@@ -32,6 +33,7 @@ pub fn obstacle_at_login(startup: &Startup) -> Option<String> {
 /// Follows a pooled session, to know when it holds no connection of the pool.
 #[derive(Default)]
 pub struct Watch {
+    pool_keeps_statements: bool,
     answers: Frames,
     /// How many ReadyForQuery are still to come.
     awaited: u64,
@@ -43,6 +45,12 @@ pub struct Watch {
 }
 
 impl Watch {
+    /// `None` if the pool keeps everything.
+    pub fn new(pool_keeps: Keeps) -> Option<Watch> {
+        (pool_keeps != Keeps::Session)
+            .then(|| Watch { pool_keeps_statements: pool_keeps == Keeps::Statements, ..Watch::default() })
+    }
+
     pub fn sent(&mut self, tag: u8) {
         match tag {
             b'Q' | b'S' | b'F' => (self.awaited, self.in_request) = (self.awaited + 1, false),
@@ -71,8 +79,9 @@ impl Watch {
             return None;
         }
         let text = match (bytes.first()?, bytes.get(5..)?) {
-            (b'Q', text) | (b'P', [0, text @ ..]) => text,
-            (b'P', [_, ..]) => return Some("it prepares a named statement"),
+            (b'Q', text) => text,
+            (b'P', [1..=u8::MAX, ..]) if !self.pool_keeps_statements => return Some("it prepares a named statement"),
+            (b'P', body) => message::string(body)?.1,
             _ => return None,
         };
         obstacle_in_sql(text.split(|byte| *byte == 0).next()?)
@@ -136,6 +145,9 @@ mod tests {
         }
         let named = tagged(b'P', &[b"s0\0select 1\0\0\0"]);
         assert!((0..=named.len()).all(|end| watch.obstacle(&named[..end]).is_some() == (end > 5)));
+        let newer = Watch::new(Keeps::Statements).unwrap();
+        assert_eq!(newer.obstacle(&named), None);
+        assert!(newer.obstacle(&tagged(b'P', &[b"s0\0listen a\0\0\0"])).is_some());
     }
 
     #[test]

@@ -91,7 +91,7 @@ async fn serve(client: &mut Client, guest: &mut Guest<'_>, kind: Kind) -> Result
     stream::send(client, &welcome.concat()).await?;
 
     let mut relay = Relay::new();
-    let mut watch = (backend.target == Target::Pool).then(|| Mutex::new(Watch::default()));
+    let mut watch = Watch::new(guest.admission.pool_keeps).filter(|_| backend.target == Target::Pool).map(Mutex::new);
     while let End::Obstacle(reason) = relay.run(client, &mut backend, watch.as_ref()).await {
         for (name, value) in watch.take().map(|watch| std::mem::take(&mut lock(&watch).settings)).unwrap_or_default() {
             guest.startup.set(name, value);

@@ -16,7 +16,7 @@ pub mod tls;
 
 pub use client::{Agent, Error};
 pub use definition::{Definition, EndpointId, Gate, Moment, Pool, PoolMode, Range, Size};
-pub use message::{Admission, Answer, Code, Refusal, Report, Request, State, Target};
+pub use message::{Admission, Answer, Code, Keeps, Refusal, Report, Request, State, Target};
 
 /// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.
 pub const ADMINISTRATOR: &str = "postgres";

@@ -62,6 +62,17 @@ pub struct Admission {
     pub role: Option<Role>,
     pub connections_max: u32,
     pub pooled_connections_max: u32,
+    pub pool_keeps: Keeps,
+}
+
+/// What the endpoint's PgBouncer keeps for a client from one transaction to the next, besides a few settings.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Keeps {
+    Nothing,
+    /// The protocol's prepared statements.
+    Statements,
+    Session,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
