@@ -8,6 +8,7 @@ use ironpage_agent_wire::EndpointId;
 use ironpage_host::Result;
 use ironpage_host::error::AtPath;
 use ironpage_host::sys::PidFd;
+use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ const PROCESSES_SPARE: u32 = 1000;
 const KILL_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The parent of the groups of one cluster, or the group of one endpoint.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Group {
     Unified(PathBuf),
     Split { cpu: PathBuf, accounting: PathBuf, memory: PathBuf, processes: PathBuf },
@@ -37,14 +38,27 @@ pub(crate) struct Usage {
 }
 
 impl Group {
-    /// The parent group of this name. It is at the top, because endpoints outlive the process and the unit that start them.
+    /// The place for a parent group of this name. In the first version it is below our own group, whose limits then apply to the
+    /// endpoints. The second version allows no limits below a group that has processes, so there it is at the top.
     pub fn of_cluster(name: &str) -> Group {
         let mount = Path::new(MOUNT);
         if !mount.join("memory").join("tasks").exists() {
             return Group::Unified(mount.join(name));
         }
-        let [cpu, accounting, memory, processes] = ["cpu", "cpuacct", "memory", "pids"].map(|it| mount.join(it).join(name));
+        let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let below_own = |controller: &str| {
+            // The lines look like `4:cpu,cpuacct:/path`. A container may have its own group mounted in place of the top.
+            let mut lines = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
+            let own = lines.find(|(names, _)| names.split(',').any(|it| it == controller)).map(|(_, path)| path);
+            let top = mount.join(controller);
+            own.map(|own| top.join(own)).filter(|own| own.is_dir()).unwrap_or(top).join(name)
+        };
+        let [cpu, accounting, memory, processes] = ["cpu", "cpuacct", "memory", "pids"].map(below_own);
         Group::Split { cpu, accounting, memory, processes }
+    }
+
+    pub fn exists(&self) -> bool {
+        self.dirs().iter().all(|dir| dir.is_dir())
     }
 
     pub fn of(&self, id: &EndpointId) -> Group {

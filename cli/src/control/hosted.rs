@@ -3,11 +3,13 @@
 use crate::cluster::{Cluster, Endpoint};
 use crate::endpoint::{self, Stop};
 use crate::error::{Error, Result};
+use crate::files::{self, Lasting};
 use crate::user::Owner;
 use crate::{down, progress, sys};
 use ironpage_agent::groups::Group;
 use ironpage_agent::record::{Record, Records};
 use ironpage_host::Confinement;
+use std::path::PathBuf;
 
 /// The ids before this one, counted from the cluster's first, are for its services.
 const FIRST_ENDPOINT_USER: u32 = 16;
@@ -32,10 +34,24 @@ pub fn find(cluster: &Cluster, name: &str) -> Result<Option<Endpoint>> {
     Ok(records(cluster).read(&id)?.map(Endpoint::hosted))
 }
 
-/// The parent of the endpoints' control groups. `None` unless we are root.
-pub fn groups(cluster: &Cluster) -> Option<Group> {
-    let control = cluster.settings.control.as_ref().filter(|_| sys::is_root())?;
-    Some(Group::of_cluster(&format!("ironpage-{}-{:x}", cluster.settings.tenant, control.first_user >> 16)))
+fn groups_file(cluster: &Cluster) -> PathBuf {
+    cluster.run().join("groups.json")
+}
+
+/// The parent of the endpoints' control groups, as the last agent chose it.
+fn groups(cluster: &Cluster) -> Option<Group> {
+    files::read_json_of_this_boot(&groups_file(cluster)).ok()?
+}
+
+/// Chooses that parent, unless an earlier agent has left one. `None` unless we are root.
+pub fn choose_groups(cluster: &Cluster) -> Result<Option<Group>> {
+    if !sys::is_root() {
+        return Ok(None);
+    }
+    let name = format!("ironpage-{}-{:x}", cluster.settings.tenant, cluster.control()?.first_user >> 16);
+    let chosen = groups(cluster).filter(Group::exists).unwrap_or_else(|| Group::of_cluster(&name));
+    files::write_json(&groups_file(cluster), &chosen, Lasting::ThisBoot)?;
+    Ok(Some(chosen))
 }
 
 pub fn owner(cluster: &Cluster, record: &Record) -> Owner {

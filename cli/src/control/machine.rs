@@ -39,7 +39,7 @@ pub fn run_agent(dir: &Path, postgres_bindir: &Path) -> Result<()> {
     files::refresh(&cluster)?;
     let listeners = vec![(Role::Proxy, listen(&cluster, Service::Proxy)?), (Role::Control, listen(&cluster, Service::Control)?)];
     let machine = OfCluster { dir: cluster.dir.clone(), programs: Programs::with_postgres(postgres_bindir.into())? };
-    ironpage_agent::serve(machine, records, hosted::groups(&cluster), listeners)?;
+    ironpage_agent::serve(machine, records, hosted::choose_groups(&cluster)?, listeners)?;
     notice::send(Notice::Ready, "serves");
     let mut complaint = None;
     loop {
