@@ -14,7 +14,8 @@ pub struct Branch {
     #[schema(example = "feature/checkout")]
     pub name: String,
     pub state: BranchState,
-    /// The branch that it was made from. Null for a project's first branch, for a backup, and after the parent's deletion.
+    /// The branch that it was made from. Null for a project's first branch, and after the parent's deletion. A backup has the
+    /// parent of the restored branch.
     pub parent_id: Option<String>,
     /// The name of that branch.
     pub parent: Option<String>,
@@ -22,7 +23,8 @@ pub struct Branch {
     pub backup_of: Option<String>,
     /// Whether it is the project's default branch.
     pub default: bool,
-    /// A protected branch cannot be deleted, reset or restored, and cannot have an expiry.
+    /// A protected branch cannot be deleted, reset or restored, and cannot have an expiry. The API deletes neither its roles, its
+    /// databases nor its read-write endpoint.
     pub protected: bool,
     /// Its read-write endpoint, if it has one.
     pub endpoint_id: Option<String>,

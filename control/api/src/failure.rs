@@ -28,7 +28,6 @@ pub struct Problem {
 /// | 408 | `timeout`: the request's body came too slowly |
 /// | 409 | `project_exists`, `branch_exists`, `endpoint_exists`, `role_exists`, `database_exists`, `protected`, `has_children`, `no_endpoint`, `idempotency_key_reused`, `conflict` |
 /// | 413 | `too_large` |
-/// | 415 | `unsupported_media_type` |
 /// | 422 | `invalid`: a value cannot be used; `out_of_range`: the history has no such moment |
 /// | 429 | `busy`: the project has too many unfinished operations |
 /// | 500 | `internal` |
@@ -53,7 +52,6 @@ pub enum Code {
     IdempotencyKeyReused,
     Conflict,
     TooLarge,
-    UnsupportedMediaType,
     Invalid,
     OutOfRange,
     Busy,
@@ -77,7 +75,6 @@ impl Code {
             ProjectExists | BranchExists | EndpointExists | RoleExists | DatabaseExists => 409,
             Protected | HasChildren | NoEndpoint | IdempotencyKeyReused | Conflict => 409,
             TooLarge => 413,
-            UnsupportedMediaType => 415,
             Invalid | OutOfRange => 422,
             Busy => 429,
             Internal | Other => 500,

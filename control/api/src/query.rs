@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Paging {
     /// The most items in the answer. Default: 100.
@@ -15,7 +14,6 @@ pub struct Paging {
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Waiting {
     /// Answers when the operation has ended, with its error if it has failed. After 60 seconds the answer is 202 anyway.
@@ -23,7 +21,6 @@ pub struct Waiting {
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct BranchDeletion {
     /// Also deletes the branches that were made from it, and theirs.
@@ -33,7 +30,6 @@ pub struct BranchDeletion {
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ConnectionChoice {
     /// Default: the project's first role, or else the only one that can log in.
@@ -46,7 +42,6 @@ pub struct ConnectionChoice {
 
 /// Exactly one of the two.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct MomentChoice {
     /// Finds the time of this LSN. Give either this or `time`.
@@ -58,7 +53,6 @@ pub struct MomentChoice {
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct OperationFilter {
     /// Lists only the operations of the project with this id or name.
@@ -66,7 +60,6 @@ pub struct OperationFilter {
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct OperationWaiting {
     /// Answers when the operation has ended, or after 60 seconds. The status is 200 also if it has failed.

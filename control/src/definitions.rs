@@ -1,0 +1,92 @@
+//! Keeps the agent's definitions of endpoints equal to the tables.
+//!
+//! A definition is only ever sent under the endpoint's lock, from a row that was read under it. So a slow request or
+//! reconciliation cannot overwrite a newer definition, or bring a deleted endpoint back.
+
+use crate::app::App;
+use crate::error::{Error, Result, found};
+use crate::store::rows;
+use crate::{fault, settings};
+use ironpage_agent_wire::{self as wire, Definition, EndpointId, Gate, Pool, Range, Size};
+use ironpage_control_api::PoolMode;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Sends the present definition. Does nothing if the endpoint is deleted.
+pub async fn send(app: &Arc<App>, id: &str) -> Result<()> {
+    let (app, id) = (app.clone(), id.to_string());
+    // A task of its own keeps the lock until the agent has answered, even if the caller's client disconnects.
+    let task = tokio::spawn(async move {
+        let _lock = app.endpoint_locks.lock(&id).await;
+        let Some(row) = found(app.store.session().await?.endpoint_by_id(&id).await)? else { return Ok(()) };
+        Ok(fault::around("a definition", app.agent.define(&of(&row)?)).await?)
+    });
+    task.await?
+}
+
+/// Sends the definitions of all endpoints below these ids.
+pub async fn send_below(app: &Arc<App>, project_id: &str, ids: &[String]) -> Result<()> {
+    let endpoints = app.db().await?.endpoints_below(project_id, ids).await?;
+    for endpoint in endpoints {
+        send(app, &endpoint.id).await?;
+    }
+    Ok(())
+}
+
+/// Stops an endpoint, and deletes its files and its row.
+pub async fn remove(app: &App, id: &str) -> Result<()> {
+    let _lock = app.endpoint_locks.lock(id).await;
+    match fault::around("the removal of an endpoint", app.agent.remove(&agent_id(id)?)).await {
+        Err(error) if error.code() != wire::Code::NoEndpoint => Err(error.into()),
+        _ => app.db().await?.change("DELETE FROM endpoints WHERE id = $1", &[&id]).await.map(drop),
+    }
+}
+
+/// Sends every definition that the agent lacks or has in another form, and returns their number.
+pub async fn reconcile(app: &Arc<App>) -> Result<usize> {
+    let defined = defined(app).await?;
+    let rows: Vec<rows::Endpoint> = app.store.session().await?.all("SELECT * FROM endpoint_states", &[]).await?;
+    let (mut sent, mut failure) = (0, None);
+    for row in rows {
+        if defined.get(&row.id) != Some(&of(&row)?) {
+            match send(app, &row.id).await {
+                Ok(()) => sent += 1,
+                Err(error) => failure = Some(Error::new(error.code, format!("endpoint {}: {error}", row.id))),
+            }
+        }
+    }
+    failure.map_or(Ok(sent), Err)
+}
+
+/// What the agent has, by id.
+pub async fn defined(app: &App) -> Result<BTreeMap<String, Definition>> {
+    let reports = app.agent.report(None).await?.into_iter();
+    Ok(reports.map(|report| (report.definition.id.to_string(), report.definition)).collect())
+}
+
+pub fn agent_id(id: &str) -> Result<EndpointId> {
+    id.parse().map_err(Error::internal)
+}
+
+pub fn of(row: &rows::Endpoint) -> Result<Definition> {
+    let wanted = &row.settings;
+    let mode = match wanted.pool_mode {
+        PoolMode::Transaction => wire::PoolMode::Transaction,
+        PoolMode::Session => wire::PoolMode::Session,
+    };
+    Ok(Definition {
+        id: agent_id(&row.id)?,
+        tenant: row.project_id.clone(),
+        branch: row.storage_name.clone(),
+        at: row.moment,
+        gate: if row.is_held { Gate::Held } else { Gate::Open },
+        size: Size {
+            millicpus: Range { min: settings::millicpus(wanted.min_cpu), max: settings::millicpus(wanted.max_cpu) },
+            memory_mib: Range { min: wanted.min_memory_mib, max: wanted.max_memory_mib },
+        },
+        suspend_after_seconds: Some(wanted.suspend_seconds).filter(|seconds| *seconds > 0),
+        allowed_networks: settings::networks(&wanted.allowed_ips)?,
+        connections_max: wanted.max_connections,
+        pool: Pool { mode, size: wanted.pool_size, clients_max: wanted.max_pooled_connections },
+    })
+}

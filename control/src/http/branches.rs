@@ -1,0 +1,250 @@
+//! The routes of branches, except those about their history.
+
+use super::call::Call;
+use super::{Changed, connection, endpoints};
+use crate::app::App;
+use crate::error::{Error, Result, found, quoted};
+use crate::operation::{Plan, Step};
+use crate::passwords::{self, Replace};
+use crate::store::{Session, rows};
+use crate::{names, settings, storage, values};
+use axum::Json;
+use ironpage_control_api::*;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// After this time an answer goes without sizes and LSNs.
+const STORAGE_TIME: Duration = Duration::from_secs(3);
+/// How many names an error lists.
+const LISTED_MAX: usize = 10;
+
+/// List a project's branches
+#[utoipa::path(get, path = "/v1/projects/{project}/branches", tag = "branches", params(Paging),
+    responses((status = 200, description = "A page of branches.", body = Branches)))]
+pub async fn list_branches(call: Call) -> Result<Json<Branches>> {
+    let (page, db) = (call.page()?, call.app.db().await?);
+    let project = db.project(call.named("project")).await?;
+    let query = "SELECT * FROM branch_states WHERE project_id = $1 AND sequence > $2 ORDER BY sequence LIMIT $3";
+    let mut rows: Vec<rows::Branch> = db.all(query, &[&project.id, &page.after_number()?.unwrap_or(0), &page.rows()]).await?;
+    drop(db);
+    let next_cursor = page.cut(&mut rows, |row| row.sequence);
+    let stored =
+        timeout(STORAGE_TIME, storage::branches(&call.app, &project.id)).await.ok().and_then(Result::ok).unwrap_or_default();
+    let branches = rows.into_iter().map(|row| {
+        let stored = stored.iter().find(|stored| stored.name == row.storage_name);
+        with_storage(row, stored)
+    });
+    Ok(Json(Branches { branches: branches.collect(), next_cursor }))
+}
+
+/// Create a branch
+///
+/// The connection string in the answer can be used at once: a connection waits until the branch is ready.
+#[utoipa::path(post, path = "/v1/projects/{project}/branches", tag = "branches", request_body = NewBranch,
+    responses((status = 201, description = "The branch is ready.", body = BranchCreated)))]
+pub async fn create_branch(call: Call) -> Changed<BranchCreated> {
+    let (status, operation) = call.change(prepare_creation(&call)).await?;
+    let (app, db) = (&call.app, call.app.db().await?);
+    let (project, branch) = (db.project(&operation.project_id).await?, db.branch_by_id(operation.branch_id()?).await?);
+    let endpoint = match &operation.endpoint_id {
+        Some(id) => found(db.endpoint_by_id(id).await)?,
+        None => None,
+    };
+    drop(db);
+    let (connection, endpoint) = match endpoint {
+        Some(row) => (connection::if_any(app, &project, &branch, &row).await?, Some(endpoints::shown(app, row).await)),
+        None => (None, None),
+    };
+    Ok((status, Json(BranchCreated { branch: shown(app, branch).await, endpoint, connection, operation: operation.shown() })))
+}
+
+async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
+    let new: NewBranch = call.body()?;
+    let at = values::moment(new.at_lsn.as_deref(), new.at_time.as_deref())?;
+    let expires_at = values::expiry(new.expires_at.as_deref(), new.ttl_seconds)?;
+    let (protected, keeps_passwords) = (new.protected == Some(true), new.keep_passwords == Some(true));
+    if protected && expires_at.is_some() {
+        return Err(Error::invalid("a protected branch cannot expire. Leave out either protected or the expiry"));
+    }
+    if new.no_endpoint == Some(true) && new.endpoint.is_some() {
+        return Err(Error::invalid("give either no_endpoint or endpoint, not both"));
+    }
+    let db = call.app.db().await?;
+    let project = db.project(call.named("project")).await?;
+    check_name(&db, &project, &new.name).await?;
+    let parent = db.branch(&project, new.parent.as_ref().unwrap_or(&project.default_branch_id)).await?;
+    drop(db);
+    if let Some(at) = at.filter(|_| parent.state == BranchState::Ready) {
+        storage::point(&call.app, &parent, at).await?;
+    }
+
+    let (db, project) = call.lock_project().await?;
+    check_name(&db, &project, &new.name).await?;
+    db.branch(&project, &parent.id).await?.check_stays()?;
+    let id = names::new_id("br")?;
+    db.change(
+        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, protected, keeps_passwords, expires_at) \
+        VALUES ($1, $1, $2, $3, $4, $5, $6, $7::text::timestamptz)",
+        &[&id, &project.id, &new.name, &parent.id, &protected, &keeps_passwords, &expires_at],
+    )
+    .await?;
+    let endpoint_id = (new.no_endpoint != Some(true)).then(|| names::new_id("ep")).transpose()?;
+    if let Some(endpoint_id) = &endpoint_id {
+        db.insert_endpoint(endpoint_id, &id, None, &settings::changed(&project.endpoint_defaults, new.endpoint.as_ref())?)
+            .await?;
+    }
+    let branch = db.branch_by_id(&id).await?;
+    // The answer needs the passwords now. The step adds those of roles that earlier operations have yet to create.
+    passwords::inherit(&db, &branch).await?;
+    let mut steps = vec![Step::Define, Step::CreateBranch { parent_id: parent.id, at }, Step::InheritPasswords];
+    steps.extend((!keeps_passwords).then_some(Step::ApplyPasswords { replace: Replace::All }));
+    steps.push(Step::Open);
+    let creates = [Some(id.clone()), endpoint_id.clone()].into_iter().flatten().collect();
+    Ok((db, Plan { creates, holds: vec![id], endpoint_id, ..Plan::on_branch(OperationKind::CreateBranch, &branch, steps) }))
+}
+
+/// Get a branch
+#[utoipa::path(get, path = "/v1/projects/{project}/branches/{branch}", tag = "branches",
+    responses((status = 200, description = "The branch.", body = Branch)))]
+pub async fn get_branch(call: Call) -> Result<Json<Branch>> {
+    Ok(Json(shown(&call.app, call.branch().await?.1).await))
+}
+
+/// Rename or protect a branch, or change its expiry
+#[utoipa::path(patch, path = "/v1/projects/{project}/branches/{branch}", tag = "branches", request_body = BranchChange,
+    responses((status = 200, description = "The branch is changed.", body = BranchChanged)))]
+pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
+    let prepare = async {
+        let change: BranchChange = call.body()?;
+        let new_expiry = values::expiry(change.expires_at.clone().flatten().as_deref(), change.ttl_seconds)?;
+        let (db, project, branch) = call.lock_branch().await?;
+        if let Some(name) = change.name.as_ref().filter(|name| **name != branch.name) {
+            check_name(&db, &project, name).await?;
+        }
+        let expires_at = new_expiry.or(branch.expires_at.clone().filter(|_| change.expires_at.is_none()).map(|time| time.0));
+        let (protected, name) = (change.protected.unwrap_or(branch.protected), quoted(&branch.name));
+        if expires_at.is_some() && protected {
+            let message =
+                format!("branch {name} cannot both be protected and expire. Set protected to false, or expires_at to null");
+            return Err(Error::new(Code::Protected, message));
+        }
+        if expires_at.is_some() && branch.is_default {
+            return Err(Error::conflict(format!(
+                "branch {name} is the default, so it cannot expire. Choose another default first"
+            )));
+        }
+        let statement =
+            "UPDATE branches SET name = coalesce($2, name), protected = $3, expires_at = $4::text::timestamptz WHERE id = $1";
+        db.change(statement, &[&branch.id, &change.name, &protected, &expires_at]).await?;
+        Ok((db, Plan::on_branch(OperationKind::UpdateBranch, &branch, Vec::new())))
+    };
+    let (status, operation) = call.change(prepare).await?;
+    let branch = shown_by_id(&call.app, operation.branch_id()?).await?;
+    Ok((status, Json(BranchChanged { branch, operation: operation.shown() })))
+}
+
+/// Delete a branch
+///
+/// Deletes its endpoints too. Refused for a protected branch and for the default branch.
+#[utoipa::path(delete, path = "/v1/projects/{project}/branches/{branch}", tag = "branches", params(BranchDeletion),
+    responses((status = 200, description = "The branch is deleted.", body = Deleted)))]
+pub async fn delete_branch(call: Call) -> Changed<Deleted> {
+    let prepare = async {
+        let BranchDeletion { recursive, keep_children } = call.query()?;
+        if (recursive, keep_children) == (Some(true), Some(true)) {
+            return Err(Error::invalid("give either recursive or keep_children, not both"));
+        }
+        let (db, project, branch) = call.lock_branch().await?;
+        check_can_go(&branch)?;
+        let mut ids = vec![branch.id.clone()];
+        if keep_children != Some(true) {
+            let all = db.branches(&project.id).await?;
+            let below = descendants(&all, &ids);
+            if !below.is_empty() && recursive != Some(true) {
+                let (name, below) = (quoted(&branch.name), listed(below.iter().map(|branch| &branch.name)));
+                let help = "recursive=true deletes them too, and keep_children=true keeps them";
+                return Err(Error::new(Code::HasChildren, format!("branches were made from {name}: {below}. {help}")));
+            }
+            below.iter().try_for_each(|branch| check_can_go(branch))?;
+            ids.extend(below.iter().map(|branch| branch.id.clone()));
+        }
+        Ok((db, Plan { branch_id: Some(branch.id), ..Plan::deletion(OperationKind::DeleteBranch, &project.id, ids) }))
+    };
+    let (status, operation) = call.change(prepare).await?;
+    Ok((status, Json(Deleted { operation: operation.shown() })))
+}
+
+/// The branches that were made from these, and from those, unless they are being deleted. `all` is ordered by age, and a
+/// branch is younger than its parent.
+pub fn descendants<'a>(all: &'a [rows::Branch], ids: &[String]) -> Vec<&'a rows::Branch> {
+    let mut below: Vec<&rows::Branch> = Vec::new();
+    for branch in all.iter().filter(|branch| branch.state != BranchState::Deleting && !ids.contains(&branch.id)) {
+        if branch.parent_id.as_ref().is_some_and(|parent| ids.contains(parent) || below.iter().any(|above| above.id == *parent)) {
+            below.push(branch);
+        }
+    }
+    below
+}
+
+pub fn check_can_go(branch: &rows::Branch) -> Result<()> {
+    branch.check_unprotected("deleted")?;
+    if branch.is_default {
+        let help = "Choose another default_branch first, or delete the project";
+        return Err(Error::conflict(format!("branch {} is the default, so it cannot be deleted. {help}", quoted(&branch.name))));
+    }
+    Ok(())
+}
+
+pub fn listed<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let mut names: Vec<_> = names.map(|name| quoted(name)).collect();
+    let more = names.split_off(names.len().min(LISTED_MAX)).len();
+    names.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+}
+
+/// Refuses a name that a new or renamed branch cannot have.
+pub async fn check_name(db: &Session, project: &rows::Project, name: &str) -> Result<()> {
+    names::check_branch(name)?;
+    let Some(other) = found(db.branch(project, name).await)? else { return Ok(()) };
+    other.check_stays()?;
+    let (project, name) = (quoted(&project.name), quoted(name));
+    Err(Error::new(Code::BranchExists, format!("project {project} already has a branch {name} ({})", other.id)))
+}
+
+pub async fn shown_by_id(app: &App, id: &str) -> Result<Branch> {
+    let row = app.db().await?.branch_by_id(id).await?;
+    Ok(shown(app, row).await)
+}
+
+pub async fn shown(app: &App, row: rows::Branch) -> Branch {
+    let stored = match row.is_created {
+        true => timeout(STORAGE_TIME, storage::branch(app, &row)).await.ok().and_then(Result::ok),
+        false => None,
+    };
+    with_storage(row, stored.as_ref())
+}
+
+fn with_storage(row: rows::Branch, stored: Option<&ironpage_api::Branch>) -> Branch {
+    let storage = stored.filter(|_| row.is_created).map(|stored| BranchStorage {
+        start_lsn: stored.start_lsn.to_string(),
+        oldest_lsn: stored.readable_lsn.to_string(),
+        head_lsn: stored.last_record_lsn.to_string(),
+        logical_bytes: stored.logical_size,
+        disk_bytes: stored.disk_size,
+        replaced_at: stored.replaced_at_us.and_then(values::time_of_us),
+    });
+    Branch {
+        id: row.id,
+        project_id: row.project_id,
+        name: row.name,
+        state: row.state,
+        parent_id: row.parent_id,
+        parent: row.parent,
+        backup_of: row.backup_of,
+        default: row.is_default,
+        protected: row.protected,
+        endpoint_id: row.endpoint_id,
+        created_at: row.created_at.0,
+        expires_at: row.expires_at.map(|time| time.0),
+        storage,
+    }
+}

@@ -1,0 +1,199 @@
+//! A request of the administrator that follows the OpenAPI document, and the steps that all changes and all lists share.
+
+use super::auth::{Caller, sha256};
+use super::{document, validation};
+use crate::app::App;
+use crate::definitions;
+use crate::error::{Error, Result, quoted};
+use crate::operation::{self, Idempotency, Plan};
+use crate::store::{Session, rows};
+use axum::body::HttpBody;
+use axum::extract::{FromRequest, FromRequestParts, MatchedPath, Path, Query, Request};
+use axum::http::StatusCode;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ironpage_control_api::{Code, OperationKind, OperationState, Paging, Waiting};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+const BODY_BYTES_MAX: usize = 64 << 10;
+const BODY_TIME: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long a request waits for the agent to hold the clients of its endpoints.
+const DEFINITION_TIME: Duration = Duration::from_secs(10);
+pub const KEY_BYTES_MAX: usize = 255;
+const PAGE_DEFAULT: u32 = 100;
+
+pub struct Call {
+    pub app: Arc<App>,
+    path: BTreeMap<String, String>,
+    query: Value,
+    body: Value,
+    idempotency: Option<Idempotency>,
+}
+
+impl FromRequest<Arc<App>> for Call {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, app: &Arc<App>) -> Result<Call> {
+        let (mut parts, body) = request.into_parts();
+        Caller::from_request_parts(&mut parts, app).await?.check_administrator()?;
+        let route = parts.extensions.get::<MatchedPath>().map(|route| route.as_str().to_string()).unwrap_or_default();
+        let described = document::route(&route, &parts.method);
+        let path = Path::<BTreeMap<String, String>>::from_request_parts(&mut parts, app).await.ok().map(|Path(path)| path);
+        let path = path.filter(|path| !path.values().any(|name| name.contains('\0')));
+        let path = path.ok_or_else(|| Error::not_found("no object has such a name: names are UTF-8 without NUL"))?;
+        let pairs = Query::try_from_uri(&parts.uri).map_err(|error| Error::bad_request(error.body_text()))?;
+        let query = validation::query(described, pairs.0)?;
+        let body = validation::body(described, &read(body).await?)?;
+        let idempotency = parts.headers.get("idempotency-key").filter(|_| !parts.method.is_safe()).map(|key| {
+            let key = key.to_str().ok().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()) && !key.contains([' ', '\t']));
+            let key = key.ok_or_else(|| Error::bad_request("an Idempotency-Key has 1 to 255 ASCII characters, and no spaces"))?;
+            // A client may repeat its request with or without waiting.
+            let options: BTreeMap<_, _> = query.as_object().into_iter().flatten().filter(|(name, _)| *name != "wait").collect();
+            let request = json!([key, parts.method.as_str(), route, path, options, body]);
+            Ok::<_, Error>(Idempotency { key: key.into(), request_hash: sha256(request.to_string().as_bytes()) })
+        });
+        let idempotency = idempotency.transpose()?;
+        Ok(Call { app: app.clone(), path, query, body, idempotency })
+    }
+}
+
+async fn read(body: axum::body::Body) -> Result<axum::body::Bytes> {
+    let too_large = || Error::new(Code::TooLarge, format!("the body is cut off, or has more than {BODY_BYTES_MAX} bytes"));
+    if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
+        return Err(too_large());
+    }
+    let bytes = timeout(BODY_TIME, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
+    bytes.map_err(|_| Error::new(Code::Timeout, "the body did not arrive within 10 seconds"))?.map_err(|_| too_large())
+}
+
+impl Call {
+    /// A parameter of the route, such as `project`.
+    pub fn named(&self, parameter: &str) -> &str {
+        self.path.get(parameter).map_or("", String::as_str)
+    }
+
+    pub fn query<T: DeserializeOwned>(&self) -> Result<T> {
+        T::deserialize(&self.query).map_err(|error| Error::bad_request(error.to_string()))
+    }
+
+    pub fn body<T: DeserializeOwned>(&self) -> Result<T> {
+        T::deserialize(&self.body).map_err(|error| Error::bad_request(error.to_string()))
+    }
+
+    /// The project and the branch that the path names.
+    pub async fn branch(&self) -> Result<(rows::Project, rows::Branch)> {
+        let db = self.app.db().await?;
+        let project = db.project(self.named("project")).await?;
+        let branch = db.branch(&project, self.named("branch")).await?;
+        Ok((project, branch))
+    }
+
+    /// Begins the transaction of a change in the project that the path names.
+    pub async fn lock_project(&self) -> Result<(Session, rows::Project)> {
+        let db = self.app.db().await?.begin().await?;
+        let project = db.lock_project(self.named("project")).await?;
+        project.check_stays()?;
+        Ok((db, project))
+    }
+
+    /// The same for a change of a branch.
+    pub async fn lock_branch(&self) -> Result<(Session, rows::Project, rows::Branch)> {
+        let (db, project) = self.lock_project().await?;
+        let branch = db.branch(&project, self.named("branch")).await?;
+        branch.check_stays()?;
+        Ok((db, project, branch))
+    }
+
+    /// Accepts a change, and waits for it if the client wants that. `prepare` checks the request and writes its objects in a
+    /// transaction. It does not run if the request repeats an earlier one.
+    pub async fn change(&self, prepare: impl Future<Output = Result<(Session, Plan)>>) -> Result<(StatusCode, operation::Row)> {
+        let mut operation = self.accept(prepare).await?;
+        self.app.has_work.notify_one();
+        if self.query::<Waiting>()?.wait == Some(true) {
+            operation = self.wait_for(&operation.id).await?;
+        } else if !operation.state.has_ended() && !operation.holds.is_empty() {
+            // The client may use its connection string at once, so the proxy must know by then that the client has to wait.
+            // The operation is accepted either way, and shows the error if the agent is down.
+            let _ = timeout(DEFINITION_TIME, definitions::send_below(&self.app, &operation.project_id, &operation.holds)).await;
+            operation = self.app.db().await?.operation(&operation.id).await?;
+        }
+        use OperationKind::*;
+        let is_creation = matches!(operation.kind, CreateProject | CreateBranch | CreateEndpoint | CreateRole | CreateDatabase);
+        let status = match (operation.state, &operation.error) {
+            (OperationState::Failed | OperationState::Undoing, Some(problem)) => return Err(problem.clone().into()),
+            (OperationState::Succeeded, _) if is_creation => StatusCode::CREATED,
+            (OperationState::Succeeded, _) => StatusCode::OK,
+            _ => StatusCode::ACCEPTED,
+        };
+        Ok((status, operation))
+    }
+
+    async fn accept(&self, prepare: impl Future<Output = Result<(Session, Plan)>>) -> Result<operation::Row> {
+        let mut _lock = None;
+        if let Some(Idempotency { key, request_hash }) = &self.idempotency {
+            _lock = Some(self.app.idempotency_locks.lock(key).await);
+            let query = "SELECT * FROM operations WHERE idempotency_key = $1";
+            if let Some(earlier) = self.app.db().await?.first::<operation::Row>(query, &[key]).await? {
+                let reused = format!("Idempotency-Key {} was used for another request. Choose a new key", quoted(key));
+                let is_same = earlier.request_hash.as_ref() == Some(request_hash);
+                return if is_same { Ok(earlier) } else { Err(Error::new(Code::IdempotencyKeyReused, reused)) };
+            }
+        }
+        let (db, plan) = prepare.await?;
+        plan.submit(db, self.idempotency.as_ref()).await
+    }
+
+    /// Returns the operation when it has ended, or after [`WAIT_MAX`].
+    pub async fn wait_for(&self, id: &str) -> Result<operation::Row> {
+        let (mut ended, deadline) = (self.app.ended.subscribe(), Instant::now() + WAIT_MAX);
+        loop {
+            let operation = self.app.db().await?.operation(id).await?;
+            if operation.state.has_ended() || Instant::now() >= deadline {
+                return Ok(operation);
+            }
+            let _ = timeout(Duration::from_secs(1), async { while ended.recv().await.is_ok_and(|other| other != id) {} }).await;
+        }
+    }
+
+    pub fn page(&self) -> Result<Page> {
+        let Paging { limit, cursor } = self.query()?;
+        let decode = |cursor: String| String::from_utf8(URL_SAFE_NO_PAD.decode(cursor).ok()?).ok();
+        let after = cursor.filter(|cursor| !cursor.is_empty()).map(|cursor| decode(cursor).ok_or_else(strange_cursor));
+        Ok(Page { limit: limit.unwrap_or(PAGE_DEFAULT) as usize, after: after.transpose()? })
+    }
+}
+
+/// The part of a list that a client asks for. A cursor has the key of the last item, so deletions do not shift the pages.
+pub struct Page {
+    limit: usize,
+    pub after: Option<String>,
+}
+
+impl Page {
+    /// The key, in a list that is ordered by a sequence number.
+    pub fn after_number(&self) -> Result<Option<i64>> {
+        self.after.as_ref().map(|key| key.parse().map_err(|_| strange_cursor())).transpose()
+    }
+
+    /// One row more than the page shows tells whether there is another page.
+    pub fn rows(&self) -> i64 {
+        self.limit as i64 + 1
+    }
+
+    /// Shortens the items to the page, and returns the next cursor.
+    pub fn cut<T, K: ToString>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> K) -> Option<String> {
+        let has_more = items.len() > self.limit;
+        items.truncate(self.limit);
+        items.last().filter(|_| has_more).map(|last| URL_SAFE_NO_PAD.encode(key(last).to_string()))
+    }
+}
+
+fn strange_cursor() -> Error {
+    Error::invalid("the cursor is not the next_cursor of a page of this list")
+}

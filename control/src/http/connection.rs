@@ -1,0 +1,109 @@
+//! Connection strings.
+
+use super::call::Call;
+use super::{branches, databases, roles};
+use crate::app::App;
+use crate::error::{Error, Result, quoted};
+use crate::store::rows;
+use crate::{names, passwords, storage};
+use axum::Json;
+use ironpage_agent_wire::POOLED_SUFFIX;
+use ironpage_agent_wire::service::Settings;
+use ironpage_control_api::{BranchState, Code, Connection, ConnectionChoice};
+
+/// Get a branch's connection string
+///
+/// It has the role's password if the server has generated that. This does not start the endpoint.
+#[utoipa::path(get, path = "/v1/projects/{project}/branches/{branch}/connection", tag = "branches", params(ConnectionChoice),
+    responses((status = 200, description = "How to connect.", body = Connection)))]
+pub async fn get_connection(call: Call) -> Result<Json<Connection>> {
+    let (choice, (project, branch)) = (call.query::<ConnectionChoice>()?, call.branch().await?);
+    branch.check_stays()?;
+    let id = choice.endpoint.as_deref().map_or_else(|| branch.writer(), Ok)?;
+    let endpoint = call.app.db().await?.endpoint(&project, id).await?;
+    if endpoint.branch_id != branch.id {
+        return Err(Error::not_found(format!("endpoint {id} belongs to branch {}", quoted(&endpoint.branch))));
+    }
+    of(&call.app, &project, &branch, &endpoint, &choice).await.map(Json)
+}
+
+/// The connection string in the answer to a creation. `None` if no role or no database suggests itself.
+pub async fn if_any(
+    app: &App,
+    project: &rows::Project,
+    branch: &rows::Branch,
+    endpoint: &rows::Endpoint,
+) -> Result<Option<Connection>> {
+    match of(app, project, branch, endpoint, &ConnectionChoice::default()).await {
+        Err(Error { code: Code::NotFound | Code::Conflict, .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+pub async fn of(
+    app: &App,
+    project: &rows::Project,
+    branch: &rows::Branch,
+    endpoint: &rows::Endpoint,
+    choice: &ConnectionChoice,
+) -> Result<Connection> {
+    let (mut role, mut database) = (project.first_role.clone(), project.first_database.clone());
+    // Until its operation ends, the branch may lack its data, or have its parent's passwords. Clients wait until then.
+    let will_get_passwords = matches!(branch.state, BranchState::Creating | BranchState::Resetting)
+        || (!endpoint.is_created && endpoint.moment.is_none());
+    let password = if will_get_passwords {
+        (role, database) = (choice.role.clone().unwrap_or(role), choice.database.clone().unwrap_or(database));
+        passwords::find(&app.db().await?, &branch.id, &role, None).await?
+    } else {
+        let catalog = storage::catalog(app, branch, endpoint.moment.map(|moment| moment.lsn)).await?;
+        let logins = catalog.roles.iter().filter(|role| role.can_login && !names::is_reserved_role(&role.name));
+        role = choice.role.clone().map_or_else(|| choose("role", role, logins.map(|role| &role.name).collect()), Ok)?;
+        let all = catalog.databases.iter().map(|database| &database.name).filter(|name| !names::is_reserved_database(name));
+        database = choice.database.clone().map_or_else(|| choose("database", database, all.collect()), Ok)?;
+        databases::find(&catalog, branch, &database)?;
+        match &roles::find(&catalog, branch, &role)?.verifier {
+            Some(verifier) => passwords::find(&app.db().await?, &branch.id, &role, Some(&verifier.0)).await?,
+            None => None,
+        }
+    };
+    Ok(connection(&app.settings, &endpoint.id, database, role, password))
+}
+
+fn choose(what: &str, first: String, all: Vec<&String>) -> Result<String> {
+    match all[..] {
+        _ if all.contains(&&first) => Ok(first),
+        [only] => Ok(only.clone()),
+        [] => Err(Error::conflict(format!("the branch has no {what} for a connection. Create one first"))),
+        _ => Err(Error::conflict(format!("choose a {what} with the parameter `{what}`: {}", branches::listed(all.into_iter())))),
+    }
+}
+
+fn connection(settings: &Settings, endpoint_id: &str, database: String, role: String, password: Option<String>) -> Connection {
+    let port = settings.proxy_port;
+    let user = escaped(&role) + &password.as_ref().map(|password| format!(":{}", escaped(password))).unwrap_or_default();
+    let address = |name: &str| {
+        let host = settings.proxy_host.trim_matches(['[', ']']);
+        let (host, options) =
+            if settings.has_domain { (format!("{name}.{host}"), None) } else { (host.into(), Some(format!("endpoint={name}"))) };
+        let in_uri = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+        let query = options.as_ref().map(|options| format!("&options={}", escaped(options))).unwrap_or_default();
+        (format!("postgresql://{user}@{in_uri}:{port}/{}?sslmode=require{query}", escaped(&database)), host, options)
+    };
+    let (uri, host, options) = address(endpoint_id);
+    let (pooled_uri, pooled_host, pooled_options) = address(&format!("{endpoint_id}{POOLED_SUFFIX}"));
+    let note = password.is_none().then(|| {
+        format!(
+            "the server does not know the password of role {}, because it did not generate the present one. Add it to the URI, \
+            or change the role with reset_password",
+            quoted(&role)
+        )
+    });
+    let endpoint_id = endpoint_id.into();
+    Connection { uri, pooled_uri, endpoint_id, host, pooled_host, port, options, pooled_options, database, role, password, note }
+}
+
+/// Escapes all but the unreserved characters of RFC 3986.
+fn escaped(text: &str) -> String {
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    text.bytes().map(|byte| if is_unreserved(byte) { char::from(byte).into() } else { format!("%{byte:02X}") }).collect()
+}

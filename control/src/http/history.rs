@@ -1,0 +1,138 @@
+//! The routes that reset and restore a branch, and that find moments in its history.
+
+use super::call::Call;
+use super::{Changed, branches};
+use crate::error::{Error, Result, found, quoted};
+use crate::operation::{Plan, Step};
+use crate::passwords::Replace;
+use crate::store::{Session, rows};
+use crate::{names, storage, values};
+use axum::Json;
+use ironpage_control_api::*;
+
+/// Reset a branch to its parent
+///
+/// The branch gets its parent's present data, and its own data is deleted for good. Open connections end, and new ones wait.
+/// Its roles keep their passwords, so its connection strings stay valid.
+#[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/reset", tag = "branches", request_body = Option<Reset>,
+    responses((status = 200, description = "The branch is reset.", body = BranchChanged)))]
+pub async fn reset_branch(call: Call) -> Changed<BranchChanged> {
+    let (status, operation) = call.change(prepare_reset(&call)).await?;
+    let branch = branches::shown_by_id(&call.app, operation.branch_id()?).await?;
+    Ok((status, Json(BranchChanged { branch, operation: operation.shown() })))
+}
+
+async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
+    let Reset { recursive } = call.body()?;
+    let stored = found(storage::branches(&call.app, &call.branch().await?.0.id).await)?.unwrap_or_default();
+    let (db, project, branch) = call.lock_branch().await?;
+    branch.check_unprotected("reset")?;
+    let name = quoted(&branch.name);
+    if branch.parent_id.is_none() {
+        return Err(Error::conflict(format!(
+            "branch {name} has no parent to be reset to. A restore takes it back to its own past"
+        )));
+    }
+
+    // A child that was made before the branch's last restore reads the backup, and stays.
+    let present = stored.iter().find(|stored| stored.name == branch.storage_name).map(|stored| stored.id);
+    let stays =
+        |child: &rows::Branch| stored.iter().any(|stored| stored.name == child.storage_name && stored.ancestor_id != present);
+    let mut all = db.branches(&project.id).await?;
+    all.retain(|other| other.parent_id.as_ref() != Some(&branch.id) || !stays(other));
+    let mut holds = vec![branch.id.clone()];
+    let children = branches::descendants(&all, &holds);
+    let mut readers = db.endpoints_below(&project.id, &holds).await?;
+    readers.retain(|endpoint| endpoint.moment.is_some() && !endpoint.is_deleting);
+    if recursive != Some(true) && !(children.is_empty() && readers.is_empty()) {
+        let lost = branches::listed(children.iter().map(|child| &child.name).chain(readers.iter().map(|reader| &reader.id)));
+        let message = format!(
+            "a reset of {name} deletes data that these branches or read-only endpoints need: {lost}. \"recursive\": true deletes them too"
+        );
+        return Err(Error::new(Code::HasChildren, message));
+    }
+    children.iter().try_for_each(|child| branches::check_can_go(child))?;
+    let deletes: Vec<_> =
+        children.iter().map(|child| child.id.clone()).chain(readers.into_iter().map(|reader| reader.id)).collect();
+    holds.extend(deletes.iter().cloned());
+    let mut steps = vec![Step::NoteTimeline { at: None }, Step::Define, Step::Suspend, Step::Reset];
+    steps.extend((!deletes.is_empty()).then_some(Step::Erase));
+    steps.extend([Step::InheritPasswords, Step::ApplyPasswords { replace: Replace::All }, Step::Open]);
+    Ok((db, Plan { deletes, holds, ..Plan::on_branch(OperationKind::ResetBranch, &branch, steps) }))
+}
+
+/// Restore a branch to a moment of its past
+///
+/// Its present state stays as a backup branch, to which its read-only endpoints move. Open connections end, and new ones wait.
+/// Roles get the passwords that they had on this branch at that moment.
+#[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/restore", tag = "branches", request_body = Restore,
+    responses((status = 200, description = "The branch is restored.", body = BranchRestored)))]
+pub async fn restore_branch(call: Call) -> Changed<BranchRestored> {
+    let (status, operation) = call.change(prepare_restore(&call)).await?;
+    let branch = branches::shown_by_id(&call.app, operation.branch_id()?).await?;
+    let backup = branches::shown_by_id(&call.app, operation.creates.first().map_or("", String::as_str)).await?;
+    Ok((status, Json(BranchRestored { branch, backup, operation: operation.shown() })))
+}
+
+async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
+    let Restore { at_lsn, at_time, backup_name } = call.body()?;
+    let at = values::moment(at_lsn.as_deref(), at_time.as_deref())?.ok_or_else(|| Error::invalid("give at_lsn or at_time"))?;
+    let (_, branch) = call.branch().await?;
+    branch.check_unprotected("restored")?;
+    if branch.state == BranchState::Ready {
+        storage::point(&call.app, &branch, at).await?;
+    }
+    let (db, project, branch) = call.lock_branch().await?;
+    branch.check_unprotected("restored")?;
+    let backup_name = backup_name.unwrap_or(free_backup_name(&db.branches(&project.id).await?, &branch.name));
+    branches::check_name(&db, &project, &backup_name).await?;
+    let backup_id = names::new_id("br")?;
+    db.change(
+        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, backup_of, keeps_passwords) \
+        VALUES ($1, $1, $2, $3, $4, $5, $6)",
+        &[&backup_id, &project.id, &backup_name, &branch.parent_id, &branch.id, &branch.keeps_passwords],
+    )
+    .await?;
+    let steps = vec![
+        Step::NoteTimeline { at: Some(at) },
+        Step::Define,
+        Step::Suspend,
+        Step::Restore { at },
+        Step::AdoptBackup { backup_id: backup_id.clone() },
+        Step::ApplyPasswords { replace: Replace::Inherited },
+        Step::Open,
+    ];
+    let (creates, holds) = (vec![backup_id.clone()], vec![branch.id.clone(), backup_id]);
+    Ok((db, Plan { creates, holds, ..Plan::on_branch(OperationKind::RestoreBranch, &branch, steps) }))
+}
+
+/// `NAME-before-20261122T110000`, with a number if that is taken.
+fn free_backup_name(all: &[rows::Branch], name: &str) -> String {
+    let time = ironpage_telemetry::log::utc_compact(std::time::SystemTime::now());
+    let numbers = std::iter::once(String::new()).chain((2..).map(|number| format!("-{number}")));
+    let mut candidates = numbers.map(|number| {
+        let tail = format!("-before-{time}{number}");
+        name.chars().take(names::NAME_CHARACTERS_MAX - tail.len()).collect::<String>() + &tail
+    });
+    candidates.find(|candidate| all.iter().all(|branch| branch.name != *candidate)).unwrap_or_default()
+}
+
+/// Find the LSN of a time, or the time of an LSN
+#[utoipa::path(get, path = "/v1/projects/{project}/branches/{branch}/moment", tag = "branches", params(MomentChoice),
+    responses((status = 200, description = "The moment.", body = Moment)))]
+pub async fn get_moment(call: Call) -> Result<Json<Moment>> {
+    let MomentChoice { lsn, time } = call.query()?;
+    let at = values::moment(lsn.as_deref(), time.as_deref())?.ok_or_else(|| Error::invalid("give lsn or time"))?;
+    let (project, branch) = call.branch().await?;
+    branch.check_created()?;
+    let moment = storage::ask(&call.app, &project.id, move |api, tenant| match at {
+        values::Moment::Lsn(lsn) => {
+            api.time_of_lsn(tenant, &branch.storage_name, lsn).map(|found| (lsn, Some(found.timestamp_us)))
+        }
+        values::Moment::TimeUs(time) => {
+            api.lsn_of_time(tenant, &branch.storage_name, time).map(|found| (found.lsn, found.last_commit_timestamp_us))
+        }
+    });
+    let (lsn, time) = moment.await?;
+    Ok(Json(Moment { lsn: lsn.to_string(), committed_at: time.and_then(values::time_of_us) }))
+}

@@ -1,0 +1,118 @@
+//! The HTTP API. Each file below has the routes of one object; the first four are what all routes share.
+
+mod auth;
+mod call;
+mod document;
+mod validation;
+
+mod branches;
+mod connection;
+mod databases;
+mod endpoints;
+mod history;
+mod operations;
+mod projects;
+mod roles;
+mod server;
+
+pub use document::document;
+
+use crate::app::App;
+use crate::error::{Error, Result, quoted};
+use axum::extract::State;
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use ironpage_control_api::{Code, Failure};
+use ironpage_telemetry::log::{self, Level};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+/// The answer to a request that changes something.
+type Changed<T> = Result<(StatusCode, Json<T>)>;
+
+fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new()
+        .routes(routes!(server::get_health))
+        .routes(routes!(server::get_openapi))
+        .routes(routes!(server::get_server))
+        .routes(routes!(server::check))
+        .routes(routes!(server::get_metrics))
+        .routes(routes!(projects::list_projects))
+        .routes(routes!(projects::create_project))
+        .routes(routes!(projects::get_project))
+        .routes(routes!(projects::update_project))
+        .routes(routes!(projects::delete_project))
+        .routes(routes!(branches::list_branches))
+        .routes(routes!(branches::create_branch))
+        .routes(routes!(branches::get_branch))
+        .routes(routes!(branches::update_branch))
+        .routes(routes!(branches::delete_branch))
+        .routes(routes!(history::reset_branch))
+        .routes(routes!(history::restore_branch))
+        .routes(routes!(history::get_moment))
+        .routes(routes!(connection::get_connection))
+        .routes(routes!(endpoints::list_endpoints))
+        .routes(routes!(endpoints::list_branch_endpoints))
+        .routes(routes!(endpoints::create_endpoint))
+        .routes(routes!(endpoints::get_endpoint))
+        .routes(routes!(endpoints::update_endpoint))
+        .routes(routes!(endpoints::delete_endpoint))
+        .routes(routes!(endpoints::start_endpoint))
+        .routes(routes!(endpoints::stop_endpoint))
+        .routes(routes!(roles::list_roles))
+        .routes(routes!(roles::create_role))
+        .routes(routes!(roles::get_role))
+        .routes(routes!(roles::update_role))
+        .routes(routes!(roles::delete_role))
+        .routes(routes!(databases::list_databases))
+        .routes(routes!(databases::create_database))
+        .routes(routes!(databases::get_database))
+        .routes(routes!(databases::update_database))
+        .routes(routes!(databases::delete_database))
+        .routes(routes!(operations::list_operations))
+        .routes(routes!(operations::get_operation))
+}
+
+pub fn router(app: Arc<App>) -> Router {
+    let router = Router::from(routes()).fallback(no_route).method_not_allowed_fallback(no_method);
+    router.layer(axum::middleware::map_response_with_state(app.clone(), finish)).with_state(app)
+}
+
+async fn no_route(uri: Uri) -> Error {
+    let path = quoted(uri.path());
+    Error::not_found(format!("there is no route {path}. /v1/openapi.json lists all. In a name, write / as %2F"))
+}
+
+async fn no_method(method: Method, uri: Uri) -> Error {
+    let (method, path) = (quoted(method.as_str()), quoted(uri.path()));
+    Error::new(Code::MethodNotAllowed, format!("{path} has no method {method}. The header Allow lists its methods"))
+}
+
+async fn finish(State(app): State<Arc<App>>, mut response: Response) -> Response {
+    if let Some(counter) = app.counters.answers.get(usize::from(response.status().as_u16() / 100)) {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+    // Answers contain passwords.
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let code = self.code;
+        if code == Code::Internal {
+            log::write(Level::Error, &format!("a request failed: {self}"));
+        }
+        let status = StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut response = (status, Json(Failure { error: self.into() })).into_response();
+        match code {
+            Code::Unavailable | Code::Busy => response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1)),
+            Code::Unauthorized => response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")),
+            _ => None,
+        };
+        response
+    }
+}

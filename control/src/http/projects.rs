@@ -1,0 +1,189 @@
+//! The routes of projects.
+
+use super::call::Call;
+use super::{Changed, branches, connection, endpoints, roles};
+use crate::error::{Error, Result, found, quoted};
+use crate::operation::{Plan, Step};
+use crate::store::{Session, rows};
+use crate::{names, passwords, settings, storage};
+use axum::Json;
+use ironpage_control_api::*;
+
+const HISTORY_SECONDS_DEFAULT: u32 = 7 * 86_400;
+const FIRST_NAME_DEFAULT: &str = "app";
+/// An advisory lock. Transactions that choose a project's name take it first.
+const NAMES_LOCK: i64 = 0x6972_6f6e_6e61_6d65;
+
+/// List projects
+#[utoipa::path(get, path = "/v1/projects", tag = "projects", params(Paging),
+    responses((status = 200, description = "A page of projects.", body = Projects)))]
+pub async fn list_projects(call: Call) -> Result<Json<Projects>> {
+    let (page, query) = (call.page()?, "SELECT * FROM project_states WHERE sequence > $1 ORDER BY sequence LIMIT $2");
+    let mut rows: Vec<rows::Project> =
+        call.app.db().await?.all(query, &[&page.after_number()?.unwrap_or(0), &page.rows()]).await?;
+    let next_cursor = page.cut(&mut rows, |row| row.sequence);
+    Ok(Json(Projects { projects: rows.into_iter().map(shown).collect(), next_cursor }))
+}
+
+/// Create a project
+///
+/// The connection string in the answer can be used at once: a connection waits until the project is ready.
+#[utoipa::path(post, path = "/v1/projects", tag = "projects", request_body = NewProject,
+    responses((status = 201, description = "The project is ready.", body = ProjectCreated)))]
+pub async fn create_project(call: Call) -> Changed<ProjectCreated> {
+    let (status, operation) = call.change(prepare_creation(&call)).await?;
+    let (app, db) = (&call.app, call.app.db().await?);
+    let project = db.project(&operation.project_id).await?;
+    let (branch, endpoint) = (db.branch_by_id(operation.branch_id()?).await?, db.endpoint_by_id(operation.endpoint_id()?).await?);
+    drop(db);
+    let created = ProjectCreated {
+        connection: connection::of(app, &project, &branch, &endpoint, &ConnectionChoice::default()).await?,
+        project: shown(project),
+        branch: branches::shown(app, branch).await,
+        endpoint: endpoints::shown(app, endpoint).await,
+        operation: operation.shown(),
+    };
+    Ok((status, Json(created)))
+}
+
+async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
+    let new: NewProject = call.body()?;
+    let branch_name = new.branch.unwrap_or(storage::MAIN.into());
+    let (role, database) = (new.role.unwrap_or(FIRST_NAME_DEFAULT.into()), new.database.unwrap_or(FIRST_NAME_DEFAULT.into()));
+    names::check_branch(&branch_name)?;
+    names::check_role(&role)?;
+    names::check_database(&database)?;
+    let superuser = roles::may_be_superuser(&call.app, new.superuser)?;
+    let defaults = settings::changed(&settings::defaults(), new.endpoint_defaults.as_ref())?;
+    let (id, branch_id, endpoint_id) = (names::new_id("pr")?, names::new_id("br")?, names::new_id("ep")?);
+    let (protected, history) = (new.protected == Some(true), i64::from(new.history_seconds.unwrap_or(HISTORY_SECONDS_DEFAULT)));
+
+    let db = call.app.db().await?.begin().await?;
+    claim_name(&db, &new.name).await?;
+    db.change(
+        "INSERT INTO projects (id, name, protected, history_seconds, default_branch_id, first_role, first_database, endpoint_defaults) \
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)",
+        &[&id, &new.name, &protected, &history, &branch_id, &role, &database, &serde_json::to_value(&defaults)?],
+    )
+    .await?;
+    let statement = "INSERT INTO branches (id, project_id, name, storage_name) VALUES ($1, $2, $3, $4)";
+    db.change(statement, &[&branch_id, &id, &branch_name, &storage::MAIN]).await?;
+    db.insert_endpoint(&endpoint_id, &branch_id, None, &defaults).await?;
+    let verifier = passwords::add(&db, &branch_id, &role, None).await?;
+    // A branch that is asked for before this project is ready needs to know the role.
+    passwords::make_current(&db, &branch_id, &role, &verifier).await?;
+    let steps = vec![
+        Step::Define,
+        Step::CreateTenant,
+        Step::SetHistory,
+        Step::CreateRole { name: role.clone(), verifier, superuser },
+        Step::CreateDatabase { name: database, owner: role },
+        Step::Open,
+    ];
+    let plan = Plan {
+        creates: vec![id.clone(), branch_id.clone(), endpoint_id.clone()],
+        holds: vec![endpoint_id.clone()],
+        branch_id: Some(branch_id),
+        endpoint_id: Some(endpoint_id),
+        ..Plan::new(OperationKind::CreateProject, &id, steps)
+    };
+    Ok((db, plan))
+}
+
+/// Get a project
+#[utoipa::path(get, path = "/v1/projects/{project}", tag = "projects",
+    responses((status = 200, description = "The project.", body = Project)))]
+pub async fn get_project(call: Call) -> Result<Json<Project>> {
+    Ok(Json(shown(call.app.db().await?.project(call.named("project")).await?)))
+}
+
+/// Change a project
+#[utoipa::path(patch, path = "/v1/projects/{project}", tag = "projects", request_body = ProjectChange,
+    responses((status = 200, description = "The project is changed.", body = ProjectChanged)))]
+pub async fn update_project(call: Call) -> Changed<ProjectChanged> {
+    let prepare = async {
+        let change: ProjectChange = call.body()?;
+        let (db, project) = call.lock_project().await?;
+        if let Some(name) = change.name.as_ref().filter(|name| **name != project.name) {
+            claim_name(&db, name).await?;
+        }
+        let default_branch_id = match &change.default_branch {
+            Some(branch) => check_can_be_default(db.branch(&project, branch).await?, &project)?,
+            None => project.default_branch_id,
+        };
+        let defaults = serde_json::to_value(settings::changed(&project.endpoint_defaults, change.endpoint_defaults.as_ref())?)?;
+        db.change(
+            "UPDATE projects SET name = coalesce($2, name), protected = coalesce($3, protected), \
+            history_seconds = coalesce($4, history_seconds), default_branch_id = $5, endpoint_defaults = $6 WHERE id = $1",
+            &[
+                &project.id,
+                &change.name,
+                &change.protected,
+                &change.history_seconds.map(i64::from),
+                &default_branch_id,
+                &defaults,
+            ],
+        )
+        .await?;
+        let steps = change.history_seconds.map(|_| Step::SetHistory).into_iter().collect();
+        Ok((db, Plan::new(OperationKind::UpdateProject, &project.id, steps)))
+    };
+    let (status, operation) = call.change(prepare).await?;
+    let project = shown(call.app.db().await?.project(&operation.project_id).await?);
+    Ok((status, Json(ProjectChanged { project, operation: operation.shown() })))
+}
+
+/// Delete a project
+///
+/// Deletes all its branches and their history for good. Refused if the project or one of its branches is protected.
+#[utoipa::path(delete, path = "/v1/projects/{project}", tag = "projects",
+    responses((status = 200, description = "The project is deleted.", body = Deleted)))]
+pub async fn delete_project(call: Call) -> Changed<Deleted> {
+    let prepare = async {
+        let (db, project) = call.lock_project().await?;
+        if project.protected {
+            let name = quoted(&project.name);
+            let message = format!("project {name} is protected, so it cannot be deleted. Set protected to false first");
+            return Err(Error::new(Code::Protected, message));
+        }
+        db.branches(&project.id).await?.iter().try_for_each(|branch| branch.check_unprotected("deleted with its project"))?;
+        Ok((db, Plan::deletion(OperationKind::DeleteProject, &project.id, vec![project.id.clone()])))
+    };
+    let (status, operation) = call.change(prepare).await?;
+    Ok((status, Json(Deleted { operation: operation.shown() })))
+}
+
+async fn claim_name(db: &Session, name: &str) -> Result<()> {
+    names::check_project(name)?;
+    db.script(&format!("SELECT pg_advisory_xact_lock({NAMES_LOCK})")).await?;
+    let Some(other) = found(db.project(name).await)? else { return Ok(()) };
+    other.check_stays()?;
+    Err(Error::new(Code::ProjectExists, format!("there is already a project {} ({})", quoted(name), other.id)))
+}
+
+fn check_can_be_default(branch: rows::Branch, project: &rows::Project) -> Result<String> {
+    if branch.id != project.default_branch_id {
+        branch.check_stays()?;
+        branch.check_created()?;
+    }
+    if branch.expires_at.is_some() {
+        let name = quoted(&branch.name);
+        return Err(Error::conflict(format!(
+            "branch {name} expires, so it cannot be the default. Set its expires_at to null first"
+        )));
+    }
+    Ok(branch.id)
+}
+
+fn shown(row: rows::Project) -> Project {
+    Project {
+        id: row.id,
+        name: row.name,
+        state: row.state,
+        protected: row.protected,
+        history_seconds: row.history_seconds,
+        default_branch_id: row.default_branch_id,
+        endpoint_defaults: row.endpoint_defaults,
+        created_at: row.created_at.0,
+    }
+}

@@ -1,0 +1,94 @@
+//! The routes about the server as a whole.
+
+use super::auth::Caller;
+use super::call::Call;
+use crate::app::App;
+use crate::error::Result;
+use axum::Json;
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use ironpage_agent_wire::service::CLIENT_AUTHORITY;
+use ironpage_control_api::{Check, Health, Server};
+use ironpage_telemetry::metrics::{self, Metric, Page};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const READY: Metric = Metric("ironpage_control_ready", "1 if the control plane has its database and can work.");
+const ANSWERS: Metric = Metric("ironpage_control_answers_total", "Answers of the API, by the class of their status.");
+const OPERATIONS: Metric = Metric("ironpage_control_operations_total", "Operations that have ended, by outcome.");
+const RETRIES: Metric = Metric("ironpage_control_retries_total", "Steps of operations that had to be tried again.");
+const GAUGES: [(Metric, &str); 5] = [
+    (Metric("ironpage_control_projects", "Projects."), "SELECT count(*) FROM projects"),
+    (Metric("ironpage_control_branches", "Branches of all projects."), "SELECT count(*) FROM branches"),
+    (Metric("ironpage_control_endpoints", "Endpoints of all projects."), "SELECT count(*) FROM endpoints"),
+    (Metric("ironpage_control_unfinished_operations", "Operations that wait or run."), "SELECT count(*) FROM unfinished"),
+    (
+        Metric("ironpage_control_oldest_operation_seconds", "The age of the oldest unfinished operation."),
+        "SELECT coalesce(extract(epoch FROM now() - min(created_at)), 0) FROM unfinished",
+    ),
+];
+
+/// Ask whether the server is ready
+///
+/// This needs no key.
+#[utoipa::path(get, path = "/v1/health", tag = "server", responses((status = 200, description = "It is ready.", body = Health)))]
+pub async fn get_health(State(app): State<Arc<App>>) -> Result<Json<Health>> {
+    app.db().await?.script("SELECT").await?;
+    Ok(Json(Health { status: "ready".into() }))
+}
+
+/// Get this document
+///
+/// This needs no key.
+#[utoipa::path(get, path = "/v1/openapi.json", tag = "server",
+    responses((status = 200, description = "The OpenAPI document.", body = Object)))]
+pub async fn get_openapi() -> Json<&'static serde_json::Value> {
+    Json(super::document())
+}
+
+/// Describe the server
+#[utoipa::path(get, path = "/v1/server", tag = "server", responses((status = 200, description = "The server.", body = Server)))]
+pub async fn get_server(Call { app, .. }: Call) -> Json<Server> {
+    Json(Server {
+        version: env!("CARGO_PKG_VERSION").into(),
+        proxy_host: app.settings.proxy_host.clone(),
+        proxy_port: app.settings.proxy_port,
+        has_domain: app.settings.has_domain,
+        is_isolated: app.settings.is_isolated,
+        certificate_authority: std::fs::read_to_string(app.dir.join(CLIENT_AUTHORITY)).ok(),
+    })
+}
+
+/// Compare the tables with the storage
+///
+/// Lists where the control plane's tables disagree with the storage, or with the endpoints that the server runs. Changes nothing.
+#[utoipa::path(get, path = "/v1/check", tag = "server", responses((status = 200, description = "The result.", body = Check)))]
+pub async fn check(call: Call) -> Result<Json<Check>> {
+    crate::check::run(&call.app).await.map(Json)
+}
+
+/// Get metrics for Prometheus
+///
+/// The cluster's token for metrics is enough for this.
+#[utoipa::path(get, path = "/metrics", tag = "server",
+    responses((status = 200, description = "The metrics.", body = String, content_type = "text/plain")))]
+pub async fn get_metrics(_: Caller, State(app): State<Arc<App>>) -> impl IntoResponse {
+    let (mut page, counters) = (Page::default(), &app.counters);
+    let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
+    page.set(READY, &[], f64::from(app.check_ready().is_ok()));
+    for (class, counter) in counters.answers.iter().enumerate().skip(2) {
+        page.set(ANSWERS, &[("status", &format!("{class}xx"))], count(counter));
+    }
+    page.set(OPERATIONS, &[("outcome", "succeeded")], count(&counters.succeeded));
+    page.set(OPERATIONS, &[("outcome", "failed")], count(&counters.failed));
+    page.set(RETRIES, &[], count(&counters.retries));
+    if let Ok(db) = app.db().await {
+        for (metric, query) in GAUGES {
+            if let Ok([value]) = db.column::<f64>(query, &[]).await.as_deref() {
+                page.set(metric, &[], *value);
+            }
+        }
+    }
+    ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], page.text())
+}

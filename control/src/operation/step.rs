@@ -1,0 +1,232 @@
+//! The steps of operations. A step may run again after a crash, whether it had its effect or not.
+//!
+//! Unfinished operations survive an upgrade, so the JSON form of a released step must stay readable.
+
+use super::{Row, erase, rewind};
+use crate::app::App;
+use crate::error::{Error, Result, found, quoted};
+use crate::passwords::{self, Replace};
+use crate::sql::{self, Postgres};
+use crate::store::rows;
+use crate::values::Moment;
+use crate::{definitions, fault, storage};
+use ironpage_api::{BranchState, Kind, NewBranch};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// What a failed operation does before it ends.
+pub static UNDO: [Step; 2] = [Step::EraseUnfinished, Step::Open];
+
+/// A step works on the operation's project, branch or endpoint.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "do", rename_all = "snake_case")]
+pub enum Step {
+    /// Sends the definitions of the held endpoints.
+    Define,
+    /// Sends the definition of the operation's endpoint.
+    Redefine,
+    /// Marks the new objects as created, and lets the clients of the held endpoints in.
+    Open,
+    Erase,
+    EraseUnfinished,
+    Wake,
+    /// Suspends the held endpoints, or else the operation's endpoint.
+    Suspend,
+    CreateTenant,
+    SetHistory,
+    CreateBranch {
+        parent_id: String,
+        at: Option<Moment>,
+    },
+    /// Fails if the branch of a new read-only endpoint was reset or restored since the request.
+    CheckMoment,
+    /// Notes the branch's timeline, so that a repeated reset or restore sees that it is done.
+    NoteTimeline {
+        at: Option<Moment>,
+    },
+    Reset,
+    Restore {
+        at: Moment,
+    },
+    AdoptBackup {
+        backup_id: String,
+    },
+    InheritPasswords,
+    ApplyPasswords {
+        replace: Replace,
+    },
+    CreateRole {
+        name: String,
+        verifier: String,
+        superuser: bool,
+    },
+    SetPassword {
+        name: String,
+        verifier: String,
+    },
+    DropRole {
+        name: String,
+    },
+    CheckNoDatabase {
+        name: String,
+    },
+    CreateDatabase {
+        name: String,
+        owner: String,
+    },
+    /// Notes the database's oid, which a rename keeps.
+    NoteDatabase {
+        name: String,
+    },
+    AlterDatabase {
+        name: Option<String>,
+        owner: Option<String>,
+    },
+    DropDatabase {
+        name: String,
+    },
+}
+
+impl Step {
+    /// Returns a note for later steps, if it has one.
+    pub async fn run(&self, app: &Arc<App>, operation: &Row) -> Result<Option<String>> {
+        let project_id = &operation.project_id;
+        let branch = || async { app.db().await?.branch_by_id(operation.branch_id()?).await };
+        let postgres = || async { Postgres::of(app, &branch().await?).await };
+        match self {
+            Step::Redefine => definitions::send(app, operation.endpoint_id()?).await?,
+            Step::Define => definitions::send_below(app, project_id, &operation.holds).await?,
+            Step::Open => open(app, operation).await?,
+            Step::Erase => erase::objects(app, project_id, &operation.deletes).await?,
+            Step::EraseUnfinished => erase::unfinished(app, operation).await?,
+            Step::Wake => {
+                let endpoint = app.db().await?.endpoint_by_id(operation.endpoint_id()?).await?;
+                fault::around("a start", app.agent.wake(&definitions::agent_id(&endpoint.id)?)).await?;
+            }
+            Step::Suspend => suspend(app, operation).await?,
+            Step::CreateTenant => fault::around("the creation of a tenant", app.agent.create_tenant(project_id)).await?,
+            Step::SetHistory => set_history(app, project_id).await?,
+            Step::CreateBranch { parent_id, at } => create_branch(app, &branch().await?, parent_id, *at).await?,
+            Step::CheckMoment => {
+                let endpoint = app.db().await?.endpoint_by_id(operation.endpoint_id()?).await?;
+                if endpoint.moment.map(|at| at.timeline) != Some(storage::branch(app, &branch().await?).await?.id) {
+                    return Err(Error::conflict("the branch was reset or restored meanwhile. Try again"));
+                }
+            }
+            Step::NoteTimeline { at } => return rewind::prepare(app, operation, &branch().await?, *at).await.map(Some),
+            Step::Reset => rewind::reset(app, operation, &branch().await?).await?,
+            Step::Restore { at } => rewind::restore(app, operation, &branch().await?, *at).await?,
+            Step::AdoptBackup { backup_id } => rewind::adopt_backup(app, operation, backup_id).await?,
+            Step::InheritPasswords => {
+                let db = app.db().await?.begin().await?;
+                passwords::inherit(&db, &db.branch_by_id(operation.branch_id()?).await?).await?;
+                db.commit().await?;
+            }
+            Step::ApplyPasswords { replace } => passwords::apply(app, &branch().await?, *replace).await?,
+            Step::CreateRole { name, verifier, superuser } => {
+                postgres().await?.create_role(name, verifier, *superuser).await?;
+                passwords::make_current(&app.db().await?, operation.branch_id()?, name, verifier).await?;
+            }
+            Step::SetPassword { name, verifier } => {
+                postgres().await?.set_passwords(&[(name, verifier)]).await?;
+                passwords::make_current(&app.db().await?, operation.branch_id()?, name, verifier).await?;
+            }
+            // The role's passwords stay known, because a restore can bring the role back.
+            Step::DropRole { name } => postgres().await?.drop_role(name).await?,
+            Step::CheckNoDatabase { name } => {
+                if postgres().await?.database_oid(name).await?.is_some() {
+                    return Err(sql::database_exists(name));
+                }
+            }
+            Step::CreateDatabase { name, owner } => postgres().await?.create_database(name, owner).await?,
+            Step::NoteDatabase { name } => {
+                let missing = || Error::not_found(format!("the branch has no database {}", quoted(name)));
+                return Ok(Some(postgres().await?.database_oid(name).await?.ok_or_else(missing)?.to_string()));
+            }
+            Step::AlterDatabase { name, owner } => {
+                let oid = operation.note.as_deref().and_then(|note| note.parse().ok());
+                let oid = oid.ok_or_else(|| Error::internal("the operation has not noted the database"))?;
+                postgres().await?.alter_database(oid, name.as_deref(), owner.as_deref()).await?;
+            }
+            Step::DropDatabase { name } => postgres().await?.drop_database(name).await?,
+        }
+        Ok(None)
+    }
+
+    /// Whether the step is retried after any error, because the work before it cannot be undone.
+    pub fn must_succeed(&self) -> bool {
+        matches!(
+            self,
+            Step::Open | Step::Erase | Step::EraseUnfinished | Step::SetHistory | Step::Redefine | Step::AdoptBackup { .. }
+        )
+    }
+
+    pub fn in_words(&self) -> &'static str {
+        match self {
+            Step::Define | Step::Redefine => "defining endpoints",
+            Step::Open => "letting clients in",
+            Step::Erase => "deleting",
+            Step::EraseUnfinished => "deleting what was created",
+            Step::Wake => "starting the endpoint",
+            Step::Suspend => "stopping endpoints",
+            Step::CreateTenant => "creating the project's storage",
+            Step::SetHistory => "setting the history window",
+            Step::CreateBranch { .. } => "creating the branch's storage",
+            Step::CheckMoment | Step::NoteTimeline { .. } => "checking the branch",
+            Step::Reset => "resetting the branch",
+            Step::Restore { .. } => "restoring the branch",
+            Step::AdoptBackup { .. } => "recording the backup",
+            Step::InheritPasswords => "choosing passwords",
+            Step::ApplyPasswords { .. } | Step::SetPassword { .. } => "setting passwords",
+            Step::CreateRole { .. } => "creating the role",
+            Step::DropRole { .. } => "deleting the role",
+            Step::CheckNoDatabase { .. } | Step::NoteDatabase { .. } => "looking for the database",
+            Step::CreateDatabase { .. } => "creating the database",
+            Step::AlterDatabase { .. } => "changing the database",
+            Step::DropDatabase { .. } => "deleting the database",
+        }
+    }
+}
+
+async fn open(app: &Arc<App>, operation: &Row) -> Result<()> {
+    let db = app.db().await?.begin().await?;
+    found(db.lock_project(&operation.project_id).await)?;
+    for table in ["projects", "branches", "endpoints"] {
+        db.change(&format!("UPDATE {table} SET is_created = true WHERE id = ANY ($1)"), &[&operation.creates]).await?;
+    }
+    db.change("UPDATE operations SET is_holding = false WHERE id = $1", &[&operation.id]).await?;
+    db.commit().await?;
+    definitions::send_below(app, &operation.project_id, &operation.holds).await
+}
+
+async fn suspend(app: &App, operation: &Row) -> Result<()> {
+    let endpoints = match operation.holds.is_empty() {
+        true => vec![app.db().await?.endpoint_by_id(operation.endpoint_id()?).await?],
+        false => app.db().await?.endpoints_below(&operation.project_id, &operation.holds).await?,
+    };
+    for endpoint in endpoints {
+        match fault::around("a stop", app.agent.suspend(&definitions::agent_id(&endpoint.id)?)).await {
+            // A later operation is creating it.
+            Err(error) if error.code() == ironpage_agent_wire::Code::NoEndpoint => {}
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
+async fn set_history(app: &App, project_id: &str) -> Result<()> {
+    let Some(project) = found(app.db().await?.project(project_id).await)? else { return Ok(()) };
+    // A tenant that is gone must not block the operation that deletes its project.
+    found(storage::change(app, project_id, move |api, tenant| api.set_history(tenant, project.history_seconds)).await).map(drop)
+}
+
+async fn create_branch(app: &App, branch: &rows::Branch, parent_id: &str, at: Option<Moment>) -> Result<()> {
+    match found(storage::branch(app, branch).await)? {
+        Some(there) if there.state == BranchState::Active => return Ok(()),
+        Some(_) => return Err(Error::unavailable("the storage is still creating the branch")),
+        None => {}
+    }
+    let parent = app.db().await?.branch_by_id(parent_id).await?;
+    let new = NewBranch::new(&branch.storage_name, Kind::Branch, &parent.storage_name, at.map(Into::into));
+    storage::change(app, &branch.project_id, move |api, tenant| api.create_branch(tenant, &new)).await.map(drop)
+}

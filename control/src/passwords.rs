@@ -1,0 +1,169 @@
+//! The passwords of the roles that the API manages.
+//!
+//! The branch's catalog decides which password is valid, because SQL and restores change it. The table `passwords` only
+//! remembers the verifiers that a branch has had. An *own* verifier was set for this branch, and the newest is the role's
+//! *current* one. The others were inherited: they also open another branch, so they are replaced wherever they turn up.
+
+use crate::app::App;
+use crate::error::Result;
+use crate::sql::Postgres;
+use crate::store::{Session, rows};
+use crate::{names, storage};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ring::{digest, hmac, pbkdf2};
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
+
+/// These need no escapes in a URI, a shell or a .env file. 28 of them have 166 bits.
+const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789";
+const LENGTH: usize = 28;
+/// A user can store a verifier with any number of iterations. Postgres 15 uses 4096.
+const ITERATIONS_MAX: u32 = 20_000;
+/// How many of a role's past passwords are tried with a verifier that SQL has made.
+const TRIED_MAX: usize = 4;
+
+#[derive(Deserialize)]
+struct Row {
+    role: String,
+    verifier: String,
+    is_own: bool,
+    password: Option<String>,
+    is_set: bool,
+}
+
+/// Which verifiers [`apply`] replaces by the current one.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Replace {
+    /// After a creation or a reset, when all come from the parent.
+    All,
+    /// After a restore, and when a branch gets its endpoint late.
+    Inherited,
+}
+
+/// Remembers a password that is not set yet, and returns its verifier. Generates the password unless the user has chosen one.
+pub async fn add(db: &Session, branch_id: &str, role: &str, chosen: Option<&str>) -> Result<String> {
+    let password = chosen.map_or_else(|| names::random_text(ALPHABET, LENGTH), |chosen| Ok(chosen.into()))?;
+    let verifier = postgres_protocol::password::scram_sha_256(password.as_bytes());
+    let statement = "INSERT INTO passwords (branch_id, role, verifier, is_own, password) VALUES ($1, $2, $3, true, $4)";
+    db.change(statement, &[&branch_id, &role, &verifier, &chosen.is_none().then_some(password)]).await?;
+    Ok(verifier)
+}
+
+pub async fn make_current(db: &Session, branch_id: &str, role: &str, verifier: &str) -> Result<()> {
+    let statement = "UPDATE passwords SET set_at = clock_timestamp() WHERE branch_id = $1 AND role = $2 AND verifier = $3";
+    db.change(statement, &[&branch_id, &role, &verifier]).await.map(drop)
+}
+
+/// Gives a branch all that another one remembers, because it has the same passwords.
+pub async fn copy(db: &Session, from_id: &str, to_id: &str) -> Result<()> {
+    let statement = "INSERT INTO passwords SELECT $2, role, verifier, is_own, password, set_at FROM passwords WHERE branch_id = $1 \
+        ON CONFLICT (branch_id, role, verifier) DO UPDATE SET set_at = excluded.set_at";
+    db.change(statement, &[&from_id, &to_id]).await.map(drop)
+}
+
+/// Gives the branch a current password for each managed role of its parent, unless it has one. `db` is in a transaction.
+pub async fn inherit(db: &Session, branch: &rows::Branch) -> Result<()> {
+    let Some(parent_id) = &branch.parent_id else { return Ok(()) };
+    if branch.keeps_passwords && !branch.is_created {
+        return copy(db, parent_id, &branch.id).await;
+    }
+    let (mine, parents) = (rows(db, &branch.id).await?, rows(db, parent_id).await?);
+    for row in parents.iter().filter(|row| is_current(&parents, row) && current(&mine, &row.role).is_none()) {
+        let verifier = if branch.keeps_passwords {
+            let statement = "INSERT INTO passwords VALUES ($1, $2, $3, true, $4) \
+                ON CONFLICT (branch_id, role, verifier) DO UPDATE SET is_own = true, password = $4";
+            db.change(statement, &[&branch.id, &row.role, &row.verifier, &row.password]).await?;
+            row.verifier.clone()
+        } else {
+            add(db, &branch.id, &row.role, None).await?
+        };
+        make_current(db, &branch.id, &row.role, &verifier).await?;
+    }
+    let statement =
+        "INSERT INTO passwords SELECT $2, role, verifier, false FROM passwords WHERE branch_id = $1 ON CONFLICT DO NOTHING";
+    db.change(statement, &[parent_id, &branch.id]).await.map(drop)
+}
+
+/// Sets current passwords in the branch. Starts its endpoint only if there is one to set. Without an endpoint they are set
+/// when the branch gets one.
+pub async fn apply(app: &App, branch: &rows::Branch, replace: Replace) -> Result<()> {
+    let known = rows(&app.db().await?, &branch.id).await?;
+    let mut wanted = Vec::new();
+    for role in storage::catalog(app, branch, None).await?.roles {
+        let Some(current) = current(&known, &role.name) else { continue };
+        // SQL has removed the password, so the role opens no branch.
+        let Some(present) = role.verifier.map(|verifier| verifier.0).filter(|present| *present != current.verifier) else {
+            continue;
+        };
+        let row = known.iter().find(|row| row.role == role.name && row.verifier == present);
+        match (replace, row) {
+            (Replace::Inherited, None) => continue,
+            (Replace::Inherited, Some(row)) if row.is_own => {
+                make_current(&app.db().await?, &branch.id, &role.name, &present).await?;
+                continue;
+            }
+            (Replace::All, None) => {
+                let statement = "INSERT INTO passwords VALUES ($1, $2, $3, false) ON CONFLICT DO NOTHING";
+                app.db().await?.change(statement, &[&branch.id, &role.name, &present]).await?;
+            }
+            (_, Some(_)) => {}
+        }
+        wanted.push((current.role.as_str(), current.verifier.as_str()));
+    }
+    if wanted.is_empty() || branch.endpoint_id.is_none() {
+        return Ok(());
+    }
+    Postgres::of(app, branch).await?.set_passwords(&wanted).await
+}
+
+/// The generated password that fits a verifier. Without a verifier, the role's current password.
+pub async fn find(db: &Session, branch_id: &str, role: &str, verifier: Option<&str>) -> Result<Option<String>> {
+    let mut known = rows(db, branch_id).await?;
+    known.retain(|row| row.role == role && row.is_own);
+    let Some(verifier) = verifier else { return Ok(known.into_iter().next().and_then(|row| row.password)) };
+    if let Some(row) = known.iter().find(|row| row.verifier == verifier) {
+        return Ok(row.password.clone());
+    }
+    // SQL may have set the same password with another salt.
+    Ok(known.into_iter().filter_map(|row| row.password).take(TRIED_MAX).find(|password| fits(password, verifier) == Some(true)))
+}
+
+/// Newest first.
+async fn rows(db: &Session, branch_id: &str) -> Result<Vec<Row>> {
+    let query = "SELECT *, set_at IS NOT NULL AS is_set FROM passwords WHERE branch_id = $1 ORDER BY set_at DESC NULLS LAST";
+    db.all(query, &[&branch_id]).await
+}
+
+fn current<'a>(rows: &'a [Row], role: &str) -> Option<&'a Row> {
+    rows.iter().find(|row| row.role == role && row.is_own && row.is_set)
+}
+
+fn is_current(rows: &[Row], row: &Row) -> bool {
+    current(rows, &row.role).is_some_and(|current| current.verifier == row.verifier)
+}
+
+/// Computes the stored key as in RFC 5802, section 3. Generated passwords are ASCII, which SASLprep leaves alone.
+fn fits(password: &str, verifier: &str) -> Option<bool> {
+    let (parameters, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
+    let ((iterations, salt), (stored_key, _)) = (parameters.split_once(':')?, keys.split_once(':')?);
+    let iterations = iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX)?;
+    let mut salted = [0; 32];
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &STANDARD.decode(salt).ok()?, password.as_bytes(), &mut salted);
+    let client_key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), b"Client Key");
+    Some(STANDARD.encode(digest::digest(&digest::SHA256, client_key.as_ref())) == stored_key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fits;
+
+    #[test]
+    fn a_password_fits_its_verifier_with_any_salt() {
+        let verifier = postgres_protocol::password::scram_sha_256(b"secret");
+        assert_eq!((fits("secret", &verifier), fits("other", &verifier)), (Some(true), Some(false)));
+        assert_eq!(fits("secret", &verifier.replace("$4096:", "$4000000000:")), None);
+        assert_eq!(fits("secret", "md5abc"), None);
+    }
+}

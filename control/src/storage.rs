@@ -1,0 +1,137 @@
+//! Calls to the pageserver. A project is a tenant that is named by the project's id.
+
+use crate::app::App;
+use crate::error::{Error, Result};
+use crate::fault;
+use crate::store::rows;
+use ironpage_api::catalog::Catalog;
+use ironpage_api::{ApiCode, Branch, Kind};
+use ironpage_client::Peer;
+use ironpage_control_api::Code;
+use ironpage_host::api::Api;
+use ironpage_host::error::{Error as HostError, Result as HostResult};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A change waits until WAL is ingested and flushed.
+const CHANGE_TIME: Duration = Duration::from_secs(120);
+const QUESTION_TIME: Duration = Duration::from_secs(20);
+
+/// The name of a tenant's first branch, and of the tenant that every cluster begins with.
+pub const MAIN: &str = "main";
+
+/// Asks about the whole cluster.
+pub async fn ask_cluster<T: Send + 'static>(app: &App, ask: impl FnOnce(&Api) -> HostResult<T> + Send + 'static) -> Result<T> {
+    call(app, QUESTION_TIME, ask).await
+}
+
+/// Asks about a project. `ask` gets the name of its tenant.
+pub async fn ask<T: Send + 'static>(
+    app: &App,
+    project_id: &str,
+    ask: impl FnOnce(&Api, &str) -> HostResult<T> + Send + 'static,
+) -> Result<T> {
+    let tenant = project_id.to_string();
+    with_users_names(app, project_id, call(app, QUESTION_TIME, move |api| ask(api, &tenant)).await).await
+}
+
+/// Like [`ask`], for a change.
+pub async fn change<T: Send + 'static>(
+    app: &App,
+    project_id: &str,
+    change: impl FnOnce(&Api, &str) -> HostResult<T> + Send + 'static,
+) -> Result<T> {
+    let tenant = project_id.to_string();
+    let changed = fault::around("a change of the storage", call(app, CHANGE_TIME, move |api| change(api, &tenant))).await;
+    with_users_names(app, project_id, changed).await
+}
+
+pub async fn branch(app: &App, branch: &rows::Branch) -> Result<Branch> {
+    let name = branch.storage_name.clone();
+    ask(app, &branch.project_id, move |api, tenant| api.branch(tenant, &name)).await
+}
+
+pub async fn branches(app: &App, project_id: &str) -> Result<Vec<Branch>> {
+    ask(app, project_id, |api, tenant| api.branches(tenant)).await
+}
+
+/// The roles and databases of a branch, at present or at an LSN. This wakes no endpoint.
+pub async fn catalog(app: &App, branch: &rows::Branch, at: Option<ironpage_layout::Lsn>) -> Result<Catalog> {
+    let name = branch.storage_name.clone();
+    ask(app, &branch.project_id, move |api, tenant| api.catalog(tenant, &name, at)).await
+}
+
+/// Refuses a moment that the branch's history lacks.
+pub async fn point(app: &App, branch: &rows::Branch, at: crate::values::Moment) -> Result<ironpage_api::Point> {
+    let name = branch.storage_name.clone();
+    ask(app, &branch.project_id, move |api, tenant| api.point(tenant, &name, at.into())).await
+}
+
+/// The branches that a recursive reset deletes, as `subtree` in pageserver/src/branches/delete.rs finds them, without snapshots.
+pub fn lost_by_reset<'a>(branch: &Branch, all: &'a [Branch]) -> Vec<&'a Branch> {
+    let children = |id| all.iter().filter(move |child| child.parent_id == Some(id) && child.kind != Kind::Snapshot);
+    let mut lost: Vec<_> = children(branch.id).filter(|child| child.ancestor_id == Some(branch.id)).collect();
+    for index in 0..all.len() {
+        let Some(above) = lost.get(index).map(|above| above.id) else { break };
+        lost.extend(children(above));
+    }
+    lost
+}
+
+async fn call<T: Send + 'static>(
+    app: &App,
+    patience: Duration,
+    call: impl FnOnce(&Api) -> HostResult<T> + Send + 'static,
+) -> Result<T> {
+    let peer = Peer { name: "the pageserver".into(), address: app.settings.pageserver_http };
+    tokio::task::spawn_blocking(move || call(&Api::with_patience(peer, patience))).await?.map_err(|error| {
+        let code = match &error {
+            HostError::Api { code: ApiCode::NotFound, .. } => Code::NotFound,
+            HostError::Api { code: ApiCode::BadRequest, .. } => Code::Invalid,
+            HostError::Api { code: ApiCode::OutOfRange, .. } => Code::OutOfRange,
+            HostError::Api { code: ApiCode::HasChildren, .. } => Code::HasChildren,
+            HostError::Api { code: ApiCode::Conflict, .. } => Code::Conflict,
+            // Names in the storage are random, so the branch is that of an earlier attempt, which the next attempt will find.
+            HostError::Api { code: ApiCode::Exists, .. } => Code::Unavailable,
+            HostError::Api { code: ApiCode::Internal, .. } => Code::Internal,
+            _ if error.may_pass() => Code::Unavailable,
+            _ => Code::Internal,
+        };
+        Error::new(code, error.to_string())
+    })
+}
+
+async fn with_users_names<T>(app: &App, project_id: &str, result: Result<T>) -> Result<T> {
+    let error = match result {
+        Err(error) if error.code != Code::Unavailable => error,
+        result => return result,
+    };
+    let query = "SELECT jsonb_object_agg(stored, name) FROM (SELECT storage_name, name FROM branches WHERE project_id = $1 \
+        UNION ALL SELECT id, name FROM projects WHERE id = $1) names (stored, name) HAVING count(*) > 0";
+    let names = async { app.db().await?.column::<BTreeMap<String, String>>(query, &[&project_id]).await };
+    let names = names.await.unwrap_or_default().pop().unwrap_or_default();
+    Err(Error::new(error.code, translated(&error.message, &names)))
+}
+
+fn translated(message: &str, names: &BTreeMap<String, String>) -> String {
+    let is_separator = |character: char| !character.is_ascii_alphanumeric() && character != '-';
+    let pieces = message.split_inclusive(is_separator).flat_map(|piece| {
+        let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
+        [names.get(word).map_or(if word == "tenant" { "project" } else { word }, String::as_str), separator]
+    });
+    pieces.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_storages_messages_get_the_users_names() {
+        let names = [("main", "br-a"), ("br-a", "feature/x"), ("pr-1", "shop")].map(|(from, to)| (from.into(), to.into())).into();
+        assert_eq!(
+            translated("tenant 'pr-1': br-a begins where 'main' remains, not br-ab", &names),
+            "project 'shop': feature/x begins where 'br-a' remains, not br-ab"
+        );
+    }
+}

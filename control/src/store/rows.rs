@@ -1,0 +1,158 @@
+//! Projects, branches and endpoints as the tables have them.
+
+use super::Session;
+use crate::error::{Error, Result, quoted};
+use crate::values::Time;
+use ironpage_agent_wire::Moment;
+use ironpage_control_api::{BranchState, Code, EndpointSettings, ProjectState};
+use serde::Deserialize;
+
+#[derive(Clone, Deserialize)]
+pub struct Project {
+    pub id: String,
+    pub sequence: i64,
+    pub name: String,
+    pub state: ProjectState,
+    pub protected: bool,
+    pub history_seconds: u32,
+    pub default_branch_id: String,
+    pub first_role: String,
+    pub first_database: String,
+    pub endpoint_defaults: EndpointSettings,
+    pub created_at: Time,
+}
+
+#[derive(Clone, Deserialize)]
+pub struct Branch {
+    pub id: String,
+    pub sequence: i64,
+    pub project_id: String,
+    pub name: String,
+    pub storage_name: String,
+    pub state: BranchState,
+    pub is_created: bool,
+    pub parent_id: Option<String>,
+    pub parent: Option<String>,
+    pub backup_of: Option<String>,
+    pub is_default: bool,
+    pub protected: bool,
+    pub keeps_passwords: bool,
+    /// Its read-write endpoint.
+    pub endpoint_id: Option<String>,
+    pub expires_at: Option<Time>,
+    pub created_at: Time,
+}
+
+#[derive(Clone, Deserialize)]
+pub struct Endpoint {
+    pub id: String,
+    pub sequence: i64,
+    pub project_id: String,
+    pub branch_id: String,
+    pub branch: String,
+    pub storage_name: String,
+    pub is_created: bool,
+    pub is_deleting: bool,
+    pub is_held: bool,
+    pub moment: Option<Moment>,
+    pub settings: EndpointSettings,
+    pub created_at: Time,
+}
+
+impl Session {
+    pub async fn project(&self, id_or_name: &str) -> Result<Project> {
+        let found = self.first("SELECT * FROM project_states WHERE id = $1 OR name = $1", &[&id_or_name]).await?;
+        found.ok_or_else(|| Error::not_found(format!("there is no project {}", quoted(id_or_name))))
+    }
+
+    /// Every transaction that changes a project's objects begins with this, so its checks still hold at its commit.
+    pub async fn lock_project(&self, id_or_name: &str) -> Result<Project> {
+        let locked: Vec<String> =
+            self.column("SELECT id FROM projects WHERE id = $1 OR name = $1 FOR UPDATE", &[&id_or_name]).await?;
+        self.project(locked.first().map_or(id_or_name, String::as_str)).await
+    }
+
+    pub async fn branch(&self, project: &Project, id_or_name: &str) -> Result<Branch> {
+        let query = "SELECT * FROM branch_states WHERE project_id = $1 AND (id = $2 OR name = $2)";
+        let missing = || Error::not_found(format!("project {} has no branch {}", quoted(&project.name), quoted(id_or_name)));
+        self.first(query, &[&project.id, &id_or_name]).await?.ok_or_else(missing)
+    }
+
+    pub async fn branch_by_id(&self, id: &str) -> Result<Branch> {
+        let found = self.first("SELECT * FROM branch_states WHERE id = $1", &[&id]).await?;
+        found.ok_or_else(|| Error::not_found(format!("branch {id} does not exist any more")))
+    }
+
+    /// Oldest first.
+    pub async fn branches(&self, project_id: &str) -> Result<Vec<Branch>> {
+        self.all("SELECT * FROM branch_states WHERE project_id = $1 ORDER BY sequence", &[&project_id]).await
+    }
+
+    pub async fn endpoint(&self, project: &Project, id: &str) -> Result<Endpoint> {
+        let found = self.first("SELECT * FROM endpoint_states WHERE project_id = $1 AND id = $2", &[&project.id, &id]).await?;
+        found.ok_or_else(|| Error::not_found(format!("project {} has no endpoint {}", quoted(&project.name), quoted(id))))
+    }
+
+    pub async fn endpoint_by_id(&self, id: &str) -> Result<Endpoint> {
+        let found = self.first("SELECT * FROM endpoint_states WHERE id = $1", &[&id]).await?;
+        found.ok_or_else(|| Error::not_found(format!("endpoint {id} does not exist any more")))
+    }
+
+    /// The endpoints with these ids, and those of the branches and projects with these ids.
+    pub async fn endpoints_below(&self, project_id: &str, ids: &[String]) -> Result<Vec<Endpoint>> {
+        let query = "SELECT * FROM endpoint_states WHERE project_id = $1 AND ARRAY[project_id, branch_id, id] && $2";
+        self.all(query, &[&project_id, &ids]).await
+    }
+
+    pub async fn insert_endpoint(
+        &self,
+        id: &str,
+        branch_id: &str,
+        at: Option<Moment>,
+        settings: &EndpointSettings,
+    ) -> Result<()> {
+        let (at, settings) = (at.map(serde_json::to_value).transpose()?, serde_json::to_value(settings)?);
+        let statement = "INSERT INTO endpoints (id, branch_id, moment, settings) VALUES ($1, $2, $3, $4)";
+        self.change(statement, &[&id, &branch_id, &at, &settings]).await.map(drop)
+    }
+}
+
+impl Project {
+    pub fn check_stays(&self) -> Result<()> {
+        check_stays("project", &self.name, self.state == ProjectState::Deleting)
+    }
+}
+
+impl Branch {
+    pub fn check_stays(&self) -> Result<()> {
+        check_stays("branch", &self.name, self.state == BranchState::Deleting)
+    }
+
+    /// `what` is "deleted", "reset" or "restored".
+    pub fn check_unprotected(&self, what: &str) -> Result<()> {
+        let message = format!("branch {} is protected, so it cannot be {what}. Set protected to false first", quoted(&self.name));
+        if self.protected { Err(Error::new(Code::Protected, message)) } else { Ok(()) }
+    }
+
+    /// Refuses a branch that the storage does not have yet.
+    pub fn check_created(&self) -> Result<()> {
+        let message = format!("branch {} is still being created. Wait for its operation", quoted(&self.name));
+        if self.is_created { Ok(()) } else { Err(Error::conflict(message)) }
+    }
+
+    /// The id of its read-write endpoint.
+    pub fn writer(&self) -> Result<&str> {
+        let missing = || format!("branch {} has no read-write endpoint. Create one first", quoted(&self.name));
+        self.endpoint_id.as_deref().ok_or_else(|| Error::new(Code::NoEndpoint, missing()))
+    }
+}
+
+impl Endpoint {
+    pub fn check_stays(&self) -> Result<()> {
+        check_stays("endpoint", &self.id, self.is_deleting)
+    }
+}
+
+fn check_stays(what: &str, name: &str, is_deleting: bool) -> Result<()> {
+    if is_deleting { Err(Error::conflict(format!("{what} {} is being deleted", quoted(name)))) } else { Ok(()) }
+}
