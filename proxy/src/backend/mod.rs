@@ -20,6 +20,7 @@ use tokio::time::sleep;
 const PLACE_WAITS: [Duration; 3] = [Duration::from_millis(5), Duration::from_millis(50), Duration::from_millis(250)];
 /// After this much silence of PgBouncer, the proxy asks Postgres whether the login can succeed at all.
 const POOL_SILENCE: Duration = Duration::from_millis(300);
+const POOL_REFUSALS_MAX: u32 = 3;
 
 /// A client that has proved its password.
 pub struct Guest<'a> {
@@ -57,15 +58,23 @@ impl<'a> Guest<'a> {
                 failure = self.probe() => Err(Setback::Lasting(failure)),
             }
         };
-        match persist(&self.id, attempt).await {
-            // PgBouncer gives all its errors this state. Postgres either names the real problem, or serves the client.
-            Err(failure @ Failure::Relayed(_)) if failure.state() == state::PROTOCOL_VIOLATION => {
-                let direct = self.connect_directly(Some(&format!("PgBouncer says: {failure}"))).await?;
-                self.proxy.journal.warn(&format!("a session on {} is not pooled, because PgBouncer says: {failure}", self.id));
-                Ok(direct)
+        let mut refusals = 0;
+        let refusal = loop {
+            match persist(&self.id, attempt).await {
+                // PgBouncer gives all its errors this state, also when Postgres stops under it. Then the next attempt waits.
+                Err(failure @ Failure::Relayed(_)) if failure.state() == state::PROTOCOL_VIOLATION => {
+                    refusals += 1;
+                    if refusals == POOL_REFUSALS_MAX {
+                        break failure;
+                    }
+                }
+                result => return Ok((result?, place)),
             }
-            result => Ok((result?, place)),
-        }
+        };
+        // Postgres either names the real problem, or serves the client.
+        let direct = self.connect_directly(Some(&format!("PgBouncer says: {refusal}"))).await?;
+        self.proxy.journal.warn(&format!("a session on {} is not pooled, because PgBouncer says: {refusal}", self.id));
+        Ok(direct)
     }
 
     /// Returns only if Postgres refuses this client. PgBouncer 1.18 lets a client of a missing database wait for a minute

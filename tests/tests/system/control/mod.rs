@@ -1,6 +1,10 @@
 //! The control plane, the SQL proxy and the agent.
 
+mod clients;
+mod cli;
 mod isolation;
+mod proxy;
+mod resting;
 mod size;
 mod sleep;
 

@@ -1,0 +1,79 @@
+//! Real drivers and migration tools, through the direct and the pooled address. The first run installs them into target/clients.
+
+use super::proxy::{both, branch, in_database, new_role, run};
+use ironpage_tests::Platform;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+static SOURCES: LazyLock<PathBuf> = LazyLock::new(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("clients"));
+static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clients");
+    run(Command::new(SOURCES.join("install.sh")).arg(&dir));
+    dir
+});
+
+/// Calls `check` with each address of a new branch. Each has an empty database, whose owner is no superuser, and is asleep.
+fn on_both(name: &str, check: impl Fn(&Platform, &str)) {
+    let (platform, project) = branch(name, json!({ "pool_size": 2 }));
+    let project = new_role(platform, &project, "developer");
+    for (uri, database) in both(&project).into_iter().zip(["direct", "pooled"]) {
+        platform.sql(&project.uri, &format!("create database {database}"));
+        platform.suspend(&project);
+        check(platform, &in_database(uri, database));
+    }
+}
+
+fn python(script: &str, uri: &str) {
+    run(Command::new(INSTALLED.join("venv/bin/python")).arg("-B").arg(SOURCES.join(script)).env("DATABASE_URL", uri));
+}
+
+/// node-postgres checks the certificate even with `sslmode=require`.
+fn node(platform: &Platform, uri: &str) -> Command {
+    let mut node = Command::new("node");
+    node.env("NODE_PATH", INSTALLED.join("node_modules"))
+        .env("NODE_EXTRA_CA_CERTS", platform.authority())
+        .env("DATABASE_URL", uri);
+    node
+}
+
+#[test]
+#[ignore = "installs clients from PyPI and npm"]
+fn psycopg_works() {
+    on_both("psycopg", |_, uri| python("with_psycopg.py", uri));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI and npm"]
+fn sqlalchemy_and_alembic_work() {
+    on_both("sqlalchemy", |_, uri| python("with_sqlalchemy.py", uri));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI and npm"]
+fn node_postgres_works() {
+    on_both("node-postgres", |platform, uri| drop(run(node(platform, uri).arg(SOURCES.join("with_pg.js")))));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI and npm"]
+fn prisma_migrates_and_leaves_no_lock_behind() {
+    on_both("prisma", |platform, uri| {
+        let dir = INSTALLED.join("prisma-project");
+        let _ = std::fs::remove_dir_all(&dir);
+        run(Command::new("cp").arg("-r").arg(SOURCES.join("prisma")).arg(&dir));
+        let prisma = |arguments: &str| {
+            let mut node = node(platform, uri);
+            // Prisma would download its native engines even though the configuration selects the one in WebAssembly.
+            node.env("PRISMA_SCHEMA_ENGINE_BINARY", "/bin/false").env("PRISMA_QUERY_ENGINE_LIBRARY", "/bin/false");
+            node.env("CHECKPOINT_DISABLE", "1").current_dir(&dir);
+            run(node.arg(INSTALLED.join("node_modules/prisma/build/index.js")).args(arguments.split(' ')))
+        };
+        assert!(prisma("migrate deploy").contains("successfully applied"));
+        assert!(prisma("migrate deploy").contains("No pending migrations"));
+        assert_eq!(platform.sql(uri, "select count(finished_at) from _prisma_migrations"), "2");
+        assert_eq!(platform.sql(uri, "insert into \"Item\" (name) values ('pen') returning id, price"), "1|0");
+        assert_eq!(platform.sql(uri, "select count(*) from pg_locks where locktype = 'advisory'"), "0");
+    });
+}
