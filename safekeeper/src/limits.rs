@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// Maximum number of connections of proposers and for administration. Any further one gets an error and is closed.
 pub const CONNECTIONS_MAX: usize = 1024;
-/// Maximum number of connections of WAL readers. A pageserver keeps one open for each branch that was ever written. Any further
-/// one gets an error and is closed.
+/// Maximum number of connections of WAL readers. A pageserver keeps one open for each branch that is in use, and for all
+/// others just after its start. Any further one gets an error and is closed.
 pub const READERS_MAX: usize = 16 << 10;
 /// Open files that each WAL reader may need: its socket, the segment that it reads, the segment that is written, and the next
 /// one. One more is for everything else. If the process may not open enough files, it accepts fewer readers.
@@ -38,9 +38,9 @@ pub const KEEPALIVE: Duration = Duration::from_secs(1);
 pub const READER_STALL: Duration = Duration::from_secs(30);
 /// Time between two ticks, at which loaded timelines are looked after.
 pub const TICK: Duration = Duration::from_secs(5);
-/// A timeline that nobody has used for this many ticks is unloaded, and then needs no memory and no open file. Pageservers ask
-/// for news of idle timelines every minute or two, so such timelines stay loaded.
-pub const UNLOAD_TICKS: u32 = 36;
+/// A timeline that nobody has used for this many ticks is unloaded, and then needs no memory and no open file. It comes to rest
+/// first, so the next load reads no WAL.
+pub const UNLOAD_TICKS: u32 = REST_TICKS + 2;
 /// After this many ticks without a write, the control file says that the timeline rests, so that a restart need not read its WAL.
 pub const REST_TICKS: u32 = 6;
 /// Maximum number of new timelines whose prefix of WAL is in memory at the same time. Each prefix has up to a segment.

@@ -4,6 +4,7 @@ use crate::control::Control;
 use crate::error::Result;
 use crate::home;
 use crate::registry::{Id, Registry};
+use ironpage_daemon::frames::status_of_loaded;
 use ironpage_io::cores;
 use ironpage_layout::wire::admin::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, HTTP_PORT, Status, StatusReply, TimelineStatus, Trouble};
 use std::collections::BTreeMap;
@@ -22,7 +23,13 @@ struct Part {
 }
 
 pub async fn collect(registry: &Registry, request: Status) -> Result<StatusReply> {
-    let ids = if request == Status::WITHOUT_TIMELINES { Vec::new() } else { registry.list().await? };
+    let ids = if request == Status::WITHOUT_TIMELINES {
+        Vec::new()
+    } else if request == status_of_loaded() {
+        home::visit_all(async |registry| loaded_ids(&registry)).await.concat()
+    } else {
+        registry.list().await?
+    };
     let ids: Arc<[Id]> = ids.into_iter().take(STATUS_TIMELINES_MAX).collect();
     let parts = home::visit_all(|registry| part(registry, ids)).await;
     let mut counters = counters(&parts);
@@ -36,6 +43,10 @@ pub async fn collect(registry: &Registry, request: Status) -> Result<StatusReply
     let mut timelines: Vec<_> = parts.into_iter().flat_map(|part| part.timelines).collect();
     timelines.sort_by_key(|status| (status.tenant, status.timeline));
     Ok(StatusReply { node: registry.context.node, timelines, counters, troubles })
+}
+
+fn loaded_ids(registry: &Registry) -> Vec<Id> {
+    registry.loaded().iter().map(|timeline| (timeline.properties.tenant, timeline.properties.timeline)).collect()
 }
 
 /// This reads no file.

@@ -206,6 +206,7 @@ impl Branches {
         drop(ironpage_io::spawn(self.clone().leave_ancestors()));
         drop(ironpage_io::spawn(self.clone().grow()));
         drop(ironpage_io::spawn(self.clone().keep_moving()));
+        drop(ironpage_io::spawn(receiver::watch_parked(self.clone())));
         drop(ironpage_io::spawn(keep_room(self.clone())));
     }
 

@@ -5,15 +5,20 @@
 //!
 //! No safekeeper knows a branch before the branch's first endpoint starts. That is not a failure. The receiver then asks less and
 //! less often, but asks at once when it is told that the branch was created at the safekeepers.
+//!
+//! The receiver of a timeline without an endpoint and without new WAL parks: it closes its connection. It goes on when an endpoint
+//! connects, when a request waits for WAL, or when `news` finds new commits.
 
 mod admin;
 mod archived;
+mod news;
 mod position;
 mod source;
 mod wal_source;
 
 pub use admin::{administer, administer_node};
 pub use archived::ArchivedWal;
+pub use news::watch_parked;
 pub use position::{Position, acknowledged_at_most, positions};
 pub use source::{Event, Source};
 pub use wal_source::WalSource;
@@ -39,6 +44,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// comes after twice the time, up to the maximum. While a request waits for WAL, the time stays at its minimum.
 const STALL_MAX: Duration = Duration::from_secs(2);
 const IDLE_STALL_MAX: Duration = Duration::from_secs(30);
+/// After this long without new WAL, the receiver parks if no endpoint is connected.
+const PARK_AFTER: Duration = Duration::from_secs(20);
 /// How long the other safekeeper may take to answer.
 const PROBE_MAX: Duration = Duration::from_secs(3);
 /// Pause after no safekeeper could be reached, doubled up to the second.
@@ -63,6 +70,8 @@ enum Left {
     Absent,
     /// Another one has more WAL; its stream is open.
     Behind(Source),
+    /// Nobody uses the timeline.
+    Unused,
     /// It sent WAL that does not belong to this timeline.
     BadWal(IngestStop),
 }
@@ -102,6 +111,11 @@ async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
             Ok(Left::Behind(source)) => {
                 receiver.chosen = source.index;
                 next = Some(source);
+                continue;
+            }
+            Ok(Left::Unused) => {
+                debug!("timeline {}: not in use, so its receiver parks", receiver.timeline.id());
+                receiver.timeline.park().await;
                 continue;
             }
             Ok(Left::Absent) => {}
@@ -173,7 +187,7 @@ impl Receiver {
     async fn follow(&mut self, mut source: Source, failures: &mut usize) -> Result<Left, IngestStop> {
         crate::planted::reconnected();
         let mut probe = Probe::new();
-        let mut moved_at = now();
+        let (mut moved_at, mut used_at) = (now(), now());
         let mut known_commit = Lsn::INVALID;
         info!("timeline {}: WAL from {} on comes from safekeeper {}", self.timeline.id(), self.stream.position(), source.address);
         loop {
@@ -200,7 +214,7 @@ impl Receiver {
                     }
                     if self.stream.record_end() > before {
                         self.refused.clear();
-                        moved_at = now();
+                        (moved_at, used_at) = (now(), now());
                         probe.backoff.reset();
                     }
                 }
@@ -212,6 +226,9 @@ impl Receiver {
             }
             if self.timeline.take_wish_for_archive() {
                 return self.follow_archive(ARCHIVE_WANTED.into()).await;
+            }
+            if used_at.elapsed() >= PARK_AFTER && self.timeline.may_park() {
+                return Ok(Left::Unused);
             }
             let pause = if self.timeline.is_awaited() { STALL_MAX } else { probe.backoff.pause() };
             if moved_at.elapsed() > pause && self.safekeepers.len() > 1 {

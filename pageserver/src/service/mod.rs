@@ -131,6 +131,7 @@ impl Service {
         let (readers, placement) = (&self.shared.readers, timeline.store().placement());
         let core = placement.cores().min_by_key(|core| readers.borrow()[core.index()]).unwrap_or(placement.home());
         let (node, id, connection) = (self.shared.node, timeline.store().id(), accepted.detach());
+        let _connected = timeline.connect();
         let main = Kept::new(pages::Main { service: self.clone(), timeline });
         readers.borrow_mut()[core.index()] += 1;
         let served = cores::call(core, async move || {

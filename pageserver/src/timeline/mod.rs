@@ -10,6 +10,7 @@ mod history;
 mod import;
 mod ingest;
 mod lineage;
+mod parking;
 mod parts;
 mod registry;
 mod stop;
@@ -73,8 +74,11 @@ pub struct Timeline {
     totals: Cell<Totals>,
     /// The cores that have a part.
     parts: RefCell<Vec<CoreId>>,
-    /// Notified when the timeline was created at safekeepers that did not know it.
+    /// Notified when the timeline was created at safekeepers that did not know it, or a parked receiver is needed again.
     receiver_wake: Notify,
+    is_parked: Cell<bool>,
+    /// Number of endpoints' connections.
+    connections: Cell<usize>,
     /// The highest LSN for which a task ever waited.
     awaited: Cell<Lsn>,
     heard: Cell<Heard>,
@@ -148,6 +152,8 @@ impl Timeline {
             totals: Cell::default(),
             parts: RefCell::default(),
             receiver_wake: Notify::new(),
+            is_parked: Cell::new(false),
+            connections: Cell::new(0),
             awaited: Cell::new(Lsn::INVALID),
             heard: Cell::default(),
             wants_archive: Cell::new(false),
@@ -267,6 +273,7 @@ impl Timeline {
 
     /// Called when the timeline was just created at safekeepers, so that its receiver asks them at once.
     pub fn wake_receiver(&self) {
+        self.is_parked.set(false);
         self.receiver_wake.notify_one();
     }
 
@@ -355,6 +362,7 @@ impl Timeline {
                 return Err(WaitError::Stopped(stopped));
             }
             self.awaited.set(self.awaited.get().max(lsn));
+            self.unpark();
             moved.await;
         }
     }
