@@ -52,6 +52,9 @@ pub enum Error {
     /// The daemons run, but lost safekeepers keep branches from committing.
     #[error("{0}")]
     MajorityLost(String),
+    /// A control plane has refused a request.
+    #[error("{message}")]
+    Server { code: ironpage_control_api::Code, message: String },
     #[error("{0}")]
     Refused(String),
 }

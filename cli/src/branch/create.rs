@@ -26,6 +26,13 @@ pub fn create(cluster: &Cluster, tenant: &str, wanted: Wanted<'_>, format: Forma
     output::answer(format, &created, || in_words(tenant, &wanted, &created, &since.unwrap_or_default()))
 }
 
+/// The answer of `--if-not-exists` for a branch that exists.
+pub fn show_existing(cluster: &Cluster, tenant: &str, name: &str, format: Format) -> Result<()> {
+    let branch = cluster.api().branch(tenant, name)?;
+    let existing = Created { lsn: branch.start_lsn, branch, requested_lsn: None, rounded: false };
+    output::answer(format, &existing, || format!("{} exists already", branch_in_words(tenant, name)))
+}
+
 fn in_words(tenant: &str, wanted: &Wanted<'_>, created: &Created, since: &str) -> String {
     let mut text = format!(
         "made {} from '{}' at {}{}{since}",

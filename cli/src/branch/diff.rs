@@ -31,14 +31,15 @@ pub fn diff(dir: &Path, tenant: &str, [a, b]: [&str; 2], user: &str, format: For
         .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))?;
     // Look for both branches before anything is started.
     let branches = [place::find(&cluster, tenant, a)?.branch, place::find(&cluster, tenant, b)?.branch];
-    let scratch = Scratch::new(&cluster)?;
-    let mut dumps = Vec::new();
-    for (number, branch) in branches.iter().enumerate() {
-        let dump = scratch.0.join(number.to_string());
-        let text = schema(dir, tenant, branch, user, &programs, &signals)?;
-        fs::write(&dump, text).at("write", &dump)?;
-        dumps.push(dump);
-    }
+    let schema = |branch| schema(dir, tenant, branch, user, &programs, &signals);
+    compare(&cluster.run(), [a, b], [schema(&branches[0])?, schema(&branches[1])?], format)
+}
+
+/// Prints the differences of two texts with these labels. Their files are in a private directory below `parent` meanwhile.
+pub fn compare(parent: &Path, [a, b]: [&str; 2], texts: [String; 2], format: Format) -> Result<ExitCode> {
+    let scratch = Scratch::new(parent)?;
+    let dumps = ["0", "1"].map(|name| scratch.0.join(name));
+    dumps.iter().zip(texts).try_for_each(|(dump, text)| fs::write(dump, text).at("write", dump))?;
     let mut command = Command::new("diff");
     command.arg("-u").args(["--label", a, "--label", b]).args(&dumps).stdin(Stdio::null()).stderr(Stdio::inherit());
     let output = command.output().map_err(|source| HostError::Program { program: "diff".into(), source })?;
@@ -59,9 +60,10 @@ pub fn diff(dir: &Path, tenant: &str, [a, b]: [&str; 2], user: &str, format: For
 struct Scratch(PathBuf);
 
 impl Scratch {
-    fn new(cluster: &Cluster) -> Result<Scratch> {
-        let dir = cluster.run().join(format!("diff-{}", std::process::id()));
-        files::remove_if_there(&dir)?;
+    fn new(parent: &Path) -> Result<Scratch> {
+        let mut suffix = [0; 8];
+        random(&mut suffix)?;
+        let dir = parent.join(format!("diff-{:016x}", u64::from_le_bytes(suffix)));
         DirBuilder::new().mode(0o700).create(&dir).at("create directory", &dir)?;
         Ok(Scratch(dir))
     }
@@ -105,7 +107,7 @@ fn dump(cluster: &Cluster, endpoint: &Endpoint, user: &str, programs: &Programs)
 }
 
 /// Removes the lines with a random key, which differs in every dump: \restrict of pg_dump since 15.14.
-fn comparable(dump: &str) -> String {
+pub fn comparable(dump: &str) -> String {
     let random = |line: &str| line.starts_with("\\restrict ") || line.starts_with("\\unrestrict ");
     dump.lines().filter(|line| !random(line)).fold(String::new(), |text, line| text + line + "\n")
 }

@@ -18,6 +18,12 @@ pub enum Shape {
     Tree,
 }
 
+impl Shape {
+    pub fn of(tree: bool) -> Shape {
+        if tree { Shape::Tree } else { Shape::Flat }
+    }
+}
+
 /// A branch of the API, with what only this machine knows.
 #[derive(Serialize)]
 struct Listed<'a> {
@@ -36,7 +42,7 @@ pub fn list(cluster: &Cluster, tenant: &str, shape: Shape, format: Format) -> Re
     branches.sort_by(|a, b| (a.created_at_us, &a.name).cmp(&(b.created_at_us, &b.name)));
     let order = match shape {
         Shape::Flat => branches.iter().map(|branch| (String::new(), branch)).collect(),
-        Shape::Tree => tree(&branches),
+        Shape::Tree => tree(&branches, |branch| (branch.id, branch.parent_id)),
     };
     let endpoint = |branch: &Branch| connstr::serving(cluster, tenant, &branch.name).map(|endpoint| endpoint.name.as_str());
     let listed: Vec<_> = order.iter().map(|(_, branch)| Listed { branch, endpoint: endpoint(branch) }).collect();
@@ -49,22 +55,22 @@ pub fn list(cluster: &Cluster, tenant: &str, shape: Shape, format: Format) -> Re
     Ok(())
 }
 
-/// Puts children below their parents, each with the lines that connect them.
-fn tree(branches: &[Branch]) -> Vec<(String, &Branch)> {
-    let mut children: BTreeMap<Option<TimelineId>, Vec<&Branch>> = BTreeMap::new();
-    let known = |id: TimelineId| branches.iter().any(|branch| branch.id == id);
+/// Puts children below their parents, each with the lines that connect them. `ids` gives the ids of a branch and of its parent.
+pub fn tree<B, I: Ord>(branches: &[B], ids: impl Fn(&B) -> (I, Option<I>)) -> Vec<(String, &B)> {
+    let mut children: BTreeMap<Option<I>, Vec<&B>> = BTreeMap::new();
+    let known: BTreeSet<I> = branches.iter().map(|branch| ids(branch).0).collect();
     for branch in branches {
         // A branch whose parent is not in the list becomes a root.
-        children.entry(branch.parent_id.filter(|parent| known(*parent))).or_default().push(branch);
+        children.entry(ids(branch).1.filter(|parent| known.contains(parent))).or_default().push(branch);
     }
     let mut order = Vec::new();
     // Depth first, without recursion, because branches of branches go to any depth. The last one pushed comes next.
-    let mut pending: Vec<(&Branch, String, String)> = Vec::new();
-    let mut push = |pending: &mut Vec<_>, parent: Option<TimelineId>, lines: &str| {
+    let mut pending: Vec<(&B, String, String)> = Vec::new();
+    let mut push = |pending: &mut Vec<_>, parent: Option<I>, lines: &str| {
         let below = children.remove(&parent).unwrap_or_default();
         for (index, child) in below.iter().enumerate().rev() {
             let last = index + 1 == below.len();
-            let (own, inner) = match (parent, last) {
+            let (own, inner) = match (&parent, last) {
                 (None, _) => (String::new(), String::new()),
                 (Some(_), true) => (format!("{lines}└─ "), format!("{lines}   ")),
                 (Some(_), false) => (format!("{lines}├─ "), format!("{lines}│  ")),
@@ -75,7 +81,7 @@ fn tree(branches: &[Branch]) -> Vec<(String, &Branch)> {
     push(&mut pending, None, "");
     while let Some((branch, own, inner)) = pending.pop() {
         order.push((own, branch));
-        push(&mut pending, Some(branch.id), &inner);
+        push(&mut pending, Some(ids(branch).0), &inner);
     }
     order
 }
@@ -146,7 +152,10 @@ mod tests {
             branch(6, "b1", Some(3)),
             branch(7, "orphan", Some(99)),
         ];
-        let shown: Vec<_> = tree(&branches).into_iter().map(|(lines, branch)| format!("{lines}{}", branch.name)).collect();
+        let shown: Vec<_> = tree(&branches, |branch| (branch.id, branch.parent_id))
+            .into_iter()
+            .map(|(lines, branch)| format!("{lines}{}", branch.name))
+            .collect();
         assert_eq!(shown, ["main", "├─ a", "│  ├─ a1", "│  └─ a2", "└─ b", "   └─ b1", "orphan"]);
     }
 }

@@ -10,13 +10,18 @@ mod remove;
 mod rename;
 mod rewind;
 
-use crate::api::{At, Reach};
+pub use create::which_point;
+pub use diff::{comparable, compare};
+pub use list::{Shape, tree};
+
+use crate::api::{ApiCode, At, Reach};
 use crate::cluster::{Cluster, MAIN, check_name};
 use crate::connstr;
-use crate::error::Result;
+use crate::error::{Error, HostError, Result};
 use crate::moment;
 use crate::output::Format;
-use clap::Subcommand;
+use crate::remote::needs_project;
+use clap::{ArgGroup, Subcommand};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -26,15 +31,24 @@ pub enum Verb {
     Create {
         /// Name of the new branch
         name: String,
-        /// Branch to copy
-        #[arg(long, value_name = "B", default_value = MAIN)]
-        from: String,
+        /// Branch to copy [default: the checked-out one, or else main]
+        #[arg(long, value_name = "B")]
+        from: Option<String>,
         /// Moment of that branch to start from: an LSN, a time, or '5 minutes ago' [default: now]
         #[arg(long, value_name = "LSN|TIMESTAMP", value_parser = moment::parse_at, allow_hyphen_values = true)]
         at: Option<At>,
         /// Delete the branch automatically after this time, like 7d, 12h or 30m
         #[arg(long, value_name = "TIME", value_parser = moment::parse_ttl, allow_hyphen_values = true)]
         ttl: Option<u64>,
+        /// Succeed if there is a branch of this name, and leave it as it is
+        #[arg(long)]
+        if_not_exists: bool,
+        /// Refuse to delete, reset or restore it; only for projects
+        #[arg(long, conflicts_with = "ttl")]
+        protect: bool,
+        /// Keep the passwords of its parent, instead of giving it its own; only for projects
+        #[arg(long)]
+        keep_passwords: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -44,6 +58,27 @@ pub enum Verb {
         /// Show each branch below the one it was made from, and which branch it reads from if that is another
         #[arg(long)]
         tree: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Set the expiry of a project's branch, or protect it
+    #[command(group = ArgGroup::new("change").required(true).multiple(true).args(["ttl", "no_ttl", "protect", "unprotect"]))]
+    Set {
+        /// Name or id of the branch [default: the checked-out one, or else the project's default]
+        name: Option<String>,
+        /// Delete the branch automatically after this time from now, like 7d, 12h or 30m
+        #[arg(long, value_name = "TIME", value_parser = moment::parse_ttl, allow_hyphen_values = true)]
+        ttl: Option<u64>,
+        /// Never delete it automatically
+        #[arg(long, conflicts_with = "ttl")]
+        no_ttl: bool,
+        /// Refuse to delete, reset or restore it
+        #[arg(long, conflicts_with = "ttl")]
+        protect: bool,
+        /// Allow that again
+        #[arg(long, conflicts_with = "protect")]
+        unprotect: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -58,6 +93,9 @@ pub enum Verb {
         /// Keep the branches made from it, with all their data; they have no parent to be reset to afterwards
         #[arg(long, conflicts_with = "recursive")]
         keep_children: bool,
+        /// Succeed if there is no such branch
+        #[arg(long)]
+        if_exists: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -100,9 +138,9 @@ pub enum Verb {
         a: String,
         /// Name or id of the second branch
         b: String,
-        /// Superuser to connect as, on both branches
-        #[arg(long, value_name = "NAME", default_value = connstr::USER)]
-        user: String,
+        /// Role to connect as, on both branches [default: the superuser postgres; in a project, the owner of each database]
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -119,23 +157,29 @@ pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<ExitCode> {
         crate::control::hosted::refuse_change(&cluster, tenant)?;
     }
     match verb {
-        Verb::Create { name, from, at, ttl, json } => {
+        Verb::Create { protect: true, .. } | Verb::Create { keep_passwords: true, .. } | Verb::Set { .. } => {
+            return Err(needs_project("--protect and --keep-passwords"));
+        }
+        Verb::Create { name, from, at, ttl, if_not_exists, json, .. } => {
             check_name(name)?;
-            create::create(
-                &Cluster::open(dir)?,
-                tenant,
-                create::Wanted { name, from, at: *at, ttl_seconds: *ttl },
-                Format::of(*json),
-            )?;
+            let (cluster, from) = (Cluster::open(dir)?, from.as_deref().unwrap_or(MAIN));
+            match create::create(&cluster, tenant, create::Wanted { name, from, at: *at, ttl_seconds: *ttl }, Format::of(*json)) {
+                Err(Error::Host(HostError::Api { code: ApiCode::Exists, .. })) if *if_not_exists => {
+                    create::show_existing(&cluster, tenant, name, Format::of(*json))?;
+                }
+                created => created?,
+            }
         }
-        Verb::List { tree, json } => {
-            let shape = if *tree { list::Shape::Tree } else { list::Shape::Flat };
-            list::list(&Cluster::open(dir)?, tenant, shape, Format::of(*json))?;
-        }
-        Verb::Delete { name, recursive, keep_children, json } => {
+        Verb::List { tree, json } => list::list(&Cluster::open(dir)?, tenant, Shape::of(*tree), Format::of(*json))?,
+        Verb::Delete { name, recursive, keep_children, if_exists, json } => {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
             let reach = if *keep_children { Reach::KeepChildren } else { Reach::of(*recursive) };
-            remove::delete(&mut cluster, tenant, name, reach, Format::of(*json))?;
+            match remove::delete(&mut cluster, tenant, name, reach, Format::of(*json)) {
+                Err(Error::Host(HostError::Api { code: ApiCode::NotFound, .. })) if *if_exists => {
+                    remove::show_missing(&cluster, tenant, name, Format::of(*json))?;
+                }
+                deleted => deleted?,
+            }
         }
         Verb::Rename { old, new, json } => {
             check_name(new)?;
@@ -150,7 +194,9 @@ pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<ExitCode> {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
             rewind::restore(&mut cluster, tenant, name, *at, Format::of(*json))?;
         }
-        Verb::Diff { a, b, user, json } => return diff::diff(dir, tenant, [a, b], user, Format::of(*json)),
+        Verb::Diff { a, b, user, json } => {
+            return diff::diff(dir, tenant, [a, b], user.as_deref().unwrap_or(connstr::USER), Format::of(*json));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

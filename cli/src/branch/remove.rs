@@ -72,6 +72,12 @@ pub fn delete(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reac
     })
 }
 
+/// The answer of `--if-exists` for a branch that does not exist. A missing tenant is still an error.
+pub fn show_missing(cluster: &Cluster, tenant: &str, name: &str, format: Format) -> Result<()> {
+    cluster.api().tenant(tenant)?;
+    output::answer(format, &json!({ "deleted": [] }), || format!("there is no {}", branch_in_words(tenant, name)))
+}
+
 /// The branch is gone already: an earlier command was interrupted, or the branch's time to live ended. Removes its endpoints.
 fn finish_earlier(cluster: &mut Cluster, tenant: &str, name: &str, format: Format) -> Result<()> {
     let branches = catalogue::branches(cluster)?;

@@ -9,10 +9,12 @@ mod hba;
 pub mod launch;
 pub mod orphan;
 pub mod remote;
+mod verbs;
 
 pub use claim::{Claimed, Takeover, Wanted, claim};
 pub use ironpage_host::commands::{Stop, phase_in_words};
 pub use ironpage_host::supervisor::Begin;
+pub use verbs::{Verb, run};
 
 use crate::api::{Branch, Kind};
 use crate::catalogue;

@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, Endpoint};
 use crate::control::Service;
 use crate::error::{AtPath, Error, Result};
 use crate::programs::Programs;
+use crate::remote::settings;
 use crate::sys::Signals;
 use crate::{certs, connstr, daemons, down, output, progress};
 use serde::{Deserialize, Serialize};
@@ -25,10 +26,11 @@ pub struct Settings {
 }
 
 #[derive(clap::Args)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["listen", "hba", "tls_cert", "host", "local"]))]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true)
+    .args(["listen", "hba", "tls_cert", "host", "local"]).args(settings::Settings::OPTIONS))]
 pub struct Request {
     /// Name of the endpoint
-    name: String,
+    pub name: String,
     /// Address of this machine for clients, or 0.0.0.0 for all; without a port, the endpoint keeps its own
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen)]
     listen: Option<(IpAddr, Option<u16>)>,
@@ -50,6 +52,20 @@ pub struct Request {
     /// Restart the endpoint if it runs and its address changes; that ends its sessions
     #[arg(long)]
     restart: bool,
+    #[command(flatten)]
+    pub settings: settings::Settings,
+}
+
+impl Request {
+    /// Whether it has an option that the endpoints of projects lack.
+    pub fn is_for_tenants(&self) -> bool {
+        self.listen.is_some()
+            || self.hba.is_some()
+            || self.tls_cert.is_some()
+            || self.host.is_some()
+            || self.local
+            || self.restart
+    }
 }
 
 pub fn parse_listen(text: &str) -> std::result::Result<(IpAddr, Option<u16>), &'static str> {

@@ -1,0 +1,190 @@
+//! `ironpage branch ...` for projects.
+
+use super::branch_list::{self, as_json};
+use super::client::{unless, with_query};
+use super::connect::Connection;
+use super::history::Moment;
+use super::target::Scope;
+use super::text::{local_time, printable, quoted, with_fields};
+use crate::api::{At, Reach};
+use crate::branch::{Verb, which_point};
+use crate::error::{Error, Result};
+use crate::output::{self, Format};
+use crate::progress;
+use ironpage_control_api::{
+    Branch, BranchChange, BranchChanged, BranchCreated, BranchRestored, BranchState, Code, NewBranch, Reset, Restore,
+};
+use ironpage_layout::Lsn;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How long `--if-not-exists` waits for a branch that another command is creating or deleting.
+const SETTLE_MAX: Duration = Duration::from_secs(120);
+
+pub fn run(scope: &Scope<'_>, verb: &Verb) -> Result<ExitCode> {
+    match verb {
+        Verb::Create { name, from, at, ttl, if_not_exists, protect, keep_passwords, json } => {
+            let Moment { at_lsn, at_time } = Moment::of(*at);
+            let new = NewBranch {
+                name: name.clone(),
+                parent: Some(scope.branch_or_current(from.as_deref())?.id),
+                at_lsn,
+                at_time,
+                ttl_seconds: seconds(*ttl),
+                protected: protect.then_some(true),
+                keep_passwords: keep_passwords.then_some(true),
+                ..NewBranch::default()
+            };
+            match if_not_exists {
+                true => create_if_missing(scope, &new, *at, Format::of(*json))?,
+                false => create(scope, &new, *at, Format::of(*json))?,
+            }
+        }
+        Verb::List { tree, json } => branch_list::list(scope, crate::branch::Shape::of(*tree), Format::of(*json))?,
+        Verb::Set { name, ttl, no_ttl, protect, unprotect, json } => {
+            let change = BranchChange {
+                protected: (*protect || *unprotect).then_some(*protect),
+                expires_at: no_ttl.then_some(None),
+                ttl_seconds: seconds(*ttl),
+                name: None,
+            };
+            let branch = change_branch(scope, &scope.branch_or_current(name.as_deref())?, &change)?;
+            output::answer(Format::of(*json), &as_json(scope, &branch), || {
+                let protected = if branch.protected { "protected" } else { "not protected" };
+                let end = branch.expires_at.as_deref().map(|at| format!("is deleted automatically at {}", local_time(Some(at))));
+                format!("{} is {protected}, and {}", scope.in_words(&branch), end.as_deref().unwrap_or("does not expire"))
+            })?;
+        }
+        Verb::Delete { name, recursive, keep_children, if_exists, json } => {
+            let reach = if *keep_children { Reach::KeepChildren } else { Reach::of(*recursive) };
+            let deleted = delete(scope, name, reach);
+            let names = if *if_exists { unless(Code::NotFound, deleted)?.unwrap_or_default() } else { deleted? };
+            output::answer(Format::of(*json), &json!({ "deleted": names }), || {
+                let (project, names) = (quoted(&scope.project.name), names.iter().map(|name| quoted(name)).collect::<Vec<_>>());
+                match names.is_empty() {
+                    true => format!("project {project} has no branch {}", quoted(name)),
+                    false => format!("deleted from project {project}, with all endpoints: {}", names.join(", ")),
+                }
+            })?;
+        }
+        Verb::Rename { old, new, json } => {
+            let old = scope.branch(old)?;
+            let branch = change_branch(scope, &old, &BranchChange { name: Some(new.clone()), ..BranchChange::default() })?;
+            output::answer(Format::of(*json), &as_json(scope, &branch), || format!("{} is now '{new}'", scope.in_words(&old)))?;
+        }
+        Verb::Reset { name, recursive, json } => {
+            let path = scope.branch_path(&scope.branch(name)?, "reset");
+            let reset: BranchChanged = scope.client().post(&path, &Reset { recursive: recursive.then_some(true) })?;
+            let branch = finished(scope, reset.branch)?;
+            output::answer(Format::of(*json), &json!({ "branch": as_json(scope, &branch) }), || {
+                let parent = printable(branch.parent.as_deref().unwrap_or_default());
+                format!("{} is reset: it continues from the present state of '{parent}'", scope.in_words(&branch))
+            })?;
+        }
+        Verb::Restore { name, at, json } => restore(scope, name, *at, Format::of(*json))?,
+        Verb::Diff { a, b, user, json } => return super::diff::diff(scope, [a, b], user.as_deref(), Format::of(*json)),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The server refuses a time that is too long, and names the limit.
+fn seconds(ttl: Option<u64>) -> Option<u32> {
+    ttl.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX))
+}
+
+fn create(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format: Format) -> Result<()> {
+    let created: BranchCreated = scope.client().post(&scope.path("branches"), new)?;
+    let branch = finished(scope, created.branch)?;
+    if format == Format::Json {
+        let connection = created.connection.map(|api| Connection::of(scope.target, api)).transpose()?.map(|found| found.api);
+        let more = json!({ "branch": as_json(scope, &branch), "created": true, "connection": connection });
+        return output::answer(format, &with_fields(&point_as_json(&branch, at), more), String::new);
+    }
+    let parent = printable(branch.parent.as_deref().unwrap_or_default());
+    let mut text = format!("made {} from '{parent}'{}", scope.in_words(&branch), point_in_words(&branch, at, " at"));
+    if branch.expires_at.is_some() {
+        text += &format!("\nit is deleted automatically at {}", local_time(branch.expires_at.as_deref()));
+    }
+    // The connection string has a password, which must not reach the log of a CI job unasked.
+    output::line(&format!("{text}\n`{} {}` prints its connection string", scope.command("connstr"), quoted(&branch.name)))
+}
+
+/// Leaves an existing branch as it is. Returns once the branch is ready, also if another command is just creating or deleting it.
+fn create_if_missing(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format: Format) -> Result<()> {
+    let begun = Instant::now();
+    while unless(Code::BranchExists, create(scope, new, at, format))?.is_none() {
+        let found = unless(Code::NotFound, scope.branch(&new.name))?;
+        if let Some(branch) = found.filter(|branch| !matches!(branch.state, BranchState::Creating | BranchState::Deleting)) {
+            let answer =
+                with_fields(&point_as_json(&branch, None), json!({ "branch": as_json(scope, &branch), "created": false }));
+            return output::answer(format, &answer, || format!("{} exists already", scope.in_words(&branch)));
+        }
+        if begun.elapsed() > SETTLE_MAX {
+            let name = quoted(&new.name);
+            return Err(Error::Refused(format!("branch {name} is still being created or deleted: see `ironpage status`")));
+        }
+        std::thread::sleep(Duration::from_millis(250));
+    }
+    Ok(())
+}
+
+fn change_branch(scope: &Scope<'_>, branch: &Branch, change: &BranchChange) -> Result<Branch> {
+    Ok(scope.client().patch::<BranchChanged>(&scope.branch_path(branch, ""), change)?.branch)
+}
+
+/// Returns the names of the deleted branches.
+fn delete(scope: &Scope<'_>, name: &str, reach: Reach) -> Result<BTreeSet<String>> {
+    let mut doomed = vec![scope.branch(name)?];
+    let flag = |wanted| (reach == wanted).then_some("true");
+    let parameters = [("recursive", flag(Reach::Recursive)), ("keep_children", flag(Reach::KeepChildren))];
+    let path = with_query(&scope.branch_path(&doomed[0], ""), parameters);
+    if reach == Reach::Recursive {
+        // The list has the oldest first, so parents come before their children.
+        for branch in scope.branches()? {
+            if doomed.iter().any(|parent| branch.parent_id.as_ref() == Some(&parent.id)) {
+                doomed.push(branch);
+            }
+        }
+    }
+    scope.client().delete(&path).map_err(|error| match error {
+        Error::Server { code: code @ Code::HasChildren, message } => {
+            Error::Server { code, message: format!("{message} (the options are --recursive and --keep-children)") }
+        }
+        other => other,
+    })?;
+    if doomed.iter().any(|branch| scope.is_checked_out(branch)) {
+        progress::line("the checked-out branch is gone, so .env is out of date: run `ironpage checkout BRANCH`");
+    }
+    Ok(doomed.into_iter().map(|branch| branch.name).collect())
+}
+
+fn restore(scope: &Scope<'_>, name: &str, at: At, format: Format) -> Result<()> {
+    let (Moment { at_lsn, at_time }, path) = (Moment::of(Some(at)), scope.branch_path(&scope.branch(name)?, "restore"));
+    let restored: BranchRestored = scope.client().post(&path, &Restore { at_lsn, at_time, backup_name: None })?;
+    let (branch, backup) = (finished(scope, restored.branch)?, finished(scope, restored.backup)?);
+    let more = json!({ "branch": as_json(scope, &branch), "backup": as_json(scope, &backup) });
+    output::answer(format, &with_fields(&point_as_json(&branch, Some(at)), more), || {
+        let (now, point) = (scope.in_words(&branch), point_in_words(&branch, Some(at), " to"));
+        format!("{now} is restored{point}\nits state until now is kept as branch '{}'", printable(&backup.name))
+    })
+}
+
+/// The answer to a slow operation shows the branch as it was before the end.
+fn finished(scope: &Scope<'_>, branch: Branch) -> Result<Branch> {
+    if branch.state == BranchState::Ready && branch.storage.is_some() { Ok(branch) } else { scope.branch(&branch.id) }
+}
+
+fn start_of(branch: &Branch) -> Option<Lsn> {
+    branch.storage.as_ref()?.start_lsn.parse().ok()
+}
+
+fn point_as_json(branch: &Branch, at: Option<At>) -> Value {
+    let (lsn, requested) = (start_of(branch).map(|lsn| lsn.to_string()), Moment::of(at).at_lsn);
+    json!({ "rounded": requested.is_some() && requested != lsn, "lsn": lsn, "requested_lsn": requested })
+}
+
+fn point_in_words(branch: &Branch, at: Option<At>, preposition: &str) -> String {
+    start_of(branch).map(|lsn| format!("{preposition} {lsn}{}", which_point(at, None, lsn, false))).unwrap_or_default()
+}

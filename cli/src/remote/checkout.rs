@@ -1,0 +1,91 @@
+//! `ironpage link` and `checkout`: tie a directory to a project and a branch, and write their connection strings to `.env`.
+
+use super::client::unless;
+use super::connect::{Account, connection};
+use super::env_file;
+use super::link::{Link, Named};
+use super::target::{Scope, Target};
+use crate::error::{AtPath, Result};
+use crate::{output, progress};
+use ironpage_control_api::{Branch, BranchCreated, Code, NewBranch};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+#[derive(clap::Args)]
+pub struct LinkRequest {
+    /// Name or id of the project [default: the only one]
+    #[arg(id = "linked", value_name = "PROJECT")]
+    project: Option<String>,
+    #[command(flatten)]
+    account: Account,
+}
+
+#[derive(clap::Args)]
+pub struct CheckoutRequest {
+    /// Name or id of the branch
+    branch: String,
+    /// Create the branch first
+    #[arg(short = 'b', long)]
+    create: bool,
+    /// Branch to copy [default: the checked-out one]
+    #[arg(long, value_name = "B", requires = "create")]
+    from: Option<String>,
+    #[command(flatten)]
+    account: Account,
+}
+
+/// Links the current directory. If it has that project already, it keeps its branch.
+pub fn link(target: &Target, request: &LinkRequest) -> Result<()> {
+    let scope = target.scope(request.project.as_deref())?;
+    let kept = scope.link().map(|link| unless(Code::NotFound, scope.branch(&link.branch.id))).transpose()?.flatten();
+    let branch = kept.map_or_else(|| scope.branch(&scope.project.default_branch_id), Ok)?;
+    write(&scope, &branch, &request.account, here()?)
+}
+
+pub fn checkout(target: &Target, request: &CheckoutRequest) -> Result<()> {
+    let scope = target.scope(None)?;
+    let branch = if request.create {
+        let parent = scope.branch_or_current(request.from.as_deref())?;
+        let new = NewBranch { name: request.branch.clone(), parent: Some(parent.id), ..NewBranch::default() };
+        let created: BranchCreated = target.client.post(&scope.path("branches"), &new)?;
+        progress::line(&format!("made {} from '{}'", scope.in_words(&created.branch), parent.name));
+        created.branch
+    } else {
+        scope.branch(&request.branch)?
+    };
+    write(&scope, &branch, &request.account, target.link.as_ref().map_or_else(here, |link| Ok(link.dir.clone()))?)
+}
+
+fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) -> Result<()> {
+    let account = Account {
+        role: account.role.clone().or_else(|| scope.link()?.role.clone()),
+        database: account.database.clone().or_else(|| scope.link()?.database.clone()),
+    };
+    let connection = connection(scope, branch, &account, None)?;
+    connection.warn_without_password();
+    let variables = [("DATABASE_URL", connection.api.uri.as_str()), ("DATABASE_URL_POOLED", &connection.api.pooled_uri)];
+    // The link comes last, so that it never names a branch that `.env` does not have.
+    let written = env_file::set(&dir.join(".env"), &variables)?;
+    let named = |id: &str, name: &str| Named { id: id.into(), name: name.into() };
+    let (project, Account { role, database }) = (named(&scope.project.id, &scope.project.name), account);
+    Link { dir, home: scope.target.home.clone(), project, branch: named(&branch.id, &branch.name), role, database }.save()?;
+    if git_would_commit(&written) {
+        progress::line(&format!(
+            "warning: {} has a password, and git does not ignore it: add it to .gitignore",
+            written.display()
+        ));
+    }
+    output::line(&format!("on {}: DATABASE_URL and DATABASE_URL_POOLED are in {}", scope.in_words(branch), written.display()))
+}
+
+fn here() -> Result<PathBuf> {
+    std::env::current_dir().at("find", Path::new("."))
+}
+
+/// `git check-ignore` exits with 1 for a file that is tracked or not ignored, and with 128 outside a repository.
+fn git_would_commit(file: &Path) -> bool {
+    let (Some(dir), Some(name)) = (file.parent(), file.file_name()) else { return false };
+    let mut git = Command::new("git");
+    git.current_dir(dir).args(["check-ignore", "--quiet", "--"]).arg(name);
+    git.stdin(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.code() == Some(1))
+}

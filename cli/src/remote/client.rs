@@ -1,0 +1,189 @@
+//! Requests to the control plane's API. They are repeated while the server restarts, and a change still happens only once.
+
+use super::https::{Https, Unanswered, Url};
+use super::text::printable;
+use crate::cluster::random;
+use crate::error::{Error, Result};
+use crate::progress;
+use ironpage_control_api::{Code, Failure, Operation, OperationState, Problem};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::time::{Duration, Instant};
+use ureq::http::Method;
+
+/// How long a request is repeated, from its first failure on.
+const PATIENCE: Duration = Duration::from_secs(45);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A list may have this many pages of 1,000 items.
+const PAGES_MAX: usize = 1000;
+
+pub struct Client {
+    pub url: Url,
+    https: Https,
+    authorization: String,
+    patience: Duration,
+}
+
+impl Client {
+    pub fn new(url: Url, https: Https, key: &str) -> Result<Client> {
+        if key.is_empty() || key.len() > 4096 || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+            let why =
+                "the key is empty or has characters that no key has: `ironpage up --control` printed it, beginning with ipk_";
+            return Err(Error::Refused(why.into()));
+        }
+        Ok(Client { url, https, authorization: format!("Bearer {key}"), patience: PATIENCE })
+    }
+
+    /// For commands that should report at once that the server is down.
+    pub fn without_retries(self) -> Client {
+        Client { patience: Duration::ZERO, ..self }
+    }
+
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.read(self.request(&Method::GET, path, None, "")?)
+    }
+
+    /// All pages of a list whose items are in `field`.
+    pub fn list<T: DeserializeOwned>(&self, path: &str, field: &str) -> Result<Vec<T>> {
+        let (mut all, mut cursor) = (Vec::new(), None);
+        for _ in 0..PAGES_MAX {
+            let page: Value = self.get(&with_query(path, [("limit", Some("1000")), ("cursor", cursor.as_deref())]))?;
+            all.extend(self.read::<Vec<T>>(page[field].clone())?);
+            cursor = page["next_cursor"].as_str().map(String::from);
+            if cursor.is_none() {
+                return Ok(all);
+            }
+        }
+        Err(self.strange(&format!("its list of {field} has no end")))
+    }
+
+    pub fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T> {
+        self.read(self.change(&Method::POST, path, &json(body)?)?)
+    }
+
+    /// A POST without a body.
+    pub fn order<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.read(self.change(&Method::POST, path, "")?)
+    }
+
+    pub fn patch<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T> {
+        self.read(self.change(&Method::PATCH, path, &json(body)?)?)
+    }
+
+    pub fn delete(&self, path: &str) -> Result<()> {
+        self.change(&Method::DELETE, path, "").map(drop)
+    }
+
+    /// Returns the server's answer once the operation has succeeded.
+    fn change(&self, method: &Method, path: &str, body: &str) -> Result<Value> {
+        let mut key = [0; 16];
+        random(&mut key)?;
+        let key = format!("{:032x}", u128::from_le_bytes(key));
+        let answer = self.request(method, &with_query(path, [("wait", Some("true"))]), Some(&key), body)?;
+        let mut operation: Operation = self.read(answer["operation"].clone())?;
+        while !operation.state.has_ended() {
+            let step = operation.step.as_deref().unwrap_or("waiting for its turn");
+            let why = operation.error.as_ref().map(|error| format!(" ({})", error.message)).unwrap_or_default();
+            progress::line(&printable(&format!("operation {}: {step}{why}. It goes on even after Ctrl-C", operation.id)));
+            std::thread::sleep(PAUSE_MIN);
+            operation = self.get(&format!("/v1/operations/{}?wait=true", escape(&operation.id)))?;
+        }
+        match (operation.state, operation.error) {
+            (OperationState::Succeeded, _) => Ok(answer),
+            (_, Some(problem)) => Err(self.refusal(problem)),
+            (_, None) => Err(self.strange("its operation has failed without a reason")),
+        }
+    }
+
+    fn request(&self, method: &Method, path: &str, idempotency_key: Option<&str>, body: &str) -> Result<Value> {
+        let mut headers = vec![("authorization", self.authorization.as_str()), ("accept", "application/json")];
+        headers.extend(idempotency_key.map(|key| ("idempotency-key", key)));
+        let (mut failed_at, mut pause) = (None, PAUSE_MIN);
+        loop {
+            let why = match self.https.send(method, path, &headers, body) {
+                Ok((200..300, text)) => return serde_json::from_str(&text).map_err(|_| self.strange("its answer is not JSON")),
+                Ok((status, text)) => match serde_json::from_str(&text).map(|failure: Failure| failure.error) {
+                    Ok(Problem { code: Code::Unavailable | Code::Busy, message }) => printable(&message),
+                    Ok(problem) => return Err(self.refusal(problem)),
+                    // A reverse proxy answers like this while the server is down.
+                    Err(_) if matches!(status, 502..=504) => format!("HTTP status {status}"),
+                    Err(_) => return Err(self.strange(&format!("it answers with HTTP status {status}"))),
+                },
+                Err(Unanswered::Broken(why)) => why,
+                Err(Unanswered::Lasting(why)) => return Err(Error::Refused(format!("cannot reach {}: {why}", self.url))),
+            };
+            if failed_at.is_none() && !self.patience.is_zero() {
+                progress::line(&format!("{} is not available: {why}. Trying again for {} s", self.url, self.patience.as_secs()));
+            }
+            if failed_at.get_or_insert_with(Instant::now).elapsed() >= self.patience {
+                let outcome =
+                    if idempotency_key.is_some() { ". If it has received the request, it may still carry it out" } else { "" };
+                return Err(Error::Refused(format!("{} is not available: {why}{outcome}", self.url)));
+            }
+            std::thread::sleep(pause);
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    fn read<T: DeserializeOwned>(&self, answer: Value) -> Result<T> {
+        serde_json::from_value(answer).map_err(|error| self.strange(&format!("its answer cannot be read ({error})")))
+    }
+
+    fn refusal(&self, Problem { code, message }: Problem) -> Error {
+        let message = match code {
+            Code::Unauthorized => {
+                format!("{0} does not accept the key: check IRONPAGE_KEY, or run `ironpage login {0}`", self.url)
+            }
+            _ => printable(&message),
+        };
+        Error::Server { code, message }
+    }
+
+    fn strange(&self, why: &str) -> Error {
+        Error::Refused(printable(&format!("{} is no Ironpage control plane that this program understands: {why}", self.url)))
+    }
+}
+
+/// Turns a refusal with this code into `None`.
+pub fn unless<T>(code: Code, result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::Server { code: found, .. }) if found == code => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The path of the object `name` in a collection.
+pub fn member(collection: &str, name: &str) -> Result<String> {
+    if name.is_empty() {
+        return Err(Error::Refused("a name is empty: check the arguments, and the variables in them".into()));
+    }
+    Ok(format!("{collection}/{}", escape(name)))
+}
+
+/// Adds the parameters that have a value.
+pub fn with_query<const N: usize>(path: &str, parameters: [(&str, Option<&str>); N]) -> String {
+    let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    given.fold(path.to_string(), |path, (name, value)| {
+        format!("{path}{}{name}={}", if path.contains('?') { '&' } else { '?' }, escape(value))
+    })
+}
+
+/// Dots are escaped too, so that a name like `..` stays a name.
+fn escape(text: &str) -> String {
+    percent_encode(text.as_bytes(), b"-_")
+}
+
+/// Escapes all bytes except ASCII letters, digits and `plain`.
+pub fn percent_encode(bytes: &[u8], plain: &[u8]) -> String {
+    let encode = |byte: &u8| match byte.is_ascii_alphanumeric() || plain.contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    bytes.iter().map(encode).collect()
+}
+
+fn json(body: &impl Serialize) -> Result<String> {
+    serde_json::to_string(body).map_err(|error| Error::Refused(format!("cannot write the request as JSON: {error}")))
+}

@@ -1,0 +1,146 @@
+//! `connstr` and `psql`: how a client reaches a branch through the SQL proxy.
+
+use super::client::{percent_encode, unless, with_query};
+use super::login::store_authority;
+use super::target::{Scope, Target};
+use super::text::{printable, quoted};
+use crate::error::{Error, HostError, Result};
+use crate::{output, progress, psql};
+use ironpage_control_api::{self as api, Branch, Code, Server};
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+#[derive(clap::Args, Default, PartialEq)]
+pub struct Account {
+    /// Role to connect as [default: the project's first]
+    #[arg(long, value_name = "NAME")]
+    pub role: Option<String>,
+    /// Database to connect to [default: the project's first]
+    #[arg(long, value_name = "NAME")]
+    pub database: Option<String>,
+}
+
+#[derive(clap::Args, Default, PartialEq)]
+#[command(next_help_heading = "For projects")]
+pub struct Choice {
+    /// Connect through the connection pool
+    #[arg(long)]
+    pooled: bool,
+    #[command(flatten)]
+    account: Account,
+}
+
+/// A connection of the API, completed for this machine.
+pub struct Connection {
+    pub api: api::Connection,
+    /// The file with the proxy's authority, if that is a private one.
+    authority: Option<PathBuf>,
+}
+
+impl Connection {
+    /// Under `sslmode=require`, libpq accepts any certificate, and node-postgres only those of public authorities. Both understand
+    /// `verify-full` with `sslrootcert`.
+    pub fn of(target: &Target, mut api: api::Connection) -> Result<Connection> {
+        let server: Server = target.client.get("/v1/server")?;
+        let is_own = |file: &PathBuf, pem: &str| std::fs::read_to_string(file).is_ok_and(|own| own.trim() == pem.trim());
+        let file = |pem: String| {
+            let own = target.authority_file.as_ref().and_then(|file| file.canonicalize().ok()).filter(|file| is_own(file, &pem));
+            own.map_or_else(|| store_authority(&pem), Ok)
+        };
+        let authority = server.certificate_authority.map(file).transpose()?;
+        for uri in [&mut api.uri, &mut api.pooled_uri] {
+            *uri = completed(uri, authority.as_ref());
+        }
+        Ok(Connection { api, authority })
+    }
+
+    pub fn warn_without_password(&self) {
+        self.api.note.iter().for_each(|note| progress::line(&printable(note)));
+    }
+
+    /// Sets the environment of one of Postgres's programs. Other users cannot read it, unlike the arguments.
+    pub fn apply(&self, command: &mut Command, route: Route) {
+        let api = &self.api;
+        let (host, options) =
+            if route == Route::Pooled { (&api.pooled_host, &api.pooled_options) } else { (&api.host, &api.options) };
+        // Both variables would override the address.
+        command.env_remove("PGSERVICE").env_remove("PGHOSTADDR");
+        command.env("PGHOST", host).env("PGPORT", api.port.to_string()).env("PGUSER", &api.role).env("PGDATABASE", &api.database);
+        command.envs(api.password.as_ref().map(|password| ("PGPASSWORD", password)));
+        if let Some(options) = options {
+            command.env("PGOPTIONS", format!("{options} {}", std::env::var("PGOPTIONS").unwrap_or_default()).trim_end());
+        }
+        match &self.authority {
+            Some(file) => command.env("PGSSLMODE", "verify-full").env("PGSSLROOTCERT", file),
+            None if std::env::var("PGSSLMODE").is_ok_and(|mode| mode.starts_with("verify-")) => command,
+            None => command.env("PGSSLMODE", "require"),
+        };
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    Direct,
+    Pooled,
+}
+
+/// The result has no byte that means something within the quotes of a shell or a `.env` file.
+fn completed(uri: &str, authority: Option<&PathBuf>) -> String {
+    let uri = percent_encode(uri.as_bytes(), b"-._~:/?[]@&=%+,");
+    let Some(file) = authority else { return uri };
+    let (base, query) = uri.split_once('?').unwrap_or((&uri, ""));
+    let others = query.split('&').filter(|part| !part.is_empty() && !part.starts_with("sslmode="));
+    let file = percent_encode(file.as_os_str().as_encoded_bytes(), b"-._/");
+    others.fold(format!("{base}?sslmode=verify-full&sslrootcert={file}"), |uri, part| uri + "&" + part)
+}
+
+/// The connection to this endpoint of the branch, or else to its read-write endpoint.
+pub fn connection(scope: &Scope<'_>, branch: &Branch, account: &Account, endpoint: Option<&str>) -> Result<Connection> {
+    let parameters = [("role", account.role.as_deref()), ("database", account.database.as_deref()), ("endpoint", endpoint)];
+    let found = unless(Code::NoEndpoint, scope.client().get(&with_query(&scope.branch_path(branch, "connection"), parameters)))?;
+    let (start, name) = (scope.command("endpoint start"), quoted(&branch.name));
+    let none = || Error::Refused(format!("{} has no endpoint: `{start} {name}` makes one", scope.in_words(branch)));
+    Connection::of(scope.target, found.ok_or_else(none)?)
+}
+
+/// An endpoint's id may stand for the branch, because that is the only way to name a read-only endpoint.
+fn chosen(scope: &Scope<'_>, name: Option<&str>, choice: &Choice) -> Result<Connection> {
+    let connection = match name.filter(|name| super::endpoint::is_id(name)) {
+        Some(id) => connection(scope, &scope.branch(&super::endpoint::find(scope, id)?.branch_id)?, &choice.account, name)?,
+        None => connection(scope, &scope.branch_or_current(name)?, &choice.account, None)?,
+    };
+    connection.warn_without_password();
+    Ok(connection)
+}
+
+pub fn connstr(scope: &Scope<'_>, branch: Option<&str>, choice: &Choice) -> Result<()> {
+    let connection = chosen(scope, branch, choice)?.api;
+    output::line(if choice.pooled { &connection.pooled_uri } else { &connection.uri })
+}
+
+/// Returns only if it fails.
+pub fn psql(scope: &Scope<'_>, branch: Option<&str>, choice: &Choice, arguments: &[OsString]) -> Result<()> {
+    let program = psql::client_program("psql");
+    let mut command = Command::new(&program);
+    chosen(scope, branch, choice)?.apply(&mut command, if choice.pooled { Route::Pooled } else { Route::Direct });
+    let source = command.args(arguments).exec();
+    Err(HostError::Program { program, source }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_private_authority_is_verified_and_nothing_escapes_the_quotes() {
+        let uri = "postgresql://a:b'$(c)\n%40@[::1]:5/d?sslmode=require&options=endpoint%3Dep-x";
+        let safe = "postgresql://a:b%27%24%28c%29%0A%40@[::1]:5/d?";
+        assert_eq!(completed(uri, None), format!("{safe}sslmode=require&options=endpoint%3Dep-x"));
+        assert_eq!(
+            completed(uri, Some(&"/it's a&b/ca.crt".into())),
+            format!("{safe}sslmode=verify-full&sslrootcert=/it%27s%20a%26b/ca.crt&options=endpoint%3Dep-x")
+        );
+    }
+}

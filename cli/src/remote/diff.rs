@@ -1,0 +1,82 @@
+//! `branch diff` for projects. pg_dumpall needs a superuser, so this runs pg_dump on each database, through the SQL proxy.
+
+use super::catalog::{databases, roles};
+use super::client::unless;
+use super::connect::{Account, Route, connection};
+use super::target::Scope;
+use super::text::{printable, quoted};
+use crate::branch::{comparable, compare};
+use crate::error::{Error, HostError, Result};
+use crate::output::Format;
+use crate::sys::Signals;
+use crate::{progress, psql};
+use ironpage_control_api::{Branch, Code, Database, EndpointCreated, EndpointKind, NewEndpoint, Role};
+use std::process::{Command, ExitCode, Stdio};
+
+pub fn diff(scope: &Scope<'_>, [a, b]: [&str; 2], user: Option<&str>, format: Format) -> Result<ExitCode> {
+    // Look for both branches before anything is started.
+    let branches = [scope.branch(a)?, scope.branch(b)?];
+    let dumps = [schema(scope, &branches[0], user)?, schema(scope, &branches[1], user)?];
+    compare(&std::env::temp_dir(), [a, b], dumps, format)
+}
+
+fn schema(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
+    if let Some(endpoint) = &branch.endpoint_id {
+        return dump_all(scope, branch, endpoint, user);
+    }
+    progress::line(&format!("{} has no endpoint: starting a read-only one to read its schema", scope.in_words(branch)));
+    // Ctrl-C must not leave that endpoint behind.
+    let signals = Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
+        .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))?;
+    let new = NewEndpoint { kind: Some(EndpointKind::ReadOnly), ..NewEndpoint::default() };
+    let temporary: EndpointCreated = scope.client().post(&scope.branch_path(branch, "endpoints"), &new)?;
+    let text = dump_all(scope, branch, &temporary.endpoint.id, user);
+    let deleted = unless(Code::NotFound, scope.client().delete(&super::endpoint::path(scope, &temporary.endpoint, "")));
+    match signals.take() {
+        Some(_) => Err(Error::Refused("interrupted".into())),
+        None => text.and_then(|text| deleted.map(|_| text)),
+    }
+}
+
+fn dump_all(scope: &Scope<'_>, branch: &Branch, endpoint: &str, user: Option<&str>) -> Result<String> {
+    let mut text = String::new();
+    for Role { name, superuser, can_login, can_create_databases, .. } in roles(scope, branch)? {
+        let flags = [(superuser, " SUPERUSER"), (can_login, " LOGIN"), (can_create_databases, " CREATEDB")];
+        let flags: String = flags.iter().filter(|(has, _)| *has).map(|(_, flag)| *flag).collect();
+        text += &format!("-- Role {}{flags}\n", printable(&name));
+    }
+    for database in databases(scope, branch)? {
+        text += &format!("\n-- Database {}, owned by {}\n", printable(&database.name), printable(&database.owner));
+        text += &dump(scope, branch, endpoint, &database, user)?;
+    }
+    Ok(text)
+}
+
+/// Connects as `user`, or else as the database's owner if the server knows its password, or else as the project's first role.
+fn dump(scope: &Scope<'_>, branch: &Branch, endpoint: &str, database: &Database, user: Option<&str>) -> Result<String> {
+    let connect = |role: Option<&str>| {
+        connection(
+            scope,
+            branch,
+            &Account { role: role.map(String::from), database: Some(database.name.clone()) },
+            Some(endpoint),
+        )
+    };
+    let as_owner = || connect(Some(&database.owner)).ok().filter(|found| user.is_none() && found.api.password.is_some());
+    let connection = as_owner().map_or_else(|| connect(user), Ok)?;
+    let program = psql::client_program("pg_dump");
+    let mut command = Command::new(&program);
+    connection.apply(command.args(["--schema-only", "--no-tablespaces", "-w"]), Route::Direct);
+    let output = command.stdin(Stdio::null()).output().map_err(|source| HostError::Program { program, source })?;
+    if !output.status.success() {
+        return Err(Error::Refused(format!(
+            "pg_dump of database {} on {} failed as role {} (--user names another), {}: {}",
+            quoted(&database.name),
+            scope.in_words(branch),
+            quoted(&connection.api.role),
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim_end()
+        )));
+    }
+    Ok(comparable(&String::from_utf8_lossy(&output.stdout)))
+}

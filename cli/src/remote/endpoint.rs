@@ -1,0 +1,135 @@
+//! `ironpage endpoint ...` for projects. The server gives endpoints their ids, so a branch's name stands for its read-write one.
+
+use super::client::{member, unless};
+use super::connect::{Account, connection};
+use super::history::Moment;
+use super::settings;
+use super::target::Scope;
+use super::text::{printable, quoted, table, word};
+use crate::api::At;
+use crate::endpoint::Verb;
+use crate::error::{Error, Result};
+use crate::output::{self, Format};
+use crate::progress;
+use ironpage_control_api::{Branch, Code, Endpoint, EndpointChanged, EndpointCreated, NewEndpoint};
+
+pub fn run(scope: &Scope<'_>, verb: &Verb) -> Result<()> {
+    let refuse = |why: &str| Err(Error::Refused(why.into()));
+    match verb {
+        Verb::Start { reset_setting, .. } if !reset_setting.is_empty() => refuse(
+            "the control plane has no --reset-setting: use ALTER SYSTEM RESET, or `ironpage branch restore` if Postgres does not start",
+        ),
+        Verb::Start { name, branch, at, .. } => start(scope, name, branch.as_deref(), *at),
+        Verb::Stop { immediate: true, .. } => refuse("the control plane only stops endpoints cleanly: leave out --immediate"),
+        Verb::Stop { name, .. } => {
+            let stopped: EndpointChanged = scope.client().order(&path(scope, &find(scope, name)?, "/stop"))?;
+            progress::line(&format!("endpoint {} is suspended; the next connection starts it again", stopped.endpoint.id));
+            Ok(())
+        }
+        Verb::Set(request) => {
+            let Some(change) = request.settings.change().filter(|_| !request.is_for_tenants()) else {
+                return refuse(
+                    "clients reach a project's endpoints through the SQL proxy, which has the address and the \
+                               certificate: use --allow to limit who may connect",
+                );
+            };
+            let changed: EndpointChanged = scope.client().patch(&path(scope, &find(scope, &request.name)?, ""), &change)?;
+            let Endpoint { id, branch, settings, .. } = &changed.endpoint;
+            output::line(&format!("endpoint {id} of branch '{}':\n{}", printable(branch), settings::in_words(settings)))
+        }
+        Verb::Delete { name } => scope.client().delete(&path(scope, &find(scope, name)?, "")),
+        Verb::List { json } => {
+            let endpoints = all(scope)?;
+            output::answer(Format::of(*json), &endpoints, || in_table(&endpoints))
+        }
+        Verb::Supervise { .. } => refuse("a supervisor runs only on its own machine"),
+    }
+}
+
+pub fn all(scope: &Scope<'_>) -> Result<Vec<Endpoint>> {
+    scope.client().list(&scope.path("endpoints"), "endpoints")
+}
+
+pub fn is_id(name: &str) -> bool {
+    let is_random = |rest: &str| rest.len() == 10 && rest.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+    name.strip_prefix("ep-").is_some_and(is_random)
+}
+
+pub fn find(scope: &Scope<'_>, name: &str) -> Result<Endpoint> {
+    let id = match is_id(name) {
+        true => name.to_string(),
+        false => {
+            let branch = branch_for(scope, name)?;
+            let none =
+                format!("{} has no read-write endpoint: see `{}`", scope.in_words(&branch), scope.command("endpoint list"));
+            branch.endpoint_id.ok_or(Error::Refused(none))?
+        }
+    };
+    scope.client().get(&member(&scope.path("endpoints"), &id)?)
+}
+
+fn branch_for(scope: &Scope<'_>, name: &str) -> Result<Branch> {
+    unless(Code::NotFound, scope.branch(name))?.ok_or_else(|| {
+        let (project, list) = (quoted(&scope.project.name), scope.command("endpoint list"));
+        Error::Refused(format!(
+            "project {project} has no branch {}. Name an endpoint by its branch or its id: see `{list}`",
+            quoted(name)
+        ))
+    })
+}
+
+fn start(scope: &Scope<'_>, name: &str, branch: Option<&str>, at: Option<At>) -> Result<()> {
+    let (branch, id) = if is_id(name) {
+        if branch.is_some() || at.is_some() {
+            return Err(Error::Refused(format!("endpoint {name} keeps its branch and its moment: leave out --branch and --at")));
+        }
+        (scope.branch(&find(scope, name)?.branch_id)?, name.to_string())
+    } else {
+        let found = branch_for(scope, branch.unwrap_or(name))?;
+        let id = match (&found.endpoint_id, at) {
+            (Some(id), None) => id.clone(),
+            _ => endpoint_at(scope, &found, at)?,
+        };
+        if at.is_some() || branch.is_some_and(|branch| branch != name) {
+            progress::line(&format!("the endpoint is {id}: use this id in other commands"));
+        }
+        (found, id)
+    };
+    let started: EndpointChanged = scope.client().order(&scope.path(&format!("endpoints/{id}/start")))?;
+    started.endpoint.warnings.iter().for_each(|warning| progress::line(&printable(warning)));
+    let connection = connection(scope, &branch, &Account::default(), Some(&id))?;
+    connection.warn_without_password();
+    output::line(&connection.api.uri)
+}
+
+/// Creates an endpoint, unless a read-only one shows that LSN already.
+fn endpoint_at(scope: &Scope<'_>, branch: &Branch, at: Option<At>) -> Result<String> {
+    let Moment { at_lsn, at_time } = Moment::of(at);
+    let shows_it = |endpoint: &Endpoint| endpoint.branch_id == branch.id && at_lsn.is_some() && endpoint.at_lsn == at_lsn;
+    if let Some(endpoint) = all(scope)?.into_iter().find(shows_it) {
+        return Ok(endpoint.id);
+    }
+    let new = NewEndpoint { at_lsn, at_time, ..NewEndpoint::default() };
+    Ok(scope.client().post::<EndpointCreated>(&scope.branch_path(branch, "endpoints"), &new)?.endpoint.id)
+}
+
+pub fn path(scope: &Scope<'_>, endpoint: &Endpoint, below: &str) -> String {
+    scope.path(&format!("endpoints/{}{below}", endpoint.id))
+}
+
+/// The table, followed by the endpoints' messages and warnings.
+pub fn in_table(endpoints: &[Endpoint]) -> String {
+    let row = |endpoint: &Endpoint| {
+        let shows = endpoint.at_lsn.as_ref().map_or("head".into(), |lsn| format!("read-only at {lsn}"));
+        let now = endpoint.cpu.zip(endpoint.memory_mib).map_or("-".into(), |(cpu, mib)| format!("{cpu} CPU, {mib} MiB"));
+        let (size, suspend) = (settings::size(&endpoint.settings), settings::suspend_after(&endpoint.settings));
+        [endpoint.id.clone(), endpoint.branch.clone(), shows, word(endpoint.state), size, now, suspend]
+    };
+    let mut text = table(["NAME", "BRANCH", "SHOWS", "STATE", "SIZE", "SIZE NOW", "SUSPENDS AFTER"], endpoints.iter().map(row));
+    for endpoint in endpoints {
+        for note in endpoint.message.iter().chain(&endpoint.warnings) {
+            text += &format!("\n{}: {}", endpoint.id, printable(note));
+        }
+    }
+    text
+}

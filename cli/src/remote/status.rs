@@ -1,0 +1,59 @@
+//! `ironpage status` for a control plane: its projects, their endpoints, and what is wrong.
+
+use super::client::unless;
+use super::target::{Scope, Target};
+use super::text::{printable, quoted, word};
+use super::{branch_list, endpoint, project};
+use crate::error::Result;
+use crate::output::{self, Format};
+use crate::status::Health;
+use ironpage_control_api::{Code, EndpointState, Operations, Server};
+use serde_json::json;
+
+/// Shows the chosen project, or else all.
+pub fn status(target: &Target, format: Format) -> Result<Health> {
+    let server: Server = target.client.get("/v1/server")?;
+    let projects = target.chosen_project(None)?.map_or_else(|| target.projects(), |project| Ok(vec![project]))?;
+    let proxy = format!("{}:{}", server.proxy_host, server.proxy_port);
+    let mut text = printable(&format!("control plane {} (Ironpage {}), SQL proxy {proxy}", target.client.url, server.version));
+    let (mut branches, mut endpoints, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    for project in &projects {
+        let scope = Scope { target, project: project.clone() };
+        // The project may have been deleted since it was listed.
+        let found = unless(Code::NotFound, scope.branches().and_then(|branches| Ok((branches, endpoint::all(&scope)?))))?;
+        let Some((its_branches, its_endpoints)) = found else { continue };
+        let name = quoted(&project.name);
+        text += &format!("\n\nproject {name} ({}), branches: {}", project.id, its_branches.len());
+        for branch in &its_branches {
+            if scope.is_checked_out(branch) {
+                text += &format!(", checked out: {}", quoted(&branch.name));
+            }
+            branches.push(branch_list::as_json(&scope, branch));
+        }
+        text += &format!("\n{}", endpoint::in_table(&its_endpoints));
+        for down in its_endpoints.iter().filter(|one| matches!(one.state, EndpointState::Failed | EndpointState::Unknown)) {
+            let why = down.message.as_deref().unwrap_or("run `ironpage status --dir DIR` on the server");
+            problems.push(format!("endpoint {} of project {name} has the state {}: {why}", down.id, word(down.state)));
+        }
+        endpoints.extend(its_endpoints);
+    }
+    let is_shown = |id: &String| projects.iter().any(|project| project.id == *id);
+    for operation in target.client.get::<Operations>("/v1/operations")?.operations {
+        if let Some(error) = operation.error.filter(|_| !operation.state.has_ended() && is_shown(&operation.project_id)) {
+            problems.push(format!("operation {} ({}) is being retried: {}", operation.id, word(operation.kind), error.message));
+        }
+    }
+    if projects.is_empty() {
+        text += "\nthere is no project yet: `ironpage project create NAME` makes one";
+    }
+    let answer = json!({
+        "url": target.client.url.to_string(),
+        "server": server,
+        "projects": projects.iter().map(project::as_json).collect::<Vec<_>>(),
+        "branches": branches,
+        "endpoints": endpoints,
+        "problems": problems,
+    });
+    output::answer(format, &answer, || problems.iter().fold(text, |text, problem| text + "\nproblem: " + &printable(problem)))?;
+    Ok(if problems.is_empty() { Health::Good } else { Health::Bad })
+}

@@ -1,0 +1,182 @@
+//! Chooses the control plane that a command goes to, and the project and branch that it works on.
+
+use super::Kind;
+use super::client::{Client, member, unless};
+use super::https::{Https, Url};
+use super::link::{Home, Link};
+use super::login::{Login, read_authority, variable};
+use super::text::{printable, quoted};
+use crate::arguments::{Arguments, Verb};
+use crate::cluster::Cluster;
+use crate::control::{LocalLogin, local_login};
+use crate::daemons;
+use crate::error::{AtPath, Error, Result};
+use ironpage_control_api::{Branch, Code, Project};
+use std::path::{Path, PathBuf};
+
+pub struct Target {
+    pub client: Client,
+    pub home: Home,
+    /// The file with the authority of a cluster on this machine.
+    pub authority_file: Option<PathBuf>,
+    /// The link of the current directory. It may be for another control plane.
+    pub link: Option<Link>,
+    /// The project that an option or the environment names.
+    named: Option<String>,
+}
+
+impl Target {
+    /// `None` if the command is for the tenants of a cluster on this machine.
+    pub fn of(arguments: &Arguments, kind: Kind) -> Result<Option<Target>> {
+        let is_asked = kind == Kind::ControlPlane || arguments.project.is_some();
+        if arguments.dir.is_some() && !is_asked {
+            return Ok(None);
+        }
+        let login = if arguments.dir.is_some() { None } else { Login::find()? };
+        let is_for_tenants = arguments.tenant.is_some() || matches!(arguments.verb, Verb::Tenant { .. });
+        if login.is_none() && is_for_tenants && !is_asked {
+            return Ok(None);
+        }
+        let named = arguments.project.clone().or(arguments.tenant.clone()).or_else(|| variable("IRONPAGE_PROJECT"));
+        let link = Link::find()?;
+        if let Some(login) = login {
+            let client = login.client()?;
+            return Ok(Some(Target { home: Home::Server(client.url.to_string()), client, authority_file: None, link, named }));
+        }
+        let dir = match link.as_ref().filter(|_| arguments.dir.is_none()).map(|link| (link.path(), &link.home)) {
+            Some((_, Home::Cluster(dir))) => dir,
+            Some((path, Home::Server(url))) => {
+                return Err(Error::Refused(format!(
+                    "{} names a project at a server, but you are not logged in. If you trust that server, run `ironpage login {}`. \
+                     For a cluster on this machine, add `--dir DIR`",
+                    path.display(),
+                    quoted(url)
+                )));
+            }
+            None if is_asked || named.is_some() => arguments.dir(),
+            None => return Ok(None),
+        };
+        Ok(Some(Target { named, link: link.clone(), ..Target::of_cluster(dir)? }))
+    }
+
+    fn of_cluster(dir: &Path) -> Result<Target> {
+        let none = |what: &str| {
+            let ways = "run `ironpage login URL` for a server, or `ironpage up --control` for this machine";
+            Error::Refused(format!("you are not logged in, and {} has {what}: {ways}", dir.display()))
+        };
+        let cluster = match Cluster::open(dir) {
+            Err(Error::NoCluster(_)) => return Err(none("no cluster")),
+            cluster => cluster?,
+        };
+        let local: LocalLogin = local_login(&cluster)?.ok_or_else(|| none("a cluster without a control plane"))?;
+        if daemons::are_stopped(&cluster) {
+            return Err(Error::Refused("the cluster is stopped: run `ironpage up` first".into()));
+        }
+        let (url, authority) = (Url::parse(&local.url)?, local.authority.as_deref().map(read_authority).transpose()?);
+        let https = Https::new(&url, &local.server_name, authority.as_deref())?;
+        Ok(Target {
+            client: Client::new(url, https, &local.token)?,
+            home: Home::Cluster(dir.canonicalize().at("find", dir)?),
+            authority_file: local.authority,
+            link: None,
+            named: None,
+        })
+    }
+
+    pub fn projects(&self) -> Result<Vec<Project>> {
+        self.client.list("/v1/projects", "projects")
+    }
+
+    /// The project that the command, an option, the environment or the link names.
+    pub fn chosen_project(&self, given: Option<&str>) -> Result<Option<Project>> {
+        let get = |name| self.client.get(&member("/v1/projects", name)?);
+        if let Some(name) = given.or(self.named.as_deref()) {
+            return get(name).map(Some);
+        }
+        let Some(link) = &self.link else { return Ok(None) };
+        let stale = |why: String| {
+            let (path, name) = (link.path(), printable(&link.project.name));
+            let ways = "run `ironpage link PROJECT`, or add `--project PROJECT`";
+            Error::Refused(format!("{} names project '{name}' of {}, {why}: {ways}", path.display(), link.home))
+        };
+        if link.home != self.home {
+            return Err(stale(format!("but this command goes to {}", self.home)));
+        }
+        unless(Code::NotFound, get(&link.project.id))?.ok_or_else(|| stale("which does not exist any more".into())).map(Some)
+    }
+
+    /// The chosen project, or else the only one.
+    pub fn scope(&self, given: Option<&str>) -> Result<Scope<'_>> {
+        if let Some(project) = self.chosen_project(given)? {
+            return Ok(Scope { target: self, project });
+        }
+        let why = match <[Project; 1]>::try_from(self.projects()?) {
+            Ok([project]) => return Ok(Scope { target: self, project }),
+            Err(none) if none.is_empty() => "no project yet: `ironpage project create NAME` makes one".into(),
+            Err(all) => {
+                let names: Vec<_> = all.iter().take(10).map(|project| quoted(&project.name)).collect();
+                let more = if all.len() > names.len() { ", ..." } else { "" };
+                format!("several projects ({}{more}): add `--project PROJECT`, or run `ironpage link PROJECT`", names.join(", "))
+            }
+        };
+        Err(Error::Refused(format!("{} has {why}", self.home)))
+    }
+}
+
+/// A project of a control plane.
+pub struct Scope<'t> {
+    pub target: &'t Target,
+    pub project: Project,
+}
+
+impl Scope<'_> {
+    pub fn client(&self) -> &Client {
+        &self.target.client
+    }
+
+    pub fn path(&self, below: &str) -> String {
+        format!("/v1/projects/{}/{below}", self.project.id)
+    }
+
+    pub fn branch_path(&self, branch: &Branch, below: &str) -> String {
+        self.path(format!("branches/{}/{below}", branch.id).trim_end_matches('/'))
+    }
+
+    /// The link of the current directory, if it is for this project.
+    pub fn link(&self) -> Option<&Link> {
+        self.target.link.as_ref().filter(|link| link.home == self.target.home && link.project.id == self.project.id)
+    }
+
+    pub fn is_checked_out(&self, branch: &Branch) -> bool {
+        self.link().is_some_and(|link| link.branch.id == branch.id)
+    }
+
+    pub fn branches(&self) -> Result<Vec<Branch>> {
+        self.client().list(&self.path("branches"), "branches")
+    }
+
+    pub fn branch(&self, name_or_id: &str) -> Result<Branch> {
+        self.client().get(&member(&self.path("branches"), name_or_id)?)
+    }
+
+    /// The given branch, or else the checked-out one, or else the project's default.
+    pub fn branch_or_current(&self, given: Option<&str>) -> Result<Branch> {
+        let Some(link) = self.link().filter(|_| given.is_none()) else {
+            return self.branch(given.unwrap_or(&self.project.default_branch_id));
+        };
+        // Falling back to the default branch would run commands on production that were meant for a copy.
+        let name = printable(&link.branch.name);
+        let gone = format!("the checked-out branch '{name}' does not exist any more: run `ironpage checkout BRANCH`");
+        unless(Code::NotFound, self.branch(&link.branch.id))?.ok_or(Error::Refused(gone))
+    }
+
+    pub fn in_words(&self, branch: &Branch) -> String {
+        printable(&format!("branch '{}' of project '{}'", branch.name, self.project.name))
+    }
+
+    /// The start of a command for this project, for hints.
+    pub fn command(&self, verb: &str) -> String {
+        let option = if self.link().is_some() { String::new() } else { format!(" --project {}", quoted(&self.project.name)) };
+        format!("ironpage {verb}{option}")
+    }
+}

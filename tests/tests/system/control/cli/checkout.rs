@@ -1,0 +1,60 @@
+//! `link`, `checkout` and the file `.env`.
+
+use super::User;
+use crate::control::is_root;
+use ironpage_tests::Platform;
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+
+#[test]
+fn a_checkout_changes_only_its_two_variables_in_dot_env() {
+    let platform = Platform::shared();
+    let mut user = User::logged_in("checkout", platform);
+    platform.project("cli-checkout");
+    let (env, link) = (user.cwd.join(".env"), user.cwd.join(".ironpage-link"));
+    user.shell("git init -q; mkdir src").success();
+    assert!(user.run(&["link", "cli-checkout"]).err.contains("git does not ignore it"));
+    assert_eq!(fs::metadata(&env).unwrap().mode() & 0o777, 0o600);
+    user.shell(
+        r#". ./.env; psql -w "$DATABASE_URL" -c 'create table t as select 1 n'; psql -w "$DATABASE_URL_POOLED" -c 'table t'"#,
+    )
+    .success();
+    let main = user.must(&["connstr"]);
+    assert!(main.contains("?sslmode=verify-full&sslrootcert=/"), "{main}");
+    assert!(!fs::read_to_string(&link).unwrap().contains(main.split([':', '@']).nth(2).unwrap()));
+
+    let text = |direct: &str, pooled: &str| {
+        format!(
+            "\u{FEFF}# ü\r\nKEY=\"a\r\nDATABASE_URL=b\"\r\nexport DATABASE_URL={direct} # ours\r\nDATABASE_URL_POOLED={pooled}"
+        )
+    };
+    fs::write(user.cwd.join("real.env"), text("\"old\"", "")).unwrap();
+    user.shell("chmod 664 real.env; ln -sf real.env .env; echo '*.env' > .gitignore").success();
+    user.cwd.push("src");
+    let ran = user.run(&["checkout", "-b", "feature/x"]);
+    assert!(!ran.err.contains("git"), "{}", ran.err);
+    ran.success();
+    let [direct, pooled] = [&["connstr"][..], &["connstr", "--pooled"]].map(|verb| format!("'{}'", user.must(verb)));
+    assert_eq!(fs::read_to_string(&env).unwrap(), text(&direct, &pooled));
+    assert!(env.is_symlink() && fs::metadata(&env).unwrap().mode() & 0o777 == 0o664 && !direct.contains(&main));
+    user.sql(&[], "delete from t");
+    assert_eq!([&[][..], &["main"]].map(|branch| user.sql(branch, "select count(*) from t")), ["0", "1"]);
+
+    user.is_refused(&["checkout", "none"], "no branch");
+    assert_eq!(fs::read_to_string(&env).unwrap(), text(&direct, &pooled));
+    user.must(&["branch", "delete", "feature/x"]);
+    user.is_refused(&["psql"], "the checked-out branch 'feature/x' does not exist any more");
+    user.must(&["checkout", "main"]);
+    assert!(fs::read_to_string(&env).unwrap().contains(&main));
+
+    fs::write(&env, b"A\0=\0").unwrap();
+    user.is_refused(&["checkout", "main"], "UTF-16");
+    fs::write(&link, "{").unwrap();
+    user.is_refused(&["branch", "list"], ".ironpage-link is damaged");
+    if is_root() {
+        chown(&link, Some(54_321), None).unwrap();
+        // Another user's link in a parent directory does not count.
+        user.must(&["branch", "list", "--project", "cli-checkout"]);
+    }
+    platform.must("DELETE", "/v1/projects/cli-checkout", &serde_json::Value::Null);
+}
