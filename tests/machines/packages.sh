@@ -3,7 +3,7 @@
 source "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 source "$machines_source/user.sh"
 debs=$repository/target/debian
-packages=(ironpage ironpage-safekeeper ironpage-pageserver postgresql-15-ironpage)
+packages=(ironpage ironpage-safekeeper ironpage-pageserver ironpage-control postgresql-15-ironpage)
 services=(ironpage-safekeeper ironpage-pageserver ironpage-keeper ironpage-postgres@main)
 
 # apt_on NAME ARGS...: shows apt's messages only if it fails, and keeps them for apt_said.

@@ -26,10 +26,12 @@ pub struct Listener {
     pub pid: i32,
 }
 
-/// All listeners but those of Postgres. The supervisor of an endpoint serves its metrics.
+/// All listeners but those of Postgres and the control plane. The supervisor of an endpoint serves its metrics.
 pub fn all(cluster: &Cluster) -> Vec<Listener> {
     let mut all = Vec::new();
-    for process in cluster.json(&["status"])["processes"].as_array().unwrap().iter().filter(|it| it["pid"].is_i64()) {
+    let is_service = |kind: &serde_json::Value| ["agent", "proxy", "control"].iter().any(|service| kind == service);
+    let status = cluster.json(&["status"]);
+    for process in status["processes"].as_array().unwrap().iter().filter(|it| it["pid"].is_i64() && !is_service(&it["kind"])) {
         let text = |name: &str| process[name].as_str().unwrap_or_else(|| panic!("no {name} in {process}")).to_string();
         let (kind, pid, url) = (text("kind"), process["pid"].as_i64().unwrap() as i32, text("metrics"));
         let address = url.strip_prefix("https://").and_then(|rest| rest.strip_suffix("/metrics")).expect(&url).into();
