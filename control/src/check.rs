@@ -85,7 +85,7 @@ async fn compare_branches(app: &App, project: &rows::Project, findings: &mut Fin
     let rows = app.db().await?.branches(&project.id).await?;
     let mut stored = found(storage::branches(app, &project.id).await)?.unwrap_or_default();
     // Snapshots belong to running read-only endpoints, and expire by themselves.
-    stored.retain(|branch| branch.kind != Kind::Snapshot);
+    stored.retain(|branch| !matches!(branch.kind, Kind::Snapshot | Kind::Archive));
     let (project_id, project) = (&project.id, quoted(&project.name));
     for row in &rows {
         let (id, name) = (&row.id, format!("branch {} ({}) of project {project}", quoted(&row.name), row.id));

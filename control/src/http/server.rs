@@ -14,17 +14,17 @@ use ironpage_telemetry::metrics::{self, Metric, Page};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-const READY: Metric = Metric("ironpage_control_ready", "1 if the control plane has its database and can work.");
-const ANSWERS: Metric = Metric("ironpage_control_answers_total", "Answers of the API, by the class of their status.");
-const OPERATIONS: Metric = Metric("ironpage_control_operations_total", "Operations that have ended, by outcome.");
-const RETRIES: Metric = Metric("ironpage_control_retries_total", "Steps of operations that had to be tried again.");
+const READY: Metric = Metric("control_ready", "1 if the control plane has its database and can work.");
+const ANSWERS: Metric = Metric("control_answers_total", "Answers of the API, by the class of their status.");
+const OPERATIONS: Metric = Metric("control_operations_total", "Operations that have ended, by outcome.");
+const RETRIES: Metric = Metric("control_retries_total", "Steps of operations that had to be tried again.");
 const GAUGES: [(Metric, &str); 5] = [
-    (Metric("ironpage_control_projects", "Projects."), "SELECT count(*) FROM projects"),
-    (Metric("ironpage_control_branches", "Branches of all projects."), "SELECT count(*) FROM branches"),
-    (Metric("ironpage_control_endpoints", "Endpoints of all projects."), "SELECT count(*) FROM endpoints"),
-    (Metric("ironpage_control_unfinished_operations", "Operations that wait or run."), "SELECT count(*) FROM unfinished"),
+    (Metric("control_projects", "Projects."), "SELECT count(*) FROM projects"),
+    (Metric("control_branches", "Branches of all projects."), "SELECT count(*) FROM branches"),
+    (Metric("control_endpoints", "Endpoints of all projects."), "SELECT count(*) FROM endpoints"),
+    (Metric("control_unfinished_operations", "Operations that wait or run."), "SELECT count(*) FROM unfinished"),
     (
-        Metric("ironpage_control_oldest_operation_seconds", "The age of the oldest unfinished operation."),
+        Metric("control_oldest_operation_seconds", "The age of the oldest unfinished operation."),
         "SELECT coalesce(extract(epoch FROM now() - min(created_at)), 0) FROM unfinished",
     ),
 ];

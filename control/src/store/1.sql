@@ -39,6 +39,8 @@ CREATE TABLE endpoints (
     id text PRIMARY KEY,
     sequence bigint GENERATED ALWAYS AS IDENTITY,
     branch_id text NOT NULL REFERENCES branches ON DELETE CASCADE,
+    -- That of its first branch. The agent lets it never change, and finds a read-only endpoint's data by the timeline.
+    storage_name text NOT NULL,
     is_created boolean NOT NULL DEFAULT false,
     -- The timeline and LSN that a read-only endpoint shows. The timeline is always the present one of its branch.
     moment jsonb,
@@ -113,7 +115,7 @@ SELECT b.*, parent.name AS parent, b.id = p.default_branch_id AS is_default,
 FROM branches b JOIN projects p ON p.id = b.project_id LEFT JOIN branches parent ON parent.id = b.parent_id;
 
 CREATE VIEW endpoint_states AS
-SELECT e.*, b.project_id, b.name AS branch, b.storage_name,
+SELECT e.*, b.project_id, b.name AS branch,
     EXISTS (SELECT FROM unfinished o WHERE o.project_id = b.project_id AND o.deletes && ARRAY[b.project_id, b.id, e.id])
         AS is_deleting,
     EXISTS (SELECT FROM unfinished o WHERE o.project_id = b.project_id AND o.is_holding AND o.holds && ARRAY[b.project_id, b.id, e.id])

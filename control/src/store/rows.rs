@@ -112,7 +112,8 @@ impl Session {
         settings: &EndpointSettings,
     ) -> Result<()> {
         let (at, settings) = (at.map(serde_json::to_value).transpose()?, serde_json::to_value(settings)?);
-        let statement = "INSERT INTO endpoints (id, branch_id, moment, settings) VALUES ($1, $2, $3, $4)";
+        let statement = "INSERT INTO endpoints (id, branch_id, storage_name, moment, settings) \
+            SELECT $1, id, storage_name, $3, $4 FROM branches WHERE id = $2";
         self.change(statement, &[&id, &branch_id, &at, &settings]).await.map(drop)
     }
 }
