@@ -148,12 +148,7 @@ fn delete(scope: &Scope<'_>, name: &str, reach: Reach) -> Result<BTreeSet<String
             }
         }
     }
-    scope.client().delete(&path).map_err(|error| match error {
-        Error::Server { code: code @ Code::HasChildren, message } => {
-            Error::Server { code, message: format!("{message} (the options are --recursive and --keep-children)") }
-        }
-        other => other,
-    })?;
+    scope.client().delete(&path)?;
     if doomed.iter().any(|branch| scope.is_checked_out(branch)) {
         progress::line("the checked-out branch is gone, so .env is out of date: run `ironpage checkout BRANCH`");
     }

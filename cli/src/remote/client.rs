@@ -14,10 +14,19 @@ use ureq::http::Method;
 
 /// How long a request is repeated, from its first failure on.
 const PATIENCE: Duration = Duration::from_secs(45);
+/// A shorter failure is not reported. It is usual just after `ironpage up`.
+const QUIET: Duration = Duration::from_millis(1500);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A list may have this many pages of 1,000 items.
 const PAGES_MAX: usize = 1000;
+/// The server's advice names the fields of its API. Users of the command line need the options.
+const OPTIONS: [(&str, &str); 4] = [
+    ("recursive=true", "--recursive"),
+    ("\"recursive\": true", "--recursive"),
+    ("keep_children=true", "--keep-children"),
+    ("Set protected to false, or expires_at to null", "Add --unprotect or --no-ttl"),
+];
 
 pub struct Client {
     pub url: Url,
@@ -100,7 +109,7 @@ impl Client {
     fn request(&self, method: &Method, path: &str, idempotency_key: Option<&str>, body: &str) -> Result<Value> {
         let mut headers = vec![("authorization", self.authorization.as_str()), ("accept", "application/json")];
         headers.extend(idempotency_key.map(|key| ("idempotency-key", key)));
-        let (mut failed_at, mut pause) = (None, PAUSE_MIN);
+        let (mut failed_at, mut pause, mut has_told) = (None, PAUSE_MIN, false);
         loop {
             let why = match self.https.send(method, path, &headers, body) {
                 Ok((200..300, text)) => return serde_json::from_str(&text).map_err(|_| self.strange("its answer is not JSON")),
@@ -114,10 +123,11 @@ impl Client {
                 Err(Unanswered::Broken(why)) => why,
                 Err(Unanswered::Lasting(why)) => return Err(Error::Refused(format!("cannot reach {}: {why}", self.url))),
             };
-            if failed_at.is_none() && !self.patience.is_zero() {
+            let failing = failed_at.get_or_insert_with(Instant::now).elapsed();
+            if failing >= QUIET && !std::mem::replace(&mut has_told, true) {
                 progress::line(&format!("{} is not available: {why}. Trying again for {} s", self.url, self.patience.as_secs()));
             }
-            if failed_at.get_or_insert_with(Instant::now).elapsed() >= self.patience {
+            if failing >= self.patience {
                 let outcome =
                     if idempotency_key.is_some() { ". If it has received the request, it may still carry it out" } else { "" };
                 return Err(Error::Refused(format!("{} is not available: {why}{outcome}", self.url)));
@@ -136,7 +146,7 @@ impl Client {
             Code::Unauthorized => {
                 format!("{0} does not accept the key: check IRONPAGE_KEY, or run `ironpage login {0}`", self.url)
             }
-            _ => printable(&message),
+            _ => OPTIONS.iter().fold(printable(&message), |message, (field, option)| message.replace(field, option)),
         };
         Error::Server { code, message }
     }

@@ -126,6 +126,7 @@ impl Https {
         send().map_err(|error| match error {
             ureq::Error::Io(error) => explain(&error),
             ureq::Error::Timeout(_) => Unanswered::Broken("it takes too long".into()),
+            ureq::Error::Protocol(_) => Unanswered::Lasting("it does not speak HTTP. Is this the port of the SQL proxy?".into()),
             other => Unanswered::Lasting(other.to_string()),
         })
     }

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 static SOURCES: LazyLock<PathBuf> = LazyLock::new(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("clients"));
-static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
+pub static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clients");
     run(Command::new(SOURCES.join("install.sh")).arg(&dir));
     dir

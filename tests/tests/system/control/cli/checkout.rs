@@ -1,6 +1,7 @@
 //! `link`, `checkout` and the file `.env`.
 
-use super::User;
+use super::{Ran, User};
+use crate::control::clients::INSTALLED;
 use crate::control::is_root;
 use ironpage_tests::Platform;
 use std::fs;
@@ -57,4 +58,19 @@ fn a_checkout_changes_only_its_two_variables_in_dot_env() {
         user.must(&["branch", "list", "--project", "cli-checkout"]);
     }
     platform.must("DELETE", "/v1/projects/cli-checkout", &serde_json::Value::Null);
+}
+
+#[test]
+#[ignore = "installs clients from PyPI and npm"]
+fn node_postgres_trusts_a_private_authority_through_dot_env_alone() {
+    let platform = Platform::shared();
+    let user = User::logged_in("node", platform);
+    platform.project("cli-node");
+    user.must(&["link", "cli-node"]);
+    let program = "const client = new (require('pg').Client)({ connectionString: process.argv[1] });
+        client.connect().then(() => client.query('select current_user')).then(it => { console.log(it.rows[0].current_user); client.end() })";
+    let mut shell = user.program("sh");
+    shell.args(["-ec", r#". ./.env; node -e "$0" "$DATABASE_URL"; node -e "$0" "$DATABASE_URL_POOLED""#, program]);
+    shell.env("NODE_PATH", INSTALLED.join("node_modules")).env("PATH", std::env::var_os("PATH").unwrap());
+    assert_eq!(Ran::by(&mut shell).success(), "app\napp");
 }

@@ -18,6 +18,7 @@ fn a_login_is_checked_and_stored_privately() {
     user.login(&url, platform, "").refusal("the key is empty");
     user.login(&url.replace("https", "http"), platform, &platform.key).refusal("must begin with https://");
     user.login(&format!("https://localhost:{}", platform.cluster.port_base + 39), platform, &platform.key).refusal("refused");
+    user.login(&format!("https://localhost:{}", platform.proxy_port()), platform, &platform.key).refusal("port of the SQL proxy");
     Ran::by(user.command(&["login", &url]).env("IRONPAGE_KEY", &platform.key)).refusal("unknown authority");
     assert!(!file.exists());
 
@@ -113,7 +114,6 @@ fn a_change_whose_answer_is_lost_happens_once() {
         });
     }
     let ran = Ran::of(child.wait_with_output().unwrap());
-    assert!(ran.err.contains("Trying again"), "{}", ran.err);
     assert!(ran.success().contains("made project cli-lost") && count() == 1);
 }
 
