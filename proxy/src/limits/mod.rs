@@ -11,8 +11,9 @@ pub use places::{Place, Places, Purpose};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-/// How long a client has for TLS with its startup packet, and again for the proof of its password.
-pub const STEP_TIME: Duration = Duration::from_secs(15);
+/// How long a client has for TLS with its startup packet, and again for the proof of its password. Postgres allows as much: a
+/// busy client that opens hundreds of connections at once needs many seconds to hash its passwords.
+pub const STEP_TIME: Duration = Duration::from_secs(60);
 /// How long a connection waits for its endpoint.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 

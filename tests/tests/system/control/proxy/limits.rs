@@ -75,6 +75,6 @@ fn silent_connections_make_room_for_a_client_that_logs_in() {
     let is_closed = |socket: &mut std::net::TcpStream| socket.set_nonblocking(true).and_then(|()| socket.read(&mut [0])).is_ok();
     assert_eq!(silent.iter_mut().filter_map(|socket| is_closed(socket).then_some(())).count(), 1);
     if crate::amount(false, true) {
-        ironpage_tests::wait_until("the time limit ends them all", Duration::from_secs(20), || silent.iter_mut().all(is_closed));
+        ironpage_tests::wait_until("the time limit ends them all", Duration::from_secs(70), || silent.iter_mut().all(is_closed));
     }
 }

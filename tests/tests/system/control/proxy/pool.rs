@@ -23,6 +23,10 @@ fn sessions_share_a_connection_until_they_need_their_own() {
     let state = "select pg_backend_pid(), current_setting('search_path'), (select count(*) from pg_listening_channels())";
     assert_eq!(platform.sql(&project.pooled_uri, state), format!("{shared}|\"$user\", public|0"));
     wait_until("the lock ends with its session", MINUTE, || platform.sql(&project.uri, "select pg_try_advisory_lock(7)") == "t");
+    // Prisma drops its shadow database right after it has disconnected.
+    platform.sql(&project.uri, "create database prisma_migrate_shadow_db_1");
+    platform.sql(&in_database(&project.pooled_uri, "prisma_migrate_shadow_db_1"), "select");
+    platform.sql(&project.pooled_uri, "drop database prisma_migrate_shadow_db_1");
     // PgBouncer would refuse this option. The endpoint's name is the last part of the connection string.
     assert_eq!(platform.sql(&format!("{}%20-c%20work_mem%3D77MB", project.pooled_uri), "show work_mem"), "77MB");
 }

@@ -32,6 +32,26 @@ fn no_login_is_refused_while_the_endpoint_is_suspended_or_reset_again_and_again(
     });
 }
 
+#[test]
+fn a_crowd_that_wakes_an_endpoint_is_served_by_its_small_pool() {
+    let (platform, project) = branch("crowd", json!({ "max_connections": 5, "pool_size": 2 }));
+    platform.suspend(&project);
+    let endpoint = format!("{}-pooler", project.endpoint);
+    let mut crowd: Vec<_> = (0..amount(50, 200)).map(|_| Raw::connect(platform, 1)).collect();
+    let challenges: Vec<_> = crowd.iter_mut().map(|client| client.challenge(&endpoint, "app").unwrap()).collect();
+    if amount(false, true) {
+        // A busy client needs this long to hash the passwords of so many connections.
+        std::thread::sleep(std::time::Duration::from_secs(20));
+    }
+    for (client, challenge) in crowd.iter_mut().zip(&challenges) {
+        client.prove(challenge, PASSWORD);
+        // This query is sent before the login has ended.
+        client.query("select pg_backend_pid()");
+    }
+    let backends: std::collections::BTreeSet<_> = crowd.iter_mut().map(|client| client.expect(b'D').unwrap()).collect();
+    assert!(backends.len() <= 2, "{backends:?}");
+}
+
 fn peak_memory_kib(pid: i32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok()).unwrap()
