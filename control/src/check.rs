@@ -7,6 +7,7 @@ use crate::{definitions, names, storage};
 use ironpage_agent_wire::METADATA;
 use ironpage_api::{BranchState, Kind};
 use ironpage_control_api::{Check, Difference, DifferenceKind, ProjectState};
+use ironpage_host::lease;
 use std::collections::BTreeSet;
 
 /// Differences, each with the id of its project.
@@ -84,8 +85,13 @@ async fn compare_branches(app: &App, project: &rows::Project, findings: &mut Fin
     use DifferenceKind::*;
     let rows = app.db().await?.branches(&project.id).await?;
     let mut stored = found(storage::branches(app, &project.id).await)?.unwrap_or_default();
-    // Snapshots belong to running read-only endpoints, and expire by themselves.
-    stored.retain(|branch| !matches!(branch.kind, Kind::Snapshot | Kind::Archive));
+    let endpoints = app.db().await?.endpoints_below(&project.id, std::slice::from_ref(&project.id)).await?;
+    let is_held = |name: &str| endpoints.iter().any(|endpoint| name.strip_prefix(lease::PREFIX) == Some(&endpoint.id));
+    stored.retain(|branch| match branch.kind {
+        // A snapshot holds the moment of a read-only endpoint, or expires by itself.
+        Kind::Snapshot => branch.expires_at_us.is_none() && !is_held(&branch.name),
+        kind => kind != Kind::Archive,
+    });
     let (project_id, project) = (&project.id, quoted(&project.name));
     for row in &rows {
         let (id, name) = (&row.id, format!("branch {} ({}) of project {project}", quoted(&row.name), row.id));

@@ -48,8 +48,7 @@ async fn list(call: &Call, project_id: &str, branch_id: Option<&str>) -> Result<
 
 /// Create an endpoint
 ///
-/// A read-only endpoint keeps its moment while it runs. Once the moment has left the history window, a suspended one cannot
-/// start again.
+/// A read-only endpoint shows a moment of the branch's own history, and keeps that moment until it is deleted.
 #[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/endpoints", tag = "endpoints",
     request_body = Option<NewEndpoint>,
     responses((status = 201, description = "The endpoint accepts connections.", body = EndpointCreated)))]

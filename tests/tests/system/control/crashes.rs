@@ -22,9 +22,15 @@ fn case<'a>(method: &'static str, path: &str, body: Value, has_happened: impl Fn
     Case { method, path: path.into(), body, has_happened: Box::new(has_happened) }
 }
 
-/// The short form tries two points of these, and others on each day.
-const SHORT: [&str; 6] = ["create_project", "create_branch", "failing_branch", "reset_branch", "restore_branch", "delete_branch"];
-const OTHERS: [&str; 14] = [
+/// The short form's points: after the role is created, in the middle of an undo, and after the storage has switched.
+const SHORT: [(&str, u64); 4] = [("create_project", 18), ("failing_branch", 20), ("reset_branch", 22), ("restore_branch", 16)];
+const KINDS: [&str; 20] = [
+    "create_project",
+    "create_branch",
+    "failing_branch",
+    "reset_branch",
+    "restore_branch",
+    "delete_branch",
     "update_project",
     "delete_project",
     "update_branch",
@@ -50,17 +56,18 @@ fn after_a_kill_at_any_step_an_object_is_whole_or_absent() {
     plane.restart(None);
     let main = platform.project("base");
     platform.sql(&main.uri, "create table t as select 'parent' as v");
-    let day = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
+    // For example, IRONPAGE_KINDS=create_role,delete_role.
     let only = std::env::var("IRONPAGE_KINDS").ok();
-    for kind in SHORT.iter().chain(crate::amount(&[][..], &OTHERS)) {
+    // Even points lie after a change, and odd ones before the next, which mostly leaves the same state. So the even ones come first.
+    let all = [2, 1].into_iter().flat_map(|first| KINDS.map(|kind| (kind, first))).collect();
+    for (kind, first) in crate::amount(SHORT.to_vec(), all) {
         // Only a superuser can make a branch fail that late.
-        if (*kind == "failing_branch" && !is_root()) || only.as_ref().is_some_and(|only| !only.contains(kind)) {
+        if (kind == "failing_branch" && !is_root()) || only.as_ref().is_some_and(|only| !only.contains(kind)) {
             continue;
         }
-        let (first, stride, count) = crate::amount((3 + day % 11, 11, 2), (1, 1, usize::MAX));
-        let points = (first..).step_by(stride).take(count);
+        let points = (first..).step_by(2).take(crate::amount(1, usize::MAX));
         let kills = points.take_while(|point| try_point(&mut plane, &main, kind, *point)).count();
-        println!("{kind}: killed at {kills} points");
+        println!("{kind}: killed at {kills} points from {first} on");
         assert!(kills > 0, "{kind} passed no fault point: this test needs a build with debug assertions");
     }
 }
@@ -91,9 +98,10 @@ fn try_point(plane: &mut Plane<'_>, main: &Project, kind: &str, point: u64) -> b
     compare(platform, &name);
 
     // The client repeats its request.
-    let (_, answer) = send();
+    let (before, (_, answer)) = (newest(), send());
     let last = eventually("the operation ends", MINUTE, || Some(newest()).filter(|it| it["finished_at"].is_string()));
-    assert!(if was_accepted { last == after } else { last["id"] != before["id"] }, "{name}: {answer}");
+    assert_eq!(last["id"] == before["id"], was_accepted, "{name}: {answer}");
+    assert!(fails || !was_accepted || answer["operation"] == after, "{name}: {answer}");
     assert_eq!((case.has_happened)(), !fails, "{name}: {answer}");
     clean_up(platform, main);
     was_killed

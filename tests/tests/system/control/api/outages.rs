@@ -16,11 +16,13 @@ fn the_control_plane_outlasts_outages_and_refuses_tables_that_are_not_its_own() 
     let cluster = Cluster::prepare("api-outages");
     let port = cluster.port_base.to_string();
     cluster.must(&["up", "--detach", "--no-restart", "--tls", "--port-base", &port]);
-    let listen = format!("127.0.0.1:{port}");
-    cluster.must(&["endpoint", "set", "main", "--listen", &listen, "--host", "localhost", "--restart"]);
+    let (listen, file) = (format!("127.0.0.1:{port}"), cluster.dir.join("given"));
+    std::fs::write(&file, "hostssl plane plane 127.0.0.1/32 scram-sha-256\n").unwrap();
+    let rules = file.to_str().unwrap();
+    cluster.must(&["endpoint", "set", "main", "--listen", &listen, "--host", "localhost", "--hba", rules, "--restart"]);
     cluster.sql("create role plane login password 'p@ss'");
     cluster.sql("create database plane owner plane");
-    let (file, authority) = (cluster.dir.join("url"), cluster.dir.join("services/control/ca.crt"));
+    let authority = cluster.dir.join("services/control/ca.crt");
     let url = format!("postgresql://plane:p%40ss@localhost:{port}/plane?sslmode=verify-full&sslrootcert={}", authority.display());
     std::fs::write(&file, url).unwrap();
     let platform = &Platform::on(cluster, &["--control-database", file.to_str().unwrap()]);
