@@ -57,7 +57,10 @@ fn sleeping_branches_use_no_processes_and_no_open_files() {
 
     let write = |number: usize| {
         let branch = platform.branch(&project, &json!({ "name": format!("b{number}"), "keep_passwords": true }));
-        platform.sql(if number % 4 == 0 { &branch.pooled_uri } else { &branch.uri }, &format!("insert into t values ({number})"));
+        platform.sql(
+            if number.is_multiple_of(4) { &branch.pooled_uri } else { &branch.uri },
+            &format!("insert into t values ({number})"),
+        );
         platform.suspend(&branch);
         branch
     };
