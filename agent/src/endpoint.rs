@@ -4,12 +4,12 @@ use crate::groups::Group;
 use crate::minder::Minder;
 use crate::record::{Record, Records};
 use crate::scaling::Share;
-use crate::sql::{self, Session};
+use crate::sql::{self, Lender, Session};
 use crate::{Machine, POSTGRES_PORT, lock, pool, pooler, roles};
 use ironpage_agent_wire::{Code, Definition, Refusal, Report, State, Target};
 use ironpage_api::catalog::{Catalog, Role};
 use ironpage_host::process::Process;
-use ironpage_host::{Specification, sys};
+use ironpage_host::{Specification, lease, sys};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -52,7 +52,7 @@ pub struct Endpoint {
     life: Mutex<Life>,
     /// Signalled at each change of the state, and of what is wanted.
     changed: Condvar,
-    session: Mutex<Option<Session>>,
+    session: Lender,
     /// Held while PgBouncer is started or stopped.
     pub pooling: Mutex<()>,
 }
@@ -70,7 +70,10 @@ pub struct Life {
     pub must_suspend: bool,
     /// The number of minders that have ended.
     pub ends: u64,
-    is_removed: bool,
+    pub ended_at: Option<Instant>,
+    /// Whether the last failure may pass by itself.
+    pub may_pass: bool,
+    pub is_removed: bool,
 }
 
 impl Life {
@@ -100,6 +103,8 @@ impl Endpoint {
             waiting: 0,
             must_suspend: false,
             ends: 0,
+            ended_at: None,
+            may_pass: false,
             is_removed: false,
         };
         let (changed, session, pooling) = Default::default();
@@ -199,7 +204,8 @@ impl Endpoint {
                 _ if life.is_removed => break Err(Refusal::new(Code::NoEndpoint, format!("endpoint {id} was deleted"))),
                 State::Running if !life.must_suspend => break Ok(()),
                 State::Failed if life.ends > ends => {
-                    break Err(Refusal::new(Code::Failed, format!("endpoint {id} does not start: {why}")));
+                    let code = if life.may_pass { Code::Unavailable } else { Code::Failed };
+                    break Err(Refusal::new(code, format!("endpoint {id} does not start: {why}")));
                 }
                 _ if Instant::now() >= deadline => break Err(Refusal::new(Code::Unavailable, format!("endpoint {id}: {why}"))),
                 State::Suspended | State::Failed => {
@@ -235,7 +241,8 @@ impl Endpoint {
     pub fn remove(&self) -> Answer<()> {
         self.change(|life| life.is_removed = true);
         self.suspend()?;
-        let record = self.record();
+        let (record, specification) = (self.record(), self.specification()?);
+        specification.at.map_or(Ok(()), |_| lease::release(&specification)).map_err(refusal)?;
         self.context.machine.remove_files(&record).and_then(|()| self.context.records.remove(record.id())).map_err(refusal)
     }
 
@@ -276,24 +283,18 @@ impl Endpoint {
         }
     }
 
-    /// Does `work` in the agent's own session. Tries a second one if that has ended, for example at a restart of Postgres.
+    /// Does `work` in the agent's own session.
     pub fn in_session<T>(&self, work: impl Fn(&mut Session) -> io::Result<T>) -> io::Result<T> {
-        let mut kept = lock(&self.session);
-        if let Some(mut session) = kept.take()
-            && let Ok(done) = work(&mut session)
-        {
-            *kept = Some(session);
-            return Ok(done);
-        }
-        let specification = self.specification().map_err(io::Error::other)?;
-        let mut session = Session::open(connect(&specification, &postgres_socket())?)?;
-        let done = work(&mut session)?;
-        *kept = Some(session);
-        Ok(done)
+        let open = || Session::open(connect(&self.specification().map_err(io::Error::other)?, &postgres_socket())?);
+        self.session.with(open, work)
     }
 
     pub fn close_session(&self) {
-        *lock(&self.session) = None;
+        self.session.close();
+    }
+
+    pub fn group(&self) -> Option<Group> {
+        Some(self.context.groups.as_ref()?.of(self.record().id()))
     }
 
     pub fn role(&self, name: &str) -> Answer<Option<Role>> {

@@ -96,6 +96,11 @@ impl Group {
             let above: Vec<_> = dir.ancestors().skip(1).take(2).collect();
             above.iter().rev().try_for_each(|dir| write(dir, "cgroup.subtree_control", "+cpu +memory +pids"))?;
         }
+        // With swap, an endpoint would pass its maximum. A kernel without swap may lack these files.
+        let _ = match self {
+            Group::Unified(dir) => write(dir, "memory.swap.max", 0),
+            Group::Split { memory, .. } => write(memory, "memory.swappiness", 0),
+        };
         let (Group::Unified(dir) | Group::Split { processes: dir, .. }) = self;
         write(dir, "pids.max", connections_max + PROCESSES_SPARE)
     }
@@ -150,7 +155,16 @@ impl Group {
         Ok(Usage { cpu, pinned_bytes, refaults: field(&memory, "workingset_refault_file"), kills })
     }
 
-    /// Kills what is left in the group, such as the programs that a superuser has started, and removes it.
+    /// Removes a parent group with all that is below it.
+    pub fn remove_all(&self) -> Result<()> {
+        let entries = self.dirs().into_iter().flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
+        let mut ids = entries.filter(|entry| entry.path().is_dir()).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        ids.try_for_each(|id| self.of(&id).remove())?;
+        let mut left = self.dirs().into_iter().filter(|dir| dir.exists());
+        left.try_for_each(|dir| fs::remove_dir(dir).at("remove the control group", dir))
+    }
+
+    /// Kills what is left in an endpoint's group, such as the programs that a superuser has started, and removes it.
     pub fn remove(&self) -> Result<()> {
         let began = Instant::now();
         let (Group::Unified(counted) | Group::Split { processes: counted, .. }) = self;

@@ -11,7 +11,7 @@ use ironpage_host::log::{self, Level};
 use ironpage_host::process::Process;
 use ironpage_host::state::{Phase, State as Supervised};
 use ironpage_host::supervisor::Begin;
-use ironpage_host::{Error, Result, Specification, files};
+use ironpage_host::{Error, Result, Specification, files, lease};
 use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -28,6 +28,8 @@ const CACHES: [&str; 3] = ["base", "pg_tblspc", "pg_wal"];
 pub struct Minder<'a> {
     endpoint: &'a Endpoint,
     specification: Specification,
+    /// It may not have written a state yet.
+    supervisor: Option<Process>,
     /// `None` if sizes cannot be enforced.
     sizing: Option<Sizing>,
     /// Why they cannot.
@@ -52,12 +54,21 @@ impl Minder<'_> {
         let id = endpoint.record().id().clone();
         let outcome = endpoint.context.machine.specification(&endpoint.record()).and_then(|specification| {
             let (looked, renewed) = (Instant::now(), Instant::now());
-            let mut minder =
-                Minder { endpoint, specification, sizing: None, unsized_because: None, looked, renewed, renewal_failure: None };
+            let mut minder = Minder {
+                endpoint,
+                specification,
+                supervisor: None,
+                sizing: None,
+                unsized_because: None,
+                looked,
+                renewed,
+                renewal_failure: None,
+            };
             let minded = minder.mind();
             endpoint.change(|life| life.state = State::Suspending);
             minded.and(minder.stop())
         });
+        let may_pass = outcome.as_ref().is_err_and(Error::may_pass);
         let failure = outcome.err().map(|error| error.to_string());
         match &failure {
             Some(why) => log::write(Level::Error, &format!("endpoint {id}: {why}")),
@@ -68,6 +79,7 @@ impl Minder<'_> {
         endpoint.change(|life| {
             life.state = if failure.is_some() { State::Failed } else { State::Suspended };
             (life.message, life.warnings, life.share, life.ends) = (failure, Vec::new(), None, life.ends + 1);
+            (life.ended_at, life.may_pass) = (Some(Instant::now()), may_pass);
         });
     }
 
@@ -122,20 +134,19 @@ impl Minder<'_> {
             Err(error) => self.unsized_because = Some(format!("its size is not enforced: {error}")),
         }
         self.say(Level::Info, if left.is_some() { "runs" } else { "wakes" });
+        self.supervisor.clone_from(&left);
         left.map_or_else(|| self.spawn(Begin::Start { reset: Vec::new() }), Ok)
     }
 
-    fn spawn(&self, begin: Begin) -> Result<Process> {
+    fn spawn(&mut self, begin: Begin) -> Result<Process> {
         let context = &self.endpoint.context;
-        context.machine.spawn(&self.endpoint.record(), begin).inspect(|supervisor| context.adopt(supervisor))
-    }
-
-    fn group(&self) -> Option<Group> {
-        Some(self.endpoint.context.groups.as_ref()?.of(self.endpoint.record().id()))
+        let supervisor = context.machine.spawn(&self.endpoint.record(), begin)?;
+        context.adopt(&supervisor);
+        Ok(self.supervisor.insert(supervisor).clone())
     }
 
     fn begin_sizing(&self) -> Result<Sizing> {
-        let group = self.group().ok_or_else(|| Error::Refused("that needs a cluster that root runs".into()))?;
+        let group = self.endpoint.group().ok_or_else(|| Error::Refused("that needs a cluster that root runs".into()))?;
         let definition = self.endpoint.record().definition;
         group.create(definition.connections_max + definition.pool.size)?;
         let (scaler, ceiling_mib) = (Scaler::new(definition.size), definition.size.memory_mib.max);
@@ -239,17 +250,19 @@ impl Minder<'_> {
 
     fn stop(&self) -> Result<()> {
         self.endpoint.close_session();
-        if let Err(error) = commands::stop(&self.specification, Stop::Fast, FAST_STOP) {
-            self.say(Level::Warn, &format!("{error}; stopping it at once"));
-            if commands::stop(&self.specification, Stop::Immediate, IMMEDIATE_STOP).is_err() {
-                self.clear()?;
-                commands::stop(&self.specification, Stop::Immediate, IMMEDIATE_STOP)?;
-            }
+        // The supervisor passes these on: a fast shutdown, and an immediate one. Postgres ends with it.
+        let ends = |signal, patience| self.supervisor.as_ref().is_none_or(|supervisor| supervisor.end(signal, patience));
+        if !ends(libc::SIGINT, FAST_STOP) {
+            self.say(Level::Warn, "it does not stop, perhaps because no quorum of safekeepers answers: stopping it at once");
+            _ = ends(libc::SIGQUIT, IMMEDIATE_STOP) || ends(libc::SIGKILL, IMMEDIATE_STOP);
         }
         self.clear()?;
+        // An agent that was killed may have left a supervisor of which this one did not know.
+        commands::stop(&self.specification, Stop::Immediate, IMMEDIATE_STOP)?;
+        lease::keep(&self.specification);
         let caches = self.specification.paths.data_dirs().into_iter().flat_map(|dir| CACHES.map(|name| dir.join(name)));
         // The next start removes whatever stays.
-        caches.for_each(|cache| _ = files::remove_if_there(&cache));
+        caches.for_each(|cache| _ = files::remove_untrusted(&cache));
         Ok(())
     }
 
@@ -257,7 +270,7 @@ impl Minder<'_> {
     fn clear(&self) -> Result<()> {
         let _pooling = lock(&self.endpoint.pooling);
         pool::stop(&self.specification.paths)?;
-        self.group().map_or(Ok(()), |group| group.remove())
+        self.endpoint.group().map_or(Ok(()), |group| group.remove())
     }
 
     fn say(&self, level: Level, message: &str) {

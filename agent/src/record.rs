@@ -9,6 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 
 const FORMAT: u32 = 1;
+const NEXT_NUMBER: &str = "next-number";
 /// A machine has at most this many endpoints, numbered from 0.
 pub const NUMBERS: u16 = 65_000;
 
@@ -64,6 +65,15 @@ impl Records {
             Err(Error::Damaged { why, .. }) => Err(unusable(why)),
             read => read,
         }
+    }
+
+    /// The number after the last one that was given out. The records do not tell, because that endpoint may be gone.
+    pub(crate) fn next_number(&self) -> u16 {
+        files::read_json::<u16>(&self.0.join(NEXT_NUMBER)).ok().flatten().unwrap_or(0) % NUMBERS
+    }
+
+    pub(crate) fn write_next_number(&self, number: u16) -> Result<()> {
+        files::write_json(&self.0.join(NEXT_NUMBER), &number, Lasting::Durable)
     }
 
     pub(crate) fn write(&self, record: &Record) -> Result<()> {

@@ -5,8 +5,8 @@ use crate::groups::Group;
 use crate::record::{NUMBERS, Record, Records};
 use crate::{Machine, lock, pool};
 use ironpage_agent_wire::{Admission, Answer, Code, Definition, EndpointId, Gate, Range, Refusal, Request, Size};
-use ironpage_host::commands;
 use ironpage_host::log::{self, Level};
+use ironpage_host::{commands, lease};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, IoSlice, Read, Write};
@@ -19,6 +19,9 @@ use std::time::Duration;
 
 /// Requests that one service may have under way. Clients that wait for a start have one each.
 const REQUESTS_MAX: usize = 2048;
+/// Those for one endpoint, so that one that hangs leaves room for the others.
+const REQUESTS_PER_ENDPOINT_MAX: usize = 128;
+const WAKE_AGAIN_AFTER: Duration = Duration::from_secs(30);
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 /// How long a service may take to send its request, and to read the answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -48,13 +51,10 @@ pub fn serve(
     listeners: Vec<(Role, UnixListener)>,
 ) -> ironpage_host::Result<()> {
     let context = Arc::new(Context { machine: Box::new(machine), records, groups, children: Mutex::default() });
-    let (mut endpoints, mut next_number) = (BTreeMap::new(), 0);
+    let (mut endpoints, next_number) = (BTreeMap::new(), context.records.next_number());
     for id in context.records.ids()? {
         match context.records.read(&id) {
-            Ok(record) => {
-                next_number = record.iter().map(|record| (record.number + 1) % NUMBERS).fold(next_number, u16::max);
-                endpoints.extend(record.map(|record| (id, Endpoint::new(context.clone(), record))));
-            }
+            Ok(record) => endpoints.extend(record.map(|record| (id, Endpoint::new(context.clone(), record)))),
             Err(error) => {
                 log::write(Level::Error, &format!("endpoint {id} waits for the control plane to define it again: {error}"))
             }
@@ -71,15 +71,34 @@ pub fn serve(
         let server = server.clone();
         std::thread::spawn(move || accept(&server, role, &listener));
     }
+    std::thread::spawn(move || keep_awake(&server));
     Ok(())
 }
 
-/// Takes over an endpoint that an earlier agent left running, or that has work to do.
+/// Takes over an endpoint that an earlier agent left running, or cleans up after it.
 fn adopt(endpoint: &Arc<Endpoint>) -> Answered<()> {
-    let paths = endpoint.specification()?.paths;
-    let mut life = endpoint.life();
-    let must_run = life.record.stays_awake && life.record.definition.gate == Gate::Open;
-    if must_run || commands::runs(&paths) || pool::process(&paths).is_some() { endpoint.begin(&mut life) } else { Ok(()) }
+    let specification = endpoint.specification()?;
+    if commands::runs(&specification.paths) {
+        return endpoint.begin(&mut endpoint.life());
+    }
+    lease::keep(&specification);
+    pool::stop(&specification.paths).and_then(|()| endpoint.group().map_or(Ok(()), |group| group.remove())).map_err(refusal)
+}
+
+/// Starts the endpoints that have work of their own: at once, and again some time after each failure.
+fn keep_awake(server: &Server) {
+    loop {
+        for endpoint in server.all() {
+            let mut life = endpoint.life();
+            let is_due = life.ended_at.is_none_or(|at| at.elapsed() >= WAKE_AGAIN_AFTER) && !life.is_minded();
+            if is_due && life.record.stays_awake && life.record.definition.gate == Gate::Open && !life.is_removed {
+                // The next round tries again.
+                let _ = endpoint.begin(&mut life);
+            }
+        }
+        server.context.reap();
+        std::thread::sleep(WAKE_AGAIN_AFTER / 6);
+    }
 }
 
 fn accept(server: &Arc<Server>, role: Role, listener: &UnixListener) {
@@ -124,7 +143,7 @@ impl Server {
         let done = |()| Answer::Done;
         let answer = match request {
             Request::Admit { id, role: name, client } => {
-                let endpoint = self.find(role, &id)?;
+                let endpoint = self.find_unless_busy(role, &id)?;
                 let definition = endpoint.record().definition;
                 check_address(&definition, client)?;
                 gate(&definition)?;
@@ -135,7 +154,7 @@ impl Server {
                 Answer::Admission(Admission { role, connections_max, pooled_connections_max, pool_keeps })
             }
             Request::Connect { id, target } => {
-                return Ok((Answer::Connected, Some(self.find(role, &id)?.connect(target, &gate)?)));
+                return Ok((Answer::Connected, Some(self.find_unless_busy(role, &id)?.connect(target, &gate)?)));
             }
             Request::Used { id, idle_ms } => done(self.find(role, &id)?.life().note_use(Duration::from_millis(idle_ms))),
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
@@ -164,6 +183,14 @@ impl Server {
         found.ok_or_else(|| Refusal::new(Code::NoEndpoint, format!("there is no endpoint {id}")))
     }
 
+    /// Each request holds a reference to its endpoint.
+    fn find_unless_busy(&self, role: Role, id: &EndpointId) -> Answered<Arc<Endpoint>> {
+        let has_room =
+            |endpoint: &Arc<Endpoint>| role == Role::Control || Arc::strong_count(endpoint) <= REQUESTS_PER_ENDPOINT_MAX;
+        let busy = || Refusal::new(Code::Unavailable, format!("many clients are waiting for endpoint {id}"));
+        Some(self.find(role, id)?).filter(has_room).ok_or_else(busy)
+    }
+
     fn define(&self, definition: Definition) -> Answered<()> {
         check_definition(&definition)?;
         let mut next_number = lock(&self.next_number);
@@ -175,11 +202,16 @@ impl Server {
         let taken: BTreeSet<_> = self.all().iter().map(|endpoint| endpoint.life().record.number).collect();
         let number = (*next_number..NUMBERS).chain(0..*next_number).find(|number| !taken.contains(number));
         let number = number.ok_or_else(|| Refusal::new(Code::Failed, format!("a machine has {NUMBERS} endpoints at most")))?;
-        let record = Record::new(definition, number);
+        let (definition_id, record) = (definition.id.clone(), Record::new(definition, number));
         // An endpoint whose record was lost has left files, which belong to another user.
-        self.context.machine.remove_files(&record).and_then(|()| self.context.records.write(&record)).map_err(refusal)?;
+        self.context.machine.remove_files(&record).map_err(refusal)?;
         *next_number = (number + 1) % NUMBERS;
-        lock(&self.endpoints).insert(record.id().clone(), Endpoint::new(self.context.clone(), record));
+        let records = &self.context.records;
+        records.write_next_number(*next_number).and_then(|()| records.write(&record)).map_err(refusal)?;
+        let endpoint = Endpoint::new(self.context.clone(), record);
+        lock(&self.endpoints).insert(definition_id, endpoint.clone());
+        drop(next_number);
+        lease::keep(&endpoint.specification()?);
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! The agent's connections to an endpoint. Its superuser controls the other end, so nothing that comes from there is trusted.
 
+use crate::lock;
 use bytes::BytesMut;
 use ironpage_agent_wire::{ADMINISTRATION_DATABASE, ADMINISTRATION_OPTIONS, ADMINISTRATOR};
 use postgres_protocol::message::frontend;
@@ -11,10 +12,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a connect, a login or a query may take.
 const PATIENCE: Duration = Duration::from_secs(5);
+const LENDING_PATIENCE: Duration = Duration::from_millis(500);
 /// The size of all messages of one answer: some 30,000 roles.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
@@ -47,6 +50,8 @@ impl Session {
             // Postgres does not convert names then, as in a client's login.
             ("client_encoding", "SQL_ASCII"),
             ("options", ADMINISTRATION_OPTIONS),
+            // These come after the options. A query that the agent has given up must not wait on.
+            ("statement_timeout", "4s"),
         ];
         let (mut session, mut message) = (Session(stream), BytesMut::new());
         frontend::startup_message(parameters, &mut message)?;
@@ -92,6 +97,43 @@ impl Session {
             }
         }
         Ok(())
+    }
+}
+
+/// Lends one session to one thread at a time.
+#[derive(Default)]
+pub struct Lender {
+    slot: Mutex<Slot>,
+    returned: Condvar,
+}
+
+#[derive(Default)]
+struct Slot {
+    session: Option<Session>,
+    is_lent: bool,
+}
+
+impl Lender {
+    /// Does `work` in the session. Tries a new one from `open` if that has ended, for example at a restart of Postgres. Fails soon if
+    /// another thread's query hangs.
+    pub fn with<T>(&self, open: impl Fn() -> io::Result<Session>, work: impl Fn(&mut Session) -> io::Result<T>) -> io::Result<T> {
+        let waited = self.returned.wait_timeout_while(lock(&self.slot), LENDING_PATIENCE, |slot| slot.is_lent);
+        let mut slot = waited.unwrap_or_else(PoisonError::into_inner).0;
+        if std::mem::replace(&mut slot.is_lent, true) {
+            return Err(io::Error::other("Postgres has not answered the previous question"));
+        }
+        let kept = slot.session.take();
+        drop(slot);
+        let attempt = |mut session| work(&mut session).map(|done| (session, done));
+        let outcome = kept.and_then(|session| attempt(session).ok()).map_or_else(|| open().and_then(attempt), Ok);
+        let (session, done) = outcome.map_or_else(|error| (None, Err(error)), |(session, done)| (Some(session), Ok(done)));
+        *lock(&self.slot) = Slot { session, is_lent: false };
+        self.returned.notify_one();
+        done
+    }
+
+    pub fn close(&self) {
+        lock(&self.slot).session = None;
     }
 }
 

@@ -32,7 +32,7 @@ use ironpage_layout::bucket::Owner as BucketOwner;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -348,6 +348,8 @@ impl Cluster {
         let path = dir.join(LOCK_FILE);
         let open = || File::options().write(true).create(true).truncate(false).open(&path).at("open", &path);
         let mut file = open()?;
+        // Whoever can read the file can hold the lock. Some file systems have no modes.
+        let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
         let deadline = Instant::now() + Duration::from_secs(120);
         loop {
             match file.try_lock() {

@@ -40,8 +40,9 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
     for entry in &cluster.settings.safekeepers.list {
         disk::remove(&Daemon::safekeeper(cluster, entry), entry)?;
     }
+    files::remove_untrusted(&compute_dir.join("endpoints"))?;
     let mut ours = vec![cluster.pageserver_dir()];
-    ours.extend(["endpoints", "access", "servers", "template"].map(|name| compute_dir.join(name)));
+    ours.extend(["access", "servers", "template"].map(|name| compute_dir.join(name)));
     ours.extend([cluster.logs(), cluster.run(), cluster.dir.join("follow")]);
     ours.extend(cluster.settings.control.iter().flat_map(|_| [cluster.dir.join("control"), compute_dir.join("services")]));
     if cluster.settings.tls {

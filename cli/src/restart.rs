@@ -80,8 +80,8 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
         service.stop(cluster)?;
     }
     // Each starts again at its next connection.
-    hosted::stop_all(cluster, Stop::Fast)?;
-    control::start(cluster, &control::Options::default(), programs, signals)?;
+    let stopped = hosted::stop_all(cluster, Stop::Fast);
+    control::start(cluster, &control::Options::default(), programs, signals).and(stopped)?;
     // The pageserver could not get a roster or a bucket beside the processes of an earlier release.
     let lacks_bucket = cluster.settings.bucket.is_none() && cluster.installed().is_none();
     if lacks_bucket {

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 /// How long what was written must last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,6 +101,20 @@ pub fn remove_if_there(path: &Path) -> Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done.at("remove", path),
     }
+}
+
+/// The same for a tree that Postgres's user can write to. It may be so deep that std, which recurses, would overflow its stack.
+pub fn remove_untrusted(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        done => return done.at("remove", path),
+    }
+    let mut rm = Command::new("/bin/rm");
+    let status = rm.args(["-rf", "--one-file-system", "--"]).arg(path).stdin(Stdio::null()).stderr(Stdio::null()).status();
+    status
+        .and_then(|it| it.success().then_some(()).ok_or_else(|| io::Error::other(format!("`rm -rf` ends with {it}"))))
+        .at("remove", path)
 }
 
 /// Whether the open file is still the one at `path`.

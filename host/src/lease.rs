@@ -2,7 +2,8 @@
 //! writes to it.
 //!
 //! The endpoint's supervisor renews the snapshot's time to live as long as it runs. So if the supervisor is killed, the
-//! snapshot expires by itself. No safekeeper ever hears of it.
+//! snapshot expires by itself. No safekeeper ever hears of it. A confined endpoint sleeps and wakes without being asked, so its
+//! snapshot is kept in between.
 
 use crate::api::{Api, ApiCode, At, Branch, Created, Kind, NewBranch, Reach};
 use crate::error::{Error, Result};
@@ -76,7 +77,7 @@ pub fn obtain(endpoint: &Specification, point: Point) -> Result<Branch> {
     }
     let from = point.timeline.to_string();
     let made = create(&api, &endpoint.tenant, &endpoint.name, &from, Some(At::Lsn(point.lsn))).map_err(|error| match error {
-        Error::Api { code: ApiCode::OutOfRange, message, .. } => Error::Endpoint(format!(
+        Error::Api { code: ApiCode::OutOfRange, message, .. } if endpoint.confinement.is_none() => Error::Endpoint(format!(
             "the moment that it showed is gone, because a read-only endpoint keeps its moment only while it runs. {message}. \
              `ironpage endpoint start {0} --at MOMENT` shows another moment, and `ironpage endpoint delete {0}` removes the endpoint",
             endpoint.name
@@ -90,6 +91,16 @@ pub fn obtain(endpoint: &Specification, point: Point) -> Result<Branch> {
         )));
     }
     Ok(made.branch)
+}
+
+/// Makes the snapshot of a stopped endpoint last until its next start. The endpoint's own token does not allow that. If this fails, the
+/// next start makes another snapshot, or says why it cannot.
+pub fn keep(endpoint: &Specification) {
+    let Some(point) = endpoint.at else { return };
+    let kept = obtain(endpoint, point).and_then(|it| endpoint.api().set_ttl(&endpoint.tenant, &it.id.to_string(), None));
+    if let Err(error) = kept {
+        log::write(log::Level::Warn, &format!("endpoint {} may lose its moment while it sleeps: {error}", endpoint.name));
+    }
 }
 
 /// Deletes the snapshot of an endpoint that does not run.

@@ -174,7 +174,7 @@ fn install_library(paths: &Paths, programs: &Programs) -> Result<()> {
 fn prepare_socket_dir(dir: &Path, port: u16, owner: &Owner) -> Result<()> {
     owner.create_dir(dir)?;
     for name in [format!(".s.PGSQL.{port}"), format!(".s.PGSQL.{port}.lock")] {
-        files::remove_if_there(&dir.join(name))?;
+        files::remove_untrusted(&dir.join(name))?;
     }
     Ok(())
 }

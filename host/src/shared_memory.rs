@@ -51,7 +51,10 @@ impl SharedMemory {
             // The postmaster's children may have removed some of them already.
             let _ = fs::remove_file(path);
         }
-        sys::remove_shared_memory(self.id);
+        // The id may belong to another segment by now.
+        if sys::read_shared_memory::<1>(self.id, self.owner).is_some() {
+            sys::remove_shared_memory(self.id);
+        }
     }
 }
 

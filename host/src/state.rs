@@ -9,6 +9,7 @@ use ironpage_layout::{Lsn, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -89,8 +90,8 @@ pub struct SupervisorLock(#[expect(dead_code, reason = "its drop unlocks")] File
 
 /// Takes the supervisor's lock. `None` if another supervisor holds it.
 pub fn hold(paths: &Paths) -> Result<Option<SupervisorLock>> {
-    // A supervisor with a user of its own may only read the file, which is enough for a lock.
-    let create = |_| File::options().write(true).create(true).truncate(false).open(&paths.lock);
+    // Reading the file is enough for a lock. A supervisor with a user of its own may need that, and other users must not.
+    let create = |_| File::options().write(true).create(true).truncate(false).mode(0o600).open(&paths.lock);
     let open = || File::open(&paths.lock).or_else(create).at("open", &paths.lock);
     let mut file = open()?;
     let mut deadline = Instant::now() + HOLD_PATIENCE;

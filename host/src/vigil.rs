@@ -82,7 +82,7 @@ impl Vigil {
 fn tell_members(source: &Source, branch: &Branch, data_dir: &DataDir) -> Result<()> {
     let line = format!("{} {}\n", branch.safekeepers_revision, creation::contacts(&source()?, branch)?.address_list());
     let path = data_dir.path.join(MEMBERS_FILE);
-    files::remove_if_there(&path)?;
+    files::remove_untrusted(&path)?;
     data_dir.owner.create_file(&path)?.write_all(line.as_bytes()).at("write", &path)
 }
 

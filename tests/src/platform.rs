@@ -60,9 +60,7 @@ impl Platform {
         let output = cluster.ironpage(&[&["up", "--detach", "--no-restart", "--control", "--port-base", &ports], flags].concat());
         let said = String::from_utf8_lossy(&output.stderr);
         let key = said.split_whitespace().find(|word| word.starts_with("ipk_")).filter(|_| output.status.success());
-        let platform = Platform { key: key.unwrap_or_else(|| panic!("{said}\n{}", cluster.log_ends())).into(), cluster };
-        platform.wait_healthy();
-        platform
+        Platform { key: key.unwrap_or_else(|| panic!("{said}\n{}", cluster.log_ends())).into(), cluster }
     }
 
     /// Starts whatever is down.

@@ -151,20 +151,22 @@ fn hex(bytes: &[u8]) -> String {
 pub struct LocalLogin {
     /// It has an IP address, so it works without DNS.
     pub url: String,
+    /// The authority for connection strings.
     pub authority: Option<PathBuf>,
-    /// The name that the certificate must have.
-    pub server_name: String,
+    /// The certificate that the control plane shows, in PEM format.
+    pub identity: Vec<u8>,
     pub token: String,
 }
 
 /// `None` if the cluster has no control plane.
 pub fn local_login(cluster: &Cluster) -> Result<Option<LocalLogin>> {
     let (Some(control), Some(source)) = (&cluster.settings.control, cluster.credentials()) else { return Ok(None) };
+    let identity = dir(cluster, Service::Control).join(IDENTITY);
     let claims = Claims { scope: Scope::Admin, expires: SystemTime::now() + LOGIN_LIFE };
     Ok(Some(LocalLogin {
         url: format!("https://{}", crate::cluster::reachable(control.api)),
         authority: client_authority(cluster),
-        server_name: control.host(control.api),
+        identity: fs::read(&identity).at("read", &identity)?,
         token: Signer::read(&source.join(SIGNING_KEY))?.sign(&claims)?,
     }))
 }

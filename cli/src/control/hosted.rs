@@ -8,7 +8,7 @@ use crate::user::Owner;
 use crate::{down, progress, sys};
 use ironpage_agent::groups::Group;
 use ironpage_agent::record::{Record, Records};
-use ironpage_host::Confinement;
+use ironpage_host::{Confinement, lease};
 use std::path::PathBuf;
 
 /// The ids before this one, counted from the cluster's first, are for its services.
@@ -85,13 +85,16 @@ pub fn refuse_change(cluster: &Cluster, tenant: &str) -> Result<()> {
 pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
     let (endpoints, has_agent) = (all(cluster), super::Service::Agent.process(cluster)?.is_some());
     let stop = |endpoint: &Endpoint| {
-        if endpoint::runs(cluster, endpoint) {
-            down::stop_endpoint(cluster, endpoint, how)?;
+        if let Some(record) = endpoint.hosted.as_ref().filter(|_| endpoint::runs(cluster, endpoint)) {
+            // Its superuser may have stopped Postgres with a signal.
+            down::stop_endpoint(cluster, endpoint, how).or_else(|error| {
+                groups(cluster).ok_or(error)?.of(record.id()).remove()?;
+                down::stop_endpoint(cluster, endpoint, Stop::Immediate)
+            })?;
+            lease::keep(&cluster.specification(endpoint));
             progress::line(&format!("endpoint {} stopped", endpoint.name));
         }
-        let Some(record) = endpoint.hosted.as_ref().filter(|_| !has_agent) else { return Ok(()) };
-        ironpage_agent::stop_pool(&cluster.paths(endpoint))?;
-        Ok(groups(cluster).map_or(Ok(()), |groups| groups.of(record.id()).remove())?)
+        if has_agent { Ok(()) } else { Ok(ironpage_agent::stop_pool(&cluster.paths(endpoint))?) }
     };
     let stopped: Vec<Result<()>> = std::thread::scope(|scope| {
         let shares = endpoints.chunks(endpoints.len().div_ceil(STOPS_AT_ONCE).max(1));
@@ -99,5 +102,5 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
         threads.into_iter().flat_map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
     });
     stopped.into_iter().collect::<Result<()>>()?;
-    Ok(groups(cluster).filter(|_| !has_agent).map_or(Ok(()), |groups| groups.remove())?)
+    Ok(groups(cluster).filter(|_| !has_agent).map_or(Ok(()), |groups| groups.remove_all())?)
 }

@@ -112,6 +112,9 @@ impl Service {
     /// Returns why it cannot work, if it cannot.
     pub fn check(self, cluster: &Cluster) -> Result<()> {
         match (self, self.listen(cluster).map(reachable)) {
+            (Service::Control, Some(_)) => {
+                files::local_login(cluster)?.map_or(Ok(()), |local| crate::remote::health::check(&local, ANSWER_PATIENCE))
+            }
             (_, Some(address)) => {
                 let connected = TcpStream::connect_timeout(&address, ANSWER_PATIENCE);
                 connected.map(drop).map_err(|error| Error::Refused(format!("{address}: {error}")))

@@ -14,7 +14,8 @@ use crate::units::Unit;
 use ironpage_host::commands::{self, Launch};
 use ironpage_host::state::{self, State};
 use serde::{Deserialize, Serialize};
-use std::fs::File;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{PermissionsExt, lchown};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -55,7 +56,10 @@ impl Launcher<'_> {
             access.put(ORDER_FILE, order.to_string().as_bytes())?;
         }
         // The unit's user cannot create the lock file.
-        drop(state::hold(&self.cluster.paths(self.endpoint))?);
+        let (paths, user) = (self.cluster.paths(self.endpoint), self.cluster.owner_of(self.endpoint)?.ids().map(|ids| ids.0));
+        drop(state::hold(&paths)?);
+        lchown(&paths.lock, user, None).at("change the owner of", &paths.lock)?;
+        fs::set_permissions(&paths.lock, Permissions::from_mode(0o600)).at("change the mode of", &paths.lock)?;
         Unit::endpoint(&self.endpoint.name).enable_and_start()
     }
 }

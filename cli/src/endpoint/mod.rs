@@ -166,7 +166,7 @@ pub fn delete(cluster: &mut Cluster, name: &str) -> Result<()> {
 pub fn remove_files(cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
     let paths = cluster.paths(endpoint);
     launch::disable(cluster, endpoint)?;
-    [&paths.dir, &paths.state, &cluster.access_dir(endpoint)].into_iter().try_for_each(|path| files::remove_if_there(path))?;
+    [&paths.dir, &paths.state, &cluster.access_dir(endpoint)].into_iter().try_for_each(|path| files::remove_untrusted(path))?;
     paths
         .log
         .parent()

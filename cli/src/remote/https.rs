@@ -1,5 +1,6 @@
 //! HTTPS to the control plane: ureq, with a TLS connection of our own for each request.
 
+use super::pinned::Pinned;
 use crate::error::{Error, Result};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -16,7 +17,7 @@ use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, LazyBu
 /// How long a connect and each step of a handshake may take.
 const CONNECT: Duration = Duration::from_secs(10);
 /// The server answers a request that waits for its operation after 60 seconds.
-const ANSWER: Duration = Duration::from_secs(90);
+pub const ANSWER: Duration = Duration::from_secs(90);
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
 /// The address of a control plane: `https://HOST[:PORT][/PATH]`, without a final slash.
@@ -73,25 +74,39 @@ pub enum Unanswered {
     Lasting(String),
 }
 
+/// How the server is recognised.
+pub enum Trust<'a> {
+    /// Its certificate is for the URL's host, and from this authority (PEM) or else from one that the system trusts.
+    Authority(Option<&'a str>),
+    /// It shows exactly this certificate (PEM), whatever names that has.
+    Certificate(&'a [u8]),
+}
+
 pub struct Https {
     url: Url,
     agent: ureq::Agent,
 }
 
 impl Https {
-    /// The certificate must be for `server_name`, and from `authority` (PEM) or else from one that the system trusts.
-    pub fn new(url: &Url, server_name: &str, authority: Option<&str>) -> Result<Https> {
+    /// `patience` limits each request.
+    pub fn new(url: &Url, trust: Trust<'_>, patience: Duration) -> Result<Https> {
         let refused = |error: &dyn fmt::Display| Error::Refused(format!("cannot set up TLS for {url}: {error}"));
         // ring has no post-quantum key exchange. trust/ makes the same choice, and says why.
         #[allow(deprecated)]
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| refused(&error))?
-            .with_root_certificates(roots(authority)?)
-            .with_no_client_auth();
-        let name = ServerName::try_from(server_name.to_string()).map_err(|error| refused(&error))?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let algorithms = provider.signature_verification_algorithms;
+        let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = match (tls.map_err(|error| refused(&error))?, trust) {
+            (tls, Trust::Authority(authority)) => tls.with_root_certificates(roots(authority)?),
+            (tls, Trust::Certificate(pem)) => {
+                let certificate = CertificateDer::from_pem_slice(pem).map_err(|error| refused(&error))?;
+                tls.dangerous().with_custom_certificate_verifier(Arc::new(Pinned { certificate, algorithms }))
+            }
+        };
+        let (tls, name) =
+            (tls.with_no_client_auth(), ServerName::try_from(url.host().to_string()).map_err(|error| refused(&error))?);
         let config = ureq::Agent::config_builder()
-            .timeout_global(Some(ANSWER))
+            .timeout_global(Some(patience))
             .http_status_as_error(false)
             .user_agent(concat!("ironpage/", env!("CARGO_PKG_VERSION")))
             // The key goes to this server and to no other.
@@ -99,7 +114,7 @@ impl Https {
             .max_redirects(0)
             .max_idle_connections(0)
             .build();
-        let dialer = Dialer { url: url.clone(), name, tls: Arc::new(tls) };
+        let dialer = Dialer { url: url.clone(), name, tls: Arc::new(tls), patience: CONNECT.min(patience) };
         Ok(Https { url: url.clone(), agent: ureq::Agent::with_parts(config, dialer, DefaultResolver::default()) })
     }
 
@@ -169,6 +184,7 @@ struct Dialer {
     url: Url,
     name: ServerName<'static>,
     tls: Arc<ClientConfig>,
+    patience: Duration,
 }
 
 impl Connector for Dialer {
@@ -177,11 +193,11 @@ impl Connector for Dialer {
     fn connect(&self, details: &ConnectionDetails<'_>, _: Option<()>) -> std::result::Result<Option<Line>, ureq::Error> {
         let mut socket = Err(io::Error::other("its host name has no address"));
         for address in (self.url.host.as_str(), self.url.port).to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT));
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, self.patience));
         }
         let mut socket = socket?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(CONNECT))?;
+        socket.set_read_timeout(Some(self.patience))?;
         let mut session = ClientConnection::new(self.tls.clone(), self.name.clone()).map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut socket)?;

@@ -1,7 +1,7 @@
 //! `ironpage login` and `logout`, and the variables that replace a login in CI.
 
 use super::client::Client;
-use super::https::{Https, Url};
+use super::https::{ANSWER, Https, Trust, Url};
 use crate::error::{AtPath, Error, Result};
 use crate::files::{self, Lasting};
 use crate::{output, progress};
@@ -56,7 +56,7 @@ impl Login {
 
     pub fn client(&self) -> Result<Client> {
         let url = Url::parse(&self.url)?;
-        let https = Https::new(&url, url.host(), self.authority.as_deref())?;
+        let https = Https::new(&url, Trust::Authority(self.authority.as_deref()), ANSWER)?;
         Client::new(url, https, &self.key)
     }
 }
@@ -143,7 +143,7 @@ fn authority_of_variable(value: String) -> Result<String> {
     if value.contains("-----BEGIN") { Ok(value) } else { read_authority(Path::new(&value)) }
 }
 
-pub fn read_authority(path: &Path) -> Result<String> {
+fn read_authority(path: &Path) -> Result<String> {
     let mut bytes = Vec::new();
     File::open(path).and_then(|file| file.take(AUTHORITY_BYTES_MAX).read_to_end(&mut bytes)).at("read the authority in", path)?;
     let pem = String::from_utf8_lossy(&bytes).into_owned();

@@ -2,9 +2,9 @@
 
 use super::Kind;
 use super::client::{Client, member, unless};
-use super::https::{Https, Url};
+use super::https::{ANSWER, Https, Trust, Url};
 use super::link::{Home, Link};
-use super::login::{Login, read_authority, variable};
+use super::login::{Login, variable};
 use super::text::{printable, quoted};
 use crate::arguments::{Arguments, Verb};
 use crate::cluster::Cluster;
@@ -72,8 +72,8 @@ impl Target {
         if daemons::are_stopped(&cluster) {
             return Err(Error::Refused("the cluster is stopped: run `ironpage up` first".into()));
         }
-        let (url, authority) = (Url::parse(&local.url)?, local.authority.as_deref().map(read_authority).transpose()?);
-        let https = Https::new(&url, &local.server_name, authority.as_deref())?;
+        let url = Url::parse(&local.url)?;
+        let https = Https::new(&url, Trust::Certificate(&local.identity), ANSWER)?;
         Ok(Target {
             client: Client::new(url, https, &local.token)?,
             home: Home::Cluster(dir.canonicalize().at("find", dir)?),

@@ -40,6 +40,8 @@ impl Cache {
         let (dir, list, lock) = (self.0.join(name), self.0.join(format!("{name}.files")), self.0.join("lock"));
         // Other commands that need the same directory wait here. Dropping `held` unlocks it.
         let held = File::options().write(true).create(true).truncate(false).open(&lock).at("open", &lock)?;
+        // Whoever can read the file can hold the lock. Some file systems have no modes.
+        let _ = held.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
         held.lock().at("lock", &lock)?;
         if fs::read_to_string(&list).is_ok_and(|list| files_in(&dir).is_ok_and(|files| files == list)) {
             return Ok(dir);

@@ -353,7 +353,7 @@ impl Supervisor {
 
     /// Deletes the snapshot. If that fails, the snapshot expires by itself.
     fn release_lease(&self) {
-        if self.endpoint.at.is_none() {
+        if self.endpoint.at.is_none() || self.endpoint.confinement.is_some() {
             return;
         }
         if let Err(error) = lease::release(&self.endpoint) {

@@ -35,7 +35,7 @@ impl Supervisor {
             let _ = before.map(JoinHandle::join);
             for path in paths {
                 // Backends of a killed postmaster may still write there. The next start removes what is left.
-                if let Err(error) = files::remove_if_there(&path) {
+                if let Err(error) = files::remove_untrusted(&path) {
                     log::write(log::Level::Warn, &error.to_string());
                 }
             }

@@ -107,7 +107,7 @@ impl Supervisor {
             log::write(log::Level::Info, &format!("stopped: postgres {}", in_words(status)));
             return Ok(End::Stopped);
         }
-        if data_dir.path.join("ironpage.fenced").exists() {
+        if data_dir.path.join("ironpage.fenced").symlink_metadata().is_ok() {
             return Err(Error::Fenced("another endpoint took over the branch".into()));
         }
         let how = match ended_because {

@@ -1,12 +1,14 @@
 //! What a customer cannot reach, even as a superuser with a shell.
 
 use super::{MINUTE, is_root, processes_of, shell, state};
+use crate::amount;
 use crate::bad_input::frames::{ADMIN, HELLO_REPLY, PAGE_READER, PROPOSER, WAL_READER};
 use crate::secure::listeners::{self, Protocol, call, denial, hello, identity_in};
 use ironpage_tests::platform::{as_role, text};
 use ironpage_tests::{Cluster, Platform, Project, tls, wait_until};
 use serde_json::json;
 use std::path::Path;
+use std::time::Instant;
 
 #[test]
 fn a_customer_is_no_superuser_and_cannot_become_one() {
@@ -86,18 +88,42 @@ fn a_superuser_with_a_shell_reaches_nothing_of_other_endpoints() {
     platform.suspend(&victim);
 }
 
+/// The supervisor and the agent are root, and work in a directory that the superuser fills.
+#[test]
+fn traps_in_its_directory_keep_no_endpoint_from_being_suspended_and_deleted() {
+    if !is_root() {
+        return;
+    }
+    let platform = Platform::shared();
+    let project = platform.project_from(&json!({ "name": "traps", "superuser": true }));
+    platform.sql(&project.uri, "create table t as select 1");
+    // `mkdir -p` needs no path of the whole depth.
+    let deep = format!("mkdir -p base/$(printf 'd/%.0s' $(seq {}))", amount(2000, 50_000));
+    let pipe =
+        "setsid sh -c 'while test -e ../socket/.s.PGSQL.5432; do ln -sf ../pipe global/pg_control; done' >/dev/null 2>&1 &";
+    assert_eq!(shell(platform, &project, &format!("{deep}; mkfifo pipe; {pipe} sleep 0.1")), "");
+    let (began, process) = (Instant::now(), platform.cluster.process("postgres", &project.endpoint));
+    platform.suspend(&project);
+    assert!(began.elapsed() < MINUTE && !process.data_dir.join("base").exists());
+    assert_eq!(platform.sql(&project.uri, "table t"), "1");
+    platform.must("DELETE", &project.path, &serde_json::Value::Null);
+    assert!(!process.data_dir.parent().unwrap().exists());
+}
+
 fn check_files(run: &dyn Fn(&str) -> String, dirs: [&Path; 2], own: &Project) {
     let (dirs, own) = (format!("{} {} /dev/shm", dirs[0].display(), dirs[1].display()), &own.endpoint);
     let find = |test: &str| run(&format!("find {dirs} -mindepth 1 ! -type l ! -uid $(id -u) {test} 2>/dev/null"));
     assert_eq!(find("-writable"), "");
     // These say where things are and which processes run, or are programs.
     let is_public = |path: &&str| {
-        ["/cluster.json", "/cluster.lock", "/ironpage.so", "/pgbouncer.ini"].iter().any(|name| path.ends_with(name))
+        ["/cluster.json", "/ironpage.so", "/pgbouncer.ini"].iter().any(|name| path.ends_with(name))
             || ["/run/", "/servers/", &format!("/access/{own}/")].iter().any(|dir| path.contains(dir))
     };
     let readable = find("! -type d -readable");
     assert!(readable.contains(&format!("/access/{own}/token")), "{readable}");
     assert_eq!(readable.lines().filter(|path| !is_public(path) && !path.starts_with("/dev/shm/")).collect::<Vec<_>>(), [""; 0]);
+    // Whoever can read a lock file can hold the lock.
+    assert!(!readable.contains(".lock"), "{readable}");
     assert!(!readable.contains("/dev/shm/PostgreSQL"), "{readable}");
     let secrets = "'v4\\.public\\.|k4\\.secret|PRIVATE KEY|row of the victim'";
     let found = run(&format!("grep -rlsE {secrets} {dirs} --exclude='*.so' --exclude-dir=servers | sort -u"));

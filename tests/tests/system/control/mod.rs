@@ -1,10 +1,13 @@
 //! The control plane, the SQL proxy and the agent.
 
+mod api;
 mod clients;
+mod crashes;
 mod cli;
 mod isolation;
 mod proxy;
 mod resting;
+mod setup;
 mod size;
 mod sleep;
 

@@ -1,8 +1,11 @@
 //! When endpoints sleep, what keeps them awake, and that they wake whatever else is down.
 
 use super::{MINUTE, state};
+use ironpage_tests::platform::text;
 use ironpage_tests::{Outcome, Platform, Project, alive, signal, wait_until};
-use serde_json::json;
+use serde_json::{Value, json};
+use std::io::Write;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 fn sleepy(platform: &Platform, name: &str) -> Project {
@@ -65,6 +68,58 @@ fn subscriptions_slots_and_transactions_keep_an_endpoint_awake_with_a_warning() 
     ["alter subscription s disable", "select pg_drop_replication_slot('mine')", "commit prepared 'p'"].map(sql);
     wait_asleep(platform, &project);
     assert_eq!(warnings(), "[]");
+}
+
+#[test]
+fn a_suspension_in_the_middle_of_a_wake_up_leaves_no_process() {
+    let platform = Platform::shared();
+    let project = platform.project("restless");
+    let socket = platform.cluster.process("control", "control").data_dir.join("agent.sock");
+    // The control plane takes one operation after the other, so this asks the agent as the services do.
+    let ask = |verb: &str| {
+        let mut agent = UnixStream::connect(&socket).unwrap();
+        writeln!(agent, "{}", json!({ verb: { "id": project.endpoint } })).unwrap();
+        move || std::io::read_to_string(agent).unwrap()
+    };
+    let supervisors = || {
+        let lines = std::fs::read_dir("/proc").unwrap().flatten().filter_map(|it| std::fs::read(it.path().join("cmdline")).ok());
+        lines.filter(|line| String::from_utf8_lossy(line).contains(&format!("supervise\0{}", project.endpoint))).count()
+    };
+    for pause_ms in [1, 3, 10, 30] {
+        assert_eq!((ask("suspend")(), supervisors()), ("\"done\"\n".into(), 0));
+        let woken = ask("wake");
+        std::thread::sleep(Duration::from_millis(pause_ms));
+        assert_eq!([ask("suspend")(), woken()], ["\"done\"\n"; 2], "the client that waits is served by a second start");
+        assert!(supervisors() <= 1);
+    }
+    assert_eq!(platform.sql(&project.uri, "select 1"), "1");
+    let postgres = platform.cluster.process("postgres", &project.endpoint).pid.unwrap();
+    let groups = std::fs::read_to_string(format!("/proc/{postgres}/cgroup")).unwrap();
+    assert_eq!(groups.contains(&project.endpoint), super::is_root(), "{groups}");
+    platform.suspend(&project);
+}
+
+#[test]
+fn a_read_only_endpoint_keeps_its_moment_while_it_sleeps() {
+    let platform = Platform::shared();
+    let project = platform.project("moment");
+    platform.sql(&project.uri, "create table t as select 1");
+    let made = platform.must("POST", &format!("{}/endpoints", project.branch_path), &json!({ "kind": "read_only" }));
+    let reader = Project { endpoint: text(&made["endpoint"]["id"]).into(), ..project.clone() };
+    let tenant = project.path.rsplit('/').next().unwrap();
+    let snapshots = || {
+        let branches = platform.cluster.json(&["--tenant", tenant, "branch", "list"]);
+        let snapshots = branches.as_array().unwrap().iter().filter(|branch| branch["kind"] == "snapshot");
+        snapshots.map(|snapshot| snapshot["expires_at_us"].clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(snapshots(), [Value::Null]);
+    platform.sql(&project.uri, "drop table t");
+    assert_eq!(platform.sql(text(&made["connection"]["uri"]), "table t"), "1");
+    platform.suspend(&reader);
+    assert_eq!(snapshots(), [Value::Null], "a snapshot without an expiry holds the moment, whatever the window");
+    platform.must("DELETE", &reader.endpoint_path(), &Value::Null);
+    assert!(snapshots().is_empty());
+    platform.suspend(&project);
 }
 
 #[test]

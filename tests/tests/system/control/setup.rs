@@ -1,0 +1,121 @@
+//! `ironpage up --control`: its flags, and clusters that are restored, copied, or run without root.
+
+use super::{MINUTE, is_root};
+use crate::bucket::{restore, wait_uploaded};
+use ironpage_tests::platform::text;
+use ironpage_tests::stock::{must, postgres_user};
+use ironpage_tests::{Cluster, Platform, signal, wait_until};
+use serde_json::{Value, json};
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+#[test]
+fn up_refuses_flags_that_cannot_work_before_it_makes_anything() {
+    let cluster = Cluster::prepare("control-flags");
+    let ports = cluster.port_base.to_string();
+    for (flags, why) in [
+        (&["--domain", "db.test"][..], "add --control"),
+        (&["--control", "--domain", "10.0.0.1"], "needs no --domain"),
+        (&["--control", "--domain", "db.test:5432"], "without a port"),
+        (&["--control", "--proxy-listen", &format!("127.0.0.1:{ports}")], "belongs to another process"),
+        (&["--control", "--proxy-listen", "127.0.0.1:4000", "--control-listen", "127.0.0.1:4000"], "belongs to another process"),
+        (&["--control", "--control-listen", "192.0.2.1"], "cannot listen at 192.0.2.1"),
+        (&["--control", "--control-database", "postgresql://u:secret@h/d"], "takes a file"),
+        (&["--control", "--control-database", "/etc/hostname"], "must have one line"),
+        (&["--control", "--tls-cert", "/etc/hostname", "--tls-key", "/etc/hostname"], "no certificate"),
+    ] {
+        let output = cluster.ironpage(&[&["up", "--detach", "--port-base", &ports], flags].concat());
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains(why) && !said.contains("secret"), "{flags:?}: {said}");
+        assert!(!cluster.dir.exists(), "{flags:?}");
+    }
+}
+
+#[test]
+fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
+    let first = Platform::up("control-lost", &[]);
+    let project = first.project("shop");
+    let branch = first.branch(&project, &json!({ "name": "dev", "endpoint": { "max_connections": 7 } }));
+    first.sql(&branch.uri, "create table t as select 5");
+    wait_uploaded(&first.cluster);
+    first.cluster.must(&["down"]);
+
+    let cluster = Cluster::prepare("control-restored");
+    let bucket = cluster.dir.join("bucket");
+    fs::create_dir(&cluster.dir).unwrap();
+    fs::rename(first.cluster.dir.join("bucket"), &bucket).unwrap();
+    restore(&cluster, &["--bucket", bucket.to_str().unwrap()], &["--tls"]);
+    let second = Platform::on(cluster, &[]);
+    let uri = branch.uri.replace(&format!(":{}/", first.proxy_port()), &format!(":{}/", second.proxy_port()));
+    assert_eq!(second.sql(&uri, "table t"), "5");
+    assert_eq!(second.get(&branch.endpoint_path())["settings"]["max_connections"], 7);
+    assert_eq!(second.get("/v1/check")["differences"], json!([]));
+
+    // From here on a keeper runs. The services also take another certificate, whose authority they do not know.
+    let (cluster, other) = (&second.cluster, second.cluster.dir.join("other").display().to_string());
+    cluster.must(&["certs", "init", "--authority", &other]);
+    let issued = cluster.must(&["certs", "issue", "localhost", "--signer", "--authority", &other]);
+    let pem = format!("{}/postgres.pem", issued.trim());
+    let proxy = cluster.process("proxy", "proxy").pid;
+    let output = cluster.ironpage(&["up", "--detach", "--tls-cert", &pem, "--tls-key", &pem]);
+    assert!(output.status.success() && !String::from_utf8_lossy(&output.stderr).contains("ipk_"), "{output:?}");
+    let verified = format!("{}&sslmode=verify-full&sslrootcert={other}/ca.crt", uri.replace("127.0.0.1", "localhost"));
+    assert_eq!((second.sql(&verified, "table t"), cluster.process("proxy", "proxy").pid), ("5".into(), proxy));
+    ["agent", "proxy", "control"].map(|name| signal(cluster.process(name, name).pid.unwrap(), libc::SIGKILL));
+    wait_until("the keeper has restarted all three", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+    assert!(cluster.must(&["project", "list"]).contains("shop"));
+    assert_eq!(second.sql(&verified, "table t"), "5");
+    fs::remove_dir_all(other).unwrap();
+}
+
+#[test]
+fn the_tables_can_be_in_another_database() {
+    let outside = Cluster::up("control-outside");
+    let (cluster, file) = (Cluster::prepare("control-inside"), outside.dir.join("url"));
+    fs::write(&file, format!("\u{feff}{}\r\n", outside.must(&["connstr"]).trim())).unwrap();
+    let platform = Platform::on(cluster, &["--control-database", file.to_str().unwrap()]);
+    fs::remove_file(file).unwrap();
+    let project = platform.project("shop");
+    assert_eq!(outside.sql("select name from ironpage_control.projects"), "shop");
+    assert!(platform.cluster.status().branches.iter().all(|branch| branch.tenant != "control"));
+
+    outside.must(&["down"]);
+    assert_eq!(platform.call("GET", "/v1/projects", &Value::Null).0, 503);
+    assert_eq!(platform.sql(&project.uri, "select 1"), "1");
+    wait_until("status says why", MINUTE, || platform.cluster.must(&["status"]).contains("! control: is not ready"));
+    outside.start();
+    platform.wait_healthy();
+    assert_eq!(text(&platform.get(&project.path)["name"]), "shop");
+}
+
+#[test]
+fn without_root_there_are_no_superusers_and_everything_else_works() {
+    let Some((user, group)) = postgres_user().filter(|_| is_root()) else { return };
+    let cluster = Cluster::prepare("control-unprivileged");
+    // The build may be in a directory that this user cannot enter.
+    let home = Cluster::prepare("control-home").dir.clone();
+    fs::create_dir(&home).unwrap();
+    let names = ["ironpage", "ironpage-control", "ironpage-proxy", "safekeeper", "pageserver", "ironpage.so", "redo.so"];
+    must(Command::new("cp").args(names.map(Cluster::program)).arg(&home));
+    fs::create_dir(&cluster.dir).unwrap();
+    [&home, &cluster.dir].map(|dir| std::os::unix::fs::chown(dir, Some(user), Some(group)).unwrap());
+    let ironpage = |arguments: &[&str]| {
+        let mut command = Command::new(home.join("ironpage"));
+        command.arg("--dir").arg(&cluster.dir).args(arguments).env("HOME", &home).env_remove("XDG_CACHE_HOME");
+        let output = command.current_dir("/").uid(user).gid(group).output().unwrap();
+        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    };
+    let outcomes = [
+        (ironpage(&["up", "--detach", "--control", "--port-base", &cluster.port_base.to_string()]), true, "without root"),
+        (ironpage(&["project", "create", "a", "--superuser"]), false, "superuser"),
+        (ironpage(&["project", "create", "b"]), true, "b"),
+        (ironpage(&["control", "suspend"]), true, "stopped"),
+        (ironpage(&["psql", "--project", "b", "--pooled", "--", "-Atc", "show shared_buffers"]), true, "128MB"),
+        (ironpage(&["destroy"]), true, "is gone"),
+    ];
+    fs::remove_dir_all(home).unwrap();
+    for ((has_succeeded, said), succeeds, says) in outcomes {
+        assert!(has_succeeded == succeeds && said.contains(says), "{said}");
+    }
+}
