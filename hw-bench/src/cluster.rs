@@ -45,6 +45,10 @@ impl Cluster {
         run(&mut self.command(tenant, arguments))
     }
 
+    pub fn ironpage_without_tenant(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        run(Command::new(&self.ironpage).arg("--dir").arg(&self.dir).args(arguments))
+    }
+
     fn command(&self, tenant: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.ironpage);
         command.arg("--dir").arg(&self.dir).args(["--tenant", tenant]).args(arguments);
@@ -78,6 +82,11 @@ impl Cluster {
     pub fn pid(&self, kind: &str) -> anyhow::Result<u32> {
         let pid = self.process(kind)?["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
         pid.with_context(|| format!("{kind} does not run"))
+    }
+
+    /// Directory of the first process of this kind.
+    pub fn data_dir(&self, kind: &str) -> anyhow::Result<PathBuf> {
+        Ok(self.process(kind)?["data_dir"].as_str().with_context(|| format!("{kind} has no directory"))?.into())
     }
 
     /// Process ids of all processes of this kind.

@@ -46,6 +46,7 @@ pub mod plan;
 pub mod postgres;
 pub mod progress;
 pub mod proposer;
+pub mod proxy;
 pub mod random;
 pub mod redo;
 pub mod report;

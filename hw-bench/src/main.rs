@@ -4,7 +4,7 @@ use anyhow::Context;
 use clap::Parser;
 use ironpage_bench::report::compare;
 use ironpage_bench::{
-    branches, connect, first_light, hw, ingest, interrupt, pageserver, postgres, redo, safekeeper, scheduler, tls,
+    branches, connect, first_light, hw, ingest, interrupt, pageserver, postgres, proxy, redo, safekeeper, scheduler, tls,
 };
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -42,6 +42,8 @@ enum Command {
     Redo(redo::Arguments),
     /// The cost of TLS per page and per commit, beside a cluster without it.
     Tls(tls::Arguments),
+    /// The SQL proxy: a wake-up beside `ironpage endpoint start`, and connections and queries beside a plain TLS forwarder.
+    Proxy(proxy::Arguments),
     /// What changed between two reports (--save, --json) beyond noise. Exits with 2 if they cannot be compared.
     Compare {
         before: PathBuf,
@@ -67,6 +69,7 @@ fn main() -> ExitCode {
         Command::Branches(arguments) => branches::run(&arguments),
         Command::Redo(arguments) => redo::run(&arguments),
         Command::Tls(arguments) => tls::run(&arguments),
+        Command::Proxy(arguments) => proxy::run(&arguments),
         Command::Compare { before, after, fail_above } => {
             return match compared(&before, &after, fail_above) {
                 Ok(code) => code,

@@ -6,21 +6,31 @@ use crate::load::Measured;
 use crate::stock::Server;
 use anyhow::Context;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 /// The results of a run.
 pub struct Transactions {
     pub per_second: f64,
     pub measured: Measured,
+    /// The times from one transaction's end to the next one's. With one client and `--connect` they include the connection, which
+    /// the latencies in pgbench's log leave out.
+    pub cycles: Measured,
 }
 
 /// Runs pgbench's TPC-B with `clients` clients for `options.seconds`. `arguments` may select another script.
 pub fn measure(options: &Options, server: Server, clients: u32, arguments: &[&str]) -> anyhow::Result<Transactions> {
     let mut pgbench = server.client(&options.postgres_bindir.join("pgbench"));
+    pgbench.args(arguments);
+    measure_with(options, pgbench, clients, server.database)
+}
+
+/// Like [`measure`], with a command that has its own options. `database` may be a connection string.
+pub fn measure_with(options: &Options, mut pgbench: Command, clients: u32, database: &str) -> anyhow::Result<Transactions> {
     let (clients, seconds) = (clients.to_string(), options.seconds.to_string());
     let log = options.dir.join("transactions");
-    pgbench.args(["-n", "-c", &clients, "-j", "2", "-T", &seconds, "--log", "--log-prefix"]).arg(&log).args(arguments);
-    let said = run(pgbench.arg(server.database))?;
+    pgbench.args(["-n", "-c", &clients, "-j", "2", "-T", &seconds, "--log", "--log-prefix"]).arg(&log);
+    let said = run(pgbench.arg(database))?;
     let mut transactions = Vec::new();
     for entry in std::fs::read_dir(&options.dir).with_context(|| format!("reading {}", options.dir.display()))? {
         let path = entry.with_context(|| format!("reading {}", options.dir.display()))?.path();
@@ -31,7 +41,12 @@ pub fn measure(options: &Options, server: Server, clients: u32, arguments: &[&st
             std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
         }
     }
-    Ok(Transactions { per_second: rate(&said)?, measured: of(&transactions, Duration::from_secs(options.seconds)) })
+    let time = Duration::from_secs(options.seconds);
+    Ok(Transactions { per_second: rate(&said)?, measured: of(&transactions, time), cycles: of(&cycles(&transactions), time) })
+}
+
+fn cycles(transactions: &[(Duration, Duration)]) -> Vec<(Duration, Duration)> {
+    transactions.windows(2).map(|pair| (pair[1].1.saturating_sub(pair[0].1), pair[1].1)).collect()
 }
 
 /// Transactions per second, from pgbench's output.
@@ -64,6 +79,12 @@ fn of(transactions: &[(Duration, Duration)], time: Duration) -> Measured {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cycle_includes_the_time_between_transactions() {
+        let transactions: Vec<_> = ["0 1 500 0 7 001000", "0 2 500 0 7 009000"].into_iter().filter_map(transaction).collect();
+        assert_eq!(cycles(&transactions), [(Duration::from_millis(8), Duration::from_millis(7009))]);
+    }
 
     #[test]
     fn its_log_and_its_last_words_are_read() {
