@@ -15,13 +15,15 @@ use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::xact::Prepare;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackup, BaseBackupEnd, CHUNKS_PER_ITEM, Item};
-use ironpage_layout::wire::{ErrorCode, Kind, MAX_PAYLOAD};
+use ironpage_layout::wire::{ErrorCode, Kind, MAX_PAYLOAD, encode_frame};
 use ironpage_layout::{BlockNumber, Fork, Key, KeyKind, Lsn, RelTag, Term, Value};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// Pages in one item at most.
 const PAGES_PER_ITEM: usize = 64;
+/// Small items that share one write to the socket. There is one for every fork of every relation.
+const ITEMS_PER_WRITE: usize = 1024;
 /// Additional time for loading the head of a timeline that nobody has used yet.
 const LOAD_MAX: Duration = Duration::from_secs(60);
 /// A request waits no longer than this for its LSN.
@@ -72,8 +74,8 @@ pub async fn send(
     let Plan { items, keys, files, forks } = plan(timeline, lsn, request.flags.get()).map_err(Refused::Request)?;
     let prev_record_lsn = timeline.store().prev_record_lsn();
     let mut sender = Sender { writer, id, term: timeline.term(), items: 0 };
-    for item in items {
-        sender.send(|out| out.extend_from_slice(&item)).await?;
+    for batch in items.chunks(ITEMS_PER_WRITE) {
+        sender.send_all(batch).await?;
     }
     let mut keys = &keys[..];
     while let Some((&first, _)) = keys.split_first() {
@@ -149,6 +151,16 @@ impl Sender<'_> {
     async fn send(&mut self, payload: impl FnOnce(&mut Vec<u8>)) -> Result<(), Refused> {
         self.items += 1;
         Ok(self.writer.send(Kind::BaseBackupItem, self.id, self.term, payload).await?)
+    }
+
+    async fn send_all(&mut self, items: &[Vec<u8>]) -> Result<(), Refused> {
+        self.items += items.len() as u64;
+        let frames = |out: &mut Vec<u8>| {
+            for item in items {
+                encode_frame(out, Kind::BaseBackupItem, self.id, self.term, |out| out.extend_from_slice(item));
+            }
+        };
+        Ok(self.writer.send_frame(frames).await?)
     }
 
     async fn pages(&mut self, timeline: &Timeline, run: &[Key], lsn: Lsn) -> Result<(), Refused> {
