@@ -199,7 +199,8 @@ typedef enum IronpageProbe
 	IPP_UNLINK = 1 << 4,
 	IPP_TRUNCATE = 1 << 5,
 	IPP_PREFETCH = 1 << 6,
-	IPP_NBLOCKS = 1 << 7
+	IPP_NBLOCKS = 1 << 7,
+	IPP_EXISTS = 1 << 8
 } IronpageProbe;
 
 extern uint32 ironpage_probes_seen;

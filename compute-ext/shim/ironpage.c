@@ -1,6 +1,7 @@
 /*
  * ironpage.c: loads the extension: defines its settings and shared memory, and starts its parts in the right order.
  */
+#include "forks.h"
 #include "monitor.h"
 
 #include <fcntl.h>
@@ -133,6 +134,7 @@ shmem_request(void)
 	RequestAddinShmemSpace(MAXALIGN(sizeof(IronpageShared)));
 	RequestNamedLWLockTranche("ironpage_cache", IRONPAGE_PARTITIONS);
 	RequestNamedLWLockTranche("ironpage_lags", 1);
+	ironpage_forks_request();
 	ironpage_waits_request();
 }
 
@@ -170,6 +172,7 @@ shmem_startup(void)
 	ironpage_waits_startup();
 
 	ironpage_cache_create();
+	ironpage_forks_load();
 	ironpage_selftest_postmaster();
 }
 
@@ -208,6 +211,7 @@ _PG_init(void)
 	shmem_startup_hook = shmem_startup;
 
 	ironpage_smgr_install();
+	ironpage_direct_install();
 	ironpage_walproposer_register();
 	ironpage_janitor_register();
 	ironpage_files_register();

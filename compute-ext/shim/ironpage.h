@@ -96,6 +96,7 @@ typedef enum IronpageCounter
 	IPC_READ_ERRORS,
 	IPC_COMMITS,				/* of transactions that wrote */
 	IPC_DROPPED_SPANS,
+	IPC_CREATED_FORKS,			/* forks that got their files on first use */
 	IPC_COUNT
 } IronpageCounter;
 

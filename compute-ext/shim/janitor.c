@@ -5,7 +5,7 @@
  * them). When the cache is larger than the setting allows, it punches blocks out of the local files: only blocks whose
  * last change the pageserver has, that no pin holds, and that nobody has read since the clock's last turn.
  */
-#include "cache.h"
+#include "forks.h"
 #include "monitor.h"
 
 #include <fcntl.h>
@@ -13,7 +13,6 @@
 
 #include "access/xlog.h"
 #include "catalog/pg_database.h"
-#include "common/relpath.h"
 #include "miscadmin.h"
 #include "postmaster/bgworker.h"
 #include "postmaster/interrupt.h"
@@ -154,22 +153,6 @@ static RelFileNodeBackend
 node_of(const IronpageKey *key)
 {
 	return (RelFileNodeBackend) {{key->tablespace, key->database, key->relation}, InvalidBackendId};
-}
-
-/* Opens the segment file of a block. Returns -1 if there is none. */
-static int
-open_segment(const IronpageKey *key)
-{
-	char	   *base = relpathperm(node_of(key).node, (ForkNumber) key->fork);
-	char		path[MAXPGPATH];
-	uint32		segment = key->block / RELSEG_SIZE;
-
-	if (segment == 0)
-		strlcpy(path, base, sizeof(path));
-	else
-		snprintf(path, sizeof(path), "%s.%u", base, segment);
-	pfree(base);
-	return open(path, O_RDWR | O_CLOEXEC);
 }
 
 /*
@@ -323,7 +306,7 @@ punch_batch(IronpageEntry *batch, int count)
 		{
 			if (fd >= 0)
 				close(fd);
-			fd = open_segment(&batch[i].key);
+			fd = ironpage_open_segment(&batch[i].key, 0);
 			if (fd < 0 && errno != ENOENT)
 			{
 				ereport(LOG,

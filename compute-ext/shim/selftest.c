@@ -60,8 +60,10 @@ ironpage_selftest_postmaster(void)
 	smgrextend(reln, MAIN_FORKNUM, 0, page.data, true);
 	smgrcreate(reln, MAIN_FORKNUM, false);
 	(void) smgrprefetch(reln, MAIN_FORKNUM, 0);
+	(void) smgrexists(reln, MAIN_FORKNUM);
+	(void) smgrnblocks(reln, MAIN_FORKNUM);
 	smgrclose(reln);
-	report_missing(IPP_READ | IPP_WRITE | IPP_EXTEND | IPP_CREATE | IPP_PREFETCH, FATAL);
+	report_missing(IPP_READ | IPP_WRITE | IPP_EXTEND | IPP_CREATE | IPP_PREFETCH | IPP_EXISTS | IPP_NBLOCKS, FATAL);
 }
 
 /* Tests truncating and removing. Both look at buffers and notify other processes, which takes locks, so the janitor does it. */

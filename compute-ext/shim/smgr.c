@@ -7,8 +7,10 @@
  *
  * A block is read from the local file only if the cache map knows it. The partition's lock is held during the file
  * access, so that no punch, truncation or store comes in between. It is never held while waiting for the pageserver.
+ *
+ * A fork may have no files yet (forks.c). So each function asks for them before it calls md.c, or answers without them.
  */
-#include "cache.h"
+#include "forks.h"
 
 #include <link.h>
 #include <sys/mman.h>
@@ -73,6 +75,22 @@ lock_remote_block(SMgrRelation reln, const IronpageKey *key, LWLock **lock)
 	return false;
 }
 
+/* Returns the fork if it has no files yet. An open file is the quickest proof that it has some. */
+static IronpageFork *
+without_files(SMgrRelation reln, ForkNumber fork)
+{
+	return reln->md_num_open_segs[fork] > 0 ? NULL : ironpage_fork_without_files(reln->smgr_rnode, fork);
+}
+
+static void
+have_files(SMgrRelation reln, ForkNumber fork)
+{
+	IronpageFork *listed = without_files(reln, fork);
+
+	if (listed != NULL)
+		ironpage_fork_make_files(listed);
+}
+
 /* ---- writing ---- */
 
 /*
@@ -91,6 +109,7 @@ ironpage_write(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buff
 
 	if (ironpage_probed(reln->smgr_rnode.node, IPP_WRITE))
 		return;
+	have_files(reln, fork);
 	if (!lock_remote_block(reln, &key, &lock))
 	{
 		md.write(reln, fork, block, buffer, skip_fsync);
@@ -138,6 +157,7 @@ ironpage_extend(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buf
 
 	if (ironpage_probed(reln->smgr_rnode.node, IPP_EXTEND))
 		return;
+	have_files(reln, fork);
 	if (!ironpage_is_local(reln->smgr_rnode, fork, &generation))
 	{
 		ironpage_cache_throttle();
@@ -322,6 +342,7 @@ static void
 ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffer)
 {
 	IronpageKey key = ironpage_key(reln->smgr_rnode.node, fork, block);
+	IronpageFork *listed;
 	uint64		generation;
 
 	if (ironpage_probed(reln->smgr_rnode.node, IPP_READ))
@@ -332,6 +353,14 @@ ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffe
 	/* DELETE and VACUUM write much WAL without extending anything. */
 	ironpage_ingest_throttle_block();
 	ironpage_limit_read();
+	listed = without_files(reln, fork);
+	if (listed != NULL && block < listed->blocks && !ironpage_fork_try_files(listed))
+	{
+		/* Reads go on while the disk is full. Nothing was written to this fork, so the pageserver has the page. */
+		memcpy(buffer, ironpage_fetch(&key, 1, pg_atomic_read_u64(&ironpage_shared->horizon)).pages, BLCKSZ);
+		return;
+	}
+	have_files(reln, fork);
 	for (;;)
 	{
 		LWLock	   *lock = ironpage_lock_of(&key);
@@ -407,6 +436,12 @@ ironpage_writeback(SMgrRelation reln, ForkNumber fork, BlockNumber block, BlockN
 
 /* ---- files ---- */
 
+static bool
+ironpage_exists(SMgrRelation reln, ForkNumber fork)
+{
+	return ironpage_probed(reln->smgr_rnode.node, IPP_EXISTS) || without_files(reln, fork) != NULL || md.exists(reln, fork);
+}
+
 static void
 ironpage_create(SMgrRelation reln, ForkNumber fork, bool redo)
 {
@@ -414,6 +449,8 @@ ironpage_create(SMgrRelation reln, ForkNumber fork, bool redo)
 
 	if (ironpage_probed(node, IPP_CREATE))
 		return;
+	/* If the fork exists, md.c must find that out. */
+	have_files(reln, fork);
 	md.create(reln, fork, redo);
 
 	/*
@@ -465,8 +502,12 @@ ironpage_unlink(RelFileNodeBackend node, ForkNumber fork, bool redo)
 		ForkNumber	last = fork == InvalidForkNumber ? MAX_FORKNUM : fork;
 
 		for (ForkNumber each = first; each <= last; each++)
-			if (each == MAIN_FORKNUM || each == VISIBILITYMAP_FORKNUM)
-				ironpage_forget(node.node, each, 0, blocks_on_disk(node.node, each));
+		{
+			if (each != MAIN_FORKNUM && each != VISIBILITYMAP_FORKNUM)
+				continue;
+			ironpage_fork_remove(node.node, each);
+			ironpage_forget(node.node, each, 0, blocks_on_disk(node.node, each));
+		}
 	}
 	md.unlink(node, fork, redo);
 	if (!RelFileNodeBackendIsTemp(node) && (fork == INIT_FORKNUM || fork == InvalidForkNumber))
@@ -477,12 +518,17 @@ ironpage_unlink(RelFileNodeBackend node, ForkNumber fork, bool redo)
 static BlockNumber
 ironpage_nblocks(SMgrRelation reln, ForkNumber fork)
 {
+	IronpageFork *listed;
+
 	/*
 	 * Every scan asks for the size first. So Postgres's launcher of subscription workers waits here before it reads its
 	 * catalog.
 	 */
 	ironpage_subscriptions_hold_launcher();
-	return ironpage_probed(reln->smgr_rnode.node, IPP_NBLOCKS) ? 0 : md.nblocks(reln, fork);
+	if (ironpage_probed(reln->smgr_rnode.node, IPP_NBLOCKS))
+		return 0;
+	listed = without_files(reln, fork);
+	return listed != NULL ? listed->blocks : md.nblocks(reln, fork);
 }
 
 /*
@@ -494,6 +540,13 @@ ironpage_truncate(SMgrRelation reln, ForkNumber fork, BlockNumber old_blocks, Bl
 {
 	if (ironpage_probed(reln->smgr_rnode.node, IPP_TRUNCATE))
 		return;
+
+	/* mdtruncate() only cuts segments that mdnblocks() has opened, and `old_blocks` may have come from the list of forks. */
+	if (reln->md_num_open_segs[fork] == 0)
+	{
+		have_files(reln, fork);
+		(void) md.nblocks(reln, fork);
+	}
 	if (!SmgrIsTemp(reln) && old_blocks > blocks)
 		ironpage_forget(reln->smgr_rnode.node, fork, blocks, old_blocks - blocks);
 	md.truncate(reln, fork, old_blocks, blocks);
@@ -558,6 +611,7 @@ ironpage_smgr_install(void)
 				(errmsg("could not make the storage manager table writable: %m"),
 				 errhint("A security policy forbids mprotect(2) for this process; allow it for the endpoint's Postgres.")));
 	search.found->create = ironpage_create;
+	search.found->exists = ironpage_exists;
 	search.found->unlink = ironpage_unlink;
 	search.found->extend = ironpage_extend;
 	search.found->prefetch = ironpage_prefetch;

@@ -49,6 +49,7 @@ const char *const ironpage_counter_names[IPC_COUNT] = {
 	[IPC_READ_ERRORS] = "read_errors",
 	[IPC_COMMITS] = "commits",
 	[IPC_DROPPED_SPANS] = "dropped_spans",
+	[IPC_CREATED_FORKS] = "created_forks",
 };
 
 uint64

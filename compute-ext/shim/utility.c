@@ -12,6 +12,7 @@
 #include "commands/defrem.h"
 #include "commands/tablespace.h"
 #include "commit.h"
+#include "forks.h"
 #include "miscadmin.h"
 #include "monitor.h"
 #include "move.h"
@@ -287,6 +288,7 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 			break;
 		case T_DropdbStmt:
 			dropped = get_database_oid(((DropdbStmt *) statement)->dbname, true);
+			ironpage_direct_drops(dropped);
 			break;
 		default:
 			break;
@@ -308,7 +310,10 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 		ironpage_commit_release_cancels();
 	}
 	if (OidIsValid(dropped))
+	{
+		ironpage_direct_drops(InvalidOid);
 		ironpage_cache_database_dropped(dropped);
+	}
 	if (copies_sequences(statement))
 		have_sequences_logged(statement);
 	ironpage_commit_end_command();
@@ -353,6 +358,15 @@ transaction_event(XactEvent event, void *argument)
 	if (event == XACT_EVENT_ABORT && OidIsValid(created_database))
 		ironpage_cache_database_dropped(created_database);
 	created_database = InvalidOid;
+	ironpage_direct_drops(InvalidOid);
+}
+
+/* DROP DATABASE refuses to run in a subtransaction, whose error may be caught. */
+static void
+subtransaction_event(SubXactEvent event, SubTransactionId id, SubTransactionId parent, void *argument)
+{
+	if (event == SUBXACT_EVENT_ABORT_SUB)
+		ironpage_direct_drops(InvalidOid);
 }
 
 /*
@@ -383,5 +397,6 @@ ironpage_utility_init(void)
 	previous_object_access = object_access_hook;
 	object_access_hook = object_access;
 	RegisterXactCallback(transaction_event, NULL);
+	RegisterSubXactCallback(subtransaction_event, NULL);
 	ironpage_move_init();
 }

@@ -1,6 +1,7 @@
 //! A base backup from the pageserver, written as the files of a data directory.
 
 use crate::error::{AtPath, Error, Result};
+use crate::forks::Forks;
 use crate::paths::DataDir;
 use crate::user::Owner;
 use ironpage_client::{Client, Identity, Peer};
@@ -17,11 +18,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
-use std::num::NonZero;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::thread::available_parallelism;
 use std::time::Duration;
 use zerocopy::little_endian::{U32, U64};
 
@@ -43,6 +42,8 @@ pub struct Received {
     pub prepared: usize,
     /// The files that belong to the branch.
     pub files: KnownFiles,
+    /// The forks that got no files. The caller writes this list into the data directory.
+    pub(crate) forks: Forks,
 }
 
 /// Replication origins an endpoint can follow: its max_replication_slots.
@@ -94,35 +95,13 @@ fn receive(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, flags: u32, da
                     )));
                 }
                 let (origins, prepared, of_branch) = (files.origins.len(), files.prepared, std::mem::take(&mut files.of_branch));
-                files.finish()?;
+                let forks = files.finish(flags)?;
                 let control = control.ok_or_else(|| broken("it has no pg_control".into()))?;
                 let prev_record_lsn = Lsn(end.prev_record_lsn.get());
-                return Ok(Received { control, prev_record_lsn, origins, prepared, files: of_branch });
+                return Ok(Received { control, prev_record_lsn, origins, prepared, files: of_branch, forks });
             }
             other => return Err(client.unexpected(other, "BaseBackupItem").into()),
         }
-    }
-}
-
-/// Threads that make files.
-const THREADS_MAX: usize = 4;
-
-/// A file of a relation, and how long it is to be.
-struct Sized {
-    path: PathBuf,
-    bytes: u64,
-    /// Whether the file exists, because pages were written to it.
-    is_there: bool,
-}
-
-impl Sized {
-    fn make(&self, owner: &Owner) -> Result<()> {
-        let path = &self.path;
-        let file = match self.is_there {
-            true => File::options().write(true).open(path).at("open", path)?,
-            false => owner.create_file(path)?,
-        };
-        file.set_len(self.bytes).at("set the size of", path)
     }
 }
 
@@ -237,39 +216,48 @@ impl<'a> Files<'a> {
         if is_whole { file.set_permissions(mode).at("change the mode of", &at) } else { Ok(()) }
     }
 
-    /// Gives the relations' files their sizes. Unlogged relations begin as they do after a crash.
-    fn finish(mut self) -> Result<()> {
+    /// Gives the relations' files their sizes. Unlogged relations begin as they do after a crash. Logged relations only
+    /// get files if their pages came too; otherwise their forks are returned.
+    fn finish(mut self, flags: u32) -> Result<Forks> {
         if !self.origins.is_empty() {
             self.file(&self.root.join(replication_origin::CHECKPOINT), &replication_origin::encode(&self.origins))?;
         }
-        let (mut files, mut inits) = (Vec::new(), Vec::new());
+        let (mut listed, mut directories) = (Vec::new(), BTreeSet::new());
         for (rel, fork, blocks) in std::mem::take(&mut self.sizes) {
             if fork == Fork::Init {
-                inits.push((rel, blocks));
+                self.set_size(rel, fork, blocks)?;
+                self.copy_init(rel, blocks)?;
             } else if self.is_unlogged(rel) {
                 continue;
-            }
-            for segment in 0..blocks.div_ceil(SEGMENT_BLOCKS).max(1) {
-                let path = self.relation_path(rel, fork, segment)?;
-                let blocks = (blocks - segment * SEGMENT_BLOCKS).min(SEGMENT_BLOCKS);
-                files.push(Sized { is_there: self.paged.contains(&path), path, bytes: u64::from(blocks) * PAGE_SIZE as u64 });
+            } else if flags & ALL_PAGES != 0 {
+                self.set_size(rel, fork, blocks)?;
+            } else {
+                directories.insert((rel.tablespace, rel.database));
+                listed.push((rel, fork, blocks));
             }
         }
-        // Making a file takes some 20 µs, and every table, index and catalog has one. So several threads share the work.
-        let threads = available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
-        let (owner, parts) = (self.owner, files.chunks(files.len().div_ceil(threads).max(1)));
-        std::thread::scope(|scope| {
-            let makers: Vec<_> = parts.map(|part| scope.spawn(|| part.iter().try_for_each(|file| file.make(owner)))).collect();
-            let ends = makers.into_iter().map(|maker| maker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-            ends.collect::<Result<()>>()
-        })?;
-        inits.into_iter().try_for_each(|(rel, blocks)| self.copy_init(rel, blocks))
+        for (tablespace, database) in directories {
+            self.directory(&database_directory(tablespace, database))?;
+        }
+        Ok(Forks::new(listed))
+    }
+
+    fn set_size(&mut self, rel: RelTag, fork: Fork, blocks: u32) -> Result<()> {
+        for (segment, bytes) in segments(blocks) {
+            let path = self.relation_path(rel, fork, segment)?;
+            let file = match self.paged.contains(&path) {
+                true => File::options().write(true).open(&path).at("open", &path)?,
+                false => self.owner.create_file(&path)?,
+            };
+            file.set_len(bytes).at("set the size of", &path)?;
+        }
+        Ok(())
     }
 
     /// Does what crash recovery would do (ResetUnloggedRelations, reinit.c). Postgres skips it, because the data
     /// directory looks cleanly shut down.
     fn copy_init(&mut self, rel: RelTag, blocks: u32) -> Result<()> {
-        for segment in 0..blocks.div_ceil(SEGMENT_BLOCKS).max(1) {
+        for (segment, _) in segments(blocks) {
             let from = self.relation_path(rel, Fork::Init, segment)?;
             let to = self.relation_path(rel, Fork::Main, segment)?;
             let mut source = File::open(&from).at("open", &from)?;
@@ -319,6 +307,12 @@ impl<'a> Files<'a> {
         let name = format!("{}{}", rel.relation, fork.suffix());
         Ok(directory.join(if segment == 0 { name } else { format!("{name}.{segment}") }))
     }
+}
+
+/// The numbers of a fork's files, and their lengths in bytes. An empty fork has one file.
+pub(crate) fn segments(blocks: u32) -> impl Iterator<Item = (u32, u64)> {
+    let bytes = move |segment: u32| u64::from((blocks - segment * SEGMENT_BLOCKS).min(SEGMENT_BLOCKS)) * PAGE_SIZE as u64;
+    (0..blocks.div_ceil(SEGMENT_BLOCKS).max(1)).map(move |segment| (segment, bytes(segment)))
 }
 
 fn too_large(rel: RelTag) -> Error {

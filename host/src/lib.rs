@@ -24,6 +24,7 @@ mod creation;
 pub mod error;
 mod failure;
 pub mod files;
+mod forks;
 mod launcher;
 pub mod lease;
 pub mod log;

@@ -48,6 +48,7 @@ pub fn prepare(
     let received = postgres::with_library(paths, programs, fetch)?;
     let (received, prepared_max) = without_requirements(received)?;
     control::write(data_dir, &received, lsn, system_id, &blank_page(lsn, system_id))?;
+    received.forks.write(data_dir)?;
     let signal = data_dir.path.join(STANDBY_SIGNAL);
     data_dir.owner.create_file(&signal)?;
     let mut files = BranchFiles::new(data_dir, received.files.clone());

@@ -3,16 +3,20 @@
 //! Nothing in a data directory is flushed while its server runs. The stop flushes what it keeps, so that it survives a
 //! boot of the machine. The next start durably removes the note before the server changes these files.
 
+use crate::basebackup::segments;
 use crate::error::{AtPath, Result};
 use crate::files::{self, Lasting};
+use crate::forks::Forks;
+use crate::log;
 use crate::paths::{DataDir, Paths};
 use crate::user::Owner;
 use ironpage_layout::postgres::control::{ControlFile, state};
-use ironpage_layout::rel::TABLESPACE_VERSION_DIRECTORY;
-use ironpage_layout::{Lsn, Term, TimelineId};
+use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS, TABLESPACE_VERSION_DIRECTORY};
+use ironpage_layout::{Lsn, Oid, RelTag, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -76,9 +80,13 @@ pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, term: Term)
         return Ok(None);
     }
     DirBuilder::new().mode(0o700).create(&kept).at("create directory", &kept)?;
+    let forks = Forks::read(data_dir).unwrap_or_else(|error| {
+        log::write(log::Level::Warn, &format!("the free space maps of tables that this server has not used are lost: {error}"));
+        Forks::default()
+    });
     let mut lengths = BTreeMap::new();
     for directory in database_directories(&data_dir.path) {
-        keep_of_database(data_dir, &directory, &kept, &mut lengths)?;
+        keep_of_database(data_dir, &directory, &kept, &forks, &mut lengths)?;
     }
     for name in names(&data_dir.path.join(STATISTICS)) {
         link(&data_dir.path, &kept.join(FILES), &Path::new(STATISTICS).join(name), &data_dir.owner)?;
@@ -136,7 +144,28 @@ fn relation_of(name: &str) -> Option<(&str, &str)> {
     relation.bytes().all(|byte| byte.is_ascii_digit()).then_some((relation, fork))
 }
 
-fn keep_of_database(data_dir: &DataDir, directory: &Path, kept: &Path, lengths: &mut BTreeMap<PathBuf, u64>) -> Result<()> {
+/// The tablespace and the database of one of the [`database_directories`].
+fn database_of(directory: &Path) -> Option<(Oid, Oid)> {
+    match directory.to_str()?.split('/').collect::<Vec<_>>()[..] {
+        ["base", database] => Some((DEFAULT_TABLESPACE, database.parse().ok()?)),
+        ["pg_tblspc", tablespace, _, database] => Some((tablespace.parse().ok()?, database.parse().ok()?)),
+        _ => None,
+    }
+}
+
+/// The size of a logged relation at the start, by the name of its first file.
+fn listed_blocks(forks: &Forks, database: Option<(Oid, Oid)>, relation: &str) -> Option<u32> {
+    let (tablespace, database) = database?;
+    forks.blocks(RelTag { tablespace, database, relation: relation.parse().ok()? })
+}
+
+fn keep_of_database(
+    data_dir: &DataDir,
+    directory: &Path,
+    kept: &Path,
+    forks: &Forks,
+    lengths: &mut BTreeMap<PathBuf, u64>,
+) -> Result<()> {
     let names = names(&data_dir.path.join(directory));
     let with_fork = |wanted: &str| -> BTreeSet<&str> {
         names
@@ -146,11 +175,22 @@ fn keep_of_database(data_dir: &DataDir, directory: &Path, kept: &Path, lengths: 
             .map(|(relation, _)| relation)
             .collect()
     };
-    let (unlogged, mapped) = (with_fork("init"), with_fork("fsm"));
+    let (unlogged, mut mapped, used) = (with_fork("init"), with_fork("fsm"), with_fork(""));
+    // A table that this server has not used has no file. It is as long as it was at the start.
+    let database = database_of(directory);
+    mapped.retain(|relation| {
+        if used.contains(relation) {
+            return true;
+        }
+        let Some(blocks) = listed_blocks(forks, database, relation) else { return false };
+        let name = |segment| if segment == 0 { relation.to_string() } else { format!("{relation}.{segment}") };
+        lengths.extend(segments(blocks).map(|(segment, bytes)| (directory.join(name(segment)), bytes)));
+        true
+    });
     for name in &names {
         let Some((relation, fork)) = relation_of(name) else { continue };
         let path = directory.join(name);
-        if fork == "fsm" || unlogged.contains(relation) && fork != "init" {
+        if fork == "fsm" && mapped.contains(relation) || unlogged.contains(relation) && fork != "init" {
             link(&data_dir.path, &kept.join(FILES), &path, &data_dir.owner)?;
         } else if fork.is_empty() && mapped.contains(relation) {
             let file = data_dir.path.join(&path);
@@ -174,9 +214,9 @@ fn link(from: &Path, to: &Path, path: &Path, owner: &Owner) -> Result<()> {
 
 /// Moves the kept files into a new data directory, or drops them if `note` is `None`. Afterwards nothing is kept any more,
 /// because the server changes these files.
-pub fn take_over(data_dir: &DataDir, paths: &Paths, note: Option<&Note>) -> Result<()> {
+pub fn take_over(data_dir: &DataDir, paths: &Paths, note: Option<&Note>, forks: &mut Forks) -> Result<()> {
     remove_note(paths)?;
-    let taken = note.map_or(Ok(()), |note| take(data_dir, &files_dir(paths), note));
+    let taken = note.map_or(Ok(()), |note| take(data_dir, &files_dir(paths), note, forks));
     files::remove_if_there(&paths.kept())?;
     taken
 }
@@ -191,49 +231,60 @@ pub fn remove_note(paths: &Paths) -> Result<()> {
     files::sync_parent(&path)
 }
 
-fn take(data_dir: &DataDir, kept: &Path, note: &Note) -> Result<()> {
-    for name in names(&kept.join(STATISTICS)) {
-        replace(kept, &data_dir.path, &Path::new(STATISTICS).join(name))?;
+fn take(data_dir: &DataDir, kept: &Path, note: &Note, forks: &mut Forks) -> Result<()> {
+    // The maps must not name blocks that do not exist, so the lengths come first.
+    for (rel, blocks) in note.lengths.iter().filter_map(|(path, length)| end_of(path, *length)) {
+        forks.lengthen(rel, blocks);
     }
-    for directory in database_directories(kept) {
-        let there = data_dir.path.join(&directory);
-        for name in names(&kept.join(&directory)) {
-            // Of a logged relation, only the free space map may be replaced.
-            let is_known = relation_of(&name).is_some_and(|(relation, fork)| {
-                there.join(relation).is_file() && (fork == "fsm" || there.join(format!("{relation}_init")).is_file())
-            });
-            if is_known {
-                replace(kept, &data_dir.path, &directory.join(name))?;
-            }
+    for name in names(&kept.join(STATISTICS)) {
+        let to = data_dir.path.join(STATISTICS).join(&name);
+        fs::rename(kept.join(STATISTICS).join(name), &to).at("replace", &to)?;
+    }
+    database_directories(kept).iter().try_for_each(|directory| take_of_database(data_dir, kept, directory, forks))
+}
+
+/// The relation of a main fork's file, and the number of blocks up to the end of that file. `None` for an empty file,
+/// because a truncation leaves such files behind the relation's end (mdtruncate, md.c).
+fn end_of(path: &Path, length: u64) -> Option<(RelTag, u32)> {
+    let ((tablespace, database), name) = (database_of(path.parent()?)?, path.file_name()?.to_str()?);
+    let (relation, segment) = name.split_once('.').unwrap_or((name, "0"));
+    let blocks = u32::try_from(length / PAGE_SIZE as u64).ok().filter(|blocks| *blocks > 0)?;
+    let end = segment.parse::<u32>().ok()?.checked_mul(SEGMENT_BLOCKS)?.checked_add(blocks)?;
+    Some((RelTag { tablespace, database, relation: relation.parse().ok()? }, end))
+}
+
+/// Puts the kept directory in the place of the new one. Most tables have a free space map, while the new directory has
+/// only a few files, so these are the ones that move.
+fn take_of_database(data_dir: &DataDir, kept: &Path, directory: &Path, forks: &Forks) -> Result<()> {
+    let (old, new, database) = (kept.join(directory), data_dir.path.join(directory), database_of(directory));
+    if !new.is_dir() {
+        return Ok(());
+    }
+    let list = |directory: &Path| -> Result<Vec<_>> {
+        fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect()).at("list", directory)
+    };
+    let made = list(&new)?;
+    let unlogged: BTreeSet<_> = made.iter().filter_map(|name| name.to_str()?.strip_suffix("_init")).collect();
+    for name in list(&old)? {
+        // Of a logged relation, only the free space map may stay.
+        let is_known = name.to_str().and_then(relation_of).is_some_and(|(relation, fork)| {
+            fork != "init" && unlogged.contains(relation) || fork == "fsm" && listed_blocks(forks, database, relation).is_some()
+        });
+        if !is_known {
+            files::remove_if_there(&old.join(name))?;
         }
     }
-    for (path, length) in &note.lengths {
-        lengthen(data_dir, &data_dir.path.join(path), *length)?;
+    for name in &made {
+        match fs::hard_link(new.join(name), old.join(name)) {
+            // The rows of an unlogged table take the place of the copy of its init fork.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            linked => linked.at("link", &new.join(name))?,
+        }
     }
-    Ok(())
-}
-
-/// Moves a file, in place of one that may be there.
-fn replace(from: &Path, to: &Path, path: &Path) -> Result<()> {
-    let (from, to) = (from.join(path), to.join(path));
-    fs::rename(&from, &to).at("replace", &to)
-}
-
-/// Adds empty blocks, which Postgres had added without WAL, until the file has this length.
-fn lengthen(data_dir: &DataDir, path: &Path, length: u64) -> Result<()> {
-    let file = match File::options().write(true).open(path) {
-        // A whole segment may consist of such blocks. Create it if its relation exists.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound && length > 0 => match path.with_extension("").is_file() {
-            true => data_dir.owner.create_file(path)?,
-            false => return Ok(()),
-        },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        opened => opened.at("open", path)?,
-    };
-    if file.metadata().at("look at", path)?.len() < length {
-        file.set_len(length).at("set the size of", path)?;
-    }
-    Ok(())
+    data_dir.owner.give(&File::open(&old).at("open", &old)?, &old)?;
+    let aside = old.with_extension("new");
+    fs::rename(&new, &aside).at("move", &new)?;
+    fs::rename(&old, &new).inspect_err(|_| drop(fs::rename(&aside, &new))).at("move", &old)
 }
 
 #[cfg(test)]
@@ -243,6 +294,8 @@ mod tests {
 
     const BRANCH: TimelineId = TimelineId([1; 16]);
     const END: Lsn = Lsn(0x300_0100);
+    /// A logged table. The branch has one block of it.
+    const TABLE: RelTag = RelTag { tablespace: DEFAULT_TABLESPACE, database: 5, relation: 100 };
 
     struct Endpoint(Paths);
 
@@ -275,7 +328,10 @@ mod tests {
 
         fn start(&self, data_dir: &DataDir, timeline: TimelineId, start: Lsn) -> bool {
             let note = Note::read(&self.0, timeline, start).unwrap();
-            take_over(data_dir, &self.0, note.as_ref()).unwrap();
+            let mut forks = Forks::new(vec![(TABLE, ironpage_layout::Fork::Main, 1)]);
+            take_over(data_dir, &self.0, note.as_ref(), &mut forks).unwrap();
+            files::remove_if_there(&data_dir.path.join("ironpage.forks")).unwrap();
+            forks.write(data_dir).unwrap();
             note.is_some()
         }
     }
@@ -287,7 +343,7 @@ mod tests {
     }
 
     const OLD: [(&str, &str); 7] = [
-        ("base/5/100", "a table with two empty blocks"),
+        ("base/5/100", "a table"),
         ("base/5/100_fsm", "its map"),
         ("base/5/200", "rows of an unlogged table"),
         ("base/5/200_init", "init"),
@@ -296,25 +352,34 @@ mod tests {
         ("base/5/t3_400", "temporary"),
     ];
     const NEW: [(&str, &str); 4] =
-        [("base/5/100", "a table"), ("base/5/200", "init"), ("base/5/200_init", "init"), ("pg_stat/none", "")];
+        [("base/5/PG_VERSION", "15"), ("base/5/200", "init"), ("base/5/200_init", "init"), ("pg_stat/none", "")];
 
     #[test]
     fn a_start_where_a_clean_stop_ended_takes_over_what_wal_does_not_have() {
         let endpoint = Endpoint::new("same");
         let old = endpoint.data_dir("t1", &OLD);
+        File::options().write(true).open(old.path.join("base/5/100")).unwrap().set_len(3 * PAGE_SIZE as u64).unwrap();
         endpoint.stop(&old, state::SHUTDOWNED);
         fs::remove_dir_all(&old.path).unwrap();
         fs::write(files_dir(&endpoint.0).join("base/5/100"), "forged").unwrap();
         let new = endpoint.data_dir("t2", &NEW);
         assert!(endpoint.start(&new, BRANCH, END));
         let read = |path: &str| fs::read_to_string(new.path.join(path)).ok();
-        assert!(read("base/5/100").unwrap().starts_with("a table"), "a logged table is never replaced");
+        assert_eq!(read("base/5/100"), None, "a logged table is never taken over");
+        assert_eq!(read("base/5/PG_VERSION").as_deref(), Some("15"));
         assert_eq!(read("base/5/100_fsm").as_deref(), Some("its map"));
         assert_eq!(read("base/5/200").as_deref(), Some("rows of an unlogged table"));
         assert_eq!(read("pg_stat/pgstat.stat").as_deref(), Some("counts"));
         assert_eq!((read("base/5/300_fsm"), read("base/5/t3_400")), (None, None));
-        assert_eq!(fs::metadata(new.path.join("base/5/100")).unwrap().len(), OLD[0].1.len() as u64);
-        assert!(!endpoint.start(&new, BRANCH, END), "once, because the server changes the files");
+        assert_eq!(Forks::read(&new).unwrap().blocks(TABLE), Some(3));
+
+        // The second server never uses the table, so the table has no file at the stop.
+        endpoint.stop(&new, state::SHUTDOWNED);
+        let third = endpoint.data_dir("t3", &NEW);
+        assert!(endpoint.start(&third, BRANCH, END));
+        assert_eq!(fs::read_to_string(third.path.join("base/5/100_fsm")).unwrap(), "its map");
+        assert_eq!(Forks::read(&third).unwrap().blocks(TABLE), Some(3));
+        assert!(!endpoint.start(&third, BRANCH, END), "once, because the server changes the files");
     }
 
     #[test]

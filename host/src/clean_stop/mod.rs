@@ -10,6 +10,7 @@ mod local;
 mod remote;
 
 use crate::error::{Error, Result};
+use crate::forks::Forks;
 use crate::paths::{DataDir, Paths};
 use crate::sys::{Signals, Woken};
 use crate::{files, log};
@@ -79,8 +80,9 @@ impl Run<'_> {
     }
 
     /// Moves the files of the branch's last stop into the new data directory, if they fit a server that starts at `start`.
-    /// Returns whether it did. The only error is [`Error::Interrupted`], which leaves the files for the next start.
-    pub fn take_over(&self, start: Lsn) -> Result<bool> {
+    /// Returns whether it did. `forks` get the blocks that only those files know of. The only error is
+    /// [`Error::Interrupted`], which leaves the files for the next start.
+    pub fn take_over(&self, start: Lsn, forks: &mut Forks) -> Result<bool> {
         let note = self.find(start)?;
         if let Err(error) = Remote::connect(self, &|| None).and_then(Remote::remove) {
             log::write(
@@ -88,7 +90,7 @@ impl Run<'_> {
                 &format!("the pageserver may keep an outdated copy of {WHAT} until the next stop: {error}"),
             );
         }
-        if let Err(error) = local::take_over(self.data_dir, self.paths, note.as_ref()) {
+        if let Err(error) = local::take_over(self.data_dir, self.paths, note.as_ref(), forks) {
             log::write(log::Level::Warn, &format!("{WHAT} of the last stop are lost: {error}"));
             return Ok(false);
         }

@@ -540,7 +540,9 @@ impl Supervisor {
             subscriptions: if is_own { Subscriptions::Own } else { Subscriptions::Inherited },
         };
         ticket.write(&data_dir.path, &self.owner)?;
-        let took_over = self.clean_stop(data_dir, identity).take_over(lsn)?;
+        let mut forks = received.forks;
+        let took_over = self.clean_stop(data_dir, identity).take_over(lsn, &mut forks)?;
+        forks.write(data_dir)?;
         self.primary = Some(Primary { identity, took_over });
         data_dir.hand_over()?;
         Ok(settings)

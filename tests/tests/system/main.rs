@@ -48,6 +48,7 @@ mod subscriptions;
 mod time_travel;
 mod units;
 mod upgrades;
+mod waking;
 mod wal_ends;
 
 /// How often or how long something is done: the short form, and the long one.

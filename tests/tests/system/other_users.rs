@@ -34,7 +34,7 @@ fn nobody_else_enters_a_data_directory_before_it_is_whole() {
     fs::write(&library, "").unwrap();
     let mut start = cluster.command(&["endpoint", "start", "main"]).spawn().unwrap();
     let ours = rights(endpoint).unwrap().0;
-    let filled = |entry: fs::DirEntry| entry.path().join("base/1/1259").exists().then(|| rights(&entry.path())).flatten();
+    let filled = |entry: fs::DirEntry| entry.path().join("base/1/PG_VERSION").exists().then(|| rights(&entry.path())).flatten();
     let begun = eventually("a base backup", MINUTE, || fs::read_dir(endpoint).unwrap().flatten().find_map(filled));
     assert_eq!(begun, (ours, 0o700));
     fs::remove_file(&library).unwrap();
