@@ -92,6 +92,69 @@ ironpage_lock_of(const IronpageKey *key)
 	return &ironpage_locks[ironpage_rs_map_partition(ironpage_map, key)].lock;
 }
 
+int
+ironpage_compare_keys(const IronpageKey *a, const IronpageKey *b)
+{
+#define COMPARE(member) if (a->member != b->member) return a->member < b->member ? -1 : 1
+	COMPARE(tablespace);
+	COMPARE(database);
+	COMPARE(relation);
+	COMPARE(fork);
+	COMPARE(block);
+#undef COMPARE
+	return 0;
+}
+
+void
+ironpage_lock_run(const IronpageKey *first, uint32 count, IronpageLocked *locked)
+{
+	bool		wanted[IRONPAGE_PARTITIONS] = {false};
+	IronpageKey key = *first;
+
+	Assert(count <= IRONPAGE_GROUP);
+	for (uint32 i = 0; i < count; i++, key.block++)
+		wanted[ironpage_rs_map_partition(ironpage_map, &key)] = true;
+	locked->count = 0;
+	for (int partition = 0; partition < IRONPAGE_PARTITIONS; partition++)
+	{
+		if (wanted[partition])
+		{
+			LWLockAcquire(ironpage_lock_of_bucket(partition), LW_EXCLUSIVE);
+			locked->partitions[locked->count++] = partition;
+		}
+	}
+}
+
+void
+ironpage_unlock_run(IronpageLocked *locked)
+{
+	while (locked->count > 0)
+		LWLockRelease(ironpage_lock_of_bucket(locked->partitions[--locked->count]));
+}
+
+bool
+ironpage_is_valid_here(const IronpageKey *key)
+{
+	LWLock	   *lock = ironpage_lock_of(key);
+	IronpageEntry entry;
+	bool		valid;
+
+	LWLockAcquire(lock, LW_SHARED);
+	valid = ironpage_rs_map_find(ironpage_map, key, &entry) == 0;
+	LWLockRelease(lock);
+	return valid;
+}
+
+uint32
+ironpage_missing_run(const IronpageKey *key, uint32 most)
+{
+	IronpageKey each = *key;
+
+	while (each.block - key->block < most && !ironpage_is_valid_here(&each))
+		each.block++;
+	return each.block - key->block;
+}
+
 /*
  * Temporary and unlogged relations have no WAL from which the pageserver could restore them. The WAL of free space maps
  * is not reliable: an outdated map would name blocks beyond a relation's end. So they only exist in the data directory.
@@ -163,17 +226,13 @@ ironpage_written_now(const IronpageKey *key, const char *page)
 	return written;
 }
 
-void
-ironpage_put(const IronpageKey *key, const IronpageWritten *written)
+bool
+ironpage_try_put(const IronpageKey *key, const IronpageWritten *written)
 {
 	static uint32 puts;
 
 	if (ironpage_rs_map_put(ironpage_map, key, written) != 0)
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("the page cache has no room for block %u of relation %u/%u/%u", key->block, key->tablespace,
-						key->database, key->relation),
-				 errdetail("It holds " UINT64_FORMAT " blocks.", ironpage_rs_map_count(ironpage_map))));
+		return false;
 
 	/* The janitor looks at the cache ten times a second. If the cache grows fast, wake it earlier. */
 	if (++puts % 256 == 0 && ironpage_rs_map_count(ironpage_map) > ironpage_cache_target())
@@ -183,6 +242,18 @@ ironpage_put(const IronpageKey *key, const IronpageWritten *written)
 		if (latch)
 			SetLatch(latch);
 	}
+	return true;
+}
+
+void
+ironpage_put(const IronpageKey *key, const IronpageWritten *written)
+{
+	if (!ironpage_try_put(key, written))
+		ereport(ERROR,
+				(errcode(ERRCODE_OUT_OF_MEMORY),
+				 errmsg("the page cache has no room for block %u of relation %u/%u/%u", key->block, key->tablespace,
+						key->database, key->relation),
+				 errdetail("It holds " UINT64_FORMAT " blocks.", ironpage_rs_map_count(ironpage_map))));
 }
 
 /* Forgets all blocks that match. It looks at every bucket, so use it for conditions that cover many blocks. */

@@ -89,6 +89,7 @@ extern int	ironpage_rs_map_remove(void *base, const IronpageKey *key);
 extern int	ironpage_rs_map_remove_matching(void *base, uint32 bucket, const IronpageMatch *which);
 extern int	ironpage_rs_map_matching(void *base, uint32 bucket, const IronpageMatch *which, IronpageEntry *out, uint32 room);
 extern int	ironpage_rs_map_pinned(void *base, uint32 bucket, uint32 pin, IronpageEntry *out, uint32 room);
+extern int	ironpage_rs_map_keys(void *base, uint32 bucket, IronpageKey *out, uint32 room);
 extern int	ironpage_rs_map_sweep(void *base, uint32 bucket, const IronpageView *view, IronpageEntry *out, uint32 room, uint64 *tally);
 extern int	ironpage_rs_pin_now(const IronpageEntry *entry, const IronpageView *view);
 extern int	ironpage_rs_standing_pin(const IronpageKey *key, const char *page);
@@ -112,7 +113,37 @@ ironpage_lock_of_bucket(uint32 bucket)
 	return &ironpage_locks[bucket % IRONPAGE_PARTITIONS].lock;
 }
 
+static inline bool
+ironpage_same_fork(const IronpageKey *a, const IronpageKey *b)
+{
+	return a->relation == b->relation && a->fork == b->fork && a->database == b->database && a->tablespace == b->tablespace;
+}
+
+/* Orders blocks by their files, and within them. */
+extern int	ironpage_compare_keys(const IronpageKey *a, const IronpageKey *b);
+
 extern LWLock *ironpage_lock_of(const IronpageKey *key);
+
+/* Most neighbouring blocks that are written or punched at once, and so most partitions that are locked at once. */
+#define IRONPAGE_GROUP 16
+
+typedef struct IronpageLocked
+{
+	int			count;
+	int			partitions[IRONPAGE_GROUP];
+} IronpageLocked;
+
+/*
+ * Locks up to IRONPAGE_GROUP neighbouring blocks exclusively. This is the only way to hold two partitions at once, and it
+ * takes them in the order of their numbers, so it cannot deadlock.
+ */
+extern void ironpage_lock_run(const IronpageKey *first, uint32 count, IronpageLocked *locked);
+extern void ironpage_unlock_run(IronpageLocked *locked);
+
+extern bool ironpage_is_valid_here(const IronpageKey *key);
+
+/* Returns how many blocks from `key` on are not valid here, but `most` at most. */
+extern uint32 ironpage_missing_run(const IronpageKey *key, uint32 most);
 
 /*
  * Returns whether the relation's fork is plain local storage, without the pageserver. Sets `generation` to the
@@ -132,6 +163,9 @@ extern IronpageWritten ironpage_written_now(const IronpageKey *key, const char *
 /* Makes a block valid; ERROR if the map is full. The caller holds the partition's lock exclusively. */
 extern void ironpage_put(const IronpageKey *key, const IronpageWritten *written);
 
+/* The same, but returns false if the map is full. */
+extern bool ironpage_try_put(const IronpageKey *key, const IronpageWritten *written);
+
 /* Forgets `count` blocks of a fork from `first` on, taking each partition's lock. */
 extern void ironpage_forget(RelFileNode node, ForkNumber fork, BlockNumber first, BlockNumber count);
 
@@ -140,6 +174,13 @@ static inline uint64
 ironpage_cache_target(void)
 {
 	return Min((uint64) ironpage_cache_size_mb * (1024 * 1024 / BLCKSZ), ironpage_map_capacity / 4 * 3);
+}
+
+/* How many blocks are prewarmed in the background at most. */
+static inline uint32
+ironpage_prewarm_blocks(void)
+{
+	return (uint32) Min((uint64) ironpage_prewarm_size_mb * (1024 * 1024 / BLCKSZ), ironpage_cache_target());
 }
 
 /* pages.c */
@@ -155,9 +196,9 @@ typedef struct IronpageFetched
 } IronpageFetched;
 
 /*
- * Reads `count` blocks from the pageserver, beginning with `key`. If they were already requested ahead, it returns as
- * many as that request named. The pages are not older than `not_modified_since`. The wait can be cancelled. A read-only
- * endpoint gets the pages as they were at its start LSN.
+ * Reads `count` blocks from the pageserver, beginning with `key`. Only the first one comes if another is damaged.
+ * The pages are not older than `not_modified_since`. The wait can be cancelled. A read-only endpoint gets the pages as
+ * they were at its start LSN.
  */
 extern IronpageFetched ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since);
 
@@ -173,18 +214,8 @@ typedef struct IronpageIngest
 /* Asks the pageserver how far it has ingested WAL. Returns false if it cannot be reached or does not answer within seconds. */
 extern bool ironpage_ask_ingest(IronpageIngest *ingest);
 
-/*
- * Requests blocks that will be read next, without waiting for them. ironpage_fetch() uses them if its next call begins
- * with the same `key` and they are new enough.
- */
-extern void ironpage_fetch_ahead(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since);
-
-/*
- * readahead.c: the first function returns how many blocks to request from `key` on. The second notes how many of them
- * came, and returns whether the next ones are likely to be read too.
- */
-extern uint32 ironpage_run_length(const IronpageKey *key);
-extern bool ironpage_run_done(const IronpageKey *key, uint32 length, bool slow_down);
+/* Waits for the reply to the request that was sent ahead for this block. The block need not be cached afterwards. */
+extern void ironpage_await(const IronpageKey *key);
 
 /* paranoid.c */
 extern void ironpage_compare(SMgrRelation reln, ForkNumber fork, BlockNumber block, const char *page, const IronpageEntry *entry);

@@ -26,6 +26,8 @@
 
 /* The list no longer speaks for the fork: it has its files, or was removed. */
 #define LEFT_LIST	1
+/* The fork was truncated, removed or moved, or is about to be. */
+#define CHANGED		2
 
 /* A fork in LIST_FILE. */
 typedef struct Listed
@@ -284,7 +286,38 @@ ironpage_fork_remove(RelFileNode node, ForkNumber number)
 	 */
 	if (number == MAIN_FORKNUM)
 		(void) ironpage_fork_try_files(fork);
-	set_flags(fork, LEFT_LIST);
+	set_flags(fork, LEFT_LIST | CHANGED);
+}
+
+void
+ironpage_fork_shrink(RelFileNode node, ForkNumber number)
+{
+	IronpageFork *fork = ironpage_fork_find(node, number);
+
+	if (fork != NULL)
+		set_flags(fork, CHANGED);
+}
+
+bool
+ironpage_fork_is_unchanged(IronpageFork *fork)
+{
+	return !has_flag(fork, CHANGED);
+}
+
+bool
+ironpage_fork_hold(IronpageFork *fork)
+{
+	LWLockAcquire(lock_of(fork), LW_SHARED);
+	if (ironpage_fork_is_unchanged(fork))
+		return true;
+	LWLockRelease(lock_of(fork));
+	return false;
+}
+
+void
+ironpage_fork_release(IronpageFork *fork)
+{
+	LWLockRelease(lock_of(fork));
 }
 
 /* ---- directories ---- */
@@ -317,5 +350,12 @@ void
 ironpage_forks_remove_directory(Oid tablespace, Oid database)
 {
 	for (IronpageFork *fork = NULL; (fork = next_in_directory(tablespace, database, fork)) != NULL;)
-		set_flags(fork, LEFT_LIST);
+		set_flags(fork, LEFT_LIST | CHANGED);
+}
+
+void
+ironpage_forks_move_directory(Oid tablespace, Oid database)
+{
+	for (IronpageFork *fork = NULL; (fork = next_in_directory(tablespace, database, fork)) != NULL;)
+		set_flags(fork, CHANGED);
 }

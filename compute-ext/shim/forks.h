@@ -48,6 +48,16 @@ extern void ironpage_forks_make_directory(Oid tablespace, Oid database);
 extern void ironpage_fork_remove(RelFileNode node, ForkNumber number);
 extern void ironpage_forks_remove_directory(Oid tablespace, Oid database);
 
+/*
+ * A process that stores pages without a lock on their relation holds the fork meanwhile. That fails, for good, once the
+ * fork is about to be truncated, removed or moved. The last two functions announce this, and wait for the holders.
+ */
+extern bool ironpage_fork_is_unchanged(IronpageFork *fork);
+extern bool ironpage_fork_hold(IronpageFork *fork);
+extern void ironpage_fork_release(IronpageFork *fork);
+extern void ironpage_fork_shrink(RelFileNode node, ForkNumber number);
+extern void ironpage_forks_move_directory(Oid tablespace, Oid database);
+
 /* Opens the segment file of a block for writing, without md.c. Returns -1 with errno set if that fails. */
 extern int	ironpage_open_segment(const IronpageKey *key, int more_flags);
 

@@ -1,7 +1,7 @@
 /*
  * ironpage.c: loads the extension: defines its settings and shared memory, and starts its parts in the right order.
  */
-#include "forks.h"
+#include "ahead.h"
 #include "monitor.h"
 
 #include <fcntl.h>
@@ -22,6 +22,8 @@ PGDLLEXPORT void _PG_init(void);
 
 /* Workers: walproposer, janitor, files.c, two of subscriptions.c, and Postgres's own launcher of subscription workers. */
 #define WORKERS_MIN 6
+/* For how long after the start the first session waits for its pages to be prewarmed, instead of fetching them itself. */
+#define URGENT_WAIT_MS 1000
 
 IronpageShared *ironpage_shared;
 LWLockPadded *ironpage_locks;
@@ -30,6 +32,7 @@ char	   *ironpage_safekeepers;
 char	   *ironpage_pageserver;
 static char *credentials;
 int			ironpage_cache_size_mb;
+int			ironpage_prewarm_size_mb;
 bool		ironpage_paranoid;
 int			ironpage_max_lag_mb;
 int			ironpage_max_ingest_lag_ms;
@@ -53,6 +56,9 @@ define_settings(void)
 	DefineCustomIntVariable("ironpage.cache_size", "Space the local copies of pages may take in the data directory.",
 							"Grows past it, with a warning, while pages cannot be dropped safely.",
 							&ironpage_cache_size_mb, 1024, 1, INT_MAX, PGC_SIGHUP, GUC_UNIT_MB, NULL, NULL, NULL);
+	DefineCustomIntVariable("ironpage.prewarm_size", "Pages of the last clean stop's cache that a start fetches in the background.",
+							"With 0, a start only fetches the catalog pages for the first session.",
+							&ironpage_prewarm_size_mb, 1024, 0, 16 * 1024, PGC_SIGHUP, GUC_UNIT_MB, NULL, NULL, NULL);
 	DefineCustomBoolVariable("ironpage.paranoid", "Compare every page read from the cache with the pageserver's.",
 							 "Evict-everything mode: slow, for tests.",
 							 &ironpage_paranoid, false, PGC_SUSET, 0, NULL, NULL, NULL);
@@ -135,6 +141,7 @@ shmem_request(void)
 	RequestNamedLWLockTranche("ironpage_cache", IRONPAGE_PARTITIONS);
 	RequestNamedLWLockTranche("ironpage_lags", 1);
 	ironpage_forks_request();
+	ironpage_remember_request();
 	ironpage_waits_request();
 }
 
@@ -166,13 +173,16 @@ shmem_startup(void)
 		pg_atomic_init_u64(&ironpage_shared->limit_bytes_per_s, IRONPAGE_NO_LIMIT);
 		SpinLockInit(&ironpage_shared->reason_lock);
 		ironpage_shared->lags_lock = &GetNamedLWLockTranche("ironpage_lags")->lock;
+		pg_atomic_init_u32(&ironpage_shared->prewarming, 1);
 	}
+	ironpage_remember_startup();
 	LWLockRelease(AddinShmemInitLock);
 	ironpage_locks = GetNamedLWLockTranche("ironpage_cache");
 	ironpage_waits_startup();
 
 	ironpage_cache_create();
 	ironpage_forks_load();
+	pg_atomic_write_u64(&ironpage_shared->urgent_until_us, ironpage_now_us() + URGENT_WAIT_MS * 1000);
 	ironpage_selftest_postmaster();
 }
 

@@ -97,6 +97,8 @@ typedef enum IronpageCounter
 	IPC_COMMITS,				/* of transactions that wrote */
 	IPC_DROPPED_SPANS,
 	IPC_CREATED_FORKS,			/* forks that got their files on first use */
+	IPC_ROUND_TRIPS,			/* fetches that were sent only when their first page was needed */
+	IPC_PREWARMED_PAGES,		/* pages that the janitor fetched; they count nowhere else */
 	IPC_COUNT
 } IronpageCounter;
 
@@ -154,6 +156,8 @@ typedef struct IronpageShared
 	pg_atomic_uint32 fenced;	/* a higher term exists: answer nothing any more */
 	pg_atomic_uint32 subscriptions_inherited;	/* 1 until subscriptions.c has disabled inherited subscriptions */
 	Latch	   *volatile janitor_latch;
+	pg_atomic_uint64 urgent_until_us;	/* until when the first session waits for prewarm.c; 0 once its pages are here */
+	pg_atomic_uint32 prewarming;	/* 1 while prewarm.c has work; only for statistics */
 	pg_atomic_uint64 counters[IPC_COUNT];
 	IronpageHistogram read_times;
 	IronpageHistogram commit_times;
@@ -218,6 +222,7 @@ ironpage_raise(pg_atomic_uint64 *target, uint64 value)
 extern char *ironpage_safekeepers;
 extern char *ironpage_pageserver;
 extern int	ironpage_cache_size_mb;
+extern int	ironpage_prewarm_size_mb;
 extern bool ironpage_paranoid;
 extern int	ironpage_max_lag_mb;
 extern int	ironpage_max_ingest_lag_ms;

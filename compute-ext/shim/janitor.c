@@ -4,8 +4,9 @@
  * It asks the pageserver how far it has ingested WAL, and numbers the generations of vacuums (../src/pins.rs explains
  * them). When the cache is larger than the setting allows, it punches blocks out of the local files: only blocks whose
  * last change the pageserver has, that no pin holds, and that nobody has read since the clock's last turn.
+ * After a start, it also fills the cache (prewarm.c).
  */
-#include "forks.h"
+#include "ahead.h"
 #include "monitor.h"
 
 #include <fcntl.h>
@@ -31,8 +32,6 @@
 #define NAP_STUCK_MS	500		/* with too much in it that must stay */
 /* Blocks that are collected before they are punched, in the order of their files. */
 #define BATCH			512
-/* Most neighbouring blocks that are punched at once, and so most partitions that are locked at once. */
-#define RUN_MAX			16
 #define FLUSH_EVERY_MS	100
 #define WARN_EVERY_MS	60000
 
@@ -129,24 +128,13 @@ advance_generation(void)
 static int
 compare_by_file(const void *left, const void *right)
 {
-	const IronpageKey *a = &((const IronpageEntry *) left)->key;
-	const IronpageKey *b = &((const IronpageEntry *) right)->key;
-
-#define COMPARE(member) if (a->member != b->member) return a->member < b->member ? -1 : 1
-	COMPARE(tablespace);
-	COMPARE(database);
-	COMPARE(relation);
-	COMPARE(fork);
-	COMPARE(block);
-#undef COMPARE
-	return 0;
+	return ironpage_compare_keys(&((const IronpageEntry *) left)->key, &((const IronpageEntry *) right)->key);
 }
 
 static bool
 same_file(const IronpageKey *a, const IronpageKey *b)
 {
-	return a->tablespace == b->tablespace && a->database == b->database && a->relation == b->relation && a->fork == b->fork &&
-		a->block / RELSEG_SIZE == b->block / RELSEG_SIZE;
+	return ironpage_same_fork(a, b) && a->block / RELSEG_SIZE == b->block / RELSEG_SIZE;
 }
 
 static RelFileNodeBackend
@@ -169,26 +157,6 @@ is_locked(Oid database)
 		return true;
 	LockRelease(&tag, AccessShareLock, true);
 	return false;
-}
-
-/* Locks the partitions of `count` blocks, in the order of the partitions. Returns how many it locked. */
-static int
-lock_run(const IronpageEntry *run, int count, int *partitions)
-{
-	bool		wanted[IRONPAGE_PARTITIONS] = {false};
-	int			locks = 0;
-
-	for (int i = 0; i < count; i++)
-		wanted[ironpage_rs_map_partition(ironpage_map, &run[i].key)] = true;
-	for (int partition = 0; partition < IRONPAGE_PARTITIONS; partition++)
-	{
-		if (wanted[partition])
-		{
-			LWLockAcquire(ironpage_lock_of_bucket(partition), LW_EXCLUSIVE);
-			partitions[locks++] = partition;
-		}
-	}
-	return locks;
 }
 
 /* Returns whether the block is still what the clock saw, and was not read since. The caller holds its lock. */
@@ -240,14 +208,12 @@ punch_hole(int fd, BlockNumber block, int count)
 
 /*
  * Drops neighbouring blocks of one file that still are what the clock saw. A hole costs the file system the same
- * whatever its size, so neighbours share one. Taking several locks is safe, because no other process holds two
- * partitions at once, or waits for one while it holds another.
+ * whatever its size, so neighbours share one.
  */
 static int
 punch_run(int fd, const IronpageEntry *run, int count)
 {
-	int			partitions[RUN_MAX];
-	int			locks;
+	IronpageLocked locked;
 	uint64		generation;
 	int			punched = 0;
 
@@ -255,7 +221,7 @@ punch_run(int fd, const IronpageEntry *run, int count)
 	if (ironpage_is_local(node_of(&run->key), (ForkNumber) run->key.fork, &generation))
 		return 0;
 
-	locks = lock_run(run, count, partitions);
+	ironpage_lock_run(&run->key, count, &locked);
 	for (int start = 0; start < count;)
 	{
 		int			end = start;
@@ -275,8 +241,7 @@ punch_run(int fd, const IronpageEntry *run, int count)
 		}
 		start = end + 1;
 	}
-	while (locks > 0)
-		LWLockRelease(ironpage_lock_of_bucket(partitions[--locks]));
+	ironpage_unlock_run(&locked);
 	return punched;
 }
 
@@ -286,7 +251,7 @@ run_length(const IronpageEntry *entries, int count)
 {
 	int			length = 1;
 
-	while (length < Min(count, RUN_MAX) && same_file(&entries[0].key, &entries[length].key) &&
+	while (length < Min(count, IRONPAGE_GROUP) && same_file(&entries[0].key, &entries[length].key) &&
 		   entries[length].key.block == entries[0].key.block + length)
 		length++;
 	return length;
@@ -460,7 +425,11 @@ ironpage_janitor_main(Datum argument)
 	 */
 	collect_vacuums();
 
-	while (!ShutdownRequestPending)
+	/* The question also opens the connection. After the first pages, the first session gets the pageserver for itself. */
+	ask_pageserver();
+	ironpage_prewarm_begin();
+
+	for (bool is_first = true; !ShutdownRequestPending; is_first = false)
 	{
 		if (ConfigReloadPending)
 		{
@@ -478,9 +447,12 @@ ironpage_janitor_main(Datum argument)
 			push_wal();
 			warn_of_growth();
 		}
+		if ((!is_first && ironpage_prewarm_for(nap_ms)) || ShutdownRequestPending)
+			continue;
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, nap_ms, PG_WAIT_EXTENSION);
 		ResetLatch(MyLatch);
 	}
+	ironpage_prewarm_end();
 
 	/*
 	 * The signal may have been for this worker alone. With exit status 1, Postgres starts it again unless the server

@@ -12,7 +12,7 @@
  * database in between. Connecting takes a lock on the database (InitPostgres in utils/init/postinit.c), so the session
  * holds this lock from before the move on.
  */
-#include "ironpage.h"
+#include "forks.h"
 
 #include <ctype.h>
 #include <sys/stat.h>
@@ -206,6 +206,7 @@ void
 ironpage_move_hold(const IronpageMove *move)
 {
 	moving = move;
+	ironpage_forks_move_directory(move->from, move->database);
 	hold_files(GetDatabasePath(move->database, move->from));
 }
 

@@ -10,7 +10,7 @@
  *
  * A fork may have no files yet (forks.c). So each function asks for them before it calls md.c, or answers without them.
  */
-#include "forks.h"
+#include "ahead.h"
 
 #include <link.h>
 #include <sys/mman.h>
@@ -223,119 +223,31 @@ handle_mismatch(SMgrRelation reln, const IronpageKey *key, const IronpageEntry *
 }
 
 /*
- * Stores a fetched page in the local file, unless it is older than the horizon: then another process may have written
- * the block, and the janitor may have dropped it again. Returns false if the block has become valid meanwhile.
- *
- * The read itself does not need the copy, so an error such as a full disk is only logged.
+ * Gets a block that is not valid here, together with blocks that are likely to be read next. Returns false if the caller
+ * should look into the cache again: because the block has become valid meanwhile, or because it was under way. In the
+ * second case it clears `may_wait`, so that a page which cannot be stored is fetched at the next attempt.
  */
 static bool
-store_fetched(SMgrRelation reln, const IronpageKey *key, const char *page, XLogRecPtr served)
+fetch_run(const IronpageKey *key, BlockNumber blocks, char *buffer, bool *may_wait)
 {
-	IronpageWritten written = {.crc = ironpage_rs_page_crc(page)};
-	MemoryContext context = CurrentMemoryContext;
-	uint32		holdoff;
-	IronpageEntry entry;
-	LWLock	   *lock;
+	/* Whoever dropped this block raised the horizon before. For the other blocks, ironpage_store() checks it again. */
+	XLogRecPtr	horizon = pg_atomic_read_u64(&ironpage_shared->horizon);
+	bool		reads_ahead = *may_wait && CritSectionCount == 0;
+	uint32		count = reads_ahead ? ironpage_readahead_miss(key, blocks) : 1;
+	IronpageFetched fetched;
 
-	if (!lock_remote_block(reln, key, &lock))
-		return true;
-	if (ironpage_rs_map_find(ironpage_map, key, &entry) == 0)
+	*may_wait = false;
+	if (reads_ahead && ironpage_ahead_covers(key))
 	{
-		LWLockRelease(lock);
+		ironpage_readahead_request(key, 1, blocks);
+		ironpage_await(key);
 		return false;
 	}
-	holdoff = InterruptHoldoffCount;
-	PG_TRY();
-	{
-		if (served >= pg_atomic_read_u64(&ironpage_shared->horizon) && key->block < md.nblocks(reln, (ForkNumber) key->fork) &&
-			CritSectionCount == 0)
-		{
-			md.write(reln, (ForkNumber) key->fork, key->block, unconstify(char *, page), true);
-			ironpage_put(key, &written);
-		}
-	}
-	PG_CATCH();
-	{
-		static bool warned;
-
-		/* errfinish() has reset the count, but LWLockRelease() will decrement it. */
-		InterruptHoldoffCount = holdoff;
-		MemoryContextSwitchTo(context);
-		if (!warned)
-		{
-			ErrorData  *error = CopyErrorData();
-
-			ereport(LOG, (errmsg("a page was read but not cached: %s", error->message)));
-			FreeErrorData(error);
-			warned = true;
-		}
-		FlushErrorState();
-	}
-	PG_END_TRY();
-	LWLockRelease(lock);
-	return true;
-}
-
-static bool
-is_valid_here(const IronpageKey *key)
-{
-	LWLock	   *lock = ironpage_lock_of(key);
-	IronpageEntry entry;
-	bool		valid;
-
-	LWLockAcquire(lock, LW_SHARED);
-	valid = ironpage_rs_map_find(ironpage_map, key, &entry) == 0;
-	LWLockRelease(lock);
-	return valid;
-}
-
-/*
- * Returns how many blocks to request at once, beginning with `key`. The first `least` are requested in any case. After
- * them, the run ends before the next block that is valid in the local file.
- */
-static uint32
-missing_run(const IronpageKey *key, BlockNumber blocks, uint32 least)
-{
-	uint32		length = ironpage_run_length(key);
-	IronpageKey each = *key;
-	uint32		count = least;
-
-	length = Min(length, blocks - key->block);
-	for (each.block += least; count < length && !is_valid_here(&each); each.block++)
-		count++;
-	return count;
-}
-
-/*
- * Fetches a block that is not valid here, together with blocks that are likely to be read next, and stores them.
- * Returns false if the first block has become valid meanwhile. The other blocks may be in shared buffers, even with
- * changes: those buffers will be written later, and until then nobody reads the file.
- */
-static bool
-fetch_run(SMgrRelation reln, const IronpageKey *key, BlockNumber blocks, char *buffer)
-{
-	/* Whoever dropped this block raised the horizon before. For the other blocks, store_fetched() checks it again. */
-	XLogRecPtr	horizon = pg_atomic_read_u64(&ironpage_shared->horizon);
-	uint32		count = CritSectionCount == 0 ? missing_run(key, blocks, 1) : 1;
-	IronpageFetched fetched = ironpage_fetch(key, count, horizon);
-	IronpageKey next = *key;
-	bool		stored;
-
-	next.block += fetched.count;
-	if (ironpage_run_done(key, fetched.count, fetched.slow_down) && next.block < blocks && CritSectionCount == 0)
-	{
-		count = missing_run(&next, blocks, 0);
-		if (count > 0)
-			ironpage_fetch_ahead(&next, count, horizon);
-	}
+	fetched = ironpage_fetch(key, count, horizon);
+	if (reads_ahead)
+		ironpage_readahead_request(key, fetched.count, blocks);
 	memcpy(buffer, fetched.pages, BLCKSZ);
-	stored = store_fetched(reln, key, buffer, fetched.lsn);
-	for (uint32 i = 1; i < fetched.count && key->block + i < fetched.relation_blocks; i++)
-	{
-		next.block = key->block + i;
-		(void) store_fetched(reln, &next, fetched.pages + (size_t) i * BLCKSZ, fetched.lsn);
-	}
-	return stored;
+	return ironpage_store(key, &fetched, Min(fetched.count, Max(fetched.relation_blocks, key->block + 1) - key->block));
 }
 
 static void
@@ -344,6 +256,7 @@ ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffe
 	IronpageKey key = ironpage_key(reln->smgr_rnode.node, fork, block);
 	IronpageFork *listed;
 	uint64		generation;
+	bool		may_wait = true;
 
 	if (ironpage_probed(reln->smgr_rnode.node, IPP_READ))
 	{
@@ -361,6 +274,8 @@ ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffe
 		return;
 	}
 	have_files(reln, fork);
+	if (fork != FSM_FORKNUM)
+		ironpage_remember_read(&key);
 	for (;;)
 	{
 		LWLock	   *lock = ironpage_lock_of(&key);
@@ -401,7 +316,7 @@ ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffe
 			return;
 		}
 
-		if (fetch_run(reln, &key, blocks, buffer))
+		if (!ironpage_prewarm_await(&key) && fetch_run(&key, blocks, buffer, &may_wait))
 			return;
 	}
 }
@@ -421,7 +336,7 @@ ironpage_prefetch(SMgrRelation reln, ForkNumber fork, BlockNumber block)
 	 * Blocks that are not cached must not return false: recovery's prefetcher takes that for a missing file
 	 * (XLogPrefetcherNextBlock).
 	 */
-	return is_valid_here(&key) ? md.prefetch(reln, fork, block) : true;
+	return ironpage_is_valid_here(&key) ? md.prefetch(reln, fork, block) : true;
 }
 
 /* Starts write-back only for plain local storage. Cached copies of pages may stay in memory as long as the kernel likes. */
@@ -532,8 +447,9 @@ ironpage_nblocks(SMgrRelation reln, ForkNumber fork)
 }
 
 /*
- * The caller has locked the relation against everybody, and its buffers are gone. So nothing stores a block between the
- * two steps, and the janitor does not touch blocks that the map does not know.
+ * The caller has locked the relation against everybody, and its buffers are gone. ironpage_fork_shrink() stops those
+ * that store blocks without that lock. So nothing stores a block between the last two steps, and the janitor does not
+ * punch blocks that the map does not know.
  */
 static void
 ironpage_truncate(SMgrRelation reln, ForkNumber fork, BlockNumber old_blocks, BlockNumber blocks)
@@ -548,7 +464,10 @@ ironpage_truncate(SMgrRelation reln, ForkNumber fork, BlockNumber old_blocks, Bl
 		(void) md.nblocks(reln, fork);
 	}
 	if (!SmgrIsTemp(reln) && old_blocks > blocks)
+	{
+		ironpage_fork_shrink(reln->smgr_rnode.node, fork);
 		ironpage_forget(reln->smgr_rnode.node, fork, blocks, old_blocks - blocks);
+	}
 	md.truncate(reln, fork, old_blocks, blocks);
 }
 

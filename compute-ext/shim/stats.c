@@ -50,6 +50,8 @@ const char *const ironpage_counter_names[IPC_COUNT] = {
 	[IPC_COMMITS] = "commits",
 	[IPC_DROPPED_SPANS] = "dropped_spans",
 	[IPC_CREATED_FORKS] = "created_forks",
+	[IPC_ROUND_TRIPS] = "round_trips",
+	[IPC_PREWARMED_PAGES] = "prewarmed_pages",
 };
 
 uint64
@@ -119,6 +121,7 @@ ironpage_stats(PG_FUNCTION_ARGS)
 		put(result, ironpage_counter_names[i], pg_atomic_read_u64(&ironpage_shared->counters[i]));
 	put(result, "cached_blocks", ironpage_rs_map_count(ironpage_map));
 	put(result, "cache_size_blocks", ironpage_cache_target());
+	put(result, "prewarming", pg_atomic_read_u32(&ironpage_shared->prewarming));
 	put(result, "vacuum_generation", pg_atomic_read_u64(&ironpage_shared->vacuum_generation));
 	put(result, "term", pg_atomic_read_u64(&ironpage_shared->term));
 	put(result, "start_lsn", pg_atomic_read_u64(&ironpage_shared->start_lsn));

@@ -187,6 +187,25 @@ pub unsafe extern "C" fn ironpage_rs_map_pinned(base: *mut u8, bucket: u32, pin:
     })
 }
 
+/// Copies the keys of one bucket to `out`, at most `room`. Returns how many it copied.
+///
+/// # Safety
+/// As [`Map::for_each`]; `out` has room for `room` keys.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_map_keys(base: *mut u8, bucket: u32, out: *mut BlockKey, room: u32) -> i32 {
+    // SAFETY: the caller's promise.
+    guard(|| unsafe {
+        let mut copied = 0;
+        Map::at(base).for_each(bucket, |entry| {
+            if copied < room {
+                out.add(copied as usize).write(entry.key);
+                copied += 1;
+            }
+        });
+        Ok(copied as i32)
+    })
+}
+
 /// One step of the clock. Of the bucket's entries that were not accessed since the last turn, copies those to `out`
 /// that may be dropped or are held by `Pin::Build` alone. Counts all of them in `tally`, by verdict. Returns how many
 /// it copied.

@@ -279,7 +279,8 @@ fn what_is_read_in_order_comes_in_large_pieces() {
     let cluster = Cluster::up("cache-ahead");
     cluster.sql("create table t as select g i, repeat('x', 700) pad from generate_series(1, 50000) g");
     let pages: i64 = cluster.sql("select pg_relation_size('t') / 8192").parse().unwrap();
-    cluster.set_and_restart(&[]);
+    // The scans are to fetch the pages themselves.
+    cluster.set_and_restart(&[("ironpage.prewarm_size", "0")]);
     let mut session = cluster.session();
     session.must("set max_parallel_workers_per_gather = 0");
     let counted = || ["fetches", "fetched_pages"].map(|name| cluster.counter(name));

@@ -128,6 +128,7 @@ fn with_tls_prometheus_finds_every_name_and_strangers_find_nothing() {
         Session::start(psql)
     };
     session().must("create table t as select generate_series(1, 200000) i");
+    session().must("alter system set ironpage.prewarm_size = 0");
     cluster.must(&["endpoint", "stop", "main"]);
     // A port that is taken only delays the metrics.
     let squatter = TcpListener::bind(address_of(&url)).unwrap();

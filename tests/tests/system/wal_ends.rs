@@ -193,10 +193,10 @@ impl Still {
         assert_eq!(self.session.must("select pg_prewarm('filler')"), "1200");
         let limit = Duration::from_secs(10);
         eventually(&format!("{what}: the block leaves the cache"), limit, || self.is_dropped(row).then_some(()));
-        let fetches = self.counter("fetches");
+        let trips = self.counter("round_trips");
         let read = self.session.run(&format!("select value from t where {}", in_block(row)), READ_MAX * 2);
         assert_eq!(read, Outcome::Success(self.values[row as usize].to_string()), "{what}");
-        assert_eq!(self.counter("fetches"), fetches + 1, "{what}: the read came from the pageserver");
+        assert_eq!(self.counter("round_trips"), trips + 1, "{what}: the read came from the pageserver");
         usable_before(self.insert_lsn()) == usable_before(end)
     }
 

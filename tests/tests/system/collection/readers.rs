@@ -23,6 +23,7 @@ fn space_comes_back_and_readers_keep_their_pages() {
     cluster.sql("create extension amcheck");
     let (unchanged, changed, gone) = (create("unchanged", 1000), create("changed", 1100), create("gone", 1200));
     // Neither endpoint reads these tables before their moment is collected.
+    cluster.sql("alter system set ironpage.prewarm_size = 0");
     restart_endpoint(&cluster);
     cluster.must(&["endpoint", "start", "past", "--branch", "main", "--at", &lsn()]);
     cluster.sql("update changed set g = -g; drop table gone");

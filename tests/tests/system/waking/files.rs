@@ -1,6 +1,6 @@
 //! Relations get their files on first use. Each check runs right after a start, while the relations have no files yet.
 
-use super::Endpoint;
+use super::{COLD, Endpoint};
 use crate::amount;
 use ironpage_tests::stock::{must, tool};
 use ironpage_tests::{Stock, Tenant};
@@ -8,8 +8,6 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Prewarming would create the files in the background.
-const COLD: [(&str, &str); 0] = [];
 const FORK_SIZES: &str = "select string_agg(pg_relation_size(oid, fork)::text, ' ' order by oid, fork) \
                           from pg_class, unnest('{main,fsm,vm,init}'::text[]) fork where oid >= 16384";
 
@@ -39,7 +37,8 @@ fn a_start_creates_no_files_of_tables_and_their_sizes_stay_the_same() {
     endpoint.restart();
     assert_eq!(endpoint.sql("select count(*) from pg_class where relname ~ '^t[0-9]+$'"), tables.to_string());
     assert_eq!(files_of_users(&endpoint.data_dir()), 0);
-    assert!(endpoint.counter("created_forks") < 150, "there are about 900 forks of catalogs");
+    // Of about 840 forks of catalogs, the start prewarms 384 blocks at most.
+    assert!(endpoint.counter("created_forks") < 400);
     assert_eq!(endpoint.sql("select sum(i) from t7"), "45150");
     assert!(files_of_users(&endpoint.data_dir()) <= 3, "the table, its visibility map and its index");
     assert_eq!(endpoint.sql(FORK_SIZES), sizes);
@@ -81,11 +80,6 @@ fn databases_and_tablespaces_with_unused_tables_are_copied_moved_and_dropped_as_
         let error = endpoint.try_sql_in("postgres", sql).unwrap_err();
         assert!(error.contains(why), "{sql}: {error}");
     };
-    // Without a clean stop, there are no free space maps either, so the directories are empty.
-    let crash = || {
-        endpoint.tenant.must(&["endpoint", "stop", &endpoint.name, "--immediate"]);
-        endpoint.start();
-    };
 
     endpoint.restart();
     endpoint.sql("create database copied template d strategy file_copy");
@@ -97,15 +91,16 @@ fn databases_and_tablespaces_with_unused_tables_are_copied_moved_and_dropped_as_
     endpoint.restart();
     check("d");
 
-    crash();
+    // Without a clean stop, there are no free space maps either, so the directories are empty.
+    endpoint.crash();
     refused("drop tablespace a", "is not empty");
-    crash();
+    endpoint.crash();
     refused("alter database d set tablespace a", "are already in tablespace");
     endpoint.sql_in("d", "insert into u table t; alter table t set tablespace pg_default");
     check("d");
 
     // A new database gets the names of the dropped one's files.
-    crash();
+    endpoint.crash();
     let created = endpoint.counter("created_forks");
     endpoint.sql("drop database d");
     assert!(endpoint.counter("created_forks") < created + 50, "files were created only to be removed");
@@ -149,6 +144,8 @@ fn a_new_table_never_gets_the_file_of_an_unused_one() {
     stock.start();
     stock.sql("create table old as select generate_series(1, 1000) i");
     stock.sql("vacuum full old");
+    // The dead row of the transient table has the same number, and would keep it from being used.
+    stock.sql("vacuum (index_cleanup on) pg_class");
     let taken = stock.sql("select pg_relation_filenode('old')");
     stock.stop();
     must(tool("pg_resetwal").args(["-o", &taken]).arg(&stock.dir));
@@ -157,6 +154,7 @@ fn a_new_table_never_gets_the_file_of_an_unused_one() {
     tenant.start("main");
     assert_eq!(tenant.sql("select next_oid from pg_control_checkpoint()"), taken);
     tenant.sql("create table new as select 1 i");
+    assert_eq!(tenant.sql(&format!("select 'new'::regclass::int - {taken}")), "1", "the taken number is skipped");
     assert_eq!(tenant.sql("select (select sum(i) from old), (select sum(i) from new)"), "500500|1");
     fs::remove_dir_all(scratch).unwrap();
 }

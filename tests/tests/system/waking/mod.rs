@@ -1,9 +1,15 @@
 //! What a start costs, and the first queries after it. These tests count files and requests, so a busy machine changes nothing.
 
 mod files;
+mod prewarming;
+mod reading_ahead;
 
-use ironpage_tests::Tenant;
+use ironpage_tests::{Tenant, wait_until};
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// Without prewarming in the background, only queries create files and fetch pages of tables.
+const COLD: [(&str, &str); 1] = [("ironpage.prewarm_size", "0")];
 
 /// The primary of a tenant in the shared cluster.
 struct Endpoint {
@@ -61,6 +67,23 @@ impl Endpoint {
     fn restart(&self) {
         self.stop();
         self.start();
+    }
+
+    /// Ends the server without a clean stop, and starts the next.
+    fn crash(&self) {
+        self.tenant.must(&["endpoint", "stop", &self.name, "--immediate"]);
+        self.start();
+    }
+
+    /// Runs SQL in a new session. Returns its output, and by how much these counters grew meanwhile.
+    fn counting<const N: usize>(&self, sql: &str, names: [&str; N]) -> (String, [i64; N]) {
+        let before = names.map(|name| self.counter(name));
+        let output = self.sql(sql);
+        (output, std::array::from_fn(|at| self.counter(names[at]) - before[at]))
+    }
+
+    fn wait_prewarmed(&self) {
+        wait_until("prewarming ends", Duration::from_secs(120), || self.counter("prewarming") == 0);
     }
 
     fn data_dir(&self) -> PathBuf {

@@ -1,0 +1,143 @@
+/*
+ * store.c: puts fetched pages into the local files.
+ *
+ * A page is stored only if, under the block's lock, the block is not in the map, the page is not older than the horizon,
+ * and the file is long enough. Otherwise another process may have written the block, the janitor may have dropped it
+ * again, and a late reply would bring back the past. The block may be in shared buffers, even with changes: that buffer
+ * will be written later, and until then nobody reads the file.
+ *
+ * No read needs the copy, so an error such as a full disk is only logged.
+ */
+#include "ahead.h"
+
+#include <unistd.h>
+
+#include "miscadmin.h"
+#include "utils/wait_event.h"
+
+StaticAssertDecl(RELSEG_SIZE % IRONPAGE_GROUP == 0, "a group lies in one file");
+
+/* The segment that is being written. */
+typedef struct Segment
+{
+	int			fd;				/* -1: could not be opened */
+	BlockNumber end;			/* the first block behind the file */
+} Segment;
+
+static void
+complain(const IronpageKey *key)
+{
+	static bool complained;
+
+	if (!complained)
+		ereport(LOG,
+				(errcode_for_file_access(),
+				 errmsg("a page was read but not cached: could not write block %u of relation %u/%u/%u: %m", key->block,
+						key->tablespace, key->database, key->relation)));
+	complained = true;
+}
+
+static Segment
+open_segment(const IronpageKey *key)
+{
+	Segment		segment = {ironpage_open_segment(key, 0), 0};
+	off_t		bytes = segment.fd < 0 ? -1 : lseek(segment.fd, 0, SEEK_END);
+
+	if (bytes < 0)
+		complain(key);
+	else
+		segment.end = key->block - key->block % RELSEG_SIZE + bytes / BLCKSZ;
+	return segment;
+}
+
+/* Writes neighbouring pages at once, and makes them valid. The caller holds their locks. */
+static void
+write_pages(int fd, IronpageKey key, const char *pages, const uint32 *crcs, uint32 count)
+{
+	ssize_t		written;
+
+	pgstat_report_wait_start(WAIT_EVENT_DATA_FILE_WRITE);
+	written = pwrite(fd, pages, (size_t) count * BLCKSZ, (off_t) (key.block % RELSEG_SIZE) * BLCKSZ);
+	pgstat_report_wait_end();
+	if (written != (ssize_t) count * BLCKSZ)
+	{
+		errno = written < 0 ? errno : ENOSPC;
+		complain(&key);
+	}
+	for (uint32 i = 0; i < Max(written, 0) / BLCKSZ; i++, key.block++)
+		(void) ironpage_try_put(&key, &(IronpageWritten) {.crc = crcs[i]});
+}
+
+/* Stores blocks of one group. Returns false if the first one is valid already. */
+static bool
+store_group(const Segment *segment, const IronpageKey *first, const char *pages, uint32 count, XLogRecPtr served)
+{
+	RelFileNodeBackend node = {{first->tablespace, first->database, first->relation}, InvalidBackendId};
+	uint32		crcs[IRONPAGE_GROUP];
+	bool		missing[IRONPAGE_GROUP];
+	IronpageKey key = *first;
+	IronpageLocked locked;
+	IronpageEntry entry;
+	uint64		generation;
+	bool		is_current;
+
+	if (ironpage_is_local(node, (ForkNumber) first->fork, &generation))
+		return true;
+	for (uint32 i = 0; i < count; i++)
+		crcs[i] = ironpage_rs_page_crc(pages + (size_t) i * BLCKSZ);
+
+	ironpage_lock_run(first, count, &locked);
+	for (uint32 i = 0; i < count; i++, key.block++)
+		missing[i] = ironpage_rs_map_peek(ironpage_map, &key, &entry) == IRONPAGE_RS_MISSING;
+
+	/* With another generation, the relation may have become plain local storage (lock_remote_block in smgr.c). */
+	is_current = served >= pg_atomic_read_u64(&ironpage_shared->horizon) &&
+		generation == pg_atomic_read_u64(&ironpage_shared->init_generation);
+	for (uint32 start = 0, end; is_current && start < count; start = end + 1)
+	{
+		for (end = start; end < count && missing[end] && first->block + end < segment->end;)
+			end++;
+		key.block = first->block + start;
+		if (end > start)
+			write_pages(segment->fd, key, pages + (size_t) start * BLCKSZ, crcs + start, end - start);
+	}
+	ironpage_unlock_run(&locked);
+	return missing[0];
+}
+
+bool
+ironpage_store(const IronpageKey *first, const IronpageFetched *fetched, uint32 count)
+{
+	Segment		segment = {-1, 0};
+	IronpageKey key = *first;
+	bool		was_missing = true;
+
+	if (CritSectionCount > 0)
+		return !ironpage_is_valid_here(first);
+	for (uint32 done = 0, length; done < count; done += length, key.block += length)
+	{
+		length = Min(count - done, IRONPAGE_GROUP - key.block % IRONPAGE_GROUP);
+		if (done == 0 || key.block % RELSEG_SIZE == 0)
+		{
+			if (segment.fd >= 0)
+				close(segment.fd);
+			segment = open_segment(&key);
+		}
+		if (!store_group(&segment, &key, fetched->pages + (size_t) done * BLCKSZ, length, fetched->lsn) && done == 0)
+			was_missing = false;
+	}
+	if (segment.fd >= 0)
+		close(segment.fd);
+	return was_missing;
+}
+
+void
+ironpage_store_unlocked(const IronpageKey *key, const IronpageFetched *fetched, uint32 count)
+{
+	IronpageFork *fork = ironpage_fork_find((RelFileNode) {key->tablespace, key->database, key->relation}, (ForkNumber) key->fork);
+
+	if (fork == NULL || CritSectionCount > 0 || !ironpage_fork_try_files(fork) || !ironpage_fork_hold(fork))
+		return;
+	(void) ironpage_store(key, fetched, count);
+	ironpage_fork_release(fork);
+}
