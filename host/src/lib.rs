@@ -15,6 +15,7 @@
 
 pub mod api;
 pub mod basebackup;
+mod beside;
 mod branch_files;
 mod clean_stop;
 pub mod commands;

@@ -1,6 +1,7 @@
 //! The stock Postgres of an endpoint: its settings, its start, and when it is ready.
 
 use crate::basebackup::{ORIGINS_MAX, Received};
+use crate::beside::beside;
 use crate::branch_files::{AUTO_CONF, BranchFiles};
 use crate::confine::confine;
 use crate::error::{AtPath, Error, Result};
@@ -8,6 +9,7 @@ use crate::files;
 use crate::monitor::Link;
 use crate::paths::{CACHE_NOTE_FILE, DataDir, Paths};
 use crate::programs::Programs;
+use crate::server::Stamp;
 use crate::specification::{Remote, Specification};
 use crate::sys;
 use crate::user::Owner;
@@ -140,12 +142,8 @@ pub fn bar_further_starts(data_dir: &Path) -> Result<()> {
 
 /// Does `work` and installs the extension meanwhile.
 pub fn with_library<T>(paths: &Paths, programs: &Programs, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    std::thread::scope(|scope| {
-        let installing = scope.spawn(|| install_library(paths, programs));
-        let done = work()?;
-        installing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        Ok(done)
-    })
+    let (done, installed) = beside(work, || install_library(paths, programs));
+    done.and_then(|done| installed.map(|()| done))
 }
 
 /// Puts the extension where Postgres's user can read it, whatever directory it was built in.
@@ -153,8 +151,17 @@ fn install_library(paths: &Paths, programs: &Programs) -> Result<()> {
     let dir = paths.library_dir();
     DirBuilder::new().recursive(true).mode(0o755).create(&dir).at("create directory", &dir)?;
     let target = dir.join("ironpage.so");
+    // Comparing the two files would take longer than the base backup, so a note says which two were found equal.
+    let (note, source) = (dir.join("ironpage.json"), Stamp::of(programs.extension.clone())?);
+    if Stamp::of(target.clone()).is_ok_and(|there| files::read_json(&note).ok().flatten() == Some((source.clone(), there))) {
+        return Ok(());
+    }
     let bytes = fs::read(&programs.extension).at("read", &programs.extension)?;
     if fs::read(&target).is_ok_and(|there| there == bytes) {
+        // After a crash of the machine, the note must not vouch for a copy that was never written.
+        if File::open(&target).and_then(|file| file.sync_all()).is_ok() {
+            let _ = files::write_json(&note, &(source, Stamp::of(target)?), files::Lasting::ThisBoot);
+        }
         return Ok(());
     }
     // A running Postgres keeps the file that it has mapped. So the new file takes over the name, and the old one is not
@@ -268,6 +275,13 @@ mod tests {
         install_library(&paths, &programs).unwrap();
         assert_eq!(fs::read(library.join("ironpage.so")).unwrap(), b"whole");
         assert!(!library.join("ironpage.so.new").exists());
+        for changed in [&programs.extension, &library.join("ironpage.so")] {
+            install_library(&paths, &programs).unwrap();
+            assert!(library.join("ironpage.json").exists());
+            fs::write(changed, format!("other than {}", changed.display())).unwrap();
+            install_library(&paths, &programs).unwrap();
+            assert_eq!(fs::read(library.join("ironpage.so")).unwrap(), fs::read(&programs.extension).unwrap());
+        }
         fs::remove_dir_all(dir).unwrap();
     }
 

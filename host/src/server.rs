@@ -34,7 +34,7 @@ pub struct Choice {
 
 /// Identifies a version of a file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Stamp {
+pub(crate) struct Stamp {
     path: PathBuf,
     inode: (u64, u64),
     length: u64,
@@ -42,7 +42,7 @@ struct Stamp {
 }
 
 impl Stamp {
-    fn of(path: PathBuf) -> Result<Stamp> {
+    pub(crate) fn of(path: PathBuf) -> Result<Stamp> {
         let file = fs::metadata(&path).at("look at", &path)?;
         let (inode, changed) = ((file.dev(), file.ino()), (file.ctime(), file.ctime_nsec()));
         Ok(Stamp { path, inode, length: file.len(), changed })

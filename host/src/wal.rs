@@ -58,10 +58,16 @@ pub fn write(data_dir: &DataDir, wal: &CheckpointWal) -> Result<()> {
         let path = data_dir.path.join("pg_wal").join(name);
         let file = data_dir.owner.create_file(&path)?;
         sys::reserve(&file, bytes.len() as u64).at("reserve space for", &path)?;
-        for (page, offset) in bytes.chunks(WAL_PAGE_SIZE as usize).zip((0..).step_by(WAL_PAGE_SIZE as usize)) {
-            if page != [0; WAL_PAGE_SIZE as usize] {
-                file.write_all_at(page, offset).at("write", &path)?;
+        // Neighbouring pages share one write.
+        let pages = bytes.as_chunks::<{ WAL_PAGE_SIZE as usize }>().0;
+        let is_blank: Vec<_> = pages.iter().map(|page| *page == [0; WAL_PAGE_SIZE as usize]).collect();
+        let mut first = 0;
+        for run in is_blank.chunk_by(|one, next| one == next) {
+            if !run[0] {
+                let offset = first as u64 * WAL_PAGE_SIZE;
+                file.write_all_at(pages[first..first + run.len()].as_flattened(), offset).at("write", &path)?;
             }
+            first += run.len();
         }
     }
     Ok(())

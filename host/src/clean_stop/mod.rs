@@ -9,6 +9,7 @@ mod bundle;
 mod local;
 mod remote;
 
+use crate::beside::beside;
 use crate::error::{Error, Result};
 use crate::forks::Forks;
 use crate::paths::{DataDir, Paths};
@@ -84,13 +85,18 @@ impl Run<'_> {
     /// [`Error::Interrupted`], which leaves the files for the next start.
     pub fn take_over(&self, start: Lsn, forks: &mut Forks) -> Result<bool> {
         let note = self.find(start)?;
-        if let Err(error) = Remote::connect(self, &|| None).and_then(Remote::remove) {
+        // Each side flushes its disk. If only one copy goes before a crash, no server has run, so the other is still right.
+        let (removed, taken) = beside(
+            || Remote::connect(self, &|| None).and_then(Remote::remove),
+            || local::take_over(self.data_dir, self.paths, note.as_ref(), forks),
+        );
+        if let Err(error) = removed {
             log::write(
                 log::Level::Warn,
                 &format!("the pageserver may keep an outdated copy of {WHAT} until the next stop: {error}"),
             );
         }
-        if let Err(error) = local::take_over(self.data_dir, self.paths, note.as_ref(), forks) {
+        if let Err(error) = taken {
             log::write(log::Level::Warn, &format!("{WHAT} of the last stop are lost: {error}"));
             return Ok(false);
         }

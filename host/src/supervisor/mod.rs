@@ -9,6 +9,7 @@ mod watch;
 
 use crate::api::{ApiCode, Kind};
 use crate::basebackup;
+use crate::beside::beside;
 use crate::branch_files::{self, BranchFiles};
 use crate::clean_stop;
 use crate::commands::RELOAD;
@@ -518,9 +519,10 @@ impl Supervisor {
         data_dir.create()?;
         basebackup::create_tree(data_dir)?;
         let fetch = || basebackup::fetch(&self.endpoint.pageserver, identity, won.term, lsn, data_dir);
-        let received = postgres::with_library(&self.endpoint.paths, &self.programs, fetch)?;
         let read = |members: &Contacts| wal::read(&members.peers(), identity, won.term, lsn.segment_start(), lsn);
-        let prefix = read(members).or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;
+        let (received, prefix) = beside(|| postgres::with_library(&self.endpoint.paths, &self.programs, fetch), || read(members));
+        let received = received?;
+        let prefix = prefix.or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;
         control::write(data_dir, &received, lsn, system_id, &prefix)?;
         let files = self.write_files(place, won, data_dir, received.files.clone())?;
         let settings = postgres::settings_beside(&files, &received)?;
