@@ -458,11 +458,8 @@ ironpage_truncate(SMgrRelation reln, ForkNumber fork, BlockNumber old_blocks, Bl
 		return;
 
 	/* mdtruncate() only cuts segments that mdnblocks() has opened, and `old_blocks` may have come from the list of forks. */
-	if (reln->md_num_open_segs[fork] == 0)
-	{
-		have_files(reln, fork);
-		(void) md.nblocks(reln, fork);
-	}
+	have_files(reln, fork);
+	(void) md.nblocks(reln, fork);
 	if (!SmgrIsTemp(reln) && old_blocks > blocks)
 	{
 		ironpage_fork_shrink(reln->smgr_rnode.node, fork);

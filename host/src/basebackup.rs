@@ -310,7 +310,7 @@ impl<'a> Files<'a> {
 }
 
 /// The numbers of a fork's files, and their lengths in bytes. An empty fork has one file.
-pub(crate) fn segments(blocks: u32) -> impl Iterator<Item = (u32, u64)> {
+pub(crate) fn segments(blocks: u32) -> impl DoubleEndedIterator<Item = (u32, u64)> {
     let bytes = move |segment: u32| u64::from((blocks - segment * SEGMENT_BLOCKS).min(SEGMENT_BLOCKS)) * PAGE_SIZE as u64;
     (0..blocks.div_ceil(SEGMENT_BLOCKS).max(1)).map(move |segment| (segment, bytes(segment)))
 }

@@ -183,8 +183,9 @@ fn keep_of_database(
             return true;
         }
         let Some(blocks) = listed_blocks(forks, database, relation) else { return false };
+        // The last file says it all, and a forged size then costs no more than a true one.
         let name = |segment| if segment == 0 { relation.to_string() } else { format!("{relation}.{segment}") };
-        lengths.extend(segments(blocks).map(|(segment, bytes)| (directory.join(name(segment)), bytes)));
+        lengths.extend(segments(blocks).next_back().map(|(segment, bytes)| (directory.join(name(segment)), bytes)));
         true
     });
     for name in &names {

@@ -23,7 +23,7 @@ const LAG_SECONDS: Metric = Metric("endpoint_safekeeper_lag_seconds", "Age of th
 /// The names in a report, and the metrics that show them. A name that ends with `_ms` is shown in seconds.
 const VALUES: &[(&str, Metric)] = &[
     ("hits", Metric("endpoint_cache_hits_total", "Pages that were read from the local cache.")),
-    ("fetched_pages", Metric("endpoint_fetched_pages_total", "Pages that came from the pageserver.")),
+    ("fetched_pages", Metric("endpoint_fetched_pages_total", "Pages that queries fetched from the pageserver.")),
     ("punches", Metric("endpoint_cache_evictions_total", "Pages that were dropped from the local cache.")),
     ("crc_mismatches", Metric("endpoint_cache_damaged_pages_total", "Pages in the local cache with a wrong checksum.")),
     ("cache_bytes", Metric("endpoint_cache_bytes", "Size of the pages in the local cache.")),

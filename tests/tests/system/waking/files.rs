@@ -41,7 +41,9 @@ fn a_start_creates_no_files_of_tables_and_their_sizes_stay_the_same() {
     assert!(endpoint.counter("created_forks") < 400);
     assert_eq!(endpoint.sql("select sum(i) from t7"), "45150");
     assert!(files_of_users(&endpoint.data_dir()) <= 3, "the table, its visibility map and its index");
-    assert_eq!(endpoint.sql(FORK_SIZES), sizes);
+    // Code that the JIT compiler inlines would call libc past the extension.
+    let inlined = "set jit_above_cost = 0; set jit_inline_above_cost = 0";
+    assert_eq!(endpoint.sql(&format!("{inlined}; {FORK_SIZES}")), sizes);
 
     endpoint.restart();
     let of_database = surplus("pg_database_size('postgres')");
