@@ -2,6 +2,7 @@
 
 mod plan;
 mod sides;
+mod wake;
 
 use crate::frame;
 use crate::load::Measured;
@@ -31,6 +32,9 @@ pub struct Arguments {
     /// How often everything is measured, in turn; less often if there is no time.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=20), value_name = "N")]
     rounds: u32,
+    /// Number of tables for `--only wake`.
+    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(1..=100_000), value_name = "N")]
+    tables: u32,
     /// What to measure.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Tpcb, Part::SelectOnly, Part::Bulk, Part::Start], value_name = "PART,...")]
     only: Vec<Part>,
@@ -50,6 +54,9 @@ enum Part {
     Start,
     /// A scan and select-only with cold caches on both sides, including the kernel's. Only root can do this.
     Cold,
+    /// The start of a database with many tables, its first scan and its first VACUUM, beside a stock server alone. The time
+    /// for this comes on top of --time.
+    Wake,
 }
 
 /// The promise for TPC-B needs runs of this many seconds, which include a checkpoint. Otherwise some of the work would be left
@@ -82,8 +89,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
 }
 
 fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
-    let works = works(arguments);
-    anyhow::ensure!(!works.is_empty(), "nothing is to be done: --clients or --only names nothing");
+    let (works, wakes) = (works(arguments), arguments.only.contains(&Part::Wake));
+    anyhow::ensure!(!works.is_empty() || wakes, "nothing is to be done: --clients or --only names nothing");
     let Plan { rounds, seconds, expected } = Plan::of(arguments);
     let options = &Options { seconds, ..arguments.options.clone() };
     let _scratch = Scratch::create(&options.dir)?;
@@ -123,6 +130,11 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
         targets(&results, seconds),
     ];
     report.sections.extend(sections.into_iter().filter(|section| !section.rows.is_empty()));
+    // This comes last, because its tables would slow down the other starts.
+    if wakes {
+        let sides: Vec<_> = arguments.sides().into_iter().filter(|side| matches!(side, Side::Ironpage | Side::Alone)).collect();
+        report.sections.push(wake::measure(options, &servers, &sides, arguments.tables, rounds)?);
+    }
     Ok(())
 }
 

@@ -104,9 +104,17 @@ impl<'a> Servers<'a> {
         stock.timed_start(self.options)
     }
 
+    /// Sets `ironpage.prewarm_size` for the next start, or resets it.
+    pub fn set_prewarm_size(&self, size: Option<&str>) -> anyhow::Result<()> {
+        let value = size.map_or("default".into(), |size| format!("'{size}'"));
+        self.cluster.server().sql(self.options, &format!("alter system set ironpage.prewarm_size = {value}")).map(drop)
+    }
+
     /// Restarts a side with cold caches, both its own and the kernel's.
     pub fn restart_cold(&self, side: Side) -> anyhow::Result<()> {
+        self.set_prewarm_size(Some("0"))?;
         self.restart(side)?;
+        self.set_prewarm_size(None)?;
         // Sync first, because the kernel only drops what is written. SAFETY: sync has no arguments and cannot fail.
         unsafe { libc::sync() };
         std::fs::write("/proc/sys/vm/drop_caches", "3").context("dropping the kernel's caches, which only root may")

@@ -63,11 +63,12 @@ fn page_reads_are_measured() {
 fn postgres_is_measured_beside_stock() {
     let cluster = Cluster::prepare("bench-postgres");
     let sides = amount("alone", "alone,alone-off,standby,standby-off");
-    let parts = amount("tpcb,start", "tpcb,select-only,bulk,start");
-    let arguments = ["--time", "1s", "--scale", "1", "--clients", "2", "--beside", sides, "--only", parts];
+    let parts = amount("tpcb,start,wake", "tpcb,select-only,bulk,start,wake");
+    let arguments = ["--time", "1s", "--scale", "1", "--clients", "2", "--tables", "5", "--beside", sides, "--only", parts];
     let report = report(&cluster, "postgres", &arguments);
     assert!(rows(&report, "pgbench TPC-B").len() >= 2);
     assert_eq!(rows(&report, "Start to first row").len(), 2);
+    assert_eq!(rows(&report, "After a start").len(), 9);
 }
 
 #[test]
