@@ -101,7 +101,8 @@ ironpage_ahead_add_missing(IronpageKey *key, BlockNumber end)
 {
 	while (key->block < end)
 	{
-		uint32		count = ironpage_ahead_covers(key) ? 0 : ironpage_missing_run(key, Min(end - key->block, ironpage_rs_run_max()));
+		uint32		most = Min(end - key->block, ironpage_rs_run_max());
+		uint32		count = ironpage_ahead_covers(key) ? 0 : ironpage_missing_run(key, most);
 
 		if (count > 0 && !ironpage_ahead_add(key, count))
 			return false;

@@ -47,7 +47,8 @@ enum
 };
 
 extern int	ironpage_rs_encode_get_pages(uint64 request_id, uint8 flags, uint64 term, const IronpageKey *key, uint32 count,
-										 uint64 request_lsn, uint64 not_modified_since, uint32 wait_ms_max, uint8 *out, uint32 room);
+										 uint64 request_lsn, uint64 not_modified_since, uint32 wait_ms_max, uint8 *out,
+										 uint32 room);
 extern int	ironpage_rs_encode_ingest_status(uint64 request_id, uint64 term, uint64 wait_for, uint32 wait_ms_max, uint8 *out,
 											 uint32 room);
 

@@ -181,7 +181,8 @@ complain_about_trust(void)
 	static TimestampTz complained;
 	TimestampTz now = GetCurrentTimestamp();
 
-	if (!ironpage_connection_is_distrusted() || (complained != 0 && !TimestampDifferenceExceeds(complained, now, COMPLAIN_EVERY_MS)))
+	if (!ironpage_connection_is_distrusted() ||
+		(complained != 0 && !TimestampDifferenceExceeds(complained, now, COMPLAIN_EVERY_MS)))
 		return;
 	complained = now;
 	ereport(LOG, (errmsg("could not connect to the pageserver at %s: %s", ironpage_pageserver, ironpage_connection_trouble())));

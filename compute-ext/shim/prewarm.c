@@ -69,7 +69,8 @@ static void
 guess_catalogs(IronpageRuns *guess, Oid tablespace, Oid database, const Catalog *catalogs, int count)
 {
 	for (int i = 0; i < count; i++)
-		guess->runs[guess->count++] = (IronpageRun) {{tablespace, database, catalogs[i].number, MAIN_FORKNUM, 0}, catalogs[i].blocks};
+		guess->runs[guess->count++] =
+			(IronpageRun) {{tablespace, database, catalogs[i].number, MAIN_FORKNUM, 0}, catalogs[i].blocks};
 }
 
 /* Returns a catalog of the database that a user has created last, or NULL. */
@@ -202,7 +203,8 @@ ironpage_prewarm_for(long time_ms)
 			;
 		fetches = pg_atomic_read_u64(&ironpage_shared->counters[IPC_FETCHES]);
 		rests_until_us = ironpage_now_us();
-		rests_until_us += (rests_until_us - now_us) * (fetches != fetches_before || ironpage_pageserver_is_busy ? REST_BUSY : REST_IDLE);
+		rests_until_us += (rests_until_us - now_us) *
+			(fetches != fetches_before || ironpage_pageserver_is_busy ? REST_BUSY : REST_IDLE);
 	}
 	pg_atomic_write_u32(&ironpage_shared->prewarming, has_work());
 	return has_work();

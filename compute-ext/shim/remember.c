@@ -186,7 +186,8 @@ add_buffered(Blocks *blocks)
 		IronpageKey key = ironpage_key(buffer->tag.rnode, buffer->tag.forkNum, buffer->tag.blockNum);
 
 		UnlockBufHdr(buffer, state);
-		if ((state & BM_VALID) != 0 && (state & BM_PERMANENT) != 0 && (key.fork == MAIN_FORKNUM || key.fork == VISIBILITYMAP_FORKNUM))
+		if ((state & BM_VALID) != 0 && (state & BM_PERMANENT) != 0 &&
+			(key.fork == MAIN_FORKNUM || key.fork == VISIBILITYMAP_FORKNUM))
 			add(blocks, &key, RANK_BUFFERED);
 	}
 }
