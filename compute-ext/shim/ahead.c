@@ -144,7 +144,10 @@ ironpage_ahead_take(const IronpageReply *reply, const IronpageKey *reading)
 	if (request.key.block >= fetched.relation_blocks)
 		return;
 	count = Min(fetched.count, fetched.relation_blocks - request.key.block);
-	if (reading != NULL && ironpage_same_fork(reading, &request.key))
+	/* On a full disk, a fork is also read while it has no files. */
+	if (reading != NULL && ironpage_same_fork(reading, &request.key) &&
+		ironpage_fork_without_files((RelFileNodeBackend) {{reading->tablespace, reading->database, reading->relation},
+														  InvalidBackendId}, (ForkNumber) reading->fork) == NULL)
 		(void) ironpage_store(&request.key, &fetched, count);
 	else
 		ironpage_store_unlocked(&request.key, &fetched, count);

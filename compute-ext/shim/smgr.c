@@ -21,6 +21,7 @@
 #include "common/relpath.h"
 #include "miscadmin.h"
 #include "storage/md.h"
+#include "storage/proc.h"
 
 /*
  * A copy of f_smgr from Postgres's smgr.c, which no header declares. Members and their order depend on the major
@@ -267,7 +268,9 @@ ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffe
 	ironpage_ingest_throttle_block();
 	ironpage_limit_read();
 	listed = without_files(reln, fork);
-	if (listed != NULL && block < listed->blocks && !ironpage_fork_try_files(listed))
+	/* VACUUM needs the files now, because its truncation could only get them inside a critical section. */
+	if (listed != NULL && block < listed->blocks && !(MyProc != NULL && (MyProc->statusFlags & PROC_IN_VACUUM)) &&
+		!ironpage_fork_try_files(listed))
 	{
 		/* Reads go on while the disk is full. Nothing was written to this fork, so the pageserver has the page. */
 		memcpy(buffer, ironpage_fetch(&key, 1, pg_atomic_read_u64(&ironpage_shared->horizon)).pages, BLCKSZ);

@@ -36,6 +36,15 @@ static object_access_hook_type previous_object_access;
 
 /* The database that the running transaction creates. */
 static Oid	created_database;
+/* The database that the running command drops. */
+static Oid	dropped_database;
+
+static void
+note_dropped(Oid database)
+{
+	dropped_database = database;
+	ironpage_direct_drops(database);
+}
 
 /*
  * Without these settings, acknowledged commits could be lost. The postmaster's command line sets them, so changing them
@@ -231,7 +240,6 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	bool		inside = false;
 	bool		moves = false;
 	IronpageMove move;
-	Oid			dropped = InvalidOid;
 
 	ironpage_statement_trace();
 	if (!IsA(statement, TransactionStmt))
@@ -286,10 +294,6 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 			ironpage_subscriptions_wait();
 			ironpage_publisher_gate();
 			break;
-		case T_DropdbStmt:
-			dropped = get_database_oid(((DropdbStmt *) statement)->dbname, true);
-			ironpage_direct_drops(dropped);
-			break;
 		default:
 			break;
 	}
@@ -309,17 +313,20 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 		ironpage_commit_wait_last();
 		ironpage_commit_release_cancels();
 	}
-	if (OidIsValid(dropped))
+	if (IsA(statement, DropdbStmt) && OidIsValid(dropped_database))
 	{
-		ironpage_direct_drops(InvalidOid);
-		ironpage_cache_database_dropped(dropped);
+		ironpage_cache_database_dropped(dropped_database);
+		note_dropped(InvalidOid);
 	}
 	if (copies_sequences(statement))
 		have_sequences_logged(statement);
 	ironpage_commit_end_command();
 }
 
-/* Postgres calls this before each function call (InvokeFunctionExecuteHook), and after each object was created. */
+/*
+ * Postgres calls this before each function call (InvokeFunctionExecuteHook), after it creates an object, and before it
+ * drops one.
+ */
 static void
 object_access(ObjectAccessType access, Oid class, Oid object, int part, void *argument)
 {
@@ -334,6 +341,9 @@ object_access(ObjectAccessType access, Oid class, Oid object, int part, void *ar
 				 errmsg("the files of an Ironpage endpoint cannot be used as a backup"),
 				 errdetail("They hold only part of the pages."),
 				 errhint("\"ironpage branch create\" keeps the present state; \"ironpage export\" writes a data directory.")));
+	/* Only now is the database locked (dropdb). Before, its name could still pass to another one. */
+	if (access == OAT_DROP && class == DatabaseRelationId)
+		note_dropped(object);
 	if (access != OAT_POST_CREATE || class != DatabaseRelationId)
 		return;
 
@@ -358,7 +368,7 @@ transaction_event(XactEvent event, void *argument)
 	if (event == XACT_EVENT_ABORT && OidIsValid(created_database))
 		ironpage_cache_database_dropped(created_database);
 	created_database = InvalidOid;
-	ironpage_direct_drops(InvalidOid);
+	note_dropped(InvalidOid);
 }
 
 /* DROP DATABASE refuses to run in a subtransaction, whose error may be caught. */
@@ -366,7 +376,7 @@ static void
 subtransaction_event(SubXactEvent event, SubTransactionId id, SubTransactionId parent, void *argument)
 {
 	if (event == SUBXACT_EVENT_ABORT_SUB)
-		ironpage_direct_drops(InvalidOid);
+		note_dropped(InvalidOid);
 }
 
 /*

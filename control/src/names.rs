@@ -43,7 +43,7 @@ pub fn check_project(name: &str) -> Result<()> {
 }
 
 pub fn check_branch(name: &str) -> Result<()> {
-    check("branch", name, label_problem("br", name))
+    check("branch", name, label_problem("br", name).or(label_problem("ep", name)))
 }
 
 pub fn check_role(name: &str) -> Result<()> {

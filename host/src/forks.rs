@@ -16,8 +16,8 @@ use std::io::{self, Write};
 const FILE: &str = "ironpage.forks";
 const MAGIC: &[u8; 8] = b"IRPGFRK1";
 const FORK_BYTES: usize = 20;
-/// Longest list that is read back from a data directory: 13 million forks.
-const READ_BYTES_MAX: u64 = 256 << 20;
+/// Longest list that is read back from a data directory: 1.6 million forks.
+const READ_BYTES_MAX: u64 = 32 << 20;
 
 /// Main forks and visibility maps, with their numbers of blocks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -39,6 +39,7 @@ pub struct Watch {
     awaited: u64,
     /// Whether the client has begun a request that no Sync has ended yet.
     in_request: bool,
+    has_just_synced: bool,
     in_transaction: bool,
     /// The tracked settings that the session has changed.
     pub settings: BTreeMap<&'static str, Vec<u8>>,
@@ -52,6 +53,7 @@ impl Watch {
     }
 
     pub fn sent(&mut self, tag: u8) {
+        self.has_just_synced = tag == b'S';
         match tag {
             b'Q' | b'S' | b'F' => (self.awaited, self.in_request) = (self.awaited + 1, false),
             // The data of COPY belongs to the request before it.
@@ -63,6 +65,8 @@ impl Watch {
     pub fn received(&mut self, bytes: &[u8]) {
         self.answers.feed(bytes, |tag, body| match tag {
             b'Z' => (self.awaited, self.in_transaction) = (self.awaited.saturating_sub(1), body != b"I"),
+            // COPY ignores the Sync that came with its request, and the client sends another (CopyGetData, copyfromparse.c).
+            b'G' if self.has_just_synced && self.awaited == 1 => (self.awaited, self.in_request) = (0, true),
             b'S' => {
                 let setting = message::string(body).and_then(|(name, rest)| {
                     Some((*TRACKED.iter().find(|tracked| tracked.as_bytes() == name)?, message::string(rest)?.0.to_vec()))
@@ -148,6 +152,20 @@ mod tests {
         let newer = Watch::new(Keeps::Statements).unwrap();
         assert_eq!(newer.obstacle(&named), None);
         assert!(newer.obstacle(&tagged(b'P', &[b"s0\0listen a\0\0\0"])).is_some());
+    }
+
+    #[test]
+    fn a_session_can_leave_after_a_copy_in_either_protocol() {
+        for (request, rest) in [(&b"Q"[..], &b"dc"[..]), (b"PBES", b"dcS")] {
+            let mut watch = Watch::default();
+            request.iter().for_each(|tag| watch.sent(*tag));
+            watch.received(&tagged(b'G', &[b"\0\0\0"]));
+            assert_eq!(watch.obstacle(&query("listen a")), None);
+            rest.iter().for_each(|tag| watch.sent(*tag));
+            assert_eq!(watch.obstacle(&query("listen a")), None);
+            watch.received(&tagged(b'Z', &[b"I"]));
+            assert!(watch.obstacle(&query("listen a")).is_some());
+        }
     }
 
     #[test]

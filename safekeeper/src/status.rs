@@ -4,7 +4,6 @@ use crate::control::Control;
 use crate::error::Result;
 use crate::home;
 use crate::registry::{Id, Registry};
-use ironpage_daemon::frames::status_of_loaded;
 use ironpage_io::cores;
 use ironpage_layout::wire::admin::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, HTTP_PORT, Status, StatusReply, TimelineStatus, Trouble};
 use std::collections::BTreeMap;
@@ -25,7 +24,7 @@ struct Part {
 pub async fn collect(registry: &Registry, request: Status) -> Result<StatusReply> {
     let ids = if request == Status::WITHOUT_TIMELINES {
         Vec::new()
-    } else if request == status_of_loaded() {
+    } else if request == Status::OF_LOADED {
         home::visit_all(async |registry| loaded_ids(&registry)).await.concat()
     } else {
         registry.list().await?

@@ -59,8 +59,11 @@ pub fn run(scope: &Scope<'_>, verb: &Verb) -> Result<ExitCode> {
         }
         Verb::Delete { name, recursive, keep_children, if_exists, json } => {
             let reach = if *keep_children { Reach::KeepChildren } else { Reach::of(*recursive) };
-            let deleted = delete(scope, name, reach);
-            let names = if *if_exists { unless(Code::NotFound, deleted)?.unwrap_or_default() } else { deleted? };
+            let delete = || delete(scope, name, reach);
+            let names = match if_exists {
+                true => unless(Code::NotFound, after_deletion(scope, name, delete))?.unwrap_or_default(),
+                false => delete()?,
+            };
             output::answer(Format::of(*json), &json!({ "deleted": names }), || {
                 let (project, names) = (quoted(&scope.project.name), names.iter().map(|name| quoted(name)).collect::<Vec<_>>());
                 match names.is_empty() {
@@ -114,7 +117,7 @@ fn create(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format: Format) ->
 /// Leaves an existing branch as it is. Returns once the branch is ready, also if another command is just creating or deleting it.
 fn create_if_missing(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format: Format) -> Result<()> {
     let begun = Instant::now();
-    while unless(Code::BranchExists, create(scope, new, at, format))?.is_none() {
+    while unless(Code::BranchExists, after_deletion(scope, &new.name, || create(scope, new, at, format)))?.is_none() {
         let found = unless(Code::NotFound, scope.branch(&new.name))?;
         if let Some(branch) = found.filter(|branch| !matches!(branch.state, BranchState::Creating | BranchState::Deleting)) {
             let answer =
@@ -128,6 +131,18 @@ fn create_if_missing(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format:
         std::thread::sleep(Duration::from_millis(250));
     }
     Ok(())
+}
+
+/// Does `work`. If that fails while the branch is being deleted, waits for the end of that, and does it again.
+fn after_deletion<T>(scope: &Scope<'_>, name: &str, work: impl Fn() -> Result<T>) -> Result<T> {
+    if let Some(done) = unless(Code::Conflict, work())? {
+        return Ok(done);
+    }
+    let (begun, is_going) = (Instant::now(), |branch: Branch| branch.state == BranchState::Deleting);
+    while unless(Code::NotFound, scope.branch(name))?.is_some_and(is_going) && begun.elapsed() < SETTLE_MAX {
+        std::thread::sleep(Duration::from_millis(250));
+    }
+    work()
 }
 
 fn change_branch(scope: &Scope<'_>, branch: &Branch, change: &BranchChange) -> Result<Branch> {

@@ -161,6 +161,12 @@ impl Scope<'_> {
 
     /// The given branch, or else the checked-out one, or else the project's default.
     pub fn branch_or_current(&self, given: Option<&str>) -> Result<Branch> {
+        let namesake = self.target.link.as_ref().filter(|link| link.project.name == self.project.name && self.link().is_none());
+        if let Some(link) = namesake.filter(|_| given.is_none()) {
+            let path = link.path();
+            let why = format!("{} is for another project of this name: name the branch, or run `ironpage link`", path.display());
+            return Err(Error::Refused(why));
+        }
         let Some(link) = self.link().filter(|_| given.is_none()) else {
             return self.branch(given.unwrap_or(&self.project.default_branch_id));
         };

@@ -55,6 +55,9 @@ impl FromRequest<Arc<App>> for Call {
             let key = key.ok_or_else(|| Error::bad_request("an Idempotency-Key has 1 to 255 ASCII characters, and no spaces"))?;
             // A client may repeat its request with or without waiting.
             let options: BTreeMap<_, _> = query.as_object().into_iter().flatten().filter(|(name, _)| *name != "wait").collect();
+            // The hash is stored, and would be a quick way to test guesses of a password.
+            let mut body = json!(body);
+            body.get_mut("password").into_iter().for_each(|password| *password = true.into());
             let request = json!([key, parts.method.as_str(), route, path, options, body]);
             Ok::<_, Error>(Idempotency { key: key.into(), request_hash: sha256(request.to_string().as_bytes()) })
         });

@@ -21,18 +21,18 @@ pub async fn prepare(app: &App, operation: &Row, branch: &rows::Branch, at: Opti
 }
 
 pub async fn reset(app: &App, operation: &Row, branch: &rows::Branch) -> Result<()> {
-    let (old, present) = (noted(operation)?, storage::branch(app, branch).await?);
-    if present.id.to_string() != old {
+    let (old, now) = (noted(operation)?, present(app, branch).await?);
+    if now.id.to_string() != old {
         return Ok(());
     }
-    check_losses(app, operation, &present).await?;
+    check_losses(app, operation, &now).await?;
     let reset = storage::change(app, &branch.project_id, move |api, tenant| api.reset_branch(tenant, &old, Reach::Recursive));
     unless_done(app, operation, branch, reset.await.map(drop)).await
 }
 
 pub async fn restore(app: &App, operation: &Row, branch: &rows::Branch, at: Moment) -> Result<()> {
     let old = noted(operation)?;
-    if storage::branch(app, branch).await?.id.to_string() != old {
+    if present(app, branch).await?.id.to_string() != old {
         return Ok(());
     }
     let restore = storage::change(app, &branch.project_id, move |api, tenant| api.restore_branch(tenant, &old, at.into()));
@@ -56,10 +56,16 @@ pub async fn adopt_backup(app: &App, operation: &Row, backup_id: &str) -> Result
     db.commit().await
 }
 
+/// Only the answer tells whether an earlier attempt has had its effect, so the operation must not fail for want of it.
+async fn present(app: &App, branch: &rows::Branch) -> Result<ironpage_api::Branch> {
+    let is_unknown = |error: &Error| error.code == Code::Internal;
+    storage::branch(app, branch).await.map_err(|error| if is_unknown(&error) { Error::unavailable(error.message) } else { error })
+}
+
 /// The request of a killed attempt may have won the race against this one, which is then refused.
 async fn unless_done(app: &App, operation: &Row, branch: &rows::Branch, result: Result<()>) -> Result<()> {
     match result {
-        Err(_) if storage::branch(app, branch).await?.id.to_string() != noted(operation)? => Ok(()),
+        Err(_) if present(app, branch).await?.id.to_string() != noted(operation)? => Ok(()),
         result => result,
     }
 }

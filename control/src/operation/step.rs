@@ -95,6 +95,10 @@ impl Step {
         let postgres = || async { Postgres::of(app, &branch().await?).await };
         match self {
             Step::Redefine => definitions::send(app, operation.endpoint_id()?).await?,
+            // A deletion never gives up, and removes its endpoints whether their gates are held or not.
+            Step::Define if matches!(operation.steps.last(), Some(Step::Erase)) => {
+                let _ = definitions::send_below(app, project_id, &operation.holds).await;
+            }
             Step::Define => definitions::send_below(app, project_id, &operation.holds).await?,
             Step::Open => open(app, operation).await?,
             Step::Erase => erase::objects(app, project_id, &operation.deletes).await?,

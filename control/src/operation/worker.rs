@@ -129,6 +129,10 @@ async fn record_success(app: &App, operation: &Row, note: Option<String>) -> Res
 }
 
 async fn record_failure(app: &App, operation: &Row, mut error: Error) -> Result<()> {
+    // A client that repeats the request gets this error again, and must not be told to go on trying.
+    if error.code == Code::Unavailable {
+        error = Error::internal(format!("the operation was given up: {error}"));
+    }
     let mut done = operation.steps.iter().take(operation.step);
     if done.any(|step| matches!(step, Step::Reset | Step::Restore { .. })) {
         error.message = format!("the branch has its new data, but may have other passwords than before: {error}");

@@ -15,15 +15,9 @@ pub use writer::{FrameWriter, WRITE_BUFFER_MAX};
 use crate::transport::{Channel, TransportError};
 use ironpage_io::IoError;
 use ironpage_layout::Term;
-use ironpage_layout::wire::admin::Status;
 use ironpage_layout::wire::{ErrorCode, Kind, RemoteError, WireError};
 use ironpage_trust::Denied;
 use std::rc::Rc;
-
-/// Asks a safekeeper only for the timelines that it has loaded, which reads no file. Earlier releases answer as for `Status::ALL`.
-pub fn status_of_loaded() -> Status {
-    Status { without_timelines: 2.into() }
-}
 
 /// What can go wrong on a framed connection. Each of these errors ends it.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -26,6 +26,8 @@ const FILES: &str = "files";
 /// Where Postgres writes statistics at a shutdown, and reads and removes them at the next start (PGSTAT_STAT_PERMANENT_DIRECTORY,
 /// pgstat.h). pg_stat_statements does the same.
 pub const STATISTICS: &str = "pg_stat";
+/// PG_CONTROL_FILE_SIZE (catalog/pg_control.h).
+const CONTROL_FILE_BYTES: u64 = 8192;
 /// Number of files that are flushed at the same time. A file system combines such flushes.
 const FLUSHERS: usize = 32;
 
@@ -75,7 +77,7 @@ pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, term: Term)
     let kept = paths.kept();
     files::remove_if_there(&kept)?;
     let path = data_dir.path.join("global/pg_control");
-    let control = ControlFile::read(&fs::read(&path).at("read", &path)?)?;
+    let control = ControlFile::read(&files::read_untrusted(&path, CONTROL_FILE_BYTES).at("read", &path)?)?;
     if control.state.get() != state::SHUTDOWNED {
         return Ok(None);
     }
@@ -195,7 +197,8 @@ fn keep_of_database(
             link(&data_dir.path, &kept.join(FILES), &path, &data_dir.owner)?;
         } else if fork.is_empty() && mapped.contains(relation) {
             let file = data_dir.path.join(&path);
-            lengths.insert(path, fs::symlink_metadata(&file).at("look at", &file)?.len());
+            let file = fs::symlink_metadata(&file).at("look at", &file)?;
+            lengths.extend(is_owned(&file, &data_dir.owner).then(|| (path, file.len())));
         }
     }
     Ok(())
@@ -209,8 +212,12 @@ fn link(from: &Path, to: &Path, path: &Path, owner: &Owner) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(parent).at("create directory", parent)?;
     fs::hard_link(&from, &to).at("link", &from)?;
     let file = fs::symlink_metadata(&to).at("look at", &to)?;
-    let is_theirs = file.is_file() && owner.ids().is_none_or(|(user, _)| file.uid() == user);
-    if is_theirs { Ok(()) } else { files::remove_if_there(&to) }
+    if is_owned(&file, owner) { Ok(()) } else { files::remove_if_there(&to) }
+}
+
+/// A directory on the way to the file may be a link to that of another endpoint.
+fn is_owned(file: &fs::Metadata, owner: &Owner) -> bool {
+    file.is_file() && owner.ids().is_none_or(|(user, _)| file.uid() == user)
 }
 
 /// Moves the kept files into a new data directory, or drops them if `note` is `None`. Afterwards nothing is kept any more,

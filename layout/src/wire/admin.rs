@@ -175,6 +175,8 @@ impl Status {
     pub const ALL: Status = Status { without_timelines: U64::ZERO };
     /// Spares a safekeeper the reading of all its control files. Other daemons, and earlier releases, answer as for `ALL`.
     pub const WITHOUT_TIMELINES: Status = Status { without_timelines: U64::new(1) };
+    /// Asks a safekeeper only for the timelines that it has loaded, which reads no file. Earlier releases answer as for `ALL`.
+    pub const OF_LOADED: Status = Status { without_timelines: U64::new(2) };
 }
 
 /// The state of a daemon, as UTF-8 text with one line of `key=value` fields per timeline and counter group. New fields need no

@@ -194,16 +194,19 @@ impl Mirror {
         let Ok(()) = in_parallel(ids, REQUESTS_MAX, look).await;
     }
 
-    /// The receiver hears of no new commits while ingest waits. And before a stop, the very last ones count.
+    /// The receiver hears of no new commits while ingest waits, or while it is parked. And before a stop, the very last ones count.
     async fn ask_for_head(&self, branches: &Branches, timeline: &Timeline) {
         let is_behind = timeline.store().last_record_lsn() < timeline.committed_lsn();
-        if is_behind || self.shared.is_stopping.get() && timeline.ingest_bytes() > 0 {
+        if is_behind || self.shared.is_stopping.get() && (timeline.ingest_bytes() > 0 || timeline.is_parked()) {
             let Some(branch) = branches.state().branch(self.tenant, timeline.id()).cloned() else { return };
             let pool = branches.pool();
             for position in positions(&pool.of(&branch), pool.majority(&branch), &timeline.hello()).await {
                 if let Position::At(at) = position {
                     timeline.hear(timeline.heard().safekeeper, at.term, at.commit_lsn);
                 }
+            }
+            if !timeline.may_park() {
+                timeline.unpark();
             }
         }
     }

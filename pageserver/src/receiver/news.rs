@@ -6,7 +6,6 @@
 use super::administer;
 use crate::branches::Branches;
 use ironpage_daemon::cli::Address;
-use ironpage_daemon::frames::status_of_loaded;
 use ironpage_io::futures::try_join_all;
 use ironpage_io::time::{Instant, now, sleep};
 use ironpage_layout::wire::Kind;
@@ -52,7 +51,7 @@ pub async fn watch_parked(branches: Branches) {
 
 /// Wakes the receivers of the timelines of which this safekeeper has more. `None` if it does not answer.
 async fn ask(branches: &Branches, address: &Address, listed_at: Option<Instant>) -> Option<Followed> {
-    let (request, asked_at) = (if listed_at.is_some() { status_of_loaded() } else { Status::ALL }, now());
+    let (request, asked_at) = (if listed_at.is_some() { Status::OF_LOADED } else { Status::ALL }, now());
     let exchange = administer(address, TenantId::default(), ANSWER_MAX, async |reader, writer| {
         writer.send(Kind::Status, 1, Term(0), |out| request.encode(out)).await?;
         let reply = StatusReply::decode(reader.expect(&[Kind::StatusReply], "StatusReply").await?.payload);

@@ -1,9 +1,9 @@
 //! The control plane, the SQL proxy and the agent.
 
 mod api;
+mod cli;
 mod clients;
 mod crashes;
-mod cli;
 mod isolation;
 mod proxy;
 mod resting;

@@ -117,3 +117,36 @@ fn commits_after_a_long_pause_are_ingested_although_nobody_asks_for_them() {
     wait_until("the commit is ingested", Duration::from_secs(30), is_ingested);
     assert!(streams() > before, "the receiver had not parked");
 }
+
+/// The pageserver has ingested nothing since its start, and its next question for news would come too late.
+#[test]
+#[ignore = "waits for the pageserver's receiver to park: about a minute"]
+fn a_stop_uploads_the_last_commit_of_a_parked_branch() {
+    let cluster = Cluster::up("parked-stop");
+    let source = Stock::init(&Stock::scratch("parked-stop-source").join("data"), &[]);
+    source.start();
+    cluster.must(&["follow", &source.url(), "--tenant", "copy"]);
+    let committed = || cluster.json(&["status"])["followers"][0]["committed_lsn"].as_str().unwrap().to_string();
+    let commit = |sql: &str| {
+        source.sql(sql);
+        let end = source.sql("select pg_current_wal_flush_lsn()");
+        wait_until("the follower has it", MINUTE, || source.sql(&format!("select '{}'::pg_lsn >= '{end}'", committed())) == "t");
+        end
+    };
+    commit("select");
+    // The source logs its running transactions once more, within 15 seconds.
+    std::thread::sleep(Duration::from_secs(17));
+    cluster.must(&["down"]);
+    cluster.start();
+    std::thread::sleep(Duration::from_secs(25));
+    let end = commit("create table t()");
+    cluster.must(&["down"]);
+
+    let restored = Cluster::prepare("parked-stop-restored");
+    let bucket = restored.dir.join("bucket");
+    fs::create_dir(&restored.dir).unwrap();
+    fs::rename(cluster.dir.join("bucket"), &bucket).unwrap();
+    crate::bucket::restore(&restored, &["--bucket", bucket.to_str().unwrap()], &[]);
+    restored.must(&["--tenant", "copy", "endpoint", "start", "copy", "--branch", "main"]);
+    assert_eq!(restored.sql_on("copy", "select count(*) from t"), "0", "the commit at {end}");
+}

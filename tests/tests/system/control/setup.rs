@@ -62,7 +62,7 @@ fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
     assert!(output.status.success() && !String::from_utf8_lossy(&output.stderr).contains("ipk_"), "{output:?}");
     let verified = format!("{}&sslmode=verify-full&sslrootcert={other}/ca.crt", uri.replace("127.0.0.1", "localhost"));
     assert_eq!((second.sql(&verified, "table t"), cluster.process("proxy", "proxy").pid), ("5".into(), proxy));
-    ["agent", "proxy", "control"].map(|name| signal(cluster.process(name, name).pid.unwrap(), libc::SIGKILL));
+    ["agent", "proxy", "control"].iter().for_each(|name| signal(cluster.process(name, name).pid.unwrap(), libc::SIGKILL));
     wait_until("the keeper has restarted all three", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
     assert!(cluster.must(&["project", "list"]).contains("shop"));
     assert_eq!(second.sql(&verified, "table t"), "5");
@@ -99,7 +99,7 @@ fn without_root_there_are_no_superusers_and_everything_else_works() {
     let names = ["ironpage", "ironpage-control", "ironpage-proxy", "safekeeper", "pageserver", "ironpage.so", "redo.so"];
     must(Command::new("cp").args(names.map(Cluster::program)).arg(&home));
     fs::create_dir(&cluster.dir).unwrap();
-    [&home, &cluster.dir].map(|dir| std::os::unix::fs::chown(dir, Some(user), Some(group)).unwrap());
+    [&home, &cluster.dir].iter().for_each(|dir| std::os::unix::fs::chown(dir, Some(user), Some(group)).unwrap());
     let ironpage = |arguments: &[&str]| {
         let mut command = Command::new(home.join("ironpage"));
         command.arg("--dir").arg(&cluster.dir).args(arguments).env("HOME", &home).env_remove("XDG_CACHE_HOME");

@@ -65,7 +65,9 @@ fn subscriptions_slots_and_transactions_keep_an_endpoint_awake_with_a_warning() 
     assert_eq!(sql(STARTED), started);
 
     drop(open);
-    ["alter subscription s disable", "select pg_drop_replication_slot('mine')", "commit prepared 'p'"].map(sql);
+    ["alter subscription s disable", "select pg_drop_replication_slot('mine')", "commit prepared 'p'"]
+        .iter()
+        .for_each(|it| _ = sql(it));
     wait_asleep(platform, &project);
     assert_eq!(warnings(), "[]");
 }

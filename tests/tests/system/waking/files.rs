@@ -3,10 +3,11 @@
 use super::{COLD, Endpoint};
 use crate::amount;
 use ironpage_tests::stock::{must, tool};
-use ironpage_tests::{Stock, Tenant};
+use ironpage_tests::{Outcome, Stock, Tenant, wait_until};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 const FORK_SIZES: &str = "select string_agg(pg_relation_size(oid, fork)::text, ' ' order by oid, fork) \
                           from pg_class, unnest('{main,fsm,vm,init}'::text[]) fork where oid >= 16384";
@@ -205,4 +206,22 @@ fn an_unused_table_of_two_segments_gets_both() {
     endpoint.restart();
     assert_eq!(endpoint.sql("select i from t where ctid = '(131099,1)'"), "131100");
     assert_eq!(endpoint.sql("select pg_relation_size('t') / 8192"), "131100");
+}
+
+#[test]
+fn a_database_that_is_renamed_while_a_drop_waits_for_it_keeps_its_blocks() {
+    let endpoint = Endpoint::new("renamed-under-drop", &[]);
+    endpoint.sql("create database a");
+    endpoint.sql_in("a", "create table t as select generate_series(1, 100000) i; checkpoint");
+    let cached = endpoint.counter("cached_blocks");
+    let [mut renames, mut drops] = [(); 2].map(|()| endpoint.tenant.cluster.session_on(&endpoint.name));
+    let (minute, done) = (Duration::from_secs(60), Outcome::Success(String::new()));
+    renames.send("begin; alter database a rename to kept");
+    assert_eq!(renames.answer(minute), done);
+    drops.send("drop database if exists a");
+    wait_until("the drop waits", minute, || endpoint.sql("select count(*) from pg_locks where not granted") == "1");
+    renames.send("commit");
+    assert_eq!([renames.answer(minute), drops.answer(minute)], [done.clone(), done]);
+    assert!(endpoint.counter("cached_blocks") >= cached, "blocks that the pageserver may still lack were forgotten");
+    assert_eq!(endpoint.sql_in("kept", "select count(*) from t"), "100000");
 }

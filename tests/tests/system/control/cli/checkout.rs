@@ -48,6 +48,13 @@ fn a_checkout_changes_only_its_two_variables_in_dot_env() {
     user.must(&["checkout", "main"]);
     assert!(fs::read_to_string(&env).unwrap().contains(&main));
 
+    // The link is for a project that was deleted, and another one has its name now.
+    let linked: serde_json::Value = serde_json::from_str(&fs::read_to_string(&link).unwrap()).unwrap();
+    let [id, name] = ["id", "name"].map(|field| linked["project"][field].as_str().unwrap());
+    fs::write(&link, linked.to_string().replace(id, "pr-0000000000")).unwrap();
+    user.is_refused(&["psql", "--project", name], "another project of this name");
+    fs::write(&link, linked.to_string()).unwrap();
+
     fs::write(&env, b"A\0=\0").unwrap();
     user.is_refused(&["checkout", "main"], "UTF-16");
     fs::write(&link, "{").unwrap();
