@@ -4,6 +4,7 @@ use super::{MINUTE, state};
 use ironpage_tests::platform::text;
 use ironpage_tests::{Outcome, Platform, Project, alive, signal, wait_until};
 use serde_json::{Value, json};
+use std::fs::DirEntry;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -83,9 +84,15 @@ fn a_suspension_in_the_middle_of_a_wake_up_leaves_no_process() {
         writeln!(agent, "{}", json!({ verb: { "id": project.endpoint } })).unwrap();
         move || std::io::read_to_string(agent).unwrap()
     };
+    let agent = platform.cluster.process("agent", "agent").pid.unwrap();
     let supervisors = || {
-        let lines = std::fs::read_dir("/proc").unwrap().flatten().filter_map(|it| std::fs::read(it.path().join("cmdline")).ok());
-        lines.filter(|line| String::from_utf8_lossy(line).contains(&format!("supervise\0{}", project.endpoint))).count()
+        let read = |process: &DirEntry, name| std::fs::read_to_string(process.path().join(name)).unwrap_or_default();
+        // A supervisor's children have its command line until they run their own program.
+        let is_one = |process: &DirEntry| {
+            read(process, "cmdline").contains(&format!("supervise\0{}", project.endpoint))
+                && read(process, "status").contains(&format!("PPid:\t{agent}\n"))
+        };
+        std::fs::read_dir("/proc").unwrap().flatten().filter(is_one).count()
     };
     for pause_ms in [1, 3, 10, 30] {
         assert_eq!((ask("suspend")(), supervisors()), ("\"done\"\n".into(), 0));
