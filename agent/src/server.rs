@@ -156,7 +156,10 @@ impl Server {
             Request::Connect { id, target } => {
                 return Ok((Answer::Connected, Some(self.find_unless_busy(role, &id)?.connect(target, &gate)?)));
             }
-            Request::Used { id, idle_ms } => done(self.find(role, &id)?.life().note_use(Duration::from_millis(idle_ms))),
+            Request::Used { id, idle_ms } => {
+                self.find(role, &id)?.life().note_use(Duration::from_millis(idle_ms));
+                Answer::Done
+            }
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
             Request::Define(definition) => self.define(definition).map(done)?,
             Request::Remove { id } => self.remove(&id).map(done)?,

@@ -1,28 +1,26 @@
 //! A cluster: its directory, and `cluster.json`, the only copy of its ports, places and endpoints.
 
+mod copy;
 mod endpoints;
 mod installation;
+mod lock;
 mod roster;
 mod watching;
 
 pub use installation::{CONFIG_DIR, INSTALLED_DIR, Installation, reachable};
+pub use lock::{ClusterLock, LOCK_FILE};
 pub use watching::Watching;
 
 use crate::api::{Api, Branch, text};
 use crate::bucket;
 use crate::control;
 use crate::cores;
-use crate::down;
 use crate::endpoint;
 use crate::error::{AtPath, Error, HostError, Result};
 use crate::files::{self, Lasting};
-use crate::follow;
 use crate::port;
-use crate::progress;
 use crate::restore;
-use crate::safekeeper::disk;
 use crate::safekeeper::set::Set;
-use crate::sys;
 use crate::user::Owner;
 use ironpage_agent::record::Record;
 use ironpage_client::Peer;
@@ -30,11 +28,10 @@ use ironpage_host::Point;
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Owner as BucketOwner;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 /// First port if there is no `--port-base`. It is below the ports that the kernel gives to outgoing connections (32768 to 60999
 /// by default): such a connection could hold the port of a daemon that is just being restarted.
@@ -166,18 +163,12 @@ impl Place {
 /// Name of the device model in a cluster's directory; `ironpage-bench hw --model` writes it.
 pub const DEVICE_MODEL: &str = "device-model.toml";
 
-/// Commands that change the cluster lock this file.
-pub const LOCK_FILE: &str = "cluster.lock";
-
 /// A cluster's directory and settings. Nothing in it is locked; see [`Cluster::lock`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cluster {
     pub dir: PathBuf,
     pub settings: Settings,
 }
-
-/// The right to change a cluster, held until dropped.
-pub struct ClusterLock(#[expect(dead_code, reason = "its drop unlocks")] File);
 
 impl Cluster {
     /// Opens the cluster in `dir`. Refuses a copy of another cluster's directory until [`Cluster::settle`] has made it a cluster
@@ -218,78 +209,6 @@ impl Cluster {
         Ok(Cluster { dir, settings })
     }
 
-    /// Refuses a copy of a cluster whose bucket is elsewhere. Such a copy lacks data, and must not share the original's bucket.
-    /// The same goes for safekeepers on other disks.
-    pub fn check_copy(dir: &Path) -> Result<()> {
-        let Err(Error::Copied { dir, from }) = Cluster::open(dir) else { return Ok(()) };
-        let copy = Cluster::read(&dir)?;
-        copy.refuse_installed_copy(&from)?;
-        if let Some(link) = disk::shared_links(&copy, &from).first() {
-            return Err(Error::Refused(format!(
-                "{} is a copy of the cluster in {}, and its link {} leads to a safekeeper of the original. Copy the stopped \
-                 cluster again with `cp -aL`, which follows links",
-                dir.display(),
-                from.display(),
-                link.display()
-            )));
-        }
-        let Some(url) = bucket::url_if_outside(&copy) else { return Ok(()) };
-        Err(Error::Refused(format!(
-            "{} is a copy of the cluster in {}, and two clusters cannot share the bucket {url}. In an empty directory, \
-             `ironpage restore --bucket {url} --to URL` makes a copy with its own bucket; without --to, it replaces the original",
-            dir.display(),
-            from.display()
-        )))
-    }
-
-    /// If `dir` is a copy of another cluster's directory, makes it a cluster of its own. What the copied files say about
-    /// processes, and about the place of Postgres's files, is true of the original only.
-    pub fn settle(dir: &Path) -> Result<()> {
-        if let Ok(cluster) = Cluster::read(dir)
-            && !cluster.settings.place.dir.exists()
-            && let Some(name) = down::first_running(&cluster)?
-        {
-            let (dir, from) = (cluster.dir.display(), cluster.settings.place.dir.display());
-            return Err(Error::Refused(format!(
-                "{dir} was moved from {from} while {name} was running, which still needs its files there: move it back and run `ironpage down` first"
-            )));
-        }
-        if !matches!(Cluster::open(dir), Err(Error::Copied { .. })) {
-            return Ok(());
-        }
-        let _lock = Cluster::lock(dir)?;
-        let Err(Error::Copied { from, .. }) = Cluster::open(dir) else { return Ok(()) };
-        let mut cluster = Cluster::read(dir)?;
-        cluster.refuse_installed_copy(&from)?;
-        progress::line(&format!("{} is a copy of {}: it is a cluster of its own now", cluster.dir.display(), from.display()));
-        for follower in follow::all(&cluster).iter().filter(|follower| follower.should_run()) {
-            let tenant = &follower.tenant;
-            progress::line(&format!(
-                "the copy's follower of tenant {tenant} is not started, because the original's uses the same replication slot"
-            ));
-        }
-        files::remove_if_there(&cluster.run())?;
-        disk::shared_links(&cluster, &from).iter().try_for_each(|link| files::remove_if_there(link))?;
-        // The original may have moved, so that its links are not recognised. Never delete what they lead to.
-        cluster.settings.safekeepers.list.iter_mut().for_each(|entry| entry.outside = None);
-        cluster.settings.safekeepers.paused = Default::default();
-        if bucket::url_if_outside(&cluster).is_some() {
-            files::remove_if_there(&cluster.dir.join(bucket::DIR_NAME))?;
-        }
-        if let Some(bucket) = &mut cluster.settings.bucket {
-            (bucket.outside, bucket.next_owner) = (None, None);
-        }
-        cluster.settings.control.iter_mut().try_for_each(control::Settings::choose_users)?;
-        if cluster.settings.control.is_some() {
-            // These directories belong to the original's users, and a start would keep them.
-            let hosted = control::hosted::all(&cluster).into_iter().map(|it| cluster.dir.join("endpoints").join(it.name));
-            hosted.map(|dir| dir.join("socket")).try_for_each(|dir| files::remove_if_there(&dir))?;
-        }
-        cluster.settings.compute_dir = compute_dir(&cluster.dir, &Owner::of_postgres()?)?;
-        cluster.settings.place = Place::of(&cluster.dir)?;
-        cluster.save()
-    }
-
     /// Prepares a new cluster: makes its directory, but leaves it to the caller to save `cluster.json`. Refuses a directory that
     /// has other files.
     pub fn create(dir: &Path, port_base: u16, owner: &Owner) -> Result<Cluster> {
@@ -327,55 +246,6 @@ impl Cluster {
         cluster.check_ports()?;
         cluster.endpoint_for(MAIN, MAIN, MAIN)?;
         Ok(cluster)
-    }
-
-    /// Opens the cluster in `dir`, and locks it against other commands that change it.
-    pub fn locked(dir: &Path) -> Result<(Cluster, ClusterLock)> {
-        // Check this first: the lock would put a file into a directory that is no cluster.
-        Cluster::open(dir)?;
-        let lock = Cluster::lock(dir)?;
-        Ok((Cluster::open(dir)?, lock))
-    }
-
-    /// Locks the cluster in `dir`, which must exist. Waits up to 120 s for other commands to finish.
-    pub fn lock(dir: &Path) -> Result<ClusterLock> {
-        if let Ok(settings) = fs::metadata(dir.join("cluster.json"))
-            && settings.uid() != sys::user()
-            && owner_of_new_files(dir) != Some(settings.uid())
-        {
-            return Err(Error::OtherOwner { dir: dir.to_path_buf(), owner: user_name(settings.uid()) });
-        }
-        let path = dir.join(LOCK_FILE);
-        let open = || File::options().write(true).create(true).truncate(false).open(&path).at("open", &path);
-        let mut file = open()?;
-        // Whoever can read the file can hold the lock. Some file systems have no modes.
-        let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
-        let deadline = Instant::now() + Duration::from_secs(120);
-        loop {
-            match file.try_lock() {
-                // The previous holder may have deleted the lock file, as `destroy` does. Then this lock protects nothing: open
-                // the new file.
-                Ok(()) if files::is_at(&file, &path) => return Ok(ClusterLock(file)),
-                Ok(()) => file = open()?,
-                Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(20)),
-                Err(fs::TryLockError::WouldBlock) => return Err(Error::Locked(dir.to_path_buf())),
-                Err(fs::TryLockError::Error(error)) => return Err(error).at("lock", &path),
-            }
-        }
-    }
-
-    /// Locks the cluster. `None` if another command has locked it, or if its lock file is gone.
-    pub fn try_lock(dir: &Path) -> Result<Option<ClusterLock>> {
-        let path = dir.join(LOCK_FILE);
-        let file = match File::options().write(true).open(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.at("open", &path)?,
-        };
-        match file.try_lock() {
-            Ok(()) => Ok(files::is_at(&file, &path).then_some(ClusterLock(file))),
-            Err(fs::TryLockError::WouldBlock) => Ok(None),
-            Err(fs::TryLockError::Error(error)) => Err(error).at("lock", &path),
-        }
     }
 
     pub fn save(&self) -> Result<()> {
@@ -544,21 +414,6 @@ impl Cluster {
     }
 }
 
-/// The user's name in a form that `sudo -u` takes.
-fn user_name(uid: u32) -> String {
-    let (passwd, id) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), uid.to_string());
-    let line = passwd.lines().find(|line| line.split(':').nth(2) == Some(&id));
-    line.and_then(|line| line.split(':').next()).map_or_else(|| format!("'#{id}'"), str::to_string)
-}
-
-/// The user who owns new files in `dir`. Some file systems give all files to one user, whoever makes them.
-fn owner_of_new_files(dir: &Path) -> Option<u32> {
-    let path = dir.join(format!("owner-{}", std::process::id()));
-    let file = File::options().write(true).create_new(true).open(&path).ok()?;
-    let _ = fs::remove_file(&path);
-    file.metadata().ok().map(|file| file.uid())
-}
-
 /// `branch 'dev'`, with its tenant unless that is main.
 pub fn branch_in_words(tenant: &str, branch: &str) -> String {
     match tenant {
@@ -679,7 +534,7 @@ mod tests {
     #[test]
     fn the_cluster_of_another_user_is_left_alone() {
         // Only root can give files away.
-        if !sys::is_root() {
+        if !crate::sys::is_root() {
             return;
         }
         let dir = scratch("owner");

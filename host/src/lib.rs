@@ -28,6 +28,7 @@ pub mod files;
 mod forks;
 mod launcher;
 pub mod lease;
+mod library;
 pub mod log;
 mod monitor;
 mod own_settings;

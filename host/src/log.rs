@@ -19,7 +19,7 @@ pub fn keep_short(log: &Path) -> io::Result<()> {
 
 /// Removes a log and its copies.
 pub fn remove(log: &Path) -> crate::Result<()> {
-    let copies = (1..=KEPT).map(|number| beside(log, &number.to_string()));
+    let copies = (1..=KEPT).map(|number| beside(log, number));
     copies.chain([log.to_path_buf()]).try_for_each(|path| crate::files::remove_if_there(&path))
 }
 

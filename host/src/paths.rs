@@ -5,6 +5,7 @@
 //! DIR/logs/postgres-NAME.log              the supervisor's lines and Postgres's
 //! COMPUTE_DIR/servers/                        copies of servers and builds of the extension, for upgrades
 //! COMPUTE_DIR/access/NAME/                    its token, certificates and pg_hba.conf; it can read them, but not change them
+//! COMPUTE_DIR/endpoints/.lib/                 the copy of the extension that confined endpoints share
 //! COMPUTE_DIR/endpoints/NAME/
 //!     t<TERM>/                            data directory of one start; all in it is a cache
 //!     r<NUMBER>/                          that of a start of a read-only endpoint, which has no term
@@ -139,6 +140,11 @@ impl Paths {
 
     pub fn library_dir(&self) -> PathBuf {
         self.dir.join("lib")
+    }
+
+    /// No endpoint's name begins with a dot.
+    pub fn shared_library_dir(&self) -> PathBuf {
+        self.dir.with_file_name(".lib")
     }
 
     /// `None` if a socket's path there would be too long. In any other place, strangers could write too.

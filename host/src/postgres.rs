@@ -1,23 +1,20 @@
 //! The stock Postgres of an endpoint: its settings, its start, and when it is ready.
 
 use crate::basebackup::{ORIGINS_MAX, Received};
-use crate::beside::beside;
 use crate::branch_files::{AUTO_CONF, BranchFiles};
 use crate::confine::confine;
 use crate::error::{AtPath, Error, Result};
 use crate::files;
 use crate::monitor::Link;
-use crate::paths::{CACHE_NOTE_FILE, DataDir, Paths};
+use crate::paths::{CACHE_NOTE_FILE, DataDir};
 use crate::programs::Programs;
-use crate::server::Stamp;
 use crate::specification::{Remote, Specification};
 use crate::sys;
 use crate::user::Owner;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_telemetry::notice;
-use std::fs::{self, DirBuilder, File};
+use std::fs;
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -140,43 +137,6 @@ pub fn bar_further_starts(data_dir: &Path) -> Result<()> {
     fs::hard_link(data_dir.join(CACHE_NOTE_FILE), &label).at("create", &label)
 }
 
-/// Does `work` and installs the extension meanwhile.
-pub fn with_library<T>(paths: &Paths, programs: &Programs, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    let (done, installed) = beside(work, || install_library(paths, programs));
-    done.and_then(|done| installed.map(|()| done))
-}
-
-/// Puts the extension where Postgres's user can read it, whatever directory it was built in.
-fn install_library(paths: &Paths, programs: &Programs) -> Result<()> {
-    let dir = paths.library_dir();
-    DirBuilder::new().recursive(true).mode(0o755).create(&dir).at("create directory", &dir)?;
-    let target = dir.join("ironpage.so");
-    // Comparing the two files would take longer than the base backup, so a note says which two were found equal.
-    let (note, source) = (dir.join("ironpage.json"), Stamp::of(programs.extension.clone())?);
-    if Stamp::of(target.clone()).is_ok_and(|there| files::read_json(&note).ok().flatten() == Some((source.clone(), there))) {
-        return Ok(());
-    }
-    let bytes = fs::read(&programs.extension).at("read", &programs.extension)?;
-    if fs::read(&target).is_ok_and(|there| there == bytes) {
-        // After a crash of the machine, the note must not vouch for a copy that was never written.
-        if File::open(&target).and_then(|file| file.sync_all()).is_ok() {
-            let _ = files::write_json(&note, &(source, Stamp::of(target)?), files::Lasting::ThisBoot);
-        }
-        return Ok(());
-    }
-    // A running Postgres keeps the file that it has mapped. So the new file takes over the name, and the old one is not
-    // overwritten.
-    let temporary = dir.join("ironpage.so.new");
-    // A killed supervisor may have left this file.
-    files::remove_if_there(&temporary)?;
-    let mut file = File::options().write(true).create_new(true).mode(0o755).open(&temporary).at("create", &temporary)?;
-    let written = file.write_all(&bytes).at("write", &temporary);
-    written.and_then(|()| fs::rename(&temporary, &target).at("replace", &target)).inspect_err(|_| {
-        // The next attempt may need the space.
-        let _ = fs::remove_file(&temporary);
-    })
-}
-
 /// Makes the unix socket's directory, and removes what a killed postmaster left in it.
 fn prepare_socket_dir(dir: &Path, port: u16, owner: &Owner) -> Result<()> {
     owner.create_dir(dir)?;
@@ -239,7 +199,6 @@ pub fn is_ready(data_dir: &Path, pid: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::PathBuf;
 
     #[test]
     fn the_extension_stays_preloaded_whatever_the_configuration_says() {
@@ -249,40 +208,6 @@ mod tests {
             ("ironpage".into(), "ironpage".into(), "ironpage".into())
         );
         assert_eq!(with("pg_stat_statements,ironpage, auto_explain"), "ironpage, pg_stat_statements, auto_explain");
-    }
-
-    fn paths_in(dir: &Path) -> Paths {
-        let none = PathBuf::new();
-        Paths { dir: dir.to_path_buf(), log: none.clone(), state: none.clone(), lock: none, ..Paths::of_nobody() }
-    }
-
-    #[test]
-    fn the_extension_is_installed_whatever_an_attempt_left() {
-        let dir = std::env::temp_dir().join(format!("ironpage-library-{}", std::process::id()));
-        let (paths, none) = (paths_in(&dir), PathBuf::new());
-        let programs = Programs {
-            ironpage: none.clone(),
-            safekeeper: none.clone(),
-            pageserver: none.clone(),
-            redo_library: none.clone(),
-            extension: dir.join("built.so"),
-            postgres_bindir: none,
-        };
-        let library = paths.library_dir();
-        fs::create_dir_all(&library).unwrap();
-        fs::write(&programs.extension, "whole").unwrap();
-        fs::write(library.join("ironpage.so.new"), "wh").unwrap();
-        install_library(&paths, &programs).unwrap();
-        assert_eq!(fs::read(library.join("ironpage.so")).unwrap(), b"whole");
-        assert!(!library.join("ironpage.so.new").exists());
-        for changed in [&programs.extension, &library.join("ironpage.so")] {
-            install_library(&paths, &programs).unwrap();
-            assert!(library.join("ironpage.json").exists());
-            fs::write(changed, format!("other than {}", changed.display())).unwrap();
-            install_library(&paths, &programs).unwrap();
-            assert_eq!(fs::read(library.join("ironpage.so")).unwrap(), fs::read(&programs.extension).unwrap());
-        }
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

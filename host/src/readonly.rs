@@ -8,6 +8,7 @@ use crate::basebackup::{self, Received};
 use crate::branch_files::BranchFiles;
 use crate::control;
 use crate::error::Result;
+use crate::library;
 use crate::paths::DataDir;
 use crate::place::Place;
 use crate::postgres;
@@ -45,7 +46,7 @@ pub fn prepare(
     data_dir.create()?;
     basebackup::create_tree(data_dir)?;
     let fetch = || basebackup::fetch(&specification.pageserver, place.identity(), Term(0), lsn, data_dir);
-    let received = postgres::with_library(paths, programs, fetch)?;
+    let received = library::install_beside(specification, programs, fetch)?;
     let (received, prepared_max) = without_requirements(received)?;
     control::write(data_dir, &received, lsn, system_id, &blank_page(lsn, system_id))?;
     received.forks.write(data_dir)?;

@@ -198,7 +198,7 @@ fn keep_of_database(
         } else if fork.is_empty() && mapped.contains(relation) {
             let file = data_dir.path.join(&path);
             let file = fs::symlink_metadata(&file).at("look at", &file)?;
-            lengths.extend(is_owned(&file, &data_dir.owner).then(|| (path, file.len())));
+            lengths.extend(is_owned(&file, &data_dir.owner).then_some((path, file.len())));
         }
     }
     Ok(())

@@ -19,6 +19,7 @@ use crate::error::{Error, Result};
 use crate::failure;
 use crate::launcher::{self, Record, Rule, Won};
 use crate::lease::{self, Renewal};
+use crate::library;
 use crate::log;
 use crate::monitor::Monitor;
 use crate::paths::DataDir;
@@ -520,7 +521,7 @@ impl Supervisor {
         basebackup::create_tree(data_dir)?;
         let fetch = || basebackup::fetch(&self.endpoint.pageserver, identity, won.term, lsn, data_dir);
         let read = |members: &Contacts| wal::read(&members.peers(), identity, won.term, lsn.segment_start(), lsn);
-        let (received, prefix) = beside(|| postgres::with_library(&self.endpoint.paths, &self.programs, fetch), || read(members));
+        let (received, prefix) = beside(|| library::install_beside(&self.endpoint, &self.programs, fetch), || read(members));
         let received = received?;
         let prefix = prefix.or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;
         control::write(data_dir, &received, lsn, system_id, &prefix)?;

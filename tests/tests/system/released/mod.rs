@@ -2,6 +2,7 @@
 //! directory for each of those releases; `make.sh` there writes the next one.
 
 mod clusters;
+mod control;
 pub mod faults;
 mod interfaces;
 mod safekeepers;

@@ -1,0 +1,81 @@
+//! The lock that commands hold while they change a cluster.
+
+use super::Cluster;
+use crate::error::{AtPath, Error, Result};
+use crate::{files, sys};
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Commands that change the cluster lock this file.
+pub const LOCK_FILE: &str = "cluster.lock";
+
+/// The right to change a cluster, held until dropped.
+pub struct ClusterLock(#[expect(dead_code, reason = "its drop unlocks")] File);
+
+impl Cluster {
+    /// Opens the cluster in `dir`, and locks it against other commands that change it.
+    pub fn locked(dir: &Path) -> Result<(Cluster, ClusterLock)> {
+        // Check this first: the lock would put a file into a directory that is no cluster.
+        Cluster::open(dir)?;
+        let lock = Cluster::lock(dir)?;
+        Ok((Cluster::open(dir)?, lock))
+    }
+
+    /// Locks the cluster in `dir`, which must exist. Waits up to 120 s for other commands to finish.
+    pub fn lock(dir: &Path) -> Result<ClusterLock> {
+        if let Ok(settings) = fs::metadata(dir.join("cluster.json"))
+            && settings.uid() != sys::user()
+            && owner_of_new_files(dir) != Some(settings.uid())
+        {
+            return Err(Error::OtherOwner { dir: dir.to_path_buf(), owner: user_name(settings.uid()) });
+        }
+        let path = dir.join(LOCK_FILE);
+        let open = || File::options().write(true).create(true).truncate(false).open(&path).at("open", &path);
+        let mut file = open()?;
+        // Whoever can read the file can hold the lock. Some file systems have no modes.
+        let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
+        let deadline = Instant::now() + Duration::from_secs(120);
+        loop {
+            match file.try_lock() {
+                // The previous holder may have deleted the lock file, as `destroy` does. Then this lock protects nothing: open
+                // the new file.
+                Ok(()) if files::is_at(&file, &path) => return Ok(ClusterLock(file)),
+                Ok(()) => file = open()?,
+                Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(20)),
+                Err(fs::TryLockError::WouldBlock) => return Err(Error::Locked(dir.to_path_buf())),
+                Err(fs::TryLockError::Error(error)) => return Err(error).at("lock", &path),
+            }
+        }
+    }
+
+    /// Locks the cluster. `None` if another command has locked it, or if its lock file is gone.
+    pub fn try_lock(dir: &Path) -> Result<Option<ClusterLock>> {
+        let path = dir.join(LOCK_FILE);
+        let file = match File::options().write(true).open(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.at("open", &path)?,
+        };
+        match file.try_lock() {
+            Ok(()) => Ok(files::is_at(&file, &path).then_some(ClusterLock(file))),
+            Err(fs::TryLockError::WouldBlock) => Ok(None),
+            Err(fs::TryLockError::Error(error)) => Err(error).at("lock", &path),
+        }
+    }
+}
+
+/// The user's name in a form that `sudo -u` takes.
+fn user_name(uid: u32) -> String {
+    let (passwd, id) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), uid.to_string());
+    let line = passwd.lines().find(|line| line.split(':').nth(2) == Some(&id));
+    line.and_then(|line| line.split(':').next()).map_or_else(|| format!("'#{id}'"), str::to_string)
+}
+
+/// The user who owns new files in `dir`. Some file systems give all files to one user, whoever makes them.
+fn owner_of_new_files(dir: &Path) -> Option<u32> {
+    let path = dir.join(format!("owner-{}", std::process::id()));
+    let file = File::options().write(true).create_new(true).open(&path).ok()?;
+    let _ = fs::remove_file(&path);
+    file.metadata().ok().map(|file| file.uid())
+}

@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Records a cluster with a control plane: its tables, the agent's records, and an operation that has not finished.
+#
+#     tests/released/make-control.sh target/release/ironpage tests/released/control-VERSION [COMMIT]
+#
+# It writes OUT.tar.zst, and OUT.txt with the source's commit and the connection string of branch dev. Run it as root, before anything
+# changes one of these formats. tests/tests/system/released/control.rs reads both files.
+set -euo pipefail
+[ $# = 2 ] || [ $# = 3 ] || { echo "make-control.sh IRONPAGE OUT [COMMIT]" >&2; exit 2; }
+program=$(readlink -f "$1") out=$(readlink -f "$2")
+scratch=$(mktemp -d /var/tmp/ironpage-release.XXXXXX)
+chmod 755 "$scratch"
+ironpage() { "$program" --dir "$scratch/cluster" "$@"; }
+shop() { ironpage --project shop "$@"; }
+trap 'ironpage destroy >/dev/null 2>&1 || true; rm -rf "$scratch"' EXIT
+
+key=$(ironpage up --control --port-base 26000 --detach --no-restart 2>&1 | grep -o 'ipk_[0-9a-f]*')
+ironpage project create shop --history 3650d
+shop psql -- -qc "create table t as select 'main' as branch"
+shop branch create dev
+shop endpoint set dev --max-connections 7 --allow 127.0.0.0/8
+shop psql dev -- -qc "update t set branch = 'dev'"
+uri=$(shop connstr dev)
+# Without the pageserver, this operation stays at its first step that needs the storage.
+pid_of() { ironpage status | awk -v kind="$1" '$1 == kind { print $3 }'; }
+pageserver=$(pid_of pageserver) control=$(pid_of control)
+kill -STOP "$pageserver"
+curl --fail --silent --output /dev/null --cacert "$scratch/cluster/credentials/ca.crt" --header @<(echo "Authorization: Bearer $key") \
+    --data '{"name": "unfinished"}' https://127.0.0.1:26008/v1/projects/shop/branches
+kill -KILL "$control"
+kill -CONT "$pageserver"
+ironpage down
+
+# Certificates would expire, so they are left out with all keys: `up` makes new ones.
+tar -C "$scratch" --sparse --sort=name --exclude=cluster/{endpoints,access,logs,template,servers,services,authority,credentials} \
+    --exclude=cluster/control/issued.pem --exclude=cluster/pageserver-1/redo-worker -cf - cluster |
+    zstd -19 --long=27 -q -f -o "$out.tar.zst"
+echo "$("$program" --version), commit $(git -C "$(dirname "$0")" rev-parse --short "${3:-HEAD}")" >"$out.txt"
+echo "${uri%%\?*}?$(grep -o 'options=[^&]*' <<<"$uri")" >>"$out.txt"
+ls -l "$out".*
