@@ -41,10 +41,7 @@ eventually 60 is_healthy
 
 say "a shutdown stops the endpoints cleanly, and they wake after the boot"
 sql dev "create unlogged table u as select 2"
-pid=$(<"$machines/db1/pid")
-on db1 systemctl poweroff || true
-eventually 120 test ! -e "/proc/$pid/root/etc"
-power_off db1
+shut_down db1
 boot db1
 eventually 60 is_healthy
 expect 3 sql dev "select (table t) + (table u)"
@@ -53,5 +50,5 @@ say "an upgrade, and a stop"
 on db1 ironpage restart
 expect 1 sql dev "table t"
 on db1 ironpage down
-! on db1 pgrep -x 'postgres|pgbouncer|ironpage.*' || fail "these processes are left"
+for program in postgres pgbouncer 'ironpage.*'; do ! on db1 pgrep -lx "$program" || fail "these processes are left"; done
 say "passed"

@@ -8,7 +8,8 @@
 #   cut_off NAME             drops all packets from and to the machine, silently
 #   reconnect NAME           ends that
 #   power_off NAME           kills all its processes, and no peer is told; the next boot finds the disk as it was
-#   lose NAME                the same, and the next boot is that of a new machine
+#   shut_down NAME           lets systemd stop everything in order
+#   lose NAME                like power_off, and the next boot is that of a new machine
 #   eventually SECONDS COMMAND...   repeats COMMAND until it succeeds, and fails the test if that takes too long
 #
 # The machines share the real kernel. They cannot change its settings, and power_off loses nothing from the page cache.
@@ -80,6 +81,16 @@ power_off() {
     # The kernel closes the connections of killed processes, which a machine without power could not do.
     cut_off "$1"
     echo 1 >"$machines_cgroup/$1/cgroup.kill"
+    wait_until_off "$1"
+}
+
+shut_down() {
+    # The command may be ended before it returns.
+    on "$1" systemctl poweroff || true
+    wait_until_off "$1"
+}
+
+wait_until_off() {
     eventually 120 grep -q 'populated 0' "$machines_cgroup/$1/cgroup.events"
     rm "$machines/$1/pid"
     find "$machines_cgroup/$1" -depth -type d -delete

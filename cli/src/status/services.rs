@@ -42,7 +42,7 @@ pub fn collect(cluster: &Cluster, processes: &mut Vec<ProcessStatus>, problems: 
             phase,
             cores: None,
             listen: listen.iter().map(ToString::to_string).collect(),
-            metrics: None,
+            metrics: listen.filter(|_| service == Service::Control).map(|address| cluster.metrics_url(address)),
             data_dir: service.dir(cluster),
             log,
             read_only_at: None,
