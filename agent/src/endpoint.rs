@@ -314,9 +314,9 @@ impl Endpoint {
     /// The catalog in the branch's pages, after all acknowledged commits.
     fn stored_catalog(&self) -> Answer<Catalog> {
         let specification = self.specification()?;
-        let branch = specification.at.map_or(specification.branch.clone(), |point| point.timeline.to_string());
-        let api = specification.api_with_patience(PAGESERVER_PATIENCE);
-        api.catalog(&specification.tenant, &branch, specification.at.map(|point| point.lsn)).map_err(refusal)
+        let (api, tenant) = (specification.api_with_patience(PAGESERVER_PATIENCE), &specification.tenant);
+        let present = || api.catalog(tenant, &specification.branch, None);
+        specification.at.map_or_else(present, |point| lease::catalog(&api, tenant, &specification.name, point)).map_err(refusal)
     }
 }
 

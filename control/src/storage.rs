@@ -10,6 +10,7 @@ use ironpage_client::Peer;
 use ironpage_control_api::Code;
 use ironpage_host::api::Api;
 use ironpage_host::error::{Error as HostError, Result as HostResult};
+use ironpage_host::{Point, lease};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -55,14 +56,29 @@ pub async fn branches(app: &App, project_id: &str) -> Result<Vec<Branch>> {
     ask(app, project_id, |api, tenant| api.branches(tenant)).await
 }
 
-/// The roles and databases of a branch, at present or at an LSN. This wakes no endpoint.
-pub async fn catalog(app: &App, branch: &rows::Branch, at: Option<ironpage_layout::Lsn>) -> Result<Catalog> {
-    let name = branch.storage_name.clone();
-    ask(app, &branch.project_id, move |api, tenant| api.catalog(tenant, &name, at)).await
+/// The roles and databases of a branch, at present or as a read-only endpoint of it shows them. This wakes no endpoint.
+pub async fn catalog(app: &App, branch: &rows::Branch, through: Option<&rows::Endpoint>) -> Result<Catalog> {
+    let (name, reader) = (branch.storage_name.clone(), through.and_then(|it| Some((it.id.clone(), it.moment?))));
+    let read = move |api: &Api, tenant: &str| match reader {
+        Some((id, at)) => lease::catalog(api, tenant, &id, Point { timeline: at.timeline, lsn: at.lsn }),
+        None => api.catalog(tenant, &name, None),
+    };
+    ask(app, &branch.project_id, read).await
+}
+
+/// The storage takes such a time for the output of initdb, which has none of the project's roles and databases.
+pub async fn refuse_before_project(app: &App, branch: &rows::Branch, at: Option<crate::values::Moment>) -> Result<()> {
+    let Some(crate::values::Moment::TimeUs(time_us)) = at else { return Ok(()) };
+    let created = app.db().await?.project(&branch.project_id).await?.created_at.0;
+    match created.parse::<jiff::Timestamp>().is_ok_and(|created| time_us < created.as_microsecond()) {
+        true => Err(Error::new(Code::OutOfRange, format!("the project was created at {created}; give a later time"))),
+        false => Ok(()),
+    }
 }
 
 /// Refuses a moment that the branch's history lacks.
 pub async fn point(app: &App, branch: &rows::Branch, at: crate::values::Moment) -> Result<ironpage_api::Point> {
+    refuse_before_project(app, branch, Some(at)).await?;
     let name = branch.storage_name.clone();
     ask(app, &branch.project_id, move |api, tenant| api.point(tenant, &name, at.into())).await
 }

@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::progress;
 use crate::specification::{Point, Specification};
+use ironpage_api::catalog::Catalog;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -91,6 +92,14 @@ pub fn obtain(endpoint: &Specification, point: Point) -> Result<Branch> {
         )));
     }
     Ok(made.branch)
+}
+
+/// The roles and databases that a read-only endpoint shows. Its moment may have left the branch's history, so the snapshot comes first.
+pub fn catalog(api: &Api, tenant: &str, endpoint: &str, point: Point) -> Result<Catalog> {
+    match api.find_branch(tenant, &snapshot_name(endpoint)?)?.filter(|there| is_of(there, point)) {
+        Some(snapshot) => api.catalog(tenant, &snapshot.id.to_string(), None),
+        None => api.catalog(tenant, &point.timeline.to_string(), Some(point.lsn)),
+    }
 }
 
 /// Makes the snapshot of a stopped endpoint last until its next start. The endpoint's own token does not allow that. If this fails, the

@@ -106,6 +106,7 @@ mod tests {
         fs::write(&programs.extension, "newer").unwrap();
         link(&a, &programs).unwrap();
         assert_eq!([&a, &b].map(|paths| fs::read_to_string(file(paths)).unwrap()), ["newer", "whole"]);
+        copy(&library, &programs).unwrap();
         for changed in [&programs.extension, &library.join("ironpage.so")] {
             copy(&library, &programs).unwrap();
             assert!(library.join("ironpage.json").exists());

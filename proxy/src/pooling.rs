@@ -95,7 +95,7 @@ impl Watch {
 /// Looks only at the beginning of a statement. A false alarm costs a direct connection, and changes no result.
 fn obstacle_in_sql(sql: &[u8]) -> Option<&'static str> {
     let is_gap = |byte: &u8| !byte.is_ascii_alphanumeric() && *byte != b'_';
-    let mut words = sql.split(is_gap).filter(|word| !word.is_empty());
+    let mut words = sql.split(is_gap).filter(|word| !word.is_empty() && !word.eq_ignore_ascii_case(b"session"));
     let head: [&[u8]; 5] = std::array::from_fn(|_| words.next().unwrap_or_default());
     let is = |index: usize, word: &str| head[index].eq_ignore_ascii_case(word.as_bytes());
     let locks = ["pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared"];
@@ -108,7 +108,7 @@ fn obstacle_in_sql(sql: &[u8]) -> Option<&'static str> {
     // Prisma's client sets the path to `public` on each connection. That harms nobody, and such applications need the pool.
     let value = if is(2, "to") { 3 } else { 2 };
     let is_public = is(value, "public") && (is(value + 1, "") || is(value + 1, "set"));
-    (is(0, "set") && is(1, "search_path") && !is_public).then_some("it sets search_path")
+    (is(0, "set") && (is(1, "search_path") || is(1, "schema")) && !is_public).then_some("it sets search_path")
 }
 
 #[cfg(test)]
@@ -138,7 +138,13 @@ mod tests {
     fn statements_that_need_a_session_are_recognised() {
         let watch = Watch::default();
         let locks = ["SELECT pg_advisory_lock(72707369)", " select pg_catalog.pg_try_advisory_lock ($1)"];
-        for sql in locks.into_iter().chain(["LISTEN a", "SET search_path = \"a\"", "set search_path to public, a"]) {
+        for sql in locks.into_iter().chain([
+            "LISTEN a",
+            "SET SESSION search_path TO a",
+            "SET SCHEMA 'a'",
+            "SET search_path = \"a\"",
+            "set search_path to public, a",
+        ]) {
             assert!(watch.obstacle(&query(sql)).is_some(), "{sql}");
             assert!(watch.obstacle(&tagged(b'P', &[b"\0", sql.as_bytes(), b"\0\0\0"])).is_some(), "{sql}");
         }

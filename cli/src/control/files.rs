@@ -41,11 +41,19 @@ fn create_private_dirs(cluster: &Cluster) -> Result<()> {
 /// Copies the files that the flags name.
 pub fn take_given(cluster: &Cluster, options: &Options) -> Result<()> {
     create_private_dirs(cluster)?;
+    if options.drops_identity() {
+        files::remove_if_there(&private(cluster, "own.pem"))?;
+    }
     let given = [("own.pem", options.identity()?), (DATABASE_URL, options.database_url()?.map(String::into_bytes))];
     for (name, bytes) in given {
         bytes.map(|bytes| files::replace(&private(cluster, name), &bytes, 0o600, Lasting::Durable)).transpose()?;
     }
     Ok(())
+}
+
+/// When the certificate that clients see expires.
+pub fn certificate_expiry(cluster: &Cluster) -> Option<SystemTime> {
+    certificate::expiry(&fs::read(dir(cluster, Service::Proxy).join(IDENTITY)).ok()?)
 }
 
 pub fn has_outside_database(cluster: &Cluster) -> bool {

@@ -16,7 +16,7 @@ mod machine;
 mod options;
 mod service;
 
-pub use files::{LocalLogin, local_login};
+pub use files::{LocalLogin, certificate_expiry, local_login};
 pub use options::{Options, Settings};
 pub use service::Service;
 

@@ -5,10 +5,14 @@ use crate::cluster::{Cluster, random};
 use crate::endpoint::remote::{parse_listen, read_identity};
 use crate::error::{AtPath, Error, Result};
 use ironpage_agent_wire::{EndpointId, METADATA};
+use ironpage_trust::{certificate, token};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::SystemTime;
 
+/// As the value of a flag, this brings back the default.
+const NONE: &str = "none";
 /// Offsets from the cluster's port base.
 const API_OFFSET: u16 = 8;
 const PROXY_OFFSET: u16 = 9;
@@ -30,10 +34,10 @@ pub struct Options {
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen)]
     proxy_listen: Option<(IpAddr, Option<u16>)>,
     /// Domain that leads to this machine, with all names below it; each endpoint gets the host name ID.DOMAIN
-    #[arg(long, value_name = "DOMAIN", value_parser = parse_domain)]
+    #[arg(long, value_name = "DOMAIN|none", value_parser = parse_domain)]
     domain: Option<String>,
     /// Certificate of the API and the proxy, in PEM format; the file is copied [default: one from the cluster's authority]
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    #[arg(long, value_name = "FILE|none")]
     tls_cert: Option<PathBuf>,
     /// Key of that certificate, without a passphrase
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
@@ -111,17 +115,28 @@ impl Options {
                     .into(),
             ));
         }
+        let ports_before = [settings.api.port(), settings.proxy.port()];
         for (address, given) in [(&mut settings.api, self.control_listen), (&mut settings.proxy, self.proxy_listen)] {
             *address = given.map_or(*address, |(ip, port)| SocketAddr::new(ip, port.unwrap_or(address.port())));
         }
-        settings.domain = self.domain.clone().or(settings.domain);
-        check_ports(cluster, &settings)?;
+        settings.domain = self.domain.clone().or(settings.domain).filter(|domain| domain != NONE);
+        check_ports(cluster, &settings, ports_before)?;
         cluster.settings.control = Some(settings);
         Ok(())
     }
 
     pub fn identity(&self) -> Result<Option<Vec<u8>>> {
-        self.tls_cert.as_deref().zip(self.tls_key.as_deref()).map(read_identity).transpose()
+        let Some(certificate) = self.tls_cert.as_deref().filter(|_| !self.drops_identity()) else { return Ok(None) };
+        let key = self.tls_key.as_deref().ok_or_else(|| Error::Refused("--tls-cert needs --tls-key".into()))?;
+        let pem = read_identity((certificate, key))?;
+        match certificate::expiry(&pem).filter(|end| *end < SystemTime::now()) {
+            Some(end) => Err(Error::Refused(format!("{} has expired at {}", certificate.display(), token::in_words(end)))),
+            None => Ok(Some(pem)),
+        }
+    }
+
+    pub fn drops_identity(&self) -> bool {
+        self.tls_cert.as_deref() == Some(NONE.as_ref())
     }
 
     pub fn database_url(&self) -> Result<Option<String>> {
@@ -158,8 +173,8 @@ fn first_settings(cluster: &Cluster) -> Result<Settings> {
     Ok(settings)
 }
 
-/// The cluster's own settings have no control plane at this moment.
-fn check_ports(cluster: &Cluster, settings: &Settings) -> Result<()> {
+/// The cluster's own settings have no control plane at this moment. Its services may be listening at `ports_before`.
+fn check_ports(cluster: &Cluster, settings: &Settings, ports_before: [u16; 2]) -> Result<()> {
     let own = [cluster.pageserver().address, cluster.pageserver_http().address].map(|address| address.port());
     let taken: Vec<_> =
         cluster.taken_offsets().into_iter().map(|offset| cluster.settings.port_base + offset).chain(own).collect();
@@ -168,8 +183,8 @@ fn check_ports(cluster: &Cluster, settings: &Settings) -> Result<()> {
         if taken.contains(&port) || is_double {
             return Err(Error::Refused(format!("port {port} belongs to another process of the cluster: give {flag} IP:PORT")));
         }
-        let refusal = |error| Error::Refused(format!("cannot listen at {}: {error}; give another {flag}", address.ip()));
-        std::net::TcpListener::bind((address.ip(), 0)).map_err(refusal)?;
+        let refusal = |error| Error::Refused(format!("cannot listen at {address}: {error}; give another {flag}"));
+        std::net::TcpListener::bind((address.ip(), if ports_before.contains(&port) { 0 } else { port })).map_err(refusal)?;
     }
     Ok(())
 }

@@ -75,7 +75,11 @@ pub fn of_credentials(cluster: &Cluster) -> Vec<Problem> {
         let what = format!("its token is valid until {}, and nothing has renewed it", token::in_words(end));
         Some(Problem::new(format!("endpoint {}", endpoint.name), what, "Run `ironpage tokens renew`, which says what is missing"))
     });
-    certificate.into_iter().chain(tokens).collect()
+    let of_proxy = crate::control::certificate_expiry(cluster).filter(ends_within(CERTIFICATE_NOTICE)).map(|end| {
+        let way_out = "Give a new one with `ironpage up --tls-cert FILE --tls-key FILE`";
+        Problem::new("the proxy's certificate", format!("is valid until {}", token::in_words(end)), way_out)
+    });
+    certificate.into_iter().chain(of_proxy).chain(tokens).collect()
 }
 
 pub fn of_roster(cluster: &Cluster) -> Option<Problem> {

@@ -55,7 +55,7 @@ pub async fn of(
         (role, database) = (choice.role.clone().unwrap_or(role), choice.database.clone().unwrap_or(database));
         passwords::find(&app.db().await?, &branch.id, &role, None).await?
     } else {
-        let catalog = storage::catalog(app, branch, endpoint.moment.map(|moment| moment.lsn)).await?;
+        let catalog = storage::catalog(app, branch, Some(endpoint)).await?;
         let logins = catalog.roles.iter().filter(|role| role.can_login && !names::is_reserved_role(&role.name));
         role = choice.role.clone().map_or_else(|| choose("role", role, logins.map(|role| &role.name).collect()), Ok)?;
         let all = catalog.databases.iter().map(|database| &database.name).filter(|name| !names::is_reserved_database(name));

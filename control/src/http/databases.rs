@@ -69,6 +69,9 @@ pub async fn update_database(call: Call) -> Changed<DatabaseChanged> {
         }
         let (db, _, branch) = call.lock_branch().await?;
         branch.writer()?;
+        if name.as_ref().is_some_and(|name| name != old) {
+            branch.check_unprotected("given another name for a database")?;
+        }
         let steps =
             vec![Step::NoteDatabase { name: old.into() }, Step::AlterDatabase { name: name.clone(), owner: owner.clone() }];
         Ok((db, Plan::on_branch(OperationKind::UpdateDatabase, &branch, steps)))

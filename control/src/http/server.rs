@@ -35,6 +35,7 @@ const GAUGES: [(Metric, &str); 5] = [
 #[utoipa::path(get, path = "/v1/health", tag = "server", responses((status = 200, description = "It is ready.", body = Health)))]
 pub async fn get_health(State(app): State<Arc<App>>) -> Result<Json<Health>> {
     app.db().await?.script("SELECT").await?;
+    crate::storage::ask_cluster(&app, |api| api.tenant(crate::storage::MAIN)).await?;
     Ok(Json(Health { status: "ready".into() }))
 }
 

@@ -50,6 +50,8 @@ use std::time::{Duration, Instant};
 
 /// Starts that may fail in a row before the endpoint is given up.
 const FAILED_STARTS_MAX: u32 = 3;
+/// Settings that a confined endpoint leaves out before it gives up.
+const LEFT_OUT_MAX: usize = 8;
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Longest pause after a crash.
@@ -111,6 +113,7 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         untold: false,
         unkept: None,
         reset: if let Begin::Start { reset } = &begin { reset.clone() } else { Vec::new() },
+        left_out: None,
         clearing: None,
         primary: None,
     };
@@ -222,6 +225,8 @@ struct Supervisor {
     unkept: Option<String>,
     /// Settings that the next start leaves out.
     reset: Vec<String>,
+    /// The warning about the last setting that this supervisor has left out by itself.
+    left_out: Option<String>,
     /// Removes the caches of earlier starts.
     clearing: Option<JoinHandle<()>>,
     /// `None` for a read-only endpoint.
@@ -244,9 +249,11 @@ impl Supervisor {
             let log_length = fs::metadata(&self.endpoint.paths.log).map_or(0, |log| log.len());
             let End::Crashed { ran, how } = self.round(rule)? else { return Ok(()) };
             if ran.is_none()
-                && let Some(error) = self.blame_configuration(log_length)
+                && let Some(blame) = self.blame_configuration(log_length)
             {
-                return Err(error);
+                self.leave_out(blame)?;
+                rule = Rule::StayFenced;
+                continue;
             }
             self.reset.clear();
             let pause = crashes.count(ran);
@@ -265,22 +272,39 @@ impl Supervisor {
         }
     }
 
-    /// Returns an error if its configuration kept Postgres from getting ready: another attempt would end the same way.
-    fn blame_configuration(&self, log_length: u64) -> Option<Error> {
+    /// What in its configuration kept Postgres from getting ready, if anything: another attempt would end the same way.
+    fn blame_configuration(&self, log_length: u64) -> Option<failure::Blame> {
         let mut log = File::open(&self.endpoint.paths.log).ok()?;
         log.seek(SeekFrom::Start(log_length)).ok()?;
         let mut said = Vec::new();
         log.take(START_LOG_BYTES_MAX).read_to_end(&mut said).ok()?;
-        let failure::Blame { setting, line } = failure::blame(&String::from_utf8_lossy(&said))?;
+        failure::blame(&String::from_utf8_lossy(&said))
+    }
+
+    /// A confined endpoint starts without the setting, because its users have no other way in. For all others this returns an error.
+    fn leave_out(&mut self, failure::Blame { setting, line }: failure::Blame) -> Result<()> {
         let name = &self.endpoint.name;
-        let way_out = match setting {
-            Some(setting) => format!("`ironpage endpoint start {name} --reset-setting {setting}` starts without that setting"),
-            None => {
+        let way_out = match (setting, &self.endpoint.confinement) {
+            (Some(setting), Some(it)) if it.settings.iter().any(|(own, _)| *own == setting) => {
+                format!("the endpoint's size may not fit the machine: `ironpage endpoint set {name}` changes it")
+            }
+            (Some(setting), Some(_)) if !self.reset.contains(&setting) && self.reset.len() < LEFT_OUT_MAX => {
+                let warning = format!("{setting} was removed from the configuration, because Postgres did not start: {line}");
+                log::write(log::Level::Warn, &warning);
+                self.reset.push(setting);
+                self.left_out = Some(warning);
+                return Ok(());
+            }
+            (_, Some(_)) => "restore the branch to an LSN before the change".into(),
+            (Some(setting), None) => {
+                format!("`ironpage endpoint start {name} --reset-setting {setting}` starts without that setting")
+            }
+            (None, None) => {
                 let dir = self.state.data_dir.as_deref().unwrap_or(&self.endpoint.paths.dir);
                 format!("correct the file in {}, then run `ironpage endpoint start {name}`", dir.display())
             }
         };
-        Some(Error::Refused(format!("its configuration keeps Postgres from starting: {line}; {way_out}")))
+        Err(Error::Refused(format!("its configuration keeps Postgres from starting: {line}; {way_out}")))
     }
 
     fn round(&mut self, rule: Rule) -> Result<End> {
@@ -303,7 +327,7 @@ impl Supervisor {
             log::write(log::Level::Warn, warning);
             self.say(Phase::Starting, warning);
         }
-        self.state.warning = warning;
+        self.state.warning = warning.or(self.left_out.clone());
         Ok(())
     }
 

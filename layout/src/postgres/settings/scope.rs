@@ -64,7 +64,7 @@ const SETTINGS: [(Scope, &str); 9] = [
          logical_decoding_work_mem maintenance_io_concurrency maintenance_work_mem max_connections max_files_per_process \
          max_parallel_maintenance_workers max_parallel_workers max_parallel_workers_per_gather max_pred_locks_per_page \
          max_pred_locks_per_relation max_pred_locks_per_transaction max_stack_depth max_worker_processes \
-         min_dynamic_shared_memory old_snapshot_threshold parallel_leader_participation port post_auth_delay \
+         min_dynamic_shared_memory old_snapshot_threshold output_plugin_libraries parallel_leader_participation port post_auth_delay \
          pre_auth_delay remove_temp_files_after_crash shared_buffers shared_memory_type ssl ssl_ca_file ssl_cert_file \
          ssl_ciphers ssl_crl_dir ssl_crl_file ssl_dh_params_file ssl_ecdh_curve ssl_key_file ssl_max_protocol_version \
          ssl_min_protocol_version ssl_passphrase_command ssl_passphrase_command_supports_reload ssl_prefer_server_ciphers \

@@ -14,12 +14,14 @@ use std::process::Command;
 fn up_refuses_flags_that_cannot_work_before_it_makes_anything() {
     let cluster = Cluster::prepare("control-flags");
     let ports = cluster.port_base.to_string();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for (flags, why) in [
         (&["--domain", "db.test"][..], "add --control"),
         (&["--control", "--domain", "10.0.0.1"], "needs no --domain"),
         (&["--control", "--domain", "db.test:5432"], "without a port"),
         (&["--control", "--proxy-listen", &format!("127.0.0.1:{ports}")], "belongs to another process"),
         (&["--control", "--proxy-listen", "127.0.0.1:4000", "--control-listen", "127.0.0.1:4000"], "belongs to another process"),
+        (&["--control", "--proxy-listen", &taken.local_addr().unwrap().to_string()], "in use"),
         (&["--control", "--control-listen", "192.0.2.1"], "cannot listen at 192.0.2.1"),
         (&["--control", "--control-database", "postgresql://u:secret@h/d"], "takes a file"),
         (&["--control", "--control-database", "/etc/hostname"], "must have one line"),
@@ -66,6 +68,8 @@ fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
     wait_until("the keeper has restarted all three", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
     assert!(cluster.must(&["project", "list"]).contains("shop"));
     assert_eq!(second.sql(&verified, "table t"), "5");
+    cluster.must(&["up", "--detach", "--tls-cert", "none", "--domain", "none"]);
+    assert_eq!(second.get("/v1/server")["has_domain"], false);
     fs::remove_dir_all(other).unwrap();
 }
 

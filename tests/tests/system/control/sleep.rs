@@ -109,6 +109,25 @@ fn a_suspension_in_the_middle_of_a_wake_up_leaves_no_process() {
 }
 
 #[test]
+fn a_setting_that_keeps_postgres_from_starting_locks_nobody_out() {
+    if !super::is_root() {
+        return;
+    }
+    let platform = Platform::shared();
+    let project = platform.project_from(&json!({ "name": "typo", "superuser": true }));
+    platform.sql(&project.uri, "alter system set shared_preload_libraries = 'pg_stat_statement'");
+    platform.sql(&project.uri, "create table t as select 1");
+    platform.suspend(&project);
+    assert_eq!(platform.sql(&project.uri, "table t"), "1");
+    let warnings = || platform.get(&project.endpoint_path())["warnings"].to_string();
+    wait_until("the endpoint says so", MINUTE, || warnings().contains("shared_preload_libraries was removed"));
+    let early = json!({ "at_time": "2020-01-01T00:00:00Z" });
+    let (status, answer) = platform.call("POST", &format!("{}/restore", project.branch_path), &early);
+    assert!(status == 422 && answer.to_string().contains("the project was created at"), "{answer}");
+    platform.suspend(&project);
+}
+
+#[test]
 fn a_read_only_endpoint_keeps_its_moment_while_it_sleeps() {
     let platform = Platform::shared();
     let project = platform.project("moment");
@@ -126,6 +145,14 @@ fn a_read_only_endpoint_keeps_its_moment_while_it_sleeps() {
     assert_eq!(platform.sql(text(&made["connection"]["uri"]), "table t"), "1");
     platform.suspend(&reader);
     assert_eq!(snapshots(), [Value::Null], "a snapshot without an expiry holds the moment, whatever the window");
+    platform.must("PATCH", &project.path, &json!({ "history_seconds": 0 }));
+    let moment = format!("{}/moment?lsn={}", project.branch_path, text(&made["endpoint"]["at_lsn"]));
+    wait_until("the moment has left the history", MINUTE, || {
+        platform.sql(&project.uri, "create table u as select generate_series(1, 20000); drop table u");
+        platform.call("GET", &moment, &Value::Null).0 == 422
+    });
+    let connection = platform.get(&format!("{}/connection?endpoint={}", project.branch_path, reader.endpoint));
+    assert_eq!(platform.sql(text(&connection["uri"]), "table t"), "1");
     platform.must("DELETE", &reader.endpoint_path(), &Value::Null);
     assert!(snapshots().is_empty());
     platform.suspend(&project);
