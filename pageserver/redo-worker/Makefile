@@ -1,21 +1,25 @@
-# Builds redo.so, the library preloaded into a stock PostgreSQL 15 "postgres" to make it a redo worker.
-# Needs the server's headers (Debian: postgresql-server-dev-15).
+# Builds the library that is preloaded into a stock "postgres" to make it a redo worker. Each major version needs its own:
+#
+#   make PG_CONFIG=/usr/lib/postgresql/17/bin/pg_config SO=redo-17.so
+#
+# Needs the server's headers (Debian: postgresql-server-dev-17).
 PG_CONFIG ?= pg_config
+SO        ?= redo.so
 CC        ?= cc
 CFLAGS    ?= -O2 -g
 
-SOURCES = main.c redo.c sandbox.c storage.c
+SOURCES = main.c redo.c sandbox.c storage.c version.c
 # -fno-strict-aliasing and -fwrapv: PostgreSQL is built with them and its headers rely on it.
 # The build id names the copy a pageserver pins.
 REDO_CFLAGS = -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare \
 	-fno-strict-aliasing -fwrapv -fPIC -fvisibility=hidden \
 	-D_GNU_SOURCE -I$(shell $(PG_CONFIG) --includedir-server)
 
-redo.so: $(SOURCES) worker.h Makefile
-	$(CC) $(CFLAGS) $(REDO_CFLAGS) -shared -Wl,--build-id -o $@.tmp $(SOURCES) -ldl
-	mv $@.tmp $@
+# The temporary file has the shell's process id, because several tests may build at once.
+$(SO): $(SOURCES) version.h worker.h Makefile
+	$(CC) $(CFLAGS) $(REDO_CFLAGS) -shared -Wl,--build-id -o $@.$$$$.tmp $(SOURCES) -ldl && mv $@.$$$$.tmp $@
 
 clean:
-	rm -f redo.so redo.so.tmp
+	rm -f $(SO) redo*.so redo*.tmp
 
 .PHONY: clean

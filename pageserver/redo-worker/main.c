@@ -1,5 +1,5 @@
 /*
- * A WAL redo worker inside a stock PostgreSQL 15 binary.
+ * A WAL redo worker inside a stock PostgreSQL binary.
  *
  * Preloaded (LD_PRELOAD) into an unmodified "postgres", it takes the place of main() and makes the
  * process a filter: a page and the WAL records for it go in, the server's own redo routines run, the
@@ -56,8 +56,9 @@ create_shared_memory(void)
     CreateLWLocks();
     InitShmemIndex();
     XLOGShmemInit(); /* RecoveryInProgress() and DataChecksumsEnabled() look there */
-    InitBufferPool();
+    BufferManagerShmemInit();
     InitProcGlobal(); /* LWLocks and cleanup locks want a MyProc */
+    version_init_shared_memory();
 }
 
 /* main() (main/main.c), then PostgresSingleUserMain() (tcop/postgres.c) and the startup process. */
@@ -74,8 +75,8 @@ start_up(char **argv)
     MemoryContextInit();
     InitStandaloneProcess(argv[0]);
     InitializeGUCOptions();
-    if (atoi(GetConfigOption("server_version_num", false, false)) / 10000 != 15)
-        elog(FATAL, "this redo worker is built for PostgreSQL 15, the server is %s",
+    if (atoi(GetConfigOption("server_version_num", false, false)) / 10000 != PG_MAJORVERSION_NUM)
+        elog(FATAL, "this redo worker is built for PostgreSQL " PG_MAJORVERSION ", the server is %s",
              GetConfigOption("server_version", false, false));
     /* The default prefix has the time: a system call where there is no vDSO. */
     SetConfigOption("log_line_prefix", "redo worker [%p] ", PGC_POSTMASTER, PGC_S_ARGV);
@@ -85,17 +86,18 @@ start_up(char **argv)
     MaxConnections = 1;
     XLOGbuffers = 8; /* XLOGShmemSize() would resolve -1 from shared_buffers */
     InitializeMaxBackends();
+    version_configure();
     create_shared_memory();
-    MyAuxProcType = StartupProcess;
     MyBackendType = B_STARTUP;
     InitAuxiliaryProcess();
+    version_init_process();
     smgrinit();
-    InitBufferPoolAccess();
+    InitBufferManagerAccess();
     CreateAuxProcessResourceOwner(); /* buffer pins need an owner */
     InRecovery = true;               /* smgrnblocks() caches, UpdateMinRecoveryPoint() gives up */
     RmgrStartup();                   /* working contexts of btree, gin, gist, spgist */
     redo_init();
-    PG_SETMASK(&UnBlockSig); /* InitStandaloneProcess() blocked even SIGTERM */
+    sigprocmask(SIG_SETMASK, &UnBlockSig, NULL); /* InitStandaloneProcess() blocked even SIGTERM */
 }
 
 static void

@@ -18,6 +18,14 @@
 /* smgr.c remembers every relation that it has seen. They are forgotten after this many requests. */
 #define REQUESTS_PER_FORGETTING 4096
 
+/*
+ * Redo does not depend on the database of a page, so the server only gets to see these two numbers: one for the database
+ * of the request, and one for all others. It may keep statistics for each database whose pages it reads, and its shared
+ * memory cannot grow here.
+ */
+#define OWN_DATABASE 1
+#define OTHER_DATABASE 2
+
 static XLogReaderState *reader;
 static DecodedXLogRecord *decoded; /* grown to the largest record seen */
 static size_t decoded_size;
@@ -70,7 +78,7 @@ check_fragments(const DecodedBkpBlock *block, XLogRecPtr end_lsn)
 
 /* ApplyWalRecord() (access/transam/xlogrecovery.c), reduced to its effect on pages. */
 static void
-apply_record(XLogRecord *record, XLogRecPtr end_lsn)
+apply_record(XLogRecord *record, XLogRecPtr end_lsn, Oid database)
 {
     const RmgrId rmgr = record->xl_rmid;
     const size_t need = DecodeXLogRecordRequiredSpace(record->xl_tot_len);
@@ -91,10 +99,12 @@ apply_record(XLogRecord *record, XLogRecPtr end_lsn)
 
     for (int i = 0; i <= decoded->max_block_id; i++) {
         DecodedBkpBlock *block = &decoded->blocks[i];
+        RelFileLocator *locator = &LOCATOR_OF_BLOCK(block);
 
         if (!block->in_use)
             continue;
-        if (storage_is_target(block->rnode, block->forknum, block->blkno)) {
+        DATABASE_OF(*locator) = DATABASE_OF(*locator) == database ? OWN_DATABASE : OTHER_DATABASE;
+        if (storage_is_target(*locator, block->forknum, block->blkno)) {
             target_referenced = true;
             if (rmgr == RM_GENERIC_ID)
                 check_fragments(block, end_lsn);
@@ -109,6 +119,7 @@ apply_record(XLogRecord *record, XLogRecPtr end_lsn)
     /* This also keeps out every record that acts on files, transactions or databases. */
     if (!target_referenced)
         elog(ERROR, "the record does not reference the page");
+    version_confine_record(decoded);
     GetRmgr(rmgr).rm_redo(reader);
     if (others_referenced)
         storage_forget_bystanders(false);
@@ -133,7 +144,7 @@ redo_page(const RedoRequest *request, RedoReply *reply)
     } else { /* bufmgr.c does not zero a page it finds in the pool */
         memset(BufferGetPage(buffer), 0, BLCKSZ);
     }
-    MarkBufferDirty(buffer);      /* so that its eviction goes through mem_write() */
+    MarkBufferDirty(buffer);      /* so that its eviction goes through storage_write() */
     UnlockReleaseBuffer(buffer);  /* LockBufferForCleanup() wants to hold the only pin */
 
     for (uint32 i = 0; i < request->records; i++) {
@@ -144,7 +155,7 @@ redo_page(const RedoRequest *request, RedoReply *reply)
             MAXALIGN(record->xl_tot_len) > end - at - sizeof(end_lsn))
             elog(ERROR, "the record overruns the request");
         memcpy(&end_lsn, at, sizeof(end_lsn));
-        apply_record(record, end_lsn);
+        apply_record(record, end_lsn, request->database);
         if (XLogHaveInvalidPages())
             break; /* later records need the page that is missing */
         reply->applied = i + 1;
@@ -166,23 +177,23 @@ recover_from_error(RedoReply *reply)
     error = CopyErrorData();
     FlushErrorState();
     LWLockReleaseAll();
-    AbortBufferIO();
+    version_abort_buffer_io();
     UnlockBuffers();
     ReleaseAuxProcessResources(false);
     storage_forget_bystanders(true); /* half-applied pages, the target included */
     /* A redo routine may have left a fake relcache entry (xlogutils.c) as the owner of an smgr
      * relation: unhook it before its memory is freed with the context. */
-    smgrcloseall();
+    smgrdestroyall();
     reply->failed = 1;
     memset(reply->page, 0, BLCKSZ);
-    strlcpy(reply->page, error->message ? error->message : "an error without text", BLCKSZ);
+    snprintf(reply->page, BLCKSZ, "%s", error->message ? error->message : "an error without text");
 }
 
 void
 redo_handle(const RedoRequest *request, RedoReply *reply)
 {
     static unsigned requests = 0;
-    RelFileNode node = {request->tablespace, request->database, request->relation};
+    RelFileLocator locator = {request->tablespace, OWN_DATABASE, request->relation};
 
     memset(reply, 0, sizeof(*reply));
     if (request->op == OP_PING)
@@ -190,7 +201,7 @@ redo_handle(const RedoRequest *request, RedoReply *reply)
 
     /* There is no pg_control to say that pages have checksums; this setting has the same effect on redo. */
     wal_log_hints = request->hint_bits_logged != 0;
-    storage_set_target(node, request->fork, request->block);
+    storage_set_target(locator, request->fork, request->block);
     MemoryContextSwitchTo(request_context);
     PG_TRY();
     {
@@ -204,10 +215,10 @@ redo_handle(const RedoRequest *request, RedoReply *reply)
 
     if (XLogHaveInvalidPages()) { /* xlogutils.c noted a page it skipped */
         reply->invalid = 1;
-        XLogDropDatabase(storage_target_node().dbNode); /* forgets the note, and the smgr relations */
+        XLogDropDatabase(OWN_DATABASE); /* forgets the note, and the smgr relations */
     }
     if (++requests % REQUESTS_PER_FORGETTING == 0)
-        smgrcloseall();
+        smgrdestroyall();
     MemoryContextSwitchTo(TopMemoryContext);
     MemoryContextReset(request_context);
 }

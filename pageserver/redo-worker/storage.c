@@ -13,7 +13,6 @@
 #include "storage/buf_internals.h"
 #include "storage/bufmgr.h"
 #include "storage/bufpage.h"
-#include "storage/md.h"
 #include "worker.h"
 
 #define FUTURE_LSN ((XLogRecPtr) PG_UINT64_MAX)
@@ -31,28 +30,22 @@ storage_make_bystander(char *page)
 }
 
 void
-storage_set_target(RelFileNode node, ForkNumber fork, BlockNumber block)
+storage_set_target(RelFileLocator locator, ForkNumber fork, BlockNumber block)
 {
-    INIT_BUFFERTAG(target, node, fork, block);
+    InitBufferTag(&target, &locator, fork, block);
     evicted_valid = false;
 }
 
-RelFileNode
-storage_target_node(void)
-{
-    return target.rnode;
-}
-
 bool
-storage_is_target(RelFileNode node, ForkNumber fork, BlockNumber block)
+storage_is_target(RelFileLocator locator, ForkNumber fork, BlockNumber block)
 {
-    return block == target.blockNum && fork == target.forkNum && RelFileNodeEquals(node, target.rnode);
+    return block == target.blockNum && fork == target.forkNum && RelFileLocatorEquals(locator, BufTagGetRelFileLocator(&target));
 }
 
 Buffer
 storage_read_target(ReadBufferMode mode)
 {
-    return ReadBufferWithoutRelcache(target.rnode, target.forkNum, target.blockNum, mode, NULL, true);
+    return ReadBufferWithoutRelcache(BufTagGetRelFileLocator(&target), target.forkNum, target.blockNum, mode, NULL, true);
 }
 
 /*
@@ -68,7 +61,7 @@ storage_forget_bystanders(bool target_too)
 
         if (!(pg_atomic_read_u32(&desc->state) & BM_VALID))
             continue;
-        if (!target_too && BUFFERTAGS_EQUAL(desc->tag, target))
+        if (!target_too && BufferTagsEqual(&desc->tag, &target))
             continue;
         if (target_too || PageIsNew(page)) /* new: restored from an image of zeros */
             storage_make_bystander(page);
@@ -77,51 +70,10 @@ storage_forget_bystanders(bool target_too)
     }
 }
 
-/* Signatures as in storage/md.h. Every relation exists and is as large as can be, so that
- * xlogutils.c and visibilitymap.c never extend one. */
-
-static void
-mem_open(SMgrRelation reln)
+void
+storage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page)
 {
-}
-
-static void
-mem_close(SMgrRelation reln, ForkNumber fork)
-{
-}
-
-static void
-mem_create(SMgrRelation reln, ForkNumber fork, bool redo)
-{
-}
-
-static bool
-mem_exists(SMgrRelation reln, ForkNumber fork)
-{
-    return true;
-}
-
-static bool
-mem_prefetch(SMgrRelation reln, ForkNumber fork, BlockNumber block)
-{
-    return true;
-}
-
-static void
-mem_writeback(SMgrRelation reln, ForkNumber fork, BlockNumber block, BlockNumber blocks)
-{
-}
-
-static BlockNumber
-mem_nblocks(SMgrRelation reln, ForkNumber fork)
-{
-    return MaxBlockNumber;
-}
-
-static void
-mem_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page)
-{
-    if (!storage_is_target(reln->smgr_rnode.node, fork, block))
+    if (!storage_is_target(LOCATOR_OF_SMGR(reln), fork, block))
         storage_make_bystander(page);
     else if (evicted_valid)
         memcpy(page, evicted, BLCKSZ);
@@ -129,33 +81,14 @@ mem_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page)
         elog(ERROR, "the page was lost from the buffer pool");
 }
 
-static void
-mem_write(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page, bool skip_fsync)
+void
+storage_write(SMgrRelation reln, ForkNumber fork, BlockNumber block, const char *page, bool skip_fsync)
 {
-    if (storage_is_target(reln->smgr_rnode.node, fork, block)) {
+    if (storage_is_target(LOCATOR_OF_SMGR(reln), fork, block)) {
         memcpy(evicted, page, BLCKSZ);
         evicted_valid = true;
     }
 }
-
-/* Stands in for several signatures: it reads no argument and does not return. */
-static void
-mem_refuse(void)
-{
-    elog(ERROR, "the record tries to change a relation's files");
-}
-
-/* The members of struct f_smgr in order (smgr.c). */
-static const void *const stock_methods[] = {
-    mdinit,     NULL,    mdopen,  mdclose,     mdcreate,  mdexists,   mdunlink,    mdextend,
-    mdprefetch, mdread,  mdwrite, mdwriteback, mdnblocks, mdtruncate, mdimmedsync,
-};
-static const void *const our_methods[] = {
-    NULL,         NULL,     mem_open,  mem_close,     mem_create,  mem_exists, mem_refuse, mem_refuse,
-    mem_prefetch, mem_read, mem_write, mem_writeback, mem_nblocks, mem_refuse, mem_refuse,
-};
-
-StaticAssertDecl(sizeof(stock_methods) == sizeof(our_methods), "one for one");
 
 /*
  * smgrsw[] is private to smgr.c, but can be found by its content: known pointers in a known order. It is const and
@@ -181,8 +114,8 @@ replace_methods(struct dl_phdr_info *info, size_t size, void *arg)
             protection = PROT_READ;
         if (header->p_type != PT_LOAD || !(header->p_flags & PF_W))
             continue;
-        for (; at + sizeof(stock_methods) <= end; at += sizeof(void *)) {
-            if (memcmp(at, stock_methods, sizeof(stock_methods)) == 0) {
+        for (; at + version_methods_size <= end; at += sizeof(void *)) {
+            if (memcmp(at, version_stock_methods, version_methods_size) == 0) {
                 found = at;
                 matches++;
             }
@@ -192,10 +125,10 @@ replace_methods(struct dl_phdr_info *info, size_t size, void *arg)
         elog(FATAL, "found %d candidates for smgrsw, expected 1: this build of postgres is not supported", matches);
 
     from = (char *) ((uintptr_t) found & ~page_mask);
-    if (mprotect(from, found + sizeof(our_methods) - from, PROT_READ | PROT_WRITE) != 0)
+    if (mprotect(from, found + version_methods_size - from, PROT_READ | PROT_WRITE) != 0)
         elog(FATAL, "could not make smgrsw writable: %m");
-    memcpy(found, our_methods, sizeof(our_methods));
-    if (mprotect(from, found + sizeof(our_methods) - from, protection) != 0)
+    memcpy(found, version_our_methods, version_methods_size);
+    if (mprotect(from, found + version_methods_size - from, protection) != 0)
         elog(FATAL, "could not protect smgrsw: %m");
     return 1; /* The first object is the executable: stop here. */
 }

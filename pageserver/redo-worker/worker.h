@@ -12,11 +12,7 @@
 
 #include "storage/block.h"
 #include "storage/bufmgr.h"
-#include "storage/relfilenode.h"
-
-#if PG_VERSION_NUM / 10000 != 15
-#error "the smgr layout, the order of shared memory and the redo behaviour relied upon are those of PostgreSQL 15"
-#endif
+#include "version.h"
 
 /* The op of a request. */
 #define OP_REDO 'R' /* apply the records to the base page */
@@ -56,12 +52,13 @@ StaticAssertDecl(sizeof(RedoReply) == 16 + BLCKSZ, "layout of a reply, pageserve
 
 /* storage.c: a storage manager in memory that knows one page, the target. */
 extern void storage_install(void);
-extern void storage_set_target(RelFileNode node, ForkNumber fork, BlockNumber block);
-extern bool storage_is_target(RelFileNode node, ForkNumber fork, BlockNumber block);
+extern void storage_set_target(RelFileLocator locator, ForkNumber fork, BlockNumber block);
+extern bool storage_is_target(RelFileLocator locator, ForkNumber fork, BlockNumber block);
 extern void storage_forget_bystanders(bool target_too);
 extern void storage_make_bystander(char *page);
-extern RelFileNode storage_target_node(void);
 extern Buffer storage_read_target(ReadBufferMode mode);
+extern void storage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page);
+extern void storage_write(SMgrRelation reln, ForkNumber fork, BlockNumber block, const char *page, bool skip_fsync);
 
 /* redo.c: a request in, a reply out. */
 extern void redo_init(void);
