@@ -4,6 +4,7 @@
 #   make PROFILE=release
 #   make FEATURES=planted-drop-xid-pin TARGET_DIR=../target/planted SO=../target/planted/ironpage.so
 #   make PREBUILT=libironpage_compute.a     the shim alone, for the headers of another server
+#   make PG_CONFIG=/usr/lib/postgresql/18/bin/pg_config SO=../target/debug/ironpage-18.so
 #   make install                           where PG_CONFIG says that this Postgres looks for extensions
 
 PG_CONFIG ?= pg_config
@@ -15,7 +16,9 @@ SO ?= ironpage.so
 
 PROFILE_DIR := $(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 RUST_LIB := $(TARGET_DIR)/$(PROFILE_DIR)/libironpage_compute.a
-OBJ_DIR := $(TARGET_DIR)/$(PROFILE_DIR)/compute-ext
+# "PostgreSQL 17.12 (Debian ...)" gives 17.12. The objects of one release must never be linked into the library for another.
+PG_RELEASE := $(word 2,$(shell $(PG_CONFIG) --version))
+OBJ_DIR := $(TARGET_DIR)/$(PROFILE_DIR)/compute-ext/$(PG_RELEASE)
 
 SOURCES := $(wildcard shim/*.c)
 OBJECTS := $(patsubst shim/%.c,$(OBJ_DIR)/%.o,$(SOURCES))
@@ -25,7 +28,8 @@ CPPFLAGS += -isystem $(shell $(PG_CONFIG) --includedir-server) -D_GNU_SOURCE
 CFLAGS ?= -O2 -g
 CFLAGS += -std=gnu11 -fPIC -fwrapv -fno-strict-aliasing -fexcess-precision=standard -fno-omit-frame-pointer \
 	-fvisibility=default -Wall -Wextra -Wmissing-prototypes -Wpointer-arith -Werror=vla -Wno-unused-parameter \
-	-Wno-sign-compare -Wno-clobbered -Wno-missing-field-initializers -Werror=implicit-function-declaration
+	-Wno-sign-compare -Wno-clobbered -Wno-missing-field-initializers -Werror=implicit-function-declaration \
+	-Werror=incompatible-pointer-types
 # Every symbol is resolved at load: a Postgres that lacks one is found then, not by the first query that needs it.
 LDFLAGS += -shared -Wl,-z,relro,-z,now -Wl,--version-script=shim/exports.map -Wl,--gc-sections
 

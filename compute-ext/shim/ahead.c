@@ -146,8 +146,8 @@ ironpage_ahead_take(const IronpageReply *reply, const IronpageKey *reading)
 	count = Min(fetched.count, fetched.relation_blocks - request.key.block);
 	/* On a full disk, a fork is also read while it has no files. */
 	if (reading != NULL && ironpage_same_fork(reading, &request.key) &&
-		ironpage_fork_without_files((RelFileNodeBackend) {{reading->tablespace, reading->database, reading->relation},
-														  InvalidBackendId}, (ForkNumber) reading->fork) == NULL)
+		ironpage_fork_without_files((RelFileLocatorBackend) {{reading->tablespace, reading->database, reading->relation},
+														  INVALID_PROC_NUMBER}, (ForkNumber) reading->fork) == NULL)
 		(void) ironpage_store(&request.key, &fetched, count);
 	else
 		ironpage_store_unlocked(&request.key, &fetched, count);

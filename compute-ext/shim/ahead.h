@@ -37,9 +37,9 @@ extern bool ironpage_pageserver_is_busy;
 
 /*
  * Stores fetched pages, as far as that is possible and right. The caller's lock on the relation must keep the fork from
- * being truncated or removed. Returns false if the first block is valid here already.
+ * being truncated or removed. Returns how many blocks come before the first that is valid here already.
  */
-extern bool ironpage_store(const IronpageKey *key, const IronpageFetched *fetched, uint32 count);
+extern uint32 ironpage_store(const IronpageKey *key, const IronpageFetched *fetched, uint32 count);
 
 /* The same without a lock on the relation. It only stores pages of forks that have not shrunk or moved since the start. */
 extern void ironpage_store_unlocked(const IronpageKey *key, const IronpageFetched *fetched, uint32 count);

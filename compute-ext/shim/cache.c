@@ -9,8 +9,8 @@
 
 #include "access/transam.h"
 #include "access/xlog.h"
-#include "common/relpath.h"
 #include "miscadmin.h"
+#include "port/pg_bitutils.h"
 #include "portability/instr_time.h"
 #include "storage/procarray.h"
 
@@ -28,7 +28,7 @@ uint64		ironpage_map_capacity = CAPACITY_MAX;
 
 typedef struct Class
 {
-	RelFileNode node;
+	RelFileLocator locator;
 	uint64		generation;		/* 0: slot never used */
 	bool		local;
 } Class;
@@ -106,20 +106,26 @@ ironpage_compare_keys(const IronpageKey *a, const IronpageKey *b)
 }
 
 void
-ironpage_lock_run(const IronpageKey *first, uint32 count, IronpageLocked *locked)
+ironpage_lock_run(const IronpageKey *first, uint32 count, LWLockMode mode, IronpageLocked *locked)
 {
-	bool		wanted[IRONPAGE_PARTITIONS] = {false};
+	uint64		wanted[IRONPAGE_PARTITIONS / 64] = {0};
 	IronpageKey key = *first;
 
 	Assert(count <= IRONPAGE_GROUP);
 	for (uint32 i = 0; i < count; i++, key.block++)
-		wanted[ironpage_rs_map_partition(ironpage_map, &key)] = true;
-	locked->count = 0;
-	for (int partition = 0; partition < IRONPAGE_PARTITIONS; partition++)
 	{
-		if (wanted[partition])
+		int			partition = ironpage_rs_map_partition(ironpage_map, &key);
+
+		wanted[partition / 64] |= UINT64CONST(1) << (partition % 64);
+	}
+	locked->count = 0;
+	for (int word = 0; word < (int) lengthof(wanted); word++)
+	{
+		for (uint64 left = wanted[word]; left != 0; left &= left - 1)
 		{
-			LWLockAcquire(ironpage_lock_of_bucket(partition), LW_EXCLUSIVE);
+			int			partition = word * 64 + pg_rightmost_one_pos64(left);
+
+			LWLockAcquire(ironpage_lock_of_bucket(partition), mode);
 			locked->partitions[locked->count++] = partition;
 		}
 	}
@@ -160,25 +166,22 @@ ironpage_missing_run(const IronpageKey *key, uint32 most)
  * is not reliable: an outdated map would name blocks beyond a relation's end. So they only exist in the data directory.
  */
 bool
-ironpage_is_local(RelFileNodeBackend node, ForkNumber fork, uint64 *generation)
+ironpage_is_local(RelFileLocatorBackend relation, ForkNumber fork, uint64 *generation)
 {
-	Class	   *class = &classes[(node.node.relNode ^ node.node.dbNode * 31) % CLASSES];
+	Class	   *class = &classes[(relation.locator.relNumber ^ relation.locator.dbOid * 31) % CLASSES];
 
 	/*
 	 * Read the generation before looking for the file: if the file changes in between, the answer is outdated, but not
 	 * wrong forever.
 	 */
 	*generation = pg_atomic_read_u64(&ironpage_shared->init_generation);
-	if (RelFileNodeBackendIsTemp(node) || fork == INIT_FORKNUM || fork == FSM_FORKNUM)
+	if (RelFileLocatorBackendIsTemp(relation) || fork == INIT_FORKNUM || fork == FSM_FORKNUM)
 		return true;
-	if (class->generation != *generation || !RelFileNodeEquals(class->node, node.node))
+	if (class->generation != *generation || !RelFileLocatorEquals(class->locator, relation.locator))
 	{
-		char	   *path = relpathperm(node.node, INIT_FORKNUM);
-
-		class->local = access(path, F_OK) == 0;
-		class->node = node.node;
+		class->local = access(ironpage_path(relation.locator, INIT_FORKNUM).text, F_OK) == 0;
+		class->locator = relation.locator;
 		class->generation = *generation;
-		pfree(path);
 	}
 	return class->local;
 }
@@ -273,18 +276,18 @@ forget_matching(const IronpageMatch *which)
 }
 
 void
-ironpage_forget(RelFileNode node, ForkNumber fork, BlockNumber first, BlockNumber count)
+ironpage_forget(RelFileLocator locator, ForkNumber fork, BlockNumber first, BlockNumber count)
 {
 	if (count > ironpage_rs_map_buckets(ironpage_map))
 	{
-		IronpageMatch which = {node.spcNode, node.dbNode, node.relNode, (uint32) fork, first};
+		IronpageMatch which = {locator.spcOid, locator.dbOid, locator.relNumber, (uint32) fork, first};
 
 		forget_matching(&which);
 		return;
 	}
 	for (BlockNumber i = 0; i < count; i++)
 	{
-		IronpageKey key = ironpage_key(node, fork, first + i);
+		IronpageKey key = ironpage_key(locator, fork, first + i);
 		LWLock	   *lock = ironpage_lock_of(&key);
 
 		LWLockAcquire(lock, LW_EXCLUSIVE);

@@ -102,9 +102,15 @@ extern void *ironpage_map;
 extern uint64 ironpage_map_capacity;	/* entries it has room for */
 
 static inline IronpageKey
-ironpage_key(RelFileNode node, ForkNumber fork, BlockNumber block)
+ironpage_key(RelFileLocator locator, ForkNumber fork, BlockNumber block)
 {
-	return (IronpageKey) {node.spcNode, node.dbNode, node.relNode, (uint32) fork, block};
+	return (IronpageKey) {locator.spcOid, locator.dbOid, locator.relNumber, (uint32) fork, block};
+}
+
+static inline RelFileLocator
+ironpage_locator_of(const IronpageKey *key)
+{
+	return (RelFileLocator) {key->tablespace, key->database, key->relation};
 }
 
 static inline LWLock *
@@ -124,7 +130,7 @@ extern int	ironpage_compare_keys(const IronpageKey *a, const IronpageKey *b);
 
 extern LWLock *ironpage_lock_of(const IronpageKey *key);
 
-/* Most neighbouring blocks that are written or punched at once, and so most partitions that are locked at once. */
+/* Most neighbouring blocks that are read, written or punched at once, and so most partitions that are locked at once. */
 #define IRONPAGE_GROUP 16
 
 typedef struct IronpageLocked
@@ -134,10 +140,10 @@ typedef struct IronpageLocked
 } IronpageLocked;
 
 /*
- * Locks up to IRONPAGE_GROUP neighbouring blocks exclusively. This is the only way to hold two partitions at once, and it
- * takes them in the order of their numbers, so it cannot deadlock.
+ * Locks up to IRONPAGE_GROUP neighbouring blocks. This is the only way to hold two partitions at once, and it takes them
+ * in the order of their numbers, so it cannot deadlock.
  */
-extern void ironpage_lock_run(const IronpageKey *first, uint32 count, IronpageLocked *locked);
+extern void ironpage_lock_run(const IronpageKey *first, uint32 count, LWLockMode mode, IronpageLocked *locked);
 extern void ironpage_unlock_run(IronpageLocked *locked);
 
 extern bool ironpage_is_valid_here(const IronpageKey *key);
@@ -149,7 +155,7 @@ extern uint32 ironpage_missing_run(const IronpageKey *key, uint32 most);
  * Returns whether the relation's fork is plain local storage, without the pageserver. Sets `generation` to the
  * init_generation that the answer belongs to. If ironpage_shared->init_generation differs, the answer may be outdated.
  */
-extern bool ironpage_is_local(RelFileNodeBackend node, ForkNumber fork, uint64 *generation);
+extern bool ironpage_is_local(RelFileLocatorBackend relation, ForkNumber fork, uint64 *generation);
 
 /* Fills in the state that decides which blocks may be dropped now. In recovery, only copies from the pageserver may be. */
 extern void ironpage_view_now(IronpageView *view);
@@ -167,7 +173,7 @@ extern void ironpage_put(const IronpageKey *key, const IronpageWritten *written)
 extern bool ironpage_try_put(const IronpageKey *key, const IronpageWritten *written);
 
 /* Forgets `count` blocks of a fork from `first` on, taking each partition's lock. */
-extern void ironpage_forget(RelFileNode node, ForkNumber fork, BlockNumber first, BlockNumber count);
+extern void ironpage_forget(RelFileLocator locator, ForkNumber fork, BlockNumber first, BlockNumber count);
 
 /* How many blocks ironpage.cache_size allows, and at most 3/4 of the map, so that the janitor begins before the map is full. */
 static inline uint64
@@ -220,7 +226,7 @@ extern void ironpage_await(const IronpageKey *key);
 /* paranoid.c */
 extern void ironpage_compare(SMgrRelation reln, ForkNumber fork, BlockNumber block, const char *page, const IronpageEntry *entry);
 
-/* selftest.c: calls for the probe relation (number 0, which no relation has) do nothing but note that they came. */
+/* selftest.c: calls for the probe relation (in tablespace 0, where no relation is) do nothing but note that they came. */
 typedef enum IronpageProbe
 {
 	IPP_READ = 1 << 0,
@@ -231,18 +237,20 @@ typedef enum IronpageProbe
 	IPP_TRUNCATE = 1 << 5,
 	IPP_PREFETCH = 1 << 6,
 	IPP_NBLOCKS = 1 << 7,
-	IPP_EXISTS = 1 << 8
+	IPP_EXISTS = 1 << 8,
+	IPP_ZERO_EXTEND = 1 << 9,
+	IPP_START_READ = 1 << 10
 } IronpageProbe;
 
-extern uint32 ironpage_probes_seen;
+extern void ironpage_note_probe(IronpageProbe probe);
 extern void ironpage_poison(char *page);
 
 static inline bool
-ironpage_probed(RelFileNode node, IronpageProbe probe)
+ironpage_probed(RelFileLocator locator, IronpageProbe probe)
 {
-	if (likely(node.relNode != InvalidOid))
+	if (likely(locator.spcOid != InvalidOid))
 		return false;
-	ironpage_probes_seen |= probe;
+	ironpage_note_probe(probe);
 	return true;
 }
 

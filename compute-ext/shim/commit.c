@@ -33,7 +33,6 @@
 #include "catalog/storage.h"
 #include "commit.h"
 #include "executor/executor.h"
-#include "libpq/pqsignal.h"
 #include "miscadmin.h"
 #include "monitor.h"
 #include "proposer.h"
@@ -50,9 +49,9 @@ static ExecutorRun_hook_type previous_executor_run;
 static volatile sig_atomic_t cancel_came;
 static bool cancels_held;
 static int	asked_synchronous_commit;
-static pqsigfunc stock_cancel_handler;
-static pqsigfunc stock_terminate_handler;
-static pqsigfunc stock_quit_handler;
+static struct sigaction stock_cancel_handler;
+static struct sigaction stock_terminate_handler;
+static struct sigaction stock_quit_handler;
 
 /* Stock Postgres flushes this transaction's commit whatever synchronous_commit is. */
 static bool commit_forced;
@@ -73,34 +72,31 @@ static void
 terminate_silently(SIGNAL_ARGS)
 {
 	whereToSendOutput = DestNone;
-	stock_terminate_handler(postgres_signal_arg);
+	stock_terminate_handler.sa_handler(postgres_signal_arg);
 }
 
 static void
 quit_silently(SIGNAL_ARGS)
 {
 	whereToSendOutput = DestNone;
-	stock_quit_handler(postgres_signal_arg);
+	stock_quit_handler.sa_handler(postgres_signal_arg);
 }
 
-/* Installs `replacement` if the signal has a stock handler, and returns that one. Otherwise changes nothing and returns NULL. */
-static pqsigfunc
-replace_handler(int signo, pqsigfunc replacement)
-{
-	pqsigfunc	stock = pqsignal(signo, replacement);
-
-	if (stock != SIG_IGN && stock != SIG_DFL && stock != SIG_ERR)
-		return stock;
-	pqsignal(signo, stock);
-	return NULL;
-}
-
+/*
+ * Saves the signal's action in `stock`, and installs `replacement` if that action is a handler. pqsignal() would not do:
+ * from Postgres 18 on, it does not return the old handler (port/pqsignal.c).
+ */
 static void
-restore_handler(int signo, pqsigfunc *stock)
+replace_handler(int signo, void (*replacement) (int), struct sigaction *stock)
 {
-	if (*stock != NULL)
-		pqsignal(signo, *stock);
-	*stock = NULL;
+	struct sigaction ours;
+
+	sigaction(signo, NULL, stock);
+	if (stock->sa_handler == SIG_IGN || stock->sa_handler == SIG_DFL)
+		return;
+	ours = *stock;
+	ours.sa_handler = replacement;
+	sigaction(signo, &ours, NULL);
 }
 
 /* Also calls the setting's assign hook, because SyncRepWaitForLSN reads another variable, which the hook sets. */
@@ -114,22 +110,12 @@ set_synchronous_commit(int value)
 void
 ironpage_commit_hold_cancels(void)
 {
-	sigset_t	blocked,
-				before;
-
 	if (cancels_held)
 		return;
 	cancel_came = false;
-
-	/* Our handlers call the stock ones, so no signal may come before those are stored. */
-	sigemptyset(&blocked);
-	sigaddset(&blocked, SIGTERM);
-	sigaddset(&blocked, SIGQUIT);
-	sigprocmask(SIG_BLOCK, &blocked, &before);
-	stock_cancel_handler = replace_handler(SIGINT, remember_cancel);
-	stock_terminate_handler = replace_handler(SIGTERM, terminate_silently);
-	stock_quit_handler = replace_handler(SIGQUIT, quit_silently);
-	sigprocmask(SIG_SETMASK, &before, NULL);
+	replace_handler(SIGINT, remember_cancel, &stock_cancel_handler);
+	replace_handler(SIGTERM, terminate_silently, &stock_terminate_handler);
+	replace_handler(SIGQUIT, quit_silently, &stock_quit_handler);
 	cancels_held = true;
 	asked_synchronous_commit = synchronous_commit;
 	if (synchronous_commit == SYNCHRONOUS_COMMIT_LOCAL_FLUSH)
@@ -152,9 +138,9 @@ restore_cancels(void)
 		return false;
 	cancels_held = false;
 	set_synchronous_commit(asked_synchronous_commit);
-	restore_handler(SIGINT, &stock_cancel_handler);
-	restore_handler(SIGTERM, &stock_terminate_handler);
-	restore_handler(SIGQUIT, &stock_quit_handler);
+	sigaction(SIGINT, &stock_cancel_handler, NULL);
+	sigaction(SIGTERM, &stock_terminate_handler, NULL);
+	sigaction(SIGQUIT, &stock_quit_handler, NULL);
 	came = cancel_came;
 	cancel_came = false;
 	return came;
@@ -255,7 +241,7 @@ ironpage_commit_force(void)
 static bool
 removes_files(void)
 {
-	RelFileNode *files = NULL;
+	RelFileLocator *files = NULL;
 	int			count = smgrGetPendingDeletes(true, &files);
 
 	if (files != NULL)
@@ -340,7 +326,7 @@ ironpage_commit_wait_last(void)
 }
 
 static void
-executor_run(QueryDesc *query, ScanDirection direction, uint64 count, bool execute_once)
+executor_run(IRONPAGE_EXECUTOR_RUN_PARAMETERS)
 {
 	ironpage_statement_trace();
 	ironpage_check_contact();
@@ -352,9 +338,9 @@ executor_run(QueryDesc *query, ScanDirection direction, uint64 count, bool execu
 		ironpage_limit_writes();
 	}
 	if (previous_executor_run)
-		previous_executor_run(query, direction, count, execute_once);
+		previous_executor_run(IRONPAGE_EXECUTOR_RUN_ARGUMENTS);
 	else
-		standard_ExecutorRun(query, direction, count, execute_once);
+		standard_ExecutorRun(IRONPAGE_EXECUTOR_RUN_ARGUMENTS);
 }
 
 void

@@ -108,7 +108,7 @@ check_interrupts(void)
 {
 	if (pg_atomic_read_u32(&ironpage_shared->fenced) != 0)
 		_exit(2);
-	if (InterruptHoldoffCount == 0 && CritSectionCount == 0 && (ProcDiePending || QueryCancelPending || ClientConnectionLost))
+	if (InterruptHoldoffCount == 0 && CritSectionCount == 0 && (ironpage_statement_must_end() || ClientConnectionLost))
 		CHECK_FOR_INTERRUPTS();
 }
 

@@ -4,7 +4,7 @@
  * Some of Postgres bypasses the storage manager, and would take a fork without files (forks.c) for one that does not
  * exist:
  *
- *   access()   GetNewRelFileNode (catalog/catalog.c) would give a new relation the number of an existing one.
+ *   access()   GetNewRelFileNumber (catalog/catalog.c) would give a new relation the number of an existing one.
  *   stat()     pg_relation_size() and its relatives (utils/adt/dbsize.c) would return 0.
  *   opendir()  pg_database_size() and pg_tablespace_size() would leave the fork out. DROP TABLESPACE would take its
  *              directory for empty (commands/tablespace.c), and so would ALTER DATABASE SET TABLESPACE (movedb).
@@ -63,29 +63,29 @@ take_oid(const char **path, Oid *oid)
  * at every start, but only look for temporary files and init forks, which are never in the list of forks.
  */
 static bool
-take_directory(const char **path, RelFileNode *node)
+take_directory(const char **path, RelFileLocator *locator)
 {
 	if (!IsUnderPostmaster || AmStartupProcess())
 		return false;
-	*node = (RelFileNode) {GLOBALTABLESPACE_OID};
+	*locator = (RelFileLocator) {GLOBALTABLESPACE_OID};
 	if (take_text(path, "global"))
 		return true;
-	node->spcNode = DEFAULTTABLESPACE_OID;
+	locator->spcOid = DEFAULTTABLESPACE_OID;
 	if (take_text(path, "base/"))
-		return take_oid(path, &node->dbNode);
-	return take_text(path, "pg_tblspc/") && take_oid(path, &node->spcNode) &&
-		take_text(path, "/" TABLESPACE_VERSION_DIRECTORY "/") && take_oid(path, &node->dbNode);
+		return take_oid(path, &locator->dbOid);
+	return take_text(path, "pg_tblspc/") && take_oid(path, &locator->spcOid) &&
+		take_text(path, "/" TABLESPACE_VERSION_DIRECTORY "/") && take_oid(path, &locator->dbOid);
 }
 
 static void
 before_file(const char *path)
 {
-	RelFileNode node;
+	RelFileLocator locator;
 	IronpageFork *fork;
 
-	if (!take_directory(&path, &node) || !take_text(&path, "/") || !take_oid(&path, &node.relNode))
+	if (!take_directory(&path, &locator) || !take_text(&path, "/") || !take_oid(&path, &locator.relNumber))
 		return;
-	fork = ironpage_fork_find(node, take_text(&path, "_vm") ? VISIBILITYMAP_FORKNUM : MAIN_FORKNUM);
+	fork = ironpage_fork_find(locator, take_text(&path, "_vm") ? VISIBILITYMAP_FORKNUM : MAIN_FORKNUM);
 	if (fork != NULL && (*path == '\0' || *path == '.'))
 		ironpage_fork_make_files(fork);
 }
@@ -112,15 +112,15 @@ static DIR *
 our_opendir(const char *path)
 {
 	const char *rest = path;
-	RelFileNode node;
+	RelFileLocator locator;
 
-	if (take_directory(&rest, &node) && *rest == '\0')
+	if (take_directory(&rest, &locator) && *rest == '\0')
 	{
 		/* DROP DATABASE lists a directory only to remove it, when nothing can undo the command any more (dropdb). */
-		if (OidIsValid(dropping) && node.dbNode == dropping)
-			ironpage_forks_remove_directory(node.spcNode, node.dbNode);
+		if (OidIsValid(dropping) && locator.dbOid == dropping)
+			ironpage_forks_remove_directory(locator.spcOid, locator.dbOid);
 		else
-			ironpage_forks_make_directory(node.spcNode, node.dbNode);
+			ironpage_forks_make_directory(locator.spcOid, locator.dbOid);
 	}
 	return opendir(path);
 }
@@ -224,7 +224,7 @@ replace(const Program *program, const char *name, void *function)
 				(errcode(ERRCODE_CONFIG_FILE_ERROR),
 				 errmsg("this Postgres binary does not call %s() through its global offset table", name),
 				 errdetail("It would overlook relations whose files are not created yet."),
-				 errhint("Use the server of PostgreSQL 15 of Debian or the PGDG packages, and build again with ./dev build.")));
+				 errhint(IRONPAGE_OTHER_SERVER_HINT)));
 }
 
 void

@@ -53,7 +53,7 @@ tell_branch(BranchFiles *files, bool last)
 
 	check(ironpage_rs_files_look(files, last));
 	while (check(ironpage_rs_files_next(files, &message, &length)) > 0)
-		end = LogLogicalMessage(MESSAGE_PREFIX, (const char *) message, length, false);
+		end = ironpage_log_message(MESSAGE_PREFIX, (const char *) message, length);
 	/* This worker commits nothing. Without this flush, the message would wait for another process's commit. */
 	if (end != InvalidXLogRecPtr)
 		XLogFlush(end);

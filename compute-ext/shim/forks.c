@@ -16,7 +16,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "common/relpath.h"
 #include "miscadmin.h"
 #include "storage/fd.h"
 
@@ -32,7 +31,7 @@
 /* A fork in LIST_FILE. */
 typedef struct Listed
 {
-	RelFileNode node;
+	RelFileLocator locator;
 	uint32		number;
 	BlockNumber blocks;
 } Listed;
@@ -62,19 +61,19 @@ has_flag(IronpageFork *fork, uint32 flag)
 /* ---- the list ---- */
 
 static bool
-is_before(const IronpageFork *fork, RelFileNode node, uint32 number)
+is_before(const IronpageFork *fork, RelFileLocator locator, uint32 number)
 {
-	if (fork->node.spcNode != node.spcNode)
-		return fork->node.spcNode < node.spcNode;
-	if (fork->node.dbNode != node.dbNode)
-		return fork->node.dbNode < node.dbNode;
-	if (fork->node.relNode != node.relNode)
-		return fork->node.relNode < node.relNode;
+	if (fork->locator.spcOid != locator.spcOid)
+		return fork->locator.spcOid < locator.spcOid;
+	if (fork->locator.dbOid != locator.dbOid)
+		return fork->locator.dbOid < locator.dbOid;
+	if (fork->locator.relNumber != locator.relNumber)
+		return fork->locator.relNumber < locator.relNumber;
 	return fork->number < number;
 }
 
 uint32
-ironpage_forks_search(RelFileNode node, ForkNumber number)
+ironpage_forks_search(RelFileLocator locator, ForkNumber number)
 {
 	uint32		low = 0;
 	uint32		high = ironpage_fork_count;
@@ -83,7 +82,7 @@ ironpage_forks_search(RelFileNode node, ForkNumber number)
 	{
 		uint32		middle = low + (high - low) / 2;
 
-		if (is_before(&ironpage_forks[middle], node, number))
+		if (is_before(&ironpage_forks[middle], locator, number))
 			low = middle + 1;
 		else
 			high = middle;
@@ -92,19 +91,20 @@ ironpage_forks_search(RelFileNode node, ForkNumber number)
 }
 
 IronpageFork *
-ironpage_fork_find(RelFileNode node, ForkNumber number)
+ironpage_fork_find(RelFileLocator locator, ForkNumber number)
 {
-	uint32		at = ironpage_forks_search(node, number);
+	uint32		at = ironpage_forks_search(locator, number);
 
-	if (at == ironpage_fork_count || !RelFileNodeEquals(ironpage_forks[at].node, node) || ironpage_forks[at].number != number)
+	if (at == ironpage_fork_count || !RelFileLocatorEquals(ironpage_forks[at].locator, locator) ||
+		ironpage_forks[at].number != number)
 		return NULL;
 	return &ironpage_forks[at];
 }
 
 IronpageFork *
-ironpage_fork_without_files(RelFileNodeBackend node, ForkNumber number)
+ironpage_fork_without_files(RelFileLocatorBackend relation, ForkNumber number)
 {
-	IronpageFork *fork = RelFileNodeBackendIsTemp(node) ? NULL : ironpage_fork_find(node.node, number);
+	IronpageFork *fork = RelFileLocatorBackendIsTemp(relation) ? NULL : ironpage_fork_find(relation.locator, number);
 
 	return fork != NULL && !has_flag(fork, LEFT_LIST) ? fork : NULL;
 }
@@ -153,9 +153,9 @@ ironpage_forks_load(void)
 			refuse_list("it ends too early");
 		if (listed.number != MAIN_FORKNUM && listed.number != VISIBILITYMAP_FORKNUM)
 			refuse_list("it names a fork that the pageserver does not serve");
-		if (i > 0 && !is_before(&ironpage_forks[i - 1], listed.node, listed.number))
+		if (i > 0 && !is_before(&ironpage_forks[i - 1], listed.locator, listed.number))
 			refuse_list("it is not sorted");
-		ironpage_forks[i] = (IronpageFork) {.node = listed.node, .number = listed.number, .blocks = listed.blocks};
+		ironpage_forks[i] = (IronpageFork) {.locator = listed.locator, .number = listed.number, .blocks = listed.blocks};
 		pg_atomic_init_u32(&ironpage_forks[i].flags, 0);
 	}
 	if (fgetc(file) != EOF)
@@ -169,14 +169,13 @@ ironpage_forks_load(void)
 static void
 segment_path(const IronpageKey *key, char path[MAXPGPATH])
 {
-	char	   *base = GetRelationPath(key->database, key->tablespace, key->relation, InvalidBackendId, (ForkNumber) key->fork);
+	IronpagePath base = ironpage_path(ironpage_locator_of(key), (ForkNumber) key->fork);
 	uint32		segment = key->block / RELSEG_SIZE;
 
 	if (segment == 0)
-		strlcpy(path, base, MAXPGPATH);
+		strlcpy(path, base.text, MAXPGPATH);
 	else
-		snprintf(path, MAXPGPATH, "%s.%u", base, segment);
-	pfree(base);
+		snprintf(path, MAXPGPATH, "%s.%u", base.text, segment);
 }
 
 int
@@ -191,7 +190,7 @@ ironpage_open_segment(const IronpageKey *key, int more_flags)
 static bool
 create_segment(const IronpageFork *fork, uint32 segment)
 {
-	IronpageKey key = ironpage_key(fork->node, fork->number, segment * RELSEG_SIZE);
+	IronpageKey key = ironpage_key(fork->locator, fork->number, segment * RELSEG_SIZE);
 	off_t		bytes = (off_t) Min(fork->blocks - key.block, RELSEG_SIZE) * BLCKSZ;
 	int			fd = ironpage_open_segment(&key, O_CREAT);
 	int			result,
@@ -222,7 +221,7 @@ create_segments(const IronpageFork *fork)
 	saved = errno;
 	for (uint32 each = 0; each <= segment; each++)
 	{
-		IronpageKey key = ironpage_key(fork->node, fork->number, each * RELSEG_SIZE);
+		IronpageKey key = ironpage_key(fork->locator, fork->number, each * RELSEG_SIZE);
 		char		path[MAXPGPATH];
 
 		segment_path(&key, path);
@@ -260,7 +259,7 @@ ironpage_fork_make_files(IronpageFork *fork)
 	if (!ironpage_fork_try_files(fork))
 		ereport(ERROR,
 				(errcode_for_file_access(),
-				 errmsg("could not create file \"%s\": %m", relpathperm(fork->node, (ForkNumber) fork->number)),
+				 errmsg("could not create file \"%s\": %m", ironpage_path(fork->locator, (ForkNumber) fork->number).text),
 				 errdetail("An endpoint creates the files of a relation when it first uses them.")));
 }
 
@@ -273,9 +272,9 @@ set_flags(IronpageFork *fork, uint32 flags)
 }
 
 void
-ironpage_fork_remove(RelFileNode node, ForkNumber number)
+ironpage_fork_remove(RelFileLocator locator, ForkNumber number)
 {
-	IronpageFork *fork = ironpage_fork_find(node, number);
+	IronpageFork *fork = ironpage_fork_find(locator, number);
 
 	if (fork == NULL)
 		return;
@@ -290,9 +289,9 @@ ironpage_fork_remove(RelFileNode node, ForkNumber number)
 }
 
 void
-ironpage_fork_shrink(RelFileNode node, ForkNumber number)
+ironpage_fork_shrink(RelFileLocator locator, ForkNumber number)
 {
-	IronpageFork *fork = ironpage_fork_find(node, number);
+	IronpageFork *fork = ironpage_fork_find(locator, number);
 
 	if (fork != NULL)
 		set_flags(fork, CHANGED);
@@ -327,9 +326,10 @@ static IronpageFork *
 next_in_directory(Oid tablespace, Oid database, const IronpageFork *last)
 {
 	uint32		at = last != NULL ? last - ironpage_forks + 1 :
-		ironpage_forks_search((RelFileNode) {tablespace, database, InvalidOid}, MAIN_FORKNUM);
+		ironpage_forks_search((RelFileLocator) {tablespace, database, InvalidOid}, MAIN_FORKNUM);
 
-	if (at == ironpage_fork_count || ironpage_forks[at].node.spcNode != tablespace || ironpage_forks[at].node.dbNode != database)
+	if (at == ironpage_fork_count || ironpage_forks[at].locator.spcOid != tablespace ||
+		ironpage_forks[at].locator.dbOid != database)
 		return NULL;
 	return &ironpage_forks[at];
 }

@@ -8,7 +8,7 @@
 
 typedef struct IronpageFork
 {
-	RelFileNode node;
+	RelFileLocator locator;
 	uint32		number;			/* MAIN_FORKNUM or VISIBILITYMAP_FORKNUM */
 	BlockNumber blocks;			/* at the start */
 	pg_atomic_uint32 flags;		/* change only under the fork's lock, and are never cleared */
@@ -23,16 +23,16 @@ extern void ironpage_forks_request(void);
 extern void ironpage_forks_load(void);
 
 /* Returns the place of the first fork that is not before this one, or ironpage_fork_count. */
-extern uint32 ironpage_forks_search(RelFileNode node, ForkNumber number);
+extern uint32 ironpage_forks_search(RelFileLocator locator, ForkNumber number);
 
 /* Returns NULL if the branch did not have this fork at the start. */
-extern IronpageFork *ironpage_fork_find(RelFileNode node, ForkNumber number);
+extern IronpageFork *ironpage_fork_find(RelFileLocator locator, ForkNumber number);
 
 /*
  * Returns the fork if it has no files yet, and NULL otherwise. Such a fork still has the size and the pages that it had
  * at the start.
  */
-extern IronpageFork *ironpage_fork_without_files(RelFileNodeBackend node, ForkNumber number);
+extern IronpageFork *ironpage_fork_without_files(RelFileLocatorBackend relation, ForkNumber number);
 
 /*
  * These give the fork its files, unless it has got them before. If that fails, the first returns false with errno set,
@@ -45,7 +45,7 @@ extern void ironpage_fork_make_files(IronpageFork *fork);
 extern void ironpage_forks_make_directory(Oid tablespace, Oid database);
 
 /* Call these before files are removed. The forks never get files afterwards. */
-extern void ironpage_fork_remove(RelFileNode node, ForkNumber number);
+extern void ironpage_fork_remove(RelFileLocator locator, ForkNumber number);
 extern void ironpage_forks_remove_directory(Oid tablespace, Oid database);
 
 /*
@@ -55,7 +55,7 @@ extern void ironpage_forks_remove_directory(Oid tablespace, Oid database);
 extern bool ironpage_fork_is_unchanged(IronpageFork *fork);
 extern bool ironpage_fork_hold(IronpageFork *fork);
 extern void ironpage_fork_release(IronpageFork *fork);
-extern void ironpage_fork_shrink(RelFileNode node, ForkNumber number);
+extern void ironpage_fork_shrink(RelFileLocator locator, ForkNumber number);
 extern void ironpage_forks_move_directory(Oid tablespace, Oid database);
 
 /* Opens the segment file of a block for writing, without md.c. Returns -1 with errno set if that fails. */

@@ -264,6 +264,12 @@ ironpage_fence(uint64 higher_term, const char *told_by)
 	_exit(2);
 }
 
+bool
+ironpage_statement_must_end(void)
+{
+	return QueryCancelPending || ProcDiePending || TransactionTimeoutPending;
+}
+
 XLogRecPtr
 ironpage_insert_record_end(void)
 {

@@ -7,7 +7,7 @@
 #ifndef IRONPAGE_H
 #define IRONPAGE_H
 
-#include "postgres.h"
+#include "version.h"
 
 #include "access/xlogdefs.h"
 #include "port/atomics.h"
@@ -15,13 +15,8 @@
 #include "storage/condition_variable.h"
 #include "storage/latch.h"
 #include "storage/lwlock.h"
-#include "storage/relfilenode.h"
 #include "storage/smgr.h"
 #include "storage/spin.h"
-
-#if PG_VERSION_NUM < 150000 || PG_VERSION_NUM >= 160000
-#error "Ironpage supports PostgreSQL 15: point PG_CONFIG at its pg_config"
-#endif
 
 #define IRONPAGE_ID_SIZE 16		/* tenant and timeline identifiers */
 
@@ -235,7 +230,10 @@ extern int	ironpage_fence_after_ms;
  * Call this when a higher term is known. It writes ironpage.fenced, stops the postmaster at once (SIGQUIT) and ends
  * this process. If another process was first, it only ends this one.
  */
-extern void ironpage_fence(uint64 higher_term, const char *told_by) pg_attribute_noreturn();
+pg_noreturn extern void ironpage_fence(uint64 higher_term, const char *told_by);
+
+/* Returns whether a cancel, a timeout or the end of the session waits to be handled. */
+extern bool ironpage_statement_must_end(void);
 
 /* ticket.c */
 extern void ironpage_ticket_consume(void);
@@ -384,6 +382,6 @@ extern void ironpage_readonly_init(void);
 extern void ironpage_readonly_check(void);
 
 /* Call this if a read-only endpoint was promoted, which must never happen. It stops the postmaster and ends this process. */
-extern void ironpage_readonly_promoted(void) pg_attribute_noreturn();
+pg_noreturn extern void ironpage_readonly_promoted(void);
 
 #endif							/* IRONPAGE_H */

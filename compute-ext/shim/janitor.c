@@ -38,7 +38,7 @@
 /* A vacuum, or another bulk delete of an index, that was active when the current generation was opened. */
 typedef struct Vacuum
 {
-	int			pgprocno;
+	PGPROC	   *proc;
 	LocalTransactionId lxid;
 } Vacuum;
 
@@ -57,16 +57,16 @@ static void ask_pageserver(void);
 static bool
 still_active(const Vacuum *vacuum)
 {
-	return ProcGlobal->allProcs[vacuum->pgprocno].lxid == vacuum->lxid;
+	return ironpage_lxid_of(vacuum->proc) == vacuum->lxid;
 }
 
 static void
 note_vacuum(PGPROC *proc)
 {
-	LocalTransactionId lxid = proc->lxid;
+	LocalTransactionId lxid = ironpage_lxid_of(proc);
 
 	if (LocalTransactionIdIsValid(lxid) && vacuum_count < (int) ProcGlobal->allProcCount)
-		vacuums[vacuum_count++] = (Vacuum) {proc->pgprocno, lxid};
+		vacuums[vacuum_count++] = (Vacuum) {proc, lxid};
 }
 
 /*
@@ -89,7 +89,7 @@ collect_vacuums(void)
 	backends = pgstat_fetch_stat_numbackends();
 	for (int i = 1; i <= backends; i++)
 	{
-		LocalPgBackendStatus *local = pgstat_fetch_stat_local_beentry(i);
+		LocalPgBackendStatus *local = pgstat_get_local_beentry_by_index(i);
 		ProgressCommandType command = local ? local->backendStatus.st_progress_command : PROGRESS_COMMAND_INVALID;
 
 		if (command == PROGRESS_COMMAND_CREATE_INDEX || command == PROGRESS_COMMAND_VACUUM)
@@ -137,10 +137,10 @@ same_file(const IronpageKey *a, const IronpageKey *b)
 	return ironpage_same_fork(a, b) && a->block / RELSEG_SIZE == b->block / RELSEG_SIZE;
 }
 
-static RelFileNodeBackend
-node_of(const IronpageKey *key)
+static RelFileLocatorBackend
+relation_of(const IronpageKey *key)
 {
-	return (RelFileNodeBackend) {{key->tablespace, key->database, key->relation}, InvalidBackendId};
+	return (RelFileLocatorBackend) {{key->tablespace, key->database, key->relation}, INVALID_PROC_NUMBER};
 }
 
 /*
@@ -218,10 +218,10 @@ punch_run(int fd, const IronpageEntry *run, int count)
 	int			punched = 0;
 
 	/* Plain local storage is never in the map. A hole there would lose data, so check once more. */
-	if (ironpage_is_local(node_of(&run->key), (ForkNumber) run->key.fork, &generation))
+	if (ironpage_is_local(relation_of(&run->key), (ForkNumber) run->key.fork, &generation))
 		return 0;
 
-	ironpage_lock_run(&run->key, count, &locked);
+	ironpage_lock_run(&run->key, count, LW_EXCLUSIVE, &locked);
 	for (int start = 0; start < count;)
 	{
 		int			end = start;

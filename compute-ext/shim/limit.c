@@ -78,7 +78,7 @@ obey(uint64 pause_us_max)
 	/* Every LWLock holds off interrupts, and so does a process that is ending. */
 	if (ironpage_shared == NULL || MyProc == NULL || InterruptHoldoffCount > 0 || CritSectionCount > 0)
 		return;
-	while (paused_us < pause_us_max && !QueryCancelPending && !ProcDiePending)
+	while (paused_us < pause_us_max && !ironpage_statement_must_end())
 	{
 		uint64		bytes_per_s = pg_atomic_read_u64(&ironpage_shared->limit_bytes_per_s);
 		uint64		sleep_us;

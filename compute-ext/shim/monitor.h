@@ -6,6 +6,8 @@
 
 #include "ironpage.h"
 
+#include <inttypes.h>
+
 /* waits.c. Waits for a quorum are not here: they keep Postgres's name, SyncRep. */
 typedef enum IronpageWait
 {
@@ -45,7 +47,7 @@ extern bool ironpage_read_lags(IronpageLags *lags);
 #define IRONPAGE_TRACED			1
 #define IRONPAGE_OF_STATEMENT	2
 
-#define IRONPAGE_REQUEST_ID_FORMAT "%012" INT64_MODIFIER "x"
+#define IRONPAGE_REQUEST_ID_FORMAT "%012" PRIx64
 
 extern void ironpage_statement_init(void);
 

@@ -192,7 +192,7 @@ ironpage_move_begin(const AlterDatabaseStmt *alter, IronpageMove *move)
 		return false;
 	move->database = get_database_oid(alter->dbname, true);
 	if (!OidIsValid(move->database) || move->database == MyDatabaseId ||
-		!pg_database_ownercheck(move->database, GetUserId()))
+		!ironpage_owns_database(move->database))
 		return false;
 	LockSharedObjectForSession(DatabaseRelationId, move->database, 0, AccessExclusiveLock);
 	move->from = tablespace_of(move->database);

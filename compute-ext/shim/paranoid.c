@@ -13,7 +13,6 @@
 #include "access/spgist_private.h"
 #include "access/xlog.h"
 #include "access/xlog_internal.h"
-#include "common/relpath.h"
 #include "miscadmin.h"
 #include "storage/buf_internals.h"
 #include "storage/bufpage.h"
@@ -89,6 +88,7 @@ static bool
 is_outdated(const IronpageEntry *entry)
 {
 	LWLock	   *lock = ironpage_lock_of(&entry->key);
+	RelFileLocator locator = {entry->key.tablespace, entry->key.database, entry->key.relation};
 	IronpageEntry now;
 	BufferTag	tag;
 	uint32		hash;
@@ -96,8 +96,7 @@ is_outdated(const IronpageEntry *entry)
 	int			buffer;
 	bool		outdated;
 
-	INIT_BUFFERTAG(tag, ((RelFileNode) {entry->key.tablespace, entry->key.database, entry->key.relation}),
-				   (ForkNumber) entry->key.fork, entry->key.block);
+	InitBufferTag(&tag, &locator, (ForkNumber) entry->key.fork, entry->key.block);
 	hash = BufTableHashCode(&tag);
 	mapping = BufMappingPartitionLock(hash);
 	LWLockAcquire(mapping, LW_SHARED);
@@ -170,7 +169,8 @@ ironpage_compare(SMgrRelation reln, ForkNumber fork, BlockNumber block, const ch
 		ereport(ERROR,
 				(errcode(ERRCODE_DATA_CORRUPTED),
 				 errmsg("block %u of \"%s\" differs from the pageserver's at byte %d (%02X here, %02X there)", block,
-						relpath(reln->smgr_rnode, fork), offset, (uint8) local.data[offset], (uint8) remote.data[offset]),
+						ironpage_path(reln->smgr_rlocator.locator, fork).text, offset,
+						(uint8) local.data[offset], (uint8) remote.data[offset]),
 				 errdetail("Page LSN %X/%X here, %X/%X there; last written at %X/%X; served at %X/%X; masked as %s.",
 						   LSN_FORMAT_ARGS(local_lsn), LSN_FORMAT_ARGS(remote_lsn), LSN_FORMAT_ARGS(entry->written.lwlsn),
 						   LSN_FORMAT_ARGS(fetched.lsn), GetRmgr(rmgr).rm_name)));

@@ -80,8 +80,8 @@ newest_database(void)
 	const IronpageFork *newest = NULL;
 
 	for (const IronpageFork *fork = ironpage_forks; fork < ironpage_forks + ironpage_fork_count; fork++)
-		if (fork->node.relNode < FirstNormalObjectId && fork->node.dbNode >= FirstNormalObjectId &&
-			(newest == NULL || fork->node.dbNode > newest->node.dbNode))
+		if (fork->locator.relNumber < FirstNormalObjectId && fork->locator.dbOid >= FirstNormalObjectId &&
+			(newest == NULL || fork->locator.dbOid > newest->locator.dbOid))
 			newest = fork;
 	return newest;
 }
@@ -97,7 +97,7 @@ guess_list(void)
 	guess_catalogs(&guess, GLOBALTABLESPACE_OID, InvalidOid, shared_catalogs, lengthof(shared_catalogs));
 	guess_catalogs(&guess, DEFAULTTABLESPACE_OID, PostgresDbOid, database_catalogs, lengthof(database_catalogs));
 	if (newest != NULL)
-		guess_catalogs(&guess, newest->node.spcNode, newest->node.dbNode, database_catalogs, lengthof(database_catalogs));
+		guess_catalogs(&guess, newest->locator.spcOid, newest->locator.dbOid, database_catalogs, lengthof(database_catalogs));
 	guess.urgent = guess.count;
 	return guess;
 }
@@ -108,8 +108,8 @@ guess_list(void)
 static uint32
 existing_blocks(const IronpageRun *run)
 {
-	RelFileNode node = {run->key.tablespace, run->key.database, run->key.relation};
-	IronpageFork *fork = run->key.fork <= MAX_FORKNUM ? ironpage_fork_find(node, (ForkNumber) run->key.fork) : NULL;
+	RelFileLocator locator = {run->key.tablespace, run->key.database, run->key.relation};
+	IronpageFork *fork = run->key.fork <= MAX_FORKNUM ? ironpage_fork_find(locator, (ForkNumber) run->key.fork) : NULL;
 
 	if (fork == NULL || !ironpage_fork_is_unchanged(fork) || run->key.block >= fork->blocks)
 		return 0;

@@ -62,5 +62,6 @@ ironpage_publisher_gate(void)
 	gated = *stock;
 	gated.walrcv_send = gated_send;
 	gated.walrcv_exec = gated_exec;
+	ironpage_gate_slot_changes(&gated, wait_for_quorum);
 	WalReceiverFunctions = &gated;
 }

@@ -150,7 +150,7 @@ visit(uint32 at)
 static void
 request_for_tour(const IronpageKey *key)
 {
-	IronpageFork *fork = ironpage_fork_find((RelFileNode) {key->tablespace, key->database, key->relation}, (ForkNumber) key->fork);
+	IronpageFork *fork = ironpage_fork_find(ironpage_locator_of(key), (ForkNumber) key->fork);
 	Tour	   *tour = fork != NULL ? visit(fork - ironpage_forks) : NULL;
 	uint32		length;
 
@@ -165,7 +165,7 @@ request_for_tour(const IronpageKey *key)
 	for (; tour->requested < Min(tour->at + length, ironpage_fork_count); tour->requested++)
 	{
 		IronpageFork *next = &ironpage_forks[tour->requested];
-		IronpageKey first = ironpage_key(next->node, (ForkNumber) next->number, 0);
+		IronpageKey first = ironpage_key(next->locator, (ForkNumber) next->number, 0);
 
 		if (first.tablespace != key->tablespace || first.database != key->database ||
 			(ironpage_fork_is_unchanged(next) && !ironpage_ahead_add_missing(&first, Min(next->blocks, FIRST_RUN))))

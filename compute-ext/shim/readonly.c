@@ -3,7 +3,7 @@
  *
  * Stock Postgres does the work: a standby without a source of WAL waits forever, answers reads and refuses writes. Only
  * a promotion would end that. A promoted server would write WAL that no safekeeper gets, and acknowledge commits that
- * no quorum has. So the SQL function for it is refused, and a promotion by other means (pg_ctl, the trigger file) ends
+ * no quorum has. So the SQL function for it is refused, and a promotion by other means (pg_ctl, a trigger file) ends
  * the endpoint.
  */
 #include "ironpage.h"
@@ -54,7 +54,7 @@ static void
 emit_log(ErrorData *error)
 {
 	static const char *const expected[] = {
-		"specified neither primary_conninfo nor restore_command",	/* validateRecoveryParameters, xlogrecovery.c */
+		IRONPAGE_NO_WAL_SOURCE_MESSAGE,	/* validateRecoveryParameters, xlogrecovery.c */
 		"unexpected directory entry \"%s\" found in %s",	/* CheckTablespaceDirectory, xlogrecovery.c */
 	};
 

@@ -93,7 +93,7 @@ bool
 ironpage_is_first_read(const IronpageKey *key)
 {
 	/* VACUUM FULL gives a catalog an ordinary number, but a process that is connecting reads nothing else. */
-	return (key->relation < FirstNormalObjectId || IsInitProcessingMode()) && !IsAutoVacuumWorkerProcess();
+	return (key->relation < FirstNormalObjectId || IsInitProcessingMode()) && !AmAutoVacuumWorkerProcess();
 }
 
 void
@@ -183,7 +183,7 @@ add_buffered(Blocks *blocks)
 	{
 		BufferDesc *buffer = GetBufferDescriptor(i);
 		uint32		state = LockBufHdr(buffer);
-		IronpageKey key = ironpage_key(buffer->tag.rnode, buffer->tag.forkNum, buffer->tag.blockNum);
+		IronpageKey key = ironpage_key(BufTagGetRelFileLocator(&buffer->tag), buffer->tag.forkNum, buffer->tag.blockNum);
 
 		UnlockBufHdr(buffer, state);
 		if ((state & BM_VALID) != 0 && (state & BM_PERMANENT) != 0 &&

@@ -349,7 +349,7 @@ update_wait_set(IronpageProposer *proposer)
 	{
 		if (wait_set != NULL)
 			FreeWaitEventSet(wait_set);
-		wait_set = CreateWaitEventSet(TopMemoryContext, SAFEKEEPERS_MAX + 2);
+		wait_set = ironpage_create_wait_set(SAFEKEEPERS_MAX + 2);
 		AddWaitEventToSet(wait_set, WL_LATCH_SET, PGINVALID_SOCKET, MyLatch, NULL);
 		AddWaitEventToSet(wait_set, WL_EXIT_ON_PM_DEATH, PGINVALID_SOCKET, NULL, NULL);
 	}

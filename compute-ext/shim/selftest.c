@@ -16,7 +16,23 @@
 
 #define POISON 0xA5
 
-uint32		ironpage_probes_seen;
+/* The functions that may wait, and so rely on IRONPAGE_SMGR_HOLDS. */
+#define WAITING_PROBES (IPP_READ | IPP_START_READ | IPP_EXTEND | IPP_ZERO_EXTEND | IPP_NBLOCKS)
+
+static uint32 probes_seen;
+static uint32 holds_before;		/* InterruptHoldoffCount outside the storage manager */
+
+void
+ironpage_note_probe(IronpageProbe probe)
+{
+	if (!IsUnderPostmaster && (probe & WAITING_PROBES) != 0 && InterruptHoldoffCount != holds_before + IRONPAGE_SMGR_HOLDS)
+		ereport(FATAL,
+				(errcode(ERRCODE_CONFIG_FILE_ERROR),
+				 errmsg("this Postgres binary holds off interrupts in an unknown way when it calls its storage (function %#x)",
+						probe),
+				 errhint("Use a release of Ironpage that knows PostgreSQL " PG_VERSION ".")));
+	probes_seen |= probe;
+}
 
 void
 ironpage_poison(char *page)
@@ -27,22 +43,22 @@ ironpage_poison(char *page)
 static SMgrRelation
 probe_relation(void)
 {
-	RelFileNode node = {0};
+	RelFileLocator locator = {InvalidOid, InvalidOid, 1};
 
-	return smgropen(node, InvalidBackendId);
+	return smgropen(locator, INVALID_PROC_NUMBER);
 }
 
 static void
 report_missing(uint32 wanted, int level)
 {
-	uint32		missing = wanted & ~ironpage_probes_seen;
+	uint32		missing = wanted & ~probes_seen;
 
 	if (missing != 0)
 		ereport(level,
 				(errcode(ERRCODE_CONFIG_FILE_ERROR),
 				 errmsg("this Postgres binary bypasses ironpage when it calls its storage (functions %#x)", missing),
 				 errdetail("It would read pages from local files that do not contain them."),
-				 errhint("Use the server of PostgreSQL 15 of Debian or the PGDG packages, and build again with ./dev build.")));
+				 errhint(IRONPAGE_OTHER_SERVER_HINT)));
 }
 
 /* Tests the functions that need no locks. Runs in the postmaster, before there is any other process. */
@@ -50,20 +66,22 @@ void
 ironpage_selftest_postmaster(void)
 {
 	SMgrRelation reln = probe_relation();
-	PGAlignedBlock page = {0};
+	PGIOAlignedBlock page = {0};
+	uint32		newer;
 
+	holds_before = InterruptHoldoffCount;
 	smgrread(reln, MAIN_FORKNUM, 0, page.data);
 	for (int i = 0; i < BLCKSZ; i++)
 		if ((uint8) page.data[i] != POISON)
-			ironpage_probes_seen &= ~IPP_READ;
+			probes_seen &= ~IPP_READ;
 	smgrwrite(reln, MAIN_FORKNUM, 0, page.data, true);
 	smgrextend(reln, MAIN_FORKNUM, 0, page.data, true);
 	smgrcreate(reln, MAIN_FORKNUM, false);
-	(void) smgrprefetch(reln, MAIN_FORKNUM, 0);
+	newer = ironpage_probe_newer_calls(reln, page.data);
 	(void) smgrexists(reln, MAIN_FORKNUM);
 	(void) smgrnblocks(reln, MAIN_FORKNUM);
 	smgrclose(reln);
-	report_missing(IPP_READ | IPP_WRITE | IPP_EXTEND | IPP_CREATE | IPP_PREFETCH | IPP_EXISTS | IPP_NBLOCKS, FATAL);
+	report_missing(IPP_READ | IPP_WRITE | IPP_EXTEND | IPP_CREATE | IPP_EXISTS | IPP_NBLOCKS | newer, FATAL);
 }
 
 /* Tests truncating and removing. Both look at buffers and notify other processes, which takes locks, so the janitor does it. */
@@ -74,11 +92,11 @@ ironpage_selftest_worker(void)
 	BlockNumber blocks = 0;
 	SMgrRelation reln = probe_relation();
 
-	smgrtruncate(reln, &fork, 1, &blocks);
+	ironpage_smgrtruncate(reln, &fork, 1, &blocks, &blocks);
 	reln = probe_relation();
 	smgrdounlinkall(&reln, 1, false);
 	report_missing(IPP_TRUNCATE | IPP_UNLINK, LOG);
-	if ((ironpage_probes_seen & (IPP_TRUNCATE | IPP_UNLINK)) != (IPP_TRUNCATE | IPP_UNLINK))
+	if ((probes_seen & (IPP_TRUNCATE | IPP_UNLINK)) != (IPP_TRUNCATE | IPP_UNLINK))
 	{
 		kill(PostmasterPid, SIGQUIT);
 		proc_exit(1);

@@ -38,13 +38,13 @@ is_sequence(Page page)
  * this state already.
  */
 static XLogRecPtr
-log_state(RelFileNode node, Buffer buffer)
+log_state(RelFileLocator locator, Buffer buffer)
 {
 	Page		page = BufferGetPage(buffer);
 	ItemId		item = PageGetItemId(page, FirstOffsetNumber);
 	HeapTupleData tuple = {.t_data = (HeapTupleHeader) PageGetItem(page, item),.t_len = ItemIdGetLength(item)};
 	Form_pg_sequence_data sequence = (Form_pg_sequence_data) GETSTRUCT(&tuple);
-	xl_seq_rec	record = {.node = node};
+	xl_seq_rec	record = {.locator = locator};
 	XLogRecPtr	end;
 
 	if (sequence->log_cnt == 0)
@@ -67,9 +67,9 @@ log_state(RelFileNode node, Buffer buffer)
  * to write.
  */
 static XLogRecPtr
-log_if_sequence(RelFileNode node, XLogRecPtr last)
+log_if_sequence(RelFileLocator locator, XLogRecPtr last)
 {
-	RelFileNodeBackend relation = {node, InvalidBackendId};
+	RelFileLocatorBackend relation = {locator, INVALID_PROC_NUMBER};
 	XLogRecPtr	end = InvalidXLogRecPtr;
 	uint64		generation;
 	Buffer		buffer;
@@ -77,24 +77,24 @@ log_if_sequence(RelFileNode node, XLogRecPtr last)
 	/* Unlogged sequences have no WAL. */
 	if (ironpage_is_local(relation, MAIN_FORKNUM, &generation))
 		return last;
-	buffer = ReadBufferWithoutRelcache(node, MAIN_FORKNUM, 0, RBM_NORMAL, NULL, true);
+	buffer = ReadBufferWithoutRelcache(locator, MAIN_FORKNUM, 0, RBM_NORMAL, NULL, true);
 	LockBuffer(buffer, BUFFER_LOCK_EXCLUSIVE);
 	if (is_sequence(BufferGetPage(buffer)))
-		end = log_state(node, buffer);
+		end = log_state(locator, buffer);
 	UnlockReleaseBuffer(buffer);
 	return end == InvalidXLogRecPtr ? last : end;
 }
 
 /* Like log_if_sequence(), but a page that cannot be read costs only its own sequence some values. */
 static XLogRecPtr
-log_or_warn(RelFileNode node, XLogRecPtr last)
+log_or_warn(RelFileLocator locator, XLogRecPtr last)
 {
 	MemoryContext context = CurrentMemoryContext;
 	volatile XLogRecPtr end = last;
 
 	PG_TRY();
 	{
-		end = log_if_sequence(node, last);
+		end = log_if_sequence(locator, last);
 	}
 	PG_CATCH();
 	{
@@ -107,12 +107,12 @@ log_or_warn(RelFileNode node, XLogRecPtr last)
 		LWLockReleaseAll();
 		ConditionVariableCancelSleep();
 		pgstat_report_wait_end();
-		AbortBufferIO();
+		ironpage_abort_reads();
 		UnlockBuffers();
 		ReleaseAuxProcessResources(false);
 		ereport(WARNING,
 				(errmsg("could not save the state of the sequence in file %u of database %u: %s",
-						node.relNode, node.dbNode, error->message),
+						locator.relNumber, locator.dbOid, error->message),
 				 errdetail("The sequence may skip some values after the next start.")));
 		FreeErrorData(error);
 	}
@@ -136,7 +136,7 @@ ironpage_sequences_log(void)
 
 		UnlockBufHdr(buffer, state);
 		if ((state & BM_VALID) != 0 && (state & BM_DIRTY) != 0 && tag.forkNum == MAIN_FORKNUM && tag.blockNum == 0)
-			last = log_or_warn(tag.rnode, last);
+			last = log_or_warn(BufTagGetRelFileLocator(&tag), last);
 	}
 	/* The pages of all others that this server has changed are in the local files, pinned. */
 	for (uint32 bucket = 0; bucket < ironpage_rs_map_buckets(ironpage_map); bucket++)
@@ -152,7 +152,7 @@ ironpage_sequences_log(void)
 		{
 			const IronpageKey *key = &entries[i].key;
 
-			last = log_or_warn((RelFileNode) {key->tablespace, key->database, key->relation}, last);
+			last = log_or_warn(ironpage_locator_of(key), last);
 		}
 	}
 	if (last != InvalidXLogRecPtr)

@@ -5,91 +5,39 @@
  * read-only-after-relocation part of the binary by the functions that it must contain, and overwrite it. The compiler
  * calls some members directly (open, init and the last one). We do not replace those, and selftest.c checks the others.
  *
- * A block is read from the local file only if the cache map knows it. The partition's lock is held during the file
- * access, so that no punch, truncation or store comes in between. It is never held while waiting for the pageserver.
+ * A block is written while its partition of the cache map is locked. read.c has the reads, and version.c the array's
+ * layout in each version of Postgres.
  *
  * A fork may have no files yet (forks.c). So each function asks for them before it calls md.c, or answers without them.
  */
-#include "ahead.h"
+#include "smgr.h"
 
 #include <link.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "access/xlog.h"
-#include "common/relpath.h"
-#include "miscadmin.h"
-#include "storage/md.h"
-#include "storage/proc.h"
-
 /*
- * A copy of f_smgr from Postgres's smgr.c, which no header declares. Members and their order depend on the major
- * version. Minor releases have changed the prototypes, so `md` below takes the functions from md.h, and the compiler
- * compares them.
- */
-typedef struct StorageManager
-{
-	void		(*init) (void);
-	void		(*shutdown) (void);
-	void		(*open) (SMgrRelation reln);
-	void		(*close) (SMgrRelation reln, ForkNumber fork);
-	void		(*create) (SMgrRelation reln, ForkNumber fork, bool redo);
-	bool		(*exists) (SMgrRelation reln, ForkNumber fork);
-	void		(*unlink) (RelFileNodeBackend node, ForkNumber fork, bool redo);
-	void		(*extend) (SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffer, bool skip_fsync);
-	bool		(*prefetch) (SMgrRelation reln, ForkNumber fork, BlockNumber block);
-	void		(*read) (SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffer);
-	void		(*write) (SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffer, bool skip_fsync);
-	void		(*writeback) (SMgrRelation reln, ForkNumber fork, BlockNumber block, BlockNumber count);
-	BlockNumber (*nblocks) (SMgrRelation reln, ForkNumber fork);
-	void		(*truncate) (SMgrRelation reln, ForkNumber fork, BlockNumber old_blocks, BlockNumber blocks);
-	void		(*immedsync) (SMgrRelation reln, ForkNumber fork);
-} StorageManager;
-
-static const StorageManager md = {
-	mdinit, NULL, mdopen, mdclose, mdcreate, mdexists, mdunlink, mdextend, mdprefetch, mdread, mdwrite, mdwriteback,
-	mdnblocks, mdtruncate, mdimmedsync
-};
-
-/*
- * Locks the block exclusively if the pageserver has the relation. Returns false, without a lock, if the relation is
- * plain local storage.
+ * Locks up to IRONPAGE_GROUP blocks exclusively if the pageserver has the relation. Returns false, without a lock, if the
+ * relation is plain local storage.
  *
  * A process that creates an init fork first increases the generation, and then forgets the relation's blocks, lock by
  * lock. So if the generation is still the same under the lock, that process will forget the block later. If it has
  * changed, the relation is classified again.
  */
 static bool
-lock_remote_block(SMgrRelation reln, const IronpageKey *key, LWLock **lock)
+lock_remote_blocks(SMgrRelation reln, const IronpageKey *first, uint32 count, IronpageLocked *locked)
 {
 	uint64		generation;
 
-	*lock = ironpage_lock_of(key);
-	while (!ironpage_is_local(reln->smgr_rnode, (ForkNumber) key->fork, &generation))
+	while (!ironpage_is_local(reln->smgr_rlocator, (ForkNumber) first->fork, &generation))
 	{
-		LWLockAcquire(*lock, LW_EXCLUSIVE);
+		ironpage_lock_run(first, count, LW_EXCLUSIVE, locked);
 		if (generation == pg_atomic_read_u64(&ironpage_shared->init_generation))
 			return true;
-		LWLockRelease(*lock);
+		ironpage_unlock_run(locked);
 	}
 	return false;
-}
-
-/* Returns the fork if it has no files yet. An open file is the quickest proof that it has some. */
-static IronpageFork *
-without_files(SMgrRelation reln, ForkNumber fork)
-{
-	return reln->md_num_open_segs[fork] > 0 ? NULL : ironpage_fork_without_files(reln->smgr_rnode, fork);
-}
-
-static void
-have_files(SMgrRelation reln, ForkNumber fork)
-{
-	IronpageFork *listed = without_files(reln, fork);
-
-	if (listed != NULL)
-		ironpage_fork_make_files(listed);
 }
 
 /* ---- writing ---- */
@@ -101,27 +49,46 @@ have_files(SMgrRelation reln, ForkNumber fork)
  * hold the page.
  */
 static void
-ironpage_write(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffer, bool skip_fsync)
+write_block(SMgrRelation reln, ForkNumber fork, BlockNumber block, const void *page, bool skip_fsync)
 {
-	IronpageKey key = ironpage_key(reln->smgr_rnode.node, fork, block);
+	IronpageKey key = ironpage_key(reln->smgr_rlocator.locator, fork, block);
 	IronpageWritten written;
-	PGAlignedBlock copy;
-	LWLock	   *lock;
+	PGIOAlignedBlock copy;
+	IronpageLocked locked;
 
-	if (ironpage_probed(reln->smgr_rnode.node, IPP_WRITE))
-		return;
-	have_files(reln, fork);
-	if (!lock_remote_block(reln, &key, &lock))
+	if (!lock_remote_blocks(reln, &key, 1, &locked))
 	{
-		md.write(reln, fork, block, buffer, skip_fsync);
+		mdwritev(reln, fork, block, &page, 1, skip_fsync);
 		return;
 	}
-	memcpy(copy.data, buffer, BLCKSZ);
+	memcpy(copy.data, page, BLCKSZ);
 	written = ironpage_written_now(&key, copy.data);
 	ironpage_put(&key, &written);
-	md.write(reln, fork, block, copy.data, true);
-	LWLockRelease(lock);
+	mdwritev(reln, fork, block, (const void *[]) {copy.data}, 1, true);
+	ironpage_unlock_run(&locked);
 	ironpage_count(IPC_WRITES);
+}
+
+/* Up to version 18, Postgres itself only ever passes one page (smgrwrite in storage/smgr.h). */
+void
+ironpage_writev(SMgrRelation reln, ForkNumber fork, BlockNumber first, const void **pages, BlockNumber count, bool skip_fsync)
+{
+	if (ironpage_probed(reln->smgr_rlocator.locator, IPP_WRITE))
+		return;
+	ironpage_have_files(reln, fork);
+	for (BlockNumber i = 0; i < count; i++)
+		write_block(reln, fork, first + i, pages[i], skip_fsync);
+}
+
+/* Makes blocks valid, as zeros. The caller holds their locks. */
+static void
+put_zeros(IronpageKey key, uint32 count)
+{
+	static const PGAlignedBlock zeros;
+	IronpageWritten written = ironpage_written_now(&key, zeros.data);
+
+	for (uint32 i = 0; i < count; i++, key.block++)
+		ironpage_put(&key, &written);
 }
 
 /*
@@ -131,245 +98,123 @@ ironpage_write(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buff
 static void
 fill_gap(SMgrRelation reln, ForkNumber fork, BlockNumber block)
 {
-	static const PGAlignedBlock zeros;
-	BlockNumber end = md.nblocks(reln, fork);
-
-	for (BlockNumber gap = end; gap < block; gap++)
+	for (BlockNumber gap = mdnblocks(reln, fork); gap < block; gap++)
 	{
-		IronpageKey key = ironpage_key(reln->smgr_rnode.node, fork, gap);
-		IronpageWritten written = ironpage_written_now(&key, zeros.data);
-		LWLock	   *lock;
+		IronpageKey key = ironpage_key(reln->smgr_rlocator.locator, fork, gap);
+		IronpageLocked locked;
 
-		if (!lock_remote_block(reln, &key, &lock))
+		if (!lock_remote_blocks(reln, &key, 1, &locked))
 			return;
-		ironpage_put(&key, &written);
-		LWLockRelease(lock);
+		put_zeros(key, 1);
+		ironpage_unlock_run(&locked);
 	}
 }
 
+/* Slows the writer down, if need be, by the same time for each block. */
 static void
-ironpage_extend(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffer, bool skip_fsync)
+prepare_extension(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count)
 {
-	IronpageKey key = ironpage_key(reln->smgr_rnode.node, fork, block);
-	IronpageWritten written;
-	PGAlignedBlock copy;
-	LWLock	   *lock;
 	uint64		generation;
 
-	if (ironpage_probed(reln->smgr_rnode.node, IPP_EXTEND))
+	ironpage_have_files(reln, fork);
+	if (ironpage_is_local(reln->smgr_rlocator, fork, &generation))
 		return;
-	have_files(reln, fork);
-	if (!ironpage_is_local(reln->smgr_rnode, fork, &generation))
+	ironpage_begin_waiting();
+	for (int i = 0; i < count; i++)
 	{
 		ironpage_cache_throttle();
 		ironpage_wal_throttle_extend();
 		ironpage_ingest_throttle_block();
-		ironpage_limit_extend();
-		fill_gap(reln, fork, block);
 	}
-	if (!lock_remote_block(reln, &key, &lock))
+	ironpage_limit_extend();
+	ironpage_end_waiting();
+	fill_gap(reln, fork, first);
+}
+
+void
+ironpage_extend(SMgrRelation reln, ForkNumber fork, BlockNumber block, const void *page, bool skip_fsync)
+{
+	IronpageKey key = ironpage_key(reln->smgr_rlocator.locator, fork, block);
+	IronpageWritten written;
+	PGIOAlignedBlock copy;
+	IronpageLocked locked;
+
+	if (ironpage_probed(reln->smgr_rlocator.locator, IPP_EXTEND))
+		return;
+	prepare_extension(reln, fork, block, 1);
+	if (!lock_remote_blocks(reln, &key, 1, &locked))
 	{
-		md.extend(reln, fork, block, buffer, skip_fsync);
+		mdextend(reln, fork, block, page, skip_fsync);
 		return;
 	}
-	memcpy(copy.data, buffer, BLCKSZ);
+	memcpy(copy.data, page, BLCKSZ);
 	written = ironpage_written_now(&key, copy.data);
 	ironpage_put(&key, &written);
-	md.extend(reln, fork, block, copy.data, true);
-	LWLockRelease(lock);
+	mdextend(reln, fork, block, copy.data, true);
+	ironpage_unlock_run(&locked);
 	ironpage_count(IPC_WRITES);
 }
 
-/* ---- reading ---- */
-
 /*
- * The local file does not hold the bytes that were stored there. Forgets the block, so that it is read from the
- * pageserver, or raises an error if only the local file had it.
+ * From Postgres 17 on, the buffer manager adds all blocks this way, up to 64 at once (ExtendBufferedRelShared in
+ * storage/buffer/bufmgr.c). No WAL record tells of them, so they must be valid here as in fill_gap().
  */
-static void
-handle_mismatch(SMgrRelation reln, const IronpageKey *key, const IronpageEntry *entry, uint32 found_crc)
+void
+ironpage_zeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count, bool skip_fsync)
 {
-	LWLock	   *lock = ironpage_lock_of(key);
-	char	   *path = relpath(reln->smgr_rnode, (ForkNumber) key->fork);
-	IronpageView view;
-	IronpageEntry now;
-	int			pin;
+	IronpageKey key = ironpage_key(reln->smgr_rlocator.locator, fork, first);
 
-	ironpage_count(IPC_CRC_MISMATCHES);
-	ironpage_view_now(&view);
-	pin = ironpage_rs_pin_now(entry, &view);
-	if (pin != IPV_FREE)
-		ereport(ERROR,
-				(errcode(ERRCODE_DATA_CORRUPTED),
-				 errmsg("block %u of \"%s\" is damaged in the local files, and there is no other copy", key->block, path),
-				 errdetail("Its CRC is %08X, %08X was stored.", found_crc, entry->written.crc),
-				 errhint("The transactions that wrote it are lost; restart the endpoint to continue from the last commit.")));
-	ereport(WARNING,
-			(errcode(ERRCODE_DATA_CORRUPTED),
-			 errmsg("block %u of \"%s\" is damaged in the local files; reading it from the pageserver", key->block, path),
-			 errdetail("Its CRC is %08X, %08X was stored.", found_crc, entry->written.crc)));
-	pfree(path);
-
-	/* The pageserver gets only flushed WAL. */
-	if (entry->written.lwlsn != 0 && !RecoveryInProgress())
-		XLogFlush(entry->written.lwlsn);
-	LWLockAcquire(lock, LW_EXCLUSIVE);
-	if (ironpage_rs_map_find(ironpage_map, key, &now) == 0 &&
-		memcmp(&now.written, &entry->written, sizeof(IronpageWritten)) == 0)
-	{
-		ironpage_raise(&ironpage_shared->horizon, entry->written.lwlsn);
-		ironpage_rs_map_remove(ironpage_map, key);
-	}
-	LWLockRelease(lock);
-}
-
-/*
- * Gets a block that is not valid here, together with blocks that are likely to be read next. Returns false if the caller
- * should look into the cache again: because the block has become valid meanwhile, or because it was under way. In the
- * second case it clears `may_wait`, so that a page which cannot be stored is fetched at the next attempt.
- */
-static bool
-fetch_run(const IronpageKey *key, BlockNumber blocks, char *buffer, bool *may_wait)
-{
-	/* Whoever dropped this block raised the horizon before. For the other blocks, ironpage_store() checks it again. */
-	XLogRecPtr	horizon = pg_atomic_read_u64(&ironpage_shared->horizon);
-	bool		reads_ahead = *may_wait && CritSectionCount == 0;
-	uint32		count = reads_ahead ? ironpage_readahead_miss(key, blocks) : 1;
-	IronpageFetched fetched;
-
-	*may_wait = false;
-	if (reads_ahead && ironpage_ahead_covers(key))
-	{
-		ironpage_readahead_request(key, 1, blocks);
-		ironpage_await(key);
-		return false;
-	}
-	fetched = ironpage_fetch(key, count, horizon);
-	if (reads_ahead)
-		ironpage_readahead_request(key, fetched.count, blocks);
-	memcpy(buffer, fetched.pages, BLCKSZ);
-	return ironpage_store(key, &fetched, Min(fetched.count, Max(fetched.relation_blocks, key->block + 1) - key->block));
-}
-
-static void
-ironpage_read(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *buffer)
-{
-	IronpageKey key = ironpage_key(reln->smgr_rnode.node, fork, block);
-	IronpageFork *listed;
-	uint64		generation;
-	bool		may_wait = true;
-
-	if (ironpage_probed(reln->smgr_rnode.node, IPP_READ))
-	{
-		ironpage_poison(buffer);
+	if (ironpage_probed(reln->smgr_rlocator.locator, IPP_ZERO_EXTEND))
 		return;
-	}
-	/* DELETE and VACUUM write much WAL without extending anything. */
-	ironpage_ingest_throttle_block();
-	ironpage_limit_read();
-	listed = without_files(reln, fork);
-	/* VACUUM needs the files now, because its truncation could only get them inside a critical section. */
-	if (listed != NULL && block < listed->blocks && !(MyProc != NULL && (MyProc->statusFlags & PROC_IN_VACUUM)) &&
-		!ironpage_fork_try_files(listed))
+	prepare_extension(reln, fork, first, count);
+	while (count > 0)
 	{
-		/* Reads go on while the disk is full. Nothing was written to this fork, so the pageserver has the page. */
-		memcpy(buffer, ironpage_fetch(&key, 1, pg_atomic_read_u64(&ironpage_shared->horizon)).pages, BLCKSZ);
-		return;
+		int			length = Min(count, IRONPAGE_GROUP);
+		IronpageLocked locked;
+
+		if (!lock_remote_blocks(reln, &key, length, &locked))
+		{
+			mdzeroextend(reln, fork, key.block, count, skip_fsync);
+			return;
+		}
+		put_zeros(key, length);
+		mdzeroextend(reln, fork, key.block, length, true);
+		ironpage_unlock_run(&locked);
+		ironpage_count_many(IPC_WRITES, length);
+		key.block += length;
+		count -= length;
 	}
-	have_files(reln, fork);
-	if (fork != FSM_FORKNUM)
-		ironpage_remember_read(&key);
-	for (;;)
-	{
-		LWLock	   *lock = ironpage_lock_of(&key);
-		IronpageEntry entry;
-		BlockNumber blocks;
-
-		if (ironpage_is_local(reln->smgr_rnode, fork, &generation))
-		{
-			md.read(reln, fork, block, buffer);
-			return;
-		}
-
-		LWLockAcquire(lock, LW_SHARED);
-		if (ironpage_rs_map_find(ironpage_map, &key, &entry) == 0)
-		{
-			uint32		crc;
-
-			md.read(reln, fork, block, buffer);
-			LWLockRelease(lock);
-			crc = ironpage_rs_page_crc(buffer);
-			if (likely(crc == entry.written.crc))
-			{
-				ironpage_count(IPC_HITS);
-				if (ironpage_paranoid)
-					ironpage_compare(reln, fork, block, buffer, &entry);
-				return;
-			}
-			handle_mismatch(reln, &key, &entry, crc);
-			continue;
-		}
-		LWLockRelease(lock);
-
-		/* The block is beyond the end of the file. md.c raises the right error. */
-		blocks = md.nblocks(reln, fork);
-		if (block >= blocks)
-		{
-			md.read(reln, fork, block, buffer);
-			return;
-		}
-
-		if (!ironpage_prewarm_await(&key) && fetch_run(&key, blocks, buffer, &may_wait))
-			return;
-	}
-}
-
-static bool
-ironpage_prefetch(SMgrRelation reln, ForkNumber fork, BlockNumber block)
-{
-	IronpageKey key = ironpage_key(reln->smgr_rnode.node, fork, block);
-	uint64		generation;
-
-	if (ironpage_probed(reln->smgr_rnode.node, IPP_PREFETCH))
-		return true;
-	if (ironpage_is_local(reln->smgr_rnode, fork, &generation))
-		return md.prefetch(reln, fork, block);
-
-	/*
-	 * Blocks that are not cached must not return false: recovery's prefetcher takes that for a missing file
-	 * (XLogPrefetcherNextBlock).
-	 */
-	return ironpage_is_valid_here(&key) ? md.prefetch(reln, fork, block) : true;
 }
 
 /* Starts write-back only for plain local storage. Cached copies of pages may stay in memory as long as the kernel likes. */
-static void
+void
 ironpage_writeback(SMgrRelation reln, ForkNumber fork, BlockNumber block, BlockNumber count)
 {
 	uint64		generation;
 
-	if (ironpage_is_local(reln->smgr_rnode, fork, &generation))
-		md.writeback(reln, fork, block, count);
+	if (ironpage_is_local(reln->smgr_rlocator, fork, &generation))
+		mdwriteback(reln, fork, block, count);
 }
 
 /* ---- files ---- */
 
-static bool
+bool
 ironpage_exists(SMgrRelation reln, ForkNumber fork)
 {
-	return ironpage_probed(reln->smgr_rnode.node, IPP_EXISTS) || without_files(reln, fork) != NULL || md.exists(reln, fork);
+	return ironpage_probed(reln->smgr_rlocator.locator, IPP_EXISTS) || ironpage_without_files(reln, fork) != NULL ||
+		mdexists(reln, fork);
 }
 
-static void
+void
 ironpage_create(SMgrRelation reln, ForkNumber fork, bool redo)
 {
-	RelFileNode node = reln->smgr_rnode.node;
+	RelFileLocator locator = reln->smgr_rlocator.locator;
 
-	if (ironpage_probed(node, IPP_CREATE))
+	if (ironpage_probed(locator, IPP_CREATE))
 		return;
 	/* If the fork exists, md.c must find that out. */
-	have_files(reln, fork);
-	md.create(reln, fork, redo);
+	ironpage_have_files(reln, fork);
+	mdcreate(reln, fork, redo);
 
 	/*
 	 * Only now is the relation known to be unlogged: an index builds its main fork before (index_build in
@@ -379,18 +224,18 @@ ironpage_create(SMgrRelation reln, ForkNumber fork, bool redo)
 	if (fork == INIT_FORKNUM && !SmgrIsTemp(reln))
 	{
 		pg_atomic_fetch_add_u64(&ironpage_shared->init_generation, 1);
-		if (md.exists(reln, MAIN_FORKNUM))
-			ironpage_forget(node, MAIN_FORKNUM, 0, md.nblocks(reln, MAIN_FORKNUM));
-		if (md.exists(reln, VISIBILITYMAP_FORKNUM))
-			ironpage_forget(node, VISIBILITYMAP_FORKNUM, 0, md.nblocks(reln, VISIBILITYMAP_FORKNUM));
+		if (mdexists(reln, MAIN_FORKNUM))
+			ironpage_forget(locator, MAIN_FORKNUM, 0, mdnblocks(reln, MAIN_FORKNUM));
+		if (mdexists(reln, VISIBILITYMAP_FORKNUM))
+			ironpage_forget(locator, VISIBILITYMAP_FORKNUM, 0, mdnblocks(reln, VISIBILITYMAP_FORKNUM));
 	}
 }
 
 /* Returns the number of blocks in a fork by the sizes of its files: when a fork is removed, there is no SMgrRelation any more. */
 static BlockNumber
-blocks_on_disk(RelFileNode node, ForkNumber fork)
+blocks_on_disk(RelFileLocator locator, ForkNumber fork)
 {
-	char	   *path = relpathperm(node, fork);
+	IronpagePath path = ironpage_path(locator, fork);
 	char		segment_path[MAXPGPATH];
 	uint64		blocks = 0;
 	struct stat status;
@@ -398,23 +243,22 @@ blocks_on_disk(RelFileNode node, ForkNumber fork)
 	for (uint32 segment = 0;; segment++)
 	{
 		if (segment == 0)
-			strlcpy(segment_path, path, sizeof(segment_path));
+			strlcpy(segment_path, path.text, sizeof(segment_path));
 		else
-			snprintf(segment_path, sizeof(segment_path), "%s.%u", path, segment);
+			snprintf(segment_path, sizeof(segment_path), "%s.%u", path.text, segment);
 		if (stat(segment_path, &status) != 0)
 			break;
 		blocks = (uint64) segment * RELSEG_SIZE + (status.st_size + BLCKSZ - 1) / BLCKSZ;
 	}
-	pfree(path);
 	return (BlockNumber) Min(blocks, MaxBlockNumber);
 }
 
-static void
-ironpage_unlink(RelFileNodeBackend node, ForkNumber fork, bool redo)
+void
+ironpage_unlink(RelFileLocatorBackend relation, ForkNumber fork, bool redo)
 {
-	if (ironpage_probed(node.node, IPP_UNLINK))
+	if (ironpage_probed(relation.locator, IPP_UNLINK))
 		return;
-	if (!RelFileNodeBackendIsTemp(node))
+	if (!RelFileLocatorBackendIsTemp(relation))
 	{
 		ForkNumber	first = fork == InvalidForkNumber ? MAIN_FORKNUM : fork;
 		ForkNumber	last = fork == InvalidForkNumber ? MAX_FORKNUM : fork;
@@ -423,17 +267,17 @@ ironpage_unlink(RelFileNodeBackend node, ForkNumber fork, bool redo)
 		{
 			if (each != MAIN_FORKNUM && each != VISIBILITYMAP_FORKNUM)
 				continue;
-			ironpage_fork_remove(node.node, each);
-			ironpage_forget(node.node, each, 0, blocks_on_disk(node.node, each));
+			ironpage_fork_remove(relation.locator, each);
+			ironpage_forget(relation.locator, each, 0, blocks_on_disk(relation.locator, each));
 		}
 	}
-	md.unlink(node, fork, redo);
-	if (!RelFileNodeBackendIsTemp(node) && (fork == INIT_FORKNUM || fork == InvalidForkNumber))
+	mdunlink(relation, fork, redo);
+	if (!RelFileLocatorBackendIsTemp(relation) && (fork == INIT_FORKNUM || fork == InvalidForkNumber))
 		pg_atomic_fetch_add_u64(&ironpage_shared->init_generation, 1);
 }
 
-/* Answers like md.c, except for the probe relation, whose size smgrtruncate() asks for first. */
-static BlockNumber
+/* Answers like md.c, also for forks that have no files yet. */
+BlockNumber
 ironpage_nblocks(SMgrRelation reln, ForkNumber fork)
 {
 	IronpageFork *listed;
@@ -442,11 +286,13 @@ ironpage_nblocks(SMgrRelation reln, ForkNumber fork)
 	 * Every scan asks for the size first. So Postgres's launcher of subscription workers waits here before it reads its
 	 * catalog.
 	 */
+	ironpage_begin_waiting();
 	ironpage_subscriptions_hold_launcher();
-	if (ironpage_probed(reln->smgr_rnode.node, IPP_NBLOCKS))
+	ironpage_end_waiting();
+	if (ironpage_probed(reln->smgr_rlocator.locator, IPP_NBLOCKS))
 		return 0;
-	listed = without_files(reln, fork);
-	return listed != NULL ? listed->blocks : md.nblocks(reln, fork);
+	listed = ironpage_without_files(reln, fork);
+	return listed != NULL ? listed->blocks : mdnblocks(reln, fork);
 }
 
 /*
@@ -454,28 +300,29 @@ ironpage_nblocks(SMgrRelation reln, ForkNumber fork)
  * that store blocks without that lock. So nothing stores a block between the last two steps, and the janitor does not
  * punch blocks that the map does not know.
  */
-static void
+void
 ironpage_truncate(SMgrRelation reln, ForkNumber fork, BlockNumber old_blocks, BlockNumber blocks)
 {
-	if (ironpage_probed(reln->smgr_rnode.node, IPP_TRUNCATE))
+	if (ironpage_probed(reln->smgr_rlocator.locator, IPP_TRUNCATE))
 		return;
 
 	/* mdtruncate() only cuts segments that mdnblocks() has opened, and `old_blocks` may have come from the list of forks. */
-	have_files(reln, fork);
-	(void) md.nblocks(reln, fork);
+	ironpage_have_files(reln, fork);
+	(void) mdnblocks(reln, fork);
 	if (!SmgrIsTemp(reln) && old_blocks > blocks)
 	{
-		ironpage_fork_shrink(reln->smgr_rnode.node, fork);
-		ironpage_forget(reln->smgr_rnode.node, fork, blocks, old_blocks - blocks);
+		ironpage_fork_shrink(reln->smgr_rlocator.locator, fork);
+		ironpage_forget(reln->smgr_rlocator.locator, fork, blocks, old_blocks - blocks);
 	}
-	md.truncate(reln, fork, old_blocks, blocks);
+	mdtruncate(reln, fork, old_blocks, blocks);
 }
 
 /* ---- taking md.c's place ---- */
 
 typedef struct Search
 {
-	StorageManager *found;
+	IronpageTables tables;
+	void	   *found;
 	int			matches;
 } Search;
 
@@ -495,11 +342,11 @@ search_program(struct dl_phdr_info *info, size_t size, void *argument)
 
 		if (header->p_type != PT_GNU_RELRO)
 			continue;
-		for (; at + sizeof(md) <= end; at += sizeof(void *))
+		for (; at + search->tables.size <= end; at += sizeof(void *))
 		{
-			if (memcmp((void *) at, &md, sizeof(md)) == 0)
+			if (memcmp((void *) at, search->tables.stock, search->tables.size) == 0)
 			{
-				search->found = (StorageManager *) at;
+				search->found = (void *) at;
 				search->matches++;
 			}
 		}
@@ -511,7 +358,7 @@ void
 ironpage_smgr_install(void)
 {
 	uintptr_t	page_size = sysconf(_SC_PAGESIZE);
-	Search		search = {0};
+	Search		search = {ironpage_storage_tables()};
 	uintptr_t	start,
 				end;
 
@@ -521,24 +368,15 @@ ironpage_smgr_install(void)
 				(errcode(ERRCODE_CONFIG_FILE_ERROR),
 				 errmsg("ironpage found %d storage manager tables in this Postgres binary, but expected one", search.matches),
 				 errdetail("It was built for %s, and works only with servers of the same layout.", PG_VERSION_STR),
-				 errhint("Use the server of PostgreSQL 15 of Debian or the PGDG packages, and build again with ./dev build.")));
+				 errhint(IRONPAGE_OTHER_SERVER_HINT)));
 
 	start = (uintptr_t) search.found & ~(page_size - 1);
-	end = ((uintptr_t) search.found + sizeof(md) + page_size - 1) & ~(page_size - 1);
+	end = ((uintptr_t) search.found + search.tables.size + page_size - 1) & ~(page_size - 1);
 	if (mprotect((void *) start, end - start, PROT_READ | PROT_WRITE) != 0)
 		ereport(FATAL,
 				(errmsg("could not make the storage manager table writable: %m"),
 				 errhint("A security policy forbids mprotect(2) for this process; allow it for the endpoint's Postgres.")));
-	search.found->create = ironpage_create;
-	search.found->exists = ironpage_exists;
-	search.found->unlink = ironpage_unlink;
-	search.found->extend = ironpage_extend;
-	search.found->prefetch = ironpage_prefetch;
-	search.found->read = ironpage_read;
-	search.found->write = ironpage_write;
-	search.found->writeback = ironpage_writeback;
-	search.found->nblocks = ironpage_nblocks;
-	search.found->truncate = ironpage_truncate;
+	memcpy(search.found, search.tables.ours, search.tables.size);
 	if (mprotect((void *) start, end - start, PROT_READ) != 0)
 		ereport(FATAL, (errmsg("could not make the storage manager table read-only again: %m")));
 }

@@ -68,11 +68,11 @@ write_pages(int fd, IronpageKey key, const char *pages, const uint32 *crcs, uint
 		(void) ironpage_try_put(&key, &(IronpageWritten) {.crc = crcs[i]});
 }
 
-/* Stores blocks of one group. Returns false if the first one is valid already. */
-static bool
+/* Stores blocks of one group. Returns how many blocks come before the first that is valid already. */
+static uint32
 store_group(const Segment *segment, const IronpageKey *first, const char *pages, uint32 count, XLogRecPtr served)
 {
-	RelFileNodeBackend node = {{first->tablespace, first->database, first->relation}, InvalidBackendId};
+	RelFileLocatorBackend relation = {{first->tablespace, first->database, first->relation}, INVALID_PROC_NUMBER};
 	uint32		crcs[IRONPAGE_GROUP];
 	bool		missing[IRONPAGE_GROUP];
 	IronpageKey key = *first;
@@ -80,17 +80,18 @@ store_group(const Segment *segment, const IronpageKey *first, const char *pages,
 	IronpageEntry entry;
 	uint64		generation;
 	bool		is_current;
+	uint32		leading = 0;
 
-	if (ironpage_is_local(node, (ForkNumber) first->fork, &generation))
-		return true;
+	if (ironpage_is_local(relation, (ForkNumber) first->fork, &generation))
+		return count;
 	for (uint32 i = 0; i < count; i++)
 		crcs[i] = ironpage_rs_page_crc(pages + (size_t) i * BLCKSZ);
 
-	ironpage_lock_run(first, count, &locked);
+	ironpage_lock_run(first, count, LW_EXCLUSIVE, &locked);
 	for (uint32 i = 0; i < count; i++, key.block++)
 		missing[i] = ironpage_rs_map_peek(ironpage_map, &key, &entry) == IRONPAGE_RS_MISSING;
 
-	/* With another generation, the relation may have become plain local storage (lock_remote_block in smgr.c). */
+	/* With another generation, the relation may have become plain local storage (lock_remote_blocks in smgr.c). */
 	is_current = served >= pg_atomic_read_u64(&ironpage_shared->horizon) &&
 		generation == pg_atomic_read_u64(&ironpage_shared->init_generation);
 	for (uint32 start = 0, end; is_current && start < count; start = end + 1)
@@ -102,20 +103,24 @@ store_group(const Segment *segment, const IronpageKey *first, const char *pages,
 			write_pages(segment->fd, key, pages + (size_t) start * BLCKSZ, crcs + start, end - start);
 	}
 	ironpage_unlock_run(&locked);
-	return missing[0];
+	while (leading < count && missing[leading])
+		leading++;
+	return leading;
 }
 
-bool
+uint32
 ironpage_store(const IronpageKey *first, const IronpageFetched *fetched, uint32 count)
 {
 	Segment		segment = {-1, 0};
 	IronpageKey key = *first;
-	bool		was_missing = true;
+	uint32		leading = 0;
 
 	if (CritSectionCount > 0)
-		return !ironpage_is_valid_here(first);
+		return ironpage_missing_run(first, count);
 	for (uint32 done = 0, length; done < count; done += length, key.block += length)
 	{
+		uint32		missing;
+
 		length = Min(count - done, IRONPAGE_GROUP - key.block % IRONPAGE_GROUP);
 		if (done == 0 || key.block % RELSEG_SIZE == 0)
 		{
@@ -123,18 +128,19 @@ ironpage_store(const IronpageKey *first, const IronpageFetched *fetched, uint32 
 				close(segment.fd);
 			segment = open_segment(&key);
 		}
-		if (!store_group(&segment, &key, fetched->pages + (size_t) done * BLCKSZ, length, fetched->lsn) && done == 0)
-			was_missing = false;
+		missing = store_group(&segment, &key, fetched->pages + (size_t) done * BLCKSZ, length, fetched->lsn);
+		if (leading == done)
+			leading += missing;
 	}
 	if (segment.fd >= 0)
 		close(segment.fd);
-	return was_missing;
+	return leading;
 }
 
 void
 ironpage_store_unlocked(const IronpageKey *key, const IronpageFetched *fetched, uint32 count)
 {
-	IronpageFork *fork = ironpage_fork_find((RelFileNode) {key->tablespace, key->database, key->relation}, (ForkNumber) key->fork);
+	IronpageFork *fork = ironpage_fork_find(ironpage_locator_of(key), (ForkNumber) key->fork);
 
 	if (fork == NULL || CritSectionCount > 0 || !ironpage_fork_try_files(fork) || !ironpage_fork_hold(fork))
 		return;

@@ -122,7 +122,7 @@ pace(uint64 pause_us_max)
 	/* Every LWLock holds off interrupts, and so does a process that is ending. */
 	if (ironpage_shared == NULL || MyProc == NULL || InterruptHoldoffCount > 0 || CritSectionCount > 0 || RecoveryInProgress())
 		return;
-	while (paced_bytes < pgWalUsage.wal_bytes && paused_us < pause_us_max && !QueryCancelPending && !ProcDiePending)
+	while (paced_bytes < pgWalUsage.wal_bytes && paused_us < pause_us_max && !ironpage_statement_must_end())
 	{
 		double		each_us = us_per_byte();
 		uint64		bytes = pgWalUsage.wal_bytes - paced_bytes;

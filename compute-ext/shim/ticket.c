@@ -17,7 +17,7 @@
 
 IronpageTicket ironpage_ticket;
 
-static void malformed(const char *key) pg_attribute_noreturn();
+pg_noreturn static void malformed(const char *key);
 
 static void
 malformed(const char *key)

@@ -59,19 +59,27 @@ static const char *const fixed_settings[] = {
 	"max_wal_senders",
 	"archive_mode",
 	"data_sync_retry",
+	NULL
 };
+
+static void
+refuse_if_among(const char *name, const char *const *fixed)
+{
+	for (; *fixed != NULL; fixed++)
+		if (pg_strcasecmp(name, *fixed) == 0)
+			ereport(ERROR,
+					(errcode(ERRCODE_CANT_CHANGE_RUNTIME_PARAM),
+					 errmsg("\"%s\" cannot be changed on an Ironpage endpoint", *fixed),
+					 errdetail("Ironpage relies on its value so that no acknowledged commit is lost.")));
+}
 
 static void
 refuse_fixed_setting(const VariableSetStmt *set)
 {
 	if (set == NULL || set->name == NULL)
 		return;
-	for (int i = 0; i < (int) lengthof(fixed_settings); i++)
-		if (pg_strcasecmp(set->name, fixed_settings[i]) == 0)
-			ereport(ERROR,
-					(errcode(ERRCODE_CANT_CHANGE_RUNTIME_PARAM),
-					 errmsg("\"%s\" cannot be changed on an Ironpage endpoint", fixed_settings[i]),
-					 errdetail("Ironpage relies on its value so that no acknowledged commit is lost.")));
+	refuse_if_among(set->name, fixed_settings);
+	refuse_if_among(set->name, ironpage_newer_fixed_settings);
 }
 
 /* FILE_COPY bypasses WAL and shared buffers, and local files may have holes where only the pageserver has the pages. */

@@ -88,7 +88,7 @@ ironpage_proposer_check(int status)
 }
 
 /* Stops the server at once, so that clients hear nothing more. What is committed is at the safekeepers. */
-static void stop_postmaster(const char *why) pg_attribute_noreturn();
+pg_noreturn static void stop_postmaster(const char *why);
 
 static void
 stop_postmaster(const char *why)
@@ -252,7 +252,7 @@ watch_contact(uint64 heard_ms, uint64 now_us)
 		PGPROC	   *proc = &ProcGlobal->allProcs[i];
 		int			pid = proc->procLatch.owner_pid;	/* 0 if nobody has this PGPROC */
 
-		if (pid != 0 && !proc->isBackgroundWorker && proc->databaseId != InvalidOid)
+		if (pid != 0 && ironpage_is_session(proc) && proc->databaseId != InvalidOid)
 			kill(pid, SIGINT);
 	}
 }
@@ -381,7 +381,7 @@ become_walsender(void)
 
 	if (SearchNamedReplicationSlot(SLOT_NAME, true) == NULL)
 	{
-		ReplicationSlotCreate(SLOT_NAME, false, RS_PERSISTENT, false);
+		ironpage_create_slot(SLOT_NAME);
 		SpinLockAcquire(&MyReplicationSlot->mutex);
 		MyReplicationSlot->data.restart_lsn = ironpage_ticket.start_lsn;
 		SpinLockRelease(&MyReplicationSlot->mutex);
@@ -390,7 +390,7 @@ become_walsender(void)
 		ReplicationSlotSave();
 	}
 	else
-		ReplicationSlotAcquire(SLOT_NAME, true);
+		ironpage_acquire_slot(SLOT_NAME);
 
 	SyncRepInitConfig();
 	WalSndSetState(WALSNDSTATE_STREAMING);
@@ -457,6 +457,7 @@ ironpage_walproposer_main(Datum arg)
 		uint64		now_us = ironpage_now_us();
 		uint64		now_ms = now_us / 1000;
 		uint64		until_ms;
+		XLogRecPtr	flushed;
 
 		ResetLatch(MyLatch);
 		if (ConfigReloadPending)
@@ -469,7 +470,8 @@ ironpage_walproposer_main(Datum arg)
 		if (stalled && ironpage_stall_find_members(now_ms))
 			replace_proposer();
 		ironpage_safekeepers_connect(proposer, now_ms);
-		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, GetFlushRecPtr(NULL), now_ms));
+		flushed = GetFlushRecPtr(NULL);
+		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, flushed, now_ms));
 		ironpage_proposer_check(ironpage_rs_proposer_tick(proposer, now_ms));
 		do_work(now_ms);
 		ironpage_safekeepers_send(proposer, now_ms);
@@ -481,6 +483,9 @@ ironpage_walproposer_main(Datum arg)
 		until_ms = Min(status.deadline_ms, now_ms + 250);
 		if (ShutdownRequestPending)
 			until_ms = Min(until_ms, now_ms + 10);
+		ironpage_wake_at_flush();
+		if (GetFlushRecPtr(NULL) > flushed)
+			until_ms = now_ms;
 		ironpage_safekeepers_wait(proposer, now_ms, until_ms);
 	}
 }

@@ -1,0 +1,161 @@
+/*
+ * version.h: the differences between the major versions of Postgres. Only this file and version.c test PG_VERSION_NUM.
+ *
+ * The other files use the names of Postgres 18, which are defined here for older versions. Where a function's arguments
+ * or results have changed, they use a name that begins with "ironpage_".
+ */
+#ifndef IRONPAGE_VERSION_H
+#define IRONPAGE_VERSION_H
+
+#include "postgres.h"
+
+#if PG_MAJORVERSION_NUM != 15 && PG_MAJORVERSION_NUM != 17 && PG_MAJORVERSION_NUM != 18
+#error "Ironpage supports PostgreSQL 15, 17 and 18: point PG_CONFIG at the pg_config of one of them"
+#endif
+
+#include "common/relpath.h"
+#include "storage/latch.h"
+#include "storage/md.h"
+#include "storage/smgr.h"
+
+/* The server may be built for glibc 2.38 or later, and bring it along, while the compiler has the headers of an older one. */
+#if HAVE_DECL_STRLCPY && !__GLIBC_PREREQ(2, 38)
+extern size_t strlcpy(char *to, const char *from, size_t size);
+#endif
+
+/* For errors that say that the binary is not built as expected. */
+#define IRONPAGE_OTHER_SERVER_HINT \
+	"Use the server of PostgreSQL " PG_MAJORVERSION " of Debian or the PGDG packages, and build again with ./dev build."
+
+/* ---- what changed between 15 and 17 ---- */
+
+#if PG_VERSION_NUM < 170000
+
+typedef RelFileNode RelFileLocator;
+typedef RelFileNodeBackend RelFileLocatorBackend;
+typedef PGAlignedBlock PGIOAlignedBlock;
+
+/* Members of structs. These macros also rename variables, so no file may have a variable `node` beside a `locator`. */
+#define spcOid			spcNode
+#define dbOid			dbNode
+#define relNumber		relNode
+#define locator			node
+#define smgr_rlocator	smgr_rnode
+
+#define RelFileLocatorEquals				RelFileNodeEquals
+#define RelFileLocatorBackendIsTemp			RelFileNodeBackendIsTemp
+#define INVALID_PROC_NUMBER					InvalidBackendId
+#define AmAutoVacuumWorkerProcess			IsAutoVacuumWorkerProcess
+#define pgstat_get_local_beentry_by_index	pgstat_fetch_stat_local_beentry
+#define BufTagGetRelFileLocator(tag)		((tag)->rnode)
+#define InitBufferTag(tag, file, fork, block) INIT_BUFFERTAG(*(tag), *(file), fork, block)
+
+/* There is no transaction_timeout. */
+#define TransactionTimeoutPending false
+
+#define ironpage_lxid_of(proc)				((proc)->lxid)
+#define ironpage_owns_database(database)	pg_database_ownercheck(database, GetUserId())
+#define ironpage_create_wait_set(events)	CreateWaitEventSet(TopMemoryContext, events)
+#define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false)
+#define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false)
+
+/* md.c moves one block at a time. version.c builds the later functions from that. */
+#define mdextend(reln, fork, block, page, skip_fsync) mdextend(reln, fork, block, (char *) (page), skip_fsync)
+#define mdprefetch(reln, fork, block, count) ironpage_mdprefetch(reln, fork, block, count)
+extern bool ironpage_mdprefetch(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count);
+extern void mdreadv(SMgrRelation reln, ForkNumber fork, BlockNumber first, void **pages, BlockNumber count);
+extern void mdwritev(SMgrRelation reln, ForkNumber fork, BlockNumber first, const void **pages, BlockNumber count,
+					 bool skip_fsync);
+extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count, bool skip_fsync);
+
+#define IRONPAGE_NO_WAL_SOURCE_MESSAGE "specified neither primary_conninfo nor restore_command"
+
+#else
+
+/* For assign_synchronous_commit(), which replication/syncrep.h had. */
+#include "utils/guc_hooks.h"
+
+#define ironpage_lxid_of(proc)				((proc)->vxid.lxid)
+#define ironpage_owns_database(database)	object_ownercheck(DatabaseRelationId, database, GetUserId())
+/* No resource owner frees the set. */
+#define ironpage_create_wait_set(events)	CreateWaitEventSet(NULL, events)
+#define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false, false, false)
+#define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false, false)
+
+#define IRONPAGE_NO_WAL_SOURCE_MESSAGE "specified neither \"primary_conninfo\" nor \"restore_command\""
+
+#endif
+
+/* ---- what changed between 17 and 18 ---- */
+
+#if PG_VERSION_NUM < 180000
+
+#define pg_noreturn __attribute__((noreturn))
+
+#define ironpage_is_session(proc)		(!(proc)->isBackgroundWorker)
+#define ironpage_acquire_slot(name)		ReplicationSlotAcquire(name, true)
+#define ironpage_smgrtruncate			smgrtruncate2
+
+#define IRONPAGE_EXECUTOR_RUN_PARAMETERS	QueryDesc *query, ScanDirection direction, uint64 count, bool execute_once
+#define IRONPAGE_EXECUTOR_RUN_ARGUMENTS		query, direction, count, execute_once
+
+#define IRONPAGE_SMGR_HOLDS 0
+
+#else
+
+#define ironpage_is_session(proc)		((proc)->isRegularBackend)
+#define ironpage_acquire_slot(name)		ReplicationSlotAcquire(name, true, true)
+#define ironpage_smgrtruncate			smgrtruncate
+
+#define IRONPAGE_EXECUTOR_RUN_PARAMETERS	QueryDesc *query, ScanDirection direction, uint64 count
+#define IRONPAGE_EXECUTOR_RUN_ARGUMENTS		query, direction, count
+
+/* How often storage/smgr/smgr.c calls HOLD_INTERRUPTS() before it reads, extends or measures a fork. selftest.c checks it. */
+#define IRONPAGE_SMGR_HOLDS 1
+
+#endif
+
+/* ---- version.c ---- */
+
+/* The path of a fork's first segment, relative to the data directory. */
+typedef struct IronpagePath
+{
+	char		text[128];
+} IronpagePath;
+
+extern IronpagePath ironpage_path(RelFileLocator file, ForkNumber fork);
+
+/* The bytes of Postgres's table of storage functions, and those that take their place. */
+typedef struct IronpageTables
+{
+	const void *stock;
+	const void *ours;
+	size_t		size;
+} IronpageTables;
+
+/* Called once, in the postmaster. */
+extern IronpageTables ironpage_storage_tables(void);
+
+/*
+ * Calls those entry points of the storage manager whose existence or arguments depend on the version, for selftest.c.
+ * Returns the probes (IronpageProbe) that they should have reached.
+ */
+extern uint32 ironpage_probe_newer_calls(SMgrRelation reln, void *page);
+
+/* Call this when a process without a transaction has caught an error from a read, before it releases its resources. */
+extern void ironpage_abort_reads(void);
+
+/*
+ * Has the next flush of WAL set the latch of this process, which poses as a walsender. Call it right before each wait,
+ * and look at the flush position once more afterwards.
+ */
+extern void ironpage_wake_at_flush(void);
+
+/* Makes commands that change a slot at a publisher call `before` first. */
+struct WalReceiverFunctionsType;
+extern void ironpage_gate_slot_changes(struct WalReceiverFunctionsType *functions, void (*before) (void));
+
+/* The settings that utility.c protects only in this version. The list ends with NULL. */
+extern const char *const ironpage_newer_fixed_settings[];
+
+#endif							/* IRONPAGE_VERSION_H */
