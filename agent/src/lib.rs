@@ -27,6 +27,7 @@ pub use server::{Role, serve};
 use ironpage_host::process::Process;
 use ironpage_host::supervisor::Begin;
 use ironpage_host::{Result, Specification};
+use ironpage_layout::Major;
 use record::Record;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -48,7 +49,7 @@ pub trait Machine: Send + Sync + 'static {
     fn remove_files(&self, record: &Record) -> Result<()>;
 
     /// Creates a tenant with a branch main, or completes it.
-    fn create_tenant(&self, name: &str) -> Result<()>;
+    fn create_tenant(&self, name: &str, postgres: Option<Major>) -> Result<()>;
 }
 
 /// A thread that panics leaves nothing half changed under these locks.

@@ -7,6 +7,7 @@ use crate::{Machine, lock, pool};
 use ironpage_agent_wire::{Admission, Answer, Code, Definition, EndpointId, Gate, Range, Refusal, Request, Size};
 use ironpage_host::log::{self, Level};
 use ironpage_host::{commands, lease};
+use ironpage_layout::Major;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, IoSlice, Read, Write};
@@ -168,10 +169,12 @@ impl Server {
             Request::Report { id: Some(id) } => Answer::Reports(vec![self.find(role, &id)?.report()]),
             Request::Report { id: None } => Answer::Reports(self.all().iter().map(|endpoint| endpoint.report()).collect()),
             Request::Catalog { id } => Answer::Catalog(self.find(role, &id)?.catalog()?),
-            Request::CreateTenant { name } => {
+            Request::CreateTenant { name, postgres } => {
+                let postgres = postgres.map(|number| number.to_string().parse::<Major>()).transpose();
+                let postgres = postgres.map_err(|error| refusal(error.into()))?;
                 // A control plane that was killed asks again, perhaps while its first request is still at work.
                 let _one_at_a_time = lock(&self.creating_tenant);
-                self.context.machine.create_tenant(&name).map(done).map_err(refusal)?
+                self.context.machine.create_tenant(&name, postgres).map(done).map_err(refusal)?
             }
         };
         Ok((answer, None))

@@ -15,6 +15,9 @@ pub struct Tenant {
     /// How long the past of its branches stays readable. A pageserver of an earlier release has no limit.
     #[serde(default)]
     pub history_seconds: Option<u64>,
+    /// The major versions of Postgres that its branches have, in ascending order. Only imports give a tenant more than one.
+    #[serde(default)]
+    pub postgres_versions: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

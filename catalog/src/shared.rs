@@ -2,16 +2,13 @@
 
 use crate::Column::{Byte, Long, Name, Variable, Word};
 use crate::{Column, Row};
-use ironpage_layout::Oid;
+use ironpage_layout::{Major, Oid};
 
 pub const PG_AUTHID: Oid = 1260;
 pub const PG_DATABASE: Oid = 1262;
 
 /// pg_authid (catalog/pg_authid.h).
 const AUTHID: [Column; 12] = [Word, Name, Byte, Byte, Byte, Byte, Byte, Byte, Byte, Word, Variable, Long];
-/// pg_database (catalog/pg_database.h) up to datcollversion.
-pub const DATABASE: [Column; 15] =
-    [Word, Name, Word, Word, Byte, Byte, Byte, Word, Word, Word, Word, Variable, Variable, Variable, Variable];
 /// DATCONNLIMIT_INVALID_DB: a DROP DATABASE was interrupted.
 const INVALID_DATABASE: i32 = -2;
 
@@ -54,14 +51,37 @@ pub struct Database {
 
 impl Database {
     /// `None` if the row is damaged, the name is not UTF-8, or the database is invalid.
-    pub fn of(row: &Row) -> Option<Database> {
+    pub fn of(major: Major, row: &Row) -> Option<Database> {
+        let DatabaseColumns { all, connection_limit, .. } = DatabaseColumns::of(major);
         let database = Database {
-            oid: row.number(&DATABASE, 0)?,
-            name: row.utf8(&DATABASE, 1)?.to_string(),
-            owner: row.number(&DATABASE, 2)?,
-            is_template: row.flag(&DATABASE, 5)?,
+            oid: row.number(&all, 0)?,
+            name: row.utf8(&all, 1)?.to_string(),
+            owner: row.number(&all, 2)?,
+            is_template: row.flag(&all, 5)?,
         };
-        (row.number(&DATABASE, 7)? as i32 != INVALID_DATABASE).then_some(database)
+        (row.number(&all, connection_limit)? as i32 != INVALID_DATABASE).then_some(database)
+    }
+}
+
+/// pg_database (catalog/pg_database.h) up to datcollversion, and the places of the columns that move between versions.
+pub struct DatabaseColumns {
+    pub all: Vec<Column>,
+    connection_limit: usize,
+    /// datcollate. datctype follows it.
+    pub collate: usize,
+    pub collation_version: usize,
+}
+
+impl DatabaseColumns {
+    pub fn of(major: Major) -> DatabaseColumns {
+        let formats = major.formats();
+        let mut all = vec![Word, Name, Word, Word, Byte];
+        all.extend(vec![Byte; formats.database_flags]);
+        let connection_limit = all.len();
+        all.extend([Word; 4]);
+        let collate = all.len();
+        all.extend(vec![Variable; formats.locale_columns + 1]);
+        DatabaseColumns { connection_limit, collate, collation_version: all.len() - 1, all }
     }
 }
 
@@ -104,7 +124,8 @@ mod tests {
                 while let Err(Undecided::NeedsPage(slru, number)) = snapshot.sees(tuple) {
                     snapshot.add_page(slru, number, &page);
                 }
-                roles += Row::of_tuple(tuple).and_then(|row| Database::of(&row).and(Role::of(&row))).iter().count();
+                roles +=
+                    Row::of_tuple(tuple).and_then(|row| Database::of(Major::OLDEST, &row).and(Role::of(&row))).iter().count();
             }
         }
         assert!(roles > 0, "no tuple was whole enough to be read to its end");

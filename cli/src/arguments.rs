@@ -10,7 +10,7 @@ use ironpage_layout::Lsn;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// Disaggregated storage for a stock PostgreSQL 15
+/// Disaggregated storage for a stock PostgreSQL
 #[derive(Parser)]
 #[command(name = "ironpage", version)]
 pub struct Arguments {
@@ -123,7 +123,7 @@ pub enum Verb {
         #[command(subcommand)]
         verb: endpoint::Verb,
     },
-    /// Import a stock Postgres 15 into a tenant
+    /// Import a stock Postgres into a tenant
     Import {
         /// Data directory of a server that was shut down, base backup (directory or tar), or postgres://USER@HOST
         #[arg(value_name = "DIR|TAR|postgres://...")]
@@ -137,11 +137,11 @@ pub enum Verb {
         /// Directory for the temporary copy of a backup or a running server [default: beside the endpoints' data directories]
         #[arg(long, value_name = "DIR")]
         scratch: Option<PathBuf>,
-        /// The source's postgresql.conf, if it is outside the data directory, like /etc/postgresql/15/main/postgresql.conf
+        /// The source's postgresql.conf, if it is outside the data directory, like /etc/postgresql/17/main/postgresql.conf
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Write a branch as a data directory that stock Postgres 15 starts with
+    /// Write a branch as a data directory that stock Postgres starts with
     Export {
         /// Branch to export
         branch: String,
@@ -202,7 +202,7 @@ pub enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Copy a running Postgres 15 into a tenant and follow its WAL, so that you can branch it
+    /// Copy a running Postgres into a tenant and follow its WAL, so that you can branch it
     Follow {
         /// Connection string of the server, as libpq takes it; leave it out to go on with what --tenant followed before
         #[arg(value_name = "CONNINFO", conflicts_with = "stop")]

@@ -298,6 +298,9 @@ impl Daemon {
                 }
                 option("--postgres-bindir", programs.postgres_bindir.clone().into());
                 option("--redo-library", programs.redo_library.clone().into());
+                if let Some(more) = unusual_bindirs(programs)? {
+                    option("--more-postgres-bindirs", more.into());
+                }
                 command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket.pageserver_arguments(cluster)));
             }
         }
@@ -380,4 +383,12 @@ impl Daemon {
         }
         Ok(crate::files::remove_if_there(pid_file)?)
     }
+}
+
+/// The directories of other versions of Postgres that the pageserver would not find by itself, as a list with commas.
+fn unusual_bindirs(programs: &Programs) -> Result<Option<String>> {
+    let others = crate::installed::all()?.into_iter().filter(|server| server.major != programs.major);
+    let unusual = others.map(|server| (server.major.usual_bindirs(), server.bindir.display().to_string()));
+    let dirs: Vec<_> = unusual.filter(|(usual, dir)| !usual.contains(dir)).map(|(_, dir)| dir).collect();
+    Ok((!dirs.is_empty()).then(|| dirs.join(",")))
 }

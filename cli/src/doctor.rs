@@ -3,12 +3,14 @@
 use crate::cluster::{Cluster, DEFAULT_PORT_BASE, DEVICE_MODEL};
 use crate::daemons;
 use crate::error::Result;
+use crate::installed::{self, Server, pg_config, server_version};
 use crate::output;
 use crate::port;
-use crate::programs::{Programs, pg_config, postgres_bindir, server_version};
+use crate::programs::Programs;
 use crate::sys;
 use crate::user::Owner;
 use ironpage_host::state::State;
+use ironpage_layout::postgres::version::release_in_words;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -179,24 +181,32 @@ fn user(dir: &Path) -> Finding {
 }
 
 fn postgres() -> Vec<Finding> {
-    let bindir = match postgres_bindir() {
-        Ok(bindir) => bindir,
-        Err(error) => return vec![fail("postgres", error.to_string())],
-    };
-    let mut findings = vec![match server_version(&bindir) {
-        Ok(version) if version / 10_000 == 15 => ok("postgres", format!("15.{} in {}", version % 10_000, bindir.display())),
-        Ok(version) => fail("postgres", format!("{version} in {}: only PostgreSQL 15 is supported", bindir.display())),
+    match installed::any().and_then(|_| installed::all()) {
+        Ok(all) => all.iter().flat_map(server).collect(),
+        Err(error) => vec![fail("postgres", error.to_string())],
+    }
+}
+
+fn server(Server { major, bindir }: &Server) -> Vec<Finding> {
+    let mut findings = vec![match server_version(bindir) {
+        Ok(version) => ok("postgres", format!("{} in {}", release_in_words(version), bindir.display())),
         Err(error) => fail("postgres", error.to_string()),
     }];
     findings.extend(["initdb", "psql"].into_iter().filter(|name| !bindir.join(name).is_file()).map(|name| {
-        fail("postgres", format!("{name} is missing in {}: reinstall postgresql-15 and postgresql-client-15", bindir.display()))
+        let packages = format!("postgresql-{major} and postgresql-client-{major}");
+        fail("postgres", format!("{name} is missing in {}: reinstall {packages}", bindir.display()))
     }));
-    findings.push(match pg_config(&bindir, "--includedir-server").filter(|dir| Path::new(dir).join("postgres.h").is_file()) {
+    findings.push(match pg_config(bindir, "--includedir-server").filter(|dir| Path::new(dir).join("postgres.h").is_file()) {
         Some(dir) => ok("headers", dir),
-        None => {
-            warn("headers", "none: after an update of Postgres the extension cannot be rebuilt; install postgresql-server-dev-15")
-        }
+        None => warn(
+            "headers",
+            format!("none: after an update of Postgres the extension cannot be rebuilt; install postgresql-server-dev-{major}"),
+        ),
     });
+    // If no version can be used, the finding about the extension says so.
+    if let (Ok(_), Err(error)) = (Programs::find(), Programs::of(*major).and_then(|programs| programs.check_daemons())) {
+        findings.push(warn("postgres", format!("tenants cannot use version {major}: {error}")));
+    }
     findings
 }
 

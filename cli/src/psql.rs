@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::connstr;
 use crate::error::{HostError, Result};
-use crate::programs::postgres_bindir;
+use crate::installed;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -21,5 +21,5 @@ pub fn psql(cluster: &Cluster, tenant: &str, branch: &str, arguments: &[OsString
 
 /// One of Postgres's client programs: the one beside the server, or else the one in PATH. A developer's machine may have no server.
 pub fn client_program(name: &str) -> PathBuf {
-    postgres_bindir().ok().map(|dir| dir.join(name)).filter(|beside| beside.is_file()).unwrap_or(name.into())
+    installed::any().ok().map(|server| server.bindir.join(name)).filter(|beside| beside.is_file()).unwrap_or(name.into())
 }

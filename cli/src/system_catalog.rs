@@ -7,13 +7,14 @@
 pub use ironpage_catalog::{Column, Row};
 
 use crate::error::{AtPath, Result};
+use crate::import::major_of;
 use Column::{Name, Word};
-use ironpage_catalog::shared::{DATABASE, PG_DATABASE};
+use ironpage_catalog::shared::{DatabaseColumns, PG_DATABASE};
 use ironpage_catalog::{Snapshot, Undecided, mapped_file, tuples};
-use ironpage_layout::Oid;
 use ironpage_layout::key::{SLRU_PAGES_PER_SEGMENT, SlruKind};
 use ironpage_layout::postgres::collation::Provider;
-use ironpage_layout::rel::{PAGE_SIZE, TABLESPACE_VERSION_DIRECTORY};
+use ironpage_layout::rel::PAGE_SIZE;
+use ironpage_layout::{Major, Oid};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -43,26 +44,29 @@ pub struct Database {
 
 pub struct SystemCatalog<'a> {
     data_dir: &'a Path,
+    pub major: Major,
     prepared: BTreeSet<u32>,
 }
 
 impl SystemCatalog<'_> {
     pub fn of(data_dir: &Path) -> Result<SystemCatalog<'_>> {
-        Ok(SystemCatalog { data_dir, prepared: prepared(data_dir)? })
+        let major = major_of(data_dir)?;
+        Ok(SystemCatalog { data_dir, major, prepared: prepared(data_dir, major)? })
     }
 
     /// All databases, by name.
     pub fn databases(&self) -> Result<Vec<Database>> {
         let global = self.data_dir.join("global");
         let rows = self.rows(&global, mapped(&global, PG_DATABASE)?)?;
+        let DatabaseColumns { all, collate, collation_version, .. } = DatabaseColumns::of(self.major);
         let database = |row: &Row| {
             Some(Database {
-                oid: row.number(&DATABASE, 0)?,
-                name: row.text(&DATABASE, 1)?,
-                provider: Provider::of(row.field(&DATABASE, 4)?)?,
-                collate: row.text(&DATABASE, 11)?,
-                ctype: row.text(&DATABASE, 12)?,
-                version: row.text(&DATABASE, 14),
+                oid: row.number(&all, 0)?,
+                name: row.text(&all, 1)?,
+                provider: Provider::of(row.field(&all, 4)?)?,
+                collate: row.text(&all, collate)?,
+                ctype: row.text(&all, collate + 1)?,
+                version: row.text(&all, collation_version),
             })
         };
         let mut databases: Vec<_> = rows.iter().filter_map(database).collect();
@@ -88,7 +92,7 @@ impl SystemCatalog<'_> {
         let mut parents = vec![self.data_dir.join("base")];
         let links = self.data_dir.join("pg_tblspc");
         for name in names(&links)? {
-            parents.push(links.join(name).join(TABLESPACE_VERSION_DIRECTORY));
+            parents.push(links.join(name).join(self.major.formats().tablespace_directory));
         }
         let mut dirs = parents.into_iter().map(|parent| parent.join(database.to_string()));
         Ok(dirs.find(|dir| dir.join("pg_filenode.map").is_file()))
@@ -126,8 +130,8 @@ impl SystemCatalog<'_> {
 }
 
 /// The prepared transactions. Each has a file that is named after its number.
-fn prepared(data_dir: &Path) -> Result<BTreeSet<u32>> {
-    Ok(names(&data_dir.join("pg_twophase"))?.iter().filter_map(|name| u32::from_str_radix(name, 16).ok()).collect())
+fn prepared(data_dir: &Path, major: Major) -> Result<BTreeSet<u32>> {
+    Ok(names(&data_dir.join("pg_twophase"))?.iter().filter_map(|name| major.two_phase_xid(name)).collect())
 }
 
 /// Names of the files in a directory. Empty if there is none: a tar may lack empty directories.

@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, MAIN, branch_in_words, check_name};
 use crate::endpoint;
 use crate::error::{Error, Result};
 use crate::follow;
+use crate::installed;
 use crate::moment;
 use crate::output::{self, Format};
 use crate::place::tenant_name;
@@ -13,6 +14,7 @@ use crate::progress;
 use crate::template::Template;
 use crate::user::Owner;
 use clap::Subcommand;
+use ironpage_layout::Major;
 use std::cmp::Ordering;
 
 #[derive(Subcommand)]
@@ -21,6 +23,9 @@ pub enum Verb {
     Create {
         /// Name of the new tenant
         name: String,
+        /// Its major version of Postgres [default: that of PG_CONFIG, or else that of tenant main]
+        #[arg(long, value_name = "VERSION")]
+        postgres: Option<Major>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -58,9 +63,9 @@ pub enum Verb {
 
 pub fn run(dir: &std::path::Path, verb: &Verb) -> Result<()> {
     match verb {
-        Verb::Create { name, json } => {
+        Verb::Create { name, postgres, json } => {
             let (cluster, _lock) = Cluster::locked(dir)?;
-            create(&cluster, name, Format::of(*json))
+            create(&cluster, name, *postgres, Format::of(*json))
         }
         Verb::List { json } => list(&Cluster::open(dir)?, Format::of(*json)),
         Verb::Set { name, history, json } => set(&Cluster::open(dir)?, name, *history, Format::of(*json)),
@@ -72,8 +77,9 @@ pub fn run(dir: &std::path::Path, verb: &Verb) -> Result<()> {
     }
 }
 
-fn create(cluster: &Cluster, name: &str, format: Format) -> Result<()> {
+fn create(cluster: &Cluster, name: &str, postgres: Option<Major>, format: Format) -> Result<()> {
     check_name(name)?;
+    let programs = programs_of_new(cluster, postgres)?;
     let api = cluster.api();
     let tenant = match api.find_tenant(name)? {
         None => api.create_tenant(name, None)?,
@@ -81,16 +87,28 @@ fn create(cluster: &Cluster, name: &str, format: Format) -> Result<()> {
         Some(tenant) if !is_complete(&tenant) => tenant,
         Some(_) => return Err(Error::Refused(format!("there is a tenant '{name}' already; `ironpage tenant list` shows all"))),
     };
-    let template = Template::of(cluster, &Programs::find()?, &Owner::of_postgres()?)?;
+    let template = Template::of(cluster, &programs, &Owner::of_postgres()?)?;
     complete(cluster, &tenant, template)?;
     let (tenant, main) = (api.tenant(name)?, api.branch(name, MAIN)?);
     output::answer(format, &tenant, || {
         format!(
-            "tenant '{name}' with branch main at {}, system identifier {}\n\
+            "tenant '{name}' with branch main at {}, system identifier {}, Postgres {}\n\
              `ironpage --tenant {name} endpoint start NAME` starts a Postgres on it",
-            main.start_lsn, main.system_id
+            main.start_lsn, main.system_id, programs.major
         )
     })
+}
+
+/// The programs for a new tenant. Unless the user or PG_CONFIG names a version, a cluster keeps that of its tenant main, whatever
+/// was installed since. Tenant main itself gets the newest.
+pub fn programs_of_new(cluster: &Cluster, asked: Option<Major>) -> Result<Programs> {
+    if let Some(major) = asked.or(installed::Server::chosen()?.map(|server| server.major)) {
+        return Ok(Programs::of(major)?);
+    }
+    let api = cluster.api();
+    let branches = if api.find_tenant(MAIN)?.is_some() { api.branches(MAIN)? } else { Vec::new() };
+    let main = branches.iter().find(|branch| branch.name == MAIN).or(branches.first());
+    Ok(main.and_then(|branch| Major::of(branch.postgres_version)).map_or_else(Programs::find, Programs::of)?)
 }
 
 /// Makes branch main of a tenant that has no branch, with a system identifier of its own. The safekeepers hear of the branch when
@@ -108,10 +126,11 @@ pub fn is_complete(tenant: &Tenant) -> bool {
 fn list(cluster: &Cluster, format: Format) -> Result<()> {
     let tenants = cluster.api().tenants()?;
     output::answer(format, &tenants, || {
-        let mut text = format!("{:<20} {:<32} {:>8} {:<8} HISTORY", "NAME", "ID", "BRANCHES", "STATE");
+        let mut text = format!("{:<20} {:<32} {:>8} {:<8} {:<8} POSTGRES", "NAME", "ID", "BRANCHES", "STATE", "HISTORY");
         for tenant in &tenants {
             let (state, history) = (tenant.state.to_string(), tenant.history_seconds.map_or("all".into(), moment::window));
-            text += &format!("\n{:<20} {} {:>8} {state:<8} {history}", tenant.name, tenant.id, tenant.branches);
+            let majors = tenant.postgres_versions.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+            text += &format!("\n{:<20} {} {:>8} {state:<8} {history:<8} {majors}", tenant.name, tenant.id, tenant.branches);
         }
         text
     })

@@ -29,6 +29,7 @@ use crate::template::Template;
 use crate::tenant;
 use crate::user::Owner;
 use ironpage_host::state::State;
+use ironpage_layout::Major;
 use ironpage_telemetry::log::Format;
 use ironpage_telemetry::traces::Collector;
 use std::fs::{self, DirBuilder};
@@ -65,6 +66,9 @@ pub struct Wishes {
     /// Make this machine the head of an installed cluster, whose pageserver has this configuration; remembered
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// The major version of Postgres of a new cluster [default: that of PG_CONFIG, or else the newest installed one]
+    #[arg(long, value_name = "VERSION")]
+    postgres: Option<Major>,
     /// Give the cluster an authority, and use TLS and tokens for all its connections; remembered
     #[arg(long)]
     tls: bool,
@@ -158,6 +162,7 @@ pub fn remove_unused(dir: &Path) {
 
 fn configure(dir: &Path, wishes: &Wishes, programs: &Programs, signals: &Signals) -> Result<Cluster> {
     let owner = &Owner::of_postgres()?;
+    wishes.postgres.map(Programs::of).transpose()?;
     let mut cluster = match Cluster::open(dir) {
         Err(Error::NoCluster(_)) if wishes.config.is_some() => {
             Cluster::create(dir, wishes.port_base.unwrap_or(DEFAULT_PORT_BASE), owner)?
@@ -233,7 +238,7 @@ fn start(dir: &Path, wishes: &Wishes, programs: &Programs, signals: &Signals) ->
     finish::if_moved(&mut cluster, programs)?;
     let shortfall = tell_of_lost(&cluster)?;
     if !shortfall.as_ref().is_some_and(|shortfall| holds_up_main(&cluster, shortfall)) {
-        create_main(&mut cluster, programs, &owner)?;
+        create_main(&mut cluster, wishes.postgres, &owner)?;
         follow::start_all(&cluster)?;
         start_main(&cluster, programs, signals)?;
         control::start(&cluster, &wishes.control, programs, signals)?;
@@ -437,7 +442,7 @@ fn check_recoverable(cluster: &Cluster) -> Result<()> {
 
 /// Makes tenant main with branch main from the template, at the first `up` or after an earlier one was interrupted. Never makes
 /// the tenant a second time: if the pageserver has lost its directory, the user must hear of it, not find an empty database.
-fn create_main(cluster: &mut Cluster, programs: &Programs, owner: &Owner) -> Result<()> {
+fn create_main(cluster: &mut Cluster, postgres: Option<Major>, owner: &Owner) -> Result<()> {
     if cluster.installed().is_some() && !cluster.settings.has_main {
         installed::adopt_main(cluster)?;
     }
@@ -466,7 +471,16 @@ fn create_main(cluster: &mut Cluster, programs: &Programs, owner: &Owner) -> Res
     };
     let may_be_lost = cluster.settings.has_main && daemons::last_recovery(cluster).is_some();
     if !tenant::is_complete(&tenant) && !may_be_lost {
-        tenant::complete(cluster, &tenant, Template::of(cluster, programs, owner)?)?;
+        let programs = tenant::programs_of_new(cluster, postgres)?;
+        progress::line(&format!("the cluster uses Postgres {}", programs.major));
+        tenant::complete(cluster, &tenant, Template::of(cluster, &programs, owner)?)?;
+    } else if let Some(asked) = postgres
+        && api.find_branch(MAIN, MAIN)?.is_some_and(|main| Major::of(main.postgres_version) != Some(asked))
+    {
+        progress::line(&format!(
+            "WARNING: --postgres only applies to a new cluster, so tenant main keeps its version. `ironpage tenant create NAME \
+             --postgres {asked}` adds a tenant; docs/postgres-versions.md describes upgrades"
+        ));
     }
     if !cluster.settings.has_main {
         cluster.settings.has_main = true;

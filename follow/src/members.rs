@@ -10,6 +10,7 @@ use ironpage_client::founding::Founding;
 use ironpage_client::timeline::{self, Start};
 use ironpage_client::wal::{Run, Upto};
 use ironpage_client::{Contacts, Identity, Peer};
+use ironpage_layout::Major;
 use ironpage_layout::members::{Addresses, Revision, Roster};
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::{Lsn, NodeId, Term};
@@ -146,7 +147,8 @@ impl Members {
             }
         }
         if is_trimmed {
-            return Ok(ironpage_client::wal::blank(start.segment_start(), start, copy.system_id));
+            let major = Major::supporting(copy.postgres_version).map_err(|error| Error::Refused(error.to_string()))?;
+            return Ok(ironpage_client::wal::blank(major, start.segment_start(), start, copy.system_id));
         }
         import::prefix(&self.config, &self.store.get().lineage, start)
     }

@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use crate::lineage::Lineage;
 use crate::pq::{Connection, Copied, Message, Outcome};
 use ironpage_layout::Lsn;
+use ironpage_layout::Major;
 use std::os::fd::RawFd;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -61,16 +62,10 @@ impl WalMessage {
 }
 
 impl Source {
-    /// Connects. Refuses servers that are not PostgreSQL 15, or have WAL segments of another size.
+    /// Connects. Refuses servers of an unsupported version, or with WAL segments of another size.
     pub fn connect(conninfo: &str) -> Result<Source> {
         let mut source = Source { connection: Connection::replication(conninfo)?, backup_end: None };
-        let version = source.version();
-        if version / 10_000 != 15 {
-            return Err(Error::Refused(format!(
-                "the source is PostgreSQL {}: only 15 can be followed; upgrade it, or follow a server of that version",
-                version / 10_000
-            )));
-        }
+        source.major()?;
         let segment_size = source.show("wal_segment_size")?;
         if segment_size != "16MB" {
             return Err(Error::Refused(format!(
@@ -80,6 +75,10 @@ impl Source {
             )));
         }
         Ok(source)
+    }
+
+    pub fn major(&self) -> Result<Major> {
+        Major::supporting(self.version()).map_err(|error| Error::Refused(format!("cannot follow the source: {error}")))
     }
 
     /// PG_VERSION_NUM.

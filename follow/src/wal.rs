@@ -144,6 +144,7 @@ fn first_record(from: Lsn, bytes: &[u8]) -> Option<Lsn> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ironpage_layout::Major;
     use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
     use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 
@@ -151,7 +152,7 @@ mod tests {
     fn the_last_record_is_found_from_a_segment_start_in_the_middle_of_one() {
         let start = Lsn(3 * WAL_SEGMENT_SIZE - 5000);
         let start = start.align_up();
-        let mut writer = WalWriter::new(start, Lsn(start.0 - 64), 7);
+        let mut writer = WalWriter::new(Major::OLDEST, start, Lsn(start.0 - 64), 7);
         let mut records = Vec::new();
         for length in [20_000, 30, 9000, 40] {
             records.push(writer.append(10, 0, 0, &main_data_payload(&vec![1; length])));
@@ -184,7 +185,7 @@ mod tests {
     #[test]
     fn pages_of_any_timeline_of_the_source_become_ours() {
         let start = Lsn(2 * WAL_SEGMENT_SIZE - 100 * 8);
-        let mut writer = WalWriter::new(start, Lsn(start.0 - 64), 7);
+        let mut writer = WalWriter::new(Major::OLDEST, start, Lsn(start.0 - 64), 7);
         writer.append(10, 0, 0, &main_data_payload(&[1; 30_000]));
         let ours = writer.bytes().to_vec();
         let mut theirs = ours.clone();

@@ -1,6 +1,7 @@
 //! Feeds arbitrary records to the head of a timeline. Checks the changes that it makes to pages, and that a restart can load the
 //! head.
 
+use ironpage_layout::Major;
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::bytes::Reader;
 use ironpage_layout::postgres::control::ControlFile;
@@ -79,7 +80,7 @@ pub fn ingest(data: &[u8]) {
 
 /// Imports a cluster that tracks commit timestamps and has one relation and the first pages of its SLRUs.
 fn imported(store: &mut Store) -> Head {
-    let mut control = ControlFile::shut_down();
+    let mut control = ControlFile::shut_down(Major::OLDEST);
     control.track_commit_timestamp = 1;
     control.checkpoint_copy.next_xid = U64::new(700);
     control.checkpoint_copy.next_multi = U32::new(1);

@@ -8,6 +8,7 @@ mod ingest;
 
 pub use ingest::ingest;
 
+use ironpage_layout::Major;
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::layer::BLOCK_SIZE;
 use ironpage_layout::layer::Fences;
@@ -64,7 +65,7 @@ fn bare_record(bytes: &[u8]) {
             }
         }
         for kind in [CompletionKind::Commit, CompletionKind::Abort] {
-            let _ = Completion::read(kind, HasInfo::of(decoded.info), decoded.main_data);
+            let _ = Completion::read(Major::OLDEST, kind, HasInfo::of(decoded.info), decoded.main_data);
         }
         let _ = Prepare::read(decoded.main_data);
         for block in &decoded.blocks {

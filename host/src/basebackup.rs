@@ -8,12 +8,13 @@ use ironpage_client::{Client, Identity, Peer};
 use ironpage_layout::file::known::{KnownFile, KnownFiles, chunk_sum};
 use ironpage_layout::file::{CHUNK_BYTES, FileHead, FilePath};
 use ironpage_layout::key::SLRU_PAGES_PER_SEGMENT;
+use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::replication_origin::{self, Progress};
-use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS, TABLESPACE_VERSION_DIRECTORY};
+use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackup, BaseBackupEnd, Item};
 use ironpage_layout::wire::hello::Role;
-use ironpage_layout::{BlockNumber, Fork, Lsn, Oid, RelTag, Term};
+use ironpage_layout::{BlockNumber, Fork, Lsn, Major, Oid, RelTag, Term};
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
@@ -36,7 +37,7 @@ pub struct Received {
     pub control: Vec<u8>,
     /// Start of the record that ends at the backup's LSN.
     pub prev_record_lsn: Lsn,
-    /// Replication origins. A server with fewer max_replication_slots does not start (StartupReplicationOrigin, origin.c).
+    /// Replication origins. A server with room for fewer does not start (StartupReplicationOrigin, origin.c).
     pub origins: usize,
     /// Prepared transactions. A server with fewer max_prepared_transactions does not start (MarkAsPreparing, twophase.c).
     pub prepared: usize,
@@ -46,7 +47,7 @@ pub struct Received {
     pub(crate) forks: Forks,
 }
 
-/// Replication origins an endpoint can follow: its max_replication_slots.
+/// Replication origins an endpoint can follow.
 pub const ORIGINS_MAX: usize = 64;
 
 /// Fetches the state at `lsn` into `data_dir`. From here on the pageserver refuses reads of lower terms.
@@ -72,7 +73,7 @@ fn receive(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, flags: u32, da
     let mut client = Client::connect(peer, Role::Admin, identity, SILENCE_MAX)?;
     let request = BaseBackup { lsn: U64::new(lsn.0), wait_ms_max: U32::new(WAIT_MS_MAX), flags: U32::new(flags) };
     client.send(Kind::BaseBackup, 1, term, |out| request.encode(out))?;
-    let mut files = Files::new(&data_dir.path, &data_dir.owner);
+    let mut files = Files::new(&data_dir.path, &data_dir.owner, Major::supporting(identity.postgres_version)?);
     let (mut control, mut items) = (None, 0u64);
     loop {
         let (header, payload) = client.receive()?;
@@ -80,7 +81,10 @@ fn receive(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, flags: u32, da
             Kind::BaseBackupItem => {
                 items += 1;
                 match Item::decode(&payload).map_err(|error| peer.wire(error))? {
-                    Item::Control(bytes) => control = Some(bytes.to_vec()),
+                    Item::Control(bytes) => {
+                        files.next_xid = Some(ControlFile::read(bytes)?.checkpoint_copy.next_xid.get());
+                        control = Some(bytes.to_vec());
+                    }
                     item => files.write(&item)?,
                 }
             }
@@ -109,6 +113,9 @@ fn receive(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, flags: u32, da
 struct Files<'a> {
     root: &'a Path,
     owner: &'a Owner,
+    major: Major,
+    /// From pg_control, which is the first item.
+    next_xid: Option<u64>,
     directories: BTreeSet<PathBuf>,
     /// Files to which pages were written. One of them stays open, because the next page nearly always belongs to it as well.
     paged: HashSet<PathBuf>,
@@ -124,11 +131,13 @@ struct Files<'a> {
 }
 
 impl<'a> Files<'a> {
-    fn new(root: &'a Path, owner: &'a Owner) -> Files<'a> {
+    fn new(root: &'a Path, owner: &'a Owner, major: Major) -> Files<'a> {
         let (directories, paged, unlogged) = (BTreeSet::new(), HashSet::new(), BTreeSet::new());
         Files {
             root,
             owner,
+            major,
+            next_xid: None,
             directories,
             paged,
             open: None,
@@ -143,16 +152,16 @@ impl<'a> Files<'a> {
     fn write(&mut self, item: &Item<'_>) -> Result<()> {
         match *item {
             Item::Control(_) => Ok(()),
-            Item::Tablespace(oid) => self.directory(&tablespace_directory(oid)).map(drop),
+            Item::Tablespace(oid) => self.directory(&tablespace_directory(self.major, oid)).map(drop),
             Item::Database { tablespace, database, version } => {
-                let directory = self.directory(&database_directory(tablespace, database))?;
+                let directory = self.directory(&database_directory(self.major, tablespace, database))?;
                 self.file(&directory.join("PG_VERSION"), version)
             }
             Item::RelMap { tablespace, database, map } => {
-                let directory = self.directory(&database_directory(tablespace, database))?;
+                let directory = self.directory(&database_directory(self.major, tablespace, database))?;
                 self.file(&directory.join("pg_filenode.map"), map)
             }
-            // Free space maps start empty. WAL only has outdated ones, which Postgres 15 would trust.
+            // Free space maps start empty. WAL only has outdated ones, which Postgres would trust.
             Item::RelSize { fork: Fork::Fsm, .. } => Ok(()),
             Item::RelSize { rel, fork, blocks } => {
                 if fork == Fork::Init {
@@ -187,7 +196,9 @@ impl<'a> Files<'a> {
                 self.prepared += 1;
                 // The file ends with the CRC-32C of what is before it (EndPrepare and RecreateTwoPhaseFile, twophase.c).
                 let crc = ironpage_layout::crc::crc32c(state).to_le_bytes();
-                self.file(&self.root.join("pg_twophase").join(format!("{xid:08X}")), &[state, &crc].concat())
+                let next_xid =
+                    self.next_xid.ok_or_else(|| Error::Endpoint("the base backup does not begin with pg_control".into()))?;
+                self.file(&self.root.join("pg_twophase").join(self.major.two_phase_file(xid, next_xid)), &[state, &crc].concat())
             }
             Item::ReplicationOrigin(progress) => {
                 self.origins.push(progress);
@@ -237,7 +248,7 @@ impl<'a> Files<'a> {
             }
         }
         for (tablespace, database) in directories {
-            self.directory(&database_directory(tablespace, database))?;
+            self.directory(&database_directory(self.major, tablespace, database))?;
         }
         Ok(Forks::new(listed))
     }
@@ -303,7 +314,7 @@ impl<'a> Files<'a> {
     }
 
     fn relation_path(&mut self, rel: RelTag, fork: Fork, segment: u32) -> Result<PathBuf> {
-        let directory = self.directory(&database_directory(rel.tablespace, rel.database))?;
+        let directory = self.directory(&database_directory(self.major, rel.tablespace, rel.database))?;
         let name = format!("{}{}", rel.relation, fork.suffix());
         Ok(directory.join(if segment == 0 { name } else { format!("{name}.{segment}") }))
     }
@@ -319,23 +330,23 @@ fn too_large(rel: RelTag) -> Error {
     Error::Endpoint(format!("the base backup has pages of relation {rel} beyond the largest block number"))
 }
 
-fn tablespace_directory(oid: Oid) -> PathBuf {
+fn tablespace_directory(major: Major, oid: Oid) -> PathBuf {
     match oid {
         GLOBAL_TABLESPACE => "global".into(),
         DEFAULT_TABLESPACE => "base".into(),
-        oid => Path::new("pg_tblspc").join(oid.to_string()).join(TABLESPACE_VERSION_DIRECTORY),
+        oid => Path::new("pg_tblspc").join(oid.to_string()).join(major.formats().tablespace_directory),
     }
 }
 
 /// GetDatabasePath (common/relpath.c), but a tablespace is always a directory inside the endpoint.
-fn database_directory(tablespace: Oid, database: Oid) -> PathBuf {
+fn database_directory(major: Major, tablespace: Oid, database: Oid) -> PathBuf {
     match tablespace {
         GLOBAL_TABLESPACE => "global".into(),
-        _ => tablespace_directory(tablespace).join(database.to_string()),
+        _ => tablespace_directory(major, tablespace).join(database.to_string()),
     }
 }
 
-/// Directories initdb makes (initdb.c, `subdirs`), and archive_status.
+/// Directories that the initdb of every version makes (initdb.c, `subdirs`), and archive_status.
 pub const DIRECTORIES: [&str; 22] = [
     "base",
     "global",
@@ -362,11 +373,11 @@ pub const DIRECTORIES: [&str; 22] = [
 ];
 
 /// Makes the directories and the version file in an empty data directory.
-pub fn create_tree(data_dir: &DataDir) -> Result<()> {
+pub fn create_tree(data_dir: &DataDir, major: Major) -> Result<()> {
     let (root, owner) = (&data_dir.path, &data_dir.owner);
-    for directory in DIRECTORIES {
+    for directory in DIRECTORIES.iter().chain(major.formats().more_directories) {
         owner.create_dir(&root.join(directory))?;
     }
     let version = root.join("PG_VERSION");
-    owner.create_file(&version)?.write_all(b"15\n").at("write", &version)
+    owner.create_file(&version)?.write_all(major.formats().version_file.as_bytes()).at("write", &version)
 }

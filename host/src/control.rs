@@ -20,7 +20,7 @@ pub fn write(data_dir: &DataDir, received: &Received, lsn: Lsn, system_id: u64, 
     checkpoint.time = I64::new(now);
     checkpoint.full_page_writes = 0;
     let prefix = wal::without_leading_zeros(prefix);
-    let fabricated = CheckpointWal::fabricate(lsn, received.prev_record_lsn, &checkpoint, system_id, prefix)
+    let fabricated = CheckpointWal::fabricate(control.major()?, lsn, received.prev_record_lsn, &checkpoint, system_id, prefix)
         .map_err(|error| Error::Endpoint(format!("cannot start at {lsn}: {error}")))?;
     wal::write(data_dir, &fabricated)?;
     let path = data_dir.path.join("global/pg_control");

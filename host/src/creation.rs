@@ -154,7 +154,8 @@ fn prefix(specification: &Specification, place: &Place, branch: &Branch) -> Resu
     if from == until {
         return Ok(Vec::new());
     }
-    let blank = || ironpage_client::wal::blank(from, until, branch.system_id);
+    let major = place.major()?;
+    let blank = || ironpage_client::wal::blank(major, from, until, branch.system_id);
     let mut reasons = Vec::new();
     let mut source = branch.clone();
     for _ in 0..ANCESTORS_MAX {

@@ -39,6 +39,8 @@ pub enum Error {
     Credentials(#[from] ironpage_trust::Error),
     #[error("{0}")]
     Postgres(#[from] ironpage_layout::postgres::control::ControlError),
+    #[error(transparent)]
+    Version(#[from] ironpage_layout::postgres::version::Unsupported),
     #[error(
         "no quorum for an election of branch '{branch}': {answered} of {members} safekeepers answered, {needed} are needed. {reasons}"
     )]

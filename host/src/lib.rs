@@ -26,6 +26,7 @@ pub mod error;
 mod failure;
 pub mod files;
 mod forks;
+pub mod installed;
 mod launcher;
 pub mod lease;
 mod library;

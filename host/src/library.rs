@@ -26,7 +26,7 @@ pub fn install_beside<T>(specification: &Specification, programs: &Programs, wor
 /// A machine may have thousands of confined endpoints, so they share one copy. Each has its own name for it, because a running
 /// Postgres must find the same file until it ends.
 fn link(paths: &Paths, programs: &Programs) -> Result<()> {
-    let (shared, own) = (paths.shared_library_dir(), paths.library_dir());
+    let (shared, own) = (paths.shared_library_dir().join(programs.major.to_string()), paths.library_dir());
     DirBuilder::new().recursive(true).mode(0o755).create(&own).at("create directory", &own)?;
     DirBuilder::new().recursive(true).mode(0o700).create(&shared).at("create directory", &shared)?;
     let _lock = File::open(&shared).and_then(|dir| dir.lock().map(|()| dir)).at("lock", &shared)?;
@@ -90,6 +90,7 @@ mod tests {
             redo_library: none.clone(),
             extension: dir.join("built.so"),
             postgres_bindir: none,
+            major: ironpage_layout::Major::OLDEST,
         };
         let library = paths.library_dir();
         fs::create_dir_all(&library).unwrap();

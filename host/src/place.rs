@@ -3,6 +3,7 @@
 use crate::api::{Api, Branch};
 use crate::error::Result;
 use ironpage_client::Identity;
+use ironpage_layout::Major;
 use ironpage_layout::TenantId;
 
 /// An existing branch, with the ids that identify its timeline.
@@ -20,6 +21,11 @@ impl Place {
             None => api.tenant(tenant)?.id,
         };
         Ok(Place { tenant: id, branch: api.branch(tenant, branch)? })
+    }
+
+    /// The version of Postgres that the branch's data belongs to.
+    pub fn major(&self) -> Result<Major> {
+        Ok(Major::supporting(self.branch.postgres_version)?)
     }
 
     /// The ids by which daemons and the extension know the timeline.

@@ -11,6 +11,7 @@ use crate::programs::Programs;
 use crate::specification::{Remote, Specification};
 use crate::sys;
 use crate::user::Owner;
+use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_telemetry::notice;
 use std::fs;
@@ -37,10 +38,10 @@ const CACHE_NOTE: &str = "This is the data directory of an Ironpage endpoint, an
     every start, `ironpage export` writes a whole one for other servers.\n";
 
 /// Settings that the storage relies on. They are on the command line, where neither ALTER SYSTEM nor ALTER ROLE overrides them.
-fn fixed_settings(specification: &Specification, data_dir: &DataDir) -> Vec<(&'static str, String)> {
+fn fixed_settings(specification: &Specification, data_dir: &DataDir, major: Major) -> Vec<(&'static str, String)> {
     let (address, paths) = (specification.address, &specification.paths);
     let safekeepers = specification.roster.safekeepers.iter().map(|it| it.address.to_string()).collect::<Vec<_>>().join(",");
-    vec![
+    let mut settings = vec![
         ("listen_addresses", address.ip().to_string()),
         ("port", address.port().to_string()),
         ("unix_socket_directories", paths.socket_dir().map_or(String::new(), |dir| format!("\"{}\"", dir.display()))),
@@ -61,7 +62,10 @@ fn fixed_settings(specification: &Specification, data_dir: &DataDir) -> Vec<(&'s
         ("archive_mode", "off".into()),
         ("ironpage.safekeepers", safekeepers),
         ("ironpage.pageserver", specification.pageserver.address.to_string()),
-    ]
+        (major.formats().origins_setting, ORIGINS_MAX.to_string()),
+    ];
+    settings.extend(major.formats().fixed_settings.iter().map(|(name, value)| (*name, value.to_string())));
+    settings
 }
 
 /// Settings that say who may connect, and how. They come after [`fixed_settings`], and override them.
@@ -161,7 +165,9 @@ pub fn start(
     let program = programs.postgres("postgres");
     let mut command = Command::new(&program);
     command.arg("-D").arg(&data_dir.path).current_dir("/").stdin(Stdio::null()).stdout(Stdio::inherit());
-    for (name, value) in fixed_settings(specification, data_dir).into_iter().chain(access_settings(specification)).chain(more) {
+    for (name, value) in
+        fixed_settings(specification, data_dir, programs.major).into_iter().chain(access_settings(specification)).chain(more)
+    {
         command.arg("-c").arg(format!("{name}={value}"));
     }
     // The server must not depend on the environment of the user who started the endpoint.

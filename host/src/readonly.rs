@@ -17,7 +17,7 @@ use crate::settings;
 use crate::specification::Specification;
 use crate::ticket::{Mode, Subscriptions, Ticket};
 use ironpage_layout::postgres::control::ControlFile;
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, Major, Term};
 use zerocopy::little_endian::I32;
 
 /// The file that makes Postgres a standby (STANDBY_SIGNAL_FILE, access/xlog.h).
@@ -44,11 +44,11 @@ pub fn prepare(
     let paths = &specification.paths;
     let (lsn, system_id) = (place.branch.start_lsn, place.branch.system_id);
     data_dir.create()?;
-    basebackup::create_tree(data_dir)?;
+    basebackup::create_tree(data_dir, programs.major)?;
     let fetch = || basebackup::fetch(&specification.pageserver, place.identity(), Term(0), lsn, data_dir);
     let received = library::install_beside(specification, programs, fetch)?;
     let (received, prepared_max) = without_requirements(received)?;
-    control::write(data_dir, &received, lsn, system_id, &blank_page(lsn, system_id))?;
+    control::write(data_dir, &received, lsn, system_id, &blank_page(programs.major, lsn, system_id))?;
     received.forks.write(data_dir)?;
     let signal = data_dir.path.join(STANDBY_SIGNAL);
     data_dir.owner.create_file(&signal)?;
@@ -92,8 +92,8 @@ fn without_requirements(received: Received) -> Result<(Received, i32)> {
 
 /// Returns the WAL page that will contain the checkpoint's record, without the records before it. Nothing reads those,
 /// so no safekeeper is needed.
-fn blank_page(lsn: Lsn, system_id: u64) -> Vec<u8> {
-    ironpage_client::wal::blank(lsn.page_start(), lsn, system_id)
+fn blank_page(major: Major, lsn: Lsn, system_id: u64) -> Vec<u8> {
+    ironpage_client::wal::blank(major, lsn.page_start(), lsn, system_id)
 }
 
 fn standby_settings(prepared_max: i32) -> Vec<(&'static str, String)> {
@@ -132,8 +132,8 @@ mod tests {
     fn a_checkpoint_can_stand_behind_a_blank_page_wherever_a_record_ends() {
         // On a page boundary, in the first page of a segment, in others, with too little room left for the record.
         for lsn in [0x200_0000, 0x200_0030, 0x200_2000, 0x200_2020, 0x200_3FF8, 0x2FF_FFF8].map(Lsn) {
-            let (checkpoint, page) = (CheckPoint::new_zeroed(), blank_page(lsn, 7));
-            CheckpointWal::fabricate(lsn, Lsn(lsn.0 - 100), &checkpoint, 7, &page)
+            let (checkpoint, page) = (CheckPoint::new_zeroed(), blank_page(Major::OLDEST, lsn, 7));
+            CheckpointWal::fabricate(Major::OLDEST, lsn, Lsn(lsn.0 - 100), &checkpoint, 7, &page)
                 .unwrap_or_else(|error| panic!("{lsn}: {error}"));
         }
     }

@@ -8,9 +8,12 @@
 
 use crate::error::{AtPath, Error, Result};
 use crate::files::{self, Lasting};
+use crate::installed::{pg_config, pg_config_program, server_version};
 use crate::log;
 use crate::paths::Paths;
-use crate::programs::{self, Programs, pg_config, server_version};
+use crate::programs::Programs;
+use ironpage_layout::Major;
+use ironpage_layout::postgres::version::release_in_words as in_words;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
@@ -23,7 +26,7 @@ const BUILT_FOR: &[u8] = b"ironpage is built for PostgreSQL ";
 const SOURCES: &str = "extension";
 /// The extension's part that does not depend on the server, compiled.
 const LIBRARY: &str = "libironpage_compute.a";
-/// Saved servers that are kept: that of running endpoints and the one before.
+/// Saved servers that are kept for each major version: that of running endpoints and the one before.
 const SAVED_MAX: usize = 2;
 
 /// The programs for a start, and what its user should know.
@@ -65,7 +68,7 @@ impl Match {
 /// Returns a server and an extension that fit together, made from what is installed. Calls `tell` before steps that take long.
 pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -> Result<Choice> {
     let dir = paths.servers();
-    let (remembered, now) = (dir.join("match.json"), Match::of(installed)?);
+    let (remembered, now) = (dir.join(format!("match-{}.json", installed.major)), Match::of(installed)?);
     let as_installed = |warning| Ok(Choice { programs: installed.clone(), warning });
     if files::read_json::<Match>(&remembered).is_ok_and(|known| known.as_ref() == Some(&now)) {
         return as_installed(None);
@@ -93,7 +96,7 @@ pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -
         return Ok(Choice { programs: Programs { extension, ..installed.clone() }, warning: None });
     };
     let (new, old) = (in_words(server), in_words(built_for));
-    let way_out = "install postgresql-server-dev-15, gcc and make, then start the endpoint again";
+    let way_out = format!("install postgresql-server-dev-{}, gcc and make, then start the endpoint again", installed.major);
     let Some(postgres_bindir) = saved_bindir(&dir, built_for, &installed.postgres_bindir) else {
         return Err(Error::Missing {
             what: format!("an extension for PostgreSQL {new} (the present one is for {old}, of which no copy was saved)"),
@@ -102,11 +105,6 @@ pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -
     };
     let warning = format!("PostgreSQL was upgraded to {new}, and this endpoint still runs {old}: {way_out} ({reason})");
     Ok(Choice { programs: Programs { postgres_bindir, ..installed.clone() }, warning: Some(warning) })
-}
-
-/// `15.18`
-fn in_words(version: u32) -> String {
-    format!("{}.{}", version / 10_000, version % 10_000)
 }
 
 /// PG_VERSION_NUM of the server that an extension is for; `None` if it does not say so.
@@ -138,7 +136,7 @@ fn build(installed: &Programs, server: u32, to: &Path) -> std::result::Result<()
     for (name, value) in [("PREBUILT", &library), ("OBJ_DIR", &objects), ("SO", &temporary)] {
         make.arg(format!("{name}={}", value.display()));
     }
-    make.arg(format!("PG_CONFIG={}", programs::pg_config_program(&installed.postgres_bindir).display()));
+    make.arg(format!("PG_CONFIG={}", pg_config_program(&installed.postgres_bindir).display()));
     let output = make.stdin(Stdio::null()).output();
     let _ = fs::remove_dir_all(&objects);
     let outcome = match output {
@@ -192,7 +190,7 @@ fn try_save(programs: &Programs, dir: &Path) -> Result<()> {
         let _ = fs::remove_dir_all(&temporary);
     }
     done?;
-    remove_old(dir)
+    remove_old(dir, programs.major)
 }
 
 /// Where the saved server of that version has its programs. It was installed in the same place as the present one.
@@ -201,9 +199,10 @@ fn saved_bindir(dir: &Path, version: u32, installed: &Path) -> Option<PathBuf> {
     bindir.join("postgres").is_file().then_some(bindir)
 }
 
-fn remove_old(dir: &Path) -> Result<()> {
+fn remove_old(dir: &Path, major: Major) -> Result<()> {
     let names = fs::read_dir(dir).at("list", dir)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut versions: Vec<u32> = names.filter_map(|name| name.parse().ok()).collect();
+    versions.retain(|version| Major::of(*version) == Some(major));
     versions.sort_unstable_by(|a, b| b.cmp(a));
     versions.iter().skip(SAVED_MAX).try_for_each(|version| files::remove_if_there(&dir.join(version.to_string())))
 }
@@ -244,6 +243,5 @@ mod tests {
         assert_eq!(with(b"\x7fELF\0ironpage is built for PostgreSQL %d\0rest"), None);
         assert_eq!(with(b"none"), None);
         fs::remove_file(&path).unwrap();
-        assert_eq!(in_words(150_018), "15.18");
     }
 }

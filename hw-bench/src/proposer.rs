@@ -4,6 +4,7 @@ use crate::client::Client;
 use crate::connection::Connection;
 use crate::random::Random;
 use anyhow::{Context, ensure};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::admin::{TimelineCreate, TimelineCreated};
@@ -99,7 +100,7 @@ impl Proposer {
 
     /// A writer for records that follow what was sent.
     pub fn writer(&self) -> WalWriter {
-        WalWriter::new(self.end, self.prev, self.system_id)
+        WalWriter::new(Major::OLDEST, self.end, self.prev, self.system_id)
     }
 
     /// Sends WAL from [`Proposer::writer`]. It need not be durable when this returns.

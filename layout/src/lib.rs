@@ -24,5 +24,6 @@ pub mod wire;
 pub use id::{ClusterId, NodeId, Slot, TenantId, Term, TimelineId};
 pub use key::{Key, KeyKind};
 pub use lsn::Lsn;
+pub use postgres::version::Major;
 pub use rel::{BlockNumber, Fork, Oid, RelTag};
 pub use value::Value;

@@ -18,9 +18,6 @@ pub const GLOBAL_TABLESPACE: Oid = 1664;
 /// DEFAULTTABLESPACE_OID (catalog/pg_tablespace.dat).
 pub const DEFAULT_TABLESPACE: Oid = 1663;
 
-/// The directory of Postgres 15 in a tablespace: TABLESPACE_VERSION_DIRECTORY (common/relpath.h).
-pub const TABLESPACE_VERSION_DIRECTORY: &str = "PG_15_202209061";
-
 /// ForkNumber (common/relpath.h).
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]

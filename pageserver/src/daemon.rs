@@ -7,15 +7,16 @@ use crate::pool::{Pool, PoolError};
 use crate::service::Service;
 use crate::store::StoreConfig;
 use crate::timeline::TimelinesConfig;
-use crate::worker::{Worker, WorkerConfig, WorkerError, check_version, pin};
+use crate::worker::{Places, Programs, Worker, WorkerConfig, WorkerError};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::{DirLock, LockError};
-use ironpage_daemon::{http, info, watchdog};
+use ironpage_daemon::{error, http, info, watchdog};
 use ironpage_io::IoError;
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::Listener;
 use ironpage_layout::NodeId;
 use ironpage_telemetry::notice::{self, Notice};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// Subdirectory of the data directory from which the redo worker runs. Tenants' directories are named after ids, so none has this
@@ -30,10 +31,7 @@ pub struct Config {
     pub http_listen: Option<Address>,
     pub dir: PathBuf,
     pub safekeepers: Safekeepers,
-    /// The installed server's binary.
-    pub postgres: PathBuf,
-    /// redo.so, made for that binary.
-    pub redo_library: PathBuf,
+    pub postgres: Places,
     pub cores: usize,
     /// A tenant gets another core for about this many bytes.
     pub bytes_per_core: u64,
@@ -61,10 +59,6 @@ pub enum Safekeepers {
 pub enum Error {
     #[error(transparent)]
     Lock(#[from] LockError),
-    #[error("{} does not exist: give the directory of PostgreSQL 15's programs as --postgres-bindir (pg_config --bindir says which)", path.display())]
-    NoPostgres { path: PathBuf },
-    #[error("{} does not exist: build it (make -C pageserver/redo-worker) and give it as --redo-library", path.display())]
-    NoRedoLibrary { path: PathBuf },
     #[error(transparent)]
     Worker(#[from] WorkerError),
     #[error("cannot listen on {address}, another process may use the port; give another {option}: {error}")]
@@ -89,19 +83,13 @@ pub enum Error {
 #[allow(clippy::disallowed_methods)]
 pub fn run(config: Config) -> Result<(), Error> {
     let lock = DirLock::acquire(&config.dir)?;
-    if !config.postgres.is_file() {
-        return Err(Error::NoPostgres { path: config.postgres });
-    }
-    if !config.redo_library.is_file() {
-        return Err(Error::NoRedoLibrary { path: config.redo_library });
-    }
     // The path must be absolute, because the worker is started in another directory.
     let dir = std::path::absolute(config.dir.join(PROGRAMS_DIR)).map_err(|error| WorkerError::File {
         what: "find",
         path: config.dir.clone(),
         error: error.to_string(),
     })?;
-    let program = pin(&config.postgres, &config.redo_library, &dir)?;
+    let (programs, version) = Programs::find(config.postgres.clone(), dir)?;
     let model = ironpage_daemon::core::device_model(config.device_model.as_deref())?;
     ironpage_daemon::core::report_huge_pages();
     let core = ironpage_io::Config {
@@ -110,13 +98,12 @@ pub fn run(config: Config) -> Result<(), Error> {
         on_stall: Some(ironpage_daemon::core::report_stall),
         ..ironpage_io::Config::default()
     };
-    ironpage_io::run(core, || serve(config, WorkerConfig::new(program)))?
+    ironpage_io::run(core, || serve(config, WorkerConfig::of(programs), version))?
 }
 
-async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
+async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<(), Error> {
     let mut shutdown = std::pin::pin!(ironpage_io::signal::shutdown());
     ironpage_io::cores::start(config.cores).await?;
-    let version = check_version(&worker.program.postgres).await?;
     let worker = Worker::new(worker);
     worker.check().await?;
     let store = StoreConfig {
@@ -152,6 +139,7 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
     );
     branches.clean_stops().remove_leftovers(branches.timelines()).await;
     branches.start();
+    check_other_versions(&branches, &worker);
     let service = Service::new(config.node, branches.clone());
     let port = listener.local_addr().map(|address| address.port());
     let api = http.map(|listener| {
@@ -173,6 +161,18 @@ async fn serve(config: Config, worker: WorkerConfig) -> Result<(), Error> {
     worker.stop();
     info!("stopped by {signal:?}");
     Ok(())
+}
+
+/// Logs at once if the Postgres of some timelines is missing. The other timelines are served anyway.
+fn check_other_versions(branches: &Branches, worker: &Worker) {
+    let majors: BTreeSet<_> = branches.timelines().all().iter().map(|timeline| timeline.major()).collect();
+    for worker in majors.into_iter().map(|major| worker.for_major(major)) {
+        drop(ironpage_io::spawn(async move {
+            if let Err(error) = worker.check_installed().await {
+                error!("some pages of the branches of Postgres {} cannot be read: {error}", worker.major());
+            }
+        }));
+    }
 }
 
 fn listen(option: &'static str, address: &Address) -> Result<Listener, Error> {

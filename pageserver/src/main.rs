@@ -10,6 +10,7 @@ use ironpage_layout::bucket::Owner;
 use ironpage_layout::members::Roster;
 use ironpage_pageserver::daemon::{Config, Safekeepers, run};
 use ironpage_pageserver::mirror::BucketOptions;
+use ironpage_pageserver::worker::Places;
 use ironpage_s3::Location;
 use ironpage_telemetry::traces::{self, Collector};
 use std::path::PathBuf;
@@ -38,10 +39,14 @@ struct Arguments {
     /// A file that names the safekeepers. Whenever it changes, timelines and registers move until they agree with it.
     #[arg(long, value_name = "FILE", required_unless_present = "safekeepers")]
     roster: Option<PathBuf>,
-    /// Directory of PostgreSQL 15's programs: `pg_config --bindir` says which.
-    #[arg(long, value_name = "DIR", default_value = "/usr/lib/postgresql/15/bin")]
-    postgres_bindir: PathBuf,
-    /// The library that makes `postgres` a redo worker; beside this program if not given.
+    /// Directory of PostgreSQL's programs: `pg_config --bindir` says which. The oldest installed version if not given.
+    #[arg(long, value_name = "DIR")]
+    postgres_bindir: Option<PathBuf>,
+    /// Directories of other major versions. Those in /usr/lib/postgresql and /usr/pgsql-N are found without this.
+    #[arg(long, value_name = "DIR,...", value_delimiter = ',')]
+    more_postgres_bindirs: Vec<PathBuf>,
+    /// The library that makes the `postgres` of --postgres-bindir a redo worker; beside this program if not given. Those for other
+    /// versions must lie beside it.
     #[arg(long, value_name = "FILE")]
     redo_library: Option<PathBuf>,
     /// Number of threads that do the work, or `all` for one on each CPU that the process may use. It can change at any start.
@@ -146,8 +151,7 @@ fn main() -> ExitCode {
 
 fn start(arguments: Arguments) -> anyhow::Result<()> {
     let safekeepers = arguments.safekeepers().map_err(anyhow::Error::msg)?;
-    let beside = || Some(std::env::current_exe().ok()?.with_file_name("redo.so"));
-    let library = arguments.redo_library.or_else(beside).unwrap_or_else(|| PathBuf::from("redo.so"));
+    let beside = std::env::current_exe().ok().and_then(|program| Some(program.parent()?.to_path_buf()));
     let bucket = arguments.bucket.zip(arguments.bucket_owner).map(|(url, owner)| BucketOptions {
         location: Location {
             url,
@@ -165,8 +169,12 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         http_listen: arguments.http_listen,
         dir: arguments.dir,
         safekeepers,
-        postgres: arguments.postgres_bindir.join("postgres"),
-        redo_library: library,
+        postgres: Places {
+            bindir: arguments.postgres_bindir,
+            more_bindirs: arguments.more_postgres_bindirs,
+            library: arguments.redo_library,
+            library_dir: beside.unwrap_or_default(),
+        },
         cores: arguments.cores,
         bytes_per_core: u64::from(arguments.mib_per_core) << 20,
         memory_layer_bytes: arguments.memory_layer_mib as usize * (1 << 20),

@@ -21,6 +21,7 @@ use ironpage_io::futures::{First, race};
 use ironpage_io::sync::{Permits, Watch};
 use ironpage_io::time::{Instant, now, sleep, timeout};
 use ironpage_io::{cores, spawn};
+use ironpage_layout::Major;
 use ironpage_layout::lsn::WAL_PAGE_SIZE;
 use ironpage_layout::members::Membership;
 use ironpage_layout::postgres::wal::blank;
@@ -186,7 +187,8 @@ impl Task {
     async fn prefix(&self, create: &TimelineCreate) -> Result<Vec<u8>> {
         match self.read_prefix(create).await {
             Err(Error::Frame(FrameError::Remote { error, .. })) if error.code == ErrorCode::OutOfRange => {
-                Ok(blank(create.start_lsn.segment_start(), create.start_lsn, create.system_id))
+                let major = Major::supporting(create.postgres_version)?;
+                Ok(blank(major, create.start_lsn.segment_start(), create.start_lsn, create.system_id))
             }
             Ok(mut prefix) => {
                 // The source was given a shorter prefix if whole pages are zeros. They need no space here either.

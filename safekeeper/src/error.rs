@@ -48,8 +48,8 @@ pub enum Error {
     Exists { timeline: TimelineId, property: &'static str },
     #[error("timeline {timeline} belongs to system identifier {ours}, not {theirs}: this is another Postgres cluster")]
     OtherSystem { timeline: TimelineId, ours: u64, theirs: u64 },
-    #[error("Postgres {version} is not supported, 15 is")]
-    PostgresVersion { version: u32 },
+    #[error(transparent)]
+    PostgresVersion(#[from] ironpage_layout::postgres::version::Unsupported),
     #[error("timeline {timeline} cannot be created: {why}")]
     BadCreate { timeline: TimelineId, why: &'static str },
     #[error("control file {}: {why}; {}", path.display(), replaced(None))]
@@ -131,7 +131,7 @@ impl Error {
             Error::NotFound { .. } | Error::Deleted { .. } | Error::NotCopied { .. } => ErrorCode::NotFound,
             Error::Exists { .. } => ErrorCode::Exists,
             Error::OtherSystem { .. } | Error::WrongRole | Error::Left { .. } | Error::OtherPeer { .. } => ErrorCode::Refused,
-            Error::PostgresVersion { .. } => ErrorCode::Unsupported,
+            Error::PostgresVersion(_) => ErrorCode::Unsupported,
             Error::DamagedControl { .. } | Error::DamagedWal { .. } | Error::BadWal { .. } | Error::ZeroWal { .. } => {
                 ErrorCode::Corrupt
             }

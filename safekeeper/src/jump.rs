@@ -117,6 +117,7 @@ impl Head {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ironpage_layout::Major;
     use ironpage_layout::postgres::rmgr::xlog;
     use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 
@@ -124,7 +125,7 @@ mod tests {
 
     /// The WAL from `BEGIN` on, and the ends of its two records. The first one starts `before` bytes earlier.
     fn two_records(before: u64, info: u8, payload: &[u8]) -> (Vec<u8>, [Lsn; 2]) {
-        let mut writer = WalWriter::new(Lsn(BEGIN.0 - before), Lsn(64), 7);
+        let mut writer = WalWriter::new(Major::OLDEST, Lsn(BEGIN.0 - before), Lsn(64), 7);
         let ends = [writer.append(0, info, 0, payload).1, writer.append(0, 0x20, 0, &main_data_payload(&[2; 9000])).1];
         (writer.bytes()[before as usize..].to_vec(), ends)
     }

@@ -20,6 +20,7 @@ use ironpage_daemon::troubles::Ongoing;
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::sync::Notify;
 use ironpage_io::{fs, time};
+use ironpage_layout::Major;
 use ironpage_layout::lsn::WAL_PAGE_SIZE;
 use ironpage_layout::members::{Membership, Revision};
 use ironpage_layout::wire::admin::TimelineCreate;
@@ -374,9 +375,7 @@ impl Registry {
 fn check_create(create: &TimelineCreate, prefix: u64) -> Result<()> {
     let timeline = create.timeline;
     let bad = |why| Error::BadCreate { timeline, why };
-    if create.postgres_version / 10_000 != 15 {
-        return Err(Error::PostgresVersion { version: create.postgres_version });
-    }
+    Major::supporting(create.postgres_version)?;
     let start = create.start_lsn;
     if !can_be_record_end(start) {
         return Err(bad("start_lsn is not where a record can end"));

@@ -22,6 +22,7 @@ use ironpage_daemon::{debug, log, warn};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::spawn;
 use ironpage_io::time::{self, timeout};
+use ironpage_layout::Major;
 use ironpage_layout::Term;
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_trust::Reach;
@@ -161,8 +162,8 @@ async fn admit(hello: &Hello, registry: &Registry) -> Result<Rc<Timeline>> {
     if theirs != 0 && theirs != ours {
         return Err(Error::OtherSystem { timeline: hello.timeline, ours, theirs });
     }
-    if hello.postgres_version != 0 && hello.postgres_version / 10_000 != 15 {
-        return Err(Error::PostgresVersion { version: hello.postgres_version });
+    if hello.postgres_version != 0 {
+        Major::supporting(hello.postgres_version)?;
     }
     if hello.role == Role::Proposer {
         timeline.check_answers()?;

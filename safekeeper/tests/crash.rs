@@ -8,6 +8,7 @@ mod common;
 use common::client::Client;
 use common::wal::{self, Random, START, TENANT, TIMELINE};
 use common::{Daemon, TestDir};
+use ironpage_layout::Major;
 use ironpage_layout::lsn::segment_file_name;
 use ironpage_layout::postgres::wal::build::WalWriter;
 use ironpage_layout::wire::ErrorCode;
@@ -232,7 +233,7 @@ fn wal_may_end_anywhere_around_page_and_segment_boundaries() {
     create.prev_record_lsn = Lsn(0x01FF_DF00);
     create.prefix_length = 0;
     Client::admin(daemon.address).create(&create).unwrap();
-    let mut writer = WalWriter::new(create.start_lsn, create.prev_record_lsn, wal::SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, create.start_lsn, create.prev_record_lsn, wal::SYSTEM_ID);
     let (mut at, mut term) = (create.start_lsn, 0);
     // 24 bytes of header and 2 of main data make records of 32 bytes and more, in steps of 8.
     for size in [0usize, 6, 70, 4000, 4050, 7900, 100, 0, 8, 16, 24, 8100, 3, 8129, 8137, 16_000, 40] {

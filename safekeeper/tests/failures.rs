@@ -110,7 +110,7 @@ fn who_is_not_meant_here_is_told_so() {
     assert!(error.code == ErrorCode::NotFound && error.message.contains(&TimelineId([1; 16]).to_string()), "{error}");
     let error = refused(|hello| hello.system_id = 5);
     assert!(error.code == ErrorCode::Refused && error.message.contains("another Postgres cluster"), "{error}");
-    assert_eq!(refused(|hello| hello.postgres_version = 170_002).code, ErrorCode::Unsupported);
+    assert_eq!(refused(|hello| hello.postgres_version = 160_002).code, ErrorCode::Unsupported);
     assert_eq!(refused(|hello| hello.role = Role::PageReader).code, ErrorCode::Refused);
 
     let mut admin = Client::admin(daemon.address);

@@ -3,6 +3,7 @@
 use crate::heap::{self, Change, Tables, Wanted};
 use crate::random::Random;
 use ironpage_layout::Lsn;
+use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use std::rc::Rc;
@@ -49,7 +50,7 @@ pub struct Beginning {
 impl Beginning {
     /// A beginning after one record with `filler` bytes, on the page that starts at `page`.
     pub fn at(page: Lsn, filler: usize) -> Beginning {
-        let mut writer = WalWriter::new(page, Lsn(page.0 - 256), SYSTEM_ID);
+        let mut writer = WalWriter::new(Major::OLDEST, page, Lsn(page.0 - 256), SYSTEM_ID);
         let (prev, start) = writer.append(Rmgr::Xlog as u8, xlog::NOOP, 0, &main_data_payload(&vec![1; filler]));
         let prefix = writer.bytes().to_vec();
         Beginning { start, prev, prefix, tables: Tables::default(), xid: FIRST_XID - 1, time_us: FIRST_COMMIT_US }
@@ -129,7 +130,7 @@ impl Log {
     /// Adds a record.
     fn append(&mut self, xid: u32, wanted: &Wanted) {
         let Wanted { rmgr, info, payload, changes } = wanted;
-        let mut writer = WalWriter::new(self.end(), self.prev(), SYSTEM_ID);
+        let mut writer = WalWriter::new(Major::OLDEST, self.end(), self.prev(), SYSTEM_ID);
         let (start, end) = writer.append(*rmgr as u8, *info, xid, payload);
         self.bytes.extend_from_slice(writer.bytes());
         changes.iter().for_each(|change| self.tables.apply(change));

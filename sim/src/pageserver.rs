@@ -8,6 +8,7 @@ use ironpage_daemon::cli::Address;
 use ironpage_daemon::warn;
 use ironpage_io::net::Listener;
 use ironpage_io::{cores, spawn};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
 use ironpage_layout::wire::basebackup::Item;
@@ -77,7 +78,12 @@ pub async fn open(store: StoreConfig, safekeepers: impl Into<Pool>) -> Result<Br
     // There is no redo worker. The generator writes only records that native redo can apply; any other record would make reads of
     // its page fail.
     let program = Program { postgres: "/no/postgres".into(), library: "/no/redo.so".into() };
-    Branches::open(TimelinesConfig { dir: DIR.into(), store }, Worker::new(WorkerConfig::new(program)), safekeepers).await
+    Branches::open(
+        TimelinesConfig { dir: DIR.into(), store },
+        Worker::new(WorkerConfig::new(Major::OLDEST, program)),
+        safekeepers,
+    )
+    .await
 }
 
 /// Creates the tenant, and an empty main branch.
@@ -118,7 +124,7 @@ pub async fn import(branches: &Branches, beginning: &Beginning) -> Result<(), Bo
 
 /// The pg_control of an empty cluster after a clean shutdown.
 fn control() -> ControlFile {
-    let mut control = ControlFile::shut_down();
+    let mut control = ControlFile::shut_down(Major::OLDEST);
     control.system_id = U64::new(SYSTEM_ID);
     control.checkpoint_copy.next_xid = U64::new(700);
     control

@@ -56,7 +56,6 @@ pub struct Cluster {
     pub port_base: u16,
 }
 
-pub(crate) const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Each cluster takes 40 ports, and each test process has 100 such ranges.
@@ -211,7 +210,7 @@ impl Cluster {
         let process = self.process("postgres", endpoint);
         let address = process.listen.first().unwrap_or_else(|| panic!("{process:?} listens nowhere"));
         let (host, port) = address.rsplit_once(':').unwrap_or_else(|| panic!("no port in {address}"));
-        let mut command = Command::new(Path::new(POSTGRES_BIN).join(program));
+        let mut command = Command::new(crate::postgres::program(program));
         // In a cluster with TLS, only the unix socket lets a client in without a password.
         let host = if self.dir.join("credentials").exists() { process.data_dir.with_file_name("socket") } else { host.into() };
         command.arg("-h").arg(host).args(["-p", port, "-U", "postgres"]).env("PGCONNECT_TIMEOUT", "10");

@@ -8,6 +8,7 @@
 mod cluster;
 pub mod http;
 pub mod platform;
+pub mod postgres;
 mod remover;
 pub mod s3;
 pub mod secrets;

@@ -1,6 +1,5 @@
 //! A cluster with a control plane, as `ironpage up --control` makes it.
 
-use crate::cluster::POSTGRES_BIN;
 use crate::http::{Answer, read_answer};
 use crate::remover::remove_at_exit;
 use crate::{Cluster, Session, tls, wait_until};
@@ -152,7 +151,7 @@ impl Platform {
 
     /// One of Postgres's programs. It reaches the proxy whatever host name its connection string has.
     pub fn client(&self, program: &str) -> Command {
-        let mut command = Command::new(Path::new(POSTGRES_BIN).join(program));
+        let mut command = Command::new(crate::postgres::program(program));
         command.env("PGHOSTADDR", "127.0.0.1").env("PGCONNECT_TIMEOUT", "120");
         command
     }

@@ -97,8 +97,8 @@ impl Agent {
         }
     }
 
-    pub async fn create_tenant(&self, name: &str) -> Result<(), Error> {
-        self.tell(Request::CreateTenant { name: name.into() }).await
+    pub async fn create_tenant(&self, name: &str, postgres: Option<u32>) -> Result<(), Error> {
+        self.tell(Request::CreateTenant { name: name.into(), postgres }).await
     }
 
     async fn tell(&self, request: Request) -> Result<(), Error> {

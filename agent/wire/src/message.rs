@@ -28,8 +28,8 @@ pub enum Request {
     Report { id: Option<EndpointId> },
     /// Asks for the roles and databases of an endpoint. This wakes nothing.
     Catalog { id: EndpointId },
-    /// Creates a tenant with a branch `main`, which has what initdb makes.
-    CreateTenant { name: String },
+    /// Creates a tenant with a branch `main`, which has what initdb makes. `postgres` is a major version.
+    CreateTenant { name: String, postgres: Option<u32> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

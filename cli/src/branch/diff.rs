@@ -12,6 +12,7 @@ use crate::programs::Programs;
 use crate::progress;
 use crate::sys::Signals;
 use ironpage_host::lease;
+use ironpage_layout::Major;
 use serde_json::json;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -26,11 +27,13 @@ const DIFFERENT: u8 = 1;
 
 pub fn diff(dir: &Path, tenant: &str, [a, b]: [&str; 2], user: &str, format: Format) -> Result<ExitCode> {
     let cluster = Cluster::open(dir)?;
-    let programs = Programs::find()?;
     let signals = Signals::catch(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
         .map_err(|error| Error::Refused(format!("cannot catch signals: {error}")))?;
     // Look for both branches before anything is started.
     let branches = [place::find(&cluster, tenant, a)?.branch, place::find(&cluster, tenant, b)?.branch];
+    // pg_dumpall reads servers up to its own version.
+    let newer = Major::supporting(branches[0].postgres_version.max(branches[1].postgres_version));
+    let programs = Programs::of(newer.map_err(HostError::from)?)?;
     let schema = |branch| schema(dir, tenant, branch, user, &programs, &signals);
     compare(&cluster.run(), [a, b], [schema(&branches[0])?, schema(&branches[1])?], format)
 }

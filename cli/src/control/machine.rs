@@ -15,6 +15,7 @@ use ironpage_agent::{Machine, Role};
 use ironpage_agent_wire::service::{self, SOCKET};
 use ironpage_host::Specification;
 use ironpage_host::commands::Launch;
+use ironpage_layout::Major;
 use ironpage_telemetry::notice::{self, Notice};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -104,14 +105,14 @@ impl Machine for OfCluster {
         })
     }
 
-    fn create_tenant(&self, name: &str) -> ironpage_host::Result<()> {
+    fn create_tenant(&self, name: &str, postgres: Option<Major>) -> ironpage_host::Result<()> {
         let create = |cluster: Cluster| {
-            let api = cluster.api();
+            let (api, programs) = (cluster.api(), tenant::programs_of_new(&cluster, postgres)?);
             let tenant = api.find_tenant(name)?.map_or_else(|| api.create_tenant(name, None), Ok)?;
             if tenant::is_complete(&tenant) {
                 return Ok(());
             }
-            tenant::complete(&cluster, &tenant, Template::of(&cluster, &self.programs, &Owner::of_postgres()?)?)
+            tenant::complete(&cluster, &tenant, Template::of(&cluster, &programs, &Owner::of_postgres()?)?)
         };
         Cluster::open(&self.dir).and_then(create).map_err(Error::into_host)
     }

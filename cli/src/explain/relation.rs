@@ -6,8 +6,8 @@ use crate::cluster::{Cluster, branch_in_words};
 use crate::connstr;
 use crate::error::{Error, HostError, Result};
 use crate::import::relation_file::RelationFile;
-use crate::programs::postgres_bindir;
-use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, SEGMENT_BLOCKS, TABLESPACE_VERSION_DIRECTORY};
+use crate::installed;
+use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, SEGMENT_BLOCKS};
 use ironpage_layout::{BlockNumber, Fork, Oid, RelTag};
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -45,9 +45,7 @@ fn parse_path(path: &str) -> Option<(RelTag, RelationFile)> {
     let (tablespace, database, name) = match path.split('/').collect::<Vec<_>>()[..] {
         ["global", name] => (GLOBAL_TABLESPACE, "0", name),
         ["base", database, name] => (DEFAULT_TABLESPACE, database, name),
-        ["pg_tblspc", tablespace, TABLESPACE_VERSION_DIRECTORY, database, name] | [tablespace, database, name] => {
-            (tablespace.parse().ok()?, database, name)
-        }
+        ["pg_tblspc", tablespace, _, database, name] | [tablespace, database, name] => (tablespace.parse().ok()?, database, name),
         _ => return None,
     };
     let file = RelationFile::parse(name)?;
@@ -76,7 +74,7 @@ fn ask(cluster: &Cluster, branch: &Branch, request: &Request, sql: &str) -> Resu
             branch_in_words(&branch.tenant, &branch.name)
         ))
     })?;
-    let program = postgres_bindir()?.join("psql");
+    let program = installed::any()?.bindir.join("psql");
     let mut command = Command::new(&program);
     connstr::connect(&mut command, cluster, endpoint, user);
     command.env("PGDATABASE", database).env("PGCLIENTENCODING", "UTF8");

@@ -49,7 +49,7 @@ pub struct Request<'a> {
 }
 
 pub fn export(cluster: &Cluster, request: Request<'_>) -> Result<()> {
-    let programs = Programs::find()?;
+    let programs = Programs::of(place::find(cluster, request.tenant, request.branch)?.major()?)?;
     let owner = Owner::of_postgres()?;
     let template = Template::of(cluster, &programs, &owner)?;
     let mut target = Target::prepare(request.out, owner)?;
@@ -136,7 +136,7 @@ impl Target {
     }
 
     fn write(&mut self, cluster: &Cluster, place: &Place, lsn: Lsn, template: &Template) -> Result<Exported> {
-        basebackup::create_tree(&self.dir)?;
+        basebackup::create_tree(&self.dir, place.major()?)?;
         let received = basebackup::fetch_all_pages(&cluster.pageserver(), place.identity(), lsn, &self.dir)?;
         let tablespaces = self.move_tablespaces()?;
         let prepared = fs::read_dir(self.dir.path.join("pg_twophase")).at("list", &self.dir.path)?.count();
@@ -220,7 +220,7 @@ impl Target {
         // The default of a stock server.
         checkpoint.full_page_writes = 1;
         let at = Lsn(lsn.0 - 1).segment_start() + WAL_SEGMENT_SIZE;
-        let wal = CheckpointWal::fabricate(at, received.prev_record_lsn, &checkpoint, system_id, &[])
+        let wal = CheckpointWal::fabricate(control.major()?, at, received.prev_record_lsn, &checkpoint, system_id, &[])
             .map_err(|error| HostError::Endpoint(format!("cannot end the WAL at {at}: {error}")))?;
         for (name, bytes) in wal.files() {
             self.file(&Path::new("pg_wal").join(name), bytes)?;
@@ -241,7 +241,7 @@ impl Target {
             needed += &format!("max_prepared_transactions = '{}'\n", prepared.max(64));
         }
         if received.origins > 10 {
-            needed += &format!("max_replication_slots = '{}'\n", received.origins.max(64));
+            needed += &format!("{} = '{}'\n", template.directory.major.formats().origins_setting, received.origins.max(64));
         }
         // A server that starts without this setting forgets all commit timestamps (CompleteCommitTsInitialization, commit_ts.c).
         if ControlFile::read(&received.control)?.track_commit_timestamp != 0 {

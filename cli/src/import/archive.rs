@@ -7,6 +7,7 @@ use crate::error::{AtPath, Error, Result};
 use crate::progress;
 use flate2::read::MultiGzDecoder;
 use ironpage_layout::Oid;
+use ironpage_layout::postgres::version::is_tablespace_directory;
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -125,7 +126,7 @@ impl Archive {
         }
     }
 
-    /// Moves the data directory to the top: in a tar it may lie below others, like /var/lib/postgresql/15/main. Returns where it
+    /// Moves the data directory to the top: in a tar it may lie below others, like /var/lib/postgresql/17/main. Returns where it
     /// was.
     fn bring_up(&self, data: &Path) -> Result<PathBuf> {
         let mut found = data.to_path_buf();
@@ -334,7 +335,7 @@ fn check_links(path: &Path, links: &[PathBuf]) -> Result<()> {
     let is_data = |link: &&PathBuf| {
         let first = link.iter().next().and_then(|first| first.to_str()).unwrap_or_default();
         // pgsql_tmp has only the temporary files of queries that ran during the backup.
-        (DATA.contains(&first) || first.starts_with("PG_15_")) && !link.iter().any(|part| part == "pgsql_tmp")
+        (DATA.contains(&first) || is_tablespace_directory(first)) && !link.iter().any(|part| part == "pgsql_tmp")
     };
     let Some(link) = links.iter().find(is_data) else { return Ok(()) };
     let why = format!("its '{}' is a symbolic link to files that are not in the tar", link.display());

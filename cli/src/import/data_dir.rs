@@ -7,7 +7,7 @@ use ironpage_layout::postgres::checksum::Checksums;
 use ironpage_layout::postgres::control::{CheckPoint, ControlError, ControlFile, state};
 use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::{DecodedRecord, Next, Verify, WalStream};
-use ironpage_layout::{Lsn, Oid};
+use ironpage_layout::{Lsn, Major, Oid};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ pub const RESIZE_SEGMENTS: &str = "stop its server cleanly, run `pg_resetwal --w
 #[derive(Clone, PartialEq, Debug)]
 pub struct DataDirectory {
     pub dir: PathBuf,
+    pub major: Major,
     /// pg_control as it is imported: on Postgres timeline 1, the only one that our WAL knows.
     pub control: ControlFile,
     /// End of the server's own WAL. No page may be newer.
@@ -41,7 +42,7 @@ pub fn refuse(dir: &Path, why: impl Into<String>, way_out: impl Into<String>) ->
 }
 
 impl DataDirectory {
-    /// Opens a directory. Refuses one that is no data directory, is in use, is of another release, or was not shut down cleanly.
+    /// Opens a directory. Refuses one that is no data directory, is in use, is of an unsupported version, or was not shut down cleanly.
     pub fn open(dir: &Path) -> Result<DataDirectory> {
         check(dir)?;
         let (control_bytes, control) = read_control(dir)?;
@@ -52,7 +53,8 @@ impl DataDirectory {
         let mut ours = control;
         ours.checkpoint_copy.timeline = U32::new(1);
         ours.checkpoint_copy.previous_timeline = U32::new(1);
-        Ok(DataDirectory { dir: dir.to_path_buf(), control: ours, end_lsn, prev_record_lsn, start_lsn, control_bytes })
+        let major = control.major()?;
+        Ok(DataDirectory { dir: dir.to_path_buf(), major, control: ours, end_lsn, prev_record_lsn, start_lsn, control_bytes })
     }
 
     pub fn system_id(&self) -> u64 {
@@ -133,7 +135,7 @@ fn check_version(dir: &Path) -> Result<()> {
         return Err(refuse(
             dir,
             "there is no such directory",
-            "name a data directory of Postgres 15, a tar of one, or postgres://...",
+            "name a data directory of Postgres, a tar of one, or postgres://...",
         ));
     }
     let version = match fs::read_to_string(dir.join("PG_VERSION")) {
@@ -143,11 +145,13 @@ fn check_version(dir: &Path) -> Result<()> {
         }
         read => read.at("read", &dir.join("PG_VERSION"))?,
     };
-    if version.trim() == "15" {
-        return Ok(());
-    }
-    let why = format!("it is of Postgres {}, and only 15 can be imported", version.trim());
-    Err(refuse(dir, why, "upgrade it with pg_upgrade, or copy its data with pg_dump and psql into an endpoint"))
+    let way_out = "upgrade it with pg_upgrade, or copy its data with pg_dump and psql into an endpoint";
+    version.parse::<Major>().map(drop).map_err(|error| refuse(dir, error.to_string(), way_out))
+}
+
+/// The version of Postgres that a data directory belongs to.
+pub fn major_of(dir: &Path) -> Result<Major> {
+    Ok(read_control(dir)?.1.major()?)
 }
 
 fn check_not_running(dir: &Path) -> Result<()> {
@@ -169,7 +173,7 @@ fn check_not_running(dir: &Path) -> Result<()> {
     Err(refuse(dir, format!("its postmaster.pid names process {pid}, which is gone: the server was killed"), way_out))
 }
 
-/// Reads pg_control, and returns its bytes too. Refuses it unless it is of a stock Postgres 15 whose pages and WAL are laid out
+/// Reads pg_control, and returns its bytes too. Refuses it unless it is of a supported Postgres whose pages and WAL are laid out
 /// like ours.
 pub fn read_control(dir: &Path) -> Result<(Vec<u8>, ControlFile)> {
     let path = dir.join("global/pg_control");

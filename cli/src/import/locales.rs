@@ -11,10 +11,10 @@ use ironpage_layout::postgres::collation::{Provider, Used, Versions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// pg_collation (catalog/pg_collation.h).
-const COLLATION: [Column; 11] = {
-    use Column::{Byte, Name, Variable, Word};
-    [Word, Name, Word, Word, Byte, Byte, Word, Variable, Variable, Variable, Variable]
+/// pg_collation (catalog/pg_collation.h) before the columns of its locale.
+const COLLATION: [Column; 7] = {
+    use Column::{Byte, Name, Word};
+    [Word, Name, Word, Word, Byte, Byte, Word]
 };
 /// pg_index (catalog/pg_index.h) up to indcollation.
 const INDEX: [Column; 17] = {
@@ -115,9 +115,10 @@ struct Collation {
 /// The collations of a database that have a version, by oid.
 fn collations(catalog: &SystemCatalog<'_>, database: &Database) -> Result<BTreeMap<u32, Collation>> {
     let rows = catalog.rows_of(database.oid, PG_COLLATION)?;
+    let columns = [&COLLATION[..], &vec![Column::Variable; catalog.major.formats().locale_columns + 1]].concat();
     let collation = |row: &Row| {
         let provider = Provider::of(row.field(&COLLATION, 4)?)?;
-        let (name, version) = (row.text(&COLLATION, 1)?, row.text(&COLLATION, 10)?);
+        let (name, version) = (row.text(&COLLATION, 1)?, row.text(&columns, columns.len() - 1)?);
         Some((row.number(&COLLATION, 0)?, Collation { schema: row.number(&COLLATION, 2)?, name, provider, version }))
     };
     Ok(rows.iter().filter_map(collation).collect())

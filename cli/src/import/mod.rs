@@ -13,7 +13,7 @@ mod sender;
 mod settings;
 mod walk;
 
-pub use data_dir::DataDirectory;
+pub use data_dir::{DataDirectory, major_of};
 pub use locales::collation_versions;
 pub use settings::Settings;
 pub use walk::Report;
@@ -21,8 +21,9 @@ pub use walk::Report;
 use crate::api::{Reach, Tenant};
 use crate::bucket;
 use crate::cluster::{Cluster, check_name, random};
-use crate::error::{AtPath, Error, Result};
-use crate::programs::{self, Programs};
+use crate::error::{AtPath, Error, HostError, Result};
+use crate::installed::server_version;
+use crate::programs::Programs;
 use crate::progress;
 use crate::source;
 use crate::template::Template;
@@ -32,7 +33,7 @@ use data_dir::{is_unrecovered_backup, refuse};
 use ironpage_client::{Identity, Peer};
 use ironpage_layout::postgres::settings::Setting;
 use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
-use ironpage_layout::{Lsn, TimelineId};
+use ironpage_layout::{Lsn, Major, TimelineId};
 use replication::Server;
 use scratch::Scratch;
 use sender::Sender;
@@ -87,7 +88,7 @@ pub fn import(cluster: &Cluster, request: Request<'_>) -> Result<()> {
         Some(tenant) => (tenant, false),
         None => (api.create_tenant(request.tenant, None)?, true),
     };
-    let imported = prepared.import(cluster, &programs, &tenant, request);
+    let imported = prepared.import(cluster, &tenant, request);
     if imported.is_err() && is_new {
         // Nobody has seen the new tenant, so delete it. Report the first failure, not one of the cleanup.
         let _ = api.delete_tenant(request.tenant, Reach::Alone);
@@ -120,6 +121,8 @@ fn check_form(source: &str) -> Result<()> {
 /// A source that is ready to be streamed. If it had to be copied, dropping this deletes the copy.
 struct Prepared {
     directory: DataDirectory,
+    /// The installed release of the source's major version.
+    postgres_version: u32,
     scratch: Option<Scratch>,
     settings: Division,
     /// Says which indexes to rebuild, because this machine sorts text in another way than the source did.
@@ -132,6 +135,8 @@ impl Prepared {
         let shown = request.source_shown();
         let path = Path::new(&shown);
         let (directory, scratch, mut settings) = directory(cluster, programs, &owner, path, request)?;
+        let programs = &programs_for(path, directory.major, programs)?;
+        let postgres_version = server_version(&programs.postgres_bindir)?;
         if settings.lacks_file {
             let locale = locales::usual(&directory.dir)?;
             let alike = Template::in_locale(cluster, programs, &owner, &locale)?.directory.dir;
@@ -140,17 +145,17 @@ impl Prepared {
         let template = Template::of(cluster, programs, &owner)?.directory.dir;
         let usual = Settings::of_directory(&template, None)?.all;
         let rebuilds = locales::to_rebuild(&directory.dir, &collation_versions(&template)?)?;
-        Ok(Prepared { directory, scratch, settings: settings::divide(&settings, &usual, programs), rebuilds })
+        Ok(Prepared { directory, postgres_version, scratch, settings: settings::divide(&settings, &usual, programs), rebuilds })
     }
 
-    fn import(self, cluster: &Cluster, programs: &Programs, tenant: &Tenant, request: Request<'_>) -> Result<Report> {
+    fn import(self, cluster: &Cluster, tenant: &Tenant, request: Request<'_>) -> Result<Report> {
         let mut id = TimelineId::default();
         random(&mut id.0)?;
         let identity = Identity {
             tenant: tenant.id,
             timeline: id,
             system_id: self.directory.system_id(),
-            postgres_version: programs::server_version(&programs.postgres_bindir)?,
+            postgres_version: self.postgres_version,
         };
         progress::line(&format!(
             "importing {} into branch '{}' of tenant '{}'",
@@ -194,7 +199,7 @@ fn directory(
             let settings = known.map_or_else(|| check(&data), Ok)?;
             if is_unrecovered_backup(&data) {
                 backup_wal::check(&data, &settings.preloaded())?;
-                scratch.recover(programs, path, &cluster.logs().join("import.log"))?;
+                scratch.recover(&programs_for(path, major_of(&data)?, programs)?, path, &cluster.logs().join("import.log"))?;
             }
             let directory = DataDirectory::open(&data)?;
             locales::check_databases(&data)?;
@@ -245,11 +250,22 @@ fn check_outline(dir: &Path, config: Option<&Path>, programs: &Programs, owner: 
 /// Refuses what no endpoint on this machine could work with: locales and settings that the machine does not have, and extensions
 /// that write WAL of their own kind. Returns the settings of the directory's server.
 fn check_usable(dir: &Path, config: Option<&Path>, programs: &Programs, owner: &Owner) -> Result<Settings> {
+    let programs = &programs_for(dir, major_of(dir)?, programs)?;
     let settings = Settings::of_directory(dir, config)?;
     resource_managers::check_libraries(dir, &settings.preloaded(), programs)?;
     locales::check_databases(dir)?;
     settings::check(dir, &settings::divide(&settings, &[], programs).kept, programs, owner)?;
     Ok(settings)
+}
+
+/// The programs of the source's version. An import never changes the version of the data.
+fn programs_for(source: &Path, major: Major, any: &Programs) -> Result<Programs> {
+    any.for_major(major).map_err(|error| match error {
+        HostError::Missing { what, way_out } => {
+            refuse(source, format!("it is of Postgres {major}, and {what} is missing"), way_out)
+        }
+        other => other.into(),
+    })
 }
 
 impl Request<'_> {

@@ -10,6 +10,7 @@ use crate::files;
 use crate::programs::Programs;
 use crate::progress;
 use crate::sys;
+use ironpage_layout::Major;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::control::ControlError;
 use ironpage_layout::postgres::settings::{Setting, last_of_each};
@@ -122,14 +123,9 @@ impl Server {
         }
         scratch.open()?;
         let version: u32 = self.ask(programs, scratch, "select current_setting('server_version_num')::int")?;
-        if version / 10_000 != 15 {
-            let why = format!("it is a server of version {}, and only Postgres 15 can be imported", version / 10_000);
-            return Err(refuse(
-                self.name(),
-                why,
-                "upgrade it with pg_upgrade, or copy its data with pg_dump and psql into an endpoint",
-            ));
-        }
+        let way_out = "upgrade it with pg_upgrade, or copy its data with pg_dump and psql into an endpoint";
+        let major = Major::supporting(version).map_err(|error| refuse(self.name(), error.to_string(), way_out))?;
+        let programs = &super::programs_for(self.name(), major, programs)?;
         let about: About = self.ask(programs, scratch, ABOUT)?;
         let settings = self.settings(programs, scratch, &about)?;
         self.check(programs, scratch, &about, &settings)?;
@@ -194,7 +190,7 @@ impl Server {
         }
         // A database without an encoding sends names as they are, which may not be valid UTF-8.
         serde_json::from_str(&String::from_utf8_lossy(&output.stdout))
-            .map_err(|_| refuse(self.name(), "its answer is not that of a Postgres server", "name a server of Postgres 15"))
+            .map_err(|_| refuse(self.name(), "its answer is not that of a Postgres server", "name a server of Postgres"))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::data_dir::refuse;
 use crate::error::Error;
-use crate::programs::{self, Programs};
+use crate::programs::Programs;
 use ironpage_layout::Lsn;
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ pub fn names(value: &str) -> Vec<String> {
 /// The file of a library on this machine, if it is installed.
 pub fn file_of(programs: &Programs, library: &str) -> Option<PathBuf> {
     let name = library.strip_prefix("$libdir/").unwrap_or(library);
-    let dir = programs::pg_config(&programs.postgres_bindir, "--pkglibdir").map(PathBuf::from);
+    let dir = crate::installed::pg_config(&programs.postgres_bindir, "--pkglibdir").map(PathBuf::from);
     let dir = dir.unwrap_or_else(|| programs.postgres_bindir.join("../lib"));
     [dir.join(name), dir.join(format!("{name}.so"))].into_iter().find(|path| path.is_file())
 }

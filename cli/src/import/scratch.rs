@@ -163,7 +163,7 @@ impl Scratch {
             ("max_connections", control.max_connections.get().max(100).to_string()),
             ("max_worker_processes", control.max_worker_processes.get().max(8).to_string()),
             // Far more replication origins than a server follows. The import checks later how many a branch can have.
-            ("max_replication_slots", "1024".into()),
+            (control.major()?.formats().origins_setting, "1024".into()),
             ("max_prepared_transactions", control.max_prepared_xacts.get().max(64).to_string()),
             ("max_locks_per_transaction", control.max_locks_per_xact.get().max(64).to_string()),
             ("track_commit_timestamp", on(control.track_commit_timestamp).into()),

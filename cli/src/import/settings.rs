@@ -19,8 +19,8 @@ use std::process::{Command, Stdio};
 
 /// How deep files may include others (CONF_FILE_MAX_DEPTH, utils/conffiles.h).
 const DEPTH_MAX: usize = 10;
-/// Where Debian keeps the configuration of its clusters, in a directory for each.
-const DEBIAN: &str = "/etc/postgresql/15";
+/// Where Debian keeps the configuration of its clusters, in a directory VERSION/NAME for each.
+const DEBIAN: &str = "/etc/postgresql";
 /// Libraries that act on their own, and on other servers too. A copy of a database must not do that.
 const ACTIVE_LIBRARIES: [&str; 4] = ["pg_cron", "pglogical", "pg_failover_slots", "repmgr"];
 
@@ -113,8 +113,9 @@ fn main_file(dir: &Path, arguments: &[Setting]) -> Option<PathBuf> {
     if inside.is_file() {
         return Some(inside);
     }
-    for entry in fs::read_dir(DEBIAN).into_iter().flatten().flatten() {
-        let path = entry.path().join("postgresql.conf");
+    let below = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    for cluster in below(DEBIAN.into()).flat_map(below) {
+        let path = cluster.join("postgresql.conf");
         let mut all = Vec::new();
         // Errors in the files of other clusters do not matter here.
         let is_read = path.is_file() && read(&path, 0, &mut all, &mut Vec::new()).is_ok();
@@ -306,7 +307,7 @@ mod tests {
 
     #[test]
     fn each_setting_of_the_installed_server_has_its_place() {
-        let programs = Programs { postgres_bindir: crate::programs::postgres_bindir().unwrap(), ..nowhere() };
+        let programs = Programs { postgres_bindir: crate::installed::any().unwrap().bindir, ..nowhere() };
         let output = Command::new(programs.postgres("postgres")).arg("--describe-config").output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         let unknown: Vec<_> =
@@ -323,6 +324,7 @@ mod tests {
             redo_library: none.clone(),
             extension: none.clone(),
             postgres_bindir: none,
+            major: ironpage_layout::Major::OLDEST,
         }
     }
 

@@ -13,10 +13,10 @@ use ironpage_layout::crc::crc32c;
 use ironpage_layout::key::{SLRU_PAGES_PER_SEGMENT, SlruKind};
 use ironpage_layout::postgres::checksum::{self, Checksums};
 use ironpage_layout::postgres::{page, replication_origin};
-use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS, TABLESPACE_VERSION_DIRECTORY};
+use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS};
 use ironpage_layout::wire::MAX_WAL_CHUNK;
 use ironpage_layout::wire::basebackup::Item;
-use ironpage_layout::{BlockNumber, Fork, Oid, RelTag};
+use ironpage_layout::{BlockNumber, Fork, Major, Oid, RelTag};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -24,9 +24,7 @@ use std::path::{Path, PathBuf};
 
 /// Prepared transactions an endpoint can take over: its max_prepared_transactions.
 const PREPARED_MAX: usize = 64;
-/// Bytes of a relation map (RelMapFile, utils/cache/relmapper.c) and of what its CRC covers; its magic number.
-const MAP_SIZE: usize = 512;
-const MAP_CRC_OFFSET: usize = 504;
+/// RELMAPPER_FILEMAGIC (utils/cache/relmapper.c).
 const MAP_MAGIC: u32 = 0x0059_2717;
 /// Maximum size of a prepared transaction's file, in bytes: MaxAllocSize bounds what Postgres reads (ReadTwoPhaseFile,
 /// twophase.c), and a frame bounds what we send.
@@ -103,7 +101,7 @@ impl Walk<'_> {
                 }
                 "pg_filenode.map" => {
                     let map = fs::read(&path).at("read", &path)?;
-                    check_map(&path, &map)?;
+                    check_map(self.source.major, &path, &map)?;
                     self.sender.item(&Item::RelMap { tablespace, database, map: &map })?;
                 }
                 name => {
@@ -236,7 +234,7 @@ impl Walk<'_> {
 
     fn two_phase(&mut self) -> Result<()> {
         for (path, name) in entries(&self.source.dir.join("pg_twophase"))? {
-            let Some(xid) = u32::from_str_radix(&name, 16).ok().filter(|_| name.len() == 8) else { continue };
+            let Some(xid) = self.source.major.two_phase_xid(&name) else { continue };
             let length = fs::metadata(&path).at("look at", &path)?.len();
             if length > TWO_PHASE_BYTES_MAX - 4096 {
                 return Err(self.damaged(format!("the prepared transaction in {} has {length} bytes, too many", path.display())));
@@ -330,10 +328,11 @@ impl Report {
     }
 }
 
-fn check_map(path: &Path, map: &[u8]) -> Result<()> {
+fn check_map(major: Major, path: &Path, map: &[u8]) -> Result<()> {
+    let (bytes, crc_offset) = (major.formats().rel_map_bytes, major.formats().rel_map_crc_offset);
     let word = |at: usize| map.get(at..at + 4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
-    let covered = map.get(..MAP_CRC_OFFSET).unwrap_or_default();
-    if map.len() == MAP_SIZE && word(0) == Some(MAP_MAGIC) && word(MAP_CRC_OFFSET) == Some(crc32c(covered)) {
+    let covered = map.get(..crc_offset).unwrap_or_default();
+    if map.len() == bytes && word(0) == Some(MAP_MAGIC) && word(crc_offset) == Some(crc32c(covered)) {
         return Ok(());
     }
     Err(refuse(path, "the relation map is damaged", "restore a backup; its own server could not start with it either"))
@@ -341,15 +340,15 @@ fn check_map(path: &Path, map: &[u8]) -> Result<()> {
 
 /// The tablespaces besides the two that always exist, each with its directory for this server version.
 fn tablespaces(source: &DataDirectory) -> Result<Vec<(Oid, PathBuf)>> {
-    let mut found = Vec::new();
+    let (mut found, version) = (Vec::new(), source.major.formats().tablespace_directory);
     for (path, name) in entries(&source.dir.join("pg_tblspc"))? {
         let Ok(oid) = name.parse::<Oid>() else { continue };
-        let directory = path.join(TABLESPACE_VERSION_DIRECTORY);
+        let directory = path.join(version);
         if !directory.is_dir() {
             let target = fs::read_link(&path).unwrap_or(path);
             return Err(refuse(
                 &source.dir,
-                format!("tablespace {oid} has no directory {}/{TABLESPACE_VERSION_DIRECTORY}", target.display()),
+                format!("tablespace {oid} has no directory {}/{version}", target.display()),
                 "bring the tablespace back to where pg_tblspc's link points, or point the link to it",
             ));
         }

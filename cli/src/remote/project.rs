@@ -9,6 +9,7 @@ use crate::output::{self, Format};
 use crate::{moment, tenant};
 use clap::{ArgGroup, Subcommand};
 use ironpage_control_api::{NewProject, Project, ProjectChange, ProjectChanged, ProjectCreated, ProjectState};
+use ironpage_layout::Major;
 use serde_json::{Value, json};
 
 #[derive(Subcommand)]
@@ -43,6 +44,9 @@ pub struct Create {
     /// Name of its first role [default: app]
     #[arg(long, value_name = "NAME")]
     role: Option<String>,
+    /// Its major version of Postgres [default: that of the server's tenant main]
+    #[arg(long, value_name = "VERSION")]
+    postgres: Option<Major>,
     /// Name of its first database [default: app]
     #[arg(long, value_name = "NAME")]
     database: Option<String>,
@@ -93,7 +97,9 @@ pub struct Set {
 impl From<&tenant::Verb> for Verb {
     fn from(verb: &tenant::Verb) -> Verb {
         match verb {
-            tenant::Verb::Create { name, json } => Verb::Create(Create { name: name.clone(), json: *json, ..Create::default() }),
+            tenant::Verb::Create { name, postgres, json } => {
+                Verb::Create(Create { name: name.clone(), postgres: *postgres, json: *json, ..Create::default() })
+            }
             tenant::Verb::List { json } => Verb::List { json: *json },
             tenant::Verb::Set { name, history, json } => {
                 Verb::Set(Set { name: Some(name.clone()), history: Some(*history), json: *json, ..Set::default() })
@@ -133,6 +139,7 @@ fn create(target: &Target, request: &Create) -> Result<()> {
     let new = NewProject {
         name: request.name.clone(),
         branch: None,
+        postgres_version: request.postgres.map(Major::number),
         role: request.role.clone(),
         database: request.database.clone(),
         superuser: request.superuser.then_some(true),

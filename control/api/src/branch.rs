@@ -50,6 +50,9 @@ pub enum BranchState {
 /// What the storage has of a branch. An LSN is a position in Postgres's write-ahead log.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct BranchStorage {
+    /// Its major version of Postgres.
+    #[schema(example = 17)]
+    pub postgres_version: u32,
     /// Where its own history begins.
     #[schema(example = "0/1500028")]
     pub start_lsn: String,

@@ -43,6 +43,10 @@ pub struct NewProject {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 1, max_length = 128)]
     pub branch: Option<String>,
+    /// Its major version of Postgres, which must be installed on the server. Default: the version of the server's tenant `main`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(example = 17)]
+    pub postgres_version: Option<u32>,
     /// The name of its first role. Default: `app`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 1, max_length = 63)]

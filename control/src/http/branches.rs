@@ -225,6 +225,7 @@ pub async fn shown(app: &App, row: rows::Branch) -> Branch {
 
 fn with_storage(row: rows::Branch, stored: Option<&ironpage_api::Branch>) -> Branch {
     let storage = stored.filter(|_| row.is_created).map(|stored| BranchStorage {
+        postgres_version: stored.postgres_version / 10_000,
         start_lsn: stored.start_lsn.to_string(),
         oldest_lsn: stored.readable_lsn.to_string(),
         head_lsn: stored.last_record_lsn.to_string(),

@@ -8,6 +8,7 @@ use crate::store::{Session, rows};
 use crate::{names, passwords, settings, storage};
 use axum::Json;
 use ironpage_control_api::*;
+use ironpage_layout::Major;
 
 const HISTORY_SECONDS_DEFAULT: u32 = 7 * 86_400;
 const FIRST_NAME_DEFAULT: &str = "app";
@@ -53,6 +54,8 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     names::check_branch(&branch_name)?;
     names::check_role(&role)?;
     names::check_database(&database)?;
+    let major = new.postgres_version.map(|number| number.to_string().parse::<Major>());
+    major.transpose().map_err(|error| Error::bad_request(error.to_string()))?;
     let superuser = roles::may_be_superuser(&call.app, new.superuser)?;
     let defaults = settings::changed(&settings::defaults(), new.endpoint_defaults.as_ref())?;
     let (id, branch_id, endpoint_id) = (names::new_id("pr")?, names::new_id("br")?, names::new_id("ep")?);
@@ -74,7 +77,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     passwords::make_current(&db, &branch_id, &role, &verifier).await?;
     let steps = vec![
         Step::Define,
-        Step::CreateTenant,
+        Step::CreateTenant { postgres: new.postgres_version },
         Step::SetHistory,
         Step::CreateRole { name: role.clone(), verifier, superuser },
         Step::CreateDatabase { name: database, owner: role },

@@ -32,7 +32,10 @@ pub enum Step {
     Wake,
     /// Suspends the held endpoints, or else the operation's endpoint.
     Suspend,
-    CreateTenant,
+    CreateTenant {
+        #[serde(default)]
+        postgres: Option<u32>,
+    },
     SetHistory,
     CreateBranch {
         parent_id: String,
@@ -108,7 +111,9 @@ impl Step {
                 fault::around("a start", app.agent.wake(&definitions::agent_id(&endpoint.id)?)).await?;
             }
             Step::Suspend => suspend(app, operation).await?,
-            Step::CreateTenant => fault::around("the creation of a tenant", app.agent.create_tenant(project_id)).await?,
+            Step::CreateTenant { postgres } => {
+                fault::around("the creation of a tenant", app.agent.create_tenant(project_id, *postgres)).await?
+            }
             Step::SetHistory => set_history(app, project_id).await?,
             Step::CreateBranch { parent_id, at } => create_branch(app, &branch().await?, parent_id, *at).await?,
             Step::CheckMoment => {
@@ -173,7 +178,7 @@ impl Step {
             Step::EraseUnfinished => "deleting what was created",
             Step::Wake => "starting the endpoint",
             Step::Suspend => "stopping endpoints",
-            Step::CreateTenant => "creating the project's storage",
+            Step::CreateTenant { .. } => "creating the project's storage",
             Step::SetHistory => "setting the history window",
             Step::CreateBranch { .. } => "creating the branch's storage",
             Step::CheckMoment | Step::NoteTimeline { .. } => "checking the branch",

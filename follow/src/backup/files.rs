@@ -1,6 +1,7 @@
 //! What the files of a data directory are, by their names.
 
 use super::BASE;
+use ironpage_layout::Major;
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::replication_origin;
 use ironpage_layout::rel::{GLOBAL_TABLESPACE, Oid};
@@ -43,12 +44,14 @@ pub struct RelationFile {
 
 /// What the file at `path` is, in the archive of `tablespace` or in the base's. Free space maps are left out: they are
 /// hints, and no WAL keeps them right.
-pub fn of(tablespace: Option<Oid>, path: &str) -> Option<DataFile> {
+pub fn of(major: Major, tablespace: Option<Oid>, path: &str) -> Option<DataFile> {
     let parts: Vec<&str> = path.split('/').collect();
     if let Some(tablespace) = tablespace {
         return match parts[..] {
             // TABLESPACE_VERSION_DIRECTORY: releases share a tablespace's directory.
-            [version, database, name] if version.starts_with("PG_15_") => in_database(tablespace, database.parse().ok()?, name),
+            [version, database, name] if version == major.formats().tablespace_directory => {
+                in_database(tablespace, database.parse().ok()?, name)
+            }
             _ => None,
         };
     }
@@ -59,7 +62,7 @@ pub fn of(tablespace: Option<Oid>, path: &str) -> Option<DataFile> {
         ["global", "pg_control"] => Some(DataFile::Control),
         ["global", name] => in_database(GLOBAL_TABLESPACE, 0, name),
         ["base", database, name] => in_database(BASE, database.parse().ok()?, name),
-        ["pg_twophase", name] if name.len() == 8 => Some(DataFile::TwoPhase { xid: u32::from_str_radix(name, 16).ok()? }),
+        ["pg_twophase", name] => Some(DataFile::TwoPhase { xid: major.two_phase_xid(name)? }),
         [.., name] => {
             let directory = path.strip_suffix(name)?.strip_suffix('/')?;
             let slru = SlruKind::ALL.into_iter().find(|slru| slru.directory() == directory)?;
@@ -95,17 +98,20 @@ mod tests {
         let relation = |tablespace, database, relation, fork, segment| {
             Some(DataFile::Relation(RelationFile { rel: RelTag { tablespace, database, relation }, fork, segment }))
         };
-        assert_eq!(of(None, "global/1262"), relation(1664, 0, 1262, Fork::Main, 0));
-        assert_eq!(of(None, "base/5/16384.3"), relation(1663, 5, 16384, Fork::Main, 3));
-        assert_eq!(of(None, "base/5/16384_vm.1"), relation(1663, 5, 16384, Fork::Vm, 1));
-        assert_eq!(of(Some(16999), "PG_15_202209061/5/16384_init"), relation(16999, 5, 16384, Fork::Init, 0));
-        assert_eq!(of(Some(16999), "PG_14_202107181/5/16384"), None);
-        assert_eq!(of(None, "base/5/PG_VERSION"), Some(DataFile::Version { tablespace: 1663, database: 5 }));
-        assert_eq!(of(None, "global/pg_filenode.map"), Some(DataFile::RelationMap { tablespace: 1664, database: 0 }));
-        assert_eq!(of(None, "pg_xact/00A1"), Some(DataFile::Slru { slru: SlruKind::Clog, segment: 0xA1 }));
-        assert_eq!(of(None, "pg_multixact/members/0000"), Some(DataFile::Slru { slru: SlruKind::MultiMembers, segment: 0 }));
-        assert_eq!(of(None, "pg_twophase/000002F0"), Some(DataFile::TwoPhase { xid: 0x2F0 }));
-        assert_eq!(of(None, "pg_logical/replorigin_checkpoint"), Some(DataFile::ReplicationOrigins));
+        assert_eq!(of(Major::V15, None, "global/1262"), relation(1664, 0, 1262, Fork::Main, 0));
+        assert_eq!(of(Major::V15, None, "base/5/16384.3"), relation(1663, 5, 16384, Fork::Main, 3));
+        assert_eq!(of(Major::V15, None, "base/5/16384_vm.1"), relation(1663, 5, 16384, Fork::Vm, 1));
+        assert_eq!(of(Major::V15, Some(16999), "PG_15_202209061/5/16384_init"), relation(16999, 5, 16384, Fork::Init, 0));
+        assert_eq!(of(Major::V15, Some(16999), "PG_14_202107181/5/16384"), None);
+        assert_eq!(of(Major::V15, None, "base/5/PG_VERSION"), Some(DataFile::Version { tablespace: 1663, database: 5 }));
+        assert_eq!(of(Major::V15, None, "global/pg_filenode.map"), Some(DataFile::RelationMap { tablespace: 1664, database: 0 }));
+        assert_eq!(of(Major::V15, None, "pg_xact/00A1"), Some(DataFile::Slru { slru: SlruKind::Clog, segment: 0xA1 }));
+        assert_eq!(
+            of(Major::V15, None, "pg_multixact/members/0000"),
+            Some(DataFile::Slru { slru: SlruKind::MultiMembers, segment: 0 })
+        );
+        assert_eq!(of(Major::V15, None, "pg_twophase/000002F0"), Some(DataFile::TwoPhase { xid: 0x2F0 }));
+        assert_eq!(of(Major::V15, None, "pg_logical/replorigin_checkpoint"), Some(DataFile::ReplicationOrigins));
         for other in [
             "PG_VERSION",
             "backup_label",
@@ -115,7 +121,7 @@ mod tests {
             "pg_stat/x",
             "",
         ] {
-            assert_eq!(of(None, other), None, "{other}");
+            assert_eq!(of(Major::V15, None, other), None, "{other}");
         }
     }
 }

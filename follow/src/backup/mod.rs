@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use crate::pq::Message;
 use crate::source::Source;
 use files::{DataFile, RelationFile};
+use ironpage_layout::Major;
 use ironpage_layout::key::SLRU_PAGES_PER_SEGMENT;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::replication_origin;
@@ -92,8 +93,9 @@ impl Read for Archives<'_> {
 /// Reads all archives of the backup that `source` has begun. Gives everything to `sink`, in the order that an import
 /// needs, except for pg_control, which is returned as it was copied.
 pub fn read(source: &mut Source, sink: &mut dyn FnMut(&Item<'_>) -> Result<()>) -> Result<ControlFile> {
+    let major = source.major()?;
     let mut archives = Archives { source, message: None, read: 0, next: None, failed: None };
-    let mut items = Items { sink, sizes: HashMap::new(), control: None };
+    let mut items = Items { major, sink, sizes: HashMap::new(), control: None };
     while let Some(name) = archives.next_archive()? {
         let oid: Option<Oid> = name.strip_suffix(".tar").and_then(|stem| stem.parse().ok());
         if oid.is_none() && name != "base.tar" {
@@ -137,6 +139,7 @@ impl From<Error> for Stop {
 
 /// Turns files into items.
 struct Items<'a> {
+    major: Major,
     sink: &'a mut dyn FnMut(&Item<'_>) -> Result<()>,
     /// Blocks of forks that may have several segments, because these files come in any order.
     sizes: HashMap<(RelTag, Fork), u32>,
@@ -147,7 +150,7 @@ impl Items<'_> {
     /// Handles one file. `tablespace` is the one whose archive has the file; `None` for the base.
     fn file<R: Read>(&mut self, tablespace: Option<Oid>, entry: &mut Entry<'_, R>) -> std::result::Result<(), Stop> {
         let path = entry.path().to_string();
-        let Some(file) = files::of(tablespace, &path) else { return Ok(()) };
+        let Some(file) = files::of(self.major, tablespace, &path) else { return Ok(()) };
         match file {
             DataFile::Control => {
                 let bytes = whole(entry, &path)?;

@@ -3,6 +3,7 @@
 use crate::backup::files::{self, DataFile};
 use crate::error::{Error, Result};
 use crate::pq::Connection;
+use ironpage_layout::Major;
 use ironpage_layout::RelTag;
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::rel::Oid;
@@ -133,13 +134,11 @@ impl<'a> Catalogue<'a> {
 
 /// The relation whose first file is at `path`, as pg_relation_filepath names it.
 fn rel_of(path: &str) -> Option<RelTag> {
-    let file = match path.strip_prefix("pg_tblspc/") {
-        Some(rest) => {
-            let (tablespace, rest) = rest.split_once('/')?;
-            files::of(Some(tablespace.parse().ok()?), rest)
-        }
-        None => files::of(None, path),
+    let (tablespace, rest) = match path.strip_prefix("pg_tblspc/").and_then(|rest| rest.split_once('/')) {
+        Some((tablespace, rest)) => (Some(tablespace.parse().ok()?), rest),
+        None => (None, path),
     };
+    let file = Major::ALL.into_iter().find_map(|major| files::of(major, tablespace, rest));
     match file {
         Some(DataFile::Relation(file)) => Some(file.rel),
         _ => None,

@@ -4,7 +4,7 @@ use super::local::{self, Note, STATISTICS};
 use crate::user::Owner;
 use ironpage_layout::bundle::{BundleEntry, BundleHead, FILE, LENGTH, MAGIC};
 use ironpage_layout::crc::{crc32c, crc32c_append};
-use ironpage_layout::rel::TABLESPACE_VERSION_DIRECTORY;
+use ironpage_layout::postgres::version::is_tablespace_directory;
 use ironpage_layout::{Lsn, TimelineId};
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
@@ -89,7 +89,9 @@ fn is_allowed(kind: u8, path: &str) -> bool {
     let (database, name) = match path.split('/').collect::<Vec<_>>()[..] {
         [STATISTICS, name] => return kind == FILE && !matches!(name, "" | "." | ".."),
         ["base", database, name] => (database, name),
-        ["pg_tblspc", tablespace, TABLESPACE_VERSION_DIRECTORY, database, name] if is_number(tablespace) => (database, name),
+        ["pg_tblspc", tablespace, version, database, name] if is_number(tablespace) && is_tablespace_directory(version) => {
+            (database, name)
+        }
         _ => return false,
     };
     let (name, segment) = name.split_once('.').unwrap_or((name, "0"));
@@ -171,7 +173,7 @@ mod tests {
     #[test]
     fn only_paths_that_a_stop_keeps_are_unpacked() {
         let dir = std::env::temp_dir().join(format!("ironpage-bundle-paths-{}", std::process::id()));
-        for path in ["pg_stat/pgstat.stat", "base/5/9.1", &format!("pg_tblspc/7/{TABLESPACE_VERSION_DIRECTORY}/5/9_vm")] {
+        for path in ["pg_stat/pgstat.stat", "base/5/9.1", "pg_tblspc/7/PG_17_202406281/5/9_vm"] {
             unpack_anew(&golden(path), &dir).unwrap();
         }
         let absolute = format!("{}/base/5/9", dir.display());

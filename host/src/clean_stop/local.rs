@@ -11,7 +11,8 @@ use crate::log;
 use crate::paths::{DataDir, Paths};
 use crate::user::Owner;
 use ironpage_layout::postgres::control::{ControlFile, state};
-use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS, TABLESPACE_VERSION_DIRECTORY};
+use ironpage_layout::postgres::version::is_tablespace_directory;
+use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS};
 use ironpage_layout::{Lsn, Oid, RelTag, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +130,9 @@ fn flush_all(directory: &Path) -> Result<()> {
 /// have no unlogged tables, and no maps that matter.
 fn database_directories(root: &Path) -> Vec<PathBuf> {
     let below = |directory: PathBuf| names(&root.join(&directory)).into_iter().map(move |name| directory.join(name));
-    let tablespaces = below("pg_tblspc".into()).map(|tablespace| tablespace.join(TABLESPACE_VERSION_DIRECTORY));
+    let tablespaces = below("pg_tblspc".into()).flat_map(below);
+    let tablespaces =
+        tablespaces.filter(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(is_tablespace_directory));
     std::iter::once(PathBuf::from("base")).chain(tablespaces).flat_map(below).collect()
 }
 
@@ -298,6 +301,7 @@ fn take_of_database(data_dir: &DataDir, kept: &Path, directory: &Path, forks: &F
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ironpage_layout::Major;
     use zerocopy::little_endian::{I32, U64};
 
     const BRANCH: TimelineId = TimelineId([1; 16]);
@@ -326,7 +330,7 @@ mod tests {
         }
 
         fn stop(&self, data_dir: &DataDir, how: i32) {
-            let mut control = ControlFile::shut_down();
+            let mut control = ControlFile::shut_down(Major::OLDEST);
             control.state = I32::new(how);
             control.checkpoint = U64::new(END.0);
             fs::create_dir_all(data_dir.path.join("global")).unwrap();

@@ -308,7 +308,6 @@ impl Supervisor {
     }
 
     fn round(&mut self, rule: Rule) -> Result<End> {
-        self.choose_server()?;
         match self.endpoint.at {
             Some(point) => self.read_only_round(point),
             None => self.primary_round(rule),
@@ -316,7 +315,8 @@ impl Supervisor {
     }
 
     /// Chooses the programs for this start. Postgres's package may have been upgraded since the last one.
-    fn choose_server(&mut self) -> Result<()> {
+    fn choose_server(&mut self, place: &Place) -> Result<()> {
+        self.installed = self.installed.for_major(place.major()?)?;
         let (installed, paths) = (self.installed.clone(), self.endpoint.paths.clone());
         let Choice { programs, warning } = server::choose(&installed, &paths, |doing| {
             log::write(log::Level::Info, doing);
@@ -334,6 +334,7 @@ impl Supervisor {
     fn read_only_round(&mut self, point: Point) -> Result<End> {
         let began = Instant::now();
         let (mut place, mut renewal) = self.lease(point)?;
+        self.choose_server(&place)?;
         let data_dir = self.endpoint.paths.read_only_data_dir(&self.owner);
         self.keep_last_settings();
         self.remove_other_data_dirs(&data_dir);
@@ -390,6 +391,7 @@ impl Supervisor {
     fn primary_round(&mut self, rule: Rule) -> Result<End> {
         let began = Instant::now();
         let place = self.find_branch()?;
+        self.choose_server(&place)?;
         if self.state.timeline.replace(place.branch.id) != Some(place.branch.id) {
             // Terms of one timeline say nothing about those of another.
             self.record = Record::default();
@@ -542,7 +544,7 @@ impl Supervisor {
     fn try_fill_data_dir(&mut self, place: &Place, won: &Won, members: &mut Contacts, data_dir: &DataDir) -> Result<Settings> {
         let (lsn, system_id, identity) = (won.start_lsn, place.branch.system_id, place.identity());
         data_dir.create()?;
-        basebackup::create_tree(data_dir)?;
+        basebackup::create_tree(data_dir, self.programs.major)?;
         let fetch = || basebackup::fetch(&self.endpoint.pageserver, identity, won.term, lsn, data_dir);
         let read = |members: &Contacts| wal::read(&members.peers(), identity, won.term, lsn.segment_start(), lsn);
         let (received, prefix) = beside(|| library::install_beside(&self.endpoint, &self.programs, fetch), || read(members));

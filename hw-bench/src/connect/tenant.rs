@@ -13,6 +13,7 @@ use crate::{interrupt, progress, proposer};
 use anyhow::{Context, anyhow, bail, ensure};
 use ironpage_api::NewTenant;
 use ironpage_client::{Client, Identity};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::Kind;
@@ -73,7 +74,7 @@ impl<'a> ScratchTenant<'a> {
             items += 1;
             client.send(Kind::ImportItem, 1, Term(0), |out| item.encode(out))
         };
-        let mut control = ControlFile::shut_down();
+        let mut control = ControlFile::shut_down(Major::OLDEST);
         control.system_id = U64::new(identity.system_id);
         send(Item::Control(&control.to_bytes()))?;
         let (rel, fork) = (reads::REL, Fork::Main);

@@ -4,6 +4,7 @@ use super::measure::{Spread, TypeRow};
 use super::sample::{CHAIN, Sample, Samples};
 use crate::Options;
 use anyhow::{Context, ensure};
+use ironpage_layout::Major;
 use ironpage_pageserver::worker::{PageTag, RedoRecord, Worker, WorkerConfig, pin};
 use std::time::Instant;
 
@@ -15,7 +16,7 @@ pub struct Chains {
 
 pub fn worker(options: &Options) -> anyhow::Result<Worker> {
     let (postgres, library) = (options.postgres_bindir.join("postgres"), options.bin_dir.join("redo.so"));
-    Ok(Worker::new(WorkerConfig::new(pin(&postgres, &library, &options.dir.join("redo-worker"))?)))
+    Ok(Worker::new(WorkerConfig::new(Major::OLDEST, pin(&postgres, &library, &options.dir.join("redo-worker"))?)))
 }
 
 /// Measures the worker with the samples of each type, and adds the results to `types`. The worker's pages must equal those from

@@ -9,6 +9,7 @@ use crate::proposer::{self, FIRST, Proposer, SYSTEM_ID};
 use crate::random::Random;
 use crate::{client, interrupt, progress};
 use anyhow::{Context, ensure};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::build::WalWriter;
 use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE};
@@ -101,7 +102,7 @@ impl Tenant {
             items += 1;
             client.send(Kind::ImportItem, |out| item.encode(out))
         };
-        let mut control = ControlFile::shut_down();
+        let mut control = ControlFile::shut_down(Major::OLDEST);
         control.system_id = U64::new(SYSTEM_ID);
         control.checkpoint_copy.next_xid = U64::new(700);
         send(Item::Control(&control.to_bytes()))?;

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 pub enum Provider {
     Libc,
     Icu,
+    /// Postgres itself. Its order never changes within a major version.
+    Builtin,
 }
 
 impl Provider {
@@ -15,6 +17,7 @@ impl Provider {
         match byte {
             b"c" => Some(Provider::Libc),
             b"i" => Some(Provider::Icu),
+            b"b" => Some(Provider::Builtin),
             _ => None,
         }
     }
@@ -42,6 +45,7 @@ impl Versions {
         match provider {
             Provider::Libc => self.libc == version,
             Provider::Icu => self.icu.contains(version),
+            Provider::Builtin => true,
         }
     }
 
@@ -70,6 +74,7 @@ impl Versions {
     fn difference(&self, collation: &Used) -> String {
         let (library, here) = match collation.provider {
             Provider::Libc => ("glibc", self.libc.clone()),
+            Provider::Builtin => ("built-in collations", collation.version.clone()),
             Provider::Icu if self.icu.is_empty() => ("ICU collations", "of no known version".to_string()),
             Provider::Icu => ("ICU collations", Vec::from_iter(self.icu.iter().cloned()).join(" and ")),
         };

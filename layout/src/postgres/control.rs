@@ -1,13 +1,11 @@
-//! global/pg_control of Postgres 15 (catalog/pg_control.h).
+//! global/pg_control (catalog/pg_control.h).
 
+use super::bytes::Reader;
+use super::version::Major;
 use crate::crc::crc32c;
 use zerocopy::little_endian::{F64, I32, I64, U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// PG_CONTROL_VERSION of Postgres 13 to 15.
-pub const CONTROL_VERSION: u32 = 1300;
-/// CATALOG_VERSION_NO of Postgres 15 (catalog/catversion.h).
-pub const CATALOG_VERSION: u32 = 202_209_061;
 /// PG_CONTROL_FILE_SIZE: the file is padded to this with zeros.
 pub const CONTROL_FILE_SIZE: usize = 8192;
 
@@ -31,7 +29,9 @@ pub struct CheckPoint {
     pub timeline: U32,
     pub previous_timeline: U32,
     pub full_page_writes: u8,
-    pub padding: [u8; 7],
+    pub padding: [u8; 3],
+    /// Padding in the oldest version.
+    pub wal_level: I32,
     /// Next transaction id, with the epoch in the high half.
     pub next_xid: U64,
     pub next_oid: U32,
@@ -97,16 +97,12 @@ pub struct ControlFile {
     pub float8_by_value: u8,
     pub padding6: [u8; 3],
     pub data_checksum_version: U32,
-    pub mock_authentication_nonce: [u8; 32],
-    pub crc: U32,
-    pub padding7: [u8; 4],
+    /// Fields that Ironpage only passes on, and the CRC, whose place depends on the version.
+    pub tail: [u8; 40],
 }
 /// sizeof(ControlFileData): the bytes of the file before its padding.
 pub const CONTROL_SIZE: usize = size_of::<ControlFile>();
 const _: () = assert!(CONTROL_SIZE == 296);
-/// Number of bytes that the CRC covers.
-const CRC_OFFSET: usize = std::mem::offset_of!(ControlFile, crc);
-const _: () = assert!(CRC_OFFSET == 288);
 
 /// The bytes are not a pg_control that this version can read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -114,7 +110,10 @@ const _: () = assert!(CRC_OFFSET == 288);
 pub enum ControlError {
     #[error("pg_control has {0} bytes, not at least 296")]
     Short(usize),
-    #[error("pg_control is of version {control} and catalog version {catalog}: only Postgres 15 (1300, 202209061) is supported")]
+    #[error(
+        "pg_control is of version {control} and catalog version {catalog}: only Postgres {} are supported",
+        Major::all_in_words()
+    )]
     Version { control: u32, catalog: u32 },
     #[error("pg_control has CRC {found:#010x}, it says {expected:#010x}: it is damaged")]
     Crc { expected: u32, found: u32 },
@@ -133,7 +132,7 @@ impl CheckPoint {
 
     /// The bytes of the struct, with zeros as padding.
     pub fn to_bytes(&self) -> [u8; 88] {
-        let clean = CheckPoint { padding: [0; 7], padding2: [0; 4], padding3: [0; 4], ..*self };
+        let clean = CheckPoint { padding: [0; 3], padding2: [0; 4], padding3: [0; 4], ..*self };
         zerocopy::transmute!(clean)
     }
 }
@@ -142,13 +141,10 @@ impl ControlFile {
     /// Decodes the struct from the whole file, or from its first bytes without the file's padding.
     pub fn read(bytes: &[u8]) -> Result<ControlFile, ControlError> {
         let (control, _) = ControlFile::read_from_prefix(bytes).map_err(|_| ControlError::Short(bytes.len()))?;
-        let (version, catalog) = (control.control_version.get(), control.catalog_version.get());
-        if version != CONTROL_VERSION || catalog != CATALOG_VERSION {
-            return Err(ControlError::Version { control: version, catalog });
-        }
-        let found = crc32c(bytes.get(..CRC_OFFSET).unwrap_or_default());
-        if found != control.crc.get() {
-            return Err(ControlError::Crc { expected: control.crc.get(), found });
+        let (covered, rest) = control.as_bytes().split_at(control.major()?.formats().control_crc_offset);
+        let (found, expected) = (crc32c(covered), Reader::new(rest).u32().unwrap_or_default());
+        if found != expected {
+            return Err(ControlError::Crc { expected, found });
         }
         let fixed = [
             ("the block size", control.block_size, 8192),
@@ -167,12 +163,19 @@ impl ControlFile {
         Ok(control)
     }
 
+    /// The version of Postgres that wrote it. This never fails for a result of [`ControlFile::read`].
+    pub fn major(&self) -> Result<Major, ControlError> {
+        let (control, catalog) = (self.control_version.get(), self.catalog_version.get());
+        Major::find(|formats| formats.control_version == control && formats.catalog_version == catalog)
+            .ok_or(ControlError::Version { control, catalog })
+    }
+
     /// The pg_control of an empty cluster after a clean shutdown, with only the fields set that Ironpage reads. Tests,
     /// simulations and fuzz targets start from it.
-    pub fn shut_down() -> ControlFile {
+    pub fn shut_down(major: Major) -> ControlFile {
         let mut control = ControlFile::new_zeroed();
-        control.control_version = U32::new(CONTROL_VERSION);
-        control.catalog_version = U32::new(CATALOG_VERSION);
+        control.control_version = U32::new(major.formats().control_version);
+        control.catalog_version = U32::new(major.formats().catalog_version);
         control.state = I32::new(state::SHUTDOWNED);
         control.max_align = U32::new(8);
         control.block_size = U32::new(8192);
@@ -185,19 +188,21 @@ impl ControlFile {
 
     /// The bytes of the struct, with the right CRC and with zeros as padding.
     pub fn to_bytes(&self) -> [u8; CONTROL_SIZE] {
-        let mut clean = ControlFile {
-            checkpoint_copy: CheckPoint { padding: [0; 7], padding2: [0; 4], padding3: [0; 4], ..self.checkpoint_copy },
+        let clean = ControlFile {
+            checkpoint_copy: CheckPoint { padding: [0; 3], padding2: [0; 4], padding3: [0; 4], ..self.checkpoint_copy },
             padding: [0; 4],
             padding2: [0; 4],
             padding3: [0; 3],
             padding4: [0; 3],
             padding5: [0; 3],
             padding6: [0; 3],
-            padding7: [0; 4],
             ..*self
         };
-        clean.crc = U32::new(crc32c(&clean.as_bytes()[..CRC_OFFSET]));
-        zerocopy::transmute!(clean)
+        let mut bytes: [u8; CONTROL_SIZE] = zerocopy::transmute!(clean);
+        let (covered, rest) = bytes.split_at_mut(self.major().unwrap_or(Major::OLDEST).formats().control_crc_offset);
+        rest.fill(0);
+        rest[..4].copy_from_slice(&crc32c(covered).to_le_bytes());
+        bytes
     }
 
     /// The whole file: [`ControlFile::to_bytes`] and zeros.
@@ -214,7 +219,7 @@ pub(crate) mod tests {
 
     /// A pg_control like initdb makes, as far as Ironpage reads it.
     pub(crate) fn sample() -> ControlFile {
-        let mut control = ControlFile::shut_down();
+        let mut control = ControlFile::shut_down(Major::OLDEST);
         control.system_id = U64::new(0x1122_3344_5566_7788);
         control.checkpoint_copy.next_xid = U64::new(730);
         control
@@ -228,10 +233,14 @@ pub(crate) mod tests {
         assert_eq!(read.to_file(), file);
         assert_eq!(ControlFile::read(&file[..CONTROL_SIZE]), Ok(read));
         assert_eq!(ControlFile::read(&file[..100]), Err(ControlError::Short(100)));
-        for at in 0..CRC_OFFSET {
-            let mut damaged = file.clone();
-            damaged[at] ^= 1;
-            assert!(ControlFile::read(&damaged).is_err(), "byte {at}");
+        for major in Major::ALL {
+            let file = ControlFile::shut_down(major).to_file();
+            assert_eq!(ControlFile::read(&file).unwrap().major(), Ok(major));
+            for at in 0..major.formats().control_crc_offset + 4 {
+                let mut damaged = file.clone();
+                damaged[at] ^= 1;
+                assert!(ControlFile::read(&damaged).is_err(), "byte {at}");
+            }
         }
         let mut other = sample();
         other.wal_segment_size = U32::new(1 << 20);
@@ -250,7 +259,8 @@ pub(crate) mod tests {
         assert_eq!(offset_of!(ControlFile, wal_level), 172);
         assert_eq!(offset_of!(ControlFile, track_commit_timestamp), 200);
         assert_eq!(offset_of!(ControlFile, float_format), 208);
-        assert_eq!(offset_of!(ControlFile, mock_authentication_nonce), 256);
+        assert_eq!(offset_of!(ControlFile, tail), 256);
+        assert_eq!(offset_of!(CheckPoint, wal_level), 20);
         assert_eq!(offset_of!(CheckPoint, next_xid), 24);
         assert_eq!(offset_of!(CheckPoint, time), 64);
         assert_eq!(offset_of!(CheckPoint, oldest_active_xid), 80);

@@ -1,4 +1,4 @@
-//! The formats of Postgres 15: WAL, pg_control, pages, SLRUs. Reading never panics, whatever the bytes.
+//! The formats of Postgres: WAL, pg_control, pages, SLRUs. Reading never panics, whatever the bytes.
 
 pub mod bytes;
 pub mod checksum;
@@ -11,5 +11,6 @@ pub mod replication_origin;
 pub mod rmgr;
 pub mod settings;
 pub mod slru;
+pub mod version;
 pub mod wal;
 pub mod xact;

@@ -1,4 +1,4 @@
-//! Resource managers of Postgres 15 (access/rmgrlist.h) and the record types of each.
+//! Resource managers of Postgres (access/rmgrlist.h) and the record types of each.
 
 /// RmgrId. The number is its place in rmgrlist.h.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -115,6 +115,7 @@ pub mod xlog {
     pub const FPI_FOR_HINT: u8 = 0xA0;
     pub const FPI: u8 = 0xB0;
     pub const OVERWRITE_CONTRECORD: u8 = 0xD0;
+    pub const CHECKPOINT_REDO: u8 = 0xE0;
 }
 
 /// access/xact.h

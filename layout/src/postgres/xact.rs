@@ -1,6 +1,7 @@
 //! Commit, abort and prepare records (access/xact.h; ParseCommitRecord and similar functions in rmgrdesc/xactdesc.c).
 
 use super::bytes::Reader;
+use super::version::Major;
 use crate::lsn::Lsn;
 use crate::rel::RelTag;
 
@@ -15,8 +16,6 @@ const HAS_DROPPED_STATS: u32 = 1 << 8;
 
 /// sizeof(SharedInvalidationMessage).
 const INVALIDATION_SIZE: usize = 16;
-/// sizeof(xl_xact_stats_item).
-const STATS_ITEM_SIZE: usize = 12;
 /// GIDSIZE (access/xact.h), with its terminating zero.
 const GID_SIZE: usize = 200;
 /// TWOPHASE_MAGIC (access/transam/twophase.c).
@@ -33,8 +32,6 @@ pub struct Completion {
     pub subxids: Vec<u32>,
     /// Relations whose files this transaction removes.
     pub dropped: Vec<RelTag>,
-    /// Statistics entries that this transaction removes: (kind, database, object).
-    pub dropped_stats: Vec<(u32, u32, u32)>,
     /// The prepared transaction that this record ends; 0 if the transaction was not prepared.
     pub twophase_xid: u32,
     pub gid: Vec<u8>,
@@ -76,7 +73,7 @@ fn count(reader: &mut Reader<'_>) -> Option<usize> {
 impl Completion {
     /// Decodes the main data of a commit or abort record. `has_info` is the XLOG_XACT_HAS_INFO bit of the record's info. `None`
     /// if the data is truncated or has parts that this version does not know.
-    pub fn read(kind: CompletionKind, has_info: HasInfo, main_data: &[u8]) -> Option<Completion> {
+    pub fn read(major: Major, kind: CompletionKind, has_info: HasInfo, main_data: &[u8]) -> Option<Completion> {
         let mut reader = Reader::new(main_data);
         let mut completion = Completion { time: reader.i64()?, ..Completion::default() };
         if has_info == HasInfo::Yes {
@@ -97,9 +94,7 @@ impl Completion {
         }
         if has(HAS_DROPPED_STATS) {
             let items = count(&mut reader)?;
-            let mut bytes = Reader::new(reader.take(items.checked_mul(STATS_ITEM_SIZE)?)?);
-            let all = (0..items).map(|_| Some((bytes.u32()?, bytes.u32()?, bytes.u32()?)));
-            completion.dropped_stats = all.collect::<Option<_>>()?;
+            reader.take(items.checked_mul(major.formats().stats_item_bytes)?)?;
         }
         if has(HAS_INVALS) && kind == CompletionKind::Commit {
             let messages = count(&mut reader)?;
@@ -182,16 +177,15 @@ mod tests {
         data.extend(b"gid\0");
         data.extend(77u64.to_le_bytes());
         data.extend(8i64.to_le_bytes());
-        let commit = Completion::read(CompletionKind::Commit, HasInfo::Yes, &data).unwrap();
+        let commit = Completion::read(Major::OLDEST, CompletionKind::Commit, HasInfo::Yes, &data).unwrap();
         assert_eq!((commit.time, commit.database, commit.twophase_xid), (-5, 5, 700));
         assert_eq!(commit.subxids, [701, 702]);
         assert_eq!(commit.dropped, [RelTag { tablespace: 1663, database: 5, relation: 16384 }]);
-        assert_eq!(commit.dropped_stats, [(7, 5, 9)]);
         assert_eq!((commit.gid.as_slice(), commit.origin), (&b"gid"[..], Some((Lsn(77), 8))));
         for length in 0..data.len() {
-            assert_eq!(Completion::read(CompletionKind::Commit, HasInfo::Yes, &data[..length]), None);
+            assert_eq!(Completion::read(Major::OLDEST, CompletionKind::Commit, HasInfo::Yes, &data[..length]), None);
         }
-        let bare = Completion::read(CompletionKind::Abort, HasInfo::No, &data[..8]).unwrap();
+        let bare = Completion::read(Major::OLDEST, CompletionKind::Abort, HasInfo::No, &data[..8]).unwrap();
         assert_eq!(bare, Completion { time: -5, ..Completion::default() });
     }
 
@@ -199,10 +193,10 @@ mod tests {
     fn absurd_counts_are_refused() {
         let mut data = 0i64.to_le_bytes().to_vec();
         put(&mut data, &[HAS_SUBXACTS, u32::MAX]);
-        assert_eq!(Completion::read(CompletionKind::Commit, HasInfo::Yes, &data), None);
+        assert_eq!(Completion::read(Major::OLDEST, CompletionKind::Commit, HasInfo::Yes, &data), None);
         data.truncate(8);
         put(&mut data, &[HAS_RELFILENODES, i32::MAX as u32, 0, 0, 0]);
-        assert_eq!(Completion::read(CompletionKind::Commit, HasInfo::Yes, &data), None);
+        assert_eq!(Completion::read(Major::OLDEST, CompletionKind::Commit, HasInfo::Yes, &data), None);
     }
 
     #[test]

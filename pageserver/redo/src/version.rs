@@ -3,6 +3,7 @@
 use crate::encode::Source;
 use crate::{btree, generic, hash, heap, sequence};
 use Part::Delta;
+use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::postgres::wal::record::MAX_BLOCK_ID;
 
@@ -78,7 +79,7 @@ impl std::fmt::Debug for RecordType {
 
 /// A major version of Postgres, with all of its records that only change pages.
 pub struct Postgres {
-    pub major: u32,
+    pub major: Major,
     pub records: &'static [RecordType],
     /// Index in `records` of each record type, by resource manager and the high half of its info.
     index: Index,
@@ -120,9 +121,8 @@ const fn index(records: &[RecordType]) -> Index {
 }
 
 impl Postgres {
-    /// The table for this version number (PG_VERSION_NUM); `None` if this crate does not know the version.
-    pub fn of(version: u32) -> Option<&'static Postgres> {
-        [&POSTGRES_15].into_iter().find(|known| known.major == version / 10_000)
+    pub fn of(major: Major) -> Option<&'static Postgres> {
+        [&POSTGRES_15].into_iter().find(|known| known.major == major)
     }
 
     /// The type of a record. `None` if the record does more than change pages, or if Postgres never writes it.
@@ -176,7 +176,7 @@ const BLOCKS_MAX: usize = MAX_BLOCK_ID as usize + 1;
 const GENERIC_BLOCKS_MAX: usize = 4;
 
 /// Postgres 15. The worker handles the records of GIN, GiST, SP-GiST and BRIN, except for page images in them.
-pub static POSTGRES_15: Postgres = Postgres { major: 15, records: &RECORDS_15, index: index(&RECORDS_15) };
+pub static POSTGRES_15: Postgres = Postgres { major: Major::V15, records: &RECORDS_15, index: index(&RECORDS_15) };
 
 /// access/heapam_xlog.h, nbtxlog.h, hash_xlog.h, ginxlog.h, gistxlog.h, spgxlog.h, brin_xlog.h, generic_xlog.h,
 /// commands/sequence.h, catalog/pg_control.h.
@@ -314,6 +314,5 @@ mod tests {
         assert_eq!((known(Rmgr::Brin, 0x90), known(Rmgr::Brin, 0x60)), (Some("INSERT"), None));
         // Types that only versions before 15 write, and records that do more than change pages.
         assert_eq!((known(Rmgr::Gist, 0x40), known(Rmgr::Btree, 0xF0), known(Rmgr::Transaction, 0)), (None, None, None));
-        assert_eq!((Postgres::of(150_018), Postgres::of(160_000)), (Some(&POSTGRES_15), None));
     }
 }

@@ -10,7 +10,7 @@ use ironpage_catalog::shared::{self, PG_AUTHID, PG_DATABASE};
 use ironpage_catalog::{Row, Snapshot, Undecided, mapped_file, tuples};
 use ironpage_daemon::http::Response;
 use ironpage_layout::rel::GLOBAL_TABLESPACE;
-use ironpage_layout::{BlockNumber, Fork, Key, Lsn, Oid, RelTag};
+use ironpage_layout::{BlockNumber, Fork, Key, Lsn, Major, Oid, RelTag};
 
 /// A catalog may have 128 MiB of pages, with its dead rows and free space.
 const BLOCKS_MAX: u32 = 16_384;
@@ -27,7 +27,7 @@ impl Call<'_> {
         let map = map.ok_or(ReconstructError::Corrupt { key, lsn, why: "it is missing" })?;
         let mut reader = Reader { timeline: &timeline, lsn, map, snapshot: Snapshot::default() };
         let mut roles = reader.rows(PG_AUTHID, "pg_authid", role).await?;
-        let mut databases = reader.rows(PG_DATABASE, "pg_database", database).await?;
+        let mut databases = reader.rows(PG_DATABASE, "pg_database", |row| database(timeline.major(), row)).await?;
         roles.sort_by(|a, b| a.name.cmp(&b.name));
         databases.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Response::json(200, &Catalog { roles, databases }))
@@ -44,7 +44,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    async fn rows<T>(&mut self, catalog: Oid, name: &'static str, read: fn(&Row) -> Option<T>) -> Result<Vec<T>, ApiError> {
+    async fn rows<T>(&mut self, catalog: Oid, name: &'static str, read: impl Fn(&Row) -> Option<T>) -> Result<Vec<T>, ApiError> {
         let rel = RelTag { tablespace: GLOBAL_TABLESPACE, database: 0, relation: mapped_file(&self.map, catalog) };
         let fork = self.timeline.fork(rel, Fork::Main, self.lsn).await?;
         if fork.blocks > BLOCKS_MAX {
@@ -61,7 +61,7 @@ impl Reader<'_> {
                 if bytes > ROW_BYTES_MAX {
                     return Err(ApiError::CatalogTooLarge(name));
                 }
-                rows.extend(Row::of_tuple(tuple).as_ref().and_then(read));
+                rows.extend(Row::of_tuple(tuple).as_ref().and_then(&read));
             }
             // Cached pages are read without a pause, and this core also ingests WAL.
             ironpage_io::yield_now().await;
@@ -93,7 +93,7 @@ fn role(row: &Row) -> Option<Role> {
     Some(Role { oid, name, superuser, can_login, create_databases, verifier: verifier.map(Verifier), valid_until_us })
 }
 
-fn database(row: &Row) -> Option<Database> {
-    let shared::Database { oid, name, owner, is_template } = shared::Database::of(row)?;
+fn database(major: Major, row: &Row) -> Option<Database> {
+    let shared::Database { oid, name, owner, is_template } = shared::Database::of(major, row)?;
     Some(Database { oid, name, owner, is_template })
 }

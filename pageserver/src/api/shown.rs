@@ -4,11 +4,14 @@ use crate::metadata::{BranchKind, BranchRecord, BranchState, State, TenantRecord
 use crate::timeline::Timeline;
 use ironpage_api::{Branch, Kind, Tenant};
 use ironpage_layout::Lsn;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 pub fn tenant(tenant: &TenantRecord, state: &State) -> Tenant {
     let is_counted = |branch: &&Rc<BranchRecord>| branch.state != BranchState::Deleting && branch.kind != BranchKind::Archive;
+    let majors = state.branches_of(tenant.id).filter(is_counted).map(|branch| branch.postgres_version / 10_000);
     Tenant {
+        postgres_versions: majors.collect::<BTreeSet<_>>().into_iter().collect(),
         id: tenant.id,
         name: tenant.name.clone(),
         state: match tenant.state {

@@ -11,6 +11,7 @@ use ironpage_io::driver::simulator::{Cluster, Disk, Faults, Simulator};
 use ironpage_io::net::Listener;
 use ironpage_io::time::{now, sleep, timeout};
 use ironpage_io::{fs, run_on};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::wire::admin::{KIND_BRANCH, TimelineCreate};
 use ironpage_layout::wire::basebackup::Item;
@@ -38,7 +39,7 @@ async fn open_with(safekeepers: Vec<Address>) -> Result<Branches, BranchError> {
     let config = TimelinesConfig { dir: PathBuf::from("/data"), store: StoreConfig::default() };
     // Nothing here needs redo.
     let program = Program { postgres: PathBuf::from("/no/postgres"), library: PathBuf::from("/no/redo.so") };
-    Branches::open(config, Worker::new(WorkerConfig::new(program)), safekeepers).await
+    Branches::open(config, Worker::new(WorkerConfig::new(Major::OLDEST, program)), safekeepers).await
 }
 
 pub(crate) fn main_request() -> TimelineCreate {
@@ -71,7 +72,7 @@ async fn begin_import(branches: &Branches) -> (BranchRecord, Import) {
         ancestor: None,
     };
     let mut import = branches.timelines().import(record).await.unwrap().unwrap();
-    import.item(&Item::Control(&ControlFile::shut_down().to_bytes())).await.unwrap();
+    import.item(&Item::Control(&ControlFile::shut_down(Major::OLDEST).to_bytes())).await.unwrap();
     (*branch, import)
 }
 

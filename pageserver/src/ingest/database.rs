@@ -1,7 +1,7 @@
 //! Databases and tablespaces (commands/dbcommands.c, commands/tablespace.c).
 
 use super::record::Step;
-use super::{DATABASE_VERSION, IngestAction, IngestError, Sink};
+use super::{IngestAction, IngestError, Sink};
 use ironpage_layout::postgres::rmgr::{database, tablespace};
 use ironpage_layout::{Fork, Key, Oid, RelTag, Value};
 use std::borrow::Cow;
@@ -50,7 +50,8 @@ impl<S: Sink> Step<'_, '_, S> {
 
     fn create_database(&mut self, tablespace: Oid, database: Oid) {
         self.head.databases.insert((tablespace, database));
-        self.sink.put(Key::database(tablespace, database), self.end, Value::Blob(Cow::Borrowed(DATABASE_VERSION)));
+        let version = self.head.formats().version_file.as_bytes();
+        self.sink.put(Key::database(tablespace, database), self.end, Value::Blob(Cow::Borrowed(version)));
     }
 
     fn drop_database(&mut self, tablespace: Oid, database: Oid) {

@@ -9,6 +9,7 @@ use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::replication_origin::Progress;
 use ironpage_layout::postgres::slru::last_page;
+use ironpage_layout::postgres::version::Formats;
 use ironpage_layout::postgres::wal::Record;
 use ironpage_layout::value::RelCuts;
 use ironpage_layout::wire::basebackup::Item;
@@ -16,9 +17,6 @@ use ironpage_layout::{BlockNumber, Fork, Key, KeyKind, Lsn, Oid, RelTag, Value};
 use ironpage_redo::Postgres;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// What the PG_VERSION file of each database says.
-pub const DATABASE_VERSION: &[u8] = b"15\n";
 
 /// The in-memory state of one timeline at `last_record_lsn`: all that ingest needs to know of the past.
 #[derive(Clone, PartialEq, Debug)]
@@ -165,6 +163,11 @@ impl Head {
         record::ingest(self, record, sink)
     }
 
+    /// The formats of the version of Postgres that writes this timeline.
+    pub(super) fn formats(&self) -> &'static Formats {
+        self.postgres.major.formats()
+    }
+
     /// End of the last record taken.
     pub fn last_record_lsn(&self) -> Lsn {
         self.last_record_lsn
@@ -222,7 +225,7 @@ impl Head {
         let databases = self.databases.iter().map(|(tablespace, database)| Item::Database {
             tablespace: *tablespace,
             database: *database,
-            version: DATABASE_VERSION,
+            version: self.formats().version_file.as_bytes(),
         });
         let sizes = self.relations.iter().filter(|(_, fork, _)| *fork != Fork::Fsm);
         let sizes = sizes.map(|(rel, fork, blocks)| Item::RelSize { rel, fork, blocks });

@@ -1,6 +1,6 @@
 //! Imports a data directory that was shut down cleanly, item by item.
 
-use super::{DATABASE_VERSION, Head, IngestError, Sink};
+use super::{Head, IngestError, Sink};
 use ironpage_layout::postgres::control::{ControlFile, state};
 use ironpage_layout::postgres::replication_origin::Progress;
 use ironpage_layout::postgres::slru::last_page;
@@ -17,6 +17,9 @@ impl Head {
         match *item {
             Item::Control(bytes) => {
                 let control = ControlFile::read(bytes)?;
+                if control.major()? != self.postgres.major {
+                    return refuse("pg_control".into(), "it is of another version of Postgres than the import says");
+                }
                 if control.state.get() != state::SHUTDOWNED {
                     return refuse("pg_control".into(), "the cluster was not shut down cleanly");
                 }
@@ -36,8 +39,11 @@ impl Head {
                 sink.put(Key::tablespace(oid), lsn, Value::Blob(Cow::Borrowed(&[])));
             }
             Item::Database { tablespace, database, version } => {
-                if version != DATABASE_VERSION {
-                    return refuse(format!("database {tablespace}/{database}"), "its PG_VERSION is not 15");
+                if version != self.formats().version_file.as_bytes() {
+                    return refuse(
+                        format!("database {tablespace}/{database}"),
+                        "its PG_VERSION names another version of Postgres",
+                    );
                 }
                 self.databases.insert((tablespace, database));
                 sink.put(Key::database(tablespace, database), lsn, Value::Blob(Cow::Borrowed(version)));

@@ -29,7 +29,7 @@ mod tests;
 pub use apply::{ApplyError, apply_delta};
 pub use database::CopyDatabase;
 pub use error::IngestError;
-pub use head::{DATABASE_VERSION, Head};
+pub use head::Head;
 pub use history::{IMPORT_TIME_US, put_mark};
 pub use share::{PageValues, RedoShare};
 

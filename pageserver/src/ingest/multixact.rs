@@ -79,7 +79,7 @@ impl<S: Sink> Step<'_, '_, S> {
         members.iter().try_for_each(|(xid, _)| self.advance_xid(*xid))
     }
 
-    /// Begins the page that has the offset of the next multixact. Minor versions before 15.16 log this page only when they create
+    /// Begins the page that has the offset of the next multixact. Minor versions before those of February 2026 log this page only when they create
     /// that multixact.
     fn begin_next_offsets_page(&mut self, multi: u32) {
         self.head.begun_offsets_page = None;

@@ -99,11 +99,10 @@ impl<'r, S: Sink> Step<'_, 'r, S> {
 
     /// The page of `slru` whose number is next in `data`.
     pub fn slru_page(&self, slru: SlruKind, data: &mut Reader<'_>) -> Result<u32, IngestError> {
-        let page = data.u32().ok_or_else(|| self.short())?;
-        if page > last_page(slru) {
-            return Err(self.malformed("it names a page beyond the last that there can be"));
-        }
-        Ok(page)
+        let bytes = data.take(self.head.formats().slru_page_number_bytes).ok_or_else(|| self.short())?;
+        let page = bytes.iter().rfold(0, |high, byte| high << 8 | u64::from(*byte));
+        let page = u32::try_from(page).ok().filter(|page| *page <= last_page(slru));
+        page.ok_or_else(|| self.malformed("it names a page beyond the last that there can be"))
     }
 
     pub fn control(&mut self) -> Result<&mut ControlFile, IngestError> {

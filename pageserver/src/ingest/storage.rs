@@ -8,9 +8,6 @@ use ironpage_layout::postgres::rmgr::{relmap, storage};
 use ironpage_layout::{BlockNumber, Fork, Key, RelTag, Value};
 use std::borrow::Cow;
 
-/// sizeof(RelMapFile): all of pg_filenode.map.
-const REL_MAP_SIZE: usize = 512;
-
 fn rel(data: &mut Reader<'_>) -> Option<RelTag> {
     Some(RelTag { tablespace: data.u32()?, database: data.u32()?, relation: data.u32()? })
 }
@@ -70,8 +67,8 @@ impl<S: Sink> Step<'_, '_, S> {
         let mut fields = || Some((data.u32()?, data.u32()?, data.u32()?));
         let (database, tablespace, length) = fields().ok_or_else(|| self.short())?;
         let map = data.rest();
-        if length as usize != REL_MAP_SIZE || map.len() != REL_MAP_SIZE {
-            return Err(self.malformed("a relation map is not 512 bytes long"));
+        if length as usize != map.len() || map.len() != self.head.formats().rel_map_bytes {
+            return Err(self.malformed("a relation map has the wrong length"));
         }
         self.head.rel_maps.insert((tablespace, database));
         self.sink.put(Key::rel_map(tablespace, database), self.end, Value::Blob(Cow::Borrowed(map)));

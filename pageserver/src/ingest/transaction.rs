@@ -28,7 +28,8 @@ impl<S: Sink> Step<'_, '_, S> {
     }
 
     fn complete(&mut self, kind: CompletionKind, has_info: HasInfo, prepared: Prepared) -> Result<(), IngestError> {
-        let completion = Completion::read(kind, has_info, self.record.main_data).ok_or_else(|| self.short())?;
+        let completion = Completion::read(self.head.postgres.major, kind, has_info, self.record.main_data);
+        let completion = completion.ok_or_else(|| self.short())?;
         let xid = match prepared {
             Prepared::No => self.record.xid,
             Prepared::Yes => completion.twophase_xid,

@@ -32,6 +32,7 @@ impl<S: Sink> Step<'_, '_, S> {
             // This record names the timeline that begins, and nothing else.
             xlog::END_OF_RECOVERY => Ok(()),
             xlog::NOOP | xlog::SWITCH | xlog::BACKUP_END | xlog::RESTORE_POINT => Ok(()),
+            xlog::CHECKPOINT_REDO if self.head.formats().marks_redo_point => Ok(()),
             // `WalStream` has skipped the record that this one voids.
             xlog::OVERWRITE_CONTRECORD => Ok(()),
             _ => Err(self.unknown()),

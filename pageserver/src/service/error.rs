@@ -82,7 +82,7 @@ impl From<TimelineError> for Failure {
             TimelineError::HasChildren { .. } => ErrorCode::Refused,
             TimelineError::Damaged { .. } => ErrorCode::Corrupt,
             TimelineError::Unavailable { .. } | TimelineError::WalGone { .. } => ErrorCode::Unavailable,
-            TimelineError::PostgresVersion { .. } => ErrorCode::Unsupported,
+            TimelineError::PostgresVersion { .. } | TimelineError::NoWorker(_) => ErrorCode::Unsupported,
             TimelineError::StartLsn { .. } | TimelineError::Incomplete { .. } | TimelineError::Item { .. } => ErrorCode::Protocol,
             TimelineError::Import(_) => ErrorCode::Refused,
             TimelineError::Head(HeadError::Store(_)) => ErrorCode::Storage,

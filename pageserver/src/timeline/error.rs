@@ -105,6 +105,8 @@ pub enum TimelineError {
     Busy { timeline: TimelineId },
     #[error("PG_VERSION_NUM {found} is not supported: Ironpage stores clusters of PostgreSQL 15")]
     PostgresVersion { found: u32 },
+    #[error(transparent)]
+    NoWorker(Box<crate::worker::WorkerError>),
     #[error("start_lsn {start_lsn} and prev_record_lsn {prev_record_lsn} are not those of a record")]
     StartLsn { start_lsn: Lsn, prev_record_lsn: Lsn },
     #[error("{}: the file {} does not know this timeline. If that file is from another time or cluster, restore the right one; if this directory does not belong here, move it away", path.display(), ironpage_layout::metadata::JOURNAL_FILE)]

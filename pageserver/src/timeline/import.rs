@@ -7,6 +7,7 @@ use crate::store::{Store, StoreError, TimelineRecord};
 use ironpage_daemon::info;
 use ironpage_io::fs;
 use ironpage_io::time::sleep;
+use ironpage_layout::Major;
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{Key, Lsn, TenantId, TimelineId, Value};
 use ironpage_redo::Postgres;
@@ -32,7 +33,9 @@ pub struct Import {
 impl Import {
     pub(super) async fn begin(timelines: Timelines, record: TimelineRecord) -> Result<Import, TimelineError> {
         let found = record.postgres_version;
-        let postgres = Postgres::of(found).ok_or(TimelineError::PostgresVersion { found })?;
+        let postgres = Major::of(found).and_then(Postgres::of).ok_or(TimelineError::PostgresVersion { found })?;
+        let checked = timelines.worker().for_major(postgres.major).check_installed().await;
+        checked.map_err(|error| TimelineError::NoWorker(Box::new(error)))?;
         let (start_lsn, prev_record_lsn) = (record.start_lsn, record.prev_record_lsn);
         let too_far = start_lsn.max(record.readable_lsn) > Lsn::LIMIT;
         if too_far || prev_record_lsn >= start_lsn || start_lsn.align_up() != start_lsn {

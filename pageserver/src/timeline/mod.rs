@@ -36,6 +36,7 @@ use ingest::Totals;
 use ironpage_io::cores::{self, CoreId};
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, timeout};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::checksum;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::{Verify, WalStream};
@@ -132,6 +133,8 @@ impl Timeline {
         above: Above,
         (head, control): (Option<Head>, Option<ControlFile>),
     ) -> Result<Rc<Timeline>, IngestError> {
+        // The head of a timeline of an unknown version cannot be loaded, so its worker is never asked.
+        let worker = Major::of(store.timeline().postgres_version).map_or(worker.clone(), |major| worker.for_major(major));
         let whole = head.as_ref().map(Whole::of).transpose()?;
         let inherited = above.base.as_ref().and_then(|base| base.format.get()).map(Format::for_branch);
         let timeline = Rc::new(Timeline {
@@ -316,6 +319,12 @@ impl Timeline {
         WalStream::new(self.store.last_record_lsn(), Verify::Crc)
             .with_prev(self.store.prev_record_lsn())
             .with_system_id(self.record().system_id)
+            .with_major(self.major())
+    }
+
+    /// The version of Postgres that writes this timeline.
+    pub fn major(&self) -> Major {
+        self.worker.major()
     }
 
     /// Waits until WAL up to `lsn` is ingested, and until the ancestors have ingested theirs up to the branch points. Returns the

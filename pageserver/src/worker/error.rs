@@ -1,6 +1,7 @@
 //! Errors of the redo worker.
 
 use super::PageTag;
+use ironpage_layout::Major;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,10 +14,23 @@ pub enum WorkerError {
     #[error("{} is not an ELF file with a build id: {way_out}", path.display())]
     NoBuildId { path: PathBuf, way_out: &'static str },
     #[error(
-        "{} is PostgreSQL {found}; Ironpage supports 15 only: give the directory of a PostgreSQL 15 as --postgres-bindir",
-        path.display()
+        "{} is PostgreSQL {found}; Ironpage supports {}: give the directory of one of them as --postgres-bindir",
+        path.display(),
+        Major::all_in_words()
     )]
     Version { path: PathBuf, found: String },
+    #[error(
+        "{} does not exist: give the directory of PostgreSQL's programs as --postgres-bindir (pg_config --bindir says which)",
+        path.display()
+    )]
+    NoPostgres { path: PathBuf },
+    #[error("{} does not exist: build it (./dev build), and give it or the one beside it as --redo-library", path.display())]
+    NoLibrary { path: PathBuf },
+    #[error(
+        "the pageserver cannot find PostgreSQL {0}, which replays some of its WAL records: install postgresql-{0}. If its programs \
+         are in an unusual place, add that to the PATH and run `ironpage restart`, or name it in --more-postgres-bindirs"
+    )]
+    NotInstalled(Major),
     #[error("redo worker {program} does not start: {error}")]
     Start { program: String, error: String },
     #[error(
@@ -47,6 +61,9 @@ impl WorkerError {
         matches!(
             self,
             WorkerError::Start { .. }
+                | WorkerError::NotInstalled(_)
+                | WorkerError::NoLibrary { .. }
+                | WorkerError::File { .. }
                 | WorkerError::Unusable { .. }
                 | WorkerError::Died { .. }
                 | WorkerError::Timeout { .. }

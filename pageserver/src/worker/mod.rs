@@ -1,22 +1,23 @@
 //! The client of the redo worker. It sends pages and WAL records to a stock Postgres in a sandbox, and gets pages back.
 //!
-//! At most one worker process serves each core. It is started when there is a request, and ended when there was none for a while.
+//! Each core has at most one worker process for each version of Postgres. It is started when there is a request, and ended when there was none for a while.
 //! Requests are sent without waiting for earlier answers. Each request is for one page, so a record that kills the worker only
 //! makes the request for its own page fail.
 
 mod error;
 mod pinned;
+mod programs;
 pub mod protocol;
 mod session;
-mod version;
 
 pub use error::WorkerError;
 pub use pinned::{Program, pin};
+pub use programs::{Places, Programs};
 pub use protocol::{HintBits, PageTag, RedoRecord};
-pub use version::check_version;
 
 use ironpage_io::cores;
 use ironpage_io::sync::{Notify, OneSender, oneshot};
+use ironpage_layout::Major;
 use ironpage_layout::rel::PAGE_SIZE;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -32,7 +33,7 @@ const IN_FLIGHT_MAX: usize = 64;
 /// Limits of a worker.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    pub program: Program,
+    pub programs: Programs,
     /// How long an answer may take after the one before it. After that, the process is killed.
     pub timeout: Duration,
     /// A process that had no requests for this long is ended.
@@ -40,8 +41,13 @@ pub struct WorkerConfig {
 }
 
 impl WorkerConfig {
-    pub fn new(program: Program) -> WorkerConfig {
-        WorkerConfig { program, timeout: Duration::from_secs(10), idle_max: Duration::from_secs(60) }
+    /// A worker with one program, of that version.
+    pub fn new(major: Major, program: Program) -> WorkerConfig {
+        WorkerConfig::of(Programs::only(major, program))
+    }
+
+    pub fn of(programs: Programs) -> WorkerConfig {
+        WorkerConfig { programs, timeout: Duration::from_secs(10), idle_max: Duration::from_secs(60) }
     }
 }
 
@@ -55,15 +61,18 @@ pub struct WorkerCounters {
     pub starts: u64,
 }
 
-/// A handle to the core's redo worker, for clusters of one kind (see [`HintBits`]). Clones refer to the same worker. The process
-/// is started at the first request.
+/// A handle to the core's redo worker, for clusters of one version and kind (see [`HintBits`]). Clones refer to the same worker.
+/// The process is started at the first request.
 #[derive(Clone)]
 pub struct Worker {
     hint_bits: HintBits,
     shared: Rc<Shared>,
+    /// One for each version, including `shared`.
+    all: Rc<[Rc<Shared>; Major::ALL.len()]>,
 }
 
 struct Shared {
+    major: Major,
     config: WorkerConfig,
     queue: RefCell<VecDeque<Job>>,
     /// Notified when a request was queued, or when the worker has to stop.
@@ -117,12 +126,12 @@ impl Request {
 }
 
 impl Worker {
-    /// Creates a worker for clusters that do not log hint bits; see [`Worker::for_hint_bits`].
+    /// Creates a worker for clusters of the first version of `config` that do not log hint bits.
     pub fn new(config: WorkerConfig) -> Worker {
-        Worker {
-            hint_bits: HintBits::Unlogged,
-            shared: Rc::new(Shared {
-                config,
+        let all = Rc::new(Major::ALL.map(|major| {
+            Rc::new(Shared {
+                major,
+                config: config.clone(),
                 queue: RefCell::default(),
                 queued: Notify::new(),
                 running: Cell::new(false),
@@ -130,25 +139,35 @@ impl Worker {
                 proven: Cell::new(false),
                 stopping: Cell::new(false),
                 counters: Cell::default(),
-            }),
-        }
+            })
+        }));
+        Worker { hint_bits: HintBits::Unlogged, shared: all[config.programs.first as usize].clone(), all }
     }
 
     /// The same worker, for pages of a cluster of the other kind.
     pub fn for_hint_bits(&self, hint_bits: HintBits) -> Worker {
-        Worker { hint_bits, shared: self.shared.clone() }
+        Worker { hint_bits, ..self.clone() }
+    }
+
+    /// This core's worker for another version.
+    pub fn for_major(&self, major: Major) -> Worker {
+        Worker { shared: self.all[major as usize].clone(), ..self.clone() }
+    }
+
+    pub fn major(&self) -> Major {
+        self.shared.major
     }
 
     /// A function that returns the worker of the core that calls it, with the settings of this one.
     pub fn for_another_core(&self) -> impl FnOnce() -> Worker + Send + use<> {
-        let (config, hint_bits) = (self.shared.config.clone(), self.hint_bits);
+        let (config, hint_bits, major) = (self.shared.config.clone(), self.hint_bits, self.major());
         move || {
             let worker = cores::local::<Worker>().unwrap_or_else(|| {
                 let worker = Rc::new(Worker::new(config));
                 cores::set_local(worker.clone());
                 worker
             });
-            worker.for_hint_bits(hint_bits)
+            worker.for_major(major).for_hint_bits(hint_bits)
         }
     }
 
@@ -200,19 +219,32 @@ impl Worker {
         self.ask(Request::Ping).await.map(drop)
     }
 
+    /// Like [`Worker::check`], unless the program has worked before, or this worker has only a fixed program.
+    pub async fn check_installed(&self) -> Result<(), WorkerError> {
+        if self.shared.proven.get() || !self.shared.config.programs.are_searched() { Ok(()) } else { self.check().await }
+    }
+
     /// Whether there is a process, which costs some 18 MiB.
     pub fn has_process(&self) -> bool {
         self.shared.process.get()
     }
 
+    /// The sums over all versions.
     pub fn counters(&self) -> WorkerCounters {
-        self.shared.counters.get()
+        self.all.iter().map(|shared| shared.counters.get()).fold(WorkerCounters::default(), |sum, one| WorkerCounters {
+            batches: sum.batches + one.batches,
+            records: sum.records + one.records,
+            failures: sum.failures + one.failures,
+            starts: sum.starts + one.starts,
+        })
     }
 
-    /// Ends the process. Pending and later requests fail.
+    /// Ends the processes of all versions. Pending and later requests fail.
     pub fn stop(&self) {
-        self.shared.stopping.set(true);
-        self.shared.queued.notify_all();
+        for shared in self.all.iter() {
+            shared.stopping.set(true);
+            shared.queued.notify_all();
+        }
     }
 
     async fn ask(&self, request: Request) -> Result<Page, WorkerError> {

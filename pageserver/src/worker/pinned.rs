@@ -1,9 +1,9 @@
 //! Copies the server's binary for the redo worker.
 //!
 //! A package upgrade may replace the installed binary while the pageserver runs. A worker that is restarted after that must still
-//! be the old version. So both files are copied at the start, and named after their build ids.
+//! be the old version. So both files are copied, and named after their build ids.
 
-// This runs before the core does, so there is no ring yet.
+// This never runs on a core.
 #![allow(clippy::disallowed_methods)]
 
 use super::WorkerError;
@@ -35,12 +35,11 @@ impl std::fmt::Display for Program {
     }
 }
 
-/// Copies `postgres` and `library` into `dir`, unless they are there already. All other files in `dir` are removed. This blocks,
-/// so use it only at the start.
+/// Copies `postgres` and `library` into `dir`, unless they are there already. All other files in `dir` are removed. This blocks.
 pub fn pin(postgres: &Path, library: &Path, dir: &Path) -> Result<Program, WorkerError> {
     fs::create_dir_all(dir).map_err(|error| failed("create", dir, &error))?;
     let program = Program {
-        postgres: copy(postgres, "postgres", dir, "give --postgres-bindir of a distribution's PostgreSQL 15")?,
+        postgres: copy(postgres, "postgres", dir, "give --postgres-bindir of a distribution's PostgreSQL")?,
         library: copy(library, "redo.so", dir, "build it (make -C pageserver/redo-worker) and give it as --redo-library")?,
     };
     remove_others(dir, &program).map_err(|error| failed("clean up", dir, &error))?;

@@ -37,7 +37,7 @@ pub async fn run(shared: Rc<Shared>) {
         if shared.stopping.get() {
             break;
         }
-        match start(&shared) {
+        match start(&shared).await {
             Ok(child) => {
                 shared.process.set(true);
                 serve(&shared, child).await;
@@ -87,8 +87,8 @@ impl InFlight {
 }
 
 /// Starts a process, and sends nothing yet.
-pub(super) fn start(shared: &Shared) -> Result<Child, WorkerError> {
-    let program = &shared.config.program;
+pub(super) async fn start(shared: &Shared) -> Result<Child, WorkerError> {
+    let program = shared.config.programs.get(shared.major).await?;
     shared.count(|counters| counters.starts += 1);
     let spawn = Spawn {
         program: program.postgres.clone(),
@@ -163,7 +163,7 @@ fn blame(shared: &Shared, head: &Job, end: End, status: &str) -> Option<WorkerEr
         (End::Broken, Request::Redo { page, records, .. }) if shared.proven.get() => {
             Some(WorkerError::Died { page: *page, records: describe(records), status })
         }
-        _ => Some(WorkerError::Unusable { program: shared.config.program.to_string(), status }),
+        _ => Some(WorkerError::Unusable { program: format!("of PostgreSQL {}", shared.major), status }),
     }
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods)]
 
 use super::*;
+use ironpage_layout::Major;
 use ironpage_layout::postgres::wal::build::{RecordHead, encode_record};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag};
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ const XLOG_SPGIST_VACUUM_LEAF: u8 = 0x60;
 /// A worker, and the directory its program lies in while the test runs.
 struct Scratch {
     worker: Worker,
+    program: Program,
     dir: PathBuf,
 }
 
@@ -53,7 +55,7 @@ fn worker(name: &str) -> Scratch {
     let postgres = PathBuf::from(String::from_utf8(pg_config.stdout).unwrap().trim()).join("postgres");
     let program = pin(&postgres, &source.join("redo.so"), &dir).unwrap();
     assert_eq!(pin(&postgres, &source.join("redo.so"), &dir).unwrap(), program);
-    Scratch { worker: Worker::new(WorkerConfig::new(program)), dir }
+    Scratch { worker: Worker::new(WorkerConfig::new(Major::OLDEST, program.clone())), program, dir }
 }
 
 fn run<T>(test: impl Future<Output = T>) -> T {
@@ -122,21 +124,18 @@ fn long(end_lsn: u64, bytes: usize) -> RedoRecord {
 
 /// A worker whose program is a shell script. In the script, `$postgres` stands for the command that starts the real worker.
 fn scripted(scratch: &Scratch, script: &str, timeout: Duration) -> Worker {
-    let mut config = scratch.shared.config.clone();
     let name = |path: &Path| format!("./{}", path.file_name().unwrap().to_str().unwrap());
-    let start = format!("LD_PRELOAD={} exec {}", name(&config.program.library), name(&config.program.postgres));
-    let program = config.program.library.with_file_name("scripted.sh");
+    let start = format!("LD_PRELOAD={} exec {}", name(&scratch.program.library), name(&scratch.program.postgres));
+    let program = scratch.program.library.with_file_name("scripted.sh");
     // Another process writes the script. If this one did, a process that another test starts at the same moment could inherit the
     // open file, and a file that is open for writing cannot be run.
     let draft = program.with_extension("draft");
     std::fs::write(&draft, format!("#!/bin/sh\n{}\n", script.replace("$postgres", &start))).unwrap();
     assert!(std::process::Command::new("cp").args([&draft, &program]).status().unwrap().success());
     std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    config.program.postgres = program;
     // The shell cannot run with the library preloaded.
-    config.program.library = config.program.library.with_file_name("none");
-    config.timeout = timeout;
-    Worker::new(config)
+    let program = Program { library: program.with_file_name("none"), postgres: program };
+    Worker::new(WorkerConfig { timeout, ..WorkerConfig::new(scratch.major(), program) })
 }
 
 /// Asks the worker for a page, in a task of its own.
@@ -398,7 +397,7 @@ fn the_worker_is_confined_before_it_reads_and_runs_from_its_own_copy() {
     run(async {
         let worker = worker("confined");
         assert!(!worker.has_process() && children(&worker.dir).is_empty(), "nobody needed it yet");
-        let mut child = session::start(&worker.shared).unwrap();
+        let mut child = session::start(&worker.shared).await.unwrap();
         let field = |status: &str, name: &str| {
             status.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_string())
         };
@@ -413,7 +412,7 @@ fn the_worker_is_confined_before_it_reads_and_runs_from_its_own_copy() {
             }
             ironpage_io::time::sleep(Duration::from_millis(5)).await;
         };
-        assert_eq!(std::fs::read_link(process.join("exe")).unwrap(), worker.shared.config.program.postgres);
+        assert_eq!(std::fs::read_link(process.join("exe")).unwrap(), worker.program.postgres);
         let field = |name| field(&status, name).unwrap();
         assert_eq!(field("NoNewPrivs:"), "1", "{status}");
         assert!(!field("Uid:").split_whitespace().any(|uid| uid == "0"), "{status}");
@@ -452,13 +451,12 @@ fn a_process_that_nobody_needs_is_ended_and_started_again_on_need() {
 fn a_program_that_is_no_postgres_is_told_from_a_bad_record() {
     run(async {
         let scratch = worker("false");
-        let mut config = scratch.shared.config.clone();
-        config.program.postgres = PathBuf::from("/bin/false");
-        let error = Worker::new(config.clone()).check().await.unwrap_err();
+        let with = |postgres: &str| {
+            Worker::new(WorkerConfig::new(scratch.major(), Program { postgres: postgres.into(), ..scratch.program.clone() }))
+        };
+        let error = with("/bin/false").check().await.unwrap_err();
         assert!(matches!(error, WorkerError::Unusable { .. }), "{error}");
-        config.program.postgres = PathBuf::from("/nowhere/postgres");
-        let error = Worker::new(config).check().await.unwrap_err();
+        let error = with("/nowhere/postgres").check().await.unwrap_err();
         assert!(matches!(error, WorkerError::Start { .. }), "{error}");
-        assert!(matches!(check_version(Path::new("/bin/echo")).await, Err(WorkerError::Version { .. })));
     });
 }

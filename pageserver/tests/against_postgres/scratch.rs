@@ -1,6 +1,7 @@
 //! A stock cluster that runs a workload, and a copy of its initial state.
 
 use crate::datadir::DataDir;
+use ironpage_layout::Major;
 use ironpage_pageserver::worker::{Worker, WorkerConfig, pin};
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -128,7 +129,7 @@ pub fn redo_library() -> PathBuf {
 /// A redo worker whose program is copied to a directory below `dir`.
 pub fn worker(dir: &Path) -> Worker {
     let program = pin(&bindir().join("postgres"), &redo_library(), &dir.join("redo-worker")).unwrap();
-    Worker::new(WorkerConfig::new(program))
+    Worker::new(WorkerConfig::new(Major::OLDEST, program))
 }
 
 pub fn copy(from: &Path, to: &Path) {

@@ -2,6 +2,7 @@
 
 use ironpage_io::driver::simulator::{Cluster, Disk, Faults};
 use ironpage_io::time::{now, sleep, wall_clock};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
@@ -91,7 +92,10 @@ pub fn postgres_now() -> i64 {
 
 impl World {
     pub async fn open(dir: PathBuf, store: StoreConfig) -> World {
-        let worker = Worker::new(WorkerConfig::new(Program { postgres: "/no/postgres".into(), library: "/no/redo.so".into() }));
+        let worker = Worker::new(WorkerConfig::new(
+            Major::OLDEST,
+            Program { postgres: "/no/postgres".into(), library: "/no/redo.so".into() },
+        ));
         let branches = Branches::open(TimelinesConfig { dir, store }, worker, Vec::new()).await.unwrap();
         branches.create_tenant("main", Some(TENANT)).await.unwrap();
         World { branches, disk: Disk::new(), faults: Rc::default() }
@@ -126,7 +130,7 @@ impl World {
             ancestor: None,
         };
         let mut import = self.branches.timelines().import(record).await.unwrap().unwrap();
-        import.item(&Item::Control(&ControlFile::shut_down().to_bytes())).await.unwrap();
+        import.item(&Item::Control(&ControlFile::shut_down(Major::OLDEST).to_bytes())).await.unwrap();
         for block in 0..BLOCKS {
             import.item(&Item::RelSize { rel: TABLE, fork: Fork::Main, blocks: block + 1 }).await.unwrap();
             import
@@ -167,7 +171,7 @@ impl World {
         let (store, mut stream) = (timeline.store(), timeline.wal_stream());
         timeline.load_head().await.unwrap();
         store.ready_for_writes().await.unwrap();
-        let mut wal = WalWriter::new(store.last_record_lsn(), store.prev_record_lsn(), 7);
+        let mut wal = WalWriter::new(Major::OLDEST, store.last_record_lsn(), store.prev_record_lsn(), 7);
         let (_, end) = wal.append(Rmgr::Transaction as u8, 0, 700, &main_data_payload(&time.to_le_bytes()));
         for block in blocks {
             store.put(Key::page(TABLE, Fork::Main, BlockNumber(block)), end, &Value::Image(page(edition, block).into()));

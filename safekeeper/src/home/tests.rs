@@ -15,6 +15,7 @@ use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{sleep, timeout};
 use ironpage_io::{IoError, spawn};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::admin::{Status, StatusReply, TimelineCreate};
 use ironpage_layout::wire::append::{Append, AppendReply, Elected, VoteReply, VoteRequest};
@@ -108,7 +109,7 @@ async fn lead(id: Id, promised: &Promised, records: usize) -> std::result::Resul
     history.0.push((term, start));
     writer.send(Kind::Elected, 2, term, |out| Elected { history }.encode(out)).await?;
     let prev = promised.records.borrow().get(&start).copied().unwrap_or(creation().prev_record_lsn);
-    let mut wal = WalWriter::new(start, prev, creation().system_id);
+    let mut wal = WalWriter::new(Major::OLDEST, start, prev, creation().system_id);
     for number in 0..=records {
         let begin = wal.position();
         // The last append has no WAL, and only says what is committed.

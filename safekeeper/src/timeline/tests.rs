@@ -12,6 +12,7 @@ use ironpage_daemon::frames;
 use ironpage_io::driver::simulator::{Cluster, Disk, Faults, Work};
 use ironpage_io::fs::{self, Durability};
 use ironpage_io::{IoError, spawn, time};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::TimelineCreate;
@@ -94,7 +95,7 @@ async fn lead(timeline: &Rc<Timeline>, seen: &Seen) -> Result<()> {
     timeline.elected(conn, term, &history);
     timeline.ready().await?;
     let prev = seen.records.borrow().get(&start).copied().unwrap_or(timeline.properties.prev_record_lsn);
-    let mut writer = WalWriter::new(start, prev, timeline.properties.system_id);
+    let mut writer = WalWriter::new(Major::OLDEST, start, prev, timeline.properties.system_id);
     let until = time::now() + Duration::from_millis(500);
     while time::now() < until {
         let begin = writer.position();

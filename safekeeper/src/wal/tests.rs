@@ -7,6 +7,7 @@ use crate::control::Properties;
 use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
 use ironpage_io::fs::Durability;
 use ironpage_io::{Config, run, run_on, spawn};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 use std::path::{Path, PathBuf};
@@ -55,7 +56,7 @@ impl Model {
     /// Adds some records.
     fn grow(&mut self) {
         let (end, prev) = self.last();
-        let mut writer = WalWriter::new(end, prev, 5);
+        let mut writer = WalWriter::new(Major::OLDEST, end, prev, 5);
         for _ in 0..self.below(20) + 1 {
             let size = if self.below(4) == 0 { self.below(400_000) } else { self.below(300) } as usize;
             let filler = self.below(255) as u8;

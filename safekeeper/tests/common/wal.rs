@@ -1,5 +1,6 @@
 //! Streams of records, the same for the same seed.
 
+use ironpage_layout::Major;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::admin::TimelineCreate;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
@@ -44,14 +45,14 @@ pub fn create() -> TimelineCreate {
 
 /// The WAL before `START`: a page header and one record.
 pub fn prefix() -> Vec<u8> {
-    let mut writer = WalWriter::new(Lsn(0x0100_0000), Lsn(0x00FF_FF00), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x0100_0000), Lsn(0x00FF_FF00), SYSTEM_ID);
     let (start, end) = writer.append(XLOG, NOOP, 0, &main_data_payload(&[1; 78]));
     assert_eq!((start, end), (PREV, START));
     writer.bytes().to_vec()
 }
 
 pub fn writer() -> WalWriter {
-    WalWriter::new(START, PREV, SYSTEM_ID)
+    WalWriter::new(Major::OLDEST, START, PREV, SYSTEM_ID)
 }
 
 /// Adds records of mixed sizes until at least `bytes` were added; returns where records end.

@@ -11,6 +11,7 @@ use crate::world::POSTGRES_VERSION;
 use ironpage_io::net::Listener;
 use ironpage_io::time::sleep;
 use ironpage_io::{cores, spawn};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::checksum::Checksums;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::rel::DEFAULT_TABLESPACE;
@@ -161,7 +162,7 @@ async fn import(shared: &Shared, branches: &Branches, index: usize) -> Result<()
         ancestor: None,
     };
 
-    let mut control = ControlFile::shut_down();
+    let mut control = ControlFile::shut_down(Major::OLDEST);
     control.system_id = SYSTEM_ID.into();
     control.checkpoint_copy.next_xid = u64::from(FIRST_XID).into();
     control.data_checksum_version = u32::from(wal.checksums == Checksums::On).into();

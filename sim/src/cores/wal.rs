@@ -4,6 +4,7 @@ use super::model::{Contents, Model, Place};
 use super::page;
 use crate::log::SYSTEM_ID;
 use crate::random::Random;
+use ironpage_layout::Major;
 use ironpage_layout::postgres::checksum::{self, Checksums};
 use ironpage_layout::postgres::page::{Page, init, is_new, set_lsn, visibility};
 use ironpage_layout::postgres::rmgr::{Rmgr, database, heap, relmap, storage, xact, xlog};
@@ -55,14 +56,14 @@ fn map_of(heap: Place) -> Place {
 impl Wal {
     pub fn new(start: Lsn, checksums: Checksums) -> Wal {
         let prev = Lsn(start.0 - 64);
-        let writer = WalWriter::new(start, prev, SYSTEM_ID);
+        let writer = WalWriter::new(Major::OLDEST, start, prev, SYSTEM_ID);
         Wal { model: Model::default(), checksums, prev, writer, ends: vec![start], changes: Vec::new(), xid: FIRST_XID }
     }
 
     /// The WAL of a branch that begins at the present end.
     pub fn branch(&self) -> Wal {
         let (start, prev) = (self.end(), self.writer.prev());
-        let writer = WalWriter::new(start, prev, SYSTEM_ID);
+        let writer = WalWriter::new(Major::OLDEST, start, prev, SYSTEM_ID);
         Wal { model: self.model.clone(), prev, writer, ends: vec![start], changes: self.changes.clone(), ..*self }
     }
 

@@ -86,7 +86,7 @@ fn segment_start(position: u64) -> String {
 pub fn records(cluster: &Cluster, endpoint: &str, from: u64) -> Vec<u64> {
     let until = cluster.sql_on(endpoint, "select pg_current_wal_flush_lsn()");
     let wal = cluster.process("postgres", endpoint).data_dir.join("pg_wal");
-    let mut waldump = Command::new(Path::new("/usr/lib/postgresql/15/bin/pg_waldump"));
+    let mut waldump = Command::new(ironpage_tests::postgres::program("pg_waldump"));
     let output =
         waldump.arg("-p").arg(&wal).args(["-s", &segment_start(from), "-e", &until]).output().expect("running pg_waldump");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();

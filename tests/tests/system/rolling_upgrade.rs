@@ -127,7 +127,7 @@ struct Shared {
 
 /// Connects without the command line, whose release may differ from the cluster's.
 fn connect(port: u16) -> Session {
-    let mut psql = Command::new("/usr/lib/postgresql/15/bin/psql");
+    let mut psql = Command::new(ironpage_tests::postgres::program("psql"));
     psql.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-U", "postgres", "-d", "postgres"]);
     Session::start(psql)
 }

@@ -1,4 +1,4 @@
-//! What each setting of Postgres 15 is for, and so where it belongs when data moves to another server.
+//! What each setting of Postgres is for, and so where it belongs when data moves to another server.
 
 /// Where a setting belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -15,8 +15,8 @@ pub enum Scope {
     Reported,
 }
 
-/// Each setting of `pg_settings`, in small letters. A test compares the list with what the installed server has.
-const SETTINGS: [(Scope, &str); 9] = [
+/// Each setting of `pg_settings` in any supported version, in small letters. A test compares the list with what the installed server has.
+const SETTINGS: [(Scope, &str); 13] = [
     // How values are read and written, and names found.
     (
         Scope::Data,
@@ -114,12 +114,35 @@ const SETTINGS: [(Scope, &str); 9] = [
         "block_size data_checksums data_directory_mode debug_assertions in_hot_standby integer_datetimes lc_collate \
          lc_ctype max_function_args max_identifier_length max_index_keys segment_size server_encoding server_version \
          server_version_num shared_memory_size shared_memory_size_in_huge_pages ssl_library transaction_deferrable \
-         transaction_isolation transaction_read_only wal_block_size wal_segment_size",
+         transaction_isolation transaction_read_only wal_block_size wal_segment_size huge_pages_status num_os_semaphores",
+    ),
+    // Settings that the oldest version does not have.
+    (
+        Scope::Data,
+        "composite_type_mismatch createrole_self_grant enable_distinct_reordering enable_group_by_reordering \
+         enable_presorted_aggregate enable_self_join_elimination event_triggers icu_validation_level md5_password_warnings \
+         scram_iterations transaction_timeout",
+    ),
+    (
+        Scope::Machine,
+        "allow_alter_system autovacuum_vacuum_max_threshold autovacuum_worker_slots commit_timestamp_buffers \
+         debug_parallel_query extension_control_path gss_accept_delegation io_combine_limit io_max_combine_limit \
+         io_max_concurrency io_method io_workers max_notify_queue_pages multixact_member_buffers multixact_offset_buffers \
+         notify_buffers oauth_validator_libraries reserved_connections send_abort_for_crash send_abort_for_kill \
+         serializable_buffers ssl_groups ssl_tls13_ciphers subtransaction_buffers transaction_buffers \
+         vacuum_buffer_usage_limit vacuum_max_eager_freeze_failure_rate vacuum_truncate",
+    ),
+    (Scope::Machine, "log_lock_failures trace_connection_negotiation track_cost_delay_timing"),
+    (
+        Scope::Storage,
+        "debug_io_direct debug_logical_replication_streaming file_copy_method file_extend_method \
+         idle_replication_slot_timeout max_active_replication_origins max_parallel_apply_workers_per_subscription \
+         summarize_wal sync_replication_slots synchronized_standby_slots wal_summary_keep_time",
     ),
 ];
 
 impl Scope {
-    /// `None` if stock Postgres 15 has no such setting. What an extension reads has a name in two parts, and is part of what its
+    /// `None` if no supported version of Postgres has such a setting. What an extension reads has a name in two parts, and is part of what its
     /// statements do.
     pub fn of(name: &str) -> Option<Scope> {
         let name = name.to_ascii_lowercase();

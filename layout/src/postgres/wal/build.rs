@@ -4,6 +4,7 @@ use super::page_header::PageHeader;
 use super::stream::record_crc;
 use crate::lsn::{Lsn, WAL_PAGE_SIZE, WAL_SEGMENT_SIZE};
 use crate::postgres::rmgr::{RMGR_INFO_MASK, Rmgr, xlog};
+use crate::postgres::version::Major;
 
 /// The fields of a record's header, except length and CRC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +52,7 @@ pub fn main_data_payload(data: &[u8]) -> Vec<u8> {
 /// Lays records out on WAL pages, page headers included (CopyXLogRecordToWAL, xlog.c).
 #[derive(Clone, Debug)]
 pub struct WalWriter {
+    major: Major,
     start: Lsn,
     bytes: Vec<u8>,
     prev: Lsn,
@@ -59,8 +61,8 @@ pub struct WalWriter {
 
 impl WalWriter {
     /// A writer that starts at `start`, the end of a record. `prev` is the start of that record.
-    pub fn new(start: Lsn, prev: Lsn, system_id: u64) -> WalWriter {
-        WalWriter { start: start.to_record_end().align_up(), bytes: Vec::new(), prev, system_id }
+    pub fn new(major: Major, start: Lsn, prev: Lsn, system_id: u64) -> WalWriter {
+        WalWriter { major, start: start.to_record_end().align_up(), bytes: Vec::new(), prev, system_id }
     }
 
     /// Where the bytes begin.
@@ -92,7 +94,7 @@ impl WalWriter {
             let at = self.position();
             if at.page_offset() == 0 {
                 let remaining = if rest.len() == record.len() { 0 } else { rest.len() as u32 };
-                PageHeader::write(at, remaining, 0, self.system_id, &mut self.bytes);
+                PageHeader::write(self.major, at, remaining, self.system_id, &mut self.bytes);
             }
             let room = (WAL_PAGE_SIZE - self.position().page_offset()) as usize;
             let (here, later) = rest.split_at(rest.len().min(room));

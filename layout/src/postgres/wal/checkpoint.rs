@@ -5,6 +5,7 @@ use super::page_header::{PageHeader, PageHeaderError};
 use crate::lsn::{Lsn, WAL_SEGMENT_SIZE, segment_file_name};
 use crate::postgres::control::{CheckPoint, ControlFile, state};
 use crate::postgres::rmgr::{Rmgr, xlog};
+use crate::postgres::version::Major;
 use zerocopy::little_endian::{I32, U32, U64};
 
 /// The WAL that a new data directory starts with: some WAL up to a record end, and a shutdown checkpoint right after it.
@@ -40,6 +41,7 @@ impl CheckpointWal {
     /// longer prefix lets pg_waldump read across the boundary. This function sets `redo`, the timelines and `oldest_active_xid`
     /// of `checkpoint`.
     pub fn fabricate(
+        major: Major,
         at: Lsn,
         prev: Lsn,
         checkpoint: &CheckPoint,
@@ -66,7 +68,7 @@ impl CheckpointWal {
         checkpoint.timeline = U32::new(1);
         checkpoint.previous_timeline = U32::new(1);
         checkpoint.oldest_active_xid = U32::ZERO;
-        let mut writer = WalWriter::new(at, prev, system_id);
+        let mut writer = WalWriter::new(major, at, prev, system_id);
         let payload = main_data_payload(&checkpoint.to_bytes());
         let (_, end) = writer.append(Rmgr::Xlog as u8, xlog::CHECKPOINT_SHUTDOWN, 0, &payload);
 
@@ -76,7 +78,7 @@ impl CheckpointWal {
             // `vec![0]` gets zeroed memory from the kernel, which costs nothing until it is written to, and most of it never is.
             let (mut bytes, mut header) = (vec![0; WAL_SEGMENT_SIZE as usize], Vec::new());
             // A reader checks the first page of a segment before any other page of it (ReadPageInternal, xlogreader.c).
-            PageHeader::write(segment_start, 0, 0, system_id, &mut header);
+            PageHeader::write(major, segment_start, 0, system_id, &mut header);
             overlay(&mut bytes, segment_start, segment_start, &header);
             overlay(&mut bytes, segment_start, first, prefix);
             overlay(&mut bytes, segment_start, at, writer.bytes());
@@ -134,9 +136,9 @@ mod tests {
     const SYSTEM_ID: u64 = 0x1122_3344_5566_7788;
 
     /// WAL whose last record ends at `end`: its bytes, from a page boundary on, and the start of the last record.
-    pub(super) fn wal_up_to(end: Lsn) -> (Vec<u8>, Lsn) {
+    pub(super) fn wal_up_to(major: Major, end: Lsn) -> (Vec<u8>, Lsn) {
         let from = Lsn(end.0.saturating_sub(3 * WAL_PAGE_SIZE)).page_start();
-        let mut writer = WalWriter::new(from, Lsn(from.0 - 64), SYSTEM_ID);
+        let mut writer = WalWriter::new(major, from, Lsn(from.0 - 64), SYSTEM_ID);
         loop {
             let start = writer.position().record_start();
             let mut left = end.since(start);
@@ -156,8 +158,9 @@ mod tests {
         for boundary in [0x3002000u64, 0x4000000] {
             let around = (boundary - 200..=boundary + 200).step_by(8);
             for at in around.map(Lsn).filter(|at| at.page_offset() == 0 || at.page_offset() > 64) {
-                let (prefix, prev) = wal_up_to(at);
-                let wal = CheckpointWal::fabricate(at, prev, &sample().checkpoint_copy, SYSTEM_ID, &prefix).unwrap();
+                let (prefix, prev) = wal_up_to(Major::OLDEST, at);
+                let wal =
+                    CheckpointWal::fabricate(Major::OLDEST, at, prev, &sample().checkpoint_copy, SYSTEM_ID, &prefix).unwrap();
                 assert_eq!(wal.start, at.record_start());
                 let first = Lsn(at.0 - prefix.len() as u64);
                 let mut stream = WalStream::new(first, Verify::Crc).with_system_id(SYSTEM_ID);
@@ -182,9 +185,10 @@ mod tests {
     #[test]
     fn what_does_not_lead_up_to_it_is_refused() {
         let at = Lsn(0x3002100);
-        let (prefix, prev) = wal_up_to(at);
+        let (prefix, prev) = wal_up_to(Major::OLDEST, at);
         let make = |at: Lsn, prefix: &[u8]| {
-            CheckpointWal::fabricate(at, prev, &sample().checkpoint_copy, SYSTEM_ID, prefix).map(|wal| wal.segments.len())
+            CheckpointWal::fabricate(Major::OLDEST, at, prev, &sample().checkpoint_copy, SYSTEM_ID, prefix)
+                .map(|wal| wal.segments.len())
         };
         assert_eq!(make(at, &prefix), Ok(2));
         assert_eq!(make(at + 1, &prefix), Err(CheckpointWalError::NotARecordEnd(at + 1)));
@@ -228,16 +232,18 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods)]
     fn pg_waldump_reads_it_all_over_a_page_and_across_a_segment() {
-        let bindir = std::process::Command::new("pg_config").arg("--bindir").output().expect("Postgres 15 is needed");
-        let program = std::path::Path::new(String::from_utf8(bindir.stdout).unwrap().trim()).join("pg_waldump");
+        let pg_config = std::env::var_os("PG_CONFIG").unwrap_or("pg_config".into());
+        let ask = |question| String::from_utf8(std::process::Command::new(&pg_config).arg(question).output().unwrap().stdout);
+        let program = std::path::Path::new(ask("--bindir").unwrap().trim()).join("pg_waldump");
+        let major: Major = ask("--version").unwrap().split([' ', '.']).nth(1).unwrap().parse().unwrap();
         let dir = std::env::temp_dir().join(format!("ironpage-checkpoint-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();
         // Try every offset near the ends of the page, where records cross the boundary, and some offsets between.
         let page = (0x3004000..0x3006000u64).step_by(8).filter(|at| at % 64 == 0 || !(256..7936).contains(&(at % 8192)));
         let segment = (0x4000000 - 256..0x4000000u64).step_by(8);
         for at in page.chain(segment).map(Lsn).filter(|at| at.page_offset() == 0 || at.page_offset() > 64) {
-            let (prefix, prev) = wal_up_to(at);
-            let wal = CheckpointWal::fabricate(at, prev, &sample().checkpoint_copy, SYSTEM_ID, &prefix).unwrap();
+            let (prefix, prev) = wal_up_to(major, at);
+            let wal = CheckpointWal::fabricate(major, at, prev, &sample().checkpoint_copy, SYSTEM_ID, &prefix).unwrap();
             let text = waldump(&program, &dir, prev, &wal);
             let lines: Vec<&str> = text.lines().collect();
             let place = |lsn: Lsn, prev: Lsn| {

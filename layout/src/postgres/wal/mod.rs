@@ -15,5 +15,5 @@ pub use stream::{Next, Record, Verify, WalError, WalStream};
 /// SizeOfXLogRecord (access/xlogrecord.h): bytes of the header that starts a record.
 pub const RECORD_HEADER_SIZE: usize = 24;
 
-/// Length limit for records. Postgres 15 itself cannot allocate longer ones (XLogRecordMaxSize of later versions).
+/// Length limit for records. Postgres cannot allocate longer ones (XLogRecordMaxSize, access/xlogrecord.h).
 pub const MAX_RECORD_SIZE: u32 = 1020 << 20;

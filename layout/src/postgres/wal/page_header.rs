@@ -1,11 +1,9 @@
 //! The header of each WAL page (access/xlog_internal.h), and how to check it.
 
 use crate::lsn::{Lsn, WAL_LONG_HEADER_SIZE, WAL_PAGE_SIZE, WAL_SEGMENT_SIZE, WAL_SHORT_HEADER_SIZE};
+use crate::postgres::version::Major;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
-
-/// XLOG_PAGE_MAGIC of Postgres 15.
-pub const PAGE_MAGIC: u16 = 0xD110;
 
 /// The page starts with the rest of a record from the page before.
 pub const FIRST_IS_CONTRECORD: u16 = 0x0001;
@@ -46,8 +44,10 @@ const _: () = assert!(size_of::<LongPageHeader>() == WAL_LONG_HEADER_SIZE as usi
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PageHeaderError {
-    #[error("magic number {0:#06X}, not 0xD110 of Postgres 15")]
+    #[error("magic number {0:#06X}, not that of Postgres {all}", all = Major::all_in_words())]
     Magic(u16),
+    #[error("WAL of Postgres {found}, not {expected}")]
+    Major { expected: Major, found: Major },
     #[error("unknown info bits {0:#06X}")]
     Flags(u16),
     #[error("a long header in the middle of a segment, or none at its start")]
@@ -67,9 +67,7 @@ impl PageHeader {
     /// `at.header_size_here()` bytes; if it is shorter, the error is a wrong header length.
     pub fn read(at: Lsn, bytes: &[u8], system_id: Option<u64>) -> Result<PageHeader, PageHeaderError> {
         let (header, _) = PageHeader::read_from_prefix(bytes).map_err(|_| PageHeaderError::HeaderLength)?;
-        if header.magic.get() != PAGE_MAGIC {
-            return Err(PageHeaderError::Magic(header.magic.get()));
-        }
+        header.major()?;
         let info = header.info.get();
         if info & !ALL_FLAGS != 0 {
             return Err(PageHeaderError::Flags(info));
@@ -98,15 +96,21 @@ impl PageHeader {
         Ok(header)
     }
 
+    /// The version of Postgres that wrote the page.
+    pub fn major(&self) -> Result<Major, PageHeaderError> {
+        let magic = self.magic.get();
+        Major::find(|formats| formats.page_magic == magic).ok_or(PageHeaderError::Magic(magic))
+    }
+
     pub fn has(&self, flag: u16) -> bool {
         self.info.get() & flag != 0
     }
 
     /// Appends the header of the page at `at`, on Postgres timeline 1. `remaining` is the number of bytes that continue a record
     /// from the page before.
-    pub fn write(at: Lsn, remaining: u32, flags: u16, system_id: u64, out: &mut Vec<u8>) {
+    pub fn write(major: Major, at: Lsn, remaining: u32, system_id: u64, out: &mut Vec<u8>) {
         let long = at.segment_offset() == 0;
-        let mut info = flags;
+        let mut info = 0;
         if long {
             info |= LONG_HEADER;
         }
@@ -114,7 +118,7 @@ impl PageHeader {
             info |= FIRST_IS_CONTRECORD;
         }
         let page = PageHeader {
-            magic: U16::new(PAGE_MAGIC),
+            magic: U16::new(major.formats().page_magic),
             info: U16::new(info),
             timeline: U32::new(1),
             page_address: U64::new(at.0),
@@ -143,7 +147,7 @@ mod tests {
     fn headers_round_trip_and_each_wrong_field_is_named() {
         for at in [Lsn(0x1000000), Lsn(0x1002000)] {
             let mut bytes = Vec::new();
-            PageHeader::write(at, 5, BKP_REMOVABLE, 77, &mut bytes);
+            PageHeader::write(Major::OLDEST, at, 5, 77, &mut bytes);
             assert_eq!(bytes.len() as u64, at.header_size_here());
             let header = PageHeader::read(at, &bytes, Some(77)).unwrap();
             assert!(header.has(FIRST_IS_CONTRECORD));
@@ -156,7 +160,7 @@ mod tests {
             }
         }
         let mut bytes = Vec::new();
-        PageHeader::write(Lsn(0x1000000), 0, 0, 77, &mut bytes);
+        PageHeader::write(Major::OLDEST, Lsn(0x1000000), 0, 77, &mut bytes);
         let error = PageHeader::read(Lsn(0x1000000), &bytes, Some(78)).unwrap_err();
         assert_eq!(error, PageHeaderError::SystemId { expected: 78, found: 77 });
         assert_eq!(PageHeader::read(Lsn(0x1000000), &bytes[..30], None), Err(PageHeaderError::HeaderLength));

@@ -9,6 +9,7 @@ use super::{MAX_RECORD_SIZE, RECORD_HEADER_SIZE};
 use crate::crc::{crc32c, crc32c_append};
 use crate::lsn::{Lsn, WAL_PAGE_SIZE, WAL_SEGMENT_SIZE};
 use crate::postgres::rmgr::{RM_MIN_CUSTOM_ID, RMGR_INFO_MASK, Rmgr, xlog};
+use crate::postgres::version::Major;
 
 /// How thoroughly the stream checks records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,6 +88,7 @@ enum State {
 pub struct WalStream {
     verify: Verify,
     system_id: Option<u64>,
+    major: Option<Major>,
     buffer: Vec<u8>,
     /// Index in `buffer` of the next byte to parse, and the LSN of that byte.
     head: usize,
@@ -107,6 +109,7 @@ impl WalStream {
         WalStream {
             verify,
             system_id: None,
+            major: None,
             buffer: Vec::new(),
             head: 0,
             position: start,
@@ -122,6 +125,20 @@ impl WalStream {
     pub fn with_prev(mut self, prev: Lsn) -> WalStream {
         self.prev = prev.is_valid().then_some(prev);
         self
+    }
+
+    /// Makes the stream refuse WAL of other versions of Postgres. Without this, it accepts all that are supported.
+    pub fn with_major(mut self, major: Major) -> WalStream {
+        self.major = Some(major);
+        self
+    }
+
+    fn page_header(&self, at: Lsn, bytes: &[u8]) -> Result<PageHeader, WalError> {
+        let checked = PageHeader::read(at, bytes, self.system_id).and_then(|header| match (self.major, header.major()?) {
+            (Some(expected), found) if found != expected => Err(PageHeaderError::Major { expected, found }),
+            _ => Ok(header),
+        });
+        checked.map_err(|error| WalError::PageHeader { at, error })
     }
 
     /// Makes the stream refuse WAL whose segment headers name another cluster.
@@ -225,7 +242,7 @@ impl WalStream {
             if is_zero(header) {
                 return Ok(Step::EndOfWal);
             }
-            let header = PageHeader::read(at, header, self.system_id).map_err(|error| WalError::PageHeader { at, error })?;
+            let header = self.page_header(at, header)?;
             if header.has(FIRST_IS_CONTRECORD) {
                 return Err(WalError::UnexpectedContinuation { at });
             }
@@ -277,7 +294,7 @@ impl WalStream {
             if is_zero(header) {
                 return Ok(Step::EndOfWal);
             }
-            let header = PageHeader::read(at, header, self.system_id).map_err(|error| WalError::PageHeader { at, error })?;
+            let header = self.page_header(at, header)?;
             if header.has(FIRST_IS_OVERWRITE_CONTRECORD) {
                 self.overwritten = Some(start);
                 self.state = State::Between;

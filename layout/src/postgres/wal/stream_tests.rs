@@ -1,6 +1,7 @@
 //! Tests of `stream`: records in every position relative to pages and segments.
 
 use super::*;
+use crate::postgres::version::Major;
 use crate::postgres::wal::build::{WalWriter, main_data_payload};
 use crate::postgres::wal::page_header::{PageHeader, PageHeaderError};
 
@@ -38,7 +39,7 @@ fn records_are_found_wherever_they_lie_around_boundaries() {
                 continue;
             }
             for first in [0, 1, 8, 40, 90, 200, 8150, 8200, 20_000] {
-                let mut writer = WalWriter::new(start, Lsn(0x1000028), SYSTEM_ID);
+                let mut writer = WalWriter::new(Major::OLDEST, start, Lsn(0x1000028), SYSTEM_ID);
                 let mut expected = Vec::new();
                 for length in [first, 3, 70] {
                     expected.push(writer.append(LOGICAL_MESSAGE, 0, 9, &payload(length)));
@@ -60,7 +61,7 @@ fn records_are_found_wherever_they_lie_around_boundaries() {
 
 #[test]
 fn pieces_of_one_byte_give_the_same_records() {
-    let mut writer = WalWriter::new(Lsn(0x1FFFF00), Lsn(0x1000028), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x1FFFF00), Lsn(0x1000028), SYSTEM_ID);
     let expected: Vec<_> = [5, 300, 9000, 2].map(|length| writer.append(LOGICAL_MESSAGE, 0, 9, &payload(length))).into();
     for verify in [Verify::Crc, Verify::Headers] {
         let records = read_all(writer.start(), writer.bytes(), 1, verify).unwrap();
@@ -71,7 +72,7 @@ fn pieces_of_one_byte_give_the_same_records() {
 #[test]
 fn a_record_that_ends_with_its_page_ends_there_and_the_next_starts_behind_the_header() {
     let page = Lsn(0x1002000);
-    let mut writer = WalWriter::new(page + 0x1F00, page, SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, page + 0x1F00, page, SYSTEM_ID);
     let first = writer.append(LOGICAL_MESSAGE, 0, 0, &payload(0x100 - 24 - 2));
     assert_eq!(first.1, page + 0x2000);
     let second = writer.append(LOGICAL_MESSAGE, 0, 0, &payload(4));
@@ -82,7 +83,7 @@ fn a_record_that_ends_with_its_page_ends_there_and_the_next_starts_behind_the_he
 
 #[test]
 fn a_segment_switch_ends_at_the_end_of_its_segment() {
-    let mut writer = WalWriter::new(Lsn(0x1FF0000), Lsn(0x1000028), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x1FF0000), Lsn(0x1000028), SYSTEM_ID);
     let switch = writer.append(Rmgr::Xlog as u8, xlog::SWITCH, 0, &[]);
     let next = writer.append(LOGICAL_MESSAGE, 0, 0, &payload(4));
     assert_eq!((switch.1, next.0), (Lsn(0x2000000), Lsn(0x2000028)));
@@ -99,7 +100,7 @@ fn a_segment_switch_ends_at_the_end_of_its_segment() {
 
 #[test]
 fn zeros_are_the_end_of_wal_wherever_they_begin() {
-    let mut writer = WalWriter::new(Lsn(0x1FFFF00), Lsn(0x1000028), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x1FFFF00), Lsn(0x1000028), SYSTEM_ID);
     let first = writer.append(LOGICAL_MESSAGE, 0, 9, &payload(64));
     let second = writer.append(LOGICAL_MESSAGE, 0, 9, &payload(20_000));
     for kept in [first.1.since(writer.start()) as usize, 0x100, 0x100 + 8192, 0x100 + 2 * 8192] {
@@ -122,7 +123,7 @@ fn zeros_are_the_end_of_wal_wherever_they_begin() {
 
 #[test]
 fn every_flipped_bit_of_a_record_is_noticed() {
-    let mut writer = WalWriter::new(Lsn(0x1001FC0), Lsn(0x1000028), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x1001FC0), Lsn(0x1000028), SYSTEM_ID);
     let record = writer.append(LOGICAL_MESSAGE, 0x00, 9, &payload(200));
     let last = record.0.since(writer.start()) as usize + 24 + 2 + 200 + 24;
     for at in 0..last {
@@ -144,7 +145,7 @@ fn every_flipped_bit_of_a_record_is_noticed() {
 
 #[test]
 fn the_chain_of_prev_links_is_checked() {
-    let mut writer = WalWriter::new(Lsn(0x1002100), Lsn(0x1002000), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x1002100), Lsn(0x1002000), SYSTEM_ID);
     let first = writer.append(LOGICAL_MESSAGE, 0, 9, &payload(10));
     let read = |prev: Lsn| {
         let mut stream = WalStream::new(writer.start(), Verify::Headers).with_prev(prev);
@@ -156,7 +157,7 @@ fn the_chain_of_prev_links_is_checked() {
     let wrong = WalError::PrevLink { at: first.0, expected: Lsn(0x1002008), found: Lsn(0x1002000) };
     assert_eq!(read(Lsn(0x1002008)), Err(wrong));
 
-    let mut ahead = WalWriter::new(Lsn(0x1002100), Lsn(0x1002100), SYSTEM_ID);
+    let mut ahead = WalWriter::new(Major::OLDEST, Lsn(0x1002100), Lsn(0x1002100), SYSTEM_ID);
     ahead.append(LOGICAL_MESSAGE, 0, 9, &payload(10));
     let error = read_all(ahead.start(), ahead.bytes(), 4096, Verify::Crc).unwrap_err();
     assert_eq!(error, WalError::PrevLinkAhead { at: Lsn(0x1002100), found: Lsn(0x1002100) });
@@ -165,12 +166,12 @@ fn the_chain_of_prev_links_is_checked() {
 #[test]
 fn an_overwritten_continuation_record_is_passed_over() {
     let start = Lsn(0x1003F00);
-    let mut lost = WalWriter::new(start, Lsn(0x1000028), SYSTEM_ID);
+    let mut lost = WalWriter::new(Major::OLDEST, start, Lsn(0x1000028), SYSTEM_ID);
     let kept = lost.append(LOGICAL_MESSAGE, 0, 9, &payload(16));
     let aborted = lost.append(LOGICAL_MESSAGE, 0, 9, &payload(20_000));
     let page = Lsn(0x1004000);
     let overwrite = |voided: Lsn, info: u8| {
-        let mut writer = WalWriter::new(page, kept.0, SYSTEM_ID);
+        let mut writer = WalWriter::new(Major::OLDEST, page, kept.0, SYSTEM_ID);
         let mut data = voided.0.to_le_bytes().to_vec();
         data.extend_from_slice(&[0; 8]);
         let record = writer.append(Rmgr::Xlog as u8, info, 0, &main_data_payload(&data));
@@ -193,7 +194,7 @@ fn an_overwritten_continuation_record_is_passed_over() {
 
 #[test]
 fn wrong_pages_are_named() {
-    let mut writer = WalWriter::new(Lsn(0x1003F00), Lsn(0x1000028), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x1003F00), Lsn(0x1000028), SYSTEM_ID);
     let record = writer.append(LOGICAL_MESSAGE, 0, 9, &payload(9000)).0;
     let with = |at: usize, value: u8| {
         let mut bytes = writer.bytes().to_vec();
@@ -211,7 +212,7 @@ fn wrong_pages_are_named() {
 
     // A page claims to continue a record, but no record has begun.
     let mut bytes = Vec::new();
-    PageHeader::write(page, 12, 0, SYSTEM_ID, &mut bytes);
+    PageHeader::write(Major::OLDEST, page, 12, SYSTEM_ID, &mut bytes);
     bytes.resize(8192, 1);
     assert_eq!(read_all(page, &bytes, 8192, Verify::Headers), Err(WalError::UnexpectedContinuation { at: page }));
 
@@ -229,7 +230,7 @@ fn noise_never_panics() {
         seed ^= seed << 17;
         seed
     };
-    let mut writer = WalWriter::new(Lsn(0x1FFE000), Lsn(0x1000028), SYSTEM_ID);
+    let mut writer = WalWriter::new(Major::OLDEST, Lsn(0x1FFE000), Lsn(0x1000028), SYSTEM_ID);
     for length in [10, 300, 9000, 50, 20_000] {
         writer.append(LOGICAL_MESSAGE, 0, 9, &payload(length));
     }

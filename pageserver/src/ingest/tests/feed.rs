@@ -1,6 +1,7 @@
 //! Feeds handmade records to ingest, one at a time, and keeps the values that it puts.
 
 use crate::ingest::{Head, IngestAction, IngestError};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
@@ -15,7 +16,7 @@ pub const PREV: Lsn = Lsn(0x1000028);
 pub const REL: RelTag = RelTag { tablespace: 1663, database: 5, relation: 16384 };
 
 pub fn control() -> ControlFile {
-    let mut control = ControlFile::shut_down();
+    let mut control = ControlFile::shut_down(Major::OLDEST);
     control.checkpoint_copy.next_xid = U64::new(700);
     control.checkpoint_copy.next_multi = U32::new(1);
     control.checkpoint_copy.oldest_multi = U32::new(1);
@@ -40,7 +41,7 @@ impl Feed {
         head.import(&Item::Control(&control.to_bytes()), START, &mut sink).unwrap();
         head.import(&Item::RelSize { rel: REL, fork: Fork::Main, blocks: 10 }, START, &mut sink).unwrap();
         puts.clear();
-        Feed { head, puts, writer: WalWriter::new(START, PREV, 0), taken: 0, action: IngestAction::None }
+        Feed { head, puts, writer: WalWriter::new(Major::OLDEST, START, PREV, 0), taken: 0, action: IngestAction::None }
     }
 
     /// Feeds one record. Afterwards, `puts` has the values of this record.

@@ -2,6 +2,7 @@
 
 use super::feed::{self, *};
 use crate::ingest::{Head, IngestAction, IngestError};
+use ironpage_layout::Major;
 use ironpage_layout::history::{BUCKET_BITS, History, NO_COMMIT, bucket_of, bucket_start};
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::control::state;
@@ -47,7 +48,7 @@ fn unknown_records_stop_with_their_name() {
     }
     // A resource manager of an extension.
     let mut feed = Feed::new(control());
-    let mut writer = WalWriter::new(START, PREV, 0);
+    let mut writer = WalWriter::new(Major::OLDEST, START, PREV, 0);
     writer.append(130, 0x20, 0, &[]);
     let mut stream = WalStream::new(START, Verify::Crc);
     stream.feed(START, writer.bytes()).unwrap();
@@ -148,7 +149,7 @@ fn pages_that_no_slru_can_have_are_errors() {
 #[test]
 fn records_out_of_order_and_blocks_beyond_the_end_are_errors() {
     let mut feed = Feed::new(control());
-    feed.writer = WalWriter::new(START, PREV + 8, 0);
+    feed.writer = WalWriter::new(Major::OLDEST, START, PREV + 8, 0);
     let error = feed.data(Rmgr::Xlog, xlog::NOOP, &[]).unwrap_err();
     assert_eq!(error, IngestError::OutOfOrder { lsn: START, prev: PREV + 8, last: PREV });
 

@@ -134,7 +134,9 @@ pub fn start_from_a_fabricated_checkpoint(postgres: &Scratch, head: &Head) {
     let control = head.control().expect("pg_control");
     let file = postgres.read(&format!("pg_wal/{}", segment_file_name(at.segment())));
     let prefix = &file[..at.segment_offset() as usize];
-    let wal = CheckpointWal::fabricate(at, prev, &control.checkpoint_copy, control.system_id.get(), prefix).expect("fabricated");
+    let wal =
+        CheckpointWal::fabricate(control.major().unwrap(), at, prev, &control.checkpoint_copy, control.system_id.get(), prefix)
+            .expect("fabricated");
     for (name, path) in super::scratch::files_in(&postgres.path("pg_wal")) {
         if name.len() == 24 {
             std::fs::remove_file(path).expect("a segment");

@@ -1,5 +1,6 @@
 //! Checks that a workload's WAL has certain contents, besides each record type that has pages.
 
+use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::{Rmgr, multixact, xact};
 use ironpage_layout::postgres::wal::DecodedRecord;
 use ironpage_layout::postgres::wal::record::Compression;
@@ -37,7 +38,8 @@ impl Occurred {
             (Some(Rmgr::MultiXact), multixact::CREATE_ID) => count(multixacts),
             (Some(Rmgr::Transaction), info) if info & xact::OP_MASK == xact::PREPARE => count(prepared),
             (Some(Rmgr::Transaction), info) if info & xact::OP_MASK == xact::COMMIT => {
-                let commit = Completion::read(CompletionKind::Commit, HasInfo::of(record.info), record.main_data).unwrap();
+                let commit =
+                    Completion::read(Major::OLDEST, CompletionKind::Commit, HasInfo::of(record.info), record.main_data).unwrap();
                 if !commit.subxids.is_empty() {
                     count(with_subxids);
                 }

@@ -14,6 +14,7 @@ use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
 use ironpage_io::fs::{self, Durability};
 use ironpage_io::net::Listener;
 use ironpage_io::time::{now, sleep, timeout};
+use ironpage_layout::Major;
 use ironpage_layout::NodeId;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::admin::TimelineCreate;
@@ -30,7 +31,7 @@ const LAST: Lsn = Lsn(0x300_0000);
 const FIRST_END: Lsn = Lsn(START.0 + 24 + 104);
 
 static WAL: LazyLock<WalWriter> = LazyLock::new(|| {
-    let mut writer = WalWriter::new(START, PREV, creation().system_id);
+    let mut writer = WalWriter::new(Major::OLDEST, START, PREV, creation().system_id);
     for data in [vec![1; 78], vec![2; 16 << 20], vec![3; 100]] {
         writer.append(0, 0x20, 0, &main_data_payload(&data));
     }

@@ -1,14 +1,13 @@
 //! Starts that cannot work: with another Postgres, with files in place of directories, without permission.
 
 use super::{assert_no_panic, up_says};
+use ironpage_tests::postgres;
 use ironpage_tests::{Cluster, forced_cores};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-
-const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
 
 fn is_root() -> bool {
     fs::metadata("/proc/self").unwrap().uid() == 0
@@ -80,9 +79,15 @@ fn pageserver(program: &Path, dir: &Path, bindir: &Path, library: &Path) -> Comm
 #[test]
 fn too_many_cores_for_the_limit_on_open_files_are_named_as_the_cause() {
     let scratch = Scratch::new("bad-cores");
-    let library = Cluster::program("redo.so");
-    let for_pageserver =
-        ["--safekeepers", "127.0.0.1:9", "--postgres-bindir", POSTGRES_BIN, "--redo-library", library.to_str().unwrap()];
+    let library = Cluster::program(&postgres::library("redo"));
+    let for_pageserver = [
+        "--safekeepers",
+        "127.0.0.1:9",
+        "--postgres-bindir",
+        postgres::bindir().to_str().unwrap(),
+        "--redo-library",
+        library.to_str().unwrap(),
+    ];
     // The rings of 124 cores would fit, but little else. Those of 100 do not fit beside the files that the daemon inherits.
     for (cores, inherited) in [(256, 0), (124, 0), (100, 80)] {
         for (daemon, options) in [("safekeeper", &[][..]), ("pageserver", &for_pageserver)] {
@@ -102,7 +107,7 @@ fn too_many_cores_for_the_limit_on_open_files_are_named_as_the_cause() {
 #[test]
 fn the_pageserver_refuses_what_is_no_postgres_15() {
     let scratch = Scratch::new("bad-postgres");
-    let (program, library) = (Cluster::program("pageserver"), Cluster::program("redo.so"));
+    let (program, library) = (Cluster::program("pageserver"), Cluster::program(&postgres::library("redo")));
     let start = |bindir: &Path, library: &Path| run(&mut pageserver(&program, &scratch.join("data"), bindir, library));
     let bindir = scratch.join("bin");
     assert_refused(&start(&bindir, &library), &["bin/postgres", "--postgres-bindir"]);
@@ -112,16 +117,16 @@ fn the_pageserver_refuses_what_is_no_postgres_15() {
     // First a program that is not Postgres, then a Postgres of another release.
     fs::copy("/bin/sh", bindir.join("postgres")).unwrap();
     assert_refused(&start(&bindir, &library), &["PostgreSQL", "15", "--postgres-bindir"]);
-    let mut postgres = fs::read(Path::new(POSTGRES_BIN).join("postgres")).unwrap();
+    let mut postgres = fs::read(postgres::bindir().join("postgres")).unwrap();
     let name = b"(PostgreSQL) 15.";
     let at = postgres.windows(name.len()).position(|bytes| bytes == name).expect("it says what it is");
     postgres[at + name.len() - 2] = b'6';
     fs::write(bindir.join("postgres"), postgres).unwrap();
     assert_refused(&start(&bindir, &library), &["PostgreSQL 16.", "--postgres-bindir"]);
     let missing = scratch.join("redo.so");
-    assert_refused(&start(Path::new(POSTGRES_BIN), &missing), &[missing.to_str().unwrap(), "--redo-library"]);
+    assert_refused(&start(postgres::bindir(), &missing), &[missing.to_str().unwrap(), "--redo-library"]);
     fs::write(&missing, "no library").unwrap();
-    assert_refused(&start(Path::new(POSTGRES_BIN), &missing), &[missing.to_str().unwrap(), "--redo-library"]);
+    assert_refused(&start(postgres::bindir(), &missing), &[missing.to_str().unwrap(), "--redo-library"]);
 }
 
 #[test]
@@ -135,7 +140,7 @@ fn the_command_line_refuses_what_is_no_postgres_15() {
         let mut command = Command::new(Cluster::program("ironpage"));
         run(command.arg("--dir").arg(dir).args(["up", "--detach"]).env("PG_CONFIG", &pg_config))
     };
-    assert_refused(&up(), &["PG_CONFIG", "PostgreSQL 15"]);
+    assert_refused(&up(), &["PG_CONFIG", "15, 17 and 18"]);
     for program in ["postgres", "initdb", "psql"] {
         scratch.script(&format!("bin/{program}"), "echo 'postgres (PostgreSQL) 16.4 (Debian 16.4-1)'");
     }
@@ -149,7 +154,7 @@ fn directories_that_are_none_are_named() {
     let file = scratch.join("a-file");
     fs::write(&file, "not a directory").unwrap();
     let below = file.join("below");
-    let (bindir, library) = (Path::new(POSTGRES_BIN), Cluster::program("redo.so"));
+    let (bindir, library) = (postgres::bindir(), Cluster::program(&postgres::library("redo")));
     for dir in [&file, &below] {
         assert_refused(&run(&mut safekeeper(&Cluster::program("safekeeper"), dir)), &[file.to_str().unwrap()]);
         assert_refused(&run(&mut pageserver(&Cluster::program("pageserver"), dir, bindir, &library)), &[file.to_str().unwrap()]);
@@ -199,12 +204,12 @@ fn a_missing_permission_is_named() {
         run(command.current_dir("/"))
     };
     let (safekeeper_program, pageserver_program) = (scratch.program("safekeeper"), scratch.program("pageserver"));
-    let library = scratch.program("redo.so");
+    let library = scratch.program(&postgres::library("redo"));
     for (mode, dir) in [(0o000, closed.clone()), (0o500, closed.clone()), (0o500, closed.join("below"))] {
         fs::set_permissions(&closed, fs::Permissions::from_mode(mode)).unwrap();
         let named = [closed.to_str().unwrap(), "ermission denied"];
         assert_refused(&unprivileged(safekeeper(&safekeeper_program, &dir)), &named);
-        assert_refused(&unprivileged(pageserver(&pageserver_program, &dir, Path::new(POSTGRES_BIN), &library)), &named);
+        assert_refused(&unprivileged(pageserver(&pageserver_program, &dir, postgres::bindir(), &library)), &named);
         let mut up = Command::new(scratch_ironpage(&scratch));
         up.arg("--dir").arg(&dir).args(["up", "--detach"]);
         assert_refused(&unprivileged(up), &named);
@@ -217,7 +222,7 @@ fn scratch_ironpage(scratch: &Scratch) -> PathBuf {
     let path = scratch.join("ironpage");
     if !path.exists() {
         scratch.program("ironpage");
-        scratch.program("ironpage.so");
+        scratch.program(&postgres::library("ironpage"));
     }
     path
 }

@@ -50,7 +50,7 @@ impl User {
     /// Any program, with `ironpage` and Postgres's clients in its PATH.
     fn program(&self, program: &str) -> Command {
         let own = Cluster::program("ironpage");
-        let path = format!("{}:/usr/lib/postgresql/15/bin:/usr/bin:/bin", own.parent().unwrap().display());
+        let path = format!("{}:{}:/usr/bin:/bin", own.parent().unwrap().display(), ironpage_tests::postgres::bindir().display());
         let mut command = Command::new(program);
         command.env_clear().env("PATH", path).env("HOME", &self.home).env("XDG_CONFIG_HOME", self.home.join("config"));
         command.current_dir(&self.cwd).stdin(Stdio::null());

@@ -63,8 +63,9 @@ fn a_superuser_with_a_shell_reaches_nothing_of_other_endpoints() {
         "{of_process}"
     );
 
-    let psql =
-        |host: &str, port| run(&format!("/usr/lib/postgresql/15/bin/psql -w -U postgres -h {host} -p {port} -c 'select 1'"));
+    let psql = |host: &str, port| {
+        run(&format!("{} -w -U postgres -h {host} -p {port} -c 'select 1'", ironpage_tests::postgres::program("psql").display()))
+    };
     for (endpoint, port) in [(&*victim.endpoint, 5432), (&victim.endpoint, 1), ("control", 5432), ("main", cluster.port_base)] {
         let said = psql(&format!("{}/endpoints/{endpoint}/socket", compute_dir.display()), port);
         assert!(said.contains("Permission denied"), "{endpoint}: {said}");
