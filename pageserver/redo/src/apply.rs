@@ -29,7 +29,8 @@ pub(crate) enum Stamp {
 pub fn apply(page: &mut Page, place: Place, delta: &[u8]) -> Result<(), RedoError> {
     let kind = Kind::of(delta)?;
     if !initialises(delta) {
-        if is_new(page) && kind != Kind::Generic {
+        // A page of zeros may be one that an extension has just added, or a page of a visibility map without any bits.
+        if is_new(page) && !matches!(kind, Kind::Generic | Kind::MapClear) {
             return Err(RedoError::Uninitialised);
         }
         if place.end_lsn <= lsn(page) {
@@ -63,6 +64,12 @@ pub(crate) fn change(page: &mut Page, place: Place, kind: Kind, delta: &[u8]) ->
                 return fields.end();
             }
         }
+        Kind::HeapPruneFreeze => heap::prune_and_freeze(page, fields)?,
+        Kind::MapClear => {
+            if heap::map::clear(page, place, fields)? == Stamp::Nothing {
+                return fields.end();
+            }
+        }
         Kind::IndexInsert => page::insert_index_tuple(page, fields)?,
         Kind::BtreeInsertPosting => btree::insert_posting(page, fields)?,
         Kind::BtreeClearIncompleteSplit => btree::clear_incomplete_split(page)?,
@@ -72,6 +79,7 @@ pub(crate) fn change(page: &mut Page, place: Place, kind: Kind, delta: &[u8]) ->
         Kind::BtreeSibling => btree::sibling(page, fields)?,
         Kind::BtreeDedup => btree::dedup(page, fields)?,
         Kind::BtreeDelete => btree::delete(page, fields)?,
+        Kind::BtreeVacuum => btree::vacuum(page, fields)?,
         Kind::BtreeHalfDeadParent => btree::half_dead_parent(page, fields)?,
         Kind::BtreeDeletedPage => btree::deleted_page(page, fields)?,
         Kind::HashPage => hash::page(page, fields)?,

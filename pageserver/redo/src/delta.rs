@@ -28,6 +28,8 @@ pub enum Kind {
     HeapVacuum = 12,
     HeapFreeze = 13,
     HeapVisible = 14,
+    HeapPruneFreeze = 15,
+    MapClear = 16,
     IndexInsert = 20,
     BtreeInsertPosting = 21,
     BtreeClearIncompleteSplit = 22,
@@ -39,6 +41,7 @@ pub enum Kind {
     BtreeDelete = 28,
     BtreeHalfDeadParent = 29,
     BtreeDeletedPage = 30,
+    BtreeVacuum = 31,
     HashPage = 40,
     HashOpaque = 41,
     HashBitmap = 42,
@@ -56,7 +59,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 39] = [
+    pub const ALL: [Kind; 42] = [
         Kind::Image,
         Kind::HeapInsert,
         Kind::HeapMultiInsert,
@@ -71,6 +74,8 @@ impl Kind {
         Kind::HeapVacuum,
         Kind::HeapFreeze,
         Kind::HeapVisible,
+        Kind::HeapPruneFreeze,
+        Kind::MapClear,
         Kind::IndexInsert,
         Kind::BtreeInsertPosting,
         Kind::BtreeClearIncompleteSplit,
@@ -82,6 +87,7 @@ impl Kind {
         Kind::BtreeDelete,
         Kind::BtreeHalfDeadParent,
         Kind::BtreeDeletedPage,
+        Kind::BtreeVacuum,
         Kind::HashPage,
         Kind::HashOpaque,
         Kind::HashBitmap,

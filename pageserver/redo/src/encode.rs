@@ -49,10 +49,12 @@ pub(crate) fn type_of(postgres: &Postgres, record: &DecodedRecord<'_>) -> Result
     known.ok_or(EncodeError("records of its type reference no pages"))
 }
 
+const STRAY_BLOCK: EncodeError = EncodeError("it references a block that records of its type do not");
+
 #[inline]
 fn part_of(known: &RecordType, block: &Block<'_>) -> Result<Part, EncodeError> {
     let part = known.parts.get(usize::from(block.id)).copied();
-    part.ok_or(EncodeError("it references a block that records of its type do not"))
+    part.filter(|part| !matches!(part, Part::Absent)).ok_or(STRAY_BLOCK)
 }
 
 /// What redo does to a page after it has restored an image.
@@ -96,15 +98,17 @@ pub fn encode(
             return Ok(Encoded::Native);
         }
     }
+    let flags = record.rmgr_info() & !known.mask;
+    let source = Source { xid: record.xid, flags, blocks: &record.blocks, main_data: record.main_data, block, hint_bits };
     let delta = match part_of(known, block)? {
         Part::Delta(delta) => delta,
+        Part::DeltaIf(changes, delta) if block.will_init || changes(&source) => delta,
+        Part::Absent => return Err(STRAY_BLOCK),
         Part::Image => return Err(EncodeError("it lacks the page image that is all of it")),
-        Part::Unchanged => return Ok(Encoded::Unchanged),
+        Part::Unchanged | Part::DeltaIf(..) => return Ok(Encoded::Unchanged),
         Part::Map => return Ok(Encoded::Map),
         Part::Worker => return Ok(Encoded::Worker),
     };
-    let flags = record.rmgr_info() & !known.mask;
-    let source = Source { xid: record.xid, flags, blocks: &record.blocks, main_data: record.main_data, block, hint_bits };
     let start = out.len();
     delta(&source, out).ok_or(EncodeError("its data is not that of its type"))?;
     // Postgres's recovery checks this too (XLogReadBufferForRedoExtended), and ingest relies on it.

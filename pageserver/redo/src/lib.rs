@@ -8,7 +8,8 @@
 //! page is half-changed then, and must not be served.
 //!
 //! [`Postgres`] is a table of the records that a version of Postgres writes. Its rows name the record types, and for each
-//! referenced block the function that makes its delta. Deltas are the same for all versions, because pages are.
+//! referenced block the function that makes its delta. A kind of delta means the same for all versions, so applying one
+//! needs no table. Where the redo of two versions differs, their tables make different kinds.
 
 #![forbid(unsafe_code)]
 
@@ -34,7 +35,7 @@ pub use delta::{Kind, initialises};
 pub use encode::{Encoded, encode};
 pub use error::{EncodeError, RedoError};
 pub use image::restore;
-pub use version::{HintBits, POSTGRES_15, Postgres, RecordType};
+pub use version::{HintBits, POSTGRES_15, POSTGRES_17, POSTGRES_18, Postgres, RecordType};
 
 #[cfg(test)]
 mod tests;

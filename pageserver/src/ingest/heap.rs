@@ -1,4 +1,5 @@
-//! Heap records: their pages, and the changes to the visibility map that they imply (access/heap/heapam.c).
+//! Heap records: their pages, and the changes to the visibility map that they imply (access/heap/heapam.c, or heapam_xlog.c since
+//! 18).
 
 use super::record::Step;
 use super::{IngestError, Sink};
@@ -27,6 +28,12 @@ impl<'a, 'r, S: Sink> Step<'a, 'r, S> {
     /// Stores the record's changes to the visibility map, and then its pages. The caller has checked that the record's type is
     /// known.
     pub fn heap(&mut self, rmgr: Rmgr, info: u8) -> Result<(), IngestError> {
+        let sets_bits = rmgr == Rmgr::Heap2 && info & heap::OP_MASK == heap::HEAP2_VISIBLE;
+        // If a record that clears bits references a page of the map, redo changes no page of the map that it does not reference
+        // (heap_xlog_vm_clear and heap_xlog_update). Native redo makes the deltas of those pages.
+        if !sets_bits && self.record.blocks.iter().any(|block| block.fork == Fork::Vm) {
+            return self.pages();
+        }
         match rmgr {
             Rmgr::Heap => self.heap1(info & heap::OP_MASK),
             _ => self.heap2(info & heap::OP_MASK),

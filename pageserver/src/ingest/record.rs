@@ -141,8 +141,9 @@ impl<'r, S: Sink> Step<'_, 'r, S> {
         // Missing pages of maps are zeros. So is a page that an extension has just added to its relation and logs for the first
         // time.
         let adds_page = encoded == Encoded::Native && Kind::of(delta) == Ok(Kind::Generic);
+        let is_map = encoded == Encoded::Map || Kind::of(delta) == Ok(Kind::MapClear);
         let exists = !anew
-            && encoded != Encoded::Map
+            && !is_map
             && match self.must_exist(block) {
                 Err(IngestError::BlockBeyondRelation { .. }) if adds_page => false,
                 exists => exists?,

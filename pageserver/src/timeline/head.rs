@@ -48,7 +48,7 @@ impl Whole {
 /// Loads the head at `lsn`, where a mark must be. `prev` is the start of the record that ends there.
 pub async fn read_head(store: &Store, lsn: Lsn, prev: Lsn) -> Result<Head, HeadError> {
     let found = store.timeline().postgres_version;
-    let postgres = Major::of(found).and_then(Postgres::of).ok_or(HeadError::PostgresVersion { found })?;
+    let postgres = Major::of(found).map(Postgres::of).ok_or(HeadError::PostgresVersion { found })?;
     let _pin = store.pin(lsn)?;
     let mut stored = Vec::new();
     for kind in KeyKind::ALL {

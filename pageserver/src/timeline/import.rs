@@ -33,7 +33,7 @@ pub struct Import {
 impl Import {
     pub(super) async fn begin(timelines: Timelines, record: TimelineRecord) -> Result<Import, TimelineError> {
         let found = record.postgres_version;
-        let postgres = Major::of(found).and_then(Postgres::of).ok_or(TimelineError::PostgresVersion { found })?;
+        let postgres = Major::of(found).map(Postgres::of).ok_or(TimelineError::PostgresVersion { found })?;
         let checked = timelines.worker().for_major(postgres.major).check_installed().await;
         checked.map_err(|error| TimelineError::NoWorker(Box::new(error)))?;
         let (start_lsn, prev_record_lsn) = (record.start_lsn, record.prev_record_lsn);

@@ -101,21 +101,27 @@ pub fn dedup(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
 }
 
 /// The block's data has the offsets of deleted tuples, those of updated ones, and an xl_btree_update for each updated one.
-fn delete_of(source: &Source<'_>, mut counts: Reader<'_>, out: &mut Vec<u8>) -> Option<()> {
+fn delete_of(source: &Source<'_>, kind: Kind, mut counts: Reader<'_>, out: &mut Vec<u8>) -> Option<()> {
     let (deleted, updated) = (counts.u16()?, counts.u16()?);
-    DeltaWriter::new(out, Kind::BtreeDelete).u16(deleted).u16(updated).bytes(source.block.data).done()
+    DeltaWriter::new(out, kind).u16(deleted).u16(updated).bytes(source.block.data).done()
 }
 
 /// xl_btree_vacuum: ndeleted, nupdated.
 pub fn vacuum(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
-    delete_of(source, source.main(), out)
+    delete_of(source, Kind::BtreeDelete, source.main(), out)
 }
 
-/// xl_btree_delete: the same fields after latestRemovedXid, which only matters to queries on a standby.
+/// The same record since 18, where its redo does more.
+pub fn vacuum_ending_cycle(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
+    delete_of(source, Kind::BtreeVacuum, source.main(), out)
+}
+
+/// xl_btree_delete: the same fields after latestRemovedXid. That and isCatalogRel, which follows them since 17, only matter to
+/// queries on a standby.
 pub fn delete(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let mut main = source.main();
     main.u32()?;
-    delete_of(source, main, out)
+    delete_of(source, Kind::BtreeDelete, main, out)
 }
 
 /// A half-dead leaf has a single tuple, whose downlink is the topmost parent that will be deleted (BTreeTupleSetTopParent).

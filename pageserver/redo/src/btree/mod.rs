@@ -8,7 +8,7 @@ mod split;
 
 pub use dedup::dedup;
 pub use pages::{clear_incomplete_split, deleted_page, half_dead_parent, meta, page, sibling};
-pub use posting::{delete, insert_posting};
+pub use posting::{delete, insert_posting, vacuum};
 pub use split::split_left;
 
 use crate::error::RedoError;

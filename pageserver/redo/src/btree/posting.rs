@@ -1,6 +1,6 @@
 //! Tuples with lists of heap TIDs (access/nbtree/nbtdedup.c), and the deletion of tuples and TIDs.
 
-use super::{FLAGS, TID, TupleHead, flags, opaque};
+use super::{CYCLE_ID, FLAGS, TID, TupleHead, flags, opaque};
 use crate::delta::{Fields, Kind, Offsets};
 use crate::error::RedoError;
 use crate::page::{Item, Page, Put, align, delete_index_tuples, overwrite_index_tuple, put_item, read_u16, shift, write};
@@ -82,6 +82,15 @@ pub fn delete(page: &mut Page, fields: &mut Fields<'_>) -> Result<(), RedoError>
     let at = opaque(page)? + FLAGS;
     let flags = read_u16(page, at)? & !flags::HAS_GARBAGE;
     write(page, at, &planted::value(Kind::BtreeDelete, flags).to_le_bytes())
+}
+
+/// btree_xlog_vacuum since 18, which also clears the cycle id that a split during this vacuum has left.
+///
+/// the fields of [`delete`]
+pub fn vacuum(page: &mut Page, fields: &mut Fields<'_>) -> Result<(), RedoError> {
+    delete(page, fields)?;
+    let at = opaque(page)? + CYCLE_ID;
+    write(page, at, &planted::value(Kind::BtreeVacuum, 0u16).to_le_bytes())
 }
 
 /// _bt_update_posting and PageIndexTupleOverwrite.

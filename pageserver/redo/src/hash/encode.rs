@@ -195,13 +195,19 @@ pub fn squeeze(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     }
 }
 
+/// Whether xl_hash_squeeze_page moves tuples to block 1 or changes its link. Since 17, redo leaves that page and its LSN alone
+/// otherwise (hash_xlog_squeeze_page).
+pub fn squeeze_writes(source: &Source<'_>) -> bool {
+    !matches!(source.main_data.get(8..12), Some([0, 0, _, 0]))
+}
+
 /// xl_hash_delete: clear_dead_marking, is_primary_bucket_page. Block 1: offset numbers.
 pub fn delete(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let clear = source.main().u8()? != 0;
     delete_of(if clear { flags::HAS_DEAD_TUPLES } else { 0 }, source.block.data, out)
 }
 
-/// xl_hash_vacuum_one_page: latestRemovedXid, ntuples, offset numbers.
+/// xl_hash_vacuum_one_page before 17: latestRemovedXid, ntuples, offset numbers.
 pub fn vacuum_one(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let mut main = source.main();
     main.u32()?;
@@ -218,6 +224,22 @@ pub fn fewer(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let mut main = source.main();
     main.u32()?;
     tuples(Count::Add, -f64::from(main.i32()?), out)
+}
+
+/// The offset numbers of xl_hash_vacuum_one_page since 17: snapshotConflictHorizon, ntuples of 16 bits, isCatalogRel, a byte of
+/// padding, offset numbers.
+fn vacuumed<'a>(source: &Source<'a>) -> Option<&'a [u8]> {
+    let mut main = source.main();
+    let (_, count, _) = (main.u32()?, main.u16()?, main.take(2)?);
+    main.take(usize::from(count) * 2)
+}
+
+pub fn vacuum_one_short_count(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
+    delete_of(flags::HAS_DEAD_TUPLES, vacuumed(source)?, out)
+}
+
+pub fn fewer_short_count(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
+    tuples(Count::Add, -((vacuumed(source)?.len() / 2) as f64), out)
 }
 
 #[cfg(test)]

@@ -9,13 +9,21 @@ use ironpage_layout::postgres::bytes::Reader;
 use ironpage_layout::postgres::rmgr::heap;
 
 /// XLH_INSERT_ALL_VISIBLE_CLEARED, XLH_DELETE_ALL_VISIBLE_CLEARED, XLH_UPDATE_OLD_ALL_VISIBLE_CLEARED.
-const ALL_VISIBLE_CLEARED: u8 = 0x01;
+pub(super) const ALL_VISIBLE_CLEARED: u8 = 0x01;
 const INSERT_ALL_FROZEN_SET: u8 = 0x20;
-const UPDATE_NEW_ALL_VISIBLE_CLEARED: u8 = 0x02;
+pub(super) const UPDATE_NEW_ALL_VISIBLE_CLEARED: u8 = 0x02;
 const UPDATE_PREFIX_FROM_OLD: u8 = 0x20;
 const UPDATE_SUFFIX_FROM_OLD: u8 = 0x40;
 const DELETE_IS_SUPER: u8 = 0x08;
 const DELETE_IS_PARTITION_MOVE: u8 = 0x10;
+/// XLHP_CLEANUP_LOCK and XLHP_HAS_*.
+const PRUNE_CLEANUP_LOCK: u8 = 0x04;
+const PRUNE_HAS_FREEZE_PLANS: u8 = 0x10;
+const PRUNE_HAS_REDIRECTIONS: u8 = 0x20;
+const PRUNE_HAS_DEAD_ITEMS: u8 = 0x40;
+const PRUNE_HAS_NOW_UNUSED_ITEMS: u8 = 0x80;
+/// Size of xlhp_freeze_plan.
+const FREEZE_PLAN: usize = 12;
 
 fn when(condition: bool, flag: u8) -> u8 {
     if condition { flag } else { 0 }
@@ -182,12 +190,12 @@ pub fn confirm(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     DeltaWriter::new(out, Kind::HeapConfirm).u16(source.main().u16()?).done()
 }
 
-/// xl_heap_inplace: offnum. Block: the tuple's data.
+/// xl_heap_inplace: offnum, and since 18 invalidations, which only matter to backends. Block: the tuple's data.
 pub fn inplace(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     DeltaWriter::new(out, Kind::HeapInplace).u16(source.main().u16()?).bytes(source.block.data).done()
 }
 
-/// xl_heap_prune: latestRemovedXid, nredirected, ndead. Block: offset numbers.
+/// xl_heap_prune before 17: latestRemovedXid, nredirected, ndead. Block: offset numbers.
 pub fn prune(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let mut main = source.main();
     main.u32()?;
@@ -216,6 +224,35 @@ pub fn freeze(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
         delta = delta.u16(offset).u32(xmax).u16(infomask2).u16(infomask).u8(flags);
     }
     delta.done()
+}
+
+/// xl_heap_prune since 17: reason, flags. Block: the parts that the flags announce, in this order: freeze plans, redirections,
+/// dead items, unused items, and the offsets of each plan's tuples (heap_xlog_deserialize_prune_and_freeze,
+/// access/rmgrdesc/heapdesc.c).
+pub fn prune_and_freeze(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
+    let flags = *source.main_data.get(1)?;
+    let mut data = Reader::new(source.block.data);
+    let mut plans: &[u8] = &[];
+    if flags & PRUNE_HAS_FREEZE_PLANS != 0 {
+        let count = usize::from(data.u16()?);
+        data.align(4)?;
+        plans = data.take(count * FREEZE_PLAN)?;
+    }
+    let compacts = flags & PRUNE_CLEANUP_LOCK != 0;
+    // Without that lock, tuples must not move.
+    (compacts || flags & (PRUNE_HAS_REDIRECTIONS | PRUNE_HAS_DEAD_ITEMS) == 0).then_some(())?;
+    let mut delta = DeltaWriter::new(out, Kind::HeapPruneFreeze).u8(u8::from(compacts));
+    for (part, item_size) in [(PRUNE_HAS_REDIRECTIONS, 4), (PRUNE_HAS_DEAD_ITEMS, 2), (PRUNE_HAS_NOW_UNUSED_ITEMS, 2)] {
+        let count = if flags & part != 0 { data.u16()? } else { 0 };
+        delta = delta.u16(count).bytes(data.take(usize::from(count) * item_size)?);
+    }
+    for plan in plans.chunks_exact(FREEZE_PLAN) {
+        // xlhp_freeze_plan: xmax, infomask2, infomask, frzflags, a byte of padding, ntuples.
+        let mut plan = Reader::new(plan);
+        let (change, _, count) = (plan.take(9)?, plan.u8()?, plan.u16()?);
+        delta = delta.bytes(change).u16(count).bytes(data.take(usize::from(count) * 2)?);
+    }
+    data.rest().is_empty().then_some(())
 }
 
 /// xl_heap_visible, for the heap page.

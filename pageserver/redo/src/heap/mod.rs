@@ -1,11 +1,12 @@
-//! Heap pages (access/heap/heapam.c, both resource managers).
+//! Heap pages (access/heap/heapam.c, or heapam_xlog.c since 18; both resource managers).
 
 pub mod encode;
 mod forms;
+pub mod map;
 mod prune;
 mod tuple;
 
-pub use prune::{freeze, prune, vacuum, visible};
+pub use prune::{freeze, prune, prune_and_freeze, vacuum, visible};
 pub use tuple::{confirm, delete, inplace, insert, lock, lock_updated, multi_insert, update, update_old};
 
 /// Flags of a delta: changes of the page's PD_ALL_VISIBLE, and the optional parts that the delta has.
