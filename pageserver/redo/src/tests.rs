@@ -3,6 +3,7 @@
 use crate::delta::{DeltaWriter, Kind};
 use crate::page::{Item, Page, bounds, max_offset};
 use crate::{Place, RedoError, apply};
+use ironpage_layout::postgres::page::visibility::HEAP_BLOCKS_PER_PAGE;
 use ironpage_layout::postgres::page::{init, lsn, set_lsn, special_offset};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::{BlockNumber, Lsn};
@@ -199,6 +200,12 @@ fn deltas() -> Vec<Vec<u8>> {
         }),
         delta(Kind::HeapInplace, |delta| delta.u16(1).bytes(b"eno")),
         delta(Kind::HeapPrune, |delta| delta.u16(1).u16(1).u16(1).u16(2).u16(3).u16(5).u16(6)),
+        delta(Kind::HeapPruneFreeze, |delta| {
+            let items = delta.u8(1).u16(1).u16(1).u16(2).u16(1).u16(3).u16(1).u16(6);
+            items.u32(0).u16(2).u16(0x0B02).u8(0).u16(2).u16(2).u16(4)
+        }),
+        delta(Kind::MapClear, |delta| delta.u8(3).u32(BLOCK.0 * HEAP_BLOCKS_PER_PAGE + 1)),
+        delta(Kind::BtreeVacuum, |delta| delta.u16(1).u16(0).u16(2)),
         heap_insert(7, b"seven"),
         delta(Kind::HeapDelete, |delta| delta.u8(0).u16(1).u8(0).u32(9).u32(9)),
         delta(Kind::HeapUpdateOld, |delta| delta.u8(0).u16(1).u8(0).u32(9).u32(9).u32(5).u16(1)),

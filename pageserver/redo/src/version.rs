@@ -155,24 +155,4 @@ impl Postgres {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_record_type_is_found_by_its_info_and_no_other() {
-        for postgres in Major::ALL.map(Postgres::of) {
-            for rmgr in Rmgr::ALL {
-                // Checking all values would take minutes with Miri, and the low half is ignored anyway.
-                for info in (0..=255u8).step_by(if cfg!(miri) { 16 } else { 1 }) {
-                    let rows = |known: &&RecordType| known.rmgr == rmgr && info & known.mask == known.info;
-                    assert_eq!(postgres.record_name(rmgr, info), postgres.records.iter().find(rows).map(|known| known.name));
-                }
-            }
-            let known = |rmgr, info| postgres.record_name(rmgr, info);
-            assert_eq!((known(Rmgr::Brin, 0x90), known(Rmgr::Brin, 0x60)), (Some("INSERT"), None));
-            // Types that only older versions write, and records that do more than change pages.
-            assert_eq!((known(Rmgr::Gist, 0x40), known(Rmgr::Btree, 0xF0), known(Rmgr::Transaction, 0)), (None, None, None));
-        }
-        assert_eq!(Major::ALL.map(|major| Postgres::of(major).major), Major::ALL);
-    }
-}
+mod tests;

@@ -3,16 +3,17 @@
 use super::{Encoded, encode};
 use crate::delta::initialises;
 use crate::tests::{Random, at, pages};
-use crate::{HintBits, POSTGRES_15, RecordType, apply};
+use crate::{HintBits, Postgres, RecordType, apply};
 use ironpage_layout::postgres::rmgr::Rmgr;
+use ironpage_layout::postgres::version::Major;
 use ironpage_layout::postgres::wal::DecodedRecord;
 use ironpage_layout::postgres::wal::record::{Block, Compression, Image};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag};
 use std::collections::BTreeSet;
 
-fn native_types() -> Vec<&'static RecordType> {
-    POSTGRES_15.records.iter().filter(|known| known.is_native()).collect()
+fn native_types(postgres: &Postgres) -> Vec<&'static RecordType> {
+    postgres.records.iter().filter(|known| known.is_native()).collect()
 }
 
 /// The bytes of a record's parts, and their lengths.
@@ -25,11 +26,13 @@ struct Parts {
     blocks: Vec<(u8, bool, usize, Option<usize>)>,
     compression: usize,
     hole: u16,
+    /// The blocks from this id on are the first page of the visibility map.
+    maps_from: u8,
 }
 
 impl Parts {
-    fn random(random: &mut Random) -> Parts {
-        let native = native_types();
+    fn random(postgres: &Postgres, random: &mut Random) -> Parts {
+        let native = native_types(postgres);
         let known = native[random.below(native.len())];
         let (rmid, info) = match random.below(8) {
             0 => (random.byte(), random.byte()),
@@ -50,6 +53,7 @@ impl Parts {
             blocks,
             compression: random.below(4),
             hole: random.next() as u16 % 200,
+            maps_from: 1 + random.below(12) as u8,
         }
     }
 
@@ -65,8 +69,8 @@ impl Parts {
         let block = |(id, will_init, length, with): &(u8, bool, usize, Option<usize>)| Block {
             id: *id,
             rel: RelTag::default(),
-            fork: Fork::Main,
-            block: BlockNumber(u32::from(*id)),
+            fork: if *id < self.maps_from { Fork::Main } else { Fork::Vm },
+            block: BlockNumber(if *id < self.maps_from { u32::from(*id) } else { 0 }),
             will_init: *will_init,
             image: with.map(image),
             data: &self.bytes[1000..1000 + length],
@@ -87,16 +91,20 @@ impl Parts {
 
 #[test]
 fn arbitrary_records_become_deltas_or_errors() {
+    Major::ALL.map(Postgres::of).into_iter().for_each(encode_arbitrary_records);
+}
+
+fn encode_arbitrary_records(postgres: &Postgres) {
     let mut random = Random(0x9E37_79B9_7F4A_7C15);
     let pages = pages();
     let (mut native, mut refused) = (BTreeSet::new(), 0);
     let mut delta = Vec::new();
     for _ in 0..if cfg!(miri) { 8 } else { 30_000 } {
-        let parts = Parts::random(&mut random);
+        let parts = Parts::random(postgres, &mut random);
         let record = parts.record();
         for block in &record.blocks {
             delta.clear();
-            match encode(&POSTGRES_15, HintBits::Logged, &record, block, &mut delta) {
+            match encode(postgres, HintBits::Logged, &record, block, &mut delta) {
                 Ok(Encoded::Native) => {}
                 Ok(_) => continue,
                 Err(_) => {
@@ -105,7 +113,7 @@ fn arbitrary_records_become_deltas_or_errors() {
                 }
             }
             assert!(!block.will_init || initialises(&delta), "what starts a page anew needs none before");
-            if let Some(known) = record.rmgr().and_then(|rmgr| POSTGRES_15.record_type(rmgr, record.rmgr_info())) {
+            if let Some(known) = record.rmgr().and_then(|rmgr| postgres.record_type(rmgr, record.rmgr_info())) {
                 native.insert((known.rmgr, known.name));
             }
             let mut page = pages[random.below(pages.len())];
@@ -113,7 +121,7 @@ fn arbitrary_records_become_deltas_or_errors() {
         }
     }
     // Pages of a hash split always come as images, and so do the pages of XLOG records.
-    let all = native_types().into_iter().map(|known| (known.rmgr, known.name));
+    let all = native_types(postgres).into_iter().map(|known| (known.rmgr, known.name));
     let never: Vec<_> = all.filter(|known| known.0 != Rmgr::Xlog && !native.contains(known)).collect();
-    assert!(refused > 0 && (cfg!(miri) || never.is_empty()), "never encoded: {never:?}");
+    assert!(refused > 0 && (cfg!(miri) || never.is_empty()), "never encoded for {postgres:?}: {never:?}");
 }
