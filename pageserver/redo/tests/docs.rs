@@ -1,8 +1,9 @@
-//! Compares docs/redo.md with the code. Its table of record types comes from a long run, and must not become outdated.
+//! Compares docs/redo.md with the code. Its table of record types comes from long runs, and must not become outdated.
 
 #![allow(clippy::disallowed_methods)]
 
-use ironpage_redo::{POSTGRES_15, RecordType};
+use ironpage_layout::Major;
+use ironpage_redo::{Postgres, RecordType};
 use std::collections::BTreeSet;
 
 /// The cells of all rows whose first cell names a record type.
@@ -24,16 +25,19 @@ fn the_table_of_record_types_is_that_of_the_code() {
     let (_, table) = text.split_once("<!-- made by ./dev fidelity from here -->").unwrap();
     let (table, _) = table.split_once("<!-- to here -->").unwrap();
     let by = |record: &RecordType| if record.is_native() { "native" } else { "worker" };
-    let with_pages = POSTGRES_15.records.iter().filter(|record| record.has_pages());
-    let code: BTreeSet<_> = with_pages.map(|record| (format!("{}/{}", record.rmgr.name(), record.name), by(record))).collect();
-    let rows = rows(table);
-    let docs: BTreeSet<_> = rows.iter().map(|row| (row[0].to_string(), row[1])).collect();
-    assert_eq!(docs, code);
-    for row in rows {
-        let [name, by, records, bytes, compared, images, primary, differences] = row[..] else { panic!("{row:?}") };
-        assert!(number(records) > 0 && number(bytes) > 0, "{name} was never written");
-        assert!(number(differences) == 0 && number(images) <= number(compared), "{name}");
-        assert!(by == "worker" || number(compared) > 0, "{name} is native and was never compared");
-        assert!(by == "worker" || number(primary) <= number(compared), "{name}");
+    for (column, major) in Major::ALL.into_iter().enumerate() {
+        let with_pages = Postgres::of(major).records.iter().filter(|record| record.has_pages());
+        let code: BTreeSet<_> = with_pages.map(|record| (format!("{record:?}"), by(record))).collect();
+        let rows: Vec<_> = rows(table).iter().map(|row| (row[0], row[1], row[2 + column])).filter(|row| row.2 != "-").collect();
+        let docs: BTreeSet<_> = rows.iter().map(|(name, by, _)| (name.to_string(), *by)).collect();
+        assert_eq!(docs, code, "Postgres {major}");
+        for (name, by, cell) in rows {
+            let numbers: Vec<_> = cell.split(" / ").map(number).collect();
+            let [records, compared, images, primary] = numbers[..] else { panic!("{name} of {major}: {cell}") };
+            assert!(records > 0, "{name} was never written by {major}");
+            assert!(images <= compared, "{name} of {major}");
+            assert!(by == "worker" || compared > 0, "{name} of {major} is native and was never compared");
+            assert!(by == "worker" || primary <= compared, "{name} of {major}");
+        }
     }
 }

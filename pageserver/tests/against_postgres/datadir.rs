@@ -1,5 +1,6 @@
 //! A data directory that no server uses.
 
+use crate::scratch::major;
 use ironpage_layout::key::{SLRU_PAGES_PER_SEGMENT, SlruKind};
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::control::{CONTROL_SIZE, ControlFile};
@@ -138,7 +139,7 @@ impl DataDir {
         let state = |name: String| {
             let mut bytes = fs::read(dir.join(&name)).unwrap();
             bytes.truncate(bytes.len() - 4);
-            (u32::from_str_radix(&name, 16).unwrap(), bytes)
+            (major().two_phase_xid(&name).unwrap(), bytes)
         };
         names(&dir).into_iter().map(state).collect()
     }

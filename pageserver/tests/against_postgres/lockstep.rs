@@ -5,7 +5,7 @@
 //! block of every relation and SLRU is compared, bit for bit.
 
 use crate::datadir::DataDir;
-use crate::scratch::{Scratch, Setup, worker};
+use crate::scratch::{Checksums, Scratch, Setup, major, worker};
 use crate::wal::Wal;
 use crate::wrong::Wrong;
 use crate::{oracle, workload};
@@ -25,14 +25,15 @@ const CHUNK: usize = 100_003;
 
 #[test]
 fn pages_are_those_of_recovery() {
-    let wrong = compare_with_recovery(&Scratch::new("lockstep", workload::everything)).wrong;
+    let setup = Setup { checksums: Checksums::Off, settings: "" };
+    let wrong = compare_with_recovery(&Scratch::with("lockstep", &setup, workload::everything)).wrong;
     assert!(wrong.unseen().is_empty(), "wrong values that nothing shows: {:?} of {wrong:?}", wrong.unseen());
 }
 
 #[test]
 fn pages_are_those_of_recovery_with_checksums_and_compressed_images() {
     let setup =
-        Setup { initdb: &["--data-checksums"], settings: "full_page_writes = on\nwal_compression = pglz\nwal_level = logical\n" };
+        Setup { checksums: Checksums::On, settings: "full_page_writes = on\nwal_compression = pglz\nwal_level = logical\n" };
     compare_with_recovery(&Scratch::with("lockstep-images", &setup, workload::everything));
 }
 
@@ -40,7 +41,7 @@ fn pages_are_those_of_recovery_with_checksums_and_compressed_images() {
 /// servers without checksums.
 #[test]
 fn pages_are_those_of_recovery_with_hints_in_the_wal() {
-    let setup = Setup { initdb: &[], settings: "wal_log_hints = on\nwal_compression = lz4\n" };
+    let setup = Setup { checksums: Checksums::Off, settings: "wal_log_hints = on\nwal_compression = lz4\n" };
     compare_with_recovery(&Scratch::with("lockstep-hints", &setup, |scratch| {
         workload::branching(scratch);
         workload::checkpoint_and_change(scratch);
@@ -176,7 +177,7 @@ async fn import(timelines: &Timelines, scratch: &Scratch, wal: &Wal) -> Rc<Timel
         timeline: TimelineId([2; 16]),
         name: "main".into(),
         system_id: wal.system_id,
-        postgres_version: 150_000,
+        postgres_version: major().first_release(),
         start_lsn: wal.start,
         prev_record_lsn: wal.prev,
         readable_lsn: wal.start,

@@ -4,9 +4,10 @@
 //! For deltas, redo has planted bugs (`native/`). Other values are changed here, after they were read from the store.
 
 use ironpage_layout::rel::PAGE_SIZE;
-use ironpage_layout::{Key, Lsn, Value};
+use ironpage_layout::{BlockNumber, Key, Lsn, Value};
 use ironpage_pageserver::ingest::apply_delta;
 use ironpage_pageserver::store::Store;
+use ironpage_redo::{Kind, Place};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -23,7 +24,13 @@ impl Wrong {
             versions.iter().rev().map(|version| (version.lsn, Value::decode(&version.bytes).unwrap())).collect();
         let made = |values: &[(Lsn, Value<'_>)]| {
             let mut page = [0; PAGE_SIZE];
-            values.iter().for_each(|(lsn, value)| apply_delta(&mut page, key, value, *lsn).unwrap());
+            for (lsn, value) in values {
+                let place = Place { block: BlockNumber(key.block), end_lsn: *lsn };
+                match value {
+                    Value::Delta(delta) => ironpage_redo::apply(&mut page, place, delta).unwrap(),
+                    value => apply_delta(&mut page, key, value, *lsn).unwrap(),
+                }
+            }
             page
         };
         let right = made(&values);
@@ -65,6 +72,10 @@ fn spoilt(value: &Value<'_>) -> Option<(&'static str, Value<'static>)> {
     Some(match value {
         Value::VmSet { heap_block, flags } => ("VmSet", Value::VmSet { heap_block: *heap_block, flags: flags ^ 1 }),
         Value::VmClear { heap_block, .. } => ("VmClear", Value::VmClear { heap_block: *heap_block, flags: 0 }),
+        // Later minor releases clear bits with this delta instead. Its second byte says which.
+        Value::Delta(delta) if Kind::of(delta) == Ok(Kind::MapClear) => {
+            ("VmClear", Value::Delta([&[delta[0], 0], &delta[2..]].concat().into()))
+        }
         Value::VmTruncate { heap_blocks } => ("VmTruncate", Value::VmTruncate { heap_blocks: heap_blocks + 1 }),
         Value::Clog { status, xids } => ("Clog", Value::Clog { status: status ^ 3, xids: Cow::Owned(xids.to_vec()) }),
         Value::MultiOffset { multi, offset } => ("MultiOffset", Value::MultiOffset { multi: *multi, offset: offset ^ 1 }),

@@ -45,14 +45,17 @@ impl TestStore {
         }
     }
 
-    /// Builds a page from its versions after `floor`. The page must belong to an SLRU or a visibility map, because values for
-    /// redo are not kept here.
+    /// Builds a page from its versions after `floor`. The page must belong to an SLRU or a visibility map, because the values
+    /// of other pages are not kept here.
     pub fn page(&self, key: Key, floor: Lsn) -> [u8; PAGE_SIZE] {
         let mut page = [0; PAGE_SIZE];
         let versions = self.versions.get(&key).map_or(&[][..], Vec::as_slice);
         for (lsn, bytes) in versions.iter().filter(|(lsn, _)| *lsn > floor) {
-            let value = Value::decode(bytes).expect("what was encoded");
-            apply_delta(&mut page, key, &value, *lsn).unwrap_or_else(|error| panic!("{error}"));
+            let place = ironpage_redo::Place { block: ironpage_layout::BlockNumber(key.block), end_lsn: *lsn };
+            match Value::decode(bytes).expect("what was encoded") {
+                Value::Delta(delta) => ironpage_redo::apply(&mut page, place, &delta).unwrap_or_else(|error| panic!("{error}")),
+                value => apply_delta(&mut page, key, &value, *lsn).unwrap_or_else(|error| panic!("{error}")),
+            }
         }
         page
     }

@@ -2,6 +2,7 @@
 //!
 //! Both pages are masked first, as in Postgres (verifyBackupPageConsistency, access/transam/xlogrecovery.c).
 
+use crate::scratch::postgres;
 use ironpage_layout::Lsn;
 use ironpage_layout::postgres::mask::mask_of;
 use ironpage_layout::postgres::page::{Page, lsn};
@@ -9,7 +10,7 @@ use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::DecodedRecord;
 use ironpage_layout::postgres::wal::record::{Block, Image};
 use ironpage_layout::rel::PAGE_SIZE;
-use ironpage_redo::{HintBits, POSTGRES_15, Place};
+use ironpage_redo::{HintBits, Place};
 
 /// The result of a comparison.
 pub enum Outcome {
@@ -44,7 +45,7 @@ fn restore(record: &DecodedRecord<'_>, block: &Block<'_>, image: Image<'_>, end:
     let block = Block { image: Some(Image { apply: true, ..image }), will_init: false, ..*block };
     let bare = DecodedRecord { rmid: Rmgr::Xlog as u8, info: xlog::FPI, blocks: [block].into_iter().collect(), ..record.clone() };
     let (mut delta, mut page) = (Vec::new(), Box::new([0; PAGE_SIZE]));
-    ironpage_redo::encode(&POSTGRES_15, HintBits::Logged, &bare, &block, &mut delta).unwrap();
+    ironpage_redo::encode(postgres(), HintBits::Logged, &bare, &block, &mut delta).unwrap();
     ironpage_redo::apply(&mut page, Place { block: block.block, end_lsn: end }, &delta).unwrap();
     page
 }

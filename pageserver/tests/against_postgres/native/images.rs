@@ -6,6 +6,7 @@
 
 use super::lockstep::{Lockstep, difference};
 use super::table::Type;
+use crate::scratch::postgres;
 use ironpage_layout::Lsn;
 use ironpage_layout::postgres::page::{Page, is_new};
 use ironpage_layout::postgres::rmgr::Rmgr;
@@ -14,7 +15,7 @@ use ironpage_layout::postgres::wal::build::{RecordHead, encode_record};
 use ironpage_layout::postgres::wal::record::Block;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_pageserver::worker::{PageTag, RedoRecord, Worker};
-use ironpage_redo::{Encoded, POSTGRES_15, Place};
+use ironpage_redo::{Encoded, Place};
 use std::collections::BTreeMap;
 
 /// Number of records of each type that are tried for each of their blocks.
@@ -63,9 +64,9 @@ impl Lockstep {
         let record = DecodedRecord::decode(&bytes).unwrap();
         let block = record.block(block.id).unwrap();
         let mut ours = Box::new([0xA5; PAGE_SIZE]);
-        if !ironpage_redo::restore(&POSTGRES_15, &record, block, end, &mut ours).unwrap() {
+        if !ironpage_redo::restore(postgres(), &record, block, end, &mut ours).unwrap() {
             let mut delta = Vec::new();
-            match ironpage_redo::encode(&POSTGRES_15, self.hint_bits, &record, block, &mut delta).unwrap() {
+            match ironpage_redo::encode(postgres(), self.hint_bits, &record, block, &mut delta).unwrap() {
                 Encoded::Native => {
                     ironpage_redo::apply(&mut ours, Place { block: block.block, end_lsn: end }, &delta).unwrap();
                 }

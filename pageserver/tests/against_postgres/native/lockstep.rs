@@ -6,8 +6,8 @@ use super::occurred::Occurred;
 use super::pages::Pages;
 use super::recovery::Recovered;
 use super::table::{Table, Type};
-use crate::scratch::Scratch;
-use ironpage_layout::Lsn;
+use crate::scratch::{Scratch, postgres};
+use ironpage_layout::{Fork, Lsn};
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::page::Page;
 use ironpage_layout::postgres::rmgr::Rmgr;
@@ -15,7 +15,7 @@ use ironpage_layout::postgres::wal::record::Block;
 use ironpage_layout::postgres::wal::{DecodedRecord, Next, Verify, WalStream};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_pageserver::worker::{PageTag, RedoRecord, Worker, WorkerError};
-use ironpage_redo::{Encoded, HintBits, Kind, POSTGRES_15, Place, planted};
+use ironpage_redo::{Encoded, HintBits, Kind, Place, planted};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
@@ -106,7 +106,7 @@ impl Lockstep {
             return;
         }
         let rmgr = record.rmgr().unwrap();
-        let Some(name) = POSTGRES_15.record_name(rmgr, record.rmgr_info()) else {
+        let Some(name) = postgres().record_name(rmgr, record.rmgr_info()) else {
             let info = record.rmgr_info();
             return self.differences.push(format!("{}/{info:#04x} at {end} has pages and no name", rmgr.name()));
         };
@@ -128,7 +128,7 @@ impl Lockstep {
         self.with_image(record, name, block, end, &before, worker).await;
 
         let mut delta = Vec::new();
-        let encoded = ironpage_redo::encode(&POSTGRES_15, self.hint_bits, record, block, &mut delta);
+        let encoded = ironpage_redo::encode(postgres(), self.hint_bits, record, block, &mut delta);
         let encoded = match encoded {
             Ok(encoded) => encoded,
             Err(error) => return self.differences.push(format!("{what}: {error}")),
@@ -155,7 +155,7 @@ impl Lockstep {
             let kind = Kind::of(&delta).unwrap();
             // Ingest restores the page from an image directly.
             let mut restored = Box::new([0xA5; PAGE_SIZE]);
-            match ironpage_redo::restore(&POSTGRES_15, record, block, end, &mut restored) {
+            match ironpage_redo::restore(postgres(), record, block, end, &mut restored) {
                 Ok(true) if restored == after => {}
                 Ok(false) if kind != Kind::Image || record.rmgr() == Some(Rmgr::Hash) => {}
                 other => self.differences.push(format!("{what}: its image restored at once is another page, or none: {other:?}")),
@@ -283,7 +283,7 @@ impl Case {
             let image = block.image.map_or(0, |image| {
                 2 | u8::from(image.apply) << 2 | image.compression.map_or(0, |compression| compression as u8 + 1) << 3
             });
-            input.extend([block.id, u8::from(block.will_init) | image]);
+            input.extend([block.id, u8::from(block.will_init) | image | u8::from(block.fork == Fork::Vm) << 5]);
             input.extend(block.block.0.to_le_bytes());
             if let Some(image) = block.image {
                 for field in [image.hole_offset, image.hole_length, image.bytes.len() as u16] {

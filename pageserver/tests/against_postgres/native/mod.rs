@@ -6,6 +6,7 @@
 //! the files that a recovery of the same WAL leaves.
 
 mod consistency;
+mod doc;
 mod images;
 mod lockstep;
 mod occurred;
@@ -15,20 +16,21 @@ mod table;
 mod workload;
 
 use crate::oracle;
-use crate::scratch::{Scratch, Setup, worker};
+use crate::scratch::{Checksums, Scratch, Setup, major, pg_config, postgres, worker};
+use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::Rmgr;
-use ironpage_redo::{HintBits, Kind, POSTGRES_15, RecordType};
+use ironpage_redo::{HintBits, Kind, RecordType};
 use lockstep::Lockstep;
 use std::path::Path;
 use table::Table;
 
-const PLAIN: Setup = Setup { initdb: &[], settings: "" };
+const PLAIN: Setup = Setup { checksums: Checksums::Off, settings: "" };
 const ALL_LOGGED: Setup = Setup {
-    initdb: &["--data-checksums"],
+    checksums: Checksums::On,
     settings: "full_page_writes = on\nwal_level = logical\nwal_compression = lz4\ncheckpoint_timeout = 30s\n",
 };
 const CONSISTENCY: Setup =
-    Setup { initdb: &[], settings: "wal_consistency_checking = all\nmax_wal_size = 64GB\nwal_keep_size = 64GB\n" };
+    Setup { checksums: Checksums::Off, settings: "wal_consistency_checking = all\nmax_wal_size = 64GB\nwal_keep_size = 64GB\n" };
 
 #[test]
 fn native_redo_is_the_stock_one() {
@@ -49,48 +51,51 @@ fn native_pages_are_the_primarys_under_its_own_masks() {
     let compared = lockstep.table.consistent();
     assert!(compared.records > 3_000 && compared.types >= 20, "{compared:?}");
     // Postgres would refuse such pages in its own recovery (see `oracle`).
-    let pruned = POSTGRES_15.records.iter().find(|record| record.rmgr == Rmgr::Gist && record.name == "DELETE");
+    let pruned = postgres().records.iter().find(|record| record.rmgr == Rmgr::Gist && record.name == "DELETE");
     assert!(pruned.is_some_and(|pruned| lockstep.table.has_seen(pruned)), "no GiST page was pruned");
 }
 
 /// Makes all of these comparisons with much more WAL, and also with that of Postgres's regression suite: `./dev fidelity`.
-/// IRONPAGE_REDO_DOC can name a file whose table is replaced by the results.
+/// IRONPAGE_REDO_DOC can name a file in which the results replace this version's column.
 #[test]
 #[ignore = "takes many minutes and the sources of Postgres: ./dev fidelity"]
 fn native_redo_is_the_stock_one_at_length() {
     let consistency_of_much = Setup {
-        initdb: &[],
+        checksums: Checksums::Off,
         settings: "wal_consistency_checking = all\nwal_compression = lz4\nmax_wal_size = 64GB\nwal_keep_size = 64GB\n",
     };
     let logical = Setup {
-        initdb: &[],
+        checksums: Checksums::Off,
         settings: "allow_in_place_tablespaces = off\nwal_level = logical\nmax_wal_size = 64GB\nwal_keep_size = 64GB\n",
     };
     let images = Setup {
-        initdb: &["--data-checksums"],
+        checksums: Checksums::On,
         settings: "full_page_writes = on\nwal_compression = zstd\ncheckpoint_timeout = 30s\nmax_wal_size = 64GB\nwal_keep_size = 64GB\n",
     };
     type Work = fn(&Scratch);
-    let runs: [(&str, &Setup, HintBits, Work); 6] = [
+    let runs: [(&str, &Setup, HintBits, Work); 7] = [
         ("everything, full_page_writes off", &PLAIN, HintBits::Unlogged, workload::everything),
         ("everything, checksums, images, lz4, pglz, zstd, logical", &ALL_LOGGED, HintBits::Logged, workload::everything),
         ("everything, wal_consistency_checking", &consistency_of_much, HintBits::Unlogged, workload::everything),
+        ("updates across pages of the visibility map", &PLAIN, HintBits::Unlogged, workload::across_map_pages),
         ("regression suite, full_page_writes off, logical", &logical, HintBits::Unlogged, workload::regression_suite),
         ("regression suite, checksums, images, zstd", &images, HintBits::Logged, workload::regression_suite),
         ("regression suite, wal_consistency_checking", &consistency_of_much, HintBits::Unlogged, workload::regression_suite),
     ];
     let mut sum = Table::default();
+    let mut results = runs.map(|(name, ..)| (name, None));
     for (number, (name, setup, hint_bits, work)) in runs.into_iter().enumerate() {
         let begin = std::time::Instant::now();
         let scratch = Scratch::with(&format!("native-long-{number}"), setup, work);
         let wrote = begin.elapsed().as_secs();
         let lockstep = compare(&scratch, hint_bits);
-        let line = lockstep.table.line(name, lockstep.recovered);
-        eprintln!("{line}; {wrote} s to write, {} s in all", begin.elapsed().as_secs());
-        sum.add(lockstep.table, line);
+        let result = lockstep.table.result(lockstep.recovered);
+        eprintln!("{name}: {result}; {wrote} s to write, {} s in all", begin.elapsed().as_secs());
+        results[number].1 = Some(result);
+        sum.add(lockstep.table);
         // The table is written after each run, because all of them together take long.
         if let Some(path) = std::env::var_os("IRONPAGE_REDO_DOC") {
-            sum.write_into(Path::new(&path));
+            doc::write_into(Path::new(&path), &results, &sum);
         }
     }
     let missing = sum.types_without_their_own_image();
@@ -128,17 +133,42 @@ fn compare(scratch: &Scratch, hint_bits: HintBits) -> Lockstep {
 fn everything_is_in(lockstep: &Lockstep, hint_bits: HintBits) {
     // A hint bit causes an image only if the cluster has data checksums.
     let seldom = |record: &RecordType| record.name == "FPI_FOR_HINT" && hint_bits == HintBits::Unlogged;
-    let never: Vec<_> = POSTGRES_15
+    let never: Vec<_> = postgres()
         .records
         .iter()
         .filter(|record| record.is_native() && !seldom(record) && !lockstep.table.has_compared(record))
         .collect();
     assert!(never.is_empty(), "native, but never compared: {never:?}");
     let never: Vec<_> = Kind::ALL.into_iter().filter(|kind| !lockstep.has_case(*kind)).collect();
-    assert!(never.is_empty(), "kinds of delta that no record of the test makes: {never:?}");
+    assert_eq!(never, kinds_of_other_releases(), "kinds of delta that no record of the test makes");
+    if references_map_pages() {
+        // LOCK_UPDATED is missing: it locks a tuple that its snapshot cannot see, so the page is hardly ever all-frozen.
+        let heap = [("INSERT", 1), ("DELETE", 1), ("LOCK", 1), ("UPDATE", 2), ("UPDATE", 3), ("HOT_UPDATE", 3)];
+        for (of, id) in heap.map(|(name, id)| ((Rmgr::Heap, name), id)).into_iter().chain([((Rmgr::Heap2, "MULTI_INSERT"), 1)]) {
+            assert!(lockstep.table.has_compared_block(of, Kind::MapClear, id), "{of:?} never had a map's page as block {id}");
+        }
+    }
     let never: Vec<_> =
-        POSTGRES_15.records.iter().filter(|left| left.is_left_to_worker() && !lockstep.table.has_seen(left)).collect();
+        postgres().records.iter().filter(|left| left.is_left_to_worker() && !lockstep.table.has_seen(left)).collect();
     assert!(never.is_empty(), "left to the worker, but never written: {never:?}");
     assert_eq!(lockstep.occurred.missing(), Vec::<&str>::new(), "never in the WAL");
     assert!(lockstep.images.missing().is_empty(), "never given an image: {:?}", lockstep.images.missing());
+}
+
+/// The kinds of delta that the WAL of the server under test cannot give.
+fn kinds_of_other_releases() -> Vec<Kind> {
+    let mut kinds = match major() {
+        Major::V15 => vec![Kind::HeapPruneFreeze, Kind::BtreeVacuum],
+        Major::V17 => vec![Kind::HeapPrune, Kind::HeapVacuum, Kind::HeapFreeze, Kind::BtreeVacuum],
+        Major::V18 => vec![Kind::HeapPrune, Kind::HeapVacuum, Kind::HeapFreeze],
+    };
+    kinds.extend((!references_map_pages()).then_some(Kind::MapClear));
+    kinds.sort();
+    kinds
+}
+
+/// Whether this minor release references the page of the visibility map on which a heap record clears bits.
+fn references_map_pages() -> bool {
+    let header = Path::new(&pg_config("--includedir-server")).join("access/heapam_xlog.h");
+    std::fs::read_to_string(header).unwrap().contains("HEAP_INSERT_BLKREF_VM")
 }

@@ -146,5 +146,6 @@ INSERT INTO ranges SELECT repeat(chr(97 + g % 26), 3) FROM generate_series(1, 80
 CREATE INDEX ranges_v ON ranges USING brin (v) WITH (pages_per_range = 1);
 UPDATE ranges SET v = (SELECT string_agg(md5(v || n), '') FROM generate_series(1, 15) n) WHERE ctid::text LIKE '%,1)';
 
+@MAPS@
 ALTER SYSTEM RESET autovacuum;
 SELECT pg_reload_conf();

@@ -82,6 +82,10 @@ impl Pages {
     /// Clears the bits of the visibility map that heap records clear (access/heap/heapam.c). The first and second bit of the
     /// flags say whether they do.
     fn heap(&mut self, record: &DecodedRecord<'_>, operation: u8) {
+        if record.blocks.iter().any(|block| block.fork == Fork::Vm) {
+            // The record references each page of the map that it changes.
+            return;
+        }
         let heap2 = record.rmgr() == Some(Rmgr::Heap2);
         let (at, bits) = match (heap2, operation) {
             (false, heap::INSERT) => (2, visibility::VALID_BITS),

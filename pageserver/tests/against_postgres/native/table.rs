@@ -1,11 +1,11 @@
-//! Counts what was compared, by record type, and makes the table in docs/redo.md from it.
+//! Counts what was compared, by record type.
 
 use super::recovery::Recovered;
+use crate::scratch::postgres;
 use ironpage_layout::postgres::rmgr::Rmgr;
-use ironpage_redo::{Kind, POSTGRES_15, RecordType};
+use ironpage_redo::{Kind, RecordType};
 use std::collections::BTreeMap;
-use std::fmt::{Display, Formatter, Write};
-use std::path::Path;
+use std::fmt::{Display, Formatter};
 
 /// A resource manager and pg_waldump's name of the type.
 pub type Type = (Rmgr, &'static str);
@@ -42,8 +42,6 @@ pub struct Table {
     types: BTreeMap<Type, Counts>,
     /// Blocks of native records that were compared, by type, kind of delta and block reference.
     compared: BTreeMap<(Rmgr, &'static str, Kind, u8), u64>,
-    /// A line for each run in this table.
-    runs: Vec<String>,
 }
 
 /// How much was compared with images of wal_consistency_checking.
@@ -52,9 +50,6 @@ pub struct Consistent {
     pub types: usize,
     pub records: u64,
 }
-
-const BEGIN: &str = "<!-- made by ./dev fidelity from here -->";
-const END: &str = "<!-- to here -->";
 
 impl Table {
     pub fn count(&mut self, of: Type, change: impl FnOnce(&mut Counts)) {
@@ -80,6 +75,15 @@ impl Table {
         self.compared.keys().any(|key| of(&key))
     }
 
+    /// Whether the block reference `id` of such a record was compared as a delta of this kind.
+    pub fn has_compared_block(&self, (rmgr, name): Type, kind: Kind, id: u8) -> bool {
+        self.compared.contains_key(&(rmgr, name, kind, id))
+    }
+
+    pub fn counts(&self, record: &RecordType) -> Option<&Counts> {
+        self.types.get(&(record.rmgr, record.name))
+    }
+
     pub fn has_seen(&self, left: &RecordType) -> bool {
         self.types.contains_key(&(left.rmgr, left.name))
     }
@@ -95,65 +99,23 @@ impl Table {
         let known = |record: &&RecordType| record.has_pages() && !image_is_all(record);
         let without =
             |record: &&RecordType| self.types.get(&(record.rmgr, record.name)).is_none_or(|counts| counts.consistent == 0);
-        POSTGRES_15.records.iter().filter(known).filter(without).map(|record| record.name).collect()
+        postgres().records.iter().filter(known).filter(without).map(|record| record.name).collect()
     }
 
-    /// A row of the table of runs. It says 0 differences, because a run with differences does not get here.
-    pub fn line(&self, name: &str, recovered: Recovered) -> String {
+    /// This run's cell in the table of runs.
+    pub fn result(&self, recovered: Recovered) -> String {
         let sum = self.sum();
-        format!(
-            "| {name} | {} | {} | {} | {} | {} + {} | 0 |",
-            thousands(sum.records),
-            thousands(sum.bytes >> 20),
-            thousands(sum.native + sum.unchanged),
-            thousands(sum.consistent),
-            thousands(recovered.pages),
-            thousands(recovered.maps)
-        )
+        let counts = [sum.records, sum.bytes >> 20, sum.native + sum.unchanged, sum.consistent, recovered.pages];
+        format!("{} + {}", counts.map(thousands).join(" / "), thousands(recovered.maps))
     }
 
-    pub fn add(&mut self, other: Table, line: String) {
+    pub fn add(&mut self, other: Table) {
         for (of, counts) in &other.types {
             self.types.entry(*of).or_default().add(counts);
         }
         for (key, count) in other.compared {
             *self.compared.entry(key).or_default() += count;
         }
-        self.runs.push(line);
-    }
-
-    /// Replaces the text between the marks in a file.
-    pub fn write_into(&self, path: &Path) {
-        let text = std::fs::read_to_string(path).unwrap();
-        let (before, rest) = text.split_once(BEGIN).unwrap();
-        let (_, after) = rest.split_once(END).unwrap();
-        std::fs::write(path, format!("{before}{BEGIN}\n{}{END}{after}", self.markdown())).unwrap();
-    }
-
-    fn markdown(&self) -> String {
-        let mut out = String::new();
-        writeln!(out, "{}.\n", machine()).unwrap();
-        writeln!(out, "| run | records with pages | MiB of them | blocks: native = worker | page = primary's image | pages + maps = recovery | differences |").unwrap();
-        writeln!(out, "|---|---:|---:|---:|---:|---:|---:|").unwrap();
-        self.runs.iter().for_each(|run| writeln!(out, "{run}").unwrap());
-        writeln!(out, "\n| record type | redone by | records | bytes | blocks: native = worker | of them images | page = primary's image | differences |").unwrap();
-        writeln!(out, "|---|---|---:|---:|---:|---:|---:|---:|").unwrap();
-        for record in POSTGRES_15.records.iter().filter(|record| record.has_pages()) {
-            let (rmgr, name, by) = (record.rmgr, record.name, if record.is_native() { "native" } else { "worker" });
-            let counts = self.types.get(&(rmgr, name)).copied().unwrap_or_default();
-            writeln!(
-                out,
-                "| {}/{name} | {by} | {} | {} | {} | {} | {} | 0 |",
-                rmgr.name(),
-                thousands(counts.records),
-                thousands(counts.bytes),
-                thousands(counts.native + counts.unchanged),
-                thousands(counts.images),
-                thousands(counts.consistent)
-            )
-            .unwrap();
-        }
-        out
     }
 }
 
@@ -183,23 +145,8 @@ impl Display for Table {
     }
 }
 
-/// Date, machine, Postgres.
-fn machine() -> String {
-    let output = |program: &str, arguments: &[&str]| {
-        let output = std::process::Command::new(program).args(arguments).output().unwrap();
-        String::from_utf8(output.stdout).unwrap().trim().to_string()
-    };
-    let cpus = std::fs::read_to_string("/proc/cpuinfo").unwrap();
-    let model =
-        cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':')).map_or("", |(_, model)| model.trim());
-    let count = std::thread::available_parallelism().unwrap();
-    let postgres = crate::scratch::bindir().join("postgres");
-    let version = output(postgres.to_str().unwrap(), &["--version"]);
-    format!("{}, {count} x {model}, Linux {}, {version}", output("date", &["-u", "+%Y-%m-%d"]), output("uname", &["-r"]))
-}
-
 /// 1234567 as 1,234,567.
-fn thousands(number: u64) -> String {
+pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::new();
     for (at, digit) in digits.chars().enumerate() {
