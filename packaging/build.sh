@@ -3,11 +3,13 @@
 #
 # Dependencies name the version that is built and the release of Postgres that it is built for, and cargo-deb has no variables.
 # So each package gets a generated Cargo.toml, made of packages/NAME.toml and the list of the files that stage.sh has chosen.
+# There is an extension's package for each installed version of Postgres, made of packages/postgresql-N-ironpage.toml.
 set -euo pipefail
 programs=$(realpath "$1") output=$(realpath -m "$2") revision=${3:-1} compression=()
 # The gzip that is built into cargo-deb takes minutes even with --fast.
 [ "${4:-}" != --fast ] || compression=(--fast --compress-type gz --compress-system)
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. packaging/versions.sh
 cargo_deb_version=3.8.0
 cargo_deb=$PWD/target/tools/bin/cargo-deb
 
@@ -22,14 +24,26 @@ units_of() {
     esac
 }
 
+# any_of PATTERN: a dependency on one of the installed versions, newest first. N in PATTERN stands for the version.
+any_of() { installed_majors | tac | while read -r major; do echo "${1/N/$major}"; done | paste -s -d '|' | sed 's/|/ | /g'; }
+
 # fill PACKAGE FILE
 fill() {
-    sed -e "s/@PACKAGE@/$1/g; s/@UNITS@/$(units_of "$1")/g; s/@VERSION@/$version-$revision/g" \
-        -e "s/@MINOR@/$minor/g; s/@NEXT_MINOR@/$((minor + 1))/g" "$2"
+    local major=${1//[^0-9]/} built_for minor=0
+    if [ -n "$major" ]; then
+        built_for=$(grep -a -o -m 1 "ironpage is built for PostgreSQL $major[0-9]\{4\}" "$programs/$(library ironpage "$major")") ||
+            die "$programs/$(library ironpage "$major") does not say which PostgreSQL $major it is built for"
+        minor=$((10#${built_for: -4}))
+    fi
+    sed -e "s/@ANY_SERVER@/$(any_of postgresql-N)/; s/@ANY_EXTENSION@/$(any_of "postgresql-N-ironpage (= $version-$revision)")/" \
+        -e "s/@PACKAGE@/$1/g; s/@UNITS@/$(units_of "$1")/g; s/@VERSION@/$version-$revision/g; s/@OLDEST@/${majors[0]}/" \
+        -e "s/@MAJOR@/$major/g; s/@MINOR@/$minor/g; s/@NEXT_MINOR@/$((minor + 1))/g" "$2"
 }
 
 # manifest PACKAGE ROOT
 manifest() {
+    local filled
+    filled=$(fill "$1" "packaging/packages/${1/-[0-9]*-/-N-}.toml")
     cat <<TOML
 [workspace]
 [lib]
@@ -39,7 +53,7 @@ name = "$1"
 version = "$version"
 edition = "2024"
 license = "Apache-2.0"
-description = $(sed -n 's/^synopsis = //p' "packaging/packages/$1.toml")
+description = $(sed -n 's/^synopsis = //p' <<<"$filled")
 [package.metadata.deb]
 maintainer = "${DEBFULLNAME:-The Ironpage authors} <${DEBEMAIL:-root@localhost}>"
 copyright = "The Ironpage authors"
@@ -47,14 +61,19 @@ license-file = ["$PWD/LICENSE", "0"]
 section = "database"
 revision = "$revision"
 $([ -z "$(units_of "$1")" ] || echo 'maintainer-scripts = "scripts"')
-$(fill "$1" "packaging/packages/$1.toml" | grep -v '^synopsis = ')
+$(grep -v '^synopsis = ' <<<"$filled")
 assets = [
 $(find "$2" -type f -printf '["root/%P", "%P", "%m"],\n' -o -type l -printf '{ dest = "%P", link_name = "%l" },\n' | LC_ALL=C sort)
 ]
 TOML
 }
 
-for file in ironpage ironpage-bench ironpage-follow ironpage-control ironpage-proxy ironpage.so redo.so libironpage_compute.a extension/Makefile; do
+packages=$(basename -s .toml packaging/packages/ironpage*.toml) libraries=
+for major in $(installed_majors); do
+    packages+=" postgresql-$major-ironpage" libraries+=" $(library ironpage "$major") $(library redo "$major")"
+done
+[ -n "$libraries" ] || die "no PostgreSQL is installed in /usr/lib/postgresql: packages are built for Debian's or PGDG's servers"
+for file in ironpage ironpage-bench ironpage-follow ironpage-control ironpage-proxy $libraries libironpage_compute.a extension/Makefile; do
     [ -f "$programs/$file" ] || die "$programs has no $file: it should be a directory like target/release after ./dev build"
 done
 command -v dpkg-shlibdeps >/dev/null || die "dpkg-shlibdeps is missing: apt-get install dpkg-dev"
@@ -63,15 +82,11 @@ if [ "$("$cargo_deb" --version 2>/dev/null)" != "cargo-deb $cargo_deb_version" ]
 fi
 
 version=$("$programs/ironpage" --version | awk '{ print $2 }')
-built_for=$(grep -a -o -m 1 'ironpage is built for PostgreSQL 15[0-9]\{4\}' "$programs/ironpage.so") ||
-    die "$programs/ironpage.so does not say which PostgreSQL 15 it is built for"
-minor=$((10#${built_for: -4}))
 
 mkdir -p "$output"
 work=$(mktemp -d "$output/work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
-for description in packaging/packages/*.toml; do
-    package=$(basename "$description" .toml)
+for package in $packages; do
     dir=$work/$package
     mkdir -p "$dir/root" "$dir/scripts"
     packaging/stage.sh "$package" "$programs" "$dir/root"

@@ -4,6 +4,7 @@
 set -euo pipefail
 package=$1 programs=$2 root=$3
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. packaging/versions.sh
 
 # files DIR FILE...
 files() { install -D -m 644 -t "$root/$1" "${@:2}"; }
@@ -35,6 +36,9 @@ case $package in
         install -D -m 644 systemd/sysusers.conf "$root/usr/lib/sysusers.d/ironpage.conf"
         install -D -m 644 systemd/tmpfiles.conf "$root/usr/lib/tmpfiles.d/ironpage.conf"
         install -D -m 644 systemd/sysctl.conf "$root/usr/lib/sysctl.d/60-ironpage.conf"
+        # The archive and the sources are for rebuilding an extension after an upgrade of Postgres.
+        files usr/lib/ironpage "$programs/libironpage_compute.a"
+        cp -r "$programs/extension" "$root/usr/lib/ironpage/"
         # The pages keep their places relative to each other, so their links work.
         files usr/share/doc/ironpage ./*.md
         cp -r docs "$root/usr/share/doc/ironpage/"
@@ -46,18 +50,17 @@ case $package in
         ;;
     ironpage-pageserver)
         daemon pageserver
-        files usr/lib/ironpage "$programs/redo.so"
+        for major in $(installed_majors); do files usr/lib/ironpage "$programs/$(library redo "$major")"; done
         ;;
     ironpage-control)
         program ironpage-control
         program ironpage-proxy
         files usr/lib/systemd/system systemd/ironpage-{agent,proxy,control}.service
         ;;
-    postgresql-15-ironpage)
-        # The archive and the sources are for rebuilding ironpage.so after an upgrade of Postgres.
-        files usr/lib/ironpage "$programs"/{ironpage.so,libironpage_compute.a}
-        cp -r "$programs/extension" "$root/usr/lib/ironpage/"
-        files usr/share/postgresql/15/extension compute-ext/ironpage.control compute-ext/ironpage--*.sql
+    postgresql-*-ironpage)
+        major=${package//[^0-9]/}
+        files usr/lib/ironpage "$programs/$(library ironpage "$major")"
+        files "usr/share/postgresql/$major/extension" compute-ext/ironpage.control compute-ext/ironpage--*.sql
         ;;
 esac
 # The umask of the checkout must not decide who can read the installed files.

@@ -30,7 +30,9 @@ say() { printf '%s\n' "$*" >&2; }
 
 # Builds programs and libraries into target/planted/bin/NAME, with FEATURE of CRATE if that is given.
 assemble() {
-    local name=$1 feature=${2:-} crate=${3:-} bin=$apart/bin/$1 features=()
+    local name=$1 feature=${2:-} crate=${3:-} bin=$apart/bin/$1 features=() extension redo
+    . packaging/versions.sh
+    extension=$(library ironpage "$(major_of "$PG_CONFIG")") redo=$(library redo "$(major_of "$PG_CONFIG")")
     mkdir -p "$bin"
     cargo build --locked -q --profile "$profile" --target-dir "$apart" --workspace --bins
     if [ "$crate" = ironpage-pageserver ]; then
@@ -38,9 +40,9 @@ assemble() {
     fi
     cp "$apart/$profile"/{ironpage,safekeeper,pageserver} "$bin/"
     if [ "$crate" = ironpage-compute ]; then features=("FEATURES=$feature"); fi
-    make --no-print-directory -s -C compute-ext PROFILE="$profile" TARGET_DIR="$apart" SO="$bin/ironpage.so" "${features[@]}"
-    make --no-print-directory -s -C pageserver/redo-worker
-    cp pageserver/redo-worker/redo.so "$bin/"
+    make --no-print-directory -s -C compute-ext PROFILE="$profile" TARGET_DIR="$apart" SO="$bin/$extension" "${features[@]}"
+    make --no-print-directory -s -C pageserver/redo-worker SO="$redo"
+    cp "pageserver/redo-worker/$redo" "$bin/"
 }
 
 # Prints whether a test passes, fails or does not run, with a planted feature or without one.

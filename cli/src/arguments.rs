@@ -227,7 +227,7 @@ pub enum Verb {
     },
     /// Restart processes that die, until `ironpage down`
     #[command(hide = true)]
-    Keep { postgres_bindir: PathBuf },
+    Keep { postgres_bindir: Option<PathBuf> },
     /// Run psql on a branch
     Psql {
         /// Branch to connect to [default: the checked-out one, or else main]

@@ -76,10 +76,10 @@ pub fn leave_behind(cluster: &Cluster, programs: &Programs) -> Result<()> {
 }
 
 /// `ironpage keep`: keeps the cluster until another command dismisses this process.
-pub fn keep(dir: &Path, postgres_bindir: &Path) -> Result<()> {
+pub fn keep(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
     let signals = Signals::catch(&[libc::SIGTERM, libc::SIGINT])
         .map_err(|error| crate::error::Error::Refused(format!("cannot catch signals: {error}")))?;
-    let programs = Programs::with_postgres(postgres_bindir.to_path_buf())?;
+    let programs = Programs::with_postgres(postgres_bindir)?;
     let own = Process::of(std::process::id() as i32);
     let mut keeper = Keeper::default();
     if let Ok(cluster) = Cluster::open(dir) {

@@ -122,7 +122,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         | Verb::Database(_) => {
             unreachable!("`remote::run` takes these verbs")
         }
-        Verb::Keep { postgres_bindir } => keeper::keep(dir, postgres_bindir)?,
+        Verb::Keep { postgres_bindir } => keeper::keep(dir, postgres_bindir.as_deref())?,
         Verb::Down => {
             let (cluster, _lock) = Cluster::locked(dir)?;
             down::down(&cluster)?;

@@ -88,7 +88,10 @@ fn create(cluster: &Cluster, name: &str, postgres: Option<Major>, format: Format
         Some(_) => return Err(Error::Refused(format!("there is a tenant '{name}' already; `ironpage tenant list` shows all"))),
     };
     let template = Template::of(cluster, &programs, &Owner::of_postgres()?)?;
-    complete(cluster, &tenant, template)?;
+    complete(cluster, &tenant, template).inspect_err(|_| {
+        // This only succeeds if the tenant has no branch. Report the first failure, not one of the cleanup.
+        let _ = api.delete_tenant(name, Reach::Alone);
+    })?;
     let (tenant, main) = (api.tenant(name)?, api.branch(name, MAIN)?);
     output::answer(format, &tenant, || {
         format!(

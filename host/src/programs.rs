@@ -42,9 +42,9 @@ impl Programs {
         if self.major == major { Ok(self.clone()) } else { Programs::of(major) }
     }
 
-    /// For callers that know Postgres's directory.
-    pub fn with_postgres(postgres_bindir: PathBuf) -> Result<Programs> {
-        Programs::with(Server::at(postgres_bindir)?)
+    /// As [`find`](Self::find), unless the caller knows Postgres's directory.
+    pub fn with_postgres(bindir: Option<&Path>) -> Result<Programs> {
+        bindir.map_or_else(Programs::find, |bindir| Programs::with(Server::at(bindir.into())?))
     }
 
     fn with(Server { major, bindir: postgres_bindir }: Server) -> Result<Programs> {

@@ -1,15 +1,14 @@
-//! Builds the two libraries with their own Makefiles, and lists the files that the program embeds.
+//! Builds the two libraries of each installed version of Postgres with their own Makefiles, and lists the files that the program embeds.
 //!
 //! All output goes to OUT_DIR, because the sources may be cargo's shared checkout of the repository.
 #![allow(clippy::disallowed_methods)]
 
+use ironpage_layout::Major;
+use std::collections::BTreeMap;
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// Debian's `pg_config` on the PATH belongs to the newest installed major version, which need not be 15.
-const DEBIAN_PG_CONFIG: &str = "/usr/lib/postgresql/15/bin/pg_config";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -28,26 +27,23 @@ fn build() -> Result<()> {
     // A file that never exists makes this script run every time. make and cargo know best whether a library is out of date.
     println!("cargo::rerun-if-changed={}", out.join("never").display());
 
-    let pg_config = pg_config()?;
-    println!("cargo::rustc-env=POSTGRES_SHAREDIR={}", ask(&pg_config, "--sharedir")?);
-    let postgres = format!("PG_CONFIG={pg_config}");
-    let target = format!("TARGET_DIR={}", out.join("target").display());
-    let library = format!("SO={}", out.join("ironpage.so").display());
-    make(&extension, &[&postgres, "PROFILE=release", &target, &library])?;
-
     // This Makefile writes beside its sources.
     fs::create_dir_all(&redo)?;
     for (name, path) in files_in(&repository.join("pageserver/redo-worker"))? {
         fs::copy(path, redo.join(name))?;
     }
-    make(&redo, &[&postgres, "--always-make"])?;
-
-    let mut files = vec![
-        ("ironpage.so".to_string(), out.join("ironpage.so")),
-        ("redo.so".to_string(), redo.join("redo.so")),
-        // With the archive and the C sources, an endpoint rebuilds ironpage.so after an upgrade of Postgres.
-        ("libironpage_compute.a".to_string(), out.join("target/release/libironpage_compute.a")),
-    ];
+    // With the archive and the C sources, an endpoint rebuilds the extension after an upgrade of Postgres.
+    let mut files = vec![("libironpage_compute.a".to_string(), out.join("target/release/libironpage_compute.a"))];
+    let mut share_dirs = Vec::new();
+    for (major, pg_config) in pg_configs()? {
+        share_dirs.push(ask(&pg_config, "--sharedir")?);
+        let (postgres, target) = (format!("PG_CONFIG={pg_config}"), format!("TARGET_DIR={}", out.join("target").display()));
+        let [ours, worker] = ["ironpage", "redo"].map(|name| major.library(name));
+        make(&extension, &[&postgres, "PROFILE=release", &target, &format!("SO={}", out.join(&ours).display())])?;
+        make(&redo, &[&postgres, &format!("SO={worker}"), "--always-make"])?;
+        files.extend([(ours.clone(), out.join(ours)), (worker.clone(), redo.join(worker))]);
+    }
+    println!("cargo::rustc-env=POSTGRES_SHAREDIRS={}", share_dirs.join(":"));
     for (name, path) in files_in(&extension)? {
         if name == "Makefile" || name.ends_with(".control") || name.ends_with(".sql") {
             files.push((format!("extension/{name}"), path));
@@ -58,24 +54,32 @@ fn build() -> Result<()> {
     Ok(fs::write(out.join("files.rs"), format!("&[\n{entries}]\n"))?)
 }
 
-/// The `pg_config` of a PostgreSQL 15 whose headers are installed.
-fn pg_config() -> Result<String> {
-    let default = if Path::new(DEBIAN_PG_CONFIG).is_file() { DEBIAN_PG_CONFIG } else { "pg_config" };
-    let program = env::var("PG_CONFIG").unwrap_or_else(|_| default.into());
-    let version = ask(&program, "--version")?;
-    if !version.starts_with("PostgreSQL 15.") {
-        return Err(format!("{program} is of {version}: set PG_CONFIG to the pg_config of PostgreSQL 15").into());
+/// The `pg_config` of each supported version whose headers are installed. That of `PG_CONFIG` must be among them.
+fn pg_configs() -> Result<BTreeMap<Major, String>> {
+    let usual = Major::ALL.into_iter().flat_map(Major::usual_bindirs).map(|dir| format!("{dir}/pg_config"));
+    let mut found: BTreeMap<_, _> = std::iter::once("pg_config".into()).chain(usual).filter_map(|it| usable(it).ok()).collect();
+    match env::var("PG_CONFIG") {
+        Ok(chosen) => found.extend([usable(chosen)?]),
+        Err(_) if found.is_empty() => found.extend([usable("pg_config".into())?]),
+        Err(_) => {}
     }
-    if !Path::new(&ask(&program, "--includedir-server")?).join("postgres.h").is_file() {
-        return Err(format!("the headers of {version} are missing: install postgresql-server-dev-15").into());
+    Ok(found)
+}
+
+fn usable(pg_config: String) -> Result<(Major, String)> {
+    let version = ask(&pg_config, "--version")?;
+    let major: Major =
+        version.split([' ', '.']).nth(1).unwrap_or_default().parse().map_err(|error| format!("{pg_config}: {error}"))?;
+    if !Path::new(&ask(&pg_config, "--includedir-server")?).join("postgres.h").is_file() {
+        return Err(format!("the headers of {version} are missing: install postgresql-server-dev-{major}").into());
     }
-    Ok(program)
+    Ok((major, pg_config))
 }
 
 fn ask(pg_config: &str, question: &str) -> Result<String> {
     let output = Command::new(pg_config).arg(question).output();
     let output =
-        output.map_err(|error| format!("cannot run {pg_config}: {error}; install postgresql-server-dev-15, or set PG_CONFIG"))?;
+        output.map_err(|error| format!("cannot run {pg_config}: {error}; install postgresql-server-dev-N, or set PG_CONFIG"))?;
     Ok(String::from_utf8(output.stdout)?.trim().to_string())
 }
 

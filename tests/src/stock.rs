@@ -7,8 +7,6 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, ThreadId};
 
-const BIN: &str = "/usr/lib/postgresql/15/bin";
-
 /// A data directory. Its server listens on a socket beside it, and is stopped when this is dropped.
 pub struct Stock {
     pub dir: PathBuf,
@@ -179,7 +177,7 @@ pub fn amcheck(mut client: Command) {
 
 /// A command that runs one of Postgres's programs as the user that it needs.
 pub fn tool(program: &str) -> Command {
-    let mut command = Command::new(Path::new(BIN).join(program));
+    let mut command = Command::new(crate::postgres::program(program));
     command.current_dir("/").stdin(Stdio::null()).env("PGCONNECT_TIMEOUT", "10").env("LC_ALL", "C.UTF-8");
     if let Some((uid, gid)) = postgres_user() {
         command.uid(uid).gid(gid);

@@ -27,7 +27,7 @@ use std::time::Duration;
 const REFRESH_EVERY: Duration = Duration::from_secs(20);
 
 /// Ends only by a signal, or when the cluster is gone.
-pub fn run_agent(dir: &Path, postgres_bindir: &Path) -> Result<()> {
+pub fn run_agent(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
     let cluster = Cluster::open(dir)?;
     notice::begin();
     ironpage_telemetry::log::set_format(cluster.settings.watching.log_format.unwrap_or_default());
@@ -39,7 +39,7 @@ pub fn run_agent(dir: &Path, postgres_bindir: &Path) -> Result<()> {
     // The token may have expired while the machine was off.
     files::refresh(&cluster)?;
     let listeners = vec![(Role::Proxy, listen(&cluster, Service::Proxy)?), (Role::Control, listen(&cluster, Service::Control)?)];
-    let machine = OfCluster { dir: cluster.dir.clone(), programs: Programs::with_postgres(postgres_bindir.into())? };
+    let machine = OfCluster { dir: cluster.dir.clone(), programs: Programs::with_postgres(postgres_bindir)? };
     ironpage_agent::serve(machine, records, hosted::choose_groups(&cluster)?, listeners)?;
     notice::send(Notice::Ready, "serves");
     let mut complaint = None;

@@ -40,7 +40,7 @@ pub enum Verb {
     Suspend,
     /// Wake, suspend and size the endpoints of the control plane
     #[command(hide = true)]
-    Agent { postgres_bindir: std::path::PathBuf },
+    Agent { postgres_bindir: Option<std::path::PathBuf> },
 }
 
 pub fn run(dir: &Path, verb: &Verb) -> Result<()> {
@@ -49,7 +49,7 @@ pub fn run(dir: &Path, verb: &Verb) -> Result<()> {
     match verb {
         Verb::NewKey => output::line(&files::new_key(&cluster)?),
         Verb::Suspend => hosted::stop_all(&cluster, crate::endpoint::Stop::Fast),
-        Verb::Agent { postgres_bindir } => machine::run_agent(dir, postgres_bindir),
+        Verb::Agent { postgres_bindir } => machine::run_agent(dir, postgres_bindir.as_deref()),
     }
 }
 

@@ -89,7 +89,7 @@ pub fn wait_started(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs,
 }
 
 /// Runs the endpoint until it is stopped, fenced, or cannot start.
-pub fn supervise(dir: &Path, name: &str, postgres_bindir: &Path, begin: Begin) -> Result<()> {
+pub fn supervise(dir: &Path, name: &str, postgres_bindir: Option<&Path>, begin: Begin) -> Result<()> {
     let (dir, name) = (dir.to_path_buf(), name.to_string());
     let specification = move || {
         let find = || {

@@ -51,7 +51,7 @@ pub enum Verb {
     #[command(hide = true)]
     Supervise {
         name: String,
-        postgres_bindir: PathBuf,
+        postgres_bindir: Option<PathBuf>,
         /// Continue for a supervisor that was killed, unless another endpoint has taken over the branch
         #[arg(long)]
         resume: bool,
@@ -115,11 +115,16 @@ pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<()> {
         Verb::Supervise { name, postgres_bindir, unit: true, .. } => {
             ironpage_telemetry::notice::begin();
             let cluster = Cluster::open(dir)?;
-            endpoint::supervise(dir, name, postgres_bindir, endpoint::launch::begin_in_unit(&cluster, cluster.endpoint(name)?)?)
+            endpoint::supervise(
+                dir,
+                name,
+                postgres_bindir.as_deref(),
+                endpoint::launch::begin_in_unit(&cluster, cluster.endpoint(name)?)?,
+            )
         }
         Verb::Supervise { name, postgres_bindir, resume, reset_setting, .. } => {
             let start = || Begin::Start { reset: reset_setting.clone() };
-            endpoint::supervise(dir, name, postgres_bindir, if *resume { Begin::Resume } else { start() })
+            endpoint::supervise(dir, name, postgres_bindir.as_deref(), if *resume { Begin::Resume } else { start() })
         }
     }
 }

@@ -73,8 +73,8 @@ pub enum Begin {
     Resume,
 }
 
-/// Runs the endpoint until it is stopped, fenced, or cannot start.
-pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result<()> {
+/// Runs the endpoint until it is stopped, fenced, or cannot start. `postgres_bindir` is used if its version is that of the branch.
+pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -> Result<()> {
     let Specification { name, paths, .. } = source()?;
     let Some(_lock) = state::hold(&paths)? else {
         return Err(Error::Refused(format!("endpoint '{name}' has a supervisor already")));
@@ -99,7 +99,7 @@ pub fn supervise(source: Source, postgres_bindir: &Path, begin: Begin) -> Result
         follows_members: true,
         unconnected: Vec::new(),
     };
-    let installed = Programs::with_postgres(postgres_bindir.to_path_buf())?;
+    let installed = Programs::with_postgres(postgres_bindir)?;
     let mut supervisor = Supervisor {
         owner: endpoint.owner()?,
         programs: installed.clone(),

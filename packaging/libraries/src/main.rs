@@ -46,9 +46,11 @@ fn install(dir: &Path) -> Result<(), String> {
         let path = dir.join(name);
         replace(&path, content).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
-    let (dir, share) = (dir.display(), env!("POSTGRES_SHAREDIR"));
+    let dir = dir.display();
     println!("The libraries are in {dir}, and `ironpage up` works now.");
-    println!("Only CREATE EXTENSION ironpage needs one more step: sudo cp {dir}/extension/ironpage* {share}/extension/");
+    for share in env!("POSTGRES_SHAREDIRS").split(':') {
+        println!("Only CREATE EXTENSION ironpage needs one more step: sudo cp {dir}/extension/ironpage* {share}/extension/");
+    }
     Ok(())
 }
 

@@ -60,7 +60,10 @@ impl Programs {
 
     /// Copies the first version into the absolute path `copies`, and returns its release too, like `17.4`. This blocks.
     pub fn find(places: Places, copies: PathBuf) -> Result<(Programs, String), WorkerError> {
-        let usual = Major::ALL.into_iter().flat_map(Major::usual_bindirs).map(PathBuf::from);
+        // A machine may have a version of Postgres that no library was built for.
+        let mut majors = Major::ALL;
+        majors.sort_by_key(|major| places.library.is_none() && !places.library_dir.join(major.library("redo")).is_file());
+        let usual = majors.into_iter().flat_map(Major::usual_bindirs).map(PathBuf::from);
         let bindirs: Vec<_> = places.more_bindirs.into_iter().chain(usual).collect();
         let bindir = places.bindir.or_else(|| bindirs.iter().find(|dir| dir.join("postgres").is_file()).cloned());
         let postgres = bindir.unwrap_or_else(|| bindirs[0].clone()).join("postgres");

@@ -37,6 +37,7 @@ mod moving;
 mod other_users;
 mod planted;
 mod quorum;
+mod regression;
 mod released;
 mod replication_origins;
 mod rolling_upgrade;
@@ -48,6 +49,7 @@ mod subscriptions;
 mod time_travel;
 mod units;
 mod upgrades;
+mod versions;
 mod waking;
 mod wal_ends;
 

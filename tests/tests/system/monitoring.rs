@@ -123,7 +123,7 @@ fn with_tls_prometheus_finds_every_name_and_strangers_find_nothing() {
 
     // After the restart, all pages come through TLS, most of them read ahead.
     let session = || {
-        let mut psql = Command::new("/usr/lib/postgresql/15/bin/psql");
+        let mut psql = Command::new(ironpage_tests::postgres::program("psql"));
         psql.arg(cluster.must(&["connstr", "main"]).trim());
         Session::start(psql)
     };
@@ -247,7 +247,7 @@ fn events(log: &Path) -> Vec<Value> {
 /// Creates the extension as release 0.1 did, and updates it. Debian's Postgres can find its files outside its own directories.
 fn create_extension(cluster: &Cluster) {
     let place = cluster.dir.join("share");
-    let dir = place.join("usr/share/postgresql/15/extension");
+    let dir = place.join(format!("usr/share/postgresql/{}/extension", ironpage_tests::postgres::major()));
     fs::create_dir_all(&dir).unwrap();
     let is_script = |path: &PathBuf| path.extension().is_some_and(|end| end == "sql" || end == "control");
     for path in fs::read_dir(root().join("compute-ext")).unwrap().map(|entry| entry.unwrap().path()).filter(is_script) {

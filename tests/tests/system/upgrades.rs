@@ -1,6 +1,7 @@
 //! The package of Postgres is upgraded while endpoints run. The tests have no other minor release, so they change the release
 //! that the extension says it is built for.
 
+use ironpage_tests::postgres;
 use ironpage_tests::{Cluster, wait_until};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,12 +26,12 @@ impl Before {
     fn new(cluster: &Cluster, change: Change) -> Before {
         let dir = cluster.dir.with_extension("programs");
         fs::create_dir_all(&dir).unwrap();
-        for name in ["ironpage", "safekeeper", "pageserver", "redo.so"] {
+        for name in ["ironpage", "safekeeper", "pageserver", &postgres::library("redo")] {
             fs::copy(Cluster::program(name), dir.join(name)).unwrap();
         }
         let version: u32 = cluster.sql("show server_version_num").parse().unwrap();
         let old = version - 1;
-        let mut extension = fs::read(Cluster::program("ironpage.so")).unwrap();
+        let mut extension = fs::read(Cluster::program(&postgres::library("ironpage"))).unwrap();
         let mut replace = |from: &[u8], to: &[u8]| {
             let places: Vec<_> =
                 (0..=extension.len() - from.len()).filter(|at| extension[*at..*at + from.len()] == *from).collect();
@@ -41,7 +42,7 @@ impl Before {
         if matches!(change, Change::All) {
             replace(&version.to_le_bytes(), &old.to_le_bytes());
         }
-        fs::write(dir.join("ironpage.so"), extension).unwrap();
+        fs::write(dir.join(postgres::library("ironpage")), extension).unwrap();
         Before { dir, version }
     }
 
@@ -81,7 +82,7 @@ fn after_an_upgrade_of_postgres_or_ironpage_the_next_start_builds_the_extension(
     let before = Before::new(&cluster, Change::All);
     cluster.must(&["endpoint", "stop", "main"]);
     let refused = before.start(&cluster);
-    assert!(!refused.status.success() && said(&refused).contains("install postgresql-server-dev-15"), "{}", said(&refused));
+    assert!(!refused.status.success() && said(&refused).contains("install postgresql-server-dev-"), "{}", said(&refused));
     before.add_sources();
     let started = before.start(&cluster);
     assert!(started.status.success() && said(&started).contains("building the extension"), "{}", said(&started));
@@ -96,7 +97,7 @@ fn after_an_upgrade_of_postgres_or_ironpage_the_next_start_builds_the_extension(
     };
     assert!(!builds_again(), "a current build was not kept");
     // The files of a package have the time of its build, which may be long ago.
-    let extension = fs::File::options().write(true).open(before.dir.join("ironpage.so")).unwrap();
+    let extension = fs::File::options().write(true).open(before.dir.join(postgres::library("ironpage"))).unwrap();
     extension.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1 << 30)).unwrap();
     assert!(builds_again(), "the build outlived an upgrade of Ironpage");
 }

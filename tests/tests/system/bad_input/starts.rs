@@ -105,7 +105,7 @@ fn too_many_cores_for_the_limit_on_open_files_are_named_as_the_cause() {
 }
 
 #[test]
-fn the_pageserver_refuses_what_is_no_postgres_15() {
+fn the_pageserver_refuses_what_is_no_supported_postgres() {
     let scratch = Scratch::new("bad-postgres");
     let (program, library) = (Cluster::program("pageserver"), Cluster::program(&postgres::library("redo")));
     let start = |bindir: &Path, library: &Path| run(&mut pageserver(&program, &scratch.join("data"), bindir, library));
@@ -118,8 +118,8 @@ fn the_pageserver_refuses_what_is_no_postgres_15() {
     fs::copy("/bin/sh", bindir.join("postgres")).unwrap();
     assert_refused(&start(&bindir, &library), &["PostgreSQL", "15", "--postgres-bindir"]);
     let mut postgres = fs::read(postgres::bindir().join("postgres")).unwrap();
-    let name = b"(PostgreSQL) 15.";
-    let at = postgres.windows(name.len()).position(|bytes| bytes == name).expect("it says what it is");
+    let name = format!("(PostgreSQL) {}.", postgres::major());
+    let at = postgres.windows(name.len()).position(|bytes| bytes == name.as_bytes()).expect("it says what it is");
     postgres[at + name.len() - 2] = b'6';
     fs::write(bindir.join("postgres"), postgres).unwrap();
     assert_refused(&start(&bindir, &library), &["PostgreSQL 16.", "--postgres-bindir"]);

@@ -100,7 +100,8 @@ fn without_root_there_are_no_superusers_and_everything_else_works() {
     // The build may be in a directory that this user cannot enter.
     let home = Cluster::prepare("control-home").dir.clone();
     fs::create_dir(&home).unwrap();
-    let names = ["ironpage", "ironpage-control", "ironpage-proxy", "safekeeper", "pageserver", "ironpage.so", "redo.so"];
+    let [extension, redo] = ["ironpage", "redo"].map(ironpage_tests::postgres::library);
+    let names = ["ironpage", "ironpage-control", "ironpage-proxy", "safekeeper", "pageserver", &extension, &redo];
     must(Command::new("cp").args(names.map(Cluster::program)).arg(&home));
     fs::create_dir(&cluster.dir).unwrap();
     [&home, &cluster.dir].iter().for_each(|dir| std::os::unix::fs::chown(dir, Some(user), Some(group)).unwrap());

@@ -16,7 +16,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
-const PSQL: &str = "/usr/lib/postgresql/15/bin/psql";
 
 /// Waits for a condition, with long pauses: each look costs several handshakes.
 fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {

@@ -1,7 +1,7 @@
 //! Every listener gives a client without the right credentials an error, and nothing else. Nothing shows a secret.
 
 use super::listeners::{self, Listener, Outcome, Protocol, exchange, hello, identity};
-use super::{PSQL, client, credential, foreign_credentials, log_of, scopes, token, token_of_endpoint};
+use super::{client, credential, foreign_credentials, log_of, scopes, token, token_of_endpoint};
 use crate::bad_input::frames::{ADMIN, ERROR};
 use ironpage_tests::{Cluster, secrets, tls};
 use std::fs;
@@ -67,7 +67,7 @@ fn postgres_wants_a_password_on_its_port(cluster: &Cluster) {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && said.contains("no password supplied"), "{database}: {said}");
     }
-    let mut psql = std::process::Command::new(PSQL);
+    let mut psql = std::process::Command::new(ironpage_tests::postgres::program("psql"));
     psql.args(["-XAtw", "-c", "select 1", cluster.must(&["connstr"]).trim()]);
     assert_eq!(ironpage_tests::stock::must(&mut psql).trim(), "1");
 }

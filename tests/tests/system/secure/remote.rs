@@ -1,7 +1,7 @@
 //! SQL clients on other machines. Two other addresses of loopback stand for the server's and the client's.
 
 use super::listeners::exchange;
-use super::{MINUTE, PSQL, client, crash, credential, start_branch, up, wait_for};
+use super::{MINUTE, client, crash, credential, start_branch, up, wait_for};
 use ironpage_tests::{Cluster, Session, tls};
 use std::fs;
 use std::io::{Read, Write};
@@ -99,7 +99,7 @@ fn unusable_rules_are_refused(cluster: &Cluster, set: &[&str], file: &str) {
 }
 
 fn psql(cluster: &Cluster, url: &str, password: &str) -> Command {
-    let mut psql = Command::new(PSQL);
+    let mut psql = Command::new(ironpage_tests::postgres::program("psql"));
     psql.args(["-Xw", "-U", "app", "-d", url]).env("PGHOSTADDR", SERVER).env("PGPASSWORD", password);
     psql.env("PGSSLROOTCERT", credential(cluster, "ca.crt"));
     psql

@@ -1,0 +1,147 @@
+//! Several major versions of Postgres on one machine, and in one cluster.
+
+mod upgrade;
+
+use ironpage_tests::postgres::{self, MAJORS};
+use ironpage_tests::stock::must;
+use ironpage_tests::{Cluster, Stock};
+use serde_json::json;
+use std::process::Command;
+
+const NEWEST: u32 = MAJORS[MAJORS.len() - 1];
+
+/// Makes `command` run as on a machine that has these versions in its PATH, and no PG_CONFIG.
+fn with_versions<'a>(command: &'a mut Command, majors: &[u32]) -> &'a mut Command {
+    let usual = std::env::split_paths(&std::env::var_os("PATH").unwrap()).collect::<Vec<_>>();
+    let path = std::env::join_paths(usual.into_iter().chain(majors.iter().map(|major| postgres::bindir_of(*major))));
+    command.env("PATH", path.unwrap()).env_remove("PG_CONFIG")
+}
+
+/// Runs `ironpage` on a machine with all versions.
+fn ironpage(cluster: &Cluster, line: &str) -> String {
+    must(with_versions(&mut cluster.command(&line.split(' ').collect::<Vec<_>>()), &MAJORS))
+}
+
+fn up(cluster: &Cluster, more: &str) {
+    ironpage(cluster, format!("up --detach --no-restart --port-base {} {more}", cluster.port_base).trim_end());
+}
+
+fn version_of(cluster: &Cluster, endpoint: &str) -> u32 {
+    cluster.sql_on(endpoint, "select current_setting('server_version_num')::int / 10000").parse().unwrap()
+}
+
+/// Statements whose WAL or files differ between versions: pruning and freezing, the redo worker's indexes, a relation map, new
+/// pages of SLRUs, dropped statistics, a tablespace, a replication origin and a prepared transaction.
+const WORKLOAD: [&str; 15] = [
+    "create extension amcheck",
+    "create table t (id int primary key, numbers int[], word text)",
+    "create index on t using gin (numbers) with (fastupdate = off); create index on t using hash (word)",
+    "insert into t select g, array[g % 7, g % 100], md5(g::text) from generate_series(1, 5000) g",
+    "delete from t where id % 3 = 0; update t set word = 'changed' where id % 50 = 1",
+    "vacuum freeze t",
+    "vacuum full pg_class",
+    "begin; select count(*) from (select from t for key share) s; savepoint s; update t set word = 'x' where id = 2; commit",
+    "begin; create table gone (id int primary key); commit; drop table gone",
+    "do $$ begin for i in 1..33000 loop perform txid_current(); commit; end loop; end $$",
+    "set allow_in_place_tablespaces = on",
+    "create tablespace space location ''",
+    "create table elsewhere tablespace space as select generate_series(1, 100) id; checkpoint",
+    "select pg_replication_origin_create('o'), pg_replication_origin_advance('o', '0/42')",
+    "begin; insert into elsewhere values (1000); prepare transaction 'waiting'",
+];
+
+const CHECK: &str = "set enable_seqscan = off; \
+    select count(*), (select count(*) from t where numbers @> array[3, 33]), (select count(*) from t where word = 'changed'), \
+           (select sum(id) from elsewhere), (select count(*) from pg_prepared_xacts), pg_replication_origin_progress('o', false), \
+           bt_index_check('t_pkey', true) from t";
+
+#[test]
+fn one_cluster_keeps_tenants_of_all_versions_through_a_crash() {
+    let cluster = Cluster::prepare("all-versions");
+    up(&cluster, "");
+    for major in MAJORS {
+        ironpage(&cluster, &format!("tenant create v{major} --postgres {major}"));
+        ironpage(&cluster, &format!("--tenant v{major} endpoint start e{major} --branch main"));
+        let mut psql = cluster.client("psql", &format!("e{major}"));
+        must(psql.args(["-Xq", "-v", "ON_ERROR_STOP=1"]).args(WORKLOAD.iter().flat_map(|statement| ["-c", statement])));
+        ironpage(&cluster, &format!("endpoint stop e{major} --immediate"));
+    }
+    cluster.kill(&cluster.nth("pageserver", 0));
+    up(&cluster, "");
+    let tenants = cluster.json(&["tenant", "list"]);
+    for major in MAJORS {
+        let listed = tenants.as_array().unwrap().iter().find(|tenant| tenant["name"] == format!("v{major}"));
+        assert_eq!(listed.unwrap()["postgres_versions"], json!([major]));
+        let (primary, copy) = (format!("e{major}"), format!("c{major}"));
+        ironpage(&cluster, &format!("--tenant v{major} branch create copy"));
+        ironpage(&cluster, &format!("--tenant v{major} endpoint start {primary}"));
+        ironpage(&cluster, &format!("--tenant v{major} endpoint start {copy} --branch copy"));
+        for endpoint in [&primary, &copy] {
+            assert_eq!(version_of(&cluster, endpoint), major);
+            assert_eq!(cluster.sql_on(endpoint, CHECK), "3334|5|67|5050|1|0/42|", "{endpoint}");
+        }
+        cluster.sql_on(&copy, "commit prepared 'waiting'");
+        assert_eq!(cluster.sql_on(&copy, "select sum(id) from elsewhere"), "6050");
+        [&primary, &copy].iter().for_each(|endpoint| drop(ironpage(&cluster, &format!("endpoint stop {endpoint}"))));
+    }
+}
+
+#[test]
+fn a_new_cluster_takes_the_newest_version_and_keeps_it() {
+    let newest = Cluster::prepare("newest-version");
+    up(&newest, "");
+    assert_eq!(version_of(&newest, "main"), NEWEST);
+    drop(newest);
+
+    let cluster = Cluster::prepare("kept-version");
+    up(&cluster, &format!("--postgres {}", MAJORS[0]));
+    ironpage(&cluster, "down");
+    up(&cluster, "");
+    assert_eq!(version_of(&cluster, "main"), MAJORS[0]);
+    ironpage(&cluster, "tenant create usual");
+    let mut chosen = cluster.command(&["tenant", "create", "chosen"]);
+    must(with_versions(&mut chosen, &MAJORS).env("PG_CONFIG", postgres::bindir_of(MAJORS[1]).join("pg_config")));
+    for (tenant, major) in [("usual", MAJORS[0]), ("chosen", MAJORS[1])] {
+        ironpage(&cluster, &format!("--tenant {tenant} endpoint start {tenant} --branch main"));
+        assert_eq!(version_of(&cluster, tenant), major);
+    }
+}
+
+#[test]
+fn imports_and_followers_take_the_version_of_their_source() {
+    let cluster = Cluster::prepare("source-version");
+    up(&cluster, &format!("--postgres {}", if postgres::major() == NEWEST { MAJORS[0] } else { NEWEST }));
+    let dir = Stock::scratch("source-version");
+    let source = Stock::init(&dir.join("data"), &[]);
+    source.start();
+    source.sql("create table t as select 7 id");
+    ironpage(&cluster, &format!("import {} --tenant imported", source.url()));
+    ironpage(&cluster, &format!("follow {} --tenant followed", source.url()));
+    ironpage_tests::eventually("the follower has a copy", std::time::Duration::from_secs(120), || {
+        cluster.ironpage(&["--tenant", "followed", "branch", "create", "copy"]).status.success().then_some(())
+    });
+    for (tenant, branch) in [("imported", "main"), ("followed", "copy")] {
+        ironpage(&cluster, &format!("--tenant {tenant} endpoint start {tenant} --branch {branch}"));
+        assert_eq!((version_of(&cluster, tenant), cluster.sql_on(tenant, "table t")), (postgres::major(), "7".into()));
+    }
+    drop((cluster, source));
+    std::fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn refuses_versions_that_are_unsupported_or_missing_and_leaves_no_tenant() {
+    let cluster = Cluster::up("missing-version");
+    let refusal = cluster.must_fail(2, &["tenant", "create", "t", "--postgres", "16"]);
+    assert!(refusal.contains("15, 17 and 18"), "{refusal}");
+    let is_unpacked = |major: &u32| *major != postgres::major() && !postgres::bindir_of(*major).starts_with("/usr/lib");
+    for major in MAJORS.into_iter().filter(is_unpacked) {
+        let create = ["tenant", "create", "t", "--postgres", &major.to_string()];
+        let refusal = cluster.must_fail(1, &create);
+        assert!(refusal.contains(&format!("apt-get install postgresql-{major}")), "{refusal}");
+        // The command line finds this version, and the pageserver, which started without it in its PATH, does not.
+        let output = with_versions(&mut cluster.command(&create), &[major]).output().unwrap();
+        let refusal = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && refusal.contains("ironpage restart"), "{refusal}");
+    }
+    assert_eq!(cluster.json(&["tenant", "list"]).as_array().unwrap().len(), 1);
+}
