@@ -11,7 +11,7 @@ use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{Fork, Key, KeyKind, Lsn, RelTag, Value};
 use ironpage_pageserver::ingest::{Head, apply_delta};
-use ironpage_redo::POSTGRES_15;
+use ironpage_redo::Postgres;
 use std::collections::BTreeMap;
 use zerocopy::little_endian::{U32, U64};
 
@@ -52,10 +52,14 @@ impl Store {
 }
 
 /// Each record in the input has its resource manager and info, an xid, a length of 16 bits, and that many bytes for everything
-/// after the record's header.
+/// after the record's header. A head of each version gets these records.
 pub fn ingest(data: &[u8]) {
+    Major::ALL.into_iter().for_each(|major| ingest_as(major, data));
+}
+
+fn ingest_as(major: Major, data: &[u8]) {
     let mut store = Store { newest: BTreeMap::new(), page: [0; PAGE_SIZE] };
-    let mut head = imported(&mut store);
+    let mut head = imported(major, &mut store);
     let (mut reader, mut start, mut prev) = (Reader::new(data), START, PREV);
     while let (Some(rmid), Some(info), Some(xid), Some(length)) = (reader.u8(), reader.u8(), reader.u32(), reader.u16()) {
         let Some(payload) = reader.take(usize::from(length).min(reader.rest().len())) else { return };
@@ -70,7 +74,7 @@ pub fn ingest(data: &[u8]) {
     }
     let mut sink = |key: Key, lsn: Lsn, value: Value<'_>| store.put(key, lsn, &value);
     head.put_mark(&mut sink).expect("it has pg_control");
-    let loaded = Head::load(&POSTGRES_15, head.last_record_lsn(), head.prev_record_lsn(), store.newest);
+    let loaded = Head::load(Postgres::of(major), head.last_record_lsn(), head.prev_record_lsn(), store.newest);
     let loaded = loaded.unwrap_or_else(|error| panic!("what was taken cannot be loaded: {error}"));
     assert_eq!(loaded.logical_size(), head.logical_size());
     for slru in SlruKind::ALL {
@@ -79,12 +83,12 @@ pub fn ingest(data: &[u8]) {
 }
 
 /// Imports a cluster that tracks commit timestamps and has one relation and the first pages of its SLRUs.
-fn imported(store: &mut Store) -> Head {
-    let mut control = ControlFile::shut_down(Major::OLDEST);
+fn imported(major: Major, store: &mut Store) -> Head {
+    let mut control = ControlFile::shut_down(major);
     control.track_commit_timestamp = 1;
     control.checkpoint_copy.next_xid = U64::new(700);
     control.checkpoint_copy.next_multi = U32::new(1);
-    let mut head = Head::new(&POSTGRES_15, START, PREV);
+    let mut head = Head::new(Postgres::of(major), START, PREV);
     let mut sink = |key: Key, lsn: Lsn, value: Value<'_>| store.put(key, lsn, &value);
     let control = control.to_bytes();
     let sizes = [(Fork::Main, 10), (Fork::Vm, 1)].map(|(fork, blocks)| Item::RelSize { rel: REL, fork, blocks });

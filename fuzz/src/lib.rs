@@ -27,7 +27,7 @@ use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::value::RelCuts;
 use ironpage_layout::wire::{self, Kind, admin, append, basebackup, hello, pages, walstream};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, Value};
-use ironpage_redo::{Encoded, HintBits, POSTGRES_15, Place};
+use ironpage_redo::{Encoded, HintBits, Place, Postgres};
 
 /// A target: a function that processes one input.
 pub type Target = fn(&[u8]);
@@ -65,7 +65,9 @@ fn bare_record(bytes: &[u8]) {
             }
         }
         for kind in [CompletionKind::Commit, CompletionKind::Abort] {
-            let _ = Completion::read(Major::OLDEST, kind, HasInfo::of(decoded.info), decoded.main_data);
+            for major in Major::ALL {
+                let _ = Completion::read(major, kind, HasInfo::of(decoded.info), decoded.main_data);
+            }
         }
         let _ = Prepare::read(decoded.main_data);
         for block in &decoded.blocks {
@@ -74,21 +76,25 @@ fn bare_record(bytes: &[u8]) {
     }
 }
 
-/// Encodes a record's delta for one of its blocks, and applies it to a page of each kind. If redo only restores an image, both
-/// ways to do that must give the same page.
+/// Encodes a record's delta for one of its blocks with the table of each version, and applies it to a page of each kind. If redo
+/// only restores an image, both ways to do that must give the same page.
 fn encoded(record: &DecodedRecord<'_>, block: &Block<'_>) {
+    Major::ALL.into_iter().for_each(|major| encoded_for(Postgres::of(major), record, block));
+}
+
+fn encoded_for(postgres: &Postgres, record: &DecodedRecord<'_>, block: &Block<'_>) {
     let mut delta = Vec::new();
     let (mut restored, end_lsn) = ([0xA5; PAGE_SIZE], Lsn(0x0200_0000));
-    let restores = ironpage_redo::restore(&POSTGRES_15, record, block, end_lsn, &mut restored) == Ok(true);
+    let restores = ironpage_redo::restore(postgres, record, block, end_lsn, &mut restored) == Ok(true);
     if restores {
-        let encoded = ironpage_redo::encode(&POSTGRES_15, HintBits::Logged, record, block, &mut delta);
+        let encoded = ironpage_redo::encode(postgres, HintBits::Logged, record, block, &mut delta);
         let mut page = [0x5A; PAGE_SIZE];
         let applied = ironpage_redo::apply(&mut page, Place { block: block.block, end_lsn }, &delta);
         assert_eq!((encoded, applied), (Ok(Encoded::Native), Ok(())));
         assert!(page == restored, "an image restores one page at ingest and another as a delta");
         delta.clear();
     }
-    if let Ok(Encoded::Native) = ironpage_redo::encode(&POSTGRES_15, HintBits::Logged, record, block, &mut delta) {
+    if let Ok(Encoded::Native) = ironpage_redo::encode(postgres, HintBits::Logged, record, block, &mut delta) {
         assert!(!block.will_init || ironpage_redo::initialises(&delta), "what starts a page anew needs none before");
         for special in [0, 4, 16] {
             let mut page = [0; PAGE_SIZE];
@@ -105,7 +111,8 @@ fn encoded(record: &DecodedRecord<'_>, block: &Block<'_>) {
 pub fn redo(data: &[u8]) {
     let mut page = [0; PAGE_SIZE];
     let mut data = Reader::new(data);
-    let place = Place { block: BlockNumber(7), end_lsn: Lsn(u64::MAX) };
+    // The seeds that clear bits of a visibility map are for its first page.
+    let place = Place { block: BlockNumber(0), end_lsn: Lsn(u64::MAX) };
     while let Some(length) = data.u16() {
         if length == u16::MAX {
             let (Some(at), Some(byte)) = (data.u16(), data.u8()) else { return };
@@ -129,10 +136,12 @@ pub fn encode(data: &[u8]) {
     record.blocks.iter().for_each(|block| encoded(&record, block));
 }
 
-/// Flags of a block in the input of [`encode`]. Two more bits select the compression of its image.
+/// Flags of a block in the input of [`encode`]. The two after `APPLY` select the compression of its image.
 pub const WILL_INIT: u8 = 1;
 pub const IMAGE: u8 = 2;
 pub const APPLY: u8 = 4;
+/// The block belongs to the visibility map.
+pub const MAP: u8 = 32;
 
 fn assembled(data: &[u8]) -> Option<DecodedRecord<'_>> {
     let mut reader = Reader::new(data);
@@ -154,7 +163,8 @@ fn assembled(data: &[u8]) -> Option<DecodedRecord<'_>> {
         let length = usize::from(reader.u16()?).min(reader.rest().len());
         let (rel, block) = (RelTag { tablespace: 1663, database: 5, relation: 16384 }, BlockNumber(number));
         let data = reader.take(length)?;
-        blocks.push(Block { id, rel, fork: Fork::Main, block, will_init: flags & WILL_INIT != 0, image, data });
+        let fork = if flags & MAP != 0 { Fork::Vm } else { Fork::Main };
+        blocks.push(Block { id, rel, fork, block, will_init: flags & WILL_INIT != 0, image, data });
     }
     let main_data = reader.rest();
     Some(DecodedRecord { bytes: data, xid: 700, prev: Lsn(8), info, rmid, blocks, main_data, origin: 0, toplevel_xid: 0 })

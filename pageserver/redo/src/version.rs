@@ -3,8 +3,8 @@
 mod records;
 
 use crate::encode::Source;
+use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::Rmgr;
-use ironpage_layout::postgres::version::Major;
 use records::{RECORDS_15, RECORDS_17, RECORDS_18};
 
 /// Whether hint bits are logged, because of data checksums or wal_log_hints (XLogHintBitIsNeeded, access/xlog.h). This decides

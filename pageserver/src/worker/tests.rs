@@ -1,4 +1,4 @@
-//! Tests with the installed `postgres` and redo.so, which is built on demand.
+//! Tests with the installed `postgres` and its redo library, which is built on demand.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -42,20 +42,25 @@ impl std::ops::Deref for Scratch {
     }
 }
 
-/// A worker of the installed PostgreSQL 15.
+/// A worker of the Postgres that PG_CONFIG names.
 fn worker(name: &str) -> Scratch {
     let dir = std::env::temp_dir().join(format!("ironpage-worker-{name}-{}", std::process::id()));
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("redo-worker");
+    let pg_config = |what: &str| {
+        let output = Command::new(std::env::var_os("PG_CONFIG").unwrap_or("pg_config".into())).arg(what).output().unwrap();
+        String::from_utf8(output.stdout).unwrap().trim().to_string()
+    };
+    // "PostgreSQL 17.4 (Debian 17.4-1)"
+    let major: Major = pg_config("--version").split([' ', '.']).nth(1).unwrap().parse().unwrap();
+    let (source, library) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("redo-worker"), major.library("redo"));
     static MADE: std::sync::Once = std::sync::Once::new();
     MADE.call_once(|| {
-        let made = Command::new("make").arg("-s").arg("-C").arg(&source).status().unwrap();
+        let made = Command::new("make").arg("-s").arg("-C").arg(&source).arg(format!("SO={library}")).status().unwrap();
         assert!(made.success(), "make -C {} failed", source.display());
     });
-    let pg_config = Command::new(std::env::var_os("PG_CONFIG").unwrap_or("pg_config".into())).arg("--bindir").output().unwrap();
-    let postgres = PathBuf::from(String::from_utf8(pg_config.stdout).unwrap().trim()).join("postgres");
-    let program = pin(&postgres, &source.join("redo.so"), &dir).unwrap();
-    assert_eq!(pin(&postgres, &source.join("redo.so"), &dir).unwrap(), program);
-    Scratch { worker: Worker::new(WorkerConfig::new(Major::OLDEST, program.clone())), program, dir }
+    let (postgres, library) = (PathBuf::from(pg_config("--bindir")).join("postgres"), source.join(library));
+    let program = pin(&postgres, &library, &dir).unwrap();
+    assert_eq!(pin(&postgres, &library, &dir).unwrap(), program);
+    Scratch { worker: Worker::new(WorkerConfig::new(major, program.clone())), program, dir }
 }
 
 fn run<T>(test: impl Future<Output = T>) -> T {
@@ -186,6 +191,30 @@ fn many_pages_are_redone_at_once_and_long_chains_in_parts() {
         let page = worker.redo(PAGE, None, long).await.unwrap();
         assert_eq!((lower(&page), page[4..8].to_vec()), (28, 160_000u32.to_le_bytes().to_vec()));
         assert!(worker.counters().batches > 301);
+    });
+}
+
+/// The server may keep statistics for each database whose pages it reads, and its shared memory cannot grow in the sandbox.
+#[test]
+fn one_process_serves_any_number_of_databases() {
+    run(async {
+        let worker = worker("databases");
+        let of_database = |database: u32| {
+            // With XLH_INSERT_ALL_VISIBLE_CLEARED, redo reads a page of the visibility map. A record's CRC is not checked.
+            let mut record = init(100);
+            record.bytes[32..36].copy_from_slice(&database.to_le_bytes());
+            record.bytes[36..40].copy_from_slice(&database.to_le_bytes());
+            *record.bytes.last_mut().unwrap() = 1;
+            vec![record]
+        };
+        let page = |database| PageTag { rel: RelTag { database, relation: database, ..PAGE.rel }, ..PAGE };
+        for database in 1..6_000 {
+            assert_eq!(lower(&worker.redo(page(database), None, of_database(database)).await.unwrap()), 28);
+        }
+        let elsewhere = PageTag { rel: RelTag { database: 1, ..page(2).rel }, ..PAGE };
+        let error = worker.redo(elsewhere, None, of_database(2)).await.unwrap_err();
+        assert!(error.to_string().contains("does not reference the page"), "{error}");
+        assert_eq!(worker.counters().starts, 1);
     });
 }
 

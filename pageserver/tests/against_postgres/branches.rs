@@ -3,12 +3,11 @@
 //! that LSN.
 
 use crate::safekeeper::Safekeeper;
-use crate::scratch::{Scratch, worker};
+use crate::scratch::{Scratch, major, worker};
 use crate::wal::Wal;
 use crate::workload;
 use ironpage_daemon::cli::Address;
 use ironpage_io::time::{now, sleep, timeout};
-use ironpage_layout::Major;
 use ironpage_layout::history::BUCKET_BITS;
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE};
@@ -50,9 +49,8 @@ fn records(wal: &Wal) -> Vec<Entry> {
         let decoded = DecodedRecord::decode(record.bytes).unwrap();
         let is_commit = decoded.rmgr() == Some(Rmgr::Transaction)
             && [xact::COMMIT, xact::COMMIT_PREPARED].contains(&(decoded.info & xact::OP_MASK));
-        let completion = is_commit.then(|| {
-            Completion::read(Major::OLDEST, CompletionKind::Commit, HasInfo::of(decoded.info), decoded.main_data).unwrap()
-        });
+        let completion = is_commit
+            .then(|| Completion::read(major(), CompletionKind::Commit, HasInfo::of(decoded.info), decoded.main_data).unwrap());
         records.push(Entry { start: record.start, end: record.end, commit_time: completion.map(|completion| completion.time) });
     }
     assert_eq!(records.last().unwrap().end, wal.end);
@@ -78,7 +76,7 @@ async fn import(timelines: &Timelines, scratch: &Scratch, wal: &Wal) -> Rc<Timel
         timeline: ROOT,
         name: "main".into(),
         system_id: wal.system_id,
-        postgres_version: 150_000,
+        postgres_version: major().first_release(),
         start_lsn: wal.start,
         prev_record_lsn: wal.prev,
         readable_lsn: wal.start,

@@ -1,5 +1,6 @@
 //! A client of the pageserver's port.
 
+use crate::scratch::major;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{FrameError, FrameReader, FrameWriter, connect};
 use ironpage_layout::wire::admin::{Status, StatusReply};
@@ -13,7 +14,7 @@ pub const TENANT: TenantId = TenantId([1; 16]);
 pub const TIMELINE: TimelineId = TimelineId([2; 16]);
 
 pub fn hello(role: Role) -> Hello {
-    Hello { role, tenant: TENANT, timeline: TIMELINE, system_id: 0, postgres_version: 150_020, token: Vec::new() }
+    Hello { role, tenant: TENANT, timeline: TIMELINE, system_id: 0, postgres_version: major().first_release(), token: Vec::new() }
 }
 
 pub struct Client {

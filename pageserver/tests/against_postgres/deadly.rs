@@ -1,8 +1,7 @@
 //! A record that crashes the redo worker, from ingest to the read of its page.
 
-use crate::scratch::worker;
+use crate::scratch::{major, worker};
 use crate::waiting::{import, open};
-use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::postgres::wal::build::WalWriter;
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag};
@@ -38,7 +37,7 @@ fn a_record_that_ends_the_worker_costs_its_page_alone() {
 
         // xl_brin_createidx: pagesPerRange, version. xl_brin_insert: heapBlk, pagesPerRange, offnum. This offnum is far too high,
         // and the resulting "invalid max offset number" is a PANIC.
-        let mut wal = WalWriter::new(Major::OLDEST, START, PREV, 7);
+        let mut wal = WalWriter::new(major(), START, PREV, 7);
         wal.append(Rmgr::Brin as u8, CREATE_INDEX, 0, &anew(0, &[0; 8], &[1, 0, 0, 0, 1, 0]));
         wal.append(Rmgr::Brin as u8, INSERT_INIT, 0, &anew(1, &[0; 8], &[0, 0, 0, 0, 1, 0, 0, 0, 7, 0]));
         let end = wal.position();

@@ -2,14 +2,13 @@
 
 use crate::client::{Client, Reply, TENANT, TIMELINE, hello, newest, pages};
 use crate::safekeeper::Safekeeper;
-use crate::scratch::{Scratch, worker};
+use crate::scratch::{Scratch, major, worker};
 use crate::wal::Wal;
 use crate::workload;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::time::timeout;
-use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::admin::{ImportEnd, TimelineCreate};
@@ -71,7 +70,7 @@ pub fn create(wal: &Wal, name: &str) -> TimelineCreate {
         start_lsn: wal.start,
         prev_record_lsn: wal.prev,
         system_id: wal.system_id,
-        postgres_version: 150_020,
+        postgres_version: major().first_release(),
         name: name.into(),
         readable_lsn: Lsn::INVALID,
         kind: 0,
@@ -327,7 +326,7 @@ fn a_record_nobody_knows_stops_its_timeline_and_says_so() {
     let scratch = Scratch::new("unknown", workload::little);
     let wal = Wal::of(&scratch);
     // A record of an extension's resource manager right behind the workload.
-    let mut writer = WalWriter::new(Major::OLDEST, wal.end, wal.last_record, wal.system_id);
+    let mut writer = WalWriter::new(major(), wal.end, wal.last_record, wal.system_id);
     let (at, _) = writer.append(200, 0x30, 0, &main_data_payload(b"mystery"));
     let (_, end) = writer.append(Rmgr::Xlog as u8, 0x20, 0, &main_data_payload(b"noop"));
     let bytes = Rc::new([&wal.bytes[..], writer.bytes()].concat());

@@ -3,6 +3,7 @@
 use crate::datadir::DataDir;
 use ironpage_layout::Major;
 use ironpage_pageserver::worker::{Worker, WorkerConfig, pin};
+use ironpage_redo::Postgres;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -48,7 +49,7 @@ impl Scratch {
             .arg("-D")
             .arg(&initial)
             .args(["-U", "postgres", "--no-sync", "-A", "trust", "--locale=C", "-E", "UTF8"])
-            .args(setup.initdb));
+            .args(setup.checksums.initdb_option()));
         let settings = format!("{SETTINGS}unix_socket_directories = '{}'\n{}", dir.display(), setup.settings);
         fs::write(initial.join("postgresql.auto.conf"), settings).unwrap();
         copy(&initial, &primary);
@@ -96,9 +97,32 @@ impl Scratch {
 /// Settings of a cluster besides the common ones.
 #[derive(Default)]
 pub struct Setup {
-    pub initdb: &'static [&'static str],
+    pub checksums: Checksums,
     /// Lines for its configuration. The last line with a name counts.
     pub settings: &'static str,
+}
+
+/// Whether a cluster has data checksums.
+#[derive(Clone, Copy, Default)]
+pub enum Checksums {
+    /// As initdb decides: on since 18.
+    #[default]
+    Usual,
+    On,
+    Off,
+}
+
+impl Checksums {
+    fn initdb_option(self) -> Option<&'static str> {
+        const OFF: &str = "--no-data-checksums";
+        // The option exists only in versions that have checksums by default.
+        let is_known = || String::from_utf8_lossy(&program("initdb").arg("--help").output().unwrap().stdout).contains(OFF);
+        match self {
+            Checksums::Usual => None,
+            Checksums::On => Some("--data-checksums"),
+            Checksums::Off => is_known().then_some(OFF),
+        }
+    }
 }
 
 impl Drop for Scratch {
@@ -118,27 +142,44 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// The path of redo.so, which is built if it is missing or old.
+/// The path of the redo worker's library, which is built if it is missing or old.
 pub fn redo_library() -> PathBuf {
     static MADE: std::sync::Once = std::sync::Once::new();
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("redo-worker");
-    MADE.call_once(|| run(Command::new("make").arg("-s").arg("-C").arg(&source)));
-    source.join("redo.so")
+    let (source, name) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("redo-worker"), major().library("redo"));
+    MADE.call_once(|| run(Command::new("make").arg("-s").arg("-C").arg(&source).arg(format!("SO={name}"))));
+    source.join(name)
 }
 
 /// A redo worker whose program is copied to a directory below `dir`.
 pub fn worker(dir: &Path) -> Worker {
     let program = pin(&bindir().join("postgres"), &redo_library(), &dir.join("redo-worker")).unwrap();
-    Worker::new(WorkerConfig::new(Major::OLDEST, program))
+    Worker::new(WorkerConfig::new(major(), program))
 }
 
 pub fn copy(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-a").arg(from).arg(to));
 }
 
+/// Asks the pg_config that PG_CONFIG names. That chooses the server under test.
+pub fn pg_config(what: &str) -> String {
+    let output = Command::new(std::env::var_os("PG_CONFIG").unwrap_or("pg_config".into())).arg(what).output().unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_string()
+}
+
 pub fn bindir() -> PathBuf {
-    let output = Command::new(std::env::var_os("PG_CONFIG").unwrap_or("pg_config".into())).arg("--bindir").output().unwrap();
-    PathBuf::from(String::from_utf8(output.stdout).unwrap().trim())
+    PathBuf::from(pg_config("--bindir"))
+}
+
+/// The version of the server under test.
+pub fn major() -> Major {
+    static MAJOR: std::sync::OnceLock<Major> = std::sync::OnceLock::new();
+    // "PostgreSQL 17.4 (Debian 17.4-1)"
+    *MAJOR.get_or_init(|| pg_config("--version").split([' ', '.']).nth(1).unwrap().parse().unwrap())
+}
+
+/// The record types of the server under test.
+pub fn postgres() -> &'static Postgres {
+    Postgres::of(major())
 }
 
 /// A command for a program of Postgres, which runs as a user that Postgres accepts.

@@ -2,9 +2,8 @@
 
 use crate::deadly::{CREATE_INDEX, PREV, REL, START, anew};
 use crate::safekeeper::Safekeeper;
-use crate::scratch::worker;
+use crate::scratch::{major, worker};
 use ironpage_io::time::{sleep, timeout};
-use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::rmgr::{Rmgr, database, heap, storage, xlog};
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
@@ -50,14 +49,14 @@ pub async fn import(timelines: &Timelines, id: u8, readable_lsn: Lsn) -> Rc<Time
         timeline: TimelineId([id; 16]),
         name: "main".into(),
         system_id: 7,
-        postgres_version: 150_018,
+        postgres_version: major().first_release(),
         start_lsn: START,
         prev_record_lsn: PREV,
         readable_lsn: START,
         ancestor: None,
     };
     let mut import = timelines.import(record).await.unwrap().expect("it is new");
-    import.item(&Item::Control(&ControlFile::shut_down(Major::OLDEST).to_bytes())).await.unwrap();
+    import.item(&Item::Control(&ControlFile::shut_down(major()).to_bytes())).await.unwrap();
     import.finish(1, readable_lsn).await.unwrap()
 }
 
@@ -86,7 +85,7 @@ fn program(dir: &Path) -> (PathBuf, PathBuf) {
 #[test]
 fn a_copy_waits_for_the_redo_worker() {
     run("copy-waits", async |dir, worker| {
-        let mut wal = WalWriter::new(Major::OLDEST, START, PREV, 7);
+        let mut wal = WalWriter::new(major(), START, PREV, 7);
         wal.append(Rmgr::Brin as u8, CREATE_INDEX, 0, &anew(0, &[0; 8], &[1, 0, 0, 0, 1, 0]));
         let before = wal.position();
         copy(&mut wal, 6);
@@ -120,7 +119,7 @@ fn a_copy_waits_for_the_redo_worker() {
 #[test]
 fn the_first_wal_of_a_branch_waits_for_its_store() {
     run("branch-waits", async |dir, worker| {
-        let mut wal = WalWriter::new(Major::OLDEST, START, PREV, 7);
+        let mut wal = WalWriter::new(major(), START, PREV, 7);
         let (_, end) = wal.append(Rmgr::Xlog as u8, xlog::NOOP, 0, &[]);
         let safekeeper = Safekeeper::new(START, Rc::new(wal.bytes().to_vec()), end);
         let timelines = open(dir, &worker).await;
@@ -166,7 +165,7 @@ fn a_copy_goes_without_the_pages_that_a_base_backup_lacks() {
             payload
         };
         let visible = blocks(&[(0, MAP, 0), (1, 0, 12)], &[0, 0, 0, 0, 3]);
-        let mut wal = WalWriter::new(Major::OLDEST, START, PREV, 7);
+        let mut wal = WalWriter::new(major(), START, PREV, 7);
         wal.append(Rmgr::Brin as u8, CREATE_INDEX, 0, &anew(0, &[0; 8], &[1, 0, 0, 0, 1, 0]));
         wal.append(Rmgr::Heap2 as u8, heap::HEAP2_VISIBLE, 0, &visible);
         wal.append(Rmgr::Brin as u8, UPDATE, 0, &blocks(&[(0, 0, 13)], &[1, 0]));

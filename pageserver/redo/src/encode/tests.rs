@@ -5,11 +5,10 @@ use crate::delta::initialises;
 use crate::tests::{Random, at, pages};
 use crate::{HintBits, Postgres, RecordType, apply};
 use ironpage_layout::postgres::rmgr::Rmgr;
-use ironpage_layout::postgres::version::Major;
 use ironpage_layout::postgres::wal::DecodedRecord;
 use ironpage_layout::postgres::wal::record::{Block, Compression, Image};
 use ironpage_layout::rel::PAGE_SIZE;
-use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag};
+use ironpage_layout::{BlockNumber, Fork, Lsn, Major, RelTag};
 use std::collections::BTreeSet;
 
 fn native_types(postgres: &Postgres) -> Vec<&'static RecordType> {

@@ -10,7 +10,6 @@ use ironpage_layout::postgres::slru::precedes;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::value::RelCuts;
 use ironpage_layout::{BlockNumber, Fork, Key};
-use ironpage_redo::POSTGRES_15;
 use std::collections::BTreeSet;
 
 /// FirstNormalObjectId: databases with this OID or a higher one were created by the workload.
@@ -148,7 +147,8 @@ impl Comparison<'_> {
 
     pub fn prepared_transactions(&self) {
         let files = super::scratch::files_in(&self.postgres.path("pg_twophase"));
-        let xids: BTreeSet<u32> = files.iter().map(|(name, _)| u32::from_str_radix(name, 16).expect("an xid")).collect();
+        let xids: BTreeSet<u32> =
+            files.iter().map(|(name, _)| self.head.postgres.major.two_phase_xid(name).expect("an xid")).collect();
         assert_eq!((self.head.two_phase_xids(), xids.len()), (&xids, 1));
         for (xid, (_, path)) in xids.iter().zip(files) {
             let file = std::fs::read(path).expect("a state file");
@@ -172,7 +172,7 @@ impl Comparison<'_> {
             .filter(|(key, _)| !matches!(key.kind, ironpage_layout::KeyKind::Page | ironpage_layout::KeyKind::Control));
         let stored = stored.filter(|(key, bytes)| live(key, bytes));
         let loaded = Head::load(
-            &POSTGRES_15,
+            self.head.postgres,
             self.head.last_record_lsn(),
             self.head.prev_record_lsn(),
             stored.chain(mark.iter().map(|(key, bytes)| (*key, bytes.as_slice()))),

@@ -8,15 +8,24 @@ use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{BlockNumber, Fork, Key, Lsn, RelTag, Value};
-use ironpage_redo::POSTGRES_15;
+use ironpage_redo::Postgres;
 use zerocopy::little_endian::{U32, U64};
 
 pub const START: Lsn = Lsn(0x1000100);
 pub const PREV: Lsn = Lsn(0x1000028);
 pub const REL: RelTag = RelTag { tablespace: 1663, database: 5, relation: 16384 };
 
+/// The version of most handmade records.
+pub fn oldest() -> &'static Postgres {
+    Postgres::of(Major::OLDEST)
+}
+
 pub fn control() -> ControlFile {
-    let mut control = ControlFile::shut_down(Major::OLDEST);
+    control_of(Major::OLDEST)
+}
+
+pub fn control_of(major: Major) -> ControlFile {
+    let mut control = ControlFile::shut_down(major);
     control.checkpoint_copy.next_xid = U64::new(700);
     control.checkpoint_copy.next_multi = U32::new(1);
     control.checkpoint_copy.oldest_multi = U32::new(1);
@@ -35,13 +44,14 @@ pub struct Feed {
 
 impl Feed {
     pub fn new(control: ControlFile) -> Feed {
-        let mut head = Head::new(&POSTGRES_15, START, PREV);
+        let major = control.major().unwrap();
+        let mut head = Head::new(Postgres::of(major), START, PREV);
         let mut puts = Vec::new();
         let mut sink = |key: Key, lsn: Lsn, value: Value<'_>| puts.push((key, lsn, encoded(&value)));
         head.import(&Item::Control(&control.to_bytes()), START, &mut sink).unwrap();
         head.import(&Item::RelSize { rel: REL, fork: Fork::Main, blocks: 10 }, START, &mut sink).unwrap();
         puts.clear();
-        Feed { head, puts, writer: WalWriter::new(Major::OLDEST, START, PREV, 0), taken: 0, action: IngestAction::None }
+        Feed { head, puts, writer: WalWriter::new(major, START, PREV, 0), taken: 0, action: IngestAction::None }
     }
 
     /// Feeds one record. Afterwards, `puts` has the values of this record.

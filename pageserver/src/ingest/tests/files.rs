@@ -1,13 +1,12 @@
 //! Files that belong to the branch: changes from WAL, imports, and restarts.
 
-use super::feed::{Feed, PREV, START, control, encoded};
+use super::feed::{Feed, PREV, START, control, encoded, oldest};
 use crate::ingest::{Head, IngestError};
 use ironpage_layout::file::{CHUNK_BYTES, FileChange, FileHead, FilePath, MESSAGE_PREFIX};
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::postgres::wal::build::main_data_payload;
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{Key, KeyKind, Lsn, Value};
-use ironpage_redo::POSTGRES_15;
 use std::collections::BTreeMap;
 
 /// What LogLogicalMessage writes, from a process connected to `database`.
@@ -88,10 +87,10 @@ fn a_restart_knows_the_files_of_the_branch() {
     branch.feed.head.put_mark(&mut |key: Key, _: Lsn, value: Value<'_>| _ = branch.store.insert(key, encoded(&value))).unwrap();
     let (last, prev) = (branch.feed.head.last_record_lsn(), branch.feed.head.prev_record_lsn());
     let stored = branch.store.iter().map(|(key, bytes)| (*key, bytes.clone()));
-    let loaded = Head::load(&POSTGRES_15, last, prev, stored).unwrap();
+    let loaded = Head::load(oldest(), last, prev, stored).unwrap();
     assert!(loaded.files().eq(branch.feed.head.files()) && loaded.files().count() == 1);
     let stored = [(Key::file_head(path("x").id()), encoded(&Value::Blob(b"\0\0\0\0\0\0\0\0base/1/2".as_slice().into())))];
-    assert!(matches!(Head::load(&POSTGRES_15, last, prev, stored), Err(IngestError::Stored { .. })));
+    assert!(matches!(Head::load(oldest(), last, prev, stored), Err(IngestError::Stored { .. })));
 }
 
 /// Any user may call pg_logical_emit_message, but only while connected to a database.
@@ -113,7 +112,7 @@ fn no_logical_message_of_a_user_changes_a_file_or_stops_ingest() {
 
 #[test]
 fn an_import_brings_files_whole() {
-    let mut head = Head::new(&POSTGRES_15, START, PREV);
+    let mut head = Head::new(oldest(), START, PREV);
     let mut puts = Vec::new();
     let mut sink = |key: Key, _: Lsn, value: Value<'_>| puts.push((key, encoded(&value)));
     let bytes: Vec<u8> = (0..3 << 19).map(|at| (at / 5) as u8).collect();

@@ -19,7 +19,7 @@ use compare::Comparison;
 use ironpage_layout::Lsn;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::{DecodedRecord, Verify, WalStream};
-use ironpage_redo::POSTGRES_15;
+use ironpage_redo::Postgres;
 use scratch::Scratch;
 use store::TestStore;
 
@@ -40,7 +40,7 @@ fn all_wal_of_a_varied_workload_is_ingested_and_gives_the_files_back() {
     let start = wal.next(&mut stream).expect("the checkpoint of initdb");
     assert_eq!((start.start, wal.next(&mut stream)), (checkpoint, None));
 
-    let mut head = Head::new(&POSTGRES_15, start.end, checkpoint);
+    let mut head = Head::new(Postgres::of(control.major().expect("a supported version")), start.end, checkpoint);
     let mut store = TestStore::default();
     data_dir::import(&postgres, |item| head.import(&item, start.end, &mut store).expect("import"));
     head.finish_import(&mut store).expect("an import ends");

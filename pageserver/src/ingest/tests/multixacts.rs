@@ -1,11 +1,10 @@
 //! Handmade records of multixacts.
 
-use super::feed::{Feed, control, encoded};
+use super::feed::{Feed, control, encoded, oldest};
 use crate::ingest::Head;
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::rmgr::{Rmgr, multixact};
 use ironpage_layout::{Key, Lsn, Value};
-use ironpage_redo::POSTGRES_15;
 use zerocopy::little_endian::U32;
 
 impl Feed {
@@ -15,7 +14,7 @@ impl Feed {
         let mut stored: Vec<(Key, Vec<u8>)> = SlruKind::ALL.into_iter().flat_map(pages).collect();
         let mut sink = |key: Key, _: Lsn, value: Value<'_>| stored.push((key, encoded(&value)));
         self.head.put_mark(&mut sink).unwrap();
-        self.head = Head::load(&POSTGRES_15, self.head.last_record_lsn(), self.head.prev_record_lsn(), stored).unwrap();
+        self.head = Head::load(oldest(), self.head.last_record_lsn(), self.head.prev_record_lsn(), stored).unwrap();
     }
 }
 

@@ -14,7 +14,6 @@ use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{BlockNumber, Fork, Key, Lsn, RelTag, Value};
-use ironpage_redo::POSTGRES_15;
 use zerocopy::little_endian::{I32, U32, U64};
 
 #[test]
@@ -137,11 +136,11 @@ fn pages_that_no_slru_can_have_are_errors() {
         for page in [last + 1, u32::MAX] {
             let error = Feed::new(feed::control()).data(rmgr, info, &[page, 700, 5]).unwrap_err();
             assert!(matches!(error, IngestError::Malformed { lsn: START, .. }), "{error}");
-            let mut head = Head::new(&POSTGRES_15, START, PREV);
+            let mut head = Head::new(oldest(), START, PREV);
             let item = Item::SlruPages { slru, page, pages: &[0; 8192] };
             assert!(head.import(&item, START, &mut |_: Key, _: Lsn, _: Value<'_>| ()).is_err());
             let stored = [(Key::control(), control.clone()), (Key::slru(slru, page), Vec::new())];
-            assert!(matches!(Head::load(&POSTGRES_15, START, PREV, stored), Err(IngestError::Stored { .. })));
+            assert!(matches!(Head::load(oldest(), START, PREV, stored), Err(IngestError::Stored { .. })));
         }
     }
 }
@@ -183,8 +182,12 @@ fn a_base_backup_may_lack_pages_until_its_end() {
 
 #[test]
 fn heap_records_clear_the_bits_their_flags_name() {
+    Major::ALL.into_iter().for_each(clear_bits_without_referencing_the_map);
+}
+
+fn clear_bits_without_referencing_the_map(major: Major) {
     let clears = |operation: (Rmgr, u8), references: &[(u8, u8, u32)], data: &[u8]| {
-        let mut feed = Feed::new(control());
+        let mut feed = Feed::new(control_of(major));
         let tuple = if matches!(operation, (Rmgr::Heap, heap::INSERT | heap::UPDATE | heap::HOT_UPDATE)) { TUPLE } else { &[] };
         let data_of = |id| if id == 0 { tuple } else { &[] };
         let references: Vec<_> = references.iter().map(|(id, flags, block)| (*id, *flags, *block, data_of(*id))).collect();
@@ -214,11 +217,32 @@ fn heap_records_clear_the_bits_their_flags_name() {
     for quiet in [heap::CONFIRM, heap::INPLACE] {
         assert_eq!(clears((Rmgr::Heap, quiet), &one, &[0xFF; 14]), []);
     }
-    // These records contain counts of the offsets that follow. Here the counts are 0.
+    // These records contain counts of the offsets that follow. Here the counts are 0, and so are the flags of
+    // the newer layout that announce offsets.
     for (quiet, count_at) in [(heap::HEAP2_PRUNE, 4), (heap::HEAP2_VACUUM, 0), (heap::HEAP2_FREEZE_PAGE, 4)] {
         let mut data = [0xFF; 14];
         data[count_at..count_at + 4].fill(0);
+        data[1] &= 0x0F;
         assert_eq!(clears((Rmgr::Heap2, quiet), &one, &data), []);
+    }
+}
+
+#[test]
+fn heap_records_that_reference_a_map_page_change_no_other() {
+    const FAR: u32 = 40_000;
+    let mut feed = Feed::new(control_of(Major::V17));
+    let size = Item::RelSize { rel: REL, fork: Fork::Main, blocks: FAR + 1 };
+    feed.head.import(&size, START, &mut |_: Key, _: Lsn, _: Value<'_>| ()).unwrap();
+    // Both heap pages were all-visible, but only the old tuple's still had its bits set.
+    let update = blocks_with(&[(0, 0, 4, TUPLE), (1, 0, FAR, &[]), (3, VM, 1, &[])], &[0, 0, 0, 0, 1, 0, 0, 3, 0, 0, 0, 0, 1, 0]);
+    feed.take(Rmgr::Heap, heap::UPDATE, 700, &update).unwrap();
+    let clear = [&[ironpage_redo::Kind::MapClear as u8, 3][..], &FAR.to_le_bytes()].concat();
+    assert_eq!((feed.values(map_key(0)), feed.values(map_key(1))), (vec![], vec![Value::Delta(clear.into())]));
+    assert_eq!(feed.size(Fork::Vm), Some(2));
+    for (major, map) in [(Major::V15, 0), (Major::V17, 1)] {
+        let delete = blocks(&[(0, 0, 4), (1, VM, map)], &[0, 0, 0, 0, 1, 0, 0, 1]);
+        let error = Feed::new(control_of(major)).take(Rmgr::Heap, heap::DELETE, 700, &delete).unwrap_err();
+        assert!(matches!(error, IngestError::Malformed { .. }), "{error}");
     }
 }
 
@@ -384,7 +408,7 @@ fn a_followed_server_may_have_been_promoted_and_our_timeline_stays_the_first() {
 
 #[test]
 fn imports_and_stored_state_are_checked() {
-    let mut head = Head::new(&POSTGRES_15, START, PREV);
+    let mut head = Head::new(oldest(), START, PREV);
     let mut sink = |_: Key, _: Lsn, _: Value<'_>| ();
     let mut running = control();
     running.state = I32::new(state::IN_PRODUCTION);
@@ -397,7 +421,7 @@ fn imports_and_stored_state_are_checked() {
     assert_eq!(head.control(), Err(IngestError::NoControl));
 
     let none: [(Key, Vec<u8>); 0] = [];
-    assert_eq!(Head::load(&POSTGRES_15, START, PREV, none), Err(IngestError::NoControl));
+    assert_eq!(Head::load(oldest(), START, PREV, none), Err(IngestError::NoControl));
     for (key, value) in [
         (Key::rel_size(REL, Fork::Main), Value::Blob(b"123".as_slice().into())),
         (Key::rel_cuts(REL, Fork::Main), Value::Blob(b"123".as_slice().into())),
@@ -405,7 +429,7 @@ fn imports_and_stored_state_are_checked() {
         (Key::rel_map(1, 2), Value::ZeroPage),
         (Key::MIN, Value::Blob(b"".as_slice().into())),
     ] {
-        assert!(Head::load(&POSTGRES_15, START, PREV, [(key, encoded(&value))]).is_err(), "{key}");
+        assert!(Head::load(oldest(), START, PREV, [(key, encoded(&value))]).is_err(), "{key}");
     }
 }
 
@@ -483,10 +507,11 @@ fn noise_never_panics() {
             }
         }
         let block = [0, 3, 9, u32::MAX - 1][noise() as usize % 4];
-        let references = [(0, [0, VM, WILL_INIT, 1][noise() as usize % 4], block), (1, 0, 5)];
+        let references =
+            [(0, [0, VM, WILL_INIT, 1][noise() as usize % 4], block), (1, [0, VM][noise() as usize % 2], noise() as u32 % 2 * 5)];
         let payload = blocks(&references[..noise() as usize % 3], &data);
         if feed.take(rmgr, noise() as u8 & 0xF0, noise() as u32, &payload).is_err() || round % 500 == 0 {
-            feed = Feed::new(control());
+            feed = Feed::new(control_of(Major::ALL[round as usize % Major::ALL.len()]));
         }
     }
 }

@@ -17,9 +17,9 @@ pub struct Scratch {
 
 impl Scratch {
     pub fn init() -> Scratch {
-        let bindir = run_for_output(Command::new("pg_config").arg("--bindir"));
+        let bindir = run_for_output(Command::new(std::env::var_os("PG_CONFIG").unwrap_or("pg_config".into())).arg("--bindir"));
         let bindir = PathBuf::from(bindir.trim());
-        assert!(bindir.join("initdb").exists(), "Postgres 15 is needed: {} has no initdb", bindir.display());
+        assert!(bindir.join("initdb").exists(), "Postgres is needed: {} has no initdb", bindir.display());
         let number = |flag: &str| run_for_output(Command::new("id").args([flag, "postgres"])).trim().parse().expect("a number");
         let root = run_for_output(Command::new("id").arg("-u")).trim() == "0";
         let user = root.then(|| (number("-u"), number("-g")));

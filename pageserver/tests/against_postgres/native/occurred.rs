@@ -1,6 +1,6 @@
 //! Checks that a workload's WAL has certain contents, besides each record type that has pages.
 
-use ironpage_layout::Major;
+use crate::scratch::major;
 use ironpage_layout::postgres::rmgr::{Rmgr, multixact, xact};
 use ironpage_layout::postgres::wal::DecodedRecord;
 use ironpage_layout::postgres::wal::record::Compression;
@@ -39,7 +39,7 @@ impl Occurred {
             (Some(Rmgr::Transaction), info) if info & xact::OP_MASK == xact::PREPARE => count(prepared),
             (Some(Rmgr::Transaction), info) if info & xact::OP_MASK == xact::COMMIT => {
                 let commit =
-                    Completion::read(Major::OLDEST, CompletionKind::Commit, HasInfo::of(record.info), record.main_data).unwrap();
+                    Completion::read(major(), CompletionKind::Commit, HasInfo::of(record.info), record.main_data).unwrap();
                 if !commit.subxids.is_empty() {
                     count(with_subxids);
                 }
