@@ -12,7 +12,11 @@
 #include "access/heapam_xlog.h"
 #include "storage/aio_internal.h"
 #include "storage/aio_subsys.h"
+#include "storage/shmem.h"
 #include "utils/pgstat_internal.h"
+
+/* Room for the statistics of the two databases that the server gets to see (redo.c). */
+#define STATISTICS_SIZE (512u << 10)
 #endif
 
 /* The storage manager. Signatures as in storage/md.h. Every relation exists and is as large as can be, so that
@@ -163,6 +167,9 @@ version_init_process(void)
 {
 #if PG_MAJORVERSION_NUM >= 18
     pgstat_attach_shmem();
+    /* StatsShmemInit() leaves room only for the table of entries. Their contents would go to a new segment of dynamic
+     * shared memory, which is a file (pgstat_init_entry, utils/activity/pgstat_shmem.c). */
+    pgStatLocal.dsa = dsa_create_in_place(ShmemAlloc(STATISTICS_SIZE), STATISTICS_SIZE, LWTRANCHE_PGSTATS_DSA, NULL);
     pgaio_init_backend();
 #endif
 }
