@@ -68,7 +68,7 @@ pub fn start(cluster: &Cluster, options: &Options, programs: &Programs, signals:
         };
         service.wait_ready(cluster, &process, signals)?;
         if service == Service::Agent && !files::has_outside_database(cluster) {
-            ask(cluster, async |agent| agent.create_tenant(METADATA).await)?;
+            ask(cluster, async |agent| agent.create_tenant(METADATA, None).await)?;
             ask(cluster, async |agent| agent.define(&metadata_endpoint()).await)?;
         }
         crate::up::report(

@@ -17,7 +17,7 @@ pub fn run(scope: &Scope<'_>, verb: &Verb) -> Result<()> {
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     match verb {
         Verb::Start { reset_setting, .. } if !reset_setting.is_empty() => refuse(
-            "the control plane has no --reset-setting: use ALTER SYSTEM RESET, or `ironpage branch restore` if Postgres does not start",
+            "the control plane has no --reset-setting: use ALTER SYSTEM RESET. An endpoint removes by itself a setting that keeps it from starting",
         ),
         Verb::Start { name, branch, at, .. } => start(scope, name, branch.as_deref(), *at),
         Verb::Stop { immediate: true, .. } => refuse("the control plane only stops endpoints cleanly: leave out --immediate"),

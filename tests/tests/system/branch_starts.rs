@@ -4,7 +4,7 @@ use crate::crash::lsn;
 use ironpage_tests::{Cluster, Outcome, Process, eventually, signal, wait_until};
 use serde_json::Value;
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 

@@ -40,7 +40,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("agent/wire", &["layout", "api", "telemetry"]),
-    ("agent", &["api", "agent-wire", "host"]),
+    ("agent", &["layout", "api", "agent-wire", "host"]),
     ("proxy", &["api", "agent-wire", "telemetry"]),
     ("control/api", &[]),
     ("control", &["layout", "api", "agent-wire", "client", "control-api", "host", "telemetry", "trust"]),

@@ -170,11 +170,7 @@ pub const RECORDS_17: [RecordType; TYPES] = replacing(
         heap2(0x20, "PRUNE_VACUUM_SCAN", &[Delta(heap::encode::prune_and_freeze)]),
         heap2(0x30, "PRUNE_VACUUM_CLEANUP", &[Delta(heap::encode::prune_and_freeze)]),
         hash(0x80, "SQUEEZE_PAGE", &hash_squeeze(Part::DeltaIf(hash::encode::squeeze_writes, hash::encode::squeeze))),
-        hash(
-            0xC0,
-            "VACUUM_ONE_PAGE",
-            &[Delta(hash::encode::vacuum_one_short_count), Delta(hash::encode::fewer_short_count)],
-        ),
+        hash(0xC0, "VACUUM_ONE_PAGE", &[Delta(hash::encode::vacuum_one_short_count), Delta(hash::encode::fewer_short_count)]),
     ],
 );
 

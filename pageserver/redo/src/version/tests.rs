@@ -80,7 +80,9 @@ fn a_record_that_only_freezes_does_not_compact_its_page() {
 #[test]
 fn a_pruning_whose_parts_disagree_with_its_flags_is_refused() {
     assert!(pruning(0x44, &[1, 3]).is_ok());
-    for (flags, data) in [(0x40, &[1, 3][..]), (0x44, &[2, 3]), (0x44, &[1, 3, 4]), (0xC4, &[1, 3]), (0x14, &[1, 0, 0, 0, 2, 2, 0, 1])] {
+    for (flags, data) in
+        [(0x40, &[1, 3][..]), (0x44, &[2, 3]), (0x44, &[1, 3, 4]), (0xC4, &[1, 3]), (0x14, &[1, 0, 0, 0, 2, 2, 0, 1])]
+    {
         assert!(pruning(flags, data).is_err(), "{flags:#x} {data:?}");
     }
 }
