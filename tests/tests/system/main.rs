@@ -50,6 +50,7 @@ mod time_travel;
 mod units;
 mod upgrades;
 mod versions;
+mod vectored_reads;
 mod waking;
 mod wal_ends;
 
