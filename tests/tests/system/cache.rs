@@ -278,9 +278,10 @@ fn everything_at_once_in_evict_everything_mode_while_the_pageserver_dies() {
 fn what_is_read_in_order_comes_in_large_pieces() {
     let cluster = Cluster::up("cache-ahead");
     cluster.sql("create table t as select g i, repeat('x', 700) pad from generate_series(1, 50000) g");
-    let pages: i64 = cluster.sql("select pg_relation_size('t') / 8192").parse().unwrap();
     // The scans are to fetch the pages themselves.
     cluster.set_and_restart(&[("ironpage.prewarm_size", "0")]);
+    // From Postgres 17 on, the load has left unused blocks at the end, which the start has dropped.
+    let pages: i64 = cluster.sql("select pg_relation_size('t') / 8192").parse().unwrap();
     let mut session = cluster.session();
     session.must("set max_parallel_workers_per_gather = 0");
     let counted = || ["fetches", "fetched_pages"].map(|name| cluster.counter(name));

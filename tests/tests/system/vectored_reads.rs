@@ -44,9 +44,8 @@ fn every_io_method_reads_remote_cached_and_local_pages() {
         create(&cluster, kind, name);
     }
     cluster.sql("create index on probed(i)");
-    with_each_io_method(&cluster, &[("shared_buffers", "4MB")], || {
+    with_each_io_method(&cluster, &[("shared_buffers", "4MB"), ("temp_buffers", "1MB")], || {
         let mut session = cluster.session();
-        session.must("set temp_buffers = '1MB'");
         session.must("create temporary table temporary as select * from unlogged");
         // The first round reads from the pageserver, the second from the cache.
         for _ in 0..2 {
@@ -188,6 +187,20 @@ fn waits_for_a_stopped_pageserver_can_be_ended_and_leave_io_workers_free() {
 #[test]
 fn waits_for_a_dead_pageserver_can_be_ended_and_leave_io_workers_free() {
     without_the_pageserver("vectored-dead", |cluster| cluster.kill(&cluster.nth("pageserver", 0)), |cluster, _| cluster.start());
+}
+
+/// From Postgres 17 on, a bulk load leaves unused blocks at the end of a table. WAL does not have them, so they are gone after a
+/// start, while the free space map that a clean stop keeps may still name them.
+#[test]
+fn a_table_grows_again_after_a_start_has_lost_its_unused_blocks() {
+    let cluster = Cluster::up("vectored-unused");
+    create(&cluster, "", "t");
+    cluster.sql("vacuum (truncate off) t");
+    cluster.set_and_restart(&[("shared_buffers", "2MB"), ("ironpage.paranoid", "on")]);
+    cluster.sql(&format!("insert into t select g, repeat('y', 400) from generate_series({ROWS} + 1, 2 * {ROWS}) g"));
+    assert_eq!(cluster.sql("select count(*), sum(i) from t"), totals(2 * ROWS));
+    cluster.set_and_restart(&[]);
+    assert_eq!(cluster.sql("select count(*), sum(i) from t"), totals(2 * ROWS));
 }
 
 /// Repeats the statements, each with the answer that it must give, until the time is over.
