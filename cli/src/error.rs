@@ -41,7 +41,9 @@ pub enum Error {
     NotReady { name: String, seconds: u64, log: PathBuf, tail: String },
     #[error("there is no endpoint '{name}'{known}")]
     NoEndpoint { name: String, known: String },
-    #[error("endpoint '{name}' is on {branch}, not {wanted}, and an endpoint stays on its branch: choose another name")]
+    #[error(
+        "endpoint '{name}' is on {branch}, not {wanted}, and an endpoint stays on its branch: choose another name, or stop it and run `ironpage endpoint move`"
+    )]
     OtherBranch { name: String, branch: String, wanted: String },
     #[error("endpoint '{endpoint}' runs on {on}: `ironpage endpoint stop {endpoint}` first")]
     EndpointRuns { endpoint: String, on: String },

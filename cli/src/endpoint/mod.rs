@@ -162,6 +162,32 @@ pub fn delete(cluster: &mut Cluster, name: &str) -> Result<()> {
     cluster.forget_endpoints(|known| known.name == name)
 }
 
+/// Puts a stopped endpoint on another branch of its tenant. Its next start then does what it does after a reset of its branch.
+pub fn move_to(cluster: &mut Cluster, name: &str, branch: &str) -> Result<()> {
+    let mut endpoint = cluster.endpoint(name)?.clone();
+    if endpoint.at.is_some() || endpoint.hosted.is_some() {
+        return Err(Error::Refused(format!(
+            "endpoint '{name}' is read-only or belongs to a project, and cannot move: start another"
+        )));
+    }
+    // No supervisor can begin while this is held.
+    let held = state::hold(&cluster.paths(&endpoint))?;
+    if held.is_none() || runs(cluster, &endpoint) {
+        let on = branch_in_words(&endpoint.tenant, &endpoint.branch);
+        return Err(Error::EndpointRuns { endpoint: endpoint.name, on });
+    }
+    let branch = cluster.api().branch(&endpoint.tenant, branch)?;
+    // The next start would fence that endpoint without asking.
+    if let Some(other) = cluster.settings.endpoints.iter().find(|other| writes_to(cluster, other, &branch)) {
+        return Err(Error::EndpointRuns { endpoint: other.name.clone(), on: branch_in_words(&branch.tenant, &branch.name) });
+    }
+    endpoint.branch = branch.name;
+    cluster.update_endpoint(&endpoint);
+    cluster.save()?;
+    let on = branch_in_words(&endpoint.tenant, &endpoint.branch);
+    crate::output::line(&format!("endpoint {name} is on {on} now; `ironpage endpoint start {name}` starts it"))
+}
+
 /// Removes the files of a stopped endpoint, except its log.
 pub fn remove_files(cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
     let paths = cluster.paths(endpoint);

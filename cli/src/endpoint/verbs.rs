@@ -39,6 +39,13 @@ pub enum Verb {
         #[arg(long)]
         immediate: bool,
     },
+    /// Put a stopped endpoint on another branch of its tenant; it keeps its address
+    Move {
+        /// Name of the endpoint
+        name: String,
+        /// Name or id of the branch
+        branch: String,
+    },
     /// Delete a stopped endpoint and its files; the branch stays
     Delete { name: String },
     /// List all endpoints of the cluster, or of a project
@@ -105,6 +112,10 @@ pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<()> {
             endpoint::stop(&cluster, endpoint, how, STOP_PATIENCE)?;
             lease::release_of_stopped(&cluster.specification(endpoint));
             Ok(())
+        }
+        Verb::Move { name, branch } => {
+            let (mut cluster, _lock) = Cluster::locked(dir)?;
+            endpoint::move_to(&mut cluster, name, branch)
         }
         Verb::Delete { name } => {
             let (mut cluster, _lock) = Cluster::locked(dir)?;

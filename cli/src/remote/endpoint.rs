@@ -26,6 +26,9 @@ pub fn run(scope: &Scope<'_>, verb: &Verb) -> Result<()> {
             progress::line(&format!("endpoint {} is suspended; the next connection starts it again", stopped.endpoint.id));
             Ok(())
         }
+        Verb::Move { .. } => {
+            refuse("the endpoints of a project stay on their branches: use the other branch's connection string")
+        }
         Verb::Set(request) => {
             let Some(change) = request.settings.change().filter(|_| !request.is_for_tenants()) else {
                 return refuse(

@@ -93,8 +93,7 @@ const V17: Formats = Formats {
     marks_redo_point: true,
     database_flags: 3,
     locale_columns: 4,
-    // Summaries serve incremental backups of a data directory, and an endpoint's is only a cache. The extension writes to that cache
-    // from buffers that are not aligned for direct I/O.
+    // Summaries serve incremental backups of a data directory, and an endpoint's is only a cache. Direct I/O on that cache is untested.
     fixed_settings: &[("summarize_wal", "off"), ("debug_io_direct", "")],
     library_suffix: "-17",
     ..V15
@@ -111,6 +110,8 @@ const V18: Formats = Formats {
     tablespace_directory: "PG_18_202506291",
     stats_item_bytes: 16,
     origins_setting: "max_active_replication_origins",
+    // The walproposer's slot is idle while the walproposer restarts, and must keep WAL that no quorum has yet.
+    fixed_settings: &[V17.fixed_settings[0], V17.fixed_settings[1], ("idle_replication_slot_timeout", "0")],
     library_suffix: "-18",
     ..V17
 };

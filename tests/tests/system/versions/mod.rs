@@ -42,7 +42,7 @@ const WORKLOAD: [&str; 15] = [
     "vacuum full pg_class",
     "begin; select count(*) from (select from t for key share) s; savepoint s; update t set word = 'x' where id = 2; commit",
     "begin; create table gone (id int primary key); commit; drop table gone",
-    "do $$ begin for i in 1..33000 loop perform txid_current(); commit; end loop; end $$",
+    "do $$ begin create temp table x (i int); for i in 1..33000 loop begin insert into x values (i); exception when others then end; end loop; end $$",
     "set allow_in_place_tablespaces = on",
     "create tablespace space location ''",
     "create table elsewhere tablespace space as select generate_series(1, 100) id; checkpoint",
@@ -78,7 +78,7 @@ fn one_cluster_keeps_tenants_of_all_versions_through_a_crash() {
         ironpage(&cluster, &format!("--tenant v{major} endpoint start {copy} --branch copy"));
         for endpoint in [&primary, &copy] {
             assert_eq!(version_of(&cluster, endpoint), major);
-            assert_eq!(cluster.sql_on(endpoint, CHECK), "3334|5|67|5050|1|0/42|", "{endpoint}");
+            assert_eq!(cluster.sql_on(endpoint, CHECK), "3334|4|67|5050|1|0/42|", "{endpoint}");
         }
         cluster.sql_on(&copy, "commit prepared 'waiting'");
         assert_eq!(cluster.sql_on(&copy, "select sum(id) from elsewhere"), "6050");
