@@ -301,6 +301,10 @@ impl Case {
 
 /// Where two pages differ, if they do.
 pub fn difference(ours: &Page, theirs: &Page) -> Option<String> {
+    // In a test build, the search below takes longer than redo itself.
+    if ours == theirs {
+        return None;
+    }
     let at = ours.iter().zip(theirs).position(|(one, other)| one != other)?;
     let count = ours.iter().zip(theirs).filter(|(one, other)| one != other).count();
     let end = (at + 16).min(PAGE_SIZE);

@@ -74,13 +74,13 @@ fn native_redo_is_the_stock_one_at_length() {
     };
     type Work = fn(&Scratch);
     let runs: [(&str, &Setup, HintBits, Work); 7] = [
+        ("regression suite, full_page_writes off, logical", &logical, HintBits::Unlogged, workload::regression_suite),
+        ("regression suite, checksums, images, zstd", &images, HintBits::Logged, workload::regression_suite),
+        ("regression suite, wal_consistency_checking", &consistency_of_much, HintBits::Unlogged, workload::regression_suite),
         ("everything, full_page_writes off", &PLAIN, HintBits::Unlogged, workload::everything),
         ("everything, checksums, images, lz4, pglz, zstd, logical", &ALL_LOGGED, HintBits::Logged, workload::everything),
         ("everything, wal_consistency_checking", &consistency_of_much, HintBits::Unlogged, workload::everything),
         ("updates across pages of the visibility map", &PLAIN, HintBits::Unlogged, workload::across_map_pages),
-        ("regression suite, full_page_writes off, logical", &logical, HintBits::Unlogged, workload::regression_suite),
-        ("regression suite, checksums, images, zstd", &images, HintBits::Logged, workload::regression_suite),
-        ("regression suite, wal_consistency_checking", &consistency_of_much, HintBits::Unlogged, workload::regression_suite),
     ];
     let mut sum = Table::default();
     let mut results = runs.map(|(name, ..)| (name, None));
