@@ -1,7 +1,8 @@
 //! Metrics, views, wait events, JSON logs and traces, and the files in monitoring/.
 
 use ironpage_tests::http::read_answer;
-use ironpage_tests::{Cluster, Outcome, Session, eventually, signal, wait_until};
+use ironpage_tests::stock::must;
+use ironpage_tests::{Cluster, Outcome, Session, eventually, postgres, signal, wait_until};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -244,17 +245,23 @@ fn events(log: &Path) -> Vec<Value> {
     lines.map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
 }
 
-/// Creates the extension as release 0.1 did, and updates it. Debian's Postgres can find its files outside its own directories.
+/// Creates the extension as release 0.1 did, and updates it. Postgres 18, and Debian's builds of older versions, can
+/// find its files outside their own directories.
 fn create_extension(cluster: &Cluster) {
     let place = cluster.dir.join("share");
-    let dir = place.join(format!("usr/share/postgresql/{}/extension", ironpage_tests::postgres::major()));
+    let (setting, dir) = if postgres::major() >= 18 {
+        ("extension_control_path", place.join("extension"))
+    } else {
+        let shared = must(Command::new(postgres::program("pg_config")).arg("--sharedir"));
+        ("extension_destdir", place.join(shared.trim_start_matches('/')).join("extension"))
+    };
     fs::create_dir_all(&dir).unwrap();
     let is_script = |path: &PathBuf| path.extension().is_some_and(|end| end == "sql" || end == "control");
     for path in fs::read_dir(root().join("compute-ext")).unwrap().map(|entry| entry.unwrap().path()).filter(is_script) {
         fs::copy(&path, dir.join(path.file_name().unwrap())).unwrap();
     }
     let mut session = cluster.session();
-    session.must(&format!("set extension_destdir = '{}'", place.display()));
+    session.must(&format!("set {setting} = '{}'", place.display()));
     session.must("create extension ironpage version '0.1'");
     assert_eq!(session.must("select value from ironpage_stats() where name = 'term'"), "1");
     session.must("alter extension ironpage update");

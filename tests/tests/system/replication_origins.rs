@@ -1,6 +1,6 @@
 //! The progress of replication origins outlives a data directory. A subscriber that forgot it would apply transactions twice.
 
-use ironpage_tests::{Cluster, Stock, eventually, signal, wait_until};
+use ironpage_tests::{Cluster, Outcome, Session, Stock, eventually, postgres, signal, wait_until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -204,5 +204,52 @@ fn a_subscription_that_is_dropped_without_a_quorum_keeps_its_slot() {
     session.send("drop subscription s");
     pair.wait_for("select wait_event from pg_stat_activity where query like 'drop subscription%'", "SyncRep");
     assert_eq!(pair.publisher.sql("select slot_name from pg_replication_slots"), "s");
+    pair.crash_and_compare();
+}
+
+/// The change needs a disabled subscription. If that commit were lost, the next start would use a slot that no longer fits.
+#[test]
+fn a_slot_at_the_publisher_is_not_changed_without_a_quorum() {
+    if postgres::major() < 17 {
+        return;
+    }
+    let pair = Pair::new("subscription-altered");
+    pair.subscribe();
+    pair.wait_for_end_of_copy();
+    pair.cluster.sql("alter subscription s disable");
+    wait_until("the slot is free", MINUTE, || pair.publisher.sql("select active from pg_replication_slots") == "f");
+    pair.kill_safekeepers();
+    let mut session = pair.cluster.session();
+    session.send("alter subscription s set (failover)");
+    pair.wait_for("select wait_event from pg_stat_activity where query like 'alter subscription%'", "SyncRep");
+    assert_eq!(pair.publisher.sql("select failover from pg_replication_slots"), "f");
+    pair.cluster.start();
+    assert_eq!(session.answer(MINUTE), Outcome::Success(String::new()));
+    assert_eq!(pair.publisher.sql("select failover from pg_replication_slots"), "t");
+}
+
+/// From Postgres 16 on, a second worker can apply and commit a large transaction, while the first one talks to the publisher.
+#[test]
+fn a_transaction_that_is_applied_in_parallel_without_a_quorum_comes_again() {
+    if postgres::major() < 17 {
+        return;
+    }
+    let pair = Pair::new("subscription-parallel");
+    pair.publisher.sql("alter system set debug_logical_replication_streaming = immediate");
+    pair.publisher.sql("select pg_reload_conf()");
+    let url = pair.publisher.url();
+    pair.cluster.sql(&format!("create subscription s connection '{url}' publication p with (streaming = parallel)"));
+    pair.wait_for_end_of_copy();
+    let mut writer = Session::start(pair.publisher.client("psql"));
+    writer.must("begin; insert into t select generate_series(2, 1000)");
+    // The publisher only sends WAL that is flushed.
+    pair.publisher.sql("create table other()");
+    let applier = "from pg_stat_activity where backend_type = 'logical replication parallel worker'";
+    pair.wait_for(&format!("select count(backend_xid) {applier}"), "1");
+    pair.kill_safekeepers();
+    writer.must("commit");
+    wait_until("a worker waits for the quorum", MINUTE, || {
+        pair.cluster.sql("select count(*) from pg_stat_activity where wait_event = 'SyncRep'") != "0"
+    });
     pair.crash_and_compare();
 }
