@@ -7,6 +7,7 @@ use crate::ingest::Head;
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::slru::precedes;
+use ironpage_layout::postgres::{checksum, page};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::value::RelCuts;
 use ironpage_layout::{BlockNumber, Fork, Key};
@@ -94,6 +95,7 @@ impl Comparison<'_> {
     }
 
     pub fn visibility_maps(&self) {
+        let checksums = self.control_on_disk().data_checksum_version.get() != 0;
         let (mut set, mut wrong) = (0, Vec::new());
         for ((rel, fork), bytes) in data_dir::relations(self.postgres) {
             let blocks = self.head.relation_blocks(rel, fork).unwrap_or(0);
@@ -103,7 +105,11 @@ impl Comparison<'_> {
             let cuts = self.store.blob(Key::rel_cuts(rel, fork)).and_then(|bytes| RelCuts::decode(&bytes)).unwrap_or_default();
             for (block, theirs) in bytes.chunks(PAGE_SIZE).enumerate().take(blocks as usize) {
                 let block = BlockNumber(block as u32);
-                let ours = self.store.page(Key::page(rel, fork, block), cuts.cut_of(block.0));
+                let mut ours = self.store.page(Key::page(rel, fork, block), cuts.cut_of(block.0));
+                // A page gets its checksum when it is read.
+                if checksums && !page::is_new(&ours) {
+                    checksum::set(&mut ours, block);
+                }
                 // CREATE DATABASE logs pages of maps like standard pages (RelationCopyStorageUsingBuffer). So their bits lie in
                 // the hole of the image, and are lost. Recovery, too, then has fewer bits than the primary.
                 let logged_copy = rel.database >= FIRST_NORMAL_OID;
