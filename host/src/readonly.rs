@@ -110,7 +110,6 @@ fn standby_settings(prepared_max: i32) -> Vec<(&'static str, String)> {
     let empty = [
         "primary_conninfo",
         "restore_command",
-        "promote_trigger_file",
         "recovery_target",
         "recovery_target_lsn",
         "recovery_target_name",

@@ -74,7 +74,8 @@ const V15: Formats = Formats {
     database_flags: 2,
     locale_columns: 3,
     origins_setting: "max_replication_slots",
-    fixed_settings: &[],
+    // A read-only endpoint must never be promoted.
+    fixed_settings: &[("promote_trigger_file", "")],
     library_suffix: "",
 };
 
