@@ -27,6 +27,7 @@ impl Cluster {
         let ironpage = options.bin_dir.join("ironpage");
         let cluster = Cluster { ironpage, dir: options.dir.join("ironpage"), port: options.port_base, tenant: "main" };
         let mut up = cluster.command("main", &["up", "--detach", "--port-base", &options.port_base.to_string()]);
+        up.envs(Some(options.postgres_bindir.join("pg_config")).filter(|path| path.is_file()).map(|path| ("PG_CONFIG", path)));
         if has_option(Command::new(&cluster.ironpage).arg("up"), "--cores")? {
             up.args(["--cores", "1"]);
         } else if has_option(&mut Command::new(options.bin_dir.join("pageserver")), "--cores")? {

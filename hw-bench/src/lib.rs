@@ -58,5 +58,6 @@ pub mod stock;
 pub mod student;
 pub mod targets;
 pub mod tls;
+mod version;
 
 pub use options::Options;

@@ -1,6 +1,7 @@
 //! Options for measurements that use a whole cluster.
 
 use crate::frame::Output;
+use crate::version;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Clone)]
@@ -11,8 +12,8 @@ pub struct Options {
     /// Directory for data of both sides; made, and removed afterwards. Must be on the disk to measure.
     #[arg(long, default_value = "/var/tmp/ironpage-bench", value_name = "DIR")]
     pub dir: PathBuf,
-    /// Where stock Postgres's programs are.
-    #[arg(long, default_value = "/usr/lib/postgresql/15/bin", value_name = "DIR")]
+    /// Where stock Postgres's programs are; both sides use them [default: those of PG_CONFIG, or the oldest installed version].
+    #[arg(long, default_value_os_t = version::default_bindir(), hide_default_value = true, value_parser = version::choose_in, value_name = "DIR")]
     pub postgres_bindir: PathBuf,
     /// Longest timed run, in seconds.
     #[arg(long, default_value_t = 30, value_name = "N")]

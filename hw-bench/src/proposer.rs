@@ -3,8 +3,8 @@
 use crate::client::Client;
 use crate::connection::Connection;
 use crate::random::Random;
+use crate::version;
 use anyhow::{Context, ensure};
-use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::admin::{TimelineCreate, TimelineCreated};
@@ -16,7 +16,6 @@ use zerocopy::little_endian::U64;
 
 /// System identifier of the timelines that are created here.
 pub const SYSTEM_ID: u64 = 7_700_000_000_000_000_001;
-const POSTGRES_VERSION: u32 = 150_000;
 /// Start of the WAL of those timelines: the start of a segment, like in a new cluster.
 pub const FIRST: Lsn = Lsn(0x100_0000);
 
@@ -44,7 +43,7 @@ pub fn creation(tenant: TenantId, timeline: TimelineId, name: &str) -> TimelineC
         start_lsn: FIRST,
         prev_record_lsn: Lsn(0),
         system_id: SYSTEM_ID,
-        postgres_version: POSTGRES_VERSION,
+        postgres_version: version::major().first_release(),
         name: name.into(),
         readable_lsn: Lsn(0),
         kind: 0,
@@ -100,7 +99,7 @@ impl Proposer {
 
     /// A writer for records that follow what was sent.
     pub fn writer(&self) -> WalWriter {
-        WalWriter::new(Major::OLDEST, self.end, self.prev, self.system_id)
+        WalWriter::new(version::major(), self.end, self.prev, self.system_id)
     }
 
     /// Sends WAL from [`Proposer::writer`]. It need not be durable when this returns.

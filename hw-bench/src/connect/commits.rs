@@ -8,11 +8,11 @@ use crate::histogram::Histogram;
 use crate::interrupt;
 use crate::proposer::{FIRST, add_noop};
 use crate::random::Random;
+use crate::version;
 use anyhow::{Context, ensure};
 use ironpage_client::timeline::{self, Start};
 use ironpage_client::transport::Stream;
 use ironpage_client::{Client, Identity, Peer};
-use ironpage_layout::Major;
 use ironpage_layout::postgres::wal::build::WalWriter;
 use ironpage_layout::wire::admin::KIND_BRANCH;
 use ironpage_layout::wire::append::{Append, AppendReply, Elected, TermHistory, VoteReply, VoteRequest};
@@ -94,7 +94,7 @@ impl Wal {
             interrupt::check()?;
             let now = Instant::now();
             if waiting.len() < committers && (now - begun < time || latencies.count() == 0) {
-                let mut wal = WalWriter::new(Major::OLDEST, self.end, self.prev, self.identity.system_id);
+                let mut wal = WalWriter::new(version::major(), self.end, self.prev, self.identity.system_id);
                 while waiting.len() < committers {
                     add_noop(&mut wal, COMMIT_BYTES, &mut self.random);
                     waiting.push_back((wal.position(), now));

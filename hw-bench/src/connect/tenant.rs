@@ -9,9 +9,11 @@ use super::reads::{self, Table};
 use super::remote::{ANSWER, Remote, reason};
 use super::runs::{Load, Run};
 use crate::plan::Size;
+use crate::version;
 use crate::{interrupt, progress, proposer};
 use anyhow::{Context, anyhow, bail, ensure};
 use ironpage_api::NewTenant;
+use ironpage_api::Tenants;
 use ironpage_client::{Client, Identity};
 use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
@@ -41,8 +43,11 @@ pub struct ScratchTenant<'a> {
 }
 
 impl<'a> ScratchTenant<'a> {
-    /// Chooses a name and ids at random. Nothing is created yet.
+    /// Chooses a name and ids at random, and a version of Postgres that the cluster has. Nothing is created yet.
     pub fn new(remote: &'a Remote) -> anyhow::Result<ScratchTenant<'a>> {
+        let tenants = serde_json::from_str::<Tenants>(&remote.send("GET", "/v1/tenants", String::new())?.1);
+        let versions = tenants.into_iter().flat_map(|all| all.tenants).flat_map(|tenant| tenant.postgres_versions);
+        versions.filter_map(|number| Major::of(number * 10_000)).take(1).for_each(version::choose);
         let (tenant, timeline) = (TenantId(random_id()?), TimelineId(random_id()?));
         let create = proposer::creation(tenant, timeline, BRANCH);
         let identity = Identity { tenant, timeline, system_id: create.system_id, postgres_version: create.postgres_version };
@@ -74,11 +79,15 @@ impl<'a> ScratchTenant<'a> {
             items += 1;
             client.send(Kind::ImportItem, 1, Term(0), |out| item.encode(out))
         };
-        let mut control = ControlFile::shut_down(Major::OLDEST);
+        let mut control = ControlFile::shut_down(version::major());
         control.system_id = U64::new(identity.system_id);
         send(Item::Control(&control.to_bytes()))?;
         let (rel, fork) = (reads::REL, Fork::Main);
-        send(Item::Database { tablespace: rel.tablespace, database: rel.database, version: b"15\n" })?;
+        send(Item::Database {
+            tablespace: rel.tablespace,
+            database: rel.database,
+            version: version::major().formats().version_file.as_bytes(),
+        })?;
         send(Item::RelSize { rel, fork, blocks })?;
         for first in (0..blocks).step_by(PAGES_PER_ITEM) {
             interrupt::check()?;

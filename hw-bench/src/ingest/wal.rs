@@ -168,13 +168,13 @@ impl Pieces {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ironpage_layout::Major;
+    use crate::version;
     use ironpage_layout::postgres::wal::{DecodedRecord, Next, Verify, WalStream};
 
     #[test]
     fn what_is_made_decodes_to_what_was_meant() {
         let begin = Lsn(0x100_0000);
-        let mut wal = WalWriter::new(Major::OLDEST, begin, Lsn(0), 1);
+        let mut wal = WalWriter::new(version::major(), begin, Lsn(0), 1);
         let mut maker = Maker::new();
         maker.create_relation(&mut wal);
         for _ in 0..300 {

@@ -87,7 +87,9 @@ impl<'a> Servers<'a> {
         if side == Side::Ironpage {
             return Ok(0);
         }
-        let count = self.server(side)?.sql(self.options, "select checkpoints_timed + checkpoints_req from pg_stat_bgwriter")?;
+        let ask = |query| self.server(side)?.sql(self.options, query);
+        let count = ask("select num_timed + num_requested from pg_stat_checkpointer")
+            .or_else(|_| ask("select checkpoints_timed + checkpoints_req from pg_stat_bgwriter"))?;
         count.parse().context("the number of checkpoints")
     }
 

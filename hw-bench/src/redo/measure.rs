@@ -11,6 +11,7 @@
 //! Ingest turns a page image into a page, which a read then copies.
 
 use super::wal::{Page, Records, Tag, Wal};
+use crate::version;
 use anyhow::{Context, ensure};
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::postgres::rmgr::{Rmgr, heap};
@@ -18,7 +19,7 @@ use ironpage_layout::postgres::wal::DecodedRecord;
 use ironpage_layout::postgres::wal::record::Block;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::{Fork, Lsn, Value};
-use ironpage_redo::{Encoded, HintBits, Kind, POSTGRES_15, Place, initialises};
+use ironpage_redo::{Encoded, HintBits, Kind, Place, initialises};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::hint::black_box;
@@ -39,7 +40,7 @@ pub type Name = (&'static str, &'static str);
 
 pub fn name_of(record: &DecodedRecord<'_>, kind: Option<Kind>) -> Name {
     let Some(rmgr) = record.rmgr() else { return ("custom", "-") };
-    let name = POSTGRES_15.record_name(rmgr, record.rmgr_info()).unwrap_or("-");
+    let name = version::records().record_name(rmgr, record.rmgr_info()).unwrap_or("-");
     (rmgr.name(), if kind == Some(Kind::Image) { "page image" } else { name })
 }
 
@@ -425,8 +426,8 @@ fn made_of(
     page: &mut Page,
     out: &mut Vec<u8>,
 ) -> anyhow::Result<Made> {
-    if block.applied_image().is_some() && ironpage_redo::restore(&POSTGRES_15, record, block, end_lsn, page)? {
+    if block.applied_image().is_some() && ironpage_redo::restore(version::records(), record, block, end_lsn, page)? {
         return Ok(Made::Page);
     }
-    Ok(Made::Delta(ironpage_redo::encode(&POSTGRES_15, HintBits::Unlogged, record, block, out)?))
+    Ok(Made::Delta(ironpage_redo::encode(version::records(), HintBits::Unlogged, record, block, out)?))
 }

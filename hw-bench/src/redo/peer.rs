@@ -3,8 +3,8 @@
 use super::measure::{Spread, TypeRow};
 use super::sample::{CHAIN, Sample, Samples};
 use crate::Options;
+use crate::version;
 use anyhow::{Context, ensure};
-use ironpage_layout::Major;
 use ironpage_pageserver::worker::{PageTag, RedoRecord, Worker, WorkerConfig, pin};
 use std::time::Instant;
 
@@ -15,8 +15,8 @@ pub struct Chains {
 }
 
 pub fn worker(options: &Options) -> anyhow::Result<Worker> {
-    let (postgres, library) = (options.postgres_bindir.join("postgres"), options.bin_dir.join("redo.so"));
-    Ok(Worker::new(WorkerConfig::new(Major::OLDEST, pin(&postgres, &library, &options.dir.join("redo-worker"))?)))
+    let (postgres, library) = (options.postgres_bindir.join("postgres"), options.bin_dir.join(version::major().library("redo")));
+    Ok(Worker::new(WorkerConfig::new(version::major(), pin(&postgres, &library, &options.dir.join("redo-worker"))?)))
 }
 
 /// Measures the worker with the samples of each type, and adds the results to `types`. The worker's pages must equal those from

@@ -3,6 +3,7 @@
 use super::measure::{Plan, Spread};
 use super::peer::worker;
 use crate::Options;
+use crate::version;
 use anyhow::Context;
 use ironpage_layout::value::RelCuts;
 use ironpage_layout::{Fork, Key, Lsn, RelTag, TenantId, TimelineId, Value};
@@ -58,7 +59,7 @@ fn timeline() -> TimelineRecord {
         timeline: TimelineId([1; 16]),
         name: "main".into(),
         system_id: 1,
-        postgres_version: 150_000,
+        postgres_version: version::major().first_release(),
         start_lsn: START,
         prev_record_lsn: Lsn::INVALID,
         readable_lsn: START,

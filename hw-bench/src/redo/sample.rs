@@ -2,9 +2,10 @@
 
 use super::measure::{Name, name_of};
 use super::wal::{Page, Records, Tag, Wal};
+use crate::version;
 use ironpage_layout::Lsn;
 use ironpage_layout::postgres::wal::DecodedRecord;
-use ironpage_redo::{HintBits, Kind, POSTGRES_15, Place};
+use ironpage_redo::{HintBits, Kind, Place};
 use std::collections::{BTreeMap, HashMap};
 
 /// Number of samples for each record type.
@@ -37,7 +38,7 @@ impl Samples {
         wal.advance_with(records, |record, block, end, before| {
             let one = || -> anyhow::Result<(Vec<u8>, Box<Page>)> {
                 let mut delta = Vec::new();
-                ironpage_redo::encode(&POSTGRES_15, HintBits::Unlogged, record, block, &mut delta)?;
+                ironpage_redo::encode(version::records(), HintBits::Unlogged, record, block, &mut delta)?;
                 let mut after = Box::new(before.copied().unwrap_or([0; 8192]));
                 ironpage_redo::apply(&mut after, Place { block: block.block, end_lsn: end }, &delta)?;
                 Ok((delta, after))

@@ -1,6 +1,7 @@
 //! The WAL of a stopped server, phase by phase, and the pages that result from it.
 
 use super::workload::Done;
+use crate::version;
 use anyhow::{Context, bail};
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::control::{CONTROL_SIZE, ControlFile};
@@ -9,7 +10,7 @@ use ironpage_layout::postgres::wal::record::Block;
 use ironpage_layout::postgres::wal::{DecodedRecord, Next, Verify, WalStream};
 use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag};
-use ironpage_redo::{Encoded, HintBits, POSTGRES_15, Place};
+use ironpage_redo::{Encoded, HintBits, Place};
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -104,7 +105,7 @@ impl Wal {
             for block in &record.blocks {
                 let tag = Tag::of(block);
                 delta.clear();
-                if ironpage_redo::encode(&POSTGRES_15, HintBits::Unlogged, &record, block, &mut delta)? != Encoded::Native {
+                if ironpage_redo::encode(version::records(), HintBits::Unlogged, &record, block, &mut delta)? != Encoded::Native {
                     continue;
                 }
                 see(&record, block, end, self.pages.get(&tag).map(|page| &**page));

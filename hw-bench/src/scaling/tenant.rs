@@ -7,9 +7,9 @@ use crate::daemons::Daemon;
 use crate::load::on_ring;
 use crate::proposer::{self, FIRST, Proposer, SYSTEM_ID};
 use crate::random::Random;
+use crate::version;
 use crate::{client, interrupt, progress};
 use anyhow::{Context, ensure};
-use ironpage_layout::Major;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::build::WalWriter;
 use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE};
@@ -102,11 +102,15 @@ impl Tenant {
             items += 1;
             client.send(Kind::ImportItem, |out| item.encode(out))
         };
-        let mut control = ControlFile::shut_down(Major::OLDEST);
+        let mut control = ControlFile::shut_down(version::major());
         control.system_id = U64::new(SYSTEM_ID);
         control.checkpoint_copy.next_xid = U64::new(700);
         send(Item::Control(&control.to_bytes()))?;
-        send(Item::Database { tablespace: DEFAULT_TABLESPACE, database: DATABASE, version: b"15\n" })?;
+        send(Item::Database {
+            tablespace: DEFAULT_TABLESPACE,
+            database: DATABASE,
+            version: version::major().formats().version_file.as_bytes(),
+        })?;
         for content in contents {
             let (Content::Pages(relations) | Content::Empty(relations)) = *content;
             for rel in (0..RELATIONS).map(|number| relations.rel(number)) {
