@@ -18,7 +18,7 @@ use std::num::NonZeroU32;
 /// These need no escapes in a URI, a shell or a .env file. 28 of them have 166 bits.
 const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789";
 const LENGTH: usize = 28;
-/// A user can store a verifier with any number of iterations. Postgres 15 uses 4096.
+/// A user can store a verifier with any number of iterations. Postgres uses 4096 by default.
 const ITERATIONS_MAX: u32 = 20_000;
 /// How many of a role's past passwords are tried with a verifier that SQL has made.
 const TRIED_MAX: usize = 4;

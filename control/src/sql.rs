@@ -43,7 +43,7 @@ impl Postgres {
         if self.oid(query, &[&name, &verifier]).await?.is_some() {
             return Ok(());
         }
-        // Never CREATEROLE: in Postgres 15 it can grant pg_execute_server_program.
+        // Never CREATEROLE: in the oldest supported Postgres it can grant pg_execute_server_program.
         let rights = if superuser { "LOGIN CREATEDB SUPERUSER" } else { "LOGIN CREATEDB" };
         self.change(&format!("CREATE ROLE {} {rights} PASSWORD {}", name_of(name), escape_literal(verifier))).await
     }

@@ -15,10 +15,11 @@ pub struct Stock {
 }
 
 impl Stock {
-    /// Makes a data directory with initdb.
+    /// Makes a data directory with initdb. It has no checksums unless `arguments` ask for them.
     pub fn init(dir: &Path, arguments: &[&str]) -> Stock {
         let stock = Stock::on(dir);
-        must(tool("initdb").arg("-D").arg(dir).args(["-U", "postgres", "--no-sync", "-A", "trust"]).args(arguments));
+        let plain = must(tool("initdb").arg("--help")).contains("--no-data-checksums").then_some("--no-data-checksums");
+        must(tool("initdb").arg("-D").arg(dir).args(plain).args(["-U", "postgres", "--no-sync", "-A", "trust"]).args(arguments));
         stock
     }
 

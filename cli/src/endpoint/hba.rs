@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use std::net::IpAddr;
 
-/// The methods that Postgres 15 knows (parse_hba_line, libpq/hba.c).
+/// The methods that every supported Postgres knows (parse_hba_line, libpq/hba.c).
 const METHODS: [&str; 12] =
     ["trust", "reject", "scram-sha-256", "md5", "password", "gss", "ident", "peer", "pam", "ldap", "radius", "cert"];
 

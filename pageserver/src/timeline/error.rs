@@ -103,7 +103,7 @@ pub enum TimelineError {
     Exists { tenant: TenantId, timeline: TimelineId, what: &'static str },
     #[error("timeline {timeline} is being made by another connection")]
     Busy { timeline: TimelineId },
-    #[error("PG_VERSION_NUM {found} is not supported: Ironpage stores clusters of PostgreSQL 15")]
+    #[error("PG_VERSION_NUM {found} is not supported: Ironpage stores clusters of PostgreSQL {all}", all = ironpage_layout::Major::all_in_words())]
     PostgresVersion { found: u32 },
     #[error(transparent)]
     NoWorker(Box<crate::worker::WorkerError>),

@@ -11,10 +11,11 @@ use ironpage_io::Config;
 use ironpage_io::time::sleep;
 use ironpage_layout::layer::manifest::Manifest;
 use ironpage_layout::layer::{Encoder, LayerId, LayerRecord, Role, Tier, slot_of};
+use ironpage_layout::postgres::version::parse_version_line;
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::hello::{self, Hello};
 use ironpage_layout::wire::pages::{GetPages, Pages};
-use ironpage_layout::{BlockNumber, Fork, Key, Term, Value};
+use ironpage_layout::{BlockNumber, Fork, Key, Major, Term, Value};
 use ironpage_pageserver::metadata::BranchKind;
 use ironpage_pageserver::store::{MANIFEST_NAME, StoreConfig};
 use ironpage_pageserver::timeline::At;
@@ -76,14 +77,17 @@ fn serves_its_first_page_without_reading_the_files_of_other_branches() {
 }
 
 fn pageserver(dir: &Path) -> Command {
-    let pg_config = env::var_os("PG_CONFIG").map_or("/usr/lib/postgresql/15/bin/pg_config".into(), PathBuf::from);
-    let bindir = String::from_utf8(Command::new(pg_config).arg("--bindir").output().unwrap().stdout).unwrap();
+    let printed =
+        |program: &Path, flag: &str| String::from_utf8(Command::new(program).arg(flag).output().unwrap().stdout).unwrap();
+    let bindir = printed(&env::var_os("PG_CONFIG").map_or("pg_config".into(), PathBuf::from), "--bindir");
+    let major =
+        parse_version_line(&printed(&Path::new(bindir.trim()).join("postgres"), "--version")).and_then(Major::of).unwrap();
     let program =
         env::var_os("IRONPAGE_BIN").map_or(env!("CARGO_BIN_EXE_pageserver").into(), |dir| Path::new(&dir).join("pageserver"));
-    let library = concat!(env!("CARGO_MANIFEST_DIR"), "/redo-worker/redo.so");
+    let library = format!("{}/redo-worker/{}", env!("CARGO_MANIFEST_DIR"), major.library("redo"));
     let mut command = Command::new(program);
     command
-        .args(["--id", "1", "--postgres-bindir", bindir.trim(), "--redo-library", library, "--dir"])
+        .args(["--id", "1", "--postgres-bindir", bindir.trim(), "--redo-library", &library, "--dir"])
         .arg(dir)
         .stderr(Stdio::null());
     command

@@ -1,7 +1,8 @@
 //! pgbench through a cache far smaller than the data.
 
 use crate::amount;
-use ironpage_tests::Cluster;
+use ironpage_tests::{Cluster, wait_until};
+use std::time::Duration;
 
 fn small_cache(name: &str, paranoid: &str) -> Cluster {
     let cluster = Cluster::up(name);
@@ -38,9 +39,13 @@ fn pgbench_with_a_small_cache_keeps_its_sums() {
     let cluster = small_cache("load", "off");
     cluster.pgbench(&["-i", "-q", "-s", "20"]);
     cluster.pgbench(&["-n", "-c", "8", "-j", "2", "-T", amount("60", "600")]);
+    // A slow machine needs longer for enough reads.
+    wait_until("the cache has missed 50,000 times", Duration::from_secs(180), || {
+        cluster.pgbench(&["-n", "-c", "8", "-j", "2", "-t", "100"]);
+        cluster.pageserver_counter("getpages") >= 50_000
+    });
     check(&cluster);
-    let (getpages, punches) = (cluster.pageserver_counter("getpages"), cluster.counter("punches"));
-    assert!(getpages >= 50_000, "only {getpages} getpages: the cache was not small enough to test anything");
+    let punches = cluster.counter("punches");
     assert!(punches >= 1_000, "only {punches} punches");
     // The same again when everything is read from the daemons.
     cluster.must(&["endpoint", "stop", "main"]);

@@ -49,8 +49,8 @@ mod subscriptions;
 mod time_travel;
 mod units;
 mod upgrades;
-mod versions;
 mod vectored_reads;
+mod versions;
 mod waking;
 mod wal_ends;
 
