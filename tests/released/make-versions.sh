@@ -22,7 +22,7 @@ for major in "${majors[@]:1}"; do
     [ "$major" = "${majors[-1]}" ] || { tenant=v$major; ironpage tenant create "$tenant" --postgres "$major"; }
     ironpage tenant set "$tenant" --history 3650d
     ironpage --tenant "$tenant" endpoint start "$tenant"
-    ironpage psql "$tenant" -- -q -v ON_ERROR_STOP=1 <<'SQL'
+    ironpage --tenant "$tenant" psql main -- -q -v ON_ERROR_STOP=1 <<'SQL'
 create extension amcheck;
 create table t (id int primary key, numbers int[]);
 create index on t using gin (numbers) with (fastupdate = off);
@@ -34,11 +34,11 @@ begin; insert into t values (0, '{9}'); prepare transaction 'waiting';
 SQL
     # Without a window, the pageserver writes its memory layer to a file. The branch keeps it from folding all deltas into pages.
     ironpage --tenant "$tenant" branch create kept
-    ironpage psql "$tenant" -- -qc "delete from t where id = 3" -c "vacuum t"
+    ironpage --tenant "$tenant" psql main -- -qc "delete from t where id = 3" -c "vacuum t"
     ironpage tenant set "$tenant" --history 0
     sleep 20
     ironpage tenant set "$tenant" --history 3650d
-    ironpage psql "$tenant" -- -qc "delete from t where id = 5" -c "vacuum t"
+    ironpage --tenant "$tenant" psql main -- -qc "delete from t where id = 5" -c "vacuum t"
     ironpage --tenant "$tenant" layers main
 done
 ironpage down

@@ -6,6 +6,7 @@ mod control;
 pub mod faults;
 mod interfaces;
 mod safekeepers;
+mod versions;
 
 use std::path::{Path, PathBuf};
 

@@ -18,15 +18,15 @@ fn with_versions<'a>(command: &'a mut Command, majors: &[u32]) -> &'a mut Comman
 }
 
 /// Runs `ironpage` on a machine with all versions.
-fn ironpage(cluster: &Cluster, line: &str) -> String {
+pub fn ironpage(cluster: &Cluster, line: &str) -> String {
     must(with_versions(&mut cluster.command(&line.split(' ').collect::<Vec<_>>()), &MAJORS))
 }
 
-fn up(cluster: &Cluster, more: &str) {
+pub fn up(cluster: &Cluster, more: &str) {
     ironpage(cluster, format!("up --detach --no-restart --port-base {} {more}", cluster.port_base).trim_end());
 }
 
-fn version_of(cluster: &Cluster, endpoint: &str) -> u32 {
+pub fn version_of(cluster: &Cluster, endpoint: &str) -> u32 {
     cluster.sql_on(endpoint, "select current_setting('server_version_num')::int / 10000").parse().unwrap()
 }
 
