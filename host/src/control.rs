@@ -3,13 +3,17 @@
 use crate::basebackup::Received;
 use crate::error::{AtPath, Error, Result};
 use crate::paths::DataDir;
-use crate::wal;
+use crate::{files, wal};
 use ironpage_layout::Lsn;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::checkpoint::CheckpointWal;
 use std::io::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 use zerocopy::little_endian::I64;
+
+const PATH: &str = "global/pg_control";
+/// PG_CONTROL_FILE_SIZE (catalog/pg_control.h).
+const FILE_BYTES: u64 = 8192;
 
 /// Writes pg_control, and a shutdown checkpoint at `lsn`, which is a record's end. `prefix` is the WAL of its segment
 /// up to there.
@@ -23,6 +27,18 @@ pub fn write(data_dir: &DataDir, received: &Received, lsn: Lsn, system_id: u64, 
     let fabricated = CheckpointWal::fabricate(control.major()?, lsn, received.prev_record_lsn, &checkpoint, system_id, prefix)
         .map_err(|error| Error::Endpoint(format!("cannot start at {lsn}: {error}")))?;
     wal::write(data_dir, &fabricated)?;
-    let path = data_dir.path.join("global/pg_control");
-    data_dir.owner.create_file(&path)?.write_all(&fabricated.control(&control).to_file()).at("write", &path)
+    replace(data_dir, &fabricated.control(&control))
+}
+
+pub fn read(data_dir: &DataDir) -> Result<ControlFile> {
+    let path = data_dir.path.join(PATH);
+    Ok(ControlFile::read(&files::read_untrusted(&path, FILE_BYTES).at("read", &path)?)?)
+}
+
+/// Writes pg_control of a data directory that no server uses yet.
+pub fn replace(data_dir: &DataDir, control: &ControlFile) -> Result<()> {
+    let path = data_dir.path.join(PATH);
+    let new = path.with_extension("new");
+    data_dir.owner.create_file(&new)?.write_all(&control.to_file()).at("write", &new)?;
+    std::fs::rename(&new, &path).at("replace", &path)
 }

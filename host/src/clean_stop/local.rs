@@ -4,20 +4,21 @@
 //! boot of the machine. The next start durably removes the note before the server changes these files.
 
 use crate::basebackup::segments;
+use crate::control;
 use crate::error::{AtPath, Result};
 use crate::files::{self, Lasting};
 use crate::forks::Forks;
 use crate::log;
 use crate::paths::{DataDir, Paths};
 use crate::user::Owner;
-use ironpage_layout::postgres::control::{ControlFile, state};
+use ironpage_layout::postgres::control::state;
 use ironpage_layout::postgres::version::is_tablespace_directory;
 use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS};
 use ironpage_layout::{Lsn, Oid, RelTag, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,8 +28,10 @@ const FILES: &str = "files";
 /// Where Postgres writes statistics at a shutdown, and reads and removes them at the next start (PGSTAT_STAT_PERMANENT_DIRECTORY,
 /// pgstat.h). pg_stat_statements does the same.
 pub const STATISTICS: &str = "pg_stat";
-/// PG_CONTROL_FILE_SIZE (catalog/pg_control.h).
-const CONTROL_FILE_BYTES: u64 = 8192;
+/// The file in which a stop keeps pg_control's `unloggedLSN`. It lies among the statistics, so that the bundle carries it.
+const UNLOGGED_LSN: &str = "pg_stat/ironpage_unlogged_lsn";
+/// Stops of earlier releases did not keep that counter. No run of a server has counted this far.
+const UNLOGGED_LSN_GAP: u64 = 1 << 48;
 /// Number of files that are flushed at the same time. A file system combines such flushes.
 const FLUSHERS: usize = 32;
 
@@ -77,8 +80,7 @@ pub fn files_below(root: &Path) -> Vec<PathBuf> {
 pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, term: Term) -> Result<Option<Note>> {
     let kept = paths.kept();
     files::remove_if_there(&kept)?;
-    let path = data_dir.path.join("global/pg_control");
-    let control = ControlFile::read(&files::read_untrusted(&path, CONTROL_FILE_BYTES).at("read", &path)?)?;
+    let control = control::read(data_dir)?;
     if control.state.get() != state::SHUTDOWNED {
         return Ok(None);
     }
@@ -94,6 +96,11 @@ pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, term: Term)
     for name in names(&data_dir.path.join(STATISTICS)) {
         link(&data_dir.path, &kept.join(FILES), &Path::new(STATISTICS).join(name), &data_dir.owner)?;
     }
+    let counter = kept.join(FILES).join(UNLOGGED_LSN);
+    let statistics = kept.join(FILES).join(STATISTICS);
+    DirBuilder::new().recursive(true).mode(0o700).create(&statistics).at("create directory", &statistics)?;
+    files::remove_if_there(&counter)?;
+    data_dir.owner.create_file(&counter)?.write_all(&control.unlogged_lsn.to_bytes()).at("write", &counter)?;
     // The branch's WAL ends before the last checkpoint, which no safekeeper gets (compute-ext/shim/drain.c).
     let end = Lsn(control.checkpoint.get()).to_record_end();
     flush_all(&kept)?;
@@ -243,6 +250,7 @@ pub fn remove_note(paths: &Paths) -> Result<()> {
 }
 
 fn take(data_dir: &DataDir, kept: &Path, note: &Note, forks: &mut Forks) -> Result<()> {
+    continue_unlogged_lsn(data_dir, kept)?;
     // The maps must not name blocks that do not exist, so the lengths come first.
     for (rel, blocks) in note.lengths.iter().filter_map(|(path, length)| end_of(path, *length)) {
         forks.lengthen(rel, blocks);
@@ -252,6 +260,17 @@ fn take(data_dir: &DataDir, kept: &Path, note: &Note, forks: &mut Forks) -> Resu
         fs::rename(kept.join(STATISTICS).join(name), &to).at("replace", &to)?;
     }
     database_directories(kept).iter().try_for_each(|directory| take_of_database(data_dir, kept, directory, forks))
+}
+
+/// Unlogged GiST indexes order their page splits by a counter in pg_control (gistGetFakeLSN, gistutil.c), which no WAL has. If it
+/// went back, scans would return rows twice, and inserts would never end.
+fn continue_unlogged_lsn(data_dir: &DataDir, kept: &Path) -> Result<()> {
+    let (path, mut control) = (kept.join(UNLOGGED_LSN), control::read(data_dir)?);
+    let counter = files::read_untrusted(&path, size_of::<u64>() as u64).ok().and_then(|bytes| bytes.try_into().ok());
+    let beyond = control.unlogged_lsn.get().saturating_add(UNLOGGED_LSN_GAP);
+    control.unlogged_lsn.set(counter.map_or(beyond, u64::from_le_bytes));
+    control::replace(data_dir, &control)?;
+    files::remove_if_there(&path)
 }
 
 /// The relation of a main fork's file, and the number of blocks up to the end of that file. `None` for an empty file,
@@ -302,6 +321,7 @@ fn take_of_database(data_dir: &DataDir, kept: &Path, directory: &Path, forks: &F
 mod tests {
     use super::*;
     use ironpage_layout::Major;
+    use ironpage_layout::postgres::control::ControlFile;
     use zerocopy::little_endian::{I32, U64};
 
     const BRANCH: TimelineId = TimelineId([1; 16]);
@@ -321,6 +341,8 @@ mod tests {
         fn data_dir(&self, name: &str, files: &[(&str, &str)]) -> DataDir {
             let data_dir = DataDir { path: self.0.dir.join(name), owner: Owner::of_postgres().unwrap() };
             data_dir.create().unwrap();
+            fs::create_dir_all(data_dir.path.join("global")).unwrap();
+            fs::write(data_dir.path.join("global/pg_control"), ControlFile::shut_down(Major::OLDEST).to_file()).unwrap();
             for (path, text) in files {
                 let path = data_dir.path.join(path);
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -333,7 +355,7 @@ mod tests {
             let mut control = ControlFile::shut_down(Major::OLDEST);
             control.state = I32::new(how);
             control.checkpoint = U64::new(END.0);
-            fs::create_dir_all(data_dir.path.join("global")).unwrap();
+            control.unlogged_lsn = U64::new(5000);
             fs::write(data_dir.path.join("global/pg_control"), control.to_file()).unwrap();
             keep(data_dir, &self.0, BRANCH, Term(1)).unwrap();
         }
@@ -392,6 +414,22 @@ mod tests {
         assert_eq!(fs::read_to_string(third.path.join("base/5/100_fsm")).unwrap(), "its map");
         assert_eq!(Forks::read(&third).unwrap().blocks(TABLE), Some(3));
         assert!(!endpoint.start(&third, BRANCH, END), "once, because the server changes the files");
+    }
+
+    #[test]
+    fn the_counter_of_unlogged_indexes_never_goes_back_even_after_a_stop_of_an_earlier_release() {
+        for is_earlier in [false, true] {
+            let endpoint = Endpoint::new("counter");
+            endpoint.stop(&endpoint.data_dir("t1", &OLD), state::SHUTDOWNED);
+            if is_earlier {
+                fs::remove_file(files_dir(&endpoint.0).join(UNLOGGED_LSN)).unwrap();
+            }
+            let new = endpoint.data_dir("t2", &NEW);
+            assert!(endpoint.start(&new, BRANCH, END));
+            let counter = control::read(&new).unwrap().unlogged_lsn.get();
+            assert!(if is_earlier { counter >= UNLOGGED_LSN_GAP } else { counter == 5000 }, "{counter}");
+            assert!(!new.path.join(UNLOGGED_LSN).exists());
+        }
     }
 
     #[test]

@@ -83,6 +83,33 @@ fn a_clean_stop_keeps_what_wal_does_not_have() {
 }
 
 #[test]
+fn an_unlogged_gist_index_finds_each_row_once_after_a_restart() {
+    let cluster = Cluster::up("clean-stop-gist");
+    let insert = |rows: u32| {
+        cluster.sql(&format!(
+            "set statement_timeout = '30s'; insert into u select point(random(), random()) from generate_series(1, {rows})"
+        ))
+    };
+    cluster.sql("create unlogged table u(p point); create index on u using gist(p)");
+    insert(30_000);
+    for (restarts, is_local) in [(1, true), (2, false)] {
+        let local = local_dir(&cluster, "main");
+        cluster.must(&["endpoint", "stop", "main"]);
+        if !is_local {
+            fs::remove_dir_all(local).unwrap();
+        }
+        cluster.must(&["endpoint", "start", "main"]);
+        // This changes the pages up to the root.
+        cluster.sql(&format!("insert into u values (point({restarts} + 1, {restarts} + 1))"));
+        let found =
+            "set enable_seqscan = off; set enable_bitmapscan = off; select count(*) from u where p <@ box '(-9,-9),(9,9)'";
+        assert_eq!(cluster.sql(found), cluster.sql("select count(*) from u"));
+        insert(1_000);
+    }
+    assert_eq!(cluster.sql("select count(*) from u"), "32002");
+}
+
+#[test]
 fn any_endpoint_of_the_branch_gets_what_a_stop_left_but_only_once() {
     let cluster = Cluster::up("moved-stop");
     let rows = |endpoint| cluster.sql_on(endpoint, "select count(*) from u");
