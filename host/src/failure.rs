@@ -1,5 +1,7 @@
 //! Finds out whether Postgres did not start because of its configuration.
 
+const TOO_MANY_RESERVED: &str = ") must be less than ";
+
 /// What Postgres's log blames for a failed start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Blame {
@@ -28,7 +30,9 @@ fn message(line: &str) -> Option<String> {
         let field = |name| event.get(name)?.as_str();
         return field("severity").filter(|severity| SEVERITIES.contains(severity)).and(field("message")).map(String::from);
     }
-    SEVERITIES.iter().find_map(|severity| line.split_once(&format!("{severity}:  "))).map(|found| found.1.into())
+    let message = SEVERITIES.iter().find_map(|severity| line.split_once(&format!("{severity}:  ")));
+    // The postmaster compares the numbers of connections before it logs, and then only prints its own name (PostmasterMain).
+    message.or_else(|| line.split_once("postgres: ").filter(|_| line.contains(TOO_MANY_RESERVED))).map(|found| found.1.into())
 }
 
 /// The setting that a message calls wrong (guc.c, guc-file.l, dfmgr.c, sysv_shmem.c).
@@ -40,6 +44,12 @@ fn setting_in(line: &str) -> Option<String> {
         || line.contains("requires a ") && line.starts_with("parameter \"");
     if is_wrong {
         return quoted_after("parameter \"");
+    }
+    if line.contains(TOO_MANY_RESERVED) && line.contains(" plus ") {
+        return Some("reserved_connections".into());
+    }
+    if line.starts_with("could not setup io_uring queue") {
+        return Some("io_method".into());
     }
     // Only preloading reads libraries this early.
     let is_library = line.starts_with("could not access file \"") || line.starts_with("could not load library \"");
@@ -60,6 +70,10 @@ mod tests {
     fn the_log_names_the_setting_that_keeps_postgres_from_starting() {
         let blamed = |line: &str| blame(&format!("2026-12-22 11:00:00.000 UTC [17] {line}\n")).map(|blame| blame.setting);
         let setting = |name: &str| Some(Some(name.to_string()));
+        let reserved = "postgres: \"superuser_reserved_connections\" (8) plus \"reserved_connections\" (120) must be less than \
+                        \"max_connections\" (128)";
+        assert_eq!(blame(reserved).map(|blame| blame.setting), setting("reserved_connections"));
+        assert_eq!(blamed("FATAL:  could not setup io_uring queue: Operation not permitted"), setting("io_method"));
         assert_eq!(blamed("LOG:  invalid value for parameter \"work_mem\": \"much\""), setting("work_mem"));
         assert_eq!(
             blamed("LOG:  unrecognized configuration parameter \"pgaudit\" in file \"/d/x.conf\" line 3"),
