@@ -1,6 +1,6 @@
 //! Postgres's settings for an endpoint's size.
 
-use ironpage_agent_wire::Definition;
+use ironpage_agent_wire::{ADMINISTRATOR, Definition};
 
 /// Connections beyond the limits of the proxy and the pool. Postgres keeps them for superusers, so the agent and the control plane
 /// always get in.
@@ -20,5 +20,7 @@ pub fn of(definition: &Definition) -> Vec<(&'static str, String)> {
         ("max_parallel_workers_per_gather", (cpus - 1).min(4).to_string()),
         ("max_connections", (definition.connections_max + definition.pool.size + RESERVED_CONNECTIONS).to_string()),
         ("superuser_reserved_connections", RESERVED_CONNECTIONS.to_string()),
+        // Unlike the options of a connection, this also reaches PgBouncer's, and may concern settings that only some versions have.
+        ("ironpage.administrator", ADMINISTRATOR.into()),
     ]
 }

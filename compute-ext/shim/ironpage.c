@@ -29,6 +29,7 @@ IronpageShared *ironpage_shared;
 LWLockPadded *ironpage_locks;
 
 char	   *ironpage_safekeepers;
+char	   *ironpage_administrator;
 char	   *ironpage_pageserver;
 static char *credentials;
 int			ironpage_cache_size_mb;
@@ -53,6 +54,9 @@ define_settings(void)
 	DefineCustomStringVariable("ironpage.credentials", "Directory with the certificate authority and this endpoint's token.",
 							   "It is read again for each new connection to a daemon. If this is empty, TLS is not used.",
 							   &credentials, "", PGC_POSTMASTER, GUC_SUPERUSER_ONLY, NULL, NULL, NULL);
+	DefineCustomStringVariable("ironpage.administrator", "Role with which the control plane logs in.",
+							   "Event triggers and transaction_timeout do not apply to its sessions.",
+							   &ironpage_administrator, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
 	DefineCustomIntVariable("ironpage.cache_size", "Space the local copies of pages may take in the data directory.",
 							"Grows past it, with a warning, while pages cannot be dropped safely.",
 							&ironpage_cache_size_mb, 1024, 1, INT_MAX, PGC_SIGHUP, GUC_UNIT_MB, NULL, NULL, NULL);

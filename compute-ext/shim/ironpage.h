@@ -215,6 +215,7 @@ ironpage_raise(pg_atomic_uint64 *target, uint64 value)
 
 /* Settings (ironpage.c). */
 extern char *ironpage_safekeepers;
+extern char *ironpage_administrator;
 extern char *ironpage_pageserver;
 extern int	ironpage_cache_size_mb;
 extern int	ironpage_prewarm_size_mb;

@@ -133,6 +133,12 @@ ironpage_session_database(void)
 	return MyProcPort != NULL && MyProcPort->database_name != NULL ? MyProcPort->database_name : "";
 }
 
+const char *
+ironpage_session_role(void)
+{
+	return MyProcPort->user_name;
+}
+
 static void
 emit_log(ErrorData *error)
 {

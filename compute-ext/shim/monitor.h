@@ -72,6 +72,9 @@ extern void ironpage_log_init(void);
 /* The database that the client asked for, or an empty text. This reads no catalog. */
 extern const char *ironpage_session_database(void);
 
+/* The role that the client asked for. Call this only in a client's process, after its start-up packet. */
+extern const char *ironpage_session_role(void);
+
 /* report.c */
 extern void ironpage_report_init(void);
 

@@ -150,6 +150,7 @@ ironpage_subscriptions_database_main(Datum database)
 
 	/* The database's own setting could put other functions and operators in front of Postgres's. */
 	SetConfigOption("search_path", "", PGC_SUSET, PGC_S_OVERRIDE);
+	ironpage_shield_session();
 
 	StartTransactionCommand();
 	/* The branch's configuration may make transactions read-only by default. */

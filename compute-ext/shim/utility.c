@@ -403,6 +403,8 @@ client_authentication(struct Port *port, int status)
 				 errmsg("Ironpage endpoints accept no replication connections"),
 				 errdetail("The local files hold only part of the pages, and local WAL may run ahead of what a quorum has."),
 				 errhint("To copy the data, use pg_dump or \"ironpage export\".")));
+	if (strcmp(ironpage_session_role(), ironpage_administrator) == 0)
+		ironpage_shield_session();
 }
 
 void

@@ -9,6 +9,7 @@
 #include "replication/walreceiver.h"
 #include "replication/walsender_private.h"
 #include "storage/bufmgr.h"
+#include "utils/guc.h"
 #if PG_VERSION_NUM >= 180000
 #include "port/pg_iovec.h"
 #include "storage/aio.h"
@@ -330,6 +331,19 @@ ironpage_gate_slot_changes(WalReceiverFunctionsType *functions, void (*before) (
 	stock_alter_slot = functions->walrcv_alter_slot;
 	before_alter_slot = before;
 	functions->walrcv_alter_slot = alter_slot;
+#endif
+}
+
+/*
+ * Both came with 17. A login trigger would run as our superuser, with a search_path that the database's owner chooses
+ * (EventTriggerOnLogin, commands/event_trigger.c).
+ */
+void
+ironpage_shield_session(void)
+{
+#if PG_VERSION_NUM >= 170000
+	SetConfigOption("event_triggers", "off", PGC_SUSET, PGC_S_OVERRIDE);
+	SetConfigOption("transaction_timeout", "0", PGC_SUSET, PGC_S_OVERRIDE);
 #endif
 }
 

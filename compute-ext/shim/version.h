@@ -155,6 +155,9 @@ extern void ironpage_wake_at_flush(void);
 struct WalReceiverFunctionsType;
 extern void ironpage_gate_slot_changes(struct WalReceiverFunctionsType *functions, void (*before) (void));
 
+/* Keeps users' login triggers and limits on transactions away from a session that works for Ironpage. */
+extern void ironpage_shield_session(void);
+
 /* The settings that utility.c protects only in this version. The list ends with NULL. */
 extern const char *const ironpage_newer_fixed_settings[];
 

@@ -43,6 +43,26 @@ fn queries_keep_an_endpoint_awake_and_idle_connections_do_not() {
 }
 
 #[test]
+fn login_triggers_and_transaction_timeouts_do_not_reach_the_control_planes_sessions() {
+    if !super::is_root() || ironpage_tests::postgres::major() < 17 {
+        return;
+    }
+    let platform = Platform::shared();
+    let project = sleepy(platform, "triggered");
+    platform.sql(
+        &project.uri,
+        "create table logins(who name); \
+         create function note() returns event_trigger language plpgsql as 'begin insert into logins values (session_user); end'; \
+         create event trigger noted on login execute function note(); \
+         alter role postgres set transaction_timeout = '1ms'",
+    );
+    wait_asleep(platform, &project);
+    // PgBouncer logs in as the administrator to look up the password.
+    let logins = "select count(*) filter (where who = 'postgres'), count(*) > 0 from logins";
+    assert_eq!(platform.sql(&project.pooled_uri, logins), "0|t");
+}
+
+#[test]
 fn subscriptions_slots_and_transactions_keep_an_endpoint_awake_with_a_warning() {
     if !super::is_root() {
         return;
