@@ -22,7 +22,22 @@ pub fn check(config: &Config) -> Result<Vec<String>> {
     check_resource_managers(&mut connection)?;
     check_locales(&mut connection)?;
     let here = Versions { libc: locale::libc_version(), icu: config.settings.icu_versions.clone() };
-    collations(conninfo, &mut connection, &here)
+    let mut warnings = collations(conninfo, &mut connection, &here)?;
+    warnings.extend(idle_slots(&mut connection)?);
+    Ok(warnings)
+}
+
+/// Warns of a source that gives up idle slots at its checkpoints (InvalidateObsoleteReplicationSlots, slot.c). Ours is idle during
+/// the first copy, and while there is no new WAL.
+fn idle_slots(connection: &mut Connection) -> Result<Option<String>> {
+    let rows = connection.ask("SELECT pg_catalog.current_setting('idle_replication_slot_timeout', true)", &[])?;
+    let timeout = rows.first().map(|row| text(row, 0)).filter(|timeout| !matches!(*timeout, "" | "0"));
+    Ok(timeout.map(|timeout| {
+        format!(
+            "the source has idle_replication_slot_timeout = {timeout}. If the first copy or a time without writes lasts longer, \
+             it gives up our slot and may remove WAL that we need. Set it to 0 at the source"
+        )
+    }))
 }
 
 fn text(row: &[Option<String>], column: usize) -> &str {

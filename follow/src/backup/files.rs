@@ -73,6 +73,13 @@ pub fn of(major: Major, tablespace: Option<Oid>, path: &str) -> Option<DataFile>
     }
 }
 
+/// The tablespace and the path within it, for a file of the base's archive. The oldest supported version sends tablespaces that lie
+/// inside the data directory there, and does not list them (do_pg_backup_start, xlog.c).
+pub fn in_place(path: &str) -> Option<(Oid, &str)> {
+    let (tablespace, inner) = path.strip_prefix("pg_tblspc/")?.split_once('/')?;
+    Some((tablespace.parse().ok()?, inner))
+}
+
 fn in_database(tablespace: Oid, database: Oid, name: &str) -> Option<DataFile> {
     match name {
         "PG_VERSION" => return Some(DataFile::Version { tablespace, database }),

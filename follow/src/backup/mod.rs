@@ -14,7 +14,7 @@ use ironpage_layout::postgres::replication_origin;
 use ironpage_layout::rel::{DEFAULT_TABLESPACE, Oid, PAGE_SIZE, SEGMENT_BLOCKS};
 use ironpage_layout::wire::basebackup::Item;
 use ironpage_layout::{BlockNumber, Fork, RelTag};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, Read};
 use tar::{Archive, Entry};
 
@@ -95,7 +95,7 @@ impl Read for Archives<'_> {
 pub fn read(source: &mut Source, sink: &mut dyn FnMut(&Item<'_>) -> Result<()>) -> Result<ControlFile> {
     let major = source.major()?;
     let mut archives = Archives { source, message: None, read: 0, next: None, failed: None };
-    let mut items = Items { major, sink, sizes: HashMap::new(), control: None };
+    let mut items = Items { major, sink, sizes: HashMap::new(), in_place: HashSet::new(), control: None };
     while let Some(name) = archives.next_archive()? {
         let oid: Option<Oid> = name.strip_suffix(".tar").and_then(|stem| stem.parse().ok());
         if oid.is_none() && name != "base.tar" {
@@ -143,6 +143,8 @@ struct Items<'a> {
     sink: &'a mut dyn FnMut(&Item<'_>) -> Result<()>,
     /// Blocks of forks that may have several segments, because these files come in any order.
     sizes: HashMap<(RelTag, Fork), u32>,
+    /// The tablespaces that were found in the base's archive.
+    in_place: HashSet<Oid>,
     control: Option<ControlFile>,
 }
 
@@ -150,7 +152,16 @@ impl Items<'_> {
     /// Handles one file. `tablespace` is the one whose archive has the file; `None` for the base.
     fn file<R: Read>(&mut self, tablespace: Option<Oid>, entry: &mut Entry<'_, R>) -> std::result::Result<(), Stop> {
         let path = entry.path().to_string();
-        let Some(file) = files::of(self.major, tablespace, &path) else { return Ok(()) };
+        let (tablespace, inner) = match files::in_place(&path).filter(|_| tablespace.is_none()) {
+            Some((oid, inner)) => {
+                if self.in_place.insert(oid) {
+                    (self.sink)(&Item::Tablespace(oid))?;
+                }
+                (Some(oid), inner)
+            }
+            None => (tablespace, path.as_str()),
+        };
+        let Some(file) = files::of(self.major, tablespace, inner) else { return Ok(()) };
         match file {
             DataFile::Control => {
                 let bytes = whole(entry, &path)?;

@@ -114,9 +114,22 @@ fn imports_and_followers_take_the_version_of_their_source() {
     let dir = Stock::scratch("source-version");
     let source = Stock::init(&dir.join("data"), &[]);
     source.start();
-    source.sql("create table t as select 7 id");
+    // Versions differ in how a base backup sends such a tablespace.
+    for setting in ["allow_in_place_tablespaces = on", "idle_replication_slot_timeout = '1d'"] {
+        if source.sql(&format!("select current_setting('{}', true) is not null", setting.split(' ').next().unwrap())) == "t" {
+            source.sql(&format!("alter system set {setting}"));
+        }
+    }
+    source.stop();
+    source.start();
+    source.sql("create tablespace inside location ''");
+    source.sql("create table t tablespace inside as select 7 id");
     ironpage(&cluster, &format!("import {} --tenant imported", source.url()));
-    ironpage(&cluster, &format!("follow {} --tenant followed", source.url()));
+    let followed =
+        with_versions(&mut cluster.command(&["follow", &source.url(), "--tenant", "followed"]), &MAJORS).output().unwrap();
+    let said = String::from_utf8_lossy(&followed.stderr);
+    assert!(followed.status.success(), "{said}");
+    assert_eq!(said.contains("idle_replication_slot_timeout = 1d"), postgres::major() >= 18, "{said}");
     ironpage_tests::eventually("the follower has a copy", std::time::Duration::from_secs(120), || {
         cluster.ironpage(&["--tenant", "followed", "branch", "create", "copy"]).status.success().then_some(())
     });
