@@ -8,6 +8,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The one line that an endpoint answers differently on purpose, and a stock server's. Two branches must not share a directory, so
+/// an endpoint ignores the location of a tablespace.
+const INTENDED: (&str, &str) = (
+    "NOTICE:  tablespace \"regress_badspace\" is kept inside the endpoint, not in \"/no/such/location\"",
+    "ERROR:  directory \"/no/such/location\" does not exist",
+);
+
 #[test]
 #[ignore = "needs the sources of Postgres: ./dev fidelity regression"]
 fn an_endpoint_gives_the_results_of_a_stock_server() {
@@ -18,7 +25,8 @@ fn an_endpoint_gives_the_results_of_a_stock_server() {
 #[ignore = "needs the sources of Postgres: ./dev fidelity regression"]
 fn so_does_an_endpoint_that_evicts_everything() {
     let ours = [("ironpage.paranoid", "on"), ("ironpage.cache_size", "1MB")];
-    let cluster = compare("regression-evicting", &[("shared_buffers", "2MB")], &ours);
+    // With so few buffers, scans would start wherever the last one was, and return their rows in any order.
+    let cluster = compare("regression-evicting", &[("shared_buffers", "2MB"), ("synchronize_seqscans", "off")], &ours);
     let [compared, differing] = ["compared", "differing"].map(|name| cluster.counter(name));
     println!("Postgres {}: {compared} pages compared with the pageserver's, {differing} differ", postgres::major());
     assert!(compared > 0 && differing == 0);
@@ -45,7 +53,8 @@ fn compare(name: &str, both: &[(&str, &str)], ours: &[(&str, &str)]) -> Cluster 
 
     assert!(expected.len() > 200 && found.len() == expected.len(), "{} and {} tests ran", expected.len(), found.len());
     let failing = expected.values().flatten().count();
-    assert!(failing < 10, "{failing} tests fail on the stock server: see {}/stock", dir.display());
+    // The sources may be of an earlier minor release than the server. The outputs of such tests are still compared with each other.
+    assert!(failing < 20, "{failing} tests fail on the stock server: see {}/stock", dir.display());
     let different: Vec<_> = expected.keys().filter(|test| expected[*test] != found[*test]).collect();
     println!(
         "Postgres {}: {} tests, {failing} fail on a stock server too, {} differ",
@@ -69,7 +78,7 @@ fn build_library(sources: &Path, dir: &Path) {
 }
 
 /// Runs the suite on the server that `client` connects to. Returns all tests, with the output of those that failed.
-fn run_suite(sources: &Path, dir: &Path, name: &str, client: &Command) -> BTreeMap<String, Option<Vec<u8>>> {
+fn run_suite(sources: &Path, dir: &Path, name: &str, client: &Command) -> BTreeMap<String, Option<String>> {
     let output = dir.join(name);
     let driver = Path::new(&must(tool("pg_config").arg("--pgxs"))).with_file_name("../test/regress/pg_regress");
     let mut command = tool(driver.to_str().unwrap());
@@ -84,8 +93,10 @@ fn run_suite(sources: &Path, dir: &Path, name: &str, client: &Command) -> BTreeM
     let differences = String::from_utf8_lossy(&fs::read(output.join("regression.diffs")).unwrap_or_default()).into_owned();
     let results = fs::read_dir(output.join("results")).unwrap().map(|entry| entry.unwrap().path());
     let outcome = |path: PathBuf| {
-        let has_failed = differences.contains(&format!("+++ {}", path.display()));
-        (path.file_stem().unwrap().display().to_string(), has_failed.then(|| fs::read(&path).unwrap()))
+        let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).replace(INTENDED.0, INTENDED.1);
+        let expected = fs::read(sources.join("expected").join(path.file_name().unwrap())).unwrap();
+        let has_failed = differences.contains(&format!("+++ {}", path.display())) && text != String::from_utf8_lossy(&expected);
+        (path.file_stem().unwrap().display().to_string(), has_failed.then_some(text))
     };
     results.filter(|path| path.extension().is_some_and(|extension| extension == "out")).map(outcome).collect()
 }
