@@ -4,6 +4,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 source "$machines_source/user.sh"
 debs=$repository/target/debian
 packages=(ironpage ironpage-safekeeper ironpage-pageserver ironpage-control postgresql-15-ironpage)
+# The simulated machines can only install the Postgres of Debian 12.
+files_in() { local package; for package in "${packages[@]}"; do echo "$1/$package"_*.deb; done; }
 services=(ironpage-safekeeper ironpage-pageserver ironpage-keeper ironpage-postgres@main)
 
 # apt_on NAME ARGS...: shows apt's messages only if it fails, and keeps them for apt_said.
@@ -71,7 +73,7 @@ lose db2
 say "install"
 add_user
 files >"$machines/before"
-install_on db1 "$debs"/*.deb
+install_on db1 $(files_in "$debs")
 expect "" on db1 dpkg --verify "${packages[@]}"
 expect "" on db1 dpkg-query -W -f '${Conffiles}' "${packages[@]}"
 expect inactive states
@@ -110,7 +112,7 @@ start_idle_services
 service_pids=$(property MainPID)
 cluster_pids=$(processes)
 started=$(query "select pg_postmaster_start_time()")
-install_on db1 "$debs"/upgrade/*.deb
+install_on db1 $(files_in "$debs/upgrade")
 apt_said "^ironpage-safekeeper: running processes keep the old version"
 for package in "${packages[@]}"; do
     expect "$(dpkg-deb --field "$debs/upgrade/${package}"_*.deb Version)" on db1 dpkg-query -W -f '${Version}' "$package"
@@ -143,7 +145,7 @@ left=$(LC_ALL=C comm -3 "$machines/before" "$machines/after" | tr -d '\t' |
 [ -z "$left" ] || fail "these files were left behind or lost: $left"
 
 say "a new installation finds the user's data"
-install_on db1 "$debs"/*.deb
+install_on db1 $(files_in "$debs")
 expect inactive states
 as_user ironpage up --detach
 expect 2001000 query "select sum(n) from t"
