@@ -50,10 +50,14 @@ fn a_start_that_fails_names_the_thing_and_the_way_out() {
     let text = refusal(pageserver(&dir, any, &bin, &bin.join("postgres")));
     assert!(text.contains("redo.so was built for this postgres"), "{text}");
 
-    // A script has no build id, so nobody even asks for its version.
-    std::fs::write(dir.join("postgres"), "#!/bin/sh\necho 'postgres (PostgreSQL) 14.9'\n").unwrap();
-    std::fs::set_permissions(dir.join("postgres"), PermissionsExt::from_mode(0o755)).unwrap();
-    let text = refusal(pageserver(&dir, any, &dir, &library));
+    let refusal_of_script = |release: &str| {
+        std::fs::write(dir.join("postgres"), format!("#!/bin/sh\necho 'postgres (PostgreSQL) {release}'\n")).unwrap();
+        std::fs::set_permissions(dir.join("postgres"), PermissionsExt::from_mode(0o755)).unwrap();
+        refusal(pageserver(&dir, any, &dir, &library))
+    };
+    let text = refusal_of_script("14.9");
+    assert!(text.contains("is PostgreSQL 14.9; Ironpage supports") && text.contains("--postgres-bindir"), "{text}");
+    let text = refusal_of_script(&format!("{}.9", crate::scratch::major()));
     assert!(text.contains("is not an ELF file with a build id") && text.contains("--postgres-bindir"), "{text}");
     std::fs::remove_dir_all(&dir).unwrap();
 }
