@@ -10,11 +10,12 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 /// Further connections wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 1024;
@@ -26,6 +27,7 @@ const HEADER_BYTES_MAX: usize = 32 << 10;
 /// reads its answers cannot keep its slot.
 const CONNECTION_TIME: Duration = Duration::from_secs(300);
 const LAST_ANSWER_TIME: Duration = Duration::from_secs(120);
+const CLOSING_TIME: Duration = Duration::from_secs(2);
 
 pub async fn serve(listener: TcpListener, identity: IdentityFile, router: Router) -> Infallible {
     let (slots, identity) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(identity));
@@ -58,7 +60,12 @@ async fn converse(mut stream: TcpStream, identity: &IdentityFile, router: Router
         }
         TlsAcceptor::from(identity.current().config).accept(stream).await
     };
-    let Ok(Ok(stream)) = timeout(HANDSHAKE_TIME, handshake).await else { return };
+    let Ok(Ok(mut stream)) = timeout(HANDSHAKE_TIME, handshake).await else { return };
+    answer_requests(&mut stream, router).await;
+    let _ = close(stream.get_mut().0).await;
+}
+
+async fn answer_requests(stream: &mut TlsStream<TcpStream>, router: Router) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME).max_buf_size(HEADER_BYTES_MAX);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
@@ -72,7 +79,13 @@ async fn refuse_plain_text(stream: &mut TcpStream) -> std::io::Result<()> {
     let body = r#"{"error":{"code":"bad_request","message":"this server only speaks TLS: use https:// instead of http://"}}"#;
     let head = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: application/json";
     stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await?;
-    stream.shutdown().await?;
-    // Closing with unread bytes would reset the connection, and the client might lose the answer.
-    tokio::io::copy(&mut stream.take(HEADER_BYTES_MAX as u64), &mut tokio::io::sink()).await.map(drop)
+    close(stream).await
+}
+
+/// A refusal does not wait for the request's body. Closing with unread bytes would reset the connection, and the client might lose
+/// the answer. So this reads on for a while.
+async fn close(stream: &mut TcpStream) -> std::io::Result<()> {
+    // Hyper has usually done this already.
+    let _ = stream.shutdown().await;
+    timeout(CLOSING_TIME, tokio::io::copy(stream, &mut tokio::io::sink())).await?.map(drop)
 }

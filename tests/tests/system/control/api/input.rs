@@ -80,6 +80,16 @@ fn a_malformed_request_gets_an_error_that_names_the_mistake() {
 }
 
 #[test]
+fn a_refusal_reaches_a_client_that_is_still_sending() {
+    let platform = Platform::shared();
+    let large = " ".repeat(1 << 20);
+    for (key, status) in [(platform.key.as_str(), 413), ("wrong", 401)].repeat(2) {
+        let answer = platform.request("POST", "/v1/projects", &[("Authorization", &format!("Bearer {key}"))], &large);
+        assert_eq!(answer.status, status, "{answer:?}");
+    }
+}
+
+#[test]
 #[ignore = "tests/schemathesis.sh installs schemathesis and runs this"]
 fn schemathesis_finds_no_problem() {
     let program = std::env::var_os("IRONPAGE_SCHEMATHESIS").expect("IRONPAGE_SCHEMATHESIS names the program");
