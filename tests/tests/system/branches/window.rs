@@ -20,7 +20,7 @@ fn a_window_is_set_and_listed_and_a_bad_one_changes_nothing() {
     }
     assert_says(&tenant.must_fail(1, &["tenant", "set", "nobody", "--history", "1d"]), &["no tenant 'nobody'"]);
     let list = tenant.must(&["tenant", "list"]);
-    assert!(list.lines().any(|line| line.starts_with(tenant.name) && line.ends_with(" 1d12h")), "{list}");
+    assert!(list.lines().any(|line| line.starts_with(tenant.name) && line.contains(" 1d12h ")), "{list}");
 }
 
 #[test]
