@@ -152,7 +152,11 @@ impl Scratch {
         let dir = self.dir.join("conf");
         self.owner.create_dir(&dir)?;
         let on = |value: u8| if value != 0 { "on" } else { "off" };
+        // Otherwise a directory in pg_tblspc ends recovery, as a sign of damage (CheckTablespaceDirectory, xlogrecovery.c).
+        let mut tablespaces = fs::read_dir(self.data().join("pg_tblspc")).into_iter().flatten().flatten();
+        let has_in_place = tablespaces.any(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         let settings = [
+            ("allow_in_place_tablespaces", on(has_in_place.into()).into()),
             ("listen_addresses", "''".to_string()),
             ("unix_socket_directories", "''".into()),
             ("shared_preload_libraries", "''".into()),
