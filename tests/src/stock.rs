@@ -176,7 +176,7 @@ pub fn amcheck(mut client: Command) {
     assert!(output.status.success() && output.stdout.is_empty(), "pg_amcheck: {}", said(&output));
 }
 
-/// A command that runs one of Postgres's programs as the user that it needs.
+/// A command that runs one of Postgres's programs, or the program at an absolute path, as the user that Postgres needs.
 pub fn tool(program: &str) -> Command {
     let mut command = Command::new(crate::postgres::program(program));
     command.current_dir("/").stdin(Stdio::null()).env("PGCONNECT_TIMEOUT", "10").env("LC_ALL", "C.UTF-8");

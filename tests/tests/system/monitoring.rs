@@ -340,7 +340,8 @@ fn follow_statements(cluster: &Cluster, spans: &Mutex<Vec<Value>>) {
     let mut session = cluster.session();
     session.must("set ironpage.trace_sample_rate = 0");
     let unsampled = session.must("select ironpage_request_id()");
-    session.must("set ironpage.trace_sample_rate = 1; set log_min_duration_statement = 0; set force_parallel_mode = on");
+    let parallel = if postgres::major() >= 17 { "debug_parallel_query" } else { "force_parallel_mode" };
+    session.must(&format!("set ironpage.trace_sample_rate = 1; set log_min_duration_statement = 0; set {parallel} = on"));
     // A parallel worker computes the id and reads the table. The leader logs the statement.
     let id = session.must("select ironpage_request_id() from t where i = 10000 and 'secret' <> ''");
     assert!(id.len() == 12 && id != unsampled, "{id}");

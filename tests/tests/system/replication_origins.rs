@@ -240,8 +240,11 @@ fn a_transaction_that_is_applied_in_parallel_without_a_quorum_comes_again() {
     let url = pair.publisher.url();
     pair.cluster.sql(&format!("create subscription s connection '{url}' publication p with (streaming = parallel)"));
     pair.wait_for_end_of_copy();
+    // On a stock server too, the first transaction after the copy may be applied without a parallel worker.
+    pair.publisher.sql("insert into t values (0)");
+    pair.wait_for("select count(*) from t", "2");
     let mut writer = Session::start(pair.publisher.client("psql"));
-    writer.must("begin; insert into t select generate_series(2, 1000)");
+    writer.must("begin; insert into t select generate_series(10, 1000)");
     // The publisher only sends WAL that is flushed.
     pair.publisher.sql("create table other()");
     let applier = "from pg_stat_activity where backend_type = 'logical replication parallel worker'";

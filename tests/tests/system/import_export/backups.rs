@@ -50,7 +50,7 @@ fn backups_of_every_form_come_in() {
     stock.stop();
 
     // A tar of a server's directory, after the server was shut down.
-    must(tool("../../../../bin/tar").args(["-C", &path(""), "-cf", &path("lying.tar"), "source"]));
+    must(tool("/usr/bin/tar").args(["-C", &path(""), "-cf", &path("lying.tar"), "source"]));
     let output = cluster.ironpage(&["import", &path("lying.tar"), "--tenant", "lying"]);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success() && said.contains("tablespace"), "its tablespace is not in it: {said}");
@@ -78,7 +78,7 @@ fn a_tablespace_made_during_a_backup_is_not_written_to() {
     let backup = dir.join("backup");
     basebackup(&stock, &backup, &["-X", "stream"]);
     let space = dir.join("space");
-    must(tool("../../../../bin/mkdir").arg(&space));
+    must(tool("/usr/bin/mkdir").arg(&space));
     stock.sql(&format!("create tablespace space location '{}'", space.display()));
     stock.sql("create table t tablespace space as select g from generate_series(1, 1000) g");
     stock.sql("checkpoint");
@@ -86,7 +86,7 @@ fn a_tablespace_made_during_a_backup_is_not_written_to() {
     stock.sql("select pg_switch_wal()");
     stock.stop();
     // Let the backup's WAL go on past all of that.
-    must(tool("../../../../bin/sh").args(["-c", "cp -f \"$0\"/pg_wal/0* \"$1\"/pg_wal/"]).arg(&stock.dir).arg(&backup));
+    must(tool("/usr/bin/sh").args(["-c", "cp -f \"$0\"/pg_wal/0* \"$1\"/pg_wal/"]).arg(&stock.dir).arg(&backup));
     let cluster = Cluster::up("import-new-tablespace");
     let said = cluster.must_fail(1, &["import", &backup.to_string_lossy(), "--tenant", "copied"]);
     assert!(said.contains("was created after the checkpoint") && said.contains("take the backup again"), "{said}");
@@ -108,7 +108,7 @@ fn links_in_a_tar_are_files_or_refused() {
     let (whole, file) = (dump(stock.client("pg_dumpall")), stock.sql("select pg_relation_filepath('t')"));
     stock.stop();
     let cluster = Cluster::up("import-links");
-    let shell = |script: &str| must(tool("../../../../bin/sh").args(["-ec", script]).arg(&dir).arg(&file));
+    let shell = |script: &str| must(tool("/usr/bin/sh").args(["-ec", script]).arg(&dir).arg(&file));
     let tar = dir.join("links.tar").to_string_lossy().into_owned();
     // Also with a file that tar was given twice, and with a symbolic link where no data lies.
     shell(

@@ -12,7 +12,7 @@ fn certificates_are_found_at_home() {
     let file = |name: &str| stock.dir.join(name);
     // One self-signed certificate serves for the server, for its user, and for the authority that vouches for both.
     let (certificate, key) = (file("server.crt"), file("server.key"));
-    let mut openssl = tool("../../../../bin/openssl");
+    let mut openssl = tool("/usr/bin/openssl");
     openssl.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=postgres"]);
     must(openssl.arg("-out").arg(&certificate).arg("-keyout").arg(&key));
     let home = dir.join("home");

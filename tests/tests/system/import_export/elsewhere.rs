@@ -64,7 +64,7 @@ fn an_extension_with_wal_of_its_own_kind_is_refused_by_its_name() {
     stock.sql("select write_own_wal()");
     stock.sql("select pg_switch_wal()");
     stock.stop();
-    must(tool("../../../../bin/sh").args(["-c", "cp -f \"$0\"/pg_wal/0* \"$1\"/pg_wal/"]).arg(&stock.dir).arg(&backup));
+    must(tool("/usr/bin/sh").args(["-c", "cp -f \"$0\"/pg_wal/0* \"$1\"/pg_wal/"]).arg(&stock.dir).arg(&backup));
     std::fs::write(backup.join("postgresql.conf"), "").unwrap();
     refused(&tenant, &backup.to_string_lossy(), &["WAL of its own kind", "resource manager 128, at 0/"]);
     refused(&tenant, &stock.dir.to_string_lossy(), &wanted);

@@ -15,7 +15,7 @@ fn refused(cluster: &Cluster, arguments: &[&str], wanted: &[&str]) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    must(tool("../../../../bin/cp").arg("-a").arg(from).arg(to));
+    must(tool("/usr/bin/cp").arg("-a").arg(from).arg(to));
 }
 
 /// Changes bytes of a file in place.
