@@ -11,6 +11,8 @@ use crate::{bucket, down, follow, keeper, progress, up};
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::bucket::Epoch;
 use ironpage_layout::wire::admin::TimelineStatus;
+use ironpage_layout::{Major, TimelineId};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -39,6 +41,7 @@ pub fn restart(dir: &Path) -> Result<()> {
             daemon.name()
         )));
     }
+    check_versions(&cluster)?;
     // The keeper may be of an earlier release, and would start its own programs.
     let had_keeper = keeper::running(&cluster)?.is_some() || keeper::has_died(&cluster);
     keeper::dismiss(&cluster)?;
@@ -47,6 +50,26 @@ pub fn restart(dir: &Path) -> Result<()> {
         keeper::leave_behind(&cluster, &programs)?;
     }
     restarted
+}
+
+/// Refuses to stop endpoints whose version of Postgres could not be found for their start. A pageserver that does not answer is no
+/// reason to refuse, because the restart may be what it needs.
+fn check_versions(cluster: &Cluster) -> Result<()> {
+    let (api, served) = (cluster.api(), served_timelines(cluster));
+    let branches =
+        api.tenants().unwrap_or_default().into_iter().flat_map(|tenant| api.branches(&tenant.name).unwrap_or_default());
+    let majors = branches.filter(|branch| served.contains(&branch.id)).filter_map(|branch| Major::of(branch.postgres_version));
+    for major in BTreeSet::from_iter(majors) {
+        Programs::of(major).map_err(|error| Error::Refused(format!("nothing was restarted, because {error}")))?;
+    }
+    Ok(())
+}
+
+/// The timelines of the endpoints that are up.
+fn served_timelines(cluster: &Cluster) -> Vec<TimelineId> {
+    let states =
+        cluster.all_endpoints().into_iter().filter_map(|endpoint| EndpointState::read(&cluster.paths(&endpoint)).ok()?);
+    states.filter(EndpointState::is_up).filter_map(|state| state.timeline).collect()
 }
 
 fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) -> Result<()> {
@@ -103,9 +126,7 @@ fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signa
 
 /// Waits until the safekeeper has all that running endpoints have committed so far. Commits need it when the next one stops.
 fn wait_until_caught_up(cluster: &Cluster, daemon: &Daemon, signals: &Signals) -> Result<()> {
-    let states =
-        cluster.all_endpoints().into_iter().filter_map(|endpoint| EndpointState::read(&cluster.paths(&endpoint)).ok()?);
-    let written: Vec<_> = states.filter(EndpointState::is_up).filter_map(|state| state.timeline).collect();
+    let written = served_timelines(cluster);
     let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
     let all = states.iter().filter_map(State::reply).flat_map(|reply| &reply.timelines);
     let goals: Vec<_> = all.filter(|timeline| written.contains(&timeline.timeline)).collect();

@@ -351,10 +351,12 @@ const char *const ironpage_newer_fixed_settings[] = {
 #if PG_VERSION_NUM >= 170000
 	/* The summarizer would read WAL from before the start, and keeps all WAL that it has not read (KeepLogSeg, xlog.c). */
 	"summarize_wal",
+	"debug_io_direct",
 #endif
 #if PG_VERSION_NUM >= 180000
 	/* While the walproposer restarts, a checkpoint could give up its slot, and remove WAL that no quorum has. */
 	"idle_replication_slot_timeout",
+	"max_active_replication_origins",
 #endif
 	NULL
 };

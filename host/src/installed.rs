@@ -44,7 +44,10 @@ impl Server {
         let mut candidates = Server::chosen()?.into_iter().chain(usual()).chain(in_path());
         candidates.find(|server| server.major == major).ok_or_else(|| Error::Missing {
             what: format!("PostgreSQL {major}"),
-            way_out: format!("`apt-get install postgresql-{major}`, or add the directory of its programs to the PATH"),
+            way_out: format!(
+                "`apt-get install postgresql-{major}`, or add the directory of its programs to the PATH and, \
+                 if the cluster runs, do `ironpage restart`"
+            ),
         })
     }
 }

@@ -109,10 +109,13 @@ fn dump(cluster: &Cluster, endpoint: &Endpoint, user: &str, programs: &Programs)
     Ok(comparable(&String::from_utf8_lossy(&output.stdout)))
 }
 
-/// Removes the lines with a random key, which differs in every dump: \restrict of pg_dump since 15.14.
+/// Removes the lines that say nothing about the schema: the versions of the programs, and a key that differs in every dump.
 pub fn comparable(dump: &str) -> String {
-    let random = |line: &str| line.starts_with("\\restrict ") || line.starts_with("\\unrestrict ");
-    dump.lines().filter(|line| !random(line)).fold(String::new(), |text, line| text + line + "\n")
+    const LEFT_OUT: [&str; 4] =
+        ["\\restrict ", "\\unrestrict ", "-- Dumped from database version ", "-- Dumped by pg_dump version "];
+    dump.lines()
+        .filter(|line| !LEFT_OUT.iter().any(|start| line.starts_with(start)))
+        .fold(String::new(), |text, line| text + line + "\n")
 }
 
 /// A read-only endpoint for this command alone. It can show a branch that nobody may write to, and it leaves no trace in any
@@ -163,6 +166,6 @@ mod tests {
     fn two_dumps_of_one_schema_compare_equal() {
         let dump = |key: &str| format!("-- Roles\n\\restrict {key}\nCREATE TABLE t();\n\\unrestrict {key}\n");
         assert_eq!(super::comparable(&dump("abc")), super::comparable(&dump("xyz")));
-        assert_eq!(super::comparable("a\nb"), "a\nb\n");
+        assert_eq!(super::comparable("a\n-- Dumped from database version 17.4\nb"), "a\nb\n");
     }
 }

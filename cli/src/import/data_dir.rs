@@ -118,8 +118,14 @@ pub fn check(dir: &Path) -> Result<()> {
     read_control(dir).map(drop)
 }
 
-/// Refuses the data directory of an Ironpage endpoint, or a copy of one.
+/// Refuses what has only part of the pages: an incremental backup, and the data directory of an Ironpage endpoint or a copy of one.
 pub fn check_whole(dir: &Path) -> Result<()> {
+    // See build_backup_content, xlogbackup.c.
+    let label = fs::read(dir.join("backup_label")).unwrap_or_default();
+    if label.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"INCREMENTAL FROM LSN: ")) {
+        let way_out = "join it with the earlier backups by pg_combinebackup, and import the result";
+        return Err(refuse(dir, "it is an incremental backup", way_out));
+    }
     if !dir.join(CACHE_NOTE_FILE).exists() {
         return Ok(());
     }

@@ -120,6 +120,7 @@ fn imports_and_followers_take_the_version_of_their_source() {
             source.sql(&format!("alter system set {setting}"));
         }
     }
+    source.sql("alter system set timezone = 'Asia/Tokyo'");
     source.stop();
     source.start();
     source.sql("create tablespace inside location ''");
@@ -128,7 +129,7 @@ fn imports_and_followers_take_the_version_of_their_source() {
     let followed =
         with_versions(&mut cluster.command(&["follow", &source.url(), "--tenant", "followed"]), &MAJORS).output().unwrap();
     let said = String::from_utf8_lossy(&followed.stderr);
-    assert!(followed.status.success(), "{said}");
+    assert!(followed.status.success() && said.contains("TimeZone = 'Asia/Tokyo'"), "{said}");
     assert_eq!(said.contains("idle_replication_slot_timeout = 1d"), postgres::major() >= 18, "{said}");
     ironpage_tests::eventually("the follower has a copy", std::time::Duration::from_secs(120), || {
         cluster.ironpage(&["--tenant", "followed", "branch", "create", "copy"]).status.success().then_some(())
@@ -137,6 +138,36 @@ fn imports_and_followers_take_the_version_of_their_source() {
         ironpage(&cluster, &format!("--tenant {tenant} endpoint start {tenant} --branch {branch}"));
         assert_eq!((version_of(&cluster, tenant), cluster.sql_on(tenant, "table t")), (postgres::major(), "7".into()));
     }
+    drop((cluster, source));
+    std::fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn a_restart_stops_nothing_if_it_cannot_find_the_version_of_a_running_endpoint() {
+    let Some(major) = MAJORS.into_iter().find(|major| !postgres::bindir_of(*major).starts_with("/usr/lib")) else { return };
+    let cluster = Cluster::prepare("restart-version");
+    up(&cluster, &format!("--postgres {major}"));
+    let started = cluster.sql("select pg_postmaster_start_time()");
+    let output = with_versions(&mut cluster.command(&["restart"]), &[]).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains(&format!("PostgreSQL {major}")), "{said}");
+    assert_eq!(cluster.sql("select pg_postmaster_start_time()"), started);
+}
+
+#[test]
+fn refuses_an_incremental_backup_and_names_the_program_that_completes_it() {
+    if postgres::major() < 17 {
+        return;
+    }
+    let (cluster, dir) = (Cluster::up("incremental"), Stock::scratch("incremental"));
+    let source = Stock::init(&dir.join("data"), &[]);
+    std::fs::write(source.dir.join("postgresql.auto.conf"), "summarize_wal = on\n").unwrap();
+    source.start();
+    must(source.client("pg_basebackup").args(["-c", "fast", "-N", "-D"]).arg(dir.join("full")));
+    let (manifest, later) = (dir.join("full/backup_manifest"), dir.join("later"));
+    must(source.client("pg_basebackup").args(["-c", "fast", "-N", "-i"]).arg(manifest).arg("-D").arg(&later));
+    let said = cluster.must_fail(1, &["import", later.to_str().unwrap()]);
+    assert!(said.contains("pg_combinebackup") && !said.contains("recovering"), "{said}");
     drop((cluster, source));
     std::fs::remove_dir_all(dir).unwrap();
 }
