@@ -271,16 +271,6 @@ impl Verb {
     }
 }
 
-/// Two different values of `--tenant`. Clap allows one before the verb and one after it, and silently takes the last.
-pub fn conflicting_tenants(words: &[String]) -> Option<[&str; 2]> {
-    let own = words.split(|word| word == "--").next().unwrap_or_default();
-    let value = |(at, word): (usize, &'_ String)| (word == "--tenant").then_some(at + 1);
-    let separate = own.iter().enumerate().filter_map(value).filter_map(|at| own.get(at).map(String::as_str));
-    let mut tenants = separate.chain(own.iter().filter_map(|word| word.strip_prefix("--tenant=")));
-    let first = tenants.next()?;
-    tenants.find(|other| *other != first).map(|other| [first, other])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -299,14 +289,5 @@ mod tests {
             panic!("no import")
         };
         assert_eq!(tenant.as_deref(), Some("a"));
-    }
-
-    #[test]
-    fn two_different_tenants_are_a_conflict() {
-        let conflict =
-            |line: &str| conflicting_tenants(&line.split(' ').map(String::from).collect::<Vec<_>>()).map(|both| both.join(" "));
-        assert_eq!(conflict("--tenant a import d --tenant=b"), Some("a b".into()));
-        assert_eq!(conflict("--tenant a import d --tenant a"), None);
-        assert_eq!(conflict("--tenant a psql -- --tenant b"), None);
     }
 }

@@ -66,11 +66,6 @@ fn main() -> ExitCode {
         return ExitCode::from(u8::from(written.inspect_err(|error| progress::line(&format!("ironpage: {error}"))).is_err()));
     }
     let arguments = Arguments::parse();
-    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
-    if let Some([one, other]) = arguments::conflicting_tenants(&words) {
-        let text = format!("--tenant is both '{one}' and '{other}': give it once");
-        Arguments::command().error(clap::error::ErrorKind::ArgumentConflict, text).exit();
-    }
     // Overwrite passwords before anything else starts: no other thread may read the arguments meanwhile.
     if let Verb::Import { source, .. } | Verb::Follow { source: Some(source), .. } = &arguments.verb {
         conninfo::hide_in_arguments(source);
