@@ -54,7 +54,7 @@ fn compare(name: &str, both: &[(&str, &str)], ours: &[(&str, &str)]) -> Cluster 
     assert!(expected.len() > 200 && found.len() == expected.len(), "{} and {} tests ran", expected.len(), found.len());
     let failing = expected.values().flatten().count();
     // The sources may be of an earlier minor release than the server. The outputs of such tests are still compared with each other.
-    assert!(failing < 20, "{failing} tests fail on the stock server: see {}/stock", dir.display());
+    assert!(failing < 10, "{failing} tests fail on the stock server: see {}/stock", dir.display());
     let different: Vec<_> = expected.keys().filter(|test| expected[*test] != found[*test]).collect();
     println!(
         "Postgres {}: {} tests, {failing} fail on a stock server too, {} differ",
