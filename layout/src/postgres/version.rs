@@ -14,7 +14,7 @@ pub enum Major {
     V18,
 }
 
-/// What differs between major versions.
+/// The formats and settings of one major version.
 #[derive(Debug)]
 pub struct Formats {
     number: u32,

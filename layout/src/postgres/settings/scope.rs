@@ -1,4 +1,4 @@
-//! What each setting of Postgres is for, and so where it belongs when data moves to another server.
+//! Sorts the settings of Postgres by purpose, which decides whether a setting moves with the data to another server.
 
 /// Where a setting belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -142,8 +142,8 @@ const SETTINGS: [(Scope, &str); 13] = [
 ];
 
 impl Scope {
-    /// `None` if no supported version of Postgres has such a setting. What an extension reads has a name in two parts, and is part of what its
-    /// statements do.
+    /// `None` if no supported version of Postgres has such a setting. An extension's settings have a dot in their names. They
+    /// belong to the data, because they change what its statements do.
     pub fn of(name: &str) -> Option<Scope> {
         let name = name.to_ascii_lowercase();
         if let Some((extension, _)) = name.split_once('.') {
