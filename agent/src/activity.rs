@@ -4,7 +4,7 @@ use crate::sql::Row;
 use std::time::Duration;
 
 /// Sessions in the state `disabled` have turned `track_activities` off, so they may be running anything. The slot `ironpage` is the
-/// extension's own.
+/// extension's own. The application name is [`ironpage_agent_wire::OBSERVER`].
 pub const QUERY: &str = "select \
     count(*) filter (where state in ('active', 'fastpath function call')), \
     (extract(epoch from clock_timestamp() - max(state_change)) * 1000)::int8, \
@@ -13,7 +13,8 @@ pub const QUERY: &str = "select \
     (select count(*) from pg_subscription where subenabled), \
     (select count(*) from pg_replication_slots where slot_name <> 'ironpage'), \
     (select count(*) from pg_prepared_xact()) \
-    from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()";
+    from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() \
+    and (usename, application_name) is distinct from (current_user, 'ironpage-metrics')";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Activity {

@@ -162,6 +162,7 @@ impl Server {
                 Answer::Done
             }
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
+            Request::AsProxy(request) => return self.answer(Role::Proxy, *request),
             Request::Define(definition) => self.define(definition).map(done)?,
             Request::Remove { id } => self.remove(&id).map(done)?,
             Request::Wake { id } => self.find(role, &id)?.wake(&gate).map(done)?,

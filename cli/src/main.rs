@@ -116,6 +116,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Verb::Login { .. }
         | Verb::Logout
         | Verb::Project { .. }
+        | Verb::Accounts(_)
         | Verb::Link(_)
         | Verb::Checkout(_)
         | Verb::Role(_)

@@ -1,5 +1,7 @@
 //! What the requests and the workers share.
 
+use crate::accounts::limits::Counts;
+use crate::accounts::preferences::Preferences;
 use crate::error::{Error, Result};
 use crate::store::{Session, Store};
 use ironpage_agent_wire::Agent;
@@ -7,6 +9,7 @@ use ironpage_agent_wire::service::Settings;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, Notify, broadcast, watch};
 
 pub struct App {
@@ -23,6 +26,9 @@ pub struct App {
     pub endpoint_locks: Locks,
     pub idempotency_locks: Locks,
     pub counters: Counters,
+    pub preferences: watch::Sender<Preferences>,
+    pub requests: Counts,
+    pub wrong_passwords: Counts,
 }
 
 #[derive(Default)]
@@ -47,6 +53,9 @@ impl App {
             endpoint_locks: Locks::new(),
             idempotency_locks: Locks::new(),
             counters: Counters::default(),
+            preferences: watch::Sender::default(),
+            requests: Counts::new(Duration::from_secs(60)),
+            wrong_passwords: Counts::new(Duration::from_secs(15 * 60)),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use axum::Router;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use ironpage_agent_wire::tls::IdentityFile;
@@ -29,15 +30,19 @@ const CONNECTION_TIME: Duration = Duration::from_secs(300);
 const LAST_ANSWER_TIME: Duration = Duration::from_secs(120);
 const CLOSING_TIME: Duration = Duration::from_secs(2);
 
+/// The client's address. Every request has it among its extensions.
+#[derive(Clone, Copy)]
+pub struct Peer(pub std::net::IpAddr);
+
 pub async fn serve(listener: TcpListener, identity: IdentityFile, router: Router) -> Infallible {
     let (slots, identity) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(identity));
     loop {
         let slot = slots.clone().acquire_owned().await;
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, peer)) => {
                 let (identity, router) = (identity.clone(), router.clone());
                 tokio::spawn(async move {
-                    converse(stream, &identity, router).await;
+                    converse(stream, &identity, router, Peer(peer.ip().to_canonical())).await;
                     drop(slot);
                 });
             }
@@ -50,7 +55,7 @@ pub async fn serve(listener: TcpListener, identity: IdentityFile, router: Router
 }
 
 /// Failures of a single connection are the client's business, and are not logged.
-async fn converse(mut stream: TcpStream, identity: &IdentityFile, router: Router) {
+async fn converse(mut stream: TcpStream, identity: &IdentityFile, router: Router, peer: Peer) {
     let handshake = async {
         stream.set_nodelay(true)?;
         let mut first = [0];
@@ -61,14 +66,19 @@ async fn converse(mut stream: TcpStream, identity: &IdentityFile, router: Router
         TlsAcceptor::from(identity.current().config).accept(stream).await
     };
     let Ok(Ok(mut stream)) = timeout(HANDSHAKE_TIME, handshake).await else { return };
-    answer_requests(&mut stream, router).await;
+    answer_requests(&mut stream, router, peer).await;
     let _ = close(stream.get_mut().0).await;
 }
 
-async fn answer_requests(stream: &mut TlsStream<TcpStream>, router: Router) {
+async fn answer_requests(stream: &mut TlsStream<TcpStream>, router: Router, peer: Peer) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(peer);
+        router.call(request)
+    });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME).max_buf_size(HEADER_BYTES_MAX);
-    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
+    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     if timeout(CONNECTION_TIME, connection.as_mut()).await.is_err() {
         connection.as_mut().graceful_shutdown();
         let _ = timeout(LAST_ANSWER_TIME, connection).await;

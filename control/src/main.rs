@@ -7,6 +7,7 @@
 // This program is no storage daemon, and the simulator never runs it.
 #![allow(clippy::disallowed_methods)]
 
+mod accounts;
 mod app;
 mod check;
 mod definitions;
@@ -17,6 +18,7 @@ mod listener;
 mod names;
 mod operation;
 mod passwords;
+mod script;
 mod settings;
 mod sql;
 mod storage;

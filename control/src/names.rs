@@ -10,7 +10,7 @@ pub const NAME_CHARACTERS_MAX: usize = 128;
 /// NAMEDATALEN - 1. Postgres silently shortens longer names.
 const SQL_NAME_BYTES_MAX: usize = 63;
 
-/// `prefix` is `pr`, `br`, `ep` or `op`.
+/// `prefix` has two letters for the kind of object, such as `pr` for a project.
 pub fn new_id(prefix: &str) -> Result<String> {
     Ok(format!("{prefix}-{}", random_text(ID_ALPHABET, ID_LENGTH)?))
 }
@@ -36,6 +36,31 @@ pub fn is_id(prefix: &str, text: &str) -> bool {
 pub fn is_printable(character: char) -> bool {
     let is_hidden = matches!(character, '\u{200B}' | '\u{200E}' | '\u{200F}' | '\u{2028}'..='\u{202E}' | '\u{2060}'..='\u{2069}');
     !character.is_control() && !is_hidden && character != '\u{FEFF}'
+}
+
+pub fn check_organisation(name: &str) -> Result<()> {
+    check("new organisation", name, label_problem("or", name))
+}
+
+pub fn check_user(name: &str) -> Result<()> {
+    check("user", name, label_problem("us", name))
+}
+
+pub fn check_key(name: &str) -> Result<()> {
+    check("key", name, label_problem("ky", name))
+}
+
+/// An email address in the form in which the tables have it. The server sends no mail, so it accepts whatever looks like one.
+pub fn email(text: &str) -> Result<String> {
+    // Only ASCII is folded: the Kelvin sign must not become the K of somebody else's address.
+    let address = text.trim().to_ascii_lowercase();
+    let has_parts =
+        address.split_once('@').is_some_and(|(name, host)| !name.is_empty() && !host.is_empty() && !host.contains('@'));
+    let is_plain = address.chars().all(|character| is_printable(character) && !character.is_whitespace());
+    match has_parts && is_plain && address.len() <= 254 {
+        true => Ok(address),
+        false => Err(Error::invalid(format!("{} is no email address. Write it like ada@example.com", quoted(text)))),
+    }
 }
 
 pub fn check_project(name: &str) -> Result<()> {

@@ -1,11 +1,11 @@
-//! Changes roles and databases in a branch's read-write endpoint. Every change can be repeated.
+//! Changes roles and databases in a branch's read-write endpoint. Every change can be repeated. Also reads an endpoint's metrics.
 
 use crate::app::App;
 use crate::error::{Error, Result, quoted, with_causes};
 use crate::store::{Link, Parameters, rows};
 use crate::{definitions, fault};
-use ironpage_agent_wire::{ADMINISTRATION_DATABASE, ADMINISTRATION_OPTIONS, ADMINISTRATOR, Agent, EndpointId, Target};
-use ironpage_control_api::Code;
+use ironpage_agent_wire::{ADMINISTRATION_DATABASE, ADMINISTRATION_OPTIONS, ADMINISTRATOR, Agent, EndpointId, OBSERVER, Target};
+use ironpage_control_api::{Code, PostgresMetrics};
 use postgres_protocol::escape::{escape_identifier as name_of, escape_literal};
 use std::time::Duration;
 use tokio_postgres::error::SqlState;
@@ -14,16 +14,36 @@ use tokio_postgres::{Config, NoTls};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A user's open transaction must not hold up the project's operations for long.
 const SESSION: &str = "SET lock_timeout = '10s'";
+const METRICS_PATIENCE: Duration = Duration::from_secs(5);
+/// Leaves out the administrator's sessions and database, which only the server uses.
+const METRICS: &str = "SELECT to_jsonb(sessions) || to_jsonb(sums) FROM ( \
+        SELECT to_char(pg_postmaster_start_time() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') AS started_at, \
+            count(*) AS connections, count(*) FILTER (WHERE state = 'active') AS active_connections \
+        FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> current_user) sessions, ( \
+        SELECT coalesce(sum(xact_commit), 0) AS commits, coalesce(sum(xact_rollback), 0) AS rollbacks, \
+            coalesce(sum(deadlocks), 0) AS deadlocks, coalesce(sum(blks_hit), 0) AS blocks_hit, \
+            coalesce(sum(blks_read), 0) AS blocks_read, coalesce(sum(tup_returned), 0) AS rows_returned, \
+            coalesce(sum(tup_inserted + tup_updated + tup_deleted), 0) AS rows_written, coalesce(sum(temp_bytes), 0) AS temporary_bytes \
+        FROM pg_stat_database WHERE datname <> current_database()) sums";
 
 /// Wakes the endpoint, and logs in as the administrator.
 pub async fn connect(agent: &Agent, id: &EndpointId) -> Result<Link> {
-    let socket = agent.connect(id, Target::Postgres).await?;
+    log_in(agent.connect(id, Target::Postgres).await?, "ironpage-control").await
+}
+
+/// `None` unless the endpoint runs.
+pub async fn metrics(agent: &Agent, id: &EndpointId) -> Result<Option<PostgresMetrics>> {
+    let ask = async {
+        let Ok(socket) = agent.connect(id, Target::RunningPostgres).await else { return Ok(None) };
+        let row = patiently(log_in(socket, OBSERVER).await?.client.query_one(METRICS, &[])).await?;
+        Ok(Some(serde_json::from_value(row.try_get(0).map_err(failed)?)?))
+    };
+    tokio::time::timeout(METRICS_PATIENCE, ask).await.map_err(|_| Error::unavailable("the endpoint does not answer"))?
+}
+
+async fn log_in(socket: tokio::net::UnixStream, application: &str) -> Result<Link> {
     let mut config = Config::new();
-    config
-        .user(ADMINISTRATOR)
-        .dbname(ADMINISTRATION_DATABASE)
-        .options(ADMINISTRATION_OPTIONS)
-        .application_name("ironpage-control");
+    config.user(ADMINISTRATOR).dbname(ADMINISTRATION_DATABASE).options(ADMINISTRATION_OPTIONS).application_name(application);
     let (client, connection) = patiently(config.connect_raw(socket, NoTls)).await?;
     Ok(Link::new(client, connection))
 }

@@ -1,5 +1,6 @@
 //! The work that no request asks for: claiming the database, running the workers, expiry, reconciliation and pruning.
 
+use crate::accounts::{self, preferences::Preferences};
 use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::operation::{Plan, worker};
@@ -58,7 +59,9 @@ async fn claim(app: &App, cluster: &mut Option<String>) -> Result<Session> {
         Some(cluster) => cluster,
         None => cluster.insert(storage::ask_cluster(app, |api| api.tenant(storage::MAIN)).await?.id.to_string()),
     };
-    schema::claim(&app.store, cluster).await
+    let lock = schema::claim(&app.store, cluster).await?;
+    app.preferences.send_replace(Preferences::read(&lock).await?);
+    Ok(lock)
 }
 
 /// Returns when the lock may be lost.
@@ -125,6 +128,7 @@ async fn tidy(app: &App) -> Infallible {
     loop {
         let round = async {
             app.db().await?.script(&prune).await?;
+            app.db().await?.script(accounts::PRUNING).await?;
             check::run(app).await
         };
         match round.await {

@@ -17,6 +17,11 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// The value of a header, in lower case like its name.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
     /// The code of an error's body.
     pub fn code(&self) -> String {
         let body: serde_json::Value = serde_json::from_str(&self.body).unwrap_or_default();

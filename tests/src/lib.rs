@@ -7,8 +7,10 @@
 
 mod cluster;
 pub mod http;
+pub mod people;
 pub mod platform;
 pub mod postgres;
+pub mod provider;
 mod remover;
 pub mod s3;
 pub mod secrets;

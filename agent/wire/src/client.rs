@@ -37,12 +37,18 @@ impl Error {
 #[derive(Clone, Debug)]
 pub struct Agent {
     socket: PathBuf,
+    is_as_proxy: bool,
 }
 
 impl Agent {
     /// `dir` is the service's directory.
     pub fn new(dir: &Path) -> Agent {
-        Agent { socket: dir.join(crate::service::SOCKET) }
+        Agent { socket: dir.join(crate::service::SOCKET), is_as_proxy: false }
+    }
+
+    /// Wraps every request in [`Request::AsProxy`].
+    pub fn as_proxy(&self) -> Agent {
+        Agent { is_as_proxy: true, ..self.clone() }
     }
 
     pub async fn admit(&self, id: &EndpointId, role: &str, client: IpAddr) -> Result<Admission, Error> {
@@ -106,6 +112,7 @@ impl Agent {
     }
 
     async fn ask(&self, request: Request) -> Result<(Answer, Option<OwnedFd>), Error> {
+        let request = if self.is_as_proxy { Request::AsProxy(request.into()) } else { request };
         let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
         match tokio::time::timeout(PATIENCE, self.exchange(request)).await.map_err(timed_out)?? {
             (Answer::Refused(refusal), _) => Err(refusal.into()),

@@ -16,6 +16,8 @@ pub enum Request {
     /// Says that a connection has ended, and how long ago its client sent the last query.
     Used { id: EndpointId, idle_ms: u64 },
 
+    /// Asks with only the proxy's rights, for a user's SQL.
+    AsProxy(Box<Request>),
     /// Creates or changes an endpoint, durably. This does not start it.
     Define(Definition),
     /// Stops an endpoint, and removes all its files.

@@ -6,6 +6,7 @@
 //! server.pem       the certificate that clients see, and its key
 //! name.key         the proxy only: random bytes, from which it makes the salts of roles that do not exist
 //! key.sha256       the control plane only: the SHA-256 of the administrator's key, in hexadecimal
+//! link.sha256      the control plane only: the same of the one-time link for an administrator, and when that expires
 //! database.url     the control plane only: its database, unless that is an endpoint
 //! clients.crt      the control plane only: the authority that clients of the proxy need, unless it is a public one
 //! ca.crt, token-keys.pub, token     the control plane only: its credentials for the pageserver
@@ -25,6 +26,9 @@ pub const SOCKET: &str = "agent.sock";
 pub const IDENTITY: &str = "server.pem";
 pub const NAME_KEY: &str = "name.key";
 pub const KEY_HASH: &str = "key.sha256";
+pub const LINK_HASH: &str = "link.sha256";
+/// A one-time link has this between the console's address and its secret.
+pub const LINK_PATH: &str = "/join/";
 pub const DATABASE_URL: &str = "database.url";
 pub const CLIENT_AUTHORITY: &str = "clients.crt";
 
@@ -34,6 +38,9 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// The user and group that it becomes if root has started it.
     pub user: Option<(u32, u32)>,
+    /// Where people reach the control plane. An earlier release wrote none; the agent adds it when it starts.
+    #[serde(default)]
+    pub url: String,
     /// The name or address by which clients reach the proxy, and its port.
     pub proxy_host: String,
     pub proxy_port: u16,

@@ -6,7 +6,9 @@ use crate::endpoint::access::{self, Access};
 use crate::error::{AtPath, Result};
 use crate::files::{self, Lasting};
 use crate::{certs, sys};
-use ironpage_agent_wire::service::{CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, NAME_KEY, SETTINGS, Settings};
+use ironpage_agent_wire::service::{
+    CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, NAME_KEY, SETTINGS, Settings,
+};
 use ironpage_trust::credentials::{AUTHORITIES, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN_KEYS};
 use ironpage_trust::token::Signer;
 use ironpage_trust::{Claims, Scope, certificate};
@@ -19,6 +21,7 @@ use std::time::{Duration, SystemTime};
 const RENEW_BEFORE: Duration = Duration::from_secs(30 * 86_400);
 /// Long enough for a command that waits for an operation.
 const LOGIN_LIFE: Duration = Duration::from_secs(3600);
+const LINK_LIFE: Duration = Duration::from_secs(7 * 86_400);
 
 pub fn dir(cluster: &Cluster, service: Service) -> PathBuf {
     cluster.settings.compute_dir.join("services").join(service.name())
@@ -76,6 +79,7 @@ pub fn refresh(cluster: &Cluster) -> Result<Vec<Service>> {
         let settings = Settings {
             listen,
             user: service.user(cluster)?.ids(),
+            url: control.url(),
             proxy_host: control.host(control.proxy),
             proxy_port: control.proxy.port(),
             has_domain: control.domain.is_some(),
@@ -140,6 +144,18 @@ pub fn new_key(cluster: &Cluster) -> Result<String> {
     let key = format!("ipk_{}", hex(&random_bytes()?));
     open(cluster, Service::Control)?.put(KEY_HASH, format!("{}\n", hash(key.as_bytes())).as_bytes())?;
     Ok(key)
+}
+
+pub fn has_link(cluster: &Cluster) -> bool {
+    dir(cluster, Service::Control).join(LINK_HASH).exists()
+}
+
+/// A one-time link at which a person becomes an administrator. It replaces the last one.
+pub fn new_link(cluster: &Cluster) -> Result<String> {
+    let secret = format!("ipl_{}", hex(&random_bytes()?));
+    let expiry = (SystemTime::now() + LINK_LIFE).duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    open(cluster, Service::Control)?.put(LINK_HASH, format!("{} {expiry}\n", hash(secret.as_bytes())).as_bytes())?;
+    Ok(format!("{}{LINK_PATH}{secret}", cluster.control()?.url()))
 }
 
 fn random_bytes() -> Result<[u8; 32]> {

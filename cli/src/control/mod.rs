@@ -36,6 +36,8 @@ const REPORT_PATIENCE: Duration = Duration::from_secs(2);
 pub enum Verb {
     /// Print a new key for the administrator; the old one stops working
     NewKey,
+    /// Print a one-time link at which you become an administrator of the console, or choose a new password
+    NewLink,
     /// Suspend all endpoints of the control plane; each wakes at its next connection
     Suspend,
     /// Wake, suspend and size the endpoints of the control plane
@@ -48,6 +50,7 @@ pub fn run(dir: &Path, verb: &Verb) -> Result<()> {
     cluster.control()?;
     match verb {
         Verb::NewKey => output::line(&files::new_key(&cluster)?),
+        Verb::NewLink => output::line(&files::new_link(&cluster)?),
         Verb::Suspend => hosted::stop_all(&cluster, crate::endpoint::Stop::Fast),
         Verb::Agent { postgres_bindir } => machine::run_agent(dir, postgres_bindir.as_deref()),
     }
@@ -91,6 +94,10 @@ pub fn start(cluster: &Cluster, options: &Options, programs: &Programs, signals:
     if !files::has_key(cluster) {
         progress::line(&format!("the administrator's key, which is shown only this once: {}", files::new_key(cluster)?));
     }
+    progress::line(&match files::has_link(cluster) {
+        true => format!("the console is at {}", settings.url()),
+        false => format!("sign up as the console's administrator at this one-time link: {}", files::new_link(cluster)?),
+    });
     Ok(())
 }
 

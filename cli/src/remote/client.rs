@@ -38,8 +38,7 @@ pub struct Client {
 impl Client {
     pub fn new(url: Url, https: Https, key: &str) -> Result<Client> {
         if key.is_empty() || key.len() > 4096 || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let why =
-                "the key is empty or has characters that no key has: `ironpage up --control` printed it, beginning with ipk_";
+            let why = "the key is empty or has characters that no key has: it begins with ipa_, or with ipk_ if `ironpage up --control` printed it";
             return Err(Error::Refused(why.into()));
         }
         Ok(Client { url, https, authorization: format!("Bearer {key}"), patience: PATIENCE })
@@ -85,6 +84,13 @@ impl Client {
         self.change(&Method::DELETE, path, "").map(drop)
     }
 
+    /// A change that has no operation. It is sent only once, because a repetition would make a second key or invitation.
+    pub fn send<T: DeserializeOwned>(&self, method: Method, path: &str, body: &impl Serialize) -> Result<T> {
+        // This waits for a server that is starting.
+        self.get::<Value>("/v1/me")?;
+        self.read(self.request_within(Duration::ZERO, &method, path, None, &json(body)?)?)
+    }
+
     /// Returns the server's answer once the operation has succeeded.
     fn change(&self, method: &Method, path: &str, body: &str) -> Result<Value> {
         let mut key = [0; 16];
@@ -107,6 +113,17 @@ impl Client {
     }
 
     fn request(&self, method: &Method, path: &str, idempotency_key: Option<&str>, body: &str) -> Result<Value> {
+        self.request_within(self.patience, method, path, idempotency_key, body)
+    }
+
+    fn request_within(
+        &self,
+        patience: Duration,
+        method: &Method,
+        path: &str,
+        idempotency_key: Option<&str>,
+        body: &str,
+    ) -> Result<Value> {
         let mut headers = vec![("authorization", self.authorization.as_str()), ("accept", "application/json")];
         headers.extend(idempotency_key.map(|key| ("idempotency-key", key)));
         let (mut failed_at, mut pause, mut has_told) = (None, PAUSE_MIN, false);
@@ -114,7 +131,7 @@ impl Client {
             let why = match self.https.send(method, path, &headers, body) {
                 Ok((200..300, text)) => return serde_json::from_str(&text).map_err(|_| self.strange("its answer is not JSON")),
                 Ok((status, text)) => match serde_json::from_str(&text).map(|failure: Failure| failure.error) {
-                    Ok(Problem { code: Code::Unavailable | Code::Busy, message }) => printable(&message),
+                    Ok(Problem { code: Code::Unavailable | Code::Busy | Code::RateLimited, message }) => printable(&message),
                     Ok(problem) => return Err(self.refusal(problem)),
                     // A reverse proxy answers like this while the server is down.
                     Err(_) if matches!(status, 502..=504) => format!("HTTP status {status}"),
@@ -125,11 +142,11 @@ impl Client {
             };
             let failing = failed_at.get_or_insert_with(Instant::now).elapsed();
             if failing >= QUIET && !std::mem::replace(&mut has_told, true) {
-                progress::line(&format!("{} is not available: {why}. Trying again for {} s", self.url, self.patience.as_secs()));
+                progress::line(&format!("{} is not available: {why}. Trying again for {} s", self.url, patience.as_secs()));
             }
-            if failing >= self.patience {
+            if failing >= patience {
                 let outcome =
-                    if idempotency_key.is_some() { ". If it has received the request, it may still carry it out" } else { "" };
+                    if method != Method::GET { ". If it has received the request, it may still carry it out" } else { "" };
                 return Err(Error::Refused(format!("{} is not available: {why}{outcome}", self.url)));
             }
             std::thread::sleep(pause);
@@ -144,7 +161,11 @@ impl Client {
     fn refusal(&self, Problem { code, message }: Problem) -> Error {
         let message = match code {
             Code::Unauthorized => {
-                format!("{0} does not accept the key: check IRONPAGE_KEY, or run `ironpage login {0}`", self.url)
+                format!(
+                    "{0} does not accept the key: check IRONPAGE_KEY, or run `ironpage login {0}` ({1})",
+                    self.url,
+                    printable(&message)
+                )
             }
             _ => OPTIONS.iter().fold(printable(&message), |message, (field, option)| message.replace(field, option)),
         };

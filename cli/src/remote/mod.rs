@@ -3,6 +3,7 @@
 //! `target` decides where a command goes, from the `login` and the directory's `link`. `client` sends the requests over `https`.
 //! The other modules have one group of verbs each.
 
+pub mod accounts;
 mod branch;
 mod branch_list;
 pub mod catalog;
@@ -47,6 +48,7 @@ impl Kind {
             Verb::Endpoint { verb: crate::endpoint::Verb::Supervise { .. } } => Kind::Machine,
             Verb::Branch { verb: crate::branch::Verb::Set { .. } } => Kind::ControlPlane,
             Verb::Project { .. } | Verb::Role(_) | Verb::Database(_) | Verb::Link(_) | Verb::Checkout(_) => Kind::ControlPlane,
+            Verb::Accounts(_) => Kind::ControlPlane,
             Verb::Branch { .. } | Verb::Endpoint { .. } | Verb::Tenant { .. } | Verb::Status { .. } => Kind::Either,
             Verb::Psql { .. } | Verb::Connstr { .. } | Verb::Lsn { .. } | Verb::Timestamp { .. } => Kind::Either,
             Verb::Export { .. } => Kind::Either,
@@ -91,6 +93,7 @@ fn run_at(mut target: Target, verb: &Verb) -> Result<ExitCode> {
             return Ok(ExitCode::from(u8::from(*check && health == Health::Bad)));
         }
         Verb::Project { verb } => project::run(&target, verb)?,
+        Verb::Accounts(verb) => accounts::run(&target, verb)?,
         Verb::Tenant { verb } => project::run(&target, &verb.into())?,
         Verb::Endpoint { verb } => endpoint::run(&scope()?, verb)?,
         Verb::Role(request) => catalog::role(&scope()?, request)?,

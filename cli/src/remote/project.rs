@@ -1,6 +1,7 @@
 //! `ironpage project ...`. At a server, `ironpage tenant ...` means the same.
 
 use super::connect::Connection;
+use super::login::variable;
 use super::settings::{self, Settings};
 use super::target::{Scope, Target};
 use super::text::{local_time, printable, quoted, table, with_fields, word, yes_no};
@@ -41,6 +42,9 @@ pub enum Verb {
 pub struct Create {
     /// Name of the new project
     name: String,
+    /// Its organisation [default: IRONPAGE_ORGANISATION, or that of your key]
+    #[arg(long, value_name = "NAME", visible_alias = "org", alias = "organization")]
+    organisation: Option<String>,
     /// Name of its first role [default: app]
     #[arg(long, value_name = "NAME")]
     role: Option<String>,
@@ -138,6 +142,7 @@ pub fn run(target: &Target, verb: &Verb) -> Result<()> {
 fn create(target: &Target, request: &Create) -> Result<()> {
     let new = NewProject {
         name: request.name.clone(),
+        organisation: request.organisation.clone().or_else(|| variable("IRONPAGE_ORGANISATION")),
         branch: None,
         postgres_version: request.postgres.map(Major::number),
         role: request.role.clone(),
@@ -190,7 +195,15 @@ pub fn as_json(project: &Project) -> Value {
 pub fn in_table(projects: &[Project]) -> String {
     let row = |project: &Project| {
         let (history, created) = (moment::window(project.history_seconds.into()), local_time(Some(&project.created_at)));
-        [project.name.clone(), project.id.clone(), word(project.state), history, yes_no(project.protected), created]
+        [
+            project.name.clone(),
+            project.id.clone(),
+            word(project.state),
+            history,
+            yes_no(project.protected),
+            created,
+            project.organisation.clone(),
+        ]
     };
-    table(["NAME", "ID", "STATE", "HISTORY", "PROTECTED", "CREATED"], projects.iter().map(row))
+    table(["NAME", "ID", "STATE", "HISTORY", "PROTECTED", "CREATED", "ORGANISATION"], projects.iter().map(row))
 }

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::control::{LocalLogin, local_login};
 use crate::daemons;
 use crate::error::{AtPath, Error, Result};
-use ironpage_control_api::{Branch, Code, Project};
+use ironpage_control_api::{Branch, Code, Me, Organisation, Project};
 use std::path::{Path, PathBuf};
 
 pub struct Target {
@@ -22,7 +22,7 @@ pub struct Target {
     /// The link of the current directory. It may be for another control plane.
     pub link: Option<Link>,
     /// The project that an option or the environment names.
-    named: Option<String>,
+    pub named: Option<String>,
 }
 
 impl Target {
@@ -81,6 +81,18 @@ impl Target {
             link: None,
             named: None,
         })
+    }
+
+    /// The organisation that the option or IRONPAGE_ORGANISATION names, or else the caller's only one.
+    pub fn organisation(&self, given: Option<&str>) -> Result<Organisation> {
+        let name = match given.map(String::from).or_else(|| variable("IRONPAGE_ORGANISATION")) {
+            Some(name) => name,
+            None => match &self.client.get::<Me>("/v1/me")?.memberships[..] {
+                [only] => only.organisation_id.clone(),
+                _ => return Err(Error::Refused("say which organisation you mean: add `--organisation NAME`".into())),
+            },
+        };
+        self.client.get(&member("/v1/organisations", &name)?)
     }
 
     pub fn projects(&self) -> Result<Vec<Project>> {

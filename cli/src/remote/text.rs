@@ -14,7 +14,7 @@ pub fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String
 
 /// A name as an argument in a command that the user may paste into a shell.
 pub fn quoted(name: &str) -> String {
-    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c));
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c));
     if is_plain { name.into() } else { format!("'{}'", printable(name).replace('\'', r"'\''")) }
 }
 

@@ -26,7 +26,7 @@ pub struct NewRole {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 8, max_length = 256, format = Password)]
     pub password: Option<String>,
-    /// Only a server that isolates its endpoints allows true.
+    /// Only an administrator of a server that isolates its endpoints may give true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superuser: Option<bool>,
 }

@@ -29,7 +29,7 @@ pub struct Problem {
 /// | 409 | `project_exists`, `branch_exists`, `endpoint_exists`, `role_exists`, `database_exists`, `protected`, `has_children`, `no_endpoint`, `idempotency_key_reused`, `conflict` |
 /// | 413 | `too_large` |
 /// | 422 | `invalid`: a value cannot be used; `out_of_range`: the history has no such moment |
-/// | 429 | `busy`: the project has too many unfinished operations |
+/// | 429 | `busy`: the project has too many unfinished operations; `rate_limited`: try again after `Retry-After` seconds |
 /// | 500 | `internal` |
 /// | 503 | `unavailable`: try again after `Retry-After` seconds |
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
@@ -55,6 +55,7 @@ pub enum Code {
     Invalid,
     OutOfRange,
     Busy,
+    RateLimited,
     Internal,
     Unavailable,
     #[serde(other)]
@@ -76,7 +77,7 @@ impl Code {
             Protected | HasChildren | NoEndpoint | IdempotencyKeyReused | Conflict => 409,
             TooLarge => 413,
             Invalid | OutOfRange => 422,
-            Busy => 429,
+            Busy | RateLimited => 429,
             Internal | Other => 500,
             Unavailable => 503,
         }

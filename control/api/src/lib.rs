@@ -1,25 +1,35 @@
 //! The JSON objects of the control plane's HTTP API. Their doc comments are the descriptions in its OpenAPI document.
 //!
-//! A project has branches, and a branch has endpoints, databases and roles. A request that changes something is answered with
-//! an [`Operation`]. Requests refuse unknown fields, and clients must ignore unknown fields of answers.
+//! An organisation has members, keys and projects. A project has branches, and a branch has endpoints, databases and roles. A request
+//! that changes a project is answered with an [`Operation`]. Requests refuse unknown fields, and clients must ignore unknown fields of answers.
 
+mod audit;
 mod branch;
 mod catalog;
 mod endpoint;
 mod failure;
 mod operation;
+mod organisation;
 mod project;
 mod query;
 mod server;
+mod settings;
+mod sql;
+mod user;
 
+pub use audit::*;
 pub use branch::*;
 pub use catalog::*;
 pub use endpoint::*;
 pub use failure::*;
 pub use operation::*;
+pub use organisation::*;
 pub use project::*;
 pub use query::*;
 pub use server::*;
+pub use settings::*;
+pub use sql::*;
+pub use user::*;
 
 use serde::{Deserialize, Deserializer};
 

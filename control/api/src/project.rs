@@ -11,6 +11,12 @@ pub struct Project {
     pub id: String,
     #[schema(example = "shop")]
     pub name: String,
+    /// Empty in the answer of a server that has no organisations yet.
+    #[serde(default)]
+    pub organisation_id: String,
+    /// The name of that organisation.
+    #[serde(default)]
+    pub organisation: String,
     pub state: ProjectState,
     /// A protected project cannot be deleted.
     pub protected: bool,
@@ -36,9 +42,14 @@ pub enum ProjectState {
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewProject {
-    /// Printable characters, without a space at either end. No other project may have it, and it must not look like an id.
+    /// Printable characters, without a space at either end. No other project of the organisation may have it, and it must
+    /// not look like an id.
     #[schema(min_length = 1, max_length = 128, example = "shop")]
     pub name: String,
+    /// The id or name of its organisation. Default: the caller's only one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub organisation: Option<String>,
     /// The name of its first branch. Default: `main`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 1, max_length = 128)]
@@ -55,7 +66,7 @@ pub struct NewProject {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 1, max_length = 63)]
     pub database: Option<String>,
-    /// Makes the first role a superuser. Only a server that isolates its endpoints allows that.
+    /// Makes the first role a superuser. Only an administrator of a server that isolates its endpoints may ask for that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superuser: Option<bool>,
     /// A protected project cannot be deleted.

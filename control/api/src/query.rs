@@ -65,3 +65,10 @@ pub struct OperationWaiting {
     /// Answers when the operation has ended, or after 60 seconds. The status is 200 also if it has failed.
     pub wait: Option<bool>,
 }
+
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ProjectFilter {
+    /// Lists only the projects of the organisation with this id or name.
+    pub organisation: Option<String>,
+}

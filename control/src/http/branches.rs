@@ -66,6 +66,9 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     if protected && expires_at.is_some() {
         return Err(Error::invalid("a protected branch cannot expire. Leave out either protected or the expiry"));
     }
+    if protected {
+        call.scope.require(MemberRole::Admin, "protect a branch")?;
+    }
     if new.no_endpoint == Some(true) && new.endpoint.is_some() {
         return Err(Error::invalid("give either no_endpoint or endpoint, not both"));
     }
@@ -74,6 +77,9 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     check_name(&db, &project, &new.name).await?;
     let parent = db.branch(&project, new.parent.as_ref().unwrap_or(&project.default_branch_id)).await?;
     drop(db);
+    if keeps_passwords && parent.protected {
+        call.scope.require(MemberRole::Admin, "keep the passwords of a protected branch")?;
+    }
     if let Some(at) = at.filter(|_| parent.state == BranchState::Ready) {
         storage::point(&call.app, &parent, at).await?;
     }
@@ -116,6 +122,9 @@ pub async fn get_branch(call: Call) -> Result<Json<Branch>> {
 pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
     let prepare = async {
         let change: BranchChange = call.body()?;
+        if change.protected == Some(true) {
+            call.scope.require(MemberRole::Admin, "protect a branch")?;
+        }
         let new_expiry = values::expiry(change.expires_at.clone().flatten().as_deref(), change.ttl_seconds)?;
         let (db, project, branch) = call.lock_branch().await?;
         if let Some(name) = change.name.as_ref().filter(|name| **name != branch.name) {

@@ -1,22 +1,26 @@
-//! A request of the administrator that follows the OpenAPI document, and the steps that all changes and all lists share.
+//! A request that has passed the gate, and the steps that all changes and all lists share.
 
-use super::auth::{Caller, sha256};
+use super::access::Scope;
+use super::audit::Remarks;
 use super::{document, validation};
+use crate::accounts::{Caller, Credential, secrets};
 use crate::app::App;
 use crate::definitions;
 use crate::error::{Error, Result, quoted};
 use crate::operation::{self, Idempotency, Plan};
 use crate::store::{Session, rows};
 use axum::body::HttpBody;
-use axum::extract::{FromRequest, FromRequestParts, MatchedPath, Path, Query, Request};
+use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ironpage_control_api::{Code, OperationKind, OperationState, Paging, Waiting};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -28,41 +32,74 @@ const DEFINITION_TIME: Duration = Duration::from_secs(10);
 pub const KEY_BYTES_MAX: usize = 255;
 const PAGE_DEFAULT: u32 = 100;
 
+#[derive(Clone)]
 pub struct Call {
     pub app: Arc<App>,
-    path: BTreeMap<String, String>,
-    query: Value,
-    body: Value,
+    pub caller: Caller,
+    pub address: IpAddr,
+    pub input: Arc<Input>,
+    pub scope: Arc<Scope>,
+    remarks: Arc<Mutex<Remarks>>,
+}
+
+impl<S: Sync> FromRequestParts<S> for Call {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Call> {
+        parts.extensions.remove().ok_or_else(|| Error::internal("http/access.rs does not say who may call this route"))
+    }
+}
+
+/// What the client has sent. It follows the OpenAPI document.
+pub struct Input {
+    pub path: BTreeMap<String, String>,
+    pub query: Value,
+    pub body: Value,
     idempotency: Option<Idempotency>,
 }
 
-impl FromRequest<Arc<App>> for Call {
-    type Rejection = Error;
-
-    async fn from_request(request: Request, app: &Arc<App>) -> Result<Call> {
-        let (mut parts, body) = request.into_parts();
-        Caller::from_request_parts(&mut parts, app).await?.check_administrator()?;
-        let route = parts.extensions.get::<MatchedPath>().map(|route| route.as_str().to_string()).unwrap_or_default();
-        let described = document::route(&route, &parts.method);
-        let path = Path::<BTreeMap<String, String>>::from_request_parts(&mut parts, app).await.ok().map(|Path(path)| path);
+impl Input {
+    pub async fn read(route: &str, caller: &Caller, parts: &mut Parts, body: axum::body::Body) -> Result<Input> {
+        let described = document::route(route, &parts.method);
+        let path = Path::<BTreeMap<String, String>>::from_request_parts(parts, &()).await.ok().map(|Path(path)| path);
         let path = path.filter(|path| !path.values().any(|name| name.contains('\0')));
         let path = path.ok_or_else(|| Error::not_found("no object has such a name: names are UTF-8 without NUL"))?;
         let pairs = Query::try_from_uri(&parts.uri).map_err(|error| Error::bad_request(error.body_text()))?;
         let query = validation::query(described, pairs.0)?;
         let body = validation::body(described, &read(body).await?)?;
-        let idempotency = parts.headers.get("idempotency-key").filter(|_| !parts.method.is_safe()).map(|key| {
-            let key = key.to_str().ok().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()) && !key.contains([' ', '\t']));
-            let key = key.ok_or_else(|| Error::bad_request("an Idempotency-Key has 1 to 255 ASCII characters, and no spaces"))?;
-            // A client may repeat its request with or without waiting.
-            let options: BTreeMap<_, _> = query.as_object().into_iter().flatten().filter(|(name, _)| *name != "wait").collect();
-            // The hash is stored, and would be a quick way to test guesses of a password.
-            let mut body = json!(body);
-            body.get_mut("password").into_iter().for_each(|password| *password = true.into());
-            let request = json!([key, parts.method.as_str(), route, path, options, body]);
-            Ok::<_, Error>(Idempotency { key: key.into(), request_hash: sha256(request.to_string().as_bytes()) })
-        });
+        let idempotency =
+            parts.headers.get("idempotency-key").filter(|_| document::has_operation(route, parts.method.as_str())).map(|key| {
+                let key = key.to_str().ok().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()) && !key.contains([' ', '\t']));
+                let key =
+                    key.ok_or_else(|| Error::bad_request("an Idempotency-Key has 1 to 255 ASCII characters, and no spaces"))?;
+                // A client may repeat its request with or without waiting.
+                let options: BTreeMap<_, _> =
+                    query.as_object().into_iter().flatten().filter(|(name, _)| *name != "wait").collect();
+                // The hash is stored, and would be a quick way to test guesses of a password.
+                let mut body = json!(body);
+                body.get_mut("password").into_iter().for_each(|password| *password = true.into());
+                let request = json!([key, parts.method.as_str(), route, path, options, body]);
+                // Earlier releases knew only the administrator, and stored its keys as they are.
+                let key = if caller.credential == Credential::Cluster { key.into() } else { format!("{} {key}", caller.id) };
+                Ok::<_, Error>(Idempotency { key, request_hash: secrets::sha256(request.to_string()) })
+            });
         let idempotency = idempotency.transpose()?;
-        Ok(Call { app: app.clone(), path, query, body, idempotency })
+        Ok(Input { path, query, body, idempotency })
+    }
+
+    /// The operation of the request that this one repeats.
+    pub async fn earlier(&self, db: &Session) -> Result<Option<operation::Row>> {
+        let Some(Idempotency { key, request_hash }) = &self.idempotency else { return Ok(None) };
+        match db.first::<operation::Row>("SELECT * FROM operations WHERE idempotency_key = $1", &[key]).await? {
+            Some(earlier) if earlier.request_hash.as_ref() != Some(request_hash) => {
+                let key = quoted(key.rsplit(' ').next().unwrap_or_default());
+                Err(Error::new(
+                    Code::IdempotencyKeyReused,
+                    format!("Idempotency-Key {} was used for another request. Choose a new key", key),
+                ))
+            }
+            earlier => Ok(earlier),
+        }
     }
 }
 
@@ -76,17 +113,37 @@ async fn read(body: axum::body::Body) -> Result<axum::body::Bytes> {
 }
 
 impl Call {
-    /// A parameter of the route, such as `project`.
+    pub fn new(app: Arc<App>, caller: Caller, address: IpAddr, input: Input, scope: Scope) -> Call {
+        Call { app, caller, address, input: input.into(), scope: scope.into(), remarks: Arc::default() }
+    }
+
+    /// A parameter of the route. For `project`, `branch` and `organisation` it is the id of the object that the gate has checked.
     pub fn named(&self, parameter: &str) -> &str {
-        self.path.get(parameter).map_or("", String::as_str)
+        let checked = match parameter {
+            "organisation" => self.scope.organisation.as_ref().map(|organisation| &organisation.id),
+            "project" => self.scope.project.as_ref().map(|(id, _)| id),
+            "branch" => self.scope.branch.as_ref().map(|branch| &branch.id),
+            _ => self.input.path.get(parameter),
+        };
+        checked.map_or("", String::as_str)
+    }
+
+    /// The organisation that the request is about.
+    pub fn organisation(&self) -> Result<&rows::Organisation> {
+        self.scope.organisation.as_ref().ok_or_else(|| Error::not_found("the organisation does not exist any more"))
+    }
+
+    /// For the request's entry in the audit log.
+    pub fn remarks(&self) -> MutexGuard<'_, Remarks> {
+        self.remarks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn query<T: DeserializeOwned>(&self) -> Result<T> {
-        T::deserialize(&self.query).map_err(|error| Error::bad_request(error.to_string()))
+        T::deserialize(&self.input.query).map_err(|error| Error::bad_request(error.to_string()))
     }
 
     pub fn body<T: DeserializeOwned>(&self) -> Result<T> {
-        T::deserialize(&self.body).map_err(|error| Error::bad_request(error.to_string()))
+        T::deserialize(&self.input.body).map_err(|error| Error::bad_request(error.to_string()))
     }
 
     /// The project and the branch that the path names.
@@ -118,6 +175,7 @@ impl Call {
     pub async fn change(&self, prepare: impl Future<Output = Result<(Session, Plan)>>) -> Result<(StatusCode, operation::Row)> {
         let mut operation = self.accept(prepare).await?;
         self.app.has_work.notify_one();
+        self.remarks().operation_id = Some(operation.id.clone());
         if self.query::<Waiting>()?.wait == Some(true) {
             operation = self.wait_for(&operation.id).await?;
         } else if !operation.state.has_ended() && !operation.holds.is_empty() {
@@ -139,17 +197,14 @@ impl Call {
 
     async fn accept(&self, prepare: impl Future<Output = Result<(Session, Plan)>>) -> Result<operation::Row> {
         let mut _lock = None;
-        if let Some(Idempotency { key, request_hash }) = &self.idempotency {
+        if let Some(Idempotency { key, .. }) = &self.input.idempotency {
             _lock = Some(self.app.idempotency_locks.lock(key).await);
-            let query = "SELECT * FROM operations WHERE idempotency_key = $1";
-            if let Some(earlier) = self.app.db().await?.first::<operation::Row>(query, &[key]).await? {
-                let reused = format!("Idempotency-Key {} was used for another request. Choose a new key", quoted(key));
-                let is_same = earlier.request_hash.as_ref() == Some(request_hash);
-                return if is_same { Ok(earlier) } else { Err(Error::new(Code::IdempotencyKeyReused, reused)) };
+            if let Some(earlier) = self.input.earlier(&self.app.db().await?).await? {
+                return Ok(earlier);
             }
         }
         let (db, plan) = prepare.await?;
-        plan.submit(db, self.idempotency.as_ref()).await
+        plan.submit(db, self.input.idempotency.as_ref()).await
     }
 
     /// Returns the operation when it has ended, or after [`WAIT_MAX`].

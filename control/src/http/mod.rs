@@ -1,8 +1,10 @@
-//! The HTTP API. Each file below has the routes of one object; the first four are what all routes share.
+//! The HTTP API. The first group of files is what all routes share; each of the others has the routes of one object.
 
-mod auth;
+mod access;
+mod audit;
 mod call;
 mod document;
+mod gate;
 mod validation;
 
 mod branches;
@@ -10,10 +12,18 @@ mod connection;
 mod databases;
 mod endpoints;
 mod history;
+mod keys;
+mod me;
+mod members;
 mod operations;
+mod organisations;
+mod preferences;
 mod projects;
 mod roles;
 mod server;
+mod sign_in;
+mod sql;
+mod users;
 
 pub use document::document;
 
@@ -32,6 +42,10 @@ use utoipa_axum::routes;
 
 /// The answer to a request that changes something.
 type Changed<T> = Result<(StatusCode, Json<T>)>;
+
+fn created<T>(object: T) -> Changed<T> {
+    Ok((StatusCode::CREATED, Json(object)))
+}
 
 fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()
@@ -74,10 +88,46 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(databases::delete_database))
         .routes(routes!(operations::list_operations))
         .routes(routes!(operations::get_operation))
+        .routes(routes!(sql::run_sql))
+        .routes(routes!(sql::get_endpoint_metrics))
+        .routes(routes!(sign_in::get_sign_in_ways))
+        .routes(routes!(sign_in::sign_in))
+        .routes(routes!(sign_in::inspect_link))
+        .routes(routes!(sign_in::sign_up))
+        .routes(routes!(sign_in::begin_attempt))
+        .routes(routes!(sign_in::finish_attempt))
+        .routes(routes!(me::get_me))
+        .routes(routes!(me::update_me))
+        .routes(routes!(me::sign_out))
+        .routes(routes!(me::accept_invitation))
+        .routes(routes!(me::connect_provider))
+        .routes(routes!(organisations::list_organisations))
+        .routes(routes!(organisations::create_organisation))
+        .routes(routes!(organisations::get_organisation))
+        .routes(routes!(organisations::rename_organisation))
+        .routes(routes!(organisations::delete_organisation))
+        .routes(routes!(members::list_members))
+        .routes(routes!(members::update_member))
+        .routes(routes!(members::remove_member))
+        .routes(routes!(members::list_invitations))
+        .routes(routes!(members::create_invitation))
+        .routes(routes!(members::delete_invitation))
+        .routes(routes!(keys::list_keys))
+        .routes(routes!(keys::create_key))
+        .routes(routes!(keys::delete_key))
+        .routes(routes!(audit::list_audit))
+        .routes(routes!(audit::list_server_audit))
+        .routes(routes!(users::list_users))
+        .routes(routes!(users::update_user))
+        .routes(routes!(users::delete_user))
+        .routes(routes!(users::create_password_link))
+        .routes(routes!(preferences::get_settings))
+        .routes(routes!(preferences::update_settings))
 }
 
 pub fn router(app: Arc<App>) -> Router {
-    let router = Router::from(routes()).fallback(no_route).method_not_allowed_fallback(no_method);
+    let router = Router::from(routes()).route_layer(axum::middleware::from_fn_with_state(app.clone(), gate::pass));
+    let router = router.fallback(no_route).method_not_allowed_fallback(no_method);
     router.layer(axum::middleware::map_response_with_state(app.clone(), finish)).with_state(app)
 }
 

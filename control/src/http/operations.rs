@@ -15,12 +15,14 @@ pub async fn list_operations(call: Call) -> Result<Json<Operations>> {
     let project_id = match call.query::<OperationFilter>()?.project {
         // The operations of a deleted project are still there.
         Some(id) if names::is_id("pr", &id) => Some(id),
-        Some(project) => Some(db.project(&project).await?.id),
+        Some(project) => Some(call.caller.project(&db, &project).await?.id),
         None => None,
     };
-    let query =
-        "SELECT * FROM operations WHERE ($1::text IS NULL OR project_id = $1) AND sequence < $2 ORDER BY sequence DESC LIMIT $3";
-    let mut rows: Vec<Row> = db.all(query, &[&project_id, &page.after_number()?.unwrap_or(i64::MAX), &page.rows()]).await?;
+    let query = "SELECT * FROM operations WHERE ($1::text IS NULL OR project_id = $1) AND ($2::text IS NULL OR project_id = $2) \
+        AND ($3::text[] IS NULL OR organisation_id = ANY ($3)) AND sequence < $4 ORDER BY sequence DESC LIMIT $5";
+    let (caller, before) = (&call.caller, page.after_number()?.unwrap_or(i64::MAX));
+    let mut rows: Vec<Row> =
+        db.all(query, &[&project_id, &caller.project_id, &caller.organisation_ids(), &before, &page.rows()]).await?;
     let next_cursor = page.cut(&mut rows, |row| row.sequence);
     Ok(Json(Operations { operations: rows.iter().map(Row::shown).collect(), next_cursor }))
 }

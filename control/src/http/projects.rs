@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::{Changed, branches, connection, endpoints, roles};
-use crate::error::{Error, Result, found, quoted};
+use crate::error::{Error, Result, quoted};
 use crate::operation::{Plan, Step};
 use crate::store::{Session, rows};
 use crate::{names, passwords, settings, storage};
@@ -16,12 +16,19 @@ const FIRST_NAME_DEFAULT: &str = "app";
 const NAMES_LOCK: i64 = 0x6972_6f6e_6e61_6d65;
 
 /// List projects
-#[utoipa::path(get, path = "/v1/projects", tag = "projects", params(Paging),
+#[utoipa::path(get, path = "/v1/projects", tag = "projects", params(ProjectFilter, Paging),
     responses((status = 200, description = "A page of projects.", body = Projects)))]
 pub async fn list_projects(call: Call) -> Result<Json<Projects>> {
-    let (page, query) = (call.page()?, "SELECT * FROM project_states WHERE sequence > $1 ORDER BY sequence LIMIT $2");
+    let (page, db, caller) = (call.page()?, call.app.db().await?, &call.caller);
+    let chosen = match call.query::<ProjectFilter>()?.organisation {
+        Some(named) => Some(caller.organisation(&db, &named).await?.id),
+        None => None,
+    };
+    let organisations = chosen.as_ref().map(|id| vec![id]).or(caller.organisation_ids());
+    let query = "SELECT * FROM project_states WHERE ($1::text[] IS NULL OR organisation_id = ANY ($1)) AND ($2::text IS NULL OR id = $2) \
+        AND sequence > $3 ORDER BY sequence LIMIT $4";
     let mut rows: Vec<rows::Project> =
-        call.app.db().await?.all(query, &[&page.after_number()?.unwrap_or(0), &page.rows()]).await?;
+        db.all(query, &[&organisations, &caller.project_id, &page.after_number()?.unwrap_or(0), &page.rows()]).await?;
     let next_cursor = page.cut(&mut rows, |row| row.sequence);
     Ok(Json(Projects { projects: rows.into_iter().map(shown).collect(), next_cursor }))
 }
@@ -56,17 +63,22 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     names::check_database(&database)?;
     let major = new.postgres_version.map(|number| number.to_string().parse::<Major>());
     major.transpose().map_err(|error| Error::bad_request(error.to_string()))?;
-    let superuser = roles::may_be_superuser(&call.app, new.superuser)?;
+    let superuser = roles::may_be_superuser(call, new.superuser)?;
+    if new.protected == Some(true) {
+        call.scope.require(MemberRole::Admin, "protect a project")?;
+    }
     let defaults = settings::changed(&settings::defaults(), new.endpoint_defaults.as_ref())?;
     let (id, branch_id, endpoint_id) = (names::new_id("pr")?, names::new_id("br")?, names::new_id("ep")?);
     let (protected, history) = (new.protected == Some(true), i64::from(new.history_seconds.unwrap_or(HISTORY_SECONDS_DEFAULT)));
 
     let db = call.app.db().await?.begin().await?;
-    claim_name(&db, &new.name).await?;
+    let organisation_id = &call.organisation()?.id;
+    claim_name(&db, organisation_id, &new.name).await?;
+    call.remarks().project = Some((id.clone(), new.name.clone()));
     db.change(
-        "INSERT INTO projects (id, name, protected, history_seconds, default_branch_id, first_role, first_database, endpoint_defaults) \
-        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)",
-        &[&id, &new.name, &protected, &history, &branch_id, &role, &database, &serde_json::to_value(&defaults)?],
+        "INSERT INTO projects (id, name, protected, history_seconds, default_branch_id, first_role, first_database, endpoint_defaults, \
+        organisation_id) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)",
+        &[&id, &new.name, &protected, &history, &branch_id, &role, &database, &serde_json::to_value(&defaults)?, organisation_id],
     )
     .await?;
     let statement = "INSERT INTO branches (id, project_id, name, storage_name) VALUES ($1, $2, $3, $4)";
@@ -108,7 +120,7 @@ pub async fn update_project(call: Call) -> Changed<ProjectChanged> {
         let change: ProjectChange = call.body()?;
         let (db, project) = call.lock_project().await?;
         if let Some(name) = change.name.as_ref().filter(|name| **name != project.name) {
-            claim_name(&db, name).await?;
+            claim_name(&db, &project.organisation_id, name).await?;
         }
         let default_branch_id = match &change.default_branch {
             Some(branch) => check_can_be_default(db.branch(&project, branch).await?, &project)?,
@@ -156,10 +168,16 @@ pub async fn delete_project(call: Call) -> Changed<Deleted> {
     Ok((status, Json(Deleted { operation: operation.shown() })))
 }
 
-async fn claim_name(db: &Session, name: &str) -> Result<()> {
+async fn claim_name(db: &Session, organisation_id: &str, name: &str) -> Result<()> {
     names::check_project(name)?;
     db.script(&format!("SELECT pg_advisory_xact_lock({NAMES_LOCK})")).await?;
-    let Some(other) = found(db.project(name).await)? else { return Ok(()) };
+    let query = "SELECT id FROM organisations WHERE id = $1 FOR KEY SHARE";
+    db.column::<String>(query, &[&organisation_id])
+        .await?
+        .pop()
+        .ok_or_else(|| Error::not_found("the organisation was deleted"))?;
+    let query = "SELECT * FROM project_states WHERE organisation_id = $1 AND name = $2";
+    let Some(other) = db.first::<rows::Project>(query, &[&organisation_id, &name]).await? else { return Ok(()) };
     other.check_stays()?;
     Err(Error::new(Code::ProjectExists, format!("there is already a project {} ({})", quoted(name), other.id)))
 }
@@ -182,6 +200,8 @@ fn shown(row: rows::Project) -> Project {
     Project {
         id: row.id,
         name: row.name,
+        organisation_id: row.organisation_id,
+        organisation: row.organisation,
         state: row.state,
         protected: row.protected,
         history_seconds: row.history_seconds,

@@ -33,7 +33,7 @@ pub async fn create_role(call: Call) -> Changed<RoleChanged> {
     let NewRole { name, password, superuser } = call.body()?;
     let prepare = async {
         names::check_role(&name)?;
-        let superuser = may_be_superuser(&call.app, superuser)?;
+        let superuser = may_be_superuser(&call, superuser)?;
         if let Some((branch, catalog)) = settled(&call).await?
             && find(&catalog, &branch, &name).is_ok()
         {
@@ -112,8 +112,12 @@ pub fn check_keeps_all(branch: &rows::Branch, what: &str) -> Result<()> {
     branch.writer().map(drop)
 }
 
-pub fn may_be_superuser(app: &App, wanted: Option<bool>) -> Result<bool> {
-    if wanted == Some(true) && !app.settings.is_isolated {
+pub fn may_be_superuser(call: &Call, wanted: Option<bool>) -> Result<bool> {
+    if wanted == Some(true) && !call.caller.is_administrator {
+        let why = "only an administrator of the server can create a superuser, because that can run programs on the server";
+        return Err(Error::new(Code::Forbidden, why));
+    }
+    if wanted == Some(true) && !call.app.settings.is_isolated {
         return Err(Error::invalid(
             "this server allows no superusers, because its endpoints share one system user. Run `ironpage up --control` as root to isolate them",
         ));

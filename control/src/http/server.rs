@@ -1,6 +1,5 @@
 //! The routes about the server as a whole.
 
-use super::auth::Caller;
 use super::call::Call;
 use crate::app::App;
 use crate::error::Result;
@@ -70,11 +69,9 @@ pub async fn check(call: Call) -> Result<Json<Check>> {
 }
 
 /// Get metrics for Prometheus
-///
-/// The cluster's token for metrics is enough for this.
 #[utoipa::path(get, path = "/metrics", tag = "server",
     responses((status = 200, description = "The metrics.", body = String, content_type = "text/plain")))]
-pub async fn get_metrics(_: Caller, State(app): State<Arc<App>>) -> impl IntoResponse {
+pub async fn get_metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     let (mut page, counters) = (Page::default(), &app.counters);
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
     page.set(READY, &[], f64::from(app.check_ready().is_ok()));

@@ -23,6 +23,7 @@ pub struct Row {
     pub sequence: i64,
     pub kind: OperationKind,
     pub state: OperationState,
+    pub organisation_id: String,
     pub project_id: String,
     pub branch_id: Option<String>,
     pub endpoint_id: Option<String>,
@@ -55,7 +56,9 @@ pub struct Plan {
 }
 
 /// Lets a client repeat its request.
+#[derive(Clone)]
 pub struct Idempotency {
+    /// Differs between callers, so nobody gets the answer to another's request.
     pub key: String,
     pub request_hash: String,
 }
@@ -85,9 +88,10 @@ impl Plan {
         let (key, hash) = idempotency.map(|given| (&given.key, &given.request_hash)).unzip();
         db.change(
             "INSERT INTO operations (id, kind, project_id, branch_id, endpoint_id, steps, creates, deletes, holds, \
-                idempotency_key, request_hash, state, finished_at) \
+                idempotency_key, request_hash, state, finished_at, organisation_id) \
             VALUES ($1, $2::jsonb #>> '{}', $3, $4, $5, $6, $7, $8, $9, $10, $11, \
-                CASE WHEN $12 THEN 'succeeded' ELSE 'pending' END, CASE WHEN $12 THEN now() END)",
+                CASE WHEN $12 THEN 'succeeded' ELSE 'pending' END, CASE WHEN $12 THEN now() END, \
+                (SELECT organisation_id FROM projects WHERE id = $3))",
             &[
                 &id,
                 &kind,

@@ -111,6 +111,11 @@ impl Session {
         if self.is_in_transaction { change.await } else { fault::around("a change of the tables", change).await }
     }
 
+    /// Like [`Session::change`], for a record that no operation depends on. It has no fault points.
+    pub async fn note(&self, statement: &str, parameters: Parameters<'_>) -> Result<()> {
+        self.patiently(self.client()?.execute(statement, parameters)).await.map(drop)
+    }
+
     /// Runs statements without parameters.
     pub async fn script(&self, script: &str) -> Result<()> {
         self.patiently(self.client()?.batch_execute(script)).await

@@ -1,4 +1,4 @@
-//! Projects, branches and endpoints as the tables have them.
+//! Organisations, projects, branches and endpoints as the tables have them.
 
 use super::Session;
 use crate::error::{Error, Result, quoted};
@@ -8,8 +8,18 @@ use ironpage_control_api::{BranchState, Code, EndpointSettings, ProjectState};
 use serde::Deserialize;
 
 #[derive(Clone, Deserialize)]
+pub struct Organisation {
+    pub id: String,
+    pub sequence: i64,
+    pub name: String,
+    pub created_at: Time,
+}
+
+#[derive(Clone, Deserialize)]
 pub struct Project {
     pub id: String,
+    pub organisation_id: String,
+    pub organisation: String,
     pub sequence: i64,
     pub name: String,
     pub state: ProjectState,
@@ -60,16 +70,21 @@ pub struct Endpoint {
 }
 
 impl Session {
-    pub async fn project(&self, id_or_name: &str) -> Result<Project> {
-        let found = self.first("SELECT * FROM project_states WHERE id = $1 OR name = $1", &[&id_or_name]).await?;
-        found.ok_or_else(|| Error::not_found(format!("there is no project {}", quoted(id_or_name))))
+    pub async fn organisation(&self, id_or_name: &str) -> Result<Organisation> {
+        let found = self.first("SELECT * FROM organisations WHERE id = $1 OR name = $1", &[&id_or_name]).await?;
+        found.ok_or_else(|| Error::not_found(format!("there is no organisation {}", quoted(id_or_name))))
+    }
+
+    /// Names of projects depend on the caller: see `Caller::project`.
+    pub async fn project(&self, id: &str) -> Result<Project> {
+        let found = self.first("SELECT * FROM project_states WHERE id = $1", &[&id]).await?;
+        found.ok_or_else(|| Error::not_found(format!("there is no project {}", quoted(id))))
     }
 
     /// Every transaction that changes a project's objects begins with this, so its checks still hold at its commit.
-    pub async fn lock_project(&self, id_or_name: &str) -> Result<Project> {
-        let locked: Vec<String> =
-            self.column("SELECT id FROM projects WHERE id = $1 OR name = $1 FOR UPDATE", &[&id_or_name]).await?;
-        self.project(locked.first().map_or(id_or_name, String::as_str)).await
+    pub async fn lock_project(&self, id: &str) -> Result<Project> {
+        self.column::<String>("SELECT id FROM projects WHERE id = $1 FOR UPDATE", &[&id]).await?;
+        self.project(id).await
     }
 
     pub async fn branch(&self, project: &Project, id_or_name: &str) -> Result<Branch> {

@@ -1,5 +1,6 @@
 //! The control plane, the SQL proxy and the agent.
 
+mod accounts;
 mod api;
 mod cli;
 mod clients;

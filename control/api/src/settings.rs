@@ -1,0 +1,71 @@
+//! The settings of the server that its administrators change.
+
+use crate::MemberRole;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ServerSettings {
+    /// The address at which people reach the console. Links begin with it.
+    pub url: String,
+    /// Register this at the provider.
+    pub redirect_uri: String,
+    /// For each user and each key, and for the strangers at each address. The administrator's key has no limit.
+    pub requests_per_minute: u32,
+    pub provider: Option<Provider>,
+}
+
+/// Fields that are left out keep their values.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServerSettingsChange {
+    /// Like `https://db.example.com`. Null brings back the address that `ironpage up` prints.
+    #[serde(default, deserialize_with = "crate::nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 1024)]
+    pub url: Option<Option<String>>,
+    /// Default: 1200.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 10, maximum = 1000000)]
+    pub requests_per_minute: Option<u32>,
+    /// The server asks the provider for its configuration before it accepts this. Null removes the provider.
+    #[serde(default, deserialize_with = "crate::nullable", skip_serializing_if = "Option::is_none")]
+    pub provider: Option<Option<Provider>>,
+}
+
+/// A provider of OpenID Connect.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Provider {
+    /// The console shows it on a button.
+    #[schema(min_length = 1, max_length = 128, example = "Keycloak")]
+    pub name: String,
+    /// Its configuration is at `ISSUER/.well-known/openid-configuration`.
+    #[schema(min_length = 1, max_length = 1024, example = "https://login.example.com/realms/acme")]
+    pub issuer: String,
+    #[schema(min_length = 1, max_length = 1024)]
+    pub client_id: String,
+    /// Never shown. If it is left out, the present one stays, as long as the issuer and the client do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 1024)]
+    pub client_secret: Option<String>,
+    /// The authority of its certificate in PEM format, unless the system trusts that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_authority: Option<String>,
+    /// With true, only administrators can use a password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub required: Option<bool>,
+    /// Without this, only invited people get an account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join: Option<Join>,
+}
+
+/// Gives people an account at their first sign-in, if the provider has verified their address.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Join {
+    /// The address must be in one of these domains.
+    #[schema(min_items = 1, max_items = 100, example = json!(["example.com"]))]
+    pub domains: Vec<String>,
+    /// The id or name of the organisation that they join.
+    #[schema(min_length = 1, max_length = 128)]
+    pub organisation: String,
+    pub role: MemberRole,
+}

@@ -1,0 +1,199 @@
+//! Finds out who is asking, and what that caller can see. This is the only place that looks at keys and tokens.
+
+use super::{DEFAULT_ORGANISATION, secrets, users};
+use crate::app::App;
+use crate::error::{Error, Result, quoted};
+use crate::store::{Session, rows};
+use ironpage_agent_wire::service::KEY_HASH;
+use ironpage_control_api::{Code, MemberRole};
+use ironpage_trust::token::Verifier;
+use ironpage_trust::{Denied, Scope, credentials};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+#[derive(Clone)]
+pub struct Caller {
+    pub credential: Credential,
+    /// The id of a user or a key, or `administrator`. Empty for a stranger.
+    pub id: String,
+    pub name: String,
+    pub is_administrator: bool,
+    /// The user who has the session, or whose key it is.
+    pub user_id: Option<String>,
+    /// The only project that its key opens.
+    pub project_id: Option<String>,
+    /// By the id of an organisation. An administrator reaches the others too, but finds their projects only by id.
+    pub memberships: BTreeMap<String, MemberRole>,
+}
+
+#[derive(Clone, PartialEq)]
+pub enum Credential {
+    None,
+    /// The cluster's token for metrics.
+    Monitor,
+    /// The administrator's key, or the cluster's token for administration.
+    Cluster,
+    Session {
+        hash: String,
+    },
+    Key,
+}
+
+impl Caller {
+    pub fn stranger() -> Caller {
+        Caller::new(Credential::None, "", "")
+    }
+
+    fn new(credential: Credential, id: &str, name: &str) -> Caller {
+        let (user_id, project_id, memberships) = Default::default();
+        Caller { credential, id: id.into(), name: name.into(), is_administrator: false, user_id, project_id, memberships }
+    }
+
+    /// Nothing is cached, so a replaced key and a changed role count at once.
+    pub async fn with(app: &App, given: &[u8]) -> Result<Caller> {
+        match given {
+            [] => Err(refused("send a key in a header: `Authorization: Bearer KEY`")),
+            _ if given.starts_with(secrets::SESSION.as_bytes()) => of_session(&app.db().await?, secrets::sha256(given)).await,
+            _ if given.starts_with(secrets::KEY.as_bytes()) => of_key(&app.db().await?, &secrets::sha256(given)).await,
+            _ => of_cluster(app, given),
+        }
+    }
+
+    /// `None` if the caller is an outsider there.
+    pub fn role_in(&self, organisation_id: &str) -> Option<MemberRole> {
+        if self.is_administrator { Some(MemberRole::Owner) } else { self.memberships.get(organisation_id).copied() }
+    }
+
+    pub fn role_at(&self, organisation_id: &str, project_id: &str) -> Option<MemberRole> {
+        self.role_in(organisation_id).filter(|_| self.project_id.as_ref().is_none_or(|only| only == project_id))
+    }
+
+    /// The ids of the organisations that it can see. `None` means all.
+    pub fn organisation_ids(&self) -> Option<Vec<&String>> {
+        (!self.is_administrator).then(|| self.memberships.keys().collect())
+    }
+
+    /// To an outsider, an organisation does not exist.
+    pub async fn organisation(&self, db: &Session, id_or_name: &str) -> Result<rows::Organisation> {
+        let organisation = Some(db.organisation(id_or_name).await?).filter(|found| self.role_in(&found.id).is_some());
+        organisation.ok_or_else(|| Error::not_found(format!("there is no organisation {}", quoted(id_or_name))))
+    }
+
+    /// The organisation of a request that names none.
+    pub async fn only_organisation(&self, db: &Session) -> Result<rows::Organisation> {
+        match self.memberships.keys().collect::<Vec<_>>()[..] {
+            [only] => db.organisation(only).await,
+            [] => Err(Error::new(Code::Forbidden, "you are in no organisation. Ask for an invitation")),
+            _ => Err(Error::invalid("you are in several organisations: say which one with `organisation`")),
+        }
+    }
+
+    /// A name counts only in the caller's own organisations. Otherwise an administrator's script could delete the project of
+    /// another organisation that happens to have the same name.
+    pub async fn project(&self, db: &Session, id_or_name: &str) -> Result<rows::Project> {
+        let query = "SELECT * FROM project_states WHERE id = $1 OR name = $1 ORDER BY sequence";
+        let mut seen: Vec<rows::Project> = db.all(query, &[&id_or_name]).await?;
+        seen.retain(|project| self.role_at(&project.organisation_id, &project.id).is_some());
+        let is_meant =
+            |project: &rows::Project| project.id == id_or_name || self.memberships.contains_key(&project.organisation_id);
+        let (mut meant, others): (Vec<_>, Vec<_>) = seen.into_iter().partition(is_meant);
+        let listed = |projects: &[rows::Project]| {
+            let each = projects.iter().take(10).map(|project| format!("{} in {}", project.id, quoted(&project.organisation)));
+            each.collect::<Vec<_>>().join(", ")
+        };
+        let name = quoted(id_or_name);
+        match meant.len() {
+            1 => Ok(meant.remove(0)),
+            0 if others.is_empty() => Err(Error::not_found(format!("there is no project {name}"))),
+            0 => Err(Error::not_found(format!(
+                "your organisation has no project {name}. For that of another, use its id: {}",
+                listed(&others)
+            ))),
+            _ => Err(Error::conflict(format!(
+                "several of your organisations have a project {name}. Use an id: {}",
+                listed(&meant)
+            ))),
+        }
+    }
+}
+
+/// Needs no database, so the metrics can say that the database is down.
+fn of_cluster(app: &App, given: &[u8]) -> Result<Caller> {
+    let administrator = Caller {
+        is_administrator: true,
+        memberships: [(DEFAULT_ORGANISATION.into(), MemberRole::Owner)].into(),
+        ..Caller::new(Credential::Cluster, "administrator", "administrator")
+    };
+    let read = |name| std::fs::read_to_string(app.dir.join(name)).unwrap_or_default();
+    if secrets::are_equal(&secrets::sha256(given), read(KEY_HASH).trim()) {
+        return Ok(administrator);
+    }
+    match Verifier::parse(&read(credentials::TOKEN_KEYS)).unwrap_or_default().verify(given, SystemTime::now()) {
+        Ok(Scope::Admin) => Ok(administrator),
+        Ok(Scope::Metrics) => Ok(Caller::new(Credential::Monitor, "monitor", "monitor")),
+        Ok(_) => Err(Error::new(Code::Forbidden, "the token of an endpoint does not open this API")),
+        Err(Denied::Expired { at }) => Err(refused(&format!("the token has expired at {at}"))),
+        Err(_) => Err(refused("the key is not valid on this server")),
+    }
+}
+
+async fn of_session(db: &Session, hash: String) -> Result<Caller> {
+    #[derive(Deserialize)]
+    struct Found {
+        #[serde(flatten)]
+        user: users::Row,
+        memberships: Option<BTreeMap<String, MemberRole>>,
+    }
+    let query = "SELECT u.*, (SELECT jsonb_object_agg(organisation_id, role) FROM members WHERE user_id = u.id) AS memberships \
+        FROM sessions s JOIN users u ON u.id = s.user_id WHERE s.hash = $1 AND s.expires_at > now()";
+    let Found { user, memberships } =
+        db.first(query, &[&hash]).await?.ok_or_else(|| refused("the session has ended. Sign in again"))?;
+    Ok(Caller {
+        is_administrator: user.administrator,
+        user_id: Some(user.id.clone()),
+        memberships: memberships.unwrap_or_default(),
+        ..Caller::new(Credential::Session { hash }, &user.id, &user.email)
+    })
+}
+
+async fn of_key(db: &Session, hash: &str) -> Result<Caller> {
+    #[derive(Deserialize)]
+    struct Found {
+        id: String,
+        name: String,
+        role: MemberRole,
+        organisation_id: String,
+        project_id: Option<String>,
+        user_id: Option<String>,
+        email: Option<String>,
+        /// The present role of the member whose key it is.
+        ceiling: Option<MemberRole>,
+        has_expired: Option<bool>,
+        was_just_used: Option<bool>,
+    }
+    let query = "SELECT k.*, u.email, CASE WHEN k.user_id IS NULL OR u.administrator THEN 'owner' ELSE m.role END AS ceiling, \
+            k.expires_at <= now() AS has_expired, k.last_used_at > now() - interval '1 minute' AS was_just_used \
+        FROM keys k LEFT JOIN users u ON u.id = k.user_id \
+        LEFT JOIN members m ON m.user_id = k.user_id AND m.organisation_id = k.organisation_id WHERE k.hash = $1";
+    let key: Found =
+        db.first(query, &[&hash]).await?.ok_or_else(|| refused("the key is not valid on this server, or was deleted"))?;
+    if key.has_expired == Some(true) {
+        return Err(refused("the key has expired. Create a new one"));
+    }
+    let role = key.role.min(key.ceiling.ok_or_else(|| refused("the key's owner is not a member any more"))?);
+    if key.was_just_used != Some(true) {
+        db.note("UPDATE keys SET last_used_at = now() WHERE id = $1", &[&key.id]).await?;
+    }
+    let name = format!("key {}{}", key.name, key.email.map(|email| format!(" of {email}")).unwrap_or_default());
+    Ok(Caller {
+        user_id: key.user_id,
+        project_id: key.project_id,
+        memberships: [(key.organisation_id, role)].into(),
+        ..Caller::new(Credential::Key, &key.id, &name)
+    })
+}
+
+fn refused(why: &str) -> Error {
+    Error::new(Code::Unauthorized, why)
+}

@@ -1,0 +1,46 @@
+//! The server's settings that are in its tables. Only one process uses the tables, so it keeps a copy in memory.
+
+use crate::app::App;
+use crate::error::{Error, Result};
+use crate::store::Session;
+use ironpage_control_api::Provider;
+use serde::{Deserialize, Serialize};
+
+const REQUESTS_PER_MINUTE: u32 = 1200;
+/// The page of the console to which the provider sends the browser back.
+pub const REDIRECT_PATH: &str = "/sign-in/callback";
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Preferences {
+    pub url: Option<String>,
+    pub requests_per_minute: Option<u32>,
+    /// Its `join` names the organisation by id.
+    pub provider: Option<Provider>,
+}
+
+impl Preferences {
+    pub async fn read(db: &Session) -> Result<Preferences> {
+        let found = db.column("SELECT value FROM preferences", &[]).await?.pop();
+        found.ok_or_else(|| Error::internal("its table `preferences` is empty"))
+    }
+
+    pub fn requests_per_minute(&self) -> u32 {
+        self.requests_per_minute.unwrap_or(REQUESTS_PER_MINUTE)
+    }
+
+    /// Administrators can always use a password, or a broken provider would lock everybody out.
+    pub fn allows_passwords(&self) -> bool {
+        self.provider.as_ref().is_none_or(|provider| provider.required != Some(true))
+    }
+}
+
+impl App {
+    /// Where people reach the console. It never comes from a request's Host, which the client chooses.
+    pub fn url(&self) -> String {
+        self.preferences.borrow().url.clone().unwrap_or_else(|| self.settings.url.clone())
+    }
+
+    pub fn redirect_uri(&self) -> String {
+        self.url() + REDIRECT_PATH
+    }
+}

@@ -1,0 +1,82 @@
+//! The routes of the server's settings.
+
+use super::call::Call;
+use crate::accounts::preferences::Preferences;
+use crate::accounts::provider;
+use crate::app::App;
+use crate::error::{Error, Result, quoted};
+use crate::store::Session;
+use axum::Json;
+use ironpage_control_api::*;
+use tokio::sync::Mutex;
+use url::Url;
+
+/// Keeps the copy in memory in the order of the commits.
+static CHANGING: Mutex<()> = Mutex::const_new(());
+
+/// Get the server's settings
+#[utoipa::path(get, path = "/v1/settings", tag = "server",
+    responses((status = 200, description = "The settings.", body = ServerSettings)))]
+pub async fn get_settings(call: Call) -> Result<Json<ServerSettings>> {
+    call.app.check_ready()?;
+    Ok(Json(shown(&call.app)))
+}
+
+/// Change the server's settings
+#[utoipa::path(patch, path = "/v1/settings", tag = "server", request_body = ServerSettingsChange,
+    responses((status = 200, description = "The settings apply.", body = ServerSettings)))]
+pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
+    let ServerSettingsChange { url, requests_per_minute, provider } = call.body()?;
+    let url = url.map(|url| url.as_deref().map(origin).transpose()).transpose()?;
+    if let Some(Some(provider)) = &provider {
+        provider::discover(provider).await.map_err(|error| Error::invalid(error.message))?;
+    }
+    // A task of its own still updates the copy if the client hangs up during the commit.
+    let task = tokio::spawn(async move {
+        let (_changing, db) = (CHANGING.lock().await, call.app.db().await?.begin_accounts().await?);
+        let old = Preferences::read(&db).await?;
+        let provider = match provider {
+            Some(Some(new)) => Some(complete(&db, new, old.provider).await?),
+            Some(None) => None,
+            None => old.provider,
+        };
+        let requests_per_minute = requests_per_minute.or(old.requests_per_minute);
+        let new = Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider };
+        db.change("UPDATE preferences SET value = $1", &[&serde_json::to_value(&new)?]).await?;
+        db.commit().await?;
+        call.app.preferences.send_replace(new);
+        Ok(Json(shown(&call.app)))
+    });
+    task.await?
+}
+
+fn origin(text: &str) -> Result<String> {
+    let origin = Url::parse(text).ok().filter(|url| url.scheme() == "https").map(|url| (url.origin().ascii_serialization(), url));
+    let origin = origin.filter(|(origin, url)| url.as_str() == format!("{origin}/")).map(|(origin, _)| origin);
+    origin.ok_or_else(|| Error::invalid(format!("url is {}. Write it like https://db.example.com, without a path", quoted(text))))
+}
+
+async fn complete(db: &Session, mut new: Provider, old: Option<Provider>) -> Result<Provider> {
+    let same = old.filter(|old| (&old.issuer, &old.client_id) == (&new.issuer, &new.client_id));
+    new.client_secret = new.client_secret.or(same.and_then(|old| old.client_secret));
+    if let Some(join) = &mut new.join {
+        join.organisation = db.organisation(&join.organisation).await?.id;
+        for domain in &mut join.domains {
+            *domain = domain.trim().trim_start_matches('@').to_ascii_lowercase();
+            if domain.is_empty() || domain.contains(['@', '*', ' ']) {
+                return Err(Error::invalid(format!("join.domains has {}. Write a domain like example.com", quoted(domain))));
+            }
+        }
+    }
+    Ok(new)
+}
+
+fn shown(app: &App) -> ServerSettings {
+    let preferences = app.preferences.borrow().clone();
+    ServerSettings {
+        url: app.url(),
+        redirect_uri: app.redirect_uri(),
+        requests_per_minute: preferences.requests_per_minute(),
+        provider: preferences.provider.map(|provider| Provider { client_secret: None, ..provider }),
+    }
+}

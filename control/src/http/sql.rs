@@ -1,0 +1,42 @@
+//! The routes that ask an endpoint's Postgres.
+
+use super::call::Call;
+use super::connection;
+use crate::error::{Error, Result, quoted};
+use crate::script::{self, Login};
+use crate::{definitions, sql};
+use axum::Json;
+use ironpage_control_api::*;
+
+/// Run SQL on a branch
+///
+/// The statements run in the read-write endpoint, which wakes for them, under its allow list. They are cancelled after 60 seconds.
+/// An error of Postgres is part of an answer with status 200. Applications should use the proxy instead.
+#[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/sql", tag = "branches", request_body = Script,
+    responses((status = 200, description = "The statements have run.", body = ScriptResult)))]
+pub async fn run_sql(call: Call) -> Result<Json<ScriptResult>> {
+    let (Script { sql, role, database, password }, (project, branch)) = (call.body()?, call.branch().await?);
+    branch.check_stays()?;
+    let endpoint = call.app.db().await?.endpoint(&project, branch.writer()?).await?;
+    // While a branch is being made, its catalog is not checked, and the administrator needs no password.
+    role.as_deref().map(crate::names::check_role).transpose()?;
+    let known =
+        connection::of(&call.app, &project, &branch, &endpoint, &ConnectionChoice { role, database, endpoint: None }).await?;
+    let missing = || {
+        Error::invalid(format!("the server does not know the password of role {}. Give it as `password`", quoted(&known.role)))
+    };
+    let password = password.or(known.password.clone()).ok_or_else(missing)?;
+    let endpoint = definitions::agent_id(&endpoint.id)?;
+    let login = Login { endpoint, role: known.role, database: known.database, password, client: call.address };
+    script::run(&call.app, login, &sql).await.map(Json)
+}
+
+/// Get an endpoint's present metrics
+///
+/// This neither starts the endpoint nor keeps it awake.
+#[utoipa::path(get, path = "/v1/projects/{project}/endpoints/{endpoint}/metrics", tag = "endpoints",
+    responses((status = 200, description = "The metrics.", body = EndpointMetrics)))]
+pub async fn get_endpoint_metrics(call: Call) -> Result<Json<EndpointMetrics>> {
+    let postgres = sql::metrics(&call.app.agent, &definitions::agent_id(call.named("endpoint"))?).await?;
+    Ok(Json(EndpointMetrics { postgres }))
+}

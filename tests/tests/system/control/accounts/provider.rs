@@ -1,0 +1,108 @@
+//! Signing in with OpenID Connect.
+
+use super::*;
+use ironpage_tests::provider::Provider;
+
+const RESULT: &str = "/v1/sign-in/attempt/result";
+
+/// What a browser brings back from the provider.
+fn visit(provider: &Provider, attempt: &Value, person: Value) -> Value {
+    provider.next_is(person);
+    let (code, state) = provider.visit(text(&attempt["url"]));
+    json!({ "attempt": attempt["attempt"], "code": code, "state": state })
+}
+
+fn with(mut object: Value, more: Value) -> Value {
+    more.as_object().unwrap().iter().for_each(|(name, value)| object[name] = value.clone());
+    object
+}
+
+#[test]
+fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
+    let (platform, provider) = (Platform::up("provider", &[]), Provider::start());
+    platform.wait_healthy();
+    let (stranger, administrator, organisation) =
+        (platform.caller(""), platform.caller(&platform.key), "/v1/organisations/default");
+    let settings = |more: Value| json!({ "provider": with(provider.settings(), more) });
+    administrator.is_refused(
+        "PATCH",
+        "/v1/settings",
+        settings(json!({ "issuer": format!("{}/x", provider.issuer) })),
+        (422, "404"),
+    );
+    administrator.is_refused("PATCH", "/v1/settings", settings(json!({ "issuer": "ftp://127.0.0.1" })), (422, "https://"));
+    assert!(!administrator.must("PATCH", "/v1/settings", settings(json!({}))).to_string().contains("s3cret"));
+    let back = |begin: Value, person: Value| visit(&provider, &stranger.must("POST", "/v1/sign-in/attempt", begin), person);
+    let email_of = |result: Value| text(&stranger.must("POST", RESULT, result)["user"]["email"]).to_string();
+
+    let ada = json!({ "sub": "1", "email": "Ada@acme.test", "email_verified": true, "name": "Ada" });
+    stranger.is_refused("POST", RESULT, back(NONE, ada.clone()), (403, "Ask for an invitation"));
+    let invitation = json!({ "link": platform.invite(organisation, "ada@acme.test", "admin") });
+    stranger.is_refused(
+        "POST",
+        RESULT,
+        back(invitation.clone(), json!({ "sub": "2", "email": "eve@acme.test" })),
+        (403, "is for 'ada"),
+    );
+    assert_eq!(email_of(back(invitation, ada.clone())), "ada@acme.test");
+    // The subject counts, whatever the address is by now.
+    assert_eq!(email_of(back(NONE, json!({ "sub": "1", "header": { "alg": "ES256", "kid": "ec" } }))), "ada@acme.test");
+
+    for (fault, words) in [
+        (json!({ "is_forged": true }), "signature is wrong"),
+        (json!({ "header": { "alg": "none" } }), "header"),
+        (json!({ "header": { "alg": "HS256", "kid": "shared" } }), "not signed with RSA"),
+        (json!({ "header": { "kid": "unknown" } }), "does not publish"),
+        (json!({ "iss": "https://elsewhere.test" }), "another issuer"),
+        (json!({ "aud": "other" }), "another client"),
+        (json!({ "aud": ["ironpage", "other"], "azp": "other" }), "another client"),
+        (json!({ "exp": 1_700_000_000 }), "not valid now"),
+        (json!({ "exp": null }), "exp"),
+        (json!({ "nonce": "old" }), "another sign-in"),
+        (json!({ "nonce": null }), "another sign-in"),
+    ] {
+        stranger.is_refused("POST", RESULT, back(NONE, with(ada.clone(), fault)), (401, words));
+    }
+    let (mine, theirs) = (back(NONE, ada.clone()), back(NONE, ada.clone()));
+    stranger.is_refused("POST", RESULT, with(theirs.clone(), json!({ "attempt": mine["attempt"] })), (401, "another browser"));
+    stranger.is_refused("POST", RESULT, with(mine.clone(), json!({ "code": theirs["code"] })), (401, "invalid_grant"));
+    stranger.is_refused(
+        "POST",
+        RESULT,
+        with(mine.clone(), json!({ "attempt": format!("{}x", text(&mine["attempt"])) })),
+        (401, "Begin again"),
+    );
+    email_of(mine.clone());
+    stranger.is_refused("POST", RESULT, mine, (401, "invalid_grant"));
+
+    // An account with a password is connected only by its own session.
+    let (bob, as_bob) = (
+        platform.person(organisation, "bob@acme.test", "viewer"),
+        json!({ "sub": "3", "email": "bob@acme.test", "email_verified": true }),
+    );
+    stranger.is_refused("POST", RESULT, back(NONE, as_bob.clone()), (409, "not connected"));
+    let connect = |person| visit(&provider, &bob.must("POST", "/v1/me/provider", NONE), person);
+    stranger.is_refused("POST", RESULT, connect(ada), (409, "is connected to 'ada"));
+    email_of(connect(as_bob.clone()));
+    assert_eq!(email_of(back(NONE, as_bob)), "bob@acme.test");
+
+    // The secret stays when it is left out, and the settings survive a crash.
+    let join = json!({ "domains": ["@Acme.test"], "organisation": "default", "role": "developer" });
+    administrator.must("PATCH", "/v1/settings", settings(json!({ "client_secret": null, "required": true, "join": join })));
+    platform.cluster.kill(&platform.cluster.process("control", "control"));
+    platform.start();
+    stranger.is_refused("POST", "/v1/sign-in", json!({ "email": "bob@acme.test", "password": PASSWORD }), (403, "no passwords"));
+    stranger.is_refused("POST", RESULT, back(NONE, json!({ "sub": "4", "email": "cy@acme.test" })), (403, "not verified"));
+    stranger.is_refused(
+        "POST",
+        RESULT,
+        back(NONE, json!({ "sub": "4", "email": "cy@notacme.test", "email_verified": true })),
+        (403, "no account"),
+    );
+    email_of(back(NONE, json!({ "sub": "4", "userinfo": { "sub": "4", "email": "cy@acme.test", "email_verified": true } })));
+    assert_eq!(
+        column(&administrator.get(&format!("{organisation}/members"))["members"], "role"),
+        ["admin", "viewer", "developer"]
+    );
+    assert_eq!(administrator.get("/v1/users")["users"].as_array().unwrap().len(), 3);
+}
