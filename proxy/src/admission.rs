@@ -2,8 +2,8 @@
 
 use crate::backend::persist;
 use crate::failure::{Failure, state};
-use crate::greeting::Visitor;
-use crate::limits::STEP_TIME;
+use crate::greeting::{Method, Visitor};
+use crate::limits::{Attempt, STEP_TIME};
 use crate::scram::server::{Exchange, Opening, mechanisms};
 use crate::scram::{self, Credentials, Verifier};
 use crate::stream::{self, Client};
@@ -11,68 +11,119 @@ use crate::{Proxy, message};
 use ironpage_agent_wire::{ADMINISTRATOR, Admission, EndpointId};
 use ironpage_api::catalog::Role;
 use std::net::IpAddr;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::time::timeout;
 
-/// Far more than a SCRAM message needs.
-const SASL_BYTES_MAX: usize = 2048;
+/// Far more than a SCRAM message or a password needs.
+const RESPONSE_BYTES_MAX: usize = 2048;
+
+/// Who a client says it is, and where it wants to go.
+#[derive(Clone, Copy)]
+pub struct Claim<'a> {
+    pub id: &'a EndpointId,
+    pub role: &'a str,
+    pub address: IpAddr,
+}
 
 /// Ends with AuthenticationOk, if the client has proved its password and the role may log in.
-pub async fn admit(
-    proxy: &Proxy,
-    visitor: &mut Visitor,
-    id: &EndpointId,
-    address: IpAddr,
+pub async fn admit(proxy: &'static Proxy, visitor: &mut Visitor, claim: Claim<'_>) -> Result<(Admission, Credentials), Failure> {
+    let (admission, verifier) = stream::while_present(&mut visitor.client, look_up(proxy, claim)).await?;
+    let late = |_| Failure::violation(format!("the client has not sent its password within {} s", STEP_TIME.as_secs()));
+    let (credentials, last) = match visitor.method.clone() {
+        Method::Scram { binding } => {
+            let (exchange, proof) =
+                timeout(STEP_TIME, challenge(visitor, verifier, binding.as_deref())).await.map_err(late)??;
+            let attempt = wait_for_brake(proxy, claim).await?;
+            let (credentials, signature) = decide(attempt, claim, &admission, exchange.finish(&proof)?)?;
+            (credentials, message::authentication(message::SASL_FINAL, signature.as_bytes()))
+        }
+        Method::Password => {
+            let request = [&visitor.startup.negotiation[..], &message::authentication(message::PASSWORD, &[])].concat();
+            let response = timeout(STEP_TIME, ask(&mut visitor.client, &request, "password")).await.map_err(late)??;
+            let (password, _) = message::string(&response).ok_or_else(|| Failure::violation("malformed password message"))?;
+            (check_password(proxy, claim, &admission, verifier, password).await?, Vec::new())
+        }
+    };
+    stream::send(&mut visitor.client, &[last, message::authentication(message::AUTHENTICATED, &[])].concat()).await?;
+    Ok((admission, credentials))
+}
+
+/// For a request that brings its password along.
+pub async fn admit_request(
+    proxy: &'static Proxy,
+    claim: Claim<'_>,
+    password: &[u8],
 ) -> Result<(Admission, Credentials), Failure> {
-    let name = visitor.startup.role.clone();
+    let (admission, verifier) = look_up(proxy, claim).await?;
+    let credentials = check_password(proxy, claim, &admission, verifier, password).await?;
+    Ok((admission, credentials))
+}
+
+/// Asks the agent, which also checks the client's address. A missing role gets a verifier that no password fits.
+async fn look_up(proxy: &Proxy, Claim { id, role: name, address }: Claim<'_>) -> Result<(Admission, Verifier), Failure> {
     if name == ADMINISTRATOR {
         let text =
             format!("the role {name:?} belongs to Ironpage; connect as another role, such as the one that came with the project");
         return Err(Failure::new(state::NOT_AUTHORIZED, text));
     }
-    let ask = persist(id, || async { Ok(proxy.agent.admit(id, &name, address).await?) });
-    let admission = stream::while_present(&mut visitor.client, ask).await?;
+    let admission = persist(id, || async { Ok(proxy.agent.admit(id, name, address).await?) }).await?;
     let stored = admission.role.as_ref().and_then(|role| role.verifier.as_ref()).map(|verifier| &verifier.0[..]);
     if stored.is_some_and(|verifier| verifier.starts_with("md5")) {
         let fix = "set the password again: through the API, or with SET password_encryption = 'scram-sha-256'; ALTER ROLE ... PASSWORD '...'";
         let text = format!("the role {name:?} has an md5 password, and this server accepts only SCRAM; {fix}");
         return Err(Failure::new(state::NOT_AUTHORIZED, text));
     }
-    let verifier = stored.and_then(Verifier::parse).unwrap_or_else(|| Verifier::mock(&proxy.name_key, id.as_str(), &name));
+    let verifier = stored.and_then(Verifier::parse).unwrap_or_else(|| Verifier::mock(&proxy.name_key, id.as_str(), name));
+    Ok((admission, verifier))
+}
 
-    let late = |_| Failure::violation(format!("the client has not sent its password within {} s", STEP_TIME.as_secs()));
-    let (exchange, proof) = timeout(STEP_TIME, challenge(visitor, verifier)).await.map_err(late)??;
+async fn check_password(
+    proxy: &'static Proxy,
+    claim: Claim<'_>,
+    admission: &Admission,
+    verifier: Verifier,
+    password: &[u8],
+) -> Result<Credentials, Failure> {
+    if password.is_empty() {
+        return Err(Failure::new(state::INVALID_PASSWORD, "the connection has no password; add it to the connection string"));
+    }
+    let attempt = wait_for_brake(proxy, claim).await?;
+    decide(attempt, claim, admission, proxy.hasher.check(claim.id, verifier, password).await?)
+}
+
+async fn wait_for_brake<'a>(proxy: &'a Proxy, claim: Claim<'_>) -> Result<Attempt<'a>, Failure> {
     let braked = |_| Failure::new(state::NOT_AUTHORIZED, "too many failed logins come from this address; try again later");
-    timeout(STEP_TIME, proxy.brake.wait(address, id)).await.map_err(braked)?;
-    let (Some((credentials, signature)), Some(role)) = (exchange.finish(&proof)?, &admission.role) else {
-        proxy.brake.failed(address, id, Instant::now());
-        return Err(Failure::new(state::INVALID_PASSWORD, format!("password authentication failed for user {name:?}")));
+    timeout(STEP_TIME, proxy.brake.wait(claim.address, claim.id)).await.map_err(braked)
+}
+
+/// `proof` is `None` if the password is wrong.
+fn decide<T>(attempt: Attempt, claim: Claim, admission: &Admission, proof: Option<T>) -> Result<T, Failure> {
+    let (Some(proof), Some(role)) = (proof, &admission.role) else {
+        return Err(Failure::new(state::INVALID_PASSWORD, format!("password authentication failed for user {:?}", claim.role)));
     };
-    check_role(role)?;
-    let last = message::authentication(message::SASL_FINAL, signature.as_bytes());
-    stream::send(&mut visitor.client, &[last, message::authentication(message::AUTHENTICATED, &[])].concat()).await?;
-    Ok((admission, credentials))
+    attempt.succeed();
+    check_role(role).map(|()| proof)
 }
 
 /// Runs SCRAM up to the client's last message, and returns that.
-async fn challenge(visitor: &mut Visitor, verifier: Verifier) -> Result<(Exchange, Vec<u8>), Failure> {
-    let binding = visitor.binding.as_deref();
+async fn challenge(visitor: &mut Visitor, verifier: Verifier, binding: Option<&[u8]>) -> Result<(Exchange, Vec<u8>), Failure> {
     let offer = message::authentication(message::SASL, mechanisms(binding).as_bytes());
-    let response = ask(&mut visitor.client, &[&visitor.startup.negotiation[..], &offer].concat()).await?;
+    let response = ask(&mut visitor.client, &[&visitor.startup.negotiation[..], &offer].concat(), "SASL").await?;
     let (mechanism, client_first) =
         message::parse_sasl_initial_response(&response).ok_or_else(|| Failure::violation("malformed SASL response"))?;
     let exchange = Exchange::begin(verifier, Opening { mechanism, client_first, binding }, &scram::nonce())?;
     let proof =
-        ask(&mut visitor.client, &message::authentication(message::SASL_CONTINUE, exchange.server_first.as_bytes())).await?;
+        ask(&mut visitor.client, &message::authentication(message::SASL_CONTINUE, exchange.server_first.as_bytes()), "SASL")
+            .await?;
     Ok((exchange, proof))
 }
 
-async fn ask(client: &mut Client, request: &[u8]) -> Result<Vec<u8>, Failure> {
+async fn ask(client: &mut Client, request: &[u8], kind: &str) -> Result<Vec<u8>, Failure> {
     stream::send(client, request).await?;
-    match stream::receive(client, SASL_BYTES_MAX).await? {
+    match stream::receive(client, RESPONSE_BYTES_MAX).await? {
         (b'p', response) => Ok(response),
         (b'X', _) => Err(Failure::Gone),
-        (tag, _) => Err(Failure::violation(format!("expected a SASL response, got message type {tag}"))),
+        (tag, _) => Err(Failure::violation(format!("expected a {kind} response, got message type {tag}"))),
     }
 }
 

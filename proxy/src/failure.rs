@@ -7,11 +7,15 @@ use std::fmt;
 pub mod state {
     pub const CANNOT_CONNECT: &str = "08001";
     pub const REJECTED: &str = "08004";
+    pub const CONNECTION_LOST: &str = "08006";
     pub const PROTOCOL_VIOLATION: &str = "08P01";
     pub const NOT_SUPPORTED: &str = "0A000";
     pub const NOT_AUTHORIZED: &str = "28000";
     pub const INVALID_PASSWORD: &str = "28P01";
+    pub const OUT_OF_MEMORY: &str = "53200";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";
+    pub const LIMIT_EXCEEDED: &str = "54000";
+    pub const CANCELED: &str = "57014";
     pub const SHUTDOWN: &str = "57P01";
     pub const CRASH: &str = "57P02";
     pub const CANNOT_CONNECT_NOW: &str = "57P03";

@@ -1,10 +1,11 @@
-//! Takes a new connection through TLS to its startup packet.
+//! Takes a new connection through TLS to its startup packet, or finds that it speaks HTTP.
 
 use crate::failure::{Failure, state};
 use crate::startup::{self, CancelKey, Packet, Startup};
 use crate::stream::{self, Client};
-use crate::{Proxy, scram};
-use tokio::io::AsyncWrite;
+use crate::{Proxy, http, scram};
+use std::sync::Arc;
+use tokio::io::{AsyncBufReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
@@ -16,18 +17,30 @@ pub enum Greeting {
     Login(Box<Visitor>),
     /// The connection must stay open until the request is delivered: the client waits for its end before the next query.
     Cancel(CancelKey, Box<dyn AsyncWrite + Send + Unpin>),
+    Http(Client),
 }
 
 pub struct Visitor {
     pub client: Client,
     pub startup: Startup,
-    /// The hash of the certificate that this client has seen.
-    pub binding: Option<Vec<u8>>,
+    /// The host name by which the client has reached the proxy.
+    pub host: Option<String>,
+    pub method: Method,
+}
+
+/// How a client proves its password.
+#[derive(Clone)]
+pub enum Method {
+    /// `binding` is the hash of the certificate that the client has seen.
+    Scram { binding: Option<Vec<u8>> },
+    /// It sends the password itself. Neon's driver does so in a WebSocket, without waiting for the server's choice.
+    Password,
 }
 
 enum Opening {
     RequestedTls,
     DirectTls,
+    PlainHttp,
     Cancel(CancelKey),
 }
 
@@ -35,6 +48,11 @@ enum Opening {
 pub async fn greet(proxy: &Proxy, mut socket: TcpStream) -> Result<Greeting, Failure> {
     let opening = match open(&mut socket).await {
         Ok(Opening::Cancel(key)) => return Ok(Greeting::Cancel(key, Box::new(socket))),
+        Ok(Opening::PlainHttp) => {
+            let failure = Failure::new(state::NOT_AUTHORIZED, "this server requires TLS; use https:// or wss://");
+            stream::end_with(&mut socket, &http::refusal_without_tls(&failure)).await;
+            return Err(failure);
+        }
         Ok(opening) => opening,
         Err(failure) => {
             stream::refuse(&mut socket, &failure).await;
@@ -42,21 +60,34 @@ pub async fn greet(proxy: &Proxy, mut socket: TcpStream) -> Result<Greeting, Fai
         }
     };
     let identity = proxy.identity.current();
-    let mut client = TlsAcceptor::from(identity.config).accept(socket).await.map_err(|error| match error.kind() {
+    let mut config = identity.config;
+    let is_direct = matches!(opening, Opening::DirectTls);
+    if is_direct {
+        Arc::make_mut(&mut config).alpn_protocols.push(http::ALPN.to_vec());
+    }
+    let mut client = TlsAcceptor::from(config).accept(socket).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::InvalidData => Failure::violation(format!("the TLS handshake failed: {error}")),
         _ => Failure::Gone,
     })?;
-    // Without ALPN, a client of another protocol could be misled to this port. Postgres 17 has the same rule.
-    let packet = if matches!(opening, Opening::DirectTls) && client.get_ref().1.alpn_protocol() != Some(ALPN) {
-        Err(Failure::violation("TLS without an SSLRequest needs the ALPN protocol \"postgresql\""))
-    } else {
-        stream::receive_untagged(&mut client, startup::BYTES_MAX).await.and_then(|body| startup::parse(&body))
-    };
-    let failure = match packet {
-        Ok(Packet::Startup(startup)) => {
-            let binding = scram::binding::of_certificate(&identity.certificate);
-            return Ok(Greeting::Login(Box::new(Visitor { client, startup, binding })));
+    let host = client.get_ref().1.server_name().map(String::from);
+    if is_direct && client.get_ref().1.alpn_protocol() != Some(ALPN) {
+        // A startup packet begins with the high byte of its length.
+        if !client.fill_buf().await?.starts_with(&[0]) {
+            return Ok(Greeting::Http(Box::new(client)));
         }
+        // Without ALPN, a client of another protocol could be misled to this port. Postgres 17 has the same rule.
+        let failure = Failure::violation("TLS without an SSLRequest needs the ALPN protocol \"postgresql\"");
+        stream::refuse(&mut client, &failure).await;
+        return Err(failure);
+    }
+    let binding = scram::binding::of_certificate(&identity.certificate);
+    read_startup(Box::new(client), host, Method::Scram { binding }).await
+}
+
+/// The part inside the encryption. Tells the client about a failure, if it can.
+pub async fn read_startup(mut client: Client, host: Option<String>, method: Method) -> Result<Greeting, Failure> {
+    let failure = match stream::receive_untagged(&mut client, startup::BYTES_MAX).await.and_then(|body| startup::parse(&body)) {
+        Ok(Packet::Startup(startup)) => return Ok(Greeting::Login(Box::new(Visitor { client, startup, host, method }))),
         Ok(Packet::Cancel(key)) => return Ok(Greeting::Cancel(key, Box::new(client))),
         Ok(Packet::Tls | Packet::Gss) => Failure::violation("the connection is encrypted already"),
         Err(failure) => failure,
@@ -69,8 +100,10 @@ pub async fn greet(proxy: &Proxy, mut socket: TcpStream) -> Result<Greeting, Fai
 async fn open(socket: &mut TcpStream) -> Result<Opening, Failure> {
     let mut first = [0];
     socket.peek(&mut first).await?;
-    if first == [HANDSHAKE] {
-        return Ok(Opening::DirectTls);
+    match first {
+        [HANDSHAKE] => return Ok(Opening::DirectTls),
+        [b'A'..=b'Z'] => return Ok(Opening::PlainHttp),
+        _ => {}
     }
     let mut has_asked_for_gss = false;
     loop {

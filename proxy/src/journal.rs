@@ -1,5 +1,6 @@
 //! Logs events that strangers can cause, at a rate that cannot fill the disk.
 
+use crate::failure::Failure;
 use ironpage_telemetry::log::{self, Level};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -16,6 +17,12 @@ impl Journal {
     pub fn warn(&self, text: &str) {
         for line in self.lines(text, Instant::now()) {
             log::write(Level::Warn, &line);
+        }
+    }
+
+    pub fn refused(&self, who: &str, failure: &Failure) {
+        if *failure != Failure::Gone {
+            self.warn(&format!("refused {who}: {failure}"));
         }
     }
 

@@ -3,6 +3,8 @@
 //! [`session`] takes a connection through its steps: [`greeting`] (TLS and the startup packet), [`admission`] (the password),
 //! [`backend`] (the wake-up and the login at Postgres or PgBouncer) and [`relay`]. The modules [`message`], [`startup`], [`route`],
 //! [`scram`], [`frames`] and [`pooling`] do no I/O.
+//!
+//! [`http`] serves SQL over HTTP and Postgres inside a WebSocket on the same port, with the same admission and backend.
 
 // This program is no storage daemon, and the simulator never runs it.
 #![allow(clippy::disallowed_methods)]
@@ -13,6 +15,8 @@ mod cancel;
 mod failure;
 mod frames;
 mod greeting;
+mod hasher;
+mod http;
 mod journal;
 mod limits;
 mod message;
@@ -33,7 +37,7 @@ use ironpage_telemetry::notice::{self, Notice};
 use ring::rand::SecureRandom;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -47,7 +51,7 @@ struct Arguments {
     dir: PathBuf,
 }
 
-/// What all connections share.
+/// What all connections share. It lives as long as the process.
 struct Proxy {
     settings: Settings,
     agent: Agent,
@@ -56,7 +60,10 @@ struct Proxy {
     name_key: ring::hmac::Key,
     lobby: limits::Lobby,
     brake: limits::Brake,
+    hasher: hasher::Hasher,
     places: limits::Places,
+    memory: limits::Memory,
+    spares: http::Spares,
     cancels: cancel::Keys,
     journal: journal::Journal,
 }
@@ -83,15 +90,18 @@ fn run(dir: &Path) -> anyhow::Result<()> {
         name_key: ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &name_key),
         lobby: Default::default(),
         brake: Default::default(),
+        hasher: hasher::Hasher::new(),
         places: Default::default(),
+        memory: Default::default(),
+        spares: Default::default(),
         cancels: Default::default(),
         journal: Default::default(),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
-    runtime.block_on(serve(Arc::new(proxy), listener))
+    runtime.block_on(serve(Box::leak(Box::new(proxy)), listener))
 }
 
-async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener) -> anyhow::Result<()> {
+async fn serve(proxy: &'static Proxy, listener: std::net::TcpListener) -> anyhow::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let listener = TcpListener::from_std(listener)?;
     let status = format!("listening at {}", proxy.settings.listen);
@@ -107,10 +117,10 @@ async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener) -> anyhow::Re
     Ok(())
 }
 
-async fn accept(proxy: Arc<Proxy>, listener: TcpListener) {
+async fn accept(proxy: &'static Proxy, listener: TcpListener) {
     loop {
         match listener.accept().await {
-            Ok((socket, peer)) => drop(tokio::spawn(session::run(proxy.clone(), socket, peer.ip().to_canonical()))),
+            Ok((socket, peer)) => drop(tokio::spawn(session::run(proxy, socket, peer.ip().to_canonical()))),
             Err(error) => {
                 proxy.journal.warn(&format!("cannot accept a connection: {error}"));
                 // A lack of files or memory does not end at once.

@@ -2,6 +2,7 @@
 
 /// The kinds of an Authentication message.
 pub const AUTHENTICATED: u32 = 0;
+pub const PASSWORD: u32 = 3;
 pub const SASL: u32 = 10;
 pub const SASL_CONTINUE: u32 = 11;
 pub const SASL_FINAL: u32 = 12;

@@ -1,5 +1,6 @@
 //! One connection of a client, from its first byte to its last.
 
+use crate::admission::Claim;
 use crate::backend::Guest;
 use crate::failure::Failure;
 use crate::greeting::{self, Greeting, Visitor};
@@ -8,30 +9,56 @@ use crate::pooling::{self, Watch};
 use crate::relay::{End, Relay};
 use crate::route::{self, Kind};
 use crate::stream::{self, Client};
-use crate::{Proxy, admission, cancel, lock, message};
+use crate::{Proxy, admission, cancel, http, lock, message};
 use ironpage_agent_wire::Target;
 use rustix::net::sockopt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub async fn run(proxy: Arc<Proxy>, socket: TcpStream, address: IpAddr) {
-    if tune(&socket).is_err() {
-        return;
+/// What a connection has turned out to be.
+enum Arrival {
+    Postgres(Client, Box<Guest<'static>>, Kind),
+    Http(Client),
+}
+
+pub async fn run(proxy: &'static Proxy, socket: TcpStream, address: IpAddr) {
+    if tune(&socket).is_ok()
+        && let Some(client) = attend(proxy, Box::pin(greeting::greet(proxy, socket)), address).await
+    {
+        Box::pin(http::serve(proxy, client, address)).await;
     }
-    let ticket = proxy.lobby.enter(address);
-    let admitted = tokio::select! {
-        admitted = Box::pin(receive(&proxy, socket, address)) => admitted,
-        () = ticket.evicted() => {
-            return proxy.journal.warn(&format!("closed a connection from {address}, because too many have not logged in yet"));
+}
+
+/// Serves a Postgres client to its end. Returns the connection if it speaks HTTP instead.
+pub async fn attend(
+    proxy: &'static Proxy,
+    greeting: impl Future<Output = Result<Greeting, Failure>>,
+    address: IpAddr,
+) -> Option<Client> {
+    match in_lobby(proxy, address, Box::pin(receive(proxy, greeting, address))).await?? {
+        Arrival::Http(client) => Some(client),
+        Arrival::Postgres(mut client, mut guest, kind) => {
+            if let Err(failure) = serve(&mut client, &mut guest, kind).await {
+                proxy.journal.refused(&format!("role {:?} on {} from {address}", guest.startup.role, guest.id), &failure);
+                stream::refuse(&mut client, &failure).await;
+            }
+            None
         }
-    };
-    let Some((mut client, mut guest, kind)) = admitted else { return };
-    if let Err(failure) = serve(&mut client, &mut guest, kind).await {
-        report(&proxy, &format!("role {:?} on {} from {address}", guest.startup.role, guest.id), &failure);
-        stream::refuse(&mut client, &failure).await;
+    }
+}
+
+/// Runs `work` for a connection that has proved no password. Returns `None` if the connection must make room for others.
+pub async fn in_lobby<T>(proxy: &Proxy, address: IpAddr, work: impl Future<Output = T>) -> Option<T> {
+    let ticket = proxy.lobby.enter(address);
+    tokio::select! {
+        done = work => Some(done),
+        () = ticket.evicted() => {
+            proxy.journal.warn(&format!("closed a connection from {address}, because too many have not logged in yet"));
+            None
+        }
     }
 }
 
@@ -45,32 +72,38 @@ fn tune(socket: &TcpStream) -> std::io::Result<()> {
 }
 
 /// Everything that happens before a password is proved. Returns `None` if that is the end of the connection.
-async fn receive(proxy: &Proxy, socket: TcpStream, address: IpAddr) -> Option<(Client, Guest<'_>, Kind)> {
-    let mut visitor = match timeout(STEP_TIME, greeting::greet(proxy, socket)).await.ok()? {
+async fn receive(
+    proxy: &'static Proxy,
+    greeting: impl Future<Output = Result<Greeting, Failure>>,
+    address: IpAddr,
+) -> Option<Arrival> {
+    let mut visitor = match timeout(STEP_TIME, greeting).await.ok()? {
         Ok(Greeting::Login(visitor)) => visitor,
+        Ok(Greeting::Http(client)) => return Some(Arrival::Http(client)),
         Ok(Greeting::Cancel(key, mut connection)) => {
             let _ = timeout(STEP_TIME, cancel::deliver(proxy, key)).await;
             stream::close(&mut connection).await;
             return None;
         }
         Err(failure) => {
-            report(proxy, &format!("a connection from {address}"), &failure);
+            proxy.journal.refused(&format!("a connection from {address}"), &failure);
             return None;
         }
     };
-    let mut who = format!("role {:?}", visitor.startup.role);
+    let role = visitor.startup.role.clone();
+    let mut who = format!("role {role:?}");
     let checks = async {
-        let route = route::find(visitor.client.get_ref().1.server_name(), &proxy.settings.proxy_host, &mut visitor.startup)?;
+        let route = route::find(visitor.host.as_deref(), &proxy.settings.proxy_host, &mut visitor.startup)?;
         who += &format!(" on {}", route.id);
-        Ok((admission::admit(proxy, &mut visitor, &route.id, address).await?, route))
+        Ok((admission::admit(proxy, &mut visitor, Claim { id: &route.id, role: &role, address }).await?, route))
     };
     match checks.await {
         Ok(((admission, credentials), route)) => {
             let Visitor { client, startup, .. } = *visitor;
-            Some((client, Guest { proxy, id: route.id, startup, admission, credentials }, route.kind))
+            Some(Arrival::Postgres(client, Box::new(Guest { proxy, id: route.id, startup, admission, credentials }), route.kind))
         }
         Err(failure) => {
-            report(proxy, &format!("{who} from {address}"), &failure);
+            proxy.journal.refused(&format!("{who} from {address}"), &failure);
             stream::refuse(&mut visitor.client, &failure).await;
             None
         }
@@ -105,10 +138,4 @@ async fn serve(client: &mut Client, guest: &mut Guest<'_>, kind: Kind) -> Result
     // Once the session is gone, Postgres cannot tell the agent about its last query. An agent that is down counts anew at its start.
     let _ = tokio::join!(guest.proxy.agent.used(&guest.id, relay.last_use.elapsed()), stream::close(client));
     Ok(())
-}
-
-fn report(proxy: &Proxy, who: &str, failure: &Failure) {
-    if *failure != Failure::Gone {
-        proxy.journal.warn(&format!("refused {who}: {failure}"));
-    }
 }

@@ -52,6 +52,20 @@ pub fn cancel_request(key: &CancelKey) -> Vec<u8> {
 }
 
 impl Startup {
+    /// For a client that sends no packet. Parameters with empty values are left out.
+    pub fn new(role: &[u8], parameters: &[(&str, &[u8])]) -> Result<Startup, Failure> {
+        // A zero byte would end the value, and Postgres would read the rest as further parameters.
+        if role.contains(&0) || parameters.iter().any(|(_, value)| value.contains(&0)) {
+            return Err(Failure::violation("the connection string has a zero byte; remove %00"));
+        }
+        let mut startup = Startup { role: role_name(role)?, parameters: Vec::new(), negotiation: Vec::new() };
+        parameters.iter().for_each(|(name, value)| startup.set(name, value.to_vec()));
+        if startup.packet().len() > BYTES_MAX {
+            return Err(Failure::violation(format!("the connection string has more than {BYTES_MAX} bytes; shorten it")));
+        }
+        Ok(startup)
+    }
+
     fn parse(version: u32, mut rest: &[u8]) -> Result<Startup, Failure> {
         let (mut role, mut parameters, mut extensions, mut seen) = (None, Vec::new(), Vec::new(), BTreeSet::new());
         while rest != [0] {

@@ -2,10 +2,14 @@
 
 use crate::failure::Failure;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-pub type Client = tokio_rustls::server::TlsStream<TcpStream>;
+/// TLS, or a WebSocket inside TLS.
+pub type Client = Box<dyn Transport>;
+
+pub trait Transport: AsyncBufRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncBufRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 /// How long a client has to take its last bytes.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -33,9 +37,14 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::
 
 /// Tells the client why its connection ends.
 pub async fn refuse(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), failure: &Failure) {
-    let Some(response) = failure.response() else { return };
+    if let Some(response) = failure.response() {
+        end_with(stream, &response).await;
+    }
+}
+
+pub async fn end_with(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), response: &[u8]) {
     let farewell = async {
-        send(stream, &response).await?;
+        send(stream, response).await?;
         stream.shutdown().await?;
         // Closing a socket with unread bytes resets the connection, and the client could lose the error.
         tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await

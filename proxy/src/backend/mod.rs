@@ -45,12 +45,16 @@ impl<'a> Guest<'a> {
         Ok((persist(&self.id, || self.log_in(Target::Postgres)).await?, place))
     }
 
-    pub async fn connect_to_pool(&self) -> Result<(Backend, Place<'a>), Failure> {
+    pub async fn pooled_place(&self) -> Result<Place<'a>, Failure> {
         let limit = self.admission.pooled_connections_max;
-        let place = self.place(Purpose::Pooled, limit).await.ok_or_else(|| {
+        self.place(Purpose::Pooled, limit).await.ok_or_else(|| {
             let text = format!("endpoint {} allows {limit} pooled connections; close some, or raise its limit", self.id);
             Failure::new(state::TOO_MANY_CONNECTIONS, text)
-        })?;
+        })
+    }
+
+    pub async fn connect_to_pool(&self) -> Result<(Backend, Place<'a>), Failure> {
+        let place = self.pooled_place().await?;
         let attempt = || async {
             let socket = self.proxy.agent.connect(&self.id, Target::Pool).await?;
             tokio::select! {

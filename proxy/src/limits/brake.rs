@@ -1,5 +1,6 @@
 //! Slows down the guessing of passwords, for each pair of address and endpoint. Correct logins never add to the delay.
 
+use super::{Turn, Turns};
 use crate::lock;
 use ironpage_agent_wire::EndpointId;
 use std::collections::BTreeMap;
@@ -13,28 +14,58 @@ const COST: Duration = Duration::from_millis(500);
 const CREDIT: Duration = Duration::from_secs(5);
 const PAIRS_MAX: usize = 16_384;
 
-/// When the debt of each pair is paid off.
 #[derive(Default)]
-pub struct Brake(Mutex<BTreeMap<(IpAddr, EndpointId), Instant>>);
+pub struct Brake {
+    /// When the debt of each pair is paid off.
+    debts: Mutex<BTreeMap<Pair, Instant>>,
+    turns: Turns<Pair>,
+}
+
+type Pair = (IpAddr, EndpointId);
+
+/// The right to check one password. It counts as a failure unless it succeeds, so a client gains nothing by leaving early.
+pub struct Attempt<'a> {
+    brake: &'a Brake,
+    pair: Pair,
+    has_succeeded: bool,
+    _turn: Turn<'a, Pair>,
+}
+
+impl Attempt<'_> {
+    pub fn succeed(mut self) {
+        self.has_succeeded = true;
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if !self.has_succeeded {
+            self.brake.failed(self.pair.0, &self.pair.1, Instant::now());
+        }
+    }
+}
 
 impl Brake {
-    /// Returns when a proof may be checked. The caller must check it and report a failure without waiting in between, or parallel
-    /// guesses would all pass. Correct proofs wait too, because a quick answer would give them away.
-    pub async fn wait(&self, address: IpAddr, id: &EndpointId) {
+    /// Returns when a password may be checked. A pair has one attempt at a time, or parallel guesses would all pass. Correct
+    /// passwords wait too, because a quick answer would give them away.
+    pub async fn wait(&self, address: IpAddr, id: &EndpointId) -> Attempt<'_> {
+        let pair = (super::origin(address), id.clone());
+        let turn = self.turns.wait(pair.clone(), 1).await;
         while let Some(delay) = self.delay(address, id, Instant::now()) {
             tokio::time::sleep(delay).await;
         }
+        Attempt { brake: self, pair, has_succeeded: false, _turn: turn }
     }
 
     fn delay(&self, address: IpAddr, id: &EndpointId, now: Instant) -> Option<Duration> {
-        lock(&self.0)
+        lock(&self.debts)
             .get(&(super::origin(address), id.clone()))?
             .checked_duration_since(now + CREDIT - COST)
             .filter(|it| !it.is_zero())
     }
 
-    pub fn failed(&self, address: IpAddr, id: &EndpointId, now: Instant) {
-        let mut debts = lock(&self.0);
+    fn failed(&self, address: IpAddr, id: &EndpointId, now: Instant) {
+        let mut debts = lock(&self.debts);
         if debts.len() >= PAIRS_MAX {
             // Forgets the smaller half of the debts, so that this happens seldom.
             let mut ends: Vec<Instant> = debts.values().copied().collect();
@@ -64,7 +95,16 @@ mod tests {
 
         // Failures from many addresses neither grow the table without bound, nor clear a large debt.
         (0..2 * PAIRS_MAX as u32).for_each(|host| brake.failed(host.to_be_bytes().into(), &id, now));
-        assert!(lock(&brake.0).len() <= PAIRS_MAX);
+        assert!(lock(&brake.debts).len() <= PAIRS_MAX);
         assert_eq!(brake.delay(address, &id, now), Some(COST));
+    }
+
+    #[tokio::test]
+    async fn an_abandoned_attempt_counts_as_a_failure() {
+        let (brake, address, id) = (Brake::default(), IpAddr::from([192, 0, 2, 1]), "ep-a".parse().unwrap());
+        brake.wait(address, &id).await.succeed();
+        assert!(lock(&brake.debts).is_empty());
+        drop(brake.wait(address, &id).await);
+        assert_eq!(lock(&brake.debts).len(), 1);
     }
 }

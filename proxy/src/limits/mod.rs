@@ -2,11 +2,15 @@
 
 mod brake;
 mod lobby;
+mod memory;
 mod places;
+mod turns;
 
-pub use brake::Brake;
+pub use brake::{Attempt, Brake};
 pub use lobby::Lobby;
+pub use memory::{Memory, Share};
 pub use places::{Place, Places, Purpose};
+pub use turns::{Turn, Turns};
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! SCRAM-SHA-256 (RFC 5802 and RFC 7677), as a [`server`] to clients and as a [`client`] to Postgres and PgBouncer.
 //!
-//! The proxy never learns a password. A correct proof reveals the ClientKey to a holder of the verifier, and that key is all that a
-//! second login with the same verifier needs.
+//! A correct proof reveals the ClientKey to a holder of the verifier, and that key is all that a second login with the same
+//! verifier needs. Only clients that come through HTTP send the password itself, and [`Verifier::derive`] makes the key from it.
 
 pub mod binding;
 pub mod client;
@@ -11,17 +11,18 @@ pub mod tests;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
-use ring::{digest, hmac};
+use ring::{digest, hmac, pbkdf2};
+use std::num::NonZeroU32;
 
 pub const PLAIN: &str = "SCRAM-SHA-256";
 pub const PLUS: &str = "SCRAM-SHA-256-PLUS";
 
-type Key = [u8; 32];
+pub type Key = [u8; 32];
 
 /// A password as pg_authid keeps it.
 #[derive(Clone)]
 pub struct Verifier {
-    iterations: u32,
+    pub iterations: u32,
     salt: Vec<u8>,
     stored_key: Key,
     server_key: Key,
@@ -48,8 +49,23 @@ impl Verifier {
         Verifier { iterations: 4096, salt, stored_key: crate::random(), server_key: crate::random() }
     }
 
+    /// The ClientKey of a password. The time that this takes grows with the iterations.
+    pub fn derive(&self, password: &[u8]) -> Key {
+        // Postgres also uses a password as it is if SASLprep refuses it (`scram_verify_plain_password` in auth-scram.c).
+        let prepared = str::from_utf8(password).ok().and_then(|text| stringprep::saslprep(text).ok());
+        let password = prepared.as_deref().filter(|text| !text.is_empty()).map_or(password, str::as_bytes);
+        let (iterations, mut salted) = (NonZeroU32::new(self.iterations).unwrap_or(NonZeroU32::MIN), Key::default());
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &self.salt, password, &mut salted);
+        sign(&salted, "Client Key")
+    }
+
+    /// `None` if the key belongs to another password.
+    pub fn accept(self, client_key: Key) -> Option<Credentials> {
+        is_same(&hash(&client_key), &self.stored_key).then_some(Credentials { verifier: self, client_key })
+    }
+
     /// The end of the server's first message.
-    fn derivation(&self) -> String {
+    pub fn derivation(&self) -> String {
         format!("s={},i={}", BASE64.encode(&self.salt), self.iterations)
     }
 }

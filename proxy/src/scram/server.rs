@@ -1,6 +1,6 @@
 //! Checks a client's proof, and recovers its key.
 
-use super::{BASE64, Credentials, PLAIN, PLUS, Verifier, decode_key, hash, is_same, sign, xor};
+use super::{BASE64, Credentials, PLAIN, PLUS, Verifier, decode_key, sign, xor};
 use crate::failure::{Failure, state};
 use base64::Engine;
 
@@ -61,11 +61,8 @@ impl Exchange {
         let proof = decode_key(proof).filter(|_| fields.next() == Some(&self.nonce)).ok_or_else(malformed)?;
         let transcript = format!("{},{},{signed}", self.client_first, self.server_first);
         let client_key = xor(&proof, &sign(&self.verifier.stored_key, &transcript));
-        if !is_same(&hash(&client_key), &self.verifier.stored_key) {
-            return Ok(None);
-        }
         let server_final = format!("v={}", BASE64.encode(sign(&self.verifier.server_key, &transcript)));
-        Ok(Some((Credentials { verifier: self.verifier, client_key }, server_final)))
+        Ok(self.verifier.accept(client_key).map(|credentials| (credentials, server_final)))
     }
 }
 

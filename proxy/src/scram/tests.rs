@@ -12,7 +12,7 @@ const CLIENT_FINAL: &str =
     "c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
 const SERVER_FINAL: &str = "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
 
-fn verifier(password: &str) -> Verifier {
+pub fn verifier(password: &str) -> Verifier {
     let (salt, mut salted) = ("W22ZaJ0SNY7soEsUEjb6gQ==", [0; 32]);
     let (function, iterations) = (ring::pbkdf2::PBKDF2_HMAC_SHA256, 4096.try_into().unwrap());
     ring::pbkdf2::derive(function, iterations, &BASE64.decode(salt).unwrap(), password.as_bytes(), &mut salted);
@@ -117,4 +117,13 @@ fn malformed_messages_are_refused() {
     for text in ["", "md5abc", "SCRAM-SHA-256$4096:AA==$AA==:AA==", "SCRAM-SHA-256$x:$:"] {
         assert!(Verifier::parse(text).is_none());
     }
+}
+
+#[test]
+fn a_password_gives_the_key_that_its_proof_reveals() {
+    assert_eq!(verifier("pencil").derive(b"pencil"), credentials().client_key);
+    let fits = |stored: &str, sent: &str| verifier(stored).accept(verifier(stored).derive(sent.as_bytes())).is_some();
+    assert!(!fits("pencil", "Pencil"));
+    // Examples from section 3 of RFC 4013. SASLprep refuses the last one.
+    assert!(fits("IX", "I\u{ad}X") && fits("IX", "\u{2168}") && fits("\u{7}", "\u{7}"));
 }

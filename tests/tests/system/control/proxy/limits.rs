@@ -64,17 +64,21 @@ fn guessing_is_slowed_down_and_locks_nobody_out() {
 #[test]
 fn silent_connections_make_room_for_a_client_that_logs_in() {
     let (platform, project) = branch("silent", json!({}));
-    // SAFETY: the calls only read and write this structure.
-    unsafe {
-        let mut files = std::mem::zeroed::<libc::rlimit>();
-        libc::getrlimit(libc::RLIMIT_NOFILE, &mut files);
-        libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: files.rlim_max, ..files });
-    }
+    allow_all_files();
     let mut silent: Vec<_> = (0..1024).map(|_| socket_from(platform, 6)).collect();
     Raw::connect(platform, 6).log_in(&project.endpoint, PASSWORD).unwrap();
     let is_closed = |socket: &mut std::net::TcpStream| socket.set_nonblocking(true).and_then(|()| socket.read(&mut [0])).is_ok();
     assert_eq!(silent.iter_mut().filter_map(|socket| is_closed(socket).then_some(())).count(), 1);
     if crate::amount(false, true) {
         ironpage_tests::wait_until("the time limit ends them all", Duration::from_secs(70), || silent.iter_mut().all(is_closed));
+    }
+}
+
+pub fn allow_all_files() {
+    // SAFETY: the calls only read and write this structure.
+    unsafe {
+        let mut files = std::mem::zeroed::<libc::rlimit>();
+        libc::getrlimit(libc::RLIMIT_NOFILE, &mut files);
+        libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: files.rlim_max, ..files });
     }
 }

@@ -22,6 +22,7 @@ fn a_host_name_selects_the_branch_even_while_the_agent_restarts() {
         for uri in both(project) {
             assert!(uri.contains(&format!("@{}", project.endpoint)) && !uri.contains("options"), "{uri}");
             assert_eq!(platform.sql(&uri.replace("sslmode=require", &strict), "table which"), name);
+            assert_eq!(super::http::value(platform, uri, "table which"), name);
         }
     }
     let option = |project: &Project| format!("options=-c%20endpoint%3D{}%20-c%20work_mem%3D77MB", project.endpoint);

@@ -1,11 +1,13 @@
-//! The SQL proxy, with psql and with a client that can stop anywhere in the protocol.
+//! The SQL proxy, with psql, over HTTP, and with a client that can stop anywhere in the protocol.
 
+mod http;
 mod limits;
 mod logins;
 mod pool;
 mod protocol;
 mod raw;
 mod traffic;
+mod websocket;
 
 use ironpage_tests::platform::as_role;
 use ironpage_tests::{Platform, Project};

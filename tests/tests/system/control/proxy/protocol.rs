@@ -20,7 +20,7 @@ fn bad_first_packets_get_an_error_and_wake_nothing() {
 
     for (bytes, words) in [
         ([&SSL_REQUEST[..], &login].concat(), "unencrypted data"),
-        (b"GET / HTTP/1.1\r\n\r\n".to_vec(), "this port is for Postgres clients"),
+        (b"*1\r\n$4\r\nPING\r\n".to_vec(), "this port is for Postgres clients"),
         (vec![0, 0, 0, 3], "claims 3 bytes"),
         (sized(&[0, 2, 0, 0]), "unsupported frontend protocol 2.0"),
     ] {
@@ -73,7 +73,9 @@ fn direct_tls(platform: &Platform, protocols: &[&str]) -> Raw {
 fn newer_clients_can_begin_with_tls_or_gssapi_or_a_later_protocol() {
     let (platform, project) = branch("openings", json!({}));
     direct_tls(platform, &["postgresql"]).log_in(&project.endpoint, PASSWORD).unwrap();
-    direct_tls(platform, &[]).assert_error("needs the ALPN protocol");
+    let mut nameless = direct_tls(platform, &[]);
+    nameless.write(&startup(0, "user|app|"));
+    nameless.assert_error("needs the ALPN protocol");
 
     let (mut socket, mut answer) = (socket_from(platform, 1), [0]);
     socket.write_all(&GSS_REQUEST).and_then(|()| socket.read_exact(&mut answer)).unwrap();

@@ -27,6 +27,10 @@ fn no_login_is_refused_while_the_endpoint_is_suspended_or_reset_again_and_again(
                 for endpoint in endpoints.iter().cycle().take(4) {
                     scope.spawn(move || Raw::connect(platform, 1).log_in(endpoint, PASSWORD).expect(endpoint));
                 }
+                // A stop may interrupt the query of a request, but not its login.
+                for error in both(&project).map(|uri| super::http::query(platform, uri, "select").err()).iter().flatten() {
+                    assert!(error["code"] == "57P01" || error["code"] == "08006", "{error}");
+                }
             });
         }
     });
