@@ -58,6 +58,24 @@ fn node_postgres_works() {
 
 #[test]
 #[ignore = "installs clients from PyPI and npm"]
+fn neons_serverless_driver_works() {
+    let check = |platform: &Platform, uri: &str| drop(run(node(platform, uri).arg(SOURCES.join("with_neon.js"))));
+    on_both("neon", |platform, uri| {
+        check(platform, uri);
+        // The example of docs/sql-over-http.md. curl also offers HTTP/2.
+        let mut curl = Command::new("curl");
+        curl.args(["-sS", "--noproxy", "*", "--cacert"]).arg(platform.authority());
+        curl.arg(format!("https://127.0.0.1:{}/sql", platform.proxy_port()))
+            .args(["-H", &format!("Neon-Connection-String: {uri}")]);
+        let answer = run(curl.args(["-d", r#"{"query": "select $1::int + 1 as n", "params": [41]}"#]));
+        assert!(answer.ends_with(r#""rows":[{"n":42}],"command":"SELECT","rowCount":1,"rowAsArray":false}"#), "{answer}");
+    });
+    let platform = &Platform::up("neon-domain", &["--domain", "db.test"]);
+    both(&platform.project("shop")).into_iter().for_each(|uri| check(platform, uri));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI and npm"]
 fn prisma_migrates_and_leaves_no_lock_behind() {
     on_both("prisma", |platform, uri| {
         let dir = INSTALLED.join("prisma-project");
