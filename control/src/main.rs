@@ -2,7 +2,8 @@
 //!
 //! A request ([`http`]) only writes rows ([`store`]): the objects, and an [`operation`] that lists the steps to take. Workers
 //! take these steps at the pageserver ([`storage`]), at the agent ([`definitions`]) and in endpoints ([`sql`]). Every step can
-//! be repeated, so the process may be killed at any time.
+//! be repeated, so the process may be killed at any time. [`accounts`] knows who is calling, and the [`console`] is a
+//! client of the API like any other.
 
 // This program is no storage daemon, and the simulator never runs it.
 #![allow(clippy::disallowed_methods)]
@@ -10,6 +11,7 @@
 mod accounts;
 mod app;
 mod check;
+mod console;
 mod definitions;
 mod error;
 mod fault;
@@ -76,7 +78,7 @@ fn run(dir: PathBuf) -> anyhow::Result<()> {
     let served = runtime.block_on(async {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let router = http::router(app.clone());
+        let router = console::router(http::router(app.clone()));
         log::write(Level::Info, &format!("the control plane listens at {}", app.settings.listen));
         notice::send(Notice::Ready, "listening");
         tokio::select! {

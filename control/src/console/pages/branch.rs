@@ -1,0 +1,146 @@
+//! A branch: how to connect, its endpoints, its restore, and its settings.
+
+use super::catalog::Catalog;
+use super::places;
+use crate::console::frame::{Frame, Page};
+use crate::console::text;
+use crate::console::visit::Fields;
+use crate::console::visit::{Done, Visit, unknown_form};
+use crate::error::{Error, Result, quoted};
+use askama::Template;
+use axum::http::Method;
+use ironpage_control_api::{Branch, Code, Connection, Endpoint, EndpointKind, EndpointState, Project};
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use serde_json::{Value, json};
+
+pub async fn overview(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "branch.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        branch: &'a Branch,
+        endpoints: Vec<Endpoint>,
+        connection: Option<std::result::Result<Connection, String>>,
+        catalog: Option<Catalog>,
+        chosen: (String, String),
+    }
+    let ((mut f, branch, path), api) = (places::branch(&visit).await?, &visit.api);
+    let work = async {
+        let endpoint = format!("/projects/{}/endpoints/{}", branch.project_id, text::escaped(visit.form.text("id")));
+        let (path, said) = match visit.action() {
+            "start" => (endpoint + "/start", "The endpoint runs."),
+            "stop" => (endpoint + "/stop", "The endpoint is suspended. The next connection starts it again."),
+            "add-endpoint" => (format!("{path}/endpoints"), "The branch has an endpoint now."),
+            _ => return unknown_form(),
+        };
+        api.operate(Method::POST, &path, Value::Null).await.map(|_| Done::saying(said))
+    };
+    visit.act(&mut f, work).await?;
+    let (mut connection, mut catalog) = (None::<std::result::Result<Connection, _>>, None);
+    if f.is_developer() && branch.endpoint_id.is_some() {
+        let choice =
+            |name: &str| Some(format!("{name}={}&", text::escaped(visit.query.given(name).map(|_| visit.query.raw(name))?)));
+        let choices: String = ["role", "database"].into_iter().filter_map(choice).collect();
+        connection = Some(api.get(&format!("{path}/connection?{choices}")).await.map_err(|error| text::sentence(&error.message)));
+        catalog = Catalog::read(api, &path).await.ok();
+    }
+    let chosen = connection.iter().flatten().map(|it| (it.role.clone(), it.database.clone())).next().unwrap_or_default();
+    let endpoints = api.list(&format!("{path}/endpoints"), "endpoints").await?;
+    f.show(Shown { f: &f, branch: &branch, endpoints, connection, catalog, chosen })
+}
+
+/// The connection string for the screen, which others may see.
+fn masked(uri: &str, password: &Option<String>) -> String {
+    password.as_ref().map_or(uri.into(), |password| uri.replacen(&format!(":{password}@"), ":••••••••@", 1))
+}
+
+pub async fn restore(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "restore.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        branch: &'a Branch,
+        window: String,
+    }
+    let ((mut f, branch, path), api, form) = (places::branch(&visit).await?, &visit.api, &visit.form);
+    let work = async {
+        match visit.action() {
+            "restore" => {
+                let moment = json!({ "at_time": time(form)?, "at_lsn": form.given("lsn") });
+                if moment["at_time"].is_null() && moment["at_lsn"].is_null() {
+                    return Err(Error::new(Code::Invalid, "give a time or an LSN"));
+                }
+                let done = api.operate(Method::POST, &format!("{path}/restore"), moment).await?;
+                let backup = done["backup"]["name"].as_str().unwrap_or_default();
+                Ok(Done::saying(format!("The branch is restored. Its state from before is in the branch {backup}."))
+                    .at(path.clone()))
+            }
+            "reset" => {
+                form.confirms(&branch.name)?;
+                api.operate(Method::POST, &format!("{path}/reset"), json!({ "recursive": form.is_checked("recursive") })).await?;
+                Ok(Done::saying("The branch has its parent's present data.").at(path.clone()))
+            }
+            _ => unknown_form(),
+        }
+    };
+    visit.act(&mut f, work).await?;
+    let project: Project = api.get(&format!("/projects/{}", branch.project_id)).await?;
+    f.show(Shown { f: &f, branch: &branch, window: text::duration(u64::from(project.history_seconds)) })
+}
+
+/// The field `time` has no zone. The page's script sends the browser's offset for that date, and labels the field accordingly.
+pub fn time(form: &Fields) -> Result<Option<String>> {
+    let Some(text) = form.given("time") else { return Ok(None) };
+    let offset = Offset::from_seconds(form.number::<i16>("offset")?.map_or(0, i32::from) * 60);
+    let time = text.parse::<DateTime>().and_then(|time| offset?.to_timestamp(time));
+    time.map(|time| Some(time.to_string())).map_err(|_| Error::invalid(format!("{} is no usable time", quoted(text))))
+}
+
+pub async fn settings(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "branch_settings.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        branch: &'a Branch,
+        endpoint: Option<Endpoint>,
+    }
+    let ((mut f, branch, path), api, form) = (places::branch(&visit).await?, &visit.api, &visit.form);
+    let endpoint = branch.endpoint_id.as_ref().map(|id| format!("/projects/{}/endpoints/{id}", branch.project_id));
+    let work = async {
+        let (path, change) = match (visit.action(), &endpoint) {
+            ("save", _) => {
+                let mut change = json!({ "name": form.text("name"), "protected": form.is_checked("protected") });
+                match form.text("life") {
+                    "never" => change["expires_at"] = Value::Null,
+                    _ => change["ttl_seconds"] = form.number::<u32>("life")?.into(),
+                }
+                (&path, change)
+            }
+            ("endpoint", Some(endpoint)) => (endpoint, endpoint_change(form)?),
+            ("delete", _) => {
+                form.confirms(&branch.name)?;
+                let reach =
+                    ["recursive", "keep_children"].map(|name| format!("{name}={}", form.text("children") == name)).join("&");
+                api.operate(Method::DELETE, &format!("{path}?{reach}"), Value::Null).await?;
+                return Ok(Done::saying(format!("{} is deleted.", branch.name)).at(format!("/projects/{}", branch.project_id)));
+            }
+            _ => return unknown_form(),
+        };
+        api.operate(Method::PATCH, path, change).await.map(|_| Done::saying("The settings are saved."))
+    };
+    visit.act(&mut f, work).await?;
+    let endpoint = match &endpoint {
+        Some(path) => Some(api.get(path).await?),
+        None => None,
+    };
+    f.show(Shown { f: &f, branch: &branch, endpoint })
+}
+
+fn endpoint_change(form: &Fields) -> Result<Value> {
+    let mut change = json!({ "allowed_ips": form.items("allowed_ips") });
+    for name in ["min_cpu", "max_cpu", "min_memory_mib", "max_memory_mib", "suspend_seconds", "max_connections"] {
+        change[name] = form.number::<f64>(name)?.into();
+    }
+    Ok(change)
+}

@@ -1,0 +1,71 @@
+//! The groups of pages: those of the server, an organisation, a project and a branch. Each group has its tabs.
+//!
+//! A page of an object has the object's path in the API, without `/v1`.
+
+use crate::console::frame::{Frame, Refusal};
+use crate::console::visit::Visit;
+use ironpage_control_api::{Branch, MemberRole, Organisation, Project};
+
+pub async fn server(visit: &Visit) -> Result<Frame, Refusal> {
+    let tabs = [("Users", ""), ("Audit log", "/audit"), ("Settings", "/settings")];
+    Ok(Frame { tabs: below("/server", tabs), role: MemberRole::Owner, ..visit.frame("Server").await? })
+}
+
+pub async fn organisation(visit: &Visit) -> Result<(Frame, Organisation, String), Refusal> {
+    let mut f = visit.frame("").await?;
+    let organisation = enter(visit, &mut f, &visit.named("organisation")).await?;
+    let path = format!("/organisations/{}", organisation.id);
+    f.tabs = below(&path, [("Projects", ""), ("Members", "/members"), ("Keys", "/keys")]);
+    f.tabs.extend(below(&path, [("Audit log", "/audit")]).into_iter().filter(|_| organisation.role >= MemberRole::Admin));
+    f.tabs.extend(below(&path, [("Settings", "/settings")]).into_iter().filter(|_| organisation.role == MemberRole::Owner));
+    Ok((f, organisation, path))
+}
+
+pub async fn project(visit: &Visit) -> Result<(Frame, Project, String), Refusal> {
+    let mut f = visit.frame("").await?;
+    let project: Project = visit.api.get(&format!("/projects/{}", visit.named("project"))).await?;
+    let organisation = enter(visit, &mut f, &project.organisation_id).await?;
+    let path = format!("/projects/{}", project.id);
+    descend(&mut f, format!("/organisations/{}", organisation.id), &project.name);
+    f.tabs = below(&path, [("Branches", "")]);
+    f.tabs.extend(below(&path, [("Settings", "/settings")]).into_iter().filter(|_| organisation.role >= MemberRole::Admin));
+    Ok((f, project, path))
+}
+
+pub async fn branch(visit: &Visit) -> Result<(Frame, Branch, String), Refusal> {
+    let (mut f, _, above) = project(visit).await?;
+    let branch: Branch = visit.api.get(&format!("{above}/branches/{}", visit.named("branch"))).await?;
+    let path = format!("{above}/branches/{}", branch.id);
+    descend(&mut f, above, &branch.name);
+    // The pages offer only what the API will allow.
+    if branch.protected && !f.is_admin() {
+        f.role = MemberRole::Viewer;
+    }
+    let tabs = [
+        ("Overview", ""),
+        ("SQL", "/sql"),
+        ("Metrics", "/metrics"),
+        ("Roles and databases", "/roles"),
+        ("Restore", "/restore"),
+        ("Settings", "/settings"),
+    ];
+    let is_offered = |(label, _): &(&str, &str)| f.is_developer() || !["SQL", "Restore", "Settings"].contains(label);
+    f.tabs = below(&path, tabs.into_iter().filter(is_offered));
+    Ok((f, branch, path))
+}
+
+async fn enter(visit: &Visit, f: &mut Frame, organisation: &str) -> Result<Organisation, Refusal> {
+    let organisation: Organisation = visit.api.get(&format!("/organisations/{organisation}")).await?;
+    (f.title, f.role) = (organisation.name.clone(), organisation.role);
+    Ok(organisation)
+}
+
+/// The present title becomes a link to `path`.
+fn descend(f: &mut Frame, path: String, title: &str) {
+    let label = std::mem::replace(&mut f.title, title.into());
+    f.crumbs.push((label, path));
+}
+
+fn below(path: &str, tabs: impl IntoIterator<Item = (&'static str, &'static str)>) -> Vec<(&'static str, String)> {
+    tabs.into_iter().map(|(label, end)| (label, format!("{path}{end}"))).collect()
+}

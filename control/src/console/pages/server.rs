@@ -1,0 +1,88 @@
+//! The pages of the server's administrators.
+
+use super::places;
+use crate::console::frame::{Frame, Page};
+use crate::console::text;
+use crate::console::visit::Fields;
+use crate::console::visit::{Done, Visit, unknown_form};
+use askama::Template;
+use axum::http::Method;
+use ironpage_control_api::{Join, MemberRole, Organisation, PasswordLink, Provider, ServerSettings, User};
+use serde_json::{Value, json};
+
+pub async fn users(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "users.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        users: Vec<User>,
+    }
+    let (mut f, api) = (places::server(&visit).await?, &visit.api);
+    let path = format!("/users/{}", text::escaped(visit.form.text("id")));
+    let work = async {
+        match visit.action() {
+            action @ ("promote" | "demote") => {
+                let user: User = api.send(Method::PATCH, &path, json!({ "administrator": action == "promote" })).await?;
+                Ok(Done::saying(format!(
+                    "{} is {} administrator.",
+                    user.email,
+                    if user.administrator { "now an" } else { "no longer an" }
+                )))
+            }
+            "password" => {
+                let made: PasswordLink = api.send(Method::POST, &format!("{path}/password-link"), Value::Null).await?;
+                Ok(Done::saying("Give this link to the user. It works once, for a day, and is not shown again.")
+                    .with_secret(&made.link))
+            }
+            "delete" => api.send::<Value>(Method::DELETE, &path, Value::Null).await.map(|_| Done::saying("The user is deleted.")),
+            _ => unknown_form(),
+        }
+    };
+    visit.act(&mut f, work).await?;
+    f.show(Shown { f: &f, users: api.list("/users", "users").await? })
+}
+
+pub async fn settings(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "server_settings.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        settings: ServerSettings,
+        provider: Provider,
+        join: Join,
+        organisations: Vec<(String, String)>,
+    }
+    let (mut f, api, form) = (places::server(&visit).await?, &visit.api, &visit.form);
+    let settings: ServerSettings = api.get("/settings").await?;
+    let work = async {
+        let change = match visit.action() {
+            // The default address follows the cluster's flags, so it is not stored unless it was edited.
+            "general" if form.text("url") == settings.url => json!({ "requests_per_minute": form.number::<u32>("requests")? }),
+            "general" => json!({ "url": form.given("url"), "requests_per_minute": form.number::<u32>("requests")? }),
+            "provider" => json!({ "provider": provider(form) }),
+            "remove-provider" => json!({ "provider": null }),
+            _ => return unknown_form(),
+        };
+        api.send::<Value>(Method::PATCH, "/settings", change).await.map(|_| Done::saying("The settings are saved."))
+    };
+    visit.act(&mut f, work).await?;
+    let organisations =
+        api.list::<Organisation>("/organisations", "organisations").await?.into_iter().map(|it| (it.id, it.name)).collect();
+    let provider = settings.provider.clone().unwrap_or_default();
+    let join =
+        provider.join.clone().unwrap_or(Join { domains: Vec::new(), organisation: String::new(), role: MemberRole::Viewer });
+    f.show(Shown { f: &f, provider, join, settings, organisations })
+}
+
+fn provider(form: &Fields) -> Value {
+    let join = json!({ "domains": form.items("domains"), "organisation": form.text("organisation"), "role": form.text("role") });
+    json!({
+        "name": form.text("name"),
+        "issuer": form.text("issuer"),
+        "client_id": form.text("client"),
+        "client_secret": form.given("secret"),
+        "certificate_authority": form.given("authority"),
+        "required": form.is_checked("required"),
+        "join": form.given("domains").map(|_| join),
+    })
+}
