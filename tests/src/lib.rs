@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods)]
 
+pub mod browser;
 mod cluster;
 pub mod http;
 pub mod people;

@@ -1,6 +1,6 @@
 //! Counts requests and wrong passwords in fixed windows of time. The counts are in memory, so a restart forgets them.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ pub struct Counts {
 #[derive(Default)]
 struct Table {
     /// The end of each name's window, and its count in that window.
-    counts: HashMap<String, (Instant, u32)>,
+    counts: BTreeMap<String, (Instant, u32)>,
     pruned_at: Option<Instant>,
 }
 

@@ -4,6 +4,7 @@ mod accounts;
 mod api;
 mod cli;
 mod clients;
+mod console;
 mod crashes;
 mod isolation;
 mod proxy;

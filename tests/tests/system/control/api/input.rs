@@ -15,7 +15,8 @@ fn every_route_of_the_checked_in_document_needs_the_key() {
     let checked_in: Value = serde_json::from_slice(&std::fs::read(root().join("docs/control-openapi.json")).unwrap()).unwrap();
     assert!(document == checked_in, "run `ironpage-control --openapi > docs/control-openapi.json`");
     let wrong = format!("Bearer {}x", platform.key);
-    for (path, methods) in document["paths"].as_object().unwrap() {
+    // These take a password or a link instead.
+    for (path, methods) in document["paths"].as_object().unwrap().iter().filter(|(path, _)| !path.starts_with("/v1/sign-")) {
         for method in methods.as_object().unwrap().keys() {
             let wanted = if ["/v1/health", "/v1/openapi.json"].contains(&path.as_str()) { 200 } else { 401 };
             for headers in [&[][..], &[("Authorization", wrong.as_str())]] {
@@ -43,6 +44,7 @@ fn every_route_of_the_checked_in_document_needs_the_key() {
 fn a_malformed_request_gets_an_error_that_names_the_mistake() {
     let platform = Platform::shared();
     let (key, large) = (format!("Bearer {}", platform.key), " ".repeat(70_000));
+    platform.project("malformed");
     let cases = [
         ("GET", "/v1/nothing", "", "not_found", "/v1/openapi.json"),
         ("PUT", "/v1/projects", "", "method_not_allowed", "PUT"),
@@ -62,8 +64,8 @@ fn a_malformed_request_gets_an_error_that_names_the_mistake() {
         ("POST", "/v1/projects", r#"{"name":"x","endpoint_defaults":{"allowed_ips":["y"]}}"#, "invalid", "10.0.0.0/8"),
         ("POST", "/v1/projects", &large, "too_large", "65536"),
         ("POST", "/v1/projects?wait=yes", r#"{"name":"x"}"#, "bad_request", "true or false"),
-        ("POST", "/v1/projects/x/branches", r#"{"name":"x","at_time":"yesterday"}"#, "bad_request", "RFC 3339"),
-        ("POST", "/v1/projects/x/branches", r#"{"name":"x","at_lsn":"12"}"#, "bad_request", "0/1500028"),
+        ("POST", "/v1/projects/malformed/branches", r#"{"name":"x","at_time":"yesterday"}"#, "bad_request", "RFC 3339"),
+        ("POST", "/v1/projects/malformed/branches", r#"{"name":"x","at_lsn":"12"}"#, "bad_request", "0/1500028"),
         ("DELETE", "/v1/projects/x", r#"{"force":true}"#, "bad_request", "no body"),
         ("GET", "/v1/projects?limit=0", "", "bad_request", "at least 1"),
         ("GET", "/v1/projects?page=2", "", "bad_request", "limit, cursor"),

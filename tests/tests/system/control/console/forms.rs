@@ -1,0 +1,83 @@
+//! What the console's forms do, with the keyboard alone.
+
+use super::super::state;
+use super::*;
+use ironpage_tests::wait_until;
+
+#[test]
+fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("forms");
+    let project = platform.project_from(&json!({ "name": "shop", "organisation": "forms" }));
+    let mut browser = browser(platform, "forms", Hands::Keyboard);
+    join(&mut browser, &platform.invite(&organisation, "admin@forms.test", "admin"));
+    browser.go("shop");
+    browser.fill("Branch name", "main");
+    browser.go("Create the branch");
+    assert!(text(&browser.eval("document.activeElement.innerText")).contains("already has a branch 'main'"));
+    assert_eq!(browser.eval("document.querySelector('#create-name').value"), "main");
+
+    browser.go("main");
+    assert!(!browser.text("body").contains(&project.uri), "the password is hidden at first");
+    browser.go(&format!("Stop {}", project.endpoint));
+    assert_eq!(state(platform, &project), "suspended");
+    browser.go(&format!("Start {}", project.endpoint));
+    assert_eq!(state(platform, &project), "running");
+
+    browser.go("SQL");
+    run(&mut browser, "create table t as select 'kept'");
+    // The field has whole seconds in the browser's zone. With 00 seconds, the browser would shorten its value.
+    platform.sql(&project.uri, "select pg_sleep(case when extract(second from now()) > 58 then 3 else 1 end)");
+    let moment = platform.sql(&project.uri, r#"select to_char(now() at time zone 'Asia/Kathmandu', 'YYYY-MM-DD"T"HH24:MI:SS')"#);
+    run(&mut browser, "drop table t");
+    assert!(run(&mut browser, "select 1;\ntable t").contains("Line 2: table t"));
+    browser.fill("Statements", "select pg_sleep(50)");
+    browser.press("Run");
+    let sleepers = || platform.sql(&project.uri, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'");
+    wait_until("the statement runs", MINUTE, || sleepers() == "1");
+    browser.press("Cancel");
+    wait_until("the statement is cancelled", MINUTE / 2, || sleepers() == "0");
+
+    browser.go("Restore");
+    browser.choose("Time (Asia/Katmandu)", &moment);
+    browser.go("Restore the branch");
+    browser.shows("Its state from before is in the branch main-before-");
+    assert_eq!(platform.sql(&project.uri, "table t"), "kept");
+
+    browser.go("Settings");
+    browser.fill("Suspend after seconds", "77");
+    browser.go("Save the endpoint");
+    assert_eq!(platform.get(&project.endpoint_path())["settings"]["suspend_seconds"], 77);
+
+    browser.go("forms");
+    browser.go("Keys");
+    browser.fill("What it is for", "ci");
+    browser.go("Create the key");
+    let (key, page) = (platform.caller(&browser.text("#secret")), text(&browser.eval("location.href")).to_string());
+    assert_eq!(key.get("/v1/me")["memberships"][0]["role"], "developer");
+    browser.open(&page);
+    assert!(!browser.text("body").contains(&key.token));
+    browser.press("Delete ci");
+    browser.go("Delete the key for good");
+    assert_eq!(key.call("GET", "/v1/me", Value::Null).0, 401);
+
+    browser.go("Members");
+    browser.fill("Email address", "ada@forms.test");
+    browser.go("Create the invitation");
+    platform.caller("").must("POST", "/v1/sign-up", json!({ "link": browser.text("#secret"), "password": PASSWORD }));
+    browser.go("Members");
+    browser.press("Change ada@forms.test");
+    browser.choose("Role of ada@forms.test", "viewer");
+    browser.go("Set the role");
+    assert_eq!(platform.get(&format!("{organisation}/members"))["members"][0]["role"], "viewer");
+
+    browser.go("Projects");
+    browser.go("shop");
+    browser.go("Settings");
+    for (typed, said) in [("shoe", "Nothing was changed"), ("shop", "shop is deleted")] {
+        browser.fill("Type its name to confirm", typed);
+        browser.go("Delete the project");
+        browser.shows(said);
+    }
+    check_stayed_at(&browser, &[&origin(platform)]);
+}

@@ -1,0 +1,48 @@
+//! Requests that no page of the console makes.
+
+use super::*;
+use ironpage_tests::platform::escaped;
+
+#[test]
+fn other_sites_cannot_use_a_session_and_links_lead_nowhere_else() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("requests");
+    let person = platform.person(&organisation, "ada@requests.test", "owner");
+    let credentials = format!("do=sign-in&email=ada@requests.test&password={}", escaped(PASSWORD));
+    let sign_in = |next: &str| {
+        platform.request("POST", &format!("/sign-in?next={}", escaped(next)), &[("Sec-Fetch-Site", "same-origin")], &credentials)
+    };
+    for next in ["//evil.test", "/\\evil.test", "https://evil.test", "/\t/evil.test", "/x\r\nSet-Cookie: a=b"] {
+        assert_eq!(sign_in(next).header("location"), Some("/"), "{next:?}");
+    }
+    let answer = sign_in("/account");
+    assert_eq!(answer.header("location"), Some("/account"));
+    assert!(answer.header("set-cookie").unwrap().ends_with("path=/; secure; httponly; samesite=lax"), "{answer:?}");
+    assert!(
+        answer
+            .header("content-security-policy")
+            .is_some_and(|policy| policy.starts_with("default-src 'none'") && !policy.contains("unsafe"))
+    );
+
+    use base64::Engine;
+    let cookie = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(json!(person.token).to_string());
+    let cookie = format!("other=ä; __Host-ironpage-session={cookie}");
+    let rename =
+        |from: (&str, &str)| platform.request("POST", "/account", &[("Cookie", &cookie), from], "do=name&name=Eve").status;
+    for from in
+        [("Sec-Fetch-Site", "cross-site"), ("Sec-Fetch-Site", "same-site"), ("Origin", "https://evil.test"), ("Accept", "*/*")]
+    {
+        assert_eq!(rename(from), 403, "{from:?}");
+    }
+    assert_eq!(person.get("/v1/me")["user"]["name"], "ada");
+    assert_eq!(rename(("Origin", "https://localhost")), 303);
+    assert_eq!(platform.request("GET", "/v1/me", &[("Cookie", &cookie)], "").status, 401, "the API takes no cookie");
+
+    // A name in a path or a form stays one name.
+    let page = |path: &str| platform.request("GET", path, &[("Cookie", &cookie)], "").status;
+    assert_eq!(
+        [page(&organisation[3..]), page("/organisations/default"), page("/organisations/..%2Fme"), page("/server")],
+        [200, 404, 404, 403]
+    );
+    assert!(platform.call("GET", "/projects/shop", &Value::Null).1.to_string().contains("/v1/openapi.json"));
+}
