@@ -14,6 +14,7 @@ mod status;
 pub mod storage;
 mod tenant;
 pub mod text;
+pub mod usage;
 
 pub use branch::{
     AddSafekeepers, Branch, BranchState, Branches, Created, Kind, Member, NewBranch, PatchBranch, Reset, ResetBranch, Restored,

@@ -4,7 +4,7 @@
 //! keys, and puts them into a `store`: `memory` layers in front of `layers` on disk. `service` answers endpoints and the command
 //! line. `reconstruct` builds pages from their versions in the store, natively or with the redo `worker`, a stock Postgres in a
 //! sandbox. `mirror` keeps a copy of everything in the bucket, from which `recovery` fills an empty directory. `room`
-//! evicts layers and limits writes, so that no disk fills up.
+//! evicts layers and limits writes, so that no disk fills up. `meter` records what each timeline stores and writes.
 //!
 //! The first core runs all of this. Other cores decode WAL, hold pages in memory, answer reads, flush and compact: see
 //! `store::parts` and `timeline::parts`. Cores only exchange messages, so nothing is locked.
@@ -18,6 +18,7 @@ pub mod ingest;
 pub mod layers;
 pub mod memory;
 pub mod metadata;
+pub mod meter;
 pub mod mirror;
 pub mod page;
 pub mod planted;

@@ -16,6 +16,8 @@ pub enum ApiError {
     BadRequest(String),
     #[error("{0} is too large to be read without Postgres: start an endpoint, drop what is unused, and run VACUUM FULL {0}")]
     CatalogTooLarge(&'static str),
+    #[error("cannot read the meter's log: {0}")]
+    Meter(ironpage_io::IoError),
     #[error("there is no {0} here: see /openapi.json")]
     NoRoute(String),
     #[error("this path does not support {method}, only {allow}")]
@@ -47,7 +49,7 @@ impl ApiError {
             ApiError::Branch(error) => status_and_code(error.refusal()),
             ApiError::Page(ReconstructError::Deleted { .. }) => status_and_code(Refusal::Conflict),
             ApiError::Page(error) if error.may_pass() => status_and_code(Refusal::Unavailable),
-            ApiError::Page(_) => status_and_code(Refusal::Internal),
+            ApiError::Page(_) | ApiError::Meter(_) => status_and_code(Refusal::Internal),
             ApiError::BadRequest(_) => (400, ApiCode::BadRequest),
             ApiError::CatalogTooLarge(_) => status_and_code(Refusal::Conflict),
             ApiError::NoRoute(_) => (404, ApiCode::NotFound),

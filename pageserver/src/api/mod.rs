@@ -17,6 +17,7 @@ mod status;
 mod tenants;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 pub use route::{ROUTES, Route};
 
@@ -87,6 +88,7 @@ impl Call<'_> {
             Endpoint::Bucket => self.bucket().await,
             Endpoint::Moves => self.moves(),
             Endpoint::Losses => self.losses().await,
+            Endpoint::TakeReadings => self.take_readings().await,
             Endpoint::OpenApi => {
                 self.query.none()?;
                 Ok(Response::new(200, OPENAPI.into()))

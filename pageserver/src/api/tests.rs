@@ -188,6 +188,15 @@ fn answers_have_the_fields_of_their_description() {
 }
 
 #[test]
+fn readings_have_the_fields_of_their_description() {
+    use ironpage_api::usage::{Reading, Readings, TakeReadings};
+    let (tenant_id, timeline, tenant, branch) = (TenantId([1; 16]), TimelineId([2; 16]), "t".into(), "b".into());
+    let reading = Reading { time: 1, tenant_id, timeline, tenant, branch, data_bytes: 2, history_bytes: 3, wal_bytes: 4 };
+    fits(&Readings { readings: vec![reading], census_at: Some(1), ..Readings::default() }, "Readings");
+    fits(&TakeReadings::default(), "TakeReadings");
+}
+
+#[test]
 fn every_refusal_has_a_code_of_the_description() {
     use Refusal::*;
     for refusal in [NotFound, Exists, BadRequest, HasChildren, OutOfRange, Conflict, Unavailable, Internal] {

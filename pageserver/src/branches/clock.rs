@@ -47,6 +47,12 @@ impl Clock {
         (self.believed, self.doubted_since) = ((wall_us, now), None);
         Now { earliest_us: wall_us, latest_us: wall_us }
     }
+
+    /// The time of day, or what it would be without the jump that is in doubt.
+    pub fn best_guess_us(&mut self, wall_us: i64, now: Instant) -> i64 {
+        let Now { earliest_us, latest_us } = self.read(wall_us, now);
+        if earliest_us == wall_us { latest_us } else { earliest_us }
+    }
 }
 
 #[cfg(test)]
@@ -69,6 +75,14 @@ mod tests {
         assert_eq!(read(&mut clock, YEAR, 40), (41, YEAR));
         assert_eq!(read(&mut clock, YEAR + 3599, 3639), (3640, YEAR + 3599));
         assert_eq!(read(&mut clock, YEAR + 3600, 3640), (YEAR + 3600, YEAR + 3600));
+    }
+
+    #[test]
+    fn the_best_guess_ignores_a_jump_in_either_direction() {
+        let mut clock = Clock::new(0, Instant::from_nanos(0), None);
+        let guesses = [(YEAR, 10), (-YEAR, 20), (31, 30)]
+            .map(|(wall, monotonic)| clock.best_guess_us(wall * 1_000_000, Instant::from_nanos(monotonic * 1_000_000_000)));
+        assert_eq!(guesses, [10_000_000, 20_000_000, 31_000_000]);
     }
 
     #[test]

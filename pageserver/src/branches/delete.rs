@@ -116,6 +116,9 @@ pub(crate) fn has_heir(state: &State, branch: &BranchRecord, counts: impl Fn(&Br
 impl Branches {
     /// Deletes a branch, and also everything below it if `children` allows that.
     pub async fn delete(&self, tenant: &str, branch: &str, children: Children) -> Result<Deletion, BranchError> {
+        if let Ok(all) = self.branch(tenant, branch).and_then(|top| subtree(&self.state(), &top, Going::Branch, children)) {
+            self.meter_last_wal(&all).await;
+        }
         let all = self.begin_delete(tenant, branch, children, |_| true).await?;
         if all.first().is_some_and(|top| has_heir(&self.state(), top, |_| true)) {
             return Ok(Deletion::GoesOn);
@@ -156,6 +159,9 @@ impl Branches {
 
     /// Deletes a tenant, and also its branches if `children` allows that.
     pub async fn delete_tenant(&self, tenant: &str, children: Children) -> Result<Deletion, BranchError> {
+        if let Ok(tenant) = self.tenant(tenant) {
+            self.meter_last_wal(&self.state().branches_of(tenant.id).cloned().collect::<Vec<_>>()).await;
+        }
         let make = |state: &State| {
             let tenant = find_tenant(state, tenant)?;
             let all: Vec<_> =
@@ -218,6 +224,7 @@ impl Branches {
     async fn remove(&self, branch: &BranchRecord) {
         let (tenant, timeline) = (branch.tenant, branch.timeline);
         self.wait_for_readers(branch).await;
+        self.meter_end(branch).await;
         let what = format!("branch '{}' ({})", branch.name, branch.timeline);
         until_done(&what, async || {
             let _permit = self.shared.file_removals.take().await;
@@ -321,10 +328,10 @@ impl Branches {
     }
 
     /// Removes directories that are left over because the last process ended between the deletion of a tenant and that of its
-    /// directory.
-    pub(super) async fn remove_dirs_of_gone_tenants(&self) -> Result<(), BranchError> {
+    /// directory. `names` are the entries of the data directory.
+    pub(super) async fn remove_dirs_of_gone_tenants(&self, names: &[String]) -> Result<(), BranchError> {
         let state = self.state();
-        for name in fs::read_dir(&self.shared.dir).await.map_err(MetadataError::from)? {
+        for name in names {
             if let Some(id) = name.parse().ok()
                 && state.tenant(id).is_none()
             {

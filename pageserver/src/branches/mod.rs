@@ -7,7 +7,7 @@
 
 mod aside;
 mod change;
-mod clock;
+pub(crate) mod clock;
 mod create;
 mod delete;
 mod error;
@@ -15,6 +15,7 @@ mod expiry;
 mod history;
 mod import;
 mod lease;
+mod metering;
 mod moves;
 mod notices;
 mod past;
@@ -39,6 +40,7 @@ pub(crate) use retention::micros;
 
 use crate::clean_stops::CleanStops;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Journal, MetadataError, Record, State, TenantRecord};
+use crate::meter::{self, Meter};
 use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::receiver;
@@ -106,8 +108,9 @@ const FORGETTINGS_MAX: usize = 64;
 impl Branches {
     /// Opens the metadata and the timelines it names. An empty directory is first filled from the bucket.
     /// Nothing is ingested before [`Branches::start`].
-    pub async fn open(config: TimelinesConfig, worker: Worker, pool: impl Into<Pool>) -> Result<Branches, BranchError> {
+    pub async fn open(mut config: TimelinesConfig, worker: Worker, pool: impl Into<Pool>) -> Result<Branches, BranchError> {
         let (dir, pool) = (config.dir.clone(), pool.into());
+        config.store.meter = Meter::default();
         ironpage_io::fs::create_durable_dir(&dir).await.map_err(MetadataError::from)?;
         Box::pin(recover(&config, &worker, &pool)).await.map_err(Box::new)?;
         let troubles = config.store.troubles.clone();
@@ -149,7 +152,11 @@ impl Branches {
         let branches = Branches { shared: Rc::new(shared) };
         branches.roll_back(&state).await?;
         branches.check_marks().await?;
-        branches.remove_dirs_of_gone_tenants().await?;
+        let names = ironpage_io::fs::read_dir(branches.dir()).await.map_err(MetadataError::from)?;
+        branches.remove_dirs_of_gone_tenants(&names).await?;
+        if names.iter().any(|name| name == meter::DIR_NAME) {
+            branches.start_meter(Meter::last_ledger(branches.dir()).await);
+        }
         Ok(branches)
     }
 

@@ -55,7 +55,7 @@ impl Branches {
                 old.name
             ),
         })?;
-        subtree(&state, &old, Going::Timeline, children)?;
+        self.meter_last_wal(&subtree(&state, &old, Going::Timeline, children)?).await;
         let steps = Steps { journalled: || fault::point("branch-reset-journalled"), made: || fault::point("branch-reset-made") };
         let made = self.make(parent, hidden_name(&old), old.kind, At::Head, &steps).await?;
         let until_us = self.end_of(&old).await;

@@ -1,6 +1,7 @@
 //! Limits of a store, and the place where it reports that it cannot flush.
 
 use crate::layers::CacheSizes;
+use crate::meter::Meter;
 use crate::mirror::BucketConfig;
 use ironpage_daemon::troubles::Troubles;
 use std::time::Duration;
@@ -30,6 +31,8 @@ pub struct StoreConfig {
     pub open_files_max: usize,
     /// Where the store reports that it cannot flush. The daemon's status shows this.
     pub troubles: Troubles,
+    /// Where the store reports the sizes of its files.
+    pub meter: Meter,
     /// Without a bucket, nothing is uploaded, evicted or trimmed.
     pub bucket: Option<BucketConfig>,
     /// The sequence of the first layer of a new store.
@@ -81,6 +84,7 @@ impl Default for StoreConfig {
             upkeep_period: Duration::from_secs(1),
             open_files_max: 2048,
             troubles: Troubles::default(),
+            meter: Meter::default(),
             bucket: None,
             first_sequence: 1,
         }

@@ -5,6 +5,7 @@ use super::base::Below;
 use super::new_files::NewFiles;
 use super::{Delay, Retained, Store, StoreError};
 use crate::layers::{Edit, LayerSet};
+use crate::meter::Sizes;
 use crate::planted::planted;
 use ironpage_daemon::error;
 use ironpage_io::fs::{self, File, Options};
@@ -86,7 +87,11 @@ impl Store {
         }
         let is_complete = inner.state.borrow().publish;
         if is_complete {
-            write_manifest(&inner.manifest_path, &manifest.encode()).await?;
+            let (meter, name) = (&inner.config.meter, (inner.timeline.tenant, inner.timeline.timeline));
+            meter.announce(name, || Sizes::of(&layers)).await;
+            let written = write_manifest(&inner.manifest_path, &manifest.encode()).await;
+            meter.published(name, || if written.is_ok() { Sizes::of(&layers) } else { Sizes::of(&self.layers()) });
+            written?;
         }
         let mut guard = inner.state.borrow_mut();
         let state = &mut *guard;

@@ -3,6 +3,7 @@
 mod ancestors;
 mod failures;
 mod imports;
+mod meter;
 mod restart;
 mod window;
 mod world;

@@ -57,6 +57,11 @@ impl Machine {
         self.cluster.set_clock_ahead(self.machine, ahead);
     }
 
+    /// Lets time pass while no pageserver runs.
+    pub fn rest(&mut self, time: Duration) {
+        self.cluster.run_for(time);
+    }
+
     /// Starts a pageserver, runs `test` in it, and cuts the power.
     pub fn run<T: 'static>(&mut self, test: impl AsyncFnOnce(&World) -> T + 'static) -> T {
         let (result, faults) = (Rc::new(RefCell::new(None)), Rc::new(Cell::default()));
