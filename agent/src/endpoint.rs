@@ -5,7 +5,7 @@ use crate::minder::Minder;
 use crate::record::{Record, Records};
 use crate::scaling::Share;
 use crate::sql::{self, Lender, Session};
-use crate::{Machine, POSTGRES_PORT, lock, pool, pooler, roles};
+use crate::{Machine, POSTGRES_PORT, lock, pool, pooler, quota, roles};
 use ironpage_agent_wire::{Code, Definition, Refusal, Report, State, Target};
 use ironpage_api::catalog::{Catalog, Role};
 use ironpage_host::process::Process;
@@ -157,6 +157,7 @@ impl Endpoint {
             return Err(Refusal::new(Code::Failed, format!("endpoint {} exists, and stays on its branch", old.id)));
         }
         self.save(|record| record.definition = new.clone()).map_err(refusal)?;
+        self.change(quota::suspend_if_outdated);
         if (old.pool, old.connections_max) != (new.pool, new.connections_max) {
             let (specification, _pooling) = (self.specification()?, lock(&self.pooling));
             pool::reload(&specification.paths, &new, &socket_dir(&specification)?).map_err(refusal)?;
@@ -172,7 +173,7 @@ impl Endpoint {
             definition: life.record.definition.clone(),
             state: life.state,
             message: life.message.clone(),
-            warnings: life.warnings.clone(),
+            warnings: [quota::warnings(&life.record.definition), life.warnings.clone()].concat(),
             millicpus: life.share.map(|share| share.millicpus),
             memory_mib: life.share.map(|share| share.memory_mib),
             last_used_at_us: used_at.and_then(|time| time.as_micros().try_into().ok()),
@@ -199,6 +200,9 @@ impl Endpoint {
             let why = life.message.clone().unwrap_or("it is not ready yet".into());
             if let Err(refusal) = allows(&life.record.definition) {
                 break Err(refusal);
+            }
+            if quota::suspend_if_outdated(&mut life) {
+                self.changed.notify_all();
             }
             match life.state {
                 _ if life.is_removed => break Err(Refusal::new(Code::NoEndpoint, format!("endpoint {id} was deleted"))),

@@ -4,8 +4,8 @@ use crate::activity::{self, Activity};
 use crate::endpoint::Endpoint;
 use crate::groups::{Group, Usage};
 use crate::scaling::{Load, Scaler};
-use crate::{lock, pool, sql};
-use ironpage_agent_wire::{Range, Size, State};
+use crate::{lock, pool, quota, sql};
+use ironpage_agent_wire::{Access, Range, Size, State};
 use ironpage_host::commands::{self, Stop};
 use ironpage_host::log::{self, Level};
 use ironpage_host::process::Process;
@@ -128,6 +128,7 @@ impl Minder<'_> {
         let left = Supervised::read(&self.specification.paths)?.map(|state| state.supervisor).filter(Process::is_alive);
         if left.is_none() {
             self.clear()?;
+            self.endpoint.save(|record| record.access = quota::access(&record.definition))?;
         }
         match self.begin_sizing() {
             Ok(sizing) => self.sizing = Some(sizing),
@@ -163,6 +164,7 @@ impl Minder<'_> {
                 life.message = None;
                 life.note_use(Duration::ZERO);
             }
+            quota::suspend_if_outdated(life);
             was != State::Running
         });
         // The first client should have the new Postgres to itself.
@@ -194,6 +196,8 @@ impl Minder<'_> {
     fn suspend_if_idle(&self, holds: Vec<String>, mut warnings: Vec<String>) {
         let mut life = self.endpoint.life();
         let after = life.record.definition.suspend_after_seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        let (after, holds) =
+            if life.record.access == Access::Closed { (Some(quota::CLOSED_IDLE), Vec::new()) } else { (after, holds) };
         let is_due = life.waiting == 0 && after.zip(life.last_used).is_some_and(|(after, used)| used.elapsed() >= after);
         let waits_for_storage = life.state == State::Starting && life.record.stays_awake;
         // From here on, new connections wait for the next start.

@@ -1,8 +1,9 @@
 //! What the agent keeps of each endpoint: one JSON file, which is replaced as a whole.
 
-use ironpage_agent_wire::{Definition, EndpointId};
+use ironpage_agent_wire::{Access, Definition, EndpointId};
 use ironpage_host::error::AtPath;
 use ironpage_host::files::{self, Lasting};
+use ironpage_host::runs::Runs;
 use ironpage_host::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -21,12 +22,15 @@ pub struct Record {
     pub number: u16,
     /// Whether something kept it awake when it last ran. If so, it starts together with the agent.
     pub stays_awake: bool,
+    /// What its quotas allowed at its last start.
+    #[serde(default)]
+    pub access: Access,
 }
 
 impl Record {
     pub fn new(definition: Definition, number: u16) -> Record {
         assert!(number < NUMBERS, "the caller has checked the number");
-        Record { format: FORMAT, definition, number, stays_awake: false }
+        Record { format: FORMAT, definition, number, stays_awake: false, access: Access::Full }
     }
 
     pub fn id(&self) -> &EndpointId {
@@ -41,6 +45,11 @@ pub struct Records(pub PathBuf);
 impl Records {
     fn path(&self, id: &EndpointId) -> PathBuf {
         self.0.join(format!("{id}.json"))
+    }
+
+    /// Where supervisors record for how long these endpoints ran.
+    pub fn runs(&self) -> Runs {
+        Runs(self.0.with_file_name("runs"))
     }
 
     pub fn ids(&self) -> Result<Vec<EndpointId>> {

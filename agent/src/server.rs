@@ -3,7 +3,7 @@
 use crate::endpoint::{Answer as Answered, Context, Endpoint, refusal};
 use crate::groups::Group;
 use crate::record::{NUMBERS, Record, Records};
-use crate::{Machine, lock, pool};
+use crate::{Machine, lock, pool, quota, runs};
 use ironpage_agent_wire::{Admission, Answer, Code, Definition, EndpointId, Gate, Range, Refusal, Request, Size};
 use ironpage_host::log::{self, Level};
 use ironpage_host::{commands, lease};
@@ -92,7 +92,8 @@ fn keep_awake(server: &Server) {
         for endpoint in server.all() {
             let mut life = endpoint.life();
             let is_due = life.ended_at.is_none_or(|at| at.elapsed() >= WAKE_AGAIN_AFTER) && !life.is_minded();
-            if is_due && life.record.stays_awake && life.record.definition.gate == Gate::Open && !life.is_removed {
+            let is_open = life.record.definition.gate == Gate::Open && quota::check_open(&life.record.definition).is_ok();
+            if is_due && life.record.stays_awake && is_open && !life.is_removed {
                 // The next round tries again.
                 let _ = endpoint.begin(&mut life);
             }
@@ -152,10 +153,13 @@ impl Server {
                 let role = endpoint.role(&name).or_else(|refusal| gate(&endpoint.record().definition).and(Err(refusal)))?;
                 let (connections_max, pooled_connections_max) = (definition.connections_max, definition.pool.clients_max);
                 let pool_keeps = crate::pooler::keeps(&definition.pool);
-                Answer::Admission(Admission { role, connections_max, pooled_connections_max, pool_keeps })
+                let warnings = quota::warnings(&definition);
+                Answer::Admission(Admission { role, connections_max, pooled_connections_max, pool_keeps, warnings })
             }
             Request::Connect { id, target } => {
-                return Ok((Answer::Connected, Some(self.find_unless_busy(role, &id)?.connect(target, &gate)?)));
+                // A client hears of quotas only here, after it has proved its password.
+                let allows = |it: &Definition| gate(it).and(if role == Role::Proxy { quota::check_open(it) } else { Ok(()) });
+                return Ok((Answer::Connected, Some(self.find_unless_busy(role, &id)?.connect(target, &allows)?)));
             }
             Request::Used { id, idle_ms } => {
                 self.find(role, &id)?.life().note_use(Duration::from_millis(idle_ms));
@@ -170,6 +174,8 @@ impl Server {
             Request::Report { id: Some(id) } => Answer::Reports(vec![self.find(role, &id)?.report()]),
             Request::Report { id: None } => Answer::Reports(self.all().iter().map(|endpoint| endpoint.report()).collect()),
             Request::Catalog { id } => Answer::Catalog(self.find(role, &id)?.catalog()?),
+            Request::Runs => Answer::Runs(runs::list(&self.context.records.runs()).map_err(refusal)?),
+            Request::ForgetRuns { ids } => self.context.records.runs().remove(&ids).map(done).map_err(refusal)?,
             Request::CreateTenant { name, postgres } => {
                 let postgres = postgres.map(|number| number.to_string().parse::<Major>()).transpose();
                 let postgres = postgres.map_err(|error| refusal(error.into()))?;

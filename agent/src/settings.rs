@@ -1,6 +1,7 @@
-//! Postgres's settings for an endpoint's size.
+//! Postgres's settings for an endpoint's size and quotas.
 
-use ironpage_agent_wire::{ADMINISTRATOR, Definition};
+use crate::record::Record;
+use ironpage_agent_wire::{ADMINISTRATOR, Access};
 
 /// Connections beyond the limits of the proxy and the pool. Postgres keeps them for superusers, so the agent and the control plane
 /// always get in.
@@ -8,10 +9,10 @@ const RESERVED_CONNECTIONS: u32 = 8;
 
 /// Shared buffers cannot change while Postgres runs, so they follow the smallest size. The other settings only allow or assume memory,
 /// and follow the largest size, to which the endpoint grows when it uses them.
-pub fn of(definition: &Definition) -> Vec<(&'static str, String)> {
+pub fn of(Record { definition, access, .. }: &Record) -> Vec<(&'static str, String)> {
     let (memory, mib) = (definition.size.memory_mib, |amount: u32| format!("{amount}MB"));
     let cpus = definition.size.millicpus.max.div_ceil(1000);
-    vec![
+    let mut settings = vec![
         ("shared_buffers", mib(memory.min / 4)),
         ("effective_cache_size", mib(memory.max / 4 * 3)),
         ("maintenance_work_mem", mib((memory.max / 16).min(2048))),
@@ -22,5 +23,7 @@ pub fn of(definition: &Definition) -> Vec<(&'static str, String)> {
         ("superuser_reserved_connections", RESERVED_CONNECTIONS.to_string()),
         // Unlike the options of a connection, this also reaches PgBouncer's, and may concern settings that only some versions have.
         ("ironpage.administrator", ADMINISTRATOR.into()),
-    ]
+    ];
+    settings.extend((*access == Access::ReadOnly).then(|| ("default_transaction_read_only", "on".into())));
+    settings
 }

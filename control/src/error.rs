@@ -85,7 +85,7 @@ impl From<wire::Error> for Error {
         match error.code() {
             // Reconciliation defines an endpoint that the agent lacks.
             wire::Code::Unavailable | wire::Code::NoEndpoint => Error::unavailable(error.to_string()),
-            wire::Code::Denied | wire::Code::Failed => Error::internal(error.to_string()),
+            wire::Code::Denied | wire::Code::OverQuota | wire::Code::Failed => Error::internal(error.to_string()),
         }
     }
 }

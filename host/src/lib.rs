@@ -41,6 +41,7 @@ pub mod process;
 pub mod programs;
 pub mod progress;
 mod readonly;
+pub mod runs;
 mod server;
 mod settings;
 mod settled;

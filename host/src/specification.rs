@@ -44,6 +44,8 @@ pub struct Confinement {
     pub settings: Vec<(&'static str, String)>,
     /// The credentials with which the supervisor serves metrics. Postgres must not have their key.
     pub metrics_credentials: Option<PathBuf>,
+    /// Where the supervisor records for how long Postgres ran. `None` if nobody pays for it.
+    pub runs: Option<crate::runs::Runs>,
 }
 
 /// Everything that a supervisor must know to run an endpoint.

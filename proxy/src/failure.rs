@@ -14,6 +14,7 @@ pub mod state {
     pub const INVALID_PASSWORD: &str = "28P01";
     pub const OUT_OF_MEMORY: &str = "53200";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";
+    pub const OVER_QUOTA: &str = "53400";
     pub const LIMIT_EXCEEDED: &str = "54000";
     pub const CANCELED: &str = "57014";
     pub const SHUTDOWN: &str = "57P01";

@@ -26,6 +26,10 @@ pub fn fatal(state: &str, text: &str) -> Vec<u8> {
     tagged(b'E', &[b"SFATAL\0VFATAL\0C", state.as_bytes(), b"\0M", text.replace('\0', " ").as_bytes(), b"\0\0"])
 }
 
+pub fn warning(text: &str) -> Vec<u8> {
+    tagged(b'N', &[b"SWARNING\0VWARNING\0C01000\0M", text.replace('\0', " ").as_bytes(), b"\0\0"])
+}
+
 /// A field of an ErrorResponse; empty if it is missing.
 pub fn error_field(body: &[u8], field: u8) -> &[u8] {
     body.split(|byte| *byte == 0).find_map(|text| text.strip_prefix(&[field])).unwrap_or_default()

@@ -120,6 +120,7 @@ async fn serve(client: &mut Client, guest: &mut Guest<'_>, kind: Kind) -> Result
     };
     let (mut backend, mut place) = stream::while_present(client, Box::pin(connect)).await?;
     let cancel = guest.proxy.cancels.register(&guest.id, &backend);
+    backend.welcome.extend(guest.admission.warnings.iter().flat_map(|text| message::warning(text)));
     let welcome = [std::mem::take(&mut backend.welcome), message::tagged(b'K', &[&cancel.key]), message::tagged(b'Z', &[b"I"])];
     stream::send(client, &welcome.concat()).await?;
 

@@ -1,6 +1,6 @@
 //! Asks the agent.
 
-use crate::{Admission, Answer, Code, Definition, EndpointId, Refusal, Report, Request, Target};
+use crate::{Admission, Answer, Code, Definition, EndpointId, Refusal, Report, Request, Runs, Target};
 use ironpage_api::catalog::Catalog;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::io::{self, IoSliceMut};
@@ -105,6 +105,17 @@ impl Agent {
 
     pub async fn create_tenant(&self, name: &str, postgres: Option<u32>) -> Result<(), Error> {
         self.tell(Request::CreateTenant { name: name.into(), postgres }).await
+    }
+
+    pub async fn runs(&self) -> Result<Runs, Error> {
+        match self.ask(Request::Runs).await? {
+            (Answer::Runs(runs), _) => Ok(runs),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn forget_runs(&self, ids: Vec<String>) -> Result<(), Error> {
+        self.tell(Request::ForgetRuns { ids }).await
     }
 
     async fn tell(&self, request: Request) -> Result<(), Error> {

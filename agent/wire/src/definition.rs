@@ -64,6 +64,36 @@ pub struct Definition {
     /// How many direct connections the proxy allows at once.
     pub connections_max: u32,
     pub pool: Pool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restrictions: Vec<Restriction>,
+}
+
+impl Definition {
+    /// The restrictions that apply at `now`, in seconds since 1970 UTC.
+    pub fn restrictions_at(&self, now: i64) -> impl Iterator<Item = &Restriction> {
+        self.restrictions.iter().filter(move |restriction| restriction.until.is_none_or(|until| now < until))
+    }
+}
+
+/// What follows from a quota that is used up, or nearly so.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Restriction {
+    pub access: Access,
+    /// For the endpoint's clients.
+    pub message: String,
+    /// When it ends even if the control plane is down, in seconds since 1970 UTC.
+    pub until: Option<i64>,
+}
+
+/// What the proxy's clients may do. Later variants are stricter.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Access {
+    #[default]
+    Full,
+    /// Transactions are read-only unless they ask for more, as they must in order to free space.
+    ReadOnly,
+    Closed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -32,6 +32,10 @@ pub enum Request {
     Catalog { id: EndpointId },
     /// Creates a tenant with a branch `main`, which has what initdb makes. `postgres` is a major version.
     CreateTenant { name: String, postgres: Option<u32> },
+    /// Asks for how long the endpoints have run.
+    Runs,
+    /// Deletes runs that have ended and are counted, durably.
+    ForgetRuns { ids: Vec<String> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -55,6 +59,7 @@ pub enum Answer {
     Admission(Admission),
     Reports(Vec<Report>),
     Catalog(Catalog),
+    Runs(Runs),
     Refused(Refusal),
 }
 
@@ -65,6 +70,29 @@ pub struct Admission {
     pub connections_max: u32,
     pub pooled_connections_max: u32,
     pub pool_keeps: Keeps,
+    /// What the client is told once it has proved its password.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Runs {
+    pub runs: Vec<Run>,
+    /// Whether some were left out. They come once these are forgotten.
+    pub has_more: bool,
+}
+
+/// The time from a start of an endpoint's Postgres to its end, or until now.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Run {
+    pub id: String,
+    /// The names that the pageserver knows.
+    pub tenant: String,
+    pub branch: String,
+    /// Seconds since 1970 UTC.
+    pub started_at: i64,
+    pub seconds: u64,
+    pub has_ended: bool,
 }
 
 /// What the endpoint's PgBouncer keeps for a client from one transaction to the next, besides a few settings.
@@ -122,6 +150,8 @@ pub enum Code {
     NoEndpoint,
     /// The client's address is not on the allow list, or the service may not ask this.
     Denied,
+    /// A quota keeps clients out.
+    OverQuota,
     /// Ask again soon: the gate is held, or the storage does not answer.
     Unavailable,
     /// Asking again will not help until somebody does what the message says.

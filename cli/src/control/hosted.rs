@@ -65,8 +65,9 @@ pub fn confinement(cluster: &Cluster, record: &Record) -> Confinement {
     Confinement {
         owner: owner(cluster, record),
         groups: groups(cluster).map(|groups| groups.of(record.id()).doors()).unwrap_or_default(),
-        settings: ironpage_agent::settings::of(&record.definition),
+        settings: ironpage_agent::settings::of(record),
         metrics_credentials: cluster.credentials(),
+        runs: (record.definition.tenant != ironpage_agent_wire::METADATA).then(|| records(cluster).runs()),
     }
 }
 

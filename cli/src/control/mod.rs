@@ -113,6 +113,7 @@ fn metadata_endpoint() -> Definition {
         allowed_networks: Vec::new(),
         connections_max: 20,
         pool: Pool::DEFAULT,
+        restrictions: Vec::new(),
     }
 }
 

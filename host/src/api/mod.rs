@@ -12,6 +12,7 @@ pub use ironpage_api::{
 use crate::error::{Error, Result};
 use ironpage_api::catalog::Catalog;
 use ironpage_api::moves::{Losses, Moves};
+use ironpage_api::usage::Readings;
 use ironpage_api::{
     AddSafekeepers, Branches, Failure, Moment, NewTenant, PatchBranch, PatchTenant, Reset, ResetBranch, Tenants, bucket,
 };
@@ -122,6 +123,11 @@ impl Api {
     pub fn losses(&self, lost: &BTreeSet<Member>) -> Result<Losses> {
         let lost: Vec<_> = lost.iter().map(Member::to_string).collect();
         self.ask(Method::Get, &format!("/v1/safekeepers/losses?lost={}", lost.join(",")), None)
+    }
+
+    /// The next page of the meter's readings. The pageserver may delete those before `after`.
+    pub fn take_readings(&self, after: Option<&str>) -> Result<Readings> {
+        self.ask(Method::Post, "/v1/usage", Some(serde_json::json!({ "after": after })))
     }
 
     pub fn tenants(&self) -> Result<Vec<Tenant>> {

@@ -5,6 +5,7 @@ use crate::commands::RELOAD;
 use crate::error::{Error, Result};
 use crate::paths::DataDir;
 use crate::process::Process;
+use crate::runs::Stopwatch;
 use crate::shared_memory::SharedMemory;
 use crate::state::Phase;
 use crate::sys::{PidFd, Woken};
@@ -36,7 +37,7 @@ impl Supervisor {
         let mut ready_since: Option<Instant> = None;
         let (mut stopping, mut shared_memory) = (false, None);
         let (mut ended_because, mut is_reload_due) = (None, false);
-        let mut log_checked = Instant::now();
+        let (mut log_checked, mut stopwatch) = (Instant::now(), None);
         loop {
             if ended_because.is_none()
                 && let Some(why) = pointless()
@@ -74,6 +75,7 @@ impl Supervisor {
                     if !stopping && postgres::is_ready(&data_dir.path, pid) {
                         let now = Instant::now();
                         ready_since = Some(now);
+                        stopwatch = Stopwatch::start(&self.endpoint, &self.state.supervisor);
                         bar_further_starts(data_dir);
                         let (programs, paths) = (self.programs.clone(), self.endpoint.paths.clone());
                         std::thread::spawn(move || server::save(&programs, &paths));
@@ -87,6 +89,7 @@ impl Supervisor {
                 }
             }
         }
+        drop(stopwatch);
         let status = child.wait().map_err(|source| Error::Program { program: self.programs.postgres("postgres"), source })?;
         self.state.postmaster = None;
         if ready_since.is_none() {

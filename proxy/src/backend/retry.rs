@@ -45,6 +45,7 @@ impl From<ironpage_agent_wire::Error> for Setback {
             Code::Unavailable => return Setback::Passing(error.to_string()),
             Code::NoEndpoint => state::REJECTED,
             Code::Denied => state::NOT_AUTHORIZED,
+            Code::OverQuota => state::OVER_QUOTA,
             Code::Failed => state::CANNOT_CONNECT,
         };
         Setback::Lasting(Failure::new(state, error.to_string()))
