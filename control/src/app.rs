@@ -4,6 +4,7 @@ use crate::accounts::limits::Counts;
 use crate::accounts::preferences::Preferences;
 use crate::error::{Error, Result};
 use crate::store::{Session, Store};
+use crate::usage::Metering;
 use ironpage_agent_wire::Agent;
 use ironpage_agent_wire::service::Settings;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -26,6 +27,7 @@ pub struct App {
     pub endpoint_locks: Locks,
     pub idempotency_locks: Locks,
     pub counters: Counters,
+    pub metering: Metering,
     pub preferences: watch::Sender<Preferences>,
     pub requests: Counts,
     pub wrong_passwords: Counts,
@@ -53,6 +55,7 @@ impl App {
             endpoint_locks: Locks::new(),
             idempotency_locks: Locks::new(),
             counters: Counters::default(),
+            metering: Metering::default(),
             preferences: watch::Sender::default(),
             requests: Counts::new(Duration::from_secs(60)),
             wrong_passwords: Counts::new(Duration::from_secs(15 * 60)),

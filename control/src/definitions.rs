@@ -88,6 +88,6 @@ pub fn of(row: &rows::Endpoint) -> Result<Definition> {
         allowed_networks: settings::networks(&wanted.allowed_ips)?,
         connections_max: wanted.max_connections,
         pool: Pool { mode, size: wanted.pool_size, clients_max: wanted.max_pooled_connections },
-        restrictions: Vec::new(),
+        restrictions: row.restrictions.clone(),
     })
 }

@@ -26,6 +26,7 @@ mod sql;
 mod storage;
 mod store;
 mod upkeep;
+mod usage;
 mod values;
 
 use anyhow::Context;

@@ -5,7 +5,7 @@ use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::operation::{Plan, worker};
 use crate::store::{Session, rows, schema};
-use crate::{check, definitions, storage};
+use crate::{check, definitions, fault, storage, usage};
 use ironpage_control_api::{BranchState, OperationKind};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
@@ -31,6 +31,7 @@ pub async fn run(app: &Arc<App>) -> Infallible {
             Ok(lock) => {
                 // Ready means that the endpoints are defined, if the agent is there at all.
                 let is_reconciled = tokio::time::timeout(RECONCILE_EVERY, reconcile(app)).await == Ok(true);
+                fault::of_usage(usage::begin(app)).await;
                 app.obstacle.send_replace(None);
                 log::write(Level::Info, "the control plane is ready");
                 notice::send(Notice::Status, "ready");
@@ -40,6 +41,7 @@ pub async fn run(app: &Arc<App>) -> Infallible {
                     never = worker::dispatch(app) => match never {},
                     never = expire(app) => match never {},
                     never = keep_reconciled(app, is_reconciled) => match never {},
+                    never = fault::of_usage(usage::keep_collecting(app)) => match never {},
                     never = tidy(app) => match never {},
                 }
             }

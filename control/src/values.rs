@@ -54,7 +54,7 @@ pub fn expiry(expires_at: Option<&str>, ttl_seconds: Option<u32>) -> Result<Opti
     Ok(time.map(|time| time.to_string()))
 }
 
-fn parse_time(text: &str) -> Result<Timestamp> {
+pub fn parse_time(text: &str) -> Result<Timestamp> {
     // jiff also takes the other forms of ISO 8601, in which these separators are missing.
     let is_rfc_3339 = matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'T' | b't', _, _, b':', _, _, b':', ..]);
     let help = "write it like 2026-03-01T12:00:00Z, and in a URL write + as %2B";

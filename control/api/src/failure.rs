@@ -26,7 +26,7 @@ pub struct Problem {
 /// | 404 | `not_found` |
 /// | 405 | `method_not_allowed` |
 /// | 408 | `timeout`: the request's body came too slowly |
-/// | 409 | `project_exists`, `branch_exists`, `endpoint_exists`, `role_exists`, `database_exists`, `protected`, `has_children`, `no_endpoint`, `idempotency_key_reused`, `conflict` |
+/// | 409 | `project_exists`, `branch_exists`, `endpoint_exists`, `role_exists`, `database_exists`, `protected`, `has_children`, `no_endpoint`, `idempotency_key_reused`, `over_quota`, `conflict` |
 /// | 413 | `too_large` |
 /// | 422 | `invalid`: a value cannot be used; `out_of_range`: the history has no such moment |
 /// | 429 | `busy`: the project has too many unfinished operations; `rate_limited`: try again after `Retry-After` seconds |
@@ -50,6 +50,7 @@ pub enum Code {
     HasChildren,
     NoEndpoint,
     IdempotencyKeyReused,
+    OverQuota,
     Conflict,
     TooLarge,
     Invalid,
@@ -74,7 +75,7 @@ impl Code {
             MethodNotAllowed => 405,
             Timeout => 408,
             ProjectExists | BranchExists | EndpointExists | RoleExists | DatabaseExists => 409,
-            Protected | HasChildren | NoEndpoint | IdempotencyKeyReused | Conflict => 409,
+            Protected | HasChildren | NoEndpoint | IdempotencyKeyReused | OverQuota | Conflict => 409,
             TooLarge => 413,
             Invalid | OutOfRange => 422,
             Busy | RateLimited => 429,

@@ -15,6 +15,7 @@ mod query;
 mod server;
 mod settings;
 mod sql;
+mod usage;
 mod user;
 
 pub use audit::*;
@@ -29,6 +30,7 @@ pub use query::*;
 pub use server::*;
 pub use settings::*;
 pub use sql::*;
+pub use usage::*;
 pub use user::*;
 
 use serde::{Deserialize, Deserializer};

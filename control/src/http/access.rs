@@ -54,6 +54,11 @@ pub fn need(action: &str) -> Option<Need> {
 
         "check" | "create_organisation" | "list_server_audit" | "get_settings" | "update_settings" => Need::Administrator,
         "list_users" | "update_user" | "delete_user" | "create_password_link" => Need::Administrator,
+
+        "get_prices" => Need::Caller,
+        "get_project_usage" | "get_organisation_usage" | "get_project_quotas" | "get_organisation_quotas" => Need::Role(Viewer),
+        "get_statement" => Need::Role(Admin),
+        "update_project_quotas" | "update_organisation_quotas" | "set_prices" => Need::Administrator,
         _ => return None,
     })
 }
@@ -96,6 +101,12 @@ pub async fn check(
     let role = match need {
         Need::Role(role) => role,
         Need::Branch => Developer,
+        // The handler and the audit log need the object that the path names.
+        Need::Administrator
+            if caller.is_administrator && ["organisation", "project"].iter().any(|it| input.path.contains_key(*it)) =>
+        {
+            Viewer
+        }
         _ => return check_kind(need, caller),
     };
     check_kind(Need::Caller, caller)?;

@@ -7,6 +7,7 @@ use crate::error::{Error, Result, found, quoted};
 use crate::operation::{Plan, Step};
 use crate::passwords::{self, Replace};
 use crate::store::{Session, rows};
+use crate::usage::quota;
 use crate::{names, settings, storage, values};
 use axum::Json;
 use ironpage_control_api::*;
@@ -87,6 +88,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     let (db, project) = call.lock_project().await?;
     check_name(&db, &project, &new.name).await?;
     db.branch(&project, &parent.id).await?.check_stays()?;
+    quota::check_creation(&db, quota::Owner::of(&project)).await?;
     let id = names::new_id("br")?;
     db.change(
         "INSERT INTO branches (id, storage_name, project_id, name, parent_id, protected, keeps_passwords, expires_at) \

@@ -252,6 +252,6 @@ impl Page {
     }
 }
 
-fn strange_cursor() -> Error {
+pub fn strange_cursor() -> Error {
     Error::invalid("the cursor is not the next_cursor of a page of this list")
 }

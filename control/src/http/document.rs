@@ -29,6 +29,7 @@ const PATH_PARAMETERS: &[(&str, &str, &str)] = &[
     ("endpoint", "The id of an endpoint.", "ep-9d2hx7k4wn"),
     ("role", "The name of a role.", "app"),
     ("database", "The name of a database.", "app"),
+    ("month", "A month of UTC.", "2026-01"),
     ("operation", "The id of an operation.", "op-w1r6b8n3fy"),
 ];
 
@@ -50,7 +51,7 @@ pub fn route(path: &str, method: &Method) -> &'static Value {
 /// Whether the route is answered with an operation.
 pub fn has_operation(path: &str, method: &str) -> bool {
     let is_safe = ["get", "head"].iter().any(|safe| method.eq_ignore_ascii_case(safe));
-    !is_safe && path.starts_with("/v1/projects") && !path.ends_with("/sql")
+    !is_safe && path.starts_with("/v1/projects") && !path.ends_with("/sql") && !path.ends_with("/quotas")
 }
 
 fn build() -> Value {

@@ -7,6 +7,7 @@ use crate::error::{Error, Result, quoted};
 use crate::operation::{Plan, Step};
 use crate::passwords::Replace;
 use crate::store::{Session, rows};
+use crate::usage::quota;
 use crate::{names, settings, storage, values};
 use axum::Json;
 use ironpage_agent_wire::{self as wire, Report, State};
@@ -164,7 +165,11 @@ pub async fn delete_endpoint(call: Call) -> Changed<Deleted> {
 #[utoipa::path(post, path = "/v1/projects/{project}/endpoints/{endpoint}/start", tag = "endpoints",
     responses((status = 200, description = "The endpoint runs.", body = EndpointChanged)))]
 pub async fn start_endpoint(call: Call) -> Changed<EndpointChanged> {
-    change(&call, async { lock(&call, OperationKind::StartEndpoint, Step::Wake).await.map(|(db, _, plan)| (db, plan)) }).await
+    let prepare = async {
+        let (db, endpoint, plan) = lock(&call, OperationKind::StartEndpoint, Step::Wake).await?;
+        quota::check_start(&endpoint).map(|()| (db, plan))
+    };
+    change(&call, prepare).await
 }
 
 /// Stop an endpoint

@@ -65,7 +65,7 @@ impl Visit {
         let input = Input::read(&route, &caller, &mut parts, body).await?;
         let mut scope = Scope::default();
         let allowed = match need {
-            Need::Role(_) | Need::Branch => {
+            Need::Role(_) | Need::Branch | Need::Administrator => {
                 let db = app.db().await?;
                 let earlier = input.earlier(&db).await?;
                 access::check(&db, need, &caller, &input, earlier.as_ref(), &mut scope).await

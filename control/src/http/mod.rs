@@ -23,6 +23,7 @@ mod roles;
 mod server;
 mod sign_in;
 mod sql;
+mod usage;
 mod users;
 
 pub use document::document;
@@ -88,6 +89,15 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(databases::delete_database))
         .routes(routes!(operations::list_operations))
         .routes(routes!(operations::get_operation))
+        .routes(routes!(usage::get_project_usage))
+        .routes(routes!(usage::get_organisation_usage))
+        .routes(routes!(usage::get_project_quotas))
+        .routes(routes!(usage::update_project_quotas))
+        .routes(routes!(usage::get_organisation_quotas))
+        .routes(routes!(usage::update_organisation_quotas))
+        .routes(routes!(usage::get_prices))
+        .routes(routes!(usage::set_prices))
+        .routes(routes!(usage::get_statement))
         .routes(routes!(sql::run_sql))
         .routes(routes!(sql::get_endpoint_metrics))
         .routes(routes!(sign_in::get_sign_in_ways))

@@ -5,6 +5,7 @@ use super::{Changed, branches, connection, endpoints, roles};
 use crate::error::{Error, Result, quoted};
 use crate::operation::{Plan, Step};
 use crate::store::{Session, rows};
+use crate::usage::quota;
 use crate::{names, passwords, settings, storage};
 use axum::Json;
 use ironpage_control_api::*;
@@ -74,6 +75,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     let db = call.app.db().await?.begin().await?;
     let organisation_id = &call.organisation()?.id;
     claim_name(&db, organisation_id, &new.name).await?;
+    quota::check_creation(&db, quota::Owner { organisation_id, project_id: None }).await?;
     call.remarks().project = Some((id.clone(), new.name.clone()));
     db.change(
         "INSERT INTO projects (id, name, protected, history_seconds, default_branch_id, first_role, first_database, endpoint_defaults, \

@@ -81,6 +81,7 @@ pub async fn get_metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     page.set(OPERATIONS, &[("outcome", "succeeded")], count(&counters.succeeded));
     page.set(OPERATIONS, &[("outcome", "failed")], count(&counters.failed));
     page.set(RETRIES, &[], count(&counters.retries));
+    app.metering.add_metrics(&mut page);
     if let Ok(db) = app.db().await {
         for (metric, query) in GAUGES {
             if let Ok([value]) = db.column::<f64>(query, &[]).await.as_deref() {

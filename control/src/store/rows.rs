@@ -3,7 +3,7 @@
 use super::Session;
 use crate::error::{Error, Result, quoted};
 use crate::values::Time;
-use ironpage_agent_wire::Moment;
+use ironpage_agent_wire::{Moment, Restriction};
 use ironpage_control_api::{BranchState, Code, EndpointSettings, ProjectState};
 use serde::Deserialize;
 
@@ -66,6 +66,7 @@ pub struct Endpoint {
     pub is_held: bool,
     pub moment: Option<Moment>,
     pub settings: EndpointSettings,
+    pub restrictions: Vec<Restriction>,
     pub created_at: Time,
 }
 

@@ -84,6 +84,15 @@ fn routes() -> Vec<(&'static str, Level, Value, u16)> {
         ("POST /v1/projects/{project}/endpoints/{endpoint}/start", Developer, NONE, 200),
         ("POST /v1/projects/{project}/endpoints/{endpoint}/stop", Developer, NONE, 200),
         ("DELETE /v1/projects/{project}/endpoints/{endpoint}", Developer, NONE, 200),
+        ("GET /v1/projects/{project}/usage", Viewer, NONE, 200),
+        ("GET /v1/projects/{project}/quotas", Viewer, NONE, 200),
+        ("PATCH /v1/projects/{project}/quotas", Administrator, json!({}), 200),
+        ("GET /v1/organisations/{organisation}/usage", Viewer, NONE, 200),
+        ("GET /v1/organisations/{organisation}/quotas", Viewer, NONE, 200),
+        ("PATCH /v1/organisations/{organisation}/quotas", Administrator, json!({}), 200),
+        ("GET /v1/organisations/{organisation}/statements/{month}", Admin, NONE, 409),
+        ("GET /v1/prices", Anybody, NONE, 200),
+        ("PUT /v1/prices", Administrator, json!({ "toml": "" }), 422),
         ("GET /metrics", Administrator, NONE, 200),
         ("GET /v1/check", Administrator, NONE, 200),
         ("GET /v1/audit", Administrator, NONE, 200),
@@ -153,7 +162,7 @@ impl Objects<'_> {
             .replace("{database}", "app")
             .replace("{month}", "2026-01")
             .replace("{invitation}", &self.invitation);
-        let waits = method != "GET" && path.starts_with("/v1/projects") && !path.ends_with("/sql");
+        let waits = method != "GET" && path.starts_with("/v1/projects") && !path.ends_with("/sql") && !path.ends_with("/quotas");
         (method.into(), path + if waits { "?wait=true" } else { "" })
     }
 
