@@ -1,7 +1,7 @@
 //! The verbs and options of the command line.
 
 use crate::cluster::{Cluster, INSTALLED_DIR, MAIN};
-use crate::remote::{accounts, catalog, checkout, connect, project};
+use crate::remote::{accounts, catalog, checkout, connect, project, usage};
 use crate::{
     api, branch, certs, config, control, endpoint, explain, moment, restore, s3, safekeeper, tenant, tokens, up, verify,
 };
@@ -93,6 +93,8 @@ pub enum Verb {
     },
     #[command(flatten)]
     Accounts(accounts::Verb),
+    #[command(flatten)]
+    Metering(usage::Verb),
     /// Tie this directory to a project, and write its connection strings to .env
     Link(checkout::LinkRequest),
     /// Switch this directory to a branch of its project, and write its connection strings to .env

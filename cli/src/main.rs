@@ -117,6 +117,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         | Verb::Logout
         | Verb::Project { .. }
         | Verb::Accounts(_)
+        | Verb::Metering(_)
         | Verb::Link(_)
         | Verb::Checkout(_)
         | Verb::Role(_)

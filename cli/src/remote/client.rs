@@ -21,9 +21,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A list may have this many pages of 1,000 items.
 const PAGES_MAX: usize = 1000;
 /// The server's advice names the fields of its API. Users of the command line need the options.
-const OPTIONS: [(&str, &str); 4] = [
+const OPTIONS: [(&str, &str); 5] = [
     ("recursive=true", "--recursive"),
     ("\"recursive\": true", "--recursive"),
+    ("\"backdate\": true", "--backdate"),
     ("keep_children=true", "--keep-children"),
     ("Set protected to false, or expires_at to null", "Add --unprotect or --no-ttl"),
 ];
@@ -51,6 +52,11 @@ impl Client {
 
     pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.read(self.request(&Method::GET, path, None, "")?)
+    }
+
+    /// For an answer that is not JSON.
+    pub fn get_text(&self, path: &str) -> Result<String> {
+        self.text_within(self.patience, &Method::GET, path, None, "")
     }
 
     /// All pages of a list whose items are in `field`.
@@ -124,12 +130,24 @@ impl Client {
         idempotency_key: Option<&str>,
         body: &str,
     ) -> Result<Value> {
+        let text = self.text_within(patience, method, path, idempotency_key, body)?;
+        serde_json::from_str(&text).map_err(|_| self.strange("its answer is not JSON"))
+    }
+
+    fn text_within(
+        &self,
+        patience: Duration,
+        method: &Method,
+        path: &str,
+        idempotency_key: Option<&str>,
+        body: &str,
+    ) -> Result<String> {
         let mut headers = vec![("authorization", self.authorization.as_str()), ("accept", "application/json")];
         headers.extend(idempotency_key.map(|key| ("idempotency-key", key)));
         let (mut failed_at, mut pause, mut has_told) = (None, PAUSE_MIN, false);
         loop {
             let why = match self.https.send(method, path, &headers, body) {
-                Ok((200..300, text)) => return serde_json::from_str(&text).map_err(|_| self.strange("its answer is not JSON")),
+                Ok((200..300, text)) => return Ok(text),
                 Ok((status, text)) => match serde_json::from_str(&text).map(|failure: Failure| failure.error) {
                     Ok(Problem { code: Code::Unavailable | Code::Busy | Code::RateLimited, message }) => printable(&message),
                     Ok(problem) => return Err(self.refusal(problem)),

@@ -24,6 +24,7 @@ pub mod settings;
 mod status;
 mod target;
 mod text;
+pub mod usage;
 
 use crate::arguments::{Arguments, Verb};
 use crate::error::{Error, Result};
@@ -48,7 +49,7 @@ impl Kind {
             Verb::Endpoint { verb: crate::endpoint::Verb::Supervise { .. } } => Kind::Machine,
             Verb::Branch { verb: crate::branch::Verb::Set { .. } } => Kind::ControlPlane,
             Verb::Project { .. } | Verb::Role(_) | Verb::Database(_) | Verb::Link(_) | Verb::Checkout(_) => Kind::ControlPlane,
-            Verb::Accounts(_) => Kind::ControlPlane,
+            Verb::Accounts(_) | Verb::Metering(_) => Kind::ControlPlane,
             Verb::Branch { .. } | Verb::Endpoint { .. } | Verb::Tenant { .. } | Verb::Status { .. } => Kind::Either,
             Verb::Psql { .. } | Verb::Connstr { .. } | Verb::Lsn { .. } | Verb::Timestamp { .. } => Kind::Either,
             Verb::Export { .. } => Kind::Either,
@@ -93,6 +94,7 @@ fn run_at(mut target: Target, verb: &Verb) -> Result<ExitCode> {
             return Ok(ExitCode::from(u8::from(*check && health == Health::Bad)));
         }
         Verb::Project { verb } => project::run(&target, verb)?,
+        Verb::Metering(verb) => usage::run(&target, verb)?,
         Verb::Accounts(verb) => accounts::run(&target, verb)?,
         Verb::Tenant { verb } => project::run(&target, &verb.into())?,
         Verb::Endpoint { verb } => endpoint::run(&scope()?, verb)?,
