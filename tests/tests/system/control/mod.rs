@@ -12,6 +12,7 @@ mod resting;
 mod setup;
 mod size;
 mod sleep;
+mod usage;
 
 use ironpage_tests::platform::text;
 use ironpage_tests::{Platform, Project};
