@@ -113,7 +113,7 @@ impl Log {
             used += line.len() as u64;
             match decode(line) {
                 Some(Line::Reading(reading)) => page.readings.push(reading),
-                Some(Line::Census { time }) => page.census_at = Some(time).filter(|_| damaged == 0),
+                Some(Line::Census { time }) => page.census_at = Some(time),
                 Some(Line::Announcement { .. }) => {}
                 None => damaged += 1,
             }

@@ -41,6 +41,8 @@ struct Running {
     /// The segment that is being written, with its durable length.
     end: RefCell<Option<Cursor>>,
     wants_census: Cell<bool>,
+    /// The last segment in which a reader has found damage. Its census may lack timelines that exist.
+    damaged: RefCell<Option<String>>,
     failure: RefCell<Option<String>>,
     changed: Notify,
 }
@@ -67,6 +69,7 @@ impl Meter {
             written: Cell::new(0),
             end: RefCell::default(),
             wants_census: Cell::new(false),
+            damaged: RefCell::default(),
             failure: RefCell::default(),
             changed: Notify::new(),
         });
@@ -127,10 +130,12 @@ impl Meter {
         let (mut page, damaged) = it.log.take(after, end).await?;
         if damaged > 0 {
             warn!("the meter's segment {} has {damaged} damaged lines; all timelines are read anew", page.segment);
+            it.damaged.replace(Some(page.segment.clone()));
             it.wants_census.set(true);
             self.write().await;
             page.has_more |= it.failure.borrow().is_none();
         }
+        page.census_at.take_if(|_| it.damaged.borrow().as_ref() == Some(&page.segment));
         let is_late = || it.end.borrow().is_none().then(|| "its disk is slow".to_string());
         Ok(Readings { failure: it.failure.borrow().clone().or_else(is_late), ..page })
     }

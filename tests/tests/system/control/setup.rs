@@ -40,6 +40,16 @@ fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
     let project = first.project("shop");
     let branch = first.branch(&project, &json!({ "name": "dev", "endpoint": { "max_connections": 7 } }));
     first.sql(&branch.uri, "create table t as select 5");
+    // The WAL of dev in all months, and the data that main has.
+    let used = |platform| {
+        let of = |name: &str| {
+            super::usage::usage(platform, &project.path, &format!("branch={name}&step=month&from=2020-01-01T00:00:00Z"))
+        };
+        let wal: u64 = of("dev").iter().map(|month| month["wal_bytes"].as_u64().unwrap()).sum();
+        (wal, of("main").last().unwrap()["data_bytes"].as_u64().unwrap())
+    };
+    first.suspend(&branch);
+    let (wal, data) = used(&first);
     wait_uploaded(&first.cluster);
     first.cluster.must(&["down"]);
 
@@ -49,6 +59,8 @@ fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
     fs::rename(first.cluster.dir.join("bucket"), &bucket).unwrap();
     restore(&cluster, &["--bucket", bucket.to_str().unwrap()], &["--tls"]);
     let second = Platform::on(cluster, &[]);
+    let (wal_now, data_now) = used(&second);
+    assert!(wal > 0 && wal_now == wal && data_now.abs_diff(data) < data / 4, "{wal} and {data} became {wal_now} and {data_now}");
     let uri = branch.uri.replace(&format!(":{}/", first.proxy_port()), &format!(":{}/", second.proxy_port()));
     assert_eq!(second.sql(&uri, "table t"), "5");
     assert_eq!(second.get(&branch.endpoint_path())["settings"]["max_connections"], 7);

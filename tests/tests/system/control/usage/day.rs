@@ -129,12 +129,13 @@ fn a_scripted_day_is_exact_although_the_control_plane_is_killed_around_its_commi
         assert!(status.code().is_none(), "point {point}: {status}");
     }
     let has_runs = || fs::read_dir(&runs).unwrap().count() > 1;
-    for point in [1, 2].into_iter().cycle().take(40).take_while(|_| has_runs()) {
-        let mut child = plane.env("IRONPAGE_USAGE_FAULT", (point + 1).to_string()).spawn().unwrap();
+    for point in [2, 3].into_iter().cycle().take(40).take_while(|_| has_runs()) {
+        let mut child = plane.env("IRONPAGE_USAGE_FAULT", point.to_string()).spawn().unwrap();
         wait_until("the control plane is killed or done", MINUTE, || child.try_wait().unwrap().is_some() || !has_runs());
         let _ = (child.kill(), child.wait());
     }
     let _ = (storage.kill(), storage.wait());
+    assert!(!has_runs(), "the kills have ended before the runs were counted");
     platform.start();
 
     let hours = usage(platform, ORGANISATION, &format!("{PERIOD}&step=hour&limit=7"));

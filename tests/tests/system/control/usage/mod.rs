@@ -11,7 +11,7 @@ use serde_json::Value;
 const ORGANISATION: &str = "/v1/organisations/default";
 
 /// All pages of the usage below `owner`, once nothing is missing from it.
-fn usage(platform: &Platform, owner: &str, query: &str) -> Vec<Value> {
+pub(super) fn usage(platform: &Platform, owner: &str, query: &str) -> Vec<Value> {
     let (mut all, mut cursor) = (Vec::new(), String::new());
     loop {
         let page = ironpage_tests::eventually("all usage is collected", super::MINUTE, || {
