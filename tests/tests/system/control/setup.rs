@@ -59,8 +59,12 @@ fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
     fs::rename(first.cluster.dir.join("bucket"), &bucket).unwrap();
     restore(&cluster, &["--bucket", bucket.to_str().unwrap()], &["--tls"]);
     let second = Platform::on(cluster, &[]);
+    // The archives of the old timelines count once. The restore has added layers for the WAL that was only in memory.
     let (wal_now, data_now) = used(&second);
-    assert!(wal > 0 && wal_now == wal && data_now.abs_diff(data) < data / 4, "{wal} and {data} became {wal_now} and {data_now}");
+    assert!(
+        wal > 0 && wal_now == wal && (data..2 * data).contains(&data_now),
+        "{wal} and {data} became {wal_now} and {data_now}"
+    );
     let uri = branch.uri.replace(&format!(":{}/", first.proxy_port()), &format!(":{}/", second.proxy_port()));
     assert_eq!(second.sql(&uri, "table t"), "5");
     assert_eq!(second.get(&branch.endpoint_path())["settings"]["max_connections"], 7);
