@@ -24,5 +24,10 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
         let unfinished = platform.get("/v1/projects/shop/branches/unfinished/connection");
         assert_eq!(platform.sql(text(&unfinished["uri"]), "table t"), "main");
         assert_eq!(platform.get("/v1/check")["differences"], json!([]));
+        // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
+        if note.ends_with("control-2026-12-26.txt") {
+            let usage = &platform.get("/v1/projects/shop/usage?branch=main&step=month")["usage"][0];
+            assert!(usage["data_bytes"].as_u64() > Some(1 << 20) && usage["wal_bytes"].as_u64() < Some(1 << 20), "{usage}");
+        }
     }
 }

@@ -3,10 +3,11 @@
 use super::{ORGANISATION, number, usage};
 use crate::control::{MINUTE, parent_of};
 use ironpage_tests::platform::text;
-use ironpage_tests::{Platform, Project, alive, signal, wait_until};
+use ironpage_tests::{Cluster, Platform, Project, alive, signal, wait_until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::TcpStream;
 use std::time::{Duration, SystemTime};
 
 const WRITE: &str = "create table if not exists t (v text); insert into t select md5(n::text) from generate_series(1, 5000) n";
@@ -128,4 +129,38 @@ fn usage_equals_the_clock_the_files_and_the_lsns_whichever_process_is_killed() {
     platform.must("POST", &format!("{}/endpoints/{}/start", main.path, text(&reader["endpoint"]["id"])), &Value::Null);
     wait_until("the reader's seconds count", MINUTE, || figure(platform, "compute_seconds")["main"] > before);
     assert_eq!(figure(platform, "stored_bytes").keys().collect::<Vec<_>>(), stored.keys().collect::<Vec<_>>());
+}
+
+#[test]
+fn a_deletion_counts_the_wal_that_the_pageserver_had_not_received() {
+    let cluster = Cluster::up("usage-last-wal");
+    assert_eq!(cluster.http("POST", "/v1/usage", "").status, 200);
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    let (mut session, start) = (cluster.session_on("dev"), lsn(&cluster.branch("dev").parent_lsn.unwrap()));
+    let mut write = |bytes: u32| {
+        session.must(&format!("select pg_logical_emit_message(true, '', repeat('x', {bytes}));"));
+        lsn(session.must("select pg_current_wal_flush_lsn();").trim())
+    };
+    // Afterwards the session needs no more pages.
+    write(1);
+    let pageserver = cluster.nth("pageserver", 0);
+    let mut restart = cluster.command_of(&pageserver);
+    cluster.kill(&pageserver);
+    let end = write(20 << 20);
+    cluster.must(&["endpoint", "stop", "dev", "--immediate"]);
+
+    let mut child = restart.spawn().unwrap();
+    wait_until("the pageserver listens", MINUTE, || pageserver.listen.iter().all(|address| TcpStream::connect(address).is_ok()));
+    let deleted = cluster.http("DELETE", "/v1/tenants/main/branches/dev", "");
+    let (mut last, mut page) = (Value::Null, json!({ "has_more": true }));
+    while page["has_more"] == true {
+        page = serde_json::from_str(&cluster.http("POST", "/v1/usage", &json!({ "after": page["cursor"] }).to_string()).body)
+            .unwrap();
+        last = page["readings"].as_array().unwrap().iter().rfind(|it| it["branch"] == "dev").cloned().unwrap_or(last);
+    }
+    let _ = (child.kill(), child.wait());
+    assert!(deleted.status < 300 && last["data_bytes"] == 0, "{}: {last}", deleted.body);
+    // Postgres may have logged its running transactions after the last commit.
+    assert!((end - start..end - start + 8192).contains(&number(&last["wal_bytes"])), "{last} instead of {}", end - start);
 }
