@@ -3,7 +3,7 @@
 use crate::backend::persist;
 use crate::failure::{Failure, state};
 use crate::greeting::{Method, Visitor};
-use crate::limits::{Attempt, STEP_TIME};
+use crate::limits::{Attempt, Brake, STEP_TIME};
 use crate::scram::server::{Exchange, Opening, mechanisms};
 use crate::scram::{self, Credentials, Verifier};
 use crate::stream::{self, Client};
@@ -33,14 +33,15 @@ pub async fn admit(proxy: &'static Proxy, visitor: &mut Visitor, claim: Claim<'_
         Method::Scram { binding } => {
             let (exchange, proof) =
                 timeout(STEP_TIME, challenge(visitor, verifier, binding.as_deref())).await.map_err(late)??;
-            let attempt = wait_for_brake(proxy, claim).await?;
-            let (credentials, signature) = decide(attempt, claim, &admission, exchange.finish(&proof)?)?;
+            let attempt = wait_for_brake(&proxy.scram_brake, claim).await?;
+            let (credentials, signature) = decide(attempt, claim, admission.role.as_ref(), exchange.finish(&proof))?;
             (credentials, message::authentication(message::SASL_FINAL, signature.as_bytes()))
         }
         Method::Password => {
             let request = [&visitor.startup.negotiation[..], &message::authentication(message::PASSWORD, &[])].concat();
             let response = timeout(STEP_TIME, ask(&mut visitor.client, &request, "password")).await.map_err(late)??;
             let (password, _) = message::string(&response).ok_or_else(|| Failure::violation("malformed password message"))?;
+            require(password)?;
             (check_password(proxy, claim, &admission, verifier, password).await?, Vec::new())
         }
     };
@@ -54,6 +55,7 @@ pub async fn admit_request(
     claim: Claim<'_>,
     password: &[u8],
 ) -> Result<(Admission, Credentials), Failure> {
+    require(password)?;
     let (admission, verifier) = look_up(proxy, claim).await?;
     let credentials = check_password(proxy, claim, &admission, verifier, password).await?;
     Ok((admission, credentials))
@@ -84,25 +86,34 @@ async fn check_password(
     verifier: Verifier,
     password: &[u8],
 ) -> Result<Credentials, Failure> {
+    let attempt = wait_for_brake(&proxy.http_brake, claim).await?;
+    decide(attempt, claim, admission.role.as_ref(), proxy.hasher.check(claim.id, verifier, password).await)
+}
+
+fn require(password: &[u8]) -> Result<(), Failure> {
     if password.is_empty() {
         return Err(Failure::new(state::INVALID_PASSWORD, "the connection has no password; add it to the connection string"));
     }
-    let attempt = wait_for_brake(proxy, claim).await?;
-    decide(attempt, claim, admission, proxy.hasher.check(claim.id, verifier, password).await?)
+    Ok(())
 }
 
-async fn wait_for_brake<'a>(proxy: &'a Proxy, claim: Claim<'_>) -> Result<Attempt<'a>, Failure> {
+async fn wait_for_brake<'a>(brake: &'a Brake, claim: Claim<'_>) -> Result<Attempt<'a>, Failure> {
     let braked = |_| Failure::new(state::NOT_AUTHORIZED, "too many failed logins come from this address; try again later");
-    timeout(STEP_TIME, proxy.brake.wait(claim.address, claim.id)).await.map_err(braked)
+    timeout(STEP_TIME, brake.wait(claim.address, claim.id)).await.map_err(braked)
 }
 
-/// `proof` is `None` if the password is wrong.
-fn decide<T>(attempt: Attempt, claim: Claim, admission: &Admission, proof: Option<T>) -> Result<T, Failure> {
-    let (Some(proof), Some(role)) = (proof, &admission.role) else {
-        return Err(Failure::new(state::INVALID_PASSWORD, format!("password authentication failed for user {:?}", claim.role)));
+/// `proof` is `Ok(None)` if the password is wrong. An error means that no password was checked, so it does not count as a guess.
+fn decide<T>(attempt: Attempt, claim: Claim, role: Option<&Role>, proof: Result<Option<T>, Failure>) -> Result<T, Failure> {
+    let outcome = match (proof, role) {
+        (Ok(Some(proof)), Some(role)) => check_role(role).map(|()| proof),
+        (Err(failure), _) => Err(failure),
+        (Ok(_), _) => {
+            let text = format!("password authentication failed for user {:?}", claim.role);
+            return Err(Failure::new(state::INVALID_PASSWORD, text));
+        }
     };
-    attempt.succeed();
-    check_role(role).map(|()| proof)
+    attempt.excuse();
+    outcome
 }
 
 /// Runs SCRAM up to the client's last message, and returns that.
@@ -138,4 +149,23 @@ fn check_role(role: &Role) -> Result<(), Failure> {
         return Err(Failure::new(state::NOT_AUTHORIZED, format!("role {name:?} is not permitted to log in")));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn only_wrong_passwords_count_as_guesses() {
+        let claim = Claim { id: &"ep-a".parse().unwrap(), role: "app", address: [192, 0, 2, 1].into() };
+        let busy = Failure::new(state::CANNOT_CONNECT_NOW, "the hasher is busy");
+        for (proof, is_braked) in [(Err(busy), false), (Ok(None::<()>), true)] {
+            let brake = Brake::default();
+            for _ in 0..10 {
+                decide(wait_for_brake(&brake, claim).await.unwrap(), claim, None, proof.clone()).unwrap_err();
+            }
+            assert_eq!(timeout(Duration::ZERO, wait_for_brake(&brake, claim)).await.is_err(), is_braked);
+        }
+    }
 }

@@ -8,10 +8,12 @@ pub mod state {
     pub const CANNOT_CONNECT: &str = "08001";
     pub const REJECTED: &str = "08004";
     pub const CONNECTION_LOST: &str = "08006";
+    pub const OUTCOME_UNKNOWN: &str = "08007";
     pub const PROTOCOL_VIOLATION: &str = "08P01";
     pub const NOT_SUPPORTED: &str = "0A000";
     pub const NOT_AUTHORIZED: &str = "28000";
     pub const INVALID_PASSWORD: &str = "28P01";
+    pub const TRANSACTION_ENDED: &str = "2D000";
     pub const OUT_OF_MEMORY: &str = "53200";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";
     pub const OVER_QUOTA: &str = "53400";

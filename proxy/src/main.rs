@@ -59,7 +59,9 @@ struct Proxy {
     /// Makes the salts of roles that do not exist.
     name_key: ring::hmac::Key,
     lobby: limits::Lobby,
-    brake: limits::Brake,
+    scram_brake: limits::Brake,
+    /// For HTTP and WebSockets. Any web page can send those from its visitor's address, which must not slow Postgres clients there.
+    http_brake: limits::Brake,
     hasher: hasher::Hasher,
     places: limits::Places,
     memory: limits::Memory,
@@ -89,7 +91,8 @@ fn run(dir: &Path) -> anyhow::Result<()> {
         identity: IdentityFile::open(dir, greeting::ALPN)?,
         name_key: ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &name_key),
         lobby: Default::default(),
-        brake: Default::default(),
+        scram_brake: Default::default(),
+        http_brake: Default::default(),
         hasher: hasher::Hasher::new(),
         places: Default::default(),
         memory: Default::default(),

@@ -42,7 +42,12 @@ impl<'a> Guest<'a> {
             };
             Failure::new(state::TOO_MANY_CONNECTIONS, format!("endpoint {} allows {limit} direct connections; {advice}", self.id))
         })?;
-        Ok((persist(&self.id, || self.log_in(Target::Postgres)).await?, place))
+        Ok((self.connect_to_postgres().await?, place))
+    }
+
+    /// The caller must hold a direct place.
+    pub async fn connect_to_postgres(&self) -> Result<Backend, Failure> {
+        persist(&self.id, || self.log_in(Target::Postgres)).await
     }
 
     pub async fn pooled_place(&self) -> Result<Place<'a>, Failure> {
@@ -107,11 +112,21 @@ impl<'a> Guest<'a> {
 
     async fn place(&self, purpose: Purpose, limit: u32) -> Option<Place<'a>> {
         for wait in PLACE_WAITS {
-            if let Some(place) = self.proxy.places.take(&self.id, purpose, limit) {
+            if let Some(place) = self.try_place(purpose, limit).await {
                 return Some(place);
             }
             sleep(wait).await;
         }
-        self.proxy.places.take(&self.id, purpose, limit)
+        self.try_place(purpose, limit).await
+    }
+
+    /// Idle sessions of SQL over HTTP give up their direct places.
+    pub async fn try_place(&self, purpose: Purpose, limit: u32) -> Option<Place<'a>> {
+        loop {
+            let place = self.proxy.places.take(&self.id, purpose, limit);
+            if place.is_some() || purpose != Purpose::Direct || !self.proxy.spares.close_one(&self.id).await {
+                return place;
+            }
+        }
     }
 }

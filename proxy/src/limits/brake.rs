@@ -23,23 +23,24 @@ pub struct Brake {
 
 type Pair = (IpAddr, EndpointId);
 
-/// The right to check one password. It counts as a failure unless it succeeds, so a client gains nothing by leaving early.
+/// The right to check one password. It counts as a failure unless it is excused, so a client gains nothing by leaving early.
 pub struct Attempt<'a> {
     brake: &'a Brake,
     pair: Pair,
-    has_succeeded: bool,
+    is_excused: bool,
     _turn: Turn<'a, Pair>,
 }
 
 impl Attempt<'_> {
-    pub fn succeed(mut self) {
-        self.has_succeeded = true;
+    /// The password was correct, or was not checked.
+    pub fn excuse(mut self) {
+        self.is_excused = true;
     }
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        if !self.has_succeeded {
+        if !self.is_excused {
             self.brake.failed(self.pair.0, &self.pair.1, Instant::now());
         }
     }
@@ -54,7 +55,7 @@ impl Brake {
         while let Some(delay) = self.delay(address, id, Instant::now()) {
             tokio::time::sleep(delay).await;
         }
-        Attempt { brake: self, pair, has_succeeded: false, _turn: turn }
+        Attempt { brake: self, pair, is_excused: false, _turn: turn }
     }
 
     fn delay(&self, address: IpAddr, id: &EndpointId, now: Instant) -> Option<Duration> {
@@ -102,7 +103,7 @@ mod tests {
     #[tokio::test]
     async fn an_abandoned_attempt_counts_as_a_failure() {
         let (brake, address, id) = (Brake::default(), IpAddr::from([192, 0, 2, 1]), "ep-a".parse().unwrap());
-        brake.wait(address, &id).await.succeed();
+        brake.wait(address, &id).await.excuse();
         assert!(lock(&brake.debts).is_empty());
         drop(brake.wait(address, &id).await);
         assert_eq!(lock(&brake.debts).len(), 1);

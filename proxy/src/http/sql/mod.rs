@@ -1,14 +1,16 @@
 //! `POST /sql`: one query or one transaction, from the password to the answer.
 //!
-//! [`headers`] and [`request`] read the request, and [`results`] and [`values`] write the answer, all without I/O. A [`session`]
-//! runs the queries. Requests to a pooled name reuse sessions, through [`spares`].
+//! [`headers`], [`request`] and [`keywords`] read the request, and [`results`] and [`values`] write the answer, all without I/O.
+//! A [`session`] runs the queries on its [`wire`]. Requests to a pooled name reuse sessions, through [`spares`].
 
 mod headers;
+mod keywords;
 mod request;
 mod results;
 mod session;
 mod spares;
 mod values;
+mod wire;
 
 pub use spares::Spares;
 
@@ -22,6 +24,7 @@ use crate::route::{self, Kind};
 use headers::{Login, Options};
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Incoming};
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{HeaderMap, Request, StatusCode};
 use request::Work;
 use session::Session;
@@ -33,7 +36,6 @@ use tokio::time::timeout;
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// Parsing a larger body takes long enough to delay other connections of the same thread.
 const QUICK_BYTES_MAX: usize = 256 << 10;
-const QUERY_TIME: Duration = Duration::from_secs(300);
 const DISCARD_TIME: Duration = Duration::from_secs(10);
 
 /// An admitted request.
@@ -59,7 +61,19 @@ impl AsRef<[u8]> for Counted {
 /// Every error has the status 400, because the driver reads the SQLSTATE and the other fields only then.
 pub async fn answer(caller: &Caller, request: Request<Incoming>) -> Reply {
     let (head, mut body) = request.into_parts();
-    let failure = match receive(caller, &head.headers, &mut body).await {
+    // The password comes before the body, so strangers take no memory.
+    let (guest, kind) = match admit(caller, &head.headers).await {
+        Ok(admitted) => admitted,
+        Err(failure) => {
+            discard(body).await;
+            // Each look-up at the agent then costs a stranger a TLS handshake, as it does a Postgres client.
+            let mut reply = reply::error(StatusCode::BAD_REQUEST, &failure);
+            reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            return reply;
+        }
+    };
+    caller.phase.send_replace(Phase::Admitted);
+    let failure = match receive(guest, kind, &head.headers, &mut body).await {
         Ok(job) => {
             // hyper drops this future when the client hangs up. The job has its own task, so that it can still cancel its query.
             let (sender, receiver) = oneshot::channel();
@@ -81,11 +95,8 @@ pub async fn discard(mut body: Incoming) {
     let _ = timeout(DISCARD_TIME, async { while let Some(Ok(_)) = body.frame().await {} }).await;
 }
 
-/// Checks the password before it reads the body, so strangers take no memory.
-async fn receive(caller: &Caller, headers: &HeaderMap, body: &mut Incoming) -> Result<Job, Failure> {
-    let (guest, kind) = admit(caller, headers).await?;
-    caller.phase.send_replace(Phase::Admitted);
-    let (options, mut share) = (Options::read(headers)?, caller.proxy.memory.share(&guest.id)?);
+async fn receive(guest: Guest<'static>, kind: Kind, headers: &HeaderMap, body: &mut Incoming) -> Result<Job, Failure> {
+    let (options, mut share) = (Options::read(headers)?, guest.proxy.memory.share(&guest.id)?);
     let late = |_| Failure::violation(format!("the client has not sent its request within {} s", STEP_TIME.as_secs()));
     let json = timeout(STEP_TIME, read_body(body, &mut share)).await.map_err(late)??;
     let parse = || Work::parse(&json, &options);
@@ -128,7 +139,9 @@ impl Job {
         let proxy = guest.proxy;
         let connect = async {
             match kind {
-                Kind::Direct => Ok((Session::open(&guest, None).await?, None)),
+                Kind::Direct => {
+                    guest.connect_directly(None).await.map(|(backend, place)| (Session::new(&guest, backend, place), None))
+                }
                 Kind::Pooled => proxy.spares.borrow(&guest).await.map(|(session, loan)| (session, Some(loan))),
             }
         };
@@ -140,15 +153,8 @@ impl Job {
                 return drop(client.send(reply::error(StatusCode::BAD_REQUEST, &failure)));
             }
         };
-        let queries = async {
-            timeout(QUERY_TIME, session.run(&work, &mut share)).await.unwrap_or_else(|_| {
-                let text =
-                    format!("the request was cancelled after {} s; use a WebSocket for long queries", QUERY_TIME.as_secs());
-                Err(Failure::new(state::CANCELED, text))
-            })
-        };
         // The errors of queries are not logged, because they can quote passwords and other data.
-        let (status, json) = match while_wanted(&mut client, queries).await {
+        let (status, json) = match while_wanted(&mut client, session.run(&work, &mut share)).await {
             Ok(json) => (StatusCode::OK, json),
             Err(failure) => (StatusCode::BAD_REQUEST, reply::describe(&failure).into()),
         };

@@ -1,6 +1,7 @@
 //! Turns the JSON of a request into messages for Postgres. Values stay text, so numbers keep all their digits.
 
 use super::headers::{Format, Options};
+use super::keywords::ends_transaction;
 use crate::failure::{Failure, state};
 use crate::message::tagged;
 use serde::Deserialize;
@@ -49,7 +50,13 @@ impl Work {
                     format!("a batch has more than {QUERIES_MAX} queries; split it"),
                 ));
             }
-            statements.push(Statement::new(serde_json::from_str(query.get()).map_err(malformed)?, options.format)?);
+            let body: Body = serde_json::from_str(query.get()).map_err(malformed)?;
+            if body.query.as_deref().is_some_and(ends_transaction) {
+                let problem = format!("query {} of the batch would end its transaction", statements.len() + 1);
+                let text = format!("{problem}, so nothing was run or committed; remove it, or send two batches");
+                return Err(Failure::new(state::TRANSACTION_ENDED, text));
+            }
+            statements.push(Statement::new(body, options.format)?);
             Ok(())
         })?;
         Ok(Work { begin: Some(options.begin.clone()), statements })

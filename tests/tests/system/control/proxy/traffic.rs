@@ -29,7 +29,7 @@ fn no_login_is_refused_while_the_endpoint_is_suspended_or_reset_again_and_again(
                 }
                 // A stop may interrupt the query of a request, but not its login.
                 for error in both(&project).map(|uri| super::http::query(platform, uri, "select").err()).iter().flatten() {
-                    assert!(error["code"] == "57P01" || error["code"] == "08006", "{error}");
+                    assert!(["57P01", "08006", "08007"].iter().any(|code| error["code"] == *code), "{error}");
                 }
             });
         }

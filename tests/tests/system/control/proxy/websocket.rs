@@ -11,7 +11,7 @@ use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
 
 /// Each write is one message.
-struct Tunnel(WebSocket<tls::Stream>, VecDeque<u8>);
+pub struct Tunnel(WebSocket<tls::Stream>, VecDeque<u8>);
 
 impl Read for Tunnel {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
@@ -51,7 +51,7 @@ fn open(platform: &Platform) -> Raw<Tunnel> {
 }
 
 /// Sends the login and a query in one message.
-fn pipeline(platform: &Platform, endpoint: &str, role: &str, password: &str, sql: &str) -> Raw<Tunnel> {
+pub fn pipeline(platform: &Platform, endpoint: &str, role: &str, password: &str, sql: &str) -> Raw<Tunnel> {
     let message = |tag: u8, text: &str| [vec![tag], sized(format!("{text}\0").as_bytes())].concat();
     let login = startup(0, &format!("user|{role}|database|app|options|endpoint={endpoint}|"));
     let mut client = open(platform);

@@ -2,9 +2,11 @@
 
 use super::super::limits::allow_all_files;
 use super::super::raw::{Raw, socket_from};
+use super::super::websocket::pipeline;
 use super::super::{PASSWORD, both, branch, change, in_database, with_login};
 use super::{assert_error, begin, connect, outcome, query, value};
 use crate::control::{MINUTE, is_root, state};
+use ironpage_tests::http::read_answer;
 use ironpage_tests::platform::as_role;
 use ironpage_tests::wait_until;
 use serde_json::json;
@@ -29,13 +31,12 @@ fn only_an_allowed_request_with_the_password_wakes_the_endpoint() {
     assert_error(ask(2, "postgresql://app:sesame/@localhost/app"), "08004", "must look like");
     assert_error(outcome(begin(platform, 1, &project.uri, &json!([]))), "08P01", "malformed");
 
-    // Ten guesses are free, and then one in half a second. The brake is the same for Postgres clients.
+    // Ten guesses are free, and then one in half a second.
     let begun = Instant::now();
     std::thread::scope(|scope| {
         (0..12).for_each(|_| drop(scope.spawn(|| assert_error(ask(5, &as_role(&project.uri, "app", "sesame")), "28P01", WRONG))));
     });
-    assert!(Raw::connect(platform, 5).log_in(&project.endpoint, "sesame").unwrap_err().contains("28P01"));
-    assert!(begun.elapsed() >= Duration::from_millis(1500), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
 
     change(platform, &project, json!({ "allowed_ips": ["127.0.0.3/32"] }));
     assert_error(ask(4, &project.pooled_uri), "28000", "127.0.0.4");
@@ -43,6 +44,37 @@ fn only_an_allowed_request_with_the_password_wakes_the_endpoint() {
     ask(3, &project.uri).unwrap();
     let log = std::fs::read_to_string(platform.cluster.dir.join("logs/proxy.log")).unwrap();
     assert!(["sesame", "horse", "panicked"].iter().all(|word| !log.contains(word)), "{log}");
+}
+
+#[test]
+fn postgres_logins_do_not_wait_behind_guesses_over_http_and_websockets() {
+    let (platform, project) = branch("http-brakes", json!({}));
+    let wrong = as_role(&project.uri, "app", "sesame");
+    // The brake needs 15 s for each of these two crowds.
+    let mut sockets: Vec<_> = (0..40).map(|_| pipeline(platform, &project.endpoint, "app", "sesame", "select")).collect();
+    let _requests: Vec<_> = (0..40).map(|_| begin(platform, 1, &wrong, &json!({ "query": "select" }))).collect();
+    sockets[0].assert_error(WRONG);
+    let begun = Instant::now();
+    let mut client = Raw::connect(platform, 1);
+    let challenge = client.challenge(&project.endpoint, "app").unwrap();
+    client.prove(&challenge, PASSWORD);
+    client.expect(b'R').unwrap();
+    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+}
+
+#[test]
+fn a_refused_request_ends_its_connection_and_an_empty_password_is_not_looked_up() {
+    let (platform, project) = branch("http-refused", json!({}));
+    // A look-up would find that this endpoint does not exist.
+    let missing = project.uri.replace(&project.endpoint, "ep-missing");
+    for (uri, password, words) in [(&missing, "", "no password"), (&missing, "x", "08004"), (&project.uri, "x", WRONG)] {
+        let (mut stream, uri) = (connect(platform, 8), as_role(uri, "app", password));
+        let request = format!("POST /sql HTTP/1.1\r\nHost: localhost\r\nNeon-Connection-String: {uri}\r\n\r\n");
+        stream.write_all(request.repeat(2).as_bytes()).unwrap();
+        let answer = read_answer(&mut stream);
+        assert_eq!(answer.header("connection"), Some("close"));
+        assert!(answer.body.contains(words) && !answer.body.contains("HTTP/1.1"), "{answer:?}");
+    }
 }
 
 #[test]

@@ -2,7 +2,9 @@
 
 mod logins;
 mod queries;
+mod quotas;
 mod sessions;
+mod transactions;
 
 use super::raw::socket_from;
 use ironpage_tests::http::{Answer, read_answer};

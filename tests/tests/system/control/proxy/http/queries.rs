@@ -78,6 +78,16 @@ fn a_request_that_exceeds_a_limit_or_copies_gets_an_error_and_changes_nothing() 
 }
 
 #[test]
+fn a_long_error_arrives_while_a_long_parameter_is_still_being_sent() {
+    let (platform, project) = branch("http-long-error", json!({}));
+    let (uri, long) = (&project.pooled_uri, "x".repeat(1 << 20));
+    let process = value(platform, uri, "select pg_backend_pid()");
+    let body = json!({ "query": format!("select $1, '{long}"), "params": [long] });
+    assert_error(post(platform, uri, &[], &body), "42601", "unterminated quoted string");
+    assert_eq!(value(platform, uri, "select pg_backend_pid()"), process);
+}
+
+#[test]
 fn browsers_get_their_preflight_and_other_requests_are_told_the_way() {
     let platform = Platform::shared();
     let ask = |line, headers: &[(&str, &str)]| read_answer(&mut send(connect(platform, 1), line, headers, ""));

@@ -73,6 +73,26 @@ fn direct_requests_are_refused_at_the_limit_and_pooled_ones_wait_their_turn() {
 }
 
 #[test]
+fn pooled_requests_wait_for_direct_places_and_idle_sessions_give_theirs_up() {
+    let (platform, project) = branch("http-places", json!({ "max_connections": 5, "pool_size": 2 }));
+    let log_in = || {
+        let mut client = Raw::connect(platform, 1);
+        client.log_in(&project.endpoint, PASSWORD).map(|_| client).unwrap()
+    };
+    let mut direct: Vec<_> = (0..5).map(|_| log_in()).collect();
+    let ask = json!({ "query": "select pg_backend_pid() as process" });
+    let crowd: Vec<_> = (0..4).map(|_| begin(platform, 1, &project.pooled_uri, &ask)).collect();
+    // The pooled requests have waited for as long as this one needs to give up.
+    assert_error(query(platform, &project.uri, "select"), "53300", "allows 5 direct connections");
+    direct.pop();
+    let processes: BTreeSet<_> =
+        crowd.into_iter().map(|stream| outcome(stream).unwrap()["rows"][0]["process"].as_i64()).collect();
+    assert_eq!(processes.len(), 1);
+    // An idle session has the last place now.
+    log_in();
+}
+
+#[test]
 fn a_client_that_hangs_up_cancels_its_query() {
     let (platform, project) = branch("http-cancel", json!({}));
     let mut observer = platform.session(&project.uri);
