@@ -43,7 +43,7 @@ impl Browser {
         for domain in ["Network", "Log", "Runtime", "Page"] {
             devtools.call(&format!("{domain}.enable"), json!({}));
         }
-        devtools.call("Emulation.setTimezoneOverride", json!({ "timezoneId": "Asia/Kathmandu" }));
+        devtools.call("Emulation.setTimezoneOverride", json!({ "timezoneId": "Asia/Kabul" }));
         devtools.call("Emulation.setFocusEmulationEnabled", json!({ "enabled": true }));
         let mut browser = Browser { devtools, hands, screenshots: std::env::var_os("IRONPAGE_SCREENSHOTS").map(PathBuf::from) };
         browser.set_screen(1280, "light");

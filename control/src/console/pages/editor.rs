@@ -10,6 +10,9 @@ use axum::http::Method;
 use ironpage_control_api::ScriptResult;
 use serde_json::json;
 
+/// Characters of a long line that are shown before an error.
+const BEFORE_MARK_MAX: usize = 30;
+
 pub async fn editor(visit: Visit) -> Page {
     #[derive(Template)]
     #[template(path = "editor.html")]
@@ -42,8 +45,10 @@ pub async fn editor(visit: Visit) -> Page {
 fn pointed_at(sql: &str, position: usize) -> Option<String> {
     let before: String = sql.chars().take(position.checked_sub(1)?).collect();
     let (number, column) = (before.matches('\n').count(), before.rsplit('\n').next()?.chars().count());
-    let (label, line) = (format!("Line {}: ", number + 1), sql.split('\n').nth(number)?.replace('\t', " "));
-    Some(format!("{label}{line}\n{}^", " ".repeat(label.len() + column)))
+    let skipped = column.saturating_sub(BEFORE_MARK_MAX);
+    let line: String = sql.split('\n').nth(number)?.replace('\t', " ").chars().skip(skipped).take(3 * BEFORE_MARK_MAX).collect();
+    let label = format!("Line {}: {}", number + 1, if skipped > 0 { "..." } else { "" });
+    Some(format!("{label}{line}\n{}^", " ".repeat(label.len() + column - skipped)))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
     run(&mut browser, "create table t as select 'kept'");
     // The field has whole seconds in the browser's zone. With 00 seconds, the browser would shorten its value.
     platform.sql(&project.uri, "select pg_sleep(case when extract(second from now()) > 58 then 3 else 1 end)");
-    let moment = platform.sql(&project.uri, r#"select to_char(now() at time zone 'Asia/Kathmandu', 'YYYY-MM-DD"T"HH24:MI:SS')"#);
+    let moment = platform.sql(&project.uri, r#"select to_char(now() at time zone 'Asia/Kabul', 'YYYY-MM-DD"T"HH24:MI:SS')"#);
     run(&mut browser, "drop table t");
     assert!(run(&mut browser, "select 1;\ntable t").contains("Line 2: table t"));
     browser.fill("Statements", "select pg_sleep(50)");
@@ -39,7 +39,7 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
     wait_until("the statement is cancelled", MINUTE / 2, || sleepers() == "0");
 
     browser.go("Restore");
-    browser.choose("Time (Asia/Katmandu)", &moment);
+    browser.choose("Time (Asia/Kabul)", &moment);
     browser.go("Restore the branch");
     browser.shows("Its state from before is in the branch main-before-");
     assert_eq!(platform.sql(&project.uri, "table t"), "kept");

@@ -52,7 +52,7 @@ fn every_page_escapes_names_passes_axe_and_fits_a_narrow_dark_screen() {
             let script = format!(
                 "select {literal} as \"<x-evil>\", null as empty; do $$begin raise notice '%', {literal}; end$$; select {literal}::int"
             );
-            assert_eq!(run(&mut browser, &script).matches(HOSTILE).count(), 6, "the error, its line, a notice and a value");
+            assert_eq!(run(&mut browser, &script).matches(HOSTILE).count(), 3, "the error, a notice and a value");
         }
         inspect(&mut browser);
         let links = browser.eval("[...document.links].filter(it => !it.download).map(it => it.pathname)");
