@@ -5,6 +5,7 @@
 
 mod api;
 mod assets;
+mod chart;
 mod cookie;
 mod field;
 mod frame;
@@ -44,9 +45,12 @@ pub fn router(api: Router) -> Router {
         .route("/organisations/{organisation}", with_forms(organisations::projects))
         .route("/organisations/{organisation}/members", with_forms(members::members))
         .route("/organisations/{organisation}/keys", with_forms(keys::keys))
+        .route("/organisations/{organisation}/usage", with_forms(usage::of_organisation))
+        .route("/organisations/{organisation}/statements/{month}/{format}", get(usage::statement))
         .route("/organisations/{organisation}/audit", get(audit::of_organisation))
         .route("/organisations/{organisation}/settings", with_forms(organisations::settings))
         .route("/projects/{project}", with_forms(project::branches))
+        .route("/projects/{project}/usage", with_forms(usage::of_project))
         .route("/projects/{project}/settings", with_forms(project::settings))
         .route(BRANCH, with_forms(branch::overview))
         .route(&format!("{BRANCH}/sql"), with_forms(editor::editor))
@@ -55,6 +59,7 @@ pub fn router(api: Router) -> Router {
         .route(&format!("{BRANCH}/restore"), with_forms(branch::restore))
         .route(&format!("{BRANCH}/settings"), with_forms(branch::settings))
         .route("/server", with_forms(server::users))
+        .route("/server/prices", with_forms(server::prices))
         .route("/server/settings", with_forms(server::settings))
         .route("/server/audit", get(audit::of_server))
         .route_layer(axum::middleware::from_fn_with_state(api.clone(), around))

@@ -14,3 +14,4 @@ pub mod project;
 pub mod server;
 pub mod sign_in;
 mod tree;
+pub mod usage;

@@ -43,13 +43,14 @@ pub async fn projects(visit: Visit) -> Page {
         projects: Vec<Project>,
         versions: Vec<u32>,
     }
-    let ((mut f, organisation, _), form) = (places::organisation(&visit).await?, &visit.form);
+    let ((mut f, organisation, path), form) = (places::organisation(&visit).await?, &visit.form);
     let create = async {
         let new = json!({ "name": form.text("name"), "organisation": organisation.id, "postgres_version": form.number::<u32>("version")? });
         let made = visit.api.operate(Method::POST, "/projects", new).await?;
         Ok(Done::saying("The project is ready.").at(format!("/projects/{}", made["project"]["id"].as_str().unwrap_or_default())))
     };
     visit.act(&mut f, create).await?;
+    places::warn_of_quotas(&visit, &mut f, &path).await;
     let projects = visit.api.list(&format!("/projects?organisation={}", organisation.id), "projects").await?;
     f.show(Shown { f: &f, projects, versions: Major::ALL.iter().map(|major| major.number()).collect() })
 }

@@ -3,11 +3,12 @@
 //! A page of an object has the object's path in the API, without `/v1`.
 
 use crate::console::frame::{Frame, Refusal};
+use crate::console::text;
 use crate::console::visit::Visit;
-use ironpage_control_api::{Branch, MemberRole, Organisation, Project};
+use ironpage_control_api::{Branch, MemberRole, Organisation, Project, Quotas};
 
 pub async fn server(visit: &Visit) -> Result<Frame, Refusal> {
-    let tabs = [("Users", ""), ("Audit log", "/audit"), ("Settings", "/settings")];
+    let tabs = [("Users", ""), ("Audit log", "/audit"), ("Prices", "/prices"), ("Settings", "/settings")];
     Ok(Frame { tabs: below("/server", tabs), role: MemberRole::Owner, ..visit.frame("Server").await? })
 }
 
@@ -15,7 +16,7 @@ pub async fn organisation(visit: &Visit) -> Result<(Frame, Organisation, String)
     let mut f = visit.frame("").await?;
     let organisation = enter(visit, &mut f, &visit.named("organisation")).await?;
     let path = format!("/organisations/{}", organisation.id);
-    f.tabs = below(&path, [("Projects", ""), ("Members", "/members"), ("Keys", "/keys")]);
+    f.tabs = below(&path, [("Projects", ""), ("Members", "/members"), ("Keys", "/keys"), ("Usage", "/usage")]);
     f.tabs.extend(below(&path, [("Audit log", "/audit")]).into_iter().filter(|_| organisation.role >= MemberRole::Admin));
     f.tabs.extend(below(&path, [("Settings", "/settings")]).into_iter().filter(|_| organisation.role == MemberRole::Owner));
     Ok((f, organisation, path))
@@ -27,7 +28,7 @@ pub async fn project(visit: &Visit) -> Result<(Frame, Project, String), Refusal>
     let organisation = enter(visit, &mut f, &project.organisation_id).await?;
     let path = format!("/projects/{}", project.id);
     descend(&mut f, format!("/organisations/{}", organisation.id), &project.name);
-    f.tabs = below(&path, [("Branches", "")]);
+    f.tabs = below(&path, [("Branches", ""), ("Usage", "/usage")]);
     f.tabs.extend(below(&path, [("Settings", "/settings")]).into_iter().filter(|_| organisation.role >= MemberRole::Admin));
     Ok((f, project, path))
 }
@@ -52,6 +53,12 @@ pub async fn branch(visit: &Visit) -> Result<(Frame, Branch, String), Refusal> {
     let is_offered = |(label, _): &(&str, &str)| f.is_developer() || !["SQL", "Restore", "Settings"].contains(label);
     f.tabs = below(&path, tabs.into_iter().filter(is_offered));
     Ok((f, branch, path))
+}
+
+/// Adds what the quotas of this organisation or project have to say. A page is useful without that.
+pub async fn warn_of_quotas(visit: &Visit, f: &mut Frame, path: &str) {
+    let quotas = visit.api.get::<Quotas>(&format!("{path}/quotas")).await.map(|found| found.quotas).unwrap_or_default();
+    f.warnings.extend(quotas.iter().filter_map(|quota| quota.message.as_deref()).map(text::sentence));
 }
 
 async fn enter(visit: &Visit, f: &mut Frame, organisation: &str) -> Result<Organisation, Refusal> {

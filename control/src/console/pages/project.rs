@@ -37,6 +37,8 @@ pub async fn branches(visit: Visit) -> Page {
         Ok(Done::saying("The branch is ready.").at(format!("{branches}/{}", made["branch"]["id"].as_str().unwrap_or_default())))
     };
     visit.act(&mut f, create).await?;
+    places::warn_of_quotas(&visit, &mut f, &format!("/organisations/{}", project.organisation_id)).await;
+    places::warn_of_quotas(&visit, &mut f, &path).await;
     let all: Vec<Branch> = api.list(&branches, "branches").await?;
     let endpoints: Vec<Endpoint> = api.list(&format!("{path}/endpoints"), "endpoints").await?;
     let states: BTreeMap<_, _> = endpoints.iter().map(|endpoint| (&endpoint.id, endpoint.state)).collect();

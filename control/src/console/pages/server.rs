@@ -7,7 +7,7 @@ use crate::console::visit::Fields;
 use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Join, MemberRole, Organisation, PasswordLink, Provider, ServerSettings, User};
+use ironpage_control_api::{Join, MemberRole, Organisation, PasswordLink, PriceList, PriceLists, Provider, ServerSettings, User};
 use serde_json::{Value, json};
 
 pub async fn users(visit: Visit) -> Page {
@@ -40,6 +40,20 @@ pub async fn users(visit: Visit) -> Page {
     };
     visit.act(&mut f, work).await?;
     f.show(Shown { f: &f, users: api.list("/users", "users").await? })
+}
+
+pub async fn prices(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "prices.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        lists: Vec<PriceList>,
+    }
+    let (mut f, api, form) = (places::server(&visit).await?, &visit.api, &visit.form);
+    let list = json!({ "toml": form.raw("toml"), "backdate": form.is_checked("backdate") });
+    let save = async { api.send::<Value>(Method::PUT, "/prices", list).await.map(|_| Done::saying("The price list is saved.")) };
+    visit.act(&mut f, save).await?;
+    f.show(Shown { f: &f, lists: api.get::<PriceLists>("/prices").await?.price_lists })
 }
 
 pub async fn settings(visit: Visit) -> Page {

@@ -23,8 +23,29 @@ fn walk(platform: &Platform, browser: &mut Browser, name: &str) {
     assert_eq!(platform.sql(&uri, "table answer"), "42");
 }
 
+/// This needs a server of its own, like the provider.
+fn bill(platform: &Platform, browser: &mut Browser) {
+    browser.go("Server");
+    browser.go("Prices");
+    browser
+        .fill("Prices in TOML", "currency = 'CHF'\ncompute_hour = 3600\ndata_gib_month = 0\nhistory_gib_month = 0\nwal_gib = 0");
+    browser.go("Save the price list");
+    browser.go("Organisations");
+    browser.go("default");
+    browser.go("Usage");
+    browser.shows(".00 CHF so far");
+    let csv = browser.eval("fetch(document.querySelector('[download]').href).then(answer => answer.text())");
+    assert!(text(&csv).contains("feature/cart"), "{csv}");
+    browser.press("Change the quotas");
+    browser.fill("GiB of data and history", "1.5");
+    browser.go("Save the quotas");
+    let quotas = platform.get("/v1/organisations/default/quotas");
+    let limits: Vec<_> = quotas["quotas"].as_array().unwrap().iter().filter_map(|quota| quota["limit"].as_u64()).collect();
+    assert_eq!(limits, [3 << 29]);
+}
+
 #[test]
-fn a_new_user_gets_to_a_first_query_with_the_mouse_and_with_the_keyboard_and_adds_a_provider() {
+fn a_new_user_gets_to_a_first_query_with_the_mouse_and_with_the_keyboard_and_sets_up_the_server() {
     let (platform, provider) = (Platform::up("console", &[]), Provider::start());
     platform.wait_healthy();
     let mut browser = browser(&platform, "first", Hands::Mouse);
@@ -36,6 +57,7 @@ fn a_new_user_gets_to_a_first_query_with_the_mouse_and_with_the_keyboard_and_add
     check_stayed_at(&browser, &[&origin(&platform)]);
 
     let (settings, editor) = (provider.settings(), text(&browser.eval("location.href")).to_string());
+    bill(&platform, &mut browser);
     browser.go("Server");
     browser.go("Settings");
     for (label, field) in

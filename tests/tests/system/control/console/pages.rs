@@ -18,6 +18,7 @@ fn every_page_escapes_names_passes_axe_and_fits_a_narrow_dark_screen() {
         platform.must("POST", &format!("{}/branches", project.path), &request);
     }
     platform.must("POST", &format!("{}/roles", branch.branch_path), &json!({ "name": "second" }));
+    administrator.must("PATCH", &format!("{organisation}/quotas"), json!({ "projects": 1, "stored_bytes": 1_u64 << 40 }));
     administrator.key(&organisation, json!({ "name": HOSTILE, "project": HOSTILE }));
     platform.invite(&organisation, &format!("{HOSTILE}@pages.test"), "viewer");
 
@@ -54,12 +55,15 @@ fn every_page_escapes_names_passes_axe_and_fits_a_narrow_dark_screen() {
             );
             assert_eq!(run(&mut browser, &script).matches(HOSTILE).count(), 3, "the error, a notice and a value");
         }
+        if path.ends_with("/usage") {
+            browser.shows("Compute time at most");
+        }
         inspect(&mut browser);
         let links = browser.eval("[...document.links].filter(it => !it.download).map(it => it.pathname)");
         let links = links.as_array().unwrap().iter().map(text).filter(|path| *path != "/").filter(is_own);
         waiting.extend(links.filter(|path| seen.insert(path.to_string())).map(String::from));
     }
-    assert!(seen.len() >= 19, "{seen:#?}");
+    assert!(seen.len() >= 22, "{seen:#?}");
     assert!(problems.is_empty(), "{}", problems.join("\n"));
     check_stayed_at(&browser, &[&origin(platform)]);
 }
