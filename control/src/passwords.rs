@@ -130,6 +130,13 @@ pub async fn find(db: &Session, branch_id: &str, role: &str, verifier: Option<&s
     Ok(known.into_iter().filter_map(|row| row.password).take(TRIED_MAX).find(|password| fits(password, verifier) == Some(true)))
 }
 
+/// Whether the password was generated for a protected branch. Its backups have it too, and children that keep passwords.
+pub async fn opens_protected(db: &Session, project_id: &str, password: &str) -> Result<bool> {
+    let query = "SELECT b.id FROM branches b JOIN passwords p ON p.branch_id = b.id \
+        WHERE b.project_id = $1 AND b.protected AND p.password = $2 LIMIT 1";
+    Ok(!db.column::<String>(query, &[&project_id, &password]).await?.is_empty())
+}
+
 /// Newest first.
 async fn rows(db: &Session, branch_id: &str) -> Result<Vec<Row>> {
     let query = "SELECT *, set_at IS NOT NULL AS is_set FROM passwords WHERE branch_id = $1 ORDER BY set_at DESC NULLS LAST";

@@ -7,9 +7,9 @@ use ironpage_agent_wire::{self as wire, Agent, EndpointId, Target};
 use ironpage_control_api::{Code, ScriptResult, SqlError, StatementResult};
 use std::net::IpAddr;
 use std::pin::pin;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::error::{DbError, ErrorPosition};
 use tokio_postgres::{AsyncMessage, CancelToken, Client, Config, NoTls, SimpleQueryMessage};
@@ -23,7 +23,11 @@ const NOTICES_MAX: usize = 100;
 const KEPT_BYTES_MAX: usize = 4 << 20;
 /// The client library holds a whole row in memory, however large it is. So the connection ends after this much.
 const READ_BYTES_MAX: u64 = 32 << 20;
-static SCRIPTS: Semaphore = Semaphore::const_new(32);
+const SCRIPTS_MAX: usize = 32;
+const SCRIPTS_OF_ORGANISATION_MAX: usize = 12;
+
+/// The organisation of each running script.
+static RUNNING: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 pub struct Login {
     pub endpoint: EndpointId,
@@ -33,8 +37,8 @@ pub struct Login {
     pub client: IpAddr,
 }
 
-pub async fn run(app: &App, login: Login, sql: &str) -> Result<ScriptResult> {
-    let _place = SCRIPTS.try_acquire().map_err(|_| Error::new(Code::Busy, "the server runs too many scripts. Try again"))?;
+pub async fn run(app: &App, organisation_id: &str, login: Login, sql: &str) -> Result<ScriptResult> {
+    let _place = Place::take(organisation_id)?;
     let agent = app.agent.as_proxy();
     let (from, to) = connect(&agent, &login).await?.into_split();
     let mut config = Config::new();
@@ -90,7 +94,32 @@ async fn connect(agent: &Agent, login: &Login) -> Result<tokio::net::UnixStream>
             }
             Err(error) if error.code() == wire::Code::Denied => return Err(Error::new(Code::Forbidden, error.to_string())),
             Err(error) if error.code() == wire::Code::Failed => return Err(Error::conflict(error.to_string())),
+            Err(error) if error.code() == wire::Code::OverQuota => return Err(Error::new(Code::OverQuota, error.to_string())),
             connected => return Ok(connected?),
+        }
+    }
+}
+
+struct Place<'a>(&'a str);
+
+impl Place<'_> {
+    fn take(organisation_id: &str) -> Result<Place<'_>> {
+        let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+        if running.len() >= SCRIPTS_MAX
+            || running.iter().filter(|id| *id == organisation_id).count() >= SCRIPTS_OF_ORGANISATION_MAX
+        {
+            return Err(Error::new(Code::Busy, "too many scripts are running. Try again"));
+        }
+        running.push(organisation_id.into());
+        Ok(Place(organisation_id))
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(index) = running.iter().position(|id| id == self.0) {
+            running.swap_remove(index);
         }
     }
 }

@@ -10,7 +10,7 @@ pub struct ServerSettings {
     pub url: String,
     /// Register this at the provider.
     pub redirect_uri: String,
-    /// For each user and each key, and for the strangers at each address. The administrator's key has no limit.
+    /// For each user with the user's keys, for each shared key, and for the strangers at each address. The administrator's key has no limit.
     pub requests_per_minute: u32,
     pub provider: Option<Provider>,
 }
@@ -43,7 +43,7 @@ pub struct Provider {
     pub issuer: String,
     #[schema(min_length = 1, max_length = 1024)]
     pub client_id: String,
-    /// Never shown. If it is left out, the present one stays, as long as the issuer and the client do.
+    /// Never shown. If it is left out, the present one stays. Another issuer or client needs it again.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 1024)]
     pub client_secret: Option<String>,

@@ -37,7 +37,9 @@ pub enum Credential {
     Session {
         hash: String,
     },
-    Key,
+    Key {
+        hash: String,
+    },
 }
 
 impl Caller {
@@ -58,6 +60,19 @@ impl Caller {
             _ if given.starts_with(secrets::KEY.as_bytes()) => of_key(&app.db().await?, &secrets::sha256(given)).await,
             _ => of_cluster(app, given),
         }
+    }
+
+    /// The same caller with the rights that it has now.
+    pub async fn refreshed(&self, db: &Session) -> Result<Caller> {
+        match &self.credential {
+            Credential::Session { hash } => of_session(db, hash.clone()).await,
+            Credential::Key { hash } => of_key(db, hash).await,
+            _ => Ok(self.clone()),
+        }
+    }
+
+    pub fn is_key(&self) -> bool {
+        matches!(self.credential, Credential::Key { .. })
     }
 
     /// `None` if the caller is an outsider there.
@@ -190,7 +205,7 @@ async fn of_key(db: &Session, hash: &str) -> Result<Caller> {
         user_id: key.user_id,
         project_id: key.project_id,
         memberships: [(key.organisation_id, role)].into(),
-        ..Caller::new(Credential::Key, &key.id, &name)
+        ..Caller::new(Credential::Key { hash: hash.into() }, &key.id, &name)
     })
 }
 

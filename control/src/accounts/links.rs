@@ -1,7 +1,7 @@
 //! One-time links: for an administrator, for an invitation, and for a new password. Having a link is the whole proof, because the
 //! server sends no mail.
 
-use super::{Caller, Credential, DEFAULT_ORGANISATION, secrets, users};
+use super::{Caller, DEFAULT_ORGANISATION, secrets, users};
 use crate::app::App;
 use crate::error::{Error, Result, quoted};
 use crate::names;
@@ -35,7 +35,7 @@ pub async fn make(app: &App, db: &Session, by: &Caller, email: &str, invitation:
     let (organisation_id, role) = invitation.map(|(id, role)| (id, role.name())).unzip();
     let (id, secret, expires_at) =
         (names::new_id("in")?, secrets::new(secrets::LINK)?, format!("{:.0}", Timestamp::now() + life));
-    let by_key_id = (by.credential == Credential::Key).then_some(&by.id);
+    let by_key_id = by.is_key().then_some(&by.id);
     db.change("DELETE FROM links WHERE email = $1 AND organisation_id IS NOT DISTINCT FROM $2", &[&email, &organisation_id])
         .await?;
     db.change(

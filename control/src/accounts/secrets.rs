@@ -26,6 +26,12 @@ pub fn new(prefix: &str) -> Result<String> {
     Ok(prefix.to_string() + &names::random_text(ALPHABET, 43)?)
 }
 
+/// Whether the text seems to contain a key, a session's token or a link.
+pub fn is_in(text: &str) -> bool {
+    let is_long = |rest: &str| rest.bytes().take_while(u8::is_ascii_alphanumeric).count() >= 32;
+    [KEY, SESSION, LINK, "ipk_"].iter().any(|prefix| text.split(prefix).skip(1).any(is_long))
+}
+
 /// In hexadecimal.
 pub fn sha256(bytes: impl AsRef<[u8]>) -> String {
     digest(&SHA256, bytes.as_ref()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()

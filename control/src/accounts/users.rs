@@ -35,12 +35,10 @@ impl Row {
 }
 
 impl Session {
-    /// Begins a transaction that changes organisations, users, members, links or keys. These run one at a time, so two owners
-    /// cannot remove each other, and a link cannot be used twice.
-    pub async fn begin_accounts(self) -> Result<Session> {
-        let db = self.begin().await?;
-        db.script(&format!("SELECT pg_advisory_xact_lock({LOCK})")).await?;
-        Ok(db)
+    /// Transactions that change organisations, users, members, links or keys run one at a time. So two owners cannot remove each
+    /// other, and a link cannot be used twice.
+    pub async fn lock_accounts(&self) -> Result<()> {
+        self.script(&format!("SELECT pg_advisory_xact_lock({LOCK})")).await
     }
 
     pub async fn user(&self, id_or_email: &str) -> Result<Row> {
@@ -64,10 +62,19 @@ impl Session {
         self.change("DELETE FROM links WHERE kind = 'password' AND email = $1", &[&user.email]).await.map(drop)
     }
 
-    /// A member keeps a higher role.
+    /// Ends the other ways into an account, which somebody else may have added.
+    pub async fn recover(&self, user: &Row) -> Result<()> {
+        self.change("UPDATE users SET issuer = NULL, subject = NULL WHERE id = $1", &[&user.id]).await?;
+        self.change("DELETE FROM links WHERE by_user_id = $1 AND email <> $2", &[&user.id, &user.email]).await?;
+        self.change("DELETE FROM keys WHERE user_id = $1", &[&user.id]).await.map(drop)
+    }
+
+    /// A member keeps a higher role. An open invitation ends, or the member could come back with it after a removal.
     pub async fn add_member(&self, organisation_id: &str, user_id: &str, role: MemberRole) -> Result<()> {
         let query = "SELECT role FROM members WHERE organisation_id = $1 AND user_id = $2";
         let role = self.column::<MemberRole>(query, &[&organisation_id, &user_id]).await?.into_iter().fold(role, Ord::max);
+        let statement = "DELETE FROM links WHERE organisation_id = $1 AND email = (SELECT email FROM users WHERE id = $2)";
+        self.change(statement, &[&organisation_id, &user_id]).await?;
         let statement = "INSERT INTO members (organisation_id, user_id, role) VALUES ($1, $2, $3) \
             ON CONFLICT (organisation_id, user_id) DO UPDATE SET role = $3";
         self.change(statement, &[&organisation_id, &user_id, &role.name()]).await.map(drop)

@@ -118,10 +118,8 @@ pub async fn check(
     }
     scope.require(role, "do this")?;
     // The answer to a repeated creation has the branch's present password.
-    match scope.branch.as_ref().filter(|branch| branch.protected && (need == Need::Branch || earlier.is_some())) {
-        Some(branch) => scope.require(Admin, &format!("change the protected branch {} or connect to it", quoted(&branch.name))),
-        None => Ok(()),
-    }
+    let guarded = scope.branch.as_ref().filter(|_| need == Need::Branch || earlier.is_some());
+    guarded.map_or(Ok(()), |branch| scope.check_protection(branch))
 }
 
 /// The needs that concern no organisation.
@@ -173,6 +171,11 @@ async fn of_organisation(db: &Session, caller: &Caller, input: &Input, scope: &m
 }
 
 impl Scope {
+    pub fn check_protection(&self, branch: &rows::Branch) -> Result<()> {
+        let what = format!("change the protected branch {} or connect to it", quoted(&branch.name));
+        if branch.protected { self.require(Admin, &what) } else { Ok(()) }
+    }
+
     /// `what` completes "you need the role ... to".
     pub fn require(&self, needed: MemberRole, what: &str) -> Result<()> {
         match self.role {

@@ -1,6 +1,7 @@
 //! The audit log: its entries, and its routes.
 
 use super::call::Call;
+use crate::accounts::secrets;
 use crate::error::Result;
 use crate::names;
 use crate::values::Time;
@@ -13,6 +14,7 @@ use serde_json::{Map, Value};
 
 /// The log leaves out every text whose field has one of these in its name. SQL often contains passwords and data.
 const SECRET_FIELDS: [&str; 3] = ["password", "secret", "sql"];
+const HIDDEN: &str = "(not recorded)";
 /// A longer text is cut off.
 const TEXT_CHARACTERS_MAX: usize = 300;
 
@@ -31,7 +33,7 @@ pub struct Entry(String);
 
 impl Entry {
     /// The entry is durable before the request has any effect, so no crash hides a change.
-    pub async fn begin(call: &Call, action: &str) -> Result<Entry> {
+    pub async fn begin(call: &Call, action: &str, allowed: &Result<()>) -> Result<Entry> {
         let (id, caller, scope) = (names::new_id("au")?, &call.caller, &call.scope);
         let (actor_id, actor) = (!caller.id.is_empty()).then_some((&caller.id, &caller.name)).unzip();
         let (project_id, project) = scope.project.clone().unzip();
@@ -39,8 +41,9 @@ impl Entry {
         let branch = scope.branch.iter().map(|branch| format!("branch {}", branch.name));
         let target =
             branch.chain(others.map(|(kind, name)| format!("{kind} {}", shortened(name)))).collect::<Vec<_>>().join(", ");
-        // The whole body of a sign-in is secret: people also type their password where the address belongs.
-        let given = [&call.input.query, &call.input.body].into_iter().filter(|_| actor_id.is_some());
+        // The whole body of a sign-in is secret: people also type their password where the address belongs. The body of a
+        // refused request is left out so that a viewer cannot fill the log.
+        let given = [&call.input.query, &call.input.body].into_iter().filter(|_| actor_id.is_some() && allowed.is_ok());
         let fields = given.filter_map(Value::as_object).flatten().filter(|(name, _)| !["wait", "link"].contains(&name.as_str()));
         let details = without_secrets(&Value::Object(fields.map(|(name, value)| (name.clone(), value.clone())).collect()));
         let statement = "INSERT INTO audit (id, actor_id, actor, address, action, organisation_id, project_id, project, target, details) \
@@ -80,7 +83,7 @@ impl Entry {
 fn without_secrets(value: &Value) -> Value {
     let field = |(name, value): (&String, &Value)| match value.is_string() && SECRET_FIELDS.iter().any(|word| name.contains(word))
     {
-        true => (name.clone(), "(not recorded)".into()),
+        true => (name.clone(), HIDDEN.into()),
         false => (name.clone(), without_secrets(value)),
     };
     match value {
@@ -91,7 +94,11 @@ fn without_secrets(value: &Value) -> Value {
     }
 }
 
+/// People paste a key where its id belongs, above all when it has leaked.
 fn shortened(text: &str) -> String {
+    if secrets::is_in(text) {
+        return HIDDEN.into();
+    }
     text.chars().take(TEXT_CHARACTERS_MAX).chain(text.chars().nth(TEXT_CHARACTERS_MAX).map(|_| '…')).collect()
 }
 

@@ -53,7 +53,7 @@ pub async fn create_branch(call: Call) -> Changed<BranchCreated> {
     };
     drop(db);
     let (connection, endpoint) = match endpoint {
-        Some(row) => (connection::if_any(app, &project, &branch, &row).await?, Some(endpoints::shown(app, row).await)),
+        Some(row) => (connection::if_any(&call, &project, &branch, &row).await?, Some(endpoints::shown(app, row).await)),
         None => (None, None),
     };
     Ok((status, Json(BranchCreated { branch: shown(app, branch).await, endpoint, connection, operation: operation.shown() })))

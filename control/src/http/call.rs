@@ -154,6 +154,16 @@ impl Call {
         Ok((project, branch))
     }
 
+    /// Begins the transaction of a change of accounts. A caller who has just lost a role must not use it to get it back.
+    pub async fn lock_accounts(&self) -> Result<Session> {
+        let db = self.app.db().await?.begin().await?;
+        db.lock_accounts().await?;
+        let now = self.caller.refreshed(&db).await?;
+        let has_lost = now.is_administrator < self.caller.is_administrator
+            || self.scope.organisation.as_ref().is_some_and(|organisation| now.role_in(&organisation.id) < self.scope.role);
+        if has_lost { Err(Error::new(Code::Forbidden, "your role has just changed")) } else { Ok(db) }
+    }
+
     /// Begins the transaction of a change in the project that the path names.
     pub async fn lock_project(&self) -> Result<(Session, rows::Project)> {
         let db = self.app.db().await?.begin().await?;
@@ -162,11 +172,12 @@ impl Call {
         Ok((db, project))
     }
 
-    /// The same for a change of a branch.
+    /// The same for a change of a branch. It may have been protected since the gate looked.
     pub async fn lock_branch(&self) -> Result<(Session, rows::Project, rows::Branch)> {
         let (db, project) = self.lock_project().await?;
         let branch = db.branch(&project, self.named("branch")).await?;
         branch.check_stays()?;
+        self.scope.check_protection(&branch)?;
         Ok((db, project, branch))
     }
 
@@ -221,7 +232,8 @@ impl Call {
 
     pub fn page(&self) -> Result<Page> {
         let Paging { limit, cursor } = self.query()?;
-        let decode = |cursor: String| String::from_utf8(URL_SAFE_NO_PAD.decode(cursor).ok()?).ok();
+        let decode =
+            |cursor: String| String::from_utf8(URL_SAFE_NO_PAD.decode(cursor).ok()?).ok().filter(|key| !key.contains('\0'));
         let after = cursor.filter(|cursor| !cursor.is_empty()).map(|cursor| decode(cursor).ok_or_else(strange_cursor));
         Ok(Page { limit: limit.unwrap_or(PAGE_DEFAULT) as usize, after: after.transpose()? })
     }

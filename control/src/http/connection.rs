@@ -2,14 +2,13 @@
 
 use super::call::Call;
 use super::{branches, databases, roles};
-use crate::app::App;
 use crate::error::{Error, Result, quoted};
 use crate::store::rows;
 use crate::{names, passwords, storage};
 use axum::Json;
 use ironpage_agent_wire::POOLED_SUFFIX;
 use ironpage_agent_wire::service::Settings;
-use ironpage_control_api::{BranchState, Code, Connection, ConnectionChoice};
+use ironpage_control_api::{BranchState, Code, Connection, ConnectionChoice, MemberRole};
 
 /// Get a branch's connection string
 ///
@@ -24,29 +23,30 @@ pub async fn get_connection(call: Call) -> Result<Json<Connection>> {
     if endpoint.branch_id != branch.id {
         return Err(Error::not_found(format!("endpoint {id} belongs to branch {}", quoted(&endpoint.branch))));
     }
-    of(&call.app, &project, &branch, &endpoint, &choice).await.map(Json)
+    of(&call, &project, &branch, &endpoint, &choice).await.map(Json)
 }
 
 /// The connection string in the answer to a creation. `None` if no role or no database suggests itself.
 pub async fn if_any(
-    app: &App,
+    call: &Call,
     project: &rows::Project,
     branch: &rows::Branch,
     endpoint: &rows::Endpoint,
 ) -> Result<Option<Connection>> {
-    match of(app, project, branch, endpoint, &ConnectionChoice::default()).await {
+    match of(call, project, branch, endpoint, &ConnectionChoice::default()).await {
         Err(Error { code: Code::NotFound | Code::Conflict, .. }) => Ok(None),
         result => result.map(Some),
     }
 }
 
 pub async fn of(
-    app: &App,
+    call: &Call,
     project: &rows::Project,
     branch: &rows::Branch,
     endpoint: &rows::Endpoint,
     choice: &ConnectionChoice,
 ) -> Result<Connection> {
+    let app = &call.app;
     let (mut role, mut database) = (project.first_role.clone(), project.first_database.clone());
     // Until its operation ends, the branch may lack its data, or have its parent's passwords. Clients wait until then.
     let will_get_passwords = matches!(branch.state, BranchState::Creating | BranchState::Resetting)
@@ -66,7 +66,22 @@ pub async fn of(
             None => None,
         }
     };
+    if is_withheld(call, &project.id, password.as_deref()).await? {
+        let note = format!(
+            "role {} has the password of a protected branch, which only admins get. Reset it on this branch",
+            quoted(&role)
+        );
+        return Ok(Connection { note: Some(note), ..connection(&app.settings, &endpoint.id, database, role, None) });
+    }
     Ok(connection(&app.settings, &endpoint.id, database, role, password))
+}
+
+/// Every answer with a password asks this first.
+pub async fn is_withheld(call: &Call, project_id: &str, password: Option<&str>) -> Result<bool> {
+    match password.filter(|_| call.scope.role < Some(MemberRole::Admin)) {
+        Some(password) => passwords::opens_protected(&call.app.db().await?, project_id, password).await,
+        None => Ok(false),
+    }
 }
 
 fn choose(what: &str, first: String, all: Vec<&String>) -> Result<String> {

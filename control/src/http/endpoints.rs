@@ -59,7 +59,7 @@ pub async fn create_endpoint(call: Call) -> Changed<EndpointCreated> {
     let (project, endpoint) = (db.project(&operation.project_id).await?, db.endpoint_by_id(operation.endpoint_id()?).await?);
     let branch = db.branch_by_id(&endpoint.branch_id).await?;
     drop(db);
-    let connection = connection::if_any(app, &project, &branch, &endpoint).await?;
+    let connection = connection::if_any(&call, &project, &branch, &endpoint).await?;
     Ok((status, Json(EndpointCreated { endpoint: shown(app, endpoint).await, connection, operation: operation.shown() })))
 }
 
@@ -186,6 +186,7 @@ async fn lock(call: &Call, kind: OperationKind, step: Step) -> Result<(Session, 
     let (db, project) = call.lock_project().await?;
     let endpoint = db.endpoint(&project, call.named("endpoint")).await?;
     endpoint.check_stays()?;
+    call.scope.check_protection(&db.branch_by_id(&endpoint.branch_id).await?)?;
     let (branch_id, endpoint_id) = (Some(endpoint.branch_id.clone()), Some(endpoint.id.clone()));
     Ok((db, endpoint, Plan { branch_id, endpoint_id, ..Plan::new(kind, &project.id, vec![step]) }))
 }

@@ -61,8 +61,12 @@ struct Visit {
 
 impl Visit {
     async fn serve(self, mut parts: Parts, body: Body, next: Next) -> Result<Response> {
-        let Visit { app, caller, address, route, action, need } = self;
+        let Visit { app, mut caller, address, route, action, need } = self;
         let input = Input::read(&route, &caller, &mut parts, body).await?;
+        // A body may take seconds, in which the caller can lose a role.
+        if !parts.method.is_safe() && (caller.user_id.is_some() || caller.is_key()) {
+            caller = caller.refreshed(&app.db().await?).await?;
+        }
         let mut scope = Scope::default();
         let allowed = match need {
             Need::Role(_) | Need::Branch | Need::Administrator => {
@@ -78,7 +82,7 @@ impl Visit {
             Ok(()) => is_change || action == "get_connection",
             Err(error) => error.code == Code::Forbidden,
         };
-        let entry = if is_audited { Some(Entry::begin(&call, action).await?) } else { None };
+        let entry = if is_audited { Some(Entry::begin(&call, action, &allowed).await?) } else { None };
         let response = match allowed {
             Ok(()) => {
                 parts.extensions.insert(call.clone());
@@ -100,7 +104,7 @@ fn count(app: &App, caller: &Result<Caller>, address: IpAddr) -> Option<Allowanc
             return None;
         }
         Ok(Caller { credential: Credential::None, .. }) | Err(_) => limits::network(address),
-        Ok(caller) => caller.id.clone(),
+        Ok(caller) => caller.user_id.clone().unwrap_or(caller.id.clone()),
     };
     let limit = app.preferences.borrow().requests_per_minute();
     Some(app.requests.take(&name, limit, Instant::now()))

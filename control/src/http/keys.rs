@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::{Changed, created};
-use crate::accounts::{Credential, secrets};
+use crate::accounts::secrets;
 use crate::error::{Error, Result, quoted};
 use crate::names;
 use crate::store::{Session, rows};
@@ -55,7 +55,7 @@ pub async fn list_keys(call: Call) -> Result<Json<Keys>> {
     responses((status = 201, description = "The key, with its secret.", body = KeyCreated)))]
 pub async fn create_key(call: Call) -> Changed<KeyCreated> {
     let (NewKey { name, role, project, shared, ttl_seconds }, caller) = (call.body()?, &call.caller);
-    if caller.credential == Credential::Key {
+    if caller.is_key() {
         return Err(Error::new(Code::Forbidden, "a key cannot create keys. Sign in to the console, and create it there"));
     }
     names::check_key(&name)?;
@@ -71,7 +71,7 @@ pub async fn create_key(call: Call) -> Changed<KeyCreated> {
         (Some(true), _) => call.scope.require(MemberRole::Admin, "create a shared key").map(|()| None)?,
         (_, user_id) => user_id.as_ref(),
     };
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     let organisation_id = db.organisation(call.named("organisation")).await?.id;
     let project_id = match &project {
         Some(named) => Some(find_project(&db, &organisation_id, named).await?.id),
@@ -101,10 +101,10 @@ pub async fn create_key(call: Call) -> Changed<KeyCreated> {
     responses((status = 200, description = "The key is deleted.", body = Done)))]
 pub async fn delete_key(call: Call) -> Result<Json<Done>> {
     // A viewer's key must not delete the more powerful keys of its owner.
-    if call.caller.credential == Credential::Key && call.caller.id != call.named("key") {
+    if call.caller.is_key() && call.caller.id != call.named("key") {
         call.scope.require(MemberRole::Admin, "delete a key with another key")?;
     }
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     let key = find(&call, &db, call.named("key")).await?;
     db.change("DELETE FROM keys WHERE id = $1", &[&key.id]).await?;
     db.commit().await?;

@@ -46,7 +46,7 @@ pub async fn update_me(call: Call) -> Result<Json<User>> {
         }
         hash = Some(secrets::hash_password(password, &user.email).await?);
     }
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     if let Some(hash) = hash {
         if db.user(&user.id).await?.password_hash != user.password_hash {
             return Err(Error::conflict("the password has changed meanwhile"));
@@ -71,7 +71,7 @@ pub async fn sign_out(call: Call) -> Result<Json<Done>> {
 #[utoipa::path(post, path = "/v1/me/memberships", tag = "me", request_body = GivenLink,
     responses((status = 200, description = "You are a member.", body = Membership)))]
 pub async fn accept_invitation(call: Call) -> Result<Json<Membership>> {
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     let user = db.user(&call.caller.id).await?;
     let link = links::find(&call.app, &db, &links::hash_of(&call.body::<GivenLink>()?.link)).await?;
     link.check_invites(&user.email)?;

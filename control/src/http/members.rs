@@ -40,7 +40,7 @@ pub async fn list_members(call: Call) -> Result<Json<Members>> {
 #[utoipa::path(patch, path = "/v1/organisations/{organisation}/members/{user}", tag = "members", request_body = MemberChange,
     responses((status = 200, description = "The member.", body = Member)))]
 pub async fn update_member(call: Call) -> Result<Json<Member>> {
-    let (MemberChange { role }, db) = (call.body()?, call.app.db().await?.begin_accounts().await?);
+    let (MemberChange { role }, db) = (call.body()?, call.lock_accounts().await?);
     let member = find(&call, &db, call.named("user")).await?;
     call.scope.require(role.max(member.role), "make or change an owner")?;
     if role < member.role {
@@ -59,7 +59,7 @@ pub async fn update_member(call: Call) -> Result<Json<Member>> {
 #[utoipa::path(delete, path = "/v1/organisations/{organisation}/members/{user}", tag = "members",
     responses((status = 200, description = "The member is removed.", body = Done)))]
 pub async fn remove_member(call: Call) -> Result<Json<Done>> {
-    let (organisation_id, db) = (call.named("organisation"), call.app.db().await?.begin_accounts().await?);
+    let (organisation_id, db) = (call.named("organisation"), call.lock_accounts().await?);
     let member = find(&call, &db, call.named("user")).await?;
     if !(matches!(call.caller.credential, Credential::Session { .. }) && call.caller.id == member.user_id) {
         call.scope.require(member.role.max(MemberRole::Admin), "remove this member")?;
@@ -131,7 +131,7 @@ pub async fn list_invitations(call: Call) -> Result<Json<Invitations>> {
 pub async fn create_invitation(call: Call) -> Changed<InvitationCreated> {
     let NewInvitation { email, role } = call.body()?;
     call.scope.require(role, "invite an owner")?;
-    let (email, db) = (names::email(&email)?, call.app.db().await?.begin_accounts().await?);
+    let (email, db) = (names::email(&email)?, call.lock_accounts().await?);
     if found(find(&call, &db, &email).await)?.is_some() {
         return Err(Error::conflict(format!("{} is a member already. Change the member's role instead", quoted(&email))));
     }
@@ -150,7 +150,7 @@ pub async fn create_invitation(call: Call) -> Changed<InvitationCreated> {
 #[utoipa::path(delete, path = "/v1/organisations/{organisation}/invitations/{invitation}", tag = "members",
     responses((status = 200, description = "Its link no longer works.", body = Done)))]
 pub async fn delete_invitation(call: Call) -> Result<Json<Done>> {
-    let (id, db) = (call.named("invitation"), call.app.db().await?.begin_accounts().await?);
+    let (id, db) = (call.named("invitation"), call.lock_accounts().await?);
     let query = "SELECT * FROM links WHERE organisation_id = $1 AND id = $2";
     let invitation: Option<InvitationRow> = db.first(query, &[&call.named("organisation"), &id]).await?;
     let invitation = invitation.ok_or_else(|| Error::not_found(format!("the organisation has no invitation {}", quoted(id))))?;

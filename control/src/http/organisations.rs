@@ -31,7 +31,7 @@ pub async fn list_organisations(call: Call) -> Result<Json<Organisations>> {
     responses((status = 201, description = "The organisation.", body = Organisation)))]
 pub async fn create_organisation(call: Call) -> Changed<Organisation> {
     let (OrganisationName { name }, id) = (call.body()?, names::new_id("or")?);
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     check_name(&db, &id, &name).await?;
     db.change("INSERT INTO organisations (id, name) VALUES ($1, $2)", &[&id, &name]).await?;
     let row = db.organisation(&id).await?;
@@ -52,7 +52,7 @@ pub async fn get_organisation(call: Call) -> Result<Json<Organisation>> {
     responses((status = 200, description = "The organisation.", body = Organisation)))]
 pub async fn rename_organisation(call: Call) -> Result<Json<Organisation>> {
     let (OrganisationName { name }, id) = (call.body()?, call.named("organisation"));
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     check_name(&db, id, &name).await?;
     db.change("UPDATE organisations SET name = $2 WHERE id = $1", &[&id, &name]).await?;
     let row = db.organisation(id).await?;
@@ -70,7 +70,7 @@ pub async fn delete_organisation(call: Call) -> Result<Json<Done>> {
     if id == DEFAULT_ORGANISATION {
         return Err(Error::conflict(format!("{name} is the server's default organisation, which cannot be deleted")));
     }
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     if call.app.preferences.borrow().provider.iter().flat_map(|provider| &provider.join).any(|join| join.organisation == id) {
         return Err(Error::conflict(format!(
             "new users join {name}. An administrator must change that in the server's settings first"

@@ -33,7 +33,7 @@ pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
     }
     // A task of its own still updates the copy if the client hangs up during the commit.
     let task = tokio::spawn(async move {
-        let (_changing, db) = (CHANGING.lock().await, call.app.db().await?.begin_accounts().await?);
+        let (_changing, db) = (CHANGING.lock().await, call.lock_accounts().await?);
         let old = Preferences::read(&db).await?;
         let provider = match provider {
             Some(Some(new)) => Some(complete(&db, new, old.provider).await?),
@@ -57,8 +57,15 @@ fn origin(text: &str) -> Result<String> {
 }
 
 async fn complete(db: &Session, mut new: Provider, old: Option<Provider>) -> Result<Provider> {
-    let same = old.filter(|old| (&old.issuer, &old.client_id) == (&new.issuer, &new.client_id));
-    new.client_secret = new.client_secret.or(same.and_then(|old| old.client_secret));
+    if let Some(old) = old.filter(|_| new.client_secret.is_none()) {
+        // The old secret must not go to another issuer.
+        if old.client_secret.is_some()
+            && (old.issuer.trim_end_matches('/'), &old.client_id) != (new.issuer.trim_end_matches('/'), &new.client_id)
+        {
+            return Err(Error::invalid("give the client's secret again, because the issuer or the client has changed"));
+        }
+        new.client_secret = old.client_secret;
+    }
     if let Some(join) = &mut new.join {
         join.organisation = db.organisation(&join.organisation).await?.id;
         for domain in &mut join.domains {

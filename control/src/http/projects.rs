@@ -46,7 +46,7 @@ pub async fn create_project(call: Call) -> Changed<ProjectCreated> {
     let (branch, endpoint) = (db.branch_by_id(operation.branch_id()?).await?, db.endpoint_by_id(operation.endpoint_id()?).await?);
     drop(db);
     let created = ProjectCreated {
-        connection: connection::of(app, &project, &branch, &endpoint, &ConnectionChoice::default()).await?,
+        connection: connection::of(&call, &project, &branch, &endpoint, &ConnectionChoice::default()).await?,
         project: shown(project),
         branch: branches::shown(app, branch).await,
         endpoint: endpoints::shown(app, endpoint).await,

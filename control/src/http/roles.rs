@@ -2,7 +2,6 @@
 
 use super::Changed;
 use super::call::Call;
-use crate::app::App;
 use crate::error::{Error, Result, found, quoted};
 use crate::operation::{self, Plan, Step};
 use crate::store::rows;
@@ -49,7 +48,7 @@ pub async fn create_role(call: Call) -> Changed<RoleChanged> {
         Ok((db, Plan::on_branch(OperationKind::CreateRole, &branch, vec![step])))
     };
     let (status, operation) = call.change(prepare).await?;
-    Ok((status, Json(changed(&call.app, &operation, new_role(&name, superuser == Some(true))).await?)))
+    Ok((status, Json(changed(&call, &operation, new_role(&name, superuser == Some(true))).await?)))
 }
 
 /// Get a role
@@ -82,7 +81,7 @@ pub async fn update_role(call: Call) -> Changed<RoleChanged> {
     let branch = call.app.db().await?.branch_by_id(operation.branch_id()?).await?;
     let catalog = if branch.is_created { storage::catalog(&call.app, &branch, None).await? } else { Catalog::default() };
     let role = found(find(&catalog, &branch, name))?.map_or_else(|| new_role(name, false), shown);
-    Ok((status, Json(changed(&call.app, &operation, Role { has_password: true, ..role }).await?)))
+    Ok((status, Json(changed(&call, &operation, Role { has_password: true, ..role }).await?)))
 }
 
 /// Delete a role
@@ -155,12 +154,13 @@ pub fn find<'a>(catalog: &'a Catalog, branch: &rows::Branch, name: &str) -> Resu
     role.ok_or_else(|| Error::not_found(format!("branch {} has no role {}", quoted(&branch.name), quoted(name))))
 }
 
-async fn changed(app: &App, operation: &operation::Row, role: Role) -> Result<RoleChanged> {
+async fn changed(call: &Call, operation: &operation::Row, role: Role) -> Result<RoleChanged> {
     let Some(Step::CreateRole { verifier, .. } | Step::SetPassword { verifier, .. }) = operation.steps.first() else {
         return Err(Error::internal("the operation sets no password"));
     };
-    let password = passwords::find(&app.db().await?, operation.branch_id()?, &role.name, Some(verifier)).await?;
-    Ok(RoleChanged { role, password, operation: operation.shown() })
+    let password = passwords::find(&call.app.db().await?, operation.branch_id()?, &role.name, Some(verifier)).await?;
+    let is_withheld = super::connection::is_withheld(call, &operation.project_id, password.as_deref()).await?;
+    Ok(RoleChanged { role, password: password.filter(|_| !is_withheld), operation: operation.shown() })
 }
 
 fn new_role(name: &str, superuser: bool) -> Role {

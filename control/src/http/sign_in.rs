@@ -14,6 +14,8 @@ use std::time::Instant;
 /// Wrong passwords for one account in a quarter of an hour. The second limit is higher, so that one stranger cannot lock a user out.
 const WRONG_FROM_ONE_ADDRESS_MAX: u32 = 10;
 const WRONG_MAX: u32 = 100;
+/// For all accounts together. It also keeps one stranger from filling the table of counts with invented accounts.
+const WRONG_OF_ADDRESS_MAX: u32 = 100;
 
 /// Ask how people can sign in
 #[utoipa::path(get, path = "/v1/sign-in", tag = "sign-in", responses((status = 200, description = "The ways.", body = SignInWays)))]
@@ -39,7 +41,7 @@ pub async fn sign_in(call: Call) -> Changed<SignedIn> {
     if !try_password(&call, &email, &password, hash.as_deref()).await? {
         return Err(wrong());
     }
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     // A new password may have ended all sessions meanwhile.
     let user = found(db.user(&email).await)?.filter(|user| user.password_hash == hash).ok_or_else(wrong)?;
     check_may_use_password(&call, user.administrator)?;
@@ -49,10 +51,13 @@ pub async fn sign_in(call: Call) -> Changed<SignedIn> {
 /// Counts the attempt first, so that many at once do not get past the limit.
 pub async fn try_password(call: &Call, email: &str, password: &str, hash: Option<&str>) -> Result<bool> {
     let counts = &call.app.wrong_passwords;
-    let limits = [(format!("{email} {}", limits::network(call.address)), WRONG_FROM_ONE_ADDRESS_MAX), (email.into(), WRONG_MAX)];
-    for (name, limit) in &limits {
+    let network = limits::network(call.address);
+    let pair = format!("{email} {network}");
+    let limits = [(network, WRONG_OF_ADDRESS_MAX), (pair, WRONG_FROM_ONE_ADDRESS_MAX), (email.into(), WRONG_MAX)];
+    for (index, (name, limit)) in limits.iter().enumerate() {
         let allowance = counts.take(name, *limit, Instant::now());
         if !allowance.is_granted {
+            limits[..index].iter().for_each(|(name, _)| counts.refund(name));
             let minutes = allowance.reset_seconds.div_ceil(60);
             return Err(Error::new(
                 Code::RateLimited,
@@ -98,7 +103,7 @@ pub async fn sign_up(call: Call) -> Changed<SignedIn> {
     };
     let hash = secrets::hash_password(&password, &email).await?;
 
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     let link = links::find(&call.app, &db, &link.hash).await?;
     let user = match found(db.user(&email).await)? {
         // The inviter has the link too, and must not get at the account with it.
@@ -110,6 +115,7 @@ pub async fn sign_up(call: Call) -> Changed<SignedIn> {
     };
     check_may_use_password(&call, user.administrator || link.kind == LinkKind::Administrator)?;
     db.set_password(&user, &hash, None).await?;
+    db.recover(&user).await?;
     call.remarks().organisation_id.clone_from(&link.organisation_id);
     link.spend(&db, &user).await?;
     open(&call, db, &user).await
@@ -130,7 +136,7 @@ pub async fn begin_attempt(call: Call) -> Result<Json<Attempt>> {
 pub async fn finish_attempt(call: Call) -> Changed<SignedIn> {
     let (identity, purpose) = provider::finish(&call.app, &call.body()?).await?;
     call.remarks().target = identity.email.as_deref().and_then(|email| names::email(email).ok());
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     let query = "SELECT * FROM users WHERE issuer = $1 AND subject = $2";
     let known: Option<users::Row> = db.first(query, &[&identity.issuer, &identity.subject]).await?;
     let user = match (purpose, known) {

@@ -20,15 +20,13 @@ pub async fn run_sql(call: Call) -> Result<Json<ScriptResult>> {
     let endpoint = call.app.db().await?.endpoint(&project, branch.writer()?).await?;
     // While a branch is being made, its catalog is not checked, and the administrator needs no password.
     role.as_deref().map(crate::names::check_role).transpose()?;
-    let known =
-        connection::of(&call.app, &project, &branch, &endpoint, &ConnectionChoice { role, database, endpoint: None }).await?;
-    let missing = || {
-        Error::invalid(format!("the server does not know the password of role {}. Give it as `password`", quoted(&known.role)))
-    };
+    let known = connection::of(&call, &project, &branch, &endpoint, &ConnectionChoice { role, database, endpoint: None }).await?;
+    let missing =
+        || Error::invalid(format!("the server has no password of role {} for you. Give it as `password`", quoted(&known.role)));
     let password = password.or(known.password.clone()).ok_or_else(missing)?;
     let endpoint = definitions::agent_id(&endpoint.id)?;
     let login = Login { endpoint, role: known.role, database: known.database, password, client: call.address };
-    script::run(&call.app, login, &sql).await.map(Json)
+    script::run(&call.app, &project.organisation_id, login, &sql).await.map(Json)
 }
 
 /// Get an endpoint's present metrics
@@ -37,6 +35,8 @@ pub async fn run_sql(call: Call) -> Result<Json<ScriptResult>> {
 #[utoipa::path(get, path = "/v1/projects/{project}/endpoints/{endpoint}/metrics", tag = "endpoints",
     responses((status = 200, description = "The metrics.", body = EndpointMetrics)))]
 pub async fn get_endpoint_metrics(call: Call) -> Result<Json<EndpointMetrics>> {
+    // Each look takes one of the endpoint's few connections for superusers.
+    let _one_at_a_time = call.app.metrics_locks.lock(call.named("endpoint")).await;
     let postgres = sql::metrics(&call.app.agent, &definitions::agent_id(call.named("endpoint"))?).await?;
     Ok(Json(EndpointMetrics { postgres }))
 }

@@ -55,7 +55,7 @@ pub async fn delete_user(call: Call) -> Result<Json<Done>> {
 
 /// Make a link for a new password
 ///
-/// The link lasts a day. When it is used, the user's sessions end.
+/// The link lasts a day. When it is used, the user's sessions, keys and connection to the provider end.
 #[utoipa::path(post, path = "/v1/users/{user}/password-link", tag = "users",
     responses((status = 201, description = "The link.", body = PasswordLink)))]
 pub async fn create_password_link(call: Call) -> Changed<PasswordLink> {
@@ -66,7 +66,7 @@ pub async fn create_password_link(call: Call) -> Changed<PasswordLink> {
 }
 
 async fn lock(call: &Call) -> Result<(Session, users::Row)> {
-    let db = call.app.db().await?.begin_accounts().await?;
+    let db = call.lock_accounts().await?;
     let user = db.user(call.named("user")).await?;
     call.remarks().target = Some(format!("user {}", user.email));
     Ok((db, user))

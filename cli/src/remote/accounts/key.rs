@@ -27,7 +27,7 @@ pub enum Verb {
     List,
     /// Delete a key; it stops working at once
     Delete {
-        /// Its name or id
+        /// Its name or id, or the key itself
         name: String,
     },
 }
@@ -57,19 +57,19 @@ pub fn run(target: &Target, organisation: &Organisation, request: &Request<Verb>
         }
         Verb::Delete { name } => {
             let mut named: Vec<Key> = client.list(&keys, "keys")?;
-            named.retain(|key| key.name == *name);
+            named.retain(|key| key.name == *name || name.starts_with(&key.prefix));
             let id = match &named[..] {
                 [] => name,
                 [only] => &only.id,
                 _ => {
                     return Err(Error::Refused(format!(
-                        "several keys are named {}: give an id from `ironpage key list`",
-                        quoted(name)
+                        "{} keys have this name: give an id from `ironpage key list`",
+                        named.len()
                     )));
                 }
             };
             let Done {} = client.send(Method::DELETE, &member(&keys, id)?, &Done {})?;
-            request.answer(&json!({ "deleted": id }), || format!("key {} is gone", quoted(name)))
+            request.answer(&json!({ "deleted": id }), || format!("key {} is gone", quoted(id)))
         }
     }
 }

@@ -106,11 +106,13 @@ pub async fn settings(visit: Visit) -> Page {
         endpoint: Option<Endpoint>,
     }
     let ((mut f, branch, path), api, form) = (places::branch(&visit).await?, &visit.api, &visit.form);
+    let is_admin = f.is_admin();
     let endpoint = branch.endpoint_id.as_ref().map(|id| format!("/projects/{}/endpoints/{id}", branch.project_id));
     let work = async {
         let (path, change) = match (visit.action(), &endpoint) {
             ("save", _) => {
-                let mut change = json!({ "name": form.text("name"), "protected": form.is_checked("protected") });
+                let mut change =
+                    json!({ "name": form.text("name"), "protected": is_admin.then(|| form.is_checked("protected")) });
                 match form.text("life") {
                     "never" => change["expires_at"] = Value::Null,
                     _ => change["ttl_seconds"] = form.number::<u32>("life")?.into(),

@@ -14,6 +14,7 @@ fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     admin.must("POST", &format!("{main}/sql"), json!({ "sql": "select 'hush-sql'" }));
     admin.get(&format!("{main}/connection"));
     viewer.get(main);
+    admin.is_refused("DELETE", &format!("{organisation}/keys/{}", key.token), NONE, (404, "no key"));
     viewer.is_refused("DELETE", main, NONE, (403, "role developer"));
     platform.caller("").call("POST", "/v1/sign-in", json!({ "email": "admin@audited.test", "password": "hush-guess" }));
     admin.must("DELETE", "/v1/projects/shop?wait=true", NONE);

@@ -1,6 +1,9 @@
 //! What members and their keys may do to each other, and what separates organisations.
 
 use super::*;
+use ironpage_tests::{http, tls};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
 #[test]
 fn nobody_gains_a_role_above_their_own_and_the_last_owner_stays() {
@@ -118,6 +121,38 @@ fn a_developer_branches_a_protected_branch_but_never_gets_its_password() {
     let copy = developer.must("POST", &format!("{branches}?wait=true"), json!({ "name": "copy" }));
     assert_eq!(platform.sql(text(&copy["connection"]["uri"]), "select 1"), "1");
     assert_ne!(copy["connection"]["password"], admin.get(&format!("{main}/connection"))["password"]);
+
+    // The backup of a restore has main's passwords too.
+    admin.must("PATCH", main, json!({ "protected": false }));
+    let restore = json!({ "at_lsn": admin.get(main)["storage"]["head_lsn"], "backup_name": "backup" });
+    admin.must("POST", &format!("{main}/restore?wait=true"), restore);
+    admin.must("PATCH", main, json!({ "protected": true }));
+    let made = developer.must("POST", &format!("{branches}/backup/endpoints?wait=true"), NONE);
+    let (connection, password) =
+        (format!("{branches}/backup/connection"), admin.get(&format!("{main}/connection"))["password"].clone());
+    assert_eq!(admin.get(&connection)["password"], password);
+    assert!(![made, developer.get(&connection)].iter().any(|answer| answer.to_string().contains(text(&password))));
+    developer.must("PATCH", &format!("{branches}/backup/roles/app?wait=true"), json!({ "reset_password": true }));
+    assert_eq!(platform.sql(text(&developer.get(&connection)["uri"]), "select 1"), "1");
+}
+
+#[test]
+fn a_request_that_began_before_a_demotion_does_not_undo_it() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("slow");
+    let (admin, path) =
+        (platform.person(&organisation, "admin@slow.test", "admin"), format!("{organisation}/members/admin@slow.test"));
+    let socket = TcpStream::connect(("127.0.0.1", platform.api_port())).unwrap();
+    let mut stream = tls::Client::new(&platform.authority(), None).shake_hands(socket, "localhost").unwrap();
+    let (body, token) = (r#"{"role":"admin"}"#, &admin.token);
+    let head = format!("Host: x\r\nConnection: close\r\nExpect: 100-continue\r\nContent-Length: {}", body.len());
+    write!(stream, "PATCH {path} HTTP/1.1\r\nAuthorization: Bearer {token}\r\n{head}\r\n\r\n").unwrap();
+    // The server asks for the body once it knows the caller.
+    stream.read_exact(&mut [0; "HTTP/1.1 100 Continue\r\n\r\n".len()]).unwrap();
+    platform.caller(&platform.key).must("PATCH", &path, json!({ "role": "viewer" }));
+    stream.write_all(body.as_bytes()).unwrap();
+    assert_eq!(http::read_answer(&mut stream).status, 403);
+    admin.is_refused("GET", &format!("{organisation}/members?cursor=AA"), NONE, (422, "cursor"));
 }
 
 #[test]
@@ -139,7 +174,7 @@ fn the_command_line_manages_organisations_members_and_keys() {
     let key = platform.caller(&run("key create ci --org verbs --project verbs-shop --ttl 1d"));
     assert_eq!(key.get("/v1/me")["project_id"], ada.get("/v1/projects/verbs-shop")["id"]);
     assert!(run("key list --org verbs").contains("verbs-shop"));
-    run("key delete ci --org verbs");
+    run(&format!("key delete {} --org verbs", key.token));
     assert!(run("user reset-password ada@verbs.test").contains("/join/ipl_"));
     run("member remove ada@verbs.test --org verbs");
     run("user delete ada@verbs.test");

@@ -86,6 +86,20 @@ fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
     email_of(connect(as_bob.clone()));
     assert_eq!(email_of(back(NONE, as_bob)), "bob@acme.test");
 
+    // A link for a new password takes the account back from whoever has connected to it.
+    let key = bob.key(organisation, json!({ "name": "left behind" }));
+    let reset = administrator.must("POST", "/v1/users/bob@acme.test/password-link", NONE);
+    stranger.must("POST", "/v1/sign-up", json!({ "link": reset["link"], "password": PASSWORD }));
+    stranger.is_refused("POST", RESULT, back(NONE, json!({ "sub": "3", "email": "bob@acme.test" })), (409, "not connected"));
+    key.is_refused("GET", "/v1/me", NONE, (401, "deleted"));
+
+    administrator.is_refused(
+        "PATCH",
+        "/v1/settings",
+        settings(json!({ "client_id": "new", "client_secret": null })),
+        (422, "secret again"),
+    );
+    platform.invite(organisation, "cy@acme.test", "admin");
     // The secret stays when it is left out, and the settings survive a crash.
     let join = json!({ "domains": ["@Acme.test"], "organisation": "default", "role": "developer" });
     administrator.must("PATCH", "/v1/settings", settings(json!({ "client_secret": null, "required": true, "join": join })));
@@ -104,5 +118,6 @@ fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
         column(&administrator.get(&format!("{organisation}/members"))["members"], "role"),
         ["admin", "viewer", "developer"]
     );
+    assert_eq!(administrator.get(&format!("{organisation}/invitations"))["invitations"], json!([]));
     assert_eq!(administrator.get("/v1/users")["users"].as_array().unwrap().len(), 3);
 }

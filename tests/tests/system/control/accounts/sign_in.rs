@@ -36,6 +36,9 @@ fn the_first_administrator_signs_up_once_and_limits_requests() {
 
     let (root, administrator) = (sign_in(&platform, "root@example.com", "another long password"), platform.caller(&platform.key));
     let [one, other] = ["one", "other"].map(|name| administrator.key("/v1/organisations/default", json!({ "name": name })));
+    let guess =
+        |number| stranger.call("POST", "/v1/sign-in", json!({ "email": format!("{number}@example.com"), "password": "" })).0;
+    assert_eq!((0..200).find(|number| guess(*number) == 429), Some(100));
     root.must("PATCH", "/v1/settings", json!({ "requests_per_minute": 10 }));
     let answers: Vec<_> = (0..11).map(|_| one.send("GET", "/v1/projects", &[], &NONE)).collect();
     for (answer, remaining) in answers.iter().zip((0..10).rev()) {

@@ -38,7 +38,7 @@ fn a_script_runs_as_the_projects_role_within_its_limits() {
 
     caller.is_refused("POST", &path, json!({ "sql": "select", "role": "postgres", "password": "x" }), (422, "reserved"));
     platform.must("POST", &format!("{}/roles", project.branch_path), &json!({ "name": "own", "password": "chosen by me" }));
-    caller.is_refused("POST", &path, json!({ "sql": "select", "role": "own" }), (422, "does not know the password"));
+    caller.is_refused("POST", &path, json!({ "sql": "select", "role": "own" }), (422, "no password of role"));
     caller.is_refused(
         "POST",
         &path,
