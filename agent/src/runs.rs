@@ -20,7 +20,10 @@ pub fn list(runs: &Runs) -> Result<wire::Runs> {
                 let (tenant, branch, started_at, seconds) = (run.tenant, run.branch, run.started_at, run.seconds);
                 answer.runs.push(wire::Run { id, tenant, branch, started_at, seconds, has_ended });
             }
-            Err(error) => log::write(Level::Error, &error.to_string()),
+            Err(error) => {
+                log::write(Level::Error, &error.to_string());
+                answer.failure = Some(error.to_string());
+            }
         }
     }
     Ok(answer)

@@ -40,14 +40,16 @@ pub struct Login {
 pub async fn run(app: &App, organisation_id: &str, login: Login, sql: &str) -> Result<ScriptResult> {
     let _place = Place::take(organisation_id)?;
     let agent = app.agent.as_proxy();
-    let (from, to) = connect(&agent, &login).await?.into_split();
+    let (warnings, socket) = connect(&agent, &login).await?;
+    let (from, to) = socket.into_split();
     let mut config = Config::new();
     config.user(&login.role).password(&login.password).dbname(&login.database).application_name("ironpage-console");
     let logged_in = timeout(WAKE_TIME, config.connect_raw(tokio::io::join(from.take(READ_BYTES_MAX), to), NoTls)).await;
     let (client, mut connection) = logged_in.map_err(|_| Error::unavailable("the endpoint does not answer"))?.map_err(refused)?;
 
     let mut running = Running(Some((agent.clone(), login.endpoint.clone(), client.cancel_token())));
-    let (mut collected, mut notices, began) = (Collected::default(), Vec::new(), Instant::now());
+    let mut notices: Vec<_> = warnings.iter().map(|warning| format!("WARNING: {warning}")).collect();
+    let (mut collected, began) = (Collected::default(), Instant::now());
     let listen = async {
         while let Some(Ok(message)) = std::future::poll_fn(|context| connection.poll_message(context)).await {
             if let AsyncMessage::Notice(notice) = message {
@@ -81,12 +83,13 @@ pub async fn run(app: &App, organisation_id: &str, login: Login, sql: &str) -> R
     Ok(ScriptResult { results: collected.finish(&mut notices), error, notices, milliseconds })
 }
 
-async fn connect(agent: &Agent, login: &Login) -> Result<tokio::net::UnixStream> {
+/// Also returns the warnings of quotas.
+async fn connect(agent: &Agent, login: &Login) -> Result<(Vec<String>, tokio::net::UnixStream)> {
     let deadline = Instant::now() + WAKE_TIME;
     loop {
         let connected = async {
-            agent.admit(&login.endpoint, &login.role, login.client).await?;
-            agent.connect(&login.endpoint, Target::Postgres).await
+            let warnings = agent.admit(&login.endpoint, &login.role, login.client).await?.warnings;
+            Ok::<_, wire::Error>((warnings, agent.connect(&login.endpoint, Target::Postgres).await?))
         };
         match connected.await {
             Err(error) if error.code() == wire::Code::Unavailable && Instant::now() < deadline => {

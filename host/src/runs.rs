@@ -10,7 +10,7 @@ use crate::process::Process;
 use crate::specification::Specification;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
@@ -145,6 +145,8 @@ impl Drop for Stopwatch {
 }
 
 fn write(file: &mut Option<File>, path: &Path, run: &Run) -> Result<()> {
+    // An agent that cannot read /proc takes the run for ended, and removes it. Its seconds still count once, by its id.
+    file.take_if(|file| file.metadata().is_ok_and(|found| found.nlink() == 0));
     let Some(file) = file else {
         let dir = path.parent().unwrap_or(path);
         if !dir.is_dir() {
@@ -161,5 +163,30 @@ fn write(file: &mut Option<File>, path: &Path, run: &Run) -> Result<()> {
     match run.is_closed || run.seconds.is_multiple_of(FLUSH_EVERY_SECONDS) {
         true => file.sync_data().at("flush", path),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_that_was_removed_too_early_comes_back() {
+        let runs = Runs(std::env::temp_dir().join(format!("ironpage-runs-{}", std::process::id())));
+        let (supervisor, ids, mut file) = (Process::of(std::process::id() as i32).unwrap(), ["a.json".to_string()], None);
+        let run = Run {
+            format: FORMAT,
+            tenant: "t".into(),
+            branch: "b".into(),
+            started_at: 0,
+            seconds: 1,
+            is_closed: false,
+            supervisor,
+        };
+        write(&mut file, &runs.0.join(&ids[0]), &run).unwrap();
+        runs.remove(&ids).unwrap();
+        write(&mut file, &runs.0.join(&ids[0]), &Run { seconds: 2, ..run }).unwrap();
+        assert_eq!(runs.read(&ids[0]).unwrap().0.seconds, 2);
+        fs::remove_dir_all(&runs.0).unwrap();
     }
 }

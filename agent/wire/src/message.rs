@@ -80,6 +80,8 @@ pub struct Runs {
     pub runs: Vec<Run>,
     /// Whether some were left out. They come once these are forgotten.
     pub has_more: bool,
+    /// Why a run could not be read.
+    pub failure: Option<String>,
 }
 
 /// The time from a start of an endpoint's Postgres to its end, or until now.

@@ -109,7 +109,7 @@ pub async fn runs(app: &App) -> Result<()> {
             }
         }
         if !page.has_more {
-            return Ok(());
+            return page.failure.map_or(Ok(()), |why| Err(Error::unavailable(why)));
         }
     }
     Err(Error::unavailable("older ones are still being collected"))
@@ -136,7 +136,7 @@ async fn add_runs(db: Session, page: &Runs, asked_at: i64) -> Result<()> {
     )
     .await?;
     add_hours(&db, &tally).await?;
-    if !page.has_more {
+    if !page.has_more && page.failure.is_none() {
         db.change("UPDATE usage_progress SET runs_until = $1", &[&asked_at]).await?;
     }
     db.commit().await

@@ -41,7 +41,9 @@ impl Limit {
     pub fn set(old: Option<Limit>, amount: u64, facts: Facts) -> Limit {
         let used_up = old.map(|old| old.reviewed(facts)).filter(|old| facts.used >= old.amount);
         let new = Limit { amount, over_since: Some(facts.now), used_at_effect: None };
-        used_up.map_or(new, |old| Limit { amount, ..old }).reviewed(facts)
+        used_up
+            .map_or(new, |old| if amount == old.amount { old } else { Limit { amount, used_at_effect: None, ..old } })
+            .reviewed(facts)
     }
 
     pub fn reviewed(self, facts: Facts) -> Limit {
@@ -86,11 +88,15 @@ impl Limit {
         self.over_since.map(|since| since + i64::from(facts.grace_seconds))
     }
 
+    fn closes_at(self) -> Option<u64> {
+        self.used_at_effect.map(|then| then.saturating_add(SLACK_BYTES_MIN.max(self.amount / 4)))
+    }
+
     fn access(self, facts: Facts) -> Access {
         match self.used_at_effect {
             None => Access::Full,
             Some(_) if facts.kind == QuotaKind::ComputeSeconds => Access::Closed,
-            Some(then) if facts.used.saturating_sub(then) >= SLACK_BYTES_MIN.max(self.amount / 4) => Access::Closed,
+            Some(_) if Some(facts.used) >= self.closes_at() => Access::Closed,
             Some(_) => Access::ReadOnly,
         }
     }
@@ -119,6 +125,12 @@ impl Limit {
                 format!(
                     "{owner} has used up {quota}. From {} on, {effect}. {way_out}, or {ask}",
                     in_words(self.effective_at(facts)?)
+                )
+            }
+            QuotaState::Enforced if self.access(facts) == Access::ReadOnly && !facts.is_count() => {
+                format!(
+                    "{owner} has used up {quota}, so {effect}. From {} {unit} on, {CLOSED}. {way_out}, or {ask}",
+                    self.closes_at()?
                 )
             }
             QuotaState::Enforced => format!("{owner} has used up {quota}, so {effect}. {way_out}, or {ask}"),
@@ -169,6 +181,14 @@ mod tests {
             found.map(|(_, access)| access),
             [Access::Full, Access::ReadOnly, Access::ReadOnly, Access::Closed, Access::ReadOnly, Access::Full]
         );
+    }
+
+    #[test]
+    fn a_lock_out_is_announced_and_a_lower_limit_does_not_bring_it_at_once() {
+        let facts = |now, gib: u64| Facts { kind: QuotaKind::StoredBytes, used: gib << 30, grace_seconds: 60, now };
+        let limit = Limit::set(None, 40 << 30, facts(0, 40)).reviewed(facts(60, 40));
+        assert!(limit.message(facts(60, 40), "it").unwrap().contains(&format!("From {} stored bytes on", 50_u64 << 30)));
+        assert_eq!(Limit::set(Some(limit), 4 << 30, facts(70, 45)).access(facts(70, 45)), Access::ReadOnly);
     }
 
     #[test]

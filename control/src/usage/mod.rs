@@ -21,9 +21,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_EVERY: Duration = Duration::from_secs(10);
+/// Requests can bring a round forward, but not keep the pageserver and the agent busy.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// How long a request waits for the latest usage.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -94,6 +96,7 @@ pub async fn keep_collecting(app: &Arc<App>) -> Infallible {
         warnings.iter().filter(|it| !last.warnings.contains(it)).for_each(|warning| log::write(Level::Warn, warning));
         let complete = if warnings.is_empty() { began } else { last.complete };
         app.metering.last.send_replace(Round { began, complete, warnings, states: states.unwrap_or(last.states) });
+        sleep(PAUSE_MIN).await;
         let _ = timeout(ROUND_EVERY, app.metering.wanted.notified()).await;
     }
 }

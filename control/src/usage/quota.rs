@@ -55,7 +55,10 @@ impl<'a> Owner<'a> {
 }
 
 pub async fn shown(app: &App, owner: Owner<'_>) -> Result<Quotas> {
-    let (warnings, db) = (app.metering.refresh().await, app.db().await?);
+    // Many pages of the console ask, so they do not wait for the latest usage where nothing depends on it.
+    let query = "SELECT owner_id FROM quotas WHERE owner_id = $1";
+    let has_quotas = !app.db().await?.column::<String>(query, &[&owner.id()]).await?.is_empty();
+    let (warnings, db) = (if has_quotas { app.metering.refresh().await } else { Vec::new() }, app.db().await?);
     let none = Row { grace_seconds: GRACE_SECONDS_DEFAULT, ..Row::default() };
     let row = db.first(&format!("{ROWS} WHERE owner_id = $1"), &[&owner.id()]).await?.unwrap_or(none);
     let mut quotas = row.quotas(&Used::of(&db, owner.id()).await?);

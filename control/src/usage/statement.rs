@@ -54,7 +54,8 @@ pub async fn of(app: &App, organisation: Organisation, month: Month) -> Result<S
         organisation_id: organisation.id,
         organisation: organisation.name,
         month: month.to_string(),
-        is_final: month.end() <= asked_at && warnings.is_empty(),
+        // A fact that comes late may still be dated up to an hour back.
+        is_final: month.end() + HOUR <= asked_at && warnings.is_empty(),
         total: total.fixed(prices.decimals.min(LINE_PLACES)),
         prices,
         lines,

@@ -17,6 +17,8 @@ const SECOND_US: i64 = 1_000_000;
 const WAL_PERIOD_US: i64 = 10 * SECOND_US;
 /// How long a deletion waits for the last WAL of its branches.
 const LAST_WAL_WAIT: Duration = Duration::from_secs(3);
+/// Each look at the metadata goes through all branches. With this pause, many changes in a row share one look.
+const PAUSE_PER_BRANCH: Duration = Duration::from_micros(20);
 const LAST_WALS_AT_ONCE: usize = 32;
 
 impl Branches {
@@ -79,6 +81,7 @@ impl Branches {
             let changed = self.changed();
             self.read_meters(self.meter().now_us());
             self.meter().write().await;
+            sleep(PAUSE_PER_BRANCH * self.state().branches().count() as u32).await;
             changed.await;
         }
     }

@@ -129,6 +129,10 @@ impl Log {
         Ok((Readings { segment, ..page }, damaged))
     }
 
+    pub async fn has(&self, cursor: &Cursor) -> Result<bool, IoError> {
+        Ok(self.segments().await?.contains(&cursor.segment))
+    }
+
     /// Oldest first.
     async fn segments(&self) -> Result<Vec<String>, IoError> {
         let mut names = match fs::read_dir(&self.dir).await {

@@ -126,6 +126,14 @@ impl Meter {
     /// Returns the readings after a cursor, and deletes the segments before it.
     pub(crate) async fn take(&self, after: Option<Cursor>) -> Result<Readings, IoError> {
         let Some(it) = self.0.get() else { return Ok(Readings::default()) };
+        let written = it.end.borrow().clone().filter(|end| Some(end) != after.as_ref());
+        if let Some(end) = written
+            && !it.log.has(&end).await?
+        {
+            warn!("the meter's newest segment was removed; all timelines are read anew");
+            it.wants_census.set(true);
+            self.write().await;
+        }
         let end = it.end.borrow().clone();
         let (mut page, damaged) = it.log.take(after, end).await?;
         if damaged > 0 {

@@ -242,5 +242,10 @@ fn a_damaged_or_unwritable_log_stops_no_branch_and_heals() {
         let late = readings(take_all(world, &mut cursor).await);
         assert!(late.iter().any(|it| it.branch == "dev" && it.time <= began.as_secs() as i64 + 1), "{late:?}");
         assert_eq!(late.last().map(|last| last.data_bytes + last.history_bytes), Some(bytes()));
+
+        fs::remove_dir_all("/data/usage").await.unwrap();
+        world.write("main", 0..BLOCKS, 3).await;
+        let anew = readings(take_all(world, &mut cursor).await);
+        assert_eq!(anew.last().map(|last| last.data_bytes + last.history_bytes), Some(bytes()), "the log was removed");
     });
 }
