@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Records a cluster with a control plane: its tables, the agent's records, and an operation that has not finished.
+# Records a cluster with a control plane: its tables, the agent's records, usage that is not collected yet, and an operation that has not
+# finished.
 #
 #     tests/released/make-control.sh target/release/ironpage tests/released/control-VERSION [COMMIT]
 #
-# It writes OUT.tar.zst, and OUT.txt with the source's commit and the connection string of branch dev. Run it as root, before anything
-# changes one of these formats. tests/tests/system/released/control.rs reads both files.
+# It writes OUT.tar.zst, and OUT.txt with the source's commit, the connection string of branch dev, an API key, the time, and the
+# compute seconds of dev that were collected. Run it as root, before anything changes one of these formats.
+# tests/tests/system/released/control.rs reads both files.
 set -euo pipefail
 [ $# = 2 ] || [ $# = 3 ] || { echo "make-control.sh IRONPAGE OUT [COMMIT]" >&2; exit 2; }
 program=$(readlink -f "$1") out=$(readlink -f "$2")
@@ -21,14 +23,27 @@ shop branch create dev
 shop endpoint set dev --max-connections 7 --allow 127.0.0.0/8
 shop psql dev -- -qc "update t set branch = 'dev'"
 uri=$(shop connstr dev)
+api() {
+    curl --fail --silent --cacert "$scratch/cluster/credentials/ca.crt" --header @<(echo "Authorization: Bearer $key") \
+        "https://127.0.0.1:26008/v1$1" "${@:2}"
+}
+link=$(ironpage member invite ada@example.com --role owner)
+api /sign-up --output /dev/null --data "{\"link\": \"$link\", \"password\": \"correct horse battery\"}"
+api_key=$(shop key create ci)
+api /prices --output /dev/null -X PUT \
+    --data '{"toml": "currency = \"EUR\"\ncompute_hour = 3600\ndata_gib_month = 0\nhistory_gib_month = 0\nwal_gib = 0"}'
+shop quota set --branches 50
+now=$(date -u +%FT%TZ)
+seconds=$(api '/projects/shop/usage?branch=dev&step=month' | grep -o '"compute_seconds":[0-9]*' | cut -d: -f2)
 # Without the pageserver, this operation stays at its first step that needs the storage.
 pid_of() { ironpage status | awk -v kind="$1" '$1 == kind { print $3 }'; }
 pageserver=$(pid_of pageserver) control=$(pid_of control)
 kill -STOP "$pageserver"
-curl --fail --silent --output /dev/null --cacert "$scratch/cluster/credentials/ca.crt" --header @<(echo "Authorization: Bearer $key") \
-    --data '{"name": "unfinished"}' https://127.0.0.1:26008/v1/projects/shop/branches
+api /projects/shop/branches --output /dev/null --data '{"name": "unfinished"}'
 kill -KILL "$control"
 kill -CONT "$pageserver"
+# These seconds are only in the file of the run.
+sleep 3
 ironpage down
 
 # Certificates would expire, so they are left out with all keys: `up` makes new ones.
@@ -37,4 +52,5 @@ tar -C "$scratch" --sparse --sort=name --exclude=cluster/{endpoints,access,logs,
     zstd -19 --long=27 -q -f -o "$out.tar.zst"
 echo "$("$program" --version), commit $(git -C "$(dirname "$0")" rev-parse --short "${3:-HEAD}")" >"$out.txt"
 echo "${uri%%\?*}?$(grep -o 'options=[^&]*' <<<"$uri")" >>"$out.txt"
+printf '%s\n' "$api_key" "$now" "$seconds" >>"$out.txt"
 ls -l "$out".*

@@ -5,7 +5,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Borrow;
 
 /// The API's advice names its fields, and a page has other controls.
-const ADVICE: [(&str, &str); 6] = [
+const ADVICE: [(&str, &str); 7] = [
+    ("run `ironpage prices set FILE`", "add one under Server, Prices"),
     ("Set protected to false first", "An admin can turn the protection off in its settings"),
     ("Set protected to false, or expires_at to null", "Turn one of them off"),
     ("recursive=true deletes them too, and keep_children=true keeps them", "Choose what happens to them"),

@@ -159,7 +159,7 @@ impl Call {
         let db = self.app.db().await?.begin().await?;
         db.lock_accounts().await?;
         let now = self.caller.refreshed(&db).await?;
-        let has_lost = now.is_administrator < self.caller.is_administrator
+        let has_lost = self.caller.is_administrator && !now.is_administrator
             || self.scope.organisation.as_ref().is_some_and(|organisation| now.role_in(&organisation.id) < self.scope.role);
         if has_lost { Err(Error::new(Code::Forbidden, "your role has just changed")) } else { Ok(db) }
     }

@@ -2,6 +2,7 @@
 
 use super::clusters::unpack;
 use super::read;
+use ironpage_tests::people::PASSWORD;
 use ironpage_tests::platform::text;
 use ironpage_tests::{Cluster, Platform};
 use serde_json::json;
@@ -24,10 +25,25 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
         let unfinished = platform.get("/v1/projects/shop/branches/unfinished/connection");
         assert_eq!(platform.sql(text(&unfinished["uri"]), "table t"), "main");
         assert_eq!(platform.get("/v1/check")["differences"], json!([]));
+        assert_eq!(platform.get("/v1/projects/shop")["organisation"], "default");
+        if let [_, _, key, time, seconds] = read(&note).lines().collect::<Vec<_>>()[..] {
+            check_accounts_and_usage(&platform, key, time, seconds.parse().unwrap());
+        }
         // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
         if note.ends_with("control-2026-12-26.txt") {
             let usage = &platform.get("/v1/projects/shop/usage?branch=main&step=month")["usage"][0];
             assert!(usage["data_bytes"].as_u64() > Some(1 << 20) && usage["wal_bytes"].as_u64() < Some(1 << 20), "{usage}");
         }
     }
+}
+
+fn check_accounts_and_usage(platform: &Platform, key: &str, time: &str, collected_seconds: u64) {
+    let session = platform.caller("").must("POST", "/v1/sign-in", json!({ "email": "ada@example.com", "password": PASSWORD }));
+    let (owner, key) = (platform.caller(text(&session["token"])), platform.caller(key));
+    assert!(owner.get("/v1/organisations/default/audit?action=create_key")["entries"][0]["status"] == 201);
+    assert!(key.get("/v1/projects/shop/quotas")["quotas"].as_array().unwrap().iter().any(|quota| quota["limit"] == 50));
+    let hour =
+        &key.get(&format!("/v1/projects/shop/usage?branch=dev&step=hour&from={time}&to={}:59:59Z", &time[..13]))["usage"][0];
+    assert!(hour["compute_seconds"].as_u64() >= Some(collected_seconds + 3) && hour["wal_bytes"].as_u64() > Some(0), "{hour}");
+    assert_eq!(owner.get(&format!("/v1/organisations/default/statements/{}", &time[..7]))["prices"]["compute_hour"], "3600");
 }

@@ -28,6 +28,18 @@ fn timed(action: impl FnOnce()) -> Between {
     Between(first, now().as_secs())
 }
 
+/// On a busy machine, the supervisor may be late with the last second.
+fn wait_for_record(platform: &Platform, endpoint: &str) {
+    let (second, runs) = (now().as_secs(), platform.cluster.dir.join("control/runs"));
+    let is_up_to_date = |file: std::fs::DirEntry| {
+        let run: Value = serde_json::from_slice(&std::fs::read(file.path()).unwrap_or_default()).unwrap_or_default();
+        file.file_name().to_string_lossy().starts_with(endpoint)
+            && run.is_object()
+            && number(&run["started_at"]) + number(&run["seconds"]) >= second
+    };
+    wait_until("the run has the last second", MINUTE, || std::fs::read_dir(&runs).unwrap().flatten().any(is_up_to_date));
+}
+
 fn lsn(text: &str) -> u64 {
     let (high, low) = text.split_once('/').unwrap();
     u64::from_str_radix(high, 16).unwrap() << 32 | u64::from_str_radix(low, 16).unwrap()
@@ -70,7 +82,10 @@ fn usage_equals_the_clock_the_files_and_the_lsns_whichever_process_is_killed() {
     let postmaster = cluster.process("postgres", &main.endpoint).pid.unwrap();
     kill("agent");
     cluster.kill(&cluster.nth("pageserver", 0));
-    let first_end = timed(|| signal(parent_of(postmaster), libc::SIGKILL));
+    let first_end = timed(|| {
+        wait_for_record(platform, &main.endpoint);
+        signal(parent_of(postmaster), libc::SIGKILL);
+    });
     platform.start();
     wait_until("Postgres has ended with its supervisor", MINUTE, || !alive(postmaster));
     let second_start = timed(|| drop(platform.sql(&main.uri, "select")));
