@@ -181,7 +181,12 @@ impl Server {
                 let postgres = postgres.map_err(|error| refusal(error.into()))?;
                 // A control plane that was killed asks again, perhaps while its first request is still at work.
                 let _one_at_a_time = lock(&self.creating_tenant);
-                self.context.machine.create_tenant(&name, postgres).map(done).map_err(refusal)?
+                match self.context.machine.create_tenant(&name, postgres) {
+                    Err(error @ ironpage_host::Error::Missing { .. }) if postgres.is_some() => {
+                        return Err(Refusal::new(Code::Denied, error));
+                    }
+                    created => created.map(done).map_err(refusal)?,
+                }
             }
         };
         Ok((answer, None))

@@ -150,7 +150,7 @@ impl Refusal {
 #[serde(rename_all = "snake_case")]
 pub enum Code {
     NoEndpoint,
-    /// The client's address is not on the allow list, or the service may not ask this.
+    /// The client's address is not on the allow list, the service may not ask this, or the wanted Postgres is not installed.
     Denied,
     /// A quota keeps clients out.
     OverQuota,

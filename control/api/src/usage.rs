@@ -176,7 +176,7 @@ pub struct PriceList {
 pub struct NewPriceList {
     /// The text of a price list. It replaces a list with the same first month.
     #[schema(
-        max_length = 16384,
+        max_length = 4096,
         example = "currency = 'EUR'\ncompute_hour = 0.16\ndata_gib_month = 0.35\nhistory_gib_month = 0.2\nwal_gib = 0"
     )]
     pub toml: String,

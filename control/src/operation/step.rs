@@ -112,7 +112,12 @@ impl Step {
             }
             Step::Suspend => suspend(app, operation).await?,
             Step::CreateTenant { postgres } => {
-                fault::around("the creation of a tenant", app.agent.create_tenant(project_id, *postgres)).await?
+                match fault::around("the creation of a tenant", app.agent.create_tenant(project_id, *postgres)).await {
+                    Err(error) if error.code() == ironpage_agent_wire::Code::Denied => {
+                        return Err(Error::invalid(error.to_string()));
+                    }
+                    created => created?,
+                }
             }
             Step::SetHistory => set_history(app, project_id).await?,
             Step::CreateBranch { parent_id, at } => create_branch(app, &branch().await?, parent_id, *at).await?,

@@ -2,6 +2,8 @@
 
 use super::*;
 use ironpage_tests::platform::escaped;
+use ironpage_tests::postgres;
+use std::path::Path;
 
 #[test]
 fn a_project_serves_its_first_connection_at_once_and_leaves_nothing_when_deleted() {
@@ -143,4 +145,18 @@ fn a_repeated_request_has_one_effect_and_lists_come_in_pages() {
     let oldest = platform.get(&format!("/v1/operations?project=api-repeat&cursor={}", text(&newest["next_cursor"])));
     assert_eq!(json!([oldest["operations"][0]["kind"], oldest["next_cursor"]]), json!(["create_project", null]));
     platform.must("DELETE", &main.path, &NONE);
+}
+
+#[test]
+fn a_version_of_postgres_that_is_not_installed_is_the_clients_mistake() {
+    let is_missing =
+        |major: &u32| *major != postgres::major() && !Path::new(&format!("/usr/lib/postgresql/{major}/bin/postgres")).exists();
+    for major in [15, 17, 18].into_iter().filter(is_missing) {
+        let (status, answer) = Platform::shared().call(
+            "POST",
+            "/v1/projects?wait=true",
+            &json!({ "name": "api-version", "postgres_version": major }),
+        );
+        assert!(status == 422 && answer.to_string().contains(&format!("postgresql-{major}")), "{status} {answer}");
+    }
 }
