@@ -69,7 +69,7 @@ if (editor) {
     } else if (page) {
       outcome.textContent = page.querySelector(".problem")?.textContent ?? "Nothing ran, because your session has ended. Sign in again in another tab.";
     } else {
-      outcome.textContent = "Cancelled, or the connection was lost. A statement that had just finished stays committed.";
+      outcome.textContent = "Cancelled, or the connection was lost. The statements may still have committed: check before you run them again.";
     }
   });
 }

@@ -44,6 +44,8 @@ pub async fn run(app: &App, organisation_id: &str, login: Login, sql: &str) -> R
     let (from, to) = socket.into_split();
     let mut config = Config::new();
     config.user(&login.role).password(&login.password).dbname(&login.database).application_name("ironpage-console");
+    // If this process is killed, nobody cancels the statement. With this, Postgres notices and rolls it back.
+    config.options("-c client_connection_check_interval=500");
     let logged_in = timeout(WAKE_TIME, config.connect_raw(tokio::io::join(from.take(READ_BYTES_MAX), to), NoTls)).await;
     let (client, mut connection) = logged_in.map_err(|_| Error::unavailable("the endpoint does not answer"))?.map_err(refused)?;
 

@@ -30,7 +30,7 @@ pub fn list(scope: &Scope<'_>, shape: Shape, format: Format) -> Result<()> {
             or_dash(branch.parent.clone()),
             or_dash(storage.filter(|_| branch.parent.is_some()).map(|storage| storage.start_lsn.clone())),
             or_dash(storage.map(|storage| storage.head_lsn.clone())),
-            or_dash(storage.map(|storage| storage.logical_bytes.to_string())),
+            or_dash(storage.filter(|storage| storage.logical_bytes > 0).map(|storage| storage.logical_bytes.to_string())),
             local_time(Some(&branch.created_at)),
             local_time(branch.expires_at.as_deref()),
             or_dash(branch.endpoint_id.clone()),

@@ -43,7 +43,7 @@ pub struct AuditEntries {
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AuditFilter {
-    /// Only the entries of the user or key with this id or name.
+    /// Only the entries of the user or key with this id or name. An email address also finds that user's keys.
     pub actor: Option<String>,
     /// Only the entries with this action.
     pub action: Option<String>,

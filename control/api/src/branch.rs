@@ -60,7 +60,7 @@ pub struct BranchStorage {
     pub oldest_lsn: String,
     /// Its present state.
     pub head_lsn: String,
-    /// The size of all its tables and indexes.
+    /// The size of all its tables and indexes. 0 if the branch has not been used since the storage started.
     pub logical_bytes: u64,
     /// The size of its own files, without what it shares with its parent.
     pub disk_bytes: u64,

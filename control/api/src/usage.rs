@@ -84,7 +84,7 @@ pub struct Quotas {
     pub quotas: Vec<Quota>,
     /// For how long a quota that is used up only warns.
     pub grace_seconds: u32,
-    /// Why the latest usage may be missing.
+    /// Why the latest usage may be missing. For a project, also the messages of its organisation's quotas.
     pub warnings: Vec<String>,
 }
 

@@ -160,7 +160,7 @@ pub struct SignUp {
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAttempt {
-    /// An invitation to accept with the provider's account.
+    /// An invitation to accept with the provider's account. With a link for a new password, that account replaces the password.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 1, max_length = 1024)]
     pub link: Option<String>,

@@ -56,6 +56,10 @@ impl Counts {
         self.table().counts.get_mut(name).into_iter().for_each(|(_, count)| *count = count.saturating_sub(1));
     }
 
+    pub fn forget(&self, name: &str) {
+        self.table().counts.remove(name);
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }

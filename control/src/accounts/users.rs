@@ -56,7 +56,7 @@ impl Session {
     }
 
     /// Ends the user's sessions except `kept`, and links for a new password.
-    pub async fn set_password(&self, user: &Row, hash: &str, kept: Option<&str>) -> Result<()> {
+    pub async fn set_password(&self, user: &Row, hash: Option<&str>, kept: Option<&str>) -> Result<()> {
         self.change("UPDATE users SET password_hash = $2 WHERE id = $1", &[&user.id, &hash]).await?;
         self.change("DELETE FROM sessions WHERE user_id = $1 AND hash IS DISTINCT FROM $2", &[&user.id, &kept]).await?;
         self.change("DELETE FROM links WHERE kind = 'password' AND email = $1", &[&user.email]).await.map(drop)

@@ -21,6 +21,9 @@ pub struct Field {
     default: String,
     /// What the form had when it failed.
     typed: Option<String>,
+    is_setting: bool,
+    /// The setting's value when that form was first shown.
+    earlier: Option<String>,
 }
 
 /// Its own template has escaped its values.
@@ -29,7 +32,17 @@ impl askama::filters::HtmlSafe for Field {}
 impl Field {
     pub fn new(action: &str, name: &'static str, label: &'static str, sent: Option<&Fields>) -> Field {
         let typed = sent.map(|form| form.raw(name).into());
-        Field { id: format!("{action}-{name}"), name, label, kind: "text", autocomplete: "off", typed, ..Field::default() }
+        let earlier = sent.map(|form| form.earlier(name).into());
+        Field {
+            earlier,
+            id: format!("{action}-{name}"),
+            name,
+            label,
+            kind: "text",
+            autocomplete: "off",
+            typed,
+            ..Field::default()
+        }
     }
 
     pub fn kind(self, kind: &'static str) -> Field {
@@ -55,6 +68,11 @@ impl Field {
 
     pub fn value(self, value: impl Display) -> Field {
         Field { default: value.to_string(), ..self }
+    }
+
+    /// The form also sends the value that it began with: see [`Fields::only_changed`].
+    pub fn setting(self) -> Field {
+        Field { is_setting: true, ..self }
     }
 
     pub fn checkbox(self, is_checked: impl std::borrow::Borrow<bool>) -> Field {

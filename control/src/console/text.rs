@@ -48,6 +48,10 @@ pub fn bytes(bytes: impl Borrow<u64>) -> String {
     }
 }
 
+pub fn data_size(storage: &ironpage_control_api::BranchStorage) -> String {
+    if storage.logical_bytes == 0 { "known once it runs".into() } else { bytes(storage.logical_bytes) }
+}
+
 /// In its two largest units.
 pub fn duration(seconds: impl Borrow<u64>) -> String {
     let seconds = *seconds.borrow();

@@ -55,6 +55,18 @@ impl Fields {
         self.raw(name).split([',', ' ', '\n']).filter(|item| !item.is_empty()).collect()
     }
 
+    /// What a setting was when its page was made.
+    pub fn earlier(&self, name: &str) -> &str {
+        self.raw(&format!("was-{name}"))
+    }
+
+    /// Drops the settings that the visitor has left alone. Otherwise an old tab would undo what others have changed since, such as
+    /// a protection. The form's fields have the names of the API's.
+    pub fn only_changed(&self, mut change: serde_json::Value) -> serde_json::Value {
+        change.as_object_mut().into_iter().for_each(|fields| fields.retain(|name, _| self.raw(name) != self.earlier(name)));
+        change
+    }
+
     /// Refuses the form unless the visitor has typed this name.
     pub fn confirms(&self, name: &str) -> Result<()> {
         if self.text("confirm") == name {

@@ -31,7 +31,7 @@ pub enum Need {
 pub fn need(action: &str) -> Option<Need> {
     Some(match action {
         "get_health" | "get_openapi" => Need::Nothing,
-        "get_sign_in_ways" | "sign_in" | "inspect_link" | "sign_up" | "begin_attempt" | "finish_attempt" => Need::Proof,
+        "get_sign_in_ways" | "sign_in" | "inspect_link" | "sign_up" | "begin_attempt" | "sign_in_with_provider" => Need::Proof,
         "get_metrics" => Need::Monitor,
         "get_server" | "get_me" | "list_organisations" | "list_projects" | "list_operations" => Need::Caller,
         "update_me" | "sign_out" | "accept_invitation" | "connect_provider" => Need::Person,
@@ -119,7 +119,10 @@ pub async fn check(
     scope.require(role, "do this")?;
     // The answer to a repeated creation has the branch's present password.
     let guarded = scope.branch.as_ref().filter(|_| need == Need::Branch || earlier.is_some());
-    guarded.map_or(Ok(()), |branch| scope.check_protection(branch))
+    match guarded {
+        Some(branch) => scope.check_protection(db, branch).await,
+        None => Ok(()),
+    }
 }
 
 /// The needs that concern no organisation.
@@ -171,9 +174,15 @@ async fn of_organisation(db: &Session, caller: &Caller, input: &Input, scope: &m
 }
 
 impl Scope {
-    pub fn check_protection(&self, branch: &rows::Branch) -> Result<()> {
-        let what = format!("change the protected branch {} or connect to it", quoted(&branch.name));
-        if branch.protected { self.require(Admin, &what) } else { Ok(()) }
+    /// The backup of a restore has the only copy of what a branch has lost, so it counts like that branch.
+    pub async fn check_protection(&self, db: &Session, branch: &rows::Branch) -> Result<()> {
+        let query = "SELECT name FROM branches WHERE id IN ($1, $2) AND protected";
+        match db.column::<String>(query, &[&branch.id, &branch.backup_of]).await?.pop() {
+            Some(name) => {
+                self.require(Admin, &format!("change or connect to the protected branch {} and its backups", quoted(&name)))
+            }
+            None => Ok(()),
+        }
     }
 
     /// `what` completes "you need the role ... to".

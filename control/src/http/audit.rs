@@ -127,7 +127,8 @@ async fn list(call: &Call, organisation_id: Option<&str>) -> Result<Json<AuditEn
     }
     let (page, AuditFilter { actor, action, project }) = (call.page()?, call.query()?);
     let query = "SELECT sequence, at, audit AS entry FROM audit WHERE ($1::text IS NULL OR organisation_id = $1) \
-        AND ($2::text IS NULL OR $2 IN (actor_id, actor)) AND ($3::text IS NULL OR action = $3) \
+        AND ($2::text IS NULL OR lower($2) IN (actor_id, lower(actor)) \
+            OR actor_id LIKE 'ky-%' AND right(actor, length($2) + 4) = ' of ' || lower($2)) AND ($3::text IS NULL OR action = $3) \
         AND ($4::text IS NULL OR $4 IN (project_id, project)) AND sequence < $5 ORDER BY sequence DESC LIMIT $6";
     let before = page.after_number()?.unwrap_or(i64::MAX);
     let mut rows: Vec<Row> =

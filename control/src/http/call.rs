@@ -177,7 +177,7 @@ impl Call {
         let (db, project) = self.lock_project().await?;
         let branch = db.branch(&project, self.named("branch")).await?;
         branch.check_stays()?;
-        self.scope.check_protection(&branch)?;
+        self.scope.check_protection(&db, &branch).await?;
         Ok((db, project, branch))
     }
 

@@ -51,7 +51,7 @@ pub async fn update_me(call: Call) -> Result<Json<User>> {
         if db.user(&user.id).await?.password_hash != user.password_hash {
             return Err(Error::conflict("the password has changed meanwhile"));
         }
-        db.set_password(&user, &hash, Some(session_hash(&call)?)).await?;
+        db.set_password(&user, Some(&hash), Some(session_hash(&call)?)).await?;
     }
     db.change("UPDATE users SET name = coalesce($2, name) WHERE id = $1", &[&user.id, &name]).await?;
     let user = db.user(&user.id).await?;

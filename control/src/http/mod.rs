@@ -105,7 +105,7 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(sign_in::inspect_link))
         .routes(routes!(sign_in::sign_up))
         .routes(routes!(sign_in::begin_attempt))
-        .routes(routes!(sign_in::finish_attempt))
+        .routes(routes!(sign_in::sign_in_with_provider))
         .routes(routes!(me::get_me))
         .routes(routes!(me::update_me))
         .routes(routes!(me::sign_out))

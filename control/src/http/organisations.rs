@@ -62,7 +62,8 @@ pub async fn rename_organisation(call: Call) -> Result<Json<Organisation>> {
 
 /// Delete an organisation
 ///
-/// Its keys and invitations end, and its members keep their accounts. Refused while it has projects.
+/// Its keys and invitations end, and its members keep their accounts. Refused while it has projects. If it ever had one, this needs
+/// an administrator, because its usage and statements go too.
 #[utoipa::path(delete, path = "/v1/organisations/{organisation}", tag = "organisations",
     responses((status = 200, description = "The organisation is deleted.", body = Done)))]
 pub async fn delete_organisation(call: Call) -> Result<Json<Done>> {
@@ -81,6 +82,13 @@ pub async fn delete_organisation(call: Call) -> Result<Json<Done>> {
         db.column("SELECT name FROM projects WHERE organisation_id = $1 ORDER BY sequence", &[&id]).await?;
     if !projects.is_empty() {
         return Err(Error::conflict(format!("{name} has projects: {}. Delete them first", branches::listed(projects.iter()))));
+    }
+    let query = "SELECT id FROM usage_branches WHERE organisation_id = $1 LIMIT 1";
+    if !call.caller.is_administrator && !db.column::<String>(query, &[&id]).await?.is_empty() {
+        let why = format!(
+            "{name} has had projects, and its statements would go with it. Only an administrator of the server can delete it"
+        );
+        return Err(Error::new(Code::Forbidden, why));
     }
     db.change("DELETE FROM organisations WHERE id = $1", &[&id]).await?;
     db.commit().await?;

@@ -114,8 +114,9 @@ pub async fn sign_up(call: Call) -> Changed<SignedIn> {
         None => db.insert_user(&email, name.as_deref()).await?,
     };
     check_may_use_password(&call, user.administrator || link.kind == LinkKind::Administrator)?;
-    db.set_password(&user, &hash, None).await?;
+    db.set_password(&user, Some(&hash), None).await?;
     db.recover(&user).await?;
+    [format!("{email} {}", limits::network(call.address)), email].iter().for_each(|name| call.app.wrong_passwords.forget(name));
     call.remarks().organisation_id.clone_from(&link.organisation_id);
     link.spend(&db, &user).await?;
     open(&call, db, &user).await
@@ -133,7 +134,7 @@ pub async fn begin_attempt(call: Call) -> Result<Json<Attempt>> {
 /// Finish a sign-in at the provider
 #[utoipa::path(post, path = "/v1/sign-in/attempt/result", tag = "sign-in", request_body = AttemptResult,
     responses((status = 201, description = "A session of seven days.", body = SignedIn)))]
-pub async fn finish_attempt(call: Call) -> Changed<SignedIn> {
+pub async fn sign_in_with_provider(call: Call) -> Changed<SignedIn> {
     let (identity, purpose) = provider::finish(&call.app, &call.body()?).await?;
     call.remarks().target = identity.email.as_deref().and_then(|email| names::email(email).ok());
     let db = call.lock_accounts().await?;
@@ -144,11 +145,18 @@ pub async fn finish_attempt(call: Call) -> Changed<SignedIn> {
         (Purpose::SignIn, None) => join(&call, &db, &identity).await?,
         (Purpose::Accept { link_hash }, known) => {
             let link = links::find(&call.app, &db, &link_hash).await?;
-            let user = match known {
-                Some(user) => user,
-                None => insert(&db, &identity).await?,
+            let user = match (known, link.email.as_ref().filter(|_| link.kind == LinkKind::Password)) {
+                // This is the way in for a user with only a password, once the provider is required.
+                (known, Some(email)) => {
+                    let user = db.user(email).await?;
+                    check_is_free(known, &user)?;
+                    db.recover(&user).await?;
+                    db.set_password(&user, None, None).await?;
+                    connect(&db, &user, &identity).await.map(|()| user)?
+                }
+                (Some(user), None) => link.check_invites(&user.email).map(|()| user)?,
+                (None, None) => insert(&db, &identity).await.and_then(|user| link.check_invites(&user.email).map(|()| user))?,
             };
-            link.check_invites(&user.email)?;
             call.remarks().organisation_id.clone_from(&link.organisation_id);
             link.spend(&db, &user).await?;
             user
@@ -157,9 +165,7 @@ pub async fn finish_attempt(call: Call) -> Changed<SignedIn> {
             let query = "SELECT u.* FROM sessions s JOIN users u ON u.id = s.user_id WHERE s.hash = $1 AND s.expires_at > now()";
             let user: Option<users::Row> = db.first(query, &[&session_hash]).await?;
             let user = user.ok_or_else(|| Error::new(Code::Unauthorized, "the session has ended. Sign in again"))?;
-            if let Some(other) = known.filter(|other| other.id != user.id) {
-                return Err(Error::conflict(format!("that account of the provider is connected to {}", quoted(&other.email))));
-            }
+            check_is_free(known, &user)?;
             connect(&db, &user, &identity).await?;
             user
         }
@@ -180,7 +186,9 @@ async fn join(call: &Call, db: &Session, identity: &Identity) -> Result<users::R
         return Err(refused(", and the provider has not verified that address"));
     }
     let organisation = db.organisation(&join.organisation).await?;
-    db.add_member(&organisation.id, &user.id, join.role).await?;
+    let query = "SELECT role FROM links WHERE organisation_id = $1 AND email = $2 AND expires_at > now()";
+    let invited_as = db.column(query, &[&organisation.id, &user.email]).await?.pop();
+    db.add_member(&organisation.id, &user.id, invited_as.unwrap_or(join.role)).await?;
     call.remarks().organisation_id = Some(organisation.id);
     Ok(user)
 }
@@ -191,11 +199,20 @@ async fn insert(db: &Session, identity: &Identity) -> Result<users::Row> {
     let missing = || Error::new(Code::Forbidden, "the provider does not tell your email address. Allow the scope `email` there");
     let email = names::email(identity.email.as_deref().ok_or_else(missing)?)?;
     if found(db.user(&email).await)?.is_some() {
-        let help = "Sign in with its password, and connect the provider on your account's page";
+        let help =
+            "Sign in with its password if you can, and connect it on your account's page. Or ask an administrator for a link";
         return Err(Error::conflict(format!("{} has an account that is not connected to the provider. {help}", quoted(&email))));
     }
     let user = db.insert_user(&email, identity.name.as_deref().filter(|name| names::check_user(name).is_ok())).await?;
     connect(db, &user, identity).await.map(|()| user)
+}
+
+/// `known` is the user to whom the provider's account is connected.
+fn check_is_free(known: Option<users::Row>, user: &users::Row) -> Result<()> {
+    match known.filter(|other| other.id != user.id) {
+        Some(other) => Err(Error::conflict(format!("that account of the provider is connected to {}", quoted(&other.email)))),
+        None => Ok(()),
+    }
 }
 
 async fn connect(db: &Session, user: &users::Row, identity: &Identity) -> Result<()> {

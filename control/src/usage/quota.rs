@@ -58,11 +58,16 @@ pub async fn shown(app: &App, owner: Owner<'_>) -> Result<Quotas> {
     // Many pages of the console ask, so they do not wait for the latest usage where nothing depends on it.
     let query = "SELECT owner_id FROM quotas WHERE owner_id = $1";
     let has_quotas = !app.db().await?.column::<String>(query, &[&owner.id()]).await?.is_empty();
-    let (warnings, db) = (if has_quotas { app.metering.refresh().await } else { Vec::new() }, app.db().await?);
+    let (mut warnings, db) = (if has_quotas { app.metering.refresh().await } else { Vec::new() }, app.db().await?);
     let none = Row { grace_seconds: GRACE_SECONDS_DEFAULT, ..Row::default() };
     let row = db.first(&format!("{ROWS} WHERE owner_id = $1"), &[&owner.id()]).await?.unwrap_or(none);
     let mut quotas = row.quotas(&Used::of(&db, owner.id()).await?);
     quotas.retain(|quota| quota.kind != QuotaKind::Projects || owner.project_id.is_none());
+    let above = db.first::<Row>(&format!("{ROWS} WHERE owner_id = $1"), &[&owner.organisation_id]).await?;
+    if let Some(above) = above.filter(|_| owner.project_id.is_some()) {
+        let all = above.quotas(&Used::of(&db, owner.organisation_id).await?).into_iter();
+        warnings.extend(all.filter(|quota| quota.kind != QuotaKind::Projects).filter_map(|quota| quota.message));
+    }
     Ok(Quotas { quotas, grace_seconds: row.grace_seconds, warnings })
 }
 

@@ -208,7 +208,8 @@ impl Browser {
 
     fn trigger(&mut self, label: &str) {
         if self.hands == Hands::Keyboard {
-            return self.key("Enter", 13, 0);
+            let is_checkbox = self.eval("document.activeElement.type") == "checkbox";
+            return if is_checkbox { self.key(" ", 32, 0) } else { self.key("Enter", 13, 0) };
         }
         let place = self.eval(&format!(
             "(it => (it.scrollIntoView({{ block: 'center' }}), it.getClientRects()[0].toJSON()))({FIND}({}))",

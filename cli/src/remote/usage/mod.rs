@@ -25,7 +25,7 @@ pub enum Verb {
 #[derive(Args)]
 struct Owner {
     /// Organisation to work on, unless --project is given [default: IRONPAGE_ORGANISATION, or your only one]
-    #[arg(long, global = true, alias = "organization", value_name = "NAME")]
+    #[arg(long, global = true, visible_alias = "org", alias = "organization", value_name = "NAME")]
     organisation: Option<String>,
 }
 

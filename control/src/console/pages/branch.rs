@@ -106,13 +106,12 @@ pub async fn settings(visit: Visit) -> Page {
         endpoint: Option<Endpoint>,
     }
     let ((mut f, branch, path), api, form) = (places::branch(&visit).await?, &visit.api, &visit.form);
-    let is_admin = f.is_admin();
     let endpoint = branch.endpoint_id.as_ref().map(|id| format!("/projects/{}/endpoints/{id}", branch.project_id));
     let work = async {
         let (path, change) = match (visit.action(), &endpoint) {
             ("save", _) => {
                 let mut change =
-                    json!({ "name": form.text("name"), "protected": is_admin.then(|| form.is_checked("protected")) });
+                    form.only_changed(json!({ "name": form.text("name"), "protected": form.is_checked("protected") }));
                 match form.text("life") {
                     "never" => change["expires_at"] = Value::Null,
                     _ => change["ttl_seconds"] = form.number::<u32>("life")?.into(),
@@ -144,5 +143,5 @@ fn endpoint_change(form: &Fields) -> Result<Value> {
     for name in ["min_cpu", "max_cpu", "min_memory_mib", "max_memory_mib", "suspend_seconds", "max_connections"] {
         change[name] = form.number::<f64>(name)?.into();
     }
-    Ok(change)
+    Ok(form.only_changed(change))
 }

@@ -57,8 +57,9 @@ pub async fn branch(visit: &Visit) -> Result<(Frame, Branch, String), Refusal> {
 
 /// Adds what the quotas of this organisation or project have to say. A page is useful without that.
 pub async fn warn_of_quotas(visit: &Visit, f: &mut Frame, path: &str) {
-    let quotas = visit.api.get::<Quotas>(&format!("{path}/quotas")).await.map(|found| found.quotas).unwrap_or_default();
-    f.warnings.extend(quotas.iter().filter_map(|quota| quota.message.as_deref()).map(text::sentence));
+    let Ok(Quotas { quotas, warnings, .. }) = visit.api.get(&format!("{path}/quotas")).await else { return };
+    f.warnings
+        .extend(warnings.iter().chain(quotas.iter().flat_map(|quota| &quota.message)).map(|warning| text::sentence(warning)));
 }
 
 async fn enter(visit: &Visit, f: &mut Frame, organisation: &str) -> Result<Organisation, Refusal> {

@@ -37,7 +37,6 @@ pub async fn branches(visit: Visit) -> Page {
         Ok(Done::saying("The branch is ready.").at(format!("{branches}/{}", made["branch"]["id"].as_str().unwrap_or_default())))
     };
     visit.act(&mut f, create).await?;
-    places::warn_of_quotas(&visit, &mut f, &format!("/organisations/{}", project.organisation_id)).await;
     places::warn_of_quotas(&visit, &mut f, &path).await;
     let all: Vec<Branch> = api.list(&branches, "branches").await?;
     let endpoints: Vec<Endpoint> = api.list(&format!("{path}/endpoints"), "endpoints").await?;
@@ -78,10 +77,12 @@ pub async fn settings(visit: Visit) -> Page {
                 let change = json!({
                     "name": form.text("name"),
                     "protected": form.is_checked("protected"),
-                    "history_seconds": form.number::<u32>("history")?,
-                    "default_branch": form.given("default"),
+                    "history_seconds": form.number::<u32>("history_seconds")?,
+                    "default_branch": form.given("default_branch"),
                 });
-                api.operate(Method::PATCH, &path, change).await.map(|_| Done::saying("The settings are saved."))
+                api.operate(Method::PATCH, &path, form.only_changed(change))
+                    .await
+                    .map(|_| Done::saying("The settings are saved."))
             }
             "delete" => {
                 form.confirms(&project.name)?;

@@ -70,9 +70,9 @@ pub async fn settings(visit: Visit) -> Page {
     let settings: ServerSettings = api.get("/settings").await?;
     let work = async {
         let change = match visit.action() {
-            // The default address follows the cluster's flags, so it is not stored unless it was edited.
-            "general" if form.text("url") == settings.url => json!({ "requests_per_minute": form.number::<u32>("requests")? }),
-            "general" => json!({ "url": form.given("url"), "requests_per_minute": form.number::<u32>("requests")? }),
+            "general" => form.only_changed(
+                json!({ "url": form.given("url"), "requests_per_minute": form.number::<u32>("requests_per_minute")? }),
+            ),
             "provider" => json!({ "provider": provider(form) }),
             "remove-provider" => json!({ "provider": null }),
             _ => return unknown_form(),

@@ -35,11 +35,12 @@ async fn show(visit: &Visit, mut f: Frame, path: &str) -> Page {
         branches: Vec<Usage>,
         charts: Vec<Chart>,
         quotas: Vec<Quota>,
+        grace_hours: f64,
         /// Only for an organisation's admins. The error says why there is none.
         statement: Option<std::result::Result<Statement, String>>,
     }
     let (api, month) = (&visit.api, Month::of(visit.query.given("month"))?);
-    let Quotas { quotas, warnings, .. } = api.get(&format!("{path}/quotas")).await?;
+    let Quotas { quotas, warnings, grace_seconds } = api.get(&format!("{path}/quotas")).await?;
     let save = async {
         api.send::<Value>(Method::PATCH, &format!("{path}/quotas"), changed_limits(&quotas, &visit.form)?).await?;
         Ok(Done::saying("The quotas are saved."))
@@ -56,7 +57,7 @@ async fn show(visit: &Visit, mut f: Frame, path: &str) -> Page {
             api.get(&format!("{path}/statements/{}", name(&month.first))).await.map_err(|error| text::sentence(&error.message)),
         );
     }
-    f.show(Shown { f: &f, path, month, branches, charts, quotas, statement })
+    f.show(Shown { f: &f, path, month, branches, charts, quotas, grace_hours: f64::from(grace_seconds) / 3600.0, statement })
 }
 
 /// The API's answer, as a file.
@@ -129,11 +130,9 @@ impl Unit {
 }
 
 fn changed_limits(quotas: &[Quota], form: &Fields) -> Result<Value> {
-    let mut change = json!({});
-    for (unit, quota) in quotas.iter().map(|quota| (Unit::of(quota), quota)) {
-        if form.text(unit.field) != unit.entered(quota) {
-            change[unit.field] = form.number::<f64>(unit.field)?.map(|amount| (amount * unit.size).round()).into();
-        }
+    let mut change = json!({ "grace_seconds": form.number::<f64>("grace_seconds")?.map(|hours| (hours * 3600.0).round()) });
+    for unit in quotas.iter().map(Unit::of) {
+        change[unit.field] = form.number::<f64>(unit.field)?.map(|amount| (amount * unit.size).round()).into();
     }
-    Ok(change)
+    Ok(form.only_changed(change))
 }

@@ -39,6 +39,7 @@ fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
         [&role["operation"]["id"], &json!("r"), &json!("127.0.0.1")]
     );
     assert_eq!(platform.get("/v1/audit?actor=admin@audited.test&action=sign_in")["entries"][0]["status"], 401);
+    assert_eq!(column(&platform.get("/v1/audit?actor=Admin@audited.test&action=create_project")["entries"], "project"), ["shop"]);
     let whole = platform.get("/v1/audit?limit=1000").to_string();
     assert!(["hush", PASSWORD, "ipl_", "ips_", "ipa_"].iter().all(|secret| !whole.contains(secret)), "{whole}");
 }

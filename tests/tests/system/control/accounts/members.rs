@@ -94,6 +94,8 @@ fn organisations_share_neither_names_of_projects_nor_idempotency_keys() {
 
     let delete = || people[1].send("DELETE", "/v1/projects/twin?wait=true", &[("Idempotency-Key", "2")], &NONE).status;
     assert_eq!([delete(), delete()], [200, 200]);
+    let owner = platform.person(&organisations[1], "owner@twins.test", "owner");
+    owner.is_refused("DELETE", &organisations[1], NONE, (403, "its statements would go"));
 }
 
 #[test]
@@ -122,17 +124,22 @@ fn a_developer_branches_a_protected_branch_but_never_gets_its_password() {
     assert_eq!(platform.sql(text(&copy["connection"]["uri"]), "select 1"), "1");
     assert_ne!(copy["connection"]["password"], admin.get(&format!("{main}/connection"))["password"]);
 
-    // The backup of a restore has main's passwords too.
+    // The backup of a restore counts like main, and a branch of it can keep main's passwords.
     admin.must("PATCH", main, json!({ "protected": false }));
     let restore = json!({ "at_lsn": admin.get(main)["storage"]["head_lsn"], "backup_name": "backup" });
     admin.must("POST", &format!("{main}/restore?wait=true"), restore);
     admin.must("PATCH", main, json!({ "protected": true }));
-    let made = developer.must("POST", &format!("{branches}/backup/endpoints?wait=true"), NONE);
+    developer.is_refused("DELETE", &format!("{branches}/backup"), NONE, (403, "its backups"));
+    let made = developer.must(
+        "POST",
+        &format!("{branches}?wait=true"),
+        json!({ "name": "kept", "parent": "backup", "keep_passwords": true }),
+    );
     let (connection, password) =
-        (format!("{branches}/backup/connection"), admin.get(&format!("{main}/connection"))["password"].clone());
+        (format!("{branches}/kept/connection"), admin.get(&format!("{main}/connection"))["password"].clone());
     assert_eq!(admin.get(&connection)["password"], password);
     assert!(![made, developer.get(&connection)].iter().any(|answer| answer.to_string().contains(text(&password))));
-    developer.must("PATCH", &format!("{branches}/backup/roles/app?wait=true"), json!({ "reset_password": true }));
+    developer.must("PATCH", &format!("{branches}/kept/roles/app?wait=true"), json!({ "reset_password": true }));
     assert_eq!(platform.sql(text(&developer.get(&connection)["uri"]), "select 1"), "1");
 }
 

@@ -99,7 +99,7 @@ fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
         settings(json!({ "client_id": "new", "client_secret": null })),
         (422, "secret again"),
     );
-    platform.invite(organisation, "cy@acme.test", "admin");
+    platform.invite(organisation, "cy@acme.test", "viewer");
     // The secret stays when it is left out, and the settings survive a crash.
     let join = json!({ "domains": ["@Acme.test"], "organisation": "default", "role": "developer" });
     administrator.must("PATCH", "/v1/settings", settings(json!({ "client_secret": null, "required": true, "join": join })));
@@ -114,10 +114,14 @@ fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
         (403, "no account"),
     );
     email_of(back(NONE, json!({ "sub": "4", "userinfo": { "sub": "4", "email": "cy@acme.test", "email_verified": true } })));
-    assert_eq!(
-        column(&administrator.get(&format!("{organisation}/members"))["members"], "role"),
-        ["admin", "viewer", "developer"]
-    );
+    assert_eq!(column(&administrator.get(&format!("{organisation}/members"))["members"], "role"), ["admin", "viewer", "viewer"]);
     assert_eq!(administrator.get(&format!("{organisation}/invitations"))["invitations"], json!([]));
-    assert_eq!(administrator.get("/v1/users")["users"].as_array().unwrap().len(), 3);
+    // Bob has only a password now, which no longer counts.
+    let reset = administrator.must("POST", "/v1/users/bob@acme.test/password-link", NONE);
+    assert_eq!(email_of(back(json!({ "link": reset["link"] }), json!({ "sub": "5" }))), "bob@acme.test");
+    assert_eq!(email_of(back(NONE, json!({ "sub": "5" }))), "bob@acme.test");
+    let joined =
+        stranger.must("POST", RESULT, back(NONE, json!({ "sub": "6", "email": "di@acme.test", "email_verified": true })));
+    assert_eq!(platform.caller(text(&joined["token"])).get("/v1/me")["memberships"][0]["role"], "developer");
+    assert_eq!(administrator.get("/v1/users")["users"].as_array().unwrap().len(), 4);
 }

@@ -66,6 +66,9 @@ fn wrong_passwords_tell_nothing_and_are_limited() {
     }
     assert_eq!(attempt("ADA@guesses.test", PASSWORD).0, 429);
     person.get("/v1/me");
+    let reset = platform.caller(&platform.key).must("POST", "/v1/users/ada@guesses.test/password-link", NONE);
+    platform.caller("").must("POST", "/v1/sign-up", json!({ "link": reset["link"], "password": PASSWORD }));
+    assert_eq!(attempt("ada@guesses.test", PASSWORD).0, 201);
 }
 
 #[test]

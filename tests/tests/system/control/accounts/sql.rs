@@ -24,6 +24,7 @@ fn a_script_runs_as_the_projects_role_within_its_limits() {
     assert_eq!(answer["notices"], json!(["NOTICE: hi"]));
     assert!(platform.get(&metrics)["postgres"]["commits"].is_u64());
 
+    assert_eq!(run("show client_connection_check_interval")["results"][0]["rows"][0][0], "500ms");
     let failed = run("delete from t; select nonsense");
     assert_eq!([&failed["error"]["code"], &failed["error"]["position"]], [&json!("42703"), &json!(23)]);
     assert!(text(&run("begin; delete from t")["notices"][0]).contains("rolled back"));

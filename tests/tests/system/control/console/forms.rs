@@ -45,9 +45,19 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
     assert_eq!(platform.sql(&project.uri, "table t"), "kept");
 
     browser.go("Settings");
+    // The open page must not undo this.
+    platform.must("PATCH", &project.endpoint_path(), &json!({ "allowed_ips": ["127.0.0.1"] }));
     browser.fill("Suspend after seconds", "77");
     browser.go("Save the endpoint");
-    assert_eq!(platform.get(&project.endpoint_path())["settings"]["suspend_seconds"], 77);
+    let settings = platform.get(&project.endpoint_path())["settings"].take();
+    assert_eq!([&settings["suspend_seconds"], &settings["allowed_ips"]], [&json!(77), &json!(["127.0.0.1/32"])]);
+    platform.must("PATCH", &project.branch_path, &json!({ "protected": true }));
+    browser.fill("Branch name", "production");
+    browser.go("Save the branch");
+    let branch = platform.get(&project.branch_path);
+    assert_eq!([&branch["name"], &branch["protected"]], [&json!("production"), &json!(true)]);
+    browser.press("Protected");
+    browser.go("Save the branch");
 
     browser.go("forms");
     browser.go("Keys");

@@ -18,7 +18,7 @@ fn every_page_escapes_names_passes_axe_and_fits_a_narrow_dark_screen() {
         platform.must("POST", &format!("{}/branches", project.path), &request);
     }
     platform.must("POST", &format!("{}/roles", branch.branch_path), &json!({ "name": "second" }));
-    administrator.must("PATCH", &format!("{organisation}/quotas"), json!({ "projects": 1, "stored_bytes": 1_u64 << 40 }));
+    administrator.must("PATCH", &format!("{organisation}/quotas"), json!({ "branches": 5, "stored_bytes": 1_u64 << 40 }));
     administrator.key(&organisation, json!({ "name": HOSTILE, "project": HOSTILE }));
     platform.invite(&organisation, &format!("{HOSTILE}@pages.test"), "viewer");
 
@@ -57,6 +57,7 @@ fn every_page_escapes_names_passes_axe_and_fits_a_narrow_dark_screen() {
         }
         if path.ends_with("/usage") {
             browser.shows("Compute time at most");
+            browser.shows("has used up its quota of 5 branches");
         }
         inspect(&mut browser);
         let links = browser.eval("[...document.links].filter(it => !it.download).map(it => it.pathname)");
