@@ -153,6 +153,12 @@ impl Client {
                     Ok(problem) => return Err(self.refusal(problem)),
                     // A reverse proxy answers like this while the server is down.
                     Err(_) if matches!(status, 502..=504) => format!("HTTP status {status}"),
+                    // The SQL proxy speaks HTTP too, and its errors have Postgres's fields.
+                    Err(_) if serde_json::from_str(&text).is_ok_and(|error: Value| error["severity"].is_string()) => {
+                        return Err(self.strange(
+                            "this is the port of the SQL proxy. `ironpage status` on the server shows that of `control`",
+                        ));
+                    }
                     Err(_) => return Err(self.strange(&format!("it answers with HTTP status {status}"))),
                 },
                 Err(Unanswered::Broken(why)) => why,
