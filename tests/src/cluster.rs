@@ -191,7 +191,9 @@ impl Cluster {
     pub fn kill(&self, process: &Process) {
         let pid = process.pid.unwrap_or_else(|| panic!("{process:?} has no pid"));
         signal(pid, libc::SIGKILL);
-        eventually("the killed process is gone", MINUTE, || (!alive(pid)).then_some(()));
+        // The first thread can be a zombie while others still hold the sockets, and a new process could not listen then.
+        let threads = || std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+        eventually("the killed process is gone", MINUTE, || (!alive(pid) && threads() <= 1).then_some(()));
     }
 
     /// The command that starts a running daemon again on its own. `up` would start everything that is down.
