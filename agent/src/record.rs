@@ -22,7 +22,7 @@ pub struct Record {
     pub number: u16,
     /// Whether something kept it awake when it last ran. If so, it starts together with the agent.
     pub stays_awake: bool,
-    /// What its quotas allowed at its last start.
+    /// The access that its quotas allowed at its last start.
     #[serde(default)]
     pub access: Access,
 }

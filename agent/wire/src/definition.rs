@@ -75,7 +75,7 @@ impl Definition {
     }
 }
 
-/// What follows from a quota that is used up, or nearly so.
+/// The effect of a quota on an endpoint, if the quota is used up or nearly so.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Restriction {
     pub access: Access,
@@ -85,7 +85,7 @@ pub struct Restriction {
     pub until: Option<i64>,
 }
 
-/// What the proxy's clients may do. Later variants are stricter.
+/// The rights of the proxy's clients under a quota. Later variants are stricter.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Access {

@@ -70,7 +70,7 @@ pub struct Admission {
     pub connections_max: u32,
     pub pooled_connections_max: u32,
     pub pool_keeps: Keeps,
-    /// What the client is told once it has proved its password.
+    /// The messages of quotas. The client gets them once it has proved its password.
     #[serde(default)]
     pub warnings: Vec<String>,
 }

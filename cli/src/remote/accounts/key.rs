@@ -14,7 +14,7 @@ use ureq::http::Method;
 pub enum Verb {
     /// Print a new key, only this once; with --project, it opens only that project
     Create {
-        /// What the key is for
+        /// Name of the new key, such as its purpose
         name: String,
         /// viewer, developer or admin
         #[arg(long, default_value = "developer")]

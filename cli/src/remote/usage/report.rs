@@ -22,7 +22,7 @@ pub struct Request {
     /// Length of a period
     #[arg(long, value_parser = ["hour", "day", "month"], default_value = "month")]
     step: String,
-    /// What one row adds up
+    /// Print one row for each branch, for each project, or for the total
     #[arg(long, value_parser = ["branch", "project", "total"], default_value = "branch")]
     by: String,
     /// Print JSON, with exact figures
