@@ -5,15 +5,14 @@ use crate::minder::Minder;
 use crate::record::{Record, Records};
 use crate::scaling::Share;
 use crate::sql::{self, Lender, Session};
-use crate::{Machine, POSTGRES_PORT, lock, pool, pooler, quota, roles};
-use ironpage_agent_wire::{Code, Definition, Refusal, Report, State, Target};
+use crate::{Machine, POSTGRES_PORT, lock, quota, roles};
+use ironpage_agent_wire::{Code, Definition, PoolState, Refusal, Report, State, Target};
 use ironpage_api::catalog::{Catalog, Role};
 use ironpage_host::process::Process;
 use ironpage_host::{Specification, lease, sys};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -21,7 +20,8 @@ use std::time::{Duration, Instant, SystemTime};
 const WAKE_PATIENCE: Duration = Duration::from_secs(20);
 /// The minder's stop takes less than this.
 const SUSPEND_PATIENCE: Duration = Duration::from_secs(150);
-const POOL_PATIENCE: Duration = Duration::from_secs(10);
+/// The proxy describes each pool more often than this, unless it has ended.
+const POOL_STATE_TIME: Duration = Duration::from_secs(15);
 const PAGESERVER_PATIENCE: Duration = Duration::from_secs(15);
 
 pub type Answer<T> = Result<T, Refusal>;
@@ -32,7 +32,7 @@ pub struct Context {
     pub records: Records,
     /// `None` unless we are root.
     pub groups: Option<Group>,
-    /// Supervisors and poolers that nobody has waited for yet.
+    /// Supervisors that nobody has waited for yet.
     pub children: Mutex<Vec<Pid>>,
 }
 
@@ -53,8 +53,6 @@ pub struct Endpoint {
     /// Signalled at each change of the state, and of what is wanted.
     changed: Condvar,
     session: Lender,
-    /// Held while PgBouncer is started or stopped.
-    pub pooling: Mutex<()>,
 }
 
 pub struct Life {
@@ -65,6 +63,8 @@ pub struct Life {
     pub warnings: Vec<String>,
     pub share: Option<Share>,
     pub last_used: Option<Instant>,
+    /// The proxy's last description of the pool, and when it came.
+    pub pool: Option<(PoolState, Instant)>,
     /// The requests that wait for it to run.
     pub waiting: u32,
     pub must_suspend: bool,
@@ -100,6 +100,7 @@ impl Endpoint {
             warnings: Vec::new(),
             share: None,
             last_used: None,
+            pool: None,
             waiting: 0,
             must_suspend: false,
             ends: 0,
@@ -107,8 +108,8 @@ impl Endpoint {
             may_pass: false,
             is_removed: false,
         };
-        let (changed, session, pooling) = Default::default();
-        Arc::new(Endpoint { context, life: Mutex::new(life), changed, session, pooling })
+        let (changed, session) = Default::default();
+        Arc::new(Endpoint { context, life: Mutex::new(life), changed, session })
     }
 
     pub fn life(&self) -> MutexGuard<'_, Life> {
@@ -156,12 +157,8 @@ impl Endpoint {
         if (&old.tenant, &old.branch, old.at) != (&new.tenant, &new.branch, new.at) {
             return Err(Refusal::new(Code::Failed, format!("endpoint {} exists, and stays on its branch", old.id)));
         }
-        self.save(|record| record.definition = new.clone()).map_err(refusal)?;
+        self.save(|record| record.definition = new).map_err(refusal)?;
         self.change(quota::suspend_if_outdated);
-        if (old.pool, old.connections_max) != (new.pool, new.connections_max) {
-            let (specification, _pooling) = (self.specification()?, lock(&self.pooling));
-            pool::reload(&specification.paths, &new, &socket_dir(&specification)?).map_err(refusal)?;
-        }
         Ok(())
     }
 
@@ -177,6 +174,7 @@ impl Endpoint {
             millicpus: life.share.map(|share| share.millicpus),
             memory_mib: life.share.map(|share| share.memory_mib),
             last_used_at_us: used_at.and_then(|time| time.as_micros().try_into().ok()),
+            pool: life.pool.as_ref().filter(|(_, at)| at.elapsed() < POOL_STATE_TIME).map(|(pool, _)| pool.clone()),
         }
     }
 
@@ -251,45 +249,17 @@ impl Endpoint {
     }
 
     pub fn connect(self: &Arc<Self>, target: Target, allows: &dyn Fn(&Definition) -> Answer<()>) -> Answer<UnixStream> {
-        if matches!(target, Target::Postgres | Target::Pool) {
+        if target == Target::Postgres {
             self.wake(allows)?;
         }
         let specification = self.specification()?;
-        let connected = match target {
-            Target::Postgres | Target::RunningPostgres => connect(&specification, &postgres_socket()),
-            Target::RunningPool => connect(&specification, pooler::SOCKET),
-            Target::Pool => self.connect_to_pool(&specification)?,
-        };
-        connected.map_err(|error| Refusal::new(Code::Unavailable, format!("endpoint {}: {error}", specification.name)))
-    }
-
-    fn connect_to_pool(&self, specification: &Specification) -> Answer<io::Result<UnixStream>> {
-        let pooling = lock(&self.pooling);
-        let process = match pool::process(&specification.paths) {
-            Some(process) => process,
-            None if self.life().state != State::Running => return Ok(Err(io::Error::other("it is being suspended"))),
-            None => {
-                let process = pool::spawn(specification, &self.record().definition, &socket_dir(specification)?);
-                process.inspect(|process| self.context.adopt(process)).map_err(refusal)?
-            }
-        };
-        drop(pooling);
-        let began = Instant::now();
-        loop {
-            match connect(specification, pooler::SOCKET) {
-                Err(_) if process.is_alive() && began.elapsed() < POOL_PATIENCE => std::thread::sleep(Duration::from_millis(1)),
-                Err(_) if self.life().state == State::Running => {
-                    let log = specification.paths.log.display();
-                    return Err(Refusal::new(Code::Failed, format!("PgBouncer does not start; its log is {log} on the server")));
-                }
-                connected => return Ok(connected),
-            }
-        }
+        connect(&specification)
+            .map_err(|error| Refusal::new(Code::Unavailable, format!("endpoint {}: {error}", specification.name)))
     }
 
     /// Does `work` in the agent's own session.
     pub fn in_session<T>(&self, work: impl Fn(&mut Session) -> io::Result<T>) -> io::Result<T> {
-        let open = || Session::open(connect(&self.specification().map_err(io::Error::other)?, &postgres_socket())?);
+        let open = || Session::open(connect(&self.specification().map_err(io::Error::other)?)?);
         self.session.with(open, work)
     }
 
@@ -324,15 +294,9 @@ impl Endpoint {
     }
 }
 
-fn postgres_socket() -> String {
-    format!(".s.PGSQL.{POSTGRES_PORT}")
-}
-
-fn socket_dir(specification: &Specification) -> Answer<PathBuf> {
-    specification.paths.socket_dir().ok_or_else(|| Refusal::new(Code::Failed, "the cluster's path is too long for a unix socket"))
-}
-
-fn connect(specification: &Specification, socket: &str) -> io::Result<UnixStream> {
+fn connect(specification: &Specification) -> io::Result<UnixStream> {
     let owner = specification.owner().map_err(io::Error::other)?.ids().map_or_else(sys::user, |(user, _)| user);
-    sql::connect(&socket_dir(specification).map_err(io::Error::other)?.join(socket), owner)
+    let dir =
+        specification.paths.socket_dir().ok_or_else(|| io::Error::other("the cluster's path is too long for a unix socket"))?;
+    sql::connect(&dir.join(format!(".s.PGSQL.{POSTGRES_PORT}")), owner)
 }

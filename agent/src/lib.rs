@@ -12,8 +12,7 @@ mod activity;
 mod endpoint;
 pub mod groups;
 mod minder;
-mod pool;
-mod pooler;
+mod pgbouncer;
 mod quota;
 pub mod record;
 mod roles;
@@ -23,7 +22,7 @@ mod server;
 pub mod settings;
 mod sql;
 
-pub use pool::stop as stop_pool;
+pub use pgbouncer::stop as stop_pgbouncer;
 pub use server::{Role, serve};
 
 use ironpage_host::process::Process;

@@ -4,7 +4,7 @@ use crate::activity::{self, Activity};
 use crate::endpoint::Endpoint;
 use crate::groups::{Group, Usage};
 use crate::scaling::{Load, Scaler};
-use crate::{lock, pool, quota, sql};
+use crate::{pgbouncer, quota, sql};
 use ironpage_agent_wire::{Access, Range, Size, State};
 use ironpage_host::commands::{self, Stop};
 use ironpage_host::log::{self, Level};
@@ -270,10 +270,9 @@ impl Minder<'_> {
         Ok(())
     }
 
-    /// Ends PgBouncer, and whatever else runs in the endpoint's name.
+    /// Ends whatever still runs in the endpoint's name.
     fn clear(&self) -> Result<()> {
-        let _pooling = lock(&self.endpoint.pooling);
-        pool::stop(&self.specification.paths)?;
+        pgbouncer::stop(&self.specification.paths)?;
         self.endpoint.group().map_or(Ok(()), |group| group.remove())
     }
 

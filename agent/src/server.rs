@@ -3,8 +3,8 @@
 use crate::endpoint::{Answer as Answered, Context, Endpoint, refusal};
 use crate::groups::Group;
 use crate::record::{NUMBERS, Record, Records};
-use crate::{Machine, lock, pool, quota, runs};
-use ironpage_agent_wire::{Admission, Answer, Code, Definition, EndpointId, Gate, Range, Refusal, Request, Size};
+use crate::{Machine, lock, pgbouncer, quota, runs};
+use ironpage_agent_wire::{Admission, Answer, Code, Definition, EndpointId, Gate, Keeps, Range, Refusal, Request, Size};
 use ironpage_host::log::{self, Level};
 use ironpage_host::{commands, lease};
 use ironpage_layout::Major;
@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Requests that one service may have under way. Clients that wait for a start have one each.
 const REQUESTS_MAX: usize = 2048;
@@ -26,7 +26,7 @@ const WAKE_AGAIN_AFTER: Duration = Duration::from_secs(30);
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 /// How long a service may take to send its request, and to read the answer.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The most connections that Postgres or PgBouncer are set up for.
+/// The most connections that Postgres or the pool are set up for.
 const CONNECTIONS_MAX: u32 = 100_000;
 
 /// Who listens at a socket.
@@ -83,7 +83,7 @@ fn adopt(endpoint: &Arc<Endpoint>) -> Answered<()> {
         return endpoint.begin(&mut endpoint.life());
     }
     lease::keep(&specification);
-    pool::stop(&specification.paths).and_then(|()| endpoint.group().map_or(Ok(()), |group| group.remove())).map_err(refusal)
+    pgbouncer::stop(&specification.paths).and_then(|()| endpoint.group().map_or(Ok(()), |group| group.remove())).map_err(refusal)
 }
 
 /// Starts the endpoints that have work of their own: at once, and again some time after each failure.
@@ -152,9 +152,8 @@ impl Server {
                 // A reset or a deletion may have begun meanwhile.
                 let role = endpoint.role(&name).or_else(|refusal| gate(&endpoint.record().definition).and(Err(refusal)))?;
                 let (connections_max, pooled_connections_max) = (definition.connections_max, definition.pool.clients_max);
-                let pool_keeps = crate::pooler::keeps(&definition.pool);
-                let warnings = quota::warnings(&definition);
-                Answer::Admission(Admission { role, connections_max, pooled_connections_max, pool_keeps, warnings })
+                let (pool, pool_keeps, warnings) = (Some(definition.pool_limits()), Keeps::Session, quota::warnings(&definition));
+                Answer::Admission(Admission { role, connections_max, pooled_connections_max, pool, pool_keeps, warnings })
             }
             Request::Connect { id, target } => {
                 // A client hears of quotas only here, after it has proved its password.
@@ -164,6 +163,13 @@ impl Server {
             Request::Used { id, idle_ms } => {
                 self.find(role, &id)?.life().note_use(Duration::from_millis(idle_ms));
                 Answer::Done
+            }
+            Request::Pool { id, state, idle_ms } => {
+                let endpoint = self.find(role, &id)?;
+                let mut life = endpoint.life();
+                life.note_use(Duration::from_millis(idle_ms));
+                life.pool = (state.clients > 0 || state.backends > 0).then(|| (state, Instant::now()));
+                Answer::PoolLimits(life.record.definition.pool_limits())
             }
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
             Request::AsProxy(request) => return self.answer(Role::Proxy, *request),

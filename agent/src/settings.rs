@@ -21,7 +21,7 @@ pub fn of(Record { definition, access, .. }: &Record) -> Vec<(&'static str, Stri
         ("max_parallel_workers_per_gather", (cpus - 1).min(4).to_string()),
         ("max_connections", (definition.connections_max + definition.pool.size + RESERVED_CONNECTIONS).to_string()),
         ("superuser_reserved_connections", RESERVED_CONNECTIONS.to_string()),
-        // Unlike the options of a connection, this also reaches PgBouncer's, and may concern settings that only some versions have.
+        // Unlike the options of a connection, this may concern settings that only some versions have.
         ("ironpage.administrator", ADMINISTRATOR.into()),
     ];
     settings.extend((*access == Access::ReadOnly).then(|| ("default_transaction_read_only", "on".into())));

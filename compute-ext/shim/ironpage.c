@@ -3,6 +3,7 @@
  */
 #include "ahead.h"
 #include "monitor.h"
+#include "pool.h"
 
 #include <fcntl.h>
 #include <limits.h>
@@ -147,6 +148,7 @@ shmem_request(void)
 	ironpage_forks_request();
 	ironpage_remember_request();
 	ironpage_waits_request();
+	ironpage_vacate_request();
 }
 
 static void
@@ -180,6 +182,7 @@ shmem_startup(void)
 		pg_atomic_init_u32(&ironpage_shared->prewarming, 1);
 	}
 	ironpage_remember_startup();
+	ironpage_vacate_startup();
 	LWLockRelease(AddinShmemInitLock);
 	ironpage_locks = GetNamedLWLockTranche("ironpage_cache");
 	ironpage_waits_startup();
@@ -212,6 +215,7 @@ _PG_init(void)
 	define_settings();
 	ironpage_report_init();
 	ironpage_statement_init();
+	ironpage_libraries_init();
 	/* The hook of readonly.c drops lines, so it must run before that of log.c. */
 	ironpage_readonly_init();
 	ironpage_log_init();

@@ -309,6 +309,9 @@ extern void ironpage_limit_read(void);
 /* managers.c: FATAL if a preloaded library writes WAL records that only the library itself can redo. */
 extern void ironpage_check_resource_managers(void);
 
+/* imports.c: FATAL, with `consequence` as its detail, if Postgres does not import the function. */
+extern void ironpage_replace_import(const char *name, void *function, const char *consequence);
+
 /* smgr.c */
 extern void ironpage_smgr_install(void);
 

@@ -5,19 +5,12 @@
  * that choose what is logged apply as they do there (write_jsonlog, utils/error/jsonlog.c).
  */
 #include "monitor.h"
+#include "port.h"
 
 #include <time.h>
 #include <unistd.h>
 
-/*
- * With these, libpq-be.h needs the headers of Kerberos and OpenSSL, which postgresql-server-dev does not install. They only
- * change members of Port that come after those that are read here.
- */
-#undef ENABLE_GSS
-#undef USE_OPENSSL
-
 #include "lib/stringinfo.h"
-#include "libpq/libpq-be.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "tcop/tcopprot.h"

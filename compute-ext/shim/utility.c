@@ -18,6 +18,7 @@
 #include "move.h"
 #include "nodes/makefuncs.h"
 #include "nodes/parsenodes.h"
+#include "pool.h"
 #include "postmaster/bgwriter.h"
 #include "replication/walsender.h"
 #include "storage/lmgr.h"
@@ -264,6 +265,7 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 		ironpage_check_ingest();
 	if (forces_commit(statement))
 		ironpage_commit_force();
+	ironpage_vacate_for(statement);
 
 	switch (nodeTag(statement))
 	{
@@ -405,6 +407,8 @@ client_authentication(struct Port *port, int status)
 				 errhint("To copy the data, use pg_dump or \"ironpage export\".")));
 	if (strcmp(ironpage_session_role(), ironpage_administrator) == 0)
 		ironpage_shield_session();
+	if (status == STATUS_OK)
+		ironpage_pool_authenticated();
 }
 
 void

@@ -1,5 +1,6 @@
 /*
- * version.h: the differences between the major versions of Postgres. Only this file and version.c test PG_VERSION_NUM.
+ * version.h: the differences between the major versions of Postgres. Only this file, version.c and pool_version.c
+ * test PG_VERSION_NUM.
  *
  * The other files use the names of Postgres 18, which are defined here for older versions. Where a function's arguments
  * or results have changed, they use a name that begins with "ironpage_".

@@ -2,12 +2,14 @@
 //!
 //! `cache` is the map of the blocks that the local files hold, in memory that all processes share. `pins` decides which
 //! of them must stay. `pages` encodes and decodes the page protocol. `proposer` sends WAL to the safekeepers. `files`
-//! finds changes among the files that belong to the branch. `tunnel` encrypts the connections.
+//! finds changes among the files that belong to the branch. `tunnel` encrypts the connections. `digest` names the
+//! prepared statements of pooled sessions.
 //!
 //! Invariant: nothing here calls Postgres, and no panic unwinds into it. Exported functions that can panic go through
 //! [`guard`].
 
 pub mod cache;
+pub mod digest;
 pub mod files;
 pub mod pages;
 pub mod pins;

@@ -78,11 +78,9 @@ pub fn check_role(name: &str) -> Result<()> {
 pub fn check_database(name: &str) -> Result<()> {
     // libpq expands such a dbname (recognized_connection_string in fe-connect.c), so psql and pg_dump would connect elsewhere.
     let is_connection_string = name.contains('=') || name.starts_with("postgres://") || name.starts_with("postgresql://");
-    // To PgBouncer, these are its console and its entry for all other databases.
-    let is_reserved = is_reserved_database(name) || name == "pgbouncer" || name == "*";
     let problem = sql_problem(name)
         .or(is_connection_string.then_some("Postgres's tools would take it for a connection string"))
-        .or(is_reserved.then_some("it is reserved"));
+        .or(is_reserved_database(name).then_some("it is reserved"));
     check("database", name, problem)
 }
 

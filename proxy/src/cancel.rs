@@ -1,22 +1,21 @@
 //! Cancel requests. They name no endpoint, so the proxy gives each client a key of its own and remembers where it leads.
 
-use crate::backend::Backend;
-use crate::startup::{self, CancelKey};
-use crate::{Proxy, lock, stream};
+use crate::{Proxy, lock, startup, stream};
 use ironpage_agent_wire::{EndpointId, Target};
+use ironpage_pool::{CancelKey, Canceller};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Mutex;
 use tokio::io::AsyncReadExt;
 
 #[derive(Default)]
-pub struct Keys(Mutex<BTreeMap<CancelKey, Destination>>);
+pub struct Keys(Mutex<BTreeMap<CancelKey, (EndpointId, Destination)>>);
 
 #[derive(Clone)]
-struct Destination {
-    id: EndpointId,
-    target: Target,
-    key: CancelKey,
+pub enum Destination {
+    /// With Postgres's own key.
+    Backend(CancelKey),
+    Pooled(Canceller),
 }
 
 /// The key works until this is dropped.
@@ -27,28 +26,15 @@ pub struct Registration<'a> {
 
 impl Keys {
     /// The secret half is random. The process id stays, because clients compare it with notifications and `pg_stat_activity`.
-    pub fn register(&self, id: &EndpointId, backend: &Backend) -> Registration<'_> {
+    pub fn register(&self, id: &EndpointId, pid: [u8; 4], destination: Destination) -> Registration<'_> {
         loop {
             let mut key: CancelKey = crate::random();
-            key[..4].copy_from_slice(&backend.key[..4]);
+            key[..4].copy_from_slice(&pid);
             if let Entry::Vacant(entry) = lock(&self.0).entry(key) {
-                entry.insert(Destination::new(id, backend));
+                entry.insert((id.clone(), destination));
                 return Registration { keys: self, key };
             }
         }
-    }
-}
-
-impl Destination {
-    fn new(id: &EndpointId, backend: &Backend) -> Destination {
-        let target = if backend.target == Target::Pool { Target::RunningPool } else { Target::RunningPostgres };
-        Destination { id: id.clone(), target, key: backend.key }
-    }
-}
-
-impl Registration<'_> {
-    pub fn redirect(&self, id: &EndpointId, backend: &Backend) {
-        lock(&self.keys.0).insert(self.key, Destination::new(id, backend));
     }
 }
 
@@ -60,10 +46,15 @@ impl Drop for Registration<'_> {
 
 /// Like Postgres, this tells the client nothing about the outcome.
 pub async fn deliver(proxy: &Proxy, key: CancelKey) {
-    let Some(destination) = lock(&proxy.cancels.0).get(&key).cloned() else { return };
-    let Ok(mut socket) = proxy.agent.connect(&destination.id, destination.target).await else { return };
-    if stream::send(&mut socket, &startup::cancel_request(&destination.key)).await.is_ok() {
-        // The backend closes the connection when it has acted. PgBouncer drops a request whose sender leaves earlier.
-        let _ = socket.read(&mut [0]).await;
+    let Some((id, destination)) = lock(&proxy.cancels.0).get(&key).cloned() else { return };
+    match destination {
+        Destination::Backend(key) => drop(send(proxy, &id, key).await),
+        Destination::Pooled(canceller) => canceller.cancel(|key| send(proxy, &id, key)).await,
     }
+}
+
+/// Returns whether Postgres has closed the connection, which it does after it has signalled the backend.
+async fn send(proxy: &Proxy, id: &EndpointId, key: CancelKey) -> bool {
+    let Ok(mut socket) = proxy.agent.connect(id, Target::RunningPostgres).await else { return false };
+    stream::send(&mut socket, &startup::cancel_request(&key)).await.is_ok() && matches!(socket.read(&mut [0]).await, Ok(0))
 }

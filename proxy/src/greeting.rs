@@ -1,9 +1,10 @@
 //! Takes a new connection through TLS to its startup packet, or finds that it speaks HTTP.
 
 use crate::failure::{Failure, state};
-use crate::startup::{self, CancelKey, Packet, Startup};
+use crate::startup::{self, Packet, Startup};
 use crate::stream::{self, Client};
 use crate::{Proxy, http, scram};
+use ironpage_pool::CancelKey;
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncWrite};
 use tokio::net::TcpStream;

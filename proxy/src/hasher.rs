@@ -53,7 +53,7 @@ impl Hasher {
             return Ok(verifier.accept(key));
         }
         let busy = || Failure::new(state::CANNOT_CONNECT_NOW, "the proxy has too many passwords to check; try again later");
-        let queue = async { (self.endpoints.wait(id.clone(), 1).await, self.threads.acquire().await) };
+        let queue = async { (self.endpoints.wait(id.clone()).await, self.threads.acquire().await) };
         let turns = tokio::time::timeout(STEP_TIME, queue).await.map_err(|_| busy())?;
         let password = password.to_vec();
         // The thread keeps the turns, because it goes on if the client leaves.

@@ -1,8 +1,8 @@
 //! The SQL proxy: one address for all branches. docs/proxy.md is its manual.
 //!
 //! [`session`] takes a connection through its steps: [`greeting`] (TLS and the startup packet), [`admission`] (the password),
-//! [`backend`] (the wake-up and the login at Postgres or PgBouncer) and [`relay`]. The modules [`message`], [`startup`], [`route`],
-//! [`scram`], [`frames`] and [`pooling`] do no I/O.
+//! [`backend`] (the wake-up and the login at Postgres) and [`relay`]. A client of the pooled address goes to its endpoint's pool
+//! instead ([`pools`]). The modules [`startup`], [`route`], [`scram`] and [`frames`] do no I/O.
 //!
 //! [`http`] serves SQL over HTTP and Postgres inside a WebSocket on the same port, with the same admission and backend.
 
@@ -12,15 +12,13 @@
 mod admission;
 mod backend;
 mod cancel;
-mod failure;
 mod frames;
 mod greeting;
 mod hasher;
 mod http;
 mod journal;
 mod limits;
-mod message;
-mod pooling;
+mod pools;
 mod relay;
 mod route;
 mod scram;
@@ -32,12 +30,12 @@ use anyhow::Context;
 use clap::Parser;
 use ironpage_agent_wire::service::{self, Settings};
 use ironpage_agent_wire::{Agent, tls::IdentityFile};
+use ironpage_pool::{failure, lock, message};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
 use ring::rand::SecureRandom;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -65,7 +63,7 @@ struct Proxy {
     hasher: hasher::Hasher,
     places: limits::Places,
     memory: limits::Memory,
-    spares: http::Spares,
+    pools: pools::Pools,
     cancels: cancel::Keys,
     journal: journal::Journal,
 }
@@ -96,7 +94,7 @@ fn run(dir: &Path) -> anyhow::Result<()> {
         hasher: hasher::Hasher::new(),
         places: Default::default(),
         memory: Default::default(),
-        spares: Default::default(),
+        pools: pools::Pools::new(),
         cancels: Default::default(),
         journal: Default::default(),
     };
@@ -131,11 +129,6 @@ async fn accept(proxy: &'static Proxy, listener: TcpListener) {
             }
         }
     }
-}
-
-/// A panic in one connection must not end the others, and no holder of a lock leaves its table half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn random<const N: usize>() -> [u8; N] {

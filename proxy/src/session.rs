@@ -1,26 +1,23 @@
 //! One connection of a client, from its first byte to its last.
 
 use crate::admission::Claim;
-use crate::backend::Guest;
+use crate::backend::{Guest, LoggedIn, Server};
 use crate::failure::Failure;
 use crate::greeting::{self, Greeting, Visitor};
 use crate::limits::STEP_TIME;
-use crate::pooling::{self, Watch};
-use crate::relay::{End, Relay};
 use crate::route::{self, Kind};
 use crate::stream::{self, Client};
-use crate::{Proxy, admission, cancel, http, lock, message};
-use ironpage_agent_wire::Target;
+use crate::{Proxy, admission, cancel, http, relay};
 use rustix::net::sockopt;
 use std::net::IpAddr;
-use std::sync::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// What a connection has turned out to be.
 enum Arrival {
-    Postgres(Client, Box<Guest<'static>>, Kind),
+    Postgres(Client, Arc<Guest>, Kind),
     Http(Client),
 }
 
@@ -40,8 +37,8 @@ pub async fn attend(
 ) -> Option<Client> {
     match in_lobby(proxy, address, Box::pin(receive(proxy, greeting, address))).await?? {
         Arrival::Http(client) => Some(client),
-        Arrival::Postgres(mut client, mut guest, kind) => {
-            if let Err(failure) = serve(&mut client, &mut guest, kind).await {
+        Arrival::Postgres(mut client, guest, kind) => {
+            if let Err(failure) = serve(&mut client, &guest, kind).await {
                 proxy.journal.refused(&format!("role {:?} on {} from {address}", guest.startup.role, guest.id), &failure);
                 stream::refuse(&mut client, &failure).await;
             }
@@ -100,7 +97,7 @@ async fn receive(
     match checks.await {
         Ok(((admission, credentials), route)) => {
             let Visitor { client, startup, .. } = *visitor;
-            Some(Arrival::Postgres(client, Box::new(Guest { proxy, id: route.id, startup, admission, credentials }), route.kind))
+            Some(Arrival::Postgres(client, Arc::new(Guest { proxy, id: route.id, startup, admission, credentials }), route.kind))
         }
         Err(failure) => {
             proxy.journal.refused(&format!("{who} from {address}"), &failure);
@@ -110,33 +107,22 @@ async fn receive(
     }
 }
 
-async fn serve(client: &mut Client, guest: &mut Guest<'_>, kind: Kind) -> Result<(), Failure> {
-    let connect = async {
-        match (kind, pooling::obstacle_at_login(&guest.startup)) {
-            (Kind::Direct, _) => guest.connect_directly(None).await,
-            (Kind::Pooled, Some(reason)) => guest.connect_directly(Some(&reason)).await,
-            (Kind::Pooled, None) => guest.connect_to_pool().await,
+async fn serve(client: &mut Client, guest: &Arc<Guest>, kind: Kind) -> Result<(), Failure> {
+    let LoggedIn { server, welcome, cancel, place } = stream::while_present(client, Box::pin(guest.log_in(kind))).await?;
+    stream::send(client, &welcome).await?;
+    drop(welcome);
+    match server {
+        Server::Direct(backend) => {
+            let last_use = relay::run(client, backend).await;
+            drop((place, cancel));
+            // Postgres cannot tell the agent about the last query of a session that is gone. An agent that is down counts anew.
+            let _ = tokio::join!(Box::pin(guest.proxy.agent.used(&guest.id, last_use.elapsed())), stream::close(client));
         }
-    };
-    let (mut backend, mut place) = stream::while_present(client, Box::pin(connect)).await?;
-    let cancel = guest.proxy.cancels.register(&guest.id, &backend);
-    backend.welcome.extend(guest.admission.warnings.iter().flat_map(|text| message::warning(text)));
-    let welcome = [std::mem::take(&mut backend.welcome), message::tagged(b'K', &[&cancel.key]), message::tagged(b'Z', &[b"I"])];
-    stream::send(client, &welcome.concat()).await?;
-
-    let mut relay = Relay::new();
-    let mut watch = Watch::new(guest.admission.pool_keeps).filter(|_| backend.target == Target::Pool).map(Mutex::new);
-    while let End::Obstacle(reason) = relay.run(client, &mut backend, watch.as_ref()).await {
-        for (name, value) in watch.take().map(|watch| std::mem::take(&mut lock(&watch).settings)).unwrap_or_default() {
-            guest.startup.set(name, value);
+        Server::Pooled(session) => {
+            session.serve(client).await?;
+            drop((place, cancel));
+            stream::close(client).await;
         }
-        // Without Terminate, PgBouncer would log the end as unexpected.
-        let _ = stream::send(&mut backend.socket, &message::tagged(b'X', &[])).await;
-        (backend, place) = stream::while_present(client, Box::pin(guest.connect_directly(Some(reason)))).await?;
-        cancel.redirect(&guest.id, &backend);
     }
-    drop((backend, place, cancel));
-    // Once the session is gone, Postgres cannot tell the agent about its last query. An agent that is down counts anew at its start.
-    let _ = tokio::join!(guest.proxy.agent.used(&guest.id, relay.last_use.elapsed()), stream::close(client));
     Ok(())
 }

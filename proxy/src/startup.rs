@@ -2,11 +2,11 @@
 
 use crate::failure::{Failure, state};
 use crate::message;
-use std::collections::BTreeSet;
+use ironpage_pool::{CancelKey, STARTUP_PARAMETER};
 
 /// Postgres's MAX_STARTUP_PACKET_LENGTH.
 pub const BYTES_MAX: usize = 10_000;
-/// Postgres cuts longer names, and would then log in a role that the proxy has not checked.
+/// Postgres cuts longer names of roles and databases. The proxy does so first, to check the role that will be logged in.
 const NAME_BYTES_MAX: usize = 63;
 const VERSION_3_0: u32 = 3 << 16;
 const CANCEL: u32 = 1234 << 16 | 5678;
@@ -21,13 +21,10 @@ pub enum Packet {
     Startup(Startup),
 }
 
-/// A process id and a secret.
-pub type CancelKey = [u8; 8];
-
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Startup {
     pub role: String,
-    /// All other parameters, in the client's order. Values are in the client's encoding.
+    /// All other parameters, in the client's order. If a name comes twice, the last value counts. Values are in the client's encoding.
     pub parameters: Vec<(String, Vec<u8>)>,
     /// NegotiateProtocolVersion, if the client has asked for more than version 3.0. Otherwise empty.
     pub negotiation: Vec<u8>,
@@ -67,14 +64,12 @@ impl Startup {
     }
 
     fn parse(version: u32, mut rest: &[u8]) -> Result<Startup, Failure> {
-        let (mut role, mut parameters, mut extensions, mut seen) = (None, Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut role, mut parameters, mut extensions) = (None, Vec::new(), Vec::new());
         while rest != [0] {
             let (name, after_name) = message::string(rest).filter(|(name, _)| !name.is_empty()).ok_or_else(malformed)?;
             let (value, after_value) = message::string(after_name).ok_or_else(malformed)?;
+            // This also keeps out the parameter that only the pool may send.
             let name = str::from_utf8(name).map_err(|_| malformed())?;
-            if !seen.insert(name.to_ascii_lowercase()) {
-                return Err(Failure::violation(format!("the startup packet has the parameter {name:?} twice")));
-            }
             match name {
                 "user" => role = Some(value),
                 _ if name.starts_with("_pq_.") => extensions.push(format!("{name}\0")),
@@ -90,39 +85,56 @@ impl Startup {
         Ok(Startup { role: role_name(role.unwrap_or_default())?, parameters, negotiation })
     }
 
-    /// The packet for Postgres or PgBouncer. It is built anew, so they cannot read anything in it that the proxy has not seen.
+    /// The packet for Postgres. It is built anew, so Postgres cannot read anything in it that the proxy has not seen.
     pub fn packet(&self) -> Vec<u8> {
-        let version = VERSION_3_0.to_be_bytes();
-        let mut parts = vec![&version[..], b"user\0", self.role.as_bytes(), b"\0"];
-        for (name, value) in &self.parameters {
-            parts.extend([name.as_bytes(), b"\0", value, b"\0"]);
-        }
-        parts.push(b"\0");
-        message::untagged(&parts)
+        self.packet_with(&self.settings())
+    }
+
+    /// The packet for a backend of the pool. The client's settings come later.
+    pub fn packet_for_pool(&self) -> Vec<u8> {
+        let (name, value) = STARTUP_PARAMETER;
+        self.packet_with(&[name, b"\0", value, b"\0"].concat())
+    }
+
+    fn packet_with(&self, settings: &[u8]) -> Vec<u8> {
+        let (version, role) = (VERSION_3_0.to_be_bytes(), self.role.as_bytes());
+        message::untagged(&[&version, b"user\0", role, b"\0database\0", self.database(), b"\0", settings, b"\0"])
+    }
+
+    /// The parameters besides the role and the database, as they stand in a packet.
+    pub fn settings(&self) -> Vec<u8> {
+        let settings = self.parameters.iter().filter(|(name, _)| name != "database");
+        settings.flat_map(|(name, value)| [name.as_bytes(), b"\0", value, b"\0"].concat()).collect()
     }
 
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        self.parameters.iter().find(|(other, _)| other == name).map(|(_, value)| &value[..])
+        self.parameters.iter().rfind(|(other, _)| other == name).map(|(_, value)| &value[..])
     }
 
     /// An empty value removes the parameter.
     pub fn set(&mut self, name: &str, value: Vec<u8>) {
-        self.parameters.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
+        self.parameters.retain(|(other, _)| other != name);
         if !value.is_empty() {
             self.parameters.push((name.into(), value));
         }
     }
 
     pub fn database(&self) -> &[u8] {
-        self.get("database").filter(|name| !name.is_empty()).unwrap_or(self.role.as_bytes())
+        cut(self.get("database").filter(|name| !name.is_empty()).unwrap_or(self.role.as_bytes()))
     }
 }
 
+fn cut(name: &[u8]) -> &[u8] {
+    &name[..name.len().min(NAME_BYTES_MAX)]
+}
+
 fn role_name(name: &[u8]) -> Result<String, Failure> {
-    let problem = match str::from_utf8(name) {
+    let problem = match str::from_utf8(cut(name)) {
         Ok("") => "the connection names no role; add a user name to the connection string".into(),
-        Ok(name) if name.len() <= NAME_BYTES_MAX => return Ok(name.into()),
-        Ok(name) => format!("the role's name has {} bytes, and the limit is {NAME_BYTES_MAX}", name.len()),
+        Ok(name) => return Ok(name.into()),
+        Err(_) if name.len() > NAME_BYTES_MAX => {
+            format!("the role's name has {} bytes, and the limit is {NAME_BYTES_MAX}", name.len())
+        }
         Err(_) => "the role's name must be in UTF-8".into(),
     };
     Err(Failure::new(state::NOT_AUTHORIZED, problem))
@@ -175,12 +187,19 @@ pub mod tests {
     }
 
     #[test]
-    fn a_packet_that_postgres_could_read_differently_is_refused() {
-        let long = format!("user|{}||", "a".repeat(64));
-        for parameters in ["user|a|user|postgres||", "user|a||user|postgres||", "user|a|x|1|X|2||", "user|||", "|", &long] {
+    fn postgres_gets_the_one_role_and_database_that_it_would_have_chosen() {
+        let twice = read(VERSION_3_0, "user|postgres|database|a|x|1|user|app|X|2|database|b||").unwrap();
+        assert_eq!(twice.packet()[8..], *b"user\0app\0database\0b\0x\x001\0X\x002\0\0");
+        let long = read(VERSION_3_0, &format!("user|{}|database|{}||", "r".repeat(64), "d".repeat(64))).unwrap();
+        assert_eq!((long.role.len(), long.database().len()), (63, 63));
+        for parameters in ["user|a||user|postgres||", "user|||", "|", &format!("user|{}||", "é".repeat(32))] {
             assert!(read(VERSION_3_0, parameters).is_err(), "{parameters}");
         }
-        assert!(read(VERSION_3_0, &long.replacen('a', "", 1)).is_ok());
+    }
+
+    #[test]
+    fn a_client_cannot_send_the_parameter_of_the_pool() {
+        assert_eq!(parse(&startup("").packet_for_pool()[4..]), Err(malformed()));
     }
 
     #[test]

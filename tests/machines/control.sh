@@ -50,5 +50,5 @@ say "an upgrade, and a stop"
 on db1 ironpage restart
 expect 1 sql dev "table t"
 on db1 ironpage down
-for program in postgres pgbouncer 'ironpage.*'; do ! on db1 pgrep -lx "$program" || fail "these processes are left"; done
+for program in postgres 'ironpage.*'; do ! on db1 pgrep -lx "$program" || fail "these processes are left"; done
 say "passed"

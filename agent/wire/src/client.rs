@@ -1,6 +1,6 @@
 //! Asks the agent.
 
-use crate::{Admission, Answer, Code, Definition, EndpointId, Refusal, Report, Request, Runs, Target};
+use crate::{Admission, Answer, Code, Definition, EndpointId, PoolLimits, PoolState, Refusal, Report, Request, Runs, Target};
 use ironpage_api::catalog::Catalog;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::io::{self, IoSliceMut};
@@ -70,7 +70,14 @@ impl Agent {
     }
 
     pub async fn used(&self, id: &EndpointId, idle: Duration) -> Result<(), Error> {
-        self.tell(Request::Used { id: id.clone(), idle_ms: idle.as_millis().try_into().unwrap_or(u64::MAX) }).await
+        self.tell(Request::Used { id: id.clone(), idle_ms: milliseconds(idle) }).await
+    }
+
+    pub async fn pool(&self, id: &EndpointId, state: PoolState, idle: Duration) -> Result<PoolLimits, Error> {
+        match self.ask(Request::Pool { id: id.clone(), state, idle_ms: milliseconds(idle) }).await? {
+            (Answer::PoolLimits(limits), _) => Ok(limits),
+            _ => Err(strange()),
+        }
     }
 
     pub async fn define(&self, definition: &Definition) -> Result<(), Error> {
@@ -145,6 +152,10 @@ impl Agent {
         }
         Ok((serde_json::from_slice(&line)?, socket))
     }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 fn receive(stream: &UnixStream, line: &mut Vec<u8>, socket: &mut Option<OwnedFd>) -> io::Result<usize> {

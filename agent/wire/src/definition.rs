@@ -1,5 +1,6 @@
 //! What the control plane says about an endpoint. The agent keeps it on disk, so endpoints wake while the control plane is down.
 
+use crate::PoolLimits;
 use ipnet::IpNet;
 use ironpage_api::text;
 use ironpage_layout::{Lsn, TimelineId};
@@ -69,6 +70,10 @@ pub struct Definition {
 }
 
 impl Definition {
+    pub fn pool_limits(&self) -> PoolLimits {
+        PoolLimits { pool: self.pool, connections_max: self.connections_max, suspend_after_seconds: self.suspend_after_seconds }
+    }
+
     /// The restrictions that apply at `now`, in seconds since 1970 UTC.
     pub fn restrictions_at(&self, now: i64) -> impl Iterator<Item = &Restriction> {
         self.restrictions.iter().filter(move |restriction| restriction.until.is_none_or(|until| now < until))
@@ -133,7 +138,7 @@ pub struct Range {
     pub max: u32,
 }
 
-/// The settings of the endpoint's PgBouncer.
+/// The settings of the endpoint's connection pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pool {
     pub mode: PoolMode,

@@ -16,7 +16,9 @@ pub mod tls;
 
 pub use client::{Agent, Error};
 pub use definition::{Access, Definition, EndpointId, Gate, Moment, Pool, PoolMode, Range, Restriction, Size};
-pub use message::{Admission, Answer, Code, Keeps, Refusal, Report, Request, Run, Runs, State, Target};
+pub use message::{
+    Admission, Answer, Code, Keeps, PinnedSession, PoolLimits, PoolState, Refusal, Report, Request, Run, Runs, State, Target,
+};
 
 /// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.
 pub const ADMINISTRATOR: &str = "postgres";

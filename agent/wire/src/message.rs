@@ -1,11 +1,12 @@
 //! Requests to the agent, and its answers. Every request can be repeated without harm.
 
-use crate::{Definition, EndpointId};
+use crate::{Definition, EndpointId, Pool};
 use ironpage_api::catalog::{Catalog, Role};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The proxy may send only the first three.
+/// The proxy may send only the first four.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
@@ -15,6 +16,8 @@ pub enum Request {
     Connect { id: EndpointId, target: Target },
     /// Says that a connection has ended, and how long ago its client sent the last query.
     Used { id: EndpointId, idle_ms: u64 },
+    /// Describes the endpoint's pool, says how long ago it last ran a query, and asks for its present limits.
+    Pool { id: EndpointId, state: PoolState, idle_ms: u64 },
 
     /// Asks with only the proxy's rights, for a user's SQL.
     AsProxy(Box<Request>),
@@ -38,16 +41,16 @@ pub enum Request {
     ForgetRuns { ids: Vec<String> },
 }
 
+/// After an upgrade, a proxy of an earlier release may still ask for its PgBouncer. It gets Postgres.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
     /// Wakes the endpoint if it sleeps.
+    #[serde(alias = "pool")]
     Postgres,
-    /// Also starts its PgBouncer.
-    Pool,
     /// For a cancel request, which wakes nothing and does not count as use.
+    #[serde(alias = "running_pool")]
     RunningPostgres,
-    RunningPool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -57,6 +60,7 @@ pub enum Answer {
     /// The socket comes with the first byte of the answer.
     Connected,
     Admission(Admission),
+    PoolLimits(PoolLimits),
     Reports(Vec<Report>),
     Catalog(Catalog),
     Runs(Runs),
@@ -69,6 +73,11 @@ pub struct Admission {
     pub role: Option<Role>,
     pub connections_max: u32,
     pub pooled_connections_max: u32,
+    /// `None` from an agent of an earlier release.
+    #[serde(default)]
+    pub pool: Option<PoolLimits>,
+    /// A proxy of an earlier release needs this field.
+    #[serde(default, skip_deserializing)]
     pub pool_keeps: Keeps,
     /// The messages of quotas. The client gets them once it has proved its password.
     #[serde(default)]
@@ -97,14 +106,48 @@ pub struct Run {
     pub has_ended: bool,
 }
 
-/// What the endpoint's PgBouncer keeps for a client from one transaction to the next, besides a few settings.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Keeps {
-    Nothing,
-    /// The protocol's prepared statements.
-    Statements,
+    #[default]
     Session,
+}
+
+/// The part of a [`Definition`] that its pool needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PoolLimits {
+    pub pool: Pool,
+    /// Backends beyond the pool's size count against this limit.
+    pub connections_max: u32,
+    pub suspend_after_seconds: Option<u32>,
+}
+
+/// An endpoint's pool, as the proxy last described it.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PoolState {
+    pub clients: u32,
+    pub waiting_clients: u32,
+    pub backends: u32,
+    pub state_bytes: u64,
+    pub pinned_sessions: u32,
+    /// A session may have several reasons.
+    pub pinned_by_reason: BTreeMap<String, u32>,
+    /// Those that are pinned longest, up to [`PoolState::LISTED_MAX`].
+    pub pinned: Vec<PinnedSession>,
+}
+
+impl PoolState {
+    pub const LISTED_MAX: usize = 100;
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PinnedSession {
+    pub pid: u32,
+    pub role: String,
+    pub database: String,
+    pub reasons: Vec<String>,
+    /// For how long it has had this backend.
+    pub seconds: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -120,6 +163,9 @@ pub struct Report {
     pub memory_mib: Option<u32>,
     /// Microseconds since 1970. `None` if it has not run since the agent started.
     pub last_used_at_us: Option<i64>,
+    /// `None` while the pool has neither clients nor backends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolState>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -95,7 +95,7 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
             lease::keep(&cluster.specification(endpoint));
             progress::line(&format!("endpoint {} stopped", endpoint.name));
         }
-        if has_agent { Ok(()) } else { Ok(ironpage_agent::stop_pool(&cluster.paths(endpoint))?) }
+        if has_agent { Ok(()) } else { Ok(ironpage_agent::stop_pgbouncer(&cluster.paths(endpoint))?) }
     };
     let stopped: Vec<Result<()>> = std::thread::scope(|scope| {
         let shares = endpoints.chunks(endpoints.len().div_ceil(STOPS_AT_ONCE).max(1));

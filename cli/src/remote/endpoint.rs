@@ -11,7 +11,7 @@ use crate::endpoint::Verb;
 use crate::error::{Error, Result};
 use crate::output::{self, Format};
 use crate::progress;
-use ironpage_control_api::{Branch, Code, Endpoint, EndpointChanged, EndpointCreated, NewEndpoint};
+use ironpage_control_api::{Branch, Code, Endpoint, EndpointChanged, EndpointCreated, NewEndpoint, PoolState};
 
 pub fn run(scope: &Scope<'_>, verb: &Verb) -> Result<()> {
     let refuse = |why: &str| Err(Error::Refused(why.into()));
@@ -120,7 +120,7 @@ pub fn path(scope: &Scope<'_>, endpoint: &Endpoint, below: &str) -> String {
     scope.path(&format!("endpoints/{}{below}", endpoint.id))
 }
 
-/// The table, followed by the endpoints' messages and warnings.
+/// The table, followed by the endpoints' messages, warnings and pinned sessions.
 pub fn in_table(endpoints: &[Endpoint]) -> String {
     let row = |endpoint: &Endpoint| {
         let shows = endpoint.at_lsn.as_ref().map_or("head".into(), |lsn| format!("read-only at {lsn}"));
@@ -130,9 +130,20 @@ pub fn in_table(endpoints: &[Endpoint]) -> String {
     };
     let mut text = table(["NAME", "BRANCH", "SHOWS", "STATE", "SIZE", "SIZE NOW", "SUSPENDS AFTER"], endpoints.iter().map(row));
     for endpoint in endpoints {
-        for note in endpoint.message.iter().chain(&endpoint.warnings) {
+        let pins = endpoint.pool.as_ref().filter(|pool| pool.pinned_sessions > 0).map(pins_in_words);
+        for note in endpoint.message.iter().chain(&endpoint.warnings).chain(&pins) {
             text += &format!("\n{}: {}", endpoint.id, printable(note));
         }
     }
     text
+}
+
+fn pins_in_words(pool: &PoolState) -> String {
+    let reasons: Vec<_> = pool.pinned_by_reason.iter().map(|(reason, sessions)| format!("{reason} {sessions}")).collect();
+    format!(
+        "pinned sessions: {} of {} pooled clients ({}); --json lists them",
+        pool.pinned_sessions,
+        pool.clients,
+        reasons.join(", ")
+    )
 }

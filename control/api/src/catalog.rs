@@ -74,7 +74,7 @@ pub struct Database {
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewDatabase {
-    /// At most 63 bytes. `postgres`, `template0`, `template1` and `pgbouncer` are reserved. Names with `=` or a URI's prefix
+    /// At most 63 bytes. `postgres`, `template0` and `template1` are reserved. Names with `=` or a URI's prefix
     /// are refused, because Postgres's tools take them for connection strings.
     #[schema(min_length = 1, max_length = 63, example = "analytics")]
     pub name: String,

@@ -2,6 +2,7 @@
 
 use crate::Operation;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// A Postgres server on a branch. It starts when a client connects, and is suspended when it runs no queries.
@@ -29,8 +30,38 @@ pub struct Endpoint {
     /// Null if it has not run since the server started.
     #[schema(format = DateTime)]
     pub last_used_at: Option<String>,
+    /// Its connection pool, as of about a second ago. Null while that has neither clients nor backends.
+    pub pool: Option<PoolState>,
     #[schema(format = DateTime)]
     pub created_at: String,
+}
+
+/// The clients of an endpoint's pooled address, and the backends of Postgres that they share.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PoolState {
+    pub clients: u32,
+    /// Clients whose login or query waits for a backend.
+    pub waiting_clients: u32,
+    pub backends: u32,
+    /// Sessions that keep their backend between transactions.
+    pub pinned_sessions: u32,
+    /// How many sessions have each reason. A session may have several.
+    pub pinned_by_reason: BTreeMap<String, u32>,
+    /// The 100 sessions that are pinned longest.
+    pub pinned: Vec<PinnedSession>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PinnedSession {
+    /// The process id of its backend, as in `pg_stat_activity`.
+    pub pid: u32,
+    pub role: String,
+    pub database: String,
+    /// `advisory_lock`, `listen`, `temporary_objects`, `held_cursor`, `sql_prepare`, `library`, `random_seed`, `replication`,
+    /// `large_state`, `long_transaction` or `session_mode`. Later releases may add others.
+    pub reasons: Vec<String>,
+    /// For how long it has had this backend.
+    pub seconds: u64,
 }
 
 /// A branch has at most one read-write endpoint. A read-only endpoint shows one moment, which never changes.
@@ -66,10 +97,10 @@ pub struct EndpointSettings {
     pub suspend_seconds: u32,
     /// Clients must come from one of these networks. An empty list allows all.
     pub allowed_ips: Vec<String>,
-    /// The limit of direct connections.
+    /// The limit of direct connections, and of the pool's backends beyond `pool_size`.
     pub max_connections: u32,
     pub pool_mode: PoolMode,
-    /// The pool's connections to Postgres, for each pair of role and database.
+    /// The backends that pooled clients of one role and database share. Pinned sessions get further ones.
     pub pool_size: u32,
     /// The limit of connections to the pooled address.
     pub max_pooled_connections: u32,
@@ -112,14 +143,14 @@ pub struct SettingsChange {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 256)]
     pub allowed_ips: Option<Vec<String>>,
-    /// The limit of direct connections. Default: 100.
+    /// The limit of direct connections, and of the pool's backends beyond `pool_size`. Default: 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 5000)]
     pub max_connections: Option<u32>,
     /// Default: `transaction`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool_mode: Option<PoolMode>,
-    /// The pool's connections to Postgres, for each pair of role and database. Default: 20.
+    /// The backends that pooled clients of one role and database share. Pinned sessions get further ones. Default: 20.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1000)]
     pub pool_size: Option<u32>,

@@ -203,7 +203,7 @@ pub async fn shown(app: &App, row: rows::Endpoint) -> Endpoint {
 }
 
 /// Empty if the agent does not answer.
-async fn reports(app: &App, id: Option<&wire::EndpointId>) -> Vec<Report> {
+pub async fn reports(app: &App, id: Option<&wire::EndpointId>) -> Vec<Report> {
     tokio::time::timeout(REPORT_TIME, app.agent.report(id)).await.ok().and_then(|reports| reports.ok()).unwrap_or_default()
 }
 
@@ -233,6 +233,21 @@ fn with_report(row: rows::Endpoint, reports: &[Report]) -> Endpoint {
         cpu: report.and_then(|report| report.millicpus).map(settings::cpu),
         memory_mib: report.and_then(|report| report.memory_mib),
         last_used_at: report.and_then(|report| report.last_used_at_us).and_then(values::time_of_us),
+        pool: report.and_then(|report| report.pool.clone()).map(pool_state),
         created_at: row.created_at.0,
+    }
+}
+
+fn pool_state(pool: wire::PoolState) -> PoolState {
+    let wire::PoolState { clients, waiting_clients, backends, pinned_sessions, pinned_by_reason, pinned, .. } = pool;
+    let shown =
+        |wire::PinnedSession { pid, role, database, reasons, seconds }| PinnedSession { pid, role, database, reasons, seconds };
+    PoolState {
+        clients,
+        waiting_clients,
+        backends,
+        pinned_sessions,
+        pinned_by_reason,
+        pinned: pinned.into_iter().map(shown).collect(),
     }
 }

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
+use ironpage_agent_wire::Report;
 use ironpage_agent_wire::service::CLIENT_AUTHORITY;
 use ironpage_control_api::{Check, Health, Server};
 use ironpage_telemetry::metrics::{self, Metric, Page};
@@ -17,6 +18,14 @@ const READY: Metric = Metric("control_ready", "1 if the control plane has its da
 const ANSWERS: Metric = Metric("control_answers_total", "Answers of the API, by the class of their status.");
 const OPERATIONS: Metric = Metric("control_operations_total", "Operations that have ended, by outcome.");
 const RETRIES: Metric = Metric("control_retries_total", "Steps of operations that had to be tried again.");
+const POOL_CLIENTS: Metric = Metric("pool_clients", "Clients of an endpoint's pooled address.");
+const POOL_WAITING: Metric = Metric("pool_waiting_clients", "Pooled clients whose login or query waits for a backend.");
+const POOL_BACKENDS: Metric = Metric("pool_backends", "Backends of Postgres that the pool has open.");
+const POOL_BYTES: Metric =
+    Metric("pool_state_bytes", "The settings and prepared statements that the pool keeps for its clients.");
+const POOL_PINNED: Metric = Metric("pool_pinned_sessions", "Sessions that keep their backend between transactions.");
+const POOL_PINS: Metric =
+    Metric("pool_pinned_sessions_by_reason", "Pinned sessions that have this reason, perhaps among others.");
 const GAUGES: [(Metric, &str); 5] = [
     (Metric("control_projects", "Projects."), "SELECT count(*) FROM projects"),
     (Metric("control_branches", "Branches of all projects."), "SELECT count(*) FROM branches"),
@@ -82,6 +91,7 @@ pub async fn get_metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     page.set(OPERATIONS, &[("outcome", "failed")], count(&counters.failed));
     page.set(RETRIES, &[], count(&counters.retries));
     app.metering.add_metrics(&mut page);
+    super::endpoints::reports(&app, None).await.iter().for_each(|report| add_pool(&mut page, report));
     if let Ok(db) = app.db().await {
         for (metric, query) in GAUGES {
             if let Ok([value]) = db.column::<f64>(query, &[]).await.as_deref() {
@@ -90,4 +100,17 @@ pub async fn get_metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
         }
     }
     ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], page.text())
+}
+
+fn add_pool(page: &mut Page, report: &Report) {
+    let Some(pool) = &report.pool else { return };
+    let endpoint = ("endpoint", report.definition.id.as_str());
+    page.set(POOL_CLIENTS, &[endpoint], pool.clients.into());
+    page.set(POOL_WAITING, &[endpoint], pool.waiting_clients.into());
+    page.set(POOL_BACKENDS, &[endpoint], pool.backends.into());
+    page.set(POOL_BYTES, &[endpoint], pool.state_bytes as f64);
+    page.set(POOL_PINNED, &[endpoint], pool.pinned_sessions.into());
+    for (reason, sessions) in &pool.pinned_by_reason {
+        page.set(POOL_PINS, &[endpoint, ("reason", reason)], (*sessions).into());
+    }
 }

@@ -1,13 +1,12 @@
-//! Logs in at Postgres or PgBouncer. The client sees nothing of an attempt until it has succeeded, so it can be repeated.
+//! Logs in at Postgres. The client sees nothing of an attempt until it has succeeded, so it can be repeated.
 //!
 //! An endpoint's superuser can replace the program behind its socket, so the proxy trusts no answer.
 
 use crate::failure::{Failure, state};
 use crate::scram::client::{Login, Mismatch};
 use crate::scram::{self, Credentials};
-use crate::startup::{CancelKey, Startup};
 use crate::{message, stream};
-use ironpage_agent_wire::Target;
+use ironpage_pool::CancelKey;
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
 
@@ -18,27 +17,21 @@ type Socket = BufReader<UnixStream>;
 
 pub struct Backend {
     pub socket: Socket,
-    pub target: Target,
     pub key: CancelKey,
     /// Its parameters and notices, for the client.
     pub welcome: Vec<u8>,
 }
 
-pub async fn log_in(
-    socket: UnixStream,
-    target: Target,
-    startup: &Startup,
-    credentials: &Credentials,
-) -> Result<Backend, Failure> {
+pub async fn log_in(socket: UnixStream, startup: &[u8], role: &str, credentials: &Credentials) -> Result<Backend, Failure> {
     let mut socket = BufReader::with_capacity(1024, socket);
     let mismatch = |mismatch| match mismatch {
         Mismatch::Malformed => Failure::new(state::CANNOT_CONNECT, "the endpoint has sent a malformed SCRAM message"),
         Mismatch::Password => {
-            let text = format!("the password of role {:?} was changed during this login; connect again", startup.role);
+            let text = format!("the password of role {role:?} was changed during this login; connect again");
             Failure::new(state::INVALID_PASSWORD, text)
         }
     };
-    let offer = ask(&mut socket, &startup.packet(), message::SASL).await?;
+    let offer = ask(&mut socket, startup, message::SASL).await?;
     if !offer.split(|byte| *byte == 0).any(|mechanism| mechanism == scram::PLAIN.as_bytes()) {
         return Err(without_scram());
     }
@@ -52,7 +45,7 @@ pub async fn log_in(
     let (mut key, mut welcome) = (CancelKey::default(), Vec::new());
     while welcome.len() < WELCOME_BYTES_MAX {
         match stream::receive(&mut socket, WELCOME_BYTES_MAX).await? {
-            (b'Z', _) => return Ok(Backend { socket, target, key, welcome }),
+            (b'Z', _) => return Ok(Backend { socket, key, welcome }),
             (b'E', body) => return Err(Failure::Relayed(body)),
             (b'K', body) if key == CancelKey::default() => key = body.try_into().unwrap_or([0xff; 8]),
             (tag @ (b'S' | b'N'), body) => welcome.extend(message::tagged(tag, &[&body])),
@@ -93,6 +86,6 @@ mod tests {
         let trust = [message::authentication(message::AUTHENTICATED, &[]), message::tagged(b'Z', &[b"I"])].concat();
         stream::send(&mut theirs, &trust).await.unwrap();
         let (startup, credentials) = (crate::startup::tests::startup(""), scram::tests::credentials());
-        assert_eq!(log_in(ours, Target::Postgres, &startup, &credentials).await.err(), Some(without_scram()));
+        assert_eq!(log_in(ours, &startup.packet(), "app", &credentials).await.err(), Some(without_scram()));
     }
 }

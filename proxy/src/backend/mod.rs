@@ -1,4 +1,4 @@
-//! Gets a client its connection to Postgres or PgBouncer, and waits for the endpoint if need be.
+//! Gets a client its connection to Postgres or its place in the pool, and waits for the endpoint if need be.
 
 mod login;
 mod retry;
@@ -6,111 +6,136 @@ mod retry;
 pub use login::Backend;
 pub use retry::persist;
 
-use crate::Proxy;
+use crate::cancel::{Destination, Registration};
 use crate::failure::{Failure, state};
 use crate::limits::{Place, Purpose};
+use crate::pools::{self, EndpointPool};
+use crate::route::Kind;
 use crate::scram::Credentials;
 use crate::startup::Startup;
-use ironpage_agent_wire::{Admission, EndpointId, Target};
+use crate::stream::Transport;
+use crate::{Proxy, message};
+use ironpage_agent_wire::{Admission, EndpointId, PoolLimits, Target};
+use ironpage_pool::{Connect, Connection, Login};
 use retry::Setback;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// A client that closes a connection and opens another may arrive before the proxy has seen the first one end.
 const PLACE_WAITS: [Duration; 3] = [Duration::from_millis(5), Duration::from_millis(50), Duration::from_millis(250)];
-/// After this much silence of PgBouncer, the proxy asks Postgres whether the login can succeed at all.
-const POOL_SILENCE: Duration = Duration::from_millis(300);
-const POOL_REFUSALS_MAX: u32 = 3;
 
 /// A client that has proved its password.
-pub struct Guest<'a> {
-    pub proxy: &'a Proxy,
+pub struct Guest {
+    pub proxy: &'static Proxy,
     pub id: EndpointId,
     pub startup: Startup,
     pub admission: Admission,
     pub credentials: Credentials,
 }
 
-impl<'a> Guest<'a> {
-    /// `detour` says why a client of the pooled address needs a direct connection.
-    pub async fn connect_directly(&self, detour: Option<&str>) -> Result<(Backend, Place<'a>), Failure> {
+/// A client's session after its login.
+pub struct LoggedIn {
+    pub server: Server,
+    /// Its parameters, notices, cancel key and first ReadyForQuery.
+    pub welcome: Vec<u8>,
+    /// These two count until the session ends.
+    pub cancel: Registration<'static>,
+    pub place: Place<'static>,
+}
+
+pub enum Server {
+    Direct(Backend),
+    Pooled(Box<PooledSession>),
+}
+
+pub struct PooledSession {
+    client: ironpage_pool::Client<Opener>,
+    _pool: Arc<EndpointPool>,
+}
+
+impl PooledSession {
+    pub async fn serve(self, stream: &mut impl Transport) -> Result<(), Failure> {
+        self.client.serve(stream).await
+    }
+}
+
+/// Opens backends of the pool with a client's password.
+struct Opener(Arc<Guest>);
+
+impl Connect for Opener {
+    async fn connect(&self) -> Result<Connection, Failure> {
+        let (guest, packet) = (&self.0, self.0.startup.packet_for_pool());
+        let attempt = || async {
+            let backend = guest.log_in_once(&packet).await?;
+            if !backend.socket.buffer().is_empty() {
+                return Err(Setback::Passing("it has ended a connection right after the login".into()));
+            }
+            Ok(Connection { socket: backend.socket.into_inner(), key: backend.key })
+        };
+        persist(&guest.id, attempt).await
+    }
+}
+
+impl Guest {
+    pub async fn log_in(self: &Arc<Self>, kind: Kind) -> Result<LoggedIn, Failure> {
+        // A replication connection speaks another protocol.
+        let limits = self.admission.pool.filter(|_| kind == Kind::Pooled && self.startup.get("replication").is_none());
+        match limits {
+            Some(limits) => match self.log_in_to_pool(limits).await {
+                // After an upgrade, an endpoint of an earlier release may still run. Otherwise the client gets this error again.
+                Err(failure) if failure.state() == state::UNDEFINED_OBJECT => self.log_in_directly().await,
+                outcome => outcome,
+            },
+            None => self.log_in_directly().await,
+        }
+    }
+
+    async fn log_in_directly(&self) -> Result<LoggedIn, Failure> {
         let limit = self.admission.connections_max;
         let place = self.place(Purpose::Direct, limit).await.ok_or_else(|| {
-            let advice = match detour {
-                Some(reason) => format!("this session cannot be pooled because {reason}"),
-                None => "close some, use its pooled address, or raise its limit".into(),
-            };
-            Failure::new(state::TOO_MANY_CONNECTIONS, format!("endpoint {} allows {limit} direct connections; {advice}", self.id))
+            let problem = format!("endpoint {} allows {limit} direct connections", self.id);
+            let pinned = self.proxy.pools.find(&self.id).map_or(0, |it| it.pool.census().pinned.len());
+            let of_pool =
+                if pinned > 0 { format!(", and {pinned} pinned sessions of its pool may have some") } else { "".into() };
+            let text = format!("{problem}{of_pool}; close some, use its pooled address, or raise its limit");
+            Failure::new(state::TOO_MANY_CONNECTIONS, text)
         })?;
-        Ok((self.connect_to_postgres().await?, place))
+        let packet = self.startup.packet();
+        let mut backend = persist(&self.id, || self.log_in_once(&packet)).await?;
+        let [a, b, c, d, ..] = backend.key;
+        let cancel = self.proxy.cancels.register(&self.id, [a, b, c, d], Destination::Backend(backend.key));
+        let welcome = self.welcome(std::mem::take(&mut backend.welcome), &cancel);
+        Ok(LoggedIn { server: Server::Direct(backend), welcome, cancel, place })
     }
 
-    /// The caller must hold a direct place.
-    pub async fn connect_to_postgres(&self) -> Result<Backend, Failure> {
-        persist(&self.id, || self.log_in(Target::Postgres)).await
-    }
-
-    pub async fn pooled_place(&self) -> Result<Place<'a>, Failure> {
-        let limit = self.admission.pooled_connections_max;
-        self.place(Purpose::Pooled, limit).await.ok_or_else(|| {
+    async fn log_in_to_pool(self: &Arc<Self>, limits: PoolLimits) -> Result<LoggedIn, Failure> {
+        let limit = limits.pool.clients_max;
+        let place = self.place(Purpose::Pooled, limit).await.ok_or_else(|| {
             let text = format!("endpoint {} allows {limit} pooled connections; close some, or raise its limit", self.id);
             Failure::new(state::TOO_MANY_CONNECTIONS, text)
-        })
+        })?;
+        let pool = pools::open(self.proxy, &self.id, limits);
+        let (role, database) = (self.startup.role.clone(), self.startup.database().to_vec());
+        let login = Login { role, database, secret: self.credentials.stored_key().to_vec() };
+        let (client, welcome) =
+            ironpage_pool::Client::log_in(&pool.pool, login, &self.startup.settings(), Opener(self.clone())).await?;
+        let cancel = self.proxy.cancels.register(&self.id, welcome.pid.to_be_bytes(), Destination::Pooled(client.canceller()));
+        let server = Server::Pooled(Box::new(PooledSession { client, _pool: pool }));
+        Ok(LoggedIn { server, welcome: self.welcome(welcome.messages, &cancel), cancel, place })
     }
 
-    pub async fn connect_to_pool(&self) -> Result<(Backend, Place<'a>), Failure> {
-        let place = self.pooled_place().await?;
-        let attempt = || async {
-            let socket = self.proxy.agent.connect(&self.id, Target::Pool).await?;
-            tokio::select! {
-                result = login::log_in(socket, Target::Pool, &self.startup, &self.credentials) => Ok::<_, Setback>(result?),
-                failure = self.probe() => Err(Setback::Lasting(failure)),
-            }
-        };
-        let mut refusals = 0;
-        let refusal = loop {
-            match persist(&self.id, attempt).await {
-                // PgBouncer gives all its errors this state, also when Postgres stops under it. Then the next attempt waits.
-                Err(failure @ Failure::Relayed(_)) if failure.state() == state::PROTOCOL_VIOLATION => {
-                    refusals += 1;
-                    if refusals == POOL_REFUSALS_MAX {
-                        break failure;
-                    }
-                }
-                result => return Ok((result?, place)),
-            }
-        };
-        // Postgres either names the real problem, or serves the client.
-        let direct = self.connect_directly(Some(&format!("PgBouncer says: {refusal}"))).await?;
-        self.proxy.journal.warn(&format!("a session on {} is not pooled, because PgBouncer says: {refusal}", self.id));
-        Ok(direct)
+    fn welcome(&self, mut messages: Vec<u8>, cancel: &Registration<'_>) -> Vec<u8> {
+        messages.extend(self.admission.warnings.iter().flat_map(|text| message::warning(text)));
+        [messages, message::tagged(b'K', &[&cancel.key]), message::tagged(b'Z', &[b"I"])].concat()
     }
 
-    /// Returns only if Postgres refuses this client. PgBouncer 1.18 lets a client of a missing database wait for a minute
-    /// (`kill_pool_logins` in its src/server.c skips clients that wait for `auth_query`).
-    async fn probe(&self) -> Failure {
-        // One probe at a time, or a crowd that slows PgBouncer down would also flood Postgres.
-        let place = loop {
-            sleep(POOL_SILENCE).await;
-            if let Some(place) = self.proxy.places.take(&self.id, Purpose::Probe, 1) {
-                break place;
-            }
-        };
-        match self.log_in(Target::RunningPostgres).await {
-            Err(Setback::Lasting(failure @ Failure::Relayed(_))) if failure.state() != state::TOO_MANY_CONNECTIONS => {
-                return failure;
-            }
-            other => drop((other, place)),
-        }
-        std::future::pending().await
+    async fn log_in_once(&self, packet: &[u8]) -> Result<Backend, Setback> {
+        let socket = self.proxy.agent.connect(&self.id, Target::Postgres).await?;
+        Ok(login::log_in(socket, packet, &self.startup.role, &self.credentials).await?)
     }
 
-    async fn log_in(&self, target: Target) -> Result<Backend, Setback> {
-        let socket = self.proxy.agent.connect(&self.id, target).await?;
-        Ok(login::log_in(socket, target, &self.startup, &self.credentials).await?)
-    }
-
-    async fn place(&self, purpose: Purpose, limit: u32) -> Option<Place<'a>> {
+    async fn place(&self, purpose: Purpose, limit: u32) -> Option<Place<'static>> {
         for wait in PLACE_WAITS {
             if let Some(place) = self.try_place(purpose, limit).await {
                 return Some(place);
@@ -120,11 +145,11 @@ impl<'a> Guest<'a> {
         self.try_place(purpose, limit).await
     }
 
-    /// Idle sessions of SQL over HTTP give up their direct places.
-    pub async fn try_place(&self, purpose: Purpose, limit: u32) -> Option<Place<'a>> {
+    /// Idle backends of the pool give up their direct places.
+    async fn try_place(&self, purpose: Purpose, limit: u32) -> Option<Place<'static>> {
         loop {
             let place = self.proxy.places.take(&self.id, purpose, limit);
-            if place.is_some() || purpose != Purpose::Direct || !self.proxy.spares.close_one(&self.id).await {
+            if place.is_some() || purpose != Purpose::Direct || !self.proxy.pools.find(&self.id)?.pool.give_up_permit().await {
                 return place;
             }
         }

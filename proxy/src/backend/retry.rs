@@ -52,7 +52,7 @@ impl From<ironpage_agent_wire::Error> for Setback {
     }
 }
 
-/// For failures of a login at Postgres or PgBouncer.
+/// For failures of a login at Postgres.
 impl From<Failure> for Setback {
     fn from(failure: Failure) -> Setback {
         match failure.state() {

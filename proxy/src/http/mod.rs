@@ -8,7 +8,6 @@ mod tunnel;
 mod websocket;
 
 pub use reply::refusal_without_tls;
-pub use sql::Spares;
 
 use crate::Proxy;
 use crate::failure::Failure;

@@ -51,7 +51,7 @@ impl Brake {
     /// passwords wait too, because a quick answer would give them away.
     pub async fn wait(&self, address: IpAddr, id: &EndpointId) -> Attempt<'_> {
         let pair = (super::origin(address), id.clone());
-        let turn = self.turns.wait(pair.clone(), 1).await;
+        let turn = self.turns.wait(pair.clone()).await;
         while let Some(delay) = self.delay(address, id, Instant::now()) {
             tokio::time::sleep(delay).await;
         }

@@ -7,10 +7,10 @@ use std::sync::Mutex;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Purpose {
+    /// A direct client, or a backend that the pool has beyond its size.
     Direct,
+    /// A client of the pool.
     Pooled,
-    /// A login that only finds out why PgBouncer does not answer.
-    Probe,
 }
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! SCRAM-SHA-256 (RFC 5802 and RFC 7677), as a [`server`] to clients and as a [`client`] to Postgres and PgBouncer.
+//! SCRAM-SHA-256 (RFC 5802 and RFC 7677), as a [`server`] to clients and as a [`client`] to Postgres.
 //!
 //! A correct proof reveals the ClientKey to a holder of the verifier, and that key is all that a second login with the same
 //! verifier needs. Only clients that come through HTTP send the password itself, and [`Verifier::derive`] makes the key from it.
@@ -32,6 +32,13 @@ pub struct Verifier {
 pub struct Credentials {
     verifier: Verifier,
     client_key: Key,
+}
+
+impl Credentials {
+    /// It differs for each password, and each time that a password is set.
+    pub fn stored_key(&self) -> &Key {
+        &self.verifier.stored_key
+    }
 }
 
 impl Verifier {

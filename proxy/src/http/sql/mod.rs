@@ -1,18 +1,15 @@
 //! `POST /sql`: one query or one transaction, from the password to the answer.
 //!
 //! [`headers`], [`request`] and [`keywords`] read the request, and [`results`] and [`values`] write the answer, all without I/O.
-//! A [`session`] runs the queries on its [`wire`]. Requests to a pooled name reuse sessions, through [`spares`].
+//! A [`session`] runs the queries on its [`wire`].
 
 mod headers;
 mod keywords;
 mod request;
 mod results;
 mod session;
-mod spares;
 mod values;
 mod wire;
-
-pub use spares::Spares;
 
 use super::reply::{self, Reply};
 use super::{Caller, Phase};
@@ -29,6 +26,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use request::Work;
 use session::Session;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -40,7 +38,7 @@ const DISCARD_TIME: Duration = Duration::from_secs(10);
 
 /// An admitted request.
 struct Job {
-    guest: Guest<'static>,
+    guest: Arc<Guest>,
     kind: Kind,
     work: Work,
     share: Share<'static>,
@@ -95,17 +93,17 @@ pub async fn discard(mut body: Incoming) {
     let _ = timeout(DISCARD_TIME, async { while let Some(Ok(_)) = body.frame().await {} }).await;
 }
 
-async fn receive(guest: Guest<'static>, kind: Kind, headers: &HeaderMap, body: &mut Incoming) -> Result<Job, Failure> {
+async fn receive(guest: Guest, kind: Kind, headers: &HeaderMap, body: &mut Incoming) -> Result<Job, Failure> {
     let (options, mut share) = (Options::read(headers)?, guest.proxy.memory.share(&guest.id)?);
     let late = |_| Failure::violation(format!("the client has not sent its request within {} s", STEP_TIME.as_secs()));
     let json = timeout(STEP_TIME, read_body(body, &mut share)).await.map_err(late)??;
     let parse = || Work::parse(&json, &options);
     let work = if json.len() > QUICK_BYTES_MAX { tokio::task::block_in_place(parse) } else { parse() }?;
     share.grow_to(work.bytes())?;
-    Ok(Job { guest, kind, work, share })
+    Ok(Job { guest: Arc::new(guest), kind, work, share })
 }
 
-async fn admit(&Caller { proxy, address, .. }: &Caller, headers: &HeaderMap) -> Result<(Guest<'static>, Kind), Failure> {
+async fn admit(&Caller { proxy, address, .. }: &Caller, headers: &HeaderMap) -> Result<(Guest, Kind), Failure> {
     let mut who = String::from("a request");
     let checks = async {
         let Login { host, mut startup, password } = Login::read(headers)?;
@@ -137,16 +135,8 @@ impl Job {
     async fn run(self, address: IpAddr, mut client: oneshot::Sender<Reply>) {
         let Job { guest, kind, work, mut share } = self;
         let proxy = guest.proxy;
-        let connect = async {
-            match kind {
-                Kind::Direct => {
-                    guest.connect_directly(None).await.map(|(backend, place)| (Session::new(&guest, backend, place), None))
-                }
-                Kind::Pooled => proxy.spares.borrow(&guest).await.map(|(session, loan)| (session, Some(loan))),
-            }
-        };
-        let (mut session, loan) = match while_wanted(&mut client, connect).await {
-            Ok(connected) => connected,
+        let mut session = match while_wanted(&mut client, guest.log_in(kind)).await {
+            Ok(logged_in) => Session::new(proxy, logged_in),
             Err(failure) => {
                 let who = format!("a request of role {:?} on {} from {address}", guest.startup.role, guest.id);
                 proxy.journal.refused(&who, &failure);
@@ -160,10 +150,7 @@ impl Job {
         };
         drop(work);
         // The answer comes last, so the client's next request meets no lock of this one.
-        match loan {
-            Some(loan) => proxy.spares.take_back(&guest, session, loan).await,
-            None => session.close().await,
-        }
+        session.close().await;
         let _ = client.send(reply::json(status, Bytes::from_owner(Counted { json, _share: share })));
         // An agent that is down counts anew at its start.
         let _ = proxy.agent.used(&guest.id, Duration::ZERO).await;

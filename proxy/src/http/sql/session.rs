@@ -1,20 +1,19 @@
-//! A connection to Postgres on which the proxy itself runs queries.
+//! The session of one request, in which the proxy itself runs the queries. It has a backend of its own, or is a client of the pool.
 
 use super::request::Work;
-use super::wire::{SYNC, State, Wire, query};
-use crate::backend::{Backend, Guest};
+use super::wire::{BUFFER_BYTES, State, Wire, query};
+use crate::backend::{LoggedIn, Server};
 use crate::cancel::{self, Registration};
 use crate::failure::Failure;
 use crate::limits::{Place, Share};
 use crate::message::tagged;
 use crate::{Proxy, stream};
-use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
+use std::time::Duration;
+use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 const QUERY_TIME: Duration = Duration::from_secs(300);
-/// How long a reset or a check may take before the session is given up.
-const CHORE_TIME: Duration = Duration::from_secs(5);
+const ROLLBACK_TIME: Duration = Duration::from_secs(5);
 /// How long each attempt waits for the session's end. Postgres ignores a cancel request that comes before the query has begun.
 const END_WAITS_MS: [u64; 4] = [50, 250, 1000, 4000];
 
@@ -23,13 +22,24 @@ pub struct Session {
     wire: Wire,
     cancel: Registration<'static>,
     _place: Place<'static>,
-    pub opened: Instant,
 }
 
 impl Session {
-    pub fn new(guest: &Guest<'static>, backend: Backend, place: Place<'static>) -> Session {
-        let cancel = guest.proxy.cancels.register(&guest.id, &backend);
-        Session { proxy: guest.proxy, wire: Wire::new(backend.socket), cancel, _place: place, opened: Instant::now() }
+    pub fn new(proxy: &'static Proxy, LoggedIn { server, cancel, place, .. }: LoggedIn) -> Session {
+        let socket: stream::Client = match server {
+            Server::Direct(backend) => Box::new(backend.socket),
+            Server::Pooled(session) => {
+                let (ours, theirs) = tokio::io::duplex(BUFFER_BYTES);
+                tokio::spawn(async move {
+                    let mut theirs = BufReader::with_capacity(BUFFER_BYTES, theirs);
+                    if let Err(failure) = session.serve(&mut theirs).await {
+                        stream::refuse(&mut theirs, &failure).await;
+                    }
+                });
+                Box::new(BufReader::with_capacity(0, ours))
+            }
+        };
+        Session { proxy, wire: Wire::new(socket), cancel, _place: place }
     }
 
     /// Returns the JSON of the answer, once the request has committed.
@@ -37,24 +47,12 @@ impl Session {
         self.wire.run(work, share, QUERY_TIME).await
     }
 
-    /// Removes what a request has left in the session. Returns whether the session can serve another.
-    pub async fn reset(&mut self) -> bool {
-        let steps = async {
-            if self.wire.state == State::InTransaction {
-                self.wire.command(&query("ROLLBACK")).await.ok()?;
-            }
-            if self.wire.state == State::Idle { self.wire.command(&query("DISCARD ALL")).await.ok() } else { None }
-        };
-        matches!(timeout(CHORE_TIME, steps).await, Ok(Some(())))
-    }
-
-    /// An endpoint that stops ends its idle sessions.
-    pub async fn is_alive(&mut self) -> bool {
-        matches!(timeout(CHORE_TIME, self.wire.command(SYNC)).await, Ok(Ok(())))
-    }
-
     /// Cancels what still runs. Postgres keeps the socket open until its process has ended, and so has released all locks.
     pub async fn close(mut self) {
+        // The pool closes a backend whose client leaves in a transaction.
+        if self.wire.state == State::InTransaction {
+            let _ = timeout(ROLLBACK_TIME, self.wire.command(&query("ROLLBACK"))).await;
+        }
         for wait in END_WAITS_MS.map(Duration::from_millis) {
             let attempt = async {
                 if self.wire.state != State::Busy {

@@ -8,14 +8,12 @@ use crate::message::tagged;
 use crate::stream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, BufReader, ReadHalf, WriteHalf};
-use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 
-const BUFFER_BYTES: usize = 16 << 10;
-pub const SYNC: &[u8] = b"S\0\0\0\x04";
+pub const BUFFER_BYTES: usize = 16 << 10;
+const SYNC: &[u8] = b"S\0\0\0\x04";
 
-/// This buffer is the small one of the login, which may have read ahead.
-type Socket = BufReader<UnixStream>;
+type Socket = stream::Client;
 type Reader = BufReader<ReadHalf<Socket>>;
 
 pub struct Wire {
@@ -171,6 +169,7 @@ mod tests {
     use super::*;
     use crate::limits::Memory;
     use tokio::io::AsyncWriteExt;
+    use tokio::net::UnixStream;
 
     const SINGLE: &str = r#"{"query": "insert"}"#;
     const BATCH: &str = r#"{"queries": [{"query": "insert"}]}"#;
@@ -189,7 +188,7 @@ mod tests {
         }
         let (work, memory) = (Work::parse(request.as_bytes(), &Options::default()).unwrap(), Memory::default());
         let mut share = memory.share(&"ep-a".parse().unwrap()).unwrap();
-        Wire::new(BufReader::new(ours)).run(&work, &mut share, Duration::from_millis(100)).await.unwrap_err()
+        Wire::new(Box::new(BufReader::new(ours))).run(&work, &mut share, Duration::from_millis(100)).await.unwrap_err()
     }
 
     #[tokio::test]

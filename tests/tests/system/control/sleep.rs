@@ -39,6 +39,7 @@ fn queries_keep_an_endpoint_awake_and_idle_connections_do_not() {
     wait_asleep(platform, &project);
     assert!(!alive(process.pid.unwrap()) && !process.data_dir.join("base").exists());
     assert!(matches!(ask(&mut direct, "select 1"), Outcome::Failed(_)));
+    assert_eq!(ask(&mut pooled, "select * from t"), Outcome::Success("1".into()), "a pooled client outlives the suspension");
     assert_eq!(platform.sql(&project.uri, "select * from t"), "1");
 }
 
@@ -57,7 +58,8 @@ fn login_triggers_and_transaction_timeouts_do_not_reach_the_control_planes_sessi
          alter role postgres set transaction_timeout = '1ms'",
     );
     wait_asleep(platform, &project);
-    // PgBouncer logs in as the administrator to look up the password.
+    // The agent logs in as the administrator to look up the second login's password.
+    platform.sql(&project.pooled_uri, "select");
     let logins = "select count(*) filter (where who = 'postgres'), count(*) > 0 from logins";
     assert_eq!(platform.sql(&project.pooled_uri, logins), "0|t");
 }

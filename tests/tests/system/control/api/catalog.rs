@@ -88,7 +88,7 @@ fn names_with_quotes_and_separators_work_in_every_place() {
         ("/v1/projects".to_string(), vec![" a", "pr-0123456789"]),
         (format!("{}/branches", main.path), vec!["a ", "br-0123456789"]),
         (format!("{path}/roles"), vec!["postgres", "pg_x", "public", "none", &long]),
-        (format!("{path}/databases"), vec!["postgres", "template1", "pgbouncer", "*", "user=a", "postgres://", &long]),
+        (format!("{path}/databases"), vec!["postgres", "template1", "user=a", "postgres://", &long]),
     ];
     for (place, names) in &places {
         for name in names.iter().chain(&everywhere) {

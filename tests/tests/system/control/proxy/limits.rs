@@ -2,7 +2,7 @@
 
 use super::raw::{Raw, socket_from};
 use super::{PASSWORD, assert_refused, assert_served, branch, change};
-use crate::control::state;
+use crate::control::{MINUTE, state};
 use serde_json::json;
 use std::io::Read;
 use std::time::{Duration, Instant};
@@ -30,20 +30,24 @@ fn direct_and_pooled_connections_have_their_own_limits() {
     };
     let mut direct = open(&project.endpoint, 5);
     assert_refused(platform, &project.uri, "allows 5 direct connections; close some");
-    let error = platform.try_sql(&project.pooled_uri, "listen a").unwrap_err();
-    assert!(error.contains("cannot be pooled because it listens for notifications"), "{error}");
+    // The pool's own backends need no direct places.
+    platform.sql(&project.pooled_uri, "listen a");
     let mut pooled = open(&format!("{}-pooler", project.endpoint), 8);
     assert_refused(platform, &project.pooled_uri, "allows 8 pooled connections");
     drop((direct.pop(), pooled.pop()));
     assert_served(platform, &project);
 
-    // A running PgBouncer takes a new pool size: three transactions can now be open at once.
+    // A running pool takes a new size: three transactions can now be open at once, and none of them counts as too long.
     drop(direct);
     change(platform, &project, json!({ "pool_size": 3 }));
+    assert_served(platform, &project);
     for client in &mut pooled[..3] {
         client.query("begin");
         assert_eq!(client.expect(b'Z').unwrap(), b"T");
     }
+    let pool = || platform.get(&project.endpoint_path())["pool"].clone();
+    let pool = ironpage_tests::eventually("three backends", MINUTE, || Some(pool()).filter(|pool| pool["backends"] == 3));
+    assert_eq!(pool["pinned_sessions"], 0);
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn a_password_changed_through_sql_counts_at_once_on_running_sleeping_and_restore
         with_login(old, "app", password)
     };
     assert_served(platform, &first);
-    // The pool's only connection is busy, so PgBouncer must log in with the new key too.
+    // A transaction of the old password goes on, and the pool opens other backends for the new one.
     let mut busy = platform.session(&first.pooled_uri);
     busy.must("begin");
     let second = set(&first, "second ünïcode");

@@ -33,9 +33,9 @@ fn bad_first_packets_get_an_error_and_wake_nothing() {
         (startup(0, "user|app|"), "names no endpoint"),
         (startup(0, "user|app|options|endpoint=ep-missing|"), "there is no endpoint ep-missing"),
         (startup(0, "user|app|options|endpoint=control|"), "is no endpoint"),
-        (startup(0, &format!("user|app|user|postgres|{option}")), "twice"),
+        (startup(0, &format!("user|app|user|postgres|{option}")), "belongs to Ironpage"),
         (startup(0, &format!("user|postgres|{option}")), "belongs to Ironpage"),
-        (startup(0, &format!("user|{}|{option}", "a".repeat(64))), "the limit is 63"),
+        (startup(0, &format!("user|{}|{option}", "é".repeat(32))), "the limit is 63"),
         ([&login[..], b"Q\0\0\0\x0dselect 1\0"].concat(), "expected a SASL response"),
         ([&login[..], b"p\x7f\0\0\0"].concat(), "the limit is 2048"),
         ([&login[..], b"p\0\0\0\x05x"].concat(), "malformed SASL response"),
@@ -93,7 +93,7 @@ fn a_cancel_request_stops_only_the_query_of_its_key() {
     let sleepers = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
     let request = |key: &[u8]| sized(&[&[4, 210, 22, 46], key].concat());
     let pooled = format!("{}-pooler", project.endpoint);
-    // LISTEN moves the third session from the pool to a direct connection.
+    // LISTEN pins the third session.
     for (endpoint, first) in [(&project.endpoint, "select"), (&pooled, "select"), (&pooled, "listen a")] {
         let mut client = Raw::connect(platform, 1);
         let key = client.log_in(endpoint, PASSWORD).unwrap();

@@ -82,7 +82,11 @@ impl Raw {
 
     /// Returns the server's first SCRAM message.
     pub fn challenge(&mut self, endpoint: &str, role: &str) -> Result<String, String> {
-        self.write(&startup(0, &format!("user|{role}|database|app|options|endpoint={endpoint}|")));
+        self.challenge_with(&format!("user|{role}|database|app|options|endpoint={endpoint}|"))
+    }
+
+    pub fn challenge_with(&mut self, parameters: &str) -> Result<String, String> {
+        self.write(&startup(0, parameters));
         self.expect(b'R')?;
         self.send(b'p', b"SCRAM-SHA-256\0\0\0\0\x0bn,,n=,r=abc");
         Ok(String::from_utf8(self.expect(b'R')?.split_off(4)).unwrap())

@@ -56,7 +56,7 @@ fn a_crowd_that_wakes_an_endpoint_is_served_by_its_small_pool() {
     assert!(backends.len() <= 2, "{backends:?}");
 }
 
-fn peak_memory_kib(pid: i32) -> u64 {
+pub fn peak_memory_kib(pid: i32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok()).unwrap()
 }

@@ -26,9 +26,13 @@ fn a_request_leaves_nothing_for_the_next() {
         (select count(*) from pg_locks where locktype = 'advisory'), (select count(*) from pg_prepared_statements), \
         (select count(*) from pg_listening_channels()), (select count(*) from pg_cursors where name = 'c'))";
     for (uri, is_shared) in both(&project).into_iter().zip([false, true]) {
-        let process = value(platform, uri, "select pg_backend_pid()");
         post(platform, uri, &[], &litter).unwrap();
         assert_eq!(value(platform, uri, traces), "f app 0 0 0 0");
+        let process = value(platform, uri, "select pg_backend_pid()");
+        post(platform, uri, &[], &batch(&["set work_mem = '77MB'", "set app.tenant = 1"])).unwrap();
+        assert_eq!(value(platform, uri, traces), "f app 0 0 0 0");
+        assert_eq!(value(platform, uri, "select current_setting('app.tenant', true) is null"), true);
+        assert_error(post(platform, uri, &[], &batch(&["select 1", "select 1 / 0"])), "22012", "division by zero");
         query(platform, uri, "begin read only").unwrap();
         query(platform, uri, "insert into kept default values").unwrap();
         assert_error(query(platform, uri, "select lastval()"), "55000", "not yet defined");
@@ -65,31 +69,32 @@ fn direct_requests_are_refused_at_the_limit_and_pooled_ones_wait_their_turn() {
     let processes: BTreeSet<_> =
         crowd.into_iter().map(|stream| outcome(stream).unwrap()["rows"][0]["process"].as_i64()).collect();
     assert!(processes.len() <= 2, "{processes:?}");
-    // Idle sessions of other logins make room, so direct clients keep their half.
+    // Requests with other parameters share these backends too, so direct clients keep all their places.
     for name in 0..6 {
         query(platform, &format!("{}&application_name={name}", project.pooled_uri), "select").unwrap();
     }
-    open(&project.endpoint, 3);
+    open(&project.endpoint, 5);
 }
 
 #[test]
-fn pooled_requests_wait_for_direct_places_and_idle_sessions_give_theirs_up() {
-    let (platform, project) = branch("http-places", json!({ "max_connections": 5, "pool_size": 2 }));
+fn pooled_requests_need_no_direct_places_and_idle_backends_give_theirs_up() {
+    let (platform, project) = branch("http-places", json!({ "max_connections": 5, "pool_size": 1 }));
+    let other = new_role(platform, &project, "other");
     let log_in = || {
         let mut client = Raw::connect(platform, 1);
         client.log_in(&project.endpoint, PASSWORD).map(|_| client).unwrap()
     };
-    let mut direct: Vec<_> = (0..5).map(|_| log_in()).collect();
-    let ask = json!({ "query": "select pg_backend_pid() as process" });
-    let crowd: Vec<_> = (0..4).map(|_| begin(platform, 1, &project.pooled_uri, &ask)).collect();
-    // The pooled requests have waited for as long as this one needs to give up.
+    // The second role's backend takes a direct place, which the fifth direct client gets back.
+    [&project, &other].iter().for_each(|role| _ = query(platform, &role.pooled_uri, "select").unwrap());
+    let _direct: Vec<_> = (0..5).map(|_| log_in()).collect();
     assert_error(query(platform, &project.uri, "select"), "53300", "allows 5 direct connections");
-    direct.pop();
-    let processes: BTreeSet<_> =
-        crowd.into_iter().map(|stream| outcome(stream).unwrap()["rows"][0]["process"].as_i64()).collect();
-    assert_eq!(processes.len(), 1);
-    // An idle session has the last place now.
-    log_in();
+    // Both roles take turns at the pool's one backend.
+    let ask = json!({ "query": "select session_user" });
+    let roles = [(&project, "app"), (&other, "other")];
+    let crowd: Vec<_> = roles.iter().cycle().take(6).map(|(it, name)| (begin(platform, 1, &it.pooled_uri, &ask), name)).collect();
+    for (stream, name) in crowd {
+        assert_eq!(outcome(stream).unwrap()["rows"][0]["session_user"], *name);
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::message;
 use std::fmt;
 
-/// The SQLSTATEs that the proxy sends or looks for (Postgres's errcodes.txt).
+/// The SQLSTATEs that the pool and the proxy send or look for (Postgres's errcodes.txt).
 pub mod state {
     pub const CANNOT_CONNECT: &str = "08001";
     pub const REJECTED: &str = "08004";
@@ -14,6 +14,7 @@ pub mod state {
     pub const NOT_AUTHORIZED: &str = "28000";
     pub const INVALID_PASSWORD: &str = "28P01";
     pub const TRANSACTION_ENDED: &str = "2D000";
+    pub const UNDEFINED_OBJECT: &str = "42704";
     pub const OUT_OF_MEMORY: &str = "53200";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";
     pub const OVER_QUOTA: &str = "53400";
@@ -22,6 +23,7 @@ pub mod state {
     pub const SHUTDOWN: &str = "57P01";
     pub const CRASH: &str = "57P02";
     pub const CANNOT_CONNECT_NOW: &str = "57P03";
+    pub const IDLE_SESSION_TIMEOUT: &str = "57P05";
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,7 +32,7 @@ pub enum Failure {
     Gone,
     /// The text includes the fix, because many drivers do not show the hint of an error.
     Own { state: &'static str, text: String },
-    /// The body of an ErrorResponse from Postgres or PgBouncer.
+    /// The body of an ErrorResponse from Postgres.
     Relayed(Vec<u8>),
 }
 

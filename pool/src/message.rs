@@ -1,4 +1,4 @@
-//! The few messages that the proxy reads or writes itself ("Message Formats" in Postgres's manual).
+//! The few messages that the pool and the proxy read or write themselves ("Message Formats" in Postgres's manual).
 
 /// The kinds of an Authentication message.
 pub const AUTHENTICATED: u32 = 0;

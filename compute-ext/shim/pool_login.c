@@ -1,0 +1,208 @@
+/*
+ * pool_login.c: begins a client's session on a backend that runs already.
+ *
+ * The backend itself has logged in with the same role and password, but without the client's parameters. This file repeats
+ * the steps of InitPostgres (utils/init/postinit.c) that depend on the client, or on what may have changed since.
+ */
+#include "pool.h"
+#include "port.h"
+
+#include <unistd.h>
+
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/pg_db_role_setting.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "tcop/tcopprot.h"
+#include "utils/acl.h"
+#include "utils/guc.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+
+int32		ironpage_client_pid;
+
+/* The versions of the rows that this backend's own login has checked. */
+static TransactionId role_version;
+static TransactionId database_version;
+/* The settings that named the libraries which it has preloaded. */
+static char *preloaded;
+/* Its warning about the database's collation version, if it got one. */
+static StringInfoData warning;
+
+static TransactionId
+version_of(int cache, Datum key)
+{
+	HeapTuple	row = SearchSysCache1(cache, key);
+	TransactionId version = InvalidTransactionId;
+
+	if (HeapTupleIsValid(row))
+	{
+		version = HeapTupleHeaderGetRawXmin(row->t_data);
+		ReleaseSysCache(row);
+	}
+	return version;
+}
+
+static char *
+libraries_to_preload(void)
+{
+	return psprintf("%s\n%s", session_preload_libraries_string, local_preload_libraries_string);
+}
+
+void
+ironpage_login_install(void)
+{
+	initStringInfo(&warning);
+	role_version = version_of(AUTHNAME, CStringGetDatum(MyProcPort->user_name));
+}
+
+void
+ironpage_login_started(void)
+{
+	preloaded = libraries_to_preload();
+	ironpage_begin_own_transaction();
+	database_version = version_of(DATABASEOID, ObjectIdGetDatum(MyDatabaseId));
+	ironpage_end_own_transaction();
+}
+
+/* Warnings about settings have codes of their own, and each session's login raises them again. */
+void
+ironpage_login_keep_notice(const char *body, size_t length)
+{
+	static const char plain_warning[] = "\0C01000";
+
+	if (warning.len == 0 && memmem(body, length, plain_warning, sizeof(plain_warning)) != NULL)
+		appendBinaryStringInfo(&warning, body, length);
+}
+
+/* A new backend repeats the checks, so the client gets Postgres's own errors. */
+bool
+ironpage_login_is_current(void)
+{
+	bool		is_current;
+
+	ironpage_begin_own_transaction();
+	is_current = role_version == version_of(AUTHOID, ObjectIdGetDatum(GetAuthenticatedUserId())) &&
+		database_version == version_of(DATABASEOID, ObjectIdGetDatum(MyDatabaseId)) &&
+		ironpage_may_connect(MyDatabaseId, GetAuthenticatedUserId());
+	ironpage_end_own_transaction();
+	return is_current;
+}
+
+static void
+apply_switches(const char *options, GucContext context)
+{
+	char	  **words = palloc0(sizeof(char *) * (3 + strlen(options) / 2));
+	int			count = 1;
+
+	words[0] = "postgres";
+	pg_split_opts(words, &count, options);
+	/* getopt() still points into the words of the previous login. Only this value resets it (getopt(3), glibc). */
+	optind = 0;
+	process_postgres_switches(count, words, context, NULL);
+}
+
+/* As in process_startup_options, only the last `options` counts, and the other parameters override it. */
+static void
+apply_parameters(StringInfo parameters)
+{
+	GucContext	context = superuser() ? PGC_SU_BACKEND : PGC_BACKEND;
+	const char *options = "";
+	List	   *others = NIL;
+
+	while (parameters->cursor < parameters->len)
+	{
+		const char *name = pq_getmsgrawstring(parameters);
+		const char *value = pq_getmsgrawstring(parameters);
+
+		if (strcmp(name, "options") == 0)
+			options = value;
+		else
+			others = lappend(lappend(others, (void *) name), (void *) value);
+	}
+	apply_switches(options, context);
+	for (int i = 0; i < list_length(others); i += 2)
+		SetConfigOption(list_nth(others, i), list_nth(others, i + 1), context, PGC_S_CLIENT);
+}
+
+/* Applies ALTER ROLE ... SET and ALTER DATABASE ... SET, like process_settings. */
+static void
+apply_stored_settings(void)
+{
+	Relation	table = table_open(DbRoleSettingRelationId, AccessShareLock);
+	Snapshot	snapshot = RegisterSnapshot(GetCatalogSnapshot(DbRoleSettingRelationId));
+	Oid			role = GetSessionUserId();
+
+	ApplySetting(snapshot, MyDatabaseId, role, table, PGC_S_DATABASE_USER);
+	ApplySetting(snapshot, InvalidOid, role, table, PGC_S_USER);
+	ApplySetting(snapshot, MyDatabaseId, InvalidOid, table, PGC_S_DATABASE);
+	ApplySetting(snapshot, InvalidOid, InvalidOid, table, PGC_S_GLOBAL);
+	UnregisterSnapshot(snapshot);
+	table_close(table, AccessShareLock);
+}
+
+/* A read-only endpoint always shows the same moment, even if it gets a new snapshot of it. */
+static const char *
+timeline(void)
+{
+	static const char none[IRONPAGE_ID_SIZE];
+
+	return ironpage_ticket.read_only ? none : (const char *) ironpage_ticket.timeline;
+}
+
+static void
+report_identity(void)
+{
+	StringInfoData identity;
+
+	ironpage_client_pid = MyProcPid;
+	initStringInfo(&identity);
+	pq_sendbytes(&identity, timeline(), IRONPAGE_ID_SIZE);
+	pq_sendint32(&identity, MyDatabaseId);
+	pq_sendint32(&identity, GetAuthenticatedUserId());
+	pq_sendint32(&identity, ironpage_client_pid);
+	ironpage_pool_update(IPPART_IDENTITY, &identity);
+}
+
+void
+ironpage_login_check_identity(void)
+{
+	StringInfoData identity = ironpage_reader(ironpage_parts[IPPART_IDENTITY].data, ironpage_parts[IPPART_IDENTITY].len);
+	const char *event = NULL;
+
+	if (memcmp(pq_getmsgbytes(&identity, IRONPAGE_ID_SIZE), timeline(), IRONPAGE_ID_SIZE) != 0)
+		event = "the branch was reset or restored";
+	else if (pq_getmsgint(&identity, 4) != MyDatabaseId)
+		event = "the database was dropped or renamed";
+	else if (pq_getmsgint(&identity, 4) != GetAuthenticatedUserId())
+		event = "the role was dropped or renamed";
+	if (event != NULL)
+		ereport(FATAL,
+				(errcode(ERRCODE_ADMIN_SHUTDOWN), errmsg("terminating connection because %s; connect again", event)));
+	ironpage_client_pid = pq_getmsgint(&identity, 4);
+}
+
+bool
+ironpage_login(StringInfo parameters, bool is_first)
+{
+	bool		has_right_libraries;
+
+	if (warning.len > 0)
+		pq_putmessage('N', warning.data, warning.len);
+	SetCurrentStatementStartTimestamp();
+	ironpage_begin_own_transaction();
+	apply_parameters(parameters);
+	apply_stored_settings();
+	has_right_libraries = is_first || strcmp(preloaded, libraries_to_preload()) == 0;
+	if (has_right_libraries && is_first)
+		process_session_preload_libraries();
+	ironpage_end_own_transaction();
+	if (!has_right_libraries)
+		return false;
+	ironpage_settings_logged_in();
+	report_identity();
+	ironpage_run_login_triggers();
+	return true;
+}

@@ -1,0 +1,328 @@
+//! One client of the pool, from its login to its end.
+
+use crate::backend::{BUFFER_BYTES, Backend, Connection};
+use crate::cancel::Canceller;
+use crate::exchange::{self, End, Exchange};
+use crate::failure::{Failure, state};
+use crate::message;
+use crate::pins::Pins;
+use crate::planted::Planted;
+use crate::pool::{Lease, Member, Mode, Pool};
+use crate::schedule::{Grant, Login, Phase, Status, Turn};
+use crate::session::Session;
+use crate::wire::Report;
+use std::io::Cursor;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWrite, BufReader};
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How long a login or a query waits for a backend.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Bounds the parameters and notices of a login.
+const WELCOME_BYTES_MAX: usize = 64 << 10;
+/// How often a login is repeated if its backend ends without a word. A login trigger may be what crashes it.
+const LOST_LOGINS_MAX: u32 = 3;
+
+/// Opens backends for one client, with that client's password.
+pub trait Connect {
+    /// Wakes the endpoint, and waits for it if need be.
+    fn connect(&self) -> impl Future<Output = Result<Connection, Failure>> + Send;
+}
+
+/// What a client gets before its cancel key.
+pub struct Welcome {
+    /// ParameterStatus and NoticeResponse.
+    pub messages: Vec<u8>,
+    /// The process id of its first backend.
+    pub pid: u32,
+}
+
+type Loan = (Lease, Box<Backend>);
+
+pub struct Client<C> {
+    member: Member,
+    connector: C,
+    session: Session,
+    canceller: Canceller,
+    /// The session's last report.
+    report: Report,
+    /// The backend that it keeps between transactions.
+    kept: Option<Loan>,
+}
+
+impl<C: Connect> Client<C> {
+    /// `parameters` are those of the client's startup packet except the role and the database, each as two strings with their
+    /// zeros. The caller has checked the password. Fails with Postgres's own error if a direct login would fail.
+    pub async fn log_in(pool: &Arc<Pool>, login: Login, parameters: &[u8], connector: C) -> Result<(Self, Welcome), Failure> {
+        let mut client = Client {
+            member: Member::new(pool, login),
+            connector,
+            session: Session::new(&pool.definitions, Planted::chosen_by(parameters)),
+            canceller: Canceller::default(),
+            report: Report { consumed: 0, pins: Pins::NONE, idle_timeout: None },
+            kept: None,
+        };
+        let (mut search, mut losses) = (Search::new(Purpose::Login), 0);
+        loop {
+            let (mut lease, mut backend) = client.borrow(&mut search).await?;
+            client.session.log_in(&mut backend.contents, parameters, &mut backend.frames);
+            // The client gets nothing of an attempt that fails, so a login can always be repeated.
+            let (silence, _open) = tokio::io::simplex(1);
+            let mut stream =
+                tokio::io::join(BufReader::with_capacity(1, silence), Cursor::new(vec![0; WELCOME_BYTES_MAX].into_boxed_slice()));
+            let mut exchange = Exchange::new(&mut client.session, &mut backend, &mut lease, &client.canceller, Pins::NONE);
+            exchange.ends_when_pinned = true;
+            let end = exchange.run(&mut stream).await;
+            let messages = stream.writer().get_ref()[..stream.writer().position() as usize].to_vec();
+            match (end, last_error(&messages)) {
+                (End::Rested(report), _) => {
+                    let pid = backend.pid();
+                    client.rest((lease, backend), report);
+                    return Ok((client, Welcome { messages, pid }));
+                }
+                (End::Violation, _) => return Err(violation()),
+                (End::Lost, Some(error)) if ![state::SHUTDOWN, state::CRASH].contains(&error.state()) => return Err(error),
+                (End::Lost, None) if losses == LOST_LOGINS_MAX => {
+                    return Err(Failure::new(state::CANNOT_CONNECT, "Postgres has ended during the login; its log says why"));
+                }
+                (End::Lost, None) => losses += 1,
+                (End::Lost | End::Unread, _) => {}
+            }
+            search.failed = Some((lease, backend));
+        }
+    }
+
+    pub fn canceller(&self) -> Canceller {
+        self.canceller.clone()
+    }
+
+    /// Serves the client until it or its session ends. The caller sends the client a failure, which always comes between two
+    /// messages. When this returns, the session has given up its locks, unless a query of it still runs.
+    pub async fn serve(mut self, stream: &mut (impl AsyncBufRead + AsyncWrite + Unpin)) -> Result<(), Failure> {
+        loop {
+            let (end, (lease, mut backend)) = match self.kept.take_if(|_| !self.report.pins.is_empty()) {
+                Some((mut lease, mut backend)) => {
+                    self.canceller.attach(backend.key);
+                    let exchange = Exchange::new(&mut self.session, &mut backend, &mut lease, &self.canceller, self.report.pins);
+                    (exchange.run(stream).await, (lease, backend))
+                }
+                None => {
+                    let Some(first) = self.next_request(stream).await? else { return Ok(()) };
+                    self.run_request(&first, stream).await?
+                }
+            };
+            backend.is_spent |= !self.canceller.detach().await;
+            let End::Rested(report) = end else {
+                let is_between_messages = backend.scanner.is_between_messages();
+                lease.close(backend).await;
+                return if end == End::Violation && is_between_messages { Err(violation()) } else { Ok(()) };
+            };
+            self.rest((lease, backend), report);
+        }
+    }
+
+    /// Returns the first bytes of the client's next request, or `None` at its end. Its end must not wake the endpoint.
+    async fn next_request(&mut self, stream: &mut (impl AsyncBufRead + Unpin)) -> Result<Option<Vec<u8>>, Failure> {
+        let deadline = self.report.idle_timeout.map(|time| Instant::now() + time);
+        loop {
+            tokio::select! {
+                biased;
+                () = speaks(&self.kept) => self.kept.take().map_or((), |(lease, backend)| drop(tokio::spawn(lease.close(backend)))),
+                bytes = stream.fill_buf() => {
+                    let Some(bytes @ [_, ..]) = bytes.ok().filter(|bytes| !bytes.starts_with(b"X")) else { return Ok(None) };
+                    let first = bytes[..bytes.len().min(BUFFER_BYTES)].to_vec();
+                    stream.consume(first.len());
+                    return Ok(Some(first));
+                }
+                () = until(deadline) => {
+                    return Err(Failure::new(state::IDLE_SESSION_TIMEOUT, "terminating connection due to idle-session timeout"));
+                }
+            }
+        }
+    }
+
+    /// Goes on to another backend only if the first has provably not read the request.
+    async fn run_request(
+        &mut self,
+        first: &[u8],
+        stream: &mut (impl AsyncBufRead + AsyncWrite + Unpin),
+    ) -> Result<(End, Loan), Failure> {
+        let mut search = Search::new(Purpose::Request);
+        self.canceller.begin_request();
+        loop {
+            let (mut lease, mut backend) = match self.kept.take() {
+                Some((mut lease, backend)) => {
+                    lease.note(status(Phase::Running, Pins::NONE, &backend));
+                    (lease, backend)
+                }
+                None => self.borrow(&mut search).await?,
+            };
+            self.session.move_to(&mut backend.contents, &mut backend.frames);
+            exchange::send(&mut backend, first);
+            self.canceller.attach(backend.key);
+            match Exchange::new(&mut self.session, &mut backend, &mut lease, &self.canceller, Pins::NONE).run(stream).await {
+                End::Unread => search.failed = Some((lease, backend)),
+                end => return Ok((end, (lease, backend))),
+            }
+            self.canceller.wait_again();
+        }
+    }
+
+    fn rest(&mut self, (mut lease, backend): Loan, report: Report) {
+        self.report = report;
+        if report.pins.is_empty() && (self.member.mode == Mode::Transaction || backend.is_spent) {
+            return lease.give_back(backend);
+        }
+        lease.note(status(Phase::Idle, report.pins, &backend));
+        self.kept = Some((lease, backend));
+    }
+
+    async fn borrow(&mut self, search: &mut Search) -> Result<Loan, Failure> {
+        if search.failed.is_none()
+            && let Some(loan) = self.member.lend_at_once(self.session.stamp)
+        {
+            if loan.1.is_silent() {
+                return Ok(loan);
+            }
+            search.failed = Some(loan);
+        }
+        // This future is large, and most transactions do not need it.
+        Box::pin(self.wait_for_backend(search)).await
+    }
+
+    async fn wait_for_backend(&mut self, search: &mut Search) -> Result<Loan, Failure> {
+        let deadline = *search.deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
+        let mut turn = Turn::Last;
+        loop {
+            if Instant::now() >= deadline {
+                return Err(no_backend_in_time());
+            }
+            let (mut lease, grant) = match search.failed.take() {
+                Some((lease, backend)) => (lease, Grant::Replace(backend)),
+                None => {
+                    let granted = timeout_at(deadline, self.member.wait(self.session.stamp, turn)).await;
+                    granted.map_err(|_| no_backend_in_time())?.ok_or_else(|| self.all_pinned())?
+                }
+            };
+            match grant {
+                Grant::Ready(backend) if backend.is_silent() => return Ok((lease, backend)),
+                Grant::Ready(backend) | Grant::Replace(backend) => {
+                    lease.note(status(Phase::Opening, Pins::NONE, &backend));
+                    backend.close().await;
+                    // An endpoint that is stopping may let a few more backends in, and end them at once.
+                    sleep(search.pause).await;
+                    search.pause = (search.pause * 2 + Duration::from_millis(1)).min(Duration::from_millis(250));
+                }
+                Grant::Open => {}
+            }
+            let failure = match self.connector.connect().await {
+                Ok(connection) => {
+                    let backend = Backend::new(connection);
+                    lease.note(status(Phase::Running, Pins::NONE, &backend));
+                    return Ok((lease, backend));
+                }
+                Err(failure) => failure,
+            };
+            // A client that has logged in goes on with the backends that there are, even if it could not log in again.
+            let is_full = failure.state() == state::TOO_MANY_CONNECTIONS;
+            let can_wait = (is_full || search.purpose == Purpose::Request) && lease.note_refusal();
+            drop(lease);
+            if !(can_wait || is_full && self.member.pool.close_longest_idle().await) {
+                return Err(self.explain(failure, search.purpose));
+            }
+            turn = Turn::First;
+        }
+    }
+
+    fn explain(&self, failure: Failure, purpose: Purpose) -> Failure {
+        if purpose == Purpose::Login || failure.state() != state::INVALID_PASSWORD {
+            return failure;
+        }
+        let role = &self.member.login.role;
+        let text = format!("the password of role {role:?} has changed or expired since this client logged in; connect again");
+        Failure::new(state::INVALID_PASSWORD, text)
+    }
+
+    fn all_pinned(&self) -> Failure {
+        let census = self.member.pool.census();
+        let reasons = census.pinned.iter().fold(Pins::NONE, |all, pinned| all | pinned.reasons);
+        let problem = format!(
+            "the endpoint is at its limit of connections, and all {} backends of its pool are pinned by their sessions ({})",
+            census.pinned.len(),
+            reasons.names().collect::<Vec<_>>().join(", ")
+        );
+        Failure::new(
+            state::TOO_MANY_CONNECTIONS,
+            format!("{problem}; release that state, close connections, or raise max_connections"),
+        )
+    }
+}
+
+impl<C> Drop for Client<C> {
+    /// The backend of a pinned session ends with it.
+    fn drop(&mut self) {
+        if let Some((lease, backend)) = self.kept.take().filter(|_| self.report.pins.is_empty()) {
+            lease.give_back(backend);
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Login,
+    Request,
+}
+
+/// The attempts to get a backend for one login or request.
+struct Search {
+    purpose: Purpose,
+    deadline: Option<Instant>,
+    pause: Duration,
+    /// The next backend takes the place of this one.
+    failed: Option<Loan>,
+}
+
+impl Search {
+    fn new(purpose: Purpose) -> Search {
+        Search { purpose, deadline: None, pause: Duration::ZERO, failed: None }
+    }
+}
+
+fn status(phase: Phase, pins: Pins, backend: &Backend) -> Status {
+    Status { phase, pins, pid: backend.pid() }
+}
+
+/// Returns when a backend that is kept without pins ends, or wants to.
+async fn speaks(kept: &Option<Loan>) {
+    let Some((_, backend)) = kept else { return std::future::pending().await };
+    while backend.socket.readable().await.is_ok() && backend.is_silent() {}
+}
+
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+fn last_error(mut messages: &[u8]) -> Option<Failure> {
+    let mut error = None;
+    while let Some((tag, rest)) = messages.split_first() {
+        let (length, rest) = message::number(rest)?;
+        let body;
+        (body, messages) = rest.split_at_checked((length as usize).checked_sub(4)?)?;
+        error = if *tag == b'E' { Some(Failure::Relayed(body.to_vec())) } else { error };
+    }
+    error
+}
+
+fn no_backend_in_time() -> Failure {
+    let problem = format!("the pool had no backend for this client for {} s", PATIENCE.as_secs());
+    let fix = "see `ironpage endpoint list` for its state and its pinned sessions, end long transactions, or raise pool_size";
+    Failure::new(state::TOO_MANY_CONNECTIONS, format!("{problem}; {fix}"))
+}
+
+fn violation() -> Failure {
+    Failure::violation("the endpoint has sent the pool a malformed message; run `ironpage restart` on the server")
+}

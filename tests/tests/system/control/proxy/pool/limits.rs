@@ -1,0 +1,142 @@
+//! How many backends the pool opens, and how much memory its clients take.
+
+use super::super::limits::allow_all_files;
+use super::super::traffic::peak_memory_kib;
+use super::super::{PASSWORD, assert_refused};
+use super::client::{Client, SYNC, parse};
+use super::{Address, branch, clients, pool_state};
+use crate::control::MINUTE;
+use ironpage_tests::{Platform, wait_until};
+use serde_json::json;
+use std::collections::BTreeSet;
+
+#[test]
+fn pinned_sessions_get_further_backends_up_to_the_limit_and_then_a_clear_error() {
+    let (platform, project) = branch("all-pinned", json!({ "pool_size": 2, "max_connections": 3 }));
+    let address = Address::pooled(platform, &project);
+    let [mut late, mut patient] = clients(&address);
+    let mut listeners: Vec<_> = clients::<5>(&address).into();
+    listeners.iter_mut().for_each(|client| client.run("listen a"));
+    let error = "53300: the endpoint is at its limit of connections, and all 5 backends of its pool are pinned by their sessions \
+        (listen); release that state, close connections, or raise max_connections (closed)";
+    assert_eq!(late.ask("select 1"), error);
+    assert_refused(platform, &project.pooled_uri, "all 5 backends of its pool are pinned");
+    assert_refused(platform, &project.uri, "allows 3 direct connections, and 5 pinned sessions of its pool");
+
+    pool_state(platform, &project, |pool| pool["pinned_sessions"] == 5 && pool["clients"] == 6 && pool["backends"] == 5);
+    let metrics = platform.get("/metrics");
+    let line = format!("ironpage_pool_pinned_sessions_by_reason{{endpoint=\"{}\",reason=\"listen\"}} 5\n", project.endpoint);
+    assert!(metrics.as_str().unwrap().contains(&line), "{metrics}");
+    let list = platform.cluster.must(&["--project", "proxy", "endpoint", "list"]);
+    assert!(list.contains(&format!("{}: pinned sessions: 5 of 6 pooled clients (listen 5)", project.endpoint)), "{list}");
+
+    listeners[0].run("unlisten *");
+    assert_eq!(patient.ask("select 1"), "1");
+    assert_eq!(platform.sql(&project.uri, "select 1"), "1");
+}
+
+#[test]
+fn clients_that_wait_for_each_other_do_not_hang_a_small_pool() {
+    let (platform, project) = branch("stalls", json!({ "pool_size": 1 }));
+    let [mut holder, mut blocked, mut third] = clients(&Address::pooled(platform, &project));
+    holder.run("create table t ()");
+    holder.run("begin; lock t");
+    blocked.raw.query("select count(*) from t");
+    wait_until("the query waits", MINUTE, || {
+        platform.sql(&project.uri, "select count(*) from pg_locks where not granted") == "1"
+    });
+    assert_eq!(third.ask("select 1"), "1");
+    pool_state(platform, &project, |pool| pool["pinned_by_reason"] == json!({ "long_transaction": 2 }));
+    holder.run("commit");
+    assert_eq!(blocked.answer(), "0");
+}
+
+#[test]
+fn a_cancel_request_follows_a_query_that_waits_and_never_hits_the_next_client() {
+    let (platform, project) = branch("pool-cancel", json!({ "pool_size": 1 }));
+    let [mut first, mut second] = clients(&Address::pooled(platform, &project));
+    first.run("begin");
+    second.raw.query("select pg_sleep(100)");
+    pool_state(platform, &project, |pool| pool["waiting_clients"] == 1 || pool["backends"] == 2);
+    second.cancel();
+    assert!(second.answer().starts_with("57014"));
+    first.run("commit");
+    for _ in 0..crate::amount(50, 2000) {
+        first.raw.query("select pg_sleep(0.001)");
+        second.raw.query("select 'whole' from pg_sleep(0.01)");
+        first.cancel();
+        first.answer();
+        assert_eq!(second.answer(), "whole");
+    }
+}
+
+#[test]
+fn a_client_keeps_its_backend_in_session_mode() {
+    let (platform, project) = branch("session-mode", json!({ "pool_size": 1, "pool_mode": "session" }));
+    let address = Address::pooled(platform, &project);
+    let mut first = address.connect();
+    let pid = first.pid();
+    first.run("set work_mem = '77MB'");
+    first.close();
+    let [mut second, mut third] = clients(&address);
+    assert_eq!(second.ask("select pg_backend_pid(), current_setting('work_mem')"), format!("{pid},8MB"));
+    assert_ne!(third.pid(), pid);
+    pool_state(platform, &project, |pool| pool["pinned_by_reason"] == json!({ "session_mode": 1 }));
+}
+
+#[test]
+fn a_session_with_more_statements_than_the_pool_keeps_stays_on_its_backend() {
+    let (platform, project) = branch("overflow", json!({ "pool_size": 1 }));
+    let [mut hoarder, mut other] = clients(&Address::pooled(platform, &project));
+    for batch in 0..5 {
+        let parses: Vec<_> = (0..1000).flat_map(|n| parse(&format!("s{batch}_{n}"), &format!("select {batch}, {n}"))).collect();
+        assert_eq!([hoarder.exchange(&[&parses, SYNC].concat()), other.ask("select 1")], ["", "1"]);
+    }
+    pool_state(platform, &project, |pool| pool["pinned_by_reason"] == json!({ "large_state": 1 }));
+    assert_eq!([hoarder.call("s0_7", &[]), hoarder.call("s4_999", &[])], ["0,7", "4,999"]);
+}
+
+#[test]
+fn two_thousand_clients_with_statements_and_settings_share_twenty_backends_in_bounded_memory() {
+    const CLIENTS: usize = 2000;
+    const THREADS: usize = 40;
+    allow_all_files();
+    // The memory of the shared platform's proxy depends on the other tests.
+    let platform = &Platform::up("pool-crowd", &[]);
+    let project = platform.project_from(&json!({ "name": "crowd", "endpoint_defaults": { "max_pooled_connections": CLIENTS } }));
+    platform.must("PATCH", &format!("{}/roles/app", project.branch_path), &json!({ "password": PASSWORD }));
+    let (address, proxy) = (&Address::pooled(platform, &project), platform.cluster.nth("proxy", 0).pid.unwrap());
+    address.connect().close();
+    let before = peak_memory_kib(proxy);
+    let begin = |number: usize| {
+        let mut client = address.try_connect(&format!("application_name|client {number}|"), "").unwrap();
+        client.run(&format!("set app.number = {number}; set work_mem = '{}MB'", 1 + number % 50));
+        client.prepare("own", &format!("select {number}, current_setting('app.number'), current_setting('work_mem')"));
+        (0..5).for_each(|common| client.prepare(&format!("s{common}"), &format!("select pg_backend_pid(), $1::int + {common}")));
+        (number, client)
+    };
+    let check = |crowd: &mut Vec<(usize, Client)>| {
+        let mut backends = BTreeSet::new();
+        for common in 0..3 {
+            for (number, client) in crowd.iter_mut() {
+                assert_eq!(client.call("own", &[]), format!("{number},{number},{}MB", 1 + *number % 50));
+                let answer = client.call(&format!("s{common}"), &["10"]);
+                backends.insert(answer.strip_suffix(&format!(",1{common}")).expect(&answer).to_string());
+            }
+        }
+        backends
+    };
+    let (_crowds, backends) = std::thread::scope(|scope| {
+        let logins: Vec<_> =
+            (0..THREADS).map(|first| scope.spawn(move || (first..CLIENTS).step_by(THREADS).map(begin).collect())).collect();
+        let crowds: Vec<Vec<_>> = logins.into_iter().map(|thread| thread.join().unwrap()).collect();
+        let checks: Vec<_> = crowds.into_iter().map(|mut crowd| scope.spawn(move || (check(&mut crowd), crowd))).collect();
+        let (backends, crowds): (Vec<_>, Vec<_>) = checks.into_iter().map(|thread| thread.join().unwrap()).unzip();
+        (crowds, backends.into_iter().flatten().collect::<BTreeSet<_>>())
+    });
+    let pool = pool_state(platform, &project, |pool| pool["clients"] == CLIENTS);
+    let growth = peak_memory_kib(proxy) - before;
+    println!("{} backends; the proxy has grown by {growth} KiB", backends.len());
+    assert!(backends.len() <= 20 && pool["backends"].as_u64() <= Some(20) && pool["pinned_sessions"] == 0, "{backends:?} {pool}");
+    assert!(growth < 40 * CLIENTS as u64, "{growth} KiB");
+}

@@ -1,0 +1,121 @@
+//! Pooled clients while their backends and their endpoint end.
+
+use super::client::{Client, query};
+use super::{Address, branch, clients};
+use crate::amount;
+use crate::control::{MINUTE, state};
+use ironpage_tests::{Platform, Project, alive, signal, wait_until};
+use serde_json::json;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+fn kill_postgres(platform: &Platform, project: &Project, backend: i32, with: i32) {
+    signal(platform.cluster.process("postgres", &project.endpoint).pid.unwrap(), with);
+    wait_until("the backend has ended", MINUTE, || !alive(backend));
+}
+
+#[test]
+fn an_idle_client_keeps_its_session_through_a_suspension_a_restart_and_a_crash() {
+    for mode in ["transaction", "session"] {
+        let (platform, project) = branch(&format!("outlives-{mode}"), json!({ "pool_mode": mode }));
+        let address = Address::pooled(platform, &project);
+        let mut client = address.try_connect("application_name|shop|", "").unwrap();
+        client.run("create table t (id serial); insert into t default values; set timezone = 'Japan'");
+        client
+            .prepare("s", "select count(*), lastval(), current_setting('timezone'), current_setting('application_name') from t");
+        let outages: [&dyn Fn(i32); 4] = [
+            &|_| platform.suspend(&project),
+            &|backend| kill_postgres(platform, &project, backend, libc::SIGQUIT),
+            &|backend| kill_postgres(platform, &project, backend, libc::SIGKILL),
+            &|backend| {
+                signal(backend, libc::SIGKILL);
+                wait_until("the backend has ended", MINUTE, || !alive(backend));
+            },
+        ];
+        for outage in outages {
+            let mut pinned = address.connect();
+            pinned.run("listen a");
+            outage(client.pid());
+            // A pinned session has lost its state, so its client must hear of that.
+            assert!(pinned.answer().ends_with("(closed)"));
+            assert_eq!(client.call("s", &[]), "1,1,Japan,shop");
+        }
+        platform.suspend(&project);
+        client.close();
+        assert_eq!(state(platform, &project), "suspended", "the end of a client wakes nothing");
+    }
+}
+
+#[test]
+fn a_client_does_not_go_on_after_its_branch_was_reset() {
+    let (platform, project) = branch("pool-reset", json!({}));
+    let mut client = Address::pooled(platform, &project).connect();
+    platform.must("POST", &format!("{}/reset", project.branch_path), &json!({}));
+    assert_eq!(
+        client.ask("select 1"),
+        "57P01: terminating connection because the branch was reset or restored; connect again (closed)"
+    );
+}
+
+#[test]
+fn a_query_whose_backend_dies_is_not_sent_again() {
+    let (platform, project) = branch("once", json!({}));
+    let mut client = Address::pooled(platform, &project).connect();
+    client.run("create table t (n int)");
+    let backend = client.pid();
+    // Postgres has sent nothing of this query's answer when it dies.
+    client.raw.write(&query("begin; insert into t values (1); commit; select pg_sleep(100)"));
+    wait_until("the row is committed", MINUTE, || platform.sql(&project.uri, "select count(*) from t") == "1");
+    signal(backend, libc::SIGKILL);
+    assert_eq!(client.answer(), "(closed)");
+    wait_until("the endpoint is back", MINUTE, || platform.try_sql(&project.uri, "select").is_ok());
+    assert_eq!(platform.sql(&project.uri, "select count(*) from t"), "1");
+}
+
+#[test]
+fn each_query_runs_at_most_once_while_backends_are_terminated_all_the_time() {
+    let (platform, project) = branch("terminated", json!({ "pool_size": 2 }));
+    let (address, is_over) = (&Address::pooled(platform, &project), &AtomicBool::new(false));
+    let mut killer = address.direct().connect();
+    killer.run("create table t (n int)");
+    let write = |first: usize| {
+        let (mut client, mut acknowledged): (Option<Client>, _) = (None, Vec::new());
+        for number in (first..).step_by(4).take_while(|_| !is_over.load(Relaxed)) {
+            match client.get_or_insert_with(|| address.connect()).ask(&format!("insert into t values ({number})")).as_str() {
+                "" => acknowledged.push(number.to_string()),
+                _ => client = None,
+            }
+            std::thread::sleep(std::time::Duration::from_millis(number as u64 % 7));
+        }
+        acknowledged
+    };
+    let acknowledged = std::thread::scope(|scope| {
+        let writers = [0, 1, 2, 3].map(|first| scope.spawn(move || write(first)));
+        for _ in 0..amount(40, 1000) {
+            killer.ask("select pg_sleep(0.05)");
+            killer
+                .ask("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app' and pid <> pg_backend_pid()");
+        }
+        is_over.store(true, Relaxed);
+        writers.map(|writer| writer.join().unwrap()).concat()
+    });
+    assert!(acknowledged.len() > 20, "{acknowledged:?}");
+    let check = format!("select count(*) - count(distinct n), count(*) filter (where n in ({})) from t", acknowledged.join(","));
+    assert_eq!(killer.ask(&check), format!("0,{}", acknowledged.len()));
+}
+
+#[test]
+fn no_query_fails_when_it_comes_just_as_the_endpoint_goes_to_sleep() {
+    let (platform, project) = branch("drowsy", json!({ "suspend_seconds": 1 }));
+    let [mut client] = clients(&Address::pooled(platform, &project));
+    let mut starts = std::collections::BTreeSet::new();
+    for _ in 0..amount(2, 50) {
+        let answer = client.ask("select extract(epoch from pg_postmaster_start_time())");
+        starts.insert(answer.parse::<f64>().expect(&answer).to_bits());
+        let began = std::time::Instant::now();
+        while state(platform, &project) == "running" {
+            assert!(began.elapsed() < MINUTE, "the endpoint does not go to sleep");
+        }
+    }
+    assert_eq!(client.ask("select 1"), "1");
+    assert_eq!(starts.len(), amount(2, 50));
+}

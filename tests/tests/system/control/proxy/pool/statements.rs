@@ -1,0 +1,122 @@
+//! Prepared statements and cached plans, while their sessions share a backend.
+
+use super::client::{SYNC, bind, execute, message};
+use super::{clients, on_both, replace_backends};
+
+#[test]
+fn a_statement_never_runs_for_another_client_that_uses_its_name() {
+    on_both("names", "create table acct as select 1 as id, 100 as balance", |address| {
+        for name in ["_pg3_0", ""] {
+            let [mut reader, mut writer, mut stranger] = clients(address);
+            reader.prepare(name, "select balance from acct where id = $1");
+            writer.prepare(name, "update acct set balance = 0 where id = $1 returning balance");
+            assert_eq!(reader.call(name, &["1"]), "100");
+            assert!(stranger.call(name, &["1"]).starts_with("26000"));
+            replace_backends(address);
+            assert_eq!([reader.call(name, &["1"]), writer.call(name, &["2"])], ["100", ""]);
+        }
+    });
+}
+
+#[test]
+fn a_statement_keeps_its_types_on_a_backend_that_has_never_prepared_it() {
+    on_both("types", "create table t as select 1 as a", |address| {
+        let [mut named, mut unnamed, mut owner] = clients(address);
+        named.prepare("all", "select * from t");
+        named.prepare("by_key", "select count(*) from t where a = $1");
+        unnamed.prepare("", "select * from t");
+        owner.run("alter table t alter a type bigint");
+        replace_backends(address);
+        assert_eq!([named.call("all", &[]), unnamed.call("", &[])], ["0A000: cached plan must not change result type"; 2]);
+        assert!(named.call("by_key", &["3000000000"]).contains("out of range for type integer"));
+        owner.run("drop table t");
+        replace_backends(address);
+        assert_eq!(named.call("all", &[]), "42P01: relation \"t\" does not exist");
+        assert!(named.exchange(&[&message(b'C', &[b"Sall\0"]), SYNC].concat()).is_empty());
+        assert_eq!(named.ask("select name from pg_prepared_statements"), "by_key");
+    });
+}
+
+#[test]
+fn a_literal_keeps_the_meaning_that_it_had_when_its_own_client_prepared_it() {
+    on_both("literals", "", |address| {
+        let [mut tokyo, mut utc] = clients(address);
+        tokyo.run("set timezone = 'Japan'; set standard_conforming_strings = off; set escape_string_warning = off");
+        for client in [&mut tokyo, &mut utc] {
+            client.prepare("s", r"select extract(epoch from '1970-01-02'::timestamptz)::int, length('\t')");
+        }
+        tokyo.run("reset all");
+        for _ in 0..2 {
+            assert_eq!([tokyo.call("s", &[]), utc.call("s", &[])], ["54000,1", "86400,2"]);
+            replace_backends(address);
+        }
+    });
+}
+
+#[test]
+fn a_client_gets_no_plan_that_an_equal_text_has_given_earlier() {
+    on_both(
+        "stale",
+        "create table t as select 'old'; create schema other; alter role app set search_path = other, public",
+        |address| {
+            let [mut early, mut late] = clients(address);
+            early.prepare("table", "table t");
+            assert_eq!(early.call("table", &[]), "old");
+            late.run("create table other.t as select 'new'");
+            late.prepare("table", "table t");
+            early.run("");
+            assert_eq!(late.call("table", &[]), "new");
+        },
+    );
+}
+
+#[test]
+fn clients_with_equal_settings_share_a_plan() {
+    let (platform, project) = super::branch("plans", serde_json::json!({ "pool_size": 1 }));
+    let mut crowd: [_; 3] = clients(&super::Address::pooled(platform, &project));
+    for (index, client) in crowd.iter_mut().enumerate() {
+        client.run(&format!("set application_name = 'worker {index}'; set timezone = 'Japan'"));
+        client.prepare(&format!("s{index}"), "select count(*) > 0 from pg_class where oid > $1");
+    }
+    for _ in 0..10 {
+        crowd.iter_mut().enumerate().for_each(|(index, client)| assert_eq!(client.call(&format!("s{index}"), &["1"]), "t"));
+    }
+    let uses: u32 = crowd[0].ask("select generic_plans + custom_plans from pg_prepared_statements").parse().unwrap();
+    assert!(uses >= 25, "{uses}");
+}
+
+#[test]
+fn a_function_is_compiled_under_the_settings_of_its_own_caller() {
+    let schema = "create schema other; create table other.t (a text); create table t (a int);
+        create function midnight() returns int language plpgsql as $$ begin return extract(epoch from '1970-01-02'::timestamptz); end $$;
+        create function kind() returns regtype language plpgsql as $$ declare a t.a%type; begin return pg_typeof(a); end $$;
+        create function lie() returns text immutable language plpgsql as $$ begin return current_setting('app.tenant'); end $$;
+        create function tenant() returns text language plpgsql as $$ begin return (select public.lie()); end $$";
+    on_both("functions", schema, |address| {
+        let ask = "select public.midnight(), public.kind(), public.tenant()";
+        let [mut first, mut second, mut third] = clients(address);
+        first.run("set timezone = 'Japan'; set search_path = other; set app.tenant = 1");
+        second.run("set app.tenant = 2");
+        third.run("set app.tenant = 2");
+        for _ in 0..2 {
+            assert_eq!([first.ask(ask), second.ask(ask)], ["54000,text,1", "86400,integer,2"]);
+        }
+        assert_eq!(third.ask(&format!("set local timezone = 'Japan'; set local search_path = other; {ask}")), "54000,text,2");
+        assert_eq!(second.ask(ask), "86400,integer,2");
+    });
+}
+
+#[test]
+fn a_request_may_arrive_byte_by_byte() {
+    on_both("pieces", "", |address| {
+        let [mut slow, mut other] = clients(address);
+        slow.prepare("s", "select 1");
+        for is_shared in [false, true] {
+            if is_shared {
+                other.run("");
+            }
+            [&bind("", "s", &[]), &execute("", 0), SYNC].concat().chunks(1).for_each(|byte| slow.raw.write(byte));
+            assert_eq!(slow.answer(), "1");
+        }
+    });
+}
