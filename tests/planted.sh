@@ -8,6 +8,7 @@
 #   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
 #   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, a quarter of a minute
 #   tests/planted.sh cores    those of them that the simulation with several cores finds: the same build, about a minute
+#   tests/planted.sh pool     those that the differential test of the pool finds: the build of ./dev test
 #   tests/planted.sh FEATURE  that one
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -89,8 +90,10 @@ case $wanted in
         simulator "$wanted::"
         exit
         ;;
+    pool) exec ./dev test finds_each_planted_bug ;;
     sim) members ;;
     all)
+        ./dev test finds_each_planted_bug
         simulator
         members
         ;;
@@ -112,7 +115,7 @@ while read -r feature crate kind test; do
     rows+=$(printf '\n%-28s %-80s %-8s %s' "$feature" "$test" "$sound" "$planted")
 done <<<"$bugs"
 if [ "$ran" -eq 0 ]; then
-    say "planted: there is no $wanted; there are: sim members simulator store bucket cores $(cut -d' ' -f1 <<<"$bugs" | xargs)"
+    say "planted: there is no $wanted; there are: sim members simulator store bucket cores pool $(cut -d' ' -f1 <<<"$bugs" | xargs)"
     exit 2
 fi
 say "$rows"

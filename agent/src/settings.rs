@@ -3,9 +3,10 @@
 use crate::record::Record;
 use ironpage_agent_wire::{ADMINISTRATOR, Access};
 
-/// Connections beyond the limits of the proxy and the pool. Postgres keeps them for superusers, so the agent and the control plane
-/// always get in.
+/// Postgres keeps its last free connections for superusers, so the agent and the control plane always get in.
 const RESERVED_CONNECTIONS: u32 = 8;
+/// Their open sessions count like any others, and must not take the places of the proxy's clients.
+const OWN_CONNECTIONS: u32 = 4;
 
 /// Shared buffers cannot change while Postgres runs, so they follow the smallest size. The other settings only allow or assume memory,
 /// and follow the largest size, to which the endpoint grows when it uses them.
@@ -19,7 +20,10 @@ pub fn of(Record { definition, access, .. }: &Record) -> Vec<(&'static str, Stri
         ("work_mem", mib((memory.max / 256).clamp(4, 256))),
         // The leader of a parallel query works too.
         ("max_parallel_workers_per_gather", (cpus - 1).min(4).to_string()),
-        ("max_connections", (definition.connections_max + definition.pool.size + RESERVED_CONNECTIONS).to_string()),
+        (
+            "max_connections",
+            (definition.connections_max + definition.pool.size + OWN_CONNECTIONS + RESERVED_CONNECTIONS).to_string(),
+        ),
         ("superuser_reserved_connections", RESERVED_CONNECTIONS.to_string()),
         // Unlike the options of a connection, this may concern settings that only some versions have.
         ("ironpage.administrator", ADMINISTRATOR.into()),

@@ -116,8 +116,9 @@ report(void)
 {
 	uint32		pins;
 
+	ironpage_cancel_disarm();
 	pins = ironpage_libraries_report();
-	ironpage_settings_report();
+	pins |= ironpage_settings_report();
 	pins |= ironpage_statements_report();
 	pins |= ironpage_pins_report();
 	ironpage_sequences_report();
@@ -194,11 +195,15 @@ resume_session(StringInfo payload)
 	directory = ironpage_reader(payload->data + payload->cursor, payload->len - payload->cursor);
 	if (!can_be_reset())
 		decline();
+	/* A cancel request that is pending by now may be the previous client's. One that comes during the switch is not. */
+	QueryCancelPending = false;
 	ironpage_stream_begin();
 	ironpage_copy_bytes(&ironpage_parts[IPPART_IDENTITY], &parts[IPPART_IDENTITY]);
 	ironpage_login_check_identity();
 	switch_to(parts, &directory);
 	ironpage_settings_tell_client();
+	if (QueryCancelPending)
+		ironpage_cancel_arm();
 }
 
 static void
@@ -239,6 +244,9 @@ ironpage_pool_frame(IronpageFrame kind, StringInfo payload)
 		case IPFRAME_FORGET:
 			ironpage_statements_forget();
 			break;
+		case IPFRAME_CANCEL:
+			ironpage_cancel_arm();
+			break;
 		default:
 			elog(FATAL, "the pool has sent a frame of the unknown kind %d", kind);
 	}
@@ -255,6 +263,7 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	bool		drops_all = (IsA(command, DeallocateStmt) && ((DeallocateStmt *) command)->name == NULL) ||
 		(IsA(command, DiscardStmt) && ((DiscardStmt *) command)->target == DISCARD_ALL);
 
+	ironpage_cancel_before_command(command);
 	ironpage_pins_note_command(command);
 	ironpage_statements_before_command(command);
 	previous_process_utility(planned, text, read_only_tree, context, params, environment, destination, completion);
@@ -329,6 +338,7 @@ ironpage_pool_started(void)
 	ironpage_statements_install();
 	ironpage_caches_install();
 	ironpage_pins_install();
+	ironpage_cancel_install();
 	ironpage_vacate_enlist();
 	/* utility.c has set both hooks. */
 	previous_process_utility = ProcessUtility_hook;

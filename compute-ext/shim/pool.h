@@ -30,7 +30,8 @@ typedef enum IronpageFrame
 	IPFRAME_LOGIN = 'l',
 	IPFRAME_SWITCH = 's',
 	IPFRAME_DEFINE = 'p',
-	IPFRAME_FORGET = 'f'
+	IPFRAME_FORGET = 'f',
+	IPFRAME_CANCEL = 'c'
 } IronpageFrame;
 
 /* To the pool, in a message with the type IRONPAGE_NOTE_TYPE. */
@@ -141,6 +142,15 @@ extern bool ironpage_stream_mute(bool mute);
 /* Has Postgres read this message before the client's next one. The client does not see its ParseComplete or CloseComplete. */
 extern void ironpage_stream_inject(char type, const char *body, int length);
 
+/* ---- pool_cancel.c ---- */
+
+extern void ironpage_cancel_install(void);
+
+/* Cancels the first statement of the client's next request, other than a BEGIN or the like. */
+extern void ironpage_cancel_arm(void);
+extern void ironpage_cancel_disarm(void);
+extern void ironpage_cancel_before_command(Node *command);
+
 /* ---- pool_login.c ---- */
 
 /* The process id in the client's cancel key. */
@@ -171,22 +181,23 @@ extern void ironpage_settings_logged_in(void);
 /* Sends ParameterStatus for each value that differs from what the session's client was told. */
 extern void ironpage_settings_tell_client(void);
 extern void ironpage_settings_note_status(void);
-extern void ironpage_settings_report(void);
+extern uint32 ironpage_settings_report(void);
 
-/* Appends the session's settings as of the last report, without those that cannot change a plan. */
+/* Appends the session's settings as of the last report, without application_name and custom settings. */
 extern void ironpage_settings_describe_session(StringInfo to);
 
 /* Appends the present values of the settings on which the analysis of a statement depends. */
 extern void ironpage_settings_describe_parser(StringInfo to);
-
-/* Returns whether the SET clause of a running function has changed one of those. */
-extern bool ironpage_settings_are_a_functions(void);
 
 /*
  * Gives those settings the described values until the GUC nest level that it returns ends. Does nothing, and returns 0, if
  * search_path has changed, because Postgres then analyses a statement with the present settings.
  */
 extern int	ironpage_settings_push_parser(const StringInfoData *described);
+
+/* Both leave out the SET clauses of running functions. The first has the session's role and the parser's settings. */
+extern void ironpage_settings_describe_caller(StringInfo to);
+extern void ironpage_settings_describe_custom(StringInfo to);
 
 /* ---- pool_statements.c ---- */
 
@@ -232,7 +243,10 @@ extern void ironpage_caches_switch(void);
 
 /* Call this before a cached plan is made or used. */
 extern void ironpage_caches_check(void);
-extern void ironpage_caches_report(bool settings_changed);
+extern void ironpage_caches_note_settings(void);
+
+/* Makes sure that no later flush is needed while this session stays. */
+extern void ironpage_caches_claim(void);
 
 /* ---- pool_sequences.c ---- */
 

@@ -110,8 +110,12 @@ ironpage_libraries_switch(const StringInfoData *part)
 	{
 		const char *name = pq_getmsgrawstring(&names);
 
-		if (!is_loaded(name))
-			load_file(name, false);
+		if (is_loaded(name))
+			continue;
+		/* Postgres reads catalogs when it gives a library the values of its placeholders. */
+		ironpage_begin_own_transaction();
+		load_file(name, false);
+		ironpage_end_own_transaction();
 	}
 }
 

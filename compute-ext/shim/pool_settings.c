@@ -21,6 +21,9 @@
 #include "utils/guc_tables.h"
 #include "utils/memutils.h"
 
+/* Postgres 15 sorts all its variables for each new one, so a switch would take seconds with thousands. */
+#define PLACEHOLDERS_MAX 256
+
 typedef struct config_generic Variable;
 
 typedef struct Record
@@ -30,12 +33,15 @@ typedef struct Record
 	GucSource	source;
 	GucContext	context;		/* with `role`: the rights with which it was set */
 	Oid			role;
+	bool		is_placeholder; /* no library had checked the value */
+	Oid			named_role;		/* for `role` and `session_authorization`: whom the value meant */
 } Record;
 
 typedef enum Which
 {
 	PRESENT_VALUE,
-	RESET_VALUE
+	RESET_VALUE,
+	CALLERS_VALUE				/* the present one without the SET clauses of running functions */
 } Which;
 
 typedef struct Variables
@@ -125,23 +131,28 @@ update_lists(void)
 static const char *
 text_of(Variable *variable, Which which)
 {
-#define VALUE(type) (which == RESET_VALUE ? ((struct type *) variable)->reset_val : *((struct type *) variable)->variable)
+#define VALUE(type, member) \
+	(saved != NULL ? saved->prior.val.member : \
+	 which == RESET_VALUE ? ((struct type *) variable)->reset_val : *((struct type *) variable)->variable)
 	static char number[32];
+	GucStack   *saved = NULL;
 
+	for (GucStack *stack = variable->stack; which == CALLERS_VALUE && stack != NULL && stack->state == GUC_SAVE; stack = stack->prev)
+		saved = stack;
 	switch (variable->vartype)
 	{
 		case PGC_BOOL:
-			return VALUE(config_bool) ? "on" : "off";
+			return VALUE(config_bool, boolval) ? "on" : "off";
 		case PGC_INT:
-			pg_ltoa(VALUE(config_int), number);
+			pg_ltoa(VALUE(config_int, intval), number);
 			return number;
 		case PGC_REAL:
-			snprintf(number, sizeof(number), "%.17g", VALUE(config_real));
+			snprintf(number, sizeof(number), "%.17g", VALUE(config_real, realval));
 			return number;
 		case PGC_ENUM:
-			return config_enum_lookup_by_value((struct config_enum *) variable, VALUE(config_enum));
+			return config_enum_lookup_by_value((struct config_enum *) variable, VALUE(config_enum, enumval));
 		case PGC_STRING:
-			return VALUE(config_string);
+			return VALUE(config_string, stringval);
 	}
 	elog(FATAL, "setting \"%s\" has an unknown type", variable->name);
 #undef VALUE
@@ -156,17 +167,33 @@ append_record(StringInfo to, Record record)
 	pq_sendbyte(to, record.source);
 	pq_sendbyte(to, record.context);
 	pq_sendint32(to, record.role);
+	pq_sendbyte(to, record.is_placeholder);
+	pq_sendint32(to, record.named_role);
 	pq_sendbyte(to, record.value != NULL);
 	if (record.value != NULL)
 		ironpage_append_string(to, record.value);
 }
 
+/* Returns InvalidOid for other variables, and for the role "none". */
+static Oid
+role_named_by(const Variable *variable)
+{
+	return variable == role_variable ? GetCurrentRoleId() : variable == authorization_variable ? GetSessionUserId() : InvalidOid;
+}
+
+/* Reset values are only recorded while they are the present ones. */
 static Record
 record_of(Variable *it, Which which)
 {
+	Record		record = {it->name, text_of(it, which), it->source, it->scontext, it->srole, is_placeholder(it), role_named_by(it)};
+
 	if (which == RESET_VALUE)
-		return (Record) {it->name, text_of(it, which), it->reset_source, it->reset_scontext, it->reset_srole};
-	return (Record) {it->name, text_of(it, which), it->source, it->scontext, it->srole};
+	{
+		record.source = it->reset_source;
+		record.context = it->reset_scontext;
+		record.role = it->reset_srole;
+	}
+	return record;
 }
 
 static bool
@@ -178,6 +205,8 @@ next_record(StringInfo records, Record *record)
 	record->source = pq_getmsgbyte(records);
 	record->context = pq_getmsgbyte(records);
 	record->role = pq_getmsgint(records, 4);
+	record->is_placeholder = pq_getmsgbyte(records);
+	record->named_role = pq_getmsgint(records, 4);
 	record->value = pq_getmsgbyte(records) ? pq_getmsgrawstring(records) : NULL;
 	return true;
 }
@@ -207,7 +236,7 @@ has_record(const StringInfoData *records, const Record *wanted)
 	if (!find_record(records, wanted->name, &it) || (it.value == NULL) != (wanted->value == NULL))
 		return false;
 	return it.source == wanted->source && it.context == wanted->context && it.role == wanted->role &&
-		(it.value == NULL || strcmp(it.value, wanted->value) == 0);
+		it.named_role == wanted->named_role && (it.value == NULL || strcmp(it.value, wanted->value) == 0);
 }
 
 static bool
@@ -257,7 +286,7 @@ append_session_values(StringInfo to)
 		if (variable->source == PGC_S_SESSION)
 			append_record(to, record_of(variable, PRESENT_VALUE));
 		else if (variable->reset_source == PGC_S_DEFAULT)
-			append_record(to, (Record) {variable->name, NULL, PGC_S_DEFAULT, PGC_USERSET});
+			append_record(to, (Record) {variable->name, NULL, PGC_S_DEFAULT, PGC_USERSET,.is_placeholder = true});
 	}
 }
 
@@ -269,34 +298,41 @@ explain_failure(void *name)
 	errcontext("while moving the session's setting \"%s\" to another backend of the pool; connect again", (char *) name);
 }
 
-/* These check hooks read catalogs. The others accept outside a transaction what they have accepted before (commands/variable.c). */
+/*
+ * Postgres reads catalogs to check the right to a setting that is not open to all (set_config_option_ext), and in three check
+ * hooks. Its other hooks work outside a transaction, and then accept what they have accepted before (commands/variable.c).
+ * Nothing is known about the hooks of a library.
+ */
 static bool
-needs_transaction(const Record *record)
+needs_transaction(const Record *record, const Variable *variable)
 {
-	if (record->value == NULL)
+	if (variable == NULL || is_placeholder(variable))
 		return false;
-	if (strcmp(record->name, "client_encoding") == 0)
+	if (variable->context != PGC_USERSET || strchr(variable->name, GUC_QUALIFIER_SEPARATOR) != NULL)
+		return true;
+	if (record->value != NULL && strcmp(variable->name, "client_encoding") == 0)
 		return PrepareClientEncoding(pg_char_to_encoding(record->value)) < 0;
-	return strcmp(record->name, "session_authorization") == 0 ||
-		(strcmp(record->name, "role") == 0 && strcmp(record->value, "none") != 0);
+	return OidIsValid(record->named_role);
 }
 
 /*
- * This backend may have loaded the library of a custom setting, and the library may refuse the value. Postgres would
- * then drop the value with a warning too (define_custom_variable).
+ * This backend may have loaded the library of a placeholder, and the library may refuse the value. Postgres would then drop the
+ * value with a warning too (define_custom_variable).
  */
 static void
 set(const Record *record)
 {
 	ErrorContextCallback callback = {error_context_stack, explain_failure, (void *) record->name};
-	int			level = strchr(record->name, GUC_QUALIFIER_SEPARATOR) != NULL ? WARNING : ERROR;
-	bool		in_transaction = needs_transaction(record);
+	Variable   *variable = ironpage_find_variable(record->name);
+	bool		in_transaction = needs_transaction(record, variable);
 
 	error_context_stack = &callback;
 	if (in_transaction)
 		ironpage_begin_own_transaction();
 	(void) set_config_option_ext(record->name, record->value, record->context, record->source, record->role, GUC_ACTION_SET,
-								 true, level, true);
+								 true, record->is_placeholder ? WARNING : ERROR, true);
+	if (OidIsValid(record->named_role) && role_named_by(variable) != record->named_role)
+		ereport(ERROR, (errcode(ERRCODE_INVALID_PARAMETER_VALUE), errmsg("role \"%s\" is now another role", record->value)));
 	if (in_transaction)
 		ironpage_end_own_transaction();
 	error_context_stack = callback.previous;
@@ -304,9 +340,9 @@ set(const Record *record)
 
 /* This also creates the placeholder of a custom setting. */
 static void
-reset(const char *name)
+reset(const Record *record)
 {
-	set(&(Record) {name, NULL, PGC_S_SESSION, PGC_SUSET, BOOTSTRAP_SUPERUSERID});
+	set(&(Record) {record->name, NULL, PGC_S_SESSION, PGC_SUSET, BOOTSTRAP_SUPERUSERID, record->is_placeholder});
 }
 
 /* Sets the value that RESET returns to, even if the present one has a source of higher priority. */
@@ -327,7 +363,7 @@ reset_session_values(void)
 
 	foreach_record(record, &ironpage_parts[IPPART_SETTINGS])
 		if (record.source == PGC_S_SESSION)
-			reset(record.name);
+			reset(&record);
 }
 
 static void
@@ -338,10 +374,11 @@ switch_defaults(const StringInfoData *old, const StringInfoData *new)
 
 	foreach_record(record, old)
 	{
-		if (find_record(new, record.name, &other))
+		/* The old value must go even if a new one follows, because that may be refused. */
+		if (has_record(new, &record))
 			continue;
 		if (!find_record(&base, record.name, &other))
-			other = (Record) {record.name, NULL, PGC_S_DEFAULT, PGC_POSTMASTER, BOOTSTRAP_SUPERUSERID};
+			other = (Record) {record.name, NULL, PGC_S_DEFAULT, PGC_POSTMASTER, BOOTSTRAP_SUPERUSERID, record.is_placeholder};
 		set_default(&other);
 	}
 	foreach_record(record, new)
@@ -374,7 +411,7 @@ set_session_values(const StringInfoData *settings)
 	foreach_record(record, settings)
 	{
 		if (record.source != PGC_S_SESSION)
-			reset(record.name);
+			reset(&record);
 		else if (strcmp(record.name, "role") != 0)
 			set(&record);
 	}
@@ -469,14 +506,15 @@ ironpage_settings_logged_in(void)
 	ironpage_pool_update(IPPART_DEFAULTS, &defaults);
 }
 
-void
+uint32
 ironpage_settings_report(void)
 {
 	StringInfoData part;
 
 	initStringInfo(&part);
 	append_session_values(&part);
-	ironpage_caches_report(ironpage_pool_update(IPPART_SETTINGS, &part));
+	if (ironpage_pool_update(IPPART_SETTINGS, &part))
+		ironpage_caches_note_settings();
 	if (has_sent_status)
 	{
 		resetStringInfo(&part);
@@ -484,6 +522,7 @@ ironpage_settings_report(void)
 		ironpage_pool_update(IPPART_REPORTED, &part);
 		has_sent_status = false;
 	}
+	return list_length(placeholders) > PLACEHOLDERS_MAX ? IPPIN_LARGE_STATE : 0;
 }
 
 /* ---- for cached plans ---- */
@@ -495,7 +534,7 @@ ironpage_settings_describe_session(StringInfo to)
 
 	for (IronpagePart part = IPPART_DEFAULTS; part <= IPPART_SETTINGS; part++)
 		foreach_record(record, &ironpage_parts[part])
-			if (record.value != NULL && strcmp(record.name, "application_name") != 0)
+			if (!record.is_placeholder && strcmp(record.name, "application_name") != 0)
 				append_record(to, record);
 }
 
@@ -506,13 +545,27 @@ ironpage_settings_describe_parser(StringInfo to)
 		ironpage_append_string(to, text_of(parser_variables[i], PRESENT_VALUE));
 }
 
-bool
-ironpage_settings_are_a_functions(void)
+void
+ironpage_settings_describe_caller(StringInfo to)
 {
+	pq_sendint32(to, GetOuterUserId());
 	for (int i = 0; i < lengthof(parser_variables); i++)
-		if (parser_variables[i]->stack != NULL && parser_variables[i]->stack->state == GUC_SAVE)
-			return true;
-	return false;
+		ironpage_append_string(to, text_of(parser_variables[i], CALLERS_VALUE));
+}
+
+void
+ironpage_settings_describe_custom(StringInfo to)
+{
+	ListCell   *cell;
+
+	update_lists();
+	foreach(cell, placeholders)
+	{
+		const char *value = text_of(ironpage_find_variable(lfirst(cell)), CALLERS_VALUE);
+
+		ironpage_append_string(to, lfirst(cell));
+		ironpage_append_string(to, value != NULL ? value : "");
+	}
 }
 
 int

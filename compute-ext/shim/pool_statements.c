@@ -18,7 +18,10 @@
 #include "utils/memutils.h"
 
 /* A small plan takes some 20 kB. */
-#define PARKED_MAX 500
+#define PARKED_BYTES_MAX (12 * 1024 * 1024)
+/* Each switch sends all names of a session, and perhaps all definitions. A session with more is pinned. */
+#define REPORTED_MAX 4096
+#define REPORTED_BYTES_MAX (8 * 1024 * 1024)
 
 /* An entry of the directory has these fields, then the name and its final zero. */
 typedef struct Entry
@@ -46,8 +49,9 @@ typedef struct Statement
 	dlist_node	link;			/* in `named` or `parked` */
 	char		name[NAMEDATALEN];
 	uint8		id[IRONPAGE_DIGEST_SIZE];
+	Size		parked_bytes;
 	bool		is_shared;		/* it may be parked */
-	bool		is_in_pool;		/* the pool has an entry of this name */
+	int			reported_bytes; /* of the definition that the pool has under this name; 0 if it has none */
 	bool		is_changed;		/* the pool lacks its present definition */
 	bool		keeps_meaning;	/* its next analysis uses origin.settings */
 	MemoryContextCallback at_drop;
@@ -91,6 +95,7 @@ static bool is_parsing_unnamed;
 
 static HTAB *parkings;
 static dlist_head parked = DLIST_STATIC_INIT(parked);	/* the least recently used first */
+static Size parked_bytes;
 
 /* The statement that Postgres is analysing under its earlier settings, and the GUC nest level of those. */
 static Statement *analysed;
@@ -118,11 +123,24 @@ move_to(Statement *statement, Place place)
 	if (statement->place == NAMED || statement->place == PARKED)
 		dlist_delete(&statement->link);
 	if (statement->place == PARKED)
+	{
 		hash_search(parkings, statement->id, HASH_REMOVE, NULL);
+		parked_bytes -= statement->parked_bytes;
+	}
 	named_count += (place == NAMED) - (statement->place == NAMED);
 	statement->place = place;
 	if (place == NAMED || place == PARKED)
 		dlist_push_tail(place == NAMED ? &named : &parked, &statement->link);
+}
+
+static const StringInfoData *
+definition_of(const uint8 *id)
+{
+	Definition *definition = hash_search(definitions, id, HASH_FIND, NULL);
+
+	if (definition == NULL)
+		elog(FATAL, "the pool has not sent the definition of a prepared statement");
+	return &definition->bytes;
 }
 
 static void
@@ -130,7 +148,7 @@ note_drop(void *argument)
 {
 	Statement  *statement = argument;
 
-	if (statement->place == NAMED && statement->is_in_pool)
+	if (statement->place == NAMED && statement->reported_bytes > 0)
 		ironpage_append_string(&closed, statement->name);
 	has_changes |= statement->place == NAMED;
 	if (statement == unnamed)
@@ -235,7 +253,6 @@ static Statement *
 statement_for(const uint8 *id)
 {
 	Parking    *parking = hash_search(parkings, id, HASH_FIND, NULL);
-	Definition *definition;
 	Statement  *statement;
 
 	if (parking != NULL)
@@ -243,12 +260,9 @@ statement_for(const uint8 *id)
 		parking->statement->keeps_meaning = !parking->statement->source->is_valid;
 		return parking->statement;
 	}
-	definition = hash_search(definitions, id, HASH_FIND, NULL);
-	if (definition == NULL)
-		elog(FATAL, "the pool has not sent the definition of a prepared statement");
 	statement = follow(create_empty_source());
 	memcpy(statement->id, id, IRONPAGE_DIGEST_SIZE);
-	read_definition(statement, &definition->bytes);
+	read_definition(statement, definition_of(id));
 	SaveCachedPlan(statement->source);
 	return statement;
 }
@@ -264,7 +278,7 @@ restore(Entry *entry)
 	memcpy(&slot->prepare_time, entry->prepared_at, sizeof(slot->prepare_time));
 	move_to(statement, NAMED);
 	strlcpy(statement->name, entry->name, sizeof(statement->name));
-	statement->is_in_pool = true;
+	statement->reported_bytes = definition_of(entry->id)->len;
 	entry->name[0] = '\0';
 }
 
@@ -352,6 +366,8 @@ ironpage_statements_before_command(Node *command)
 			name = ((ExecuteStmt *) command)->name;
 			break;
 		case T_PrepareStmt:
+			/* After a flush, Postgres would analyse its statement under other settings. */
+			ironpage_caches_claim();
 			name = ((PrepareStmt *) command)->name;
 			break;
 		case T_DeallocateStmt:
@@ -427,16 +443,41 @@ ironpage_statements_keep_meaning(void)
 
 /* ---- reports ---- */
 
-/* Returns false if it is too large for the pool. */
+/* What the pool still takes of this session. */
+typedef struct Allowance
+{
+	int			count;
+	int			bytes;
+} Allowance;
+
+static Allowance
+allowance_left(void)
+{
+	Allowance	left = {REPORTED_MAX, REPORTED_BYTES_MAX};
+	dlist_iter	iterator;
+
+	foreach_entry(entry)
+		if (entry->name[0] != '\0')
+			left = (Allowance) {left.count - 1, left.bytes - definition_of(entry->id)->len};
+	dlist_foreach(iterator, &named)
+	{
+		int			bytes = dlist_container(Statement, link, iterator.cur)->reported_bytes;
+
+		left = (Allowance) {left.count - (bytes > 0), left.bytes - bytes};
+	}
+	return left;
+}
+
+/* Returns false if it is too large for the pool. `left` is NULL if the pool has the name already. */
 static bool
-report_named(Statement *statement)
+report_named(Statement *statement, Allowance *left)
 {
 	PreparedStatement *slot = hash_search(prepared, statement->name, HASH_FIND, NULL);
 	StringInfoData definition;
 	StringInfoData note;
 	uint8		id[IRONPAGE_DIGEST_SIZE];
 
-	if (strlen(statement->source->query_string) > IRONPAGE_POOL_BYTES_MAX)
+	if (left != NULL && (left->count <= 0 || strlen(statement->source->query_string) > Min(Max(left->bytes, 0), IRONPAGE_POOL_BYTES_MAX)))
 		return false;
 	initStringInfo(&definition);
 	statement->is_shared = ironpage_definition_write(&definition, statement->source, &statement->origin, true);
@@ -444,7 +485,7 @@ report_named(Statement *statement)
 		return false;
 	if (ironpage_rs_digest(definition.data, definition.len, id) != 0)
 		elog(FATAL, "could not compute the digest of a prepared statement");
-	if (!statement->is_in_pool || memcmp(id, statement->id, sizeof(id)) != 0)
+	if (left != NULL || memcmp(id, statement->id, sizeof(id)) != 0)
 	{
 		initStringInfo(&note);
 		pq_sendbytes(&note, (char *) id, sizeof(id));
@@ -454,7 +495,9 @@ report_named(Statement *statement)
 		ironpage_stream_note(IPNOTE_PREPARED, note.data, note.len);
 	}
 	memcpy(statement->id, id, sizeof(id));
-	statement->is_in_pool = true;
+	if (left != NULL)
+		*left = (Allowance) {left->count - 1, left->bytes - definition.len};
+	statement->reported_bytes = definition.len;
 	statement->is_changed = false;
 	return true;
 }
@@ -463,6 +506,8 @@ static void
 report_all_named(void)
 {
 	dlist_iter	iterator;
+	Allowance	left;
+	bool		knows_left = false;
 
 	while (closed.cursor < closed.len)
 	{
@@ -475,8 +520,12 @@ report_all_named(void)
 	dlist_foreach(iterator, &named)
 	{
 		Statement  *statement = dlist_container(Statement, link, iterator.cur);
+		bool		is_new = statement->reported_bytes == 0;
 
-		if (statement->is_changed && !report_named(statement))
+		if (is_new && !knows_left)
+			left = allowance_left();
+		knows_left |= is_new;
+		if (statement->is_changed && !report_named(statement, is_new ? &left : NULL))
 			has_oversized = true;
 	}
 }
@@ -530,7 +579,11 @@ park(Statement *statement)
 	}
 	move_to(statement, PARKED);
 	((Parking *) hash_search(parkings, statement->id, HASH_ENTER, NULL))->statement = statement;
-	if (hash_get_num_entries(parkings) > PARKED_MAX)
+	statement->parked_bytes = MemoryContextMemAllocated(statement->source->context, true);
+	if (statement->source->gplan != NULL)
+		statement->parked_bytes += MemoryContextMemAllocated(statement->source->gplan->context, true);
+	parked_bytes += statement->parked_bytes;
+	while (parked_bytes > PARKED_BYTES_MAX)
 		DropCachedPlan(dlist_head_element(Statement, link, &parked)->source);
 }
 

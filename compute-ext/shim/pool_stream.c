@@ -82,6 +82,8 @@ ironpage_stream_report(uint32 pins, uint32 idle_timeout_ms)
 	reported = consumed;
 	has_begun = false;
 	is_pinned = pins != 0;
+	/* The client may leave as soon as the report is flushed, and long before this process runs again. */
+	(void) ironpage_vacate_note_idle(!is_pinned);
 }
 
 bool
@@ -135,6 +137,8 @@ put_ready_for_query(const char *body, size_t length)
 	int			result = stock->putmessage('Z', body, length);
 
 	is_skipping = false;
+	if (unused(&input) == 0)
+		ironpage_cancel_disarm();
 	is_at_rest = body[0] == 'I';
 	if (!has_started)
 	{
@@ -164,6 +168,7 @@ put_message(char type, const char *body, size_t length)
 			is_in_copy = false;
 			break;
 		case 'E':				/* ErrorResponse */
+			ironpage_cancel_disarm();
 			is_skipping = true;
 			is_in_copy = is_at_rest = false;
 			break;

@@ -10,7 +10,7 @@ use crate::planted::Planted;
 use crate::pool::{Lease, Member, Mode, Pool};
 use crate::schedule::{Grant, Login, Phase, Status, Turn};
 use crate::session::Session;
-use crate::wire::Report;
+use crate::wire::{Frame, Report};
 use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const WELCOME_BYTES_MAX: usize = 64 << 10;
 /// How often a login is repeated if its backend ends without a word. A login trigger may be what crashes it.
 const LOST_LOGINS_MAX: u32 = 3;
+const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
 /// Opens backends for one client, with that client's password.
 pub trait Connect {
@@ -71,7 +72,7 @@ impl<C: Connect> Client<C> {
             let (silence, _open) = tokio::io::simplex(1);
             let mut stream =
                 tokio::io::join(BufReader::with_capacity(1, silence), Cursor::new(vec![0; WELCOME_BYTES_MAX].into_boxed_slice()));
-            let mut exchange = Exchange::new(&mut client.session, &mut backend, &mut lease, &client.canceller, Pins::NONE);
+            let mut exchange = Exchange::new(&mut client.session, &mut backend, &mut lease, Pins::NONE);
             exchange.ends_when_pinned = true;
             let end = exchange.run(&mut stream).await;
             let messages = stream.writer().get_ref()[..stream.writer().position() as usize].to_vec();
@@ -104,7 +105,7 @@ impl<C: Connect> Client<C> {
             let (end, (lease, mut backend)) = match self.kept.take_if(|_| !self.report.pins.is_empty()) {
                 Some((mut lease, mut backend)) => {
                     self.canceller.attach(backend.key);
-                    let exchange = Exchange::new(&mut self.session, &mut backend, &mut lease, &self.canceller, self.report.pins);
+                    let exchange = Exchange::new(&mut self.session, &mut backend, &mut lease, self.report.pins);
                     (exchange.run(stream).await, (lease, backend))
                 }
                 None => {
@@ -128,9 +129,15 @@ impl<C: Connect> Client<C> {
         loop {
             tokio::select! {
                 biased;
-                () = speaks(&self.kept) => self.kept.take().map_or((), |(lease, backend)| drop(tokio::spawn(lease.close(backend)))),
+                () = must_give_back(&self.member.pool, &self.kept) => {
+                    if let Some((lease, mut backend)) = self.kept.take() {
+                        // Looking at a backend that speaks takes a byte of its message.
+                        backend.is_spent = true;
+                        lease.give_back(backend);
+                    }
+                }
                 bytes = stream.fill_buf() => {
-                    let Some(bytes @ [_, ..]) = bytes.ok().filter(|bytes| !bytes.starts_with(b"X")) else { return Ok(None) };
+                    let Some(bytes @ [_, ..]) = bytes.ok().filter(|bytes| !bytes.starts_with(&TERMINATE[..1])) else { return Ok(None) };
                     let first = bytes[..bytes.len().min(BUFFER_BYTES)].to_vec();
                     stream.consume(first.len());
                     return Ok(Some(first));
@@ -156,29 +163,35 @@ impl<C: Connect> Client<C> {
                     lease.note(status(Phase::Running, Pins::NONE, &backend));
                     (lease, backend)
                 }
-                None => self.borrow(&mut search).await?,
+                None => tokio::select! {
+                    biased;
+                    loan = self.borrow(&mut search) => loan?,
+                    () = vanishes(stream), if !first.ends_with(TERMINATE) => return Err(Failure::Gone),
+                },
             };
             self.session.move_to(&mut backend.contents, &mut backend.frames);
+            if self.canceller.attach(backend.key) {
+                Frame::Cancel.write(&mut backend.frames, |_| {});
+            }
             exchange::send(&mut backend, first);
-            self.canceller.attach(backend.key);
-            match Exchange::new(&mut self.session, &mut backend, &mut lease, &self.canceller, Pins::NONE).run(stream).await {
+            match Exchange::new(&mut self.session, &mut backend, &mut lease, Pins::NONE).run(stream).await {
                 End::Unread => search.failed = Some((lease, backend)),
                 end => return Ok((end, (lease, backend))),
             }
-            self.canceller.wait_again();
+            self.canceller.detach().await;
         }
     }
 
     fn rest(&mut self, (mut lease, backend): Loan, report: Report) {
         self.report = report;
-        if report.pins.is_empty() && (self.member.mode == Mode::Transaction || backend.is_spent) {
+        if report.pins.is_empty() && (*self.member.pool.mode.borrow() == Mode::Transaction || backend.is_spent) {
             return lease.give_back(backend);
         }
-        lease.note(status(Phase::Idle, report.pins, &backend));
+        lease.note(status(if report.pins.is_empty() { Phase::Kept } else { Phase::Idle }, report.pins, &backend));
         self.kept = Some((lease, backend));
     }
 
-    async fn borrow(&mut self, search: &mut Search) -> Result<Loan, Failure> {
+    async fn borrow(&self, search: &mut Search) -> Result<Loan, Failure> {
         if search.failed.is_none()
             && let Some(loan) = self.member.lend_at_once(self.session.stamp)
         {
@@ -191,7 +204,7 @@ impl<C: Connect> Client<C> {
         Box::pin(self.wait_for_backend(search)).await
     }
 
-    async fn wait_for_backend(&mut self, search: &mut Search) -> Result<Loan, Failure> {
+    async fn wait_for_backend(&self, search: &mut Search) -> Result<Loan, Failure> {
         let deadline = *search.deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
         let mut turn = Turn::Last;
         loop {
@@ -228,7 +241,9 @@ impl<C: Connect> Client<C> {
             let is_full = failure.state() == state::TOO_MANY_CONNECTIONS;
             let can_wait = (is_full || search.purpose == Purpose::Request) && lease.note_refusal();
             drop(lease);
-            if !(can_wait || is_full && self.member.pool.close_longest_idle().await) {
+            // Another group's backend may be what fills the limit. If the limit is that of a role or a database, it may not be.
+            let may_make_room = is_full && !can_wait && !std::mem::replace(&mut search.has_made_room, true);
+            if !(can_wait || may_make_room && self.member.pool.close_longest_idle().await) {
                 return Err(self.explain(failure, search.purpose));
             }
             turn = Turn::First;
@@ -279,13 +294,14 @@ struct Search {
     purpose: Purpose,
     deadline: Option<Instant>,
     pause: Duration,
+    has_made_room: bool,
     /// The next backend takes the place of this one.
     failed: Option<Loan>,
 }
 
 impl Search {
     fn new(purpose: Purpose) -> Search {
-        Search { purpose, deadline: None, pause: Duration::ZERO, failed: None }
+        Search { purpose, deadline: None, pause: Duration::ZERO, has_made_room: false, failed: None }
     }
 }
 
@@ -293,10 +309,21 @@ fn status(phase: Phase, pins: Pins, backend: &Backend) -> Status {
     Status { phase, pins, pid: backend.pid() }
 }
 
-/// Returns when a backend that is kept without pins ends, or wants to.
-async fn speaks(kept: &Option<Loan>) {
+/// Returns when a backend that is kept without pins ends or wants to, or when the pool no longer lets clients keep backends.
+async fn must_give_back(pool: &Pool, kept: &Option<Loan>) {
     let Some((_, backend)) = kept else { return std::future::pending().await };
-    while backend.socket.readable().await.is_ok() && backend.is_silent() {}
+    let mut modes = pool.mode.subscribe();
+    tokio::select! {
+        () = async { while backend.socket.readable().await.is_ok() && backend.is_silent() {} } => {}
+        _ = modes.wait_for(|mode| *mode == Mode::Transaction) => {}
+    }
+}
+
+/// Returns if the client's connection ends without another byte. Its request should not run minutes after it has given up.
+async fn vanishes(stream: &mut (impl AsyncBufRead + Unpin)) {
+    if stream.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
+        std::future::pending().await
+    }
 }
 
 async fn until(deadline: Option<Instant>) {

@@ -1,7 +1,6 @@
 //! Carries bytes between a client and its backend until the session is at rest. A slow receiver slows the sender down.
 
 use crate::backend::{BUFFER_BYTES, Backend};
-use crate::cancel::Canceller;
 use crate::failure::state;
 use crate::message::error_field;
 use crate::pins::Pins;
@@ -30,7 +29,6 @@ pub struct Exchange<'a> {
     session: &'a mut Session,
     backend: &'a mut Backend,
     lease: &'a mut Lease,
-    canceller: &'a Canceller,
     /// How much of the backend's frames and of its output is written.
     frames_written: usize,
     output_written: usize,
@@ -51,18 +49,11 @@ pub struct Exchange<'a> {
 
 impl<'a> Exchange<'a> {
     /// The backend's `frames` have the first request. With `pins`, the session goes on from a report that has pinned it.
-    pub fn new(
-        session: &'a mut Session,
-        backend: &'a mut Backend,
-        lease: &'a mut Lease,
-        canceller: &'a Canceller,
-        pins: Pins,
-    ) -> Self {
+    pub fn new(session: &'a mut Session, backend: &'a mut Backend, lease: &'a mut Lease, pins: Pins) -> Self {
         Exchange {
             session,
             backend,
             lease,
-            canceller,
             frames_written: 0,
             output_written: 0,
             must_flush: false,
@@ -160,7 +151,7 @@ impl<'a> Exchange<'a> {
     /// Handles the first `length` bytes of the backend's buffer.
     fn scan(&mut self, length: usize) -> Result<(), Violation> {
         let (backend, session) = (&mut *self.backend, &mut *self.session);
-        let (mut input, mut is_idle, had_begun) = (&backend.buffer[..length], false, self.has_begun);
+        let (mut input, mut is_idle) = (&backend.buffer[..length], false);
         while let Some((tag, body)) = backend.scanner.next(&mut input, self.has_begun.then_some(&mut backend.output))? {
             if tag != NOTE_TAG {
                 is_idle = tag == b'Z' && body != b"I";
@@ -190,13 +181,8 @@ impl<'a> Exchange<'a> {
                 }
             }
         }
-        if self.end.is_none() {
-            if self.has_begun && !had_begun {
-                self.canceller.note_answer();
-            }
-            if is_idle {
-                self.note(Phase::Idle);
-            }
+        if is_idle && self.end.is_none() {
+            self.note(Phase::Idle);
         }
         Ok(())
     }

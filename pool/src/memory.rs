@@ -1,11 +1,14 @@
 //! Counts the bytes that sessions keep in the pool. A session that gets no more keeps its backend instead.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// A budget, which may be part of a larger one.
 pub struct Memory {
     bytes_max: usize,
+    /// It gets this much even if the whole is used up.
+    bytes_min: usize,
     used: AtomicUsize,
     whole: Option<Arc<Memory>>,
 }
@@ -18,11 +21,12 @@ pub struct Charge {
 
 impl Memory {
     pub fn new(bytes_max: usize) -> Arc<Memory> {
-        Arc::new(Memory { bytes_max, used: AtomicUsize::new(0), whole: None })
+        Arc::new(Memory { bytes_max, bytes_min: 0, used: AtomicUsize::new(0), whole: None })
     }
 
-    pub fn part(self: &Arc<Self>, bytes_max: usize) -> Arc<Memory> {
-        Arc::new(Memory { bytes_max, used: AtomicUsize::new(0), whole: Some(self.clone()) })
+    pub fn part(self: &Arc<Self>, bytes: RangeInclusive<usize>) -> Arc<Memory> {
+        let (bytes_min, bytes_max) = bytes.into_inner();
+        Arc::new(Memory { bytes_max, bytes_min, used: AtomicUsize::new(0), whole: Some(self.clone()) })
     }
 
     pub(crate) fn used(&self) -> usize {
@@ -30,12 +34,13 @@ impl Memory {
     }
 
     fn take(&self, bytes: usize) -> bool {
-        let fits = self.used.fetch_add(bytes, Relaxed) + bytes <= self.bytes_max;
-        let is_taken = fits && self.whole.as_ref().is_none_or(|whole| whole.take(bytes));
-        if !is_taken {
-            self.used.fetch_sub(bytes, Relaxed);
+        let used = self.used.fetch_add(bytes, Relaxed) + bytes;
+        let fits_whole = self.whole.as_ref().is_none_or(|whole| whole.used.fetch_add(bytes, Relaxed) + bytes <= whole.bytes_max);
+        let fits = used <= self.bytes_max && (fits_whole || used <= self.bytes_min);
+        if !fits {
+            self.give(bytes);
         }
-        is_taken
+        fits
     }
 
     fn give(&self, bytes: usize) {
@@ -73,12 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_bounded_by_its_own_limit_and_by_the_whole() {
+    fn a_part_is_bounded_by_its_limit_and_by_the_whole_and_always_gets_its_minimum() {
         let whole = Memory::new(10);
-        let [mut a, mut b] = [(); 2].map(|()| Charge::new(&whole.part(6)));
+        let [mut a, mut b] = [(); 2].map(|()| Charge::new(&whole.part(1..=6)));
         assert!(a.resize(6) && !a.resize(7) && !b.resize(5) && b.resize(4));
         assert_eq!((whole.used(), b.memory.used()), (10, 4));
-        drop(a);
+        let mut late = Charge::new(&whole.part(1..=6));
+        assert!(late.resize(1) && !late.resize(2));
+        drop((a, late));
         assert!(b.resize(6) && b.resize(1));
         assert_eq!(whole.used(), 1);
     }

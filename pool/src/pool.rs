@@ -9,7 +9,7 @@ use crate::schedule::{Grant, Login, Permit, Phase, Schedule, Slot, Status, Ticke
 use crate::session::Stamp;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -60,12 +60,13 @@ pub struct Pool {
     state: Mutex<State>,
     /// Notified when a client begins to wait.
     has_work: Notify,
+    pub(crate) mode: watch::Sender<Mode>,
     pub(crate) definitions: Arc<Definitions>,
 }
 
 struct State {
     schedule: Schedule<Box<Backend>, oneshot::Sender<Granted>>,
-    limits: Limits,
+    idle_time: Duration,
     clients: usize,
     used_at: Instant,
 }
@@ -75,22 +76,27 @@ impl Pool {
     /// [`Pool::maintain`].
     pub fn new(limits: Limits, memory: Arc<Memory>, ask_for_permit: impl Fn() -> Option<Permit> + Send + 'static) -> Arc<Pool> {
         let schedule = Schedule::new(limits.size, Box::new(ask_for_permit));
-        let state = Mutex::new(State { schedule, limits, clients: 0, used_at: Instant::now() });
-        Arc::new(Pool { state, has_work: Notify::new(), definitions: Definitions::new(memory) })
+        let state = Mutex::new(State { schedule, idle_time: limits.idle_time, clients: 0, used_at: Instant::now() });
+        Arc::new(Pool {
+            state,
+            has_work: Notify::new(),
+            mode: watch::Sender::new(limits.mode),
+            definitions: Definitions::new(memory),
+        })
     }
 
     pub fn set_limits(self: &Arc<Self>, limits: Limits) {
-        self.change(|state, _| (state.limits, state.schedule.size) = (limits, limits.size));
+        self.change(|state, _| (state.idle_time, state.schedule.size) = (limits.idle_time, limits.size));
+        self.mode.send_if_modified(|mode| std::mem::replace(mode, limits.mode) != limits.mode);
     }
 
     pub fn census(&self) -> Census {
         let state = lock(&self.state);
-        let long = if state.limits.mode == Mode::Session { Pins::SESSION_MODE } else { Pins::LONG_TRANSACTION };
         let pinned = state.schedule.kept().map(|kept| Pinned {
-            pid: kept.status.pid,
+            pid: kept.pid,
             role: kept.login.role.clone(),
             database: String::from_utf8_lossy(&kept.login.database).into(),
-            reasons: if kept.status.pins.is_empty() { long } else { kept.status.pins },
+            reasons: kept.reasons,
             since: kept.since,
         });
         let mut pinned: Vec<_> = pinned.collect();
@@ -109,8 +115,8 @@ impl Pool {
     /// there is no backend.
     pub async fn maintain(self: &Arc<Self>) -> std::convert::Infallible {
         loop {
-            let (expired, is_empty) = self.change(|State { schedule, limits, .. }, now| {
-                let expired = schedule.take_expired(limits.idle_time, now, |backend| backend.is_silent());
+            let (expired, is_empty) = self.change(|State { schedule, idle_time, .. }, now| {
+                let expired = schedule.take_expired(*idle_time, now, |backend| backend.is_silent());
                 schedule.tick(now);
                 (expired, schedule.backends() + schedule.waiters() == 0)
             });
@@ -155,21 +161,18 @@ impl Pool {
 pub struct Member {
     pub pool: Arc<Pool>,
     pub login: Arc<Login>,
-    /// The mode when the client last asked.
-    pub mode: Mode,
 }
 
 impl Member {
     pub fn new(pool: &Arc<Pool>, login: Login) -> Member {
-        let mut state = lock(&pool.state);
-        state.clients += 1;
-        Member { pool: pool.clone(), login: Arc::new(login), mode: state.limits.mode }
+        lock(&pool.state).clients += 1;
+        Member { pool: pool.clone(), login: Arc::new(login) }
     }
 
     /// `stamp` is that of the client's session.
-    pub fn lend_at_once(&mut self, stamp: Stamp) -> Option<(Lease, Box<Backend>)> {
+    pub fn lend_at_once(&self, stamp: Stamp) -> Option<(Lease, Box<Backend>)> {
         let (slot, backend) = self.pool.change(|state, now| {
-            (self.mode, state.used_at) = (state.limits.mode, now);
+            state.used_at = now;
             state.schedule.lend_at_once(&self.login, stamp, now)
         })?;
         Some((self.pool.lease(slot), backend))
@@ -223,7 +226,7 @@ impl Lease {
         if self.noted.replace(status) != Some(status) {
             self.change(|state, slot, now| {
                 // The end of a session is no use, however long it was idle.
-                state.used_at = if status.phase == Phase::Idle { now } else { state.used_at };
+                state.used_at = if status.phase.is_idle() { now } else { state.used_at };
                 state.schedule.note(slot, status, now);
             });
         }

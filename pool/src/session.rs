@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// A session with more keeps its backend. This counts all its definitions, also shared ones, because a switch may send them all.
-const SESSION_BYTES_MAX: usize = 8 << 20;
-/// Each switch sends all names.
+/// The extension reports no more than these. The bytes include shared definitions, because a switch may send them all.
+const SESSION_BYTES_MAX: usize = 16 << 20;
 const STATEMENTS_MAX: usize = 4096;
 /// A backend forgets its definitions when it has more.
 const KNOWN_BYTES_MAX: usize = 8 << 20;
@@ -55,7 +54,7 @@ pub struct Session {
     shared_bytes: usize,
     charge: Charge,
     definitions: Arc<Definitions>,
-    /// Only its backend has the session's state now, so it can never move again.
+    /// The pool had no memory for its state. Only its backend has that now, so it can never move again.
     pub has_overflowed: bool,
     pub planted: Planted,
 }
@@ -205,7 +204,7 @@ mod tests {
     fn a_session_overflows_at_each_limit_and_then_keeps_nothing() {
         assert!(with_statement(&definitions(1000), 1, 1000).has_overflowed);
         let all = definitions(1 << 30);
-        for (count, bytes) in [(STATEMENTS_MAX + 1, 1), (9, 1 << 20)] {
+        for (count, bytes) in [(STATEMENTS_MAX + 1, 1), (17, 1 << 20)] {
             let mut session = Session::new(&all, Planted::default());
             (0..count).for_each(|name| session.prepare(name.to_string().as_bytes(), [1; 16], [0; 8], &vec![0; bytes]));
             session.set_part(0, b"later");

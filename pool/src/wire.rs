@@ -9,6 +9,7 @@
 //! | switch | each part of a session with its length; then for each statement its id, time, length of name, name and a zero |
 //! | define | a statement's id and definition, which the backend keeps |
 //! | forget | nothing: the backend drops all definitions |
+//! | cancel | nothing: the request that follows was cancelled while it waited |
 //!
 //! It answers with Postgres's messages, and with [`Note`]s in messages of their own type.
 
@@ -38,6 +39,7 @@ pub enum Frame {
     Switch = b's',
     Define = b'p',
     Forget = b'f',
+    Cancel = b'c',
 }
 
 impl Frame {

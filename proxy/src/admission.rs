@@ -61,6 +61,15 @@ pub async fn admit_request(
     Ok((admission, credentials))
 }
 
+/// For a client that has logged in earlier, and needs a new backend. So a change of the password, the role or the allow list keeps
+/// it from waking the endpoint.
+pub async fn check_again(proxy: &Proxy, claim: Claim<'_>, credentials: &Credentials) -> Result<(), Failure> {
+    let (admission, verifier) = look_up(proxy, claim).await?;
+    let text = || format!("the password of role {:?} was changed after this client had proved it; connect again", claim.role);
+    let role = admission.role.filter(|_| credentials.fit(&verifier));
+    check_role(&role.ok_or_else(|| Failure::new(state::INVALID_PASSWORD, text()))?)
+}
+
 /// Asks the agent, which also checks the client's address. A missing role gets a verifier that no password fits.
 async fn look_up(proxy: &Proxy, Claim { id, role: name, address }: Claim<'_>) -> Result<(Admission, Verifier), Failure> {
     if name == ADMINISTRATOR {

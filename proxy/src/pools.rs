@@ -5,13 +5,14 @@ use crate::{Proxy, lock};
 use ironpage_agent_wire::{EndpointId, PinnedSession, PoolLimits, PoolMode, PoolState};
 use ironpage_pool::{Census, Limits, Memory, Mode, Permit, Pool};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// For the settings and prepared statements of the sessions of one endpoint, and of all.
-const ENDPOINT_BYTES_MAX: usize = 256 << 20;
+/// For the settings and prepared statements of the sessions of one endpoint, and of all. Other endpoints cannot take the minimum.
+const ENDPOINT_BYTES: RangeInclusive<usize> = 8 << 20..=256 << 20;
 const TOTAL_BYTES_MAX: usize = 1 << 30;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often a pool with backends is described. The shortest time until a suspension is one second.
@@ -56,7 +57,7 @@ pub fn open(proxy: &'static Proxy, id: &EndpointId, limits: PoolLimits) -> Arc<E
         let (limit, endpoint) = (connections_max.clone(), id.clone());
         let ask_for_permit =
             move || Some(Box::new(proxy.places.take(&endpoint, Purpose::Direct, limit.load(Relaxed))?) as Permit);
-        let pool = Pool::new(limits_of(limits), proxy.pools.memory.part(ENDPOINT_BYTES_MAX), ask_for_permit);
+        let pool = Pool::new(limits_of(limits), proxy.pools.memory.part(ENDPOINT_BYTES), ask_for_permit);
         let made = Arc::new(EndpointPool { pool, connections_max });
         tokio::spawn(run(proxy, id.clone(), made.clone()));
         made

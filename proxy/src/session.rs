@@ -97,7 +97,11 @@ async fn receive(
     match checks.await {
         Ok(((admission, credentials), route)) => {
             let Visitor { client, startup, .. } = *visitor;
-            Some(Arrival::Postgres(client, Arc::new(Guest { proxy, id: route.id, startup, admission, credentials }), route.kind))
+            Some(Arrival::Postgres(
+                client,
+                Arc::new(Guest { proxy, id: route.id, address, startup, admission, credentials }),
+                route.kind,
+            ))
         }
         Err(failure) => {
             proxy.journal.refused(&format!("{who} from {address}"), &failure);

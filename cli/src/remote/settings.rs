@@ -33,7 +33,7 @@ pub struct Settings {
     /// How long a client of the pool keeps a connection to Postgres
     #[arg(long, value_name = "transaction|session", value_parser = parse_pool_mode)]
     pool_mode: Option<PoolMode>,
-    /// The pool's connections to Postgres, for each pair of role and database
+    /// The backends that pooled clients of one role and database share. Pinned sessions get further ones
     #[arg(long, value_name = "N")]
     pool_size: Option<u32>,
     /// Most connections to the pool

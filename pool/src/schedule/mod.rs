@@ -19,8 +19,8 @@ const IDLE_STALL: Duration = Duration::from_secs(1);
 const RUNNING_STALL: Duration = Duration::from_secs(3);
 /// A group that has waited this long at the endpoint's limit gets the next backend that any group gives back.
 const STARVATION: Duration = Duration::from_millis(200);
-/// A client that closes one connection and uses another may arrive before the first one's backend has ended.
-const REFUSAL_GRACE: Duration = Duration::from_millis(300);
+/// Many pins last only a moment, so clients are refused only once their queue has not moved for this long.
+const REFUSAL_GRACE: Duration = Duration::from_secs(1);
 /// How long a group opens no backend after Postgres has refused one.
 const OPEN_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long a group keeps more idle backends than it could lend.
@@ -49,9 +49,17 @@ pub struct Slot {
 pub enum Phase {
     Opening,
     Running,
-    /// Its client keeps it, and sends nothing.
+    /// Its client is in a transaction or pinned, and sends nothing.
     Idle,
+    /// Its client keeps it between transactions, because the pool is in session mode.
+    Kept,
     Closing,
+}
+
+impl Phase {
+    pub fn is_idle(self) -> bool {
+        matches!(self, Phase::Idle | Phase::Kept)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,7 +93,8 @@ pub struct Ticket(u64);
 /// A backend that its client keeps beyond a short transaction.
 pub struct Kept<'a> {
     pub login: &'a Login,
-    pub status: Status,
+    pub pid: u32,
+    pub reasons: Pins,
     pub since: Instant,
 }
 
@@ -95,6 +104,7 @@ struct Loan {
     changed_at: Instant,
     /// It has kept the queue from moving.
     is_long: bool,
+    is_for_session: bool,
 }
 
 impl Loan {
@@ -103,7 +113,19 @@ impl Loan {
     }
 
     fn may_come_back(&self) -> bool {
-        matches!(self.status.phase, Phase::Running | Phase::Idle) && self.status.pins.is_empty()
+        !self.is_passing() && self.status.pins.is_empty() && !(self.is_long && self.is_for_session)
+    }
+
+    fn is_passing(&self) -> bool {
+        matches!(self.status.phase, Phase::Opening | Phase::Closing)
+    }
+
+    fn reasons(&self) -> Pins {
+        match (self.status.pins, self.is_for_session) {
+            (Pins::NONE, true) => Pins::SESSION_MODE,
+            (Pins::NONE, false) => Pins::LONG_TRANSACTION,
+            (pins, _) => pins,
+        }
     }
 }
 
@@ -139,7 +161,13 @@ impl<B, W> Group<B, W> {
     }
 
     fn lend(&mut self, id: u64, phase: Phase, now: Instant) {
-        let loan = Loan { status: Status { phase, pins: Pins::NONE, pid: 0 }, lent_at: now, changed_at: now, is_long: false };
+        let loan = Loan {
+            status: Status { phase, pins: Pins::NONE, pid: 0 },
+            lent_at: now,
+            changed_at: now,
+            is_long: false,
+            is_for_session: false,
+        };
         self.counted += usize::from(loan.counts());
         self.loans.insert(id, loan);
     }
@@ -163,7 +191,7 @@ impl<B, W> Group<B, W> {
             return;
         };
         let age = |loan: &Loan| now.saturating_duration_since(loan.changed_at);
-        for loan in self.loans.values_mut().filter(|loan| loan.counts() && loan.status.phase == Phase::Idle) {
+        for loan in self.loans.values_mut().filter(|loan| loan.counts() && loan.status.phase.is_idle()) {
             loan.is_long = age(loan) >= IDLE_STALL;
             self.counted -= usize::from(loan.is_long);
         }
@@ -249,6 +277,7 @@ impl<B, W> Schedule<B, W> {
             group.served_at = now;
         }
         (loan.status, loan.changed_at) = (status, now);
+        loan.is_for_session |= status.phase == Phase::Kept;
         group.counted += usize::from(loan.counts());
         group.loans.insert(slot.id, loan);
         self.serve(now);
@@ -288,14 +317,14 @@ impl<B, W> Schedule<B, W> {
         self.groups.values_mut().for_each(|group| group.discount_stalls(self.size, now));
         self.permits.truncate(self.backends.saturating_sub(self.size));
         self.serve(now);
-        let is_opening = |group: &Group<B, W>| group.loans.values().any(|loan| loan.status.phase == Phase::Opening);
-        if self.waiters == 0 || self.groups.values().any(|group| group.may_come_back() || is_opening(group)) {
+        let has_hope = |group: &Group<B, W>| group.may_come_back() || group.loans.values().any(Loan::is_passing);
+        if self.waiters == 0 || self.groups.values().any(has_hope) {
             return;
         }
         for group in self.groups.values_mut() {
-            while let Some(waiter) = group.queue.pop_front_if(|it| now.saturating_duration_since(it.since) >= REFUSAL_GRACE) {
+            while group.stalled_for(now) >= Some(REFUSAL_GRACE) {
                 self.waiters -= 1;
-                self.answers.push((waiter.address, None));
+                self.answers.extend(group.queue.pop_front().map(|waiter| (waiter.address, None)));
             }
         }
     }
@@ -382,10 +411,10 @@ impl<B, W> Schedule<B, W> {
         expired
     }
 
-    /// The backends that are pinned, or that have kept a queue from moving. The latter have no pins.
+    /// The backends that are pinned, or that have kept a queue from moving.
     pub fn kept(&self) -> impl Iterator<Item = Kept<'_>> {
         let loans = self.groups.iter().flat_map(|(login, group)| group.loans.values().map(move |loan| (login, loan)));
         let kept = loans.filter(|(_, loan)| loan.status.phase != Phase::Closing && !loan.counts());
-        kept.map(|(login, loan)| Kept { login, status: loan.status, since: loan.lent_at })
+        kept.map(|(login, loan)| Kept { login, pid: loan.status.pid, reasons: loan.reasons(), since: loan.lent_at })
     }
 }

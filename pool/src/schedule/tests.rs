@@ -100,8 +100,8 @@ fn pinned_backends_are_replaced_up_to_the_limit_and_then_clients_are_refused() {
     assert_eq!(world.after(60_000), "");
     assert_eq!(world.note(2, Phase::Idle, LOCK), "");
     assert_eq!(world.ask("a", [4]), "");
-    assert_eq!([world.after(100), world.after(200)], ["3:Full", "4:Full"]);
-    assert_eq!(world.schedule.kept().map(|kept| kept.status.pid).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!([world.after(100), world.after(900)], ["3:Full", "4:Full"]);
+    assert_eq!(world.schedule.kept().map(|kept| kept.pid).collect::<Vec<_>>(), [1, 2]);
     world.schedule.free(&world.slots[&1], world.now);
     assert_eq!(world.permits.load(Relaxed), 1);
 }
@@ -159,4 +159,25 @@ fn surplus_backends_are_closed_early_and_the_others_when_they_time_out_or_end() 
     );
     world.after(0);
     assert!(world.schedule.groups.is_empty() && world.permits.load(Relaxed) == 5);
+}
+
+#[test]
+fn nobody_is_refused_while_pins_come_and_go_or_a_backend_is_closing() {
+    let mut world = World::new(1, 0);
+    world.ask("a", 1..=4);
+    for (holder, next) in [(1, "2:Ready(1)"), (2, "3:Ready(2)")] {
+        assert_eq!([world.note(holder, Phase::Idle, LOCK), world.after(900), world.give_back(holder)], ["", "", next]);
+    }
+    assert_eq!([world.note(3, Phase::Closing, Pins::NONE), world.after(2000)], ["", ""]);
+    world.schedule.free(&world.slots[&3], world.now);
+    assert_eq!(world.answers(), "4:Open");
+}
+
+#[test]
+fn sessions_that_keep_their_backends_count_as_pinned_at_the_limit() {
+    let mut world = World::new(1, 1);
+    world.ask("a", 1..=3);
+    assert_eq!([world.note(1, Phase::Kept, Pins::NONE), world.after(1000)], ["", "2:Open"]);
+    assert_eq!([world.note(2, Phase::Kept, Pins::NONE), world.after(1000)], ["", "3:Full"]);
+    assert!(world.schedule.kept().all(|kept| kept.reasons == Pins::SESSION_MODE));
 }

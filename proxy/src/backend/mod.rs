@@ -6,6 +6,7 @@ mod retry;
 pub use login::Backend;
 pub use retry::persist;
 
+use crate::admission::{self, Claim};
 use crate::cancel::{Destination, Registration};
 use crate::failure::{Failure, state};
 use crate::limits::{Place, Purpose};
@@ -18,17 +19,21 @@ use crate::{Proxy, message};
 use ironpage_agent_wire::{Admission, EndpointId, PoolLimits, Target};
 use ironpage_pool::{Connect, Connection, Login};
 use retry::Setback;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// A client that closes a connection and opens another may arrive before the proxy has seen the first one end.
 const PLACE_WAITS: [Duration; 3] = [Duration::from_millis(5), Duration::from_millis(50), Duration::from_millis(250)];
+/// For this long after its admission, a client opens backends without another check.
+const ADMISSION_TIME: Duration = Duration::from_millis(100);
 
 /// A client that has proved its password.
 pub struct Guest {
     pub proxy: &'static Proxy,
     pub id: EndpointId,
+    pub address: IpAddr,
     pub startup: Startup,
     pub admission: Admission,
     pub credentials: Credentials,
@@ -61,11 +66,18 @@ impl PooledSession {
 }
 
 /// Opens backends of the pool with a client's password.
-struct Opener(Arc<Guest>);
+struct Opener {
+    guest: Arc<Guest>,
+    admitted_at: Instant,
+}
 
 impl Connect for Opener {
     async fn connect(&self) -> Result<Connection, Failure> {
-        let (guest, packet) = (&self.0, self.0.startup.packet_for_pool());
+        let (guest, packet) = (&self.guest, self.guest.startup.packet_for_pool());
+        if self.admitted_at.elapsed() >= ADMISSION_TIME {
+            let claim = Claim { id: &guest.id, role: &guest.startup.role, address: guest.address };
+            admission::check_again(guest.proxy, claim, &guest.credentials).await?;
+        }
         let attempt = || async {
             let backend = guest.log_in_once(&packet).await?;
             if !backend.socket.buffer().is_empty() {
@@ -118,8 +130,8 @@ impl Guest {
         let pool = pools::open(self.proxy, &self.id, limits);
         let (role, database) = (self.startup.role.clone(), self.startup.database().to_vec());
         let login = Login { role, database, secret: self.credentials.stored_key().to_vec() };
-        let (client, welcome) =
-            ironpage_pool::Client::log_in(&pool.pool, login, &self.startup.settings(), Opener(self.clone())).await?;
+        let opener = Opener { guest: self.clone(), admitted_at: Instant::now() };
+        let (client, welcome) = ironpage_pool::Client::log_in(&pool.pool, login, &self.startup.settings(), opener).await?;
         let cancel = self.proxy.cancels.register(&self.id, welcome.pid.to_be_bytes(), Destination::Pooled(client.canceller()));
         let server = Server::Pooled(Box::new(PooledSession { client, _pool: pool }));
         Ok(LoggedIn { server, welcome: self.welcome(welcome.messages, &cancel), cancel, place })

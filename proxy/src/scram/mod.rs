@@ -39,6 +39,10 @@ impl Credentials {
     pub fn stored_key(&self) -> &Key {
         &self.verifier.stored_key
     }
+
+    pub fn fit(&self, verifier: &Verifier) -> bool {
+        is_same(self.stored_key(), &verifier.stored_key)
+    }
 }
 
 impl Verifier {

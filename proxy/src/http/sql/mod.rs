@@ -25,7 +25,6 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{HeaderMap, Request, StatusCode};
 use request::Work;
 use session::Session;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -75,7 +74,7 @@ pub async fn answer(caller: &Caller, request: Request<Incoming>) -> Reply {
         Ok(job) => {
             // hyper drops this future when the client hangs up. The job has its own task, so that it can still cancel its query.
             let (sender, receiver) = oneshot::channel();
-            tokio::spawn(job.run(caller.address, sender));
+            tokio::spawn(job.run(sender));
             match receiver.await {
                 Ok(reply) => return reply,
                 Err(_) => Failure::Gone,
@@ -111,7 +110,7 @@ async fn admit(&Caller { proxy, address, .. }: &Caller, headers: &HeaderMap) -> 
         who += &format!(" of role {:?} on {}", startup.role, route.id);
         let claim = Claim { id: &route.id, role: &startup.role, address };
         let (admission, credentials) = admission::admit_request(proxy, claim, &password).await?;
-        Ok((Guest { proxy, id: route.id, startup, admission, credentials }, route.kind))
+        Ok((Guest { proxy, id: route.id, address, startup, admission, credentials }, route.kind))
     };
     checks.await.inspect_err(|failure| proxy.journal.refused(&format!("{who} from {address}"), failure))
 }
@@ -132,13 +131,13 @@ async fn read_body(body: &mut Incoming, share: &mut Share<'_>) -> Result<Vec<u8>
 }
 
 impl Job {
-    async fn run(self, address: IpAddr, mut client: oneshot::Sender<Reply>) {
+    async fn run(self, mut client: oneshot::Sender<Reply>) {
         let Job { guest, kind, work, mut share } = self;
         let proxy = guest.proxy;
         let mut session = match while_wanted(&mut client, guest.log_in(kind)).await {
             Ok(logged_in) => Session::new(proxy, logged_in),
             Err(failure) => {
-                let who = format!("a request of role {:?} on {} from {address}", guest.startup.role, guest.id);
+                let who = format!("a request of role {:?} on {} from {}", guest.startup.role, guest.id, guest.address);
                 proxy.journal.refused(&who, &failure);
                 return drop(client.send(reply::error(StatusCode::BAD_REQUEST, &failure)));
             }

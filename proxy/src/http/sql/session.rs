@@ -36,7 +36,7 @@ impl Session {
                         stream::refuse(&mut theirs, &failure).await;
                     }
                 });
-                Box::new(BufReader::with_capacity(0, ours))
+                Box::new(BufReader::with_capacity(1, ours))
             }
         };
         Session { proxy, wire: Wire::new(socket), cancel, _place: place }

@@ -2,8 +2,8 @@
 
 use super::super::limits::allow_all_files;
 use super::super::traffic::peak_memory_kib;
-use super::super::{PASSWORD, assert_refused};
-use super::client::{Client, SYNC, parse};
+use super::super::{PASSWORD, assert_refused, change, new_role};
+use super::client::{Client, SYNC, parse, query};
 use super::{Address, branch, clients, pool_state};
 use crate::control::MINUTE;
 use ironpage_tests::{Platform, wait_until};
@@ -15,6 +15,9 @@ fn pinned_sessions_get_further_backends_up_to_the_limit_and_then_a_clear_error()
     let (platform, project) = branch("all-pinned", json!({ "pool_size": 2, "max_connections": 3 }));
     let address = Address::pooled(platform, &project);
     let [mut late, mut patient] = clients(&address);
+    // The agent's own session must not take a client's place.
+    let agents = "select count(*) from pg_stat_activity where application_name = 'ironpage agent'";
+    wait_until("the agent has a session", MINUTE, || patient.ask(agents) == "1");
     let mut listeners: Vec<_> = clients::<5>(&address).into();
     listeners.iter_mut().for_each(|client| client.run("listen a"));
     let error = "53300: the endpoint is at its limit of connections, and all 5 backends of its pool are pinned by their sessions \
@@ -52,15 +55,33 @@ fn clients_that_wait_for_each_other_do_not_hang_a_small_pool() {
 }
 
 #[test]
-fn a_cancel_request_follows_a_query_that_waits_and_never_hits_the_next_client() {
+fn a_query_that_waits_has_no_effect_if_it_is_cancelled_or_its_client_vanishes() {
+    let (platform, project) = branch("abandoned", json!({ "pool_size": 1 }));
+    let address = Address::pooled(platform, &project);
+    let [mut busy, mut writer, mut blocked, mut beginner, mut vanishing] = clients(&address);
+    let mut locker = address.direct().connect();
+    locker.run("create table t (n int); create table locked ()");
+    locker.run("begin; lock locked");
+    busy.raw.query("do $$ begin raise info 'asleep'; perform pg_sleep(100); end $$");
+    busy.next();
+    writer.raw.write(&[query("begin"), query("insert into t values (1)"), query("commit")].concat());
+    blocked.raw.query("table locked");
+    beginner.raw.query("begin");
+    vanishing.raw.query("insert into t values (2)");
+    pool_state(platform, &project, |pool| pool["waiting_clients"] == 4);
+    drop(vanishing);
+    [&writer, &blocked, &beginner].iter().for_each(|client| client.cancel());
+    pool_state(platform, &project, |pool| pool["clients"] == 4);
+    busy.cancel();
+    let cancelled = "57014: canceling statement due to user request";
+    assert_eq!([writer.answer(), writer.answer(), writer.answer(), blocked.answer()], ["", cancelled, "", cancelled]);
+    assert_eq!([beginner.answer(), beginner.ask("select count(*) from t, pg_sleep(0.2)")], ["", "0"]);
+}
+
+#[test]
+fn a_cancel_request_never_hits_the_next_client() {
     let (platform, project) = branch("pool-cancel", json!({ "pool_size": 1 }));
     let [mut first, mut second] = clients(&Address::pooled(platform, &project));
-    first.run("begin");
-    second.raw.query("select pg_sleep(100)");
-    pool_state(platform, &project, |pool| pool["waiting_clients"] == 1 || pool["backends"] == 2);
-    second.cancel();
-    assert!(second.answer().starts_with("57014"));
-    first.run("commit");
     for _ in 0..crate::amount(50, 2000) {
         first.raw.query("select pg_sleep(0.001)");
         second.raw.query("select 'whole' from pg_sleep(0.01)");
@@ -82,10 +103,13 @@ fn a_client_keeps_its_backend_in_session_mode() {
     assert_eq!(second.ask("select pg_backend_pid(), current_setting('work_mem')"), format!("{pid},8MB"));
     assert_ne!(third.pid(), pid);
     pool_state(platform, &project, |pool| pool["pinned_by_reason"] == json!({ "session_mode": 1 }));
+    change(platform, &project, json!({ "pool_mode": "transaction" }));
+    pool_state(platform, &project, |pool| pool["pinned_sessions"] == 0);
+    assert_eq!(second.pid(), third.pid());
 }
 
 #[test]
-fn a_session_with_more_statements_than_the_pool_keeps_stays_on_its_backend() {
+fn a_session_is_pinned_while_it_has_more_statements_than_the_pool_keeps() {
     let (platform, project) = branch("overflow", json!({ "pool_size": 1 }));
     let [mut hoarder, mut other] = clients(&Address::pooled(platform, &project));
     for batch in 0..5 {
@@ -93,6 +117,10 @@ fn a_session_with_more_statements_than_the_pool_keeps_stays_on_its_backend() {
         assert_eq!([hoarder.exchange(&[&parses, SYNC].concat()), other.ask("select 1")], ["", "1"]);
     }
     pool_state(platform, &project, |pool| pool["pinned_by_reason"] == json!({ "large_state": 1 }));
+    assert_eq!([hoarder.call("s0_7", &[]), hoarder.call("s4_999", &[])], ["0,7", "4,999"]);
+    hoarder.run("do $$ begin for n in 0..999 loop execute 'deallocate s1_' || n; end loop; end $$");
+    pool_state(platform, &project, |pool| pool["pinned_sessions"] == 0);
+    super::replace_backends(&Address::pooled(platform, &project));
     assert_eq!([hoarder.call("s0_7", &[]), hoarder.call("s4_999", &[])], ["0,7", "4,999"]);
 }
 
@@ -139,4 +167,17 @@ fn two_thousand_clients_with_statements_and_settings_share_twenty_backends_in_bo
     println!("{} backends; the proxy has grown by {growth} KiB", backends.len());
     assert!(backends.len() <= 20 && pool["backends"].as_u64() <= Some(20) && pool["pinned_sessions"] == 0, "{backends:?} {pool}");
     assert!(growth < 40 * CLIENTS as u64, "{growth} KiB");
+}
+
+#[test]
+fn a_login_over_the_limit_of_its_database_leaves_the_other_backends_alone() {
+    let (platform, project) = branch("own-limit", json!({}));
+    let address = Address::pooled(platform, &project);
+    let mut crowd: [_; 4] = clients(&address);
+    crowd[0].run("create database small connection limit 0");
+    new_role(platform, &project, "guest");
+    crowd.iter_mut().for_each(|client| client.run("begin"));
+    crowd.iter_mut().for_each(|client| client.run("commit"));
+    assert!(address.try_connect("user|guest|database|small|", "").err().unwrap().contains("too many connections for database"));
+    assert_eq!(crowd[0].ask("select count(*) >= 3 from pg_stat_activity where usename = 'app'"), "t");
 }

@@ -1,8 +1,8 @@
 //! A login on a backend that runs already does what a real one does.
 
-use super::super::{PASSWORD, new_role};
+use super::super::{PASSWORD, change, new_role};
 use super::{Address, branch, clients, on_both, replace_backends};
-use crate::control::is_root;
+use crate::control::{is_root, state};
 use serde_json::json;
 
 #[test]
@@ -112,4 +112,14 @@ fn the_options_of_one_login_leave_nothing_for_the_next() {
         assert_eq!(address.try_connect("client_encoding|LATIN1|", "-e").unwrap().ask(show), "ISO, DMY LATIN1");
         assert_eq!(address.connect().ask(show), "ISO, MDY UTF8");
     });
+}
+
+#[test]
+fn a_client_that_has_left_the_allow_list_wakes_nothing() {
+    let (platform, project) = branch("disallowed", json!({}));
+    let mut client = Address::pooled(platform, &project).connect();
+    change(platform, &project, json!({ "allowed_ips": ["203.0.113.7"] }));
+    platform.suspend(&project);
+    assert!(client.ask("select 1").contains("127.0.0.1 is not on the allow list"));
+    assert_eq!(state(platform, &project), "suspended");
 }

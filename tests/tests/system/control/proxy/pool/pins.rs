@@ -18,6 +18,7 @@ fn a_session_is_pinned_for_as_long_as_it_holds_state_and_the_api_says_why() {
         ("sql_prepare", query("prepare p as select"), Some(query("deallocate p"))),
         ("large_state", [&parse("", &huge), SYNC].concat(), Some(query(""))),
         ("large_state", [&parse("s", &huge), SYNC].concat(), Some([&message(b'C', &[b"Ss\0"]), SYNC].concat())),
+        ("large_state", query("select count(set_config('app.n' || n, '', true)) from generate_series(1, 300) n"), None),
         ("random_seed", query("select setseed(0.5)"), None),
     ];
     if is_root() {

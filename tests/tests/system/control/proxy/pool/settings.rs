@@ -1,5 +1,6 @@
 //! Settings and sequence values, which follow their session.
 
+use super::super::new_role;
 use super::client::query;
 use super::{Address, branch, clients, on_both, replace_backends};
 use crate::control::{MINUTE, is_root};
@@ -109,4 +110,41 @@ fn a_session_whose_role_cannot_be_set_again_ends_instead_of_going_on_as_another(
     other.run("drop role reader");
     assert_eq!(limited.ask("select current_user"), "22023: role \"reader\" does not exist (closed)");
     assert_eq!(other.ask("select current_user"), "app");
+}
+
+#[test]
+fn a_session_does_not_become_a_new_role_that_has_taken_the_name_of_its_own() {
+    if !is_root() {
+        return eprintln!("skipped: only root can run endpoints with superusers");
+    }
+    let (platform, project) = branch("renamed-role", json!({ "pool_size": 1 }));
+    let [mut limited, mut other] = clients(&Address::pooled(platform, &project));
+    limited.run("create role reader; set role reader");
+    other.run("alter role reader rename to old; create role reader superuser");
+    assert_eq!(limited.ask("select current_user"), "22023: role \"reader\" is now another role (closed)");
+}
+
+#[test]
+fn settings_that_need_rights_or_that_a_library_refuses_move_like_others() {
+    let (platform, project) = branch("guarded", json!({ "pool_size": 1 }));
+    new_role(platform, &project, "guest");
+    platform.sql(&project.uri, "create extension pg_trgm");
+    let granted = is_root().then(|| platform.sql(&project.uri, "grant set on parameter session_replication_role to guest"));
+    for address in Address::both(platform, &project) {
+        let log_in = |options| address.try_connect("user|guest|", options).unwrap();
+        let mut refused = log_in("-c pg_trgm.similarity_threshold=bogus -c plpgsql.variable_conflict=use_column");
+        let mut other = log_in("-c pg_trgm.similarity_threshold=0.9");
+        refused.run("set plpgsql.variable_conflict = use_variable");
+        if granted.is_some() {
+            refused.run("set session_replication_role = replica");
+        }
+        let show = "do $$ begin end $$; select show_limit(), current_setting('session_replication_role')";
+        for _ in 0..2 {
+            assert_eq!(
+                [other.ask(show), refused.ask(show)],
+                ["0.9,origin", if is_root() { "0.3,replica" } else { "0.3,origin" }]
+            );
+            replace_backends(&address);
+        }
+    }
 }

@@ -71,11 +71,11 @@ fn a_client_gets_no_plan_that_an_equal_text_has_given_earlier() {
 }
 
 #[test]
-fn clients_with_equal_settings_share_a_plan() {
+fn clients_share_a_plan_if_only_their_names_and_custom_settings_differ() {
     let (platform, project) = super::branch("plans", serde_json::json!({ "pool_size": 1 }));
     let mut crowd: [_; 3] = clients(&super::Address::pooled(platform, &project));
     for (index, client) in crowd.iter_mut().enumerate() {
-        client.run(&format!("set application_name = 'worker {index}'; set timezone = 'Japan'"));
+        client.run(&format!("set application_name = 'worker {index}'; set app.tenant = {index}; set timezone = 'Japan'"));
         client.prepare(&format!("s{index}"), "select count(*) > 0 from pg_class where oid > $1");
     }
     for _ in 0..10 {
@@ -119,4 +119,59 @@ fn a_request_may_arrive_byte_by_byte() {
             assert_eq!(slow.answer(), "1");
         }
     });
+}
+
+#[test]
+fn functions_with_own_rights_or_settings_and_their_triggers_are_compiled_for_their_caller_too() {
+    let schema = "create table t (seconds int);
+        create function stamp() returns trigger language plpgsql security definer set search_path = public
+            as $$ begin new.seconds = extract(epoch from '1970-01-02'::timestamptz); return new; end $$;
+        create trigger stamp before insert on t for each row execute function stamp()";
+    on_both("definers", schema, |address| {
+        let [mut tokyo, mut utc] = clients(address);
+        tokyo.run("set timezone = 'Japan'");
+        for _ in 0..2 {
+            assert_eq!([&mut tokyo, &mut utc].map(|it| it.ask("insert into t default values returning *")), ["54000", "86400"]);
+        }
+    });
+}
+
+#[test]
+fn a_plan_that_has_a_local_custom_setting_in_it_reaches_no_other_tenant() {
+    let schema = "create function tenant() returns text immutable language sql as $$ select current_setting('app.tenant') $$";
+    on_both("tenants", schema, |address| {
+        let mut tenants: [_; 2] = clients(address);
+        tenants.iter_mut().for_each(|client| client.prepare("s", "select tenant()"));
+        for _ in 0..3 {
+            for (client, name) in tenants.iter_mut().zip(["a", "b"]) {
+                client.run(&format!("begin; set local app.tenant = {name}"));
+                assert_eq!([client.call("s", &[]), client.ask("commit")], [name, ""]);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_statement_of_prepare_keeps_its_meaning_on_a_backend_that_others_have_used() {
+    on_both("sql-prepare", "", |address| {
+        let [mut earlier, mut later] = clients(address);
+        earlier.prepare("s", "select 1");
+        earlier.call("s", &[]);
+        later.run("prepare p as select extract(epoch from '1970-01-02'::timestamptz)::int; set timezone = 'Japan'");
+        assert_eq!(later.ask("execute p"), "86400");
+    });
+}
+
+#[test]
+fn a_backend_keeps_only_a_few_megabytes_of_plans_whose_clients_have_left() {
+    let (platform, project) = super::branch("parked", serde_json::json!({ "pool_size": 1 }));
+    let address = super::Address::pooled(platform, &project);
+    let numbers: Vec<_> = (1..=5000).map(|number| format!("${number}")).collect();
+    for round in 0..6 {
+        let mut client = address.connect();
+        (0..10).for_each(|n| client.prepare(&format!("s{n}"), &format!("select {round}{n} in ({})", numbers.join(","))));
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", address.connect().pid())).unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    assert!(kib.unwrap() < 32 << 10, "{kib:?}");
 }
