@@ -3,14 +3,16 @@
 import os
 import pathlib
 import tempfile
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from unittest import TestCase
 
 import sqlalchemy as sa
 from alembic import command, config
 from sqlalchemy import orm
 
-URL = os.environ["DATABASE_URL"].replace("postgresql:", "postgresql+psycopg:")
-engine = sa.create_engine(URL, pool_pre_ping=True, connect_args={"prepare_threshold": None} if "-pooler" in URL else {})
+engine = sa.create_engine(os.environ["DATABASE_URL"].replace("postgresql:", "postgresql+psycopg:"))
 
 ENVIRONMENT = """
 from alembic import context
@@ -29,12 +31,59 @@ class Base(orm.DeclarativeBase):
 class Item(Base):
     __tablename__ = "items"
     id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-    name: orm.Mapped[str] = orm.mapped_column(index=True)
+    name: orm.Mapped[str] = orm.mapped_column(index=True, unique=True)
 
 
-def add_item(number):
-    with orm.Session(engine) as session, session.begin():
-        session.add(Item(name=f"item {number}"))
+def in_six_threads(work: Callable[[int], None]) -> None:
+    with ThreadPoolExecutor(6) as threads:
+        list(threads.map(work, range(6)))
+
+
+def commit(connection: sa.Connection, statement: str) -> object:
+    """Runs a statement in a transaction of its own, and returns its first value."""
+    with connection.begin():
+        result = connection.execute(sa.text(statement))
+        return result.scalar() if result.returns_rows else None
+
+
+def repeat_a_query(me: int) -> None:
+    # Each transaction commits, because psycopg drops its prepared statements at a rollback.
+    with engine.connect() as connection:
+        for n in range(70):
+            with connection.begin():
+                assert connection.scalar(sa.text(f"select :n + {1000 * me}"), {"n": n}) == n + 1000 * me
+
+
+def keep_sessions_apart() -> None:
+    with ExitStack() as stack:
+        tenant, restorer, *others = clients = [stack.enter_context(engine.connect()) for _ in range(6)]
+        commit(tenant, "create schema tenant create view items as select -1 as id")
+        commit(tenant, "set search_path = tenant")
+        # The output of pg_dump begins with this statement.
+        commit(restorer, "select pg_catalog.set_config('search_path', '', false)")
+        assert [commit(it, "select min(id) from items") for it in [tenant, *others]] == [-1, None, None, None, None]
+        assert commit(restorer, "select to_regclass('items')") is None
+        for client in tenant, restorer:
+            commit(client, "reset search_path")
+
+        for holder in clients:
+            assert commit(holder, "select pg_try_advisory_lock(5)")
+            assert not any(commit(it, "select pg_try_advisory_lock(5)") for it in clients if it is not holder)
+            assert commit(holder, "select pg_advisory_unlock(5)")
+
+
+def add_items(me: int) -> None:
+    for name in (f"item {me} {n}" for n in range(15)):
+        with orm.Session(engine) as session, session.begin():
+            session.add(item := Item(name=name))
+            with TestCase().assertRaises(sa.exc.IntegrityError), session.begin_nested():
+                session.add(Item(name=name))
+            key = item.id
+        with orm.Session(engine) as session:
+            assert session.get_one(Item, key).name == name
+    with orm.Session(engine) as session:
+        mine = sa.select(Item.name).where(Item.name.startswith(f"item {me} ")).order_by(Item.id)
+        assert list(session.scalars(mine.execution_options(yield_per=4))) == [f"item {me} {n}" for n in range(15)]
 
 
 with tempfile.TemporaryDirectory() as directory:
@@ -46,10 +95,9 @@ with tempfile.TemporaryDirectory() as directory:
     command.upgrade(alembic, "head")
     command.check(alembic)
 
-    with ThreadPoolExecutor(5) as workers:
-        list(workers.map(add_item, range(100)))
-    with orm.Session(engine) as session:
-        assert session.scalar(sa.select(sa.func.count(Item.id))) == 100
+    in_six_threads(repeat_a_query)
+    keep_sessions_apart()
+    in_six_threads(add_items)
 
     command.downgrade(alembic, "base")
     assert sa.inspect(engine).get_table_names() == ["alembic_version"]

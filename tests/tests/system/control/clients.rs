@@ -3,6 +3,7 @@
 use super::proxy::{both, branch, in_database, new_role, run};
 use ironpage_tests::Platform;
 use serde_json::json;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -25,39 +26,83 @@ fn on_both(name: &str, check: impl Fn(&Platform, &str)) {
     }
 }
 
+/// The time limit ends a client that waits forever, for example for a lock that the pool has left with another client.
+fn client(program: impl AsRef<OsStr>, uri: &str) -> Command {
+    LazyLock::force(&INSTALLED);
+    let mut client = Command::new("timeout");
+    client.args(["--verbose", "180"]).arg(program).env("DATABASE_URL", uri);
+    client
+}
+
 fn python(script: &str, uri: &str) {
-    run(Command::new(INSTALLED.join("venv/bin/python")).arg("-B").arg(SOURCES.join(script)).env("DATABASE_URL", uri));
+    run(client(INSTALLED.join("venv/bin/python"), uri).arg("-B").arg(SOURCES.join(script)));
 }
 
 /// node-postgres checks the certificate even with `sslmode=require`.
 fn node(platform: &Platform, uri: &str) -> Command {
-    let mut node = Command::new("node");
-    node.env("NODE_PATH", INSTALLED.join("node_modules"))
-        .env("NODE_EXTRA_CA_CERTS", platform.authority())
-        .env("DATABASE_URL", uri);
+    let mut node = client("node", uri);
+    node.env("NODE_PATH", INSTALLED.join("node_modules")).env("NODE_EXTRA_CA_CERTS", platform.authority());
     node
 }
 
 #[test]
-#[ignore = "installs clients from PyPI and npm"]
-fn psycopg_works() {
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn psycopg_prepares_pipelines_copies_and_cancels() {
     on_both("psycopg", |_, uri| python("with_psycopg.py", uri));
 }
 
 #[test]
-#[ignore = "installs clients from PyPI and npm"]
-fn sqlalchemy_and_alembic_work() {
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn alembic_migrates_and_sqlalchemy_keeps_its_settings_and_locks() {
     on_both("sqlalchemy", |_, uri| python("with_sqlalchemy.py", uri));
 }
 
 #[test]
-#[ignore = "installs clients from PyPI and npm"]
-fn node_postgres_works() {
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn django_migrates_iterates_and_runs_its_tests() {
+    on_both("django", |_, uri| python("with_django.py", uri));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn asyncpg_prepares_times_out_and_listens() {
+    on_both("asyncpg", |_, uri| python("with_asyncpg.py", uri));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn node_postgres_keeps_its_named_statements_settings_and_locks() {
     on_both("node-postgres", |platform, uri| drop(run(node(platform, uri).arg(SOURCES.join("with_pg.js")))));
 }
 
 #[test]
-#[ignore = "installs clients from PyPI and npm"]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn postgres_js_pipelines_and_reserves_connections() {
+    on_both("postgres-js", |platform, uri| drop(run(node(platform, uri).arg(SOURCES.join("with_postgres_js.js")))));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn jdbc_prepares_batches_and_fetches_in_parts() {
+    let classes = format!("{}:/usr/share/java/postgresql.jar", INSTALLED.join("classes").display());
+    on_both("jdbc", |_, uri| drop(run(client("java", uri).args(["-cp", &classes, "WithJdbc"]))));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn active_record_migrates_under_its_lock_and_reads_intervals() {
+    // Another Ruby in the PATH would not find Debian's gems.
+    on_both("active-record", |_, uri| drop(run(client("/usr/bin/ruby", uri).arg(SOURCES.join("with_active_record.rb")))));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn lib_pq_executes_its_own_unnamed_statements() {
+    on_both("lib-pq", |_, uri| drop(run(&mut client(INSTALLED.join("with_pq"), uri))));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
 fn neons_serverless_driver_works() {
     let check = |platform: &Platform, uri: &str| drop(run(node(platform, uri).arg(SOURCES.join("with_neon.js"))));
     on_both("neon", |platform, uri| {
@@ -75,7 +120,7 @@ fn neons_serverless_driver_works() {
 }
 
 #[test]
-#[ignore = "installs clients from PyPI and npm"]
+#[ignore = "installs clients from PyPI, npm and Debian"]
 fn prisma_migrates_and_leaves_no_lock_behind() {
     on_both("prisma", |platform, uri| {
         let dir = INSTALLED.join("prisma-project");
