@@ -2,7 +2,7 @@
 
 use super::{Load, branch, follower, number, source, wait_level, wait_state};
 use ironpage_tests::Cluster;
-use ironpage_tests::stock::{Stock, amcheck, dump, must};
+use ironpage_tests::stock::{Stock, amcheck, dump, must, tool};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -40,6 +40,27 @@ fn busy_days(stock: &Stock, day: &str, rounds: usize) {
     }
 }
 
+fn page_lsn(page: &[u8]) -> u64 {
+    let half = |at: usize| u64::from(u32::from_le_bytes(page[at..at + 4].try_into().unwrap()));
+    half(0) << 32 | half(4)
+}
+
+/// Returns whether the WAL has changed only hint bits of a block since `lsn`. With checksums, Postgres logs an image for those. If a
+/// checkpoint is just writing the page, the page keeps its old LSN there (MarkBufferDirtyHint), and gets the new one in redo.
+fn has_only_hints_since(data: &Path, file: &Path, block: usize, lsn: u64) -> bool {
+    let relation = match file.strip_prefix("base") {
+        Ok(rest) => format!("1663/{}", rest.display()),
+        Err(_) => format!("1664/0/{}", file.file_name().unwrap().display()),
+    };
+    let mut waldump = tool("pg_waldump");
+    waldump.arg("--path").arg(data.join("pg_wal")).arg(format!("--start={:X}/{:X}", lsn >> 32, lsn as u32));
+    // It always ends with an error, at the end of the WAL.
+    let output = waldump.args(["--fork=main", "--relation", &relation, "--block", &block.to_string()]).output().unwrap();
+    let records = String::from_utf8_lossy(&output.stdout);
+    let records: Vec<_> = records.lines().filter(|line| line.starts_with("rmgr:")).collect();
+    !records.is_empty() && records.iter().all(|record| record.contains("FPI_FOR_HINT"))
+}
+
 /// Compares every page that both directories have by its LSN and the ends of its parts, which hint bits do not change. Returns
 /// how many pages that were.
 fn compare_pages(ours: &Path, theirs: &Path) -> usize {
@@ -61,8 +82,10 @@ fn compare_pages(ours: &Path, theirs: &Path) -> usize {
             let is_new = |page: &[u8]| page[24..].iter().all(|byte| *byte == 0);
             assert!(rest.chunks(8192).all(is_new), "{}/{name} has {} bytes here", dir.display(), other.len());
             for (block, (one, other)) in one.chunks(8192).zip(other.chunks(8192)).enumerate() {
-                let kept = |page: &[u8]| (page[..8].to_vec(), page[12..20].to_vec());
-                assert_eq!(kept(one), kept(other), "block {block} of {}/{name}", dir.display());
+                let (file, [old, new]) = (dir.join(&name), [one, other].map(page_lsn));
+                assert_eq!(one[12..20], other[12..20], "block {block} of {}", file.display());
+                let is_equal = old == new || old < new && has_only_hints_since(ours, &file, block, old);
+                assert!(is_equal, "block {block} of {} has the LSNs {old:X} and {new:X}", file.display());
                 compared += 1;
             }
         }
@@ -96,6 +119,9 @@ fn assert_equal(what: &str, ours: &str, theirs: &str) {
 
 fn branches_equal(name: &str, initdb: &[&str]) {
     let stock = source(name, initdb);
+    // For has_only_hints_since.
+    stock.sql("alter system set wal_keep_size = '1GB'");
+    stock.sql("select pg_reload_conf()");
     stock.sql("create extension amcheck; create table promised(i bigint)");
     stock.sql("create table kept(i int)");
     stock.sql("insert into kept select generate_series(1, 100)");
