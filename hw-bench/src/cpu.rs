@@ -75,6 +75,15 @@ pub fn of_this_process() -> Duration {
     clock(libc::CLOCK_PROCESS_CPUTIME_ID)
 }
 
+/// CPU time of the children that a process has waited for: fields 16 and 17 of its stat file (proc(5)).
+pub fn of_ended_children(pid: u32) -> Duration {
+    let stat = crate::machine::file(&format!("/proc/{pid}/stat"));
+    let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields).split(' ');
+    let ticks: u64 = fields.skip(13).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
+    // SAFETY: sysconf has no preconditions.
+    Duration::from_secs(ticks) / unsafe { libc::sysconf(libc::_SC_CLK_TCK) } as u32
+}
+
 /// CPU time of another process so far; zero if it has ended.
 pub fn of_process(pid: u32) -> Duration {
     let mut id: libc::clockid_t = 0;
@@ -90,7 +99,7 @@ pub fn of_family(pid: u32) -> Duration {
     of_process(pid) + children(pid).into_iter().map(of_process).sum::<Duration>()
 }
 
-fn children(pid: u32) -> Vec<u32> {
+pub fn children(pid: u32) -> Vec<u32> {
     let lists = threads(pid).into_iter().map(|thread| crate::machine::file(&format!("/proc/{pid}/task/{thread}/children")));
     lists.flat_map(|list| list.split_whitespace().filter_map(|child| child.parse().ok()).collect::<Vec<u32>>()).collect()
 }

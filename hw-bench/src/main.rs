@@ -42,7 +42,8 @@ enum Command {
     Redo(redo::Arguments),
     /// The cost of TLS per page and per commit, beside a cluster without it.
     Tls(tls::Arguments),
-    /// The SQL proxy: a wake-up beside `ironpage endpoint start`, and connections and queries beside a plain TLS forwarder.
+    /// The SQL proxy: a wake-up beside `ironpage endpoint start`, connections and queries beside a plain TLS forwarder, and
+    /// its pool beside PgBouncer.
     Proxy(proxy::Arguments),
     /// What changed between two reports (--save, --json) beyond noise. Exits with 2 if they cannot be compared.
     Compare {

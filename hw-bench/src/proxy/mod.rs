@@ -1,6 +1,9 @@
 //! What the SQL proxy costs: a wake-up beside `ironpage endpoint start`, and connections and queries beside a plain TLS forwarder.
+//! [`throughput`] measures its pool beside PgBouncer.
 
 mod forwarder;
+mod pgbouncer;
+mod throughput;
 
 use crate::cluster::Cluster;
 use crate::command::run as run_program;
@@ -8,21 +11,27 @@ use crate::latency::{self, Samples};
 use crate::plan::{Budget, ensure_fits, in_turn};
 use crate::report::{Better, Cell, Plot, Report, Section};
 use crate::scratch::{self, Scratch};
-use crate::{Options, frame, load::Measured, pgbench, progress};
+use crate::{Options, cpu, frame, load::Measured, machine, pgbench, progress};
 use anyhow::Context;
 use forwarder::Forwarder;
+use pgbouncer::{PgBouncer, Settings};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use throughput::Side;
 
 #[derive(clap::Args, Clone)]
 pub struct Arguments {
     #[command(flatten)]
     options: Options,
     /// The whole measurement ends after about this time.
-    #[arg(long, default_value = "2m", value_parser = frame::parse_time, value_name = "90s|30m|2h")]
+    #[arg(long, default_value = "4m", value_parser = frame::parse_time, value_name = "90s|30m|2h")]
     time: Duration,
+    /// Also measures the pooled address of the build in this directory, such as one that has PgBouncer behind its proxy. Its
+    /// cluster takes the next 100 ports.
+    #[arg(long, value_name = "DIR")]
+    former: Option<PathBuf>,
 }
 
 const PROJECT: &str = "bench";
@@ -31,6 +40,7 @@ const ROUNDS: usize = 5;
 const WAKES_MAX: usize = 30;
 /// The port in the name of the socket of every endpoint that the agent runs.
 const SOCKET_PORT: u16 = 5432;
+const POOL_SIZE: u32 = 20;
 const QUERY: &str = "select 1";
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
@@ -38,6 +48,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
 }
 
 /// A way to reach Postgres.
+#[derive(Clone)]
 struct Way {
     name: &'static str,
     /// The connection string, without the password.
@@ -57,37 +68,124 @@ impl Way {
     }
 }
 
-fn measure(Arguments { options, time }: &Arguments, report: &mut Report) -> anyhow::Result<()> {
+/// A cluster with a control plane and one project.
+struct Service {
+    cluster: Cluster,
+    direct: Way,
+    pooled: Way,
+    role: String,
+    /// The role and the database, as part of a connection string.
+    login: String,
+}
+
+impl Service {
+    fn start(options: &Options) -> anyhow::Result<Service> {
+        progress::step("starting a cluster with a control plane");
+        let cluster = Cluster::up_with(options, &["--control"])?;
+        let created = cluster.ironpage_without_tenant(&["project", "create", PROJECT, "--json"])?;
+        let created: Value = serde_json::from_str(&created).context("reading the new project")?;
+        let field = |name: &str| created["connection"][name].as_str().with_context(|| format!("the new project has no {name}"));
+        let (login, proxy) =
+            (format!("user={} dbname={}", field("role")?, field("database")?), encrypted(&created["connection"]["port"]));
+        let way = |name, option| {
+            anyhow::Ok(Way {
+                name,
+                address: format!("{proxy} options={} {login}", field(option)?),
+                password: field("password")?.into(),
+            })
+        };
+        let (direct, pooled) = (way("proxy", "options")?, way("proxy, pooled", "pooled_options")?);
+        Ok(Service { cluster, direct, pooled, role: field("role")?.into(), login })
+    }
+
+    fn way(&self, name: &'static str, place: &str) -> Way {
+        Way { name, address: format!("{place} {}", self.login), password: self.direct.password.clone() }
+    }
+
+    /// A forwarder cannot wake the endpoint, so that must not go to sleep. Nor may its size change between two runs.
+    fn prepare_for_load(&self, options: &Options) -> anyhow::Result<()> {
+        let (cpus, size) = (cpu::allowed().len().to_string(), POOL_SIZE.to_string());
+        let settings = ["--suspend-after", "never", "--min-cpu", &cpus, "--pool-size", &size];
+        self.cluster.ironpage_without_tenant(&[&["--project", PROJECT, "endpoint", "set", "main"][..], &settings].concat())?;
+        run_program(self.direct.client(options, "pgbench").args(["-i", "-q", &self.direct.address])).map(drop)
+    }
+
+    /// Earlier releases have a PgBouncer among the agent's children.
+    fn pooled_side(&self, options: &Options, name: &'static str) -> anyhow::Result<Side> {
+        let (proxy, agent) = (self.cluster.pid("proxy")?, self.cluster.pid("agent")?);
+        let is_pgbouncer = |pid: &u32| machine::file(&format!("/proc/{pid}/comm")).trim() == "pgbouncer";
+        let in_front = Box::new(move || cpu::children(agent).into_iter().filter(is_pgbouncer).chain([proxy]).collect());
+        Ok(Side {
+            way: Way { name, ..self.pooled.clone() },
+            in_front,
+            postmaster: postmaster(options, &self.direct)?.0,
+            can_prepare: true,
+        })
+    }
+}
+
+fn encrypted(port: &dyn std::fmt::Display) -> String {
+    format!("host=127.0.0.1 port={port} sslmode=require gssencmode=disable")
+}
+
+fn measure(Arguments { options, time, former }: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     let _scratch = Scratch::create(&options.dir)?;
     ensure_fits(&options.dir, DATA_BYTES)?;
     progress::begin(*time + Duration::from_secs(10), &scratch::promise(options.dir.display()));
+    let service = Service::start(options)?;
+    report.sections.push(wakes(options, &service.cluster, [&service.direct, &service.pooled], Budget::of(*time / 6))?);
 
-    progress::step("starting a cluster with a control plane");
-    let cluster = Cluster::up_with(options, &["--control"])?;
-    let created = cluster.ironpage_without_tenant(&["project", "create", PROJECT, "--json"])?;
-    let created: Value = serde_json::from_str(&created).context("reading the new project")?;
-    let field = |name: &str| created["connection"][name].as_str().with_context(|| format!("the new project has no {name}"));
-    let (login, password) = (format!("user={} dbname={}", field("role")?, field("database")?), field("password")?);
-    let way = |name, place: String| Way { name, address: format!("{place} {login}"), password: password.into() };
-    let encrypted = |port: &dyn std::fmt::Display| format!("host=127.0.0.1 port={port} sslmode=require gssencmode=disable");
-    let proxy = encrypted(&created["connection"]["port"]);
-    let direct = way("proxy", format!("{proxy} options={}", field("options")?));
-    let pooled = way("proxy, pooled", format!("{proxy} options={}", field("pooled_options")?));
-
-    report.sections.push(wakes(options, &cluster, [&direct, &pooled], Budget::of(*time / 3))?);
-
-    // The forwarder cannot wake the endpoint, so that must not go to sleep.
-    cluster.ironpage_without_tenant(&["--project", PROJECT, "endpoint", "set", "main", "--suspend-after", "never"])?;
-    let sockets = socket_dir(options, &direct)?;
-    let socket = sockets.join(format!(".s.PGSQL.{SOCKET_PORT}"));
-    let forwarder = Forwarder::start(&cluster.data_dir("proxy")?.join("server.pem"), socket)?;
-    let raw = way("unix socket, no TLS", format!("host='{}' port={SOCKET_PORT}", sockets.display()));
-    let ways = [raw, way("TLS forwarder", encrypted(&forwarder.port)), direct, pooled];
-    let seconds = (time.as_secs() * 2 / 3 / (2 * ROUNDS * ways.len()) as u64).clamp(1, options.seconds.max(1));
-    report.set("seconds", seconds);
-    report.sections.extend(latencies(&Options { seconds, ..options.clone() }, ways)?);
+    service.prepare_for_load(options)?;
+    let (_, sockets) = postmaster(options, &service.direct)?;
+    let identity = service.cluster.data_dir("proxy")?.join("server.pem");
+    let forwarder = Forwarder::start(&identity, sockets.join(format!(".s.PGSQL.{SOCKET_PORT}")))?;
+    let ways = [
+        service.way("unix socket, no TLS", &format!("host='{}' port={SOCKET_PORT}", sockets.display())),
+        service.way("TLS forwarder", &encrypted(&forwarder.port)),
+        service.direct.clone(),
+        service.pooled.clone(),
+    ];
+    let with_runs = |time: Duration, runs: usize| Options {
+        seconds: (time.as_secs() / runs as u64).clamp(1, options.seconds.max(1)),
+        ..options.clone()
+    };
+    let short = with_runs(*time / 3, 2 * ROUNDS * ways.len());
+    report.set("seconds", short.seconds);
+    report.sections.extend(latencies(&short, ways)?);
     report.note("The forwarder uses the proxy's runtime, TLS library and certificate. It only copies bytes, and Postgres checks the password.");
+
+    let mut sides = vec![service.pooled_side(options, service.pooled.name)?];
+    let settings = Settings {
+        postgres: (&sockets, SOCKET_PORT),
+        role: &service.role,
+        password: &service.direct.password,
+        pool_size: POOL_SIZE,
+    };
+    let bouncer =
+        pgbouncer::program().map(|program| PgBouncer::start(&program, &options.dir.join("pgbouncer"), &settings)).transpose()?;
+    let before_bouncer = bouncer.as_ref().map(|bouncer| Forwarder::start(&identity, bouncer.socket.clone())).transpose()?;
+    match bouncer.as_ref().map(PgBouncer::pid).zip(before_bouncer.as_ref()) {
+        Some((pid, forwarder)) => sides.push(Side {
+            way: service.way("TLS forwarder and PgBouncer", &encrypted(&forwarder.port)),
+            in_front: Box::new(move || vec![std::process::id(), pid]),
+            postmaster: sides[0].postmaster,
+            can_prepare: false,
+        }),
+        None => report.note("PgBouncer is not installed, so the pool is not compared with it."),
+    }
+    let former = former.as_ref().map(|dir| start_former(options, dir)).transpose()?;
+    sides.extend(former.as_ref().map(|former| former.pooled_side(options, "former proxy, pooled")).transpose()?);
+    let runs = throughput::MODES.len() * throughput::ROUNDS * sides.len();
+    report.sections.extend(throughput::sections(&with_runs(*time * 2 / 5, runs), &sides)?);
     Ok(())
+}
+
+fn start_former(options: &Options, bin_dir: &Path) -> anyhow::Result<Service> {
+    let dir = options.dir.join("former");
+    let options = Options { bin_dir: bin_dir.into(), dir, port_base: options.port_base.saturating_add(100), ..options.clone() };
+    let service = Service::start(&options)?;
+    service.prepare_for_load(&options)?;
+    Ok(service)
 }
 
 /// The endpoint that is started by hand belongs to the cluster's own tenant, on the same storage.
@@ -120,12 +218,13 @@ fn wakes(options: &Options, cluster: &Cluster, ways: [&Way; 2], budget: Budget) 
     Ok(section)
 }
 
-/// The fifth line of postmaster.pid names it (Postgres's pidfile.h).
-fn socket_dir(options: &Options, way: &Way) -> anyhow::Result<PathBuf> {
+/// Its process id, and the directory of its socket: the first and the fifth line of postmaster.pid (Postgres's pidfile.h).
+fn postmaster(options: &Options, way: &Way) -> anyhow::Result<(u32, PathBuf)> {
     let checkpointer = way.sql(options, "select min(pid) from pg_stat_activity where datname is null")?;
     let path = format!("/proc/{checkpointer}/cwd/postmaster.pid");
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
-    text.lines().nth(4).map(PathBuf::from).with_context(|| format!("{path} names no socket"))
+    let pid = text.lines().next().and_then(|line| line.parse().ok());
+    pid.zip(text.lines().nth(4).map(PathBuf::from)).with_context(|| format!("{path} names no process or no socket"))
 }
 
 /// The second way is the one that the others are compared with.
