@@ -195,10 +195,6 @@ extern void ironpage_settings_describe_parser(StringInfo to);
  */
 extern int	ironpage_settings_push_parser(const StringInfoData *described);
 
-/* Both leave out the SET clauses of running functions. The first has the session's role and the parser's settings. */
-extern void ironpage_settings_describe_caller(StringInfo to);
-extern void ironpage_settings_describe_custom(StringInfo to);
-
 /* ---- pool_statements.c ---- */
 
 extern void ironpage_statements_install(void);
@@ -241,7 +237,7 @@ extern int	ironpage_rs_digest(const char *bytes, size_t length, uint8 *digest);
 extern void ironpage_caches_install(void);
 extern void ironpage_caches_switch(void);
 
-/* Call this before a cached plan is made or used. */
+/* Call this before the plan of a prepared statement is made or used. */
 extern void ironpage_caches_check(void);
 extern void ironpage_caches_note_settings(void);
 
@@ -304,7 +300,7 @@ extern bool ironpage_may_connect(Oid database, Oid role);
 extern void ironpage_skip_login_triggers(void);
 extern void ironpage_run_login_triggers(void);
 
-/* Has each function in PL/pgSQL compiled again at its next call. */
+/* Has each function in PL/pgSQL, and from 18 on in SQL, compiled again at its next call. */
 extern void ironpage_invalidate_compiled_functions(void);
 
 /* Call this after changing the fields of a column. */

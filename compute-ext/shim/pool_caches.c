@@ -1,8 +1,9 @@
 /*
- * pool_caches.c: keeps a session from using plans and compiled functions that were made under another session's settings.
+ * pool_caches.c: keeps a session from using a compiled function or a plan that it would not have made itself.
  *
- * Postgres does not compile a function again when a setting changes. So a literal in its body keeps the time zone of its first
- * call, and a variable's type keeps the search_path. On a direct connection, that first call is the client's own.
+ * Postgres compiles a function at its first call, and then keeps the types of its variables, its literals such as 'now', and
+ * the functions that it calls, whatever changes. So each switch discards all compiled functions. The plans of prepared
+ * statements stay, unless they were made under other settings, or may contain the body or the result of a function.
  */
 #include "pool.h"
 
@@ -11,45 +12,45 @@
 #include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
 #include "fmgr.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
 #include "utils/syscache.h"
 
 static needs_fmgr_hook_type previous_needs_fmgr;
 static fmgr_hook_type previous_fmgr;
 
-/* The settings at the last use of the caches. Both are empty after a flush. */
+/* The settings at the last use of a plan. Both are empty after a flush. */
 static StringInfoData session_settings;
 static StringInfoData present_settings;
 static StringInfoData now;
 
 static bool may_differ = true;	/* the session's settings may no longer be session_settings */
-static bool is_inherited;		/* the caches have work of an earlier session */
-static bool is_mixed;			/* they have work that was done under other settings than the above */
-
-/*
- * Custom settings only reach a plan through a function that reads one and claims to be immutable, which is a known shortcut for
- * row security. Many applications give each client another value, so they only count once a function like that may exist.
- */
-static bool custom_settings_count;
+static bool is_inherited;		/* there are plans of an earlier session */
+static bool is_private;			/* there are plans that no other session may use, even with the above settings */
 
 static void
 flush(void)
 {
 	ironpage_statements_keep_meaning();
 	ResetPlanCache();
-	ironpage_invalidate_compiled_functions();
 	resetStringInfo(&session_settings);
 	resetStringInfo(&present_settings);
-	is_inherited = is_mixed = false;
+	is_inherited = is_private = false;
 	may_differ = true;
 }
 
-/* These settings are compared at each use, because SET LOCAL may change them. */
+static bool
+has_plans(void)
+{
+	return present_settings.len > 0;
+}
+
+/* These are compared at each use, because SET LOCAL may change them. */
 static void
 describe_present(StringInfo to)
 {
-	ironpage_settings_describe_caller(to);
-	if (custom_settings_count)
-		ironpage_settings_describe_custom(to);
+	pq_sendint32(to, GetOuterUserId());
+	ironpage_settings_describe_parser(to);
 }
 
 static bool
@@ -66,7 +67,7 @@ ironpage_caches_check(void)
 	if (differs(&present_settings, describe_present) || (may_differ && differs(&session_settings, ironpage_settings_describe_session)))
 	{
 		ironpage_caches_claim();
-		is_mixed |= present_settings.len > 0;
+		is_private |= has_plans();
 		resetStringInfo(&present_settings);
 		resetStringInfo(&session_settings);
 		describe_present(&present_settings);
@@ -91,33 +92,39 @@ ironpage_caches_note_settings(void)
 void
 ironpage_caches_switch(void)
 {
-	if (is_mixed)
+	ironpage_invalidate_compiled_functions();
+	if (is_private)
 		flush();
-	is_inherited = present_settings.len > 0;
+	is_inherited = has_plans();
 	may_differ = true;
 }
 
+/*
+ * The planner inlines functions in SQL, and runs immutable ones (simplify_function, optimizer/util/clauses.c). Many claim to be
+ * immutable and read a table or a custom setting, which is a known shortcut for row security.
+ */
 static void
-before_function(Oid function)
+note_function(Oid function)
 {
-	HeapTuple	row = custom_settings_count ? NULL : SearchSysCache1(PROCOID, ObjectIdGetDatum(function));
+	HeapTuple	row;
+	Form_pg_proc fields;
 
-	if (HeapTupleIsValid(row))
-	{
-		Form_pg_proc fields = (Form_pg_proc) GETSTRUCT(row);
-
-		custom_settings_count = fields->provolatile == PROVOLATILE_IMMUTABLE && fields->prolang != ClanguageId &&
-			fields->prolang != INTERNALlanguageId && function >= FirstNormalObjectId;
-		ReleaseSysCache(row);
-	}
-	ironpage_caches_check();
+	if (is_private || !has_plans() || function < FirstNormalObjectId)
+		return;
+	row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function));
+	if (!HeapTupleIsValid(row))
+		return;
+	fields = (Form_pg_proc) GETSTRUCT(row);
+	is_private = fields->prolang == SQLlanguageId ||
+		(fields->provolatile == PROVOLATILE_IMMUTABLE && fields->prolang != ClanguageId && fields->prolang != INTERNALlanguageId);
+	ReleaseSysCache(row);
 }
 
-/* Postgres asks this when it looks up or inlines a function that is not built in, also for a trigger (utils/fmgr/fmgr.c). */
+/* Postgres asks this when it looks up or inlines a function that is not built in (utils/fmgr/fmgr.c). */
 static bool
 needs_fmgr(Oid function)
 {
-	before_function(function);
+	note_function(function);
 	return previous_needs_fmgr != NULL && previous_needs_fmgr(function);
 }
 
@@ -126,7 +133,7 @@ static void
 around_call(FmgrHookEventType event, FmgrInfo *function, Datum *state)
 {
 	if (event == FHET_START)
-		before_function(function->fn_oid);
+		note_function(function->fn_oid);
 	if (previous_fmgr)
 		previous_fmgr(event, function, state);
 }

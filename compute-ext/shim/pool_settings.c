@@ -40,8 +40,7 @@ typedef struct Record
 typedef enum Which
 {
 	PRESENT_VALUE,
-	RESET_VALUE,
-	CALLERS_VALUE				/* the present one without the SET clauses of running functions */
+	RESET_VALUE
 } Which;
 
 typedef struct Variables
@@ -131,28 +130,23 @@ update_lists(void)
 static const char *
 text_of(Variable *variable, Which which)
 {
-#define VALUE(type, member) \
-	(saved != NULL ? saved->prior.val.member : \
-	 which == RESET_VALUE ? ((struct type *) variable)->reset_val : *((struct type *) variable)->variable)
+#define VALUE(type) (which == RESET_VALUE ? ((struct type *) variable)->reset_val : *((struct type *) variable)->variable)
 	static char number[32];
-	GucStack   *saved = NULL;
 
-	for (GucStack *stack = variable->stack; which == CALLERS_VALUE && stack != NULL && stack->state == GUC_SAVE; stack = stack->prev)
-		saved = stack;
 	switch (variable->vartype)
 	{
 		case PGC_BOOL:
-			return VALUE(config_bool, boolval) ? "on" : "off";
+			return VALUE(config_bool) ? "on" : "off";
 		case PGC_INT:
-			pg_ltoa(VALUE(config_int, intval), number);
+			pg_ltoa(VALUE(config_int), number);
 			return number;
 		case PGC_REAL:
-			snprintf(number, sizeof(number), "%.17g", VALUE(config_real, realval));
+			snprintf(number, sizeof(number), "%.17g", VALUE(config_real));
 			return number;
 		case PGC_ENUM:
-			return config_enum_lookup_by_value((struct config_enum *) variable, VALUE(config_enum, enumval));
+			return config_enum_lookup_by_value((struct config_enum *) variable, VALUE(config_enum));
 		case PGC_STRING:
-			return VALUE(config_string, stringval);
+			return VALUE(config_string);
 	}
 	elog(FATAL, "setting \"%s\" has an unknown type", variable->name);
 #undef VALUE
@@ -543,29 +537,6 @@ ironpage_settings_describe_parser(StringInfo to)
 {
 	for (int i = 0; i < lengthof(parser_variables); i++)
 		ironpage_append_string(to, text_of(parser_variables[i], PRESENT_VALUE));
-}
-
-void
-ironpage_settings_describe_caller(StringInfo to)
-{
-	pq_sendint32(to, GetOuterUserId());
-	for (int i = 0; i < lengthof(parser_variables); i++)
-		ironpage_append_string(to, text_of(parser_variables[i], CALLERS_VALUE));
-}
-
-void
-ironpage_settings_describe_custom(StringInfo to)
-{
-	ListCell   *cell;
-
-	update_lists();
-	foreach(cell, placeholders)
-	{
-		const char *value = text_of(ironpage_find_variable(lfirst(cell)), CALLERS_VALUE);
-
-		ironpage_append_string(to, lfirst(cell));
-		ironpage_append_string(to, value != NULL ? value : "");
-	}
 }
 
 int

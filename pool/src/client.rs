@@ -209,13 +209,13 @@ impl<C: Connect> Client<C> {
         let mut turn = Turn::Last;
         loop {
             if Instant::now() >= deadline {
-                return Err(no_backend_in_time());
+                return Err(search.timeout());
             }
             let (mut lease, grant) = match search.failed.take() {
                 Some((lease, backend)) => (lease, Grant::Replace(backend)),
                 None => {
                     let granted = timeout_at(deadline, self.member.wait(self.session.stamp, turn)).await;
-                    granted.map_err(|_| no_backend_in_time())?.ok_or_else(|| self.all_pinned())?
+                    granted.map_err(|_| search.timeout())?.ok_or_else(|| self.all_pinned())?
                 }
             };
             match grant {
@@ -246,7 +246,7 @@ impl<C: Connect> Client<C> {
             if !(can_wait || may_make_room && self.member.pool.close_longest_idle().await) {
                 return Err(self.explain(failure, search.purpose));
             }
-            turn = Turn::First;
+            (turn, search.refusal) = (Turn::First, Some(self.explain(failure, search.purpose)));
         }
     }
 
@@ -297,11 +297,22 @@ struct Search {
     has_made_room: bool,
     /// The next backend takes the place of this one.
     failed: Option<Loan>,
+    /// Why the last new backend was refused.
+    refusal: Option<Failure>,
 }
 
 impl Search {
     fn new(purpose: Purpose) -> Search {
-        Search { purpose, deadline: None, pause: Duration::ZERO, has_made_room: false, failed: None }
+        Search { purpose, deadline: None, pause: Duration::ZERO, has_made_room: false, failed: None, refusal: None }
+    }
+
+    fn timeout(&self) -> Failure {
+        let problem = format!("the pool had no backend for this client for {} s", PATIENCE.as_secs());
+        let rest = match &self.refusal {
+            Some(refusal) => format!(", and could open no further one: {refusal}"),
+            None => "; see `ironpage endpoint list` for its pinned sessions, end long transactions, or raise pool_size or max_connections".into(),
+        };
+        Failure::new(state::TOO_MANY_CONNECTIONS, problem + &rest)
     }
 }
 
@@ -342,12 +353,6 @@ fn last_error(mut messages: &[u8]) -> Option<Failure> {
         error = if *tag == b'E' { Some(Failure::Relayed(body.to_vec())) } else { error };
     }
     error
-}
-
-fn no_backend_in_time() -> Failure {
-    let problem = format!("the pool had no backend for this client for {} s", PATIENCE.as_secs());
-    let fix = "see `ironpage endpoint list` for its state and its pinned sessions, end long transactions, or raise pool_size";
-    Failure::new(state::TOO_MANY_CONNECTIONS, format!("{problem}; {fix}"))
 }
 
 fn violation() -> Failure {

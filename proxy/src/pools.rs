@@ -20,6 +20,8 @@ const BUSY_PERIOD: Duration = Duration::from_millis(250);
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// An unchanged description is repeated after this many periods.
 const REPEAT_AFTER: u32 = 4;
+/// The pool leaves the last direct places alone, so that an administrator can log in and end what has filled it.
+const SPARE_ONE_PLACE_IN: u32 = 20;
 const AGENT_TIME: Duration = Duration::from_secs(5);
 
 pub struct Pools {
@@ -55,8 +57,10 @@ pub fn open(proxy: &'static Proxy, id: &EndpointId, limits: PoolLimits) -> Arc<E
     let make = || {
         let connections_max = Arc::new(AtomicU32::new(limits.connections_max));
         let (limit, endpoint) = (connections_max.clone(), id.clone());
-        let ask_for_permit =
-            move || Some(Box::new(proxy.places.take(&endpoint, Purpose::Direct, limit.load(Relaxed))?) as Permit);
+        let ask_for_permit = move || {
+            let limit = limit.load(Relaxed);
+            Some(Box::new(proxy.places.take(&endpoint, Purpose::Direct, limit - limit / SPARE_ONE_PLACE_IN)?) as Permit)
+        };
         let pool = Pool::new(limits_of(limits), proxy.pools.memory.part(ENDPOINT_BYTES), ask_for_permit);
         let made = Arc::new(EndpointPool { pool, connections_max });
         tokio::spawn(run(proxy, id.clone(), made.clone()));

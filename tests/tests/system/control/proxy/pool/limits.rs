@@ -170,6 +170,27 @@ fn two_thousand_clients_with_statements_and_settings_share_twenty_backends_in_bo
 }
 
 #[test]
+fn pinned_sessions_leave_a_twentieth_of_the_connections_to_direct_clients() {
+    let (platform, project) = branch("spare-places", json!({ "pool_size": 1, "max_connections": 20 }));
+    let address = Address::pooled(platform, &project);
+    let mut listeners: [_; 20] = clients(&address);
+    listeners.iter_mut().for_each(|client| client.run("listen a"));
+    assert_refused(platform, &project.pooled_uri, "all 20 backends of its pool are pinned");
+    assert_eq!(platform.sql(&project.uri, "select 1"), "1");
+}
+
+#[test]
+fn a_client_that_has_waited_in_vain_learns_of_the_limit_of_its_role() {
+    let (platform, project) = branch("role-limit", json!({}));
+    let guest = new_role(platform, &project, "guest");
+    platform.sql(&project.uri, "alter role guest connection limit 1");
+    let mut first = Address::pooled(platform, &guest).connect();
+    first.run("begin");
+    let uri = format!("{}&connect_timeout=150", guest.pooled_uri);
+    assert_refused(platform, &uri, "could open no further one: too many connections for role");
+}
+
+#[test]
 fn a_login_over_the_limit_of_its_database_leaves_the_other_backends_alone() {
     let (platform, project) = branch("own-limit", json!({}));
     let address = Address::pooled(platform, &project);

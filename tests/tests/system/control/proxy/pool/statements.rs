@@ -137,6 +137,30 @@ fn functions_with_own_rights_or_settings_and_their_triggers_are_compiled_for_the
 }
 
 #[test]
+fn a_function_is_not_as_it_was_when_another_client_called_it() {
+    let schema = "create table t (price numeric(10, 0)); insert into t values (1);
+        create function overloaded(numeric) returns text stable language plpgsql as $$ begin return 'old'; end $$;
+        create function lie() returns int immutable language plpgsql as $$ begin return (select price from t); end $$;
+        create function inlined() returns bool stable language sql as $$ select 'now'::timestamptz = now() $$;
+        create function compiled() returns text language plpgsql as $$ declare price t.price%type := 1.55;
+            begin return concat_ws(' ', price, 'now'::timestamptz = now(), lie(), overloaded(1)); end $$";
+    on_both("stale-functions", schema, |address| {
+        for (function, expected) in [("compiled", ["2 t 1 old", "1.55 t 2 new"]), ("lie", ["1", "2"]), ("inlined", ["t", "t"])] {
+            let mut crowd: [_; 2] = clients(address);
+            crowd[0].run(
+                "drop function if exists overloaded(int); alter table t alter price type numeric(10, 0); update t set price = 1",
+            );
+            crowd.iter_mut().for_each(|client| client.prepare("s", &format!("select {function}()")));
+            let [mut first, mut second] = crowd;
+            let before = first.call("s", &[]);
+            first.run("alter table t alter price type numeric(10, 2); update t set price = 2");
+            first.run("create function overloaded(int) returns text stable language plpgsql as $$ begin return 'new'; end $$");
+            assert_eq!([before, second.call("s", &[])], expected);
+        }
+    });
+}
+
+#[test]
 fn a_plan_that_has_a_local_custom_setting_in_it_reaches_no_other_tenant() {
     let schema = "create function tenant() returns text immutable language sql as $$ select current_setting('app.tenant') $$";
     on_both("tenants", schema, |address| {
