@@ -250,13 +250,21 @@ impl<C: Connect> Client<C> {
         }
     }
 
+    /// A client that has logged in does not expect the errors of a login.
     fn explain(&self, failure: Failure, purpose: Purpose) -> Failure {
-        if purpose == Purpose::Login || failure.state() != state::INVALID_PASSWORD {
-            return failure;
-        }
         let role = &self.member.login.role;
-        let text = format!("the password of role {role:?} has changed or expired since this client logged in; connect again");
-        Failure::new(state::INVALID_PASSWORD, text)
+        match (purpose, failure.state()) {
+            (Purpose::Request, state::INVALID_PASSWORD) => {
+                let text =
+                    format!("the password of role {role:?} has changed or expired since this client logged in; connect again");
+                Failure::new(state::INVALID_PASSWORD, text)
+            }
+            // Drivers know this state for a lost connection, and DROP DATABASE ... WITH (FORCE) sends it to direct clients.
+            (Purpose::Request, state::NO_SUCH_DATABASE) => {
+                Failure::new(state::SHUTDOWN, format!("terminating connection: {failure}"))
+            }
+            _ => failure,
+        }
     }
 
     fn all_pinned(&self) -> Failure {

@@ -14,6 +14,7 @@ pub mod state {
     pub const NOT_AUTHORIZED: &str = "28000";
     pub const INVALID_PASSWORD: &str = "28P01";
     pub const TRANSACTION_ENDED: &str = "2D000";
+    pub const NO_SUCH_DATABASE: &str = "3D000";
     pub const UNDEFINED_OBJECT: &str = "42704";
     pub const OUT_OF_MEMORY: &str = "53200";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";

@@ -32,10 +32,12 @@ fn a_client_of_a_dropped_database_does_not_go_on_in_a_new_one_of_that_name() {
     for address in Address::both(platform, &project) {
         let mut owner = address.connect();
         owner.run("create database shop");
-        let [mut idle, mut busy] = [(); 2].map(|()| address.try_connect("database|shop|", "").unwrap());
+        let [mut early, mut idle, mut busy] = [(); 3].map(|()| address.try_connect("database|shop|", "").unwrap());
         busy.run("begin");
-        ["drop database shop with (force)", "create database shop"].iter().for_each(|sql| owner.run(sql));
-        for answer in [idle.ask("select 1"), busy.ask("select 1")] {
+        owner.run("drop database shop with (force)");
+        let without_database = early.ask("select 1");
+        owner.run("create database shop");
+        for answer in [without_database, idle.ask("select 1"), busy.ask("select 1")] {
             assert!(answer.starts_with("57P01: terminating connection") && answer.ends_with("(closed)"), "{answer}");
         }
         owner.run("drop database shop");
