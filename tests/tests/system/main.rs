@@ -1,5 +1,5 @@
 //! Whole-system tests. Tests of refusals and names take a `Tenant` in a shared cluster, unless they stop daemons or need tenant
-//! main. All others make their own `Cluster`. `./dev test` runs two at a time. The tests in its list `alone` run by themselves,
+//! main. All others make their own `Cluster`. `./dev test` runs three at a time. The tests in its list `alone` run by themselves,
 //! because they measure something, or give the system only seconds for it.
 //!
 //! `IRONPAGE_SOAK=1` gives the long form: more rounds, more time. `IRONPAGE_TEST_CORES=N` runs every daemon on N cores, with
