@@ -334,6 +334,8 @@ ironpage_statements_before(char type, const char *name)
 	PreparedStatement *slot;
 
 	is_parsing_unnamed = type == 'P' && name != NULL && name[0] == '\0';
+	if (is_use && (name == NULL || name[0] != '\0'))
+		ironpage_caches_check();
 	if (name == NULL || needs_conversion(name))
 	{
 		ironpage_statements_restore_all();
@@ -342,8 +344,6 @@ ironpage_statements_before(char type, const char *name)
 	}
 	else if (name[0] != '\0')
 	{
-		if (is_use)
-			ironpage_caches_check();
 		slot = restore_named(name);
 		if (slot != NULL && is_use && slot->plansource->raw_parse_tree != NULL)
 			ironpage_statements_before_command(slot->plansource->raw_parse_tree->stmt);

@@ -176,6 +176,19 @@ fn a_plan_that_has_a_local_custom_setting_in_it_reaches_no_other_tenant() {
 }
 
 #[test]
+fn a_plan_reaches_no_other_tenant_if_the_name_of_its_statement_is_in_another_encoding() {
+    let schema = "create function tenant() returns text immutable language sql as $$ select current_setting('app.tenant') $$";
+    on_both("encoded-names", schema, |address| {
+        let mut tenants: [_; 2] = clients(address);
+        for (client, name) in tenants.iter_mut().zip(["a", "b"]) {
+            client.run(&format!("set client_encoding = latin1; set app.tenant = {name}"));
+            client.prepare("é", "select tenant()");
+        }
+        assert_eq!(tenants.each_mut().map(|client| client.call("é", &[])), ["a", "b"]);
+    });
+}
+
+#[test]
 fn a_statement_of_prepare_keeps_its_meaning_on_a_backend_that_others_have_used() {
     on_both("sql-prepare", "", |address| {
         let [mut earlier, mut later] = clients(address);
