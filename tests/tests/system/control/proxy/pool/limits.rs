@@ -184,7 +184,7 @@ fn a_client_that_has_waited_in_vain_learns_of_the_limit_of_its_role() {
     let (platform, project) = branch("role-limit", json!({}));
     let guest = new_role(platform, &project, "guest");
     platform.sql(&project.uri, "alter role guest connection limit 1");
-    let mut first = Address::pooled(platform, &guest).connect();
+    let mut first = Address::pooled(platform, &project).try_connect("user|guest|", "").unwrap();
     first.run("begin");
     let uri = format!("{}&connect_timeout=150", guest.pooled_uri);
     assert_refused(platform, &uri, "could open no further one: too many connections for role");
