@@ -63,7 +63,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     names::check_role(&role)?;
     names::check_database(&database)?;
     let major = new.postgres_version.map(|number| number.to_string().parse::<Major>());
-    major.transpose().map_err(|error| Error::bad_request(error.to_string()))?;
+    major.transpose().map_err(|error| Error::invalid(error.to_string()))?;
     let superuser = roles::may_be_superuser(call, new.superuser)?;
     if new.protected == Some(true) {
         call.scope.require(MemberRole::Admin, "protect a project")?;

@@ -159,4 +159,7 @@ fn a_version_of_postgres_that_is_not_installed_is_the_clients_mistake() {
         );
         assert!(status == 422 && answer.to_string().contains(&format!("postgresql-{major}")), "{status} {answer}");
     }
+    let (status, answer) =
+        Platform::shared().call("POST", "/v1/projects", &json!({ "name": "api-version", "postgres_version": 9 }));
+    assert!(status == 422 && answer.to_string().contains("is not supported"), "{status} {answer}");
 }
