@@ -127,6 +127,30 @@ apply_parameters(StringInfo parameters)
 		SetConfigOption(list_nth(others, i), list_nth(others, i + 1), context, PGC_S_CLIENT);
 }
 
+/*
+ * A library of an earlier session may refuse a value that a new backend would take as a placeholder. So only a backend's first
+ * login fails for its parameters. Returns false if the backend must end.
+ */
+static bool
+try_parameters(StringInfo parameters)
+{
+	MemoryContext context = CurrentMemoryContext;
+	volatile bool are_applied = true;
+
+	PG_TRY();
+	{
+		apply_parameters(parameters);
+	}
+	PG_CATCH();
+	{
+		MemoryContextSwitchTo(context);
+		FlushErrorState();
+		are_applied = false;
+	}
+	PG_END_TRY();
+	return are_applied;
+}
+
 /* Applies ALTER ROLE ... SET and ALTER DATABASE ... SET, like process_settings. */
 static void
 apply_stored_settings(void)
@@ -193,7 +217,10 @@ ironpage_login(StringInfo parameters, bool is_first)
 		pq_putmessage('N', warning.data, warning.len);
 	SetCurrentStatementStartTimestamp();
 	ironpage_begin_own_transaction();
-	apply_parameters(parameters);
+	if (is_first)
+		apply_parameters(parameters);
+	else if (!try_parameters(parameters))
+		return false;
 	apply_stored_settings();
 	has_right_libraries = is_first || strcmp(preloaded, libraries_to_preload()) == 0;
 	if (has_right_libraries && is_first)

@@ -312,6 +312,9 @@ needs_transaction(const Record *record, const Variable *variable)
 /*
  * This backend may have loaded the library of a placeholder, and the library may refuse the value. Postgres would then drop the
  * value with a warning too (define_custom_variable).
+ *
+ * Postgres has cut a name to 63 bytes before its check hook ran, and must not cut it again: since version 16, the hook of
+ * application_name turns each byte beyond ASCII into four (pg_clean_ascii, common/string.c).
  */
 static void
 set(const Record *record)
@@ -319,12 +322,17 @@ set(const Record *record)
 	ErrorContextCallback callback = {error_context_stack, explain_failure, (void *) record->name};
 	Variable   *variable = ironpage_find_variable(record->name);
 	bool		in_transaction = needs_transaction(record, variable);
+	bool		is_name = variable != NULL && (variable->flags & GUC_IS_NAME) != 0;
 
 	error_context_stack = &callback;
 	if (in_transaction)
 		ironpage_begin_own_transaction();
+	if (is_name)
+		variable->flags &= ~GUC_IS_NAME;
 	(void) set_config_option_ext(record->name, record->value, record->context, record->source, record->role, GUC_ACTION_SET,
 								 true, record->is_placeholder ? WARNING : ERROR, true);
+	if (is_name)
+		variable->flags |= GUC_IS_NAME;
 	if (OidIsValid(record->named_role) && role_named_by(variable) != record->named_role)
 		ereport(ERROR, (errcode(ERRCODE_INVALID_PARAMETER_VALUE), errmsg("role \"%s\" is now another role", record->value)));
 	if (in_transaction)

@@ -24,6 +24,15 @@ fn startup_parameters_are_read_as_postgres_reads_them() {
 }
 
 #[test]
+fn a_library_that_another_client_has_loaded_refuses_no_login() {
+    on_both("loaded", "create extension pg_trgm", |address| {
+        assert_eq!(address.connect().ask("select show_limit()"), "0.3");
+        assert_eq!(address.try_connect("", "-c pg_trgm.similarity_threshold=7").unwrap().ask("select show_limit()"), "0.3");
+        assert!(address.try_connect("work_mem|much|", "").err().unwrap().contains("|C22023|"));
+    });
+}
+
+#[test]
 fn new_defaults_of_a_role_reach_new_sessions_and_no_old_ones() {
     on_both("defaults", "alter role app reset all; alter role app set work_mem = '11MB'", |address| {
         let show = "reset all; select current_setting('work_mem'), current_setting('search_path'), current_setting('a.b', true)";

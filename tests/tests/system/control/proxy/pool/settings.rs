@@ -28,6 +28,18 @@ fn settings_follow_their_session_and_reach_no_other() {
 }
 
 #[test]
+fn a_long_application_name_beyond_ascii_moves_unchanged() {
+    on_both("long-name", "", |address| {
+        let mut at_login = address.try_connect("application_name|Учёт заказов и складов|", "").unwrap();
+        let mut later = address.connect();
+        let name = later.ask("select set_config('application_name', 'Учёт заказов и складов', false)");
+        replace_backends(address);
+        assert_eq!([&mut at_login, &mut later].map(|client| client.ask("show application_name")), [name.as_str(); 2]);
+        assert_eq!(later.ask("select length(set_config('application_name', repeat('n', 99), false))"), "63");
+    });
+}
+
+#[test]
 fn custom_settings_of_many_sessions_leave_nothing_in_a_backend() {
     let (platform, project) = branch("custom", json!({ "pool_size": 1 }));
     let [mut tenant, mut other] = clients(&Address::pooled(platform, &project));
