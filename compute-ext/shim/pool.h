@@ -232,6 +232,12 @@ extern bool ironpage_definition_read(StringInfoData definition, CachedPlanSource
 
 extern int	ironpage_rs_digest(const char *bytes, size_t length, uint8 *digest);
 
+/* ---- pool_expressions.c ---- */
+
+/* Call these outside a transaction. */
+extern void ironpage_discard_domain_checks(void);
+extern void ironpage_discard_relation_expressions(void);
+
 /* ---- pool_caches.c ---- */
 
 extern void ironpage_caches_install(void);

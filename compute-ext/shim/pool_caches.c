@@ -2,8 +2,9 @@
  * pool_caches.c: keeps a session from using a compiled function or a plan that it would not have made itself.
  *
  * Postgres compiles a function at its first call, and then keeps the types of its variables, its literals such as 'now', and
- * the functions that it calls, whatever changes. So each switch discards all compiled functions. The plans of prepared
- * statements stay, unless they were made under other settings, or may contain the body or the result of a function.
+ * the functions that it calls, whatever changes. So each switch discards all compiled functions, and the checks of domains. Plans
+ * stay, unless they were made under other settings. Plans and the expressions of relations go if they may contain the body or
+ * the result of a function.
  */
 #include "pool.h"
 
@@ -14,6 +15,8 @@
 #include "fmgr.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
 static needs_fmgr_hook_type previous_needs_fmgr;
@@ -22,11 +25,12 @@ static fmgr_hook_type previous_fmgr;
 /* The settings at the last use of a plan. Both are empty after a flush. */
 static StringInfoData session_settings;
 static StringInfoData present_settings;
-static StringInfoData now;
+static StringInfoData scratch;
 
 static bool may_differ = true;	/* the session's settings may no longer be session_settings */
 static bool is_inherited;		/* there are plans of an earlier session */
 static bool is_private;			/* there are plans that no other session may use, even with the above settings */
+static bool has_simplified;		/* since the last switch, the planner may have inlined or run a user's function */
 
 static void
 flush(void)
@@ -56,9 +60,9 @@ describe_present(StringInfo to)
 static bool
 differs(const StringInfoData *last, void (*describe) (StringInfo))
 {
-	resetStringInfo(&now);
-	describe(&now);
-	return !ironpage_same_bytes(last, &now);
+	resetStringInfo(&scratch);
+	describe(&scratch);
+	return !ironpage_same_bytes(last, &scratch);
 }
 
 void
@@ -93,10 +97,26 @@ void
 ironpage_caches_switch(void)
 {
 	ironpage_invalidate_compiled_functions();
-	if (is_private)
+	ironpage_discard_domain_checks();
+	if (has_simplified)
+		ironpage_discard_relation_expressions();
+	if (is_private || has_simplified)
 		flush();
+	has_simplified = false;
 	is_inherited = has_plans();
 	may_differ = true;
+}
+
+/* Extensions declare many such functions. Postgres looks up the built-in one in the same way (fmgr_info). */
+static bool
+is_alias_of_immutable(HeapTuple row)
+{
+	bool		is_null;
+	char	   *name = TextDatumGetCString(SysCacheGetAttr(PROCOID, row, Anum_pg_proc_prosrc, &is_null));
+	Oid			built_in = fmgr_internal_function(name);
+
+	pfree(name);
+	return OidIsValid(built_in) && func_volatile(built_in) == PROVOLATILE_IMMUTABLE;
 }
 
 /*
@@ -109,14 +129,18 @@ note_function(Oid function)
 	HeapTuple	row;
 	Form_pg_proc fields;
 
-	if (is_private || !has_plans() || function < FirstNormalObjectId)
+	if (has_simplified || function < FirstNormalObjectId)
 		return;
 	row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function));
 	if (!HeapTupleIsValid(row))
 		return;
 	fields = (Form_pg_proc) GETSTRUCT(row);
-	is_private = fields->prolang == SQLlanguageId ||
-		(fields->provolatile == PROVOLATILE_IMMUTABLE && fields->prolang != ClanguageId && fields->prolang != INTERNALlanguageId);
+	if (fields->provolatile != PROVOLATILE_IMMUTABLE)
+		has_simplified = fields->prolang == SQLlanguageId;
+	else if (fields->prolang == INTERNALlanguageId)
+		has_simplified = !is_alias_of_immutable(row);
+	else
+		has_simplified = fields->prolang != ClanguageId;
 	ReleaseSysCache(row);
 }
 
@@ -143,7 +167,7 @@ ironpage_caches_install(void)
 {
 	initStringInfo(&session_settings);
 	initStringInfo(&present_settings);
-	initStringInfo(&now);
+	initStringInfo(&scratch);
 	previous_needs_fmgr = needs_fmgr_hook;
 	needs_fmgr_hook = needs_fmgr;
 	previous_fmgr = fmgr_hook;

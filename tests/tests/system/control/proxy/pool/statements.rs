@@ -161,6 +161,46 @@ fn a_function_is_not_as_it_was_when_another_client_called_it() {
 }
 
 #[test]
+fn a_function_in_a_domain_an_index_or_a_partition_key_is_simplified_for_each_client() {
+    let schema = "create function tenant() returns int immutable language sql as $$ select current_setting('app.tenant')::int $$;
+        create function is_new(timestamptz) returns bool stable language sql as $$ select $1 >= '2020-01-01' $$;
+        create domain recent as timestamptz check (is_new(value));
+        set app.tenant = 1;
+        create table keyed (n int); create unique index on keyed ((n + tenant()));
+        create table partial (n int); create unique index on partial (n) where n = tenant();
+        create table parted (n int) partition by list ((n + tenant()));
+        create table one partition of parted for values in (1); create table two partition of parted for values in (2)";
+    on_both("expressions", schema, |address| {
+        let [mut first, mut second] = clients(address);
+        first.run("set app.tenant = 1; set timezone = 'Japan'");
+        second.run("set app.tenant = 2; set timezone = 'UTC'");
+        let insert = "insert into keyed values (0); insert into partial values (1); insert into parted values (0) returning tableoid::regclass";
+        assert_eq!([first.ask(insert), second.ask(insert)], ["one", "two"]);
+        let cast = "select '2019-12-31 20:00Z'::recent is null";
+        assert_eq!([&first.ask(cast), &second.ask(cast)[..5]], ["f", "23514"]);
+    });
+}
+
+#[test]
+fn a_function_that_is_an_immutable_alias_of_a_stable_one_leaves_its_result_to_no_other_client() {
+    if !crate::control::is_root() {
+        return eprintln!("skipped: only root can run endpoints with superusers");
+    }
+    on_both(
+        "aliases",
+        "create function setting(text) returns text immutable language internal as 'show_config_by_name'",
+        |address| {
+            let mut tenants: [_; 2] = clients(address);
+            for (client, name) in tenants.iter_mut().zip(["a", "b"]) {
+                client.run(&format!("set app.tenant = {name}"));
+                client.prepare("s", "select setting('app.tenant')");
+            }
+            assert_eq!(tenants.each_mut().map(|client| client.call("s", &[])), ["a", "b"]);
+        },
+    );
+}
+
+#[test]
 fn a_plan_that_has_a_local_custom_setting_in_it_reaches_no_other_tenant() {
     let schema = "create function tenant() returns text immutable language sql as $$ select current_setting('app.tenant') $$";
     on_both("tenants", schema, |address| {
