@@ -209,13 +209,13 @@ impl<C: Connect> Client<C> {
         let mut turn = Turn::Last;
         loop {
             if Instant::now() >= deadline {
-                return Err(search.timeout());
+                return Err(self.timeout(search));
             }
             let (mut lease, grant) = match search.failed.take() {
                 Some((lease, backend)) => (lease, Grant::Replace(backend)),
                 None => {
                     let granted = timeout_at(deadline, self.member.wait(self.session.stamp, turn)).await;
-                    granted.map_err(|_| search.timeout())?.ok_or_else(|| self.all_pinned())?
+                    granted.map_err(|_| self.timeout(search))?.ok_or_else(|| self.all_pinned())?
                 }
             };
             match grant {
@@ -267,6 +267,21 @@ impl<C: Connect> Client<C> {
         }
     }
 
+    fn timeout(&self, search: &Search) -> Failure {
+        let problem = format!("the pool had no backend for this client for {} s", PATIENCE.as_secs());
+        let (state, rest) = match &search.refusal {
+            Some(refusal) => (state::TOO_MANY_CONNECTIONS, format!(", and could open no further one: {refusal}")),
+            None if !self.member.pool.has_open_backends() => {
+                (state::CANNOT_CONNECT, ", because the endpoint is not ready; see `ironpage status` on the server".into())
+            }
+            None => {
+                let advice = "end long transactions, or raise pool_size or max_connections";
+                (state::TOO_MANY_CONNECTIONS, format!("; see `ironpage endpoint list` for its pinned sessions, {advice}"))
+            }
+        };
+        Failure::new(state, problem + &rest)
+    }
+
     fn all_pinned(&self) -> Failure {
         let census = self.member.pool.census();
         let reasons = census.pinned.iter().fold(Pins::NONE, |all, pinned| all | pinned.reasons);
@@ -312,15 +327,6 @@ struct Search {
 impl Search {
     fn new(purpose: Purpose) -> Search {
         Search { purpose, deadline: None, pause: Duration::ZERO, has_made_room: false, failed: None, refusal: None }
-    }
-
-    fn timeout(&self) -> Failure {
-        let problem = format!("the pool had no backend for this client for {} s", PATIENCE.as_secs());
-        let rest = match &self.refusal {
-            Some(refusal) => format!(", and could open no further one: {refusal}"),
-            None => "; see `ironpage endpoint list` for its pinned sessions, end long transactions, or raise pool_size or max_connections".into(),
-        };
-        Failure::new(state::TOO_MANY_CONNECTIONS, problem + &rest)
     }
 }
 

@@ -134,6 +134,10 @@ impl Pool {
         holds_permits && self.close_longest_idle().await
     }
 
+    pub(crate) fn has_open_backends(&self) -> bool {
+        lock(&self.state).schedule.has_open_backends()
+    }
+
     pub(crate) async fn close_longest_idle(self: &Arc<Self>) -> bool {
         let Some((slot, backend)) = self.change(|state, now| state.schedule.take_longest_idle(now)) else { return false };
         self.lease(slot).close(backend).await;

@@ -59,7 +59,7 @@ pub fn open(proxy: &'static Proxy, id: &EndpointId, limits: PoolLimits) -> Arc<E
         let (limit, endpoint) = (connections_max.clone(), id.clone());
         let ask_for_permit = move || {
             let limit = limit.load(Relaxed);
-            Some(Box::new(proxy.places.take(&endpoint, Purpose::Direct, limit - limit / SPARE_ONE_PLACE_IN)?) as Permit)
+            Some(Box::new(proxy.places.take(&endpoint, Purpose::Direct, limit - limit.div_ceil(SPARE_ONE_PLACE_IN))?) as Permit)
         };
         let pool = Pool::new(limits_of(limits), proxy.pools.memory.part(ENDPOINT_BYTES), ask_for_permit);
         let made = Arc::new(EndpointPool { pool, connections_max });

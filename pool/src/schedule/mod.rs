@@ -228,6 +228,11 @@ impl<B, W> Schedule<B, W> {
         self.backends
     }
 
+    /// Whether a backend is neither being opened nor closed.
+    pub fn has_open_backends(&self) -> bool {
+        self.groups.values().any(|group| !group.idle.is_empty() || !group.loans.values().all(Loan::is_passing))
+    }
+
     pub fn waiters(&self) -> usize {
         self.waiters
     }

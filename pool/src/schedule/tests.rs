@@ -181,3 +181,12 @@ fn sessions_that_keep_their_backends_count_as_pinned_at_the_limit() {
     assert_eq!([world.note(2, Phase::Kept, Pins::NONE), world.after(1000)], ["", "3:Full"]);
     assert!(world.schedule.kept().all(|kept| kept.reasons == Pins::SESSION_MODE));
 }
+
+#[test]
+fn tells_a_pool_that_waits_for_its_endpoint_from_a_busy_one() {
+    let mut world = World::new(1, 0);
+    assert_eq!(world.ask("a", [1, 2]), "1:Open");
+    assert!(world.schedule.has_open_backends());
+    world.note(1, Phase::Opening, Pins::NONE);
+    assert!(!world.schedule.has_open_backends());
+}

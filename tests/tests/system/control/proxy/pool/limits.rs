@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 #[test]
 fn pinned_sessions_get_further_backends_up_to_the_limit_and_then_a_clear_error() {
-    let (platform, project) = branch("all-pinned", json!({ "pool_size": 2, "max_connections": 3 }));
+    let (platform, project) = branch("all-pinned", json!({ "pool_size": 2, "max_connections": 4 }));
     let address = Address::pooled(platform, &project);
     let [mut late, mut patient] = clients(&address);
     // The agent's own session must not take a client's place.
@@ -24,7 +24,9 @@ fn pinned_sessions_get_further_backends_up_to_the_limit_and_then_a_clear_error()
         (listen); release that state, close connections, or raise max_connections (closed)";
     assert_eq!(late.ask("select 1"), error);
     assert_refused(platform, &project.pooled_uri, "all 5 backends of its pool are pinned");
-    assert_refused(platform, &project.uri, "allows 3 direct connections, and 5 pinned sessions of its pool");
+    let administrator = address.direct().connect();
+    assert_refused(platform, &project.uri, "allows 4 direct connections, and 5 pinned sessions of its pool");
+    administrator.close();
 
     pool_state(platform, &project, |pool| pool["pinned_sessions"] == 5 && pool["clients"] == 6 && pool["backends"] == 5);
     let metrics = platform.get("/metrics");
