@@ -3,6 +3,7 @@
 use crate::text;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {
@@ -12,9 +13,14 @@ pub struct Status {
     pub grace_seconds: u64,
     /// The cluster that has taken the bucket over, if one has.
     pub taken_by: Option<String>,
-    /// What keeps the pageserver from uploading or deleting, in whole sentences.
+    /// Whether another pageserver has claimed one of the tenants, or had it since this one's directory was written.
+    #[serde(default)]
+    pub is_replaced: bool,
+    /// What keeps the pageserver from uploading, deleting or recovering, in whole sentences.
     pub problems: Vec<String>,
     pub tenants: Vec<Tenant>,
+    #[serde(default)]
+    pub unrecovered: Vec<Unrecovered>,
     /// How the pageserver's directory was filled from the bucket, if it was.
     pub recovery: Option<Recovery>,
 }
@@ -85,6 +91,41 @@ pub struct Recovery {
     pub restored: Vec<Restored>,
     /// What did not come back, in whole sentences.
     pub losses: Vec<String>,
+    /// The objects that were missing or damaged, in whole sentences. They have cost nothing unless `losses` or `restored` says so.
+    #[serde(default)]
+    pub damage: Vec<String>,
+    #[serde(default)]
+    pub unrecovered: Vec<Unrecovered>,
+}
+
+/// A tenant that cannot come back without a loss. It is not served, and nothing of it is deleted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Unrecovered {
+    #[serde(with = "text")]
+    pub id: TenantId,
+    /// The id, if the name is lost too.
+    pub name: String,
+    /// The objects that are missing or damaged, and then what that would cost.
+    pub reasons: Vec<String>,
+}
+
+impl fmt::Display for Unrecovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Unrecovered { name, reasons, .. } = self;
+        write!(
+            f,
+            "tenant '{name}' is not recovered, and nothing of it is deleted: {}. Put the objects back from a copy and run `ironpage \
+             tenant recover {name}`, or add --accept-loss to go on with what is left",
+            reasons.join("; ")
+        )
+    }
+}
+
+/// The body of `POST /v1/tenants/{tenant}/recover`.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RecoverTenant {
+    pub accept_loss: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -5,5 +5,7 @@
 pub const RECOVERING_FILE: &str = "recovering";
 /// This file in a pageserver's directory has the last `ironpage_api::bucket::Recovery` as JSON.
 pub const RECOVERY_FILE: &str = "recovery.json";
+/// This empty file is in a pageserver's directory while the layers of recovered tenants are being fetched back.
+pub const REFILLING_FILE: &str = "refilling";
 /// This empty file is in a pageserver's directory if the uploads before its last orderly stop did not finish.
 pub const NOT_UPLOADED_FILE: &str = "not-uploaded";

@@ -54,6 +54,9 @@ pub enum Error {
     /// The daemons run, but lost safekeepers keep branches from committing.
     #[error("{0}")]
     MajorityLost(String),
+    /// The daemons run, but some tenants have not come back from the bucket.
+    #[error("{0}")]
+    Unrecovered(String),
     /// A control plane has refused a request.
     #[error("{message}")]
     Server { code: ironpage_control_api::Code, message: String },

@@ -34,6 +34,7 @@ mod moment;
 mod output;
 mod place;
 mod psql;
+mod recover;
 mod remote;
 mod restart;
 mod restore;

@@ -11,9 +11,11 @@ use crate::output::{self, Format};
 use crate::place::tenant_name;
 use crate::programs::Programs;
 use crate::progress;
+use crate::recover;
 use crate::template::Template;
 use crate::user::Owner;
 use clap::Subcommand;
+use ironpage_api::bucket::RecoverTenant;
 use ironpage_layout::Major;
 use std::cmp::Ordering;
 
@@ -48,6 +50,17 @@ pub enum Verb {
         #[arg(long)]
         json: bool,
     },
+    /// Try again to recover a tenant that damage in the bucket has kept from coming back
+    Recover {
+        /// Name or id of the tenant
+        name: String,
+        /// Go on with what is left, and delete the rest for good. Without this option, the command only says what would be lost
+        #[arg(long)]
+        accept_loss: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Delete a tenant
     Delete {
         /// Name or id of the tenant
@@ -69,6 +82,9 @@ pub fn run(dir: &std::path::Path, verb: &Verb) -> Result<()> {
         }
         Verb::List { json } => list(&Cluster::open(dir)?, Format::of(*json)),
         Verb::Set { name, history, json } => set(&Cluster::open(dir)?, name, *history, Format::of(*json)),
+        Verb::Recover { name, accept_loss, json } => {
+            recover::run(&Cluster::open(dir)?, name, RecoverTenant { accept_loss: *accept_loss }, Format::of(*json))
+        }
         Verb::Delete { name, recursive, json } => {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
             let name = &tenant_name(&cluster, name)?;
@@ -128,6 +144,7 @@ pub fn is_complete(tenant: &Tenant) -> bool {
 
 fn list(cluster: &Cluster, format: Format) -> Result<()> {
     let tenants = cluster.api().tenants()?;
+    recover::unrecovered(cluster)?.iter().for_each(|tenant| progress::line(&format!("WARNING: {tenant}")));
     output::answer(format, &tenants, || {
         let mut text = format!("{:<20} {:<32} {:>8} {:<8} {:<8} POSTGRES", "NAME", "ID", "BRANCHES", "STATE", "HISTORY");
         for tenant in &tenants {

@@ -21,6 +21,7 @@ use crate::port;
 use crate::process::Process;
 use crate::programs::Programs;
 use crate::progress;
+use crate::recover;
 use crate::safekeeper::disk::replace_command;
 use crate::safekeeper::finish;
 use crate::safekeeper::shortfall::{self, Shortfall};
@@ -121,7 +122,7 @@ pub fn up(dir: &Path, wishes: &Wishes, mode: Mode, deaths: Deaths) -> Result<()>
             Err(HostError::Interrupted.into())
         }
         // The commands that repair this need the daemons.
-        (_, Err(error @ Error::MajorityLost(_))) => {
+        (_, Err(error @ (Error::MajorityLost(_) | Error::Unrecovered(_)))) => {
             let cluster = Cluster::open(dir)?;
             match deaths {
                 Deaths::Restart => keeper::leave_behind(&cluster, &programs)?,
@@ -233,19 +234,26 @@ fn start(dir: &Path, wishes: &Wishes, programs: &Programs, signals: &Signals) ->
     start_daemons(&mut cluster, programs, signals)?;
     if let Some(recovery) = daemons::last_recovery(&cluster).filter(|last| Some(last) != earlier.as_ref()) {
         progress::line("the pageserver's directory was empty, and was filled from the bucket");
-        recovery.losses.iter().for_each(|loss| progress::line(&format!("WARNING: {loss}")));
+        recovery.damage.iter().chain(&recovery.losses).for_each(|loss| progress::line(&format!("WARNING: {loss}")));
     }
     finish::if_moved(&mut cluster, programs)?;
-    let shortfall = tell_of_lost(&cluster)?;
+    let (shortfall, unrecovered) = (tell_of_lost(&cluster)?, recover::unrecovered(&cluster)?);
     if !shortfall.as_ref().is_some_and(|shortfall| holds_up_main(&cluster, shortfall)) {
-        create_main(&mut cluster, wishes.postgres, &owner)?;
+        let has_main = !recover::holds_up(&unrecovered, &cluster, MAIN);
+        if has_main {
+            create_main(&mut cluster, wishes.postgres, &owner)?;
+        }
         follow::start_all(&cluster)?;
-        start_main(&cluster, programs, signals)?;
-        control::start(&cluster, &wishes.control, programs, signals)?;
+        if has_main {
+            start_main(&cluster, programs, signals)?;
+        }
+        if !recover::holds_up(&unrecovered, &cluster, ironpage_agent_wire::METADATA) {
+            control::start(&cluster, &wishes.control, programs, signals)?;
+        }
     }
     match shortfall {
         Some(shortfall) => Err(Error::MajorityLost(shortfall.in_words(&cluster))),
-        None => Ok(cluster),
+        None => recover::verdict(&unrecovered).map(|()| cluster),
     }
 }
 

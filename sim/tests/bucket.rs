@@ -11,7 +11,8 @@ fn outcome(scenario: Scenario, seed: u64) -> Outcome {
 fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
     use Scenario::*;
     let mut tally = Tally::default();
-    for (scenario, seeds) in [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4), (Members, 8)]
+    for (scenario, seeds) in
+        [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4), (Members, 8), (Rot, 12)]
     {
         (1..=seeds).for_each(|seed| tally.merge(&outcome(scenario, seed).tally));
     }

@@ -73,6 +73,7 @@ mod bucket {
         no_grace_period, "no-grace-period", 40;
         a_trim_before_the_confirmation, "trim-before-confirmation", 40;
         a_recovery_from_an_incomplete_inventory, "incomplete-inventory-recovered", 100;
+        a_recovery_that_accepts_a_loss_by_itself, "loss-accepted-silently", 40;
         an_unconfirmed_layer_that_is_evicted, "unconfirmed-layer-evicted", 40;
     }
 
@@ -82,6 +83,7 @@ mod bucket {
             "owner-not-checked" => Scenario::Restore,
             "trim-before-confirmation" => Scenario::Trim,
             "incomplete-inventory-recovered" => Scenario::Wipe,
+            "loss-accepted-silently" => Scenario::Rot,
             _ => Scenario::Store,
         };
         super::find_with(bug, seeds, |seed| run(&Plan::of(scenario, seed), |_| {}).err());

@@ -47,6 +47,7 @@ impl Kind {
     fn of(verb: &Verb) -> Kind {
         match verb {
             Verb::Endpoint { verb: crate::endpoint::Verb::Supervise { .. } } => Kind::Machine,
+            Verb::Tenant { verb: crate::tenant::Verb::Recover { .. } } => Kind::Machine,
             Verb::Branch { verb: crate::branch::Verb::Set { .. } } => Kind::ControlPlane,
             Verb::Project { .. } | Verb::Role(_) | Verb::Database(_) | Verb::Link(_) | Verb::Checkout(_) => Kind::ControlPlane,
             Verb::Accounts(_) | Verb::Metering(_) => Kind::ControlPlane,

@@ -111,6 +111,7 @@ impl From<&tenant::Verb> for Verb {
             tenant::Verb::Delete { name, recursive, json } => {
                 Verb::Delete { name: name.clone(), recursive: *recursive, json: *json }
             }
+            tenant::Verb::Recover { .. } => unreachable!("this command is never sent to a control plane"),
         }
     }
 }

@@ -4,13 +4,13 @@ use super::Request;
 use super::report::Report;
 use super::source::{self, Source};
 use crate::bucket::{self, Settings, choice};
-use crate::cluster::{Cluster, DEFAULT_PORT_BASE, MAIN};
+use crate::cluster::{Cluster, DEFAULT_PORT_BASE};
 use crate::daemons::{self, ANSWER_TIMEOUT, Kind};
 use crate::error::{Error, Result};
 use crate::output::{self, Format};
 use crate::sys::Signals;
 use crate::user::Owner;
-use crate::{config, connstr, keeper, up};
+use crate::{config, keeper, up};
 use ironpage_layout::bucket::{Epoch, Owner as BucketOwner};
 use std::path::Path;
 
@@ -41,11 +41,11 @@ pub fn restore(dir: &Path, file: &Path, request: &Request) -> Result<()> {
     let recovery = daemons::last_recovery(&cluster).ok_or_else(emptied)?;
     up::installed::adopt_main(&mut cluster)?;
     let started = super::start_main(&cluster, &programs, &signals);
-    let connstr = cluster.endpoint(MAIN).ok().filter(|_| started.is_ok()).map(|main| connstr::of(&cluster, main));
+    let connstr = started.as_ref().ok().cloned().flatten();
     let report = Report { recovery, at_us: None, rewound: Vec::new(), connstr };
     output::answer(Format::of(request.json), &report, || report.in_words())?;
     keeper::leave_behind(&cluster, &programs)?;
-    started.and_then(|_| report.verdict())
+    started.and_then(|_| report.verdict(request.lag()))
 }
 
 /// Checks all that can be checked before the old cluster is affected, and then takes the bucket. This can be repeated.

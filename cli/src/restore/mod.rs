@@ -17,10 +17,10 @@ use crate::output::{self, Format};
 use crate::programs::Programs;
 use crate::sys::Signals;
 use crate::user::Owner;
-use crate::{certs, connstr, daemons, down, endpoint, keeper, moment, progress, up};
+use crate::{certs, connstr, daemons, down, endpoint, keeper, moment, progress, recover, up};
 use ironpage_layout::bucket::Epoch;
 use ironpage_s3::Location;
-use report::Report;
+use report::{Lag, Report};
 use serde::{Deserialize, Serialize};
 use source::Source;
 use std::path::{Path, PathBuf};
@@ -50,6 +50,9 @@ pub struct Request {
     /// Copy the bucket here and restore from the copy, without disturbing the old cluster
     #[arg(long, value_name = "DIR|s3://NAME/PREFIX")]
     to: Option<String>,
+    /// Exit with 0 although the old cluster had commits that it had not uploaded yet; damage in the bucket still fails
+    #[arg(long)]
+    allow_lag: bool,
     #[command(flatten)]
     limits: Limits,
     /// First of the cluster's ports [default: 25432]
@@ -94,6 +97,10 @@ impl Plan {
 }
 
 impl Request {
+    fn lag(&self) -> Lag {
+        if self.allow_lag { Lag::Allowed } else { Lag::Refused }
+    }
+
     /// The source, and the new cluster's bucket. If only one of them is in a store, the store's options are for that one.
     fn locations(&self) -> Result<[Location; 2]> {
         let both = [self.store.location(&self.bucket)?, self.store.location(self.to.as_ref().unwrap_or(&self.bucket))?];
@@ -145,7 +152,15 @@ pub fn restore(dir: &Path, request: &Request) -> Result<()> {
     if !request.no_restart {
         keeper::leave_behind(&cluster, &programs)?;
     }
-    started.and_then(|()| report.verdict())
+    // A copy of a running cluster is always some seconds behind, and nothing is lost.
+    let is_drill =
+        request.to.is_some() && !request.allow_lag && report.lags() && bucket::run_until(&signals, still_runs(request))?;
+    started.and_then(|()| report.verdict(if is_drill { Lag::Allowed } else { request.lag() }))
+}
+
+async fn still_runs(request: &Request) -> Result<bool> {
+    let [from, _] = request.locations()?;
+    Ok(matches!(Source::open(&from).await?.check_silent().await, Err(Error::Refused(_))))
 }
 
 /// Checks all that can be checked before the old cluster is affected, and then saves the new one.
@@ -238,11 +253,13 @@ fn rebuild(cluster: &mut Cluster, mut plan: Plan, programs: &Programs, signals: 
     if let Err(error) = bucket::wait_for_upload(cluster, Some(signals), |tenant, _| tenant.metadata_in_bucket) {
         progress::line(&format!("warning: the new cluster has not written to its bucket yet: {error}"));
     }
-    if let Some(main) = cluster.api().find_tenant(MAIN)? {
-        cluster.settings.tenant = main.id;
-    }
-    if cluster.api().find_branch(MAIN, MAIN)?.is_none() {
-        cluster.settings.endpoints.clear();
+    if !recover::holds_up(&recovery.unrecovered, cluster, MAIN) {
+        if let Some(main) = cluster.api().find_tenant(MAIN)? {
+            cluster.settings.tenant = main.id;
+        }
+        if cluster.api().find_branch(MAIN, MAIN)?.is_none() {
+            cluster.settings.endpoints.clear();
+        }
     }
     cluster.settings.restore = None;
     cluster.save()?;
@@ -251,7 +268,8 @@ fn rebuild(cluster: &mut Cluster, mut plan: Plan, programs: &Programs, signals: 
 
 /// Returns the connection string, or `None` if there is no branch main.
 fn start_main(cluster: &Cluster, programs: &Programs, signals: &Signals) -> Result<Option<String>> {
-    let Ok(main) = cluster.endpoint(MAIN) else { return Ok(None) };
+    let is_held_up = recover::holds_up(&recover::unrecovered(cluster)?, cluster, MAIN);
+    let Some(main) = cluster.endpoint(MAIN).ok().filter(|_| !is_held_up) else { return Ok(None) };
     endpoint::start(cluster, main, programs, signals)?;
     Ok(Some(connstr::of(cluster, main)))
 }

@@ -3,7 +3,7 @@
 use super::rewind::{Outcome, Rewound};
 use crate::cluster::{branch_in_words, branch_label};
 use crate::error::{Error, Result};
-use crate::{moment, output};
+use crate::{moment, output, recover};
 use ironpage_api::bucket::{Recovery, Restored};
 use serde::Serialize;
 
@@ -18,6 +18,13 @@ pub struct Report {
     pub connstr: Option<String>,
 }
 
+/// Whether a restore may lack the commits that the old cluster had not uploaded yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lag {
+    Refused,
+    Allowed,
+}
+
 impl Report {
     pub fn in_words(&self) -> String {
         let head = ["BRANCH", "RESTORED UP TO", "LAST COMMIT", "KNOWN TO BE MISSING"];
@@ -29,6 +36,8 @@ impl Report {
             Some(time) => format!("the old cluster was last seen running at {time}; commits after that may be missing too"),
             None => "it is not known when the old cluster last ran; later commits may be missing".into(),
         });
+        lines.extend(self.recovery.damage.iter().map(|damage| format!("note: {damage}")));
+        lines.extend(self.recovery.unrecovered.iter().map(|tenant| format!("! tenant '{}' is not restored", tenant.name)));
         lines.extend(self.recovery.losses.iter().map(|loss| format!("! {loss}")));
         lines.extend(self.at_us.map(|at_us| format!("going back to {}:", moment::local(at_us))));
         lines.extend(self.rewound.iter().map(sentence));
@@ -38,10 +47,28 @@ impl Report {
         lines.join("\n")
     }
 
-    /// Fails if no branch came back, or if one does not show the time that the user asked for.
-    pub fn verdict(&self) -> Result<()> {
-        if self.recovery.restored.is_empty() && !self.recovery.losses.is_empty() {
-            return Err(Error::Refused("no branch came back: check that the bucket is complete".into()));
+    /// Whether the old cluster had commits or branches that it had not uploaded yet. Going back in time gives those up anyway.
+    pub fn lags(&self) -> bool {
+        let is_rewound = |branch: &Restored| {
+            let is_it = |one: &Rewound| (&one.tenant, &one.branch) == (&branch.tenant, &branch.branch);
+            self.rewound.iter().any(|one| is_it(one) && matches!(one.outcome, Outcome::Rewound { lsn } if lsn < branch.lsn))
+        };
+        !self.recovery.losses.is_empty() || self.recovery.restored.iter().any(|it| it.known_lsn > it.lsn && !is_rewound(it))
+    }
+
+    /// Fails if a tenant did not come back, if commits are known to be missing, or if a branch does not show the time that the user
+    /// asked for.
+    pub fn verdict(&self, lag: Lag) -> Result<()> {
+        if let Err(error) = recover::verdict(&self.recovery.unrecovered) {
+            let hint = self.at_us.map_or("", |_| ". `ironpage branch restore NAME --at TIME` then takes each branch back");
+            return Err(Error::Unrecovered(format!("{error}{hint}")));
+        }
+        if self.lags() && lag == Lag::Refused {
+            return Err(Error::Refused(
+                "the cluster is restored and runs, but lacks commits that the old one had not uploaded: see the report above. The old \
+                 safekeepers have them, if their disks still exist. With --allow-lag, a restore does not fail for this"
+                    .into(),
+            ));
         }
         match self.rewound.iter().filter(|one| matches!(one.outcome, Outcome::Failed { .. })).count() {
             0 => Ok(()),

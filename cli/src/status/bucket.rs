@@ -52,7 +52,9 @@ impl BucketStatus {
         }
         if let Some(recovery) = &self.status.recovery {
             let time = moment::clock(&moment::utc(recovery.time_us));
-            lines.extend(recovery.losses.iter().map(|loss| format!("note: in the recovery at {time}: {loss}")));
+            lines.extend(
+                recovery.damage.iter().chain(&recovery.losses).map(|loss| format!("note: in the recovery at {time}: {loss}")),
+            );
         }
         lines
     }

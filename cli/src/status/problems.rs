@@ -228,7 +228,10 @@ pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
         way_out +=
             &format!(". While the store fails, queries and new connections that need the {evicted} of evicted layers wait");
     }
-    let uploads = status.iter().flat_map(|status| &status.problems).map(|what| Problem::new("bucket", what, &way_out));
+    let unrecovered: Vec<_> = status.iter().flat_map(|status| &status.unrecovered).map(ToString::to_string).collect();
+    let uploads = status.iter().flat_map(|status| &status.problems).map(|what| {
+        Problem::new("bucket", what, if unrecovered.contains(what) { "Other tenants are not affected" } else { &way_out })
+    });
     let unfinished = |_| Problem::new("restore", "has not finished", "If it was interrupted, run the same command again");
     uploads.chain(cluster.settings.restore.iter().map(unfinished)).collect()
 }

@@ -30,6 +30,9 @@ pub fn check_safekeepers(cluster: &Cluster) -> Result<()> {
 /// The first `up` on this machine takes over the tenant main that the pageserver has recovered. If there is none although the
 /// safekeepers have data, a new and empty database would hide that loss.
 pub fn adopt_main(cluster: &mut Cluster) -> Result<()> {
+    if crate::recover::holds_up(&crate::recover::unrecovered(cluster)?, cluster, MAIN) {
+        return Ok(());
+    }
     if let Some(main) = cluster.api().find_tenant(MAIN)? {
         (cluster.settings.tenant, cluster.settings.has_main) = (main.id, tenant::is_complete(&main));
         if cluster.settings.has_main && cluster.api().find_branch(MAIN, MAIN)?.is_none() {
@@ -54,9 +57,8 @@ fn have_timelines(cluster: &Cluster) -> Result<bool> {
 
 /// A head that another one has replaced must not take the branches back from it.
 pub fn refuse_if_replaced(cluster: &Cluster) -> Result<()> {
-    const SIGNS: [&str; 2] = ["another pageserver has claimed", "the pageserver's directory is older"];
     let status = cluster.installed().and_then(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT).bucket().ok()?);
-    match status.iter().flat_map(|status| &status.problems).any(|problem| SIGNS.iter().any(|sign| problem.contains(sign))) {
+    match status.is_some_and(|status| status.is_replaced) {
         true => Err(Error::Refused(
             "this machine is no longer the head: its pageserver was replaced, or its directory is out of date. An endpoint here \
              would end the one on the new head. See `ironpage status`, and \"Move the head\" in docs/operations.md"

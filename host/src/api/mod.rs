@@ -144,6 +144,11 @@ impl Api {
         found(self.tenant(tenant))
     }
 
+    /// Has the pageserver try again to recover a tenant, or waits for the attempt that runs. It may still run afterwards.
+    pub fn recover_tenant(&self, tenant: &str, request: bucket::RecoverTenant) -> Result<()> {
+        self.tell(Method::Post, &format!("{}/recover", tenant_path(tenant)), Some(to_json(&request)?))
+    }
+
     pub fn create_tenant(&self, name: &str, id: Option<TenantId>) -> Result<Tenant> {
         let new = NewTenant { name: name.into(), id: id.map(|id| id.to_string()) };
         self.ask(Method::Post, "/v1/tenants", Some(to_json(&new)?))

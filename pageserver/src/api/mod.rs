@@ -82,6 +82,9 @@ struct Call<'a> {
 
 impl Call<'_> {
     async fn run(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
+        if !self.names.is_empty() && endpoint != Endpoint::RecoverTenant {
+            self.service.branches().refuse_unrecovered(self.name(0))?;
+        }
         match endpoint {
             Endpoint::Status => self.status().await,
             Endpoint::Metrics => Ok(Exporter::answer(self.request, self.metrics()).await),
@@ -98,6 +101,7 @@ impl Call<'_> {
             Endpoint::Tenant => self.tenant(),
             Endpoint::PatchTenant => self.patch_tenant().await,
             Endpoint::DeleteTenant => self.delete_tenant().await,
+            Endpoint::RecoverTenant => self.recover_tenant().await,
             Endpoint::Branches => self.branches(),
             Endpoint::CreateBranch => self.create_branch().await,
             Endpoint::Branch => self.branch(),

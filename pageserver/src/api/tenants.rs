@@ -2,7 +2,9 @@
 
 use super::error::ApiError;
 use super::{Call, deleted, input, shown};
-use crate::branches::Children;
+use crate::branches::{Children, Recovering};
+use crate::recovery::Loss;
+use ironpage_api::bucket::RecoverTenant;
 use ironpage_api::{NewTenant, PatchTenant, Tenants};
 use ironpage_daemon::http::Response;
 
@@ -37,6 +39,16 @@ impl Call<'_> {
         let branches = self.service.branches();
         let tenant = branches.set_history(self.name(0), seconds).await?;
         Ok(Response::json(200, &shown::tenant(&tenant, &branches.state())))
+    }
+
+    pub(super) async fn recover_tenant(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let RecoverTenant { accept_loss } = input::body_or_default(self.body)?;
+        let branches = self.service.branches();
+        let recovering = branches.recover(self.name(0), if accept_loss { Loss::Accepted } else { Loss::Refused }).await?;
+        let Recovering::Done(id) = recovering else { return Ok(Response::new(202, Vec::new())) };
+        let state = branches.state();
+        Ok(state.tenant(id).map_or(Response::new(204, Vec::new()), |tenant| Response::json(200, &shown::tenant(tenant, &state))))
     }
 
     pub(super) async fn delete_tenant(&self) -> Result<Response, ApiError> {

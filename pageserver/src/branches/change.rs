@@ -2,6 +2,7 @@
 
 use super::{BranchError, Branches, find_branch, now_us, shown};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Record};
+use crate::mirror::NoBase;
 use ironpage_consensus::mover;
 use ironpage_layout::NodeId;
 use ironpage_layout::members::{MEMBERS_MAX, Members};
@@ -76,7 +77,12 @@ impl Branches {
         let first = self.pool().roster().map(|_| Members::try_from_iter(members.iter().copied()).ok_or_else(too_many));
         let first = first.transpose()?.map(mover::first);
         // A launcher does not ask again for members that are registered, so a refusal has to come before that.
-        self.secure(&*self.branch(tenant, branch)?).await?;
+        let before = self.branch(tenant, branch)?;
+        self.secure(&before).await?;
+        self.mirrors().wait_for_base(self, &before).await.map_err(|lack| match lack {
+            NoBase::Uploading => BranchError::Uploading { name: before.name.clone() },
+            NoBase::Failing(why) => BranchError::NotUploaded { name: before.name.clone(), why },
+        })?;
         let changed = self
             .rewrite(tenant, branch, |branch| {
                 if branch.kind == BranchKind::Archive {
@@ -112,7 +118,6 @@ impl Branches {
         if let Some(assignment) = branch.assignment.as_ref().filter(|assignment| !assignment.untold.is_empty()) {
             self.announce_first(&branch, assignment.membership).await;
         }
-        self.mirrors().wait_for_base(&branch).await;
         Ok(branch)
     }
 

@@ -7,6 +7,7 @@ use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, Invalid, Me
 use crate::recovery::RecoveryError;
 use crate::store::StoreError;
 use crate::timeline::{HeadError, TimelineError, utc};
+use ironpage_api::bucket::Unrecovered;
 use ironpage_layout::{Lsn, NodeId};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -38,6 +39,16 @@ pub enum BranchError {
     Recovery(#[from] Box<RecoveryError>),
     #[error("branch '{name}' cannot be written yet, because the safekeepers do not have its metadata: {why}")]
     NotCopied { name: String, why: String },
+    #[error("branch '{name}' cannot be written yet, because its first data is still being uploaded to the bucket; try again")]
+    Uploading { name: String },
+    #[error(
+        "branch '{name}' cannot be written before the bucket has its first data, which only the pageserver's disk has: {why}"
+    )]
+    NotUploaded { name: String, why: String },
+    #[error("{0}")]
+    Unrecovered(Unrecovered),
+    #[error("tenant '{name}' is not recovered yet: {why}")]
+    RecoveryFailed { name: String, why: String },
     #[error("branch '{name}' cannot begin on safekeeper {node}, which is leaving or not in the roster: read the roster again")]
     NotStaying { name: String, node: NodeId },
     #[error("cannot find out what remains of the branches: {why}")]
@@ -152,9 +163,14 @@ impl BranchError {
             | BranchError::Replaced { .. }
             | BranchError::NotBegun { .. } => Refusal::OutOfRange,
             BranchError::BadRequest { .. } => Refusal::BadRequest,
-            BranchError::NotActive { state: BranchState::Deleting, .. } | BranchError::Conflict { .. } => Refusal::Conflict,
+            BranchError::NotActive { state: BranchState::Deleting, .. }
+            | BranchError::Conflict { .. }
+            | BranchError::Uploading { .. }
+            | BranchError::Unrecovered(_) => Refusal::Conflict,
             BranchError::NotActive { .. }
             | BranchError::NotCopied { .. }
+            | BranchError::NotUploaded { .. }
+            | BranchError::RecoveryFailed { .. }
             | BranchError::NotStaying { .. }
             | BranchError::Unknowable { .. } => Refusal::Unavailable,
         }

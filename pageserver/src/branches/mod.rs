@@ -26,6 +26,7 @@ mod safekeepers;
 mod tenants;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unrecovered;
 mod upkeep;
 
 pub use change::{Change, Expiry};
@@ -37,6 +38,7 @@ pub use history::{to_postgres_us, to_unix_us};
 pub use import::{Admission, Ending, ImportRequest};
 pub use replace::{Children, Restored};
 pub(crate) use retention::micros;
+pub use unrecovered::Recovering;
 
 use crate::clean_stops::CleanStops;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Journal, MetadataError, Record, State, TenantRecord};
@@ -44,8 +46,8 @@ use crate::meter::{self, Meter};
 use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::receiver;
-use crate::recovery::recover;
-use crate::room::{Room, keep_room};
+use crate::recovery::{recover, replace_manifests};
+use crate::room::{Room, keep_room, refill};
 use crate::store::MANIFEST_NAME;
 use crate::timeline::{Keepers, Known, Timeline, Timelines, TimelinesConfig};
 use crate::worker::Worker;
@@ -64,6 +66,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::UNIX_EPOCH;
+use unrecovered::Waiting;
 
 /// The branches of a pageserver. This is a handle: clones refer to the same branches.
 #[derive(Clone)]
@@ -83,6 +86,7 @@ struct Shared {
     timelines: Timelines,
     mirrors: Mirrors,
     room: Room,
+    unrecovered: Waiting,
     pool: Pool,
     moves: Moves,
     dir: PathBuf,
@@ -116,18 +120,12 @@ impl Branches {
         let troubles = config.store.troubles.clone();
         let journal = Journal::open(&dir, troubles.clone()).await?;
         let state = journal.state();
-        let names = |wanted: bool| {
-            let of = state.branches().filter(|branch| (branch.state == BranchState::Active) == wanted);
-            of.map(|branch| (branch.tenant, branch.timeline)).collect()
+        let unrecovered = Waiting::load(&dir, &state).await.map_err(MetadataError::from)?;
+        let timelines = match open_timelines(&config, &worker, &state).await {
+            Err(error) if !Box::pin(replace_manifests(&config, &state)).await => return Err(error),
+            Err(_) => open_timelines(&config, &worker, &state).await?,
+            Ok(timelines) => timelines,
         };
-        for branch in state.branches().filter(|branch| branch.state == BranchState::Active) {
-            let path = dir.join(branch.tenant.to_string()).join(branch.timeline.to_string()).join(MANIFEST_NAME);
-            if !ironpage_io::fs::exists(&path).await.map_err(MetadataError::from)? {
-                return Err(BranchError::Missing { name: branch.name.clone(), path });
-            }
-        }
-        let known = Known::These { keep: names(true), remove: names(false) };
-        let timelines = Timelines::open(config, worker, known).await?;
         let shared = Shared {
             journal,
             troubles,
@@ -137,6 +135,7 @@ impl Branches {
             waits_for_clock: Cell::new(false),
             mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &pool),
             room: Room::default(),
+            unrecovered,
             timelines,
             pool,
             moves: Moves::default(),
@@ -215,6 +214,7 @@ impl Branches {
         drop(ironpage_io::spawn(self.clone().keep_moving()));
         drop(ironpage_io::spawn(receiver::watch_parked(self.clone())));
         drop(ironpage_io::spawn(keep_room(self.clone())));
+        drop(ironpage_io::spawn(refill(self.clone())));
     }
 
     fn start_receiver(&self, timeline: Rc<Timeline>) {
@@ -314,6 +314,24 @@ impl Branches {
             follow: branch.kind == BranchKind::Follow,
         }
     }
+}
+
+async fn open_timelines(config: &TimelinesConfig, worker: &Worker, state: &State) -> Result<Timelines, BranchError> {
+    for branch in state.branches().filter(|branch| branch.state == BranchState::Active) {
+        let path = config.dir.join(branch.tenant.to_string()).join(branch.timeline.to_string()).join(MANIFEST_NAME);
+        if !ironpage_io::fs::exists(&path).await.map_err(MetadataError::from)? {
+            return Err(BranchError::Missing { name: branch.name.clone(), path });
+        }
+    }
+    Ok(Timelines::open(config.clone(), worker.clone(), known_to(state)).await?)
+}
+
+fn known_to(state: &State) -> Known {
+    let names = |wanted: bool| {
+        let of = state.branches().filter(|branch| (branch.state == BranchState::Active) == wanted);
+        of.map(|branch| (branch.tenant, branch.timeline)).collect()
+    };
+    Known::These { keep: names(true), remove: names(false) }
 }
 
 fn find_tenant(state: &State, name_or_id: &str) -> Result<Rc<TenantRecord>, BranchError> {

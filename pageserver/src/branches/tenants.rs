@@ -12,6 +12,7 @@ impl Branches {
             Some(id) => id,
             None => TenantId(random_id()),
         };
+        [name, &id.to_string()].into_iter().try_for_each(|name| self.refuse_unrecovered(name))?;
         let tenant = TenantRecord {
             id,
             name: name.to_string(),

@@ -1,4 +1,4 @@
-//! Brings remote layers that clients keep reading back to the disk, in the background. No read waits for this.
+//! Brings remote layers back to the disk in the background, if clients keep reading them or after a recovery. No read waits for this.
 
 use super::residence::Remote;
 use super::writer::Sink;
@@ -85,17 +85,35 @@ impl LayerContext {
         }
         *remote = Remote::Moving;
         let (context, record) = (self.clone(), *record);
-        drop(spawn(async move {
-            let result = context.download(&bucket, &record).await;
-            context.caches.downloads.release(record.file_length);
-            // If the cause matters, reads and flushes report it.
-            if let Err(error) = result {
-                debug!("{} stays in the bucket: {error}", context.path(&record).display());
-                count(&context.counters.download_failures, 1);
-                sleep(FAILURE_PAUSE).await;
-                context.settle(&record);
-            }
-        }));
+        drop(spawn(async move { context.download_admitted(&bucket, &record).await }));
+    }
+
+    /// Downloads a layer that nobody has asked for, if that displaces nothing and leaves as much room again. Returns false if it
+    /// should be tried again later.
+    pub async fn fetch_back(&self, record: &LayerRecord) -> bool {
+        let (downloads, key) = (&self.caches.downloads, self.key(record));
+        let remote = self.residence.borrow().remote.get(&key).copied();
+        let Some((remote, bucket)) = remote.zip(self.caches.bucket.clone()) else { return true };
+        if downloads.room_bytes.get() < 2 * record.file_length {
+            return true;
+        }
+        if remote == Remote::Moving || !downloads.admit(record.file_length) {
+            return false;
+        }
+        self.residence.borrow_mut().remote.insert(key, Remote::Moving);
+        self.download_admitted(&bucket, record).await
+    }
+
+    async fn download_admitted(&self, bucket: &Bucket, record: &LayerRecord) -> bool {
+        let result = self.download(bucket, record).await;
+        self.caches.downloads.release(record.file_length);
+        let Err(error) = result else { return true };
+        // If the cause matters, reads and flushes report it.
+        debug!("{} stays in the bucket: {error}", self.path(record).display());
+        count(&self.counters.download_failures, 1);
+        sleep(FAILURE_PAUSE).await;
+        self.settle(record);
+        !error.is::<ironpage_bucket::Error>()
     }
 
     async fn download(&self, bucket: &Bucket, record: &LayerRecord) -> Result<(), Box<dyn Error>> {

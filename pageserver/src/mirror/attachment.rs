@@ -25,6 +25,15 @@ pub async fn write(data_dir: &Path, tenant: TenantId, attachment: Attachment) ->
     fs::write_sector(dir.join(name), &attachment.encode(tenant)).await
 }
 
+pub async fn remove(data_dir: &Path, tenant: TenantId) -> Result<(), IoError> {
+    let (dir, name) = (data_dir.join(DIR_NAME), tenant.to_string());
+    if fs::exists(dir.join(&name)).await? {
+        fs::remove_file(dir.join(name)).await?;
+        fs::sync_dir(&dir).await?;
+    }
+    Ok(())
+}
+
 /// The tenants of which the bucket may have data.
 pub async fn unpurged(data_dir: &Path) -> Result<Vec<TenantId>, IoError> {
     let (dir, mut tenants) = (data_dir.join(DIR_NAME), Vec::new());

@@ -61,6 +61,20 @@ impl<'a> Contents<'a> {
         self.lengths.keys().rev().copied().filter(|item| matches!(item, Item::Inventory(_)))
     }
 
+    /// The versions of a timeline's manifests, newest first.
+    pub fn manifests_of(&self, timeline: TimelineId) -> impl Iterator<Item = Version> {
+        self.lengths.keys().rev().filter_map(move |item| match item {
+            Item::Manifest(id, version) if *id == timeline => Some(*version),
+            _ => None,
+        })
+    }
+
+    /// Says that an object is damaged, or that it is missing if the listing lacks it.
+    pub fn fault_of(&self, item: Item) -> String {
+        let state = if self.lengths.contains_key(&item) { "damaged" } else { "missing" };
+        format!("{}/{} is {state}", self.bucket.url().trim_end_matches('/'), item.key(self.tenant))
+    }
+
     /// The lengths of a timeline's WAL objects.
     pub fn wal_of(&self, timeline: TimelineId) -> BTreeMap<WalPiece, u64> {
         let bound = |lsn| Item::Wal(timeline, WalPiece { begin: lsn, end: lsn });
@@ -86,8 +100,7 @@ impl<'a> Contents<'a> {
         let Some(inventory) = self.inventory(item).await? else { return Ok(None) };
         let manifests = RefCell::new(BTreeMap::new());
         let load = async |entry: &Entry| {
-            let read = self.read(Item::Manifest(entry.timeline, entry.manifest), Manifest::decode).await?;
-            let manifest = read.and_then(Result::ok).filter(|manifest| manifest.timeline.timeline == entry.timeline);
+            let manifest = self.manifest(entry.timeline, entry.manifest).await?;
             manifests.borrow_mut().extend(manifest.map(|manifest| (entry.timeline, (*entry, manifest))));
             Ok::<_, MirrorError>(())
         };
@@ -95,7 +108,14 @@ impl<'a> Contents<'a> {
         Ok(Some(Loaded { inventory, manifests: manifests.into_inner() }))
     }
 
-    async fn inventory(&self, item: Item) -> Result<Option<Inventory>, MirrorError> {
+    /// `None` if it is missing or damaged.
+    pub async fn manifest(&self, timeline: TimelineId, version: Version) -> Result<Option<Manifest>, MirrorError> {
+        let read = self.read(Item::Manifest(timeline, version), Manifest::decode).await?;
+        Ok(read.and_then(Result::ok).filter(|manifest| manifest.timeline.timeline == timeline))
+    }
+
+    /// `None` if it is missing or damaged.
+    pub async fn inventory(&self, item: Item) -> Result<Option<Inventory>, MirrorError> {
         match self.read(item, Inventory::decode).await? {
             Some(Err(error @ InventoryError::TooNew)) => Err(MirrorError::Inventory { key: item.key(self.tenant), error }),
             read => {

@@ -26,7 +26,7 @@ pub use config::{BucketConfig, BucketOptions};
 pub use error::MirrorError;
 
 use crate::branches::Branches;
-use crate::metadata::BranchRecord;
+use crate::metadata::{BranchKind, BranchRecord};
 use crate::planted::planted;
 use crate::pool::Pool;
 use crate::timeline::Timeline;
@@ -37,11 +37,12 @@ use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::{Notify, Permits};
 use ironpage_io::time::{sleep, timeout};
 use ironpage_io::{fs, spawn};
-use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::members::Membership;
+use ironpage_layout::{TenantId, TimelineId};
 use problems::Problems;
+use publish::Facts;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -78,6 +79,12 @@ pub struct RegisterPlace {
     pub membership: Option<Membership>,
     /// Why the last attempt to claim or move the register failed.
     pub obstacle: Option<String>,
+}
+
+/// Why the bucket lacks the data that a branch began with.
+pub enum NoBase {
+    Uploading,
+    Failing(String),
 }
 
 /// What all mirrors share.
@@ -126,12 +133,11 @@ impl Mirrors {
         let mirrors = branches.mirrors();
         let Some(shared) = &mirrors.shared else { return };
         drop(spawn(shared.clone().beat(branches.clone())));
-        let start = |tenant| {
-            mirrors.tenants.borrow_mut().entry(tenant).or_insert_with(|| Mirror::start(shared.clone(), branches.clone(), tenant));
-        };
+        let start = |tenant| mirrors.start(&branches, tenant);
         branches.state().tenants().for_each(|tenant| start(tenant.id));
         match attachment::unpurged(&shared.dir).await {
-            Ok(tenants) => tenants.into_iter().for_each(start),
+            // The recovery of a tenant writes its attachment before its records.
+            Ok(tenants) => tenants.into_iter().filter(|tenant| !branches.is_unrecovered(*tenant)).for_each(start),
             Err(error) => warn!("deleted tenants may stay in the bucket until the next start: {error}"),
         }
         loop {
@@ -184,12 +190,33 @@ impl Mirrors {
         self.all().iter().map(|mirror| mirror.register_place()).collect()
     }
 
-    /// Gives the data of a new root a moment to reach the bucket. A slow or failing bucket is no reason to refuse commits.
-    pub async fn wait_for_base(&self, branch: &BranchRecord) {
-        if let Some(mirror) = self.get(branch.tenant).filter(|_| branch.ancestor.is_none()) {
-            let is_there =
-                || mirror.ledger.borrow().complete().is_some_and(|facts| facts.timelines.contains_key(&branch.timeline));
-            let _ = timeout(BASE_WAIT, mirror.wait_until(|| is_there() || mirror.is_failing())).await;
+    /// Waits until the bucket has the imported data that a branch descends from. Without that data, its WAL would bring nothing back.
+    pub async fn wait_for_base(&self, branches: &Branches, branch: &BranchRecord) -> Result<(), NoBase> {
+        let state = branches.state();
+        let ancestors = |of: &BranchRecord| -> Vec<TimelineId> {
+            std::iter::successors(Some(of.timeline), |id| state.branch(branch.tenant, *id)?.ancestor).collect()
+        };
+        // The upload has ended before the first start of any relative. That counts also if the store is down since our own start.
+        let line = ancestors(branch);
+        let has_begun = |other: &&Rc<BranchRecord>| !other.safekeepers.is_empty() || other.kind == BranchKind::Archive;
+        if state.branches_of(branch.tenant).filter(has_begun).any(|other| ancestors(other).last() == line.last()) {
+            return Ok(());
+        }
+        let Some(mirror) = self.get(branch.tenant) else { return Ok(()) };
+        let has_base = |facts: &Rc<Facts>| line.iter().any(|id| facts.timelines.contains_key(id));
+        let is_there = || mirror.ledger.borrow().complete().into_iter().chain(&*mirror.inherited.borrow()).any(has_base);
+        let _ = timeout(BASE_WAIT, mirror.wait_until(|| is_there() || mirror.is_failing())).await;
+        match self.holdup(branch.tenant) {
+            _ if is_there() => Ok(()),
+            Some(why) if mirror.is_failing() => Err(NoBase::Failing(why)),
+            _ => Err(NoBase::Uploading),
+        }
+    }
+
+    /// Gives a tenant its mirror, unless it has one. The mirror of a tenant without records deletes its objects.
+    pub fn start(&self, branches: &Branches, tenant: TenantId) {
+        if let Some(shared) = &self.shared {
+            self.tenants.borrow_mut().entry(tenant).or_insert_with(|| Mirror::start(shared.clone(), branches.clone(), tenant));
         }
     }
 

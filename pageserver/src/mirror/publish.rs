@@ -39,14 +39,17 @@ pub(super) struct TimelineFacts {
     pub flushed: Lsn,
     pub base: Option<Ancestor>,
     pub needs: Needs,
+    /// How far it says that archived WAL is confirmed.
+    pub wal_confirmed: Lsn,
 }
 
 impl Facts {
     /// What an inventory of an earlier generation shows. It allows no deletions.
     pub fn inherited(loaded: &Loaded) -> Facts {
-        let facts_of = |(id, (_, manifest)): (&TimelineId, &(Entry, Manifest))| {
+        let facts_of = |(id, (entry, manifest)): (&TimelineId, &(Entry, Manifest))| {
             let needs = Needs { from: Lsn::INVALID, pinned: Vec::new() };
-            (*id, TimelineFacts { flushed: manifest.disk_consistent_lsn, base: manifest.base, needs })
+            let (flushed, wal_confirmed) = (manifest.disk_consistent_lsn, entry.wal_confirmed);
+            (*id, TimelineFacts { flushed, base: manifest.base, needs, wal_confirmed })
         };
         let metadata = Rc::new(Metadata { number: 0, records: loaded.inventory.records.clone() });
         Facts { sequence: 0, metadata, timelines: loaded.manifests.iter().map(facts_of).collect() }
@@ -158,8 +161,9 @@ impl Publisher<'_> {
         let round = self.plan(&timelines, version);
         let Some(inventory) = self.next_inventory(&metadata, version) else { return Ok(()) };
         let facts_of = |(id, timeline): (TimelineId, Rc<Timeline>)| {
-            let store = timeline.store();
-            (id, TimelineFacts { flushed: store.disk_consistent_lsn(), base: store.base(), needs: needs_of(&state, &timeline) })
+            let (store, needs) = (timeline.store(), needs_of(&state, &timeline));
+            let wal_confirmed = mirror.wal.with(id, |archive| archive.confirmed()).unwrap_or_default();
+            (id, TimelineFacts { flushed: store.disk_consistent_lsn(), base: store.base(), needs, wal_confirmed })
         };
         let facts = Facts { sequence: version.sequence, metadata, timelines: timelines.into_iter().map(facts_of).collect() };
 

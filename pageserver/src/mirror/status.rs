@@ -30,7 +30,11 @@ impl Mirrors {
             problems = mirrors.iter().flat_map(|mirror| mirror.problems.lasting().into_iter().chain(mirror.lateness())).collect();
         }
         problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
+        let unrecovered = branches.unrecovered();
+        problems.extend(unrecovered.iter().map(ToString::to_string));
         Some(Status {
+            is_replaced: mirrors.iter().any(|mirror| mirror.is_fenced.get()),
+            unrecovered,
             url: shared.config.bucket.url().into(),
             place: shared.config.place,
             grace_seconds: shared.config.grace.as_secs(),

@@ -55,7 +55,8 @@ pub(super) struct Mirror {
     pub wake: Notify,
     /// Notified after each step of a task.
     pub moved: Notify,
-    is_fenced: Cell<bool>,
+    /// Set once another pageserver is known to have claimed the tenant.
+    pub is_fenced: Cell<bool>,
 }
 
 /// A tenant's records, without branches that are being created.

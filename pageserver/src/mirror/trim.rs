@@ -5,20 +5,18 @@ use super::tenant::Mirror;
 use super::{MirrorError, in_parallel};
 use crate::branches::Branches;
 use crate::planted::planted;
-use crate::receiver::administer;
+use crate::receiver;
 use ironpage_api::bucket::Place;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::debug;
 use ironpage_daemon::frames::FrameError;
 use ironpage_io::time::sleep;
-use ironpage_layout::wire::admin::{TimelineTrim, TimelineTrimmed};
-use ironpage_layout::wire::{ErrorCode, Kind};
-use ironpage_layout::{Lsn, Term, TimelineId};
+use ironpage_layout::wire::ErrorCode;
+use ironpage_layout::{Lsn, TimelineId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TRIM_PERIOD: Duration = Duration::from_secs(2);
-const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// Where the WAL of each timeline begins, or may begin.
 type Begins = BTreeMap<TimelineId, Lsn>;
@@ -69,7 +67,7 @@ impl Mirror {
         self.may_delete().await?;
         let trim = async |(address, begins): &mut (Address, Begins)| {
             for (id, before) in allowed.iter().filter(|(id, _)| !begins.contains_key(id)).collect::<Vec<_>>() {
-                match self.trim_one(address, *id, *before).await {
+                match receiver::trim(address, self.tenant, *id, *before).await {
                     Ok(begin) => drop(begins.insert(*id, begin)),
                     Err(FrameError::Remote { error, .. }) if error.code == ErrorCode::NotFound => {
                         begins.insert(*id, *before);
@@ -82,15 +80,5 @@ impl Mirror {
             Ok(())
         };
         in_parallel(begins, usize::MAX, trim).await
-    }
-
-    async fn trim_one(&self, address: &Address, timeline: TimelineId, before: Lsn) -> Result<Lsn, FrameError> {
-        let trim = TimelineTrim { tenant: self.tenant.0, timeline: timeline.0, before: before.0.into() };
-        let exchange = administer(address, self.tenant, ANSWER_MAX, async |reader, writer| {
-            writer.send(Kind::TimelineTrim, 1, Term(0), |out| trim.encode(out)).await?;
-            let reply = TimelineTrimmed::decode(reader.expect(&[Kind::TimelineTrimmed], "TimelineTrimmed").await?.payload);
-            reply.map_err(|error| reader.malformed(error))
-        });
-        Ok(Lsn(exchange.await?.1.wal_begin.get()))
     }
 }

@@ -225,10 +225,14 @@ impl Mirror {
         is_drained()
     }
 
+    /// The ends of the timelines whose WAL is not all confirmed, or not yet said to be in a confirmed inventory. So a restore
+    /// learns of every commit from the heartbeat or from the inventory.
     pub fn unconfirmed_heads(&self, branches: &Branches) -> Vec<Head> {
         let head = |(id, archived): (&TimelineId, &Archived)| {
             let lsn = self.written(branches, *id)?.committed_lsn();
-            (lsn > archived.archive.confirmed()).then_some(Head { tenant: self.tenant, timeline: *id, lsn })
+            let said = self.ledger.borrow().confirmed().and_then(|facts| Some(facts.timelines.get(id)?.wal_confirmed));
+            let said = said.unwrap_or(self.written(branches, *id)?.record().start_lsn);
+            (lsn > archived.archive.confirmed().min(said)).then_some(Head { tenant: self.tenant, timeline: *id, lsn })
         };
         self.wal.timelines.borrow().iter().filter_map(head).collect()
     }

@@ -3,9 +3,13 @@
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{FrameError, FrameReader, FrameWriter, connect};
 use ironpage_io::time::timeout;
+use ironpage_layout::wire::Kind;
+use ironpage_layout::wire::admin::{TimelineTrim, TimelineTrimmed};
 use ironpage_layout::wire::hello::{Hello, Role};
-use ironpage_layout::{NodeId, TenantId, TimelineId};
+use ironpage_layout::{Lsn, NodeId, TenantId, Term, TimelineId};
 use std::time::Duration;
+
+const TRIM_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Connects and runs `exchange`, within `time_max`. Also returns the safekeeper's number.
 pub async fn administer<T>(
@@ -38,4 +42,15 @@ pub async fn administer_node<T>(
     };
     let late = || FrameError::Timeout { peer: address.text.clone(), what: "its answer", seconds: time_max.as_secs() };
     timeout(time_max, attempt).await.unwrap_or_else(|_| Err(late()))
+}
+
+/// Lets a safekeeper delete a timeline's WAL before an LSN, and returns where its WAL begins then. `Lsn::INVALID` only asks.
+pub async fn trim(address: &Address, tenant: TenantId, timeline: TimelineId, before: Lsn) -> Result<Lsn, FrameError> {
+    let trim = TimelineTrim { tenant: tenant.0, timeline: timeline.0, before: before.0.into() };
+    let exchange = administer(address, tenant, TRIM_TIME_MAX, async |reader, writer| {
+        writer.send(Kind::TimelineTrim, 1, Term(0), |out| trim.encode(out)).await?;
+        let reply = TimelineTrimmed::decode(reader.expect(&[Kind::TimelineTrimmed], "TimelineTrimmed").await?.payload);
+        reply.map_err(|error| reader.malformed(error))
+    });
+    Ok(Lsn(exchange.await?.1.wal_begin.get()))
 }

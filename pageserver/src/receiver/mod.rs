@@ -16,7 +16,7 @@ mod position;
 mod source;
 mod wal_source;
 
-pub use admin::{administer, administer_node};
+pub use admin::{administer, administer_node, trim};
 pub use archived::ArchivedWal;
 pub use news::watch_parked;
 pub use position::{Position, acknowledged_at_most, positions};

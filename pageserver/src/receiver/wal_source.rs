@@ -45,13 +45,26 @@ pub struct WalSource<'a> {
     /// Failed attempts since the last call of [`WalSource::trust`], and the last reason of each place.
     failures: usize,
     misses: BTreeMap<usize, (Miss, String)>,
+    last_read_at: Lsn,
 }
 
 impl<'a> WalSource<'a> {
     /// For WAL before `until`, which must be committed. Nobody is asked before the first read.
     pub fn new(timeline: &'a Timeline, safekeepers: &'a [Address], until: Lsn) -> WalSource<'a> {
         let (archive, misses) = (ArchivedWal::of(timeline), BTreeMap::new());
-        WalSource { timeline, safekeepers, archive, archive_below: Lsn::MAX, until, source: None, place: 0, failures: 0, misses }
+        let (archive_below, last_read_at) = (Lsn::MAX, Lsn::INVALID);
+        WalSource {
+            timeline,
+            safekeepers,
+            archive,
+            archive_below,
+            until,
+            source: None,
+            place: 0,
+            failures: 0,
+            misses,
+            last_read_at,
+        }
     }
 
     /// Takes WAL from `lsn` on only from the safekeepers.
@@ -74,6 +87,7 @@ impl<'a> WalSource<'a> {
         while self.failures < self.places() * rounds {
             match self.attempt(at).await {
                 Ok(mut bytes) => {
+                    self.last_read_at = at;
                     bytes.truncate(usize::try_from(self.until.since(at)).unwrap_or(usize::MAX));
                     return Ok(bytes);
                 }
@@ -117,6 +131,11 @@ impl<'a> WalSource<'a> {
     /// After a failed read: whether a safekeeper has deleted that WAL.
     pub fn is_trimmed(&self) -> bool {
         self.misses.values().any(|(miss, _)| *miss == Miss::Trimmed)
+    }
+
+    /// After a failed read: where the last bytes began, if they came from the archive and were refused.
+    pub fn archive_damaged_at(&self) -> Option<Lsn> {
+        self.misses.get(&self.safekeepers.len()).filter(|(miss, _)| *miss == Miss::Damaged).map(|_| self.last_read_at)
     }
 
     /// Whether every place has answered, so that waiting does not help.

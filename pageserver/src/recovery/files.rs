@@ -1,80 +1,190 @@
-//! Puts the manifests of a tenant's newest complete inventory on the disk.
+//! Puts the manifests of a tenant's newest complete inventory on the disk, or the best that is left.
 
-use super::RecoveryError;
+use super::{Loss, RecoveryError};
 use crate::layers::verify;
+use crate::metadata::Record;
 use crate::mirror::contents::{Contents, Loaded};
 use crate::mirror::in_parallel;
 use crate::planted::planted;
 use ironpage_bucket::Bytes;
 use ironpage_io::fs;
-use ironpage_layout::TimelineId;
-use ironpage_layout::bucket::{Item, LayerName};
+use ironpage_layout::bucket::{Entry, Item, LayerName};
 use ironpage_layout::layer::manifest::Manifest;
 use ironpage_layout::layer::{LAYERS_NAME, LayerRecord, MANIFEST_NAME};
+use ironpage_layout::{Lsn, TimelineId};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const DOWNLOADS_MAX: usize = 4;
 const WRITES_MAX: usize = 16;
 
-/// Fills the tenant's directory. If no inventory is complete, takes the one that lacks least, and returns a sentence about what it lacks.
-pub async fn lay_down(contents: &Contents<'_>, dir: &Path, first_sequence: u64) -> Result<Vec<String>, RecoveryError> {
+/// What earlier attempts have found out about a tenant's timelines.
+#[derive(Default)]
+pub struct Suspicions {
+    /// A read of one of their layers has failed, so all of them are downloaded and checked.
+    pub checked: BTreeSet<TimelineId>,
+    /// That has happened again, so their manifests are not used.
+    pub dropped: BTreeSet<TimelineId>,
+}
+
+/// What the bucket has shown of a tenant.
+#[derive(Default)]
+pub struct Findings {
+    /// The objects that were missing or damaged.
+    pub damage: BTreeSet<Item>,
+    /// How far each timeline is known to have been committed, and how far its archived WAL was confirmed.
+    pub committed: BTreeMap<TimelineId, Lsn>,
+    pub wal_confirmed: BTreeMap<TimelineId, Lsn>,
+    /// The timelines whose manifests were laid down although they name lost layers.
+    pub incomplete: BTreeSet<TimelineId>,
+    pub has_inventory: bool,
+}
+
+/// Fills the tenant's directory. If no inventory is complete, it takes the one that lacks least, and other manifests of the
+/// timelines that this lacks. A timeline without a complete manifest is left out, so that it can be rebuilt from WAL, unless the
+/// loss of layers is accepted.
+pub async fn lay_down(
+    contents: &Contents<'_>,
+    records: &[Record],
+    (dir, first_sequence): (&Path, u64),
+    (loss, suspicions): (Loss, &Suspicions),
+) -> Result<Findings, RecoveryError> {
     fs::create_dir_all(dir).await?;
-    let (layers, mut best) = (Layers { contents, dir, checked: RefCell::default() }, None::<(Loaded, Vec<Item>)>);
-    for item in contents.inventories() {
-        let Some(loaded) = contents.load(item).await? else { continue };
-        let lost = layers.lost(&loaded).await?;
-        if lost.is_empty() || planted("incomplete-inventory-recovered") {
-            best = Some((loaded, lost));
-            break;
-        }
-        if best.as_ref().is_none_or(|(_, before)| lost.len() < before.len()) {
-            best = Some((loaded, lost));
-        }
+    let (layers, mut findings) = (Layers { contents, dir, suspicions, checked: RefCell::default() }, Findings::default());
+    let best = layers.best_inventory(&mut findings).await?;
+    let wanted: Vec<TimelineId> = match &best {
+        Some(best) => best.inventory.entries.iter().map(|entry| entry.timeline).collect(),
+        None => records.iter().filter_map(|it| if let Record::Branch(it) = it { Some(it.timeline) } else { None }).collect(),
+    };
+    findings.has_inventory = best.is_some();
+    let (mut named, mut manifests) = (best.map(|best| best.manifests).unwrap_or_default(), BTreeMap::new());
+    for id in wanted.into_iter().filter(|id| !suspicions.dropped.contains(id)) {
+        let own = named.remove(&id);
+        let is_whole = match &own {
+            Some((entry, manifest)) => {
+                layers.lost_of(entry, manifest).await?.is_empty() || planted("incomplete-inventory-recovered")
+            }
+            None => false,
+        };
+        let other = if is_whole { None } else { layers.any_complete_manifest(id, &mut findings).await? };
+        let own = own.map(|(_, manifest)| manifest).filter(|_| is_whole || other.is_none() && loss == Loss::Accepted);
+        findings.incomplete.extend(own.as_ref().filter(|_| !is_whole).map(|_| id));
+        manifests.extend(own.or(other).map(|manifest| (id, manifest)));
     }
-    let Some((Loaded { mut manifests, .. }, lost)) = best else { return Ok(Vec::new()) };
-    while let Some((&baseless, _)) =
-        manifests.iter().find(|(_, (_, manifest))| manifest.base.is_some_and(|base| !manifests.contains_key(&base.timeline)))
-    {
+    // A manifest of another moment may read a state that its base has dropped.
+    let is_baseless = |manifests: &BTreeMap<TimelineId, Manifest>, manifest: &Manifest| {
+        manifest.base.is_some_and(|base| manifests.get(&base.timeline).is_none_or(|it| !it.past.retained.contains(base.lsn)))
+    };
+    while let Some((&baseless, _)) = manifests.iter().find(|(_, manifest)| is_baseless(&manifests, manifest)) {
         manifests.remove(&baseless);
     }
-    let write = async |(id, (_, manifest)): (TimelineId, (_, Manifest))| {
+    // Layers may have been downloaded for a timeline that is left out.
+    for name in fs::read_dir(dir).await?.iter().filter(|name| !name.parse().is_ok_and(|id| manifests.contains_key(&id))) {
+        fs::remove_dir_all(dir.join(name)).await?;
+    }
+    let write = async |(id, manifest): (TimelineId, Manifest)| {
         let (dir, next_sequence) = (dir.join(id.to_string()), manifest.next_sequence.max(first_sequence));
         fs::create_dir_all(dir.join(LAYERS_NAME)).await?;
         fs::write_atomic(dir.join(MANIFEST_NAME), &Manifest { next_sequence, ..manifest }.encode()).await
     };
     in_parallel(manifests, WRITES_MAX, write).await?;
-    let tell = |first: &Item| {
-        let (count, key) = (lost.len(), first.key(contents.tenant));
-        format!("the bucket has lost {count} objects, such as {key}. Reads of a lost layer fail until it is put back from a copy")
-    };
-    Ok(lost.first().map(tell).into_iter().collect())
+    Ok(findings)
+}
+
+impl Findings {
+    fn note_manifest(&mut self, manifest: &Manifest) {
+        let known = self.committed.entry(manifest.timeline.timeline).or_default();
+        *known = manifest.disk_consistent_lsn.max(*known);
+    }
 }
 
 struct Layers<'a> {
     contents: &'a Contents<'a>,
     dir: &'a Path,
+    suspicions: &'a Suspicions,
     /// Whether each downloaded layer was intact.
     checked: RefCell<BTreeMap<Item, bool>>,
 }
 
 impl Layers<'_> {
-    /// The objects of an inventory that are missing or damaged. Unconfirmed layers are downloaded, because the store may have damaged
-    /// them, and may still lose them.
+    /// Older inventories than that one are being deleted, so what they lack is no damage.
+    async fn best_inventory(&self, findings: &mut Findings) -> Result<Option<Loaded>, RecoveryError> {
+        let (mut best, mut seen) = (None::<(Loaded, usize)>, Vec::new());
+        for item in self.contents.inventories() {
+            let Some(loaded) = self.contents.load(item).await? else {
+                seen.push(item);
+                continue;
+            };
+            for entry in &loaded.inventory.entries {
+                let known = findings.wal_confirmed.entry(entry.timeline).or_default();
+                *known = entry.wal_confirmed.max(*known);
+            }
+            loaded.manifests.values().for_each(|(_, manifest)| findings.note_manifest(manifest));
+            let lost = self.lost(&loaded).await?;
+            seen.extend(&lost);
+            if best.as_ref().is_none_or(|(_, before)| lost.len() < *before) {
+                findings.damage.extend(seen.drain(..));
+                best = Some((loaded, lost.len()));
+            }
+            if lost.is_empty() || planted("incomplete-inventory-recovered") {
+                break;
+            }
+        }
+        findings.damage.extend(seen.into_iter().filter(|_| best.is_none()));
+        Ok(best.map(|(loaded, _)| loaded))
+    }
+
+    /// The newest one. Nothing says that its layers are confirmed.
+    async fn any_complete_manifest(&self, id: TimelineId, findings: &mut Findings) -> Result<Option<Manifest>, RecoveryError> {
+        for (index, version) in self.contents.manifests_of(id).enumerate() {
+            let lost = match self.contents.manifest(id, version).await? {
+                Some(manifest) => {
+                    findings.note_manifest(&manifest);
+                    let entry = Entry { timeline: id, manifest: version, layers_confirmed_below: 0, wal_confirmed: Lsn::INVALID };
+                    match self.lost_of(&entry, &manifest).await? {
+                        lost if lost.is_empty() => return Ok(Some(manifest)),
+                        lost => lost,
+                    }
+                }
+                None => vec![Item::Manifest(id, version)],
+            };
+            findings.damage.extend(lost.into_iter().filter(|_| index == 0));
+        }
+        Ok(None)
+    }
+
+    /// The objects of an inventory that are missing or damaged.
     async fn lost(&self, loaded: &Loaded) -> Result<Vec<Item>, RecoveryError> {
-        let lost = || {
-            let items = loaded
-                .layers()
-                .map(|(entry, layer)| (Item::layer(entry.timeline, layer), self.contents.has(entry.timeline, layer)));
-            let lost = items.filter(|(item, is_listed)| !is_listed || self.checked.borrow().get(item) == Some(&false));
-            loaded.lost_manifests().chain(lost.map(|(item, _)| item)).collect::<Vec<_>>()
-        };
+        let lost = || loaded.lost_manifests().chain(self.known_lost(loaded.layers())).collect::<Vec<_>>();
         if lost().is_empty() {
-            let unconfirmed = loaded.layers().filter(|(entry, layer)| layer.sequence >= entry.layers_confirmed_below);
-            in_parallel(unconfirmed, DOWNLOADS_MAX, async |(entry, layer)| self.download(entry.timeline, layer).await).await?;
+            self.check(loaded.layers()).await?;
         }
         Ok(lost())
+    }
+
+    async fn lost_of(&self, entry: &Entry, manifest: &Manifest) -> Result<Vec<Item>, RecoveryError> {
+        let layers = || manifest.layers.iter().map(|layer| (entry, layer));
+        if self.known_lost(layers()).is_empty() {
+            self.check(layers()).await?;
+        }
+        Ok(self.known_lost(layers()))
+    }
+
+    fn known_lost<'l>(&self, layers: impl Iterator<Item = (&'l Entry, &'l LayerRecord)>) -> Vec<Item> {
+        let items = layers.map(|(entry, layer)| (Item::layer(entry.timeline, layer), self.contents.has(entry.timeline, layer)));
+        items
+            .filter(|(item, is_listed)| !is_listed || self.checked.borrow().get(item) == Some(&false))
+            .map(|(item, _)| item)
+            .collect()
+    }
+
+    /// Downloads the unconfirmed layers, because the store may have damaged them, and may still lose them.
+    async fn check<'l>(&self, layers: impl Iterator<Item = (&'l Entry, &'l LayerRecord)>) -> Result<(), RecoveryError> {
+        let doubtful = layers.filter(|(entry, layer)| {
+            layer.sequence >= entry.layers_confirmed_below || self.suspicions.checked.contains(&entry.timeline)
+        });
+        in_parallel(doubtful, DOWNLOADS_MAX, async |(entry, layer)| self.download(entry.timeline, layer).await).await
     }
 
     async fn download(&self, timeline: TimelineId, layer: &LayerRecord) -> Result<(), RecoveryError> {

@@ -1,34 +1,37 @@
 //! Fills an empty directory from the bucket, before the pageserver opens it.
 //!
-//! `files` puts a tenant's manifests in place, `rebuild` makes the branches that only the metadata has, and `restore` gives all
-//! branches new timelines if the safekeepers are gone too. The journal is written last. Until then a marker file says that the
+//! For each `tenant`, `files` puts the manifests in place, `rebuild` makes the branches that have none, and `restore` gives all
+//! branches new timelines if the safekeepers are gone too. A tenant that would lose anything to damage stays `unrecovered`, until the
+//! operator has repaired the bucket or accepted the loss. The journal is written last. Until then a marker file says that the
 //! directory has nothing of value, and any error or restart begins again.
 
 mod files;
+mod manifests;
 mod rebuild;
 mod restore;
+mod tenant;
+pub(crate) mod unrecovered;
+
+pub(crate) use manifests::replace_manifests;
 
 use crate::branches::now_us;
 use crate::metadata::{Invalid, Record, State, TenantState};
-use crate::mirror::contents::Contents;
+use crate::meter::Meter;
 use crate::mirror::registers::Registers;
 use crate::mirror::{BucketConfig, MirrorError, attachment};
 use crate::pool::Pool;
-use crate::store::StoreConfig;
-use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig};
+use crate::timeline::{TimelineError, TimelinesConfig};
 use crate::worker::Worker;
-use ironpage_api::bucket::{Recovery, Restored};
-use ironpage_bucket::generation::{self, Claiming, Novelty};
-use ironpage_bucket::marks::{RECOVERING_FILE, RECOVERY_FILE};
+use ironpage_api::bucket::{Recovery, Unrecovered};
+use ironpage_bucket::marks::{RECOVERING_FILE, RECOVERY_FILE, REFILLING_FILE};
 use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
 use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::timeout;
 use ironpage_io::{IoError, fs};
 use ironpage_layout::TenantId;
-use ironpage_layout::bucket::{Attachment, Claimant, Name, Owner, Version};
+use ironpage_layout::bucket::{Epoch, Name, Owner, Version};
 use ironpage_layout::metadata::{JOURNAL_FILE, encode_journal};
-use rebuild::Rebuild;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -65,6 +68,8 @@ pub enum RecoveryError {
         "it is empty, and the safekeepers know none of the tenants in the bucket. If their disks are lost too, run `ironpage restore --bucket {url}` with a new directory"
     )]
     NoSafekeepers { url: String },
+    #[error("the pageserver was started without --bucket")]
+    NoBucket,
     #[error("the metadata in the bucket contradicts itself: {0}")]
     Contradiction(#[from] Invalid),
 }
@@ -79,11 +84,35 @@ impl RecoveryError {
     }
 }
 
-/// One tenant. It has no records if it is deleted or lost.
+/// Whether a tenant may come back without what damage has taken from it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    Refused,
+    Accepted,
+}
+
+/// One tenant whose files are in place. It has no records if it is deleted, or if nothing of it is left.
 #[derive(Default)]
-struct Recovered {
-    records: Vec<Record>,
-    restored: Vec<Restored>,
+pub(crate) struct Recovered {
+    pub records: Vec<Record>,
+    pub report: Recovery,
+}
+
+type Outcome = Result<Recovered, Unrecovered>;
+
+impl Recovered {
+    /// Tenants are uploaded one by one, so a deleted one may come back beside a new one that has its name.
+    pub fn avoid_names_of(&mut self, state: &State) {
+        let Some(Record::Tenant(tenant)) = self.records.first_mut() else { return };
+        if state.tenant_named(&tenant.name).is_some() {
+            let name = format!("{:.38}-deleted-{:.16}", tenant.name, tenant.id.to_string());
+            self.report
+                .losses
+                .push(format!("the deletion of an earlier tenant '{}' is lost; it is back as '{name}'", tenant.name));
+            self.report.restored.iter_mut().for_each(|branch| branch.tenant = name.clone());
+            tenant.name = name;
+        }
+    }
 }
 
 struct Attempt<'a> {
@@ -93,9 +122,8 @@ struct Attempt<'a> {
     pool: &'a Pool,
     /// The tenants that have a register at some safekeeper.
     registered: BTreeSet<TenantId>,
-    /// The last sign of life of the cluster that had the bucket before.
-    heartbeat: Option<Heartbeat>,
-    report: Recovery,
+    /// The last signs of life of the earlier clusters that were the last to write some tenant.
+    heartbeats: BTreeMap<Epoch, Heartbeat>,
 }
 
 /// Does nothing if the directory has data, or if there is no bucket. Waits for as long as the bucket or the safekeepers are away.
@@ -105,8 +133,7 @@ pub async fn recover(config: &TimelinesConfig, worker: &Worker, pool: &Pool) -> 
     };
     let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, RETRY_MAX), String::new());
     while !fs::exists(dir.join(JOURNAL_FILE)).await? && (fs::exists(&marker).await? || tenant_dirs(dir).await?.is_empty()) {
-        let (registered, report) = (BTreeSet::new(), Recovery::default());
-        match (Attempt { config, bucket, worker, pool, registered, heartbeat: None, report }).run().await {
+        match Attempt::new(config, bucket, worker, pool).run().await {
             Err(error) if error.may_pass() => {
                 let text = format!("its directory is empty, and it waits to find out what belongs there: {error}");
                 if backoff.pause() >= QUIET {
@@ -129,6 +156,54 @@ pub async fn recover(config: &TimelinesConfig, worker: &Worker, pool: &Pool) -> 
     Ok(())
 }
 
+/// Makes one attempt for an unrecovered tenant, while the pageserver runs. The caller writes its records.
+pub(crate) async fn recover_again(
+    config: &TimelinesConfig,
+    worker: &Worker,
+    pool: &Pool,
+    tenant: TenantId,
+    loss: Loss,
+) -> Result<Outcome, RecoveryError> {
+    // The replayed WAL was counted when it was written.
+    let mut config = config.clone();
+    config.store.meter = Meter::default();
+    let bucket = config.store.bucket.as_ref().ok_or(RecoveryError::NoBucket)?;
+    let mut attempt = Attempt::new(&config, bucket, worker, pool);
+    let newest = attempt.survey().await?.remove(&tenant).unwrap_or_default();
+    attempt.recover_tenant(tenant, newest, loss).await
+}
+
+/// Removes what an attempt has made for a tenant that the journal does not have.
+pub(crate) async fn remove_files(dir: &Path, tenant: TenantId) -> Result<(), IoError> {
+    attachment::remove(dir, tenant).await?;
+    if fs::exists(dir.join(tenant.to_string())).await? {
+        fs::remove_dir_all(dir.join(tenant.to_string())).await?;
+    }
+    Ok(())
+}
+
+/// Adds a tenant that was recovered later to the report of the directory's recovery.
+pub(crate) async fn add_to_report(dir: &Path, tenant: TenantId, of_tenant: Recovery) -> Result<(), IoError> {
+    let json = fs::read(dir.join(RECOVERY_FILE)).await.unwrap_or_default();
+    let mut report: Recovery = serde_json::from_slice(&json).unwrap_or_default();
+    report.unrecovered.retain(|other| other.id != tenant);
+    add(&mut report, of_tenant);
+    write_report(dir, &report).await
+}
+
+fn add(report: &mut Recovery, of_tenant: Recovery) {
+    of_tenant.damage.iter().chain(&of_tenant.losses).for_each(|text| warn!("{text}"));
+    report.restored.extend(of_tenant.restored);
+    report.losses.extend(of_tenant.losses);
+    report.damage.extend(of_tenant.damage);
+}
+
+async fn write_report(dir: &Path, report: &Recovery) -> Result<(), IoError> {
+    fs::write_atomic(dir.join(REFILLING_FILE), b"").await?;
+    fs::write_atomic(dir.join(RECOVERY_FILE), &serde_json::to_vec_pretty(report).expect("a report has only numbers and text"))
+        .await
+}
+
 async fn announce(dir: &Path, text: &str) -> Result<(), IoError> {
     fs::write_atomic(dir.join(RECOVERING_FILE), format!("{text}\n").as_bytes()).await
 }
@@ -137,51 +212,52 @@ async fn tenant_dirs(dir: &Path) -> Result<Vec<String>, IoError> {
     Ok(fs::read_dir(dir).await?.into_iter().filter(|name| name.parse::<TenantId>().is_ok()).collect())
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    fn new(config: &'a TimelinesConfig, bucket: &'a BucketConfig, worker: &'a Worker, pool: &'a Pool) -> Self {
+        Attempt { config, bucket, worker, pool, registered: BTreeSet::new(), heartbeats: BTreeMap::new() }
+    }
+
     async fn run(mut self) -> Result<(), RecoveryError> {
         let dir = &self.config.dir;
         let (tenants, mut all) = (self.survey_aloud().await?, Vec::new());
-        for name in tenant_dirs(dir).await?.iter().map(String::as_str).chain([attachment::DIR_NAME]) {
+        for name in tenant_dirs(dir).await?.iter().map(String::as_str).chain([attachment::DIR_NAME, unrecovered::DIR_NAME]) {
             if fs::exists(dir.join(name)).await? {
                 fs::remove_dir_all(dir.join(name)).await?;
             }
         }
+        let last = self.heartbeats.values().next_back();
+        let mut report = Recovery {
+            last_seen_us: last.map(|last| last.time_us),
+            had_stopped: last.is_some_and(|last| last.is_last),
+            ..Recovery::default()
+        };
         for (number, (tenant, newest)) in (1..).zip(&tenants) {
             let text = format!("recovering tenant {number} of {} from {}", tenants.len(), self.bucket.bucket.url());
             info!("{text}");
             announce(dir, &text).await?;
-            all.push(self.recover_tenant(*tenant, *newest).await?);
+            match self.recover_tenant(*tenant, *newest, Loss::Refused).await? {
+                Ok(recovered) => all.push(recovered),
+                Err(tenant) => {
+                    unrecovered::write(dir, &tenant).await?;
+                    report.unrecovered.push(tenant);
+                }
+            }
         }
-        let state = self.combine(all)?;
-        if !tenants.is_empty() {
-            self.report.time_us = now_us();
-            self.report.losses.iter().for_each(|loss| warn!("{loss}"));
-            let json = serde_json::to_vec_pretty(&self.report).expect("a report has only numbers and text");
-            fs::write_atomic(dir.join(RECOVERY_FILE), &json).await?;
-        }
-        Ok(fs::write_atomic(dir.join(JOURNAL_FILE), &encode_journal(&state.records(), 1).0).await?)
-    }
-
-    /// Tenants are uploaded one by one, so a deleted one may come back beside a new one that has its name.
-    fn combine(&mut self, mut all: Vec<Recovered>) -> Result<State, Invalid> {
-        let mut state = State::default();
+        // Of two tenants with one name, the newer one keeps it.
         all.sort_by_key(|one| match one.records.first() {
             Some(Record::Tenant(tenant)) => Some((tenant.state == TenantState::Deleting, Reverse(tenant.created_at_us))),
             _ => None,
         });
-        for Recovered { mut records, restored } in all {
-            let Some(Record::Tenant(tenant)) = records.first_mut() else { continue };
-            if state.tenant_named(&tenant.name).is_some() {
-                let name = format!("{:.38}-deleted-{:.16}", tenant.name, tenant.id.to_string());
-                self.report
-                    .losses
-                    .push(format!("the deletion of an earlier tenant '{}' is lost; it is back as '{name}'", tenant.name));
-                tenant.name = name;
-            }
-            self.report.restored.extend(restored.into_iter().map(|branch| Restored { tenant: tenant.name.clone(), ..branch }));
-            state.apply(&records)?;
+        let mut state = State::default();
+        for mut recovered in all {
+            recovered.avoid_names_of(&state);
+            state.apply(&recovered.records)?;
+            add(&mut report, recovered.report);
         }
-        Ok(state)
+        if !tenants.is_empty() {
+            write_report(dir, &Recovery { time_us: now_us(), ..report }).await?;
+        }
+        Ok(fs::write_atomic(dir.join(JOURNAL_FILE), &encode_journal(&state.records(), 1).0).await?)
     }
 
     /// Like [`Attempt::survey`], but says what it waits for if that takes long, unless an earlier attempt has said more.
@@ -215,60 +291,11 @@ impl Attempt<'_> {
             _ if has_ours && registered.is_empty() => return Err(RecoveryError::NoSafekeepers { url }),
             _ => {}
         }
-        let last_writer = tenants.values().map(|newest| newest.epoch).filter(|epoch| *epoch < ours.epoch).max();
-        if let Some(owner) = owners.into_iter().rfind(|owner| Some(owner.epoch) == last_writer) {
-            self.heartbeat = bucket.heartbeat(owner).await?;
+        let has_written = |owner: &Owner| owner.epoch < ours.epoch && tenants.values().any(|newest| newest.epoch == owner.epoch);
+        for owner in owners.into_iter().filter(has_written) {
+            self.heartbeats.extend(bucket.heartbeat(owner).await?.map(|heartbeat| (owner.epoch, heartbeat)));
         }
         self.registered = registered;
         Ok(tenants)
-    }
-
-    async fn is_purged(&self, tenant: TenantId) -> Result<bool, MirrorError> {
-        let contents = Contents::list(&self.bucket.bucket, tenant).await?;
-        Ok(contents.lengths.len() == 1 && contents.newest_metadata().await?.is_some_and(|last| last.records.is_empty()))
-    }
-
-    async fn recover_tenant(&mut self, tenant: TenantId, newest: Version) -> Result<Recovered, RecoveryError> {
-        let (registers, epoch) = (Registers::new(self.pool, tenant), self.bucket.owner.epoch);
-        let novelty = match self.registered.contains(&tenant) {
-            _ if newest.epoch >= epoch => Novelty::Old,
-            true => Novelty::Listed,
-            false => Novelty::New,
-        };
-        let claiming = Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: newest.generation, copied: None };
-        let tenure = match generation::claim(&registers, claiming).await.map_err(MirrorError::from) {
-            // The registers of a deleted tenant stay behind when safekeepers are replaced.
-            Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Recovered::default()),
-            tenure => tenure?,
-        };
-        let (claim, copy) = (tenure.claim(), registers.fetch(&tenure).await?);
-        // Only from now on is it certain that nobody deletes what the listing shows.
-        let contents = Contents::list(&self.bucket.bucket, tenant).await?;
-        let all = [copy, contents.newest_metadata().await?];
-        let Some(metadata) = all.into_iter().flatten().max_by_key(|metadata| metadata.version) else {
-            let loss = format!("tenant {tenant} is lost: the bucket has objects of it, which stay there, but no intact metadata");
-            self.report.losses.extend((!contents.lengths.is_empty()).then_some(loss));
-            return Ok(Recovered::default());
-        };
-        let (version, mut records) = (Version { epoch, generation: claim.generation, sequence: 0 }, Vec::new());
-        if let Some(Record::Tenant(record)) = metadata.records.first() {
-            let (dir, first_sequence) = (self.config.dir.join(tenant.to_string()), claim.generation.first_sequence());
-            let losses = files::lay_down(&contents, &dir, first_sequence).await?;
-            let store = StoreConfig { first_sequence, ..self.config.store.clone() };
-            let timelines =
-                Timelines::open(TimelinesConfig { store, ..self.config.clone() }, self.worker.clone(), Known::Of(tenant)).await?;
-            let is_restore = metadata.version.epoch < epoch;
-            let safekeepers = &if is_restore { Default::default() } else { self.pool.addresses() };
-            let mut rebuild = Rebuild::new(record, &metadata.records, timelines, safekeepers, losses);
-            let result = match is_restore {
-                true => rebuild.restore(&contents, self.heartbeat.as_ref(), &mut self.report).await,
-                false => rebuild.complete().await,
-            };
-            // Without an attachment, nobody touches the objects of a tenant that is lost as a whole.
-            let Some(rebuilt) = rebuild.finish(result, &dir, &mut self.report).await? else { return Ok(Recovered::default()) };
-            records = rebuilt;
-        }
-        attachment::write(&self.config.dir, tenant, Attachment { copied: version, uploaded: version, is_purged: false }).await?;
-        Ok(Recovered { records, restored: std::mem::take(&mut self.report.restored) })
     }
 }

@@ -1,16 +1,23 @@
-//! Rebuilds the branches that are newer than the inventory, from the WAL of their ancestors.
+//! Rebuilds the branches that have no manifest from the WAL of their ancestors, and finds out what cannot be reached.
 
 use super::RecoveryError;
-use crate::metadata::{BranchRecord, BranchState, Record, TenantRecord};
-use crate::receiver::WalSource;
+use super::files::Findings;
+use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, TenantRecord};
+use crate::mirror::contents::Contents;
+use crate::receiver::{Position, WalSource, positions, trim};
 use crate::store::StoreError;
 use crate::timeline::{IngestStop, NewBranch, Timeline, TimelineError, Timelines};
-use ironpage_api::bucket::Recovery;
 use ironpage_daemon::cli::Address;
+use ironpage_daemon::frames::FrameError;
 use ironpage_io::backoff::Backoff;
 use ironpage_io::fs;
+use ironpage_io::futures::try_join_all;
+use ironpage_layout::bucket::{Item, WalPiece};
+use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::{Lsn, TimelineId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,46 +29,160 @@ const RETRY_MAX: Duration = Duration::from_secs(16);
 /// One tenant during its recovery.
 pub struct Rebuild<'a> {
     pub tenant: &'a TenantRecord,
+    pub contents: &'a Contents<'a>,
+    pub findings: Findings,
     pub timelines: Timelines,
     /// Empty in a restore.
-    pub safekeepers: &'a [Address],
+    pub safekeepers: Vec<Address>,
     /// Ancestors come first.
     pub branches: Vec<BranchRecord>,
     /// The timelines that cannot be read.
     pub lost: BTreeSet<TimelineId>,
+    /// What the operator has to accept.
     pub losses: Vec<String>,
+    /// What is lost without any damage. It is only reported.
+    pub notes: Vec<String>,
 }
 
 impl<'a> Rebuild<'a> {
     pub fn new(
         tenant: &'a TenantRecord,
         records: &[Record],
+        contents: &'a Contents<'a>,
+        findings: Findings,
         timelines: Timelines,
-        safekeepers: &'a [Address],
-        losses: Vec<String>,
     ) -> Self {
-        let branches =
-            records.iter().filter_map(|record| if let Record::Branch(branch) = record { Some(branch.clone()) } else { None });
-        Rebuild { tenant, timelines, safekeepers, branches: branches.collect(), lost: BTreeSet::new(), losses }
+        let branches: Vec<_> = records
+            .iter()
+            .filter_map(|record| if let Record::Branch(branch) = record { Some(branch.clone()) } else { None })
+            .collect();
+        let incomplete = branches.iter().filter(|branch| findings.incomplete.contains(&branch.timeline));
+        let losses =
+            incomplete.map(|it| format!("branch '{}' lacks layers, whose reads fail until they are put back", it.name)).collect();
+        Rebuild {
+            tenant,
+            contents,
+            findings,
+            timelines,
+            safekeepers: Vec::new(),
+            branches,
+            lost: BTreeSet::new(),
+            losses,
+            notes: Vec::new(),
+        }
     }
 
-    /// Makes the missing timelines. Their own WAL stays at the safekeepers until the pageserver runs.
-    pub async fn complete(&mut self) -> Result<(), TimelineError> {
-        let missing = self.missing();
-        for branch in self.branches.clone().iter().filter(|branch| missing.contains(&branch.timeline)) {
-            if !self.make(branch).await? {
-                self.lost.insert(branch.timeline);
-                self.report_lost(branch);
+    /// Makes the missing timelines. Their own WAL stays at the safekeepers until the pageserver runs, unless those have deleted some.
+    pub async fn complete(&mut self, safekeepers: &[Address]) -> Result<(), TimelineError> {
+        let (missing, mut successors) = (self.missing(), BTreeMap::new());
+        for branch in self.branches.clone() {
+            self.safekeepers = safekeepers.to_vec();
+            let is_made = missing.contains(&branch.timeline);
+            let is_there = !is_made || self.make(&branch).await?;
+            let reach = match self.get(branch.timeline).filter(|_| branch.state == BranchState::Active) {
+                Some(timeline) => self.reach_safekeepers(&branch, &timeline, is_made).await?.map(|gap| (timeline, gap)),
+                None if is_there => continue,
+                None => {
+                    self.report_lost(&branch);
+                    continue;
+                }
+            };
+            match reach {
+                None => {}
+                Some((timeline, gap)) if gap.start >= timeline.first_readable_lsn() => {
+                    let (successor, _) = self.succeed(&branch, &timeline, gap.start).await?;
+                    let (name, end) = (&branch.name, successor.start_lsn);
+                    self.losses.push(format!("branch '{name}' goes back to {end}, and loses its commits up to {}", gap.end));
+                    successors.insert(branch.timeline, successor);
+                }
+                Some(_) => self.report_lost(&branch),
             }
+        }
+        // The deletion of its WAL also ends an endpoint that still writes to a replaced timeline.
+        for branch in self.branches.iter_mut().filter(|branch| successors.contains_key(&branch.timeline)) {
+            branch.state = BranchState::Deleting;
+        }
+        self.branches.extend(successors.values().cloned());
+        for branch in &mut self.branches {
+            branch.parent = branch.parent.map(|parent| successors.get(&parent).map_or(parent, |successor| successor.timeline));
         }
         Ok(())
     }
 
-    pub fn report_lost(&mut self, branch: &BranchRecord) {
-        if branch.state == BranchState::Active {
-            let what = if branch.ancestor.is_some() { "the state that it began with" } else { "its imported data" };
-            self.losses.push(format!("branch '{}' is lost, because the bucket does not have {what}", branch.name));
+    /// Replays the WAL that the safekeepers have deleted, which a manifest needs if it is older than the one that they have trusted.
+    /// Returns the committed WAL that cannot be reached. It begins at `Lsn::INVALID` if a base ends too early.
+    async fn reach_safekeepers(
+        &mut self,
+        branch: &BranchRecord,
+        timeline: &Rc<Timeline>,
+        is_made: bool,
+    ) -> Result<Option<Range<Lsn>>, TimelineError> {
+        let (id, end) = (branch.timeline, timeline.store().last_record_lsn());
+        let is_doubtful = !self.findings.damage.is_empty() || !self.findings.has_inventory;
+        if is_doubtful && !self.replay(timeline, end).await?.is_valid() {
+            return Ok(Some(Lsn::INVALID..end));
         }
+        // The archive always has the segment in which a timeline ends.
+        let has_later = self.contents.wal_of(id).into_keys().any(|piece| piece.begin.segment_start() > end);
+        if branch.safekeepers.is_empty() || !(is_doubtful || is_made || has_later) {
+            return Ok(None);
+        }
+        let ask = async |address: &Address| {
+            Ok::<_, Infallible>((address.clone(), trim(address, branch.tenant, id, Lsn::INVALID).await))
+        };
+        let Ok(answers) = try_join_all(self.safekeepers.iter().map(ask)).await;
+        let Some(begin) = answers.iter().filter_map(|(_, begin)| begin.as_ref().ok().copied()).min() else {
+            let is_unknown =
+                |error: &FrameError| matches!(error, FrameError::Remote { error, .. } if error.code == ErrorCode::NotFound);
+            let failure = answers.iter().filter_map(|(_, begin)| begin.as_ref().err()).find(|error| !is_unknown(error));
+            return failure.map_or(Ok(None), |error| Err(TimelineError::Unavailable { timeline: id, why: error.to_string() }));
+        };
+        if begin <= end {
+            return Ok(None);
+        }
+        // A replay would wait for a dead safekeeper.
+        self.safekeepers = answers.into_iter().filter_map(|(address, begin)| begin.ok().map(|_| address)).collect();
+        let positions = positions(&self.safekeepers, self.safekeepers.len(), &timeline.hello()).await;
+        let commits = positions.iter().filter_map(|it| if let Position::At(at) = it { Some(at.commit_lsn) } else { None });
+        let silent = || TimelineError::Unavailable { timeline: id, why: "no safekeeper says where its WAL ends".into() };
+        let until = commits.max().ok_or_else(silent)?;
+        let reached = self.replay(timeline, until).await?;
+        if reached.is_valid() && reached < begin {
+            self.note_missing_wal(id, reached, begin);
+        }
+        Ok((reached < begin).then_some(reached..until))
+    }
+
+    /// Notes the first archived WAL between `from` and `until` that is missing or cut short.
+    pub fn note_missing_wal(&mut self, id: TimelineId, from: Lsn, until: Lsn) {
+        let (pieces, mut covered) = (self.contents.wal_of(id), from);
+        for (piece, length) in &pieces {
+            if piece.begin <= covered && piece.length() == *length {
+                covered = covered.max(piece.end);
+            }
+        }
+        if covered < until {
+            let segment = WalPiece::segment_of(covered);
+            let end = pieces.keys().map(|piece| piece.begin).find(|begin| *begin > covered).unwrap_or(until).min(segment.end);
+            let missing = if end == segment.end { segment } else { WalPiece { begin: covered, end } };
+            let cut = pieces.into_keys().find(|piece| (piece.begin..piece.end).contains(&covered));
+            self.findings.damage.insert(Item::Wal(id, cut.unwrap_or(missing)));
+        }
+    }
+
+    pub fn report_lost(&mut self, branch: &BranchRecord) {
+        self.lost.insert(branch.timeline);
+        if branch.state != BranchState::Active {
+            return;
+        }
+        let what = if branch.ancestor.is_some() { "the state that it began with" } else { "its imported data" };
+        // A snapshot has nothing of its own, and an import whose first upload has not ended has no commits. No repair would help.
+        let has_commits = !branch.safekeepers.is_empty() || !self.contents.wal_of(branch.timeline).is_empty();
+        let has_no_manifest = !self.contents.lengths.keys().any(|item| matches!(item, Item::Manifest(..)));
+        let is_intact = self.findings.damage.is_empty() && (self.findings.has_inventory || has_no_manifest);
+        let list =
+            if branch.kind == BranchKind::Snapshot || is_intact && !has_commits { &mut self.notes } else { &mut self.losses };
+        list.push(format!("branch '{}' is lost, because the bucket does not have {what}", branch.name));
     }
 
     pub fn get(&self, id: TimelineId) -> Option<Rc<Timeline>> {
@@ -91,7 +212,7 @@ impl<'a> Rebuild<'a> {
             point => point?,
         };
         let new = NewBranch { timeline: branch.timeline, name: branch.name.clone() };
-        match self.timelines.branch(&ancestor, self.safekeepers, new, &point).await {
+        match self.timelines.branch(&ancestor, &self.safekeepers, new, &point).await {
             Err(TimelineError::WalGone { .. }) => Ok(false),
             made => made.map(|_| true),
         }
@@ -114,8 +235,19 @@ impl<'a> Rebuild<'a> {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while !timeline.is_deleted() && timeline.stopped().is_none() {
             let before = timeline.store().last_record_lsn();
-            match timeline.replay(&mut WalSource::new(timeline, self.safekeepers, until)).await {
-                Ok(()) | Err(TimelineError::WalGone { .. }) => break,
+            let mut source = WalSource::new(timeline, &self.safekeepers, until);
+            match timeline.replay(&mut source).await {
+                Ok(()) => break,
+                Err(TimelineError::WalGone { .. }) => {
+                    // The damaged record may lie in several objects.
+                    let (id, from) = (timeline.id(), timeline.store().last_record_lsn());
+                    let is_damaged =
+                        |piece: &WalPiece| source.archive_damaged_at().is_some_and(|at| piece.begin <= at && from < piece.end);
+                    self.findings
+                        .damage
+                        .extend(self.contents.wal_of(id).into_keys().filter(is_damaged).map(|it| Item::Wal(id, it)));
+                    break;
+                }
                 Err(TimelineError::Ingest(error @ IngestStop::Record(_))) => {
                     timeline.stop(&error);
                     let (name, end) = (&timeline.record().name, timeline.store().last_record_lsn());
@@ -129,15 +261,10 @@ impl<'a> Rebuild<'a> {
         Ok(timeline.store().last_record_lsn())
     }
 
-    /// Closes the timelines, and makes them durable if `result` is good. Returns the records, or `None` if all branches are lost.
-    pub async fn finish(
-        mut self,
-        mut result: Result<(), TimelineError>,
-        dir: &Path,
-        report: &mut Recovery,
-    ) -> Result<Option<Vec<Record>>, RecoveryError> {
-        self.branches.retain(|branch| !self.lost.contains(&branch.timeline));
-        let kept: BTreeSet<TimelineId> = self.branches.iter().map(|branch| branch.timeline).collect();
+    /// Closes the timelines, and makes them durable if `result` is good. Returns the tenant's records.
+    pub async fn finish(&mut self, mut result: Result<(), TimelineError>, dir: &Path) -> Result<Vec<Record>, RecoveryError> {
+        let (lost, branches): (Vec<_>, Vec<_>) = self.branches.iter().partition(|branch| self.lost.contains(&branch.timeline));
+        let kept: BTreeSet<TimelineId> = branches.iter().map(|branch| branch.timeline).collect();
         for timeline in self.timelines.all() {
             if result.is_ok() && kept.contains(&timeline.id()) {
                 result = timeline.store().flush().await.map_err(TimelineError::from);
@@ -149,18 +276,17 @@ impl<'a> Rebuild<'a> {
             fs::remove_dir_all(dir.join(name)).await?;
         }
         fs::sync_dir(dir).await?;
-        report.losses.extend(self.losses.iter().map(|loss| format!("tenant '{}': {loss}", self.tenant.name)));
-        if !self.lost.is_empty() && self.branches.iter().all(|branch| branch.state != BranchState::Active) {
-            fs::remove_dir_all(dir).await?;
-            return Ok(None);
-        }
-        let branches = self.branches.iter().map(|branch| {
+        let branches = branches.into_iter().map(|branch| {
             let [parent, ancestor] = [branch.parent, branch.ancestor].map(|id| id.filter(|id| kept.contains(id)));
             // A rebuilt branch may have come off an earlier mark than at first.
             let made = self.get(branch.timeline).and_then(|timeline| timeline.record().ancestor);
             let mark = ancestor.and_then(|id| made.filter(|made| made.timeline == id).map(|made| made.lsn).or(branch.mark));
-            Record::Branch(BranchRecord { parent, ancestor, mark, ..branch.clone() })
+            BranchRecord { parent, ancestor, mark, ..branch.clone() }
         });
-        Ok(Some(std::iter::once(Record::Tenant(self.tenant.clone())).chain(branches).collect()))
+        // The safekeepers must not go on taking commits for a lost branch.
+        let lost = lost.into_iter().filter(|branch| !branch.safekeepers.is_empty());
+        let lost =
+            lost.map(|it| BranchRecord { state: BranchState::Deleting, parent: None, ancestor: None, mark: None, ..it.clone() });
+        Ok(std::iter::once(Record::Tenant(self.tenant.clone())).chain(branches.chain(lost).map(Record::Branch)).collect())
     }
 }

@@ -4,45 +4,57 @@
 use super::rebuild::Rebuild;
 use crate::branches::{micros, now_us, random_id, to_unix_us};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Replacement, archived};
-use crate::mirror::contents::Contents;
 use crate::timeline::{At, Keepers, NewBranch, Timeline, TimelineError};
 use ironpage_api::bucket::{Recovery, Restored};
 use ironpage_bucket::owner::{Head, Heartbeat};
+use ironpage_layout::bucket::{Item, Version};
 use ironpage_layout::{Lsn, TimelineId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 impl Rebuild<'_> {
+    /// `version` is that of the metadata. Commits that the old cluster had not uploaded yet go only into the report.
     pub async fn restore(
         &mut self,
-        contents: &Contents<'_>,
+        version: Version,
         heartbeat: Option<&Heartbeat>,
         report: &mut Recovery,
     ) -> Result<(), TimelineError> {
-        (report.last_seen_us, report.had_stopped) =
-            (heartbeat.map(|last| last.time_us), heartbeat.is_some_and(|last| last.is_last));
+        self.find_forgotten_branches(version);
         let heads = heartbeat.iter().flat_map(|last| &last.heads).filter(|head| head.tenant == self.tenant.id);
         for Head { timeline, lsn, .. } in heads.filter(|head| self.branches.iter().all(|branch| branch.timeline != head.timeline))
         {
-            self.losses.push(format!("timeline {timeline} had commits up to {lsn}, but is not in the last metadata. Its branch was just created or deleted"));
+            self.notes.push(format!("timeline {timeline} had commits up to {lsn}, but is not in the last metadata. Its branch was just created or deleted"));
         }
         // Snapshots belong to endpoints, which are gone.
         self.branches.retain(|branch| branch.kind != BranchKind::Snapshot);
-        let ends = self.replay_all(contents).await?;
-        let mut successors = BTreeMap::new();
+        let ends = self.replay_all().await?;
+        let (mut successors, mut shortened) = (BTreeMap::new(), Vec::new());
         for branch in self.branches.clone().iter().filter(|branch| is_in_use(branch)) {
             let Some((from, lsn)) = ends.get(&branch.timeline).filter(|(from, lsn)| *lsn >= from.first_readable_lsn()) else {
-                self.lost.insert(branch.timeline);
                 self.report_lost(branch);
                 continue;
             };
             let (successor, last_commit_us) = self.succeed(branch, from, *lsn).await?;
             let heard = heartbeat.iter().flat_map(|last| &last.heads).filter(|head| head.timeline == branch.timeline);
-            let known = contents.wal_of(branch.timeline).into_keys().map(|piece| piece.end).chain(heard.map(|head| head.lsn));
+            let id = branch.timeline;
+            let [committed, confirmed] = [&self.findings.committed, &self.findings.wal_confirmed].map(|it| it.get(&id).copied());
+            let known = self.contents.wal_of(id).into_keys().map(|piece| piece.end).chain(heard.map(|head| head.lsn));
             let (tenant, lsn) = (self.tenant.name.clone(), successor.start_lsn);
-            let known_lsn = known.fold(branch.start_lsn.max(lsn), Lsn::max);
+            let known_lsn = known.chain(committed).chain(confirmed).fold(branch.start_lsn.max(lsn), Lsn::max);
+            // After a crash, the bucket may lack any WAL that was not confirmed yet.
+            let uploaded = if heartbeat.is_some_and(|last| last.is_last) { known_lsn } else { confirmed.unwrap_or_default() };
+            if from.id() == id {
+                self.note_missing_wal(id, lsn, uploaded);
+            }
+            if known_lsn > lsn {
+                shortened.push(format!("branch '{}' ends at {lsn}, and loses its commits up to {known_lsn}", branch.name));
+            }
             report.restored.push(Restored { tenant, branch: branch.name.clone(), lsn, last_commit_us, known_lsn });
             successors.insert(branch.timeline, successor);
+        }
+        if !self.findings.damage.is_empty() || !self.findings.has_inventory {
+            self.losses.extend(shortened);
         }
         let expires_at_us = now_us().saturating_add(micros(self.tenant.history()));
         for branch in &mut self.branches {
@@ -56,15 +68,29 @@ impl Rebuild<'_> {
         Ok(())
     }
 
+    /// The objects of a timeline that the metadata lacks would be deleted. That is wrong if newer metadata had it.
+    fn find_forgotten_branches(&mut self, version: Version) {
+        let is_newer_lost =
+            self.contents.lengths.keys().any(|item| matches!(item, Item::Inventory(it) | Item::Metadata(it) if *it > version));
+        let written = self.contents.lengths.keys().filter_map(|item| if let Item::Wal(id, _) = item { Some(*id) } else { None });
+        for id in written.collect::<BTreeSet<_>>().into_iter().filter(|id| self.branches.iter().all(|it| it.timeline != *id)) {
+            if is_newer_lost || self.contents.manifests_of(id).any(|manifest| manifest > version) {
+                self.losses.push(format!("timeline {id} has commits, but no intact metadata has its branch"));
+            }
+        }
+    }
+
     /// Replays all archived WAL. Returns the timeline and the LSN from which each branch continues. For a branch that began after
     /// the last archived WAL of its ancestor, that is the end of the ancestor.
-    async fn replay_all(&mut self, contents: &Contents<'_>) -> Result<BTreeMap<TimelineId, (Rc<Timeline>, Lsn)>, TimelineError> {
+    async fn replay_all(&mut self) -> Result<BTreeMap<TimelineId, (Rc<Timeline>, Lsn)>, TimelineError> {
         let (missing, mut ends) = (self.missing(), BTreeMap::<_, (Rc<Timeline>, Lsn)>::new());
         for branch in self.branches.clone() {
             let id = branch.timeline;
             let is_there = !missing.contains(&id) || self.make(&branch).await?;
             // An archive of an earlier restore gets only the WAL that its readers need. Its old cluster may have added more.
-            let archived = contents.wal_of(id).into_keys().map(|piece| piece.end).max().filter(|_| is_in_use(&branch));
+            let archived = self.contents.wal_of(id).into_keys().map(|piece| piece.end).max().filter(|_| is_in_use(&branch));
+            // No record has to end where a segment does, so that would be mistaken for damage.
+            let archived = archived.map(|end| if end == end.segment_start() { end + 1 } else { end });
             let end = match self.get(id) {
                 Some(timeline) => Some((timeline.clone(), self.replay(&timeline, archived.unwrap_or_default()).await?)),
                 None if is_there => continue,
@@ -82,7 +108,7 @@ impl Rebuild<'_> {
     }
 
     /// Makes the timeline that continues a branch. Also returns the time of its last commit.
-    async fn succeed(
+    pub async fn succeed(
         &self,
         branch: &BranchRecord,
         from: &Rc<Timeline>,

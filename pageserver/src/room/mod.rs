@@ -6,8 +6,10 @@
 
 mod eviction;
 mod limit;
+mod refill;
 mod watch;
 
+pub use refill::refill;
 pub use watch::keep_room;
 
 use crate::store::StoreConfig;

@@ -147,6 +147,10 @@ impl Service {
 
     /// The timeline that a hello names, if the client belongs to the same cluster and major version.
     fn timeline_of(&self, hello: &Hello) -> Result<Rc<Timeline>, Failure> {
+        if self.shared.branches.is_unrecovered(hello.tenant) {
+            let text = format!("tenant {} is not recovered from the bucket; `ironpage status` says why", hello.tenant);
+            return Err(refusal(ErrorCode::Unavailable, text));
+        }
         let found = self.shared.branches.timelines().get(hello.tenant, hello.timeline);
         let timeline = found.filter(|timeline| !timeline.is_deleted()).ok_or_else(|| {
             let text = format!("no timeline {} of tenant {} on pageserver {}", hello.timeline, hello.tenant, self.shared.node);

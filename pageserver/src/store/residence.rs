@@ -33,6 +33,11 @@ impl Store {
         self.inner.context().damaged_among(self.layers().all())
     }
 
+    /// Downloads a layer if there is plenty of room. Returns false if that should be tried again later.
+    pub async fn fetch_back(&self, layer: &LayerRecord) -> bool {
+        self.inner.context().fetch_back(layer).await
+    }
+
     /// Removes the file of a layer whose object is confirmed. The caller must hold a set that has the layer.
     pub async fn evict(&self, layer: &LayerRecord) -> Result<(), StoreError> {
         assert!(self.inner.config.bucket.is_some(), "without a bucket, the file is the only copy");

@@ -135,13 +135,17 @@ pub enum TimelineError {
 impl TimelineError {
     /// Whether a layer was needed that only the bucket has, and the bucket fails.
     pub fn waits_for_bucket(&self) -> bool {
-        let error = match self {
-            TimelineError::Store(error) | TimelineError::Head(HeadError::Store(error)) => error,
-            TimelineError::Ingest(IngestStop::Store(error) | IngestStop::Head(HeadError::Store(error))) => error,
-            TimelineError::Ingest(IngestStop::Copy(ReconstructError::Store(error))) => error,
-            _ => return false,
-        };
-        matches!(error, StoreError::Unreachable(_))
+        matches!(self.of_store(), Some(StoreError::Unreachable(_)))
+    }
+
+    /// The error of a store, if that is the cause.
+    pub fn of_store(&self) -> Option<&StoreError> {
+        match self {
+            TimelineError::Store(error) | TimelineError::Head(HeadError::Store(error)) => Some(error),
+            TimelineError::Ingest(IngestStop::Store(error) | IngestStop::Head(HeadError::Store(error))) => Some(error),
+            TimelineError::Ingest(IngestStop::Copy(ReconstructError::Store(error))) => Some(error),
+            _ => None,
+        }
     }
 }
 

@@ -78,43 +78,48 @@ impl Timelines {
         let timelines = Timelines { shared: Rc::new(shared) };
         let dir = &timelines.shared.config.dir;
         for tenant in if let Known::Of(tenant) = known { vec![tenant] } else { ids(dir).await? } {
-            let tenant_dir = dir.join(tenant.to_string());
-            let (mut stores, mut going) = (BTreeMap::new(), BTreeSet::new());
-            for timeline in ids::<TimelineId>(&tenant_dir).await? {
-                let timeline_dir = tenant_dir.join(timeline.to_string());
-                if known.wants_gone(&(tenant, timeline)) {
-                    going.insert(timeline);
-                    continue;
-                }
-                // A complete timeline is never removed only because the metadata does not name it. The metadata itself may have
-                // been lost.
-                if !known.has(&(tenant, timeline)) && fs::exists(timeline_dir.join(MANIFEST_NAME)).await? {
-                    return Err(TimelineError::Unknown { path: timeline_dir.join(MANIFEST_NAME) });
-                }
-                // A timeline that the metadata names was complete once, so it is not the result of an interrupted creation.
-                if known.names(&(tenant, timeline)) && !fs::exists(timeline_dir.join(MANIFEST_NAME)).await? {
-                    return Err(StoreError::NoManifest { dir: timeline_dir }.into());
-                }
-                if let Some(store) = timelines.open_store(&timeline_dir).await? {
-                    stores.insert(timeline, store);
-                }
-            }
-            let mut bases: Vec<Ancestor> = stores.values().filter_map(Store::base).collect();
-            while let Some(Ancestor { timeline, .. }) = bases.pop() {
-                if going.remove(&timeline) {
-                    let store = timelines.open_complete_store(&timelines.dir_of((tenant, timeline))).await?;
-                    bases.extend(store.base());
-                    stores.insert(timeline, store);
-                }
-            }
-            for dir in going.into_iter().map(|timeline| timelines.dir_of((tenant, timeline))) {
-                warn!("{}: it was being made or deleted when the process ended; removing it", dir.display());
-                remove_dir(&dir).await?;
-            }
-            timelines.open_stores(tenant, stores).await?;
+            timelines.open_tenant(tenant, &known).await?.into_iter().for_each(|timeline| timelines.add(timeline));
         }
         timelines.limits().grow_at_once();
         Ok(timelines)
+    }
+
+    /// Opens one tenant's timelines. Nobody else finds them before [`Timelines::add`].
+    pub(crate) async fn open_tenant(&self, tenant: TenantId, known: &Known) -> Result<Vec<Rc<Timeline>>, TimelineError> {
+        let tenant_dir = self.shared.config.dir.join(tenant.to_string());
+        let (mut stores, mut going) = (BTreeMap::new(), BTreeSet::new());
+        for timeline in ids::<TimelineId>(&tenant_dir).await? {
+            let timeline_dir = tenant_dir.join(timeline.to_string());
+            if known.wants_gone(&(tenant, timeline)) {
+                going.insert(timeline);
+                continue;
+            }
+            // A complete timeline is never removed only because the metadata does not name it. The metadata itself may have
+            // been lost.
+            if !known.has(&(tenant, timeline)) && fs::exists(timeline_dir.join(MANIFEST_NAME)).await? {
+                return Err(TimelineError::Unknown { path: timeline_dir.join(MANIFEST_NAME) });
+            }
+            // A timeline that the metadata names was complete once, so it is not the result of an interrupted creation.
+            if known.names(&(tenant, timeline)) && !fs::exists(timeline_dir.join(MANIFEST_NAME)).await? {
+                return Err(StoreError::NoManifest { dir: timeline_dir }.into());
+            }
+            if let Some(store) = self.open_store(&timeline_dir).await? {
+                stores.insert(timeline, store);
+            }
+        }
+        let mut bases: Vec<Ancestor> = stores.values().filter_map(Store::base).collect();
+        while let Some(Ancestor { timeline, .. }) = bases.pop() {
+            if going.remove(&timeline) {
+                let store = self.open_complete_store(&self.dir_of((tenant, timeline))).await?;
+                bases.extend(store.base());
+                stores.insert(timeline, store);
+            }
+        }
+        for dir in going.into_iter().map(|timeline| self.dir_of((tenant, timeline))) {
+            warn!("{}: it was being made or deleted when the process ended; removing it", dir.display());
+            remove_dir(&dir).await?;
+        }
+        self.open_stores(stores).await
     }
 
     async fn open_complete_store(&self, dir: &Path) -> Result<Store, StoreError> {
@@ -136,9 +141,10 @@ impl Timelines {
     }
 
     /// Opens the timelines of a tenant's stores, ancestors first.
-    async fn open_stores(&self, tenant: TenantId, mut stores: BTreeMap<TimelineId, Store>) -> Result<(), TimelineError> {
+    async fn open_stores(&self, mut stores: BTreeMap<TimelineId, Store>) -> Result<Vec<Rc<Timeline>>, TimelineError> {
+        let opened = RefCell::new(BTreeMap::<TimelineId, Rc<Timeline>>::new());
         while !stores.is_empty() {
-            let open = |ancestor: Option<Ancestor>| self.get(tenant, ancestor?.timeline);
+            let open = |ancestor: Option<Ancestor>| opened.borrow().get(&ancestor?.timeline).cloned();
             let is_next = |store: &Store| {
                 let waits_for_parent = store.timeline().ancestor.is_some_and(|parent| stores.contains_key(&parent.timeline));
                 !waits_for_parent && (store.base().is_none() || open(store.base()).is_some())
@@ -158,14 +164,20 @@ impl Timelines {
                 }
                 let timeline = Timeline::open(store, self.shared.worker.clone(), above).await?;
                 info!("timeline {id} ({}) is open at {}", timeline.record().name, timeline.store().last_record_lsn());
-                self.add(timeline);
+                opened.borrow_mut().insert(id, timeline);
             }
         }
-        Ok(())
+        Ok(opened.into_inner().into_values().collect())
     }
 
-    pub(super) fn add(&self, timeline: Rc<Timeline>) {
+    pub(crate) fn add(&self, timeline: Rc<Timeline>) {
         self.shared.open.borrow_mut().insert((timeline.tenant(), timeline.id()), timeline);
+    }
+
+    /// Takes back [`Timelines::add`]. The files stay.
+    pub(crate) async fn close(&self, timeline: &Timeline) {
+        self.shared.open.borrow_mut().remove(&(timeline.tenant(), timeline.id()));
+        timeline.store().close().await;
     }
 
     pub(super) fn shared(&self) -> &Shared {
@@ -207,6 +219,10 @@ impl Timelines {
 
     pub fn worker(&self) -> &Worker {
         &self.shared.worker
+    }
+
+    pub fn config(&self) -> &TimelinesConfig {
+        &self.shared.config
     }
 
     pub fn store_config(&self) -> &StoreConfig {

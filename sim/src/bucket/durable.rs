@@ -1,4 +1,5 @@
-//! Checks what would be left of the bucket if the store forgot all its recent writes now, and kept all deletions.
+//! Checks what would be left of the bucket if the store forgot all its recent writes now, and kept all deletions. Nothing is
+//! promised while old objects have rotted.
 
 use super::objects::{Objects, item_of};
 use crate::world::TENANT;
@@ -9,14 +10,18 @@ use ironpage_layout::{Lsn, TimelineId};
 impl Objects {
     /// Panics unless a complete inventory is left.
     pub fn check_deletion(&self, key: &str) {
-        assert!(self.safe_inventories().next().is_some(), "after the deletion of {key}, no complete inventory is durable");
+        let is_safe = self.safe_inventories().next().is_some();
+        assert!(is_safe || !self.copies.is_empty(), "after the deletion of {key}, no complete inventory is durable");
     }
 
     /// Panics unless a complete inventory is left that needs none of the timeline's WAL before `begin`.
     pub fn check_trim(&self, timeline: TimelineId, begin: Lsn) {
         let covers = |manifest: Manifest| manifest.timeline.timeline == timeline && manifest.disk_consistent_lsn >= begin;
         let is_covered = self.safe_inventories().flatten().any(covers);
-        assert!(is_covered, "timeline {timeline} is trimmed to {begin}, but no durable inventory has layers up to there");
+        assert!(
+            is_covered || !self.copies.is_empty(),
+            "timeline {timeline} is trimmed to {begin}, but no durable inventory has layers up to there"
+        );
     }
 
     /// The manifests of each inventory that would be complete, newest first.

@@ -3,7 +3,7 @@
 use super::faults::register_path;
 use super::model::{Branch, Seat};
 use super::pageserver::OUTDATED;
-use super::plan::Forgets;
+use super::plan::{Forgets, Kind, Rot, Scenario};
 use super::world::{CLIENT, FIRST_PAGESERVER, NEVER, World};
 use super::{Event, computes, reads};
 use ironpage_daemon::info;
@@ -86,13 +86,21 @@ impl World {
     /// All machines are lost, and the store loses power too.
     fn restore_everything(&mut self) {
         info!("the last restore");
+        let rot = (self.shared.plan.scenario == Scenario::Rot).then(|| Rot::at_random(&mut self.random));
+        if rot.is_some() {
+            // From then on, a durable inventory or heartbeat tells of every commit.
+            self.run_until(self.cluster.now() + 3 * self.shared.plan.grace() + Duration::from_secs(15), |_| false);
+        }
         (0..self.rooms.len()).for_each(|room| self.switch_off(room, NEVER));
         let forgets = self.random.pick(&[Forgets::Writes, Forgets::Layers, Forgets::Half]);
         // This power cut is not what the tally is meant to count.
         let counted = self.shared.events.0.borrow().clone();
         self.shared.store.borrow_mut().cut_power(forgets, self.cluster.now());
         self.shared.events.0.replace(counted);
+        rot.inspect(|rot| self.shared.store.borrow_mut().rot(*rot, self.cluster.now()));
         let site = self.add_cluster();
+        // Without its layers or its metadata, a tenant has nothing that could be read.
+        site.accepts_rot.set(rot.is_some_and(|rot| matches!(rot.kind, Kind::Manifest | Kind::Wal)) && self.random.chance(500));
         site.is_quiet.set(true);
         self.expect("the last restore does not end", |_| site.serving().is_some());
         self.finish(CLIENT, "not all restored pages can be read", reads::read_all);

@@ -2,7 +2,7 @@
 
 use super::model::{Seat, Site};
 use super::objects::{Objects, flipped, item_of};
-use super::plan::{Forgets, Plan, Trouble};
+use super::plan::{Forgets, Plan, Rot, Trouble};
 use super::{Event, Events, Shared};
 use crate::random::Random;
 use ironpage_bucket::{Bytes, Executor, Failure, Listed, Page, Pending, Put};
@@ -129,6 +129,11 @@ impl Store {
     pub fn damage(&mut self, now: Instant) {
         self.catch_up(now);
         self.objects.damage(&mut self.random);
+    }
+
+    pub fn rot(&mut self, rot: Rot, now: Instant) {
+        self.catch_up(now);
+        self.objects.rot(rot, &mut self.random);
     }
 
     fn fate(&mut self, sender: Machine, request: Request) -> Fate {
@@ -263,6 +268,7 @@ impl Executor for Connection {
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> Pending<'a, ()> {
+        assert!(!self.seat.awaits_operator.get(), "{key} is deleted, although the operator has not accepted the loss");
         let may_not_know = self.site.has_lost_bucket.get() && self.shared.store.borrow().objects.has_lost_owner;
         assert!(!self.has_read_too_late.get() || may_not_know, "a pageserver that has lost the tenant chooses to delete {key}");
         Box::pin(self.change(key, None))

@@ -27,6 +27,7 @@ impl World {
                 shared.store.borrow_mut().troubles.push((Trouble::Down, after(down_ms), None));
             }
             Fault::Damage { objects } => (0..objects).for_each(|_| shared.store.borrow_mut().damage(now)),
+            Fault::Rot(rot) => shared.store.borrow_mut().rot(rot, now),
             Fault::Kill { target, down_ms } => {
                 self.kill(self.index_of(target), after(down_ms));
                 shared.events.note(Event::Kill);

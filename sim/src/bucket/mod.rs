@@ -8,6 +8,7 @@
 //! - Every page is right. At the pageserver that owns the tenant, a read may only be late, or below a short window.
 //! - A pageserver that recovers has every acknowledged commit, and every branch that the safekeepers were said to know.
 //! - A restore reaches the reported `uploaded_lsn`. If the store has lost objects, it reaches the reported `confirmed_lsn`.
+//! - A recovery that would lose anything to old objects that have rotted names them, and deletes nothing before the `repair`.
 //! - After each deletion and each trim, a complete inventory would survive a power cut of the store (`durable`).
 //! - A deposed pageserver publishes no changes, and chooses no more deletions. A replaced cluster that starts again neither writes nor deletes.
 //! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
@@ -24,6 +25,7 @@ mod operator;
 mod pageserver;
 pub mod plan;
 mod reads;
+mod repair;
 mod roster;
 mod succession;
 mod world;
@@ -47,6 +49,13 @@ events! {
     AnswerLost "answers_lost",
     FlipInTransit "bits_flipped_in_transit",
     FlipAtRest "bits_flipped_at_rest",
+    InventoryRotted "old_inventories_harmed",
+    ManifestRotted "old_manifests_harmed",
+    LayerRotted "old_layers_harmed",
+    WalRotted "old_wal_objects_harmed",
+    RotOvercome "recoveries_that_did_without_harmed_objects",
+    RotRepaired "tenants_recovered_after_a_repair",
+    LossAccepted "losses_accepted",
     LateWrite "writes_after_their_timeout",
     LateDeletion "deletions_after_their_timeout",
     ConditionIgnored "conditions_ignored",

@@ -35,12 +35,14 @@ pub struct Site {
     /// While this is set, nobody begins to change branches, write or read at random.
     pub is_quiet: Cell<bool>,
     pub has_switched_segment: Cell<bool>,
+    /// Whether the operator gives up what rot has taken, instead of putting the objects back.
+    pub accepts_rot: Cell<bool>,
 }
 
 impl Site {
     pub fn new(owner: Owner, safekeepers: Vec<Address>, predecessor: Option<Rc<Site>>) -> Site {
         let (roster, branches, seats, serving) = Default::default();
-        let [is_replaced, has_lost_bucket, is_quiet, has_switched_segment] = Default::default();
+        let [is_replaced, has_lost_bucket, is_quiet, has_switched_segment, accepts_rot] = Default::default();
         Site {
             owner,
             safekeepers,
@@ -53,6 +55,7 @@ impl Site {
             has_lost_bucket,
             is_quiet,
             has_switched_segment,
+            accepts_rot,
         }
     }
 
@@ -92,6 +95,8 @@ pub struct Seat {
     pub address: Address,
     pub has_served: Cell<bool>,
     pub is_wiped: Cell<bool>,
+    /// Set while its tenant is not recovered, and the operator has not decided yet.
+    pub awaits_operator: Cell<bool>,
     /// The last status of its present process.
     pub status: RefCell<Option<Status>>,
     pub moves: RefCell<Option<Moves>>,
@@ -101,8 +106,8 @@ pub struct Seat {
 
 impl Seat {
     pub fn new(index: usize, machine: Machine, address: Address) -> Seat {
-        let (has_served, is_wiped, status, moves, deleted_too_late) = Default::default();
-        Seat { index, machine, address, has_served, is_wiped, status, moves, deleted_too_late }
+        let (has_served, is_wiped, awaits_operator, status, moves, deleted_too_late) = Default::default();
+        Seat { index, machine, address, has_served, is_wiped, awaits_operator, status, moves, deleted_too_late }
     }
 
     pub fn has_problem(&self, words: &str) -> bool {

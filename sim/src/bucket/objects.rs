@@ -1,6 +1,6 @@
 //! The objects of the simulated store. A change is durable only after some time, which is shorter than the grace period.
 
-use super::plan::Forgets;
+use super::plan::{Forgets, Harm, Kind, Rot};
 use super::{Event, Events};
 use crate::random::Random;
 use ironpage_bucket::Bytes;
@@ -41,6 +41,8 @@ pub struct Objects {
     recent: VecDeque<Change>,
     /// The keys of objects that were forgotten or damaged, and not written again.
     lost: BTreeSet<String>,
+    /// The operator's copies of the objects that have rotted, and were not written or deleted since.
+    pub copies: BTreeMap<String, Object>,
     /// Whether it has ever forgotten or damaged an object, and whether it has forgotten an owner's.
     pub has_lost: bool,
     pub has_lost_owner: bool,
@@ -60,12 +62,16 @@ pub fn flipped(bytes: &[u8], bit: u64, random: &mut Random) -> Bytes {
 
 impl Objects {
     pub fn new(window: Duration, events: Events) -> Objects {
-        let (present, durable, recent, lost) = Default::default();
-        Objects { window, present, durable, recent, lost, has_lost: false, has_lost_owner: false, events }
+        let (present, durable, recent, lost, copies) = Default::default();
+        Objects { window, present, durable, recent, lost, copies, has_lost: false, has_lost_owner: false, events }
     }
 
     /// Writes an object, or deletes it.
     pub fn change(&mut self, key: String, bytes: Option<Bytes>, at: Instant) {
+        if let Some(copy) = self.copies.remove(&key) {
+            // A power cut may undo this change, and nobody would repair the object then.
+            self.durable.insert(key.clone(), copy);
+        }
         if self.lost.remove(&key) && bytes.is_some() {
             match item_of(&key) {
                 Some(Item::Layer(..)) => self.events.note(Event::LayerUploadedAgain),
@@ -139,5 +145,54 @@ impl Objects {
         self.lost.extend(is_damaged.then_some(key));
         self.has_lost = true;
         self.events.note(Event::FlipAtRest);
+    }
+
+    /// Harms durable objects.
+    pub fn rot(&mut self, Rot { kind, harm, objects }: Rot, random: &mut Random) {
+        for _ in 0..objects {
+            let is_of_kind = |key: &str| {
+                matches!(
+                    (kind, item_of(key)),
+                    (Kind::Inventory, Some(Item::Inventory(_) | Item::Metadata(_)))
+                        | (Kind::Manifest, Some(Item::Manifest(..)))
+                        | (Kind::Layer, Some(Item::Layer(..)))
+                        | (Kind::Wal, Some(Item::Wal(..)))
+                )
+            };
+            let is_settled = |key: &str| !self.copies.contains_key(key) && self.recent.iter().all(|change| change.key != key);
+            let keys: Vec<&String> = self.durable.keys().filter(|key| is_of_kind(key) && is_settled(key)).collect();
+            if keys.is_empty() {
+                return;
+            }
+            let key = random.pick(&keys).clone();
+            let copy = self.durable[&key].clone();
+            let bytes = match harm {
+                Harm::Flipped => Some(flipped(&copy.bytes, random.next(), random)),
+                Harm::Cut => Some(copy.bytes.slice(..random.below(copy.bytes.len() as u64) as usize)),
+                Harm::Removed => None,
+            };
+            self.set(&key, bytes.map(|bytes| Object { bytes, is_damaged: true }));
+            self.copies.insert(key, copy);
+            self.has_lost = true;
+            self.events.note(match kind {
+                Kind::Inventory => Event::InventoryRotted,
+                Kind::Manifest => Event::ManifestRotted,
+                Kind::Layer => Event::LayerRotted,
+                Kind::Wal => Event::WalRotted,
+            });
+        }
+    }
+
+    /// Puts the operator's copies back.
+    pub fn repair(&mut self) {
+        for (key, copy) in std::mem::take(&mut self.copies) {
+            self.set(&key, Some(copy));
+        }
+    }
+
+    fn set(&mut self, key: &str, object: Option<Object>) {
+        let change = Change { at: Instant::from_nanos(0), key: key.into(), object };
+        change.apply(&mut self.present);
+        change.apply(&mut self.durable);
     }
 }

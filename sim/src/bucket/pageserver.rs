@@ -2,7 +2,7 @@
 
 use super::executor::Connection;
 use super::model::{Seat, Site};
-use super::{Event, Shared, operator};
+use super::{Event, Shared, operator, repair};
 use crate::pageserver::{TENANT_NAME, import, open, start_cores, store_config};
 use crate::random::on_this_core;
 use ironpage_api::bucket::{Place, Status};
@@ -40,6 +40,7 @@ pub struct Process {
 /// Runs a pageserver for ever, unless its empty directory may not be filled.
 pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     let (plan, mut random) = (&shared.plan, on_this_core());
+    seat.awaits_operator.set(false);
     let bytes_per_core = start_cores(plan.seed).await;
     let bucket = Bucket::new("s3://simulated", Connection::new(shared.clone(), site.clone(), seat.clone()));
     if let Some(old) = site.predecessor.as_ref().filter(|_| site.serving().is_none()) {
@@ -82,6 +83,7 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
         }
     };
     branches.start();
+    repair::attend(&shared, &site, &seat, &branches).await;
     let imported = (site.predecessor.is_none() && site.serving().is_none()).then(|| site.branches()[0].clone());
     if let Some(main) = &imported {
         let beginning = main.oracle.borrow().beginning().clone();

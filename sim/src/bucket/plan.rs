@@ -33,6 +33,8 @@ pub enum Scenario {
     Trim,
     /// Safekeepers are added, removed and replaced, also after their disks are lost.
     Members,
+    /// Objects that were confirmed long ago get damaged or go missing, and then the pageserver's disk or the whole cluster is lost.
+    Rot,
 }
 
 impl fmt::Display for Scenario {
@@ -66,6 +68,37 @@ pub enum Forgets {
     ManifestsAndInventories,
     Layers,
     Half,
+}
+
+/// A kind of object in the bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Inventory,
+    Manifest,
+    Layer,
+    Wal,
+}
+
+/// What happens to some old objects of one kind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rot {
+    pub kind: Kind,
+    pub harm: Harm,
+    pub objects: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Harm {
+    Flipped,
+    Cut,
+    Removed,
+}
+
+impl Rot {
+    pub(super) fn at_random(random: &mut Random) -> Rot {
+        let kind = random.pick(&[Kind::Inventory, Kind::Manifest, Kind::Layer, Kind::Wal]);
+        Rot { kind, harm: random.pick(&[Harm::Flipped, Harm::Cut, Harm::Removed]), objects: random.pick(&[1, 2, 20]) }
+    }
 }
 
 /// A daemon's machine in the newest cluster.
@@ -110,6 +143,8 @@ pub enum Fault {
     Damage {
         objects: u64,
     },
+    /// The operator has copies of these objects, and puts them back after the next recovery.
+    Rot(Rot),
     Kill {
         target: Target,
         down_ms: u64,
@@ -165,9 +200,10 @@ impl Plan {
     /// The seed chooses the scenario. Expensive ones are rare.
     pub fn new(seed: u64) -> Plan {
         let scenario = match Random(seed ^ 0x5ce).below(100) {
-            0..15 => Scenario::Store,
-            15..17 => Scenario::Minutes,
-            17..40 => Scenario::Wipe,
+            0..12 => Scenario::Store,
+            12..14 => Scenario::Minutes,
+            14..30 => Scenario::Wipe,
+            30..40 => Scenario::Rot,
             40..41 => Scenario::Hour,
             41..65 => Scenario::Restore,
             65..80 => Scenario::Rivals,
@@ -195,7 +231,7 @@ impl Plan {
             ignores_conditions: random.chance(500),
             layer_bytes_max: random.chance(400).then(|| random.pick(&[1, 50_000, 200_000])),
             fills_segment: scenario == Scenario::Trim
-                || matches!(scenario, Scenario::Restore | Scenario::Members) && random.chance(250),
+                || matches!(scenario, Scenario::Restore | Scenario::Members | Scenario::Rot) && random.chance(250),
             switches_segment: scenario == Scenario::Trim && random.chance(250),
             begins_with_roster: scenario == Scenario::Members && random.chance(600),
             duration_ms,
@@ -258,6 +294,11 @@ impl Plan {
             Scenario::Store => {}
             Scenario::Minutes => faults.extend([end / 2, end - 1].map(|at| (at, power_cut(random)))),
             Scenario::Wipe => (0..random.between(1, 3)).for_each(|_| add_wipe(faults, random.between(2000, end), random)),
+            Scenario::Rot => {
+                let at = random.between(end / 2, end);
+                faults.push((at, Fault::Rot(Rot::at_random(random))));
+                add_wipe(faults, at, random);
+            }
             Scenario::Hour => {
                 let (at, ms) = (random.between(0, REAL_GRACE_MS / 2), HOUR_MS + REAL_GRACE_MS / 3);
                 if random.chance(750) {

@@ -1,5 +1,6 @@
 //! Reads pages from a cluster's pageservers and positions from its safekeepers, and compares them with the model.
 
+use super::computes::commit_on_all;
 use super::model::{Branch, Seat, Site};
 use super::plan::LONG_WINDOW_SECONDS;
 use super::{Event, Shared};
@@ -10,12 +11,11 @@ use crate::world::{TENANT, hello};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{self, FrameError};
 use ironpage_io::time::{now, sleep, timeout};
-use ironpage_layout::wire::admin::{TimelineTrim, TimelineTrimmed};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::wire::walstream::{WalData, WalStart};
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, Term};
-use ironpage_pageserver::receiver::{Position, administer, positions};
+use ironpage_pageserver::receiver::{Position, positions, trim};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
@@ -99,13 +99,7 @@ pub async fn watch_trims(shared: Rc<Shared>, site: Rc<Site>, address: Address) {
 
 /// A safekeeper tells where its WAL begins in answer to a trim, also to one that removes nothing.
 async fn wal_begin(address: &Address, branch: &Branch) -> Result<Lsn, FrameError> {
-    let trim = TimelineTrim { tenant: TENANT.0, timeline: branch.timeline.0, before: 0.into() };
-    let exchange = administer(address, TENANT, SILENCE, async |reader, writer| {
-        writer.send(Kind::TimelineTrim, 1, Term(0), |out| trim.encode(out)).await?;
-        let reply = TimelineTrimmed::decode(reader.expect(&[Kind::TimelineTrimmed], "TimelineTrimmed").await?.payload);
-        reply.map_err(|error| reader.malformed(error))
-    });
-    Ok(Lsn(exchange.await?.1.wal_begin.get()))
+    trim(address, TENANT, branch.timeline, Lsn::INVALID).await
 }
 
 /// Returns once all safekeepers have the last commit of each branch.
@@ -120,22 +114,18 @@ pub async fn wait_for_safekeepers(_: Rc<Shared>, site: Rc<Site>) {
     }
 }
 
-/// Returns once each member of each branch has given its WAL, and no other safekeeper has a copy. A majority must have all commits.
-/// The others may have missed the last leader, and nothing makes them catch up while the branch is idle.
+/// Returns once each member of each branch has given all committed WAL that it keeps, and no other safekeeper has a copy. Only a
+/// leader makes a member catch up that has missed the last one, so such a member gets further leaders.
 pub async fn check_copies(shared: Rc<Shared>, site: Rc<Site>) {
     for branch in site.started() {
         // No record knows the copies of a failed start, and a new disk may not know those that its predecessor has just ordered.
         let are_all_known = branch.given.borrow().len() == 1 && !shared.plan.wipes_pageserver();
-        let mut lagging = 0;
         for safekeeper in site.roster().safekeepers {
             let (address, is_member) = (safekeeper.address.into(), site.roster().wanted(branch.timeline).has(safekeeper.id));
             while !branch.is_forgotten.get() {
                 match timeout(SILENCE, read_wal(&address, &branch)).await {
                     Ok(Ok(())) if is_member => break,
-                    Err(_) if is_member && lagging < site.roster().copies / 2 => {
-                        lagging += 1;
-                        break;
-                    }
+                    Err(_) if is_member => commit_on_all(shared.clone(), site.clone()).await,
                     Ok(Err(FrameError::Remote { error, .. })) if error.code == ErrorCode::NotFound => {
                         assert!(!is_member, "safekeeper {} has lost branch '{}'", safekeeper.id, branch.name);
                         break;

@@ -62,8 +62,10 @@ impl Process {
             let (name, promised) = (&branch.name, if has_lost { branch.confirmed.get() } else { branch.uploaded.get() });
             let record = self.branches.branch(TENANT_NAME, name).ok().filter(|_| self.has(name));
             let lsn = record.as_ref().map_or(Lsn::INVALID, |record| record.start_lsn);
+            let is_given_up =
+                self.site.accepts_rot.get() && report.losses.iter().any(|loss| loss.contains(&format!("branch '{name}'")));
             assert!(
-                lsn >= promised,
+                lsn >= promised || is_given_up,
                 "branch '{name}' is restored up to {lsn}, but the bucket had {promised}: {:?}",
                 report.losses
             );

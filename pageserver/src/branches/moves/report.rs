@@ -47,6 +47,10 @@ impl Branches {
                     moves.registers.push(MovingRegister { tenant: tenant_name(place.tenant), obstacle: place.obstacle });
                 }
             }
+            // Nothing of an unrecovered tenant moves, and a safekeeper that leaves may have its WAL.
+            for tenant in self.unrecovered().into_iter().filter(|_| roster.safekeepers.len() > roster.staying().len()) {
+                moves.registers.push(MovingRegister { obstacle: Some(tenant.to_string()), tenant: tenant.name });
+            }
         }
         Moves { safekeepers: loads.into_values().collect(), ..moves }
     }

@@ -159,20 +159,20 @@ fn damaged_layers_are_named_wherever_the_damage_is() {
 }
 
 #[test]
-fn a_damaged_manifest_keeps_the_pageserver_down_and_is_named() {
+fn a_damaged_manifest_is_named_and_replaced_with_the_copy_in_the_bucket() {
     let cluster = Cluster::up("bad-manifest");
     cluster.sql("create table acked(i bigint primary key)");
     cluster.sql("insert into acked values (1)");
     let pageserver = cluster.nth("pageserver", 0);
-    let manifest = Kept::read(timeline_dir(&pageserver.data_dir).join("manifest"));
-    for damage in [0, manifest.bytes.len() / 2, manifest.bytes.len() - 1] {
+    let path = timeline_dir(&pageserver.data_dir).join("manifest");
+    for (replaced, at) in (1..).zip([Some(0), Some(100), None]) {
+        crate::bucket::wait_uploaded(&cluster);
         cluster.kill(&cluster.nth("pageserver", 0));
-        manifest.flip(&[damage]);
-        let output = cluster.ironpage(&["up", "--detach"]);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.code() == Some(1) && said.contains(manifest.path.to_str().unwrap()), "{said}");
-        manifest.restore();
+        at.map_or_else(|| fs::remove_file(&path).unwrap(), |at| Kept::read(path.clone()).flip(&[at]));
         cluster.start();
+        let log = fs::read_to_string(cluster.dir.join("logs/pageserver-1.log")).unwrap();
+        let is_told = |line: &&str| line.contains(path.to_str().unwrap()) && line.contains("the bucket's copy has replaced it");
+        assert_eq!(log.lines().filter(is_told).count(), replaced, "{log}");
     }
     // Layers that the manifest names and the directory lacks are read from the bucket.
     let layers = layers(&cluster);

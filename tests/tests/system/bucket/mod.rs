@@ -1,6 +1,7 @@
 //! The bucket, and what the cluster may delete because of it.
 
 mod archive;
+mod damage;
 mod doctor;
 mod eviction;
 mod faults;
@@ -77,7 +78,7 @@ pub fn restore(cluster: &Cluster, bucket: &[impl AsRef<str>], options: &[&str]) 
 fn lose_and_restore(cluster: &Cluster, store: &Server) {
     cluster.kill(&cluster.nth("pageserver", 0));
     cluster.must(&["destroy"]);
-    let report = restore(cluster, &store.arguments(), &["--take-over"]);
+    let report = restore(cluster, &store.arguments(), &["--take-over", "--allow-lag"]);
     assert!(items(&report["losses"]).is_empty(), "{report}");
 }
 

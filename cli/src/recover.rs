@@ -1,0 +1,70 @@
+//! `ironpage tenant recover`, and what other commands do about a tenant that damage in the bucket has kept from coming back.
+
+use crate::api::Tenant;
+use crate::cluster::{Cluster, MAIN};
+use crate::error::{Error, Result};
+use crate::output::{self, Format};
+use crate::{daemons, progress};
+use ironpage_api::bucket::{RecoverTenant, Recovery, Unrecovered};
+use serde::Serialize;
+
+/// What `tenant recover --json` prints.
+#[derive(Serialize)]
+struct Answer {
+    /// `None` if nothing of it was left.
+    tenant: Option<Tenant>,
+    damage: Vec<String>,
+    losses: Vec<String>,
+}
+
+pub fn unrecovered(cluster: &Cluster) -> Result<Vec<Unrecovered>> {
+    Ok(cluster.api().bucket()?.map(|status| status.unrecovered).unwrap_or_default())
+}
+
+/// Whether the tenant with this name is one of them, or may be one whose name is lost.
+pub fn holds_up(unrecovered: &[Unrecovered], cluster: &Cluster, name: &str) -> bool {
+    let may_be = |tenant: &Unrecovered| tenant.name == name || tenant.name == tenant.id.to_string();
+    unrecovered.iter().any(may_be) && !matches!(cluster.api().find_tenant(name), Ok(Some(_)))
+}
+
+/// Fails unless the list is empty.
+pub fn verdict(unrecovered: &[Unrecovered]) -> Result<()> {
+    let texts: Vec<String> = unrecovered.iter().map(ToString::to_string).collect();
+    if texts.is_empty() { Ok(()) } else { Err(Error::Unrecovered(texts.join("\n"))) }
+}
+
+/// This takes the cluster's lock only at its end, so the keeper goes on working during a long replay.
+pub fn run(cluster: &Cluster, name: &str, request: RecoverTenant, format: Format) -> Result<()> {
+    let api = cluster.api();
+    let find = || Ok::<_, Error>(unrecovered(cluster)?.into_iter().find(|it| it.name == name || name.parse() == Ok(it.id)));
+    let Some(Unrecovered { id, .. }) = find()? else {
+        let answer = Answer { tenant: Some(api.tenant(name)?), damage: Vec::new(), losses: Vec::new() };
+        return output::answer(format, &answer, || format!("tenant '{name}' is served, and needs no recovery"));
+    };
+    let before = daemons::last_recovery(cluster).unwrap_or_default();
+    progress::line(&format!("recovering tenant '{name}' from the bucket"));
+    while unrecovered(cluster)?.iter().any(|tenant| tenant.id == id) {
+        api.recover_tenant(&id.to_string(), request)?;
+    }
+    let tenant = api.find_tenant(&id.to_string())?;
+    if tenant.as_ref().is_some_and(|tenant| tenant.name == MAIN) {
+        let (mut cluster, _lock) = Cluster::locked(&cluster.dir)?;
+        (cluster.settings.tenant, cluster.settings.has_main) = (id, true);
+        cluster.save()?;
+    }
+    let Recovery { damage, losses, restored, .. } = daemons::last_recovery(cluster).unwrap_or_default();
+    let new = |all: Vec<String>, old: &[String]| all.into_iter().skip(old.len()).collect::<Vec<_>>();
+    let mut answer = Answer { tenant, damage: new(damage, &before.damage), losses: new(losses, &before.losses) };
+    let lagging = restored.iter().skip(before.restored.len()).filter(|it| it.known_lsn > it.lsn && answer.losses.is_empty());
+    let lagging: Vec<_> =
+        lagging.map(|it| format!("branch '{}' lacks the commits from {} to {}", it.branch, it.lsn, it.known_lsn)).collect();
+    answer.losses.extend(lagging);
+    output::answer(format, &answer, || {
+        let end = match &answer.tenant {
+            Some(tenant) => format!("tenant '{}' is served again; `ironpage up` starts what has waited for it", tenant.name),
+            None => format!("nothing of tenant '{name}' was left, so it is deleted"),
+        };
+        let notes = answer.damage.iter().map(|text| format!("note: {text}"));
+        notes.chain(answer.losses.iter().map(|loss| format!("! {loss}"))).chain([end]).collect::<Vec<_>>().join("\n")
+    })
+}

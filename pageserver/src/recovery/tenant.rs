@@ -1,0 +1,161 @@
+//! Recovers one tenant, or finds out what that would lose.
+
+use super::files::{self, Suspicions};
+use super::rebuild::Rebuild;
+use super::{Attempt, Loss, Outcome, Recovered, RecoveryError, remove_files};
+use crate::metadata::{Record, TenantRecord};
+use crate::mirror::contents::Contents;
+use crate::mirror::registers::Registers;
+use crate::mirror::{MirrorError, attachment};
+use crate::planted::planted;
+use crate::store::{StoreConfig, StoreError};
+use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig};
+use ironpage_api::bucket::{Recovery, Unrecovered};
+use ironpage_bucket::generation::{self, Claiming, Novelty};
+use ironpage_layout::bucket::{Attachment, Claimant, Generation, Inventory, Item, Version};
+use ironpage_layout::{TenantId, TimelineId};
+
+/// A list of damaged objects is cut after so many.
+const NAMED_MAX: usize = 10;
+
+/// What a tenant's recovery starts from.
+struct Source<'a> {
+    contents: Contents<'a>,
+    metadata: Inventory,
+    generation: Generation,
+}
+
+/// The result of one try.
+struct Built {
+    recovered: Recovered,
+    /// What the operator has to accept.
+    losses: Vec<String>,
+}
+
+impl Attempt<'_> {
+    /// Leaves no file of a tenant that it does not recover. Without an attachment, nobody touches that tenant's objects.
+    pub async fn recover_tenant(&self, tenant: TenantId, newest: Version, loss: Loss) -> Result<Outcome, RecoveryError> {
+        let (registers, epoch) = (Registers::new(self.pool, tenant), self.bucket.owner.epoch);
+        let novelty = match self.registered.contains(&tenant) {
+            _ if newest.epoch >= epoch => Novelty::Old,
+            true => Novelty::Listed,
+            false => Novelty::New,
+        };
+        let claiming = Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: newest.generation, copied: None };
+        let tenure = match generation::claim(&registers, claiming).await.map_err(MirrorError::from) {
+            // The registers of a deleted tenant stay behind when safekeepers are replaced.
+            Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Ok(Recovered::default())),
+            tenure => tenure?,
+        };
+        let (generation, copy) = (tenure.claim().generation, registers.fetch(&tenure).await?);
+        // Only from now on is it certain that nobody deletes what the listing shows.
+        let contents = Contents::list(&self.bucket.bucket, tenant).await?;
+        let all = [copy, contents.newest_metadata().await?];
+        let (name, Built { mut recovered, losses }) = match all.into_iter().flatten().max_by_key(|metadata| metadata.version) {
+            Some(metadata) => {
+                let source = Source { contents, metadata, generation };
+                match source.metadata.records.first() {
+                    Some(Record::Tenant(record)) => (record.name.clone(), self.best_build(&source, record, loss).await?),
+                    _ => (tenant.to_string(), Built { recovered: Recovered::default(), losses: Vec::new() }),
+                }
+            }
+            // Layers go up first, and no commit is taken before the rest.
+            None if contents.lengths.keys().all(|item| matches!(item, Item::Layer(..))) => return Ok(Ok(Recovered::default())),
+            None => (tenant.to_string(), without_metadata(&contents)),
+        };
+        let report = &mut recovered.report;
+        if !losses.is_empty() && loss == Loss::Refused && !planted("loss-accepted-silently") {
+            remove_files(&self.config.dir, tenant).await?;
+            return Ok(Err(Unrecovered { id: tenant, name, reasons: [std::mem::take(&mut report.damage), losses].concat() }));
+        }
+        report.losses.extend(losses);
+        for text in report.losses.iter_mut().chain(&mut report.damage) {
+            *text = format!("tenant '{name}': {text}");
+        }
+        let version = Version { epoch, generation, sequence: 0 };
+        attachment::write(&self.config.dir, tenant, Attachment { copied: version, uploaded: version, is_purged: false }).await?;
+        Ok(Ok(recovered))
+    }
+
+    async fn is_purged(&self, tenant: TenantId) -> Result<bool, MirrorError> {
+        let contents = Contents::list(&self.bucket.bucket, tenant).await?;
+        Ok(contents.lengths.len() == 1 && contents.newest_metadata().await?.is_some_and(|last| last.records.is_empty()))
+    }
+
+    /// Tries without any loss first. Begins again whenever a confirmed layer turns out to be lost.
+    async fn best_build(&self, source: &Source<'_>, record: &TenantRecord, loss: Loss) -> Result<Built, RecoveryError> {
+        let (mut suspicions, mut allowed) = (Suspicions::default(), Loss::Refused);
+        loop {
+            remove_files(&self.config.dir, record.id).await?;
+            match self.build(source, record, (allowed, &suspicions)).await {
+                Ok(built) if built.losses.is_empty() || allowed == loss => return Ok(built),
+                Ok(_) => allowed = loss,
+                Err(RecoveryError::Timeline(error)) => match owner_of_lost_layer(&error) {
+                    Some(id) if suspicions.checked.insert(id) || suspicions.dropped.insert(id) => {}
+                    _ if is_lasting(&error) && loss == Loss::Refused => {
+                        return Ok(Built { recovered: Recovered::default(), losses: vec![error.to_string()] });
+                    }
+                    _ => return Err(error.into()),
+                },
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn build(&self, source: &Source<'_>, record: &TenantRecord, care: (Loss, &Suspicions)) -> Result<Built, RecoveryError> {
+        let Source { contents, metadata, generation } = source;
+        let (dir, first_sequence) = (self.config.dir.join(record.id.to_string()), generation.first_sequence());
+        let findings = files::lay_down(contents, &metadata.records, (&dir, first_sequence), care).await?;
+        let config =
+            TimelinesConfig { store: StoreConfig { first_sequence, ..self.config.store.clone() }, ..self.config.clone() };
+        let timelines = Timelines::open(config, self.worker.clone(), Known::Of(record.id)).await?;
+        let (mut rebuild, mut report) =
+            (Rebuild::new(record, &metadata.records, contents, findings, timelines), Recovery::default());
+        let result = match metadata.version {
+            old if old.epoch < self.bucket.owner.epoch => {
+                rebuild.restore(old, self.heartbeats.get(&old.epoch), &mut report).await
+            }
+            _ => rebuild.complete(&self.pool.addresses()).await,
+        };
+        let records = rebuild.finish(result, &dir).await?;
+        let Rebuild { mut findings, losses, notes, .. } = rebuild;
+        report.losses = notes;
+        let is_unread = |item: &&Item| matches!(item, Item::Metadata(version) if *version > metadata.version);
+        findings.damage.extend(contents.lengths.keys().filter(is_unread));
+        report.damage = named(contents, findings.damage);
+        if contents.inventories().next().is_none() && (records.len() > 1 || !losses.is_empty()) {
+            report.damage.push(no_inventory(contents));
+        }
+        Ok(Built { recovered: Recovered { records, report }, losses })
+    }
+}
+
+fn without_metadata(contents: &Contents<'_>) -> Built {
+    let items = contents.lengths.keys().copied().filter(|item| matches!(item, Item::Inventory(_) | Item::Metadata(_)));
+    let damage = Some(named(contents, items)).filter(|named| !named.is_empty()).unwrap_or_else(|| vec![no_inventory(contents)]);
+    let losses = vec!["all branches are lost, because no intact metadata is left".into()];
+    Built { recovered: Recovered { records: Vec::new(), report: Recovery { damage, ..Recovery::default() } }, losses }
+}
+
+fn no_inventory(contents: &Contents<'_>) -> String {
+    format!("{}/tenants/{}/inventories/ is empty", contents.bucket.url().trim_end_matches('/'), contents.tenant)
+}
+
+fn named(contents: &Contents<'_>, items: impl IntoIterator<Item = Item>) -> Vec<String> {
+    let mut items = items.into_iter();
+    let mut named: Vec<String> = items.by_ref().take(NAMED_MAX).map(|item| contents.fault_of(item)).collect();
+    named.extend(Some(items.count()).filter(|more| *more > 0).map(|more| format!("so are {more} more objects")));
+    named
+}
+
+fn owner_of_lost_layer(error: &TimelineError) -> Option<TimelineId> {
+    let StoreError::LostLayer { path, .. } = error.of_store()? else { return None };
+    path.ancestors().nth(2)?.file_name()?.to_str()?.parse().ok()
+}
+
+/// Whether the error comes from what the bucket has of this tenant, so that the others should not wait for it.
+fn is_lasting(error: &TimelineError) -> bool {
+    use StoreError::{Collected, Layer, LostLayer, NoAncestor};
+    matches!(error, TimelineError::Damaged { .. } | TimelineError::OutOfRange { .. })
+        || matches!(error.of_store(), Some(Collected { .. } | Layer { .. } | LostLayer { .. } | NoAncestor { .. }))
+}

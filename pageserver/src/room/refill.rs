@@ -1,0 +1,46 @@
+//! Fetches the layers of recovered tenants back while there is room. Until then the bucket has their only copy, and reads are slow.
+
+use super::evicts;
+use crate::branches::Branches;
+use crate::mirror::in_parallel;
+use ironpage_bucket::marks::REFILLING_FILE;
+use ironpage_daemon::info;
+use ironpage_io::fs;
+use ironpage_io::time::sleep;
+use std::cell::Cell;
+use std::convert::Infallible;
+
+/// The other downloads are for the layers that clients read.
+const DOWNLOADS_MAX: usize = 2;
+
+/// Does nothing unless a recovery has asked for it. A second copy on the same disk as the bucket would be of no use.
+pub async fn refill(branches: Branches) {
+    let (config, mark) = (branches.timelines().store_config(), branches.dir().join(REFILLING_FILE));
+    if !evicts(config) || !fs::exists(&mark).await.unwrap_or(false) {
+        return;
+    }
+    let is_done = Cell::new(false);
+    while !is_done.replace(true) {
+        // Eviction grants room in each round.
+        let (downloads, began) = (&branches.timelines().caches().downloads, branches.timelines().caches().downloads.round());
+        while downloads.round() == began {
+            sleep(config.upkeep_period).await;
+        }
+        let mut layers = Vec::new();
+        for timeline in branches.timelines().all() {
+            let (store, set) = (timeline.store(), timeline.store().layers());
+            layers.extend(set.all().filter(|layer| !store.is_local(layer)).map(|layer| (timeline.clone(), *layer)));
+        }
+        // History comes last.
+        layers.sort_by_key(|(_, layer)| layer.tier().is_none());
+        let Ok(()) = in_parallel(layers, DOWNLOADS_MAX, async |(timeline, layer)| {
+            if is_done.get() && !timeline.store().fetch_back(&layer).await {
+                is_done.set(false);
+            }
+            Ok::<_, Infallible>(())
+        })
+        .await;
+    }
+    info!("the layers of the recovery are back on the disk, as far as there is room");
+    let _ = fs::remove_file(&mark).await;
+}

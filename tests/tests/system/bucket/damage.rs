@@ -1,0 +1,190 @@
+//! Recoveries that meet damaged and missing objects, and commits that the bucket could not bring back.
+
+use super::trimming::wait_trimmed;
+use super::{MINUTE, Outside, assert_says, exits, items, starting, up, up_on, wait_confirmed, wait_for_problem};
+use crate::collection::set_history;
+use ironpage_tests::s3::{Fault, Server};
+use ironpage_tests::{Cluster, wait_until};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const COUNT: &str = "select count(*) from t";
+
+/// The objects of one kind that a branch has in a bucket, in order.
+fn objects(bucket: &Path, timeline: &str, kind: &str) -> Vec<PathBuf> {
+    let mut all: Vec<_> =
+        every_object(bucket).into_iter().filter(|it| it.parent().unwrap().ends_with(format!("{timeline}/{kind}"))).collect();
+    all.sort();
+    all
+}
+
+fn every_object(dir: &Path) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.flat_map(|path| if path.is_dir() { every_object(&path) } else { BTreeSet::from([path]) }).collect()
+}
+
+/// Flips a bit near the end of a file, and returns its former bytes. The file is replaced, because it may be a hard link.
+fn flip(path: &Path) -> Vec<u8> {
+    let intact = fs::read(path).unwrap();
+    let mut bytes = intact.clone();
+    bytes[intact.len() - 12] ^= 4;
+    fs::remove_file(path).unwrap();
+    fs::write(path, bytes).unwrap();
+    intact
+}
+
+fn lose_pageserver(cluster: &Cluster) {
+    let dir = cluster.nth("pageserver", 0).data_dir;
+    cluster.must(&["down"]);
+    fs::remove_dir_all(dir).unwrap();
+}
+
+fn try_up(code: i32, cluster: &Cluster) -> String {
+    exits(code, starting(cluster, &["up", "--detach"], &[""; 0])).concat()
+}
+
+#[test]
+fn a_tenant_with_a_damaged_manifest_waits_untouched_for_its_repair_while_the_others_run() {
+    let cluster = Cluster::up("damaged-root");
+    let (bucket, main) = (cluster.dir.join("bucket"), cluster.branch("main").id);
+    cluster.sql("create table t as select generate_series(1, 100)");
+    cluster.must(&["tenant", "create", "other"]);
+    wait_confirmed(&cluster);
+    lose_pageserver(&cluster);
+    let damaged: Vec<_> = objects(&bucket, &main, "manifests").into_iter().map(|path| (flip(&path), path)).collect();
+    let (name, tenant) = damaged.last().map(|(_, path)| (path.to_str().unwrap(), path.ancestors().nth(3).unwrap())).unwrap();
+    let before = every_object(tenant);
+
+    let said = try_up(1, &cluster);
+    for expected in [&format!("{name} is damaged"), "branch 'main' is lost", "ironpage tenant recover main"] {
+        assert_says(&said, expected);
+    }
+    wait_for_problem(&cluster, name);
+    cluster.must(&["--tenant", "other", "endpoint", "start", "other", "--branch", "main"]);
+    cluster.sql_on("other", "create table t ()");
+    for command in [&["tenant", "create", "main"][..], &["endpoint", "start", "main"], &["tenant", "recover", "main"]] {
+        assert_says(&cluster.must_fail(1, command), "is not recovered");
+    }
+    cluster.must(&["down"]);
+    assert_says(&try_up(1, &cluster), name);
+    assert_eq!(every_object(tenant), before);
+
+    damaged.iter().for_each(|(intact, path)| fs::write(path, intact).unwrap());
+    assert_says(&cluster.must(&["tenant", "recover", "main"]), "is served again");
+    assert_says(&cluster.must(&["tenant", "recover", "main"]), "needs no recovery");
+    cluster.start();
+    assert_eq!(cluster.sql(&format!("insert into t values (0); {COUNT}")), "101");
+    wait_confirmed(&cluster);
+    cluster.must(&["status", "--check"]);
+}
+
+#[test]
+fn a_branch_without_its_manifest_is_rebuilt_from_wal_or_goes_back_only_if_the_operator_accepts_that() {
+    let cluster = Cluster::up("damaged-branch");
+    let bucket = cluster.dir.join("bucket");
+    cluster.sql("create table t as select generate_series(1, 100)");
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    let dev = cluster.branch("dev").id;
+    cluster.sql_on("dev", "insert into t values (0)");
+    let lose_manifests = || {
+        wait_confirmed(&cluster);
+        lose_pageserver(&cluster);
+        objects(&bucket, &dev, "manifests").iter().for_each(|path| fs::remove_file(path).unwrap());
+    };
+    lose_manifests();
+    assert_says(&try_up(0, &cluster), &format!("{dev}/manifests/"));
+    cluster.must(&["endpoint", "start", "dev"]);
+    assert_eq!(cluster.sql_on("dev", COUNT), "101");
+
+    set_history(&cluster, "main", 0);
+    let segment = cluster.sql_on("dev", "select pg_walfile_name(pg_switch_wal())");
+    cluster.sql_on("dev", "insert into t values (0)");
+    (0..3).for_each(|safekeeper| wait_trimmed(&cluster, safekeeper, "dev", &segment));
+    lose_manifests();
+    objects(&bucket, &dev, "wal")
+        .iter()
+        .filter(|it| it.to_str().unwrap().contains(&segment))
+        .for_each(|it| fs::remove_file(it).unwrap());
+    let said = try_up(1, &cluster);
+    assert_says(&said, &format!("{dev}/wal/{segment} is missing"));
+    assert_says(&said, "branch 'dev' goes back to");
+    assert!(!objects(&bucket, &dev, "layers").is_empty());
+    assert_says(&cluster.must(&["tenant", "recover", "main", "--accept-loss"]), "branch 'dev' goes back to");
+    cluster.start();
+    cluster.must(&["endpoint", "start", "dev"]);
+    assert_eq!([cluster.sql(COUNT), cluster.sql_on("dev", &format!("insert into t values (0); {COUNT}"))], ["100", "101"]);
+}
+
+#[test]
+fn a_restore_fails_if_archived_wal_is_damaged_or_missing() {
+    let [old, new] = ["damaged-wal-old", "damaged-wal-new"].map(Cluster::prepare);
+    let bucket = Outside::of(&old);
+    up(&old, &bucket.arguments());
+    let main = old.branch("main").id;
+    for sql in ["create table t as select 1", "insert into t values (2)"] {
+        old.sql(sql);
+        wait_confirmed(&old);
+    }
+    old.must(&["destroy"]);
+    let last = objects(Path::new(&bucket.0), &main, "wal").pop().unwrap();
+    let intact = flip(&last);
+    let said = exits(1, starting(&new, &["restore", "--allow-lag"], &bucket.arguments())).concat();
+    assert_says(&said, &format!("{} is damaged", last.display()));
+    assert_says(&said, "loses its commits up to");
+    fs::remove_file(&last).unwrap();
+    assert_says(&new.must_fail(1, &["tenant", "recover", "main"]), "is missing");
+    fs::write(&last, intact).unwrap();
+    assert!(items(&new.json(&["tenant", "recover", "main"])["losses"]).is_empty());
+    new.start();
+    assert_eq!(new.sql(COUNT), "2");
+}
+
+#[test]
+fn a_restore_fails_for_commits_that_the_old_cluster_could_not_upload() {
+    let store = Server::start();
+    let cluster = up_on(&store, "lagging", Duration::from_secs(1));
+    cluster.sql("create table t as select 1");
+    wait_confirmed(&cluster);
+    store.inject(Fault::Down.rule().keys_containing("/wal/"));
+    let heartbeat =
+        || store.objects().into_keys().find(|key| key.contains("heartbeats/")).and_then(|key| store.get(&key)).unwrap();
+    let end = cluster.sql("insert into t values (2); select pg_logical_emit_message(true, 'test', '')");
+    wait_until("the heartbeat tells of the commit", MINUTE, || {
+        let said: serde_json::Value = serde_json::from_slice(heartbeat().split(|byte| *byte == b'\n').next().unwrap()).unwrap();
+        items(&said["heads"]).iter().any(|head| super::lsn(&head["lsn"]) > super::lsn(&end.clone().into()))
+    });
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["destroy"]);
+    store.heal();
+    assert_says(&exits(1, starting(&cluster, &["restore", "--take-over"], &store.arguments())).concat(), "had not uploaded");
+    assert_eq!(cluster.sql(COUNT), "1");
+}
+
+#[test]
+fn a_new_tenant_takes_no_commit_before_the_bucket_has_its_data_and_gets_its_layers_back_after_a_recovery() {
+    let store = Server::start();
+    let cluster = up_on(&store, "new-tenant", Duration::from_secs(1));
+    store.inject(Fault::Down);
+    cluster.must(&["tenant", "create", "new"]);
+    cluster.must(&["--tenant", "new", "branch", "create", "child"]);
+    for branch in ["main", "child"] {
+        let said = cluster.must_fail(1, &["--tenant", "new", "endpoint", "start", &format!("new-{branch}"), "--branch", branch]);
+        assert_says(&said, "cannot be written before the bucket has its first data");
+    }
+    store.heal();
+    wait_confirmed(&cluster);
+    cluster.must(&["--tenant", "new", "endpoint", "start", "new-child", "--branch", "child"]);
+    cluster.sql_on("new-child", "create table t as select 1");
+    let dir = cluster.nth("pageserver", 0).data_dir;
+    lose_pageserver(&cluster);
+    cluster.start();
+    wait_until("all layers are on the disk again", MINUTE, || !dir.join("refilling").exists());
+    let status = cluster.json(&["status"]);
+    let mut branches = items(&status["bucket"]["tenants"]).iter().flat_map(|tenant| items(&tenant["branches"]));
+    assert!(branches.all(|branch| branch["evicted_bytes"] == 0), "{status}");
+    cluster.must(&["endpoint", "start", "new-child"]);
+    assert_eq!(cluster.sql_on("new-child", COUNT), "1");
+}
