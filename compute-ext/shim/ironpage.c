@@ -236,6 +236,7 @@ _PG_init(void)
 	ironpage_subscriptions_register();
 	ironpage_commit_init();
 	ironpage_utility_init();
+	ironpage_images_init();
 }
 
 void

@@ -341,6 +341,11 @@ extern PGDLLEXPORT void ironpage_janitor_main(Datum arg);
 extern void ironpage_files_register(void);
 extern PGDLLEXPORT void ironpage_files_main(Datum argument);
 
+/* images.c: notes new forks, and logs those of their pages that WAL lacks. Each commit does the latter by itself. */
+extern void ironpage_images_init(void);
+extern void ironpage_images_note_fork(RelFileLocator file, ForkNumber number);
+extern void ironpage_images_log(void);
+
 /* sequences.c: writes the state of all sequences to WAL. Call it only when no process uses sequences any more. */
 extern void ironpage_sequences_log(void);
 

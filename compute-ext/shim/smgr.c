@@ -215,6 +215,8 @@ ironpage_create(SMgrRelation reln, ForkNumber fork, bool redo)
 	/* If the fork exists, md.c must find that out. */
 	ironpage_have_files(reln, fork);
 	mdcreate(reln, fork, redo);
+	if (!SmgrIsTemp(reln))
+		ironpage_images_note_fork(locator, fork);
 
 	/*
 	 * Only now is the relation known to be unlogged: an index builds its main fork before (index_build in

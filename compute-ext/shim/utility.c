@@ -188,6 +188,8 @@ have_sequences_logged(const Node *statement)
 	{
 		HOLD_INTERRUPTS();
 		ironpage_commit_hold_cancels();
+		/* This comes first, because a sequence that is logged after the checkpoint would need another one. */
+		ironpage_images_log();
 	}
 	RequestCheckpoint(CHECKPOINT_IMMEDIATE | CHECKPOINT_FORCE | CHECKPOINT_WAIT);
 	if (made_database)

@@ -34,7 +34,7 @@ pub use apply::{Place, apply};
 pub use delta::{Kind, initialises};
 pub use encode::{Encoded, encode};
 pub use error::{EncodeError, RedoError};
-pub use image::restore;
+pub use image::{page_of_image, restore};
 pub use version::{HintBits, POSTGRES_15, POSTGRES_17, POSTGRES_18, Postgres, RecordType};
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ mod heap;
 mod history;
 mod import;
 mod multixact;
+mod range_map;
 mod record;
 mod relations;
 mod share;
@@ -31,6 +32,7 @@ pub use database::CopyDatabase;
 pub use error::IngestError;
 pub use head::Head;
 pub use history::{IMPORT_TIME_US, put_mark};
+pub use range_map::{RangeMapPage, is_range_map};
 pub use share::{PageValues, RedoShare};
 
 use ironpage_layout::{Key, Lsn, Value};
@@ -54,4 +56,6 @@ pub enum IngestAction {
     None,
     /// Copy the contents that a database had at the record's end. This needs reads, which a [`Head`] cannot do.
     CopyDatabase(CopyDatabase),
+    /// Store a page that the record has only in part. This needs reads too.
+    CopyRangeMap(Box<RangeMapPage>),
 }

@@ -9,7 +9,7 @@ use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::bytes::Reader;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::replication_origin::DO_NOT_REPLICATE;
-use ironpage_layout::postgres::rmgr::{Rmgr, replication_origin, standby};
+use ironpage_layout::postgres::rmgr::{Rmgr, replication_origin, standby, xlog};
 use ironpage_layout::postgres::slru::last_page;
 use ironpage_layout::postgres::wal::record::Block;
 use ironpage_layout::postgres::wal::{DecodedRecord, Record};
@@ -58,6 +58,11 @@ impl<'r, S: Sink> Step<'_, 'r, S> {
         let known = self.head.postgres.record_type(rmgr, info);
         if known.is_none_or(|known| !known.has_pages()) && !self.record.blocks.is_empty() {
             return Err(self.malformed("records of its kind change no pages, this one does"));
+        }
+        if (rmgr, info) == (Rmgr::Xlog, xlog::FPI)
+            && let Some(page) = self.copied_range_map()?
+        {
+            return Ok(IngestAction::CopyRangeMap(Box::new(page)));
         }
         match rmgr {
             Rmgr::Xlog => self.xlog(info)?,

@@ -4,10 +4,10 @@
 //! the values sorted by the cores that hold them. The first core only passes these batches on. So it puts values, freezes, terms and
 //! cutoffs into one order, and does no work for each page.
 
-use super::copying::Copying;
+use super::copying::{Copying, Wanted};
 use super::head::Whole;
 use super::{IngestStop, Timeline};
-use crate::ingest::{CopyDatabase, Head, IngestAction, IngestError, PageValues, RedoShare};
+use crate::ingest::{Head, IngestAction, IngestError, PageValues, RedoShare};
 use crate::store::Routed;
 use ironpage_io::cores;
 use ironpage_io::time::{Instant, now};
@@ -53,14 +53,14 @@ impl Totals {
 enum Decoded {
     Record(Taken),
     /// The record is complete once the caller has made this copy.
-    Copy(CopyDatabase, Taken),
+    Copy(Wanted, Taken),
     NeedBytes,
 }
 
 /// How a turn has ended.
 enum Turn {
     TimeIsUp,
-    Copy(CopyDatabase, Taken),
+    Copy(Wanted, Taken),
     NeedBytes,
 }
 
@@ -81,7 +81,8 @@ fn decode(head: &mut Head, stream: &mut WalStream, mut put: impl FnMut(Key, Lsn,
     let taken = Taken { start: record.start, end: record.end, bytes: record.bytes.len(), values };
     Ok(match action {
         IngestAction::None => Decoded::Record(taken),
-        IngestAction::CopyDatabase(copy) => Decoded::Copy(copy, taken),
+        IngestAction::CopyDatabase(copy) => Decoded::Copy(Wanted::Database(copy), taken),
+        IngestAction::CopyRangeMap(page) => Decoded::Copy(Wanted::RangeMap(page), taken),
     })
 }
 

@@ -18,6 +18,7 @@ mod clean_stops;
 mod collection;
 mod commits;
 mod control;
+mod copied_databases;
 mod cores;
 mod crash;
 mod dependencies;

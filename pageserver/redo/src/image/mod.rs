@@ -38,6 +38,13 @@ pub fn restore(
     if after_image(type_of(postgres, record)?, block)? != AfterImage::Nothing {
         return Ok(false);
     }
+    page_of_image(&image, page)?;
+    stamp(page, end_lsn);
+    Ok(true)
+}
+
+/// Writes the page as it was logged: with the LSN that it had before the record, and with zeros in its hole.
+pub fn page_of_image(image: &Image<'_>, page: &mut Page) -> Result<(), EncodeError> {
     let (offset, length) = (usize::from(image.hole_offset), usize::from(image.hole_length));
     let filled = match image.compression {
         None => fill(page, image.bytes, offset, length),
@@ -45,9 +52,7 @@ pub fn restore(
         Some(Compression::Lz4) => unpack(page, offset, length, |whole| unpack_lz4(image.bytes, whole)),
         Some(Compression::Zstd) => unpack(page, offset, length, |whole| unpack_zstd(image.bytes, whole)),
     };
-    filled.map_err(EncodeError)?;
-    stamp(page, end_lsn);
-    Ok(true)
+    filled.map_err(EncodeError)
 }
 
 /// Restores a page from an image. The page gets the record's LSN, unless it was never initialised.

@@ -2,6 +2,7 @@
 
 mod branches;
 mod collations;
+mod copies;
 mod failures;
 mod moves;
 mod passwords;
