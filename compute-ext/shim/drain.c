@@ -3,15 +3,22 @@
  *
  * At a smart or fast shutdown, the postmaster sends SIGTERM to backends and workers at the same time, and waits until
  * all of them have ended, including the walproposer. Only then does the checkpointer write its last checkpoint. Nobody
- * needs that checkpoint: the next start begins at the last record that a quorum has.
+ * needs that checkpoint: the next start begins at the last record that a quorum has. The same goes for a checkpoint that
+ * was under way, and for whatever else the checkpointer and the background writer still log.
  */
 #include "proposer.h"
+
+#include <fcntl.h>
+#include <unistd.h>
 
 #include "miscadmin.h"
 #include "postmaster/interrupt.h"
 #include "replication/walsender.h"
 #include "replication/walsender_private.h"
 #include "storage/proc.h"
+
+/* Tells the supervisor where the WAL of the branch ends (../../host/src/clean_stop/local.rs). */
+#define END_FILE "ironpage.wal_end"
 
 /*
  * Returns whether the server is shutting down. A SIGTERM does not tell, because pg_terminate_backend() sends it too.
@@ -81,4 +88,17 @@ ironpage_drain_begins(void)
 		return false;
 	}
 	return ironpage_others_ended();
+}
+
+void
+ironpage_drain_note_end(XLogRecPtr end)
+{
+	char		text[32];
+	int			length = snprintf(text, sizeof(text), "%X/%X\n", LSN_FORMAT_ARGS(end));
+	int			fd = open(END_FILE, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+
+	if (fd < 0 || write(fd, text, length) != length)
+		ereport(LOG, (errcode_for_file_access(), errmsg("could not write \"%s\": %m", END_FILE)));
+	if (fd >= 0)
+		close(fd);
 }

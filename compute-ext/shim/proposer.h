@@ -121,4 +121,7 @@ extern bool ironpage_others_ended(void);
 /* Returns whether the server is shutting down and no process is left that could write WAL for which a client waits. */
 extern bool ironpage_drain_begins(void);
 
+/* Writes down where the WAL at the safekeepers ends for good. A failure is only logged. */
+extern void ironpage_drain_note_end(XLogRecPtr end);
+
 #endif							/* IRONPAGE_PROPOSER_H */

@@ -52,6 +52,8 @@ extern int	ironpage_rs_proposer_keep(IronpageProposer *proposer, uint64 begin, u
 static IronpageProposer *proposer;
 static bool contact_lost;
 static bool stalled;
+/* Where the WAL ended when a shutdown had ended all sessions. Later WAL is not sent, so the next start begins exactly here. */
+static XLogRecPtr last_lsn = InvalidXLogRecPtr;
 
 uint64
 ironpage_now_us(void)
@@ -330,7 +332,6 @@ publish(IronpageProposerStatus *status, uint64 now_us)
 static bool
 drained(const IronpageProposerStatus *status, uint64 now_ms)
 {
-	static XLogRecPtr target = InvalidXLogRecPtr;
 	static uint64 complained_ms,
 				reached_ms;
 	XLogRecPtr	commit_lsn = pg_atomic_read_u64(&ironpage_shared->commit_lsn);
@@ -338,27 +339,28 @@ drained(const IronpageProposerStatus *status, uint64 now_ms)
 
 	if (complained_ms == 0)
 		complained_ms = now_ms;
-	if (target == InvalidXLogRecPtr && ironpage_drain_begins())
+	if (last_lsn == InvalidXLogRecPtr && ironpage_drain_begins())
 	{
-		target = ironpage_insert_record_end();
-		XLogFlush(target);
+		last_lsn = ironpage_insert_record_end();
+		XLogFlush(last_lsn);
 	}
 	if (!ShutdownRequestPending)
 	{
 		complained_ms = 0;
 		return false;
 	}
-	if (target != InvalidXLogRecPtr && commit_lsn >= target)
+	if (last_lsn != InvalidXLogRecPtr && commit_lsn >= last_lsn)
 	{
 		if (reached_ms == 0)
 			reached_ms = now_ms;
-		if (status->commit_known < target && now_ms - reached_ms < DRAIN_TELL_MS)
+		if (status->commit_known < last_lsn && now_ms - reached_ms < DRAIN_TELL_MS)
 			return false;
-		ereport(LOG, (errmsg("all WAL up to %X/%X is in a quorum of safekeepers", LSN_FORMAT_ARGS(target))));
+		ereport(LOG, (errmsg("all WAL up to %X/%X is in a quorum of safekeepers", LSN_FORMAT_ARGS(last_lsn))));
+		ironpage_drain_note_end(last_lsn);
 		return true;
 	}
 	/* Processes that are still there may wait for the same quorum: a subscription's worker does not end before. */
-	wanted = target != InvalidXLogRecPtr ? target : GetFlushRecPtr(NULL);
+	wanted = last_lsn != InvalidXLogRecPtr ? last_lsn : GetFlushRecPtr(NULL);
 	if (commit_lsn < wanted && now_ms - complained_ms > DRAIN_COMPLAINT_MS)
 	{
 		complained_ms = now_ms;
@@ -471,7 +473,7 @@ ironpage_walproposer_main(Datum arg)
 			replace_proposer();
 		ironpage_safekeepers_connect(proposer, now_ms);
 		flushed = GetFlushRecPtr(NULL);
-		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, flushed, now_ms));
+		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, last_lsn != InvalidXLogRecPtr ? last_lsn : flushed, now_ms));
 		ironpage_proposer_check(ironpage_rs_proposer_tick(proposer, now_ms));
 		do_work(now_ms);
 		ironpage_safekeepers_send(proposer, now_ms);

@@ -3,6 +3,7 @@
 //! Nothing in a data directory is flushed while its server runs. The stop flushes what it keeps, so that it survives a
 //! boot of the machine. The next start durably removes the note before the server changes these files.
 
+use super::{log_discarded, misfit};
 use crate::basebackup::segments;
 use crate::control;
 use crate::error::{AtPath, Result};
@@ -32,6 +33,8 @@ pub const STATISTICS: &str = "pg_stat";
 const UNLOGGED_LSN: &str = "pg_stat/ironpage_unlogged_lsn";
 /// Stops of earlier releases did not keep that counter. No run of a server has counted this far.
 const UNLOGGED_LSN_GAP: u64 = 1 << 48;
+/// The file in which the walproposer notes the end of the WAL that it has sent (compute-ext/shim/drain.c).
+const WAL_END: &str = "ironpage.wal_end";
 /// Number of files that are flushed at the same time. A file system combines such flushes.
 const FLUSHERS: usize = 32;
 
@@ -55,9 +58,15 @@ pub struct Note {
 }
 
 impl Note {
-    /// Reads the note, if there is one that fits a start of `timeline` at `start`.
+    /// Reads the note, if there is one that fits a start of `timeline` at `start`. Logs why kept files do not fit.
     pub fn read(paths: &Paths, timeline: TimelineId, start: Lsn) -> Result<Option<Note>> {
-        Ok(files::read_json::<Note>(&paths.kept().join(NOTE))?.filter(|note| note.timeline == timeline && note.end == start))
+        let note = files::read_json::<Note>(&paths.kept().join(NOTE))?;
+        let why = match &note {
+            Some(note) => misfit((note.timeline, note.end), (timeline, start)),
+            None => paths.kept().exists().then(|| "the last stop or start was interrupted while it handled them".into()),
+        };
+        why.iter().for_each(|why| log_discarded("this machine's", why));
+        Ok(note.filter(|_| why.is_none()))
     }
 
     pub fn write(&self, paths: &Paths) -> Result<()> {
@@ -101,13 +110,19 @@ pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, term: Term)
     DirBuilder::new().recursive(true).mode(0o700).create(&statistics).at("create directory", &statistics)?;
     files::remove_if_there(&counter)?;
     data_dir.owner.create_file(&counter)?.write_all(&control.unlogged_lsn.to_bytes()).at("write", &counter)?;
-    // The branch's WAL ends before the last checkpoint, which no safekeeper gets (compute-ext/shim/drain.c).
-    let end = Lsn(control.checkpoint.get()).to_record_end();
+    // No safekeeper gets the last checkpoint. An older extension notes no end, which then usually lies right before that record.
+    let end = noted_end(data_dir).unwrap_or(Lsn(control.checkpoint.get()).to_record_end());
     flush_all(&kept)?;
     let note = Note { timeline, end, term: term.0, is_sent: false, lengths };
     note.write(paths)?;
     files::sync_parent(&kept)?;
     Ok(Some(note))
+}
+
+/// Where the branch's WAL ends, if the walproposer has said so. The local WAL may go on with a checkpoint that was under way.
+fn noted_end(data_dir: &DataDir) -> Option<Lsn> {
+    let bytes = files::read_untrusted(&data_dir.path.join(WAL_END), 32).ok()?;
+    std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.parse().ok()
 }
 
 /// Makes the files and directories below `directory` durable.

@@ -10,6 +10,7 @@ mod local;
 mod remote;
 
 use crate::beside::beside;
+use crate::commands::RELOAD;
 use crate::error::{Error, Result};
 use crate::forks::Forks;
 use crate::paths::{DataDir, Paths};
@@ -17,7 +18,7 @@ use crate::sys::{Signals, Woken};
 use crate::{files, log};
 use ironpage_client::{Identity, Peer};
 use ironpage_layout::wire::clean_stop::PIECE_BYTES_MAX;
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, Term, TimelineId};
 use local::Note;
 use remote::Remote;
 use std::cell::Cell;
@@ -48,14 +49,14 @@ impl Run<'_> {
         let (began, signalled) = (Instant::now(), Cell::new(false));
         let give_up = || {
             let signal = self.signals.take();
-            signalled.set(signalled.get() || signal.is_some());
+            signalled.set(signalled.get() || signal.is_some_and(|signal| signal != RELOAD));
             if signal == Some(libc::SIGQUIT) {
                 return Some("the endpoint must stop at once");
             }
             (began.elapsed() > SENDING_MAX).then_some("sending them takes too long")
         };
         match local::keep(self.data_dir, self.paths, self.identity.timeline, self.term) {
-            Ok(None) => {}
+            Ok(None) => log::write(log::Level::Warn, &format!("{WHAT} are discarded: Postgres did not shut down cleanly")),
             Ok(Some(note)) => match self.send(&note, &give_up) {
                 Ok(()) => {
                     log::write(log::Level::Info, &format!("the pageserver has {WHAT} for the branch's next start"));
@@ -140,12 +141,20 @@ impl Run<'_> {
     fn fetch(&self, note: &mut Option<Note>, start: Lsn, give_up: remote::GiveUp) -> io::Result<()> {
         let mut remote = Remote::connect(self, give_up)?;
         let head = bundle::head(&mut remote)?;
-        match head.filter(|head| head.timeline == self.identity.timeline.0 && head.end_lsn.get() == start.0) {
-            // If the bundle was sent and is gone, another start has used it.
-            None => drop(note.take_if(|note| note.is_sent)),
+        let ours = (self.identity.timeline, start);
+        let why = head.as_ref().and_then(|head| misfit((TimelineId(head.timeline), Lsn(head.end_lsn.get())), ours));
+        why.iter().for_each(|why| log_discarded("the pageserver's", why));
+        match head.filter(|_| why.is_none()) {
+            None => {
+                if note.take_if(|note| note.is_sent).is_some() {
+                    log_discarded("this machine's", "the pageserver no longer has its copy, so another start may have used them");
+                }
+            }
             Some(head) if note.as_ref().is_some_and(|note| note.term >= head.term.get()) => {}
             Some(head) => {
-                *note = None;
+                if note.take().is_some() {
+                    log_discarded("this machine's", "the pageserver has those of a later stop");
+                }
                 local::remove_note(self.paths)
                     .and_then(|()| files::remove_if_there(&self.paths.kept()))
                     .map_err(io::Error::other)?;
@@ -156,4 +165,16 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
+
+/// Why files that a stop kept at one timeline and end of its WAL do not fit a start at another, if they do not.
+fn misfit(stop: (TimelineId, Lsn), start: (TimelineId, Lsn)) -> Option<String> {
+    if stop.0 != start.0 {
+        return Some(format!("they belong to timeline {}, and the branch is now timeline {}", stop.0, start.0));
+    }
+    (stop.1 != start.1).then(|| format!("the WAL ended at {} when they were kept, and now ends at {}", stop.1, start.1))
+}
+
+fn log_discarded(whose: &str, why: &str) {
+    log::write(log::Level::Warn, &format!("{whose} copy of {WHAT} is discarded: {why}"));
 }

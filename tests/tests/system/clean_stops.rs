@@ -1,6 +1,7 @@
 //! After a clean stop an endpoint continues like a stock server.
 
 use crate::time_travel::beside::kill_supervisor;
+use ironpage_tests::stock::tool;
 use ironpage_tests::{Cluster, eventually, signal, wait_until};
 use std::fs;
 use std::path::PathBuf;
@@ -82,6 +83,49 @@ fn a_clean_stop_keeps_what_wal_does_not_have() {
     assert_eq!(cluster.sql("select count(*) from t"), "3167");
 }
 
+/// A timed checkpoint takes half a minute to begin. One that the amount of WAL causes is spread out in the same way.
+fn begin_spread_checkpoint(cluster: &Cluster) {
+    let logged = |text| times_logged(cluster, "main", text);
+    cluster.sql("checkpoint");
+    let (begun, completed) = (logged("checkpoint starting: wal"), logged("checkpoint complete"));
+    cluster.sql("insert into t select generate_series(1, 100000)");
+    cluster.sql("select pg_switch_wal(); insert into t values (0); select pg_switch_wal()");
+    wait_until("a checkpoint begins", MINUTE, || logged("checkpoint starting: wal") > begun);
+    assert_eq!(logged("checkpoint complete"), completed, "the checkpoint is under way");
+}
+
+#[test]
+fn a_stop_during_a_checkpoint_keeps_as_much_as_any_other_and_so_does_pg_ctl() {
+    let cluster = Cluster::up("checkpoint-stop");
+    cluster.set_and_restart(&[("min_wal_size", "32MB"), ("max_wal_size", "64MB"), ("checkpoint_timeout", "1d")]);
+    cluster.sql("create table t(i int); create unlogged table u as select generate_series(1, 1000) i");
+    let kept = "select count(*), pg_stat_get_tuples_inserted('u'::regclass) from u";
+    // The supervisor starts Postgres again whenever somebody else has ended it.
+    let pg_ctl = |arguments: &[&str]| {
+        let old = cluster.process("postgres", "main");
+        let log = old.data_dir.join("pg_ctl.log");
+        tool("pg_ctl").arg("-D").arg(&old.data_dir).arg("-l").arg(log).args(arguments).output().unwrap();
+        wait_until("another postmaster runs", MINUTE, || {
+            cluster.process("postgres", "main").pid.is_some_and(|pid| Some(pid) != old.pid)
+        });
+        cluster.wait_ready(MINUTE);
+    };
+
+    begin_spread_checkpoint(&cluster);
+    cluster.set_and_restart(&[]);
+    assert_eq!(cluster.sql(kept), "1000|1000");
+    for arguments in [&["stop"][..], &["restart", "-m", "smart"]] {
+        begin_spread_checkpoint(&cluster);
+        pg_ctl(arguments);
+        assert_eq!(cluster.sql(kept), "1000|1000", "after pg_ctl {arguments:?}");
+    }
+    assert_eq!(times_logged(&cluster, "main", "discarded"), 0);
+
+    pg_ctl(&["stop", "-m", "immediate"]);
+    assert_eq!(cluster.sql(kept), "0|0");
+    assert_eq!(times_logged(&cluster, "main", "are discarded: Postgres did not shut down cleanly"), 1);
+}
+
 #[test]
 fn an_unlogged_gist_index_finds_each_row_once_after_a_restart() {
     let cluster = Cluster::up("clean-stop-gist");
@@ -134,6 +178,7 @@ fn any_endpoint_of_the_branch_gets_what_a_stop_left_but_only_once() {
     cluster.must(&["endpoint", "stop", "other"]);
     cluster.must(&["endpoint", "start", "main"]);
     assert_eq!(rows("main"), "99999", "main's own copy is outdated");
+    assert_eq!(times_logged(&cluster, "main", "is discarded: the WAL ended at"), 1);
 
     // After a crash, neither a local copy nor an old bundle brings rows back.
     kill_supervisor(&cluster, "main");
