@@ -1,16 +1,21 @@
 /*
- * images.c: writes pages to WAL that Postgres itself logs only in part. A stock server has them in its files after the
+ * images.c: writes pages to WAL that Postgres logs in part, or not at all. A stock server has them in its files after the
  * next checkpoint, but the next start of an endpoint only knows WAL.
  *
  * CREATE DATABASE logs every page as a standard one, without the bytes between pd_lower and pd_upper
  * (RelationCopyStorageUsingBuffer, storage/buffer/bufmgr.c). Visibility maps and the range maps of BRIN have all their
  * contents there, and so do some metapages from before Postgres 11.
+ *
+ * Each access method has to log the init forks of its unlogged relations itself. Those that fill them through generic WAL
+ * records log nothing, because the relation needs no WAL (GenericXLogStart, access/transam/generic_xlog.c). So does bloom
+ * in Postgres 17 and 18. Every new init fork is therefore logged as a whole when its transaction ends.
  */
 #include "cache.h"
 
 #include "access/nbtree.h"
 #include "access/xact.h"
 #include "access/xloginsert.h"
+#include "catalog/storage_xlog.h"
 #include "miscadmin.h"
 #include "storage/bufmgr.h"
 #include "utils/memutils.h"
@@ -19,6 +24,7 @@ typedef struct NewFork
 {
 	RelFileLocator file;
 	ForkNumber	number;
+	bool		is_copy;		/* otherwise it is an init fork */
 } NewFork;
 
 /* The forks that the running transaction has created, and that are still to be looked at. In TopTransactionContext. */
@@ -32,11 +38,11 @@ ironpage_images_note_fork(RelFileLocator file, ForkNumber number)
 	MemoryContext context;
 	NewFork    *fork;
 
-	if (!IsTransactionState() || number == FSM_FORKNUM || !is_copy)
+	if (!IsTransactionState() || number == FSM_FORKNUM || (!is_copy && number != INIT_FORKNUM))
 		return;
 	context = MemoryContextSwitchTo(TopTransactionContext);
 	fork = palloc(sizeof(NewFork));
-	*fork = (NewFork) {file, number};
+	*fork = (NewFork) {file, number, is_copy};
 	new_forks = lappend(new_forks, fork);
 	MemoryContextSwitchTo(context);
 }
@@ -104,6 +110,29 @@ complete_copy(const NewFork *fork, BufferAccessStrategy strategy)
 	}
 }
 
+static void
+log_init_fork(RelFileLocator file)
+{
+	SMgrRelation reln = smgropen(file, INVALID_PROC_NUMBER);
+	BlockNumber blocks;
+
+	/* The subtransaction that created it may have been rolled back. */
+	if (!smgrexists(reln, INIT_FORKNUM))
+		return;
+	blocks = smgrnblocks(reln, INIT_FORKNUM);
+	/* An image creates its fork too. */
+	if (blocks == 0)
+		log_smgrcreate(&file, INIT_FORKNUM);
+	for (BlockNumber block = 0; block < blocks; block++)
+	{
+		Buffer		buffer = ReadBufferWithoutRelcache(file, INIT_FORKNUM, block, RBM_NORMAL, NULL, true);
+
+		LockBuffer(buffer, BUFFER_LOCK_EXCLUSIVE);
+		log_page(buffer, !has_data_in_hole(BufferGetPage(buffer)));
+		UnlockReleaseBuffer(buffer);
+	}
+}
+
 void
 ironpage_images_log(void)
 {
@@ -114,7 +143,14 @@ ironpage_images_log(void)
 		return;
 	strategy = GetAccessStrategy(BAS_BULKWRITE);
 	foreach(cell, new_forks)
-		complete_copy(lfirst(cell), strategy);
+	{
+		const NewFork *fork = lfirst(cell);
+
+		if (fork->is_copy)
+			complete_copy(fork, strategy);
+		else
+			log_init_fork(fork->file);
+	}
 	FreeAccessStrategy(strategy);
 	new_forks = NIL;
 }

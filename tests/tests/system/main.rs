@@ -30,6 +30,7 @@ mod fencing;
 mod first_steps;
 mod follow;
 mod import_export;
+mod init_forks;
 mod keeper;
 mod load;
 mod lone_daemon;

@@ -1,0 +1,59 @@
+//! Unlogged relations begin anew from their init forks, which only WAL brings to a branch, or over a crash.
+
+use crate::time_travel::beside::kill_supervisor;
+use ironpage_tests::Cluster;
+
+/// An index of each access method, and a condition that it answers.
+const INDEXES: [(&str, &str); 7] = [
+    ("btree(i)", "i = 7"),
+    ("hash(h)", "h = 7"),
+    ("gin(a)", "a @> '{7}'"),
+    ("gist(p)", "p <@ box '(7,7),(7,7)'"),
+    ("spgist(t)", "t = '7'"),
+    ("brin(r)", "r = 7"),
+    ("bloom(b)", "b = 7"),
+];
+const TABLES: [&str; 6] = ["plain", "truncated", "reindexed", "altered", "prepared", "saved"];
+
+fn create(table: &str, persistence: &str) -> String {
+    let indexes = INDEXES.map(|(index, _)| format!("create index on {table} using {index};")).concat();
+    format!("create {persistence} table {table}(n serial, i int, h int, a int[], p point, t text, r int, b int); {indexes}")
+}
+
+fn assert_usable(cluster: &Cluster, endpoint: &str, database: &str) {
+    let conditions = INDEXES.map(|(_, condition)| condition);
+    for table in TABLES {
+        let counts = conditions.map(|condition| format!("(select count(*) from {table} where {condition})")).join(", ");
+        let fill = format!("insert into {table}(i, h, a, p, t, r, b)");
+        let rows = "select i, i, array[i], point(i, i), i, i, i from generate_series(1, 50) i";
+        let sql = format!("set enable_seqscan = off; {fill} {rows}; select {counts}");
+        assert_eq!(
+            cluster.try_sql_on(endpoint, database, &sql).as_deref(),
+            Ok("1|1|1|1|1|1|1"),
+            "{endpoint}, {database}, {table}"
+        );
+    }
+}
+
+#[test]
+fn unlogged_indexes_of_every_access_method_work_on_a_branch_and_after_a_crash() {
+    let cluster = Cluster::up("init-forks");
+    cluster.sql("create extension bloom");
+    cluster.sql(&["plain", "truncated", "reindexed"].map(|table| create(table, "unlogged")).concat());
+    cluster.sql("truncate truncated");
+    cluster.sql("reindex table concurrently reindexed");
+    cluster.sql(&create("altered", ""));
+    cluster.sql("alter table altered set unlogged");
+    cluster.sql(&format!("begin; {} prepare transaction 'made'", create("prepared", "unlogged")));
+    cluster.sql("commit prepared 'made'");
+    cluster.sql(&format!("begin; savepoint s; {saved} rollback to s; {saved} commit", saved = create("saved", "unlogged")));
+    cluster.try_sql_in("template1", "create database copied template postgres").unwrap();
+
+    cluster.must(&["branch", "create", "child"]);
+    cluster.must(&["endpoint", "start", "child"]);
+    assert_usable(&cluster, "child", "postgres");
+    assert_usable(&cluster, "child", "copied");
+    kill_supervisor(&cluster, "main");
+    cluster.must(&["endpoint", "start", "main"]);
+    assert_usable(&cluster, "main", "postgres");
+}
