@@ -85,8 +85,9 @@ pub fn values(kind: Kind, file: &Path) -> Result<BTreeMap<String, String>> {
 
 pub fn bucket_location(values: &BTreeMap<String, String>) -> Option<Location> {
     let text = |name: &str| values.get(name).cloned();
-    let credentials = text("s3_credentials").map(Into::into);
-    Some(Location { url: text("bucket")?, endpoint: text("s3_endpoint"), region: text("s3_region"), credentials })
+    let [credentials, ca] = ["s3_credentials", "s3_ca"].map(|name| text(name).map(Into::into));
+    let addressing = text("s3_addressing").and_then(|text| text.parse().ok());
+    Some(Location { url: text("bucket")?, endpoint: text("s3_endpoint"), region: text("s3_region"), credentials, ca, addressing })
 }
 
 /// Finds what a daemon only notices when it opens its ports, its files and its bucket. By then, a restart has stopped the old one.
@@ -102,6 +103,7 @@ fn check_places(values: &BTreeMap<String, String>) -> std::result::Result<(), St
     let needed = [
         ("log", path("log").and_then(Path::parent).map(PathBuf::from)),
         ("postgres_bindir", path("postgres_bindir").map(|dir| dir.join("postgres"))),
+        ("s3_ca", path("s3_ca").map(PathBuf::from)),
         ("redo_library", path("redo_library").map(PathBuf::from)),
     ];
     if let Some((name, Some(path))) = needed.iter().find(|(_, path)| path.as_ref().is_some_and(|path| !path.exists())) {

@@ -11,7 +11,7 @@ use ironpage_layout::members::Roster;
 use ironpage_pageserver::daemon::{Config, Safekeepers, run};
 use ironpage_pageserver::mirror::BucketOptions;
 use ironpage_pageserver::worker::Places;
-use ironpage_s3::Location;
+use ironpage_s3::{Addressing, Location};
 use ironpage_telemetry::traces::{self, Collector};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -79,6 +79,12 @@ struct Arguments {
     /// A file with the store's keys. If not given, they come from the environment or from the systemd credential ironpage-s3.
     #[arg(long, value_name = "FILE", requires = "bucket")]
     s3_credentials: Option<PathBuf>,
+    /// A PEM file with the store's private CA or self-signed certificate. If not given, the system's certificates are trusted.
+    #[arg(long, value_name = "FILE", requires = "bucket")]
+    s3_ca: Option<PathBuf>,
+    /// Where requests name the bucket: path or virtual-host. With --s3-endpoint, path if not given.
+    #[arg(long, value_name = "STYLE", requires = "bucket")]
+    s3_addressing: Option<Addressing>,
     /// For how long the store may still lose what it has acknowledged. 360 for a store and 0 for a directory if not given.
     #[arg(long, value_name = "SECONDS", requires = "bucket")]
     bucket_grace_seconds: Option<u32>,
@@ -158,6 +164,8 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
             endpoint: arguments.s3_endpoint,
             region: arguments.s3_region,
             credentials: arguments.s3_credentials,
+            ca: arguments.s3_ca,
+            addressing: arguments.s3_addressing,
         },
         owner,
         grace: arguments.bucket_grace_seconds.map(|seconds| Duration::from_secs(seconds.into())),

@@ -2,7 +2,9 @@
 
 use crate::{Error, Location};
 use reqwest::Url;
+use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use std::str::FromStr;
 
 /// Stores without regions expect this one in the signature.
 const REGION_DEFAULT: &str = "us-east-1";
@@ -10,10 +12,30 @@ const REGION_DEFAULT: &str = "us-east-1";
 const PREFIX_BYTES_MAX: usize = 800;
 
 /// Where requests name the bucket.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Style {
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Addressing {
+    /// `https://HOST/NAME/KEY`
     Path,
-    Host,
+    /// `https://NAME.HOST/KEY`
+    VirtualHost,
+}
+
+impl Addressing {
+    pub fn name(self) -> &'static str {
+        match self {
+            Addressing::Path => "path",
+            Addressing::VirtualHost => "virtual-host",
+        }
+    }
+}
+
+impl FromStr for Addressing {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Addressing, Self::Err> {
+        [Addressing::Path, Addressing::VirtualHost].into_iter().find(|it| it.name() == text).ok_or("give path or virtual-host")
+    }
 }
 
 #[derive(Debug)]
@@ -23,7 +45,7 @@ pub(crate) struct Address {
     pub name: String,
     /// Empty, or ends with a slash.
     pub prefix: String,
-    pub style: Style,
+    pub style: Addressing,
 }
 
 impl Address {
@@ -34,16 +56,30 @@ impl Address {
             return Err(Error::Region);
         }
         let (endpoint, style) = match (&location.endpoint, &location.region) {
-            (Some(endpoint), _) => (endpoint.clone(), Style::Path),
+            (Some(endpoint), _) => (endpoint.clone(), Addressing::Path),
             (None, None) => return Err(Error::NoStore),
             (None, Some(_)) => {
                 let country = if region.starts_with("cn-") { ".cn" } else { "" };
                 // Amazon's certificates cover only one more label in the host name.
                 let is_label = is_name(name, "-") && name == name.to_lowercase();
-                (format!("https://s3.{region}.amazonaws.com{country}"), if is_label { Style::Host } else { Style::Path })
+                (
+                    format!("https://s3.{region}.amazonaws.com{country}"),
+                    if is_label { Addressing::VirtualHost } else { Addressing::Path },
+                )
             }
         };
         let endpoint = parse_endpoint(&endpoint).map_err(Error::Endpoint)?;
+        let style = location.addressing.unwrap_or(style);
+        if style == Addressing::VirtualHost && endpoint.domain().is_none() {
+            return Err(Error::Addressing("a host name in --s3-endpoint, not an IP address"));
+        }
+        if style == Addressing::VirtualHost && !(name.split('.').all(|label| is_name(label, "-")) && name == name.to_lowercase())
+        {
+            return Err(Error::Addressing("a bucket name of lower-case letters, digits, '-' and '.'"));
+        }
+        if location.ca.is_some() && endpoint.scheme() != "https" {
+            return Err(Error::CaWithoutTls);
+        }
         Ok(Address { endpoint, region: region.into(), name: name.into(), prefix, style })
     }
 
@@ -52,9 +88,22 @@ impl Address {
         self.endpoint.as_str().trim_end_matches('/')
     }
 
-    pub fn is_loopback(&self) -> bool {
+    /// The host that requests go to.
+    pub fn host(&self) -> String {
         let host = self.endpoint.host_str().unwrap_or_default();
-        host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        if self.style == Addressing::VirtualHost { format!("{}.{host}", self.name) } else { host.into() }
+    }
+
+    /// The endpoint for messages, with the host that requests go to.
+    pub fn origin(&self) -> String {
+        let port = self.endpoint.port().map(|port| format!(":{port}"));
+        format!("{}://{}{}", self.endpoint.scheme(), self.host(), port.unwrap_or_default())
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        let host = self.host();
+        host.rsplit('.').next() == Some("localhost")
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
     }
 }
 
@@ -104,20 +153,37 @@ mod tests {
             url: url.into(),
             endpoint: endpoint.map(Into::into),
             region: region.map(Into::into),
-            credentials: None,
+            ..Location::default()
         })
     }
 
     #[test]
     fn an_endpoint_gets_the_name_in_the_path_and_amazon_in_the_host() {
         let own = address("s3://data/a/b/", Some("http://[::1]:9000/"), None).unwrap();
-        assert_eq!((own.store(), &*own.name, &*own.prefix, own.style), ("http://[::1]:9000", "data", "a/b/", Style::Path));
+        assert_eq!((own.store(), &*own.name, &*own.prefix, own.style), ("http://[::1]:9000", "data", "a/b/", Addressing::Path));
         assert!(own.is_loopback());
         let amazon = address("s3://data/", None, Some("eu-west-1")).unwrap();
-        assert_eq!((amazon.store(), &*amazon.prefix, amazon.style), ("https://s3.eu-west-1.amazonaws.com", "", Style::Host));
-        assert_eq!(address("s3://my.data", None, Some("eu-west-1")).unwrap().style, Style::Path);
+        assert_eq!(
+            (amazon.store(), &*amazon.prefix, amazon.style),
+            ("https://s3.eu-west-1.amazonaws.com", "", Addressing::VirtualHost)
+        );
+        assert_eq!(address("s3://my.data", None, Some("eu-west-1")).unwrap().style, Addressing::Path);
         assert!(matches!(address("s3://data", None, None), Err(Error::NoStore)));
         assert!(matches!(address("s3://data", None, Some("a.b/")), Err(Error::Region)));
+    }
+
+    #[test]
+    fn virtual_host_addressing_needs_names_that_fit_into_a_host_name() {
+        let origin = |url: &str, endpoint: &str| {
+            let (endpoint, addressing) = (Some(endpoint.into()), "virtual-host".parse().ok());
+            Address::of(&Location { url: url.into(), endpoint, addressing, ..Location::default() }).map(|it| it.origin())
+        };
+        assert_eq!(origin("s3://my.data/a", "https://store.example:9000").unwrap(), "https://my.data.store.example:9000");
+        for (url, host) in
+            [("s3://data", "127.0.0.1"), ("s3://data", "[::1]"), ("s3://Data", "a"), ("s3://a_b", "a"), ("s3://a..b", "a")]
+        {
+            assert!(matches!(origin(url, &format!("http://{host}")), Err(Error::Addressing(_))), "{url} at {host}");
+        }
     }
 
     #[test]

@@ -160,7 +160,7 @@ pub(crate) fn unanswered(store: &str, error: &reqwest::Error) -> Failure {
     match cause(error) {
         // reqwest passes on the errors of rustls without their type.
         cause if cause.contains("certificate") => Failure::Refused(format!(
-            "{store} is not trusted: {cause}; for a private CA, add its certificate to the system's, or name it in SSL_CERT_FILE"
+            "{store} is not trusted: {cause}; check its certificate, and name a private CA or a self-signed certificate in --s3-ca FILE"
         )),
         cause if cause.contains("corrupt message") => {
             Failure::Passing(format!("{store} does not answer in TLS: {cause}; try http://"))

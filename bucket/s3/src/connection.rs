@@ -3,11 +3,11 @@
 //! rust-s3 builds the URL and the signed headers, and we pass them to its HTTP library ourselves. Its own sending would retry,
 //! follow redirects, copy each body, and hash it in a thread that other requests are waiting for.
 
-use crate::address::{Address, Style};
+use crate::address::{Address, Addressing};
 use crate::answer::{self, Answer};
 use crate::credentials::Source;
 use crate::threads::Threads;
-use crate::{Error, Features};
+use crate::{Error, Features, tls};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ironpage_bucket::{Bytes, Failure};
 use reqwest::header::{HeaderMap, HeaderValue, IF_NONE_MATCH};
@@ -18,7 +18,9 @@ use s3::error::S3Error;
 use s3::request::Request as _;
 use s3::request::tokio_backend::ReqwestRequest;
 use s3::serde_types::{CompleteMultipartUploadData, Part};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -64,9 +66,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub fn new(address: Address, credentials: Source) -> Result<Arc<Connection>, Error> {
+    pub fn new(address: Address, credentials: Source, ca: Option<&Path>) -> Result<Arc<Connection>, Error> {
         let failed = |error: S3Error| Error::Start(format!("{}; check the certificates in SSL_CERT_FILE", answer::cause(&error)));
-        let (signer, http) = (signer(&address).map_err(failed)?, http_client(&address).map_err(failed)?);
+        let tls = ca.map(tls::config).transpose()?;
+        let (signer, http) = (signer(&address).map_err(failed)?, http_client(&address, tls).map_err(failed)?);
         Ok(Arc::new(Connection { address, credentials: Mutex::new(credentials), signer, http, threads: Threads::start()? }))
     }
 
@@ -92,7 +95,7 @@ impl Connection {
         });
         match self.http.execute(signed.await?).await {
             Ok(response) => Answer::of(response).await,
-            Err(error) => Err(answer::unanswered(self.address.store(), &error)),
+            Err(error) => Err(answer::unanswered(&self.address.origin(), &error)),
         }
     }
 
@@ -171,15 +174,23 @@ fn checksum_header(crc: u32) -> Result<HeaderMap, S3Error> {
 fn signer(address: &Address) -> Result<Box<s3::Bucket>, S3Error> {
     let region = s3::Region::Custom { region: address.region.clone(), endpoint: address.store().into() };
     let signer = s3::Bucket::new(&address.name, region, Credentials::anonymous()?)?;
-    Ok(if address.style == Style::Path { signer.with_path_style() } else { signer })
+    Ok(if address.style == Addressing::Path { signer.with_path_style() } else { signer })
 }
 
-fn http_client(address: &Address) -> Result<Client, S3Error> {
-    let builder = Client::builder()
+fn http_client(address: &Address, tls: Option<rustls::ClientConfig>) -> Result<Client, S3Error> {
+    let mut builder = Client::builder()
         .user_agent(concat!("ironpage/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
         .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
         .pool_idle_timeout(IDLE_MAX);
+    if let Some(tls) = tls {
+        builder = builder.use_preconfigured_tls(tls);
+    }
+    // These names are loopback by definition (RFC 6761), but glibc would ask DNS for them.
+    if address.host().ends_with(".localhost") {
+        let loopback = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), SocketAddr::from((Ipv6Addr::LOCALHOST, 0))];
+        builder = builder.resolve_to_addrs(&address.host(), &loopback);
+    }
     // A proxy from HTTP_PROXY cannot reach this machine's loopback.
     Ok(if address.is_loopback() { builder.no_proxy() } else { builder }.build()?)
 }

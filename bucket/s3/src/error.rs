@@ -14,7 +14,7 @@ pub enum Error {
     Region,
     #[error("an s3:// bucket needs --s3-endpoint URL, or --s3-region REGION if it is at Amazon S3")]
     NoStore,
-    #[error("--s3-endpoint, --s3-region and --s3-credentials are for an s3:// bucket, but {} is a directory", .0.display())]
+    #[error("--s3-endpoint and the other --s3- options are for an s3:// bucket, but {} is a directory", .0.display())]
     NotAStore(PathBuf),
     #[error(
         "there are no credentials for the store: pass --s3-credentials FILE, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
@@ -23,6 +23,12 @@ pub enum Error {
     NoCredentials,
     #[error("cannot use the credentials in {place}: {problem}")]
     Credentials { place: String, problem: String },
+    #[error("cannot use the certificates in {}, which --s3-ca names: {problem}", file.display())]
+    Ca { file: PathBuf, problem: String },
+    #[error("--s3-ca has no effect without TLS: write https:// in --s3-endpoint")]
+    CaWithoutTls,
+    #[error("--s3-addressing virtual-host needs {0}: change that, or use --s3-addressing path")]
+    Addressing(&'static str),
     #[error("cannot start the S3 client: {0}")]
     Start(String),
     #[error(transparent)]

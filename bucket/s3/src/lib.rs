@@ -17,7 +17,9 @@ mod listing;
 mod location;
 mod store;
 mod threads;
+mod tls;
 
+pub use address::Addressing;
 pub use error::Error;
 pub use features::Features;
 pub use location::Location;

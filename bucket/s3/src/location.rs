@@ -1,6 +1,6 @@
 //! Where a bucket is, as the operator wrote it.
 
-use crate::address::Address;
+use crate::address::{Address, Addressing};
 use crate::connection::Connection;
 use crate::credentials::Source;
 use crate::store::Store;
@@ -22,6 +22,12 @@ pub struct Location {
     /// Without it, the keys come from the environment, or else from the systemd credential `ironpage-s3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
+    /// A PEM file with the only certificates to trust. Without it, the system's are trusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    /// Without it, the bucket's name goes into the path at an `endpoint`, and into the host name at Amazon S3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addressing: Option<Addressing>,
 }
 
 impl Location {
@@ -39,9 +45,7 @@ impl Location {
     pub fn open(&self) -> Result<Bucket, Error> {
         match self.directory() {
             None => Ok(Bucket::new(&self.url, self.store()?)),
-            Some(path) if self.endpoint.is_some() || self.region.is_some() || self.credentials.is_some() => {
-                Err(Error::NotAStore(path))
-            }
+            Some(path) if *self != (Location { url: self.url.clone(), ..Location::default() }) => Err(Error::NotAStore(path)),
             Some(path) => Ok(Bucket::new(&self.url, Directory::new(path))),
         }
     }
@@ -58,7 +62,7 @@ impl Location {
 
     pub(crate) fn store(&self) -> Result<Store, Error> {
         let address = Address::of(self)?;
-        Ok(Store::new(Connection::new(address, Source::find(self.credentials.as_deref())?)?))
+        Ok(Store::new(Connection::new(address, Source::find(self.credentials.as_deref())?, self.ca.as_deref())?))
     }
 }
 

@@ -10,7 +10,12 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn location(server: &Server) -> Location {
-    Location { url: server.url(), endpoint: Some(server.endpoint()), region: None, credentials: Some(server.credentials()) }
+    Location {
+        url: server.url(),
+        endpoint: Some(server.endpoint()),
+        credentials: Some(server.credentials()),
+        ..Location::default()
+    }
 }
 
 fn with_store(test: impl AsyncFnOnce(&Server, Bucket)) {

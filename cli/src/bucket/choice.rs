@@ -37,11 +37,14 @@ fn wanted(cluster: &Cluster, options: &Options) -> Result<Settings> {
     let old = settings.location(cluster);
     let mut new = options.store.location(options.bucket.as_ref().unwrap_or(&old.url))?;
     if options.bucket.is_none() || new.url == old.url {
+        let drops_tls = new.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         new = Location {
             url: old.url,
             endpoint: new.endpoint.or(old.endpoint),
             region: new.region.or(old.region),
             credentials: new.credentials.or(old.credentials),
+            ca: new.ca.or(old.ca.filter(|_| !drops_tls)),
+            addressing: new.addressing.or(old.addressing),
         };
     } else {
         // A short grace period was a statement about the old store.

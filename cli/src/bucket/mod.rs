@@ -61,14 +61,16 @@ impl Settings {
     }
 
     pub fn pageserver_arguments(&self, cluster: &Cluster) -> Vec<OsString> {
-        let Location { url, endpoint, region, credentials } = self.location(cluster);
+        let Location { url, endpoint, region, credentials, ca, addressing } = self.location(cluster);
         let number = |number: Option<u32>| number.map(|number| number.to_string().into());
-        let options: [(&str, Option<OsString>); 7] = [
+        let options: [(&str, Option<OsString>); 9] = [
             ("--bucket", Some(url.into())),
             ("--bucket-owner", Some(self.owner.to_string().into())),
             ("--s3-endpoint", endpoint.map(Into::into)),
             ("--s3-region", region.map(Into::into)),
             ("--s3-credentials", credentials.map(Into::into)),
+            ("--s3-ca", ca.map(Into::into)),
+            ("--s3-addressing", addressing.map(|addressing| addressing.name().into())),
             ("--bucket-grace-seconds", number(self.limits.grace_seconds)),
             ("--max-layer-mib", number(self.limits.max_layer_mib)),
         ];

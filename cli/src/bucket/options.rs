@@ -3,7 +3,7 @@
 use crate::error::{AtPath, Error, Result};
 use crate::moment;
 use clap::Args;
-use ironpage_s3::Location;
+use ironpage_s3::{Addressing, Location};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -36,6 +36,12 @@ pub struct StoreOptions {
     /// File with the store's keys [default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the systemd credential ironpage-s3]
     #[arg(long, value_name = "FILE")]
     s3_credentials: Option<PathBuf>,
+    /// PEM file with the store's private CA or self-signed certificate [default: the system's certificates]
+    #[arg(long, value_name = "FILE")]
+    s3_ca: Option<PathBuf>,
+    /// Whether requests name the bucket in the path or in the host name [default: path with --s3-endpoint]
+    #[arg(long, value_name = "path|virtual-host")]
+    s3_addressing: Option<Addressing>,
 }
 
 #[derive(Args, Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -60,8 +66,15 @@ impl Limits {
 impl StoreOptions {
     /// Makes paths absolute, because daemons run in another directory.
     pub fn location(&self, url: &str) -> Result<Location> {
-        let credentials = self.s3_credentials.as_ref().map(|file| std::path::absolute(file).at("find", file)).transpose()?;
-        let given = Location { url: url.into(), endpoint: self.s3_endpoint.clone(), region: self.s3_region.clone(), credentials };
+        let absolute = |file: &Option<PathBuf>| file.as_ref().map(|file| std::path::absolute(file).at("find", file)).transpose();
+        let given = Location {
+            url: url.into(),
+            endpoint: self.s3_endpoint.clone(),
+            region: self.s3_region.clone(),
+            credentials: absolute(&self.s3_credentials)?,
+            ca: absolute(&self.s3_ca)?,
+            addressing: self.s3_addressing,
+        };
         let url = match given.directory() {
             Some(dir) => resolve(&dir)?,
             None => url.trim_end_matches('/').into(),

@@ -15,12 +15,14 @@ use ironpage_layout::bucket::{Epoch, Owner as BucketOwner};
 use std::path::Path;
 
 /// The options that the file replaces, or that need daemons of our own.
-pub const EXCLUDED: [&str; 13] = [
+pub const EXCLUDED: [&str; 15] = [
     "tls",
     "bucket",
     "s3_endpoint",
     "s3_region",
     "s3_credentials",
+    "s3_ca",
+    "s3_addressing",
     "at",
     "to",
     "grace_seconds",

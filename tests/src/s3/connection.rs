@@ -3,8 +3,9 @@
 use super::faults::flipped;
 use super::wire::{Request, Response};
 use super::{Fault, LOG_ENTRIES_MAX, Logged, Shared, api, relative};
+use rustls::{ServerConnection, StreamOwned};
 use std::io::{BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::time::Duration;
 
 enum Outcome {
@@ -21,14 +22,22 @@ pub(super) fn accept(listener: &TcpListener, state: &Shared) {
             let _ = stream.set_nodelay(true);
             // Closing the socket then sends a reset.
             let _ = socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO));
-            let mut reader = BufReader::new(stream);
-            while serve(&mut reader, &state).is_some() {}
+            let tls = state.lock().tls.clone();
+            match tls {
+                Some(config) => serve_all(StreamOwned::new(ServerConnection::new(config).unwrap(), stream), &state),
+                None => serve_all(stream, &state),
+            }
         });
     }
 }
 
+fn serve_all(stream: impl Read + Write, state: &Shared) {
+    let mut reader = BufReader::new(stream);
+    while serve(&mut reader, state).is_some() {}
+}
+
 /// Serves one request. `None` ends the connection.
-fn serve(reader: &mut BufReader<TcpStream>, state: &Shared) -> Option<()> {
+fn serve(reader: &mut BufReader<impl Read + Write>, state: &Shared) -> Option<()> {
     let mut request = Request::read_head(reader).filter(|_| !state.lock().stopped)?;
     let faults = state.lock().rules.draw(&request);
     let outcome = match read_body(reader, &request, &faults) {
@@ -89,6 +98,7 @@ fn record(state: &Shared, request: Request, faults: &[Fault], outcome: &Outcome)
         status: response.map(|response| response.status),
         bytes: request.body.len() + response.map_or(0, |response| response.body.len()),
         digest: request.header("x-amz-content-sha256").unwrap_or_default().into(),
+        had_virtual_host: request.has_virtual_host,
         had_condition: request.has_condition(),
         had_checksum: request.has_checksum(),
         faults: faults.into(),
@@ -98,10 +108,10 @@ fn record(state: &Shared, request: Request, faults: &[Fault], outcome: &Outcome)
     }
 }
 
-fn write(stream: &mut TcpStream, response: &Response, faults: &[Fault]) -> Option<()> {
+fn write(stream: &mut impl Write, response: &Response, faults: &[Fault]) -> Option<()> {
     stream.write_all(response.head().as_bytes()).ok()?;
     if faults.contains(&Fault::ResetMidBody) {
         return stream.write_all(&response.body[..response.body.len() / 2]).ok().and(None);
     }
-    stream.write_all(&response.body).ok()
+    stream.write_all(&response.body).and_then(|()| stream.flush()).ok()
 }

@@ -7,10 +7,12 @@ mod connection;
 mod faults;
 mod objects;
 mod signature;
+mod tls;
 mod wire;
 
 pub use faults::{Fault, Rule, Verb};
 pub use objects::Deletions;
+pub use tls::Certificate;
 
 use objects::Objects;
 use std::collections::{BTreeMap, VecDeque};
@@ -37,6 +39,8 @@ pub struct Logged {
     pub bytes: usize,
     /// The SHA-256 that the client gave for the request's body.
     pub digest: String,
+    /// Whether the host name, and not the path, named the bucket.
+    pub had_virtual_host: bool,
     pub had_condition: bool,
     pub had_checksum: bool,
     pub faults: Vec<Fault>,
@@ -51,6 +55,7 @@ struct State {
     late: Vec<wire::Request>,
     log: VecDeque<Logged>,
     secret: String,
+    tls: Option<Arc<rustls::ServerConfig>>,
     stopped: bool,
 }
 
@@ -85,7 +90,12 @@ impl Server {
     }
 
     pub fn endpoint(&self) -> String {
-        format!("http://{}", self.address)
+        format!("{}://{}", if self.state.lock().tls.is_some() { "https" } else { "http" }, self.address)
+    }
+
+    /// New connections get TLS with this certificate.
+    pub fn use_tls(&self, certificate: &Certificate) {
+        self.state.lock().tls = Some(certificate.server_config().into());
     }
 
     pub fn credentials(&self) -> PathBuf {

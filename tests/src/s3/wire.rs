@@ -15,6 +15,7 @@ pub(super) struct Request {
     pub headers: BTreeMap<String, String>,
     pub verb: Verb,
     pub bucket: String,
+    pub has_virtual_host: bool,
     /// For a listing, the prefix.
     pub key: String,
     pub body: Content,
@@ -34,7 +35,10 @@ impl Request {
         let (path, query) = split(target, '?');
         let pairs = query.split_terminator('&').map(|pair| split(pair, '='));
         let query: BTreeMap<_, _> = pairs.map(|(name, value)| (decode(name), decode(&value.replace('+', " ")))).collect();
-        let (bucket, key) = split(path.strip_prefix('/')?, '/');
+        let host = parsed.headers.iter().find(|header| header.name.eq_ignore_ascii_case("host"))?;
+        let in_host = str::from_utf8(host.value).ok()?.split_once(".localhost:").map(|(bucket, _)| bucket);
+        let below_root = path.strip_prefix('/')?;
+        let (bucket, key) = in_host.map_or(split(below_root, '/'), |bucket| (bucket, below_root));
         let verb = match method {
             _ if query.contains_key("uploads") || query.contains_key("uploadId") => Verb::Multipart,
             "GET" if key.is_empty() => Verb::List,
@@ -47,7 +51,17 @@ impl Request {
         let headers =
             parsed.headers.iter().map(|header| (header.name.to_lowercase(), String::from_utf8_lossy(header.value).into()));
         let (method, path, bucket) = (method.into(), path.into(), bucket.into());
-        Some(Request { method, path, query, headers: headers.collect(), verb, bucket, key, body: Content::default() })
+        Some(Request {
+            method,
+            path,
+            query,
+            headers: headers.collect(),
+            verb,
+            bucket,
+            has_virtual_host: in_host.is_some(),
+            key,
+            body: Content::default(),
+        })
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {

@@ -39,7 +39,7 @@ impl Scratch {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => error.failure.to_string(),
             Err(_) => {
-                let (store, seconds) = (self.connection.address.store(), ANSWER_MAX.as_secs());
+                let (store, seconds) = (self.connection.address.origin(), ANSWER_MAX.as_secs());
                 format!("{store} does not answer within {seconds} s; check --s3-endpoint and the firewall")
             }
         };

@@ -1,10 +1,10 @@
 //! A round trip through a store: doctor, load, loss of the whole cluster, restore. It prints the speeds that it sees.
 
-use super::{items, restore, up, wait_uploaded};
+use super::{assert_says, exits, items, restore, starting, up, wait_uploaded};
 use crate::amount;
-use ironpage_tests::s3::{self, Server};
+use ironpage_tests::s3::{self, Certificate, Server};
 use ironpage_tests::stock::amcheck;
-use ironpage_tests::{Cluster, signal, wait_until};
+use ironpage_tests::{Cluster, Stock, signal, wait_until};
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -19,17 +19,47 @@ const ALL_ROWS: &str = "select count(*), sum(hashtext(noise) # id) from data";
 #[test]
 fn a_cluster_comes_back_from_each_store() {
     let server = Server::start();
-    round_trip("test-server", &server.endpoint(), &server.credentials());
+    round_trip("test-server", &server.endpoint(), &server.credentials(), &[]);
     drop(server);
     for name in amount(&[][..], &["radosgw", "rclone"]) {
         let store = RealStore::start(name);
-        round_trip(name, &format!("http://127.0.0.1:{}", store.place.port_base), &store.credentials());
+        round_trip(name, &format!("http://127.0.0.1:{}", store.place.port_base), &store.credentials(), &[]);
     }
 }
 
-fn round_trip(name: &str, endpoint: &str, credentials: &Path) {
+#[test]
+#[ignore = "needs MinIO; ./dev test --all runs it"]
+fn a_cluster_comes_back_from_minio_with_a_self_signed_certificate() {
+    let store = RealStore::start("minio");
+    let ca = store.place.dir.join("certs/public.crt");
+    let options = ["--s3-ca", ca.to_str().unwrap(), "--s3-addressing", "virtual-host"];
+    round_trip("minio", &format!("https://s3.localhost:{}", store.place.port_base), &store.credentials(), &options);
+}
+
+#[test]
+fn the_certificate_and_the_addressing_of_a_store_are_remembered() {
+    let (server, dir) = (Server::start(), Stock::scratch("s3-ca"));
+    let certificate = Certificate::new(&dir, "store", &["-addext", "subjectAltName=DNS:ironpage.localhost"]);
+    server.use_tls(&certificate);
+    let mut options = Vec::from(server.arguments().map(|argument| argument.replace("127.0.0.1", "localhost")));
+    options.extend(["--s3-addressing", "virtual-host"].map(String::from));
+    let cluster = Cluster::prepare("store-ca");
+    assert_says(&exits(1, starting(&cluster, &["up", "--detach"], &options)).concat(), "--s3-ca FILE");
+    options.extend(["--s3-ca".into(), certificate.file.display().to_string()]);
+    up(&cluster, &options);
+    cluster.must(&["down"]);
+    cluster.start();
+    cluster.sql("create table t as select 1");
+    wait_uploaded(&cluster);
+    assert_eq!(server.count(|request| !request.had_virtual_host), 0);
+    drop(cluster);
+    fs::remove_dir_all(dir).unwrap();
+}
+
+fn round_trip(name: &str, endpoint: &str, credentials: &Path, options: &[&str]) {
     let url = format!("s3://{}/round/trip", s3::BUCKET);
     let store = ["--bucket", &url, "--s3-endpoint", endpoint, "--s3-credentials", credentials.to_str().unwrap()];
+    let store = [&store[..], options].concat();
     let cluster = Cluster::prepare(&format!("round-trip-{name}"));
 
     let report = cluster.json(&[&["s3", "doctor"][..], &store[1..]].concat());
