@@ -4,7 +4,9 @@ use crate::{Executor, Failure, Listed, Pending, Put};
 use bytes::Bytes;
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::timeout;
-use std::cell::Cell;
+use ironpage_layout::bucket::Name;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
@@ -38,6 +40,7 @@ struct Shared {
     uploaded_bytes: Cell<u64>,
     downloaded_bytes: Cell<u64>,
     deletions: Cell<u64>,
+    archived: RefCell<BTreeSet<String>>,
 }
 
 impl Bucket {
@@ -45,7 +48,16 @@ impl Bucket {
     pub fn new(url: impl Into<String>, executor: impl Executor + 'static) -> Bucket {
         let [requests, failures, uploaded_bytes, downloaded_bytes, deletions] = Default::default();
         let (url, executor) = (url.into(), Box::new(executor));
-        Bucket(Rc::new(Shared { url, executor, requests, failures, uploaded_bytes, downloaded_bytes, deletions }))
+        Bucket(Rc::new(Shared {
+            url,
+            executor,
+            requests,
+            failures,
+            uploaded_bytes,
+            downloaded_bytes,
+            deletions,
+            archived: RefCell::default(),
+        }))
     }
 
     pub fn url(&self) -> &str {
@@ -105,12 +117,18 @@ impl Bucket {
 
     /// All objects whose keys begin with `prefix`.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
-        let (mut all, mut next) = (Vec::new(), None::<String>);
+        let (mut all, mut archived, mut next) = (Vec::new(), Vec::new(), None::<String>);
         loop {
             let page = self.request("list", prefix, 0, || self.0.executor.list(prefix, next.as_deref())).await?;
             all.extend(page.objects);
+            archived.extend(page.archived.into_iter().filter(|key| key.starts_with(Name::PREFIX)));
             match page.next {
-                None => return Ok(all),
+                None => {
+                    let mut known = self.0.archived.borrow_mut();
+                    known.retain(|key| !key.starts_with(prefix));
+                    known.extend(archived);
+                    return Ok(all);
+                }
                 same if same == next => {
                     return Err(self.error("list", prefix, Failure::Refused("the store repeats a page".into())));
                 }
@@ -122,7 +140,29 @@ impl Bucket {
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
         self.request("delete", key, 0, || self.0.executor.delete(key)).await?;
         self.0.deletions.update(|count| count + 1);
+        self.0.archived.borrow_mut().remove(key);
         Ok(())
+    }
+
+    /// The keys of the tenants' objects that the last listings showed in an archive storage class.
+    pub fn archived(&self) -> Vec<String> {
+        self.0.archived.borrow().iter().cloned().collect()
+    }
+
+    /// A sentence if there are [`Bucket::archived`] objects.
+    pub fn archive_problem(&self) -> Option<String> {
+        let archived = self.0.archived.borrow();
+        Some(format!(
+            "an archive storage class holds {} of the bucket's objects, such as {}, so they cannot be read when they are needed. \
+             Remove the lifecycle rule that moves them, restore them in the store, and copy them back to a standard class",
+            archived.len(),
+            archived.first()?
+        ))
+    }
+
+    /// See [`Executor::warning`].
+    pub fn warning(&self) -> Option<String> {
+        self.0.executor.warning()
     }
 
     pub fn failed_requests(&self) -> u64 {

@@ -26,6 +26,11 @@ pub trait Executor {
     fn link<'a>(&'a self, _key: &'a str, _file: &'a Path) -> Pending<'a, bool> {
         Box::pin(std::future::ready(Ok(false)))
     }
+
+    /// A setting of the store that the operator should change, as far as the requests so far have shown it.
+    fn warning(&self) -> Option<String> {
+        None
+    }
 }
 
 /// How an object is written.
@@ -49,6 +54,8 @@ pub struct Listed {
 #[derive(Clone, Default, Debug)]
 pub struct Page {
     pub objects: Vec<Listed>,
+    /// The keys of those `objects` that are in an archive storage class.
+    pub archived: Vec<String>,
     /// `None` on the last page.
     pub next: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! Decides which cluster owns a bucket. Each owner writes an object with its name, and the highest epoch counts. These objects are
 //! never replaced, so a write that arrives late cannot give the bucket back to an earlier owner.
 
-use crate::{Bucket, Error, Put};
+use crate::{Bucket, Bytes, Error, Listed, Put};
 use ironpage_api::text;
 use ironpage_layout::bucket::Owner;
 use ironpage_layout::crc::crc32c;
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 /// A running cluster checks that it is the owner, and writes its heartbeat, this often.
 pub const HEARTBEAT_PERIOD: Duration = Duration::from_secs(3);
+const HEARTBEATS: &str = "heartbeats/";
 
 /// Whose a bucket is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,6 +74,32 @@ impl Bucket {
     pub async fn put_heartbeat(&self, owner: Owner, heartbeat: &Heartbeat) -> Result<(), Error> {
         let json = serde_json::to_string(heartbeat).expect("a heartbeat has only numbers and text");
         self.put(&owner.heartbeat_key(), format!("{json}\n{:08x}\n", crc32c(json.as_bytes())).into(), Put::Fleeting).await
+    }
+
+    /// Shows that a cluster is alive although the store refuses its heartbeat, for example because that has too many versions. Writes
+    /// an empty object with a new name, and deletes the earlier ones.
+    pub async fn put_spare_heartbeat(&self, owner: Owner, time_us: i64) -> Result<(), Error> {
+        let earlier = self.spare_heartbeats(owner).await?;
+        self.put(&format!("{}.{time_us}", owner.heartbeat_key()), Bytes::new(), Put::New).await?;
+        self.delete_all(earlier).await
+    }
+
+    pub async fn delete_spare_heartbeats(&self, owner: Owner) -> Result<(), Error> {
+        self.delete_all(self.spare_heartbeats(owner).await?).await
+    }
+
+    /// If there are any, the heartbeat may be out of date.
+    pub async fn spare_heartbeats(&self, owner: Owner) -> Result<Vec<Listed>, Error> {
+        let (mut listed, prefix) = (self.list(HEARTBEATS).await?, format!("{}.", owner.heartbeat_key()));
+        listed.retain(|object| object.key.starts_with(&prefix));
+        Ok(listed)
+    }
+
+    async fn delete_all(&self, objects: Vec<Listed>) -> Result<(), Error> {
+        for object in objects {
+            self.delete(&object.key).await?;
+        }
+        Ok(())
     }
 
     /// `None` if there is none, or if it is damaged.

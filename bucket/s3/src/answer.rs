@@ -47,6 +47,13 @@ impl Answer {
         self.header(ETAG).map(String::from).ok_or_else(|| garbled("it has no ETag"))
     }
 
+    /// Like [`Answer::etag`], but returns the id of the new version. A bucket whose versioning is suspended says "null".
+    pub async fn version(self) -> Result<Option<String>, Failure> {
+        let version =
+            self.header(HeaderName::from_static("x-amz-version-id")).filter(|id| !matches!(*id, "" | "null")).map(String::from);
+        self.etag().await.map(|_| version)
+    }
+
     pub async fn document<T: DeserializeOwned>(self) -> Result<T, Failure> {
         self.expect(&[StatusCode::OK])?;
         parse(&self.body(0..DOCUMENT_BYTES_MAX).await?)
@@ -127,12 +134,16 @@ fn failure(status: StatusCode, complaint: &Complaint) -> Failure {
             &format!(" ({})", printable(&format!("{}: {}", complaint.code, complaint.message)).trim_end_matches([':', ' ', '.']));
     }
     let advice = match (status.as_u16(), complaint.code.as_str()) {
-        (404, "NoSuchKey") => return Failure::NotFound,
+        (404, "NoSuchKey" | "NoSuchVersion") => return Failure::NotFound,
         (412, _) => return Failure::Exists,
         (_, "NoSuchBucket") => "create the bucket, or correct its name",
         (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
             "make room in the store, or raise the bucket's quota"
         }
+        (_, "InvalidObjectState") => {
+            "the object is in an archive storage class: restore it there, and copy it to a class that can be read at once"
+        }
+        (_, "MaxVersionsExceeded") => "delete the object's old versions",
         (501, _) => "run `ironpage s3 doctor`",
         (408 | 409 | 429 | 500.., _)
         | (_, "BadDigest" | "XAmzContentSHA256Mismatch" | "XAmzContentChecksumMismatch" | "InvalidDigest")

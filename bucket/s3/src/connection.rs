@@ -39,6 +39,9 @@ pub(crate) enum Request {
     List {
         next: Option<String>,
     },
+    /// These two take a version id.
+    GetVersion(String),
+    DeleteVersion(String),
     Delete,
     PutWithWrongChecksum(Bytes),
     BeginUpload,
@@ -107,6 +110,9 @@ impl Connection {
             (Some(keys.id), Some(keys.secret), keys.token);
         let mut signer = self.signer.clone();
         signer.set_credentials(credentials);
+        if let Request::GetVersion(version) | Request::DeleteVersion(version) = request {
+            signer.add_query("versionId", version);
+        }
         let path = if let Request::List { .. } = request { "/" } else { key };
         let built = ReqwestRequest::new(&signer, path, request.command(key)?).await?;
         let method = match built.command.http_verb() {
@@ -141,7 +147,7 @@ impl Request {
                 }
                 put(&bytes[..], Some(headers), None)
             }
-            Request::Get(None) => Command::GetObject,
+            Request::Get(None) | Request::GetVersion(_) => Command::GetObject,
             // HTTP has no empty ranges.
             Request::Get(Some(range)) => {
                 Command::GetObjectRange { start: range.start, end: Some(range.end.saturating_sub(1).max(range.start)) }
@@ -153,7 +159,7 @@ impl Request {
                 start_after: None,
                 max_keys: None,
             },
-            Request::Delete => Command::DeleteObject,
+            Request::Delete | Request::DeleteVersion(_) => Command::DeleteObject,
             Request::PutWithWrongChecksum(bytes) => put(bytes, Some(checksum_header(!crc32c::crc32c(bytes))?), None),
             Request::BeginUpload => Command::InitiateMultipartUpload { content_type: CONTENT_TYPE },
             Request::PutPart { upload, number, bytes } => put(bytes, None, Some(Multipart::new(*number, upload))),

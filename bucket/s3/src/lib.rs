@@ -18,6 +18,7 @@ mod location;
 mod store;
 mod threads;
 mod tls;
+mod versions;
 
 pub use address::Addressing;
 pub use error::Error;

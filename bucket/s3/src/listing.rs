@@ -6,6 +6,8 @@ use serde::Deserialize;
 
 /// Two listings that differ in more objects were shifted by a write or a deletion.
 const DAMAGED_OBJECTS_MAX: usize = 2;
+/// Objects in these storage classes must be restored before a read, which takes hours. GLACIER_IR is not one of them.
+const ARCHIVE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
 #[derive(Deserialize)]
 pub(crate) enum Document {
@@ -29,6 +31,8 @@ pub(crate) struct Listing {
 struct Entry {
     key: String,
     size: u64,
+    #[serde(default)]
+    storage_class: String,
 }
 
 impl Document {
@@ -42,16 +46,17 @@ impl Document {
         if listing.is_truncated && next.is_none() {
             return Err(garbled("the listing does not say where it continues"));
         }
-        let mut objects = Vec::new();
+        let (mut objects, mut archived) = (Vec::new(), Vec::new());
         for entry in listing.contents {
             let key = entry.key.strip_prefix(root).filter(|key| key.starts_with(prefix));
             let key = key.ok_or_else(|| garbled("the listing has a key with another prefix"))?;
             // Web consoles and stores on file systems show folders as empty objects.
             if !entry.key.ends_with('/') {
                 objects.push(Listed { key: key.into(), length: entry.size });
+                archived.extend(ARCHIVE_CLASSES.contains(&entry.storage_class.as_str()).then(|| key.into()));
             }
         }
-        Ok(Page { objects, next })
+        Ok(Page { objects, archived, next })
     }
 }
 

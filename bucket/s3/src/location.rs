@@ -51,13 +51,16 @@ impl Location {
     }
 
     /// Checks with a few small objects that Ironpage can use the bucket. For a store, it also writes the object `features`.
-    pub async fn probe(&self) -> Result<(), Error> {
+    /// Returns a warning for the operator, if there is one.
+    pub async fn probe(&self) -> Result<Option<String>, Error> {
         if self.directory().is_none() {
-            return doctor::examine(self, doctor::Depth::Quick, std::future::pending::<()>()).await?.verdict();
+            let report = doctor::examine(self, doctor::Depth::Quick, std::future::pending::<()>()).await?;
+            return report.verdict().map(|()| report.warning);
         }
         let (bucket, key) = (self.open()?, format!("probe-{:016x}", ironpage_io::random()));
         bucket.put(&key, Bytes::from_static(b"probe"), Put::New).await?;
-        Ok(bucket.delete(&key).await?)
+        bucket.delete(&key).await?;
+        Ok(None)
     }
 
     pub(crate) fn store(&self) -> Result<Store, Error> {

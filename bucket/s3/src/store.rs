@@ -4,9 +4,10 @@ use crate::Features;
 use crate::answer::{Answer, garbled};
 use crate::connection::{Connection, Request};
 use crate::listing::{self, Document};
+use crate::versions::Versions;
 use ironpage_bucket::{Bytes, Executor, Failure, Page, Pending, Put};
 use ironpage_io::futures::join;
-use ironpage_io::time::{Instant, now};
+use ironpage_io::time::{Instant, now, timeout};
 use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,18 +15,26 @@ use std::time::Duration;
 
 const FEATURES_VALID_FOR: Duration = Duration::from_secs(300);
 const FEATURES_RETRY_AFTER: Duration = Duration::from_secs(30);
+/// How long the removal of a replaced version may delay a write.
+const REMOVAL_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct Store {
     pub connection: Arc<Connection>,
     features: Cell<Features>,
     features_due: Cell<Instant>,
+    versions: Versions,
 }
 
 impl Executor for Store {
     fn put<'a>(&'a self, key: &'a str, bytes: Bytes, how: Put) -> Pending<'a, ()> {
         Box::pin(async move {
             let features = self.features().await;
-            self.write(key, bytes, if how == Put::New { features } else { features.without(Features::CONDITION) }).await
+            let features = if how == Put::New { features } else { features.without(Features::CONDITION) };
+            let version = self.write(key, bytes.clone(), features).await?;
+            if how == Put::Fleeting {
+                let _ = timeout(REMOVAL_MAX, self.versions.replaced(&self.connection, key, version, bytes)).await;
+            }
+            Ok(())
         })
     }
 
@@ -52,26 +61,36 @@ impl Executor for Store {
             }
         })
     }
+
+    fn warning(&self) -> Option<String> {
+        self.versions.warning()
+    }
 }
 
 impl Store {
     pub fn new(connection: Arc<Connection>) -> Store {
-        Store { connection, features: Cell::default(), features_due: Cell::new(Instant::from_nanos(0)) }
+        Store {
+            connection,
+            features: Cell::default(),
+            features_due: Cell::new(Instant::from_nanos(0)),
+            versions: Versions::default(),
+        }
     }
 
+    /// Returns the version id, if there is one.
     /// If the store accepts the write only without a header, later writes leave it out until `features` is read again.
-    async fn write(&self, key: &str, bytes: Bytes, wanted: Features) -> Result<(), Failure> {
+    async fn write(&self, key: &str, bytes: Bytes, wanted: Features) -> Result<Option<String>, Failure> {
         let attempt =
-            async |with: Features| match self.connection.send(key, Request::Put(bytes.clone(), with), Answer::etag).await {
+            async |with: Features| match self.connection.send(key, Request::Put(bytes.clone(), with), Answer::version).await {
                 // The caller would take this for a stored object.
                 Err(Failure::Exists) if !with.conditional_writes => Err(garbled("it says 412 to a write without a condition")),
-                result => result.map(drop),
+                result => result,
             };
         let mut result = attempt(wanted).await;
         for fewer in wanted.fallbacks() {
             let Err(Failure::Refused(_)) = result else { break };
             result = attempt(fewer).await;
-            if let Ok(()) | Err(Failure::Exists) = result {
+            if let Ok(_) | Err(Failure::Exists) = result {
                 self.features.update(|features| features.without(wanted.without(fewer)));
             }
         }

@@ -191,3 +191,29 @@ fn a_power_cut_of_the_server_forgets_only_recent_writes_to_the_chosen_keys() {
         assert_eq!((bucket.get("a", 0).await, bucket.get("b", 0).await), (Ok(None), Ok(Some("x".into()))));
     });
 }
+
+#[test]
+fn only_replaced_versions_of_a_fleeting_object_are_deleted() {
+    for (faults, versions, warning) in [
+        (&[][..], [0, 0], None),
+        (&[Fault::EmptyVersionIds], [0, 0], None),
+        (&[Fault::Versioning], [1, 5], Some("delete markers")),
+        (&[Fault::Versioning, Fault::ForbidsVersionIds], [5, 5], Some("(AccessDenied)")),
+    ] {
+        with_store(async |server, bucket| {
+            faults.iter().for_each(|fault| server.inject(*fault));
+            for number in 0..5 {
+                bucket.put("beat", vec![number].into(), Put::Fleeting).await.unwrap();
+                bucket.put("data", vec![number].into(), Put::Replace).await.unwrap();
+            }
+            assert_eq!(
+                (server.get("beat"), ["beat", "data"].map(|key| server.versions(key))),
+                (Some(vec![4]), versions),
+                "{faults:?}"
+            );
+            for said in [bucket.warning(), location(server).probe().await.unwrap()] {
+                assert_eq!(said.as_ref().map(|said| said.ends_with(warning.unwrap_or("?"))), warning.map(|_| true), "{said:?}");
+            }
+        });
+    }
+}

@@ -26,14 +26,14 @@ pub async fn page(root: &Path, prefix: &str, after: Option<&str>) -> Result<Page
             _ => {}
         }
         if objects.len() == PAGE_OBJECTS_MAX {
-            return Ok(Page { next: objects.last().map(|last| last.key.clone()), objects });
+            return Ok(Page { next: objects.last().map(|last| last.key.clone()), objects, archived: Vec::new() });
         }
         lookups += 1;
         if lookups % LOOKUPS_PER_TURN == 0 {
             yield_now().await;
         }
     }
-    Ok(Page { objects, next: None })
+    Ok(Page { objects, ..Page::default() })
 }
 
 /// The keys in `dir`, which is empty or ends with a slash. The first one comes last.

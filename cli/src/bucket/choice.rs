@@ -156,7 +156,9 @@ pub async fn prepare(location: &Location, owner: Owner) -> Result<Bucket> {
             "the bucket {url} belongs to another cluster: choose an empty directory or prefix, or bring that cluster back with `ironpage restore --bucket {url}`"
         )));
     }
-    location.probe().await?;
+    if let Some(warning) = location.probe().await? {
+        progress::line(&format!("warning: {warning}"));
+    }
     Ok(bucket)
 }
 

@@ -4,17 +4,20 @@ use crate::bucket::{contents, copy};
 use crate::error::{Error, Result};
 use crate::{moment, progress};
 use ironpage_bucket::Bucket;
-use ironpage_bucket::owner::HEARTBEAT_PERIOD;
+use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat};
+use ironpage_io::futures::try_join_all;
 use ironpage_io::time::sleep;
 use ironpage_layout::bucket::{Name, Owner};
 use ironpage_layout::metadata::{Record, TenantRecord};
 use ironpage_s3::Location;
+use std::collections::BTreeSet;
 
 /// An owner that misses this many heartbeats counts as gone.
 const SILENT_PERIODS: u32 = 3;
 const LOOKS_PER_PERIOD: u32 = 6;
 /// A running owner may replace its metadata between a listing and the read.
 const LISTINGS_MAX: usize = 3;
+const READS_MAX: usize = 16;
 
 pub struct Source {
     bucket: Bucket,
@@ -64,7 +67,9 @@ impl Source {
 
     async fn tenants(&self) -> Result<Vec<TenantRecord>> {
         let mut tenants = Vec::new();
-        for (id, mut objects) in contents::list(&self.bucket, Name::PREFIX).await? {
+        let listed = contents::list(&self.bucket, Name::PREFIX).await?;
+        self.check_archived().await?;
+        for (id, mut objects) in listed {
             for _ in 0..LISTINGS_MAX {
                 if let Some(metadata) = contents::newest(&self.bucket, id, objects.keys()).await? {
                     if let Some(Record::Tenant(tenant)) = metadata.records.into_iter().next() {
@@ -78,26 +83,47 @@ impl Source {
         Ok(tenants)
     }
 
-    /// Refuses while the owner's heartbeat changes. Its time alone says nothing, because clocks differ.
+    /// Refuses while the owner's heartbeat changes, or new objects appear. The heartbeat's time alone says nothing, because clocks
+    /// differ.
     pub async fn check_silent(&self) -> Result<()> {
         let first = self.bucket.heartbeat(self.owner).await?;
-        if first.as_ref().is_some_and(|heartbeat| heartbeat.is_last) {
+        if has_stopped(&self.bucket, self.owner, first.as_ref()).await? {
             return Ok(());
         }
         let seconds = (HEARTBEAT_PERIOD * SILENT_PERIODS).as_secs();
         progress::line(&format!("watching for {seconds} s whether the old cluster still writes to the bucket"));
+        let before = self.keys().await?;
         for _ in 0..SILENT_PERIODS * LOOKS_PER_PERIOD {
             sleep(HEARTBEAT_PERIOD / LOOKS_PER_PERIOD).await;
             match self.bucket.heartbeat(self.owner).await? {
-                Some(heartbeat) if heartbeat.is_last => break,
                 same if same == first => {}
-                _ => {
-                    return Err(Error::Refused(format!(
-                        "a running cluster still writes to {}. Stop it first, or pass --to URL to restore from a copy, or --take-over to \
-                     take the bucket away from it",
-                        self.bucket.url()
-                    )));
-                }
+                Some(heartbeat) if heartbeat.is_last => return Ok(()),
+                _ => return Err(self.still_written("its heartbeat")),
+            }
+        }
+        self.keys().await?.difference(&before).next().map_or(Ok(()), |key| Err(self.still_written(key)))
+    }
+
+    async fn keys(&self) -> Result<BTreeSet<String>> {
+        Ok(self.bucket.list("").await?.into_iter().map(|object| object.key).collect())
+    }
+
+    fn still_written(&self, object: &str) -> Error {
+        Error::Refused(format!(
+            "a running cluster still writes to {} ({object} is new). Stop it first, or pass --to URL to restore from a copy, or \
+             --take-over to take the bucket away from it",
+            self.bucket.url()
+        ))
+    }
+
+    /// Refuses objects that the last listing showed in an archive storage class, unless the store has restored them for reading.
+    async fn check_archived(&self) -> Result<()> {
+        for keys in self.bucket.archived().chunks(READS_MAX) {
+            if let Err(error) = try_join_all(keys.iter().map(|key| self.bucket.get_range(key, 0..1))).await {
+                return Err(Error::Refused(format!(
+                    "{}. The store says: {error}",
+                    self.bucket.archive_problem().unwrap_or_default()
+                )));
             }
         }
         Ok(())
@@ -107,9 +133,14 @@ impl Source {
 /// Waits until a previous owner that still runs has seen the new one, and has stopped uploading.
 pub async fn let_old_owner_notice(bucket: &Bucket, new: Owner) -> Result<()> {
     if let Some(old) = bucket.owners().await?.into_iter().rfind(|owner| *owner < new)
-        && bucket.heartbeat(old).await?.is_none_or(|heartbeat| !heartbeat.is_last)
+        && !has_stopped(bucket, old, bucket.heartbeat(old).await?.as_ref()).await?
     {
         sleep(HEARTBEAT_PERIOD).await;
     }
     Ok(())
+}
+
+/// Whether `owner` was stopped in order. It may have started again since, with a store that refuses its heartbeat.
+async fn has_stopped(bucket: &Bucket, owner: Owner, heartbeat: Option<&Heartbeat>) -> Result<bool> {
+    Ok(heartbeat.is_some_and(|heartbeat| heartbeat.is_last) && bucket.spare_heartbeats(owner).await?.is_empty())
 }

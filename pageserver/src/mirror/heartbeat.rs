@@ -4,7 +4,9 @@ use super::problems::Task;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::{Branches, now_us};
 use crate::planted::planted;
+use ironpage_bucket::Failure;
 use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Verdict};
+use ironpage_daemon::warn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep_until};
 use ironpage_layout::bucket::Owner;
@@ -23,6 +25,8 @@ pub(super) struct Ownership {
     /// Stays set, even if the store forgets the other cluster.
     pub taken_by: Cell<Option<Owner>>,
     renewed: Notify,
+    /// When a spare heartbeat was last tried, if the bucket may have one.
+    spare: Cell<Option<Instant>>,
 }
 
 impl Ownership {
@@ -44,6 +48,7 @@ impl Ownership {
 impl Shared {
     /// Runs until another cluster takes the bucket over.
     pub(super) async fn beat(self: Rc<Shared>, branches: Branches) {
+        let mut warned = None;
         while self.ownership.taken_by.get().is_none() {
             while !has_generation(&branches) {
                 self.claimed.notified().await;
@@ -59,6 +64,10 @@ impl Shared {
                 Ok(()) if self.ownership.taken_by.get().is_some() => {}
                 Ok(()) => self.problems.end(Task::Heartbeat),
                 Err(error) => self.problems.begin(Task::Heartbeat, error, begun),
+            }
+            if let Some(warning) = self.config.bucket.warning().filter(|warning| warned.as_ref() != Some(warning)) {
+                warn!("{warning}");
+                warned = Some(warning);
             }
             sleep_until(if result.is_ok() { begun + HEARTBEAT_PERIOD } else { now() + PERIOD }).await;
         }
@@ -89,7 +98,18 @@ impl Shared {
     async fn put_heartbeat(&self, branches: &Branches) -> Result<(), MirrorError> {
         let heads = branches.mirrors().all().iter().flat_map(|mirror| mirror.unconfirmed_heads(branches)).collect();
         let heartbeat = Heartbeat { time_us: now_us(), is_last: self.is_stopping.get(), heads };
-        Ok(self.config.bucket.put_heartbeat(self.config.owner, &heartbeat).await?)
+        let (bucket, owner, spare) = (&self.config.bucket, self.config.owner, &self.ownership.spare);
+        let result = bucket.put_heartbeat(owner, &heartbeat).await;
+        match result.as_ref().map_err(|error| &error.failure) {
+            // Without any new object, a restore would take an idle cluster for a dead one.
+            Err(Failure::Refused(_)) if spare.get().is_none_or(|last| last.elapsed() >= HEARTBEAT_PERIOD) => {
+                spare.set(Some(now()));
+                let _ = bucket.put_spare_heartbeat(owner, heartbeat.time_us).await;
+            }
+            Ok(()) if spare.get().is_some() && bucket.delete_spare_heartbeats(owner).await.is_ok() => spare.set(None),
+            _ => {}
+        }
+        Ok(result?)
     }
 }
 

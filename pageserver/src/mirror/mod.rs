@@ -152,6 +152,8 @@ impl Mirrors {
         self.get(timeline.tenant()).is_some_and(|mirror| {
             let (ledger, item) = (mirror.ledger.borrow(), Item::layer(timeline.id(), layer));
             mirror.may_write().is_ok()
+                // A lifecycle rule that has archived some objects will reach this one too.
+                && mirror.shared.config.bucket.archive_problem().is_none()
                 && (ledger.is_confirmed(item) || planted("unconfirmed-layer-evicted") && ledger.is_there(item))
         })
     }

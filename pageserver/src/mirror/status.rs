@@ -32,6 +32,7 @@ impl Mirrors {
         problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
         let unrecovered = branches.unrecovered();
         problems.extend(unrecovered.iter().map(ToString::to_string));
+        problems.extend(shared.config.bucket.archive_problem());
         Some(Status {
             is_replaced: mirrors.iter().any(|mirror| mirror.is_fenced.get()),
             unrecovered,

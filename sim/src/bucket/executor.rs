@@ -263,7 +263,7 @@ impl Executor for Connection {
             let objects: Vec<_> =
                 listed.map(|(key, object)| Listed { key: key.clone(), length: object.bytes.len() as u64 }).collect();
             let next = objects.last().filter(|_| objects.len() == store.page_length).map(|last| last.key.clone());
-            Ok(Page { objects, next })
+            Ok(Page { objects, archived: Vec::new(), next })
         }))
     }
 

@@ -13,8 +13,21 @@ pub(super) fn execute(state: &Shared, request: &Request, faults: &[Fault]) -> Re
     if let Some(refusal) = signature::refusal(request, &secret) {
         return refusal;
     }
+    let version = request.query.get("versionId").map(|id| (request.key.clone(), id.clone()));
+    let version = version.filter(|_| !faults.contains(&Fault::EmptyVersionIds));
     match request.verb {
         _ if request.bucket != BUCKET => Response::error(404, "NoSuchBucket"),
+        _ if version.is_some() && faults.contains(&Fault::ForbidsVersionIds) => Response::error(403, "AccessDenied"),
+        _ if version.is_some() => {
+            let versions = &mut state.lock().versions;
+            let found = version.and_then(|id| match request.verb {
+                Verb::Delete => versions.remove(&id).map(|_| Response::new(204, "")),
+                _ => versions.get(&id).map(|content| Response::sharing(200, content.clone())),
+            });
+            found.unwrap_or_else(|| Response::error(404, "NoSuchVersion"))
+        }
+        Verb::Get if state.lock().archived.contains(&request.key) => Response::error(403, "InvalidObjectState"),
+        Verb::Put if faults.contains(&Fault::TooManyVersions) => Response::error(400, "MaxVersionsExceeded"),
         Verb::Put => put(state, request, faults),
         Verb::Get => get(state, request, faults),
         Verb::List => list(&state.lock(), request, faults).unwrap_or_else(|| Response::error(400, "InvalidArgument")),
@@ -49,7 +62,15 @@ fn put(shared: &Shared, request: &Request, faults: &[Fault]) -> Response {
     let content =
         if has(Fault::FlipAtRest) { flipped(&request.body, state.rules.dice.roll()).into() } else { request.body.clone() };
     state.objects.set(&request.key, Some(content));
-    stored(request)
+    if !has(Fault::Versioning) && !has(Fault::EmptyVersionIds) {
+        return stored(request);
+    }
+    // Amazon's ids have characters that a URL must escape.
+    let id = format!("v+/{}", state.rules.dice.roll());
+    if has(Fault::Versioning) {
+        state.versions.insert((request.key.clone(), id.clone()), request.body.clone());
+    }
+    stored(request).with("x-amz-version-id", &id)
 }
 
 fn stored(request: &Request) -> Response {
@@ -82,7 +103,10 @@ fn list(state: &State, request: &Request, faults: &[Fault]) -> Option<Response> 
     };
     let limit = faults.iter().find_map(|&fault| if let Fault::SmallPages(limit) = fault { Some(limit) } else { None });
     let mut objects = state.objects.list(&request.key).filter(|&(key, _)| key >= from && !faults.contains(&Fault::StaleListings));
-    let entry = |(key, length)| format!("<Contents>{}{}</Contents>", element("Key", key), element("Size", length));
+    let entry = |(key, length): (&str, usize)| {
+        let class = element("StorageClass", if state.archived.contains(key) { "GLACIER" } else { "STANDARD" });
+        format!("<Contents>{}{}{class}</Contents>", element("Key", key), element("Size", length))
+    };
     let entries: Vec<_> = objects.by_ref().take(limit.unwrap_or(PAGE_OBJECTS)).map(entry).collect();
     let next = objects.next().map(|(key, _)| element("NextContinuationToken", token_of(key)));
     let head = [element("KeyCount", entries.len()), element("IsTruncated", next.is_some()), next.unwrap_or_default()];

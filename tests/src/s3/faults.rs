@@ -39,6 +39,14 @@ pub enum Fault {
     SmallPages(usize),
     /// Lists no objects.
     StaleListings,
+    /// Keeps each written object as a version, until that is deleted by its id.
+    Versioning,
+    /// Gives out version ids, but keeps no versions and ignores the ids in requests.
+    EmptyVersionIds,
+    /// Answers 403 to requests with a version id.
+    ForbidsVersionIds,
+    /// Refuses a write, as MinIO does when an object has too many versions.
+    TooManyVersions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,6 +87,7 @@ impl Rule {
         Rule { verb: Some(verb), ..self }
     }
 
+    /// A final `$` stands for the end of the key.
     pub fn keys_containing(self, part: &str) -> Rule {
         Rule { key_part: part.into(), ..self }
     }
@@ -96,10 +105,10 @@ impl Rule {
     fn covers(&self, request: &Request) -> bool {
         self.times > 0
             && self.verb.is_none_or(|verb| verb == request.verb)
-            && request.key.contains(&self.key_part)
+            && format!("{}$", request.key).contains(&self.key_part)
             && match self.fault {
                 Fault::Late => matches!(request.verb, Verb::Put | Verb::Delete),
-                Fault::FlipAtRest => request.verb == Verb::Put,
+                Fault::FlipAtRest | Fault::TooManyVersions => request.verb == Verb::Put,
                 _ => true,
             }
     }

@@ -15,7 +15,7 @@ pub use objects::Deletions;
 pub use tls::Certificate;
 
 use objects::Objects;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -51,6 +51,9 @@ struct State {
     objects: Objects,
     /// The parts of unfinished multipart uploads, by key.
     uploads: BTreeMap<String, BTreeMap<u32, objects::Content>>,
+    /// By key and version id.
+    versions: BTreeMap<(String, String), objects::Content>,
+    archived: BTreeSet<String>,
     rules: faults::Rules,
     late: Vec<wire::Request>,
     log: VecDeque<Logged>,
@@ -166,6 +169,20 @@ impl Server {
     pub fn damage(&self, key: &str) {
         let bytes = self.get(key).unwrap_or_else(|| panic!("there is no object {key} to damage"));
         self.put(key, faults::flipped(&bytes, bytes.len() / 2));
+    }
+
+    /// Moves an object to the storage class GLACIER, where it cannot be read.
+    pub fn archive(&self, key: &str) {
+        self.state.lock().archived.insert(format!("{PREFIX}{key}"));
+    }
+
+    pub fn empty_archive(&self) {
+        self.state.lock().archived.clear();
+    }
+
+    /// The number of versions that [`Fault::Versioning`] has kept of an object.
+    pub fn versions(&self, key: &str) -> usize {
+        self.state.lock().versions.keys().filter(|(of, _)| relative(of) == key).count()
     }
 
     pub fn unfinished_uploads(&self) -> usize {

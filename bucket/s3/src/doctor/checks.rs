@@ -132,6 +132,19 @@ pub(super) async fn checksums(scratch: &Scratch) -> Problem {
     Ok((!scratch.holds(&key, &bytes).await?).then(|| "a write with a wrong checksum damaged the object".into()))
 }
 
+pub(super) async fn versioning(scratch: &Scratch) -> Problem {
+    let key = scratch.key("versions");
+    for _ in 0..2 {
+        scratch.bucket.put(&key, noise(OBJECT_BYTES), Put::Fleeting).await?;
+    }
+    Ok(scratch.bucket.warning())
+}
+
+pub(super) async fn storage_classes(scratch: &Scratch) -> Problem {
+    scratch.bucket.list("").await?;
+    Ok(scratch.bucket.archive_problem())
+}
+
 /// Leaves out the advice at the end of a failure, because an optional feature needs no repair.
 pub(super) fn rejection(what: &str, failure: &Failure) -> String {
     let text = failure.to_string();

@@ -59,12 +59,19 @@ async fn run_checks(scratch: &Scratch, depth: Depth) -> Result<Report, Error> {
         ["sends x-amz-checksum-crc32c", "relies on its own checksums"],
     );
     let features = Features { conditional_writes: conditions.passed, checksums: checksums.passed };
-    let mut checks = vec![objects, listings, ranges, conditions, checksums];
+    let versioning = Check::optional(
+        "no versioning",
+        checks::versioning(scratch).await?,
+        ["frees space when it deletes", "deletes old versions only of its heartbeat"],
+    );
+    let mut checks = vec![objects, listings, ranges, conditions, checksums, versioning];
     let usable = checks.iter().all(|check| check.passed || !check.required);
     let mut throughput = Vec::new();
     if depth == Depth::Full && usable {
         checks.push(Check::optional("multipart uploads", multipart::check(scratch).await, ["does not use them"; 2]));
+        let consequences = ["can read all objects", "evicts no layers, and fails `status --check`"];
+        checks.push(Check::optional("no archived objects", checks::storage_classes(scratch).await?, consequences));
         throughput = throughput::measure(scratch).await?;
     }
-    Ok(Report { url: scratch.bucket.url().into(), usable, features, checks, throughput })
+    Ok(Report { url: scratch.bucket.url().into(), warning: scratch.bucket.warning(), usable, features, checks, throughput })
 }

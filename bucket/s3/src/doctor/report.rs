@@ -8,6 +8,9 @@ pub struct Report {
     pub url: String,
     /// All required checks passed.
     pub usable: bool,
+    /// A setting of the bucket that the operator should change. One of the checks has the same text.
+    #[serde(skip)]
+    pub warning: Option<String>,
     pub features: Features,
     pub checks: Vec<Check>,
     pub throughput: Vec<Speed>,

@@ -38,7 +38,7 @@ fn a_good_store_passes_every_check_and_only_the_result_is_left() {
     server.inject(Fault::Busy.rule().one_in(10).times(4));
     let report: Value = serde_json::from_str(&must(doctor(&server).arg("--json"))).unwrap();
     let [checks, speeds] = ["checks", "throughput"].map(|name| report[name].as_array().unwrap());
-    assert!(checks.len() == 6 && checks.iter().all(|check| check["passed"] == true), "{report}");
+    assert!(checks.len() == 8 && checks.iter().all(|check| check["passed"] == true), "{report}");
     assert!(speeds.len() == 3 && speeds.iter().all(|speed| speed["download_bytes_per_s"].as_u64() > Some(0)), "{report}");
     assert_eq!(features(&server), json!({"conditional_writes": true, "checksums": true}));
     assert_eq!(Vec::from_iter(server.objects().keys()), ["doctor/notes", "features"]);
@@ -49,12 +49,22 @@ fn a_good_store_passes_every_check_and_only_the_result_is_left() {
 fn a_store_that_lost_all_optional_features_is_still_usable() {
     let server = Server::start();
     server.put("features", r#"{"conditional_writes": true, "checksums": true}"#);
-    for fault in [Fault::IgnoresRanges, Fault::IgnoresConditions, Fault::RejectsChecksums] {
+    for fault in [Fault::IgnoresRanges, Fault::IgnoresConditions, Fault::RejectsChecksums, Fault::Versioning] {
         server.inject(fault);
     }
     server.inject(Fault::WebPage(501).rule().on(Verb::Multipart));
+    server.put("tenants/old", "layer");
+    server.archive("tenants/old");
     let said = must(&mut doctor(&server));
-    for expected in ["ignores Range", "ignores If-None-Match", "crc32c fails", "beginning an upload fails", "Ironpage can use"] {
+    for expected in [
+        "has versioning",
+        "such as tenants/old",
+        "ignores Range",
+        "ignores If-None-Match",
+        "crc32c fails",
+        "beginning an upload fails",
+        "Ironpage can use",
+    ] {
         assert!(said.contains(expected), "{said}");
     }
     assert_eq!(features(&server), json!({"conditional_writes": false, "checksums": false}));

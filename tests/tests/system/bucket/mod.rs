@@ -6,6 +6,7 @@ mod doctor;
 mod eviction;
 mod faults;
 mod generations;
+mod lifecycle;
 mod recovery;
 mod restore;
 mod room;

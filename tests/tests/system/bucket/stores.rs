@@ -3,7 +3,7 @@
 use super::{assert_says, exits, items, restore, starting, up, wait_uploaded};
 use crate::amount;
 use ironpage_tests::s3::{self, Certificate, Server};
-use ironpage_tests::stock::amcheck;
+use ironpage_tests::stock::{amcheck, must};
 use ironpage_tests::{Cluster, Stock, signal, wait_until};
 use std::fs;
 use std::io::Write;
@@ -34,6 +34,32 @@ fn a_cluster_comes_back_from_minio_with_a_self_signed_certificate() {
     let ca = store.place.dir.join("certs/public.crt");
     let options = ["--s3-ca", ca.to_str().unwrap(), "--s3-addressing", "virtual-host"];
     round_trip("minio", &format!("https://s3.localhost:{}", store.place.port_base), &store.credentials(), &options);
+}
+
+#[test]
+#[ignore = "needs MinIO; ./dev test --all runs it"]
+fn the_heartbeat_leaves_no_versions_in_minio() {
+    let store = RealStore::start("minio");
+    let (ca, credentials) = (store.place.dir.join("certs/public.crt"), store.credentials());
+    let endpoint = format!("https://s3.localhost:{}", store.place.port_base);
+    let keys = fs::read_to_string(&credentials).unwrap();
+    let user = Vec::from_iter(keys.lines().map(|line| line.split_once('=').unwrap().1)).join(":");
+    let request = |query: &str, more: &[&str]| {
+        let mut curl = Command::new("curl");
+        curl.args(["-fsS", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &user, "--cacert"]).arg(&ca);
+        must(curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", &format!("{endpoint}/ironpage?{query}")]).args(more))
+    };
+    request("versioning=", &["-X", "PUT", "-d", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"]);
+
+    let (cluster, [ca, credentials]) =
+        (Cluster::prepare("minio-versions"), [&ca, &credentials].map(|path| path.to_str().unwrap()));
+    let options = ["--bucket", "s3://ironpage", "--s3-endpoint", &endpoint, "--s3-ca", ca, "--s3-credentials", credentials];
+    assert_says(&up(&cluster, &options), "the bucket has versioning");
+    let log = cluster.dir.join("logs/pageserver-1.log");
+    wait_until("the pageserver warns", PATIENCE, || fs::read_to_string(&log).unwrap().contains("the bucket has versioning"));
+    cluster.must(&["down"]);
+    let versions = request("prefix=heartbeats&versions=", &[]);
+    assert!(versions.matches("<Version>").count() == 1 && !versions.contains("<DeleteMarker>"), "{versions}");
 }
 
 #[test]
