@@ -30,6 +30,10 @@ use std::time::{Duration, Instant};
 /// has other work.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_LAST: Duration = Duration::from_secs(60);
+/// So many base backups may fail in a row, which takes at least two minutes. A lost connection does not count.
+const FAILED_BACKUPS_MAX: u32 = 8;
+/// SQLSTATE data_corrupted, with which a source ends a backup that had a wrong checksum (perform_base_backup, basebackup.c).
+const DATA_CORRUPTED: &str = "XX001";
 /// How long safekeepers may take to answer before the follower is said to wait for them.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long a quorum may take to get the last WAL of a source that is refused.
@@ -42,6 +46,7 @@ pub struct Follower {
     config: Config,
     store: Arc<Store>,
     progress: Progress,
+    failed_backups: u32,
     _lock: File,
 }
 
@@ -59,7 +64,7 @@ impl Follower {
         let store = Arc::new(Store::open(&config.dir)?);
         let source = pq::without_password(&config.settings.source)?;
         let progress = Progress { state: "starting".into(), source, slot: config.settings.slot.clone(), ..Progress::default() };
-        Ok(Follower { config, store, progress, _lock: lock })
+        Ok(Follower { config, store, progress, failed_backups: 0, _lock: lock })
     }
 
     /// Runs until an error that no retry can help.
@@ -156,12 +161,37 @@ impl Follower {
                 });
             })
         };
-        let imported = import::import(&self.config, id, identity.system_id, &lineage, &mut self.progress, &mut before_end)?;
+        let imported = import::import(&self.config, id, identity.system_id, &lineage, &mut self.progress, &mut before_end);
+        let imported = imported.map_err(|error| self.backup_failed(error))?;
         info(&format!("the base backup is in: from {}, readable from {}", imported.start_lsn, imported.readable_lsn));
         self.store.update(|state| {
             if let Some(copy) = &mut state.copy {
                 copy.imported = true;
             }
+        })
+    }
+
+    /// Gives up if another base backup would end the same way. The slot is dropped then: it would fill the source's disk, and a
+    /// later backup needs none of its WAL.
+    fn backup_failed(&mut self, error: Error) -> Error {
+        let why = match &error {
+            Error::SourceSays { sqlstate, .. } if sqlstate == DATA_CORRUPTED => {
+                format!("{error}. The source's log names the damaged files, and so does `pg_checksums --check`")
+            }
+            _ if !error.passes() => error.to_string(),
+            Error::Source(_) | Error::Daemon(_) => return error,
+            _ if self.failed_backups + 1 < FAILED_BACKUPS_MAX => {
+                self.failed_backups += 1;
+                return error;
+            }
+            _ => format!("{FAILED_BACKUPS_MAX} base backups have failed. The last error: {error}"),
+        };
+        let (slot, tenant) = (&self.config.settings.slot, &self.config.settings.tenant);
+        Error::Refused(match slot::drop(&self.config) {
+            Ok(()) => format!("{why}. Slot {slot} is dropped; after the repair, run the same `ironpage follow` command again"),
+            Err(error) => format!(
+                "{why}. Slot {slot} still keeps WAL at the source ({error}): run `ironpage follow --stop {tenant} --drop-slot`"
+            ),
         })
     }
 

@@ -1,10 +1,10 @@
 //! What the first copy may meet: a slow source, a source that breaks it off, and sources that cannot be followed at all.
 
 use super::proxy::Proxy;
-use super::{Follower, LONG, follower, source, wait_level, wait_state};
+use super::{Follower, LONG, follower, source, wait_level, wait_refused, wait_state};
 use ironpage_tests::stock::{Stock, resource_manager};
 use ironpage_tests::{Cluster, Tenant, eventually};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 
 const MEBIBYTE: u64 = 1 << 20;
 
@@ -49,6 +49,33 @@ fn a_source_that_gives_up_the_copy_says_why() {
     });
     assert!(said.contains("base/5/99999") && said.contains("Permission denied"), "{said}");
     std::fs::remove_file(&unreadable).unwrap();
+    wait_state(cluster, tenant.name, "streaming");
+}
+
+#[test]
+fn a_wrong_checksum_at_the_source_stops_the_follower_and_drops_its_slot() {
+    let stock = small("follow-checksum", &["-k"]);
+    stock.sql("create table t as select generate_series(1, 100)");
+    let path = stock.dir.join(stock.sql("select pg_relation_filepath('t')"));
+    stock.stop();
+    let intact = std::fs::read(&path).unwrap();
+    let write = |byte: u8| std::fs::File::options().write(true).open(&path).unwrap().write_all_at(&[byte], 8190).unwrap();
+    write(!intact[8190]);
+    stock.start();
+    let tenant = Tenant::named("follow-checksum");
+    let (cluster, follow) = (tenant.cluster, ["follow", &stock.url(), "--tenant", tenant.name]);
+    // The command returns once the copy has begun, unless that has failed by then.
+    let output = cluster.ironpage(&follow);
+    let said = if output.status.success() {
+        wait_refused(cluster, tenant.name).message
+    } else {
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert!(said.contains("checksum verification failure") && said.contains("is dropped"), "{said}");
+    assert_eq!(stock.sql("select count(*) from pg_replication_slots"), "0");
+    assert_eq!(stock.sql("select sum(checksum_failures) from pg_stat_database"), "1");
+    write(intact[8190]);
+    cluster.must(&follow);
     wait_state(cluster, tenant.name, "streaming");
 }
 
