@@ -9,6 +9,7 @@ use crate::members::{Members, read_wal};
 use crate::metadata::{self, Known};
 use crate::pq;
 use crate::progress::Progress;
+use crate::settings;
 use crate::slot::{self, Keeper};
 use crate::source::Source;
 use crate::state::{Copy, Slot, Store, damaged_state};
@@ -135,6 +136,8 @@ impl Follower {
         let identity = source.identify()?;
         let lineage = source.lineage(identity.timeline)?;
         self.progress.warnings = suitability::check(&self.config)?;
+        let settings = settings::take(&self.config.settings.source, &mut source)?;
+        self.progress.warnings.extend(settings.warnings);
         self.progress.warnings.iter().for_each(|warning| warn(warning));
         slot::make(&self.config, &self.store, &mut source)?;
         let version = source.version();
@@ -161,7 +164,8 @@ impl Follower {
                 });
             })
         };
-        let imported = import::import(&self.config, id, identity.system_id, &lineage, &mut self.progress, &mut before_end);
+        let imported =
+            import::import(&self.config, id, identity.system_id, &lineage, &settings.file, &mut self.progress, &mut before_end);
         let imported = imported.map_err(|error| self.backup_failed(error))?;
         info(&format!("the base backup is in: from {}, readable from {}", imported.start_lsn, imported.readable_lsn));
         self.store.update(|state| {

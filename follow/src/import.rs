@@ -9,6 +9,7 @@ use crate::progress::Progress;
 use crate::source::{Said, Source};
 use crate::wal::put_on_our_timeline;
 use ironpage_client::{Client, Identity};
+use ironpage_layout::file::FilePath;
 use ironpage_layout::postgres::control::{CheckPoint, ControlFile, state};
 use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::{DecodedRecord, Next, Verify, WalStream};
@@ -50,12 +51,13 @@ pub struct Imported {
 }
 
 /// Takes a base backup into `timeline` of the pageserver. `before_end` runs before the import can become durable. `lineage` is
-/// that of the source.
+/// that of the source, and `settings` becomes the branch's postgresql.conf.
 pub fn import(
     config: &Config,
     timeline: TimelineId,
     system_id: u64,
     lineage: &Lineage,
+    settings: &str,
     progress: &mut Progress,
     before_end: &mut dyn FnMut(Imported) -> Result<()>,
 ) -> Result<Imported> {
@@ -98,6 +100,9 @@ pub fn import(
         send(&Item::Tablespace(oid))?;
     }
     let control = backup::read(&mut source, &mut send)?;
+    let file = FilePath::new(b"postgresql.conf").and_then(|path| Item::of_file(path, 0o600, settings.as_bytes()));
+    file.ok_or_else(|| Error::Refused("the source's settings are too long for a branch".into()))?
+        .try_for_each(|item| send(&item))?;
     send(&Item::Control(&as_of_checkpoint(&control, &beginning).to_bytes()))?;
     let readable_lsn = source.backup_end()?.to_record_end();
 

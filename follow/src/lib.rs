@@ -26,6 +26,7 @@ pub mod members;
 pub mod metadata;
 pub mod pq;
 pub mod progress;
+pub mod settings;
 pub mod slot;
 pub mod source;
 pub mod state;

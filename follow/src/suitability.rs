@@ -5,7 +5,6 @@ use crate::error::{Error, Result};
 use crate::locale;
 use crate::pq::Connection;
 use ironpage_layout::postgres::collation::{Provider, Used, Versions};
-use ironpage_layout::postgres::settings::Scope;
 use std::collections::BTreeSet;
 
 /// Refuses a source that cannot be followed, or whose branches could not be used here. Returns warnings about the
@@ -25,28 +24,7 @@ pub fn check(config: &Config) -> Result<Vec<String>> {
     let here = Versions { libc: locale::libc_version(), icu: config.settings.icu_versions.clone() };
     let mut warnings = collations(conninfo, &mut connection, &here)?;
     warnings.extend(idle_slots(&mut connection)?);
-    warnings.extend(settings_left_behind(&mut connection)?);
     Ok(warnings)
-}
-
-/// Names the settings that change what statements do. They are in the source's configuration files, which no WAL has. Leaves out
-/// values that act like an endpoint's own.
-fn settings_left_behind(connection: &mut Connection) -> Result<Option<String>> {
-    let rows = connection.ask(
-        "SELECT name, pg_catalog.quote_literal(pg_catalog.current_setting(name)) FROM pg_catalog.pg_settings
-         WHERE source IN ('configuration file', 'command line') AND setting IS DISTINCT FROM boot_val
-           AND setting NOT IN ('UTC', 'Etc/UTC', 'C.UTF-8') ORDER BY name",
-        &[],
-    )?;
-    let of_data = rows.iter().filter(|row| Scope::of(text(row, 0)) == Some(Scope::Data));
-    let listed: Vec<_> = of_data.map(|row| format!("{} = {}", text(row, 0), text(row, 1))).collect();
-    Ok((!listed.is_empty()).then(|| {
-        format!(
-            "branches do not get the source's configuration files, so statements may behave differently there. On a branch, use \
-             ALTER SYSTEM for the settings that you need: {}",
-            listed.join(", ")
-        )
-    }))
 }
 
 /// Warns of a source that gives up idle slots at its checkpoints (InvalidateObsoleteReplicationSlots, slot.c). Ours is idle during

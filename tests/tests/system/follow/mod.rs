@@ -10,6 +10,7 @@ mod promotions;
 mod proxy;
 mod refusals;
 mod refusing;
+mod settings;
 mod slots;
 mod standby;
 mod synchronous;

@@ -31,7 +31,7 @@ fn a_first_copy_may_take_longer_than_the_wal_sender_timeout() {
     stock.sql("create table much as select i, repeat('x', 900) from generate_series(1, 20000) i");
     wait_level(&cluster, &stock, "prod");
     let log = std::fs::read_to_string(cluster.dir.join("logs/follow-prod.log")).unwrap();
-    let has_trouble = log.lines().any(|line| line.contains("WARN") && !line.contains("configuration files"));
+    let has_trouble = log.lines().any(|line| line.contains("WARN"));
     assert!(log.matches("base backup: redo at").count() == 1 && !has_trouble, "{log}");
 }
 
