@@ -11,6 +11,9 @@ use std::str::FromStr;
 
 /// Relations that are asked for at once.
 const BATCH: usize = 1000;
+/// Our queries lock only catalogs, which `VACUUM FULL` may hold. They must not call functions that lock a table, such as
+/// pg_relation_size.
+pub const LOCK_TIMEOUT: &str = "SET lock_timeout = '30s'";
 
 /// What happens to the pages of a relation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +35,6 @@ pub struct Relation {
     /// The resource manager whose records change its pages.
     pub kind: Rmgr,
     pub persistence: Persistence,
-    pub free_space_pages: u64,
 }
 
 /// Whether relations that all databases share are wanted.
@@ -65,6 +67,7 @@ impl<'a> Catalogue<'a> {
             return Ok(None);
         }
         let mut connection = Connection::database(self.conninfo, self.database)?;
+        connection.ask(LOCK_TIMEOUT, &[])?;
         // Find the name by the user's own search path, before we replace that path.
         let wanted = match self.relation {
             Some(name) => first(&connection.ask("SELECT $1::regclass::oid", &[name])?)?,
@@ -73,8 +76,7 @@ impl<'a> Catalogue<'a> {
         connection.ask("SET search_path = pg_catalog", &[])?;
         let rows = connection.ask(
             "WITH toast AS (SELECT reltoastrelid FROM pg_class WHERE oid = $2::oid AND reltoastrelid <> 0)
-             SELECT c.oid, c.oid::regclass, pg_relation_filepath(c.oid), c.relpersistence, c.relkind, a.amname,
-                coalesce(pg_relation_size(c.oid, 'fsm'), 0) / 8192
+             SELECT c.oid, c.oid::regclass, pg_relation_filepath(c.oid), c.relpersistence, c.relkind, a.amname
              FROM pg_class c LEFT JOIN pg_am a ON a.oid = c.relam
              WHERE c.oid > $1::oid AND c.relkind IN ('r', 't', 'm', 'i', 'S') AND (NOT c.relisshared OR $3::boolean)
                 AND ($2::oid = 0 OR c.oid = $2::oid OR c.oid IN (SELECT * FROM toast) OR c.oid IN
@@ -128,7 +130,7 @@ impl<'a> Catalogue<'a> {
             (None, _) => return Err(Error::Source(format!("it named '{path}' as the file of a relation"))),
         };
         let (database, name) = (self.database.to_string(), sql_value(row, 1)?);
-        Ok(Some(Relation { database, name, rel, path, kind, persistence, free_space_pages: sql_value(row, 6)? }))
+        Ok(Some(Relation { database, name, rel, path, kind, persistence }))
     }
 }
 

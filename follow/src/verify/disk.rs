@@ -1,6 +1,6 @@
 //! The source's own files, read over SQL.
 
-use super::catalogue::{Relation, sql_value};
+use super::catalogue::{LOCK_TIMEOUT, Relation, sql_value};
 use crate::error::{Error, Result};
 use crate::pq::Connection;
 use ironpage_layout::postgres::checksum::Checksums;
@@ -27,6 +27,7 @@ impl Disk {
         // Files can be read from any database.
         let connection = Connection::any_database(conninfo)?;
         let mut disk = Disk { connection, checksums: Checksums::Off };
+        disk.connection.ask(LOCK_TIMEOUT, &[])?;
         disk.connection.ask("SET search_path = pg_catalog", &[])?;
         let rows = disk.connection.ask(
             "SELECT current_setting('data_checksums'), system_identifier, timeline_id, quote_ident(current_user), current_database(),

@@ -138,7 +138,7 @@ impl Verification {
     }
 
     fn relation(&mut self, relation: &Relation) -> Result<()> {
-        self.report.free_space_pages += relation.free_space_pages;
+        self.count_free_space_pages(relation)?;
         let (count, forks): (_, &[Fork]) = match (relation.persistence, relation.kind) {
             (Persistence::Permanent, Rmgr::Heap) => (&mut self.report.relations, &[Fork::Main, Fork::Vm]),
             (Persistence::Permanent, _) => (&mut self.report.relations, &[Fork::Main]),
@@ -153,6 +153,21 @@ impl Verification {
         for fork in forks {
             self.fork(Reading { relation, fork: *fork, settled, at })?;
         }
+        Ok(())
+    }
+
+    /// Reads the file, because asking for its size would wait for a lock on the relation.
+    fn count_free_space_pages(&mut self, relation: &Relation) -> Result<()> {
+        let mut blocks = 0;
+        while let Some(pages) = self.disk.pages(relation, Fork::Fsm, BlockNumber(blocks), MAX_PAGES)? {
+            let count = (pages.len() / PAGE_SIZE) as u32;
+            blocks += count;
+            self.pace.after(count);
+            if count < MAX_PAGES {
+                break;
+            }
+        }
+        self.report.free_space_pages += u64::from(blocks);
         Ok(())
     }
 

@@ -1,8 +1,8 @@
 //! The pages on a followed server's disk are those that its WAL gives, and any other page is named.
 
 use super::{Load, source, wait_level, wait_state};
-use ironpage_tests::Cluster;
 use ironpage_tests::stock::Stock;
+use ironpage_tests::{Cluster, Session};
 use serde::Deserialize;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -122,6 +122,20 @@ fn a_busy_server_has_what_its_wal_gives() {
     assert!(report.free_space_pages > 0 && report.relations_unlogged > 0, "{report:?}");
     assert!(report.pages_unsettled < 100, "{report:?}");
     assert_eq!(report.databases_closed, ["template0"]);
+
+    a_locked_table_is_compared_without_waiting(&cluster, &stock);
+}
+
+fn a_locked_table_is_compared_without_waiting(cluster: &Cluster, stock: &Stock) {
+    // A lock that is waited for fails the comparison, instead of hanging this test.
+    stock.sql("alter role postgres set statement_timeout = '20s'");
+    let mut psql = stock.client("psql");
+    psql.args(["-d", "postgres"]);
+    let mut session = Session::start(psql);
+    session.must("begin; lock pgbench_accounts;");
+    let free_space = session.must("select pg_relation_size('pgbench_accounts', 'fsm') / 8192;");
+    let report = verify(cluster, 0, &["--database", "postgres", "--relation", "pgbench_accounts"]);
+    assert!(report.pages > 3000 && report.free_space_pages >= free_space.trim().parse().unwrap(), "{report:?}");
 }
 
 #[test]
