@@ -48,7 +48,7 @@ fn run(test: &'static str, expected: impl Fn(Situation) -> bool, faults_of: impl
     }
     let seen: Vec<_> = seen.all().filter(|(what, count)| *count > 0 || expected(*what)).collect();
     eprintln!("{test}: {seeds} seeds from {base} on, {terms} terms won, {bytes} bytes committed, {seen:?}");
-    assert!(terms as u64 >= seeds && bytes > seeds * 200, "the simulation does not do its work");
+    assert!(terms as u64 >= seeds && bytes > seeds * 2000, "the simulation does not do its work");
     for (what, count) in seen.into_iter().filter(|_| seeds > 1000) {
         assert!(count > 0, "{what:?} never came up");
     }
