@@ -184,6 +184,10 @@ fn the_rules_hold_at_every_step_of_random_histories() {
                 busy = world.random.next();
             }
             let class = Class::ALL[world.random.next() as usize % Class::COUNT];
+            // Single requests hardly ever fill a queue, so every fifth history has a burst that does.
+            if seed % 5 == 4 && step == STEPS / 2 {
+                while world.submit_some(class) {}
+            }
             match world.random.next() % 10 {
                 0..6 if busy >> class.index() & 1 == 1 => full += u64::from(!world.submit_some(class)),
                 6..9 => world.complete_some(),
@@ -228,7 +232,7 @@ fn the_rules_hold_at_every_step_of_random_histories() {
         }
         begun += world.begun.len();
     }
-    assert!(cfg!(miri) || begun > 50_000 && full > 0 && withdrawn > 500, "{begun} {full} {withdrawn}");
+    assert!(cfg!(miri) || begun > 50_000 && full > 10 && withdrawn > 500, "{begun} {full} {withdrawn}");
 }
 
 /// All classes want more than the device can do. All must make progress, background classes according to their weights.
