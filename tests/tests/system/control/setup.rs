@@ -34,6 +34,22 @@ fn up_refuses_flags_that_cannot_work_before_it_makes_anything() {
     }
 }
 
+/// For the only project of a platform.
+fn billed_bytes_are_those_of_the_files(platform: &Platform, project: &str) {
+    let entries = |dir: std::path::PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let branch =
+        platform.cluster.status().branches.into_iter().find(|branch| branch.tenant == project.rsplit('/').next().unwrap());
+    let (id, tenants) = (branch.unwrap().id, platform.cluster.nth("pageserver", 0).data_dir);
+    let tenant = entries(tenants).find(|tenant| tenant.join(&id).exists()).unwrap();
+    ironpage_tests::wait_until("the billed bytes are those of the files", super::MINUTE, || {
+        let files = entries(tenant.clone()).flat_map(|timeline| entries(timeline.join("layers")));
+        let on_disk: u64 = files.map(|file| file.metadata().map_or(0, |it| it.len())).sum();
+        let usage = super::usage::usage(platform, project, "step=month&from=2020-01-01T00:00:00Z");
+        let billed: u64 = ["data_bytes", "history_bytes"].iter().map(|name| usage.last().unwrap()[name].as_u64().unwrap()).sum();
+        billed > 0 && billed == on_disk
+    });
+}
+
 #[test]
 fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
     let first = Platform::up("control-lost", &[]);
@@ -59,12 +75,14 @@ fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
     fs::rename(first.cluster.dir.join("bucket"), &bucket).unwrap();
     restore(&cluster, &["--bucket", bucket.to_str().unwrap()], &["--tls"]);
     let second = Platform::on(cluster, &[]);
-    // The archives of the old timelines count once. The restore has added layers for the WAL that was only in memory.
+    // The archives of the old timelines count once. The data cannot stay the same, because only layer files are billed, and the
+    // restore has written some for the WAL that was only in memory. So the bill is also compared with the files, to the byte.
     let (wal_now, data_now) = used(&second);
     assert!(
         wal > 0 && wal_now == wal && (data..2 * data).contains(&data_now),
         "{wal} and {data} became {wal_now} and {data_now}"
     );
+    billed_bytes_are_those_of_the_files(&second, &project.path);
     let uri = branch.uri.replace(&format!(":{}/", first.proxy_port()), &format!(":{}/", second.proxy_port()));
     assert_eq!(second.sql(&uri, "table t"), "5");
     assert_eq!(second.get(&branch.endpoint_path())["settings"]["max_connections"], 7);
