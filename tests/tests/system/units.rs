@@ -161,7 +161,7 @@ fn installed_units() -> (PathBuf, Vec<String>) {
     fs::write(units.join("sysinit.target"), "[Unit]\n").unwrap();
     let ours = ["ironpage", "safekeeper", "pageserver", "ironpage-proxy", "ironpage-control"];
     let ours = ours.into_iter().filter(|name| Cluster::program(name).exists());
-    for program in ours.map(|name| root.join("usr/lib/ironpage").join(name)).chain([root.join("bin/kill"), root.join("bin/sh")]) {
+    for program in ours.map(|name| root.join("usr/lib/ironpage").join(name)).chain([root.join("bin/sh")]) {
         fs::create_dir_all(program.parent().unwrap()).unwrap();
         fs::write(&program, "").unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -197,4 +197,18 @@ fn the_units_are_valid_and_confine_whatever_listens() {
     }
     assert_eq!(confined, 5, "{names:?}");
     fs::remove_dir_all(root).unwrap();
+}
+
+/// The packages do not depend on procps, which has /bin/kill.
+#[test]
+fn units_run_only_our_programs_and_the_shell() {
+    let mut commands = 0;
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../systemd")).unwrap() {
+        let text = std::fs::read_to_string(entry.unwrap().path()).unwrap_or_default();
+        for (_, command) in text.lines().filter(|line| line.starts_with("Exec")).filter_map(|line| line.split_once('=')) {
+            assert!(command.starts_with("/usr/lib/ironpage/") || command.starts_with("/bin/sh -c "), "{command}");
+            commands += 1;
+        }
+    }
+    assert!(commands > 10, "{commands}");
 }
