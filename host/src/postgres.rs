@@ -81,7 +81,6 @@ fn access_settings(specification: &Specification) -> Vec<(&'static str, String)>
         settings.extend([
             ("listen_addresses", if is_covered { listen.to_string() } else { format!("{own},{listen}") }),
             ("ssl", "on".into()),
-            ("ssl_min_protocol_version", "TLSv1.3".into()),
             ("ssl_cert_file", text(identity)),
             ("ssl_key_file", text(identity)),
         ]);

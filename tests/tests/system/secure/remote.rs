@@ -40,6 +40,13 @@ fn a_remote_client_needs_tls_and_its_password_and_keeps_its_address() {
         }
     };
     check();
+    let mut old_client = Session::start(psql(&cluster, &format!("{url}&ssl_max_protocol_version=TLSv1.2"), "right"));
+    assert_eq!(old_client.must("select version from pg_stat_ssl where pid = pg_backend_pid()"), "TLSv1.2");
+    drop(old_client);
+    assert_eq!(cluster.sql("show ssl_min_protocol_version"), "TLSv1.2");
+    cluster.sql("alter system set ssl_min_protocol_version = 'TLSv1.3'");
+    cluster.sql("select pg_reload_conf()");
+    wait_for("the setting is taken", || cluster.sql("show ssl_min_protocol_version") == "TLSv1.3");
     let answer = exchange(asks_for_tls(port), &tls::hello_of_tls_1_2());
     assert!(matches!(answer[..], [21, 3, _, 0, 2, 2, 70]), "TLS 1.2 gets {answer:?}");
     crash(&cluster, "postgres", "main");
