@@ -32,6 +32,8 @@ pub struct Ring {
     /// Must be dropped before the ring.
     entrance: Entrance,
     ring: IoUring,
+    /// The flags of an enter that asks for events.
+    events: EnterFlags,
     links: Links,
     random: SplitMix,
     names: Posix,
@@ -50,7 +52,10 @@ impl Ring {
             None => kernel_random()?,
         };
         let entrance = Entrance::new(ring.as_raw_fd());
-        Ok(Self { entrance, ring, links: Links::default(), random: SplitMix(seed), names: Posix })
+        // A thread that waits with any request pending, even an accept, counts as iowait. Linux 6.15 has a flag against that.
+        let mut events = EnterFlags::GETEVENTS;
+        events.set(EnterFlags::NO_IOWAIT, ring.params().is_feature_no_iowait());
+        Ok(Self { entrance, ring, events, links: Links::default(), random: SplitMix(seed), names: Posix })
     }
 
     /// Keeps `file` open as long as the ring exists in the kernel; see `Config::pinned`.
@@ -65,7 +70,7 @@ impl Ring {
         let (queued, must_run) = (sq.len() as u32, sq.taskrun() || sq.cq_overflow());
         drop(sq);
         // The kernel posts completions and refills an overflowed queue only in an enter that asks for events.
-        let events = if want > 0 || must_run { EnterFlags::GETEVENTS } else { EnterFlags::empty() };
+        let events = if want > 0 || must_run { self.events } else { EnterFlags::empty() };
         let args = timeout.as_ref().map(|timeout| types::SubmitArgs::new().timespec(timeout));
         self.hand_over(queued, want, events, args.as_ref())
     }
@@ -377,6 +382,39 @@ mod tests {
         for _ in 0..40 {
             assert!(Ring::new(8, None).unwrap().entrance.registered.is_some());
         }
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore = "needs a ring")]
+    fn idle_rings_do_not_count_as_iowait() {
+        const RINGS: usize = 48;
+        if !Ring::new(8, None).unwrap().ring.params().is_feature_no_iowait() {
+            return;
+        }
+        let (reader, writer) = std::io::pipe().unwrap();
+        let (fd, submitted) = (reader.as_raw_fd(), std::sync::Barrier::new(RINGS + 1));
+        let wait_for_pipe = || {
+            let mut ring = Ring::new(8, None).unwrap();
+            let poll = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN as u32).build();
+            // SAFETY: a poll has no buffer, and the pipe outlives the ring.
+            unsafe { ring.ring.submission().push(&poll) }.unwrap();
+            submitted.wait();
+            ring.enter(1, None).unwrap();
+        };
+        // The kernel only tells how many threads of the whole machine are in iowait.
+        let blocked = || {
+            std::thread::sleep(Duration::from_millis(50));
+            let stat = std::fs::read_to_string("/proc/stat").unwrap();
+            stat.lines().find_map(|line| line.strip_prefix("procs_blocked ")?.parse::<usize>().ok()).unwrap()
+        };
+        std::thread::scope(|scope| {
+            (0..RINGS).for_each(|_| drop(scope.spawn(wait_for_pipe)));
+            submitted.wait();
+            let mut samples: Vec<_> = (0..9).map(|_| blocked()).collect();
+            drop(writer);
+            samples.sort_unstable();
+            assert!(samples[4] < RINGS, "{samples:?}");
+        });
     }
 
     #[test]
