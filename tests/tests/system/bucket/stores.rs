@@ -55,7 +55,7 @@ fn the_heartbeat_leaves_no_versions_in_minio() {
         (Cluster::prepare("minio-versions"), [&ca, &credentials].map(|path| path.to_str().unwrap()));
     let options = ["--bucket", "s3://ironpage", "--s3-endpoint", &endpoint, "--s3-ca", ca, "--s3-credentials", credentials];
     assert_says(&up(&cluster, &options), "the bucket has versioning");
-    let log = cluster.dir.join("logs/pageserver-1.log");
+    let log = cluster.nth("pageserver", 0).log;
     wait_until("the pageserver warns", PATIENCE, || fs::read_to_string(&log).unwrap().contains("the bucket has versioning"));
     cluster.must(&["down"]);
     let versions = request("prefix=heartbeats&versions=", &[]);
