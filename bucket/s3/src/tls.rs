@@ -14,6 +14,8 @@ use std::sync::Arc;
 /// Trusts only the certificates in `file`. Each full handshake reads it again, so they can be renewed without a restart.
 pub(crate) fn config(file: &Path) -> Result<ClientConfig, Error> {
     read(file)?;
+    // trust/src/credentials.rs says why this is ring.
+    #[allow(deprecated)]
     let provider = ring::default_provider();
     let verifier = Verifier { file: file.into(), algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions();
