@@ -73,7 +73,8 @@ fn a_wrong_checksum_at_the_source_stops_the_follower_and_drops_its_slot() {
     };
     assert!(said.contains("checksum verification failure") && said.contains("is dropped"), "{said}");
     assert_eq!(stock.sql("select count(*) from pg_replication_slots"), "0");
-    assert_eq!(stock.sql("select sum(checksum_failures) from pg_stat_database"), "1");
+    let log = std::fs::read_to_string(stock.dir.with_extension("log")).unwrap();
+    assert_eq!(log.matches("checksum verification failure during base backup").count(), 1, "{log}");
     write(intact[8190]);
     cluster.must(&follow);
     wait_state(cluster, tenant.name, "streaming");
