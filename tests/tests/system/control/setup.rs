@@ -34,18 +34,24 @@ fn up_refuses_flags_that_cannot_work_before_it_makes_anything() {
     }
 }
 
-/// For the only project of a platform.
+/// Looks at the default bucket, because a restore leaves layers there until they are read.
 fn billed_bytes_are_those_of_the_files(platform: &Platform, project: &str) {
     let entries = |dir: std::path::PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let branch =
         platform.cluster.status().branches.into_iter().find(|branch| branch.tenant == project.rsplit('/').next().unwrap());
-    let (id, tenants) = (branch.unwrap().id, platform.cluster.nth("pageserver", 0).data_dir);
-    let tenant = entries(tenants).find(|tenant| tenant.join(&id).exists()).unwrap();
+    let (id, tenants) = (branch.unwrap().id, platform.cluster.dir.join("bucket/tenants"));
+    let tenant = ironpage_tests::eventually("the branch is uploaded", super::MINUTE, || {
+        entries(tenants.clone()).find(|tenant| tenant.join(&id).exists())
+    });
     ironpage_tests::wait_until("the billed bytes are those of the files", super::MINUTE, || {
         let files = entries(tenant.clone()).flat_map(|timeline| entries(timeline.join("layers")));
         let on_disk: u64 = files.map(|file| file.metadata().map_or(0, |it| it.len())).sum();
         let usage = super::usage::usage(platform, project, "step=month&from=2020-01-01T00:00:00Z");
-        let billed: u64 = ["data_bytes", "history_bytes"].iter().map(|name| usage.last().unwrap()[name].as_u64().unwrap()).sum();
+        let stored = |month: &serde_json::Value| month["data_bytes"].as_u64().unwrap() + month["history_bytes"].as_u64().unwrap();
+        let last_months: std::collections::BTreeMap<_, _> =
+            usage.iter().map(|month| (month["branch"].as_str(), stored(month))).collect();
+        let billed: u64 = last_months.values().sum();
+        eprintln!("{billed} bytes are billed, and the files have {on_disk}");
         billed > 0 && billed == on_disk
     });
 }
