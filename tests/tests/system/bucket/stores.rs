@@ -9,6 +9,7 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -177,7 +178,9 @@ struct RealStore {
 
 impl RealStore {
     fn start(name: &str) -> RealStore {
-        let place = Cluster::prepare(name);
+        // Two tests may run the same kind of store.
+        static STARTED: AtomicU32 = AtomicU32::new(0);
+        let place = Cluster::prepare(&format!("{name}-{}", STARTED.fetch_add(1, Ordering::Relaxed)));
         let log = place.dir.with_extension("log");
         let output = fs::File::create(&log).unwrap();
         let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/stores.sh"));
