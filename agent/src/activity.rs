@@ -4,7 +4,7 @@ use crate::sql::Row;
 use std::time::Duration;
 
 /// Sessions in the state `disabled` have turned `track_activities` off, so they may be running anything. The slot `ironpage` is the
-/// extension's own. The application name is [`ironpage_agent_wire::OBSERVER`].
+/// extension's own. The application names are [`ironpage_agent_wire::OBSERVER`] and that of [`crate::vacuum`].
 pub const QUERY: &str = "select \
     count(*) filter (where state in ('active', 'fastpath function call')), \
     (extract(epoch from clock_timestamp() - max(state_change)) * 1000)::int8, \
@@ -12,14 +12,17 @@ pub const QUERY: &str = "select \
     count(*) filter (where state = 'disabled'), \
     (select count(*) from pg_subscription where subenabled), \
     (select count(*) from pg_replication_slots where slot_name <> 'ironpage'), \
-    (select count(*) from pg_prepared_xact()) \
+    (select count(*) from pg_prepared_xact()), \
+    (select count(*) from pg_stat_activity where backend_type = 'autovacuum worker' and query like 'autovacuum:%') \
     from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() \
-    and (usename, application_name) is distinct from (current_user, 'ironpage-metrics')";
+    and (usename = current_user and application_name in ('ironpage-metrics', 'ironpage vacuum')) is not true";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Activity {
     /// How long ago one of the present sessions last ran a query. `None` if there is no session.
     pub idle: Option<Duration>,
+    /// Autovacuum's workers that are at a table.
+    pub vacuum_workers: u32,
     open_transactions: u32,
     untracked_sessions: u32,
     subscriptions: u32,
@@ -30,12 +33,13 @@ pub struct Activity {
 impl Activity {
     /// Reads the answer to [`QUERY`].
     pub fn parse(rows: &[Row]) -> Option<Activity> {
-        let [active, idle_ms, open, untracked, subscriptions, slots, prepared] = &rows.first()?[..] else { return None };
+        let [active, idle_ms, open, untracked, subscriptions, slots, prepared, workers] = &rows.first()?[..] else { return None };
         let count = |text: &Option<String>| text.as_ref()?.parse::<u32>().ok();
         // A clock that was set back makes this negative.
         let idle_ms = idle_ms.as_ref().map(|text| text.parse::<u64>().unwrap_or(0));
         Some(Activity {
             idle: if count(active)? > 0 { Some(Duration::ZERO) } else { idle_ms.map(Duration::from_millis) },
+            vacuum_workers: count(workers)?,
             open_transactions: count(open)?,
             untracked_sessions: count(untracked)?,
             subscriptions: count(subscriptions)?,
@@ -69,23 +73,23 @@ impl Activity {
 mod tests {
     use super::*;
 
-    fn parse(row: [&str; 7]) -> Option<Activity> {
+    fn parse(row: [&str; 8]) -> Option<Activity> {
         Activity::parse(&[row.map(|text| (!text.is_empty()).then(|| text.to_string())).into()])
     }
 
     #[test]
     fn a_running_query_counts_as_use_however_long_ago_it_began() {
-        assert_eq!(parse(["1", "90000", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
-        assert_eq!(parse(["0", "90000", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::from_secs(90)));
-        assert_eq!(parse(["0", "-5", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
-        assert_eq!(parse(["0", "", "0", "0", "0", "0", "0"]), Some(Activity::default()));
-        assert_eq!(parse(["x", "", "0", "0", "0", "0", "0"]), None);
+        assert_eq!(parse(["1", "90000", "0", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
+        assert_eq!(parse(["0", "90000", "0", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::from_secs(90)));
+        assert_eq!(parse(["0", "-5", "0", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
+        assert_eq!(parse(["0", "", "0", "0", "0", "0", "0", "0"]), Some(Activity::default()));
+        assert_eq!(parse(["x", "", "0", "0", "0", "0", "0", "0"]), None);
     }
 
     #[test]
     fn an_open_transaction_holds_the_endpoint_but_does_not_outlast_a_restart() {
-        let open = parse(["0", "1", "2", "0", "0", "0", "0"]).unwrap();
+        let open = parse(["0", "1", "2", "0", "0", "0", "0", "0"]).unwrap();
         assert!(!open.has_lasting_work() && open.holds().concat().contains("2 open transactions;"));
-        assert!(parse(["0", "", "0", "0", "0", "1", "0"]).unwrap().has_lasting_work());
+        assert!(parse(["0", "", "0", "0", "0", "1", "0", "0"]).unwrap().has_lasting_work());
     }
 }

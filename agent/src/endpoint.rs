@@ -294,7 +294,8 @@ impl Endpoint {
     }
 }
 
-fn connect(specification: &Specification) -> io::Result<UnixStream> {
+/// Connects to the unix socket of a hosted endpoint.
+pub fn connect(specification: &Specification) -> io::Result<UnixStream> {
     let owner = specification.owner().map_err(io::Error::other)?.ids().map_or_else(sys::user, |(user, _)| user);
     let dir =
         specification.paths.socket_dir().ok_or_else(|| io::Error::other("the cluster's path is too long for a unix socket"))?;

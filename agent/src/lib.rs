@@ -21,6 +21,7 @@ mod scaling;
 mod server;
 pub mod settings;
 mod sql;
+mod vacuum;
 
 pub use pgbouncer::stop as stop_pgbouncer;
 pub use server::{Role, serve};

@@ -1,9 +1,10 @@
 //! The thread of an endpoint that is awake. It starts the supervisor, watches the load, and in the end leaves no process behind.
 
 use crate::activity::{self, Activity};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Life};
 use crate::groups::{Group, Usage};
 use crate::scaling::{Load, Scaler};
+use crate::vacuum::{Round, Vacuums};
 use crate::{pgbouncer, quota, sql};
 use ironpage_agent_wire::{Access, Range, Size, State};
 use ironpage_host::commands::{self, Stop};
@@ -37,6 +38,7 @@ pub struct Minder<'a> {
     looked: Instant,
     renewed: Instant,
     renewal_failure: Option<String>,
+    vacuums: Option<Round>,
 }
 
 struct Sizing {
@@ -63,6 +65,7 @@ impl Minder<'_> {
                 looked,
                 renewed,
                 renewal_failure: None,
+                vacuums: None,
             };
             let minded = minder.mind();
             endpoint.change(|life| life.state = State::Suspending);
@@ -100,7 +103,7 @@ impl Minder<'_> {
                     let message = state.map(|state| state.message).filter(|message| !message.is_empty());
                     self.endpoint.change(|life| (life.state, life.message) = (State::Starting, message));
                     self.renew_if_due();
-                    self.suspend_if_idle(Vec::new(), Vec::new());
+                    self.suspend_if_idle(Vec::new(), Vec::new(), Vacuums::Done);
                     if since.elapsed() < LOOK_EVERY { LOOK_EVERY_AT_START } else { LOOK_EVERY_WHILE_STUCK }
                 }
                 Some(Supervised { phase: Phase::Stopped | Phase::Stopping, .. }) => return Ok(()),
@@ -178,31 +181,54 @@ impl Minder<'_> {
         warnings.extend(self.scale().unwrap_or_else(|error| vec![format!("its size is not adjusted: {error}")]));
         let asked =
             self.endpoint.in_session(|session| Activity::parse(&session.query(activity::QUERY)?).ok_or_else(sql::strange));
-        let holds = match asked {
+        let (holds, workers) = match asked {
             Ok(activity) => {
                 activity.idle.into_iter().for_each(|idle| self.endpoint.life().note_use(idle));
                 let saved = self.endpoint.save(|record| {
                     record.stays_awake = activity.has_lasting_work() || record.definition.suspend_after_seconds.is_none();
                 });
                 warnings.extend(saved.err().map(|error| error.to_string()));
-                activity.holds()
+                (activity.holds(), activity.vacuum_workers)
             }
-            Err(error) => vec![format!("it is not suspended, because the agent cannot see its sessions: {error}")],
+            Err(error) => (vec![format!("it is not suspended, because the agent cannot see its sessions: {error}")], 0),
         };
-        self.suspend_if_idle(holds, warnings);
+        let vacuums = self.vacuum_if_idle(&holds, workers);
+        self.suspend_if_idle(holds, warnings, vacuums);
+    }
+
+    /// Begins the vacuums once nothing else keeps the endpoint awake, and gives them up when a client is back.
+    fn vacuum_if_idle(&mut self, holds: &[String], workers: u32) -> Vacuums {
+        let life = self.endpoint.life();
+        if life.record.access == Access::Closed || life.record.definition.at.is_some() {
+            return Vacuums::Done;
+        }
+        let (is_idle, last_used) = (is_due(&life) && holds.is_empty(), life.last_used);
+        drop(life);
+        let state = self.vacuums.as_ref().map_or(Vacuums::Pending, |round| round.state(last_used, workers, Instant::now()));
+        match (state, self.vacuums.as_ref().filter(|round| !round.has_ended())) {
+            (Vacuums::Pending, Some(round)) => round.give_up(self.endpoint),
+            (Vacuums::Pending, None) if is_idle => match Round::begin(self.specification.clone()) {
+                Ok(round) => self.vacuums = Some(round),
+                Err(error) => self.say(Level::Warn, &format!("cannot start a thread for its vacuums: {error}")),
+            },
+            (Vacuums::OutOfTime, _) if is_idle => {
+                self.say(Level::Warn, "its vacuums take too long, and end with its suspension; run VACUUM yourself");
+            }
+            _ => {}
+        }
+        state
     }
 
     /// `holds` keep it awake. They become warnings once it would otherwise be suspended.
-    fn suspend_if_idle(&self, holds: Vec<String>, mut warnings: Vec<String>) {
+    fn suspend_if_idle(&self, holds: Vec<String>, mut warnings: Vec<String>, vacuums: Vacuums) {
         let mut life = self.endpoint.life();
-        let after = life.record.definition.suspend_after_seconds.map(|seconds| Duration::from_secs(seconds.into()));
-        let (after, holds) =
-            if life.record.access == Access::Closed { (Some(quota::CLOSED_IDLE), Vec::new()) } else { (after, holds) };
-        let is_due = life.waiting == 0 && after.zip(life.last_used).is_some_and(|(after, used)| used.elapsed() >= after);
+        let holds = if life.record.access == Access::Closed { Vec::new() } else { holds };
+        let is_due = is_due(&life);
         let waits_for_storage = life.state == State::Starting && life.record.stays_awake;
         // From here on, new connections wait for the next start.
-        life.must_suspend |= is_due && holds.is_empty() && !waits_for_storage;
-        if is_due || after.is_some() && life.record.stays_awake {
+        life.must_suspend |=
+            is_due && holds.is_empty() && !waits_for_storage && matches!(vacuums, Vacuums::Done | Vacuums::OutOfTime);
+        if is_due || idle_limit(&life).is_some() && life.record.stays_awake {
             warnings.extend(holds);
         }
         let earlier = std::mem::replace(&mut life.warnings, warnings.clone());
@@ -279,4 +305,16 @@ impl Minder<'_> {
     fn say(&self, level: Level, message: &str) {
         log::write(level, &format!("endpoint {}: {message}", self.specification.name));
     }
+}
+
+/// How long the endpoint may run no query; for ever if `None`.
+fn idle_limit(life: &Life) -> Option<Duration> {
+    match life.record.access {
+        Access::Closed => Some(quota::CLOSED_IDLE),
+        _ => life.record.definition.suspend_after_seconds.map(|seconds| Duration::from_secs(seconds.into())),
+    }
+}
+
+fn is_due(life: &Life) -> bool {
+    life.waiting == 0 && idle_limit(life).zip(life.last_used).is_some_and(|(limit, used)| used.elapsed() >= limit)
 }

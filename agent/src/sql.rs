@@ -43,10 +43,14 @@ pub struct Session(UnixStream);
 
 impl Session {
     pub fn open(stream: UnixStream) -> io::Result<Session> {
+        Session::open_in(stream, ADMINISTRATION_DATABASE, "ironpage agent")
+    }
+
+    pub fn open_in(stream: UnixStream, database: &str, application: &str) -> io::Result<Session> {
         let parameters = [
             ("user", ADMINISTRATOR),
-            ("database", ADMINISTRATION_DATABASE),
-            ("application_name", "ironpage agent"),
+            ("database", database),
+            ("application_name", application),
             // Postgres does not convert names then, as in a client's login.
             ("client_encoding", "SQL_ASCII"),
             ("options", ADMINISTRATION_OPTIONS),
@@ -55,19 +59,23 @@ impl Session {
         ];
         let (mut session, mut message) = (Session(stream), BytesMut::new());
         frontend::startup_message(parameters, &mut message)?;
-        session.exchange(&message)?;
+        session.exchange(&message, Instant::now() + PATIENCE)?;
         Ok(session)
     }
 
     pub fn query(&mut self, sql: &str) -> io::Result<Vec<Row>> {
-        let mut message = BytesMut::new();
-        frontend::query(sql, &mut message)?;
-        self.exchange(&message)
+        self.query_until(sql, Instant::now() + PATIENCE)
     }
 
-    fn exchange(&mut self, message: &[u8]) -> io::Result<Vec<Row>> {
+    pub fn query_until(&mut self, sql: &str, deadline: Instant) -> io::Result<Vec<Row>> {
+        let mut message = BytesMut::new();
+        frontend::query(sql, &mut message)?;
+        self.exchange(&message, deadline)
+    }
+
+    fn exchange(&mut self, message: &[u8], deadline: Instant) -> io::Result<Vec<Row>> {
         self.0.write_all(message)?;
-        let (deadline, mut room, mut rows) = (Instant::now() + PATIENCE, ANSWER_BYTES_MAX, Vec::new());
+        let (mut room, mut rows) = (ANSWER_BYTES_MAX, Vec::new());
         loop {
             let mut head = [0; 5];
             self.read(&mut head, deadline)?;

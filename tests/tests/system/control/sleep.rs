@@ -44,6 +44,61 @@ fn queries_keep_an_endpoint_awake_and_idle_connections_do_not() {
 }
 
 #[test]
+fn tables_that_are_due_are_vacuumed_before_a_suspension() {
+    let platform = Platform::shared();
+    let project = sleepy(platform, "vacuumed");
+    let sql = |sql: &str| platform.sql(&project.uri, sql);
+    sql("create table \"Dé;ad\" as select generate_series(1, 500) i; delete from \"Dé;ad\"; \
+         create table filled as select generate_series(1, 2000) i; \
+         create table grown as select generate_series(1, 100) i; \
+         create table small as select 1 i; \
+         create table exempt with (autovacuum_enabled = off) as select generate_series(1, 2000) i; \
+         create table strict with (autovacuum_vacuum_threshold = 0) as select 1 i; delete from strict; \
+         create function fails(int) returns int immutable language plpgsql as \
+             'begin assert current_setting(''application_name'') = ''psql''; return $1; end'; \
+         create table broken(i int); create index on broken (fails(i)); insert into broken select generate_series(1, 100)");
+    wait_asleep(platform, &project);
+    let done = "select relname, vacuum_count + autovacuum_count, analyze_count + autoanalyze_count from pg_stat_user_tables";
+    let expected = "Dé;ad|1|1 broken|0|0 exempt|0|0 filled|1|1 grown|0|1 small|0|0 strict|1|0";
+    assert_eq!(sql(&format!("{done} order by 1")).replace('\n', " "), expected);
+    platform.suspend(&project);
+}
+
+#[test]
+fn a_suspension_waits_for_running_vacuums_and_a_client_does_not() {
+    if !super::is_root() {
+        return;
+    }
+    let platform = Platform::shared();
+    let project = sleepy(platform, "slow vacuum");
+    let sql = |sql: &str| platform.sql(&project.uri, sql);
+    // An ANALYZE evaluates the index's expression. Its first row takes six seconds in autovacuum, and an hour in the agent's session.
+    sql("create function slow(int) returns int immutable language plpgsql as $$ begin \
+             if $1 = 1 and current_setting('application_name') <> 'psql' then \
+                 raise warning 'analyzing in [%]', current_setting('application_name'); \
+                 perform pg_sleep(case current_setting('application_name') when '' then 6 else 3600 end); \
+             end if; return $1; end $$; \
+         create table t(i int); create index on t (slow(i)); insert into t select generate_series(1, 100)");
+    let log = platform.cluster.process("postgres", &project.endpoint).log;
+    let wait_analyzing = |application: &str| {
+        wait_until("an ANALYZE runs", MINUTE, || {
+            std::fs::read_to_string(&log).unwrap().contains(&format!("analyzing in [{application}]"))
+        });
+    };
+    wait_analyzing("ironpage vacuum");
+    sql("set lock_timeout = '30s'; alter table t add j int");
+
+    let mut awake = platform.session(&project.uri);
+    awake.send("alter system set autovacuum_naptime = 1; select pg_reload_conf(); begin; select 1");
+    assert!(matches!(awake.answer(MINUTE), Outcome::Success(_)));
+    wait_analyzing("");
+    drop(awake);
+    wait_asleep(platform, &project);
+    assert_eq!(sql("select analyze_count, autoanalyze_count from pg_stat_user_tables"), "0|1");
+    platform.suspend(&project);
+}
+
+#[test]
 fn login_triggers_and_transaction_timeouts_do_not_reach_the_control_planes_sessions() {
     if !super::is_root() || ironpage_tests::postgres::major() < 17 {
         return;
