@@ -2,9 +2,9 @@
 
 use super::client::unless;
 use super::connect::{Account, connection};
-use super::env_file;
 use super::link::{Link, Named};
 use super::target::{Scope, Target};
+use super::{env_file, env_variables};
 use crate::error::{AtPath, Result};
 use crate::{output, progress};
 use ironpage_control_api::{Branch, BranchCreated, Code, NewBranch};
@@ -63,9 +63,20 @@ fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) ->
     };
     let connection = connection(scope, branch, &account, None)?;
     connection.warn_without_password();
-    let variables = [("DATABASE_URL", connection.api.uri.as_str()), ("DATABASE_URL_POOLED", &connection.api.pooled_uri)];
+    let present = env_file::read(&dir.join(".env"))?;
+    let variables = env_variables::wanted(&connection, &present);
+    let names: Vec<_> = variables.iter().map(|(name, _)| *name).collect();
     // The link comes last, so that it never names a branch that `.env` does not have.
     let written = env_file::set(&dir.join(".env"), &variables)?;
+    let others = present.into_iter().filter(|(name, _)| !names.contains(&name.as_str())).collect();
+    // Many frameworks prefer this file to `.env`.
+    let local = dir.join(".env.local");
+    for (file, variables) in [(&written, others), (&local, env_file::read(&local).unwrap_or_default())] {
+        let stale = env_variables::leading_elsewhere(&variables, &connection.api.endpoint_id).join(", ");
+        if !stale.is_empty() {
+            progress::line(&format!("warning: not changed in {}, and may lead to another database: {stale}", file.display()));
+        }
+    }
     let named = |id: &str, name: &str| Named { id: id.into(), name: name.into() };
     let (project, Account { role, database }) = (named(&scope.project.id, &scope.project.name), account);
     Link { dir, home: scope.target.home.clone(), project, branch: named(&branch.id, &branch.name), role, database }.save()?;
@@ -75,7 +86,8 @@ fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) ->
             written.display()
         ));
     }
-    output::line(&format!("on {}: DATABASE_URL and DATABASE_URL_POOLED are in {}", scope.in_words(branch), written.display()))
+    let (last, first) = names.split_last().expect("two variables are always set");
+    output::line(&format!("on {}: {} and {last} are in {}", scope.in_words(branch), first.join(", "), written.display()))
 }
 
 fn here() -> Result<PathBuf> {

@@ -36,7 +36,7 @@ pub struct Choice {
 pub struct Connection {
     pub api: api::Connection,
     /// The file with the proxy's authority, if that is a private one.
-    authority: Option<PathBuf>,
+    pub authority: Option<PathBuf>,
 }
 
 impl Connection {

@@ -1,4 +1,4 @@
-//! Sets variables in a `.env` file, and leaves every other byte as it is.
+//! Reads and sets variables in a `.env` file, and leaves every other byte as it is.
 
 use crate::error::{AtPath, Error, Result};
 use crate::files;
@@ -13,21 +13,39 @@ const BYTES_MAX: u64 = 1 << 20;
 const LINKS_MAX: usize = 40;
 const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
 
-/// Replaces the file at once, with its owner and mode. Returns the file that was written: the target, if `path` is a link.
-///
-/// The values stand in single quotes, so they must have no quote, backslash, dollar sign or line break.
-pub fn set(path: &Path, variables: &[(&str, &str)]) -> Result<PathBuf> {
-    let path = target_of(path)?;
+/// The names and values of a file's assignments, without the quotes around values. Empty if there is no such file.
+pub fn read(path: &Path) -> Result<Vec<(String, String)>> {
+    let text = load(path)?.1;
+    let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let value = |rest: Range<usize>| lossy(&text[rest]).trim_start()[1..].trim().trim_matches(['\'', '"', '`']).to_string();
+    Ok(assignments(&text).into_iter().map(|(name, rest)| (lossy(name), value(rest))).collect())
+}
+
+/// Values stand in single quotes, in which readers disagree about these characters.
+pub fn can_hold(value: &str) -> bool {
+    !value.contains(['\'', '\\', '$', '\n', '\r'])
+}
+
+fn load(path: &Path) -> Result<(Option<fs::Metadata>, Vec<u8>)> {
     let refuse = |why: &str| Error::Refused(format!("{} {why}, so it is not changed: use `ironpage connstr`", path.display()));
-    let (old, text) = match fs::metadata(&path) {
+    let (old, text) = match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => (None, Vec::new()),
         Ok(old) if !old.is_file() => return Err(refuse("is not a regular file")),
         Ok(old) if old.len() > BYTES_MAX => return Err(refuse("is larger than 1 MiB")),
-        old => (Some(old.at("read", &path)?), fs::read(&path).at("read", &path)?),
+        old => (Some(old.at("read", path)?), fs::read(path).at("read", path)?),
     };
     if text.contains(&0) {
         return Err(refuse("is binary or in UTF-16"));
     }
+    Ok((old, text))
+}
+
+/// Replaces the file at once, with its owner and mode. Returns the file that was written: the target, if `path` is a link.
+///
+/// Each value must pass [`can_hold`].
+pub fn set(path: &Path, variables: &[(&str, String)]) -> Result<PathBuf> {
+    let path = target_of(path)?;
+    let (old, text) = load(&path)?;
     let text = variables.iter().fold(text, |text, (name, value)| with_variable(&text, name, value));
     let mut temporary = path.clone().into_os_string();
     temporary.push(format!(".{}.tmp", std::process::id()));
@@ -61,20 +79,13 @@ fn target_of(path: &Path) -> Result<PathBuf> {
 
 /// Changes every assignment of the variable, because readers disagree on which one counts. If there is none, appends one.
 fn with_variable(text: &[u8], name: &str, value: &str) -> Vec<u8> {
-    assert!(!value.contains(['\'', '\\', '$', '\n', '\r']), "the value cannot stand in single quotes");
+    assert!(can_hold(value), "the value cannot stand in single quotes");
     let assigned = format!("='{value}'");
     let (mut new, mut copied) = (Vec::new(), 0);
-    let mut at = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
-    let is_empty = at == text.len();
-    while at < text.len() {
-        if let Some((key, rest)) = assignment(text, at) {
-            at = rest.end;
-            if key == name.as_bytes() {
-                new.extend([&text[copied..rest.start], assigned.as_bytes()].concat());
-                copied = rest.end;
-            }
-        }
-        at = skip(text, at, |byte| byte != b'\n') + 1;
+    let is_empty = text.is_empty() || text == BYTE_ORDER_MARK;
+    for (_, rest) in assignments(text).into_iter().filter(|(key, _)| *key == name.as_bytes()) {
+        new.extend([&text[copied..rest.start], assigned.as_bytes()].concat());
+        copied = rest.end;
     }
     new.extend(&text[copied..]);
     if copied == 0 {
@@ -83,6 +94,18 @@ fn with_variable(text: &[u8], name: &str, value: &str) -> Vec<u8> {
         new.extend(format!("{before}{name}{assigned}{ending}").as_bytes());
     }
     new
+}
+
+fn assignments(text: &[u8]) -> Vec<(&[u8], Range<usize>)> {
+    let (mut found, mut at) = (Vec::new(), if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 });
+    while at < text.len() {
+        if let Some((key, rest)) = assignment(text, at) {
+            at = rest.end;
+            found.push((key, rest));
+        }
+        at = skip(text, at, |byte| byte != b'\n') + 1;
+    }
+    found
 }
 
 /// Reads `[export] NAME=VALUE` at the start of a line. Returns the name, and the range from its end to the end of the value.

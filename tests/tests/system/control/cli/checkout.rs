@@ -68,6 +68,31 @@ fn a_checkout_changes_only_its_two_variables_in_dot_env() {
 }
 
 #[test]
+fn other_variables_for_the_database_follow_a_checkout_or_are_named() {
+    let platform = Platform::shared();
+    let user = User::logged_in("variables", platform);
+    platform.project("cli-variables");
+    let kept = "POSTGRES_URL=${DATABASE_URL}\nREPORTS=jdbc:postgresql://old/r\nDB_HOST=old\nCACHE=redis://old\n";
+    let old =
+        "DIRECT_URL=\"postgres://old/a\"\nDATABASE_URL_UNPOOLED=postgresql://old/a\nPGHOST=old\nPGOPTIONS='-c work_mem=5MB'\n";
+    fs::write(user.cwd.join(".env"), format!("{old}{kept}")).unwrap();
+    fs::write(user.cwd.join(".env.local"), "DATABASE_URL=postgres://old/a\n").unwrap();
+    for (verb, branch) in [(&["link", "cli-variables"][..], "main"), (&["checkout", "-b", "next"], "next")] {
+        let ran = user.run(verb);
+        let named: Vec<_> = ran.err.lines().filter_map(|line| Some(line.split_once("another database: ")?.1)).collect();
+        assert_eq!(named, ["DB_HOST, REPORTS", "DATABASE_URL"], "{}", ran.err);
+        assert!(ran.success().contains("DIRECT_URL, DATABASE_URL_UNPOOLED, PGHOST"));
+        let env = fs::read_to_string(user.cwd.join(".env")).unwrap();
+        assert!(env.contains(kept) && !env.replace(kept, "").contains("//old"), "{env}");
+        user.sql(&[], &format!("create or replace view here as select '{branch}'::text"));
+        let script = r#"set -a; . ./.env; for url in "$DIRECT_URL" "$DATABASE_URL_UNPOOLED" ""; do psql -XAtw -d "$url" -c 'table here'; done
+            psql -XAtw -c 'show work_mem'"#;
+        assert_eq!(user.shell(script).success(), [branch, branch, branch, "5MB"].join("\n"));
+    }
+    platform.must("DELETE", "/v1/projects/cli-variables", &serde_json::Value::Null);
+}
+
+#[test]
 #[ignore = "installs clients from PyPI and npm"]
 fn node_postgres_trusts_a_private_authority_through_dot_env_alone() {
     let platform = Platform::shared();
