@@ -4,7 +4,7 @@
 //!
 //! One process keeps a cluster: `ironpage up` while it stays in the foreground, or a process that `ironpage up --detach` leaves
 //! behind. `run/keeper.json` names this process, and means that the cluster should run. `ironpage down` removes the file before
-//! it stops anything, so that nothing is restarted. The keeper and `down` both work under the cluster's lock.
+//! it stops anything, so that nothing is restarted. The keeper and `down` both work under the cluster's locks.
 
 use crate::cluster::{Cluster, Endpoint};
 use crate::control::Service;
@@ -98,7 +98,10 @@ pub fn keep(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
         }
         // The command that started this process writes `keeper.json`, and holds the lock until then. So read that file under the
         // lock, and also the settings, which the keeper may write.
-        let Some(_lock) = Cluster::try_lock(dir)? else { continue };
+        let Some(_lock) = Cluster::try_lock(dir)? else {
+            keeper.look_beside_command(dir, &programs);
+            continue;
+        };
         let Ok(mut cluster) = Cluster::open(dir) else { return Ok(()) };
         if running(&cluster)? != own {
             return Ok(());
@@ -147,10 +150,7 @@ impl Keeper {
     /// lock.
     pub fn look(&mut self, cluster: &mut Cluster, programs: &Programs) {
         let has_units = cluster.has_units();
-        let is_ours = |daemon: &&Daemon| !has_units && !daemon.is_elsewhere();
-        for daemon in daemons::all(cluster).iter().filter(is_ours).filter(|daemon| matches!(daemon.process(), Ok(None))) {
-            self.restart_daemon(cluster, daemon, programs);
-        }
+        self.restart_daemons(cluster, programs);
         let failure = finish::look(cluster, programs).err();
         self.complain("the change of the safekeepers", failure.map(|error| format!("cannot be completed: {error}")));
         let cluster = &*cluster;
@@ -165,13 +165,40 @@ impl Keeper {
             let name = format!("endpoint {}", endpoint.name);
             self.restart(&name, &cluster.paths(endpoint).log, || endpoint::resume(cluster, endpoint, programs));
         }
-        for service in Service::all(cluster).into_iter().filter(|it| !has_units && matches!(it.process(cluster), Ok(None))) {
-            self.restart(service.name(), &service.log(cluster), || Ok(service.spawn(cluster, programs)?.pid));
-        }
+        self.restart_services(cluster, programs);
         // Daemons and the supervisors of endpoints keep their own logs short.
         for log in follow::all(cluster).into_iter().map(|follower| follower.log).chain([log_file(cluster)]) {
             // Fails if there is no log yet. On a full disk, the log stays as it is.
             let _ = log::keep_short(&log);
+        }
+    }
+
+    /// Restarts daemons and services while a command holds the cluster's lock, unless that command starts or stops them itself.
+    pub fn look_beside_command(&mut self, dir: &Path, programs: &Programs) {
+        // The first start of a daemon in the cluster of an earlier release writes `cluster.json`, which needs the cluster's lock.
+        if let Some(_lock) = Cluster::try_lock_restarts(dir)
+            && let Ok(mut cluster) = Cluster::open(dir)
+            && Keeper::is_ours(&cluster)
+            && !cluster.is_of_earlier_release()
+        {
+            self.restart_daemons(&mut cluster, programs);
+            self.restart_services(&cluster, programs);
+        }
+    }
+
+    fn restart_daemons(&mut self, cluster: &mut Cluster, programs: &Programs) {
+        let has_units = cluster.has_units();
+        let is_ours = |daemon: &&Daemon| !has_units && !daemon.is_elsewhere();
+        for daemon in daemons::all(cluster).iter().filter(is_ours).filter(|daemon| matches!(daemon.process(), Ok(None))) {
+            self.restart_daemon(cluster, daemon, programs);
+        }
+    }
+
+    fn restart_services(&mut self, cluster: &Cluster, programs: &Programs) {
+        for service in
+            Service::all(cluster).into_iter().filter(|it| !cluster.has_units() && matches!(it.process(cluster), Ok(None)))
+        {
+            self.restart(service.name(), &service.log(cluster), || Ok(service.spawn(cluster, programs)?.pid));
         }
     }
 

@@ -127,7 +127,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Verb::Keep { postgres_bindir } => keeper::keep(dir, postgres_bindir.as_deref())?,
         Verb::Down => {
-            let (cluster, _lock) = Cluster::locked(dir)?;
+            let (cluster, _lock) = Cluster::locked_with_daemons(dir)?;
             down::down(&cluster)?;
         }
         Verb::Destroy { yes } => {
@@ -135,7 +135,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             if !yes {
                 destroy::confirm(&Cluster::open(dir)?)?;
             }
-            let (cluster, _lock) = Cluster::locked(dir)?;
+            let (cluster, _lock) = Cluster::locked_with_daemons(dir)?;
             destroy::destroy(&cluster)?;
         }
         Verb::Status { check, json } => {

@@ -515,6 +515,8 @@ fn stay(cluster: &Cluster, programs: &Programs, mut keeper: Option<Keeper>, sign
             && Keeper::is_ours(&locked)
         {
             keeper.look(&mut locked, programs);
+        } else if let Some(keeper) = &mut keeper {
+            keeper.look_beside_command(&now.dir, programs);
         }
         let down_now = down::not_running(&now)?;
         if down::first_running(&now)?.is_none() {

@@ -71,7 +71,7 @@ pub fn check_running(cluster: &Cluster) -> Result<Moves> {
 impl Change {
     pub fn begin(dir: &Path) -> Result<Change> {
         let programs = Programs::find()?;
-        let (mut cluster, lock) = Cluster::locked(dir)?;
+        let (mut cluster, lock) = Cluster::locked_with_daemons(dir)?;
         let moves = check_running(&cluster)?;
         // An earlier command may have been killed.
         finish::finish(&mut cluster, Some(&moves), &programs)?;

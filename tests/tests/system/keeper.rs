@@ -60,3 +60,27 @@ fn a_detached_cluster_starts_again_what_dies() {
     cluster.must_fail(1, &["status", "--check"]);
     assert!(cluster.must_fail(1, &["endpoint", "start", "main"]).contains("run `ironpage up` first"));
 }
+
+#[test]
+fn daemons_are_started_again_while_a_command_holds_the_clusters_lock() {
+    let cluster = Cluster::prepare("keeper-beside");
+    cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
+    cluster.sql("create table t as select 1 i");
+    let moment = cluster.sql("select pg_current_wal_lsn()");
+    cluster.sql("insert into t values (2)");
+
+    // The restore cannot get past the stop of this Postgres.
+    let postgres = cluster.process("postgres", "main").pid.unwrap();
+    let daemons = [cluster.process("pageserver", "pageserver-1"), cluster.process("safekeeper", "safekeeper-2")];
+    signal(postgres, libc::SIGSTOP);
+    let mut restore = cluster.command(&["branch", "restore", "main", "--at", &moment]).spawn().unwrap();
+    eventually("the restore stops the endpoint", MINUTE, || {
+        std::fs::read_to_string(cluster.dir.join("run/endpoint-main.json")).unwrap().contains("stopping").then_some(())
+    });
+    daemons.iter().for_each(kill);
+    daemons.iter().for_each(|old| wait_for_successor(&cluster, old));
+    assert_eq!(restore.try_wait().unwrap(), None);
+    signal(postgres, libc::SIGCONT);
+    assert!(restore.wait().unwrap().success());
+    assert_eq!(cluster.sql("table t"), "1");
+}
