@@ -105,7 +105,8 @@ fn parse_cores(text: &str) -> Result<Value, String> {
 }
 
 fn parse_mib(text: &str) -> Result<Value, String> {
-    parse(text).ok_or_else(|| format!("write a number of MiB from 0 to {}, without a unit, or 'auto'", u32::MAX))
+    let sized = || crate::size::parse_mib(text).ok().map(|mib| Value(Some(mib)));
+    parse(text).or_else(sized).ok_or_else(|| format!("write a number of MiB from 0 to {}, a size like 2GB, or 'auto'", u32::MAX))
 }
 
 fn parse(text: &str) -> Option<Value> {

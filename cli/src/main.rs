@@ -40,6 +40,7 @@ mod restart;
 mod restore;
 mod s3;
 mod safekeeper;
+mod size;
 mod source;
 mod status;
 mod system_catalog;

@@ -26,11 +26,14 @@ pub fn parse_time(text: &str) -> Result<i64, String> {
 
 fn parse_time_in(text: &str, zone: &TimeZone) -> Result<i64, String> {
     let text = text.trim();
+    if text.eq_ignore_ascii_case("now") {
+        return Ok(now());
+    }
     // A time with an offset or Z does not depend on the zone.
-    if let Ok(timestamp) = text.parse::<Timestamp>() {
+    if let Ok(timestamp) = with_offset_attached(text).parse::<Timestamp>() {
         return Ok(microseconds(timestamp));
     }
-    if text.ends_with("ago") {
+    if text.to_ascii_lowercase().ends_with("ago") {
         return parse_ago(text).map(|before| now().saturating_sub(before));
     }
     if text.contains('[') {
@@ -44,10 +47,31 @@ fn parse_time_in(text: &str, zone: &TimeZone) -> Result<i64, String> {
     ambiguous.compatible().map(microseconds).map_err(|error| format!("'{text}' is not a time: {error}"))
 }
 
+/// Rewrites a zone after a space, as the console (`UTC`) and git (`+0100`) print it. Other names of zones are ambiguous.
+fn with_offset_attached(text: &str) -> String {
+    match text.rsplit_once(' ') {
+        Some((time, zone)) if ["UTC", "GMT", "Z"].iter().any(|name| name.eq_ignore_ascii_case(zone)) => {
+            format!("{}Z", time.trim_end())
+        }
+        Some((time, offset)) if offset.starts_with(['+', '-']) => format!("{}{offset}", time.trim_end()),
+        _ => text.into(),
+    }
+}
+
+/// The one grammar of spans: `7d`, `7D`, `1 day, 2 hours`, `PT90M`.
+fn parse_span(text: &str) -> Result<Span, String> {
+    let text = text.trim();
+    // A user who means months by `6M` would lose a branch, or nearly all history.
+    if !text.starts_with(['P', 'p']) && text.split(|it: char| !it.is_ascii_alphabetic()).any(|unit| unit == "M") {
+        return Err("M could mean minutes or months, so write m for minutes".into());
+    }
+    text.to_ascii_lowercase().parse().map_err(|error: jiff::Error| error.to_string())
+}
+
 /// `5 minutes ago`, `1 day 2 hours ago`, in microseconds; a day has 24 hours.
 fn parse_ago(text: &str) -> Result<i64, String> {
     let not = |why: &str| format!("'{text}' is not a time: {why}");
-    let span: Span = text.parse().map_err(|error: jiff::Error| not(&error.to_string()))?;
+    let span = parse_span(text).map_err(|why| not(&why))?;
     match span.total((Unit::Microsecond, SpanRelativeTo::days_are_24_hours())) {
         Ok(before) => Ok(-before as i64),
         // Months and years differ in length.
@@ -63,7 +87,7 @@ fn microseconds(timestamp: Timestamp) -> i64 {
 /// A time to live in seconds: `7d`, `12h`, `30m`, `1d 12h`; a day has 24 hours.
 pub fn parse_ttl(text: &str) -> Result<u64, String> {
     let way_out = "a time to live is like 7d, 12h or 30m, a second at least";
-    let span: Span = text.trim().parse().map_err(|error| format!("{error}: {way_out}"))?;
+    let span = parse_span(text).map_err(|error| format!("{error}: {way_out}"))?;
     match span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())) {
         Ok(seconds) if (1.0..=1e11).contains(&seconds) => Ok(seconds as u64),
         Ok(_) => Err(way_out.into()),
@@ -76,9 +100,7 @@ pub fn parse_window(text: &str) -> Result<u32, String> {
     if text.trim() == "0" {
         return Ok(0);
     }
-    // Jiff would read `6M` as minutes. A user who means months would lose nearly all history.
-    let span = text.trim().parse::<Span>().ok().filter(|_| !text.contains('M'));
-    match span.and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
+    match parse_span(text).ok().and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
         Some(seconds) if seconds > f64::from(u32::MAX) => Err(format!("the longest window is {}d", u32::MAX / 86_400)),
         Some(seconds) if seconds >= 0.0 && seconds.fract() == 0.0 => Ok(seconds as u32),
         _ => Err("give weeks, days, hours, minutes or whole seconds, like 2w, 7d, 12h, 1m or 30s, or 0 for no history".into()),
@@ -143,6 +165,10 @@ mod tests {
             "2026-11-22 14:00:00+00",
             "2026-11-22 15:00:00+01",
             "2026-11-22 10:30:00-03:30",
+            "2026-11-22 14:00:00 UTC",
+            "2026-11-22 14:00 gmt",
+            "2026-11-22 15:00:00 +0100",
+            "2026-11-22 10:30:00 -03:30",
             "2026-11-22 15:00:00",
             "2026-11-22T15:00:00",
             " 2026-11-22 15:00:00.000000 ",
@@ -180,7 +206,7 @@ mod tests {
     fn a_moment_is_an_lsn_or_a_time() {
         assert_eq!(parse_at("0/1500028"), Ok(At::Lsn(ironpage_layout::Lsn(0x150_0028))));
         assert_eq!(parse_at("2026-11-22T14:00:00Z"), Ok(At::TimestampUs(1_795_356_000_000_000)));
-        for bad in ["0/", "0/15000280000", "now", "-5"] {
+        for bad in ["0/", "0/15000280000", "2026-11-22 14:00:00 CST", "2026-11-22 14:00:00+01 UTC", "-5"] {
             assert!(parse_at(bad).unwrap_err().contains("0/1500028"), "{bad}");
         }
     }
@@ -195,6 +221,8 @@ mod tests {
             ("1 day ago", 86_400),
             ("2h 30m ago", 9000),
             (" 90s ago ", 90),
+            ("7D AGO", 604_800),
+            ("now", 0),
             ("1 week ago", 604_800),
         ] {
             let before = now();
@@ -207,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn times_to_live_are_spans() {
+    fn times_to_live_and_windows_have_one_grammar() {
         for (text, seconds) in [
             ("7d", 604_800),
             ("12h", 43_200),
@@ -216,10 +244,15 @@ mod tests {
             ("1d 12h", 129_600),
             ("45s", 45),
             ("2w", 1_209_600),
+            ("7D", 604_800),
+            ("1 Day, 12 Hours", 129_600),
+            ("30 MIN", 1800),
+            ("PT30M", 1800),
         ] {
+            assert_eq!(parse_window(text).map(u64::from), Ok(seconds), "{text}");
             assert_eq!(parse_ttl(text), Ok(seconds), "{text}");
         }
-        for bad in ["", "7", "d", "-1d", "0s", "soon", "1mo", "1y"] {
+        for bad in ["", "7", "d", "-1d", "0s", "soon", "1mo", "6M", "1y"] {
             assert!(parse_ttl(bad).is_err(), "{bad}");
         }
     }

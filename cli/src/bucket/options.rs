@@ -50,7 +50,7 @@ pub struct Limits {
     #[arg(long = "bucket-grace", value_name = "DURATION", value_parser = parse_grace)]
     pub grace_seconds: Option<u32>,
     /// Total size of layer files, like 500GiB, above which the least recently used ones stay only in the bucket; remembered
-    #[arg(long = "max-layer-size", value_name = "SIZE", value_parser = parse_mib)]
+    #[arg(long = "max-layer-size", value_name = "SIZE", value_parser = crate::size::parse_mib)]
     pub max_layer_mib: Option<u32>,
 }
 
@@ -95,31 +95,4 @@ fn resolve(dir: &Path) -> Result<String> {
 
 fn parse_grace(text: &str) -> std::result::Result<u32, &'static str> {
     moment::parse_window(text).map_err(|_| "give hours, minutes or whole seconds, like 1h, 6m or 30s, or 0")
-}
-
-fn parse_mib(text: &str) -> std::result::Result<u32, &'static str> {
-    let text = text.trim().to_uppercase();
-    let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
-    let factor = match unit.trim() {
-        "" if number == "0" => Some(1),
-        "M" | "MB" | "MIB" => Some(1),
-        "G" | "GB" | "GIB" => Some(1 << 10),
-        "T" | "TB" | "TIB" => Some(1 << 20),
-        _ => None,
-    };
-    let mib = factor.and_then(|factor| number.parse::<u32>().ok()?.checked_mul(factor));
-    mib.ok_or("give a whole number with a unit, like 512MiB, 100GiB or 2TiB, below 4096TiB")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_need_a_unit() {
-        assert_eq!(["0", "5M", "2 GiB", "1tb"].map(parse_mib), [0, 5, 2048, 1 << 20].map(Ok));
-        for bad in ["", "5", "G", "-1G", "1.5G", "5KiB", "4096T", "5ä"] {
-            assert!(parse_mib(bad).is_err(), "{bad}");
-        }
-    }
 }

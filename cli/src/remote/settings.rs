@@ -65,7 +65,8 @@ impl Settings {
             min_memory_mib: self.min_memory,
             max_memory_mib: self.max_memory,
             suspend_seconds: self.suspend_after,
-            allowed_ips: (self.allow_all || !self.allow.is_empty()).then(|| self.allow.clone()),
+            allowed_ips: (self.allow_all || !self.allow.is_empty())
+                .then(|| self.allow.iter().map(|network| network.trim().into()).collect()),
             max_connections: self.max_connections,
             pool_mode: self.pool_mode,
             pool_size: self.pool_size,
@@ -103,14 +104,7 @@ fn parse_cpu(text: &str) -> Result<f64, &'static str> {
 }
 
 fn parse_mib(text: &str) -> Result<u32, &'static str> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let factor = match unit.trim().to_ascii_lowercase().as_str() {
-        "m" | "mb" | "mib" => Some(1.0),
-        "g" | "gb" | "gib" => Some(1024.0),
-        _ => None,
-    };
-    let mib = number.parse::<f64>().ok().zip(factor).map(|(number, factor)| number * factor);
-    mib.filter(|mib| (1.0..=f64::from(u32::MAX)).contains(mib)).map(|mib| mib as u32).ok_or("give a size like 512M or 1.5G")
+    Some(crate::size::parse_mib(text)?).filter(|mib| *mib > 0).ok_or("give a size like 512M or 1.5G")
 }
 
 fn parse_suspend(text: &str) -> Result<u32, &'static str> {

@@ -109,7 +109,7 @@ fn bad_values_are_refused_before_anything_is_made() {
     for (flag, values, advice) in [
         ("--cores", &bad_counts[..], "a number from 1 to 256, or 'auto'"),
         ("--safekeeper-cores", &bad_counts, "a number from 1 to 256, or 'auto'"),
-        ("--mib-per-core", &["-1", "1GB", "4294967296"], "without a unit, or 'auto'"),
+        ("--mib-per-core", &["-1", "1kB", "4294967296"], "a size like 2GB, or 'auto'"),
     ] {
         for value in values {
             let said = cluster.must_fail(2, &["up", "--detach", "--port-base", &cluster.port_base.to_string(), flag, value]);

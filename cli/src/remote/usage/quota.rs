@@ -70,11 +70,7 @@ fn parse_count(text: &str) -> std::result::Result<Limit, String> {
 }
 
 fn parse_bytes(text: &str) -> std::result::Result<Limit, String> {
-    parse_limit(text, "a whole number with B, KiB, MiB, GiB or TiB, like 50GiB", || {
-        let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
-        let power = ["B", "KiB", "MiB", "GiB", "TiB"].iter().position(|name| name.eq_ignore_ascii_case(unit.trim()))?;
-        number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
-    })
+    parse_limit(text, "a size with a unit, like 500MB or 50GB", || crate::size::parse_bytes(text).ok())
 }
 
 fn parse_grace(text: &str) -> std::result::Result<u32, String> {
@@ -121,9 +117,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_size_needs_a_unit_that_leaves_no_doubt() {
-        assert_eq!(["50GiB", "7 b", "none"].map(|text| parse_bytes(text).unwrap().0), [Some(50 << 30), Some(7), None]);
-        for text in ["50", "50GB", "1.5GiB", "GiB", "-1B", "99999999TiB", ""] {
+    fn a_size_needs_a_unit() {
+        assert_eq!(["50GB", "7 b", "none"].map(|text| parse_bytes(text).unwrap().0), [Some(50 << 30), Some(7), None]);
+        for text in ["50", "GiB", "-1B", "99999999TiB", ""] {
             assert!(parse_bytes(text).is_err(), "{text}");
         }
     }

@@ -112,3 +112,25 @@ fn projects_endpoints_roles_and_databases_are_managed_at_a_server() {
     user.must(&["project", "set", "--unprotect"]);
     user.must(&["project", "delete", ODD, "--recursive"]);
 }
+
+#[test]
+fn sizes_times_and_lists_are_read_as_people_write_them() {
+    let platform = Platform::shared();
+    let user = User::logged_in("grammar", platform);
+    let project = platform.project("cli-grammar");
+    let must = |arguments: &[&str]| user.must(&[arguments, &["--project", "cli-grammar"]].concat());
+    platform.sql(&project.uri, "create table t as select 1");
+    let then = platform.sql(&project.uri, "select (clock_timestamp() at time zone 'UTC') || ' UTC'");
+    platform.sql(&project.uri, "insert into t values (2)");
+    for (name, at, rows) in [("then", then.as_str(), "1"), ("present", "now", "2")] {
+        must(&["branch", "create", name, "--at", at, "--ttl", "7D"]);
+        assert_eq!(platform.sql(&must(&["connstr", name]), "select count(*) from t"), rows);
+    }
+    assert!(must(&["quota", "set", "--stored", "50GB"]).contains("50.0 GiB"));
+    must(&["endpoint", "set", "main", "--allow", "10.0.0.0/8, 127.0.0.0/8"]);
+    assert_eq!(
+        platform.get(&project.endpoint_path())["settings"]["allowed_ips"],
+        serde_json::json!(["10.0.0.0/8", "127.0.0.0/8"])
+    );
+    platform.must("DELETE", &project.path, &serde_json::Value::Null);
+}
