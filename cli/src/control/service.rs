@@ -17,6 +17,8 @@ const READY_PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 /// A service has nothing to save, so it is killed after this.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
+/// The control plane may need these to reach its provider of OpenID Connect.
+const PROXY_VARIABLES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Service {
@@ -101,7 +103,9 @@ impl Service {
             }
             command = Command::new(program);
             // Our environment may have the keys of the bucket.
-            let is_needed = |name: &std::ffi::OsStr| ["SSL_CERT_FILE", "SSL_CERT_DIR", "TZ"].iter().any(|it| name == *it);
+            let network: &[&str] = if self == Service::Control { &PROXY_VARIABLES } else { &[] };
+            let is_needed =
+                |name: &std::ffi::OsStr| ["SSL_CERT_FILE", "SSL_CERT_DIR", "TZ"].iter().chain(network).any(|it| name == *it);
             command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_needed(name))).arg("--dir").arg(self.dir(cluster));
         }
         let process = spawn_detached(command.current_dir("/"), &self.log(cluster))?;

@@ -20,6 +20,9 @@ use url::{Host, Url, form_urlencoded};
 pub const ATTEMPT_SECONDS: i64 = 600;
 const PATIENCE: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The claims that say whether an address is verified. The first one that is present counts.
+const VERIFIED: [&str; 2] = ["email_verified", "xms_edov"];
+const GOOGLE: &str = "https://accounts.google.com";
 
 static ATTEMPT_KEY: LazyLock<Option<hmac::Key>> =
     LazyLock::new(|| hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new()).ok());
@@ -53,7 +56,22 @@ pub struct Identity {
     pub subject: String,
     pub email: Option<String>,
     pub is_email_verified: bool,
+    /// The claim `hd`: the domain of the Google Workspace that manages the account.
+    pub hosted_domain: Option<String>,
     pub name: Option<String>,
+}
+
+impl Identity {
+    /// Anybody can make a private Google account with an address at work. It stays verified after they have left, and has no `hd`.
+    pub fn is_managed_in(&self, domains: &[String]) -> bool {
+        match &self.hosted_domain {
+            Some(own) => domains.iter().any(|domain| domain.eq_ignore_ascii_case(own)),
+            None if self.issuer.trim_end_matches('/') == GOOGLE => {
+                self.email.as_ref().is_some_and(|email| email.to_lowercase().ends_with("@gmail.com"))
+            }
+            None => true,
+        }
+    }
 }
 
 /// From the provider's configuration (OpenID Connect Discovery 1.0, section 3).
@@ -122,17 +140,45 @@ pub async fn finish(app: &App, result: &AttemptResult) -> Result<(Identity, Purp
     let subject = claims["sub"].as_str().filter(|subject| (1..=255).contains(&subject.len()) && !subject.contains('\0'));
     let subject = subject.ok_or_else(|| refused("the provider's token names no account".into()))?.to_string();
 
-    // In this flow, a provider need not put the address into the token (Core 1.0, section 5.4).
-    if let Some(endpoint) = configuration.userinfo_endpoint.as_ref().filter(|_| claims["email"].is_null()) {
+    // In this flow, a provider need not put the address into the token (Core 1.0, section 5.4). Okta puts it there, but says only in
+    // the user info whether it is verified.
+    let is_incomplete = claims["email"].is_null() || is_verified(&claims).is_none();
+    if let Some(endpoint) = configuration.userinfo_endpoint.as_ref().filter(|_| is_incomplete) {
         let more = fetch(client.get(address(endpoint)?).bearer_auth(tokens["access_token"].as_str().unwrap_or_default())).await;
-        claims = more.ok().filter(|more| more["sub"] == subject).unwrap_or(claims);
+        more.iter().for_each(|more| complete(&mut claims, more));
     }
     let text = |name: &str| claims[name].as_str().map(String::from);
-    let is_email_verified = claims["email_verified"] == true || claims["email_verified"] == "true";
-    Ok((
-        Identity { issuer: configuration.issuer, subject, email: text("email"), is_email_verified, name: text("name") },
-        pending.purpose,
-    ))
+    let identity = Identity {
+        issuer: configuration.issuer,
+        subject,
+        email: text("email"),
+        is_email_verified: is_verified(&claims) == Some(true),
+        hosted_domain: text("hd"),
+        name: text("name"),
+    };
+    Ok((identity, pending.purpose))
+}
+
+/// `None` if the claims do not say. Entra ID has no `email_verified`, but can tell that the owner of the address's domain is verified.
+fn is_verified(claims: &Value) -> Option<bool> {
+    let claim = VERIFIED.iter().map(|name| &claims[name]).find(|claim| !claim.is_null())?;
+    Some(*claim == true || *claim == "true" || *claim == "1")
+}
+
+/// Adds what the token lacks from the user info. A verification counts only for the address that it came with.
+fn complete(claims: &mut Value, info: &Value) {
+    let lowercase = |claims: &Value| claims["email"].as_str().map(str::to_lowercase);
+    if info["sub"] != claims["sub"] || lowercase(claims).is_some_and(|own| Some(own) != lowercase(info)) {
+        return;
+    }
+    for name in VERIFIED.into_iter().chain(["email"]) {
+        claims[name] = info[name].clone();
+    }
+    for name in ["name", "hd"] {
+        if claims[name].is_null() {
+            claims[name] = info[name].clone();
+        }
+    }
 }
 
 pub async fn discover(provider: &Provider) -> Result<Configuration> {
@@ -216,4 +262,21 @@ fn seal(pending: &str) -> Result<String> {
 
 fn refused(why: String) -> Error {
     Error::new(Code::Unauthorized, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_private_google_account_with_an_address_at_work_is_not_managed_there() {
+        let is_managed = |issuer: &str, email: &str, hosted_domain: Option<&str>| {
+            let (issuer, email, hosted_domain) = (issuer.into(), Some(email.into()), hosted_domain.map(String::from));
+            let identity = Identity { issuer, subject: "1".into(), email, is_email_verified: true, hosted_domain, name: None };
+            identity.is_managed_in(&["acme.test".into(), "gmail.com".into()])
+        };
+        let domains = [Some("Acme.test"), Some("other.test"), None];
+        assert_eq!(domains.map(|domain| is_managed(GOOGLE, "ada@acme.test", domain)), [true, false, false]);
+        assert!(is_managed(GOOGLE, "ada@gmail.com", None) && is_managed("https://login.acme.test", "ada@acme.test", None));
+    }
 }

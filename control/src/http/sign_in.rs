@@ -185,6 +185,9 @@ async fn join(call: &Call, db: &Session, identity: &Identity) -> Result<users::R
     if !identity.is_email_verified {
         return Err(refused(", and the provider has not verified that address"));
     }
+    if !identity.is_managed_in(&join.domains) {
+        return Err(refused(", and that domain does not manage this account at the provider"));
+    }
     let organisation = db.organisation(&join.organisation).await?;
     let query = "SELECT role FROM links WHERE organisation_id = $1 AND email = $2 AND expires_at > now()";
     let invited_as = db.column(query, &[&organisation.id, &user.email]).await?.pop();

@@ -2,6 +2,8 @@
 
 use super::*;
 use ironpage_tests::provider::Provider;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
 
 const RESULT: &str = "/v1/sign-in/attempt/result";
 
@@ -104,7 +106,20 @@ fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
     let join = json!({ "domains": ["@Acme.test"], "organisation": "default", "role": "developer" });
     administrator.must("PATCH", "/v1/settings", settings(json!({ "client_secret": null, "required": true, "join": join })));
     platform.cluster.kill(&platform.cluster.process("control", "control"));
-    platform.start();
+    // The new process gets a proxy, which is only for addresses with https.
+    let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut up = platform.cluster.command(&["up", "--detach", "--no-restart"]);
+    up.env("HTTPS_PROXY", format!("http://{}", proxy.local_addr().unwrap())).env_remove("NO_PROXY").env_remove("no_proxy");
+    assert!(up.output().unwrap().status.success());
+    platform.wait_healthy();
+    let (send, requests) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let (stream, _) = proxy.accept().unwrap();
+        send.send(BufReader::new(&stream).lines().next().unwrap().unwrap())
+    });
+    let with_tls = settings(json!({ "issuer": provider.issuer.replace("http:", "https:") }));
+    administrator.is_refused("PATCH", "/v1/settings", with_tls, (422, "cannot use the provider"));
+    assert_eq!(requests.try_recv().unwrap(), format!("CONNECT {} HTTP/1.1", provider.issuer.trim_start_matches("http://")));
     stranger.is_refused("POST", "/v1/sign-in", json!({ "email": "bob@acme.test", "password": PASSWORD }), (403, "no passwords"));
     stranger.is_refused("POST", RESULT, back(NONE, json!({ "sub": "4", "email": "cy@acme.test" })), (403, "not verified"));
     stranger.is_refused(
@@ -124,4 +139,24 @@ fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
         stranger.must("POST", RESULT, back(NONE, json!({ "sub": "6", "email": "di@acme.test", "email_verified": true })));
     assert_eq!(platform.caller(text(&joined["token"])).get("/v1/me")["memberships"][0]["role"], "developer");
     assert_eq!(administrator.get("/v1/users")["users"].as_array().unwrap().len(), 4);
+
+    // The claims of Okta, Entra ID and Google.
+    let person = |name: &str, more: Value| back(NONE, with(json!({ "sub": name, "email": format!("{name}@acme.test") }), more));
+    let info = |sub: &str, email: &str| json!({ "userinfo": { "sub": sub, "email": email, "email_verified": true } });
+    for (name, claims, words) in [
+        ("okta", info("okta", "other@acme.test"), "not verified"),
+        ("okta", info("other", "okta@acme.test"), "not verified"),
+        ("okta", with(info("okta", "okta@acme.test"), json!({ "email_verified": false })), "not verified"),
+        ("entra", json!({ "xms_edov": false }), "not verified"),
+        ("google", json!({ "email_verified": true, "hd": "other.test" }), "does not manage"),
+    ] {
+        stranger.is_refused("POST", RESULT, person(name, claims), (403, words));
+    }
+    for (name, claims) in [
+        ("okta", info("okta", "Okta@acme.test")),
+        ("entra", json!({ "xms_edov": true })),
+        ("google", json!({ "email_verified": true, "hd": "acme.test" })),
+    ] {
+        assert_eq!(email_of(person(name, claims)), format!("{name}@acme.test"));
+    }
 }
