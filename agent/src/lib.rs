@@ -23,6 +23,7 @@ pub mod settings;
 mod sql;
 mod vacuum;
 
+pub use endpoint::connect;
 pub use pgbouncer::stop as stop_pgbouncer;
 pub use server::{Role, serve};
 

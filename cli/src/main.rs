@@ -33,6 +33,7 @@ mod layers;
 mod moment;
 mod output;
 mod place;
+mod probe;
 mod psql;
 mod recover;
 mod remote;

@@ -2,7 +2,9 @@
 
 mod bucket;
 mod idle_copies;
+mod logins;
 mod problems;
+mod projects;
 mod services;
 
 use crate::api::Report;
@@ -13,7 +15,7 @@ use crate::cluster::{Cluster, Endpoint, MAIN, branch_in_words, branch_label};
 use crate::connstr;
 use crate::daemons::{self, ANSWER_TIMEOUT, State as DaemonState};
 use crate::endpoint::{self, orphan};
-use crate::error::Result;
+use crate::error::{HostError, Result};
 use crate::follow::{self, FollowerStatus, StoppedIngest};
 use crate::moment;
 use crate::output::{self, Format};
@@ -77,6 +79,9 @@ struct ProcessStatus {
     /// Whether the endpoint's branch is gone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     orphaned: bool,
+    /// The name of the project that an endpoint belongs to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    project: Option<String>,
     /// The counters of a daemon that answers, by name. LSNs are plain numbers.
     counters: BTreeMap<String, u64>,
     /// What people should know about the process besides. Not printed as JSON.
@@ -109,6 +114,15 @@ struct BranchStatus {
     /// How many more safekeepers may fail before its commits stop; negative if they have stopped. Null if it has no safekeepers,
     /// or if the cluster is stopped.
     survives_failures: Option<i64>,
+    /// The name of the project that its tenant is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    project: Option<String>,
+}
+
+impl Status {
+    fn is_stopped(&self) -> bool {
+        self.processes.iter().all(|process| process.pid.is_none())
+    }
 }
 
 impl BranchStatus {
@@ -134,10 +148,19 @@ impl BranchStatus {
 
 /// Prints the status, and returns whether anything is wrong. A stopped cluster serves nobody, so it counts as that.
 pub fn status(cluster: &Cluster, format: Format) -> Result<Health> {
-    let status = collect(cluster)?;
+    let mut status = collect(cluster)?;
+    projects::add_names(cluster, &mut status);
     output::answer(format, &status, || tables(&status).join("\n"))?;
-    let is_stopped = status.processes.iter().all(|process| process.pid.is_none());
-    Ok(if status.problems.is_empty() && !is_stopped { Health::Good } else { Health::Bad })
+    Ok(if status.problems.is_empty() && !status.is_stopped() { Health::Good } else { Health::Bad })
+}
+
+/// The first line of a status.
+pub fn verdict(subject: &str, problems: usize) -> String {
+    match problems {
+        0 => format!("{subject} is healthy"),
+        1 => format!("{subject} has 1 problem"),
+        count => format!("{subject} has {count} problems"),
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -166,9 +189,17 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     }
     let endpoints = cluster.all_endpoints();
     for endpoint in &endpoints {
-        problems.extend(problems::of_endpoint(cluster, endpoint, EndpointState::read(&cluster.paths(endpoint))?.as_ref()));
-        processes.push(postgres(cluster, endpoint, remark.is_empty().then_some(known.as_slice()))?);
+        let state = match EndpointState::read(&cluster.paths(endpoint)) {
+            Err(error @ HostError::Damaged { .. }) => {
+                problems.push(Problem::new(format!("endpoint {}", endpoint.name), error.to_string(), "Remove the file"));
+                None
+            }
+            read => read?,
+        };
+        problems.extend(problems::of_endpoint(cluster, endpoint, state.as_ref()));
+        processes.push(postgres(cluster, endpoint, state, remark.is_empty().then_some(known.as_slice())));
     }
+    problems.extend(logins::problems(cluster));
     let (mut safekeepers, mut pageserver) = (Vec::new(), None);
     for ((daemon, state), fault) in daemons.iter().zip(states).zip(faults).rev() {
         match &fault {
@@ -211,6 +242,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
             log: daemon.log.clone(),
             read_only_at: None,
             orphaned: false,
+            project: None,
             counters,
             remark: String::new(),
         });
@@ -267,13 +299,12 @@ fn counters(known: &[Branch], reply: &StatusReply) -> BTreeMap<String, u64> {
     counters
 }
 
-fn postgres(cluster: &Cluster, endpoint: &Endpoint, branches: Option<&[Branch]>) -> Result<ProcessStatus> {
+fn postgres(cluster: &Cluster, endpoint: &Endpoint, state: Option<EndpointState>, branches: Option<&[Branch]>) -> ProcessStatus {
     let paths = cluster.paths(endpoint);
-    let state = EndpointState::read(&paths)?;
     let words = endpoint::phase_in_words(state.as_ref());
     let postmaster = state.as_ref().and_then(|state| state.postmaster.as_ref()).filter(|postmaster| postmaster.is_alive());
     let orphaned = orphan::is_left(cluster, endpoint, branches);
-    Ok(ProcessStatus {
+    ProcessStatus {
         kind: "postgres",
         name: endpoint.name.clone(),
         pid: postmaster.map(|postmaster| postmaster.pid),
@@ -290,6 +321,7 @@ fn postgres(cluster: &Cluster, endpoint: &Endpoint, branches: Option<&[Branch]>)
         log: paths.log,
         read_only_at: endpoint.at.map(|point| point.lsn.to_string()),
         orphaned,
+        project: None,
         counters: BTreeMap::new(),
         remark: match words {
             _ if orphaned => orphan::in_words(endpoint),
@@ -300,7 +332,7 @@ fn postgres(cluster: &Cluster, endpoint: &Endpoint, branches: Option<&[Branch]>)
             // Whatever else is worth a word is among the problems.
             _ => String::new(),
         },
-    })
+    }
 }
 
 fn find(reply: &StatusReply, id: TimelineId) -> Option<&TimelineStatus> {
@@ -339,6 +371,7 @@ fn branch_status(
         safekeepers: branch.safekeepers.clone(),
         next_safekeepers: branch.next_safekeepers.clone(),
         survives_failures: survey.and_then(|survey| survey.failures_survived(branch)),
+        project: None,
     }
 }
 
@@ -350,7 +383,14 @@ fn stopped_ingest(cluster: &Cluster, branch: &Branch, timeline: &TimelineStatus)
 }
 
 fn tables(status: &Status) -> Vec<String> {
-    let mut lines = vec![format!("{:<11} {:<14} {:<8} {:<9} {:<22} LOG", "KIND", "NAME", "PID", "STATE", "LISTENS ON")];
+    let mut lines = vec![match status.problems.len() {
+        0 if status.is_stopped() => "the cluster is stopped".into(),
+        count => verdict("the cluster", count),
+    }];
+    lines.extend(status.problems.iter().map(|problem| format!("! {problem}")));
+    lines.extend(losses::in_words(&status.losses).iter().map(|line| format!("  {line}")));
+    lines.push(String::new());
+    lines.push(format!("{:<11} {:<14} {:<8} {:<9} {:<22} LOG", "KIND", "NAME", "PID", "STATE", "LISTENS ON"));
     for process in &status.processes {
         let pid = process.pid.map_or("-".into(), |pid| pid.to_string());
         let listen = process.listen.join(",");
@@ -361,6 +401,7 @@ fn tables(status: &Status) -> Vec<String> {
             process.phase,
             process.log.display()
         ));
+        lines.extend(process.project.iter().map(|project| format!("{:<11} of project '{project}'", "")));
         if !process.remark.is_empty() {
             lines.push(format!("{:<11} {}", "", process.remark));
         }
@@ -369,10 +410,6 @@ fn tables(status: &Status) -> Vec<String> {
         let cores = status.processes.iter().filter_map(|process| Some(format!("{} has {}", process.name, process.cores?)));
         lines.push(format!("cores: {}", cores.collect::<Vec<_>>().join(", ")));
     }
-    for problem in &status.problems {
-        lines.push(format!("! {problem}"));
-    }
-    lines.extend(losses::in_words(&status.losses).iter().map(|line| format!("  {line}")));
     lines.extend(status.report.notices.iter().map(|notice| format!("note: {notice}")));
     lines.extend(status.report.deleted_branches.iter().map(|left| format!("note: {}", remains::in_words(left))));
     lines.push(String::new());
@@ -385,9 +422,22 @@ fn tables(status: &Status) -> Vec<String> {
     let parents = status.branches.iter().filter_map(|branch| branch.parent.as_ref()).map(String::len).max().unwrap_or(0).max(12);
     let endpoints = status.branches.iter().filter_map(|branch| branch.endpoint.as_ref()).map(String::len).fold(8, usize::max);
     let members = status.branches.iter().map(|branch| branch.members().len()).fold(11, usize::max);
+    // The last column comes only with projects, because scripts read the others by their position.
+    let has_projects = status.branches.iter().any(|branch| branch.project.is_some());
+    let ending = |survives: &str, project: &str| if has_projects { format!("{survives:<10} {project}") } else { survives.into() };
     lines.push(format!(
-        "{:<width$} {:<32} {:<parents$} {:<14} {:<14} {:<14} {:>10} {:>10} {:<endpoints$} {:<members$} SURVIVES",
-        "BRANCH", "ID", "PARENT", "COMMIT", "INGESTED", "FLUSHED", "LIVE", "DISK", "ENDPOINT", "SAFEKEEPERS"
+        "{:<width$} {:<32} {:<parents$} {:<14} {:<14} {:<14} {:>10} {:>10} {:<endpoints$} {:<members$} {}",
+        "BRANCH",
+        "ID",
+        "PARENT",
+        "COMMIT",
+        "INGESTED",
+        "FLUSHED",
+        "LIVE",
+        "DISK",
+        "ENDPOINT",
+        "SAFEKEEPERS",
+        ending("SURVIVES", "PROJECT")
     ));
     // What no daemon can tell would otherwise look like lost data.
     let known = |lsn: &str| if lsn == "0/0" { "-" } else { lsn }.to_string();
@@ -405,7 +455,7 @@ fn tables(status: &Status) -> Vec<String> {
             size(branch.disk_size),
             branch.endpoint.as_deref().unwrap_or("-"),
             branch.members(),
-            branch.survives()
+            ending(&branch.survives(), branch.project.as_deref().unwrap_or("-"))
         ));
     }
     lines.extend(follower_table(&status.followers));
@@ -466,6 +516,7 @@ mod tests {
             log: "/l".into(),
             read_only_at: None,
             orphaned: false,
+            project: None,
             counters: BTreeMap::from([("getpages".into(), 3)]),
             remark: "not shown".into(),
         };
@@ -485,6 +536,7 @@ mod tests {
             safekeepers: vec![1, 2, 3],
             next_safekeepers: Vec::new(),
             survives_failures: Some(1),
+            project: None,
         };
         let text = serde_json::to_string(&Status {
             processes: vec![process],

@@ -8,7 +8,7 @@ use crate::programs::{self, Programs};
 use crate::sys::{self, Signals, Woken};
 use crate::units::Unit;
 use crate::user::Owner;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -120,8 +120,7 @@ impl Service {
                 files::local_login(cluster)?.map_or(Ok(()), |local| crate::remote::health::check(&local, ANSWER_PATIENCE))
             }
             (_, Some(address)) => {
-                let connected = TcpStream::connect_timeout(&address, ANSWER_PATIENCE);
-                connected.map(drop).map_err(|error| Error::Refused(format!("{address}: {error}")))
+                crate::probe::tcp(address, ANSWER_PATIENCE).map_err(|error| Error::Refused(format!("{address}: {error}")))
             }
             (_, None) => super::reports(cluster).map(drop),
         }

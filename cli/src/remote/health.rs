@@ -1,9 +1,13 @@
-//! Asks the control plane on this machine whether it can work.
+//! Asks the control plane on this machine whether it can work, and for the names of its projects.
 
+use super::client::Client;
 use super::https::{Https, Trust, Unanswered, Url};
+use super::text::printable;
 use crate::control::LocalLogin;
 use crate::error::{Error, Result};
+use ironpage_control_api::Project;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use ureq::http::Method;
 
@@ -19,4 +23,12 @@ pub fn check(local: &LocalLogin, patience: Duration) -> Result<()> {
         }
         Err(Unanswered::Broken(why) | Unanswered::Lasting(why)) => Err(Error::Refused(why)),
     }
+}
+
+/// By id, and fit for a terminal.
+pub fn project_names(local: &LocalLogin, patience: Duration) -> Result<BTreeMap<String, String>> {
+    let url = Url::parse(&local.url)?;
+    let https = Https::new(&url, Trust::Certificate(&local.identity), patience)?;
+    let projects: Vec<Project> = Client::new(url, https, &local.token)?.without_retries().list("/v1/projects", "projects")?;
+    Ok(projects.into_iter().map(|project| (project.id, printable(&project.name))).collect())
 }

@@ -6,7 +6,7 @@ use super::text::{printable, quoted, word};
 use super::{branch_list, endpoint, project};
 use crate::error::Result;
 use crate::output::{self, Format};
-use crate::status::Health;
+use crate::status::{Health, verdict};
 use ironpage_control_api::{Code, EndpointState, Operations, Server};
 use serde_json::json;
 
@@ -54,6 +54,13 @@ pub fn status(target: &Target, format: Format) -> Result<Health> {
         "endpoints": endpoints,
         "problems": problems,
     });
-    output::answer(format, &answer, || problems.iter().fold(text, |text, problem| text + "\nproblem: " + &printable(problem)))?;
+    // The API does not tell about the proxy and the storage, so this does not call the server healthy.
+    let first = if problems.is_empty() {
+        "the endpoints and operations are healthy".into()
+    } else {
+        verdict("the server", problems.len())
+    };
+    let first = problems.iter().fold(first, |lines, problem| lines + "\nproblem: " + &printable(problem));
+    output::answer(format, &answer, || format!("{first}\n{text}"))?;
     Ok(if problems.is_empty() { Health::Good } else { Health::Bad })
 }

@@ -32,6 +32,9 @@ pub struct Problem {
     /// RFC 3339, if it is known.
     pub since: Option<String>,
     pub way_out: String,
+    /// The name of the project that it concerns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 impl fmt::Display for Problem {
@@ -40,13 +43,16 @@ impl fmt::Display for Problem {
         if let Some(since) = &self.since {
             write!(f, " since {}", moment::clock(since))?;
         }
+        if let Some(project) = &self.project {
+            write!(f, " (project '{project}')")?;
+        }
         write!(f, ". {}", self.way_out)
     }
 }
 
 impl Problem {
     pub fn new(subject: impl Into<String>, what: impl Into<String>, way_out: impl Into<String>) -> Problem {
-        Problem { subject: subject.into(), what: what.into(), since: None, way_out: way_out.into() }
+        Problem { subject: subject.into(), what: what.into(), since: None, way_out: way_out.into(), project: None }
     }
 }
 

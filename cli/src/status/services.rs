@@ -7,10 +7,12 @@ use crate::control::{self, Service};
 use crate::down;
 use crate::error::Result;
 use ironpage_agent_wire::State;
+use ironpage_agent_wire::service::SOCKET;
+use std::os::unix::net::UnixStream;
 
 /// Adds the services and what is wrong with them. Returns notes.
 pub fn collect(cluster: &Cluster, processes: &mut Vec<ProcessStatus>, problems: &mut Vec<Problem>) -> Result<Vec<String>> {
-    let mut notes = Vec::new();
+    let (mut notes, mut has_agent) = (Vec::new(), false);
     for service in Service::all(cluster) {
         let (process, name, log) = (service.process(cluster)?, service.name(), service.log(cluster));
         let (state, phase) = match process.as_ref().map(|_| service.check(cluster)) {
@@ -26,12 +28,20 @@ pub fn collect(cluster: &Cluster, processes: &mut Vec<ProcessStatus>, problems: 
             None => ("dead", "stopped"),
         };
         if service == Service::Agent && state == "running" {
+            has_agent = true;
             let reports = control::reports(cluster).unwrap_or_default();
             problems.extend(reports.iter().filter(|report| report.state == State::Failed).map(|report| {
                 let what = format!("does not start: {}", report.message.as_deref().unwrap_or_default());
                 Problem::new(format!("endpoint {}", report.definition.id), what, "Its next connection tries again")
             }));
             notes = control::notes(&reports);
+        }
+        if service == Service::Proxy && has_agent {
+            let socket = service.dir(cluster).join(SOCKET);
+            problems.extend(UnixStream::connect(&socket).err().map(|error| {
+                let what = format!("cannot reach the agent at {} ({error}), so logins wait", socket.display());
+                Problem::new(name, what, "`ironpage restart` makes the socket again")
+            }));
         }
         let listen = service.listen(cluster);
         processes.push(ProcessStatus {
@@ -47,6 +57,7 @@ pub fn collect(cluster: &Cluster, processes: &mut Vec<ProcessStatus>, problems: 
             log,
             read_only_at: None,
             orphaned: false,
+            project: None,
             counters: Default::default(),
             remark: String::new(),
         });

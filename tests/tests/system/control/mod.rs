@@ -12,6 +12,7 @@ mod resting;
 mod setup;
 mod size;
 mod sleep;
+mod status;
 mod usage;
 
 use ironpage_tests::platform::text;

@@ -1,0 +1,49 @@
+//! What `status` and the metrics say about the proxy, the agent and hosted endpoints.
+
+use ironpage_tests::{Platform, signal};
+use std::fs;
+
+#[test]
+fn the_status_names_whatever_makes_logins_hang() {
+    let platform = Platform::up("hanging", &[]);
+    let cluster = &platform.cluster;
+    let [frozen, unreachable, unknown] = ["frozen", "unreachable", "unknown"].map(|name| platform.project(name));
+    [&frozen, &unreachable, &unknown].iter().for_each(|project| _ = platform.sql(&project.uri, "select"));
+    let healthy = cluster.must(&["status", "--check"]);
+    assert!(healthy.starts_with("the cluster is healthy\n") && healthy.contains(" of project 'frozen'\n"), "{healthy}");
+    assert!(healthy.lines().any(|line| line.starts_with("pr-") && line.ends_with(" frozen")), "{healthy}");
+
+    let stopped = [("postgres", frozen.endpoint.as_str()), ("postgres", "main"), ("proxy", "proxy")];
+    let stopped = stopped.map(|(kind, name)| cluster.process(kind, name));
+    let socket = cluster.process("postgres", &unreachable.endpoint).data_dir.with_file_name("socket").join(".s.PGSQL.5432");
+    fs::remove_file(socket).unwrap();
+    fs::remove_file(stopped[2].data_dir.join("agent.sock")).unwrap();
+    fs::write(cluster.dir.join(format!("run/endpoint-{}.json", unknown.endpoint)), "junk").unwrap();
+    fs::write(cluster.dir.join("control/endpoints/ep-0123456789.json"), "junk").unwrap();
+    stopped.iter().for_each(|process| signal(process.pid.unwrap(), libc::SIGSTOP));
+    let checked = cluster.ironpage(&["status", "--check"]);
+    stopped.iter().for_each(|process| signal(process.pid.unwrap(), libc::SIGCONT));
+    let status = String::from_utf8(checked.stdout).unwrap();
+    assert!(checked.status.code() == Some(1) && status.starts_with("the cluster has 7 problems\n"), "{status}");
+    for (subject, words) in [
+        ("endpoint main", "accepts no connections"),
+        (&format!("endpoint {}", frozen.endpoint), "(no answer within 5 s) (project 'frozen')"),
+        (&format!("endpoint {}", unreachable.endpoint), "socket of its Postgres is gone"),
+        (&format!("endpoint {}", unknown.endpoint), "is damaged or missing (project 'unknown')"),
+        ("endpoint ep-0123456789", "cannot use"),
+        ("proxy", "no answer"),
+        ("proxy", "cannot reach the agent"),
+    ] {
+        let is_it = |line: &str| line.starts_with(&format!("! {subject}: ")) && line.contains(words);
+        assert!(status.lines().skip(1).take(7).any(is_it), "{subject}, {words}: {status}");
+    }
+
+    // The advice helps.
+    for advice in status.split('`').filter(|part| part.starts_with("ironpage endpoint stop ep-")) {
+        cluster.must(&advice.split(' ').skip(1).collect::<Vec<_>>());
+    }
+    fs::remove_file(cluster.dir.join("control/endpoints/ep-0123456789.json")).unwrap();
+    cluster.must(&["restart"]);
+    [&frozen, &unreachable, &unknown].iter().for_each(|project| _ = platform.sql(&project.uri, "select"));
+    cluster.must(&["status", "--check"]);
+}
