@@ -6,7 +6,7 @@ use crate::record::{Record, Records};
 use crate::scaling::Share;
 use crate::sql::{self, Lender, Session};
 use crate::{Machine, POSTGRES_PORT, lock, quota, roles};
-use ironpage_agent_wire::{Code, Definition, PoolState, Refusal, Report, State, Target};
+use ironpage_agent_wire::{Code, Counts, Definition, PoolState, Refusal, Report, State, Target};
 use ironpage_api::catalog::{Catalog, Role};
 use ironpage_host::process::Process;
 use ironpage_host::{Specification, lease, sys};
@@ -34,6 +34,8 @@ pub struct Context {
     pub groups: Option<Group>,
     /// Supervisors that nobody has waited for yet.
     pub children: Mutex<Vec<Pid>>,
+    /// Without those of the proxy.
+    pub counts: Mutex<Counts>,
 }
 
 impl Context {

@@ -5,7 +5,7 @@ use crate::endpoint::{Endpoint, Life};
 use crate::groups::{Group, Usage};
 use crate::scaling::{Load, Scaler};
 use crate::vacuum::{Round, Vacuums};
-use crate::{pgbouncer, quota, sql};
+use crate::{lock, pgbouncer, quota, sql};
 use ironpage_agent_wire::{Access, Range, Size, State};
 use ironpage_host::commands::{self, Stop};
 use ironpage_host::log::{self, Level};
@@ -39,6 +39,8 @@ pub struct Minder<'a> {
     renewed: Instant,
     renewal_failure: Option<String>,
     vacuums: Option<Round>,
+    /// When the wake-up began, until Postgres is up.
+    waking: Option<Instant>,
 }
 
 struct Sizing {
@@ -66,6 +68,7 @@ impl Minder<'_> {
                 renewed,
                 renewal_failure: None,
                 vacuums: None,
+                waking: None,
             };
             let minded = minder.mind();
             endpoint.change(|life| life.state = State::Suspending);
@@ -73,6 +76,7 @@ impl Minder<'_> {
         });
         let may_pass = outcome.as_ref().is_err_and(Error::may_pass);
         let failure = outcome.err().map(|error| error.to_string());
+        lock(&endpoint.context.counts).failures += u64::from(failure.is_some());
         match &failure {
             Some(why) => log::write(Level::Error, &format!("endpoint {id}: {why}")),
             None => log::write(Level::Info, &format!("endpoint {id} is suspended")),
@@ -130,6 +134,7 @@ impl Minder<'_> {
     fn begin(&mut self) -> Result<Process> {
         let left = Supervised::read(&self.specification.paths)?.map(|state| state.supervisor).filter(Process::is_alive);
         if left.is_none() {
+            self.waking = Some(Instant::now());
             self.clear()?;
             self.endpoint.save(|record| record.access = quota::access(&record.definition))?;
         }
@@ -161,6 +166,10 @@ impl Minder<'_> {
     }
 
     fn look_after_running(&mut self, of_supervisor: Option<String>) {
+        if let Some(began) = self.waking.take() {
+            let mut counts = lock(&self.endpoint.context.counts);
+            (counts.wakes, counts.wake_us) = (counts.wakes + 1, counts.wake_us + began.elapsed().as_micros() as u64);
+        }
         let has_started = self.endpoint.change(|life| {
             let was = std::mem::replace(&mut life.state, State::Running);
             if was != State::Running {

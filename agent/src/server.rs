@@ -4,7 +4,9 @@ use crate::endpoint::{Answer as Answered, Context, Endpoint, refusal};
 use crate::groups::Group;
 use crate::record::{NUMBERS, Record, Records};
 use crate::{Machine, lock, pgbouncer, quota, runs};
-use ironpage_agent_wire::{Admission, Answer, Code, Definition, EndpointId, Gate, Keeps, Range, Refusal, Request, Size};
+use ironpage_agent_wire::{
+    Admission, Answer, Code, Counts, Definition, EndpointId, Gate, Keeps, ProxyCounts, Range, Refusal, Request, Size,
+};
 use ironpage_host::log::{self, Level};
 use ironpage_host::{commands, lease};
 use ironpage_layout::Major;
@@ -42,6 +44,8 @@ struct Server {
     /// The number for the next endpoint, unless it is taken. Held while one is added.
     next_number: Mutex<u16>,
     creating_tenant: Mutex<()>,
+    /// The proxy's last counters, and when they came.
+    proxy_counts: Mutex<Option<(ProxyCounts, Instant)>>,
 }
 
 /// Serves the listeners in other threads, until this process ends.
@@ -51,7 +55,8 @@ pub fn serve(
     groups: Option<Group>,
     listeners: Vec<(Role, UnixListener)>,
 ) -> ironpage_host::Result<()> {
-    let context = Arc::new(Context { machine: Box::new(machine), records, groups, children: Mutex::default() });
+    let context =
+        Arc::new(Context { machine: Box::new(machine), records, groups, children: Mutex::default(), counts: Mutex::default() });
     let (mut endpoints, next_number) = (BTreeMap::new(), context.records.next_number());
     for id in context.records.ids()? {
         match context.records.read(&id) {
@@ -67,7 +72,8 @@ pub fn serve(
         }
     }
     let (endpoints, next_number) = (Mutex::new(endpoints), Mutex::new(next_number));
-    let server = Arc::new(Server { context, endpoints, next_number, creating_tenant: Mutex::default() });
+    let server =
+        Arc::new(Server { context, endpoints, next_number, creating_tenant: Mutex::default(), proxy_counts: Mutex::default() });
     for (role, listener) in listeners {
         let server = server.clone();
         std::thread::spawn(move || accept(&server, role, &listener));
@@ -171,6 +177,10 @@ impl Server {
                 life.pool = (state.clients > 0 || state.backends > 0).then(|| (state, Instant::now()));
                 Answer::PoolLimits(life.record.definition.pool_limits())
             }
+            Request::ProxyCounts(counts) => {
+                *lock(&self.proxy_counts) = Some((counts, Instant::now()));
+                Answer::Done
+            }
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
             Request::AsProxy(request) => return self.answer(Role::Proxy, *request),
             Request::Define(definition) => self.define(definition).map(done)?,
@@ -180,6 +190,10 @@ impl Server {
             Request::Report { id: Some(id) } => Answer::Reports(vec![self.find(role, &id)?.report()]),
             Request::Report { id: None } => Answer::Reports(self.all().iter().map(|endpoint| endpoint.report()).collect()),
             Request::Catalog { id } => Answer::Catalog(self.find(role, &id)?.catalog()?),
+            Request::Counts => {
+                let proxy = lock(&self.proxy_counts).filter(|(_, came)| came.elapsed() < 3 * ProxyCounts::EVERY);
+                Answer::Counts(Counts { proxy: proxy.map(|(counts, _)| counts), ..*lock(&self.context.counts) })
+            }
             Request::Runs => Answer::Runs(runs::list(&self.context.records.runs()).map_err(refusal)?),
             Request::ForgetRuns { ids } => self.context.records.runs().remove(&ids).map(done).map_err(refusal)?,
             Request::CreateTenant { name, postgres } => {

@@ -3,15 +3,19 @@
 use crate::failure::Failure;
 use ironpage_telemetry::log::{self, Level};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 const LINES_MAX: u32 = 60;
 const PERIOD: Duration = Duration::from_secs(60);
 const CHARACTERS_MAX: usize = 500;
 
-/// The start of the current period, and the number of events in it.
 #[derive(Default)]
-pub struct Journal(Mutex<Option<(Instant, u32)>>);
+pub struct Journal {
+    /// The start of the current period, and the number of events in it.
+    period: Mutex<Option<(Instant, u32)>>,
+    refusals: AtomicU64,
+}
 
 impl Journal {
     pub fn warn(&self, text: &str) {
@@ -22,12 +26,18 @@ impl Journal {
 
     pub fn refused(&self, who: &str, failure: &Failure) {
         if *failure != Failure::Gone {
+            self.refusals.fetch_add(1, Relaxed);
             self.warn(&format!("refused {who}: {failure}"));
         }
     }
 
+    /// All since the start, also those that were not logged.
+    pub fn refusals(&self) -> u64 {
+        self.refusals.load(Relaxed)
+    }
+
     fn lines(&self, text: &str, now: Instant) -> Vec<String> {
-        let (mut lines, mut period) = (Vec::new(), crate::lock(&self.0));
+        let (mut lines, mut period) = (Vec::new(), crate::lock(&self.period));
         if let Some((_, events @ LINES_MAX..)) = period.take_if(|(start, _)| now.saturating_duration_since(*start) >= PERIOD) {
             lines.push(format!("{} warnings were not logged", events - LINES_MAX));
         }

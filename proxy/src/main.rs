@@ -12,6 +12,7 @@
 mod admission;
 mod backend;
 mod cancel;
+mod counters;
 mod frames;
 mod greeting;
 mod hasher;
@@ -66,6 +67,7 @@ struct Proxy {
     pools: pools::Pools,
     cancels: cancel::Keys,
     journal: journal::Journal,
+    counters: counters::Counters,
 }
 
 fn main() -> ExitCode {
@@ -97,6 +99,7 @@ fn run(dir: &Path) -> anyhow::Result<()> {
         pools: pools::Pools::new(),
         cancels: Default::default(),
         journal: Default::default(),
+        counters: Default::default(),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
     runtime.block_on(serve(Box::leak(Box::new(proxy)), listener))
@@ -108,6 +111,7 @@ async fn serve(proxy: &'static Proxy, listener: std::net::TcpListener) -> anyhow
     let status = format!("listening at {}", proxy.settings.listen);
     log::write(Level::Info, &status);
     notice::send(Notice::Ready, &status);
+    tokio::spawn(counters::report(proxy));
     tokio::select! {
         _ = tokio::spawn(accept(proxy, listener)) => anyhow::bail!("the task that accepts connections has failed"),
         _ = terminate.recv() => {}

@@ -22,6 +22,7 @@ enum Arrival {
 }
 
 pub async fn run(proxy: &'static Proxy, socket: TcpStream, address: IpAddr) {
+    let _open = proxy.counters.accept();
     if tune(&socket).is_ok()
         && let Some(client) = attend(proxy, Box::pin(greeting::greet(proxy, socket)), address).await
     {

@@ -1,6 +1,9 @@
 //! Asks the agent.
 
-use crate::{Admission, Answer, Code, Definition, EndpointId, PoolLimits, PoolState, Refusal, Report, Request, Runs, Target};
+use crate::{
+    Admission, Answer, Code, Counts, Definition, EndpointId, PoolLimits, PoolState, ProxyCounts, Refusal, Report, Request, Runs,
+    Target,
+};
 use ironpage_api::catalog::Catalog;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::io::{self, IoSliceMut};
@@ -76,6 +79,17 @@ impl Agent {
     pub async fn pool(&self, id: &EndpointId, state: PoolState, idle: Duration) -> Result<PoolLimits, Error> {
         match self.ask(Request::Pool { id: id.clone(), state, idle_ms: milliseconds(idle) }).await? {
             (Answer::PoolLimits(limits), _) => Ok(limits),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn proxy_counts(&self, counts: ProxyCounts) -> Result<(), Error> {
+        self.tell(Request::ProxyCounts(counts)).await
+    }
+
+    pub async fn counts(&self) -> Result<Counts, Error> {
+        match self.ask(Request::Counts).await? {
+            (Answer::Counts(counts), _) => Ok(counts),
             _ => Err(strange()),
         }
     }

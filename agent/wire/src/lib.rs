@@ -17,7 +17,8 @@ pub mod tls;
 pub use client::{Agent, Error};
 pub use definition::{Access, Definition, EndpointId, Gate, Moment, Pool, PoolMode, Range, Restriction, Size};
 pub use message::{
-    Admission, Answer, Code, Keeps, PinnedSession, PoolLimits, PoolState, Refusal, Report, Request, Run, Runs, State, Target,
+    Admission, Answer, Code, Counts, Keeps, PinnedSession, PoolLimits, PoolState, ProxyCounts, Refusal, Report, Request, Run,
+    Runs, State, Target,
 };
 
 /// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.

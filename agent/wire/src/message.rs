@@ -5,8 +5,9 @@ use ironpage_api::catalog::{Catalog, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
-/// The proxy may send only the first four.
+/// The proxy may send only the first five.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
@@ -18,6 +19,8 @@ pub enum Request {
     Used { id: EndpointId, idle_ms: u64 },
     /// Describes the endpoint's pool, says how long ago it last ran a query, and asks for its present limits.
     Pool { id: EndpointId, state: PoolState, idle_ms: u64 },
+    /// Gives the proxy's counters, which also shows that it works.
+    ProxyCounts(ProxyCounts),
 
     /// Asks with only the proxy's rights, for a user's SQL.
     AsProxy(Box<Request>),
@@ -39,6 +42,8 @@ pub enum Request {
     Runs,
     /// Deletes runs that have ended and are counted, durably.
     ForgetRuns { ids: Vec<String> },
+    /// Asks for the counters of the agent and the proxy.
+    Counts,
 }
 
 /// After an upgrade, a proxy of an earlier release may still ask for its PgBouncer. It gets Postgres.
@@ -64,6 +69,7 @@ pub enum Answer {
     Reports(Vec<Report>),
     Catalog(Catalog),
     Runs(Runs),
+    Counts(Counts),
     Refused(Refusal),
 }
 
@@ -91,6 +97,31 @@ pub struct Runs {
     pub has_more: bool,
     /// Why a run could not be read.
     pub failure: Option<String>,
+}
+
+/// The agent's counters since its start.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Counts {
+    /// Wake-ups that have succeeded, and the sum of their durations.
+    pub wakes: u64,
+    pub wake_us: u64,
+    /// Endpoints that did not start, or ended with an error.
+    pub failures: u64,
+    /// `None` if the proxy has not been heard for three times [`ProxyCounts::EVERY`].
+    pub proxy: Option<ProxyCounts>,
+}
+
+/// The proxy's counters since its start.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ProxyCounts {
+    pub accepted: u64,
+    /// The connections that are open now.
+    pub open: u64,
+    pub refusals: u64,
+}
+
+impl ProxyCounts {
+    pub const EVERY: Duration = Duration::from_secs(5);
 }
 
 /// The time from a start of an endpoint's Postgres to its end, or until now.

@@ -17,7 +17,7 @@ use ironpage_host::lease;
 use std::time::Duration;
 
 /// After this time an answer says that the state is unknown.
-const REPORT_TIME: Duration = Duration::from_secs(3);
+pub const REPORT_TIME: Duration = Duration::from_secs(3);
 
 /// List a project's endpoints
 #[utoipa::path(get, path = "/v1/projects/{project}/endpoints", tag = "endpoints", params(Paging),

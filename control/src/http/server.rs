@@ -7,8 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use ironpage_agent_wire::Report;
 use ironpage_agent_wire::service::CLIENT_AUTHORITY;
+use ironpage_agent_wire::{Counts, Report, State as EndpointState};
 use ironpage_control_api::{Check, Health, Server};
 use ironpage_telemetry::metrics::{self, Metric, Page};
 use std::sync::Arc;
@@ -18,6 +18,15 @@ const READY: Metric = Metric("control_ready", "1 if the control plane has its da
 const ANSWERS: Metric = Metric("control_answers_total", "Answers of the API, by the class of their status.");
 const OPERATIONS: Metric = Metric("control_operations_total", "Operations that have ended, by outcome.");
 const RETRIES: Metric = Metric("control_retries_total", "Steps of operations that had to be tried again.");
+const AGENT_UP: Metric = Metric("agent_up", "1 if the agent answers.");
+const AGENT_ENDPOINTS: Metric = Metric("agent_endpoints", "The agent's endpoints, by state.");
+const AGENT_WAKES: Metric = Metric("agent_wakes_total", "Wake-ups of endpoints that have succeeded.");
+const AGENT_WAKE_TIME: Metric = Metric("agent_wake_seconds_total", "The time that those wake-ups took.");
+const AGENT_FAILURES: Metric = Metric("agent_failures_total", "Endpoints that did not start, or ended with an error.");
+const PROXY_UP: Metric = Metric("proxy_up", "1 if the proxy has reported to the agent within 15 s.");
+const PROXY_ACCEPTED: Metric = Metric("proxy_connections_total", "Connections that the proxy has accepted.");
+const PROXY_OPEN: Metric = Metric("proxy_open_connections", "Connections to the proxy that are open.");
+const PROXY_REFUSALS: Metric = Metric("proxy_refusals_total", "Clients that the proxy has refused. Its log has the reasons.");
 const POOL_CLIENTS: Metric = Metric("pool_clients", "Clients of an endpoint's pooled address.");
 const POOL_WAITING: Metric = Metric("pool_waiting_clients", "Pooled clients whose login or query waits for a backend.");
 const POOL_BACKENDS: Metric = Metric("pool_backends", "Backends of Postgres that the pool has open.");
@@ -91,7 +100,10 @@ pub async fn get_metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     page.set(OPERATIONS, &[("outcome", "failed")], count(&counters.failed));
     page.set(RETRIES, &[], count(&counters.retries));
     app.metering.add_metrics(&mut page);
-    super::endpoints::reports(&app, None).await.iter().for_each(|report| add_pool(&mut page, report));
+    let counts = tokio::time::timeout(super::endpoints::REPORT_TIME, app.agent.counts());
+    let (reports, counts) = tokio::join!(super::endpoints::reports(&app, None), counts);
+    add_services(&mut page, &reports, counts.ok().and_then(|counts| counts.ok()));
+    reports.iter().for_each(|report| add_pool(&mut page, report));
     if let Ok(db) = app.db().await {
         for (metric, query) in GAUGES {
             if let Ok([value]) = db.column::<f64>(query, &[]).await.as_deref() {
@@ -100,6 +112,29 @@ pub async fn get_metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
         }
     }
     ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], page.text())
+}
+
+fn add_services(page: &mut Page, reports: &[Report], counts: Option<Counts>) {
+    page.set(AGENT_UP, &[], counts.is_some().into());
+    let Some(counts) = counts else { return };
+    for (state, name) in [
+        (EndpointState::Suspended, "suspended"),
+        (EndpointState::Starting, "starting"),
+        (EndpointState::Running, "running"),
+        (EndpointState::Suspending, "suspending"),
+        (EndpointState::Failed, "failed"),
+    ] {
+        page.set(AGENT_ENDPOINTS, &[("state", name)], reports.iter().filter(|report| report.state == state).count() as f64);
+    }
+    page.set(AGENT_WAKES, &[], counts.wakes as f64);
+    page.set(AGENT_WAKE_TIME, &[], counts.wake_us as f64 / 1e6);
+    page.set(AGENT_FAILURES, &[], counts.failures as f64);
+    page.set(PROXY_UP, &[], counts.proxy.is_some().into());
+    if let Some(proxy) = counts.proxy {
+        page.set(PROXY_ACCEPTED, &[], proxy.accepted as f64);
+        page.set(PROXY_OPEN, &[], proxy.open as f64);
+        page.set(PROXY_REFUSALS, &[], proxy.refusals as f64);
+    }
 }
 
 fn add_pool(page: &mut Page, report: &Report) {

@@ -1,6 +1,8 @@
 //! What `status` and the metrics say about the proxy, the agent and hosted endpoints.
 
-use ironpage_tests::{Platform, signal};
+use super::MINUTE;
+use ironpage_tests::platform::{as_role, text};
+use ironpage_tests::{Platform, signal, wait_until};
 use std::fs;
 
 #[test]
@@ -46,4 +48,27 @@ fn the_status_names_whatever_makes_logins_hang() {
     cluster.must(&["restart"]);
     [&frozen, &unreachable, &unknown].iter().for_each(|project| _ = platform.sql(&project.uri, "select"));
     cluster.must(&["status", "--check"]);
+}
+
+#[test]
+fn the_control_plane_serves_the_metrics_of_the_proxy_and_the_agent() {
+    let platform = Platform::up("service-metrics", &[]);
+    let project = platform.project("counted");
+    let value = |name: &str| {
+        let (page, start) = (platform.get("/metrics"), format!("ironpage_{name} "));
+        text(&page).lines().find_map(|line| line.strip_prefix(&start)?.parse::<f64>().ok())
+    };
+    platform.suspend(&project);
+    let wakes = value("agent_wakes_total").unwrap();
+    assert_eq!(value("agent_endpoints{state=\"suspended\"}"), Some(1.0));
+    let mut session = platform.session(&project.uri);
+    session.run("select", MINUTE);
+    platform.try_sql(&as_role(&project.uri, "app", "wrong"), "select").unwrap_err();
+    let of_proxy = || ["proxy_up", "proxy_open_connections", "proxy_refusals_total"].map(value);
+    wait_until("the proxy has reported", MINUTE, || of_proxy() == [Some(1.0); 3]);
+    assert!(value("proxy_connections_total") >= Some(2.0) && value("agent_wake_seconds_total") > Some(0.0));
+    assert_eq!(["agent_up", "agent_wakes_total", "agent_failures_total"].map(value), [1.0, wakes + 1.0, 0.0].map(Some));
+
+    platform.cluster.kill(&platform.cluster.process("agent", "agent"));
+    assert_eq!(["agent_up", "proxy_up"].map(value), [Some(0.0), None]);
 }
