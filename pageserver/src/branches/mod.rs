@@ -9,6 +9,7 @@ mod aside;
 mod change;
 pub(crate) mod clock;
 mod create;
+mod damage;
 mod delete;
 mod error;
 mod expiry;
@@ -87,6 +88,8 @@ struct Shared {
     mirrors: Mirrors,
     room: Room,
     unrecovered: Waiting,
+    /// The contents of [`damage::FILE_NAME`], if that file exists.
+    listed_damage: RefCell<Option<String>>,
     pool: Pool,
     moves: Moves,
     dir: PathBuf,
@@ -136,6 +139,7 @@ impl Branches {
             mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &pool),
             room: Room::default(),
             unrecovered,
+            listed_damage: RefCell::default(),
             timelines,
             pool,
             moves: Moves::default(),
@@ -153,6 +157,9 @@ impl Branches {
         branches.check_marks().await?;
         let names = ironpage_io::fs::read_dir(branches.dir()).await.map_err(MetadataError::from)?;
         branches.remove_dirs_of_gone_tenants(&names).await?;
+        if names.iter().any(|name| name == damage::FILE_NAME) {
+            branches.recall_damage().await;
+        }
         if names.iter().any(|name| name == meter::DIR_NAME) {
             branches.start_meter(Meter::last_ledger(branches.dir()).await);
         }

@@ -69,6 +69,7 @@ impl Branches {
             on_cores: Aside::new(cores::count()),
         };
         loop {
+            upkeep.branches.list_damage().await;
             upkeep.look_at_all().await;
             let next = now() + period;
             while now() < next

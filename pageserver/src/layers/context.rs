@@ -163,8 +163,8 @@ impl LayerContext {
         (self.store, record.sequence, record.slot.0)
     }
 
-    /// Shows in the daemon's status that a file is damaged, until the file is removed or the daemon restarts.
-    pub(super) fn note_damage(&self, record: &LayerRecord) {
+    /// Shows in the daemon's status that a file is damaged, until the file is removed. `branches::damage` carries this over a restart.
+    pub fn note_damage(&self, record: &LayerRecord) {
         if self.is_local(record) {
             self.damaged
                 .borrow_mut()

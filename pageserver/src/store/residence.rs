@@ -1,7 +1,9 @@
 //! Which of a store's layers are on the disk, and which only in the bucket.
 
 use super::{Store, StoreError};
-use crate::layers::bytes_of;
+use crate::layers::{bytes_of, verify};
+use ironpage_io::fs;
+use ironpage_layout::bucket::LayerName;
 use ironpage_layout::layer::LayerRecord;
 
 impl Store {
@@ -36,6 +38,16 @@ impl Store {
     /// Downloads a layer if there is plenty of room. Returns false if that should be tried again later.
     pub async fn fetch_back(&self, layer: &LayerRecord) -> bool {
         self.inner.context().fetch_back(layer).await
+    }
+
+    /// Verifies a layer's whole local file, if there is one. Damage counts as if a read had found it.
+    pub async fn check_file(&self, layer: &LayerRecord) -> Result<(), StoreError> {
+        let (context, path) = (self.inner.context(), self.inner.context().path(layer));
+        if !context.is_local(layer) {
+            return Ok(());
+        }
+        let checked = verify(&fs::read(&path).await?, LayerName::of(layer)).await;
+        checked.inspect_err(|_| context.note_damage(layer)).map_err(|source| StoreError::Layer { path, source })
     }
 
     /// Removes the file of a layer whose object is confirmed. The caller must hold a set that has the layer.

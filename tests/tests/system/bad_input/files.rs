@@ -103,7 +103,14 @@ fn a_flipped_page_of_a_layer_is_named_and_the_others_are_served() {
     });
     assert_eq!(cluster.nth("pageserver", 0).pid, pageserver.pid);
 
+    // A restart does not hide the damage, although no read hits it afterwards.
+    let list = pageserver.data_dir.join("damaged-layers");
+    ironpage_tests::wait_until("the damage is listed", MINUTE, || list.exists());
+    restart_pageserver(&cluster, || {});
+    assert!(cluster.must(&["status"]).contains("a layer file is damaged"));
+
     restart_pageserver(&cluster, || layers.iter().for_each(Kept::restore));
+    assert!(!cluster.must(&["status"]).contains("a layer file is damaged"));
     assert_eq!(cluster.sql("select count(*), sum(length(description)) from pg_description"), right);
     assert_no_panic(&cluster);
 }

@@ -1,0 +1,53 @@
+//! Remembers across a restart which layer files are damaged. Otherwise the status would be clean until a read hits the damage again.
+//!
+//! The list has one line for each file: tenant, timeline and name. It is only a hint, because a start checks each file anew.
+
+use super::Branches;
+use crate::timeline::Timeline;
+use ironpage_daemon::{debug, warn};
+use ironpage_io::fs;
+use ironpage_layout::layer::LayerRecord;
+use ironpage_layout::wire::admin::Trouble;
+
+pub const FILE_NAME: &str = "damaged-layers";
+/// A start reads each listed file completely. One is enough to keep the problem in the status.
+const LISTED_MAX: usize = 8;
+
+impl Branches {
+    /// Checks the files in which an earlier process found damage. They may have been repaired since.
+    pub(super) async fn recall_damage(&self) {
+        let list = String::from_utf8_lossy(&fs::read(self.dir().join(FILE_NAME)).await.unwrap_or_default()).into_owned();
+        for timeline in self.timelines().all() {
+            let set = timeline.store().layers();
+            for layer in set.all().filter(|layer| list.contains(&line(&timeline, layer))) {
+                if let Err(error) = timeline.store().check_file(layer).await {
+                    warn!("timeline {}: {error}", timeline.id());
+                }
+            }
+        }
+        self.shared.listed_damage.replace(Some(list));
+    }
+
+    /// Brings the list up to date. After a failure, the next call tries again.
+    pub(super) async fn list_damage(&self) {
+        let timelines = if self.troubles().has(Trouble::DAMAGED_LAYER) { self.timelines().all() } else { Vec::new() };
+        let lines = timelines.iter().flat_map(|it| it.store().damaged_layers().into_iter().map(|layer| line(it, &layer)));
+        let list = Some(lines.take(LISTED_MAX).collect::<String>()).filter(|list| !list.is_empty());
+        if list == *self.shared.listed_damage.borrow() {
+            return;
+        }
+        let path = self.dir().join(FILE_NAME);
+        let written = match &list {
+            Some(list) => fs::write_atomic(path, list.as_bytes()).await,
+            None => fs::remove_file(path).await,
+        };
+        match written {
+            Err(error) if !error.is_not_found() => debug!("the list of damaged layers is not updated: {error}"),
+            _ => drop(self.shared.listed_damage.replace(list)),
+        }
+    }
+}
+
+fn line(timeline: &Timeline, layer: &LayerRecord) -> String {
+    format!("{} {} {}\n", timeline.tenant(), timeline.id(), layer.file_name())
+}
