@@ -21,8 +21,6 @@ PG_MODULE_MAGIC;
 
 PGDLLEXPORT void _PG_init(void);
 
-/* Workers: walproposer, janitor, files.c, two of subscriptions.c, and Postgres's own launcher of subscription workers. */
-#define WORKERS_MIN 6
 /* For how long after the start the first session waits for its pages to be prewarmed, instead of fetching them itself. */
 #define URGENT_WAIT_MS 1000
 
@@ -193,21 +191,6 @@ shmem_startup(void)
 	ironpage_selftest_postmaster();
 }
 
-/*
- * If max_worker_processes is too low, Postgres leaves out workers, and only logs it. Without the walproposer, commits
- * would wait forever; without the janitor, the cache would only grow. Modules may still change settings at this point
- * (PostmasterMain, postmaster/postmaster.c).
- */
-static void
-have_room_for_workers(void)
-{
-	if (max_worker_processes >= WORKERS_MIN)
-		return;
-	ereport(LOG, (errmsg("max_worker_processes is %d instead of %d: the endpoint needs them",
-						 WORKERS_MIN, max_worker_processes)));
-	SetConfigOption("max_worker_processes", CppAsString2(WORKERS_MIN), PGC_POSTMASTER, PGC_S_OVERRIDE);
-}
-
 void
 _PG_init(void)
 {
@@ -221,7 +204,7 @@ _PG_init(void)
 	ironpage_log_init();
 	MarkGUCPrefixReserved("ironpage");
 	open_credentials();
-	have_room_for_workers();
+	ironpage_settings_init();
 
 	previous_shmem_request = shmem_request_hook;
 	shmem_request_hook = shmem_request;

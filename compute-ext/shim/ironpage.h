@@ -341,6 +341,12 @@ extern PGDLLEXPORT void ironpage_janitor_main(Datum arg);
 extern void ironpage_files_register(void);
 extern PGDLLEXPORT void ironpage_files_main(Datum argument);
 
+/* settings.c. The last two raise an error if the statement must not run. */
+struct VariableSetStmt;
+extern void ironpage_settings_init(void);
+extern void ironpage_settings_refuse_fixed(const struct VariableSetStmt *set);
+extern void ironpage_settings_check_alter_system(struct VariableSetStmt *set);
+
 /* images.c: notes new forks, and logs those of their pages that WAL lacks. Each commit does the latter by itself. */
 extern void ironpage_images_init(void);
 extern void ironpage_images_note_fork(RelFileLocator file, ForkNumber number);

@@ -47,42 +47,6 @@ note_dropped(Oid database)
 	ironpage_direct_drops(database);
 }
 
-/*
- * Without these settings, acknowledged commits could be lost. The postmaster's command line sets them, so changing them
- * elsewhere would have no effect, and only mislead.
- */
-static const char *const fixed_settings[] = {
-	"synchronous_standby_names",
-	"restart_after_crash",
-	"max_slot_wal_keep_size",
-	"max_replication_slots",
-	"wal_level",
-	"max_wal_senders",
-	"archive_mode",
-	"data_sync_retry",
-	NULL
-};
-
-static void
-refuse_if_among(const char *name, const char *const *fixed)
-{
-	for (; *fixed != NULL; fixed++)
-		if (pg_strcasecmp(name, *fixed) == 0)
-			ereport(ERROR,
-					(errcode(ERRCODE_CANT_CHANGE_RUNTIME_PARAM),
-					 errmsg("\"%s\" cannot be changed on an Ironpage endpoint", *fixed),
-					 errdetail("Ironpage relies on its value so that no acknowledged commit is lost.")));
-}
-
-static void
-refuse_fixed_setting(const VariableSetStmt *set)
-{
-	if (set == NULL || set->name == NULL)
-		return;
-	refuse_if_among(set->name, fixed_settings);
-	refuse_if_among(set->name, ironpage_newer_fixed_settings);
-}
-
 /* FILE_COPY bypasses WAL and shared buffers, and local files may have holes where only the pageserver has the pages. */
 static void
 force_wal_log(CreatedbStmt *create)
@@ -283,16 +247,16 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 				inside = keep_tablespace_inside((CreateTableSpaceStmt *) statement);
 			break;
 		case T_AlterSystemStmt:
-			refuse_fixed_setting(((AlterSystemStmt *) statement)->setstmt);
+			ironpage_settings_check_alter_system(((AlterSystemStmt *) statement)->setstmt);
 			break;
 		case T_VariableSetStmt:
-			refuse_fixed_setting((VariableSetStmt *) statement);
+			ironpage_settings_refuse_fixed((VariableSetStmt *) statement);
 			break;
 		case T_AlterDatabaseSetStmt:
-			refuse_fixed_setting(((AlterDatabaseSetStmt *) statement)->setstmt);
+			ironpage_settings_refuse_fixed(((AlterDatabaseSetStmt *) statement)->setstmt);
 			break;
 		case T_AlterRoleSetStmt:
-			refuse_fixed_setting(((AlterRoleSetStmt *) statement)->setstmt);
+			ironpage_settings_refuse_fixed(((AlterRoleSetStmt *) statement)->setstmt);
 			break;
 		case T_AlterDatabaseStmt:
 			moves = ironpage_move_begin((AlterDatabaseStmt *) statement, &move);

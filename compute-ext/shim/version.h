@@ -54,6 +54,8 @@ typedef PGAlignedBlock PGIOAlignedBlock;
 /* There is no transaction_timeout. */
 #define TransactionTimeoutPending false
 
+#define ironpage_guc_strdup(text)			strdup(text)
+#define ironpage_guc_free(text)				free(text)
 #define ironpage_lxid_of(proc)				((proc)->lxid)
 #define ironpage_owns_database(database)	pg_database_ownercheck(database, GetUserId())
 #define ironpage_create_wait_set(events)	CreateWaitEventSet(TopMemoryContext, events)
@@ -76,6 +78,8 @@ extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, 
 /* For assign_synchronous_commit(), which replication/syncrep.h had. */
 #include "utils/guc_hooks.h"
 
+#define ironpage_guc_strdup(text)			guc_strdup(LOG, text)
+#define ironpage_guc_free(text)				guc_free(text)
 #define ironpage_lxid_of(proc)				((proc)->vxid.lxid)
 #define ironpage_owns_database(database)	object_ownercheck(DatabaseRelationId, database, GetUserId())
 /* No resource owner frees the set. */
@@ -159,7 +163,7 @@ extern void ironpage_gate_slot_changes(struct WalReceiverFunctionsType *function
 /* Keeps users' login triggers and limits on transactions away from a session that works for Ironpage. */
 extern void ironpage_shield_session(void);
 
-/* The settings that utility.c protects only in this version. The list ends with NULL. */
+/* The settings that settings.c protects only in this version. The list ends with NULL. */
 extern const char *const ironpage_newer_fixed_settings[];
 
 #endif							/* IRONPAGE_VERSION_H */

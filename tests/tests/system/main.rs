@@ -23,6 +23,7 @@ mod cores;
 mod crash;
 mod dependencies;
 mod durability;
+mod endpoint_settings;
 mod endpoint_starts;
 mod extension_wal;
 mod failure_cases;
