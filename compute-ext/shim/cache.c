@@ -191,6 +191,7 @@ ironpage_view_now(IronpageView *view)
 {
 	view->vacuum_generation = pg_atomic_read_u64(&ironpage_shared->vacuum_generation);
 	view->ingested_lsn = pg_atomic_read_u64(&ironpage_shared->ingested_lsn);
+	ironpage_recent_databases(view->recent_databases);
 	view->oldest_xid = 0;
 	if (!RecoveryInProgress())
 	{

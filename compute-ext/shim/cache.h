@@ -45,6 +45,7 @@ typedef struct IronpageView
 	uint64		oldest_xid;
 	uint64		vacuum_generation;
 	uint64		ingested_lsn;
+	Oid			recent_databases[IRONPAGE_RECENT_DATABASES];
 } IronpageView;
 
 typedef struct IronpageMatch
@@ -159,6 +160,10 @@ extern bool ironpage_is_local(RelFileLocatorBackend relation, ForkNumber fork, u
 
 /* Fills in the state that decides which blocks may be dropped now. In recovery, only copies from the pageserver may be. */
 extern void ironpage_view_now(IronpageView *view);
+
+/* recent.c: the databases that sessions have used last. The second function leaves out those that the cache has no room for. */
+extern void ironpage_recent_init(void);
+extern void ironpage_recent_databases(Oid databases[IRONPAGE_RECENT_DATABASES]);
 
 /*
  * Returns what the map notes of a page that this process writes: its CRC and, on a primary, what may have been running

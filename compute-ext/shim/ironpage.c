@@ -176,6 +176,7 @@ shmem_startup(void)
 		ConditionVariableInit(&ironpage_shared->commit_moved);
 		pg_atomic_init_u64(&ironpage_shared->limit_bytes_per_s, IRONPAGE_NO_LIMIT);
 		SpinLockInit(&ironpage_shared->reason_lock);
+		SpinLockInit(&ironpage_shared->recent_lock);
 		ironpage_shared->lags_lock = &GetNamedLWLockTranche("ironpage_lags")->lock;
 		pg_atomic_init_u32(&ironpage_shared->prewarming, 1);
 	}
@@ -220,6 +221,7 @@ _PG_init(void)
 	ironpage_commit_init();
 	ironpage_utility_init();
 	ironpage_images_init();
+	ironpage_recent_init();
 }
 
 void

@@ -99,6 +99,8 @@ typedef enum IronpageCounter
 
 /* Room for a reason that the pageserver gives, including the final zero. */
 #define IRONPAGE_REASON_SIZE 512
+/* Most databases whose catalogs stay in the cache. */
+#define IRONPAGE_RECENT_DATABASES 64
 
 #define IRONPAGE_NO_LIMIT PG_UINT64_MAX
 
@@ -173,6 +175,10 @@ typedef struct IronpageShared
 	char		limit_reason[IRONPAGE_REASON_SIZE];
 
 	slock_t		reason_lock;	/* for both reasons */
+
+	/* Below: maintained by sessions (recent.c). */
+	slock_t		recent_lock;
+	Oid			recent_databases[IRONPAGE_RECENT_DATABASES];	/* the latest first */
 
 	/* Below: maintained by the walproposer (walproposer.c). */
 	pg_atomic_uint64 quorum_contact_us; /* ironpage_now_us() when a quorum was last heard from */

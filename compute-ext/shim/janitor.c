@@ -170,9 +170,9 @@ unchanged(const IronpageEntry *seen)
 }
 
 /*
- * Returns whether the block belongs to an index build that wrote its pages before their WAL. The build has ended, so
- * that WAL lies before the current end of WAL. This position replaces the pin, and the block may be dropped on a later
- * turn. The caller holds the block's lock exclusively.
+ * Returns whether the block may have been written before its WAL, by an index build or in a visibility map. The writer has
+ * ended, so that WAL lies before the current end of WAL. This position replaces the pin, and the block may be dropped on a
+ * later turn. The caller holds the block's lock exclusively.
  */
 static bool
 waits_for_build(const IronpageEntry *seen)

@@ -27,16 +27,16 @@ pub enum Pin {
     Vacuum = 2,
     /// The page's LSN is not a real one: some index builds write their pages first, and again with their WAL at the end.
     LowLsn = 3,
-    /// Visibility map: its bits are cleared before the record that says so exists (visibilitymap_clear in heapam.c).
+    /// A page of a visibility map in which no bit was ever set. WAL does not know it.
     Vm = 4,
     /// A sequence: its page is up to 32 values behind what WAL says (SEQ_LOG_VALS in sequence.c).
     Sequence = 5,
-    /// Shared and initial catalogs: without them, nobody could connect while the pageserver is away. Only this pin also
-    /// holds copies that came from the pageserver.
+    /// Shared catalogs, and the initial catalogs of the databases that were used last: without them, nobody could connect
+    /// while the pageserver is away. Only this pin also holds copies that came from the pageserver.
     Catalog = 6,
     /// A sorted GiST build wrote the page first and its WAL afterwards (gist_indexsortbuild_flush_ready_pages in
-    /// gistbuild.c). Once everything that ran at the write has ended, the janitor takes the end of WAL as the
-    /// last-written LSN.
+    /// gistbuild.c). Bits of a visibility map are cleared before their record exists too (visibilitymap_clear in heapam.c).
+    /// Once everything that ran at the write has ended, the janitor takes the end of WAL as the last-written LSN.
     Build = 7,
 }
 
@@ -66,21 +66,18 @@ const FIRST_NORMAL_OID: u32 = 16384;
 const LARGE_OBJECTS: [u32; 2] = [2613, 2683];
 /// VISIBILITYMAP_FORKNUM.
 const VM_FORK: u32 = 2;
+/// IRONPAGE_RECENT_DATABASES in ironpage.h.
+const RECENT_DATABASES: usize = 64;
 
-fn is_catalog(key: &BlockKey) -> bool {
-    key.tablespace == GLOBAL_TABLESPACE || (key.relation < FIRST_NORMAL_OID && !LARGE_OBJECTS.contains(&key.relation))
+fn is_needed_catalog(key: &BlockKey, view: &View) -> bool {
+    let is_initial = key.relation < FIRST_NORMAL_OID && !LARGE_OBJECTS.contains(&key.relation);
+    key.tablespace == GLOBAL_TABLESPACE || is_initial && view.recent_databases.contains(&key.database)
 }
 
 /// Returns the pin that holds a page, written by a backend, until the block is written again.
 pub fn standing_pin(key: &BlockKey, page: &[u8; PAGE_SIZE]) -> Pin {
     let u16_at = |at: usize| u16::from_le_bytes([page[at], page[at + 1]]);
     let u32_at = |at: usize| u32::from_le_bytes([page[at], page[at + 1], page[at + 2], page[at + 3]]);
-    if is_catalog(key) {
-        return Pin::Catalog;
-    }
-    if key.fork == VM_FORK {
-        return Pin::Vm;
-    }
     // The relation was extended by this block, and nobody has used it yet. The pageserver has zeros there too, or no
     // block at all, which it serves as zeros.
     if page.iter().all(|byte| *byte == 0) {
@@ -88,6 +85,9 @@ pub fn standing_pin(key: &BlockKey, page: &[u8; PAGE_SIZE]) -> Pin {
     }
     // PageHeaderData (storage/bufpage.h): pd_lsn as two halves, high first; pd_lower at 12, pd_special at 16.
     let lsn = u64::from(u32_at(0)) << 32 | u64::from(u32_at(4));
+    if key.fork == VM_FORK {
+        return if lsn < FIRST_REAL_LSN { Pin::Vm } else { Pin::Build };
+    }
     if lsn == GIST_BUILD_LSN {
         return Pin::Build;
     }
@@ -127,6 +127,8 @@ pub struct View {
     pub vacuum_generation: u64,
     /// The pageserver has ingested all WAL up to here.
     pub ingested_lsn: u64,
+    /// The databases whose catalogs stay. Unused places hold 0.
+    pub recent_databases: [u32; RECENT_DATABASES],
 }
 
 /// What the janitor may do with a block. `IronpageVerdict` in cache.h.
@@ -159,7 +161,7 @@ pub fn pin_now(entry: &Entry, view: &View) -> Pin {
 /// May the janitor drop the block?
 pub fn verdict(entry: &Entry, view: &View) -> Verdict {
     match pin_now(entry, view) {
-        Pin::None if is_catalog(&entry.key) => Verdict::Pinned(Pin::Catalog),
+        Pin::None | Pin::Build if is_needed_catalog(&entry.key, view) => Verdict::Pinned(Pin::Catalog),
         Pin::None if cfg!(feature = "planted-punch-before-ack") => Verdict::Free,
         Pin::None if entry.written.lwlsn > view.ingested_lsn => Verdict::Unacknowledged,
         Pin::None => Verdict::Free,
@@ -174,6 +176,7 @@ mod tests {
     use std::sync::atomic::AtomicU8;
 
     const HEAP: BlockKey = BlockKey { tablespace: 1663, database: 5, relation: 16400, fork: 0, block: 0 };
+    const RECENT: [u32; RECENT_DATABASES] = [HEAP.database; RECENT_DATABASES];
 
     fn page(lsn: u64, special: Option<u32>) -> [u8; PAGE_SIZE] {
         let mut page = [0; PAGE_SIZE];
@@ -208,10 +211,9 @@ mod tests {
         assert_eq!(standing_pin(&HEAP, &of_an_index), Pin::LowLsn);
         assert_eq!(standing_pin(&HEAP, &page(0x2000000, Some(0x1717))), Pin::Sequence);
         assert_eq!(standing_pin(&HEAP, &page(0x2000000, Some(0x1718))), Pin::None);
-        assert_eq!(standing_pin(&BlockKey { fork: 2, ..HEAP }, &real), Pin::Vm);
-        assert_eq!(standing_pin(&BlockKey { relation: 16383, ..HEAP }, &real), Pin::Catalog);
-        assert_eq!(standing_pin(&BlockKey { tablespace: 1664, ..HEAP }, &real), Pin::Catalog);
-        assert_eq!(standing_pin(&BlockKey { relation: 2613, ..HEAP }, &real), Pin::None);
+        assert_eq!(standing_pin(&BlockKey { fork: 2, ..HEAP }, &real), Pin::Build);
+        assert_eq!(standing_pin(&BlockKey { fork: 2, ..HEAP }, &page(0, None)), Pin::Vm);
+        assert_eq!(standing_pin(&BlockKey { relation: 16383, ..HEAP }, &real), Pin::None);
     }
 
     #[test]
@@ -236,7 +238,7 @@ mod tests {
     #[cfg(not(feature = "planted-drop-xid-pin"))]
     fn a_transaction_that_ran_at_the_write_holds_the_block() {
         let written = Written { lwlsn: 100, next_xid: 50, vacuum_generation: 1, local: 1, ..Written::default() };
-        let view = View { oldest_xid: 49, vacuum_generation: 9, ingested_lsn: 100 };
+        let view = View { oldest_xid: 49, vacuum_generation: 9, ingested_lsn: 100, recent_databases: RECENT };
         assert_eq!(verdict(&entry(written), &view), Verdict::Pinned(Pin::Xid));
         assert_eq!(verdict(&entry(written), &View { oldest_xid: 50, ..view }), Verdict::Free);
     }
@@ -244,7 +246,8 @@ mod tests {
     #[test]
     fn a_vacuum_that_ran_at_the_write_holds_the_block_for_two_generations() {
         let written = Written { lwlsn: 100, next_xid: 50, vacuum_generation: 7, local: 1, ..Written::default() };
-        let view = |generation| View { oldest_xid: 60, vacuum_generation: generation, ingested_lsn: 100 };
+        let view =
+            |generation| View { oldest_xid: 60, vacuum_generation: generation, ingested_lsn: 100, recent_databases: RECENT };
         assert_eq!(verdict(&entry(written), &view(7)), Verdict::Pinned(Pin::Vacuum));
         assert_eq!(verdict(&entry(written), &view(8)), Verdict::Pinned(Pin::Vacuum));
         assert_eq!(verdict(&entry(written), &view(9)), Verdict::Free);
@@ -255,7 +258,7 @@ mod tests {
     fn a_build_that_logs_its_pages_late_holds_them_until_it_has_ended_and_beyond() {
         let written =
             Written { lwlsn: 100, next_xid: 50, vacuum_generation: 7, local: 1, pin: Pin::Build as u8, ..Written::default() };
-        let view = View { oldest_xid: 49, vacuum_generation: 9, ingested_lsn: 100 };
+        let view = View { oldest_xid: 49, vacuum_generation: 9, ingested_lsn: 100, recent_databases: RECENT };
         assert_eq!(verdict(&entry(written), &view), Verdict::Pinned(Pin::Xid));
         let view = View { oldest_xid: 50, ..view };
         assert_eq!(verdict(&entry(written), &View { vacuum_generation: 8, ..view }), Verdict::Pinned(Pin::Vacuum));
@@ -266,18 +269,22 @@ mod tests {
     #[cfg(not(feature = "planted-punch-before-ack"))]
     fn only_what_the_pageserver_has_is_free() {
         let written = Written { lwlsn: 100, local: 1, ..Written::default() };
-        let view = View { oldest_xid: 60, vacuum_generation: 9, ingested_lsn: 99 };
+        let view = View { oldest_xid: 60, vacuum_generation: 9, ingested_lsn: 99, recent_databases: RECENT };
         assert_eq!(verdict(&entry(written), &view), Verdict::Unacknowledged);
         assert_eq!(verdict(&entry(written), &View { ingested_lsn: 100, ..view }), Verdict::Free);
     }
 
     #[test]
-    fn a_copy_from_the_pageserver_is_free_at_once_unless_it_is_of_a_catalog() {
-        let view = View { oldest_xid: 0, vacuum_generation: 0, ingested_lsn: 0 };
+    fn a_copy_from_the_pageserver_is_free_at_once_unless_it_is_of_a_catalog_in_use() {
+        let view = View { oldest_xid: 0, vacuum_generation: 0, ingested_lsn: 0, recent_databases: RECENT };
         let copy = entry(Written::default());
         assert_eq!(verdict(&copy, &view), Verdict::Free);
         let catalog = Entry { key: BlockKey { relation: 1259, ..HEAP }, ..copy };
         assert_eq!(verdict(&catalog, &view), Verdict::Pinned(Pin::Catalog));
         assert_eq!(pin_now(&catalog, &view), Pin::None, "a damaged one can be read again");
+        let of = |key| verdict(&Entry { key, ..entry(Written::default()) }, &view);
+        assert_eq!(of(BlockKey { relation: 1259, database: 6, ..HEAP }), Verdict::Free);
+        assert_eq!(of(BlockKey { relation: 1262, database: 0, tablespace: 1664, ..HEAP }), Verdict::Pinned(Pin::Catalog));
+        assert_eq!(of(BlockKey { relation: 2613, ..HEAP }), Verdict::Free);
     }
 }

@@ -414,3 +414,34 @@ fn a_database_that_was_not_made_leaves_the_cache() {
         wait_until("its blocks are forgotten", Duration::from_secs(10), || cluster.counter("cached_blocks") < before + 100);
     }
 }
+
+#[test]
+fn catalogs_and_visibility_maps_that_nobody_uses_make_room_for_data() {
+    let cluster = Cluster::up("idle-catalogs");
+    cluster.set_and_restart(&[("ironpage.cache_size", "24MB"), ("shared_buffers", "1MB"), ("autovacuum", "off")]);
+    // Either kind alone would leave too little room for the table: 22 MB of catalogs, and 12 MB of maps.
+    for number in 0..3 {
+        cluster.sql(&format!("create database idle{number}"));
+    }
+    cluster.sql(
+        "do $$ begin for i in 1..1500 loop execute format('create table small%s as select 1 i', i); commit; end loop; end $$",
+    );
+    cluster.sql("vacuum");
+    cluster.sql("create table t with (fillfactor = 10) as select generate_series(1, 22000) i");
+    cluster.sql("vacuum t");
+    cluster.sql("checkpoint");
+    wait_until("a scan fetches nothing", Duration::from_secs(60), || {
+        let before = cluster.counter("fetched_pages");
+        assert_eq!(cluster.sql("select count(*) from t"), "22000");
+        cluster.counter("fetched_pages") == before && cluster.counter("cached_blocks") <= 24 * 128
+    });
+    // The maps come back as they were, and with the changes of a transaction that ran when they were written.
+    let mut writer = cluster.session();
+    writer.must("create extension pg_visibility");
+    writer.must("begin; delete from small1");
+    cluster.sql("checkpoint");
+    writer.must("commit");
+    let visible = |table: &str| cluster.sql(&format!("select all_visible from pg_visibility_map_summary('{table}')"));
+    assert_eq!([visible("small1"), visible("small2")], ["0", "1"]);
+    assert_eq!(cluster.try_sql_in("idle0", "select count(*) > 0 from pg_proc").as_deref(), Ok("t"));
+}
