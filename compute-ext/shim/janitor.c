@@ -359,6 +359,22 @@ push_wal(void)
 	flushed_at = now;
 }
 
+/*
+ * Flushes WAL if a part of it was written, and has not reached a quorum since the last turn. While a transaction is open, the
+ * written WAL may end in the middle of a record for a long time. pg_current_wal_lsn() shows that position, and a branch can
+ * begin there only once the pageserver has the whole record.
+ */
+static void
+complete_written_wal(void)
+{
+	static XLogRecPtr seen;
+	XLogRecPtr	committed = pg_atomic_read_u64(&ironpage_shared->commit_lsn);
+
+	if (committed == seen && !RecoveryInProgress() && GetXLogWriteRecPtr() > committed)
+		XLogFlush(ironpage_insert_record_end());
+	seen = committed;
+}
+
 static void
 warn_of_growth(void)
 {
@@ -439,6 +455,7 @@ ironpage_janitor_main(Datum argument)
 		ask_pageserver();
 		ironpage_report_numbers();
 		advance_generation();
+		complete_written_wal();
 		if (ironpage_rs_map_count(ironpage_map) <= ironpage_cache_target())
 			nap_ms = NAP_MS;
 		else if (ironpage_ticket.read_only || !RecoveryInProgress())

@@ -22,6 +22,10 @@ use std::time::{Duration, SystemTime};
 const ACKNOWLEDGED_WAIT: Duration = Duration::from_secs(6);
 /// How long to wait for ingest before the safekeepers are asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// How long WAL that an endpoint has written, but not flushed, may take to arrive (complete_written_wal,
+/// compute-ext/shim/janitor.c), and how far ahead it may be: a record can have a gigabyte.
+const WRITTEN_WAIT: Duration = Duration::from_secs(2);
+const WRITTEN_AHEAD_MAX: u64 = 1 << 30;
 /// How long it may take to ingest committed WAL.
 pub const COMMITTED_WAIT: Duration = Duration::from_secs(10);
 
@@ -176,7 +180,11 @@ impl Timelines {
             }
             At::Lsn(lsn) => {
                 if lsn.to_record_end() > parent.store().last_record_lsn() {
-                    self.acknowledged_head(parent, safekeepers.clone()).await?;
+                    let head = self.acknowledged_head(parent, safekeepers.clone()).await?;
+                    if safekeepers.members.is_some() && lsn.0.saturating_sub(head.0) <= WRITTEN_AHEAD_MAX {
+                        // If the WAL does not come, the check below says what is there.
+                        let _ = parent.wait_for(lsn.to_record_end(), WRITTEN_WAIT).await;
+                    }
                 }
                 (lsn, Some(lsn))
             }

@@ -169,3 +169,19 @@ fn points_that_are_none_are_rounded_or_refused_with_the_range() {
         tenant.must_fail(code, &["branch", "create", "bad", "--at", at]);
     }
 }
+
+#[test]
+fn a_branch_begins_at_the_servers_current_lsn_while_a_transaction_is_open() {
+    let cluster = Cluster::up("open-point");
+    cluster.sql("create table t(i int); insert into t values (0)");
+    let mut writer = cluster.session();
+    writer.must("begin");
+    // More WAL than its buffers hold, so that a part is written. No commit flushes the rest.
+    for name in ["first", "second", "third"] {
+        let at = writer.must("insert into t select generate_series(1, 100000); select pg_current_wal_lsn()");
+        cluster.must(&["branch", "create", name, "--at", &at]);
+    }
+    writer.must("commit");
+    start(&cluster, "third");
+    assert_eq!(cluster.sql_on("third", "select count(*) from t"), "1");
+}
