@@ -195,6 +195,9 @@ shmem_startup(void)
 void
 _PG_init(void)
 {
+	/* pg_upgrade loads the library to see that the extension's functions exist (check_loadable_libraries). It calls none. */
+	if (IsBinaryUpgrade && !process_shared_preload_libraries_in_progress)
+		return;
 	check_environment();
 	define_settings();
 	ironpage_report_init();

@@ -16,6 +16,7 @@ fn follow_manual(cluster: &Cluster, work: &Path, heading: &str) {
         below.split_once("```sh\n").and_then(|(_, rest)| rest.split_once("```")).expect("it has commands").0
     };
     let mut script = [block("### The steps"), block(heading)].concat().replace("/var/tmp/upgrade", work.to_str().unwrap());
+    script = script.replace("/usr/lib/ironpage", Cluster::program("ironpage").parent().unwrap().to_str().unwrap());
     for major in MAJORS {
         script = script.replace(&format!("/usr/lib/postgresql/{major}/bin"), postgres::bindir_of(major).to_str().unwrap());
     }
@@ -26,6 +27,21 @@ fn follow_manual(cluster: &Cluster, work: &Path, heading: &str) {
     must(with_versions(&mut shell, &MAJORS).env("PROGRAM", Cluster::program("ironpage")).env("DIR", &cluster.dir));
 }
 
+/// Runs CREATE EXTENSION ironpage on the oldest version, with the scripts of this checkout.
+fn create_extension(cluster: &Cluster, work: &Path) {
+    let shared = must(Command::new(postgres::bindir_of(MAJORS[0]).join("pg_config")).arg("--sharedir"));
+    let dir = work.join(shared.trim_start_matches('/')).join("extension");
+    std::fs::create_dir_all(&dir).unwrap();
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../compute-ext")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|end| end == "sql" || end == "control") {
+            std::fs::copy(&path, dir.join(path.file_name().unwrap())).unwrap();
+        }
+    }
+    // Debian's servers have this setting.
+    cluster.sql(&format!("set extension_destdir = '{}'; create extension ironpage", work.display()));
+}
+
 #[test]
 fn the_manuals_upgrade_is_tried_on_a_branch_and_then_keeps_every_row() {
     const SUMS: &str =
@@ -34,6 +50,7 @@ fn the_manuals_upgrade_is_tried_on_a_branch_and_then_keeps_every_row() {
     up(&cluster, &format!("--postgres {}", MAJORS[0]));
     cluster.pgbench(&["-i", "-q"]);
     cluster.sql("create extension amcheck; create role app login password 'secret'");
+    create_extension(&cluster, &work);
     cluster.sql("alter system set datestyle = 'German, DMY'");
     cluster.sql("select pg_reload_conf()");
     // Debian's newest version may lack a fix that its oldest has, and then refuses these marks. The manual warns of that.
@@ -54,6 +71,7 @@ fn the_manuals_upgrade_is_tried_on_a_branch_and_then_keeps_every_row() {
     assert_eq!((version_of(&cluster, "main"), cluster.sql(SUMS)), (NEWEST, before.clone()));
     assert_eq!(cluster.process("postgres", "main").listen, address);
     assert_eq!(cluster.sql("select rolpassword is not null from pg_authid where rolname = 'app'"), "t");
+    assert_eq!(cluster.sql("select term > 0 from pg_stat_ironpage"), "t");
     cluster.pgbench(&["-n", "-t", "100"]);
     let mut check = Command::new(postgres::bindir_of(NEWEST).join("pg_amcheck"));
     check.args(cluster.client("psql", "main").get_args());
