@@ -37,13 +37,10 @@ use ironpage_client::{Contacts, Identity, Peer};
 use ironpage_layout::members::Revision;
 use ironpage_layout::wire::admin::KIND_BRANCH;
 use ironpage_layout::{Lsn, NodeId};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long the pageserver may take to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a first start waits for the upload of the branch's first data, and the time between two questions.
-const UPLOAD_PATIENCE: Duration = Duration::from_secs(90);
-const UPLOAD_PAUSE: Duration = Duration::from_millis(100);
 /// Longest line of ancestors that is followed.
 const ANCESTORS_MAX: usize = 10_000;
 /// How often the WAL before a branch is looked for, if its source moves to other safekeepers each time.
@@ -134,16 +131,7 @@ fn refuse_read_only(branch: &Branch) -> Result<()> {
 /// Notes durably which safekeepers have the timeline.
 fn register(specification: &Specification, place: &Place, made: &[NodeId]) -> Result<()> {
     let (branch, made) = (&place.branch, made.iter().map(|id| id.0).collect::<Vec<_>>());
-    let (began, ask) =
-        (Instant::now(), || api(specification).add_safekeepers(&place.tenant.to_string(), &branch.id.to_string(), &made));
-    let mut answer = ask();
-    // The pageserver refuses while it uploads the branch's first data, and waits some seconds for that each time.
-    while matches!(answer, Err(Error::Api { code: ApiCode::Conflict, .. })) && began.elapsed() < UPLOAD_PATIENCE {
-        log::write(log::Level::Info, &format!("waiting until the bucket has the first data of branch '{}'", branch.name));
-        std::thread::sleep(UPLOAD_PAUSE);
-        answer = ask();
-    }
-    match answer {
+    match api(specification).add_safekeepers(&place.tenant.to_string(), &branch.id.to_string(), &made) {
         Err(Error::Api { code: ApiCode::NotFound, .. }) => {
             // The branch was deleted meanwhile. Its id is never used again, so what was just created would stay forever.
             for peer in specification.roster.safekeepers.iter().map(|it| Peer::safekeeper(it.id, it.address)) {

@@ -2,7 +2,6 @@
 
 use super::{BranchError, Branches, find_branch, now_us, shown};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Record};
-use crate::mirror::NoBase;
 use ironpage_consensus::mover;
 use ironpage_layout::NodeId;
 use ironpage_layout::members::{MEMBERS_MAX, Members};
@@ -79,10 +78,8 @@ impl Branches {
         // A launcher does not ask again for members that are registered, so a refusal has to come before that.
         let before = self.branch(tenant, branch)?;
         self.secure(&before).await?;
-        self.mirrors().wait_for_base(self, &before).await.map_err(|lack| match lack {
-            NoBase::Uploading => BranchError::Uploading { name: before.name.clone() },
-            NoBase::Failing(why) => BranchError::NotUploaded { name: before.name.clone(), why },
-        })?;
+        let uploaded = self.mirrors().wait_for_base(self, &before).await;
+        uploaded.map_err(|why| BranchError::NotUploaded { name: before.name.clone(), why })?;
         let changed = self
             .rewrite(tenant, branch, |branch| {
                 if branch.kind == BranchKind::Archive {

@@ -39,8 +39,6 @@ pub enum BranchError {
     Recovery(#[from] Box<RecoveryError>),
     #[error("branch '{name}' cannot be written yet, because the safekeepers do not have its metadata: {why}")]
     NotCopied { name: String, why: String },
-    #[error("branch '{name}' cannot be written yet, because its first data is still being uploaded to the bucket; try again")]
-    Uploading { name: String },
     #[error(
         "branch '{name}' cannot be written before the bucket has its first data, which only the pageserver's disk has: {why}"
     )]
@@ -165,7 +163,6 @@ impl BranchError {
             BranchError::BadRequest { .. } => Refusal::BadRequest,
             BranchError::NotActive { state: BranchState::Deleting, .. }
             | BranchError::Conflict { .. }
-            | BranchError::Uploading { .. }
             | BranchError::Unrecovered(_) => Refusal::Conflict,
             BranchError::NotActive { .. }
             | BranchError::NotCopied { .. }

@@ -81,12 +81,6 @@ pub struct RegisterPlace {
     pub obstacle: Option<String>,
 }
 
-/// Why the bucket lacks the data that a branch began with.
-pub enum NoBase {
-    Uploading,
-    Failing(String),
-}
-
 /// What all mirrors share.
 struct Shared {
     config: BucketConfig,
@@ -193,7 +187,8 @@ impl Mirrors {
     }
 
     /// Waits until the bucket has the imported data that a branch descends from. Without that data, its WAL would bring nothing back.
-    pub async fn wait_for_base(&self, branches: &Branches, branch: &BranchRecord) -> Result<(), NoBase> {
+    /// The error says why that takes too long.
+    pub async fn wait_for_base(&self, branches: &Branches, branch: &BranchRecord) -> Result<(), String> {
         let state = branches.state();
         let ancestors = |of: &BranchRecord| -> Vec<TimelineId> {
             std::iter::successors(Some(of.timeline), |id| state.branch(branch.tenant, *id)?.ancestor).collect()
@@ -208,11 +203,7 @@ impl Mirrors {
         let has_base = |facts: &Rc<Facts>| line.iter().any(|id| facts.timelines.contains_key(id));
         let is_there = || mirror.ledger.borrow().complete().into_iter().chain(&*mirror.inherited.borrow()).any(has_base);
         let _ = timeout(BASE_WAIT, mirror.wait_until(|| is_there() || mirror.is_failing())).await;
-        match self.holdup(branch.tenant) {
-            _ if is_there() => Ok(()),
-            Some(why) if mirror.is_failing() => Err(NoBase::Failing(why)),
-            _ => Err(NoBase::Uploading),
-        }
+        if is_there() { Ok(()) } else { Err(self.holdup(branch.tenant).unwrap_or("its upload is still running".into())) }
     }
 
     /// Gives a tenant its mirror, unless it has one. The mirror of a tenant without records deletes its objects.

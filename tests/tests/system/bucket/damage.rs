@@ -170,13 +170,14 @@ fn a_new_tenant_takes_no_commit_before_the_bucket_has_its_data_and_gets_its_laye
     store.inject(Fault::Down);
     cluster.must(&["tenant", "create", "new"]);
     cluster.must(&["--tenant", "new", "branch", "create", "child"]);
-    for branch in ["main", "child"] {
-        let said = cluster.must_fail(1, &["--tenant", "new", "endpoint", "start", &format!("new-{branch}"), "--branch", branch]);
-        assert_says(&said, "cannot be written before the bucket has its first data");
-    }
-    store.heal();
-    wait_confirmed(&cluster);
-    cluster.must(&["--tenant", "new", "endpoint", "start", "new-child", "--branch", "child"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.must(&["--tenant", "new", "endpoint", "start", "new-child", "--branch", "child"]));
+        wait_until("the start waits for the upload", MINUTE, || {
+            let log = fs::read_to_string(cluster.dir.join("logs/postgres-new-child.log")).unwrap_or_default();
+            log.contains("cannot be written before the bucket has its first data")
+        });
+        store.heal();
+    });
     cluster.sql_on("new-child", "create table t as select 1");
     let dir = cluster.nth("pageserver", 0).data_dir;
     lose_pageserver(&cluster);
