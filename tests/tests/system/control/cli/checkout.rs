@@ -70,13 +70,19 @@ fn a_checkout_changes_only_its_two_variables_in_dot_env() {
 #[test]
 fn other_variables_for_the_database_follow_a_checkout_or_are_named() {
     let platform = Platform::shared();
-    let user = User::logged_in("variables", platform);
+    let mut user = User::logged_in("variables", platform);
     platform.project("cli-variables");
     let kept = "POSTGRES_URL=${DATABASE_URL}\nREPORTS=jdbc:postgresql://old/r\nDB_HOST=old\nCACHE=redis://old\n";
     let old =
         "DIRECT_URL=\"postgres://old/a\"\nDATABASE_URL_UNPOOLED=postgresql://old/a\nPGHOST=old\nPGOPTIONS='-c work_mem=5MB'\n";
     fs::write(user.cwd.join(".env"), format!("{old}{kept}")).unwrap();
     fs::write(user.cwd.join(".env.local"), "DATABASE_URL=postgres://old/a\n").unwrap();
+
+    // The path of the CA has a quote, which PGSSLROOTCERT cannot hold, so libpq's variables stay.
+    assert!(user.run(&["link", "cli-variables"]).err.contains("another database: DB_HOST, PGHOST, REPORTS"));
+    let plain = user.home.with_file_name(format!("ironpage-variables-{}", std::process::id()));
+    fs::rename(&user.home, &plain).unwrap();
+    (user.cwd, user.home) = (plain.join("app"), plain);
     for (verb, branch) in [(&["link", "cli-variables"][..], "main"), (&["checkout", "-b", "next"], "next")] {
         let ran = user.run(verb);
         let named: Vec<_> = ran.err.lines().filter_map(|line| Some(line.split_once("another database: ")?.1)).collect();
