@@ -60,12 +60,7 @@ fn with_offset_attached(text: &str) -> String {
 
 /// The one grammar of spans: `7d`, `7D`, `1 day, 2 hours`, `PT90M`.
 fn parse_span(text: &str) -> Result<Span, String> {
-    let text = text.trim();
-    // A user who means months by `6M` would lose a branch, or nearly all history.
-    if !text.starts_with(['P', 'p']) && text.split(|it: char| !it.is_ascii_alphabetic()).any(|unit| unit == "M") {
-        return Err("M could mean minutes or months, so write m for minutes".into());
-    }
-    text.to_ascii_lowercase().parse().map_err(|error: jiff::Error| error.to_string())
+    text.trim().to_ascii_lowercase().parse().map_err(|error: jiff::Error| error.to_string())
 }
 
 /// `5 minutes ago`, `1 day 2 hours ago`, in microseconds; a day has 24 hours.
@@ -100,7 +95,14 @@ pub fn parse_window(text: &str) -> Result<u32, String> {
     if text.trim() == "0" {
         return Ok(0);
     }
-    match parse_span(text).ok().and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
+    // `6M` is six minutes. A user who means months would lose nearly all history.
+    let is_ambiguous =
+        !text.trim().starts_with(['P', 'p']) && text.split(|it: char| !it.is_ascii_alphabetic()).any(|it| it == "M");
+    match parse_span(text)
+        .ok()
+        .filter(|_| !is_ambiguous)
+        .and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok())
+    {
         Some(seconds) if seconds > f64::from(u32::MAX) => Err(format!("the longest window is {}d", u32::MAX / 86_400)),
         Some(seconds) if seconds >= 0.0 && seconds.fract() == 0.0 => Ok(seconds as u32),
         _ => Err("give weeks, days, hours, minutes or whole seconds, like 2w, 7d, 12h, 1m or 30s, or 0 for no history".into()),
@@ -252,8 +254,9 @@ mod tests {
             assert_eq!(parse_window(text).map(u64::from), Ok(seconds), "{text}");
             assert_eq!(parse_ttl(text), Ok(seconds), "{text}");
         }
-        for bad in ["", "7", "d", "-1d", "0s", "soon", "1mo", "6M", "1y"] {
+        for bad in ["", "7", "d", "-1d", "0s", "soon", "1mo", "1y"] {
             assert!(parse_ttl(bad).is_err(), "{bad}");
         }
+        assert!(parse_ttl("6M") == Ok(360) && parse_window("6M").is_err());
     }
 }
