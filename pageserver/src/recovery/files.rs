@@ -38,6 +38,8 @@ pub struct Findings {
     pub wal_confirmed: BTreeMap<TimelineId, Lsn>,
     /// The timelines whose manifests were laid down although they name lost layers.
     pub incomplete: BTreeSet<TimelineId>,
+    /// The timelines that have had a manifest, or may have, and get none.
+    pub left_out: BTreeSet<TimelineId>,
     pub has_inventory: bool,
 }
 
@@ -59,7 +61,7 @@ pub async fn lay_down(
     };
     findings.has_inventory = best.is_some();
     let (mut named, mut manifests) = (best.map(|best| best.manifests).unwrap_or_default(), BTreeMap::new());
-    for id in wanted.into_iter().filter(|id| !suspicions.dropped.contains(id)) {
+    for id in wanted.iter().copied().filter(|id| !suspicions.dropped.contains(id)) {
         let own = named.remove(&id);
         let is_whole = match &own {
             Some((entry, manifest)) => {
@@ -79,6 +81,7 @@ pub async fn lay_down(
     while let Some((&baseless, _)) = manifests.iter().find(|(_, manifest)| is_baseless(&manifests, manifest)) {
         manifests.remove(&baseless);
     }
+    findings.left_out = wanted.into_iter().filter(|id| !manifests.contains_key(id)).collect();
     // Layers may have been downloaded for a timeline that is left out.
     for name in fs::read_dir(dir).await?.iter().filter(|name| !name.parse().is_ok_and(|id| manifests.contains_key(&id))) {
         fs::remove_dir_all(dir.join(name)).await?;

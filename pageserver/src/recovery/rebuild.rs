@@ -2,7 +2,7 @@
 
 use super::RecoveryError;
 use super::files::Findings;
-use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, TenantRecord};
+use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, Replacement, TenantRecord};
 use crate::mirror::contents::Contents;
 use crate::receiver::{Position, WalSource, positions, trim};
 use crate::store::StoreError;
@@ -204,7 +204,9 @@ impl<'a> Rebuild<'a> {
     /// Creates a branch's timeline again. Returns false if its start cannot be reached.
     pub async fn make(&mut self, branch: &BranchRecord) -> Result<bool, TimelineError> {
         let Some(ancestor) = branch.ancestor.and_then(|id| self.get(id)) else { return Ok(false) };
-        if self.replay(&ancestor, branch.start_lsn).await? < branch.start_lsn {
+        // An ancestor goes only after a confirmed inventory has its heirs, so a newer branch still has its first one.
+        let is_doubtful = self.findings.left_out.contains(&branch.timeline) && !has_its_first_ancestor(branch);
+        if is_doubtful || self.replay(&ancestor, branch.start_lsn).await? < branch.start_lsn {
             return Ok(false);
         }
         let point = match self.timelines.point_again(&ancestor, branch).await {
@@ -289,4 +291,11 @@ impl<'a> Rebuild<'a> {
             lost.map(|it| BranchRecord { state: BranchState::Deleting, parent: None, ancestor: None, mark: None, ..it.clone() });
         Ok(std::iter::once(Record::Tenant(self.tenant.clone())).chain(branches.chain(lost).map(Record::Branch)).collect())
     }
+}
+
+/// Whether a branch is certain to begin in its present ancestor's WAL. Once a deleted ancestor is gone, that one's ancestor takes its
+/// place in the record, and has other commits before the same LSN. The record does not say whether that has happened.
+fn has_its_first_ancestor(branch: &BranchRecord) -> bool {
+    let expected = branch.formers.last().filter(|former| former.by == Replacement::Restore).map(|former| former.timeline);
+    branch.ancestor == expected.or(branch.parent) || branch.mark == Some(branch.start_lsn)
 }

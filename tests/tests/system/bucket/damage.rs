@@ -189,3 +189,26 @@ fn a_new_tenant_takes_no_commit_before_the_bucket_has_its_data_and_gets_its_laye
     cluster.must(&["endpoint", "start", "new-child"]);
     assert_eq!(cluster.sql_on("new-child", COUNT), "1");
 }
+
+#[test]
+fn a_branch_whose_parent_is_gone_is_not_rebuilt_from_the_commits_of_its_grandparent() {
+    let cluster = Cluster::up("damaged-orphan");
+    cluster.sql("create table t (word text) with (autovacuum_enabled = off)");
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.must(&["branch", "create", "dev"]);
+    // Both write the same records at the same LSNs, with different words.
+    for (branch, word) in [("main", "a"), ("dev", "b")] {
+        cluster.must(&["endpoint", "start", branch]);
+        cluster.sql_on(branch, &format!("insert into t values ('{word}')"));
+        cluster.must(&["endpoint", "stop", branch]);
+    }
+    cluster.must(&["branch", "create", "kid", "--from", "dev"]);
+    let [dev, kid] = ["dev", "kid"].map(|name| cluster.branch(name).id);
+    cluster.must(&["branch", "delete", "dev", "--keep-children"]);
+    let log = cluster.dir.join("logs/pageserver-1.log");
+    wait_until("the parent is gone", MINUTE, || fs::read_to_string(&log).unwrap().contains(&format!("({dev}) is gone")));
+    wait_confirmed(&cluster);
+    lose_pageserver(&cluster);
+    objects(&cluster.dir.join("bucket"), &kid, "manifests").iter().for_each(|path| fs::remove_file(path).unwrap());
+    assert_says(&try_up(1, &cluster), "branch 'kid' is lost");
+}
