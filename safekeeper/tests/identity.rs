@@ -73,7 +73,7 @@ fn an_outdated_or_emptied_disk_is_refused_and_the_current_one_can_be_put_back() 
     fs::rename(&old, pair.disk(1)).unwrap();
     for disk in ["outdated", "missing"] {
         let (code, log) = fails_to_start(&mut pair.command(1));
-        let refused = fs::read_to_string(pair.disk(1).join("refused")).unwrap();
+        let refused = fs::read_to_string(pair.disk(1).join("refused")).unwrap_or_else(|error| panic!("{disk}: {error}: {log}"));
         assert!(code == Some(1) && log.contains(refused.trim()), "{disk}: {log}");
         assert!(refused.contains("outdated copy") && refused.contains("`ironpage safekeeper replace 1`"), "{refused}");
         // It needs no witness for that any more.

@@ -100,7 +100,7 @@ impl World {
         rot.inspect(|rot| self.shared.store.borrow_mut().rot(*rot, self.cluster.now()));
         let site = self.add_cluster();
         // Without its layers or its metadata, a tenant has nothing that could be read.
-        site.accepts_rot.set(rot.is_some_and(|rot| matches!(rot.kind, Kind::Manifest | Kind::Wal)) && self.random.chance(500));
+        site.accepts_rot.set(rot.is_some_and(|rot| matches!(rot.kind, Kind::Manifest | Kind::Wal)));
         site.is_quiet.set(true);
         self.expect("the last restore does not end", |_| site.serving().is_some());
         self.finish(CLIENT, "not all restored pages can be read", reads::read_all);
