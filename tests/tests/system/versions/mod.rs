@@ -129,7 +129,7 @@ fn imports_and_followers_take_the_version_of_their_source() {
     let followed =
         with_versions(&mut cluster.command(&["follow", &source.url(), "--tenant", "followed"]), &MAJORS).output().unwrap();
     let said = String::from_utf8_lossy(&followed.stderr);
-    assert!(followed.status.success() && said.contains("TimeZone = 'Asia/Tokyo'"), "{said}");
+    assert!(followed.status.success(), "{said}");
     assert_eq!(said.contains("idle_replication_slot_timeout = 1d"), postgres::major() >= 18, "{said}");
     ironpage_tests::eventually("the follower has a copy", std::time::Duration::from_secs(120), || {
         cluster.ironpage(&["--tenant", "followed", "branch", "create", "copy"]).status.success().then_some(())
@@ -137,6 +137,7 @@ fn imports_and_followers_take_the_version_of_their_source() {
     for (tenant, branch) in [("imported", "main"), ("followed", "copy")] {
         ironpage(&cluster, &format!("--tenant {tenant} endpoint start {tenant} --branch {branch}"));
         assert_eq!((version_of(&cluster, tenant), cluster.sql_on(tenant, "table t")), (postgres::major(), "7".into()));
+        assert_eq!(cluster.sql_on(tenant, "show timezone"), "Asia/Tokyo");
     }
     drop((cluster, source));
     std::fs::remove_dir_all(dir).unwrap();
