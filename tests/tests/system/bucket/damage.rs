@@ -203,6 +203,9 @@ fn a_branch_whose_parent_is_gone_is_not_rebuilt_from_the_commits_of_its_grandpar
         cluster.must(&["endpoint", "stop", branch]);
     }
     cluster.must(&["branch", "create", "kid", "--from", "dev"]);
+    // A deleted parent stays until its child has WAL of its own.
+    cluster.must(&["endpoint", "start", "kid"]);
+    cluster.sql_on("kid", "insert into t values ('c')");
     let [dev, kid] = ["dev", "kid"].map(|name| cluster.branch(name).id);
     cluster.must(&["branch", "delete", "dev", "--keep-children"]);
     let log = cluster.dir.join("logs/pageserver-1.log");
