@@ -21,6 +21,18 @@ fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
 }
 
 #[test]
+fn a_lost_branch_of_a_deleted_ancestor_does_not_block_the_recovery() {
+    for seed in [1798378343913525, 1798378343913542] {
+        outcome(Scenario::Rot, seed);
+    }
+}
+
+#[test]
+fn a_recovery_says_that_the_complete_inventories_are_gone() {
+    outcome(Scenario::Rot, 1798378343913655);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for scenario in [Scenario::Restore, Scenario::Rivals, Scenario::Members] {
         let [first, again, other] = [1, 1, 2].map(|seed| outcome(scenario, seed));

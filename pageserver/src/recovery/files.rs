@@ -41,6 +41,7 @@ pub struct Findings {
     /// The timelines that have had a manifest, or may have, and get none.
     pub left_out: BTreeSet<TimelineId>,
     pub has_inventory: bool,
+    pub has_complete_inventory: bool,
 }
 
 /// Fills the tenant's directory. If no inventory is complete, it takes the one that lacks least, and other manifests of the
@@ -131,6 +132,7 @@ impl Layers<'_> {
                 best = Some((loaded, lost.len()));
             }
             if lost.is_empty() || planted("incomplete-inventory-recovered") {
+                findings.has_complete_inventory = true;
                 break;
             }
         }

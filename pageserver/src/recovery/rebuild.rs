@@ -203,7 +203,8 @@ impl<'a> Rebuild<'a> {
 
     /// Creates a branch's timeline again. Returns false if its start cannot be reached.
     pub async fn make(&mut self, branch: &BranchRecord) -> Result<bool, TimelineError> {
-        let Some(ancestor) = branch.ancestor.and_then(|id| self.get(id)) else { return Ok(false) };
+        // A deleted ancestor has kept only the pages that its heirs read, and takes no more WAL.
+        let Some(ancestor) = branch.ancestor.and_then(|id| self.get(id)).filter(|it| !it.is_deleted()) else { return Ok(false) };
         // An ancestor goes only after a confirmed inventory has its heirs, so a newer branch still has its first one.
         let is_doubtful = self.findings.left_out.contains(&branch.timeline) && !has_its_first_ancestor(branch);
         if is_doubtful || self.replay(&ancestor, branch.start_lsn).await? < branch.start_lsn {

@@ -9,7 +9,7 @@ use crate::mirror::registers::Registers;
 use crate::mirror::{MirrorError, attachment};
 use crate::planted::planted;
 use crate::store::{StoreConfig, StoreError};
-use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig};
+use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig, WaitError};
 use ironpage_api::bucket::{Recovery, Unrecovered};
 use ironpage_bucket::generation::{self, Claiming, Novelty};
 use ironpage_layout::bucket::{Attachment, Claimant, Generation, Inventory, Item, Version};
@@ -125,6 +125,9 @@ impl Attempt<'_> {
         report.damage = named(contents, findings.damage);
         if contents.inventories().next().is_none() && (records.len() > 1 || !losses.is_empty()) {
             report.damage.push(no_inventory(contents));
+        } else if !findings.has_complete_inventory && !losses.is_empty() {
+            // An inventory that was removed leaves no trace, and may be all that is needed.
+            report.damage.push(format!("{} has no inventory whose objects are all intact", inventories_of(contents)));
         }
         Ok(Built { recovered: Recovered { records, report }, losses })
     }
@@ -138,7 +141,11 @@ fn without_metadata(contents: &Contents<'_>) -> Built {
 }
 
 fn no_inventory(contents: &Contents<'_>) -> String {
-    format!("{}/tenants/{}/inventories/ is empty", contents.bucket.url().trim_end_matches('/'), contents.tenant)
+    format!("{} is empty", inventories_of(contents))
+}
+
+fn inventories_of(contents: &Contents<'_>) -> String {
+    format!("{}/tenants/{}/inventories/", contents.bucket.url().trim_end_matches('/'), contents.tenant)
 }
 
 fn named(contents: &Contents<'_>, items: impl IntoIterator<Item = Item>) -> Vec<String> {
@@ -156,6 +163,8 @@ fn owner_of_lost_layer(error: &TimelineError) -> Option<TimelineId> {
 /// Whether the error comes from what the bucket has of this tenant, so that the others should not wait for it.
 fn is_lasting(error: &TimelineError) -> bool {
     use StoreError::{Collected, Layer, LostLayer, NoAncestor};
-    matches!(error, TimelineError::Damaged { .. } | TimelineError::OutOfRange { .. })
-        || matches!(error.of_store(), Some(Collected { .. } | Layer { .. } | LostLayer { .. } | NoAncestor { .. }))
+    matches!(
+        error,
+        TimelineError::Damaged { .. } | TimelineError::OutOfRange { .. } | TimelineError::Wait(WaitError::Deleted { .. })
+    ) || matches!(error.of_store(), Some(Collected { .. } | Layer { .. } | LostLayer { .. } | NoAncestor { .. }))
 }
