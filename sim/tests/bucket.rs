@@ -28,6 +28,11 @@ fn a_lost_branch_of_a_deleted_ancestor_does_not_block_the_recovery() {
 }
 
 #[test]
+fn an_earlier_manifest_keeps_a_base_that_was_deleted_since() {
+    outcome(Scenario::Rot, 1798379232246147);
+}
+
+#[test]
 fn a_recovery_says_that_the_complete_inventories_are_gone() {
     outcome(Scenario::Rot, 1798378343913655);
 }

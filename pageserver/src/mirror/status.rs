@@ -117,17 +117,28 @@ impl Mirror {
 
     /// How far a restore from this inventory and this metadata would bring each timeline.
     fn reach(&self, facts: &Facts, metadata: &Metadata, wal_from: fn(&Archive, Lsn) -> Lsn) -> BTreeMap<TimelineId, Lsn> {
-        let mut reach = BTreeMap::new();
-        for branch in metadata.branches() {
-            let (from, needs) = match (facts.timelines.get(&branch.timeline), branch.ancestor) {
-                (Some(facts), _) => (facts.flushed, facts.base.map(|base| (base.timeline, base.lsn))),
-                (None, Some(ancestor)) => (branch.start_lsn, Some((ancestor, branch.start_lsn))),
-                (None, None) => continue,
-            };
-            if needs.is_none_or(|(id, lsn)| reach.get(&id) >= Some(&lsn)) {
-                reach.insert(branch.timeline, self.wal.with(branch.timeline, |archive| wal_from(archive, from)).unwrap_or(from));
+        let (mut reach, mut waiting) = (BTreeMap::new(), metadata.branches().collect::<Vec<_>>());
+        // Ancestors come first, but a base that a recovery has brought back is nobody's ancestor, and needs another pass.
+        loop {
+            let before = waiting.len();
+            waiting.retain(|branch| {
+                let (from, needs) = match (facts.timelines.get(&branch.timeline), branch.ancestor) {
+                    (Some(facts), _) => (facts.flushed, facts.base.map(|base| (base.timeline, base.lsn))),
+                    (None, Some(ancestor)) => (branch.start_lsn, Some((ancestor, branch.start_lsn))),
+                    (None, None) => return false,
+                };
+                let is_reached = needs.is_none_or(|(id, lsn)| reach.get(&id) >= Some(&lsn));
+                if is_reached {
+                    reach.insert(
+                        branch.timeline,
+                        self.wal.with(branch.timeline, |archive| wal_from(archive, from)).unwrap_or(from),
+                    );
+                }
+                !is_reached
+            });
+            if waiting.len() == before {
+                return reach;
             }
         }
-        reach
     }
 }

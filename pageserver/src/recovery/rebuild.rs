@@ -264,8 +264,36 @@ impl<'a> Rebuild<'a> {
         Ok(timeline.store().last_record_lsn())
     }
 
+    /// An earlier manifest may read a base that the metadata has forgotten since. That base is deleted again once nothing reads it.
+    fn add_forgotten_bases(&mut self) {
+        for reader in self.branches.clone() {
+            for base in self.get(reader.timeline).iter().flat_map(|timeline| timeline.bases()) {
+                if self.branches.iter().all(|branch| branch.timeline != base.id()) {
+                    let own = base.record();
+                    self.branches.push(BranchRecord {
+                        timeline: base.id(),
+                        name: own.name.to_string(),
+                        kind: BranchKind::Branch,
+                        state: BranchState::Deleting,
+                        parent: None,
+                        ancestor: None,
+                        mark: None,
+                        start_lsn: own.start_lsn,
+                        readable_lsn: own.readable_lsn,
+                        expires_at_us: None,
+                        safekeepers: Vec::new(),
+                        assignment: None,
+                        formers: Vec::new(),
+                        ..reader.clone()
+                    });
+                }
+            }
+        }
+    }
+
     /// Closes the timelines, and makes them durable if `result` is good. Returns the tenant's records.
     pub async fn finish(&mut self, mut result: Result<(), TimelineError>, dir: &Path) -> Result<Vec<Record>, RecoveryError> {
+        self.add_forgotten_bases();
         let (lost, branches): (Vec<_>, Vec<_>) = self.branches.iter().partition(|branch| self.lost.contains(&branch.timeline));
         let kept: BTreeSet<TimelineId> = branches.iter().map(|branch| branch.timeline).collect();
         for timeline in self.timelines.all() {
