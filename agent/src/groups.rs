@@ -4,6 +4,7 @@
 //! to the first version.
 
 use crate::scaling::Share;
+use crate::scope::{self, Scope};
 use ironpage_agent_wire::EndpointId;
 use ironpage_host::Result;
 use ironpage_host::error::AtPath;
@@ -39,11 +40,12 @@ pub(crate) struct Usage {
 
 impl Group {
     /// The place for a parent group of this name. In the first version it is below our own group, whose limits then apply to the
-    /// endpoints. The second version allows no limits below a group that has processes, so there it is at the top.
+    /// endpoints. The second version allows no limits below a group that has processes, so there it is in a scope of its own, or at
+    /// the top on a machine without systemd.
     pub fn of_cluster(name: &str) -> Group {
         let mount = Path::new(MOUNT);
         if !mount.join("memory").join("tasks").exists() {
-            return Group::Unified(mount.join(name));
+            return Group::Unified(scope::parent_of_endpoints(mount, name).unwrap_or_else(|| mount.join(name)));
         }
         let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let below_own = |controller: &str| {
@@ -81,6 +83,10 @@ impl Group {
         }
     }
 
+    fn scope(&self) -> Option<Scope<'_>> {
+        if let Group::Unified(dir) = self { Scope::around(dir) } else { None }
+    }
+
     /// The files through which a process with one thread joins.
     pub fn doors(&self) -> Vec<PathBuf> {
         let name = if matches!(self, Group::Unified(_)) { "cgroup.procs" } else { "tasks" };
@@ -89,6 +95,9 @@ impl Group {
 
     /// Makes an endpoint's group, and its parent if that is missing.
     pub(crate) fn create(&self, connections_max: u32) -> Result<()> {
+        if let Some(scope) = self.scope() {
+            scope.start()?;
+        }
         for dir in self.dirs() {
             fs::create_dir_all(dir).at("create the control group", dir)?;
         }
@@ -161,7 +170,12 @@ impl Group {
         let mut ids = entries.filter(|entry| entry.path().is_dir()).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         ids.try_for_each(|id| self.of(&id).remove())?;
         let mut left = self.dirs().into_iter().filter(|dir| dir.exists());
-        left.try_for_each(|dir| fs::remove_dir(dir).at("remove the control group", dir))
+        left.try_for_each(|dir| fs::remove_dir(dir).at("remove the control group", dir))?;
+        if let Some(scope) = self.scope() {
+            Group::Unified(scope.holder()).remove()?;
+            scope.wait_until_gone();
+        }
+        Ok(())
     }
 
     /// Kills what is left in an endpoint's group, such as the programs that a superuser has started, and removes it.

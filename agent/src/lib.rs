@@ -18,6 +18,7 @@ pub mod record;
 mod roles;
 mod runs;
 mod scaling;
+mod scope;
 mod server;
 pub mod settings;
 mod sql;

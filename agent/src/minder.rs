@@ -3,7 +3,7 @@
 use crate::activity::{self, Activity};
 use crate::endpoint::{Endpoint, Life};
 use crate::groups::{Group, Usage};
-use crate::scaling::{Load, Scaler};
+use crate::scaling::{Load, Scaler, Share};
 use crate::vacuum::{Round, Vacuums};
 use crate::{lock, pgbouncer, quota, sql};
 use ironpage_agent_wire::{Access, Range, Size, State};
@@ -48,9 +48,27 @@ struct Sizing {
     scaler: Scaler,
     /// Never falls while Postgres runs, whose shared buffers were chosen for it.
     ceiling_mib: u32,
+    /// What the cgroup allows now; `None` after a write that failed.
+    applied: Option<(Share, u32)>,
     last: (Instant, Usage),
     /// The ceiling at which a process was last killed.
     killed_at_mib: Option<u32>,
+}
+
+impl Sizing {
+    fn apply(&mut self, share: Share) -> Result<()> {
+        let wanted = Some((share, self.ceiling_mib));
+        if self.applied.take() != wanted {
+            self.group.limit(share, self.ceiling_mib)?;
+        }
+        self.applied = wanted;
+        Ok(())
+    }
+
+    /// Nothing is scaled during a start, which clients wait for, so it gets the maximum.
+    fn allow_start(&mut self, size: Size) -> Result<()> {
+        self.apply(Share { millicpus: size.millicpus.max, memory_mib: self.ceiling_mib })
+    }
 }
 
 impl Minder<'_> {
@@ -107,6 +125,9 @@ impl Minder<'_> {
                     let message = state.map(|state| state.message).filter(|message| !message.is_empty());
                     self.endpoint.change(|life| (life.state, life.message) = (State::Starting, message));
                     self.renew_if_due();
+                    // Postgres also starts after a crash. The next scaling reports a cgroup that cannot be written.
+                    let size = self.endpoint.record().definition.size;
+                    _ = self.sizing.as_mut().map(|sizing| sizing.allow_start(size));
                     self.suspend_if_idle(Vec::new(), Vec::new(), Vacuums::Done);
                     if since.elapsed() < LOOK_EVERY { LOOK_EVERY_AT_START } else { LOOK_EVERY_WHILE_STUCK }
                 }
@@ -160,9 +181,11 @@ impl Minder<'_> {
         group.create(definition.connections_max + definition.pool.size)?;
         let (scaler, ceiling_mib) = (Scaler::new(definition.size), definition.size.memory_mib.max);
         let ceiling_mib = group.ceiling_mib().map_or(ceiling_mib, |earlier| earlier.max(ceiling_mib));
-        group.limit(scaler.share(), ceiling_mib)?;
-        self.endpoint.life().share = Some(scaler.share());
-        Ok(Sizing { last: (Instant::now(), group.usage()?), group, scaler, ceiling_mib, killed_at_mib: None })
+        let last = (Instant::now(), group.usage()?);
+        let mut sizing = Sizing { group, scaler, ceiling_mib, applied: None, last, killed_at_mib: None };
+        sizing.allow_start(definition.size)?;
+        self.endpoint.life().share = Some(sizing.scaler.share());
+        Ok(sizing)
     }
 
     fn look_after_running(&mut self, of_supervisor: Option<String>) {
@@ -257,7 +280,7 @@ impl Minder<'_> {
     fn scale(&mut self) -> Result<Vec<String>> {
         let Some(sizing) = &mut self.sizing else { return Ok(Vec::new()) };
         let (wanted, now) = (self.endpoint.record().definition.size, (Instant::now(), sizing.group.usage()?));
-        let (before, ceiling_before) = (sizing.scaler.share(), sizing.ceiling_mib);
+        let ceiling_before = sizing.ceiling_mib;
         let last = std::mem::replace(&mut sizing.last, now);
         let seconds = (now.0 - last.0).as_secs_f64();
         let load = Load {
@@ -268,12 +291,9 @@ impl Minder<'_> {
         sizing.ceiling_mib = sizing.ceiling_mib.max(wanted.memory_mib.max);
         let share =
             sizing.scaler.look(Size { memory_mib: Range { max: sizing.ceiling_mib, ..wanted.memory_mib }, ..wanted }, load);
-        let is_applied = self.endpoint.life().share == Some(before);
-        if (share, sizing.ceiling_mib) != (before, ceiling_before) || !is_applied {
-            self.endpoint.life().share = None;
-            sizing.group.limit(share, sizing.ceiling_mib)?;
-            self.endpoint.life().share = Some(share);
-        }
+        let applied = sizing.apply(share);
+        self.endpoint.life().share = applied.is_ok().then_some(share);
+        applied?;
         let ceiling = sizing.ceiling_mib;
         if now.1.kills > last.1.kills {
             sizing.killed_at_mib = Some(ceiling_before);

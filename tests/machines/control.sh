@@ -31,6 +31,8 @@ COMMANDS
 shell() { sql dev "create temp table said(line text); copy said from program \$\$($1) 2>&1; true\$\$; table said"; }
 [ "$(shell 'id -u')" -gt 65535 ] || fail "the endpoint has no user of its own"
 expect "" shell "grep -rlsE 'PRIVATE KEY|AWS_SECRET|k4.secret' /etc/ironpage /var/lib/ironpage --exclude=*.so --exclude-dir=servers"
+[[ $(shell 'cat /proc/self/cgroup') = *0::/ironpage.slice/ironpage-postgres.slice/*.scope/endpoints/ep-* ]] ||
+    fail "the endpoint is not in a scope of systemd"
 
 say "systemd restarts the services, and endpoints run on"
 started=$(sql dev "select pg_postmaster_start_time()")
@@ -50,5 +52,5 @@ say "an upgrade, and a stop"
 on db1 ironpage restart
 expect 1 sql dev "table t"
 on db1 ironpage down
-for program in postgres 'ironpage.*'; do ! on db1 pgrep -lx "$program" || fail "these processes are left"; done
+for program in postgres 'ironpage.*' sleep; do ! on db1 pgrep -lx "$program" || fail "these processes are left"; done
 say "passed"
