@@ -17,6 +17,17 @@ pub fn crc32c_append_page(crc: u32, crc_of_page: u32) -> u32 {
     PAGE_OF_ZEROS.apply(crc) ^ crc_of_page
 }
 
+/// The byte of `bytes` in which a single flipped bit would explain that their CRC is not `expected`.
+pub(crate) fn flipped_byte(bytes: &[u8], expected: u32) -> Option<usize> {
+    // CRCs are linear, so a flipped bit changes one by a value that depends only on the bit's distance from the end.
+    let difference = crc32c(bytes) ^ expected;
+    let changes = std::iter::successors(Some(POLYNOMIAL), |change| Some((change >> 1) ^ ((change & 1) * POLYNOMIAL)));
+    changes.take(bytes.len() * 8).position(|change| change == difference).map(|bits| bytes.len() - 1 - bits / 8)
+}
+
+/// 0x1EDC6F41, with its bits reversed.
+const POLYNOMIAL: u32 = 0x82F6_3B78;
+
 /// A linear map on the 32 bits of a CRC: element `n` is the image of bit `n`.
 #[derive(Clone, Copy)]
 struct Map([u32; 32]);
@@ -29,8 +40,8 @@ impl Map {
     /// `bits` is a power of two.
     const fn of_zero_bits(bits: usize) -> Map {
         assert!(bits.is_power_of_two());
-        // One bit shifts out at the low end and comes back as the polynomial, 0x1EDC6F41 reversed.
-        let mut map = Map([0x82F6_3B78; 32]);
+        // One bit shifts out at the low end and comes back as the polynomial.
+        let mut map = Map([POLYNOMIAL; 32]);
         let mut bit = 1;
         while bit < 32 {
             map.0[bit] = 1 << (bit - 1);

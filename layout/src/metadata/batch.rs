@@ -2,7 +2,7 @@
 
 use super::MetadataError;
 use super::record::Record;
-use crate::crc::{crc32c, crc32c_append};
+use crate::crc::{crc32c, crc32c_append, flipped_byte};
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -135,6 +135,11 @@ impl BatchHead {
 
     pub fn is_of(&self, body: &[u8]) -> bool {
         crc32c(body) == self.records_crc
+    }
+
+    /// The byte of `body` in which a single flipped bit would explain that its CRC is wrong.
+    pub fn flipped_byte(&self, body: &[u8]) -> Option<usize> {
+        flipped_byte(body, self.records_crc)
     }
 
     /// Decodes the records in `body`, which lies at `offset` of the file and whose CRC was checked.

@@ -5,6 +5,7 @@ use super::batch::{BATCH_HEAD_SIZE, Batch, BatchHead, FILE_HEAD_SIZE, FileHead};
 use super::record::{BranchRecord, Record, TenantRecord};
 use crate::id::{TenantId, TimelineId};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// The unit that a device writes as a whole or not at all.
 const SECTOR: usize = 512;
@@ -43,14 +44,15 @@ impl<'a> Batches<'a> {
         let offset = self.at as u64;
         let damaged = |why: String| MetadataError::Damaged { offset, why };
         let Some(head) = BatchHead::decode(rest) else {
-            return self.tail(rest, BATCH_HEAD_SIZE, "a batch's head cannot be read");
+            return self.tail(rest, BATCH_HEAD_SIZE, None, "a batch's head cannot be read");
         };
         if head.sequence != self.next_sequence {
             return Err(damaged(format!("batch {} where {} is due", head.sequence, self.next_sequence)));
         }
         let length = BATCH_HEAD_SIZE + head.length;
         let Some(body) = rest.get(BATCH_HEAD_SIZE..length).filter(|body| head.is_of(body)) else {
-            return self.tail(rest, length, "the CRC of a batch is wrong");
+            let flipped = rest.get(BATCH_HEAD_SIZE..length).and_then(|body| head.flipped_byte(body));
+            return self.tail(rest, length, flipped.map(|at| BATCH_HEAD_SIZE + at), "the CRC of a batch is wrong");
         };
         let records = head.records(body, offset + BATCH_HEAD_SIZE as u64)?;
         self.at += length;
@@ -59,9 +61,10 @@ impl<'a> Batches<'a> {
     }
 
     /// Called when the bytes at the end do not form a valid batch: decides whether a power loss tore the last write, or the
-    /// journal is damaged. After a torn write, the file is too short or has sectors that are still zero, at least at their end,
-    /// and no later batch follows. `length` is the expected length of the batch, as far as it is known.
-    fn tail(&mut self, rest: &[u8], length: usize, why: &str) -> Result<Option<Batch>, MetadataError> {
+    /// journal is damaged. After a torn write, the file is too short or has sectors that are still zero, and no later batch
+    /// follows. `length` is the expected length of the batch, as far as it is known. `flipped` is the byte in which one flipped bit
+    /// would explain the wrong CRC: a complete batch may end in a sector with nothing but zeros.
+    fn tail(&mut self, rest: &[u8], length: usize, flipped: Option<usize>, why: &str) -> Result<Option<Batch>, MetadataError> {
         let offset = self.at as u64;
         let later = (1..rest.len())
             .find(|at| rest.get(*at..).and_then(BatchHead::decode).is_some_and(|head| head.sequence > self.next_sequence));
@@ -69,7 +72,8 @@ impl<'a> Batches<'a> {
             let why = format!("{why}, and another batch follows at offset {}", offset + later as u64);
             return Err(MetadataError::Damaged { offset, why });
         }
-        if rest.len() >= length && !has_unwritten(rest, self.at) {
+        let explains = |part: &Range<usize>| flipped.is_none_or(|at| part.contains(&at));
+        if rest.len() >= length && !unwritten(rest, self.at, length).iter().any(explains) {
             return Err(MetadataError::Damaged { offset, why: format!("{why}, although all of it was written") });
         }
         self.torn = Some(Torn { offset, bytes: rest.len() as u64 });
@@ -91,22 +95,17 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// Whether some of `bytes`, which lie at `offset` of the file, were never written, and so are still zero. That is the case if the
-/// first byte is zero, where the batch's magic should be, or if all of `bytes` in one sector are zero. It is also the case if a
-/// sector other than the last ends in zero, because a write may go out in pieces.
-fn has_unwritten(bytes: &[u8], offset: usize) -> bool {
-    if bytes.first() == Some(&0) {
-        return true;
+/// The parts of a batch that a power loss may have left unwritten: those that are zero throughout one sector, and zeros that go on
+/// behind the batch to the end of the file. The batch is the first `length` bytes of `rest`, which lies at `offset` of the file.
+fn unwritten(rest: &[u8], offset: usize, length: usize) -> Vec<Range<usize>> {
+    let starts = std::iter::once(0).chain((SECTOR - offset % SECTOR..length).step_by(SECTOR));
+    let sectors = starts.map(|start| start..rest.len().min(start + SECTOR - (offset + start) % SECTOR));
+    let mut parts: Vec<Range<usize>> = sectors.filter(|part| rest[part.clone()].iter().all(|byte| *byte == 0)).collect();
+    let written = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    if written < length && length < rest.len() {
+        parts.push(written..rest.len());
     }
-    let (first, rest) = bytes.split_at((SECTOR - offset % SECTOR).min(bytes.len()));
-    let mut parts = std::iter::once(first).chain(rest.chunks(SECTOR)).peekable();
-    while let Some(part) = parts.next() {
-        let is_last = parts.peek().is_none();
-        if part.iter().all(|byte| *byte == 0) || !is_last && part.last() == Some(&0) {
-            return true;
-        }
-    }
-    false
+    parts
 }
 
 /// The current state: all tenants and branches.

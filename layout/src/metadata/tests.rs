@@ -163,6 +163,34 @@ fn every_damaged_bit_is_found() {
     }
 }
 
+/// Records are full of zeros, so at some offsets a complete batch looks like one with unwritten sectors.
+#[test]
+fn damage_in_the_last_batch_is_no_torn_tail_wherever_the_sectors_end() {
+    let last = [1, 4].map(|number| {
+        Record::Branch(BranchRecord { formers: vec![], ..branch(number, BranchKind::Branch, BranchState::Active) })
+    });
+    let mut offsets = std::collections::BTreeSet::new();
+    for (tenants, letters) in (1..12).flat_map(|tenants| (1..64).map(move |letters| (tenants, letters))) {
+        let mut first = vec![Record::Tenant(tenant()); tenants];
+        first.push(Record::Tenant(TenantRecord { name: "x".repeat(letters), ..tenant() }));
+        let (mut bytes, sequence) = encode_journal(&first, 1);
+        let start = bytes.len();
+        if !offsets.insert(start % SECTOR) {
+            continue;
+        }
+        encode_batch(sequence, &last, &mut bytes);
+        let last_sector = (bytes.len() - 1) / SECTOR * SECTOR;
+        for at in start..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1 << (at % 8);
+            // If the bit was the only one in its sector, a power loss leaves the very same bytes.
+            let is_torn = at >= last_sector && damaged[last_sector..].iter().all(|byte| *byte == 0);
+            assert_eq!(read(&damaged).is_ok(), is_torn, "byte {at} of a batch at {start}");
+        }
+    }
+    assert!(offsets.len() > SECTOR * 3 / 4, "{} offsets", offsets.len());
+}
+
 #[test]
 fn other_versions_and_other_files_are_named() {
     let mut head = FileHead { first_sequence: 1 }.encode();
