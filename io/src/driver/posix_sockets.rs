@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use super::posix::Posix;
 use super::{Accepted, Handle, Shutdown, Sockets};
@@ -30,11 +31,15 @@ const RETRANSMISSION_PAUSE_MAX_MS: libc::c_int = 5000;
 /// From linux/tcp.h.
 const TCP_RTO_MAX_MS: libc::c_int = 44;
 
+/// How long a port that is in use may take to become free. The kernel ends the ring of a killed process in the background, and a
+/// pending accept holds the port until then: up to 23 ms after the process was reaped, in 150 tries.
+const PORT_PATIENCE: Duration = Duration::from_secs(1);
+
 impl Sockets for Posix {
     fn listen_tcp(&mut self, address: SocketAddr, backlog: i32) -> Result<(Handle, SocketAddr), Errno> {
         // std sets SO_REUSEADDR, so a restarted daemon need not wait for old connections. SO_REUSEPORT stays off: a second daemon
         // on the same port must fail, instead of taking half of the connections.
-        let listener = TcpListener::bind(address)?;
+        let listener = once_free(address)?;
         let local = listener.local_addr()?;
         Ok((listening(listener.into(), backlog)?, local))
     }
@@ -98,6 +103,19 @@ impl Sockets for Posix {
         };
         // SAFETY: plain system call on an open descriptor.
         unsafe { libc::shutdown(handle.raw(), how) };
+    }
+}
+
+/// Binds to `address`. Blocking is acceptable, because daemons open their ports before they serve.
+fn once_free(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let deadline = Instant::now() + PORT_PATIENCE;
+    loop {
+        match TcpListener::bind(address) {
+            Err(error) if error.raw_os_error() == Some(libc::EADDRINUSE) && Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            result => return result,
+        }
     }
 }
 

@@ -202,6 +202,21 @@ fn errors_name_the_address() {
     });
 }
 
+#[test]
+#[cfg_attr(miri, ignore = "needs a ring")]
+fn waits_for_a_port_that_a_dying_process_still_holds() {
+    let holder = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = holder.local_addr().unwrap();
+    let bound = run(Config::default(), || async move {
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(50));
+            drop(holder);
+        });
+        Listener::bind_tcp(address).map(drop)
+    });
+    bound.unwrap().unwrap();
+}
+
 async fn takes_over(path: PathBuf) {
     let live = Listener::bind_unix(&path).unwrap();
     let error = Listener::bind_unix(&path).err().unwrap();
