@@ -39,7 +39,13 @@ pub struct Heartbeat {
     pub is_last: bool,
     /// The timelines with commits that the bucket lacked, or had not confirmed yet.
     pub heads: Vec<Head>,
+    /// The tenants that the bucket had, so that a restore misses one whose objects are all gone. `None` from earlier releases.
+    #[serde(default)]
+    pub tenants: Option<Vec<Tenant>>,
 }
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Tenant(#[serde(with = "text")] pub TenantId);
 
 /// The end of a timeline's committed WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -50,6 +56,9 @@ pub struct Head {
     pub timeline: TimelineId,
     #[serde(with = "text")]
     pub lsn: Lsn,
+    /// The store had acknowledged all WAL before this. `Lsn::INVALID` from earlier releases.
+    #[serde(default, with = "text")]
+    pub stored_lsn: Lsn,
 }
 
 impl Bucket {

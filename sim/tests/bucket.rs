@@ -38,6 +38,11 @@ fn a_recovery_says_that_the_complete_inventories_are_gone() {
 }
 
 #[test]
+fn a_recovery_without_a_complete_inventory_names_the_damage_of_earlier_ones() {
+    outcome(Scenario::Rot, 1798380253215261);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for scenario in [Scenario::Restore, Scenario::Rivals, Scenario::Members] {
         let [first, again, other] = [1, 1, 2].map(|seed| outcome(scenario, seed));

@@ -174,8 +174,9 @@ pub fn wait_for_upload(
         if status.tenants.iter().all(|tenant| tenant.branches.iter().all(|branch| is_uploaded(tenant, branch))) {
             break;
         }
-        // A large upload is late although it works.
-        if let Some(problem) = status.problems.into_iter().find(|problem| !problem.ends_with(" s behind")) {
+        // A large upload is late although it works, and an unrecovered tenant holds up no other.
+        let unrecovered: Vec<String> = status.unrecovered.iter().map(ToString::to_string).collect();
+        if let Some(problem) = status.problems.into_iter().find(|it| !it.ends_with(" s behind") && !unrecovered.contains(it)) {
             return Err(Error::Refused(problem));
         }
         if signals.and_then(Signals::take).is_some() {

@@ -5,7 +5,7 @@ use super::{MirrorError, PERIOD, Shared};
 use crate::branches::{Branches, now_us};
 use crate::planted::planted;
 use ironpage_bucket::Failure;
-use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Verdict};
+use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Tenant, Verdict};
 use ironpage_daemon::warn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep_until};
@@ -96,8 +96,11 @@ impl Shared {
     }
 
     async fn put_heartbeat(&self, branches: &Branches) -> Result<(), MirrorError> {
-        let heads = branches.mirrors().all().iter().flat_map(|mirror| mirror.unconfirmed_heads(branches)).collect();
-        let heartbeat = Heartbeat { time_us: now_us(), is_last: self.is_stopping.get(), heads };
+        let mirrors = branches.mirrors().all();
+        let heads = mirrors.iter().flat_map(|mirror| mirror.unconfirmed_heads(branches)).collect();
+        let uploaded = mirrors.iter().filter(|mirror| mirror.is_in_bucket(branches)).map(|mirror| mirror.tenant);
+        let tenants = uploaded.chain(branches.unrecovered().into_iter().map(|tenant| tenant.id)).map(Tenant).collect();
+        let heartbeat = Heartbeat { time_us: now_us(), is_last: self.is_stopping.get(), heads, tenants: Some(tenants) };
         let (bucket, owner, spare) = (&self.config.bucket, self.config.owner, &self.ownership.spare);
         let result = bucket.put_heartbeat(owner, &heartbeat).await;
         match result.as_ref().map_err(|error| &error.failure) {

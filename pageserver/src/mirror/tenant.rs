@@ -180,6 +180,12 @@ impl Mirror {
         }
     }
 
+    /// Whether the tenant exists, and this or an earlier generation has uploaded a complete inventory of it.
+    pub fn is_in_bucket(&self, branches: &Branches) -> bool {
+        branches.state().tenant(self.tenant).is_some()
+            && (self.ledger.borrow().complete().is_some() || self.inherited.borrow().is_some())
+    }
+
     pub fn is_failing(&self) -> bool {
         self.is_deposed() || self.problems.stop_uploads() || self.shared.problems.stop_uploads()
     }

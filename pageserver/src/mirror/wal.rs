@@ -232,7 +232,8 @@ impl Mirror {
             let lsn = self.written(branches, *id)?.committed_lsn();
             let said = self.ledger.borrow().confirmed().and_then(|facts| Some(facts.timelines.get(id)?.wal_confirmed));
             let said = said.unwrap_or(self.written(branches, *id)?.record().start_lsn);
-            (lsn > archived.archive.confirmed().min(said)).then_some(Head { tenant: self.tenant, timeline: *id, lsn })
+            let stored_lsn = archived.first_gap().or(archived.head).unwrap_or_default();
+            (lsn > archived.archive.confirmed().min(said)).then_some(Head { tenant: self.tenant, timeline: *id, lsn, stored_lsn })
         };
         self.wal.timelines.borrow().iter().filter_map(head).collect()
     }

@@ -10,7 +10,7 @@ use ironpage_bucket::Bytes;
 use ironpage_io::fs;
 use ironpage_layout::bucket::{Entry, Item, LayerName};
 use ironpage_layout::layer::manifest::Manifest;
-use ironpage_layout::layer::{LAYERS_NAME, LayerRecord, MANIFEST_NAME};
+use ironpage_layout::layer::{LAYERS_NAME, LayerRecord, MANIFEST_NAME, Role};
 use ironpage_layout::{Lsn, TimelineId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +24,18 @@ const WRITES_MAX: usize = 16;
 pub struct Suspicions {
     /// A read of one of their layers has failed, so all of them are downloaded and checked.
     pub checked: BTreeSet<TimelineId>,
-    /// That has happened again, so their manifests are not used.
+    /// Their recovery needs a lost layer, of their own or of a base. So they take no WAL, and end before their own lost layers.
+    pub cut: BTreeSet<TimelineId>,
+    /// Even that has not helped, so they are given up.
     pub dropped: BTreeSet<TimelineId>,
+}
+
+impl Suspicions {
+    /// Notes that the recovery of `reader` has met a lost layer of `owner`. Only the reader pays, because the owner may no longer need
+    /// that layer. Returns false if nothing is left to try.
+    pub fn raise(&mut self, owner: TimelineId, reader: TimelineId) -> bool {
+        self.checked.insert(owner) || self.cut.insert(reader) || self.dropped.insert(reader)
+    }
 }
 
 /// What the bucket has shown of a tenant.
@@ -36,10 +46,13 @@ pub struct Findings {
     /// How far each timeline is known to have been committed, and how far its archived WAL was confirmed.
     pub committed: BTreeMap<TimelineId, Lsn>,
     pub wal_confirmed: BTreeMap<TimelineId, Lsn>,
-    /// The timelines whose manifests were laid down although they name lost layers.
-    pub incomplete: BTreeSet<TimelineId>,
+    /// The timelines whose manifests were laid down although they name lost layers, each with the first LSN in those that its
+    /// newest state needs.
+    pub incomplete: BTreeMap<TimelineId, Option<Lsn>>,
     /// The timelines that have had a manifest, or may have, and get none.
     pub left_out: BTreeSet<TimelineId>,
+    /// Whether some timeline has only manifests that name lost layers.
+    pub lacks_layers: bool,
     pub has_inventory: bool,
     pub has_complete_inventory: bool,
 }
@@ -71,8 +84,9 @@ pub async fn lay_down(
             None => false,
         };
         let other = if is_whole { None } else { layers.any_complete_manifest(id, &mut findings).await? };
+        findings.lacks_layers |= own.is_some() && !is_whole && other.is_none();
         let own = own.map(|(_, manifest)| manifest).filter(|_| is_whole || other.is_none() && loss == Loss::Accepted);
-        findings.incomplete.extend(own.as_ref().filter(|_| !is_whole).map(|_| id));
+        findings.incomplete.extend(own.as_ref().filter(|_| !is_whole).map(|own| (id, layers.first_lost_lsn(own))));
         manifests.extend(own.or(other).map(|manifest| (id, manifest)));
     }
     // A manifest of another moment may read a state that its base has dropped.
@@ -81,6 +95,7 @@ pub async fn lay_down(
     };
     while let Some((&baseless, _)) = manifests.iter().find(|(_, manifest)| is_baseless(&manifests, manifest)) {
         manifests.remove(&baseless);
+        findings.incomplete.remove(&baseless);
     }
     findings.left_out = wanted.into_iter().filter(|id| !manifests.contains_key(id)).collect();
     // Layers may have been downloaded for a timeline that is left out.
@@ -112,7 +127,8 @@ struct Layers<'a> {
 }
 
 impl Layers<'_> {
-    /// Older inventories than that one are being deleted, so what they lack is no damage.
+    /// Older inventories than a complete one are being deleted, so what they lack is no damage. If none is complete, the repair of
+    /// any may help.
     async fn best_inventory(&self, findings: &mut Findings) -> Result<Option<Loaded>, RecoveryError> {
         let (mut best, mut seen) = (None::<(Loaded, usize)>, Vec::new());
         for item in self.contents.inventories() {
@@ -128,7 +144,6 @@ impl Layers<'_> {
             let lost = self.lost(&loaded).await?;
             seen.extend(&lost);
             if best.as_ref().is_none_or(|(_, before)| lost.len() < *before) {
-                findings.damage.extend(seen.drain(..));
                 best = Some((loaded, lost.len()));
             }
             if lost.is_empty() || planted("incomplete-inventory-recovered") {
@@ -136,7 +151,7 @@ impl Layers<'_> {
                 break;
             }
         }
-        findings.damage.extend(seen.into_iter().filter(|_| best.is_none()));
+        findings.damage.extend(seen);
         Ok(best.map(|(loaded, _)| loaded))
     }
 
@@ -177,11 +192,17 @@ impl Layers<'_> {
     }
 
     fn known_lost<'l>(&self, layers: impl Iterator<Item = (&'l Entry, &'l LayerRecord)>) -> Vec<Item> {
-        let items = layers.map(|(entry, layer)| (Item::layer(entry.timeline, layer), self.contents.has(entry.timeline, layer)));
-        items
-            .filter(|(item, is_listed)| !is_listed || self.checked.borrow().get(item) == Some(&false))
-            .map(|(item, _)| item)
-            .collect()
+        let lost = layers.filter(|(entry, layer)| self.is_lost(entry.timeline, layer));
+        lost.map(|(entry, layer)| Item::layer(entry.timeline, layer)).collect()
+    }
+
+    fn first_lost_lsn(&self, manifest: &Manifest) -> Option<Lsn> {
+        let needed = manifest.layers.iter().filter(|layer| !matches!(layer.role, Role::History { .. }));
+        needed.filter(|layer| self.is_lost(manifest.timeline.timeline, layer)).map(|layer| layer.lsn_min).min()
+    }
+
+    fn is_lost(&self, timeline: TimelineId, layer: &LayerRecord) -> bool {
+        !self.contents.has(timeline, layer) || self.checked.borrow().get(&Item::layer(timeline, layer)) == Some(&false)
     }
 
     /// Downloads the unconfirmed layers, because the store may have damaged them, and may still lose them.

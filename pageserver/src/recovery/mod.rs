@@ -124,6 +124,10 @@ struct Attempt<'a> {
     registered: BTreeSet<TenantId>,
     /// The last signs of life of the earlier clusters that were the last to write some tenant.
     heartbeats: BTreeMap<Epoch, Heartbeat>,
+    /// Those of these clusters whose heartbeat is missing or damaged.
+    unheard: Vec<Owner>,
+    /// The tenants that the bucket had at the last heartbeat, if that says so.
+    expected: Option<BTreeSet<TenantId>>,
 }
 
 /// Does nothing if the directory has data, or if there is no bucket. Waits for as long as the bucket or the safekeepers are away.
@@ -214,7 +218,8 @@ async fn tenant_dirs(dir: &Path) -> Result<Vec<String>, IoError> {
 
 impl<'a> Attempt<'a> {
     fn new(config: &'a TimelinesConfig, bucket: &'a BucketConfig, worker: &'a Worker, pool: &'a Pool) -> Self {
-        Attempt { config, bucket, worker, pool, registered: BTreeSet::new(), heartbeats: BTreeMap::new() }
+        let (registered, heartbeats, unheard, expected) = Default::default();
+        Attempt { config, bucket, worker, pool, registered, heartbeats, unheard, expected }
     }
 
     async fn run(mut self) -> Result<(), RecoveryError> {
@@ -231,6 +236,11 @@ impl<'a> Attempt<'a> {
             had_stopped: last.is_some_and(|last| last.is_last),
             ..Recovery::default()
         };
+        let url = self.bucket.bucket.url().trim_end_matches('/');
+        let unheard = |owner: &Owner| {
+            format!("{url}/{} is missing or damaged, so the loss of the last commits would not show", owner.heartbeat_key())
+        };
+        add(&mut report, Recovery { damage: self.unheard.iter().map(unheard).collect(), ..Recovery::default() });
         for (number, (tenant, newest)) in (1..).zip(&tenants) {
             let text = format!("recovering tenant {number} of {} from {}", tenants.len(), self.bucket.bucket.url());
             info!("{text}");
@@ -292,8 +302,20 @@ impl<'a> Attempt<'a> {
             _ => {}
         }
         let has_written = |owner: &Owner| owner.epoch < ours.epoch && tenants.values().any(|newest| newest.epoch == owner.epoch);
-        for owner in owners.into_iter().filter(has_written) {
-            self.heartbeats.extend(bucket.heartbeat(owner).await?.map(|heartbeat| (owner.epoch, heartbeat)));
+        for owner in owners.iter().copied().filter(has_written) {
+            match bucket.heartbeat(owner).await? {
+                Some(heartbeat) => drop(self.heartbeats.insert(owner.epoch, heartbeat)),
+                None => self.unheard.push(owner),
+            }
+        }
+        for owner in owners.into_iter().rev() {
+            if let Some(last) = bucket.heartbeat(owner).await? {
+                self.expected = last.tenants.map(|tenants| tenants.into_iter().map(|tenant| tenant.0).collect());
+                break;
+            }
+        }
+        for tenant in self.expected.iter().flatten() {
+            tenants.entry(*tenant).or_default();
         }
         self.registered = registered;
         Ok(tenants)

@@ -1,7 +1,7 @@
 //! Rebuilds the branches that have no manifest from the WAL of their ancestors, and finds out what cannot be reached.
 
 use super::RecoveryError;
-use super::files::Findings;
+use super::files::{Findings, Suspicions};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, Replacement, TenantRecord};
 use crate::mirror::contents::Contents;
 use crate::receiver::{Position, WalSource, positions, trim};
@@ -38,6 +38,12 @@ pub struct Rebuild<'a> {
     pub branches: Vec<BranchRecord>,
     /// The timelines that cannot be read.
     pub lost: BTreeSet<TimelineId>,
+    /// The timelines that take no WAL, because that would need a lost layer, each with the LSN at which it ends.
+    pub cut: BTreeMap<TimelineId, Lsn>,
+    /// The timelines that are given up because of a lost layer.
+    pub dropped: BTreeSet<TimelineId>,
+    /// The timeline that the present step is for.
+    pub reader: TimelineId,
     /// What the operator has to accept.
     pub losses: Vec<String>,
     /// What is lost without any damage. It is only reported.
@@ -56,9 +62,10 @@ impl<'a> Rebuild<'a> {
             .iter()
             .filter_map(|record| if let Record::Branch(branch) = record { Some(branch.clone()) } else { None })
             .collect();
-        let incomplete = branches.iter().filter(|branch| findings.incomplete.contains(&branch.timeline));
-        let losses =
-            incomplete.map(|it| format!("branch '{}' lacks layers, whose reads fail until they are put back", it.name)).collect();
+        let name_of =
+            |id: &TimelineId| branches.iter().find(|it| it.timeline == *id).map_or(id.to_string(), |it| it.name.clone());
+        let lacks = |name| format!("branch '{name}' lacks layers, whose reads fail until they are put back");
+        let losses = findings.incomplete.keys().map(name_of).map(lacks).collect();
         Rebuild {
             tenant,
             contents,
@@ -67,9 +74,34 @@ impl<'a> Rebuild<'a> {
             safekeepers: Vec::new(),
             branches,
             lost: BTreeSet::new(),
+            cut: BTreeMap::new(),
+            dropped: BTreeSet::new(),
+            reader: TimelineId::default(),
             losses,
             notes: Vec::new(),
         }
+    }
+
+    /// Ends each timeline that is to be cut at its last mark before its lost layers, where everything can be read. Without such a
+    /// mark, it ends where its layers do.
+    pub async fn avoid_lost_layers(&mut self, suspicions: &Suspicions) -> Result<(), TimelineError> {
+        self.dropped = suspicions.dropped.clone();
+        for id in &suspicions.cut {
+            let Some(timeline) = self.get(*id) else { continue };
+            self.reader = *id;
+            let first = timeline.first_readable_lsn().max(timeline.record().start_lsn);
+            let mark = match self.findings.incomplete.get(id).copied().flatten().filter(|lost| *lost > first) {
+                Some(lost) => Some(timeline.last_mark(Lsn(lost.0 - 1)).await?.mark),
+                None => None,
+            };
+            self.cut.insert(*id, mark.filter(|mark| *mark >= first).unwrap_or(timeline.store().last_record_lsn()));
+        }
+        Ok(())
+    }
+
+    /// How far a timeline can be read so far.
+    pub fn end_of(&self, timeline: &Timeline) -> Lsn {
+        self.cut.get(&timeline.id()).copied().unwrap_or(timeline.store().last_record_lsn())
     }
 
     /// Makes the missing timelines. Their own WAL stays at the safekeepers until the pageserver runs, unless those have deleted some.
@@ -207,9 +239,13 @@ impl<'a> Rebuild<'a> {
         let Some(ancestor) = branch.ancestor.and_then(|id| self.get(id)).filter(|it| !it.is_deleted()) else { return Ok(false) };
         // An ancestor goes only after a confirmed inventory has its heirs, so a newer branch still has its first one.
         let is_doubtful = self.findings.left_out.contains(&branch.timeline) && !has_its_first_ancestor(branch);
-        if is_doubtful || self.replay(&ancestor, branch.start_lsn).await? < branch.start_lsn {
+        if is_doubtful
+            || self.dropped.contains(&branch.timeline)
+            || self.replay(&ancestor, branch.start_lsn).await? < branch.start_lsn
+        {
             return Ok(false);
         }
+        self.reader = branch.timeline;
         let point = match self.timelines.point_again(&ancestor, branch).await {
             Err(TimelineError::OutOfRange { .. } | TimelineError::Store(StoreError::Collected { .. })) => return Ok(false),
             point => point?,
@@ -236,7 +272,8 @@ impl<'a> Rebuild<'a> {
 
     async fn replay_own(&mut self, timeline: &Timeline, until: Lsn) -> Result<Lsn, TimelineError> {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-        while !timeline.is_deleted() && timeline.stopped().is_none() {
+        self.reader = timeline.id();
+        while !timeline.is_deleted() && timeline.stopped().is_none() && !self.cut.contains_key(&timeline.id()) {
             let before = timeline.store().last_record_lsn();
             let mut source = WalSource::new(timeline, &self.safekeepers, until);
             match timeline.replay(&mut source).await {
@@ -261,7 +298,7 @@ impl<'a> Rebuild<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(timeline.store().last_record_lsn())
+        Ok(self.end_of(timeline))
     }
 
     /// An earlier manifest may read a base that the metadata has forgotten since. That base is deleted again once nothing reads it.

@@ -36,14 +36,15 @@ impl Rebuild<'_> {
                 continue;
             };
             let (successor, last_commit_us) = self.succeed(branch, from, *lsn).await?;
-            let heard = heartbeat.iter().flat_map(|last| &last.heads).filter(|head| head.timeline == branch.timeline);
+            let heard = heartbeat.iter().flat_map(|last| &last.heads).find(|head| head.timeline == branch.timeline);
             let id = branch.timeline;
             let [committed, confirmed] = [&self.findings.committed, &self.findings.wal_confirmed].map(|it| it.get(&id).copied());
             let known = self.contents.wal_of(id).into_keys().map(|piece| piece.end).chain(heard.map(|head| head.lsn));
             let (tenant, lsn) = (self.tenant.name.clone(), successor.start_lsn);
             let known_lsn = known.chain(committed).chain(confirmed).fold(branch.start_lsn.max(lsn), Lsn::max);
-            // After a crash, the bucket may lack any WAL that was not confirmed yet.
-            let uploaded = if heartbeat.is_some_and(|last| last.is_last) { known_lsn } else { confirmed.unwrap_or_default() };
+            // Uploads overtake each other. So after a crash, a gap is only damage if the store is known to have taken that WAL.
+            let stored = confirmed.max(heard.map(|head| head.stored_lsn)).unwrap_or_default();
+            let uploaded = if heartbeat.is_some_and(|last| last.is_last) { known_lsn } else { stored };
             if from.id() == id {
                 self.note_missing_wal(id, lsn, uploaded);
             }
@@ -53,7 +54,7 @@ impl Rebuild<'_> {
             report.restored.push(Restored { tenant, branch: branch.name.clone(), lsn, last_commit_us, known_lsn });
             successors.insert(branch.timeline, successor);
         }
-        if !self.findings.damage.is_empty() || !self.findings.has_inventory {
+        if !self.findings.damage.is_empty() || !self.findings.has_inventory || !self.cut.is_empty() {
             self.losses.extend(shortened);
         }
         let expires_at_us = now_us().saturating_add(micros(self.tenant.history()));
@@ -98,8 +99,9 @@ impl Rebuild<'_> {
             };
             let end = end.filter(|(_, lsn)| lsn.is_valid()).or_else(|| {
                 self.lost.insert(id);
-                let (from, lsn) = ends.get(&branch.ancestor?).filter(|(from, _)| !from.is_deleted())?;
-                let lsn = if Some(from.id()) == branch.ancestor { from.store().last_record_lsn() } else { *lsn };
+                let (from, lsn) =
+                    ends.get(&branch.ancestor?).filter(|(from, _)| !from.is_deleted() && !self.dropped.contains(&id))?;
+                let lsn = if Some(from.id()) == branch.ancestor { self.end_of(from) } else { *lsn };
                 Some((from.clone(), lsn.min(branch.mark?)))
             });
             ends.extend(end.map(|end| (id, end)));
@@ -109,11 +111,12 @@ impl Rebuild<'_> {
 
     /// Makes the timeline that continues a branch. Also returns the time of its last commit.
     pub async fn succeed(
-        &self,
+        &mut self,
         branch: &BranchRecord,
         from: &Rc<Timeline>,
         lsn: Lsn,
     ) -> Result<(BranchRecord, Option<i64>), TimelineError> {
+        self.reader = branch.timeline;
         let nobody = Keepers::default();
         let point = match lsn == from.store().last_record_lsn() {
             true => self.timelines.branch_point(from, nobody, At::Head).await?,

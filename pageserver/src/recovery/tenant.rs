@@ -26,10 +26,12 @@ struct Source<'a> {
 }
 
 /// The result of one try.
+#[derive(Default)]
 struct Built {
     recovered: Recovered,
     /// What the operator has to accept.
     losses: Vec<String>,
+    lacks_layers: bool,
 }
 
 impl Attempt<'_> {
@@ -51,16 +53,25 @@ impl Attempt<'_> {
         // Only from now on is it certain that nobody deletes what the listing shows.
         let contents = Contents::list(&self.bucket.bucket, tenant).await?;
         let all = [copy, contents.newest_metadata().await?];
-        let (name, Built { mut recovered, losses }) = match all.into_iter().flatten().max_by_key(|metadata| metadata.version) {
+        let is_expected = self.expected.as_ref().map(|expected| expected.contains(&tenant));
+        let has_only = |is_of_kind: fn(&Item) -> bool| contents.lengths.keys().all(is_of_kind);
+        let (name, Built { mut recovered, losses, .. }) = match all.into_iter().flatten().max_by_key(|metadata| metadata.version)
+        {
             Some(metadata) => {
                 let source = Source { contents, metadata, generation };
                 match source.metadata.records.first() {
                     Some(Record::Tenant(record)) => (record.name.clone(), self.best_build(&source, record, loss).await?),
-                    _ => (tenant.to_string(), Built { recovered: Recovered::default(), losses: Vec::new() }),
+                    _ => (tenant.to_string(), Built::default()),
                 }
             }
             // Layers go up first, and no commit is taken before the rest.
-            None if contents.lengths.keys().all(|item| matches!(item, Item::Layer(..))) => return Ok(Ok(Recovered::default())),
+            None if is_expected != Some(true) && has_only(|item| matches!(item, Item::Layer(..))) => {
+                return Ok(Ok(Recovered::default()));
+            }
+            // The last inventory is all that stays of a deleted tenant.
+            None if is_expected == Some(false) && has_only(|item| matches!(item, Item::Inventory(_))) => {
+                (tenant.to_string(), Built { losses: Vec::new(), ..without_metadata(&contents) })
+            }
             None => (tenant.to_string(), without_metadata(&contents)),
         };
         let report = &mut recovered.report;
@@ -82,42 +93,54 @@ impl Attempt<'_> {
         Ok(contents.lengths.len() == 1 && contents.newest_metadata().await?.is_some_and(|last| last.records.is_empty()))
     }
 
-    /// Tries without any loss first. Begins again whenever a confirmed layer turns out to be lost.
+    /// Tries without any loss first. Begins again whenever a confirmed layer turns out to be lost. Less is lost if a branch may stay
+    /// without some layers, so that is also tried for a refusal, which has to say what its acceptance would cost.
     async fn best_build(&self, source: &Source<'_>, record: &TenantRecord, loss: Loss) -> Result<Built, RecoveryError> {
-        let (mut suspicions, mut allowed) = (Suspicions::default(), Loss::Refused);
+        let (mut suspicions, mut allowed, mut refusal) = (Suspicions::default(), Loss::Refused, None);
         loop {
             remove_files(&self.config.dir, record.id).await?;
-            match self.build(source, record, (allowed, &suspicions)).await {
-                Ok(built) if built.losses.is_empty() || allowed == loss => return Ok(built),
-                Ok(_) => allowed = loss,
-                Err(RecoveryError::Timeline(error)) => match owner_of_lost_layer(&error) {
-                    Some(id) if suspicions.checked.insert(id) || suspicions.dropped.insert(id) => {}
-                    _ if is_lasting(&error) && loss == Loss::Refused => {
-                        return Ok(Built { recovered: Recovered::default(), losses: vec![error.to_string()] });
-                    }
-                    _ => return Err(error.into()),
-                },
-                Err(error) => return Err(error),
+            match self.build(source, record, (allowed, &mut suspicions)).await {
+                Ok(None) => {}
+                Ok(Some(built)) if built.losses.is_empty() || allowed == Loss::Accepted || !built.lacks_layers => {
+                    return Ok(built);
+                }
+                Ok(built) => (allowed, refusal) = (Loss::Accepted, built.filter(|_| loss == Loss::Refused)),
+                Err(RecoveryError::Timeline(error)) if is_lasting(&error) && loss == Loss::Refused => {
+                    return Ok(refusal.unwrap_or(Built { losses: vec![error.to_string()], ..Built::default() }));
+                }
+                Err(error) => return refusal.ok_or(error),
             }
         }
     }
 
-    async fn build(&self, source: &Source<'_>, record: &TenantRecord, care: (Loss, &Suspicions)) -> Result<Built, RecoveryError> {
+    /// Returns `None` after it has added to the suspicions.
+    async fn build(
+        &self,
+        source: &Source<'_>,
+        record: &TenantRecord,
+        (loss, suspicions): (Loss, &mut Suspicions),
+    ) -> Result<Option<Built>, RecoveryError> {
         let Source { contents, metadata, generation } = source;
         let (dir, first_sequence) = (self.config.dir.join(record.id.to_string()), generation.first_sequence());
-        let findings = files::lay_down(contents, &metadata.records, (&dir, first_sequence), care).await?;
+        let findings = files::lay_down(contents, &metadata.records, (&dir, first_sequence), (loss, suspicions)).await?;
         let config =
             TimelinesConfig { store: StoreConfig { first_sequence, ..self.config.store.clone() }, ..self.config.clone() };
         let timelines = Timelines::open(config, self.worker.clone(), Known::Of(record.id)).await?;
         let (mut rebuild, mut report) =
             (Rebuild::new(record, &metadata.records, contents, findings, timelines), Recovery::default());
-        let result = match metadata.version {
-            old if old.epoch < self.bucket.owner.epoch => {
+        let result = match (rebuild.avoid_lost_layers(suspicions).await, metadata.version) {
+            (Err(error), _) => Err(error),
+            (_, old) if old.epoch < self.bucket.owner.epoch => {
                 rebuild.restore(old, self.heartbeats.get(&old.epoch), &mut report).await
             }
             _ => rebuild.complete(&self.pool.addresses()).await,
         };
-        let records = rebuild.finish(result, &dir).await?;
+        let is_setback =
+            result.as_ref().err().and_then(owner_of_lost_layer).is_some_and(|owner| suspicions.raise(owner, rebuild.reader));
+        let records = match rebuild.finish(result, &dir).await {
+            Err(_) if is_setback => return Ok(None),
+            records => records?,
+        };
         let Rebuild { mut findings, losses, notes, .. } = rebuild;
         report.losses = notes;
         let is_unread = |item: &&Item| matches!(item, Item::Metadata(version) if *version > metadata.version);
@@ -129,7 +152,7 @@ impl Attempt<'_> {
             // An inventory that was removed leaves no trace, and may be all that is needed.
             report.damage.push(format!("{} has no inventory whose objects are all intact", inventories_of(contents)));
         }
-        Ok(Built { recovered: Recovered { records, report }, losses })
+        Ok(Some(Built { recovered: Recovered { records, report }, losses, lacks_layers: findings.lacks_layers }))
     }
 }
 
@@ -137,7 +160,8 @@ fn without_metadata(contents: &Contents<'_>) -> Built {
     let items = contents.lengths.keys().copied().filter(|item| matches!(item, Item::Inventory(_) | Item::Metadata(_)));
     let damage = Some(named(contents, items)).filter(|named| !named.is_empty()).unwrap_or_else(|| vec![no_inventory(contents)]);
     let losses = vec!["all branches are lost, because no intact metadata is left".into()];
-    Built { recovered: Recovered { records: Vec::new(), report: Recovery { damage, ..Recovery::default() } }, losses }
+    let report = Recovery { damage, ..Recovery::default() };
+    Built { recovered: Recovered { records: Vec::new(), report }, losses, lacks_layers: false }
 }
 
 fn no_inventory(contents: &Contents<'_>) -> String {

@@ -1,13 +1,16 @@
 //! Recoveries that meet damaged and missing objects, and commits that the bucket could not bring back.
 
 use super::trimming::wait_trimmed;
-use super::{MINUTE, Outside, assert_says, exits, items, starting, up, up_on, wait_confirmed, wait_for_problem};
+use super::{
+    MINUTE, Outside, assert_says, exits, items, restore, starting, up, up_on, wait_confirmed, wait_for_problem, wait_uploaded,
+};
 use crate::collection::set_history;
 use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::{Cluster, wait_until};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 const COUNT: &str = "select count(*) from t";
@@ -43,6 +46,17 @@ fn lose_pageserver(cluster: &Cluster) {
 
 fn try_up(code: i32, cluster: &Cluster) -> String {
     exits(code, starting(cluster, &["up", "--detach"], &[""; 0])).concat()
+}
+
+/// Commits a row, and waits until this field of the heartbeat covers it.
+fn insert_and_wait_for_heartbeat(cluster: &Cluster, store: &Server, field: &str) {
+    let heartbeat =
+        || store.objects().into_keys().find(|key| key.contains("heartbeats/")).and_then(|key| store.get(&key)).unwrap();
+    let end = cluster.sql("insert into t values (2); select pg_logical_emit_message(true, 'test', '')");
+    wait_until("the heartbeat tells of the commit", MINUTE, || {
+        let said: serde_json::Value = serde_json::from_slice(heartbeat().split(|byte| *byte == b'\n').next().unwrap()).unwrap();
+        items(&said["heads"]).iter().any(|head| super::lsn(&head[field]) > super::lsn(&end.clone().into()))
+    });
 }
 
 #[test]
@@ -149,18 +163,96 @@ fn a_restore_fails_for_commits_that_the_old_cluster_could_not_upload() {
     cluster.sql("create table t as select 1");
     wait_confirmed(&cluster);
     store.inject(Fault::Down.rule().keys_containing("/wal/"));
-    let heartbeat =
-        || store.objects().into_keys().find(|key| key.contains("heartbeats/")).and_then(|key| store.get(&key)).unwrap();
-    let end = cluster.sql("insert into t values (2); select pg_logical_emit_message(true, 'test', '')");
-    wait_until("the heartbeat tells of the commit", MINUTE, || {
-        let said: serde_json::Value = serde_json::from_slice(heartbeat().split(|byte| *byte == b'\n').next().unwrap()).unwrap();
-        items(&said["heads"]).iter().any(|head| super::lsn(&head["lsn"]) > super::lsn(&end.clone().into()))
-    });
+    insert_and_wait_for_heartbeat(&cluster, &store, "lsn");
     cluster.kill(&cluster.nth("pageserver", 0));
     cluster.must(&["destroy"]);
     store.heal();
     assert_says(&exits(1, starting(&cluster, &["restore", "--take-over"], &store.arguments())).concat(), "had not uploaded");
     assert_eq!(cluster.sql(COUNT), "1");
+}
+
+#[test]
+fn a_restore_after_a_crash_misses_unconfirmed_wal_that_the_store_had_taken_and_a_whole_tenant() {
+    let store = Server::start();
+    let cluster = up_on(&store, "holes", Duration::from_secs(3600));
+    let other = cluster.json(&["tenant", "create", "other"])["id"].as_str().unwrap().to_string();
+    cluster.sql("create table t as select 1");
+    wait_uploaded(&cluster);
+    let piece = store.objects().into_keys().rfind(|key| key.ends_with(".partial")).unwrap();
+    insert_and_wait_for_heartbeat(&cluster, &store, "stored_lsn");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["destroy"]);
+    let removed = store.objects().into_keys().filter(|key| *key == piece || key.contains(&other));
+    let removed: Vec<_> = removed.map(|key| (store.get(&key).unwrap(), key)).collect();
+    removed.iter().for_each(|(_, key)| store.delete(key));
+
+    let said = exits(1, starting(&cluster, &["restore", "--take-over", "--allow-lag"], &store.arguments())).concat();
+    assert_says(&said, &format!("{piece} is missing"));
+    assert_says(&said, &format!("{other}/inventories/ is empty"));
+    assert!(!said.contains("has not written to its bucket"), "{said}");
+    assert_says(&cluster.must_fail(1, &["tenant", "recover", &other]), "all branches are lost");
+    removed.into_iter().for_each(|(bytes, key)| store.put(&key, bytes));
+    for tenant in ["main", &other] {
+        assert!(items(&cluster.json(&["tenant", "recover", tenant])["losses"]).is_empty());
+    }
+    cluster.start();
+    assert_eq!(cluster.sql(COUNT), "2");
+    assert_says(&cluster.must(&["--tenant", "other", "branch", "list"]), "main");
+}
+
+#[test]
+fn a_restore_names_a_damaged_heartbeat() {
+    let cluster = Cluster::prepare("damaged-heartbeat");
+    let bucket = Outside::of(&cluster);
+    up(&cluster, &bucket.arguments());
+    cluster.must(&["destroy"]);
+    let heartbeat = every_object(&Path::new(&bucket.0).join("heartbeats")).pop_first().unwrap();
+    flip(&heartbeat);
+    let report = restore(&cluster, &bucket.arguments(), &["--take-over"]);
+    assert_says(&report["damage"].to_string(), &format!("{} is missing or damaged", heartbeat.display()));
+}
+
+/// A restore has to read some layers, for itself and for a branch in the past.
+#[test]
+fn no_lost_layer_costs_more_than_the_refusal_says_or_deletes_the_tenant() {
+    let old = Cluster::prepare("lost-layer-old");
+    let (bucket, copy) = (Outside::of(&old), Outside(format!("{}-copy", old.dir.display())));
+    up(&old, &bucket.arguments());
+    old.sql("create table t as select 1");
+    old.must(&["branch", "create", "past"]);
+    // Each stop flushes, and compaction then moves the replaced versions to history layers.
+    wait_until("main has a history layer", 5 * MINUTE, || {
+        old.sql("create table filler as select generate_series(1, 10000); drop table filler; insert into t values (0)");
+        old.must(&["down"]);
+        old.start();
+        items(&old.json(&["layers", "main"])["files"]).iter().any(|file| file["role"] == "history")
+    });
+    let (main, rows) = (old.branch("main").id, old.sql(COUNT));
+    wait_confirmed(&old);
+    old.must(&["destroy"]);
+    let mut whole = 0;
+    for layer in objects(Path::new(&bucket.0), &main, "layers") {
+        let _ = fs::remove_dir_all(&copy.0);
+        assert!(Command::new("cp").args(["-a", &bucket.0, &copy.0]).status().unwrap().success());
+        fs::remove_file(Path::new(&copy.0).join(layer.strip_prefix(&bucket.0).unwrap())).unwrap();
+        let new = Cluster::prepare("lost-layer-new");
+        let said = starting(&new, &["restore", "--json"], &copy.arguments()).output().unwrap().stdout;
+        let refusal = serde_json::from_slice::<serde_json::Value>(&said).unwrap()["unrecovered"][0]["reasons"].to_string();
+        if refusal == "null" {
+            assert_eq!(new.sql(COUNT), rows);
+            continue;
+        }
+        assert_says(&refusal, layer.file_name().unwrap().to_str().unwrap());
+        let report = new.json(&["tenant", "recover", "main", "--accept-loss"]);
+        println!("{}: {refusal}", layer.display());
+        for loss in items(&report["losses"]) {
+            assert_says(&refusal, loss.as_str().unwrap().trim_start_matches("tenant 'main': "));
+        }
+        assert!(!refusal.contains("branch 'main' is lost"), "{refusal}");
+        whole += usize::from(!refusal.contains("branch 'main' ends at"));
+        new.branch("main");
+    }
+    assert!(whole > 0, "even a history layer has cost main its last commits");
 }
 
 #[test]
