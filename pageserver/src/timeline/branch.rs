@@ -118,7 +118,8 @@ impl Timelines {
         let sibling = (point.mark < ancestor.store().cutoff()).then(|| self.all().into_iter().find(begins_here)).flatten();
         let source = sibling.as_ref().unwrap_or(ancestor).store();
         for key in [Key::control(), Key::history(bucket_of(point.mark))] {
-            let newest = source.values(key, point.mark, Lsn::INVALID).await?.into_iter().next();
+            // Older layers are not asked, so a restore gets past one that is lost.
+            let newest = source.values(key, point.mark, Lsn(point.mark.0 - 1)).await?.into_iter().next();
             let value = newest.as_ref().filter(|version| version.lsn == point.mark).map(|version| Value::decode(&version.bytes));
             let Some(Ok(value)) = value else { return Err(ancestor.damaged(point.mark, "no mark stands there")) };
             store.put(key, point.mark, &value);
