@@ -80,7 +80,8 @@ pub fn unpack(head: &BundleHead, rest: impl Read, dir: &Path, owner: &Owner) -> 
     if end != from.crc.to_le_bytes() {
         return Err(damaged("its checksum is wrong"));
     }
-    Ok(Note { timeline: TimelineId(head.timeline), end: Lsn(head.end_lsn.get()), term: head.term.get(), is_sent: true, lengths })
+    let (timeline, end) = (TimelineId(head.timeline), Lsn(head.end_lsn.get()));
+    Ok(Note { timeline, end, term: head.term.get(), is_sent: true, lengths, files: None })
 }
 
 /// Whether a stop makes entries of this kind with this path.

@@ -3,15 +3,17 @@
 //! Nothing in a data directory is flushed while its server runs. The stop flushes what it keeps, so that it survives a
 //! boot of the machine. The next start durably removes the note before the server changes these files.
 
+use super::sums::{self, Sums};
 use super::{log_discarded, misfit};
 use crate::basebackup::segments;
 use crate::control;
-use crate::error::{AtPath, Result};
+use crate::error::{AtPath, Error, Result};
 use crate::files::{self, Lasting};
 use crate::forks::Forks;
 use crate::log;
 use crate::paths::{DataDir, Paths};
 use crate::user::Owner;
+use ironpage_layout::crc::crc32c;
 use ironpage_layout::postgres::control::state;
 use ironpage_layout::postgres::version::is_tablespace_directory;
 use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS};
@@ -22,7 +24,6 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 const NOTE: &str = "flushed.json";
 const FILES: &str = "files";
@@ -39,7 +40,7 @@ const WAL_END: &str = "ironpage.wal_end";
 const FLUSHERS: usize = 32;
 
 /// Describes the files that a stop kept.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Note {
     #[serde(with = "crate::api::text")]
     pub timeline: TimelineId,
@@ -55,12 +56,33 @@ pub struct Note {
     /// Lengths of the files that free space maps describe. Postgres extends tables by several empty blocks at once and
     /// logs none of them (RelationAddExtraBlocks, hio.c), but the maps know these blocks.
     pub lengths: BTreeMap<PathBuf, u64>,
+    /// The kept files. `None` in notes of earlier releases, and for a bundle, which has its own checksum.
+    #[serde(default)]
+    pub files: Option<Sums>,
+}
+
+/// A note as it is on the disk.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    note: Note,
+    /// `None` in notes of earlier releases.
+    #[serde(default)]
+    crc32c: Option<u32>,
 }
 
 impl Note {
     /// Reads the note, if there is one that fits a start of `timeline` at `start`. Logs why kept files do not fit.
     pub fn read(paths: &Paths, timeline: TimelineId, start: Lsn) -> Result<Option<Note>> {
-        let note = files::read_json::<Note>(&paths.kept().join(NOTE))?;
+        let path = paths.kept().join(NOTE);
+        let stored = files::read_json::<Stored>(&path).map_err(|error| match error {
+            Error::Damaged { why, .. } => sums::damaged(&path, &why),
+            other => other,
+        })?;
+        if stored.as_ref().is_some_and(|stored| stored.crc32c != stored.note.checksum()) {
+            return Err(sums::damaged(&path, "its checksum is wrong"));
+        }
+        let note = stored.map(|stored| stored.note);
         let why = match &note {
             Some(note) => misfit((note.timeline, note.end), (timeline, start)),
             None => paths.kept().exists().then(|| "the last stop or start was interrupted while it handled them".into()),
@@ -70,7 +92,17 @@ impl Note {
     }
 
     pub fn write(&self, paths: &Paths) -> Result<()> {
-        files::write_json(&paths.kept().join(NOTE), self, Lasting::Durable)
+        files::write_json(&paths.kept().join(NOTE), &Stored { note: self.clone(), crc32c: self.checksum() }, Lasting::Durable)
+    }
+
+    /// Fails if a kept file is missing or has changed. The files of an earlier release cannot be checked, and pass.
+    pub fn verify(&self, paths: &Paths) -> Result<()> {
+        self.files.as_ref().map_or(Ok(()), |sums| sums::verify(&files_dir(paths), sums))
+    }
+
+    fn checksum(&self) -> Option<u32> {
+        let fields = (self.timeline.0, self.end.0, self.term, self.is_sent, &self.lengths, self.files.as_ref()?);
+        serde_json::to_vec(&fields).ok().map(|bytes| crc32c(&bytes))
     }
 }
 
@@ -112,8 +144,9 @@ pub fn keep(data_dir: &DataDir, paths: &Paths, timeline: TimelineId, term: Term)
     data_dir.owner.create_file(&counter)?.write_all(&control.unlogged_lsn.to_bytes()).at("write", &counter)?;
     // No safekeeper gets the last checkpoint. An older extension notes no end, which then usually lies right before that record.
     let end = noted_end(data_dir).unwrap_or(Lsn(control.checkpoint.get()).to_record_end());
+    let files = Some(sums::of_files(&kept.join(FILES))?);
     flush_all(&kept)?;
-    let note = Note { timeline, end, term: term.0, is_sent: false, lengths };
+    let note = Note { timeline, end, term: term.0, is_sent: false, lengths, files };
     note.write(paths)?;
     files::sync_parent(&kept)?;
     Ok(Some(note))
@@ -135,17 +168,7 @@ fn flush_all(directory: &Path) -> Result<()> {
             all.extend(names(&path).into_iter().map(|name| path.join(name)));
         }
     }
-    let next = AtomicUsize::new(0);
-    let flush_some = || {
-        while let Some(path) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
-            File::open(path).and_then(|file| file.sync_all()).at("flush", path)?;
-        }
-        Ok(())
-    };
-    std::thread::scope(|scope| {
-        let flushers: Vec<_> = (0..FLUSHERS.min(all.len())).map(|_| scope.spawn(flush_some)).collect();
-        flushers.into_iter().try_for_each(|flusher| flusher.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    })
+    sums::in_parallel(&all, FLUSHERS, |path| File::open(path).and_then(|file| file.sync_all()).at("flush", path)).map(drop)
 }
 
 /// Directories with files of relations, relative to the data directory. `global` is left out, because shared relations
@@ -376,7 +399,7 @@ mod tests {
         }
 
         fn start(&self, data_dir: &DataDir, timeline: TimelineId, start: Lsn) -> bool {
-            let note = Note::read(&self.0, timeline, start).unwrap();
+            let note = Note::read(&self.0, timeline, start).unwrap().filter(|note| note.verify(&self.0).is_ok());
             let mut forks = Forks::new(vec![(TABLE, ironpage_layout::Fork::Main, 1)]);
             take_over(data_dir, &self.0, note.as_ref(), &mut forks).unwrap();
             files::remove_if_there(&data_dir.path.join("ironpage.forks")).unwrap();
@@ -438,12 +461,45 @@ mod tests {
             endpoint.stop(&endpoint.data_dir("t1", &OLD), state::SHUTDOWNED);
             if is_earlier {
                 fs::remove_file(files_dir(&endpoint.0).join(UNLOGGED_LSN)).unwrap();
+                let note = serde_json::json!({ "timeline": BRANCH.to_string(), "end": END.to_string(), "lengths": {} });
+                fs::write(endpoint.0.kept().join(NOTE), note.to_string()).unwrap();
             }
             let new = endpoint.data_dir("t2", &NEW);
             assert!(endpoint.start(&new, BRANCH, END));
             let counter = control::read(&new).unwrap().unlogged_lsn.get();
             assert!(if is_earlier { counter >= UNLOGGED_LSN_GAP } else { counter == 5000 }, "{counter}");
             assert!(!new.path.join(UNLOGGED_LSN).exists());
+            assert_eq!(fs::read_to_string(new.path.join("base/5/200")).unwrap(), "rows of an unlogged table");
+        }
+    }
+
+    #[test]
+    fn any_change_of_a_kept_file_or_of_their_note_is_noticed() {
+        let endpoint = Endpoint::new("damage");
+        endpoint.stop(&endpoint.data_dir("t1", &OLD), state::SHUTDOWNED);
+        let check = || Note::read(&endpoint.0, BRANCH, END)?.map_or(Ok(()), |note| note.verify(&endpoint.0));
+        let root = files_dir(&endpoint.0);
+        assert_eq!(files_below(&root).len(), 4);
+        for path in files_below(&root).into_iter().map(|path| root.join(path)) {
+            let intact = fs::read(&path).unwrap();
+            let flipped = [&[intact[0] ^ 1], &intact[1..]].concat();
+            for damaged in [Some(flipped), Some(intact[..3].to_vec()), Some([&intact[..], &[0]].concat()), None] {
+                damaged.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
+                assert!(check().unwrap_err().to_string().contains(path.to_str().unwrap()));
+            }
+            fs::write(&path, intact).unwrap();
+        }
+        fs::write(root.join("base/5/200.1"), "a further segment").unwrap();
+        check().unwrap();
+        assert!(!root.join("base/5/200.1").exists());
+
+        let path = endpoint.0.kept().join(NOTE);
+        let intact = fs::read(&path).unwrap();
+        let read = || Note::read(&endpoint.0, BRANCH, END).map(|note| format!("{note:?}"));
+        let right = read().unwrap();
+        for at in 0..intact.len() {
+            fs::write(&path, [&intact[..at], &[intact[at] ^ 1], &intact[at + 1..]].concat()).unwrap();
+            assert!(read().ok().is_none_or(|note| note == right), "byte {at}");
         }
     }
 

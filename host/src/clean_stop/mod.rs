@@ -4,10 +4,12 @@
 //! A stop keeps these files on its machine (`local`), and sends them as one `bundle` to the pageserver (`remote`). The
 //! branch's next start takes them over if the WAL still ends where the server stopped. Otherwise the transaction and
 //! relation numbers in them may mean something else. In both cases, that start removes its own copy and the pageserver's.
+//! If `sums` show that its own copy is damaged, it takes the pageserver's.
 
 mod bundle;
 mod local;
 mod remote;
+mod sums;
 
 use crate::beside::beside;
 use crate::commands::RELOAD;
@@ -101,18 +103,22 @@ impl Run<'_> {
             log::write(log::Level::Warn, &format!("{WHAT} of the last stop are lost: {error}"));
             return Ok(false);
         }
-        if note.is_some() {
-            log::write(log::Level::Info, &format!("{WHAT} are as the last stop left them"));
-        }
+        let outcome = match note {
+            Some(_) => "are as the last stop left them",
+            None => "are reset, as after a crash: the branch has no usable copy from a clean stop",
+        };
+        log::write(log::Level::Info, &format!("{WHAT} {outcome}"));
         Ok(note.is_some())
     }
 
     /// Returns the note of the files to take over, once they are on this machine.
     fn find(&self, start: Lsn) -> Result<Option<Note>> {
-        let mut note = Note::read(self.paths, self.identity.timeline, start).unwrap_or_else(|error| {
+        let log_unusable = |error: &Error| {
             log::write(log::Level::Warn, &format!("this machine's copy of {WHAT} is unusable: {error}"));
-            None
-        });
+        };
+        let mut note = Note::read(self.paths, self.identity.timeline, start).inspect_err(log_unusable).unwrap_or_default();
+        let damaged = note.take_if(|note| note.verify(self.paths).inspect_err(log_unusable).is_err());
+        let term_min = damaged.map_or(0, |note| note.term);
         // Without a term in between, no other server has run since that stop.
         if note.as_ref().is_some_and(|note| note.term.checked_add(1) == Some(self.term.0)) {
             return Ok(note);
@@ -120,7 +126,7 @@ impl Run<'_> {
         let signalled = Cell::new(false);
         let give_up = || self.signals.take().inspect(|_| signalled.set(true)).map(|_| "interrupted");
         for attempt in 1..=FETCH_ATTEMPTS {
-            let Err(error) = self.fetch(&mut note, start, &give_up) else { break };
+            let Err(error) = self.fetch(&mut note, start, term_min, &give_up) else { break };
             if signalled.get() {
                 return Err(Error::Interrupted);
             }
@@ -137,12 +143,16 @@ impl Run<'_> {
     }
 
     /// Brings the local copy, which `note` describes, in line with the pageserver's. The end of the WAL does not tell
-    /// whether the local copy is current, because a server can run without getting any WAL to a quorum.
-    fn fetch(&self, note: &mut Option<Note>, start: Lsn, give_up: remote::GiveUp) -> io::Result<()> {
+    /// whether the local copy is current, because a server can run without getting any WAL to a quorum. A bundle from
+    /// before `term_min` is known to be outdated.
+    fn fetch(&self, note: &mut Option<Note>, start: Lsn, term_min: u64, give_up: remote::GiveUp) -> io::Result<()> {
         let mut remote = Remote::connect(self, give_up)?;
         let head = bundle::head(&mut remote)?;
         let ours = (self.identity.timeline, start);
-        let why = head.as_ref().and_then(|head| misfit((TimelineId(head.timeline), Lsn(head.end_lsn.get())), ours));
+        let why = head.as_ref().and_then(|head| {
+            let outdated = (head.term.get() < term_min).then(|| "they are those of an earlier stop".into());
+            misfit((TimelineId(head.timeline), Lsn(head.end_lsn.get())), ours).or(outdated)
+        });
         why.iter().for_each(|why| log_discarded("the pageserver's", why));
         match head.filter(|_| why.is_none()) {
             None => {

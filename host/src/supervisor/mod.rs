@@ -410,11 +410,17 @@ impl Supervisor {
         self.remove_other_data_dirs(&data_dir);
         self.state.data_dir = Some(data_dir.path.clone());
         let backed_up = began.elapsed();
-        self.endpoint.check_port()?;
         // The ticket says how the walproposer counts these.
         settings.push(("ironpage.safekeepers", members.address_list()));
-        let link = self.monitor.link(&self.endpoint, place.branch.id);
-        let child = postgres::start(&self.endpoint, &self.programs, &data_dir, settings, link)?;
+        let started = self.endpoint.check_port().and_then(|()| {
+            let link = self.monitor.link(&self.endpoint, place.branch.id);
+            postgres::start(&self.endpoint, &self.programs, &data_dir, settings, link)
+        });
+        // By now the data directory has the only copy of what the last stop kept.
+        if let Some(Primary { identity, .. }) = self.primary.filter(|primary| started.is_err() && primary.took_over) {
+            self.clean_stop(&data_dir, identity).keep();
+        }
+        let child = started?;
         let is_ready = |ready: Instant| {
             let ms = |time: Duration| time.as_millis();
             log::write(

@@ -77,8 +77,10 @@ fn a_clean_stop_keeps_what_wal_does_not_have() {
 
     // As on a stock server, a crash empties unlogged tables. What is logged stays.
     cluster.sql("insert into u values (0)");
+    let resets = times_logged(&cluster, "main", "unlogged tables are reset");
     kill_supervisor(&cluster, "main");
     cluster.must(&["endpoint", "start", "main"]);
+    assert_eq!(times_logged(&cluster, "main", "unlogged tables are reset"), resets + 1);
     assert_eq!(cluster.sql("select count(*) from u"), "0");
     assert_eq!(cluster.sql("select count(*) from t"), "3167");
 }
@@ -196,6 +198,35 @@ fn any_endpoint_of_the_branch_gets_what_a_stop_left_but_only_once() {
     cluster.must(&["endpoint", "start", "main"]);
     assert_eq!(rows("main"), "0");
     assert_eq!((times_logged(&cluster, "main", "the copy is damaged"), bundle.exists()), (1, false));
+}
+
+#[test]
+fn a_damaged_local_copy_gives_way_to_the_pageservers_or_the_log_says_why_tables_are_empty() {
+    let cluster = Cluster::up("damaged-stop");
+    cluster.sql("create unlogged table u as select generate_series(1, 1000) i");
+    let file = local_dir(&cluster, "main").join("kept/files").join(cluster.sql("select pg_relation_filepath('u')"));
+    let sum_after = |damage: &dyn Fn(Vec<u8>)| {
+        cluster.must(&["endpoint", "stop", "main"]);
+        damage(fs::read(&file).unwrap());
+        cluster.must(&["endpoint", "start", "main"]);
+        cluster.sql("select coalesce(sum(i), 0) from u")
+    };
+    let logged = |text: &str| times_logged(&cluster, "main", text);
+    let flip = |mut bytes: Vec<u8>| {
+        bytes[8184] ^= 4;
+        fs::write(&file, bytes).unwrap();
+    };
+    assert_eq!(sum_after(&flip), "500500");
+    assert_eq!(sum_after(&|_| fs::remove_file(&file).unwrap()), "500500");
+    let resets = logged("are reset, as after a crash");
+    assert_eq!((logged("its checksum is wrong"), logged("fetched statistics"), resets), (1, 2, 1));
+    let cut_and_lose_bundle = |bytes: Vec<u8>| {
+        fs::write(&file, &bytes[..8192]).unwrap();
+        fs::remove_file(&bundles(&cluster)[0]).unwrap();
+    };
+    assert_eq!(sum_after(&cut_and_lose_bundle), "0");
+    assert_eq!((logged("has 8192 bytes instead of"), logged("are reset, as after a crash")), (1, resets + 1));
+    assert_eq!(logged(file.to_str().unwrap()), 3);
 }
 
 #[test]
