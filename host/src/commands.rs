@@ -16,6 +16,8 @@ const START_SECONDS_MAX: u64 = 120;
 const STUCK_SECONDS_MAX: u64 = 30;
 /// How often the state file is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How long a stop waits before it says what it waits for, and how often it looks for a new reason.
+const STOP_QUIET: Duration = Duration::from_secs(2);
 
 /// How an endpoint is stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -161,15 +163,56 @@ pub fn stop(endpoint: &Specification, how: Stop, patience: Duration) -> Result<(
     // Without a supervisor, only a postmaster that outlived it can still run.
     let process = if state.supervisor.is_alive() { Some(state.supervisor) } else { state.postmaster };
     let Some(process) = process else { return Ok(()) };
-    if process.end(signal, patience) {
-        return Ok(());
+    let mut stopping = Stopping::new(endpoint, how, patience);
+    let mut has_ended = process.end(signal, STOP_QUIET.min(patience));
+    while !has_ended {
+        stopping.go_on(process.pid)?;
+        has_ended = process.hold().is_none_or(|held| held.ended_within(STOP_QUIET));
     }
-    Err(Error::DoesNotEnd {
-        name: format!("endpoint '{}'", endpoint.name),
-        pid: process.pid,
-        seconds: patience.as_secs(),
-        log: paths.log.clone(),
-    })
+    Ok(())
+}
+
+/// A command's wait for an endpoint that it has asked to stop.
+pub struct Stopping<'a> {
+    endpoint: &'a Specification,
+    how: Stop,
+    patience: Duration,
+    began: Instant,
+    said: &'static str,
+}
+
+impl<'a> Stopping<'a> {
+    pub fn new(endpoint: &'a Specification, how: Stop, patience: Duration) -> Stopping<'a> {
+        Stopping { endpoint, how, patience, began: Instant::now(), said: "" }
+    }
+
+    /// Called while the process `pid` has not ended. Tells the user what a fast stop waits for, and fails once the time is up.
+    pub fn go_on(&mut self, pid: i32) -> Result<()> {
+        let Specification { name, paths, confinement, .. } = self.endpoint;
+        if self.began.elapsed() >= self.patience {
+            let (name, seconds) = (format!("endpoint '{name}'"), self.patience.as_secs());
+            return Err(Error::DoesNotEnd { name, pid, seconds, log: paths.log.clone() });
+        }
+        if self.how == Stop::Immediate || self.began.elapsed() < STOP_QUIET {
+            return Ok(());
+        }
+        let what = match State::read(paths) {
+            Ok(Some(state)) if state.phase != Phase::Stopping => return Ok(()),
+            Ok(Some(state)) if !state.postmaster.as_ref().is_some_and(Process::is_alive) => {
+                "statistics and unlogged tables to reach the pageserver"
+            }
+            Ok(Some(state)) if state::committed_without_quorum(&state).is_some() => {
+                "a quorum of safekeepers to take its last WAL, but none answers (see `ironpage status`)"
+            }
+            _ => "Postgres to end its sessions and shut down",
+        };
+        if std::mem::replace(&mut self.said, what) != what {
+            // The endpoints of projects have no such option.
+            let way_out = confinement.is_none().then(|| format!("; `ironpage endpoint stop {name} --immediate` does not wait"));
+            progress::line(&format!("endpoint {name}: waiting for {what}{}", way_out.unwrap_or_default()));
+        }
+        Ok(())
+    }
 }
 
 /// Makes a supervisor pass SIGHUP on to Postgres, which then reads its certificate and its pg_hba.conf again.

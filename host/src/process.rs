@@ -54,17 +54,32 @@ impl Process {
         self.is_alive().then_some(held)
     }
 
-    /// Sends `signal` and waits for the process to end. Returns whether it ended in time, or was gone already.
+    /// Sends `signal` and waits for the process to end. Returns whether it ended in time, or was gone already. A process that
+    /// SIGSTOP has frozen is continued, because it would never see the signal.
     pub fn end(&self, signal: i32, timeout: Duration) -> bool {
         match self.hold() {
             Some(held) => {
                 // It can only fail because the process ended meanwhile, which the wait sees.
-                let _ = held.signal(signal);
+                let _ = held.signal(signal).and_then(|()| held.signal(libc::SIGCONT));
                 held.ended_within(timeout)
             }
             None => true,
         }
     }
+}
+
+/// Continues the process `pid` and its children, as far as SIGSTOP has frozen them. Returns their pids.
+pub(crate) fn continue_frozen(pid: i32) -> Vec<i32> {
+    let is_frozen = |other: i32| {
+        let stat = fs::read_to_string(format!("/proc/{other}/stat")).unwrap_or_default();
+        // The state and the parent follow the name, proc(5).
+        let parent = stat.rsplit_once(") ").and_then(|(_, fields)| fields.strip_prefix("T ")?.split(' ').next()?.parse().ok());
+        parent.is_some_and(|parent: i32| pid == other || pid == parent)
+    };
+    // The second look rules out that the pid went to another process before we held it.
+    let resume = |other: i32| PidFd::open(other).is_ok_and(|held| is_frozen(other) && held.signal(libc::SIGCONT).is_ok());
+    let all = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    all.filter(|other| is_frozen(*other) && resume(*other)).collect()
 }
 
 fn boot_id() -> Option<String> {

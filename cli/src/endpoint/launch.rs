@@ -6,18 +6,18 @@
 use super::access::{self, Access};
 use super::{Begin, Stop};
 use crate::cluster::{Cluster, Endpoint, random};
-use crate::error::{AtPath, HostError, Result};
+use crate::error::{AtPath, Result};
 use crate::files::{self, Lasting};
 use crate::process::{Process, spawn_detached};
 use crate::programs::Programs;
 use crate::units::Unit;
-use ironpage_host::commands::{self, Launch};
+use ironpage_host::commands::{self, Launch, Stopping};
 use ironpage_host::state::{self, State};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// In the endpoint's access directory; the supervisor keeps a copy of the last one that it has seen.
 const ORDER_FILE: &str = "order.json";
@@ -91,7 +91,8 @@ pub fn reload(cluster: &Cluster, endpoint: &Endpoint) -> Result<()> {
 }
 
 pub fn stop_unit(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Duration) -> Result<()> {
-    let (unit, began) = (Unit::endpoint(&endpoint.name), Instant::now());
+    let (unit, specification) = (Unit::endpoint(&endpoint.name), cluster.specification(endpoint));
+    let mut stopping = Stopping::new(&specification, how, patience);
     let process = unit.process()?;
     if let Some(process) = process.as_ref().filter(|_| how == Stop::Immediate) {
         // It may have ended meanwhile.
@@ -99,11 +100,7 @@ pub fn stop_unit(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Du
     }
     unit.systemctl(&["stop", "--no-block"])?;
     while !unit.is_down()? {
-        if began.elapsed() > patience {
-            let (name, log) = (format!("endpoint '{}'", endpoint.name), cluster.paths(endpoint).log);
-            let pid = process.map_or(0, |process| process.pid);
-            return Err(HostError::DoesNotEnd { name, pid, seconds: patience.as_secs(), log }.into());
-        }
+        stopping.go_on(process.as_ref().map_or(0, |process| process.pid))?;
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())

@@ -4,7 +4,7 @@ use super::{End, Primary, Supervisor, bar_further_starts};
 use crate::commands::RELOAD;
 use crate::error::{Error, Result};
 use crate::paths::DataDir;
-use crate::process::Process;
+use crate::process::{self, Process};
 use crate::runs::Stopwatch;
 use crate::shared_memory::SharedMemory;
 use crate::state::Phase;
@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 const KEEP_CONF_EVERY: Duration = Duration::from_millis(500);
 /// How often the length of the log is checked while Postgres runs.
 const KEEP_LOG_SHORT_EVERY: Duration = Duration::from_secs(60);
+/// How long an immediate shutdown may take. The postmaster kills its children after 5 s (SIGKILL_CHILDREN_AFTER_SECS, postmaster.c).
+const QUIT_MAX: Duration = Duration::from_secs(10);
 
 impl Supervisor {
     /// Waits until Postgres ends. Calls `on_ready` when it accepts connections. As soon as `pointless` returns a
@@ -38,15 +40,22 @@ impl Supervisor {
         let (mut stopping, mut shared_memory) = (false, None);
         let (mut ended_because, mut is_reload_due) = (None, false);
         let (mut log_checked, mut stopwatch) = (Instant::now(), None);
+        let mut quit_at = None;
         loop {
             if ended_because.is_none()
                 && let Some(why) = pointless()
             {
                 ended_because = Some(why);
                 let _ = held.signal(libc::SIGQUIT);
+                quit_at.get_or_insert_with(Instant::now);
             }
-            let timeout = if ready_since.is_some() || stopping { KEEP_CONF_EVERY } else { Duration::from_millis(2) };
-            match self.signals.wait(Some(&held), timeout) {
+            let is_ending = stopping || ended_because.is_some();
+            let timeout = if ready_since.is_some() || is_ending { KEEP_CONF_EVERY } else { Duration::from_millis(2) };
+            let woken = self.signals.wait(Some(&held), timeout);
+            if is_ending && woken == Woken::Timeout {
+                help_to_end(pid as i32, &held, quit_at);
+            }
+            match woken {
                 Woken::ProcessEnded => break,
                 // A postmaster that is not ready may not have a handler yet.
                 Woken::Signal(RELOAD) if ready_since.is_none() => is_reload_due = true,
@@ -55,6 +64,9 @@ impl Supervisor {
                     // Fast shutdown, or immediate (pmdie, postmaster.c).
                     let forwarded = if signal == libc::SIGQUIT { libc::SIGQUIT } else { libc::SIGINT };
                     let _ = held.signal(forwarded);
+                    if forwarded == libc::SIGQUIT {
+                        quit_at.get_or_insert_with(Instant::now);
+                    }
                     stopping = true;
                     self.say(Phase::Stopping, "waiting for postgres to end");
                 }
@@ -144,6 +156,20 @@ impl Supervisor {
             log::write(log::Level::Warn, &format!("what ALTER SYSTEM set may be lost at the next start: {error}"));
         }
         self.unkept = unkept;
+    }
+}
+
+/// A frozen process would hold up a shutdown forever. `quit_at` is when an immediate one began.
+fn help_to_end(pid: i32, postmaster: &PidFd, quit_at: Option<Instant>) {
+    for frozen in process::continue_frozen(pid) {
+        log::write(
+            log::Level::Warn,
+            &format!("process {frozen} of postgres was frozen by a signal, and is continued to let it end"),
+        );
+    }
+    if quit_at.is_some_and(|at| at.elapsed() > QUIT_MAX) {
+        log::write(log::Level::Warn, "postgres does not end after an immediate shutdown: killing it");
+        let _ = postmaster.signal(libc::SIGKILL);
     }
 }
 

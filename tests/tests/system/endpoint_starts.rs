@@ -1,7 +1,9 @@
-//! Which branch an endpoint serves, and which endpoint its start fences.
+//! Which branch an endpoint serves, which endpoint its start fences, and what its stop waits for.
 
-use ironpage_tests::Cluster;
-use std::process::Output;
+use ironpage_tests::{Cluster, Outcome, signal};
+use std::io::{BufRead, BufReader};
+use std::process::{Output, Stdio};
+use std::time::Duration;
 
 fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -85,4 +87,34 @@ fn destroy_asks_for_the_clusters_name_at_a_terminal_while_it_runs() {
     cluster.start();
     cluster.must(&["destroy"]);
     assert!(!cluster.dir.exists());
+}
+
+#[test]
+fn a_stop_continues_frozen_processes_and_says_that_it_waits_for_a_quorum() {
+    let cluster = Cluster::up("held-up-stops");
+    cluster.sql("create unlogged table u as select 1");
+    let freeze = || {
+        let postmaster = cluster.process("postgres", "main").pid.unwrap();
+        let stat = std::fs::read_to_string(format!("/proc/{postmaster}/stat")).unwrap();
+        let supervisor = stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse().unwrap();
+        let child = cluster.sql("select pid from pg_stat_activity where backend_type = 'checkpointer'").parse().unwrap();
+        [postmaster, supervisor, child].into_iter().for_each(|pid| signal(pid, libc::SIGSTOP));
+    };
+    for (options, rows) in [(&[][..], "1"), (&["--immediate"], "0")] {
+        freeze();
+        cluster.must(&[&["endpoint", "stop", "main"], options].concat());
+        cluster.must(&["endpoint", "start", "main"]);
+        assert_eq!(cluster.sql("select count(*) from u"), rows);
+    }
+
+    let mut session = cluster.session();
+    session.must("select");
+    (0..2).for_each(|number| cluster.kill(&cluster.nth("safekeeper", number)));
+    assert_eq!(session.run("create table t ()", Duration::from_millis(200)), Outcome::Waiting);
+    let mut stop = cluster.command(&["endpoint", "stop", "main"]).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(stop.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let line = said.find(|line| line.contains("waiting for a quorum of safekeepers")).unwrap();
+    assert!(line.contains("`ironpage endpoint stop main --immediate`"), "{line}");
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    assert!(stop.wait().unwrap().success());
 }
