@@ -125,7 +125,8 @@ impl Url {
     }
 }
 
-fn keywords(text: &str) -> Vec<Parameter> {
+/// The places of the parts of `host=a port=1`. Values are without their quotes.
+pub fn keywords(text: &str) -> Vec<Parameter> {
     let bytes = text.as_bytes();
     let byte = |at: usize| bytes.get(at).copied();
     let skip = |mut at: usize, unless: &dyn Fn(u8) -> bool| {

@@ -64,15 +64,18 @@ fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) ->
     let connection = connection(scope, branch, &account, None)?;
     connection.warn_without_password();
     let present = env_file::read(&dir.join(".env"))?;
-    let variables = env_variables::wanted(&connection, &present);
+    let env_variables::Changes { variables, warnings } = env_variables::wanted(&connection, &present)?;
     let names: Vec<_> = variables.iter().map(|(name, _)| *name).collect();
     // The link comes last, so that it never names a branch that `.env` does not have.
     let written = env_file::set(&dir.join(".env"), &variables)?;
-    let others = present.into_iter().filter(|(name, _)| !names.contains(&name.as_str())).collect();
-    // Many frameworks prefer this file to `.env`.
+    warnings.iter().for_each(|warning| progress::line(&format!("warning: {warning}")));
+    // Many frameworks prefer this file to `.env`. Its values may refer to those of `.env`.
     let local = dir.join(".env.local");
-    for (file, variables) in [(&written, others), (&local, env_file::read(&local).unwrap_or_default())] {
-        let stale = env_variables::leading_elsewhere(&variables, &connection.api.endpoint_id).join(", ");
+    let both = env_variables::expanded(&[present.clone(), env_file::read(&local).unwrap_or_default()].concat(), &variables);
+    let (of_env, of_local) = both.split_at(present.len());
+    for (file, variables, changed) in [(&written, of_env, &names[..]), (&local, of_local, &[])] {
+        let unchanged = variables.iter().filter(|(name, _)| !changed.contains(&name.as_str()));
+        let stale = env_variables::leading_elsewhere(unchanged, &connection.api.endpoint_id).join(", ");
         if !stale.is_empty() {
             progress::line(&format!("warning: not changed in {}, and may lead to another database: {stale}", file.display()));
         }

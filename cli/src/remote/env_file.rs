@@ -17,8 +17,12 @@ const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
 pub fn read(path: &Path) -> Result<Vec<(String, String)>> {
     let text = load(path)?.1;
     let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let value = |rest: Range<usize>| lossy(&text[rest]).trim_start()[1..].trim().trim_matches(['\'', '"', '`']).to_string();
-    Ok(assignments(&text).into_iter().map(|(name, rest)| (lossy(name), value(rest))).collect())
+    let value = |rest: Range<usize>| lossy(&text[rest]).trim_start()[1..].trim().to_string();
+    let unquoted = |value: String| {
+        let inner = ['\'', '"', '`'].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        inner.map(String::from).unwrap_or(value)
+    };
+    Ok(assignments(&text).into_iter().map(|(name, rest)| (lossy(name), unquoted(value(rest)))).collect())
 }
 
 /// Values stand in single quotes, in which readers disagree about these characters.

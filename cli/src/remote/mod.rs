@@ -13,6 +13,7 @@ pub mod connect;
 mod diff;
 mod endpoint;
 mod env_file;
+mod env_url;
 mod env_variables;
 pub mod health;
 mod history;

@@ -95,6 +95,15 @@ fn other_variables_for_the_database_follow_a_checkout_or_are_named() {
             psql -XAtw -c 'show work_mem'"#;
         assert_eq!(user.shell(script).success(), [branch, branch, branch, "5MB"].join("\n"));
     }
+
+    // The application's own parameters survive each checkout, on both addresses.
+    fs::write(user.cwd.join(".env"), "DATABASE_URL=\"host=old port=1 options='-c search_path=shop'\"\n").unwrap();
+    for branch in ["main", "next"] {
+        user.must(&["checkout", branch]);
+        let script = r#". ./.env; for url in "$DATABASE_URL" "$DATABASE_URL_POOLED"; do
+            psql -XAtw -d "$url" -c "select *, current_setting('search_path') from public.here"; done"#;
+        assert_eq!(user.shell(script).success(), format!("{branch}|shop\n{branch}|shop"));
+    }
     platform.must("DELETE", "/v1/projects/cli-variables", &serde_json::Value::Null);
 }
 
