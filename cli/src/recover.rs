@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, MAIN};
 use crate::error::{Error, Result};
 use crate::output::{self, Format};
 use crate::{daemons, progress};
+use ironpage_agent_wire::METADATA;
 use ironpage_api::bucket::{RecoverTenant, Recovery, Unrecovered};
 use serde::Serialize;
 
@@ -25,6 +26,17 @@ pub fn unrecovered(cluster: &Cluster) -> Result<Vec<Unrecovered>> {
 pub fn holds_up(unrecovered: &[Unrecovered], cluster: &Cluster, name: &str) -> bool {
     let may_be = |tenant: &Unrecovered| tenant.name == name || tenant.name == tenant.id.to_string();
     unrecovered.iter().any(may_be) && !matches!(cluster.api().find_tenant(name), Ok(Some(_)))
+}
+
+/// Fails if the control plane waits for its own tenant. A pageserver that cannot be asked is no reason.
+pub fn refuse_without_control_tenant(cluster: &Cluster) -> Result<()> {
+    let all = cluster.log_in().and_then(|()| unrecovered(cluster)).unwrap_or_default();
+    if !holds_up(&all, cluster, METADATA) {
+        return Ok(());
+    }
+    verdict(&all).map_err(|error| {
+        Error::Unrecovered(format!("the control plane cannot start without tenant '{METADATA}', which has its tables: {error}"))
+    })
 }
 
 /// Fails unless the list is empty.

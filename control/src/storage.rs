@@ -130,6 +130,13 @@ async fn with_users_names<T>(app: &App, project_id: &str, result: Result<T>) -> 
 }
 
 fn translated(message: &str, names: &BTreeMap<String, String>) -> String {
+    // This command has no form for projects, and only takes the tenant's name.
+    const RECOVER: &str = "`ironpage tenant recover ";
+    if let Some((before, rest)) = message.split_once(RECOVER)
+        && let Some((tenant, after)) = rest.split_once('`')
+    {
+        return format!("{}{RECOVER}{tenant}` on the server{}", translated(before, names), translated(after, names));
+    }
     let is_separator = |character: char| !character.is_ascii_alphanumeric() && character != '-';
     let pieces = message.split_inclusive(is_separator).flat_map(|piece| {
         let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());

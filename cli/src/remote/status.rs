@@ -4,11 +4,11 @@ use super::client::unless;
 use super::target::{Scope, Target};
 use super::text::{printable, quoted, word};
 use super::{branch_list, endpoint, project};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::output::{self, Format};
 use crate::status::{Health, verdict};
-use ironpage_control_api::{Code, EndpointState, Operations, Server};
-use serde_json::json;
+use ironpage_control_api::{Branch, BranchState, Code, EndpointState, Operations, Server};
+use serde_json::{Value, json};
 
 /// Shows the chosen project, or else all.
 pub fn status(target: &Target, format: Format) -> Result<Health> {
@@ -17,6 +17,7 @@ pub fn status(target: &Target, format: Format) -> Result<Health> {
     let proxy = format!("{}:{}", server.proxy_host, server.proxy_port);
     let mut text = printable(&format!("control plane {} (Ironpage {}), SQL proxy {proxy}", target.client.url, server.version));
     let (mut branches, mut endpoints, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    let mut storage_answers = true;
     for project in &projects {
         let scope = Scope { target, project: project.clone() };
         // The project may have been deleted since it was listed.
@@ -36,6 +37,16 @@ pub fn status(target: &Target, format: Format) -> Result<Health> {
             problems.push(format!("endpoint {} of project {name} has the state {}: {why}", down.id, word(down.state)));
         }
         endpoints.extend(its_endpoints);
+        // Each further request to a silent storage would wait for its time limit.
+        if storage_answers {
+            match storage_problems(&scope, &its_branches) {
+                Ok(found) => problems.extend(found),
+                Err(error) => {
+                    storage_answers = false;
+                    problems.push(format!("the storage of project {name} does not answer: {error}"));
+                }
+            }
+        }
     }
     let is_shown = |id: &String| projects.iter().any(|project| project.id == *id);
     for operation in target.client.get::<Operations>("/v1/operations")?.operations {
@@ -54,7 +65,7 @@ pub fn status(target: &Target, format: Format) -> Result<Health> {
         "endpoints": endpoints,
         "problems": problems,
     });
-    // The API does not tell about the proxy and the storage, so this does not call the server healthy.
+    // The API does not tell about the proxy and the safekeepers, so this does not call the server healthy.
     let first = if problems.is_empty() {
         "the endpoints and operations are healthy".into()
     } else {
@@ -63,4 +74,29 @@ pub fn status(target: &Target, format: Format) -> Result<Health> {
     let first = problems.iter().fold(first, |lines, problem| lines + "\nproblem: " + &printable(problem));
     output::answer(format, &answer, || format!("{first}\n{text}"))?;
     Ok(if problems.is_empty() { Health::Good } else { Health::Bad })
+}
+
+/// A list of branches only leaves out what the storage does not tell. A request that needs the storage fails with the reason.
+fn storage_problems(scope: &Scope<'_>, branches: &[Branch]) -> Result<Vec<String>> {
+    let is_unknown = |branch: &Branch| branch.state == BranchState::Ready && branch.storage.is_none();
+    let mut problems = Vec::new();
+    for branch in branches.iter().filter(|branch| is_unknown(branch)) {
+        let (code, message) = match scope.client().get::<Value>(&scope.branch_path(branch, "databases")) {
+            // The list did not wait long enough.
+            Ok(_) => break,
+            Err(Error::Server { code, message }) => (code, message),
+            Err(error) => return Err(error),
+        };
+        // An operation may have changed the branch meanwhile.
+        if !unless(Code::NotFound, scope.branch(&branch.id))?.is_some_and(|now| is_unknown(&now)) {
+            continue;
+        }
+        if code != Code::NotFound {
+            problems.push(message);
+            break;
+        }
+        let way_out = "If a recovery has lost it, `ironpage status --dir DIR` on the server says why";
+        problems.push(format!("the storage does not have {}: {message}. {way_out}", scope.in_words(branch)));
+    }
+    Ok(problems)
 }

@@ -8,9 +8,9 @@ use super::login::{Login, variable};
 use super::text::{printable, quoted};
 use crate::arguments::{Arguments, Verb};
 use crate::cluster::Cluster;
-use crate::control::{LocalLogin, local_login};
-use crate::daemons;
+use crate::control::{LocalLogin, Service, local_login};
 use crate::error::{AtPath, Error, Result};
+use crate::{daemons, recover};
 use ironpage_control_api::{Branch, Code, Me, Organisation, Project};
 use std::path::{Path, PathBuf};
 
@@ -68,10 +68,17 @@ impl Target {
             Err(Error::NoCluster(_)) => return Err(none("no cluster")),
             cluster => cluster?,
         };
-        let local: LocalLogin = local_login(&cluster)?.ok_or_else(|| none("a cluster without a control plane"))?;
+        let local = local_login(&cluster).transpose().ok_or_else(|| none("a cluster without a control plane"))?;
         if daemons::are_stopped(&cluster) {
             return Err(Error::Refused("the cluster is stopped: run `ironpage up` first".into()));
         }
+        if local.is_err() || matches!(Service::Control.process(&cluster), Ok(None)) {
+            recover::refuse_without_control_tenant(&cluster)?;
+        }
+        let local: LocalLogin = local.map_err(|error| match error.is_not_found() {
+            true => Error::Refused(format!("the control plane has not started ({error}): run `ironpage up` first")),
+            false => error,
+        })?;
         let url = Url::parse(&local.url)?;
         let https = Https::new(&url, Trust::Certificate(&local.identity), ANSWER)?;
         Ok(Target {

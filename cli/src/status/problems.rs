@@ -11,6 +11,7 @@ use crate::safekeeper::disk::{Fault, replace_command};
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::safekeeper::survey::Survey;
 use crate::{connstr, moment, progress, safekeeper};
+use ironpage_agent_wire::METADATA;
 use ironpage_api::bucket::Status;
 use ironpage_host::state::State as EndpointState;
 use ironpage_layout::wire::admin::{StatusReply, Trouble};
@@ -234,9 +235,15 @@ pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
         way_out +=
             &format!(". While the store fails, queries and new connections that need the {evicted} of evicted layers wait");
     }
-    let unrecovered: Vec<_> = status.iter().flat_map(|status| &status.unrecovered).map(ToString::to_string).collect();
     let uploads = status.iter().flat_map(|status| &status.problems).map(|what| {
-        Problem::new("bucket", what, if unrecovered.contains(what) { "Other tenants are not affected" } else { &way_out })
+        let way_out = match status.iter().flat_map(|status| &status.unrecovered).find(|tenant| tenant.to_string() == *what) {
+            Some(tenant) if tenant.name == METADATA && cluster.settings.control.is_some() => {
+                "The control plane and all its projects wait for this tenant"
+            }
+            Some(_) => "Other tenants are not affected",
+            None => &way_out,
+        };
+        Problem::new("bucket", what, way_out)
     });
     let unfinished = |_| Problem::new("restore", "has not finished", "If it was interrupted, run the same command again");
     uploads.chain(cluster.settings.restore.iter().map(unfinished)).collect()

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::collection::set_history;
 use ironpage_tests::s3::{Fault, Server};
-use ironpage_tests::{Cluster, wait_until};
+use ironpage_tests::{Cluster, Platform, wait_until};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -306,4 +306,36 @@ fn a_branch_whose_parent_is_gone_is_not_rebuilt_from_the_commits_of_its_grandpar
     lose_pageserver(&cluster);
     objects(&cluster.dir.join("bucket"), &kid, "manifests").iter().for_each(|path| fs::remove_file(path).unwrap());
     assert_says(&try_up(1, &cluster), "branch 'kid' is lost");
+}
+
+#[test]
+fn commands_for_projects_say_which_tenant_is_not_recovered_and_their_advice_works() {
+    let platform = Platform::up("damaged-project", &[]);
+    let cluster = &platform.cluster;
+    let id = platform.project("shop").path.replace("/v1/projects/", "");
+    let roots = cluster.status().branches.into_iter().filter(|branch| [&id, "control"].contains(&branch.tenant.as_str()));
+    let roots: Vec<_> = roots.map(|branch| branch.id).collect();
+    wait_confirmed(cluster);
+    lose_pageserver(cluster);
+    let manifests = roots.iter().flat_map(|root| objects(&cluster.dir.join("bucket"), root, "manifests"));
+    let damaged: Vec<_> = manifests.map(|path| (flip(&path), path)).collect();
+    try_up(1, cluster);
+    damaged.iter().for_each(|(intact, path)| fs::write(path, intact).unwrap());
+
+    let recover_control = "`ironpage tenant recover control`";
+    assert_says(&cluster.must_fail(1, &["project", "list"]), recover_control);
+    // After a restore, the control plane has no files yet.
+    fs::remove_file(cluster.process("control", "control").data_dir.join("server.pem")).unwrap();
+    assert_says(&cluster.must_fail(1, &["project", "list"]), recover_control);
+    cluster.must(&["tenant", "recover", "control"]);
+    assert_says(&cluster.must_fail(1, &["project", "list"]), "run `ironpage up` first");
+    try_up(1, cluster);
+    platform.wait_healthy();
+
+    let check = ["status", "--project", "shop", "--check"];
+    let said = exits(1, cluster.command(&check)).concat();
+    assert_says(&said, "project 'shop' is not recovered");
+    assert_says(&said, &format!("`ironpage tenant recover {id}` on the server"));
+    cluster.must(&["tenant", "recover", &id]);
+    cluster.must(&check);
 }
