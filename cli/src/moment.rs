@@ -1,6 +1,7 @@
 //! Reads and prints moments and spans in the forms that people use: LSNs, times in some zone, `5 minutes ago`, `7d`.
 
 use crate::api::At;
+use crate::progress;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp, Unit};
@@ -60,7 +61,16 @@ fn with_offset_attached(text: &str) -> String {
 
 /// The one grammar of spans: `7d`, `7D`, `1 day, 2 hours`, `PT90M`.
 fn parse_span(text: &str) -> Result<Span, String> {
-    text.trim().to_ascii_lowercase().parse().map_err(|error: jiff::Error| error.to_string())
+    let span = text.trim().to_ascii_lowercase().parse().map_err(|error: jiff::Error| error.to_string())?;
+    if may_mean_months(text) {
+        progress::line(&format!("warning: the M in '{text}' means minutes, not months. For a month, write 30d"));
+    }
+    Ok(span)
+}
+
+/// `6M` is six minutes, except in ISO 8601, where the place of the letter tells.
+fn may_mean_months(text: &str) -> bool {
+    !text.trim().starts_with(['P', 'p']) && text.split(|it: char| !it.is_ascii_alphabetic()).any(|it| it == "M")
 }
 
 /// `5 minutes ago`, `1 day 2 hours ago`, in microseconds; a day has 24 hours.
@@ -95,14 +105,11 @@ pub fn parse_window(text: &str) -> Result<u32, String> {
     if text.trim() == "0" {
         return Ok(0);
     }
-    // `6M` is six minutes. A user who means months would lose nearly all history.
-    let is_ambiguous =
-        !text.trim().starts_with(['P', 'p']) && text.split(|it: char| !it.is_ascii_alphabetic()).any(|it| it == "M");
-    match parse_span(text)
-        .ok()
-        .filter(|_| !is_ambiguous)
-        .and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok())
-    {
+    // A user who means months would lose nearly all history.
+    if may_mean_months(text) {
+        return Err("M could mean minutes or months: write m for minutes, or 30d for a month".into());
+    }
+    match parse_span(text).ok().and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
         Some(seconds) if seconds > f64::from(u32::MAX) => Err(format!("the longest window is {}d", u32::MAX / 86_400)),
         Some(seconds) if seconds >= 0.0 && seconds.fract() == 0.0 => Ok(seconds as u32),
         _ => Err("give weeks, days, hours, minutes or whole seconds, like 2w, 7d, 12h, 1m or 30s, or 0 for no history".into()),

@@ -144,8 +144,14 @@ impl Server {
         if output.status.success() {
             return Ok(settings);
         }
-        let way_out = "the user needs the REPLICATION attribute and a line for 'replication' in pg_hba.conf; if all WAL senders are busy, increase max_wal_senders by 2";
-        Err(refuse(self.name(), format!("pg_basebackup failed: {}", said(&output)), way_out))
+        let said = said(&output);
+        // The server's warnings (sendFile, basebackup.c), and pg_basebackup's own error.
+        let way_out = if said.contains("checksum verification fail") || said.contains("checksum error") {
+            "the server has damaged pages: restore it from a backup, or salvage the rest with zero_damaged_pages; `pg_checksums --check` lists all such pages while it is stopped"
+        } else {
+            "the user needs the REPLICATION attribute and a line for 'replication' in pg_hba.conf; if all WAL senders are busy, increase max_wal_senders by 2"
+        };
+        Err(refuse(self.name(), format!("pg_basebackup failed: {said}"), way_out))
     }
 
     /// Refuses a server whose data this machine could not use.

@@ -110,7 +110,7 @@ fn parse_mib(text: &str) -> Result<u32, &'static str> {
 fn parse_suspend(text: &str) -> Result<u32, &'static str> {
     // The API's 0 means never, but a user who types 0 may mean at once.
     let seconds = if text == "never" { Some(0) } else { moment::parse_window(text).ok().filter(|seconds| *seconds > 0) };
-    seconds.ok_or("give a duration like 30s, 5m or 1h, or never")
+    seconds.ok_or("give a duration like 30s, 5m or 1h. To keep the endpoint running, write never, not 0")
 }
 
 fn parse_pool_mode(text: &str) -> Result<PoolMode, &'static str> {

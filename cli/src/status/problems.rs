@@ -194,8 +194,10 @@ fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {
         ),
         Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
         Trouble::DAMAGED_LAYER => format!(
-            "Reads and compactions that need the damaged part fail. {log} names the file. Check the disk of {dir}, then put the \
-             file back from a copy and restart the cluster, or delete its branch. Do not just remove the file"
+            "If the bucket has confirmed the layer, its copy replaces the file within seconds. If this problem stays, it has not, and \
+             reads and compactions that need the damaged part fail: `ironpage layers BRANCH --check` and {log} name the file. Put \
+             it back from a backup and restart the cluster, or delete its branch. Do not just remove the file. In any case, check \
+             the disk of {dir}"
         ),
         what if what.starts_with("disk fails") => format!("Check the disk of {dir}; the log is {log}{}", if_broken(daemon)),
         _ => format!("Its log is {log}"),

@@ -59,6 +59,10 @@ fn what_cannot_be_imported_is_refused_with_the_way_out() {
     copy(&stock.dir, &dir.join("damaged"));
     patch(&dir.join("damaged").join(&file), 3 * 8192 + 5000, &[0x55; 4]);
     import(&path("damaged"), &["block 3", &file, "checksum", "pg_checksums"]);
+    let running = Stock::on(&dir.join("damaged"));
+    running.start();
+    import(&running.url(), &["block 3", "the server has damaged pages"]);
+    running.stop();
     copy(&stock.dir, &dir.join("no-wal"));
     for segment in std::fs::read_dir(dir.join("no-wal/pg_wal")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
         std::fs::OpenOptions::new().write(true).open(segment.path()).unwrap().set_len(0).unwrap();

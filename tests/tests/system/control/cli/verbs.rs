@@ -126,6 +126,8 @@ fn sizes_times_and_lists_are_read_as_people_write_them() {
         must(&["branch", "create", name, "--at", at, "--ttl", "7D"]);
         assert_eq!(platform.sql(&must(&["connstr", name]), "select count(*) from t"), rows);
     }
+    let ran = user.run(&["branch", "set", "then", "--ttl", "1M", "--project", "cli-grammar"]);
+    assert_eq!((ran.code, ran.err.matches("means minutes, not months").count()), (Some(0), 1), "{}", ran.err);
     assert!(must(&["quota", "set", "--stored", "50GB"]).contains("50.0 GiB"));
     must(&["endpoint", "set", "main", "--allow", "10.0.0.0/8, 127.0.0.0/8"]);
     assert_eq!(
