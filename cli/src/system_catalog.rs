@@ -13,7 +13,7 @@ use ironpage_catalog::shared::{DatabaseColumns, PG_DATABASE};
 use ironpage_catalog::{Snapshot, Undecided, mapped_file, tuples};
 use ironpage_layout::key::{SLRU_PAGES_PER_SEGMENT, SlruKind};
 use ironpage_layout::postgres::collation::Provider;
-use ironpage_layout::rel::PAGE_SIZE;
+use ironpage_layout::rel::{DEFAULT_TABLESPACE, PAGE_SIZE};
 use ironpage_layout::{Major, Oid};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,14 +21,16 @@ use std::{fs, io};
 
 /// Oids of catalogs (catalog/pg_*.h).
 pub const PG_CLASS: Oid = 1259;
+pub const PG_SEQUENCE: Oid = 2224;
 pub const PG_INDEX: Oid = 2610;
 pub const PG_NAMESPACE: Oid = 2615;
 pub const PG_EXTENSION: Oid = 3079;
 pub const PG_COLLATION: Oid = 3456;
 
-/// pg_class (catalog/pg_class.h) up to relfilenode.
-const CLASS: [Column; 8] = [Word, Name, Word, Word, Word, Word, Word, Word];
+/// pg_class (catalog/pg_class.h) up to reltablespace.
+const CLASS: [Column; 9] = [Word, Name, Word, Word, Word, Word, Word, Word, Word];
 const RELFILENODE: usize = 7;
+const RELTABLESPACE: usize = 8;
 
 /// A row of pg_database.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +52,11 @@ pub struct SystemCatalog<'a> {
 
 impl SystemCatalog<'_> {
     pub fn of(data_dir: &Path) -> Result<SystemCatalog<'_>> {
-        let major = major_of(data_dir)?;
+        SystemCatalog::of_version(data_dir, major_of(data_dir)?)
+    }
+
+    /// For a directory that has no pg_control yet.
+    pub fn of_version(data_dir: &Path, major: Major) -> Result<SystemCatalog<'_>> {
         Ok(SystemCatalog { data_dir, major, prepared: prepared(data_dir, major)? })
     }
 
@@ -85,6 +91,22 @@ impl SystemCatalog<'_> {
             Some(file) => self.rows(&dir, file),
             None => Ok(Vec::new()),
         }
+    }
+
+    /// The relations of a database that pg_class names a file for, each with the path of that file.
+    pub fn files_of(&self, database: Oid) -> Result<Vec<(Oid, PathBuf)>> {
+        let Some(dir) = self.directory(database)? else { return Ok(Vec::new()) };
+        let file = |row: &Row| {
+            let file = row.number(&CLASS, RELFILENODE).filter(|file| *file != 0)?;
+            let version = self.major.formats().tablespace_directory;
+            let dir = match row.number(&CLASS, RELTABLESPACE)? {
+                0 => dir.clone(),
+                DEFAULT_TABLESPACE => self.data_dir.join(format!("base/{database}")),
+                other => self.data_dir.join(format!("pg_tblspc/{other}/{version}/{database}")),
+            };
+            Some((row.number(&CLASS, 0)?, dir.join(file.to_string())))
+        };
+        Ok(self.rows(&dir, mapped(&dir, PG_CLASS)?)?.iter().filter_map(file).collect())
     }
 
     /// The directory with a database's catalogs, in whichever tablespace that is. Other tablespaces have only some of its tables.

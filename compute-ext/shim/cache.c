@@ -217,12 +217,16 @@ IronpageWritten
 ironpage_written_now(const IronpageKey *key, const char *page)
 {
 	IronpageWritten written = {0};
+	int			pin = ironpage_rs_standing_pin(key, page);
 
 	written.crc = ironpage_rs_page_crc(page);
-	if (ironpage_ticket.read_only)
+	/* A read-only endpoint only sets hint bits, and advances the sequences of a followed server (followed.c). */
+	if (ironpage_ticket.read_only && pin != IPV_PIN_SEQUENCE)
 		return written;
 	written.local = 1;
-	written.pin = (uint8) ironpage_rs_standing_pin(key, page);
+	written.pin = (uint8) pin;
+	if (ironpage_ticket.read_only)
+		return written;
 	written.lwlsn = ironpage_insert_record_end();
 	written.next_xid = U64FromFullTransactionId(ReadNextFullTransactionId());
 	if (ironpage_rs_keeps_vacuum_state(page))

@@ -29,7 +29,8 @@
  * ironpage.safekeepers does not name are lost.
  *
  * A read-only endpoint is a hot standby that stays at start_lsn. It won no term, so `term` is 0 and `history` is NULL.
- * It writes no WAL, reads pages as they were at start_lsn, and holds nothing that the pageserver does not have.
+ * It writes no WAL, reads pages as they were at start_lsn, and holds nothing that the pageserver does not have,
+ * except for the sequences that followed.c advances.
  */
 typedef struct IronpageTicket
 {
@@ -40,6 +41,7 @@ typedef struct IronpageTicket
 	uint8		timeline[IRONPAGE_ID_SIZE];
 	uint64		system_id;
 	bool		subscriptions_inherited;
+	bool		followed;		/* the pages are as a followed server's WAL left them (followed.c) */
 	char	   *history;
 	uint32		voters;			/* or IRONPAGE_VOTERS_UNKNOWN */
 } IronpageTicket;
@@ -152,6 +154,7 @@ typedef struct IronpageShared
 	pg_atomic_uint64 last_pass_pinned;
 	pg_atomic_uint32 fenced;	/* a higher term exists: answer nothing any more */
 	pg_atomic_uint32 subscriptions_inherited;	/* 1 until subscriptions.c has disabled inherited subscriptions */
+	pg_atomic_uint32 followed_pending;	/* 1 while sessions wait for followed.c */
 	Latch	   *volatile janitor_latch;
 	pg_atomic_uint64 urgent_until_us;	/* until when the first session waits for prewarm.c; 0 once its pages are here */
 	pg_atomic_uint32 prewarming;	/* 1 while prewarm.c has work; only for statistics */
@@ -361,10 +364,22 @@ extern void ironpage_images_log(void);
 /* sequences.c: writes the state of all sequences to WAL. Call it only when no process uses sequences any more. */
 extern void ironpage_sequences_log(void);
 
+/* Advances a sequence beyond the values that nextval() may have returned without writing WAL. */
+struct FormData_pg_sequence;
+extern void ironpage_sequence_advance(RelFileLocator locator, const struct FormData_pg_sequence *definition);
+
+/* followed.c: a worker without a database makes up for what a followed server has not logged, and sessions wait for that. */
+extern void ironpage_followed_complete(void);
+extern void ironpage_followed_wait(void);
+extern PGDLLEXPORT void ironpage_followed_database_main(Datum database);
+
 /* subscriptions.c */
 extern void ironpage_subscriptions_register(void);
 extern PGDLLEXPORT void ironpage_subscriptions_main(Datum argument);
 extern PGDLLEXPORT void ironpage_subscriptions_database_main(Datum database);
+
+/* Starts a worker that runs `function` for the database, and waits for its end. */
+extern void ironpage_run_in_database(Oid database, const char *function, const char *name);
 
 /* Returns once the subscriptions that this branch inherited are disabled. */
 extern void ironpage_subscriptions_wait(void);

@@ -4,12 +4,15 @@
  * nextval() writes the sequence to WAL as if it were 32 values ahead (SEQ_LOG_VALS, commands/sequence.c). The next
  * start only knows WAL, and would skip these values. So when no process uses sequences any more, their true state is
  * written to WAL.
+ *
+ * The opposite is needed for a followed server, whose sequences may be ahead of its WAL (followed.c).
  */
 #include "cache.h"
 
 #include "access/htup_details.h"
 #include "access/xlog.h"
 #include "access/xloginsert.h"
+#include "catalog/pg_sequence.h"
 #include "commands/sequence.h"
 #include "miscadmin.h"
 #include "storage/buf_internals.h"
@@ -33,23 +36,32 @@ is_sequence(Page page)
 		*(uint32 *) PageGetSpecialPointer(page) == SEQ_MAGIC;
 }
 
+static Form_pg_sequence_data
+state_of(Page page)
+{
+	HeapTupleHeader header = (HeapTupleHeader) PageGetItem(page, PageGetItemId(page, FirstOffsetNumber));
+
+	return (Form_pg_sequence_data) ((char *) header + header->t_hoff);
+}
+
 /*
- * Writes the sequence to WAL like nextval_internal(). Returns the end of the record, or InvalidXLogRecPtr if WAL has
- * this state already.
+ * Sets the sequence to `last_value`, and writes it to WAL like nextval_internal(). Returns the end of the record, or
+ * InvalidXLogRecPtr if WAL has this state already.
  */
 static XLogRecPtr
-log_state(RelFileLocator locator, Buffer buffer)
+log_state(RelFileLocator locator, Buffer buffer, int64 last_value)
 {
 	Page		page = BufferGetPage(buffer);
 	ItemId		item = PageGetItemId(page, FirstOffsetNumber);
 	HeapTupleData tuple = {.t_data = (HeapTupleHeader) PageGetItem(page, item),.t_len = ItemIdGetLength(item)};
-	Form_pg_sequence_data sequence = (Form_pg_sequence_data) GETSTRUCT(&tuple);
+	Form_pg_sequence_data sequence = state_of(page);
 	xl_seq_rec	record = {.locator = locator};
 	XLogRecPtr	end;
 
 	if (sequence->log_cnt == 0)
 		return InvalidXLogRecPtr;
 	START_CRIT_SECTION();
+	sequence->last_value = last_value;
 	sequence->log_cnt = 0;
 	MarkBufferDirty(buffer);
 	XLogBeginInsert();
@@ -80,7 +92,7 @@ log_if_sequence(RelFileLocator locator, XLogRecPtr last)
 	buffer = ReadBufferWithoutRelcache(locator, MAIN_FORKNUM, 0, RBM_NORMAL, NULL, true);
 	LockBuffer(buffer, BUFFER_LOCK_EXCLUSIVE);
 	if (is_sequence(BufferGetPage(buffer)))
-		end = log_state(locator, buffer);
+		end = log_state(locator, buffer, state_of(BufferGetPage(buffer))->last_value);
 	UnlockReleaseBuffer(buffer);
 	return end == InvalidXLogRecPtr ? last : end;
 }
@@ -159,4 +171,40 @@ ironpage_sequences_log(void)
 		XLogFlush(last);
 
 	ReleaseAuxProcessResources(true);
+}
+
+/* Returns the last value that nextval() returns without writing WAL. It does not cycle before that (nextval_internal). */
+static int64
+last_without_wal(const FormData_pg_sequence_data *state, const FormData_pg_sequence *definition)
+{
+	int128		increment = definition->seqincrement;
+	int128		limit = increment > 0 ? definition->seqmax : definition->seqmin;
+	int128		steps = Min(state->log_cnt, (limit - state->last_value) / increment);
+
+	return (int64) (state->last_value + Max(steps, 0) * increment);
+}
+
+void
+ironpage_sequence_advance(RelFileLocator locator, const FormData_pg_sequence *definition)
+{
+	Buffer		buffer = ReadBufferWithoutRelcache(locator, MAIN_FORKNUM, 0, RBM_NORMAL, NULL, true);
+	Form_pg_sequence_data state;
+
+	LockBuffer(buffer, BUFFER_LOCK_EXCLUSIVE);
+	state = is_sequence(BufferGetPage(buffer)) ? state_of(BufferGetPage(buffer)) : NULL;
+	if (state != NULL && state->is_called && state->log_cnt > 0)
+	{
+		int64		last_value = last_without_wal(state, definition);
+
+		if (!ironpage_ticket.read_only)
+			(void) log_state(locator, buffer, last_value);
+		else
+		{
+			/* The page stays in the local files (ironpage_written_now, cache.c). */
+			state->last_value = last_value;
+			state->log_cnt = 0;
+			MarkBufferDirty(buffer);
+		}
+	}
+	UnlockReleaseBuffer(buffer);
 }

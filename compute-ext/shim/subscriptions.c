@@ -8,6 +8,8 @@
  *
  * Afterwards, the file MARKER contains the id of the branch for which this was done. The file belongs to the branch
  * (see files.c): later starts of the branch find it, and branches made from this one find another branch's id in it.
+ *
+ * The same worker first does the work of followed.c, so the marker also says that this is done.
  */
 #include "ironpage.h"
 
@@ -115,32 +117,32 @@ next_database(void)
 	return database;
 }
 
-/* A process cannot change its database, so each database gets its own worker. */
-static void
-disable_in(Oid database)
+void
+ironpage_run_in_database(Oid database, const char *function, const char *name)
 {
 	BackgroundWorker worker = {
 		.bgw_flags = BGWORKER_SHMEM_ACCESS | BGWORKER_BACKEND_DATABASE_CONNECTION,
 		.bgw_start_time = BgWorkerStart_RecoveryFinished,
 		.bgw_restart_time = BGW_NEVER_RESTART,
 		.bgw_library_name = "ironpage",
-		.bgw_function_name = "ironpage_subscriptions_database_main",
-		.bgw_name = "ironpage subscriptions of one database",
-		.bgw_type = "ironpage subscriptions",
 		.bgw_main_arg = ObjectIdGetDatum(database),
 		.bgw_notify_pid = MyProcPid,
 	};
 	BackgroundWorkerHandle *handle;
 
+	strlcpy(worker.bgw_function_name, function, sizeof(worker.bgw_function_name));
+	strlcpy(worker.bgw_type, name, sizeof(worker.bgw_type));
+	snprintf(worker.bgw_name, sizeof(worker.bgw_name), "%s of one database", name);
 	if (!RegisterDynamicBackgroundWorker(&worker, &handle))
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
-				 errmsg("no background worker is free to disable inherited subscriptions"),
+				 errmsg("no background worker is free for \"%s\"", worker.bgw_name),
 				 errhint("Increase max_worker_processes.")));
 	if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
 		proc_exit(1);
 }
 
+/* A process cannot change its database, so each database gets its own worker. */
 void
 ironpage_subscriptions_database_main(Datum database)
 {
@@ -201,11 +203,14 @@ ironpage_subscriptions_main(Datum argument)
 
 	pqsignal(SIGTERM, die);
 	BackgroundWorkerUnblockSignals();
-	if (ironpage_ticket.read_only || is_settled())
+	if (is_settled() && !ironpage_ticket.followed)
 		proc_exit(0);
 
 	/* Connect without a database, which is enough to read shared catalogs. */
 	BackgroundWorkerInitializeConnection(NULL, NULL, 0);
+	ironpage_followed_complete();
+	if (ironpage_ticket.read_only || is_settled())
+		proc_exit(0);
 	while (OidIsValid(database = next_database()))
 	{
 		/* The error ends this worker, and Postgres starts it again a second later. */
@@ -214,7 +219,7 @@ ironpage_subscriptions_main(Datum argument)
 					(errcode(ERRCODE_INTERNAL_ERROR),
 					 errmsg("the subscriptions of database %u are still enabled", database),
 					 errhint("The log says why. No subscription works until they are disabled.")));
-		disable_in(database);
+		ironpage_run_in_database(database, "ironpage_subscriptions_database_main", "ironpage subscriptions");
 		last = database;
 	}
 	/* The marker must not outlive the commits that it stands for, whatever synchronous_commit is. */
@@ -231,7 +236,8 @@ ironpage_subscriptions_register(void)
 {
 	BackgroundWorker worker = {
 		.bgw_flags = BGWORKER_SHMEM_ACCESS | BGWORKER_BACKEND_DATABASE_CONNECTION,
-		.bgw_start_time = BgWorkerStart_RecoveryFinished,
+		/* On a primary, this is the end of recovery. */
+		.bgw_start_time = BgWorkerStart_ConsistentState,
 		.bgw_restart_time = 1,
 		.bgw_library_name = "ironpage",
 		.bgw_function_name = "ironpage_subscriptions_main",

@@ -172,6 +172,8 @@ ironpage_ticket_consume(void)
 	id_of(text, length, "timeline", ironpage_ticket.timeline);
 	ironpage_ticket.system_id = number_of(text, length, "system_id");
 	ironpage_ticket.subscriptions_inherited = strcmp(value_of(text, length, "subscriptions"), "inherited") == 0;
+	/* The line is there only if it applies. */
+	ironpage_ticket.followed = find_value(text, length, "followed") != NULL;
 	if (!ironpage_ticket.read_only)
 	{
 		ironpage_ticket.history = strdup(value_of(text, length, "history"));

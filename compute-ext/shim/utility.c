@@ -373,8 +373,10 @@ client_authentication(struct Port *port, int status)
 				 errhint("To copy the data, use pg_dump or \"ironpage export\".")));
 	if (strcmp(ironpage_session_role(), ironpage_administrator) == 0)
 		ironpage_shield_session();
-	if (status == STATUS_OK)
-		ironpage_pool_authenticated();
+	if (status != STATUS_OK)
+		return;
+	ironpage_followed_wait();
+	ironpage_pool_authenticated();
 }
 
 void

@@ -45,6 +45,7 @@ typedef PGAlignedBlock PGIOAlignedBlock;
 
 #define RelFileLocatorEquals				RelFileNodeEquals
 #define RelFileLocatorBackendIsTemp			RelFileNodeBackendIsTemp
+#define RelationMapOidToFilenumberForDatabase RelationMapOidToFilenodeForDatabase
 #define INVALID_PROC_NUMBER					InvalidBackendId
 #define AmAutoVacuumWorkerProcess			IsAutoVacuumWorkerProcess
 #define pgstat_get_local_beentry_by_index	pgstat_fetch_stat_local_beentry

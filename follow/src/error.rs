@@ -36,6 +36,11 @@ impl Error {
             _ => true,
         }
     }
+
+    /// Whether libpq gave up connecting after `connect_timeout`. It has no code for that, and we set no locale for its messages.
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, Error::Source(message) if message.contains("timeout expired"))
+    }
 }
 
 /// Adds the path to an I/O error.

@@ -136,7 +136,7 @@ impl Follower {
         let identity = source.identify()?;
         let lineage = source.lineage(identity.timeline)?;
         self.progress.warnings = suitability::check(&self.config)?;
-        let settings = settings::take(&self.config.settings.source, &mut source)?;
+        let settings = settings::take(&self.config.settings.source)?;
         self.progress.warnings.extend(settings.warnings);
         self.progress.warnings.iter().for_each(|warning| warn(warning));
         slot::make(&self.config, &self.store, &mut source)?;

@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use ironpage_follow::config::{Config, Safekeepers};
 use ironpage_follow::follower::Follower;
 use ironpage_follow::verify::{self, Request};
-use ironpage_follow::{log, slot};
+use ironpage_follow::{log, pq, slot};
 use std::io::{Write, stdout};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -62,6 +62,10 @@ enum Instead {
 const CANNOT_TELL: u8 = 2;
 
 fn main() -> ExitCode {
+    for name in pq::SESSION_VARIABLES {
+        // SAFETY: no other thread exists yet.
+        unsafe { std::env::remove_var(name) };
+    }
     let arguments = Arguments::parse();
     run(&arguments).unwrap_or_else(|error| {
         log::progress(format_args!("ironpage-follow: {error:#}"));

@@ -1,4 +1,5 @@
-//! libpq, as little of it as replication and a few questions need. The only unsafe code of this crate beside the clock of its log.
+//! libpq, as little of it as replication and a few questions need. The only unsafe code of this crate beside the clock of its log
+//! and the start of its program.
 
 use crate::error::{Error, Result};
 use std::ffi::{CStr, CString, c_char, c_int, c_uint};
@@ -80,6 +81,20 @@ pub struct Connection {
 // SAFETY: libpq allows a connection to be used from any thread, by one at a time, which `&mut self` keeps.
 unsafe impl Send for Connection {}
 
+/// What a connection is for, where that changes how it is made.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    Any,
+    /// To see the server's own settings. The user's `options` are left out, because they would hide those.
+    Settings,
+    /// It waits longer, because a locked catalog holds up new sessions.
+    Verification,
+}
+
+/// Variables that libpq turns into settings of each session, which then hide the server's own values (EnvironmentOptions,
+/// fe-connect.c). None of them is needed to connect, and no parameter of a connection can switch them off.
+pub const SESSION_VARIABLES: [&str; 4] = ["PGDATESTYLE", "PGTZ", "PGGEQO", "PGCLIENTENCODING"];
+
 /// The result of a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
@@ -126,29 +141,41 @@ impl Drop for Message {
 impl Connection {
     /// Connects as a physical replication client to where `conninfo` says, in any form libpq takes.
     pub fn replication(conninfo: &str) -> Result<Connection> {
-        Connection::open(conninfo, "ironpage_follow", &[("replication", "true")])
+        Connection::replication_for(conninfo, Purpose::Any)
+    }
+
+    pub fn replication_for(conninfo: &str, purpose: Purpose) -> Result<Connection> {
+        Connection::open(conninfo, "ironpage_follow", purpose, &[("replication", "true")])
     }
 
     /// Connects to `database` on the server that `conninfo` names, even if it names another database.
     pub fn database(conninfo: &str, database: &str) -> Result<Connection> {
-        Connection::open(conninfo, "ironpage_verify", &[("replication", "false"), ("dbname", database)])
+        Connection::database_for(conninfo, database, Purpose::Any)
+    }
+
+    pub fn database_for(conninfo: &str, database: &str, purpose: Purpose) -> Result<Connection> {
+        Connection::open(conninfo, "ironpage_verify", purpose, &[("replication", "false"), ("dbname", database)])
     }
 
     /// Connects for questions that any database answers: to `postgres`, or else the one that `conninfo` names, or else
     /// `template1`.
     pub fn any_database(conninfo: &str) -> Result<Connection> {
+        Connection::any_database_for(conninfo, Purpose::Any)
+    }
+
+    pub fn any_database_for(conninfo: &str, purpose: Purpose) -> Result<Connection> {
         let connect = |more: &[(&str, &str)]| {
-            Connection::open(conninfo, "ironpage_follow_sql", &[&[("replication", "false")], more].concat())
+            Connection::open(conninfo, "ironpage_follow_sql", purpose, &[&[("replication", "false")], more].concat())
         };
         let usual = connect(&[("dbname", "postgres")]);
         usual.or_else(|error| connect(&[]).or_else(|_| connect(&[("dbname", "template1")])).map_err(|_| error))
     }
 
-    fn open(conninfo: &str, application: &str, ours: &[(&str, &str)]) -> Result<Connection> {
+    fn open(conninfo: &str, application: &str, purpose: Purpose, ours: &[(&str, &str)]) -> Result<Connection> {
         let text = |text: &str| CString::new(text).map_err(|_| Error::Refused("the connection string has a zero byte".into()));
         // What stands before the first dbname is a default. What stands after it overrides the connection string.
         let defaults = [
-            ("connect_timeout", "10"),
+            ("connect_timeout", if purpose == Purpose::Verification { "30" } else { "10" }),
             ("fallback_application_name", application),
             ("keepalives_idle", "30"),
             ("keepalives_interval", "10"),
@@ -157,7 +184,9 @@ impl Connection {
             ("tcp_user_timeout", "60000"),
             ("dbname", conninfo),
         ];
-        let pairs = || defaults.iter().chain(ours);
+        // libpq takes an empty value for a missing one.
+        let no_options = (purpose == Purpose::Settings).then_some(("options", " "));
+        let pairs = || defaults.iter().chain(ours).chain(&no_options);
         let keywords: Vec<CString> = pairs().map(|pair| text(pair.0)).collect::<Result<_>>()?;
         let values: Vec<CString> = pairs().map(|pair| text(pair.1)).collect::<Result<_>>()?;
         let with_end =

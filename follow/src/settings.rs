@@ -3,8 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::locale;
-use crate::pq::Connection;
-use crate::source::Source;
+use crate::pq::{Connection, Purpose};
 use ironpage_layout::postgres::settings::{self, Scope, Setting};
 use std::path::Path;
 
@@ -26,9 +25,14 @@ pub struct Taken {
 }
 
 /// Asks over SQL, because the configuration files need not be in the data directory.
-pub fn take(conninfo: &str, source: &mut Source) -> Result<Taken> {
-    let (mut connection, mut warnings) = (Connection::any_database(conninfo)?, Vec::new());
-    // Only the files show an application's own settings, such as `app.region`, and those that our client's environment overrides.
+pub fn take(conninfo: &str) -> Result<Taken> {
+    let (mut connection, purpose) = match Connection::any_database_for(conninfo, Purpose::Settings) {
+        Ok(connection) => (connection, Purpose::Settings),
+        // A proxy may need the options to find the server.
+        Err(_) => (Connection::any_database(conninfo)?, Purpose::Any),
+    };
+    let mut warnings = Vec::new();
+    // Only the files show an application's own settings, such as `app.region`.
     let in_files = "SELECT name, setting FROM pg_catalog.pg_file_settings WHERE applied ORDER BY seqno";
     let mut all = match ask(&mut connection, in_files) {
         Err(Error::SourceSays { sqlstate, .. }) if sqlstate == NOT_ALLOWED => {
@@ -41,14 +45,25 @@ pub fn take(conninfo: &str, source: &mut Source) -> Result<Taken> {
         result => result?,
     };
     let in_force = "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings
-                    WHERE source IN ('configuration file', 'command line')";
+                    WHERE source IN ('environment variable', 'configuration file', 'command line')";
     all.extend(ask(&mut connection, in_force)?);
     // ALTER ROLE and ALTER DATABASE hide the server's value, but not from a replication connection (InitPostgres, postinit.c).
     let hidden = "SELECT name, '' FROM pg_catalog.pg_settings WHERE source IN ('global', 'database', 'user', 'database user')";
-    for Setting { name, .. } in ask(&mut connection, hidden)? {
-        if Scope::of(&name) == Some(Scope::Data) && !name.contains('.') {
-            all.push(Setting::new(&name, source.show(&name)?));
+    let hidden = names_of_data(&mut connection, hidden)?;
+    if !hidden.is_empty() {
+        let mut replication = Connection::replication_for(conninfo, purpose)?;
+        for name in hidden.iter().filter(|name| !name.contains('.')) {
+            let value = replication.rows(&format!("SHOW {name}"))?.into_iter().flatten().next().flatten();
+            all.push(Setting::new(name, value.ok_or_else(|| Error::Source(format!("SHOW {name} said nothing")))?));
         }
+    }
+    let of_client = names_of_data(&mut connection, "SELECT name, '' FROM pg_catalog.pg_settings WHERE source = 'client'")?;
+    if !of_client.is_empty() {
+        let names = of_client.join(", ");
+        warnings.push(format!(
+            "branches may lack the source's values of these settings, because the connection has its own: {names}. On a branch, \
+             use ALTER SYSTEM"
+        ));
     }
 
     let all = settings::last_of_each(all);
@@ -62,6 +77,12 @@ pub fn take(conninfo: &str, source: &mut Source) -> Result<Taken> {
         }
     }
     Ok(Taken { file: format!("{HEADER}{}", settings::render(kept)), warnings })
+}
+
+/// The names in a query's result that are those of settings which belong to the data.
+fn names_of_data(connection: &mut Connection, query: &str) -> Result<Vec<String>> {
+    let names = ask(connection, query)?.into_iter().map(|setting| setting.name);
+    Ok(names.filter(|name| Scope::of(name) == Some(Scope::Data)).collect())
 }
 
 fn ask(connection: &mut Connection, query: &str) -> Result<Vec<Setting>> {

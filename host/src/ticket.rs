@@ -30,6 +30,8 @@ pub struct Ticket {
     pub timeline: TimelineId,
     pub system_id: u64,
     pub subscriptions: Subscriptions,
+    /// Whether the pages are as a followed server's WAL left them: see [`Place::is_as_followed`](crate::place::Place::is_as_followed).
+    pub followed: bool,
 }
 
 /// Whether the branch's subscriptions are its own.
@@ -58,8 +60,9 @@ impl Ticket {
             Subscriptions::Own => "own",
             Subscriptions::Inherited => "inherited",
         };
+        let followed = if self.followed { "followed=yes\n" } else { "" };
         format!(
-            "{mode}\nstart_lsn={}\ntenant={}\ntimeline={}\nsystem_id={}\nsubscriptions={subscriptions}\n",
+            "{mode}\nstart_lsn={}\ntenant={}\ntimeline={}\nsystem_id={}\nsubscriptions={subscriptions}\n{followed}",
             self.start_lsn, self.tenant, self.timeline, self.system_id
         )
     }
@@ -86,6 +89,7 @@ mod tests {
             timeline: TimelineId([1; 16]),
             system_id: 99,
             subscriptions: Subscriptions::Inherited,
+            followed: false,
         };
         let rest = "start_lsn=1/28\ntenant=abababababababababababababababab\n\
             timeline=01010101010101010101010101010101\nsystem_id=99\nsubscriptions=inherited\n";
@@ -94,5 +98,6 @@ mod tests {
         assert!(ticket.text().contains("\nvoters=unknown\n"));
         let ticket = Ticket { mode: Mode::ReadOnly, ..ticket };
         assert_eq!(ticket.text(), format!("mode=read-only\nterm=0\n{rest}"));
+        assert!(Ticket { followed: true, ..ticket }.text().ends_with(&format!("{rest}followed=yes\n")));
     }
 }

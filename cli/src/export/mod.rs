@@ -6,6 +6,7 @@
 
 mod extension;
 mod held_dir;
+mod sequences;
 
 use crate::api::{At, Kind, NewBranch, Reach};
 use crate::cluster::{Cluster, random};
@@ -138,6 +139,9 @@ impl Target {
     fn write(&mut self, cluster: &Cluster, place: &Place, lsn: Lsn, template: &Template) -> Result<Exported> {
         basebackup::create_tree(&self.dir, place.major()?)?;
         let received = basebackup::fetch_all_pages(&cluster.pageserver(), place.identity(), lsn, &self.dir)?;
+        if place.is_as_followed(&cluster.api(), &self.dir.path)? {
+            sequences::advance_all(&self.dir.path, place.major()?)?;
+        }
         let tablespaces = self.move_tablespaces()?;
         let prepared = fs::read_dir(self.dir.path.join("pg_twophase")).at("list", &self.dir.path)?.count();
         self.write_configuration(template, prepared, &received)?;

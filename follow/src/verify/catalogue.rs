@@ -1,8 +1,8 @@
 //! Which relations a database of the source has, and where they lie.
 
+use super::connect;
 use crate::backup::files::{self, DataFile};
 use crate::error::{Error, Result};
-use crate::pq::Connection;
 use ironpage_layout::Major;
 use ironpage_layout::RelTag;
 use ironpage_layout::postgres::rmgr::Rmgr;
@@ -11,9 +11,6 @@ use std::str::FromStr;
 
 /// Relations that are asked for at once.
 const BATCH: usize = 1000;
-/// Our queries lock only catalogs, which `VACUUM FULL` may hold. They must not call functions that lock a table, such as
-/// pg_relation_size.
-pub const LOCK_TIMEOUT: &str = "SET lock_timeout = '30s'";
 
 /// What happens to the pages of a relation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,8 +63,7 @@ impl<'a> Catalogue<'a> {
         if self.done {
             return Ok(None);
         }
-        let mut connection = Connection::database(self.conninfo, self.database)?;
-        connection.ask(LOCK_TIMEOUT, &[])?;
+        let mut connection = connect::database(self.conninfo, self.database)?;
         // Find the name by the user's own search path, before we replace that path.
         let wanted = match self.relation {
             Some(name) => first(&connection.ask("SELECT $1::regclass::oid", &[name])?)?,

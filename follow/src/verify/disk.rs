@@ -1,6 +1,7 @@
 //! The source's own files, read over SQL.
 
-use super::catalogue::{LOCK_TIMEOUT, Relation, sql_value};
+use super::catalogue::{Relation, sql_value};
+use super::connect;
 use crate::error::{Error, Result};
 use crate::pq::Connection;
 use ironpage_layout::postgres::checksum::Checksums;
@@ -25,9 +26,8 @@ impl Disk {
     /// Connects to the server that `system_id` names. `timeline` is the Postgres timeline that its WAL was last received from.
     pub fn connect(conninfo: &str, system_id: u64, timeline: u32) -> Result<Disk> {
         // Files can be read from any database.
-        let connection = Connection::any_database(conninfo)?;
+        let connection = connect::any_database(conninfo)?;
         let mut disk = Disk { connection, checksums: Checksums::Off };
-        disk.connection.ask(LOCK_TIMEOUT, &[])?;
         disk.connection.ask("SET search_path = pg_catalog", &[])?;
         let rows = disk.connection.ask(
             "SELECT current_setting('data_checksums'), system_identifier, timeline_id, quote_ident(current_user), current_database(),

@@ -8,7 +8,8 @@ use super::{Difference, Reading, Verification};
 use crate::error::Result;
 use ironpage_layout::postgres::checksum;
 use ironpage_layout::postgres::page::visibility::{self, HEAP_BLOCKS_PER_PAGE};
-use ironpage_layout::postgres::page::{Page, lsn};
+use ironpage_layout::postgres::page::{Page, is_new, lsn};
+use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::{BlockNumber, Fork, Lsn};
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub enum Doubt {
     Unsettled,
     /// The relation was dropped, rewritten or cut.
     Gone,
+    /// It belongs to an init fork that an extension's access method has not logged. Branches build such an index again.
+    NotLogged,
     Differs(Difference),
 }
 
@@ -80,7 +83,8 @@ impl Verification {
             });
         };
         let written = lsn(page);
-        let then = self.history.page(relation.rel, fork, block, if written > end { end } else { written.max(at) })?;
+        let moment = if written > end { end } else { written.max(at) };
+        let then = self.history.page(relation.rel, fork, block, moment)?;
         let differing = difference(relation.kind, fork, block, page, &then.page);
         let first = differing.map(|differing| differing.first);
         if let Err(error) = checksum::verify(page, block, self.disk.checksums) {
@@ -93,8 +97,11 @@ impl Verification {
         if difference(relation.kind, fork, block, page, &now.page).is_none() {
             return Ok(Doubt::Same);
         }
-        if fork == Fork::Vm && self.heap_agrees(reading, block, [page, &now.page], end)? {
+        if fork == Fork::Vm && self.heap_agrees(reading, block, [page, &now.page], [moment, end])? {
             return Ok(Doubt::Same);
+        }
+        if fork == Fork::Init && relation.kind == Rmgr::Generic && is_new(&now.page) {
+            return Ok(Doubt::NotLogged);
         }
         // The page's own moment is collected. A newer state proves nothing if the page may have changed in between.
         if then.is_newer && (fork == Fork::Vm || !then.exists || written > at && lsn(&then.page) != written) {
@@ -116,13 +123,23 @@ impl Verification {
 
     /// Whether the heap's pages confirm the bits that the source's map has and the redone map has not. The map of a
     /// copied database comes as page images, which leave out all bits (RelationCopyStorageUsingBuffer in
-    /// storage/buffer/bufmgr.c).
-    fn heap_agrees(&mut self, reading: Reading<'_>, block: BlockNumber, [disk, redone]: [&Page; 2], end: Lsn) -> Result<bool> {
+    /// storage/buffer/bufmgr.c). `moments` are that of the map's file and the present: a bit that was cleared in between may
+    /// still be in the file.
+    fn heap_agrees(
+        &mut self,
+        reading: Reading<'_>,
+        block: BlockNumber,
+        [disk, redone]: [&Page; 2],
+        moments: [Lsn; 2],
+    ) -> Result<bool> {
         let first = block.0.saturating_mul(HEAP_BLOCKS_PER_PAGE);
         for heap_block in first..first.saturating_add(HEAP_BLOCKS_PER_PAGE) {
             if visibility::get(disk, heap_block) & !visibility::get(redone, heap_block) != 0 {
-                let heap = self.history.page(reading.relation.rel, Fork::Main, BlockNumber(heap_block), end)?;
-                if heap.page[PD_FLAGS] & PD_ALL_VISIBLE == 0 {
+                let mut is_visible = |at| -> Result<bool> {
+                    let heap = self.history.page(reading.relation.rel, Fork::Main, BlockNumber(heap_block), at)?;
+                    Ok(heap.page[PD_FLAGS] & PD_ALL_VISIBLE != 0)
+                };
+                if !is_visible(moments[0])? && !is_visible(moments[1])? {
                     return Ok(false);
                 }
             }

@@ -15,6 +15,7 @@
 
 mod catalogue;
 mod comparison;
+mod connect;
 mod disk;
 mod doubt;
 mod history;
@@ -240,6 +241,7 @@ impl Verification {
         match self.doubt(reading, block, page)? {
             Doubt::Same => {}
             Doubt::Unsettled => self.report.pages_unsettled += 1,
+            Doubt::NotLogged => self.report.pages_not_logged += 1,
             Doubt::Gone => self.report.relations_gone += 1,
             Doubt::Differs(difference) => self.report.add(difference),
         }

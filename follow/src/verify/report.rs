@@ -37,6 +37,8 @@ pub struct Report {
     pub pages_copied: u64,
     /// Pages that were changed since the last checkpoint and are not on disk yet.
     pub pages_unsettled: u64,
+    /// Pages of init forks that their access method has kept out of WAL: not compared.
+    pub pages_not_logged: u64,
     /// Pages of free space maps, which are in no WAL: not compared.
     pub free_space_pages: u64,
     pub relations: u64,
@@ -62,6 +64,7 @@ impl Default for Report {
             pages: 0,
             pages_copied: 0,
             pages_unsettled: 0,
+            pages_not_logged: 0,
             free_space_pages: 0,
             relations: 0,
             relations_gone: 0,
@@ -143,6 +146,7 @@ impl fmt::Display for Report {
             (self.pages_unsettled, "pages were changed since the last checkpoint and are not on disk yet: not compared"),
             (self.relations_gone, "relations were dropped, rewritten or truncated meanwhile"),
             (self.relations_unlogged, "unlogged relations have WAL only for their initial state: the rest is not compared"),
+            (self.pages_not_logged, "pages of the initial state of unlogged indexes have no WAL: not compared"),
             (self.relations_temporary, "temporary relations have no WAL: not compared"),
             (self.free_space_pages, "pages of free space maps have no WAL: not compared"),
         ];

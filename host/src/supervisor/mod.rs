@@ -573,6 +573,7 @@ impl Supervisor {
             timeline: place.branch.id,
             system_id,
             subscriptions: if is_own { Subscriptions::Own } else { Subscriptions::Inherited },
+            followed: place.is_as_followed(&self.endpoint.api(), &data_dir.path)?,
         };
         ticket.write(&data_dir.path, &self.owner)?;
         let mut forks = received.forks;

@@ -92,6 +92,12 @@ impl Branches {
             }
             hint.insert_str(0, &why_history_is_gone(&tenant.name, timeline));
         }
+        if let Some(timeline) = self.timelines().get(branch.tenant, timeline)
+            && wanted.parse::<Lsn>().is_ok_and(|lsn| lsn > timeline.store().last_record_lsn())
+        {
+            hint += ". If the server has reported this LSN, its WAL arrives with its next commit: run `SELECT txid_current()` \
+                     in another session of the primary, and try again. For the state after the last commit, name no LSN";
+        }
         BranchError::OutOfRange { name: branch.name.clone(), wanted, range, hint }
     }
 

@@ -15,24 +15,21 @@ const INDEXES: [(&str, &str); 7] = [
 ];
 const TABLES: [&str; 6] = ["plain", "truncated", "reindexed", "altered", "prepared", "saved"];
 
-fn create(table: &str, persistence: &str) -> String {
+pub fn create(table: &str, persistence: &str) -> String {
     let indexes = INDEXES.map(|(index, _)| format!("create index on {table} using {index};")).concat();
     format!("create {persistence} table {table}(n serial, i int, h int, a int[], p point, t text, r int, b int); {indexes}")
 }
 
 fn assert_usable(cluster: &Cluster, endpoint: &str, database: &str) {
-    let conditions = INDEXES.map(|(_, condition)| condition);
-    for table in TABLES {
-        let counts = conditions.map(|condition| format!("(select count(*) from {table} where {condition})")).join(", ");
-        let fill = format!("insert into {table}(i, h, a, p, t, r, b)");
-        let rows = "select i, i, array[i], point(i, i), i, i, i from generate_series(1, 50) i";
-        let sql = format!("set enable_seqscan = off; {fill} {rows}; select {counts}");
-        assert_eq!(
-            cluster.try_sql_on(endpoint, database, &sql).as_deref(),
-            Ok("1|1|1|1|1|1|1"),
-            "{endpoint}, {database}, {table}"
-        );
-    }
+    TABLES.iter().for_each(|table| assert_usable_in(cluster, endpoint, database, table));
+}
+
+pub fn assert_usable_in(cluster: &Cluster, endpoint: &str, database: &str, table: &str) {
+    let counts = INDEXES.map(|(_, condition)| format!("(select count(*) from {table} where {condition})")).join(", ");
+    let fill = format!("insert into {table}(i, h, a, p, t, r, b)");
+    let rows = "select i, i, array[i], point(i, i), i, i, i from generate_series(1, 50) i";
+    let sql = format!("set enable_seqscan = off; {fill} {rows}; select {counts}");
+    assert_eq!(cluster.try_sql_on(endpoint, database, &sql).as_deref(), Ok("1|1|1|1|1|1|1"), "{endpoint}, {database}, {table}");
 }
 
 #[test]

@@ -163,6 +163,8 @@ fn points_that_are_none_are_rounded_or_refused_with_the_range() {
         let said = tenant.must_fail(1, &["branch", "create", "beyond", "--at", beyond]);
         assert!(said.matches('/').count() >= 2, "the range that exists is to be named: {said} (head {})", range.last_record_lsn);
     }
+    let said = tenant.must_fail(1, &["branch", "create", "beyond", "--at", "FFFF/0"]);
+    assert!(said.contains("arrives with its next commit"), "{said}");
     // There is nothing before the first commit. Text that is no moment is an error of usage.
     tenant.must_fail(1, &["branch", "create", "before", "--at", "2001-01-01T00:00:00Z"]);
     for (code, at) in [(2, "yesterday"), (2, "0/"), (2, "")] {

@@ -14,6 +14,7 @@ mod settings;
 mod slots;
 mod standby;
 mod synchronous;
+mod unlogged;
 mod unsuitable;
 mod verification;
 

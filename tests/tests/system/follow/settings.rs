@@ -4,7 +4,7 @@ use super::{wait_level, wait_state};
 use ironpage_tests::{Stock, Tenant};
 
 #[test]
-fn a_branch_gets_the_settings_of_the_followed_server() {
+fn a_branch_gets_the_settings_of_the_followed_server_and_not_those_of_its_client() {
     let stock = Stock::init(&Stock::scratch("follow-settings").join("data"), &[]);
     let settings = "datestyle = 'German, DMY'\ntimezone = 'Asia/Tokyo'\nsearch_path = '\"it''s\", public'\napp.region = 'east'\n\
                     work_mem = '77MB'\nshared_preload_libraries = 'pg_stat_statements'\n";
@@ -16,7 +16,9 @@ fn a_branch_gets_the_settings_of_the_followed_server() {
     for (name, role, region) in [("follow-settings", "postgres", "east"), ("follow-settings-role", "copier", "")] {
         let tenant = Tenant::named(name);
         let url = stock.url().replace("user=postgres", &format!("user={role}"));
-        let output = tenant.cluster.ironpage(&["follow", &url, "--tenant", name]);
+        let client =
+            [("PGTZ", "Europe/Paris"), ("PGDATESTYLE", "SQL, MDY"), ("PGOPTIONS", "-c search_path=ours -c timezone=UTC")];
+        let output = tenant.cluster.command(&["follow", &url, "--tenant", name]).envs(client).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         let warning = if role == "postgres" { "'pg_stat_statements'" } else { "pg_file_settings" };
         assert!(output.status.success() && said.contains(warning), "{said}");

@@ -2,7 +2,7 @@
 
 use super::{Load, source, wait_level, wait_state};
 use ironpage_tests::stock::Stock;
-use ironpage_tests::{Cluster, Session};
+use ironpage_tests::{Cluster, Session, Tenant};
 use serde::Deserialize;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -136,6 +136,49 @@ fn a_locked_table_is_compared_without_waiting(cluster: &Cluster, stock: &Stock) 
     let free_space = session.must("select pg_relation_size('pgbench_accounts', 'fsm') / 8192;");
     let report = verify(cluster, 0, &["--database", "postgres", "--relation", "pgbench_accounts"]);
     assert!(report.pages > 3000 && report.free_space_pages >= free_space.trim().parse().unwrap(), "{report:?}");
+}
+
+#[test]
+fn the_visibility_map_of_a_copied_database_may_wait_for_a_checkpoint() {
+    let stock = Stock::init(&Stock::scratch("follow-copied-map").join("data"), &[]);
+    std::fs::write(stock.dir.join("postgresql.auto.conf"), "autovacuum = off\nfsync = off\nbgwriter_lru_maxpages = 0\n").unwrap();
+    stock.start();
+    stock.sql_in("template1", "create table t as select g from generate_series(1, 1000) g");
+    stock.sql_in("template1", "vacuum t");
+    let tenant = Tenant::named("follow-copied-map");
+    tenant.cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
+    wait_state(tenant.cluster, tenant.name, "streaming");
+    stock.sql("create database copy");
+    stock.sql("checkpoint");
+    let path = stock.dir.join(stock.sql_in("copy", "select pg_relation_filepath('t')") + "_vm");
+    let map = std::fs::read(&path).unwrap();
+    // This clears a bit, which the file still has.
+    stock.sql_in("copy", "delete from t where g = 1");
+    wait_level(tenant.cluster, &stock, tenant.name);
+    let verify = ["verify", "--database", "copy", "--relation", "t"];
+    tenant.must(&verify);
+
+    // After the checkpoint, the same file has lost a write.
+    stock.sql("checkpoint");
+    std::fs::write(&path, map).unwrap();
+    let said = tenant.must_fail(1, &verify);
+    assert!(said.contains("(fork vm), block 0"), "{said}");
+}
+
+#[test]
+fn a_lock_on_a_catalog_that_keeps_sessions_out_is_named() {
+    let stock = Stock::init(&Stock::scratch("follow-locked").join("data"), &[]);
+    stock.start();
+    let tenant = Tenant::named("follow-locked");
+    tenant.cluster.must(&["follow", &(stock.url() + "&connect_timeout=2"), "--tenant", tenant.name]);
+    wait_state(tenant.cluster, tenant.name, "streaming");
+    let mut psql = stock.client("psql");
+    psql.args(["-d", "postgres"]);
+    let mut session = Session::start(psql);
+    let pid = session.must("select pg_backend_pid();");
+    session.must("begin; lock pg_class;");
+    let said = tenant.must_fail(2, &["verify"]);
+    assert!(said.contains(&format!("a catalog is locked: pg_class by process {}", pid.trim())), "{said}");
 }
 
 #[test]
