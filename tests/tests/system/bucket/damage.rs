@@ -4,7 +4,7 @@ use super::trimming::wait_trimmed;
 use super::{
     MINUTE, Outside, assert_says, exits, items, restore, starting, up, up_on, wait_confirmed, wait_for_problem, wait_uploaded,
 };
-use crate::collection::set_history;
+use crate::collection::{NOISE, flush_early, set_history};
 use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::{Cluster, Platform, wait_until};
 use std::collections::BTreeSet;
@@ -218,18 +218,20 @@ fn no_lost_layer_costs_more_than_the_refusal_says_or_deletes_the_tenant() {
     let old = Cluster::prepare("lost-layer-old");
     let (bucket, copy) = (Outside::of(&old), Outside(format!("{}-copy", old.dir.display())));
     up(&old, &bucket.arguments());
-    old.sql("create table t as select 1");
+    let pageserver = flush_early(&old);
+    old.sql(&format!("create table t as select {NOISE} from generate_series(1, 3000) g"));
     old.must(&["branch", "create", "past"]);
-    // Each stop flushes, and compaction then moves the replaced versions to history layers.
-    wait_until("main has a history layer", 5 * MINUTE, || {
-        old.sql("create table filler as select generate_series(1, 10000); drop table filler; insert into t values (0)");
-        old.must(&["down"]);
-        old.start();
+    old.must(&["endpoint", "start", "past"]);
+    old.sql_on("past", "create table own ()");
+    wait_until("main has a history layer", MINUTE, || {
+        old.sql("update t set noise = noise || 'x'");
+        old.sql("vacuum freeze t");
         items(&old.json(&["layers", "main"])["files"]).iter().any(|file| file["role"] == "history")
     });
     let (main, rows) = (old.branch("main").id, old.sql(COUNT));
     wait_confirmed(&old);
     old.must(&["destroy"]);
+    drop(pageserver);
     let mut whole = 0;
     for layer in objects(Path::new(&bucket.0), &main, "layers") {
         let _ = fs::remove_dir_all(&copy.0);
