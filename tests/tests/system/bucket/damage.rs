@@ -229,9 +229,11 @@ fn no_lost_layer_costs_more_than_the_refusal_says_or_deletes_the_tenant() {
         items(&old.json(&["layers", "main"])["files"]).iter().any(|file| file["role"] == "history")
     });
     let (main, rows) = (old.branch("main").id, old.sql(COUNT));
+    // The status only asks a pageserver that the cluster has started.
+    drop(pageserver);
+    old.start();
     wait_confirmed(&old);
     old.must(&["destroy"]);
-    drop(pageserver);
     let mut whole = 0;
     for layer in objects(Path::new(&bucket.0), &main, "layers") {
         let _ = fs::remove_dir_all(&copy.0);
