@@ -81,7 +81,7 @@ pub struct Connection {
 // SAFETY: libpq allows a connection to be used from any thread, by one at a time, which `&mut self` keeps.
 unsafe impl Send for Connection {}
 
-/// What a connection is for, where that changes how it is made.
+/// The use of a connection. It decides the timeout, and whether the user's `options` apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     Any,

@@ -45,7 +45,7 @@ const ROUTES: [&str; 4] = ["endpoint=", "--endpoint=", "-cendpoint=", "project="
 /// Drivers that do not read libpq's parameters from a URL.
 const OTHER_PARAMETERS: [&str; 3] = ["asyncpg", "pg8000", "r2dbc"];
 
-/// What an application has put into its connection string.
+/// The scheme and the parameters of an application's connection string.
 pub struct Own {
     scheme: String,
     /// Names and values, escaped as in a URL.

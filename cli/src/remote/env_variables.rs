@@ -23,7 +23,7 @@ const EXPANDED_BYTES_MAX: usize = 4096;
 
 type Variables = [(String, String)];
 
-/// What a checkout does to a file.
+/// The variables that a checkout sets in a file, and its warnings.
 #[derive(Default)]
 pub struct Changes {
     pub variables: Vec<(&'static str, String)>,
