@@ -177,6 +177,12 @@ impl Cluster {
         all.swap_remove(number)
     }
 
+    /// The directory of saved servers, which is beside the data directories of all endpoints.
+    pub fn saved_servers(&self) -> PathBuf {
+        let data_dir = self.process("postgres", "main").data_dir;
+        data_dir.ancestors().nth(3).unwrap_or(Path::new("/")).join("servers")
+    }
+
     pub fn branch(&self, name: &str) -> Branch {
         let status = self.status();
         status

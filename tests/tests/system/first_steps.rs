@@ -120,7 +120,12 @@ fn copy(from: &Cluster, to: &Path) {
 fn a_copy_of_a_cluster_is_a_cluster_of_its_own() {
     let (cluster, second) = (Cluster::up("copied"), Cluster::prepare("copied-too"));
     cluster.sql("create table t as select generate_series(1, 1000) i");
-    // Hold the daemons still, because cp fails if a file is renamed while it reads the directory.
+    // cp fails if a file is renamed while it reads the directory. So wait for the copy of Postgres that the supervisor saves
+    // after a first start, and hold the daemons still.
+    let is_saved = |entry: std::fs::DirEntry| entry.path().extension().is_none();
+    wait_until("the server is saved", Duration::from_secs(60), || {
+        std::fs::read_dir(cluster.saved_servers()).is_ok_and(|entries| entries.flatten().any(is_saved))
+    });
     let daemons: Vec<i32> =
         cluster.status().processes.iter().filter(|one| one.kind != "postgres").filter_map(|one| one.pid).collect();
     daemons.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));

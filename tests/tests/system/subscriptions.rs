@@ -90,6 +90,8 @@ fn imported_and_followed_copies_leave_the_subscription_of_their_source_alone() {
     wait_until("the table is copied", MINUTE, || source.sql("select srsubstate in ('s', 'r') from pg_subscription_rel") == "t");
     let cluster = Cluster::up("copied-subscriptions");
     cluster.must(&["follow", &source.url(), "--tenant", "followed"]);
+    // `follow` returns as soon as the first copy has begun.
+    wait_until("the follower streams", MINUTE, || cluster.json(&["status"])["followers"][0]["state"] == "streaming");
     cluster.must(&["branch", "create", "copy", "--tenant", "followed"]);
     let backup = source.dir.with_file_name("backup");
     must(source.client("pg_basebackup").arg("-D").arg(&backup).args(["-c", "fast", "--no-sync"]));

@@ -4,7 +4,7 @@
 use ironpage_tests::postgres;
 use ironpage_tests::{Cluster, wait_until};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -106,7 +106,7 @@ fn after_an_upgrade_of_postgres_or_ironpage_the_next_start_builds_the_extension(
 fn after_an_upgrade_without_headers_an_endpoint_runs_the_server_that_was_saved() {
     let cluster = stopped("upgrade-saved");
     let before = Before::new(&cluster, Change::Label);
-    let saved = |version: u32| servers(&cluster).join(version.to_string());
+    let saved = |version: u32| cluster.saved_servers().join(version.to_string());
     wait_until("the server is saved", Duration::from_secs(60), || saved(before.version).exists());
     cluster.must(&["endpoint", "stop", "main"]);
     fs::rename(saved(before.version), saved(before.version - 1)).unwrap();
@@ -121,10 +121,4 @@ fn after_an_upgrade_without_headers_an_endpoint_runs_the_server_that_was_saved()
     assert_eq!(cluster.sql("select to_tsvector('english', 'upgraded') || '' from pg_timezone_names limit 1"), "'upgrad':1");
     assert!(cluster.must_fail(1, &["status", "--check"]).is_empty());
     assert!(cluster.must(&["status"]).contains("PostgreSQL was upgraded"));
-}
-
-/// The directory of saved servers, which is beside the data directories of all endpoints.
-fn servers(cluster: &Cluster) -> PathBuf {
-    let data_dir = cluster.process("postgres", "main").data_dir;
-    data_dir.ancestors().nth(3).unwrap_or(Path::new("/")).join("servers")
 }
