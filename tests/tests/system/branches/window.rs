@@ -11,9 +11,10 @@ fn a_window_is_set_and_listed_and_a_bad_one_changes_nothing() {
     for (window, seconds) in [("0", 0), ("30s", 30), ("1m", 60), ("12h", 43_200), ("1d 12h", 129_600)] {
         assert_eq!(tenant.json(&set(window))["history_seconds"], seconds);
     }
-    for bad in ["", "7", "-1d", "1mo", "6M", "1y", "500ms", "soon"] {
+    for bad in ["", "7", "-1d", "1mo", "1y", "500ms", "soon"] {
         assert_says(&tenant.must_fail(2, &set(bad)), &["7d, 12h"]);
     }
+    assert_says(&tenant.must_fail(2, &set("6M")), &["minutes or months"]);
     assert_says(&tenant.must_fail(2, &set("99999d")), &["longest"]);
     for bad in ["-1", "1.5", "4294967296", "\"7d\""] {
         assert_eq!(tenant.cluster.http("PATCH", "/v1/tenants/window-set", &format!("{{\"history_seconds\":{bad}}}")).status, 400);
