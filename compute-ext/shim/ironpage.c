@@ -147,6 +147,7 @@ shmem_request(void)
 	ironpage_remember_request();
 	ironpage_waits_request();
 	ironpage_vacate_request();
+	ironpage_meaning_request();
 }
 
 static void
@@ -183,6 +184,7 @@ shmem_startup(void)
 	}
 	ironpage_remember_startup();
 	ironpage_vacate_startup();
+	ironpage_meaning_startup();
 	LWLockRelease(AddinShmemInitLock);
 	ironpage_locks = GetNamedLWLockTranche("ironpage_cache");
 	ironpage_waits_startup();
@@ -204,6 +206,7 @@ _PG_init(void)
 	ironpage_report_init();
 	ironpage_statement_init();
 	ironpage_libraries_init();
+	ironpage_meaning_init();
 	/* The hook of readonly.c drops lines, so it must run before that of log.c. */
 	ironpage_readonly_init();
 	ironpage_log_init();

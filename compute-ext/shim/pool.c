@@ -262,6 +262,7 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	Node	   *command = planned->utilityStmt;
 	bool		drops_all = (IsA(command, DeallocateStmt) && ((DeallocateStmt *) command)->name == NULL) ||
 		(IsA(command, DiscardStmt) && ((DiscardStmt *) command)->target == DISCARD_ALL);
+	bool		discards_plans = IsA(command, DiscardStmt) && ((DiscardStmt *) command)->target == DISCARD_PLANS;
 
 	ironpage_cancel_before_command(command);
 	ironpage_pins_note_command(command);
@@ -269,6 +270,8 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	previous_process_utility(planned, text, read_only_tree, context, params, environment, destination, completion);
 	if (drops_all)
 		ironpage_statements_drop_all();
+	else if (discards_plans)
+		ironpage_statements_forget_meaning();
 }
 
 static void

@@ -188,6 +188,7 @@ extern void ironpage_settings_describe_session(StringInfo to);
 
 /* Appends the present values of the settings on which the analysis of a statement depends. */
 extern void ironpage_settings_describe_parser(StringInfo to);
+extern void ironpage_settings_skip_parser(StringInfo described);
 
 /*
  * Gives those settings the described values until the GUC nest level that it returns ends. Does nothing, and returns 0, if
@@ -211,8 +212,11 @@ extern void ironpage_statements_before_command(Node *command);
 extern void ironpage_statements_drop_all(void);
 extern void ironpage_statements_restore_all(void);
 
-/* Makes the next analysis of each of the session's statements use the settings of its last one. */
+/* Makes the next analysis of each of the session's statements use the settings of its last one, unless those are outdated. */
 extern void ironpage_statements_keep_meaning(void);
+
+/* Makes it use the present settings instead, on any backend. */
+extern void ironpage_statements_forget_meaning(void);
 extern uint32 ironpage_statements_report(void);
 
 /* ---- pool_definition.c ---- */
@@ -221,7 +225,7 @@ extern uint32 ironpage_statements_report(void);
 typedef struct IronpageOrigin
 {
 	bool		standard_strings;	/* standard_conforming_strings when the text was parsed */
-	StringInfoData settings;	/* ironpage_settings_describe_parser() at the last analysis */
+	StringInfoData meaning;		/* of the last analysis (pool_meaning.c); empty if it is known to be outdated */
 } IronpageOrigin;
 
 /* Returns whether other sessions with an equal definition may use `source`. That is never so without `wants_sharing`. */
@@ -231,6 +235,19 @@ extern bool ironpage_definition_write(StringInfo to, CachedPlanSource *source, c
 extern bool ironpage_definition_read(StringInfoData definition, CachedPlanSource *source, IronpageOrigin *origin);
 
 extern int	ironpage_rs_digest(const char *bytes, size_t length, uint8 *digest);
+
+/* ---- pool_meaning.c ---- */
+
+extern void ironpage_meaning_init(void);
+extern void ironpage_meaning_request(void);
+extern void ironpage_meaning_startup(void);
+
+/* Both append the meaning of an analysis that has just ended. It begins with ironpage_settings_describe_parser(). */
+extern void ironpage_meaning_of_source(StringInfo meaning, const CachedPlanSource *source);
+extern void ironpage_meaning_of_query(StringInfo meaning, Query *query, const char *text);
+
+/* Returns whether a backend that had kept the statement would still use that analysis. Call it in a transaction. */
+extern bool ironpage_meaning_holds(const StringInfoData *meaning);
 
 /* ---- pool_expressions.c ---- */
 

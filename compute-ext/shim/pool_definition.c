@@ -115,8 +115,8 @@ ironpage_definition_write(StringInfo to, CachedPlanSource *source, const Ironpag
 
 	ironpage_append_string(to, source->query_string);
 	pq_sendbyte(to, origin->standard_strings);
-	pq_sendint32(to, origin->settings.len);
-	pq_sendbytes(to, origin->settings.data, origin->settings.len);
+	pq_sendint32(to, origin->meaning.len);
+	pq_sendbytes(to, origin->meaning.data, origin->meaning.len);
 	pq_sendint32(to, source->num_params);
 	for (int i = 0; i < source->num_params; i++)
 		pq_sendint32(to, source->param_types[i]);
@@ -181,8 +181,8 @@ ironpage_definition_read(StringInfoData definition, CachedPlanSource *source, Ir
 	origin->standard_strings = pq_getmsgbyte(&definition);
 	raw = parse_again(text, origin->standard_strings);
 	length = pq_getmsgint(&definition, 4);
-	resetStringInfo(&origin->settings);
-	appendBinaryStringInfo(&origin->settings, pq_getmsgbytes(&definition, length), length);
+	resetStringInfo(&origin->meaning);
+	appendBinaryStringInfo(&origin->meaning, pq_getmsgbytes(&definition, length), length);
 
 	outer = MemoryContextSwitchTo(source->context);
 	source->query_string = pstrdup(text);

@@ -547,6 +547,13 @@ ironpage_settings_describe_parser(StringInfo to)
 		ironpage_append_string(to, text_of(parser_variables[i], PRESENT_VALUE));
 }
 
+void
+ironpage_settings_skip_parser(StringInfo described)
+{
+	for (int i = 0; i < lengthof(parser_variables); i++)
+		(void) pq_getmsgrawstring(described);
+}
+
 int
 ironpage_settings_push_parser(const StringInfoData *described)
 {

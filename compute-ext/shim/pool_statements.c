@@ -53,7 +53,7 @@ typedef struct Statement
 	bool		is_shared;		/* it may be parked */
 	int			reported_bytes; /* of the definition that the pool has under this name; 0 if it has none */
 	bool		is_changed;		/* the pool lacks its present definition */
-	bool		keeps_meaning;	/* its next analysis uses origin.settings */
+	bool		keeps_meaning;	/* only the pool has made it invalid, as far as this backend knows */
 	MemoryContextCallback at_drop;
 } Statement;
 
@@ -165,7 +165,13 @@ before_analysis(ParseState *state, void *argument)
 	Statement  *statement = argument;
 
 	setup_parse_fixed_parameters(state, statement->source->param_types, statement->source->num_params);
-	analysed_level = statement->keeps_meaning ? ironpage_settings_push_parser(&statement->origin.settings) : 0;
+	if (statement->keeps_meaning && ironpage_meaning_holds(&statement->origin.meaning))
+		analysed_level = ironpage_settings_push_parser(&statement->origin.meaning);
+	else
+	{
+		analysed_level = 0;
+		resetStringInfo(&statement->origin.meaning);
+	}
 	analysed = statement;
 	statement->is_changed = has_changes = true;
 }
@@ -175,8 +181,8 @@ after_analysis(ParseState *state, Query *query, JumbleState *jumble)
 {
 	if (analysed != NULL && state->p_sourcetext == analysed->source->query_string)
 	{
-		resetStringInfo(&analysed->origin.settings);
-		ironpage_settings_describe_parser(&analysed->origin.settings);
+		resetStringInfo(&analysed->origin.meaning);
+		ironpage_meaning_of_query(&analysed->origin.meaning, query, state->p_sourcetext);
 		if (analysed_level != 0)
 			AtEOXact_GUC(true, analysed_level);
 		analysed->keeps_meaning = false;
@@ -197,7 +203,7 @@ follow(CachedPlanSource *source)
 
 	statement->source = source;
 	statement->place = ABANDONED;
-	statement->origin.settings = (StringInfoData) {.data = palloc0(128),.maxlen = 128};
+	statement->origin.meaning = (StringInfoData) {.data = palloc0(128),.maxlen = 128};
 	statement->at_drop = (MemoryContextCallback) {.func = note_drop,.arg = statement};
 	MemoryContextRegisterResetCallback(source->context, &statement->at_drop);
 	source->parserSetup = before_analysis;
@@ -409,7 +415,7 @@ ironpage_statements_parsed(bool was_injected)
 		return;
 	}
 	statement->origin.standard_strings = standard_conforming_strings;
-	ironpage_settings_describe_parser(&statement->origin.settings);
+	ironpage_meaning_of_source(&statement->origin.meaning, source);
 	statement->is_changed = true;
 	has_changes |= name != NULL;
 }
@@ -439,6 +445,21 @@ ironpage_statements_keep_meaning(void)
 	}
 	if (unnamed != NULL)
 		unnamed->keeps_meaning |= unnamed->source->is_valid;
+}
+
+void
+ironpage_statements_forget_meaning(void)
+{
+	dlist_iter	iterator;
+
+	ironpage_statements_restore_all();
+	dlist_foreach(iterator, &named)
+	{
+		Statement  *statement = dlist_container(Statement, link, iterator.cur);
+
+		resetStringInfo(&statement->origin.meaning);
+		statement->is_changed = has_changes = true;
+	}
 }
 
 /* ---- reports ---- */

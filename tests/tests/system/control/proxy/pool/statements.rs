@@ -54,6 +54,48 @@ fn a_literal_keeps_the_meaning_that_it_had_when_its_own_client_prepared_it() {
 }
 
 #[test]
+fn a_literal_gets_the_present_time_zone_once_its_statement_is_invalidated_and_no_sooner() {
+    let schema =
+        "create table t with (autovacuum_enabled = off) as select 0 as a; create view v as table t; create table other ();
+        create function zero() returns int language plpgsql as 'begin return 0; end'";
+    let changes = [
+        ("max(a) from t", "insert into t values (0); analyze t"),
+        ("max(a) from v", "alter table t alter a set default 0"),
+        ("zero()", "alter function zero cost 50"),
+        ("0", "create schema brief; drop schema brief"),
+    ];
+    let midnight = "select extract(epoch from '1970-01-02'::timestamptz)::int";
+    on_both("outdated-literals", schema, |address| {
+        for (zero, change) in changes {
+            let ([mut client, mut owner], text) = (clients(address), format!("{midnight} + {zero}"));
+            client.prepare("s", &text);
+            client.prepare("commit", "commit");
+            client.run("set timezone = 'Japan'");
+            owner.run("alter table other add b int; alter table other drop b");
+            assert_eq!(client.call("s", &[]), "86400", "{zero}");
+            replace_backends(address);
+            assert_eq!(client.call("s", &[]), "86400", "{zero}, on another backend");
+            owner.run(change);
+            assert_eq!(client.call("s", &[]), "54000", "{change}");
+
+            owner.run(change);
+            replace_backends(address);
+            client.run("begin; set local timezone = 'UTC'");
+            assert_eq!(client.call("s", &[]), "86400", "{change}, on another backend");
+            client.prepare("", &text);
+            client.call("commit", &[]);
+            owner.run(change);
+            assert_eq!(client.call("", &[]), "54000", "{change}, unnamed");
+        }
+        let mut client = address.connect();
+        client.prepare("s", midnight);
+        client.run("set timezone = 'Japan'; discard plans");
+        replace_backends(address);
+        assert_eq!(client.call("s", &[]), "54000");
+    });
+}
+
+#[test]
 fn a_client_gets_no_plan_that_an_equal_text_has_given_earlier() {
     on_both(
         "stale",
