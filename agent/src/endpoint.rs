@@ -8,6 +8,7 @@ use crate::sql::{self, Lender, Session};
 use crate::{Machine, POSTGRES_PORT, lock, quota, roles};
 use ironpage_agent_wire::{Code, Counts, Definition, PoolState, Refusal, Report, State, Target};
 use ironpage_api::catalog::{Catalog, Role};
+use ironpage_host::log::{self, Level};
 use ironpage_host::process::Process;
 use ironpage_host::{Specification, lease, sys};
 use rustix::process::{Pid, WaitOptions, waitpid};
@@ -148,6 +149,17 @@ impl Endpoint {
             life.record = record;
         }
         Ok(())
+    }
+
+    /// Writes the record again if its file is missing or damaged. The supervisor reads that file.
+    pub fn repair_record(&self) -> ironpage_host::Result<()> {
+        let (life, records) = (self.life(), &self.context.records);
+        let id = life.record.id();
+        if life.is_removed || records.read(id).is_ok_and(|stored| stored.as_ref() == Some(&life.record)) {
+            return Ok(());
+        }
+        log::write(Level::Warn, &format!("endpoint {id}: its record was missing or damaged, and is written again"));
+        records.write(&life.record)
     }
 
     pub fn specification(&self) -> Answer<Specification> {

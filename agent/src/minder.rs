@@ -158,6 +158,7 @@ impl Minder<'_> {
             self.waking = Some(Instant::now());
             self.clear()?;
             self.endpoint.save(|record| record.access = quota::access(&record.definition))?;
+            self.endpoint.repair_record()?;
         }
         match self.begin_sizing() {
             Ok(sizing) => self.sizing = Some(sizing),

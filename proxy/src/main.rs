@@ -84,7 +84,7 @@ fn run(dir: &Path) -> anyhow::Result<()> {
     let (settings, listener) = service::begin(dir)?;
     let path = dir.join(service::NAME_KEY);
     let name_key = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    anyhow::ensure!(name_key.len() >= 16, "{} must hold at least 16 random bytes", path.display());
+    anyhow::ensure!(name_key.len() >= 16, "{} must hold at least 16 random bytes; `ironpage up` replaces it", path.display());
     let proxy = Proxy {
         settings,
         agent: Agent::new(dir),

@@ -91,7 +91,8 @@ pub fn refresh(cluster: &Cluster) -> Result<Vec<Service>> {
         access.put(IDENTITY, &identity)?;
         outdated.extend(access.put(SETTINGS, serde_json::json!(settings).to_string().as_bytes())?.then_some(service));
     }
-    if !dir(cluster, Service::Proxy).join(NAME_KEY).exists() {
+    // Nothing stored depends on this key, so a damaged one is replaced.
+    if !fs::metadata(dir(cluster, Service::Proxy).join(NAME_KEY)).is_ok_and(|key| key.len() == RANDOM_BYTES as u64) {
         open(cluster, Service::Proxy)?.put(NAME_KEY, &random_bytes()?)?;
     }
     let access = open(cluster, Service::Control)?;
@@ -158,8 +159,10 @@ pub fn new_link(cluster: &Cluster) -> Result<String> {
     Ok(format!("{}{LINK_PATH}{secret}", cluster.control()?.url()))
 }
 
-fn random_bytes() -> Result<[u8; 32]> {
-    let mut bytes = [0; 32];
+const RANDOM_BYTES: usize = 32;
+
+fn random_bytes() -> Result<[u8; RANDOM_BYTES]> {
+    let mut bytes = [0; RANDOM_BYTES];
     random(&mut bytes).map(|()| bytes)
 }
 

@@ -51,6 +51,23 @@ fn the_status_names_whatever_makes_logins_hang() {
 }
 
 #[test]
+fn a_lost_record_of_an_endpoint_and_a_damaged_key_of_the_proxy_are_written_again() {
+    let platform = Platform::up("lost-service-files", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("repaired"));
+    let record = cluster.dir.join(format!("control/endpoints/{}.json", project.endpoint));
+    for damage in [|file| fs::remove_file(file), |file| fs::write(file, "junk")] {
+        platform.suspend(&project);
+        damage(&record).unwrap();
+        platform.sql(&project.uri, "select");
+    }
+    let proxy = cluster.process("proxy", "proxy");
+    fs::write(proxy.data_dir.join("name.key"), "").unwrap();
+    cluster.kill(&proxy);
+    platform.start();
+    platform.sql(&project.uri, "select");
+}
+
+#[test]
 fn the_control_plane_serves_the_metrics_of_the_proxy_and_the_agent() {
     let platform = Platform::up("service-metrics", &[]);
     let project = platform.project("counted");
