@@ -133,6 +133,17 @@ impl BatchHead {
         })
     }
 
+    /// The byte of an invalid head in which a single flipped bit would explain that.
+    pub fn flipped_own_byte(bytes: &[u8]) -> Option<usize> {
+        let head: &[u8; BATCH_HEAD_SIZE] = bytes.first_chunk()?;
+        let repairs = |bit: &usize| {
+            let mut repaired = *head;
+            repaired[bit / 8] ^= 1 << (bit % 8);
+            BatchHead::decode(&repaired).is_some()
+        };
+        (0..BATCH_HEAD_SIZE * 8).find(repairs).map(|bit| bit / 8)
+    }
+
     pub fn is_of(&self, body: &[u8]) -> bool {
         crc32c(body) == self.records_crc
     }

@@ -44,7 +44,7 @@ impl<'a> Batches<'a> {
         let offset = self.at as u64;
         let damaged = |why: String| MetadataError::Damaged { offset, why };
         let Some(head) = BatchHead::decode(rest) else {
-            return self.tail(rest, BATCH_HEAD_SIZE, None, "a batch's head cannot be read");
+            return self.tail(rest, BATCH_HEAD_SIZE, BatchHead::flipped_own_byte(rest), "a batch's head cannot be read");
         };
         if head.sequence != self.next_sequence {
             return Err(damaged(format!("batch {} where {} is due", head.sequence, self.next_sequence)));
@@ -73,7 +73,10 @@ impl<'a> Batches<'a> {
             return Err(MetadataError::Damaged { offset, why });
         }
         let explains = |part: &Range<usize>| flipped.is_none_or(|at| part.contains(&at));
-        if rest.len() >= length && !unwritten(rest, self.at, length).iter().any(explains) {
+        let is_torn = rest.len() < length
+            || unwritten(rest, self.at, length).iter().any(explains)
+            || flipped.is_none() && has_half_written_sector(rest, self.at, length);
+        if !is_torn {
             return Err(MetadataError::Damaged { offset, why: format!("{why}, although all of it was written") });
         }
         self.torn = Some(Torn { offset, bytes: rest.len() as u64 });
@@ -106,6 +109,13 @@ fn unwritten(rest: &[u8], offset: usize, length: usize) -> Vec<Range<usize>> {
         parts.push(written..rest.len());
     }
     parts
+}
+
+/// Whether a sector before the last ends in zeros that begin within the batch. A short write is continued by a second one, and the
+/// disk may have that sector as it was between the two. Intact batches often look like this too.
+fn has_half_written_sector(rest: &[u8], offset: usize, length: usize) -> bool {
+    let mut ends = (SECTOR - offset % SECTOR..rest.len()).step_by(SECTOR);
+    ends.any(|end| rest[end.min(length) - 1..end].iter().all(|byte| *byte == 0))
 }
 
 /// The current state: all tenants and branches.

@@ -192,6 +192,19 @@ fn damage_in_the_last_batch_is_no_torn_tail_wherever_the_sectors_end() {
 }
 
 #[test]
+fn a_short_write_whose_rest_has_reached_only_the_next_sector_is_a_torn_tail() {
+    let (mut bytes, sequence) = encode_journal(&[Record::Tenant(tenant())], 1);
+    let start = bytes.len();
+    encode_batch(sequence, &vec![Record::Tenant(tenant()); 20], &mut bytes);
+    assert!(start < SECTOR / 2 && bytes.len() > SECTOR);
+    for written in start..SECTOR - 100 {
+        let mut torn = bytes.clone();
+        torn[written..SECTOR].fill(0);
+        assert_eq!(read(&torn).map(|journal| journal.end), Ok(start as u64), "{written}");
+    }
+}
+
+#[test]
 fn other_versions_and_other_files_are_named() {
     let mut head = FileHead { first_sequence: 1 }.encode();
     head[8] += 1;
