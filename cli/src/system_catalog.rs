@@ -28,7 +28,7 @@ pub const PG_EXTENSION: Oid = 3079;
 pub const PG_COLLATION: Oid = 3456;
 
 /// pg_class (catalog/pg_class.h) up to reltablespace.
-const CLASS: [Column; 9] = [Word, Name, Word, Word, Word, Word, Word, Word, Word];
+pub const CLASS: [Column; 9] = [Word, Name, Word, Word, Word, Word, Word, Word, Word];
 const RELFILENODE: usize = 7;
 const RELTABLESPACE: usize = 8;
 
@@ -86,6 +86,9 @@ impl SystemCatalog<'_> {
         let Some(dir) = self.directory(database)? else { return Ok(Vec::new()) };
         // VACUUM FULL may have moved the catalog to another file.
         let classes = self.rows(&dir, mapped(&dir, PG_CLASS)?)?;
+        if catalog == PG_CLASS {
+            return Ok(classes);
+        }
         let class = classes.iter().find(|row| row.number(&CLASS, 0) == Some(catalog));
         match class.and_then(|row| row.number(&CLASS, RELFILENODE)) {
             Some(file) => self.rows(&dir, file),

@@ -6,6 +6,7 @@
 
 mod extension;
 mod held_dir;
+mod indexes;
 mod sequences;
 
 use crate::api::{At, Kind, NewBranch, Reach};
@@ -141,6 +142,11 @@ impl Target {
         let received = basebackup::fetch_all_pages(&cluster.pageserver(), place.identity(), lsn, &self.dir)?;
         if place.is_as_followed(&cluster.api(), &self.dir.path)? {
             sequences::advance_all(&self.dir.path, place.major()?)?;
+            for index in indexes::without_initial_state(&self.dir.path, place.major()?)? {
+                progress::line(&format!(
+                    "WARNING: REINDEX the unlogged index {index} on the exported server: the followed server has not logged its initial state"
+                ));
+            }
         }
         let tablespaces = self.move_tablespaces()?;
         let prepared = fs::read_dir(self.dir.path.join("pg_twophase")).at("list", &self.dir.path)?.count();
