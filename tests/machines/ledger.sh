@@ -9,12 +9,14 @@
 open_ledger() {
     on "$1" ironpage psql -- -qd app -c 'set role app; create table ledger (id uuid primary key default gen_random_uuid())'
     on "$1" cat /etc/ironpage/credentials/ca.crt | on store sh -c 'cat >ca.crt'
-    # psql prints a row only after its commit. Each line has the row's id and the server's clock.
+    # psql prints a row only after its commit. Each line has the row's id and the server's clock. Without keepalives, it would
+    # wait for ever for the answer of a machine that has lost power.
     on store sh -c 'cat >writer.sh' <<'WRITER'
 export PGPASSWORD=YOUR-PASSWORD
 while :; do
     yes "insert into ledger select from pg_sleep(0.02) returning id, extract(epoch from clock_timestamp());" |
-        psql -qAt -v ON_ERROR_STOP=1 "host=$1 port=25432 user=app sslmode=verify-full sslrootcert=/root/ca.crt connect_timeout=3" |
+        psql -qAt -v ON_ERROR_STOP=1 "host=$1 port=25432 user=app sslmode=verify-full sslrootcert=/root/ca.crt connect_timeout=3
+            keepalives_idle=2 keepalives_interval=1 keepalives_count=100" |
         grep --line-buffered -E '^[0-9a-f-]{36}\|' >>/root/acknowledged
     sleep 0.1
 done
