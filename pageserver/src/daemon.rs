@@ -65,6 +65,11 @@ pub enum Error {
     Listen { option: &'static str, address: String, error: IoError },
     #[error("data directory {}: {error}", dir.display())]
     Timelines { dir: PathBuf, error: Box<BranchError> },
+    #[error(
+        "data directory {}: {error}. The bucket and the safekeepers can replace this directory: check its disk, move it away, and start the pageserver again",
+        dir.display()
+    )]
+    Damaged { dir: PathBuf, error: Box<BranchError> },
     #[error(transparent)]
     Pool(#[from] PoolError),
     #[error(transparent)]
@@ -120,9 +125,13 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
         Safekeepers::Roster(path) => Pool::watch(&path).await?,
     };
     notice::send(Notice::Status, "opening the data directory, or filling it from the bucket; the log says more");
+    let has_bucket = timelines.store.bucket.is_some();
     // A recovery may wait for the bucket for ever.
     let branches = match race(Branches::open(timelines, worker.clone(), pool), &mut shutdown).await {
-        First::Left(opened) => opened.map_err(|error| Error::Timelines { dir: config.dir.clone(), error: Box::new(error) })?,
+        First::Left(opened) => opened.map_err(|error| match has_bucket && error.is_local_damage() {
+            true => Error::Damaged { dir: config.dir.clone(), error: Box::new(error) },
+            false => Error::Timelines { dir: config.dir.clone(), error: Box::new(error) },
+        })?,
         First::Right(signal) => {
             worker.stop();
             info!("stopped by {:?} during the start", signal?);

@@ -194,10 +194,10 @@ fn of_trouble(daemon: &Daemon, trouble: &Trouble) -> Problem {
         ),
         Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
         Trouble::DAMAGED_LAYER => format!(
-            "If the bucket has confirmed the layer, its copy replaces the file within seconds. If this problem stays, it has not, and \
-             reads and compactions that need the damaged part fail: `ironpage layers BRANCH --check` and {log} name the file. Put \
-             it back from a backup and restart the cluster, or delete its branch. Do not just remove the file. In any case, check \
-             the disk of {dir}"
+            "Reads, ingest and compactions that need the damaged part fail: `ironpage layers BRANCH --check` and {log} name the \
+             file. A bucket on other disks replaces it within seconds, if it has confirmed its copy. If this problem stays, stop the \
+             cluster, move {dir} away and start again: the pageserver then recovers from the bucket and the safekeepers. Or put \
+             the file back from a backup and restart, or delete its branch. Do not just remove the file. In any case, check the disk"
         ),
         what if what.starts_with("disk fails") => format!("Check the disk of {dir}; the log is {log}{}", if_broken(daemon)),
         _ => format!("Its log is {log}"),

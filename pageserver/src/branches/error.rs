@@ -8,6 +8,8 @@ use crate::recovery::RecoveryError;
 use crate::store::StoreError;
 use crate::timeline::{HeadError, TimelineError, utc};
 use ironpage_api::bucket::Unrecovered;
+use ironpage_layout::layer::LayerError;
+use ironpage_layout::metadata::MetadataError as FormatError;
 use ironpage_layout::{Lsn, NodeId};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -116,6 +118,18 @@ impl BranchError {
 
     pub(super) fn tenant_has_branches(tenant: &TenantRecord, branches: &[Rc<BranchRecord>]) -> BranchError {
         BranchError::HasBranches { name: tenant.name.clone(), branches: names(branches) }
+    }
+
+    /// Whether a file on the pageserver's disk is damaged. One of a newer format is not.
+    pub fn is_local_damage(&self) -> bool {
+        match self {
+            BranchError::Metadata(MetadataError::Format { error, .. }) => !matches!(error, FormatError::BadVersion { .. }),
+            BranchError::Metadata(MetadataError::Contradiction { .. } | MetadataError::Shortened { .. }) => true,
+            BranchError::Timeline(TimelineError::Store(error) | TimelineError::Head(HeadError::Store(error))) => {
+                matches!(error, StoreError::Layer { source, .. } if !matches!(source, LayerError::BadVersion { .. }))
+            }
+            _ => false,
+        }
     }
 
     pub fn refusal(&self) -> Refusal {

@@ -44,10 +44,15 @@ pub enum MetadataError {
     Invalid(#[from] Invalid),
     #[error(transparent)]
     Io(#[from] IoError),
-    #[error("{}: {error}; restore the file from a copy, because only this file lists the branches", path.display())]
+    #[error("{}: {error}; restore the file from a copy", path.display())]
     Format { path: PathBuf, error: FormatError },
     #[error("{}: damage at offset {offset}: a change there contradicts those before it: {error}; restore the file from a copy", path.display())]
     Contradiction { path: PathBuf, offset: u64, error: Invalid },
+    #[error(
+        "{}: damage at offset {offset}: acknowledged changes of tenants or branches are missing from there on; restore the file from a copy. To give up those changes, and the branches that they made, remove {}",
+        path.display(), witness.display()
+    )]
+    Shortened { path: PathBuf, offset: u64, witness: PathBuf },
     /// The change has not happened, and a crash does not make it happen.
     #[error(
         "the change of tenants or branches could not be written to disk, so nothing was changed; make room or repair the disk, then try again: {reason}"

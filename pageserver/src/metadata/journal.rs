@@ -4,7 +4,7 @@
 //! After a failed write, the file may or may not hold the change. The journal ends this doubt by writing a new file with the
 //! present state. If the disk has no room for one, it cuts the change off the old file instead.
 
-use super::{MetadataError, Record, State};
+use super::{MetadataError, Record, State, Witness};
 use crate::fault;
 use ironpage_daemon::troubles::{Ongoing, Troubles};
 use ironpage_daemon::{error, info, warn};
@@ -32,6 +32,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The metadata of a pageserver. One task changes it at a time, any number read the present state.
 pub struct Journal {
     path: PathBuf,
+    witness: Witness,
     state: RefCell<Rc<State>>,
     file: RefCell<File>,
     /// Offset and number of the next batch.
@@ -61,7 +62,7 @@ struct Failure {
 
 impl Journal {
     /// Reads the journal in `dir`, or creates one. An incomplete write at its end is cut off with a warning, because nobody was
-    /// told of that change. Damage elsewhere is an error. On a full disk, the metadata can be read, but not changed until there
+    /// told of that change. Other damage is an error. On a full disk, the metadata can be read, but not changed until there
     /// is room.
     pub async fn open(dir: &Path, troubles: Troubles) -> Result<Journal, MetadataError> {
         Journal::open_with(dir, troubles, REWRITE_BYTES_MIN).await
@@ -82,6 +83,10 @@ impl Journal {
                 offset: batch.offset,
                 error,
             })?;
+        }
+        let witness = Witness::of(dir);
+        if witness.read().await.is_some_and(|reached| reached > batches.next_sequence()) {
+            return Err(MetadataError::Shortened { path, offset: batches.end(), witness: witness.path });
         }
         if let Some(torn) = batches.torn() {
             warn!(
@@ -113,6 +118,7 @@ impl Journal {
                 (compact.len() as u64, next_sequence, None)
             }
         };
+        witness.write(next_sequence).await;
         let journal = Journal {
             file: RefCell::new(open_file(&path).await?),
             state: RefCell::new(Rc::new(state)),
@@ -126,6 +132,7 @@ impl Journal {
             busy: Cell::new(false),
             freed: Notify::new(),
             path,
+            witness,
             rewrite_bytes_min,
         };
         if let Some(error) = refused {
@@ -295,6 +302,7 @@ impl Journal {
         let Err(error) = file.write_durable_at(IoBuf::copy_of(bytes), self.end.get()).await.0 else {
             self.end.set(self.end.get() + bytes.len() as u64);
             self.next_sequence.set(self.next_sequence.get() + 1);
+            self.witness.write(self.next_sequence.get()).await;
             return Ok(());
         };
         if self.failure().is_none() {
@@ -352,6 +360,7 @@ impl Journal {
         self.end.set(compact.bytes);
         self.rewrite_at.set(self.rewrite_bytes_min.max(compact.bytes * REWRITE_FACTOR));
         self.next_sequence.set(compact.next_sequence);
+        self.witness.write(compact.next_sequence).await;
         Ok(())
     }
 

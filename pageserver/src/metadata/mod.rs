@@ -8,6 +8,7 @@ mod archive;
 mod error;
 mod journal;
 mod state;
+mod witness;
 
 pub use archive::archived;
 pub use error::{Invalid, MetadataError};
@@ -16,6 +17,7 @@ pub use ironpage_layout::metadata::{
 };
 pub use journal::Journal;
 pub use state::State;
+pub(crate) use witness::Witness;
 
 #[cfg(test)]
 mod tests;

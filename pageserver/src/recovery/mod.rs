@@ -15,7 +15,7 @@ pub(crate) mod unrecovered;
 pub(crate) use manifests::replace_manifests;
 
 use crate::branches::now_us;
-use crate::metadata::{Invalid, Record, State, TenantState};
+use crate::metadata::{Invalid, Record, State, TenantState, Witness};
 use crate::meter::Meter;
 use crate::mirror::registers::Registers;
 use crate::mirror::{BucketConfig, MirrorError, attachment};
@@ -238,7 +238,10 @@ impl<'a> Attempt<'a> {
         };
         let url = self.bucket.bucket.url().trim_end_matches('/');
         let unheard = |owner: &Owner| {
-            format!("{url}/{} is missing or damaged, so the loss of the last commits would not show", owner.heartbeat_key())
+            format!(
+                "{url}/{} is missing or damaged, so the loss of the last commits or of a whole tenant would not show",
+                owner.heartbeat_key()
+            )
         };
         add(&mut report, Recovery { damage: self.unheard.iter().map(unheard).collect(), ..Recovery::default() });
         for (number, (tenant, newest)) in (1..).zip(&tenants) {
@@ -267,6 +270,7 @@ impl<'a> Attempt<'a> {
         if !tenants.is_empty() {
             write_report(dir, &Recovery { time_us: now_us(), ..report }).await?;
         }
+        Witness::of(dir).remove().await?;
         Ok(fs::write_atomic(dir.join(JOURNAL_FILE), &encode_journal(&state.records(), 1).0).await?)
     }
 

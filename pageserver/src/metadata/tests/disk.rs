@@ -250,6 +250,31 @@ fn a_torn_tail_is_cut_and_damage_is_named() {
 }
 
 #[test]
+fn a_journal_that_has_lost_acknowledged_changes_is_refused_and_left_as_it_is() {
+    simulate(1, &Disk::new(), Faults::default(), || async {
+        let path = Path::new("/data").join(JOURNAL_FILE);
+        let journal = open().await.unwrap();
+        journal.commit(&[Record::Tenant(tenant(1, "t"))]).await.unwrap();
+        journal.commit(&[numbered(1)]).await.unwrap();
+        // The second round has the file that a start has written.
+        for _ in 0..2 {
+            let whole = fs::read(&path).await.unwrap();
+            for length in (32..whole.len()).filter(|length| whole[*length..].iter().any(|byte| *byte != 0)) {
+                let zeroed = [&whole[..length], &vec![0; whole.len() - length]].concat();
+                for damaged in [&whole[..length], &zeroed] {
+                    fs::write_atomic(&path, damaged).await.unwrap();
+                    let error = open().await.map(drop).unwrap_err().to_string();
+                    assert!(error.contains("damage at offset"), "{length}: {error}");
+                    assert_eq!(fs::read(&path).await.unwrap(), damaged);
+                }
+            }
+            fs::write_atomic(&path, &whole).await.unwrap();
+            assert_eq!(open().await.unwrap().state().branches().count(), 1);
+        }
+    });
+}
+
+#[test]
 fn a_journal_that_contradicts_itself_names_the_place() {
     use ironpage_layout::metadata::{FileHead, encode_batch};
     let mut bytes = FileHead { first_sequence: 1 }.encode().to_vec();

@@ -192,6 +192,24 @@ fn a_damaged_manifest_is_named_and_replaced_with_the_copy_in_the_bucket() {
     assert_no_panic(&cluster);
 }
 
+#[test]
+fn a_journal_without_its_end_deletes_no_branch_and_the_advice_brings_it_back() {
+    let cluster = Cluster::up("short-journal");
+    cluster.must(&["branch", "create", "work"]);
+    let dir = cluster.nth("pageserver", 0).data_dir;
+    let created = fs::metadata(dir.join("metadata.journal")).unwrap().len();
+    cluster.must(&["endpoint", "start", "work"]);
+    cluster.sql_on("work", "create table acked as select 1");
+    cluster.must(&["down"]);
+    Kept::read(dir.join("metadata.journal")).cut(created as usize - 5);
+    let said = cluster.must_fail(1, &["up", "--detach"]);
+    assert!(said.contains("acknowledged changes of tenants or branches are missing") && said.contains("move it away"), "{said}");
+    fs::rename(&dir, cluster.dir.join("damaged")).unwrap();
+    cluster.start();
+    cluster.must(&["endpoint", "start", "work"]);
+    assert_eq!(cluster.sql_on("work", "table acked"), "1");
+}
+
 fn control_of(safekeeper: &Process) -> Kept {
     Kept::read(timeline_dir(&safekeeper.data_dir).join("control"))
 }
