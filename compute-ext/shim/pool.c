@@ -117,6 +117,7 @@ report(void)
 	uint32		pins;
 
 	ironpage_cancel_disarm();
+	ironpage_caches_end_transaction();
 	pins = ironpage_libraries_report();
 	pins |= ironpage_settings_report();
 	pins |= ironpage_statements_report();

@@ -190,6 +190,9 @@ extern void ironpage_settings_describe_session(StringInfo to);
 extern void ironpage_settings_describe_parser(StringInfo to);
 extern void ironpage_settings_skip_parser(StringInfo described);
 
+/* Returns whether SET LOCAL has changed one of those settings, other than search_path. */
+extern bool ironpage_settings_parser_is_local(void);
+
 /*
  * Gives those settings the described values until the GUC nest level that it returns ends. Does nothing, and returns 0, if
  * search_path has changed, because Postgres then analyses a statement with the present settings.
@@ -259,6 +262,7 @@ extern void ironpage_discard_relation_expressions(void);
 
 extern void ironpage_caches_install(void);
 extern void ironpage_caches_switch(void);
+extern void ironpage_caches_end_transaction(void);
 
 /* Call this before the plan of a prepared statement is made or used. */
 extern void ironpage_caches_check(void);

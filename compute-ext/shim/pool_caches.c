@@ -31,6 +31,7 @@ static bool may_differ = true;	/* the session's settings may no longer be sessio
 static bool is_inherited;		/* there are plans of an earlier session */
 static bool is_private;			/* there are plans that no other session may use, even with the above settings */
 static bool has_simplified;		/* since the last switch, the planner may have inlined or run a user's function */
+static bool has_local_call;		/* since the last report, a function may have been compiled under SET LOCAL */
 
 static void
 flush(void)
@@ -107,6 +108,18 @@ ironpage_caches_switch(void)
 	may_differ = true;
 }
 
+/*
+ * A direct connection may have compiled the function long before. So a transaction's time zone must not stay in its literals only
+ * because a switch has discarded it.
+ */
+void
+ironpage_caches_end_transaction(void)
+{
+	if (has_local_call)
+		ironpage_invalidate_compiled_functions();
+	has_local_call = false;
+}
+
 /* Extensions declare many such functions. Postgres looks up the built-in one in the same way (fmgr_info). */
 static bool
 is_alias_of_immutable(HeapTuple row)
@@ -129,7 +142,10 @@ note_function(Oid function)
 	HeapTuple	row;
 	Form_pg_proc fields;
 
-	if (has_simplified || function < FirstNormalObjectId)
+	if (function < FirstNormalObjectId)
+		return;
+	has_local_call = has_local_call || ironpage_settings_parser_is_local();
+	if (has_simplified)
 		return;
 	row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function));
 	if (!HeapTupleIsValid(row))

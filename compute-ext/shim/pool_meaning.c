@@ -8,7 +8,8 @@
  *
  * So each transaction counts its invalidations in shared memory. A *meaning* has the settings of an analysis, the objects that
  * the statement depends on, and a fingerprint of their counts. Two objects may share a counter. That only causes an analysis
- * under the present settings, which an autovacuum can also cause at any time.
+ * under the present settings, which an autovacuum can also cause at any time. Of the time before a restart, only the changes
+ * of pg_class are known.
  */
 #include "pool.h"
 
@@ -34,17 +35,30 @@
 /* The kind of a dependency is one of these, or the number of a catalog cache. Its key is then the hash value in that cache. */
 #define KIND_RELATION (-1)		/* the key is its oid */
 #define KIND_DATABASE (-2)		/* whatever invalidates all statements */
-#define KIND_ROW_SECURITY (-3)	/* the user for whom the policies were chosen */
+#define KIND_ROW_SECURITY (-3)	/* the user for whom the policies were chosen, and all roles */
 
-static pg_atomic_uint32 *counters;
+typedef struct Counters
+{
+	TimestampTz zeroed_at;
+	pg_atomic_uint32 values[COUNTERS];
+} Counters;
+
+typedef struct Fingerprint
+{
+	TimestampTz zeroed_at;
+	uint64		sum;			/* of the counters */
+	uint64		hash;			/* of all else, which outlives a restart */
+} Fingerprint;
+
+static Counters *counters;
 
 static pg_atomic_uint32 *
 counter_of(int32 kind, uint32 key)
 {
-	Oid			database = kind == KIND_RELATION && IsSharedRelation(key) ? InvalidOid : MyDatabaseId;
-	uint32		name[] = {database, kind, key};
+	bool		is_shared = kind == KIND_ROW_SECURITY || (kind == KIND_RELATION && IsSharedRelation(key));
+	uint32		name[] = {is_shared ? InvalidOid : MyDatabaseId, kind, key};
 
-	return &counters[hash_bytes((const unsigned char *) name, sizeof(name)) % COUNTERS];
+	return &counters->values[hash_bytes((const unsigned char *) name, sizeof(name)) % COUNTERS];
 }
 
 /* ---- counting, in every process ---- */
@@ -67,6 +81,9 @@ counter_for(const SharedInvalidationMessage *message)
 		case FOREIGNSERVEROID:
 		case FOREIGNDATAWRAPPEROID:
 			return counter_of(KIND_DATABASE, 0);
+		case AUTHOID:
+		case AUTHMEMROLEMEM:
+			return counter_of(KIND_ROW_SECURITY, 0);
 		default:
 			return NULL;
 	}
@@ -102,7 +119,7 @@ ironpage_meaning_init(void)
 void
 ironpage_meaning_request(void)
 {
-	RequestAddinShmemSpace(COUNTERS * sizeof(pg_atomic_uint32));
+	RequestAddinShmemSpace(sizeof(Counters));
 }
 
 void
@@ -110,9 +127,12 @@ ironpage_meaning_startup(void)
 {
 	bool		found;
 
-	counters = ShmemInitStruct("ironpage invalidations", COUNTERS * sizeof(pg_atomic_uint32), &found);
-	for (int i = 0; i < COUNTERS && !found; i++)
-		pg_atomic_init_u32(&counters[i], 0);
+	counters = ShmemInitStruct("ironpage invalidations", sizeof(Counters), &found);
+	if (found)
+		return;
+	counters->zeroed_at = GetCurrentTimestamp();
+	for (int i = 0; i < COUNTERS; i++)
+		pg_atomic_init_u32(&counters->values[i], 0);
 }
 
 /* ---- meanings ---- */
@@ -126,30 +146,29 @@ hash_class_row(Oid relation)
 
 	if (!HeapTupleIsValid(row))
 		return 0;
-	hash = hash_bytes_extended((const unsigned char *) GETSTRUCT(row), CLASS_TUPLE_SIZE, 0);
+	hash = hash_bytes_extended((const unsigned char *) GETSTRUCT(row), CLASS_TUPLE_SIZE, HeapTupleHeaderGetRawXmin(row->t_data));
 	ReleaseSysCache(row);
 	return hash;
 }
 
-/* `dependencies` has pairs of a kind and a key. The counters begin at 0 with each start of Postgres. */
-static uint64
+/* `dependencies` has pairs of a kind and a key. */
+static Fingerprint
 fingerprint(StringInfoData dependencies)
 {
-	uint64		hash = PgStartTime;
+	Fingerprint print = {.zeroed_at = counters->zeroed_at};
 
 	while (dependencies.cursor < dependencies.len)
 	{
 		int32		kind = pq_getmsgint(&dependencies, 4);
 		uint32		key = pq_getmsgint(&dependencies, 4);
 
+		print.sum += pg_atomic_read_u32(counter_of(kind, key));
 		if (kind == KIND_ROW_SECURITY)
-			hash = hash_combine64(hash, (uint64) GetUserId() << 1 | row_security);
-		else
-			hash = hash_combine64(hash, pg_atomic_read_u32(counter_of(kind, key)));
+			print.hash = hash_combine64(print.hash, (uint64) GetUserId() << 1 | row_security);
 		if (kind == KIND_RELATION)
-			hash = hash_combine64(hash, hash_class_row(key));
+			print.hash = hash_combine64(print.hash, hash_class_row(key));
 	}
-	return hash;
+	return print;
 }
 
 static void
@@ -174,6 +193,7 @@ append_fingerprint(StringInfo meaning, List *relations, List *items, bool has_ro
 {
 	int			start = meaning->len;
 	ListCell   *cell;
+	Fingerprint print;
 
 	append_dependency(meaning, KIND_DATABASE, 0);
 	foreach(cell, relations)
@@ -182,7 +202,8 @@ append_fingerprint(StringInfo meaning, List *relations, List *items, bool has_ro
 		append_dependency(meaning, lfirst_node(PlanInvalItem, cell)->cacheId, lfirst_node(PlanInvalItem, cell)->hashValue);
 	if (has_row_security)
 		append_dependency(meaning, KIND_ROW_SECURITY, 0);
-	pq_sendint64(meaning, fingerprint(ironpage_reader(meaning->data + start, meaning->len - start)));
+	print = fingerprint(ironpage_reader(meaning->data + start, meaning->len - start));
+	pq_sendbytes(meaning, (char *) &print, sizeof(print));
 }
 
 void
@@ -216,7 +237,8 @@ bool
 ironpage_meaning_holds(const StringInfoData *meaning)
 {
 	StringInfoData rest = ironpage_reader(meaning->data, meaning->len);
-	StringInfoData dependencies;
+	Fingerprint then;
+	Fingerprint now;
 	int			length;
 
 	if (meaning->len == 0)
@@ -226,7 +248,8 @@ ironpage_meaning_holds(const StringInfoData *meaning)
 		return true;
 	/* Postgres does this when it locks the statement's tables. */
 	AcceptInvalidationMessages();
-	length = rest.len - rest.cursor - sizeof(uint64);
-	dependencies = ironpage_reader(pq_getmsgbytes(&rest, length), length);
-	return fingerprint(dependencies) == (uint64) pq_getmsgint64(&rest);
+	length = rest.len - rest.cursor - sizeof(then);
+	now = fingerprint(ironpage_reader(pq_getmsgbytes(&rest, length), length));
+	pq_copymsgbytes(&rest, (char *) &then, sizeof(then));
+	return now.hash == then.hash && now.sum == (now.zeroed_at == then.zeroed_at ? then.sum : 0);
 }

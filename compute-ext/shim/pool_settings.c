@@ -547,6 +547,16 @@ ironpage_settings_describe_parser(StringInfo to)
 		ironpage_append_string(to, text_of(parser_variables[i], PRESENT_VALUE));
 }
 
+bool
+ironpage_settings_parser_is_local(void)
+{
+	for (int i = 1; i < lengthof(parser_variables); i++)
+		for (const GucStack *level = parser_variables[i]->stack; level != NULL; level = level->prev)
+			if (level->state == GUC_LOCAL || level->state == GUC_SET_LOCAL)
+				return true;
+	return false;
+}
+
 void
 ironpage_settings_skip_parser(StringInfo described)
 {

@@ -96,6 +96,34 @@ fn a_literal_gets_the_present_time_zone_once_its_statement_is_invalidated_and_no
 }
 
 #[test]
+fn the_time_zone_of_one_transaction_does_not_stay_in_a_function() {
+    let schema = "create function midnight() returns int language plpgsql
+        as $$ begin return extract(epoch from '1970-01-02'::timestamptz); end $$";
+    on_both("local-zone", schema, |address| {
+        let [mut client, mut other] = clients(address);
+        assert_eq!(client.ask("select midnight()"), "86400");
+        other.run("");
+        client.ask("set local timezone = 'Japan'; select midnight()");
+        assert_eq!(client.ask("select midnight()"), "86400");
+    });
+}
+
+#[test]
+fn a_literal_keeps_its_time_zone_through_a_suspension_unless_its_table_was_analysed() {
+    let (platform, project) = super::branch("sleeping-literals", serde_json::json!({ "pool_size": 1 }));
+    let address = super::Address::pooled(platform, &project);
+    let [mut client, mut owner] = clients(&address);
+    owner.run("create table t with (autovacuum_enabled = off) as select 0 as a");
+    client.prepare("s", "select extract(epoch from '1970-01-02'::timestamptz)::int + max(a) from t");
+    client.run("set timezone = 'Japan'");
+    platform.suspend(&project);
+    assert_eq!(client.call("s", &[]), "86400");
+    owner.run("analyze t");
+    platform.suspend(&project);
+    assert_eq!(client.call("s", &[]), "54000");
+}
+
+#[test]
 fn a_client_gets_no_plan_that_an_equal_text_has_given_earlier() {
     on_both(
         "stale",
