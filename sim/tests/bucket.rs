@@ -12,7 +12,7 @@ fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
     use Scenario::*;
     let mut tally = Tally::default();
     for (scenario, seeds) in
-        [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4), (Members, 8), (Rot, 16)]
+        [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4), (Members, 8), (Rot, 24)]
     {
         (1..=seeds).for_each(|seed| tally.merge(&outcome(scenario, seed).tally));
     }
