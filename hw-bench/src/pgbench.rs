@@ -55,12 +55,6 @@ pub fn rate(said: &str) -> anyhow::Result<f64> {
     line.split_whitespace().nth(2).and_then(|tps| tps.parse().ok()).with_context(|| format!("no number in '{line}'"))
 }
 
-/// The number of transactions, from the output of a run with a time limit.
-pub fn transactions(said: &str) -> anyhow::Result<u64> {
-    let count = said.lines().find_map(|line| line.strip_prefix("number of transactions actually processed: ")?.parse().ok());
-    count.filter(|count| *count > 0).context("pgbench has processed no transaction")
-}
-
 fn is_log(path: &Path, prefix: &Path) -> bool {
     let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     name(path).starts_with(&name(prefix))

@@ -10,6 +10,8 @@ use std::time::Duration;
 pub const CLIENTS: u32 = 50;
 pub const MODES: [&str; 3] = ["simple", "extended", "prepared"];
 pub const ROUNDS: usize = 3;
+/// Queries of each client in the first round, and the fewest in any other.
+const QUERIES_MIN: u64 = 100;
 
 /// One way of pooling.
 pub struct Side {
@@ -29,16 +31,23 @@ impl Side {
         ]
     }
 
-    /// Queries a second, and microseconds of CPU for each in front of Postgres and in it. The logins are a part of both.
-    fn measure(&self, options: &Options, mode: &str) -> anyhow::Result<[f64; 3]> {
+    /// Queries a second, and microseconds of CPU for each in front of Postgres and in it. The CPU times include the logins.
+    ///
+    /// A run has a number of queries, not a time limit. pgbench's limit includes the logins, which can use up all of it.
+    fn measure(&self, options: &Options, mode: &str, per_client: u64) -> anyhow::Result<[f64; 3]> {
         let mut command = self.way.client(options, "pgbench");
-        command.args(["-n", "-S", "-M", mode, "-j", "2", "-c", &CLIENTS.to_string(), "-T", &options.seconds.to_string()]);
+        command.args(["-n", "-S", "-M", mode, "-j", "2", "-c", &CLIENTS.to_string(), "-t", &per_client.to_string()]);
         let before = self.cpu();
         let said = run(command.arg(&self.way.address))?;
-        let (after, queries) = (self.cpu(), pgbench::transactions(&said)?);
+        let (after, queries) = (self.cpu(), per_client * u64::from(CLIENTS));
         let for_each = |part: usize| after[part].saturating_sub(before[part]).as_secs_f64() * 1e6 / queries as f64;
         Ok([pgbench::rate(&said)?, for_each(0), for_each(1)])
     }
+}
+
+/// How many queries each client must send, so that a run at `per_second` takes about `seconds`.
+fn queries_per_client(per_second: f64, seconds: u64) -> u64 {
+    ((per_second * seconds as f64 / f64::from(CLIENTS)) as u64).max(QUERIES_MIN)
 }
 
 /// The first side is the one that the others are compared with. Each has pgbench's tables.
@@ -53,12 +62,16 @@ pub fn sections(options: &Options, sides: &[Side]) -> anyhow::Result<Vec<Section
     let section = |mode: &str| {
         let mut runs: Vec<_> =
             sides.iter().filter(|side| side.can_prepare || mode != "prepared").map(|it| (it, Vec::new())).collect();
-        // The first round opens the backends, and is not counted.
-        for round in 0..=ROUNDS {
+        let measure = |side: &Side, per_client| {
+            progress::step(format!("{CLIENTS} clients, {mode}: {}", side.way.name));
+            side.measure(options, mode, per_client)
+        };
+        // The first round opens the backends, and is not counted. All sides then get the same number of queries for each login.
+        let first = runs.iter().map(|(side, _)| measure(side, QUERIES_MIN)).collect::<anyhow::Result<Vec<_>>>()?;
+        let per_client = queries_per_client(first.iter().map(|[rate, ..]| *rate).fold(0.0, f64::max), options.seconds);
+        for round in 1..=ROUNDS {
             for (side, figures) in in_turn(&mut runs, round) {
-                progress::step(format!("{CLIENTS} clients, {mode}: {}", side.way.name));
-                let seconds = if round == 0 { 1 } else { options.seconds };
-                figures.extend(Some(side.measure(&Options { seconds, ..options.clone() }, mode)?).filter(|_| round > 0));
+                figures.push(measure(side, per_client)?);
             }
         }
         let note =
@@ -74,4 +87,15 @@ pub fn sections(options: &Options, sides: &[Side]) -> anyhow::Result<Vec<Section
         Ok(section)
     };
     MODES.into_iter().map(section).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_has_queries_however_slow_the_machine_is() {
+        assert_eq!(queries_per_client(6000.0, 2), 240);
+        assert_eq!(queries_per_client(0.5, 1), QUERIES_MIN);
+    }
 }
