@@ -116,8 +116,7 @@ complete_read(PgAioHandle *handle, SMgrRelation reln, ForkNumber fork, BlockNumb
 /*
  * The process that needs a remote relation's pages reads them itself, at once. An I/O worker or the kernel could not
  * do that: a cached block is only safe from the janitor while its partition is locked, and its CRC must be checked
- * before other processes see the buffer. So no I/O worker ever waits for the pageserver. Until the handle is started,
- * an error releases it and its buffers as after any failure of mdstartreadv().
+ * before other processes see the buffer. So no I/O worker ever waits for the pageserver.
  */
 static void
 start_readv(PgAioHandle *handle, SMgrRelation reln, ForkNumber fork, BlockNumber first, void **pages, BlockNumber count)
@@ -133,7 +132,21 @@ start_readv(PgAioHandle *handle, SMgrRelation reln, ForkNumber fork, BlockNumber
 	}
 	/* Other processes may wait for reads of this one's batch, so it must not block with them (pgaio_enter_batchmode). */
 	pgaio_submit_staged();
-	ironpage_readv(reln, fork, first, pages, count);
+	PG_TRY();
+	{
+		ironpage_readv(reln, fork, first, pages, count);
+	}
+	PG_CATCH();
+	{
+		/*
+		 * The abort would do this too, but CREATE DATABASE reads a catalog before that (createdb_failure_callback). That read
+		 * needs a handle and a batch of its own, and its failure would replace this error.
+		 */
+		pgaio_io_release(handle);
+		pgaio_error_cleanup();
+		PG_RE_THROW();
+	}
+	PG_END_TRY();
 	complete_read(handle, reln, fork, first, count);
 }
 

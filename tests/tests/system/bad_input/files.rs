@@ -69,24 +69,42 @@ fn restart_postgres(cluster: &Cluster) {
     cluster.must(&["endpoint", "start", "main"]);
 }
 
-#[test]
-fn a_flipped_page_of_a_layer_is_named_and_the_others_are_served() {
-    let cluster = Cluster::up("bad-layer");
-    cluster.sql("create table acked(i bigint primary key)");
-    let right = cluster.sql("select count(*), sum(length(description)) from pg_description");
+/// Damages block 3 of pg_description in all databases, and returns the layers and the places in them, as [`find`] does.
+fn flip_a_catalog_page(cluster: &Cluster) -> (Vec<Kept>, Vec<(usize, usize)>) {
+    cluster.sql("select count(*) from pg_description");
     // No start needs this page, which is in the middle of a catalog.
     let file = cluster.process("postgres", "main").data_dir.join(cluster.sql("select pg_relation_filepath('pg_description')"));
     let page = fs::read(&file).unwrap()[3 * 8192..4 * 8192].to_vec();
-    let layers = layers(&cluster);
+    let layers = layers(cluster);
     let places = find(&layers, &page);
     assert!(!places.is_empty(), "block 3 of pg_description stands in no layer as it is");
-    restart_pageserver(&cluster, || {
+    restart_pageserver(cluster, || {
         for (number, layer) in layers.iter().enumerate() {
             let here: Vec<_> = places.iter().filter(|place| place.0 == number).map(|place| place.1 + 500).collect();
             layer.flip(&here);
         }
     });
-    restart_postgres(&cluster);
+    restart_postgres(cluster);
+    (layers, places)
+}
+
+#[test]
+fn a_copy_of_a_damaged_database_names_the_layer_and_leaves_no_directory() {
+    let cluster = Cluster::up("bad-template");
+    flip_a_catalog_page(&cluster);
+    let directories = || cluster.sql("select string_agg(name, ' ' order by name) from pg_ls_dir('base') name");
+    let before = directories();
+    let error = cluster.try_sql("create database copy template template0").unwrap_err();
+    assert!(error.contains(".layer"), "{error}");
+    assert_eq!(directories(), before);
+}
+
+#[test]
+fn a_flipped_page_of_a_layer_is_named_and_the_others_are_served() {
+    let cluster = Cluster::up("bad-layer");
+    cluster.sql("create table acked(i bigint primary key)");
+    let right = cluster.sql("select count(*), sum(length(description)) from pg_description");
+    let (layers, places) = flip_a_catalog_page(&cluster);
     let error = cluster.try_sql("select count(*), sum(length(description)) from pg_description").unwrap_err();
     let named = places.iter().any(|place| error.contains(layers[place.0].name()));
     assert!(named && error.contains("block 3 "), "{error}");
