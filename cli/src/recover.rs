@@ -78,5 +78,13 @@ pub fn run(cluster: &Cluster, name: &str, request: RecoverTenant, format: Format
         };
         let notes = answer.damage.iter().map(|text| format!("note: {text}"));
         notes.chain(answer.losses.iter().map(|loss| format!("! {loss}"))).chain([end]).collect::<Vec<_>>().join("\n")
-    })
+    })?;
+    // Damage that costs commits has failed above. As in a restore, the remaining losses are what the old cluster had not uploaded.
+    if answer.losses.is_empty() || request.accept_loss {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "tenant '{name}' is recovered, but lacks commits that the old cluster had not uploaded: see the report above. The old \
+         safekeepers have them, if their disks still exist"
+    )))
 }

@@ -172,6 +172,28 @@ fn a_restore_fails_for_commits_that_the_old_cluster_could_not_upload() {
 }
 
 #[test]
+fn a_repaired_tenant_fails_its_recovery_for_commits_that_the_old_cluster_could_not_upload() {
+    let store = Server::start();
+    let cluster = up_on(&store, "repaired-lag", Duration::from_secs(1));
+    cluster.sql("create table t as select 1");
+    wait_confirmed(&cluster);
+    store.inject(Fault::Down.rule().keys_containing("/wal/"));
+    insert_and_wait_for_heartbeat(&cluster, &store, "lsn");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["destroy"]);
+    store.heal();
+    let manifests = store.objects().into_keys().filter(|key| key.contains("/manifests/"));
+    let manifests: Vec<_> = manifests.map(|key| (store.get(&key).unwrap(), key)).collect();
+    manifests.iter().for_each(|(_, key)| store.delete(key));
+    assert_says(&exits(1, starting(&cluster, &["restore", "--take-over"], &store.arguments())).concat(), "is not recovered");
+
+    manifests.into_iter().for_each(|(bytes, key)| store.put(&key, bytes));
+    assert_says(&cluster.must_fail(1, &["tenant", "recover", "main"]), "had not uploaded");
+    cluster.start();
+    assert_eq!(cluster.sql(COUNT), "1");
+}
+
+#[test]
 fn a_restore_after_a_crash_misses_unconfirmed_wal_that_the_store_had_taken_and_a_whole_tenant() {
     let store = Server::start();
     let cluster = up_on(&store, "holes", Duration::from_secs(3600));
