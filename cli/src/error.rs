@@ -102,6 +102,21 @@ impl From<ControlError> for Error {
     }
 }
 
+/// The error and its causes. Most of our errors quote their cause, which is then not repeated.
+pub fn in_words(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    match error.root_cause().downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::StorageFull) => text + ". Free space on that disk, and run the command again",
+        Some(io::ErrorKind::QuotaExceeded) => text + ". Raise the quota of that disk, and run the command again",
+        _ => text,
+    }
+}
+
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// Adds to an I/O error the path, and what was attempted with it.
@@ -112,5 +127,20 @@ pub trait AtPath<T> {
 impl<T> AtPath<T> for io::Result<T> {
     fn at(self, action: &'static str, path: &Path) -> Result<T> {
         ironpage_host::error::AtPath::at(self, action, path).map_err(Error::Host)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_named_once_with_the_fix() {
+        let error = std::fs::write("/dev/full", "x").at("write", Path::new("/data/cluster.json")).unwrap_err();
+        assert_eq!(
+            in_words(&anyhow::Error::from(error).context("cannot create the branch")),
+            "cannot create the branch: cannot write /data/cluster.json: No space left on device (os error 28). Free space on that \
+             disk, and run the command again"
+        );
     }
 }

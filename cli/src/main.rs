@@ -78,7 +78,7 @@ fn main() -> ExitCode {
         sys::open_to_postgres();
     }
     run(&arguments).unwrap_or_else(|error| {
-        progress::line(&format!("ironpage: {error:#}"));
+        progress::line(&format!("ironpage: {}", error::in_words(&error)));
         match arguments.verb {
             Verb::Branch { verb: branch::Verb::Diff { .. } } => ExitCode::from(branch::DIFF_FAILED),
             Verb::Verify { .. } => ExitCode::from(verify::FAILED),

@@ -108,7 +108,7 @@ impl Mirrors {
             dir: dir.into(),
             pool: pool.clone(),
             ownership: Ownership::default(),
-            problems: Problems::of("the bucket".into()),
+            problems: Problems::of("all tenants".into()),
             layers: Permits::new(TRANSFERS_MAX),
             segments: Permits::new(TRANSFERS_MAX),
             pieces: Permits::new(PIECES_MAX),
