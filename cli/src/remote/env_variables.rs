@@ -70,9 +70,10 @@ impl Changes {
             Some(own) => own.unusual_driver().map(|driver| {
                 format!("{name} has libpq's parameters, like sslmode, which {driver} does not take from a URL: pass them in its own way")
             }),
-            None => (is_connection_string(old) || old.contains('$')).then(|| {
-                format!("{name} is a plain URL now. Its old value was in another form, so add any parameters of that, like a schema")
-            }),
+            None if is_connection_string(old) || old.contains('$') => Some(format!(
+                "{name} is a plain URL now. Its old value was in another form, so add any parameters of that, like a schema"
+            )),
+            None => (!old.is_empty()).then(|| format!("{name} is replaced, although its old value was not a Postgres URL")),
         });
         self.variables.push((name, own.map_or(uri.into(), |own| own.at(uri))));
         Ok(())
@@ -180,7 +181,7 @@ mod tests {
 
     #[test]
     fn parameters_that_cannot_be_kept_cause_a_warning_or_a_refusal() {
-        for value in ["${UNSET}", "Host=old;Search Path=shop", "postgresql+asyncpg://old/a"] {
+        for value in ["${UNSET}", "Host=old;Search Path=shop", "postgresql+asyncpg://old/a", "mysql://old/a", "file:./dev.db"] {
             assert!(checkout(&format!("DATABASE_URL={value}")).unwrap().0.warnings[0].starts_with("DATABASE_URL "), "{value}");
         }
         assert!(
