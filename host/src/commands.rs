@@ -172,6 +172,21 @@ pub fn stop(endpoint: &Specification, how: Stop, patience: Duration) -> Result<(
     Ok(())
 }
 
+/// Stops an endpoint for a user. A supervisor that has died cannot record the stop, and its endpoint would be started again.
+pub fn stop_for_good(endpoint: &Specification, how: Stop, patience: Duration) -> Result<()> {
+    let paths = &endpoint.paths;
+    loop {
+        stop(endpoint, how, patience)?;
+        let Some(dead) = State::read(paths)?.filter(|state| phase_in_words(Some(state)) == "dead") else { return Ok(()) };
+        // Without the lock, or with another state, a new supervisor has begun meanwhile.
+        if let Some(_lock) = state::hold(paths)?
+            && State::read(paths)?.as_ref() == Some(&dead)
+        {
+            return State { phase: Phase::Stopped, message: "stopped after it had died".into(), ..dead }.write(paths);
+        }
+    }
+}
+
 /// A command's wait for an endpoint that it has asked to stop.
 pub struct Stopping<'a> {
     endpoint: &'a Specification,

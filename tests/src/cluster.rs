@@ -23,6 +23,9 @@ pub struct Process {
     pub name: String,
     pub pid: Option<i32>,
     pub state: String,
+    /// Tells a process that was stopped from one that died.
+    #[serde(default)]
+    pub phase: String,
     pub cores: Option<u64>,
     pub listen: Vec<String>,
     pub data_dir: PathBuf,

@@ -110,6 +110,15 @@ pub fn stop(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Duratio
     Ok(commands::stop(&cluster.specification(endpoint), how, patience)?)
 }
 
+/// Stops an endpoint, so that neither the keeper nor systemd starts it again.
+pub fn stop_for_good(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Duration) -> Result<()> {
+    if cluster.unit_of(endpoint).is_some() {
+        launch::disable(cluster, endpoint)?;
+        return launch::stop_unit(cluster, endpoint, how, patience);
+    }
+    Ok(commands::stop_for_good(&cluster.specification(endpoint), how, patience)?)
+}
+
 /// Whether any process of an endpoint runs.
 pub fn runs(cluster: &Cluster, endpoint: &Endpoint) -> bool {
     commands::runs(&cluster.paths(endpoint))

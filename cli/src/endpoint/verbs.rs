@@ -108,8 +108,7 @@ pub fn run(dir: &Path, tenant: &str, verb: &Verb) -> Result<()> {
             let cluster = Cluster::open(dir)?;
             let how = if *immediate { Stop::Immediate } else { Stop::Fast };
             let endpoint = cluster.endpoint(name)?;
-            endpoint::launch::disable(&cluster, endpoint)?;
-            endpoint::stop(&cluster, endpoint, how, STOP_PATIENCE)?;
+            endpoint::stop_for_good(&cluster, endpoint, how, STOP_PATIENCE)?;
             lease::release_of_stopped(&cluster.specification(endpoint));
             Ok(())
         }

@@ -1,5 +1,6 @@
 //! Processes that die are restarted.
 
+use crate::time_travel::beside::kill_supervisor;
 use ironpage_tests::{Cluster, Process, eventually, signal};
 use std::time::Duration;
 
@@ -59,6 +60,28 @@ fn a_detached_cluster_starts_again_what_dies() {
     assert!(cluster.status().processes.iter().all(|process| process.pid.is_none()));
     cluster.must_fail(1, &["status", "--check"]);
     assert!(cluster.must_fail(1, &["endpoint", "start", "main"]).contains("run `ironpage up` first"));
+}
+
+#[test]
+fn an_endpoint_that_is_stopped_after_it_died_stays_down() {
+    let cluster = Cluster::prepare("keeper-stop");
+    cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
+    let keeper = std::fs::read_to_string(cluster.dir.join("run/keeper.json")).unwrap();
+    let keeper = serde_json::from_str::<serde_json::Value>(&keeper).unwrap()["pid"].as_i64().unwrap() as i32;
+    signal(keeper, libc::SIGSTOP);
+    kill_supervisor(&cluster, "main");
+    cluster.must(&["endpoint", "stop", "main"]);
+    signal(keeper, libc::SIGCONT);
+
+    // The keeper looks at the endpoints in each round, after the daemons.
+    for name in ["safekeeper-1", "safekeeper-2"] {
+        let old = cluster.process("safekeeper", name);
+        kill(&old);
+        wait_for_successor(&cluster, &old);
+    }
+    assert_eq!(cluster.process("postgres", "main").phase, "stopped");
+    cluster.must(&["status", "--check"]);
+    cluster.must(&["endpoint", "start", "main"]);
 }
 
 #[test]
