@@ -79,6 +79,10 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
         wait_until_caught_up(cluster, daemon, signals)?;
     }
     let pageserver = daemons::pageserver(cluster);
+    if hosted::may_take_pageserver_port(cluster) {
+        stop_services(cluster)?;
+        hosted::stop_all(cluster, Stop::Fast)?;
+    }
     restart_daemon(cluster, &pageserver, programs, signals)?;
     for follower in follow::all(cluster) {
         if follower.process()?.is_some() {
@@ -99,9 +103,7 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
         endpoint::start(cluster, endpoint, programs, signals)?;
         progress::line(&format!("endpoint {} restarted", endpoint.name));
     }
-    for service in Service::all(cluster).into_iter().rev() {
-        service.stop(cluster)?;
-    }
+    stop_services(cluster)?;
     // Each starts again at its next connection.
     let stopped = hosted::stop_all(cluster, Stop::Fast);
     control::start(cluster, &control::Options::default(), programs, signals).and(stopped)?;
@@ -115,6 +117,10 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
         restart_daemon(cluster, &pageserver, programs, signals)?;
     }
     Ok(())
+}
+
+fn stop_services(cluster: &Cluster) -> Result<()> {
+    Service::all(cluster).into_iter().rev().try_for_each(|service| service.stop(cluster))
 }
 
 fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signals: &Signals) -> Result<()> {

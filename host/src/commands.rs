@@ -283,6 +283,7 @@ mod tests {
             warning: None,
             follows_members: true,
             unconnected: Vec::new(),
+            metrics: None,
         }
     }
 

@@ -41,6 +41,22 @@ on db1 systemctl kill --signal KILL --kill-who=main ironpage-agent ironpage-cont
 expect "$started" sql dev "select pg_postmaster_start_time()"
 eventually 60 is_healthy
 
+say "the endpoints of projects serve metrics, and leave the pageserver its port"
+on db1 systemctl stop ironpage-pageserver
+# A supervisor that lacks its port tries again every 2 s.
+sleep 3
+on db1 systemctl start ironpage-pageserver
+eventually 60 is_healthy
+on db1 <<'COMMANDS'
+ironpage tokens issue --metrics --out prometheus
+addresses=$(ironpage status --json | grep -o '127\.1\.[0-9.]*:[0-9]*')
+for address in $addresses; do
+    curl -fsS --cacert prometheus/ca.crt -H "Authorization: Bearer $(cat prometheus/token)" -o page \
+        --connect-to "::$address" https://localhost/metrics
+    grep -q ^ironpage_endpoint_up page
+done
+COMMANDS
+
 say "a shutdown stops the endpoints cleanly, and they wake after the boot"
 sql dev "create unlogged table u as select 2"
 shut_down db1

@@ -59,17 +59,23 @@ impl Cluster {
 
     /// Where its supervisor serves `/metrics`. A cluster on one machine has no ports to spare, so it uses more of loopback.
     pub fn endpoint_metrics(&self, endpoint: &Endpoint) -> SocketAddr {
+        let above = |offset| self.address(offset).port().saturating_add(ENDPOINTS_OFFSET + ENDPOINTS_MAX);
         if let Some([high, low]) = endpoint.hosted.as_ref().map(|record| record.number.to_be_bytes()) {
-            return ([127, 1, high, low], self.address(PAGESERVER_OFFSET).port()).into();
+            let offset = PAGESERVER_OFFSET;
+            let port = if self.pageserver_takes_its_port_everywhere() { above(offset) } else { self.address(offset).port() };
+            return ([127, 1, high, low], port).into();
         }
-        let own = self.address(endpoint.port_offset).port();
-        let above = own.saturating_add(ENDPOINTS_OFFSET + ENDPOINTS_MAX);
         match self.installed() {
-            Some(installation) => SocketAddr::new(installation.http_listen.ip(), above),
+            Some(installation) => SocketAddr::new(installation.http_listen.ip(), above(endpoint.port_offset)),
             // Postgres may listen on all addresses of its port.
-            None if endpoint.remote.is_some() => ([127, 0, 0, 3], above).into(),
-            None => Cluster::metrics_beside(port::address(own)),
+            None if endpoint.remote.is_some() => ([127, 0, 0, 3], above(endpoint.port_offset)).into(),
+            None => Cluster::metrics_beside(self.address(endpoint.port_offset)),
         }
+    }
+
+    /// If so, a listener at that port of any address could take it during a restart, and keep the pageserver from starting.
+    pub fn pageserver_takes_its_port_everywhere(&self) -> bool {
+        self.installed().is_some_and(|installation| installation.takes_everywhere(self.address(PAGESERVER_OFFSET).port()))
     }
 
     /// The address for the metrics of a process that listens at `address` on loopback.

@@ -39,6 +39,11 @@ impl Installation {
         reachable(self.listen)
     }
 
+    /// Whether the pageserver needs this port on every address of the machine.
+    pub fn takes_everywhere(&self, port: u16) -> bool {
+        [self.listen, self.http_listen].iter().any(|address| address.ip().is_unspecified() && address.port() == port)
+    }
+
     pub fn http(&self) -> SocketAddr {
         reachable(self.http_listen)
     }

@@ -8,6 +8,7 @@ use crate::user::Owner;
 use crate::{down, progress, sys};
 use ironpage_agent::groups::Group;
 use ironpage_agent::record::{Record, Records};
+use ironpage_host::state::State;
 use ironpage_host::{Confinement, lease};
 use std::path::PathBuf;
 
@@ -80,6 +81,16 @@ pub fn refuse_change(cluster: &Cluster, tenant: &str) -> Result<()> {
         "tenant '{tenant}' belongs to the control plane, which would not hear of this change: give --project instead of --tenant, \
          or use `ironpage project`"
     )))
+}
+
+/// Whether a running endpoint may take the pageserver's port for its metrics as soon as that is free. Those of earlier releases do,
+/// and so do those that started before the pageserver's `listen` was changed.
+pub fn may_take_pageserver_port(cluster: &Cluster) -> bool {
+    let is_outdated = |endpoint: &Endpoint| {
+        let state = State::read(&cluster.paths(endpoint)).ok().flatten();
+        state.is_some_and(|state| state.supervisor.is_alive() && state.metrics != Some(cluster.endpoint_metrics(endpoint)))
+    };
+    cluster.pageserver_takes_its_port_everywhere() && all(cluster).iter().any(is_outdated)
 }
 
 /// Stops all that run. If the agent runs, it finds them stopped and cleans up after them.

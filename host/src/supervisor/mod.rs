@@ -98,6 +98,7 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         warning: None,
         follows_members: true,
         unconnected: Vec::new(),
+        metrics: Some(endpoint.metrics),
     };
     let installed = Programs::with_postgres(postgres_bindir)?;
     let mut supervisor = Supervisor {
