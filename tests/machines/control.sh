@@ -52,7 +52,7 @@ ironpage tokens issue --metrics --out prometheus
 addresses=$(ironpage status --json | grep -o '127\.1\.[0-9.]*:[0-9]*')
 for address in $addresses; do
     curl -fsS --cacert prometheus/ca.crt -H "Authorization: Bearer $(cat prometheus/token)" -o page \
-        --connect-to "::$address" https://localhost/metrics
+        --connect-to "::$address" https://db1/metrics
     grep -q ^ironpage_endpoint_up page
 done
 COMMANDS
