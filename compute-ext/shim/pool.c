@@ -118,6 +118,7 @@ report(void)
 
 	ironpage_cancel_disarm();
 	ironpage_caches_end_transaction();
+	ironpage_login_report_identity();
 	pins = ironpage_libraries_report();
 	pins |= ironpage_settings_report();
 	pins |= ironpage_statements_report();

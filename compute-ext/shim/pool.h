@@ -166,8 +166,11 @@ extern bool ironpage_login_is_current(void);
 /* Does for a new session what InitPostgres does. Returns false if only a backend's first session can have what it needs. */
 extern bool ironpage_login(StringInfo parameters, bool is_first);
 
-/* Ends the session if its database, role or branch is no longer the one that it logged in to. */
+/* Ends the session if its database, role or branch is no longer the one that it logged in to, or may lack its commits. */
 extern void ironpage_login_check_identity(void);
+
+/* Tells the pool what that check needs, if it has changed. */
+extern void ironpage_login_report_identity(void);
 
 /* ---- pool_settings.c ---- */
 

@@ -12,6 +12,7 @@
 #include "access/htup_details.h"
 #include "access/table.h"
 #include "access/xact.h"
+#include "access/xlog.h"
 #include "catalog/pg_db_role_setting.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
@@ -30,6 +31,9 @@ static TransactionId database_version;
 static char *preloaded;
 /* Its warning about the database's collation version, if it got one. */
 static StringInfoData warning;
+/* The end of the session's last commit that did not wait for a quorum, until a quorum is known to have it. */
+static XLogRecPtr unconfirmed;
+static bool has_identity_changed;
 
 static TransactionId
 version_of(int cache, Datum key)
@@ -58,9 +62,20 @@ ironpage_login_install(void)
 	role_version = version_of(AUTHNAME, CStringGetDatum(MyProcPort->user_name));
 }
 
+static void
+transaction_event(XactEvent event, void *argument)
+{
+	if (event == XACT_EVENT_COMMIT && synchronous_commit == SYNCHRONOUS_COMMIT_OFF && TransactionIdIsValid(GetTopTransactionIdIfAny()))
+	{
+		unconfirmed = XactLastCommitEnd;
+		has_identity_changed = true;
+	}
+}
+
 void
 ironpage_login_started(void)
 {
+	RegisterXactCallback(transaction_event, NULL);
 	preloaded = libraries_to_preload();
 	ironpage_begin_own_transaction();
 	database_version = version_of(DATABASEOID, ObjectIdGetDatum(MyDatabaseId));
@@ -176,18 +191,41 @@ timeline(void)
 	return ironpage_ticket.read_only ? none : (const char *) ironpage_ticket.timeline;
 }
 
-static void
-report_identity(void)
+void
+ironpage_login_report_identity(void)
 {
 	StringInfoData identity;
 
-	ironpage_client_pid = MyProcPid;
+	if (unconfirmed != InvalidXLogRecPtr && pg_atomic_read_u64(&ironpage_shared->commit_lsn) >= unconfirmed)
+		unconfirmed = InvalidXLogRecPtr;
+	else if (!has_identity_changed)
+		return;
+	has_identity_changed = false;
 	initStringInfo(&identity);
 	pq_sendbytes(&identity, timeline(), IRONPAGE_ID_SIZE);
 	pq_sendint32(&identity, MyDatabaseId);
 	pq_sendint32(&identity, GetAuthenticatedUserId());
 	pq_sendint32(&identity, ironpage_client_pid);
+	if (unconfirmed != InvalidXLogRecPtr)
+	{
+		pq_sendint64(&identity, ironpage_ticket.term);
+		pq_sendint64(&identity, unconfirmed);
+	}
 	ironpage_pool_update(IPPART_IDENTITY, &identity);
+}
+
+/*
+ * A direct client learns of a crash by losing its connection, so this one must not go on without its own commit. If a term
+ * lies between, that one may have written other WAL in the commit's place, and we cannot tell.
+ */
+static void
+check_unconfirmed(uint64 term)
+{
+	if (term != ironpage_ticket.term && (term + 1 != ironpage_ticket.term || ironpage_ticket.start_lsn < unconfirmed))
+		ereport(FATAL,
+				(errcode(ERRCODE_CRASH_SHUTDOWN),
+				 errmsg("terminating connection because the endpoint has restarted, and may have lost this session's last "
+						"commits with synchronous_commit = off; connect again")));
 }
 
 void
@@ -206,6 +244,14 @@ ironpage_login_check_identity(void)
 		ereport(FATAL,
 				(errcode(ERRCODE_ADMIN_SHUTDOWN), errmsg("terminating connection because %s; connect again", event)));
 	ironpage_client_pid = pq_getmsgint(&identity, 4);
+	unconfirmed = InvalidXLogRecPtr;
+	if (identity.cursor < identity.len)
+	{
+		uint64		term = pq_getmsgint64(&identity);
+
+		unconfirmed = pq_getmsgint64(&identity);
+		check_unconfirmed(term);
+	}
 }
 
 bool
@@ -229,7 +275,9 @@ ironpage_login(StringInfo parameters, bool is_first)
 	if (!has_right_libraries)
 		return false;
 	ironpage_settings_logged_in();
-	report_identity();
+	ironpage_client_pid = MyProcPid;
+	unconfirmed = InvalidXLogRecPtr;
+	has_identity_changed = true;
 	ironpage_run_login_triggers();
 	return true;
 }

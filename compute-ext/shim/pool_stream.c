@@ -109,8 +109,9 @@ is_report_due(void)
 }
 
 /*
- * A client knows its own notifications by the process id in its cancel key, which is that of its first backend. Swapping the
- * two ids also keeps it from taking those of that backend for its own.
+ * A client knows its own notifications by the process id in its cancel key, which is that of its first backend. That backend
+ * may serve another client by now. Its notifications get an id that is neither this one nor pg_backend_pid(), because
+ * applications skip those that they take for their own.
  */
 static int
 put_notification(const char *body, size_t length)
@@ -124,7 +125,7 @@ put_notification(const char *body, size_t length)
 	if (pg_ntoh32(sender) == MyProcPid)
 		sender = pg_hton32(ironpage_client_pid);
 	else if (pg_ntoh32(sender) == ironpage_client_pid)
-		sender = pg_hton32(MyProcPid);
+		sender = 0;
 	memcpy(copy, &sender, sizeof(sender));
 	result = stock->putmessage('A', copy, length);
 	pfree(copy);

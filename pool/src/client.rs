@@ -4,6 +4,7 @@ use crate::backend::{BUFFER_BYTES, Backend, Connection};
 use crate::cancel::Canceller;
 use crate::exchange::{self, End, Exchange};
 use crate::failure::{Failure, state};
+use crate::memory::Charge;
 use crate::message;
 use crate::pins::Pins;
 use crate::planted::Planted;
@@ -23,6 +24,10 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const WELCOME_BYTES_MAX: usize = 64 << 10;
 /// How often a login is repeated if its backend ends without a word. A login trigger may be what crashes it.
 const LOST_LOGINS_MAX: u32 = 3;
+/// How much of a request that waits is read, to see whether its client has left.
+const WAITING_BYTES_MAX: usize = 1 << 20;
+/// A client that says goodbye this soon after a request never meant to wait for the answer, so its request runs.
+const HASTE: Duration = Duration::from_millis(100);
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
 /// Opens backends for one client, with that client's password.
@@ -110,7 +115,7 @@ impl<C: Connect> Client<C> {
                 }
                 None => {
                     let Some(first) = self.next_request(stream).await? else { return Ok(()) };
-                    self.run_request(&first, stream).await?
+                    self.run_request(first, stream).await?
                 }
             };
             backend.is_spent |= !self.canceller.detach().await;
@@ -152,7 +157,7 @@ impl<C: Connect> Client<C> {
     /// Goes on to another backend only if the first has provably not read the request.
     async fn run_request(
         &mut self,
-        first: &[u8],
+        mut first: Vec<u8>,
         stream: &mut (impl AsyncBufRead + AsyncWrite + Unpin),
     ) -> Result<(End, Loan), Failure> {
         let mut search = Search::new(Purpose::Request);
@@ -166,14 +171,14 @@ impl<C: Connect> Client<C> {
                 None => tokio::select! {
                     biased;
                     loan = self.borrow(&mut search) => loan?,
-                    () = vanishes(stream), if !first.ends_with(TERMINATE) => return Err(Failure::Gone),
+                    () = gives_up(stream, &mut first, &self.member.pool) => return Err(Failure::Gone),
                 },
             };
             self.session.move_to(&mut backend.contents, &mut backend.frames);
             if self.canceller.attach(backend.key) {
                 Frame::Cancel.write(&mut backend.frames, |_| {});
             }
-            exchange::send(&mut backend, first);
+            first.chunks(BUFFER_BYTES).for_each(|piece| exchange::send(&mut backend, piece));
             match Exchange::new(&mut self.session, &mut backend, &mut lease, Pins::NONE).run(stream).await {
                 End::Unread => search.failed = Some((lease, backend)),
                 end => return Ok((end, (lease, backend))),
@@ -344,11 +349,20 @@ async fn must_give_back(pool: &Pool, kept: &Option<Loan>) {
     }
 }
 
-/// Returns if the client's connection ends without another byte. Its request should not run minutes after it has given up.
-async fn vanishes(stream: &mut (impl AsyncBufRead + Unpin)) {
-    if stream.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
-        std::future::pending().await
+/// Reads on into `request`, and returns if the connection ends. Nobody can see a request that waits, so its application may have
+/// repeated it by the time that it would run.
+async fn gives_up(stream: &mut (impl AsyncBufRead + Unpin), request: &mut Vec<u8>, pool: &Pool) {
+    let (began, mut charge) = (Instant::now(), Charge::new(&pool.definitions.memory));
+    while !(request.ends_with(TERMINATE) && began.elapsed() < HASTE) {
+        let Ok(bytes @ [_, ..]) = stream.fill_buf().await else { return };
+        let (more, length) = (bytes.len(), request.len() + bytes.len());
+        if length > WAITING_BYTES_MAX || !charge.resize(length.saturating_sub(BUFFER_BYTES)) {
+            break;
+        }
+        request.extend_from_slice(bytes);
+        stream.consume(more);
     }
+    std::future::pending().await
 }
 
 async fn until(deadline: Option<Instant>) {

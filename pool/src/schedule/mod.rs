@@ -195,10 +195,12 @@ impl<B, W> Group<B, W> {
             loan.is_long = age(loan) >= IDLE_STALL;
             self.counted -= usize::from(loan.is_long);
         }
-        if stalled >= RUNNING_STALL
-            && self.counted >= size
-            && let Some(oldest) = self.loans.values_mut().find(|loan| loan.counts() && loan.may_come_back())
-        {
+        if stalled < RUNNING_STALL || self.counted < size {
+            return;
+        }
+        // The number doubles with each stall, because the client that holds the lock may be the last of a long queue.
+        let earlier = self.loans.values().filter(|loan| loan.is_long && loan.status.phase == Phase::Running).count();
+        for oldest in self.loans.values_mut().filter(|loan| loan.counts() && loan.may_come_back()).take(earlier + 1) {
             oldest.is_long = true;
             self.counted -= 1;
         }

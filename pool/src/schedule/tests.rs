@@ -121,6 +121,14 @@ fn a_queue_that_does_not_move_gets_further_backends() {
 }
 
 #[test]
+fn the_last_of_a_long_queue_behind_a_lock_gets_a_backend_soon() {
+    let mut world = World::new(20, 100);
+    world.ask("a", 1..=100);
+    let further: Vec<_> = (0..8).map(|_| world.after(3000).split_whitespace().count()).collect();
+    assert_eq!(further, [1, 2, 4, 8, 16, 20, 20, 9]);
+}
+
+#[test]
 fn a_busy_group_does_not_starve_another_at_the_limit() {
     let mut world = World::new(1, 0);
     world.ask("a", 1..=4);

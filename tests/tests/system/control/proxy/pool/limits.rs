@@ -3,7 +3,7 @@
 use super::super::limits::allow_all_files;
 use super::super::traffic::peak_memory_kib;
 use super::super::{PASSWORD, assert_refused, change, new_role};
-use super::client::{Client, SYNC, parse, query};
+use super::client::{Client, SYNC, message, parse, query};
 use super::{Address, branch, clients, pool_state};
 use crate::control::MINUTE;
 use ironpage_tests::{Platform, wait_until};
@@ -78,6 +78,33 @@ fn a_query_that_waits_has_no_effect_if_it_is_cancelled_or_its_client_vanishes() 
     let cancelled = "57014: canceling statement due to user request";
     assert_eq!([writer.answer(), writer.answer(), writer.answer(), blocked.answer()], ["", cancelled, "", cancelled]);
     assert_eq!([beginner.answer(), beginner.ask("select count(*) from t, pg_sleep(0.2)")], ["", "0"]);
+}
+
+#[test]
+fn a_query_that_waits_is_dropped_if_its_client_gives_up_but_not_if_it_never_waited() {
+    let (platform, project) = branch("given-up", json!({ "pool_size": 1, "max_connections": 1 }));
+    let address = Address::pooled(platform, &project);
+    let [mut busy, mut short, mut long, mut hasty, mut patient] = clients(&address);
+    busy.run("create table t (n int)");
+    busy.raw.query("do $$ begin raise info 'asleep'; perform pg_sleep(100); end $$");
+    busy.next();
+    let padded = |n: u32| query(&format!("insert into t values ({n}) -- {}", "x".repeat(200_000)));
+    short.raw.query("insert into t values (1)");
+    long.raw.write(&padded(2));
+    patient.raw.write(&padded(3));
+    hasty.raw.write(&[query("insert into t values (4)"), message(b'X', &[])].concat());
+    drop(hasty);
+    pool_state(platform, &project, |pool| pool["waiting_clients"] == 4);
+    std::thread::sleep(std::time::Duration::from_millis(200));
+    // Drivers say goodbye before they close.
+    for mut client in [short, long] {
+        client.raw.write(&message(b'X', &[]));
+    }
+    pool_state(platform, &project, |pool| pool["waiting_clients"] == 2);
+    busy.cancel();
+    assert_eq!(patient.answer(), "");
+    pool_state(platform, &project, |pool| pool["clients"] == 2);
+    assert_eq!(patient.ask("select string_agg(n::text, ' ' order by n) from t"), "3 4");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::client::{Client, query};
 use super::{Address, branch, clients};
 use crate::amount;
 use crate::control::{MINUTE, state};
+use crate::durability::children;
 use ironpage_tests::{Platform, Project, alive, signal, wait_until};
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -43,6 +44,27 @@ fn an_idle_client_keeps_its_session_through_a_suspension_a_restart_and_a_crash()
         client.close();
         assert_eq!(state(platform, &project), "suspended", "the end of a client wakes nothing");
     }
+}
+
+#[test]
+fn a_client_goes_on_after_a_restart_only_if_its_asynchronous_commits_have_survived() {
+    let (platform, project) = branch("pool-async", json!({}));
+    let [mut hasty, mut careful] = clients(&Address::pooled(platform, &project));
+    hasty.run("create table t (n int)");
+    hasty.run("set synchronous_commit = off; insert into t values (1)");
+    platform.suspend(&project);
+    assert_eq!(hasty.ask("select count(*) from t"), "1");
+
+    let proposer = children(platform.cluster.process("postgres", &project.endpoint).pid.unwrap(), "walproposer")[0];
+    careful.run("insert into t values (2)");
+    signal(proposer, libc::SIGSTOP);
+    hasty.run("insert into t values (3)");
+    let backend = hasty.pid();
+    signal(proposer, libc::SIGKILL);
+    wait_until("the backend has ended", MINUTE, || !alive(backend));
+    assert_eq!(careful.ask("select count(*) from t"), "2");
+    let answer = hasty.ask("select count(*) from t");
+    assert!(answer.starts_with("57P02: ") && answer.ends_with("synchronous_commit = off; connect again (closed)"), "{answer}");
 }
 
 #[test]

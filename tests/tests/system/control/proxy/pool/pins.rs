@@ -4,6 +4,7 @@ use super::client::{SYNC, message, parse, query};
 use super::{Address, branch, clients, on_both, pool_state};
 use crate::control::is_root;
 use serde_json::json;
+use std::io::Read;
 
 #[test]
 fn a_session_is_pinned_for_as_long_as_it_holds_state_and_the_api_says_why() {
@@ -55,6 +56,22 @@ fn ordinary_work_pins_no_session() {
         assert!(!worker.ask(sql).contains(": "), "{sql}");
         assert_eq!(other.pid(), pid, "{sql}");
     }
+}
+
+#[test]
+fn a_notification_of_another_client_has_neither_process_id_of_the_listener() {
+    let (platform, project) = branch("notifier", json!({ "pool_size": 2 }));
+    let [mut listener, mut notifier] = clients(&Address::pooled(platform, &project));
+    let announced = listener.pid();
+    notifier.run("begin");
+    assert_eq!(notifier.pid(), announced);
+    listener.run("listen a");
+    let present = listener.pid();
+    notifier.run("notify a; commit");
+    let mut start = [0; 9];
+    listener.raw.0.read_exact(&mut start).unwrap();
+    let [tag, _, _, _, _, sender @ ..] = start;
+    assert!(tag == b'A' && ![announced, present].contains(&i32::from_be_bytes(sender)), "{start:?}");
 }
 
 #[test]
