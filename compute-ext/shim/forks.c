@@ -243,6 +243,8 @@ ironpage_fork_try_files(IronpageFork *fork)
 	has_files = has_flag(fork, LEFT_LIST);
 	if (!has_files && create_segments(fork))
 	{
+		/* In all versions, -1 means that the relation belongs to no backend. */
+		ironpage_size_note((RelFileLocatorBackend) {fork->locator, -1}, (ForkNumber) fork->number, fork->blocks);
 		pg_atomic_fetch_or_u32(&fork->flags, LEFT_LIST);
 		ironpage_count(IPC_CREATED_FORKS);
 		has_files = true;
@@ -351,6 +353,7 @@ ironpage_forks_remove_directory(Oid tablespace, Oid database)
 {
 	for (IronpageFork *fork = NULL; (fork = next_in_directory(tablespace, database, fork)) != NULL;)
 		set_flags(fork, LEFT_LIST | CHANGED);
+	ironpage_sizes_forget();
 }
 
 void
@@ -358,4 +361,5 @@ ironpage_forks_move_directory(Oid tablespace, Oid database)
 {
 	for (IronpageFork *fork = NULL; (fork = next_in_directory(tablespace, database, fork)) != NULL;)
 		set_flags(fork, CHANGED);
+	ironpage_sizes_forget();
 }

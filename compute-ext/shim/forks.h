@@ -61,6 +61,20 @@ extern void ironpage_forks_move_directory(Oid tablespace, Oid database);
 /* Opens the segment file of a block for writing, without md.c. Returns -1 with errno set if that fails. */
 extern int	ironpage_open_segment(const IronpageKey *key, int more_flags);
 
+/* ---- sizes.c ---- */
+
+/* Called once, in the postmaster. */
+extern void ironpage_sizes_create(void);
+
+/* Says that a fork has at least this size. Call it after the files have grown, and before they shrink or go. */
+extern void ironpage_size_note(RelFileLocatorBackend relation, ForkNumber fork, BlockNumber blocks);
+
+/* Call this before a whole directory goes. */
+extern void ironpage_sizes_forget(void);
+
+/* Answers like mdnblocks(), but raises an error if the fork is shorter than it should be. */
+extern BlockNumber ironpage_size_checked(SMgrRelation reln, ForkNumber fork);
+
 /* direct.c */
 extern void ironpage_direct_install(void);
 

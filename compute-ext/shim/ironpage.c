@@ -191,6 +191,7 @@ shmem_startup(void)
 
 	ironpage_cache_create();
 	ironpage_forks_load();
+	ironpage_sizes_create();
 	pg_atomic_write_u64(&ironpage_shared->urgent_until_us, ironpage_now_us() + URGENT_WAIT_MS * 1000);
 	ironpage_selftest_postmaster();
 }

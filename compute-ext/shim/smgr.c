@@ -98,7 +98,7 @@ put_zeros(IronpageKey key, uint32 count)
 static void
 fill_gap(SMgrRelation reln, ForkNumber fork, BlockNumber block)
 {
-	for (BlockNumber gap = mdnblocks(reln, fork); gap < block; gap++)
+	for (BlockNumber gap = ironpage_size_checked(reln, fork); gap < block; gap++)
 	{
 		IronpageKey key = ironpage_key(reln->smgr_rlocator.locator, fork, gap);
 		IronpageLocked locked;
@@ -152,6 +152,7 @@ ironpage_extend(SMgrRelation reln, ForkNumber fork, BlockNumber block, const voi
 	ironpage_put(&key, &written);
 	mdextend(reln, fork, block, copy.data, true);
 	ironpage_unlock_run(&locked);
+	ironpage_size_note(reln->smgr_rlocator, fork, block + 1);
 	ironpage_count(IPC_WRITES);
 }
 
@@ -183,6 +184,7 @@ ironpage_zeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, int c
 		ironpage_count_many(IPC_WRITES, length);
 		key.block += length;
 		count -= length;
+		ironpage_size_note(reln->smgr_rlocator, fork, key.block);
 	}
 }
 
@@ -270,6 +272,7 @@ ironpage_unlink(RelFileLocatorBackend relation, ForkNumber fork, bool redo)
 			if (each != MAIN_FORKNUM && each != VISIBILITYMAP_FORKNUM)
 				continue;
 			ironpage_fork_remove(relation.locator, each);
+			ironpage_size_note(relation, each, 0);
 			ironpage_forget(relation.locator, each, 0, blocks_on_disk(relation.locator, each));
 		}
 	}
@@ -294,7 +297,7 @@ ironpage_nblocks(SMgrRelation reln, ForkNumber fork)
 	if (ironpage_probed(reln->smgr_rlocator.locator, IPP_NBLOCKS))
 		return 0;
 	listed = ironpage_without_files(reln, fork);
-	return listed != NULL ? listed->blocks : mdnblocks(reln, fork);
+	return listed != NULL ? listed->blocks : ironpage_size_checked(reln, fork);
 }
 
 /*
@@ -316,6 +319,7 @@ ironpage_truncate(SMgrRelation reln, ForkNumber fork, BlockNumber old_blocks, Bl
 		ironpage_fork_shrink(reln->smgr_rlocator.locator, fork);
 		ironpage_forget(reln->smgr_rlocator.locator, fork, blocks, old_blocks - blocks);
 	}
+	ironpage_size_note(reln->smgr_rlocator, fork, Min(blocks, old_blocks));
 	mdtruncate(reln, fork, old_blocks, blocks);
 }
 

@@ -248,6 +248,26 @@ fn a_damaged_cache_block_is_caught_and_fetched_again() {
     assert!(cluster.counter("crc_mismatches") > before, "no read met the damage");
 }
 
+#[test]
+fn a_cache_file_that_was_cut_short_is_refused_until_a_restart_replaces_it() {
+    let cluster = Cluster::up("cut-cache");
+    cluster.sql("create table t as select generate_series(1, 10000) i");
+    // The table is new at first, and then one that the branch had at the start.
+    for _ in 0..2 {
+        cluster.sql("select * from t where ctid = '(0,1)'");
+        cluster.sql("checkpoint");
+        let file = cluster.process("postgres", "main").data_dir.join(cluster.sql("select pg_relation_filepath('t')"));
+        std::fs::OpenOptions::new().write(true).open(file).unwrap().set_len(10 * 8192).unwrap();
+        for sql in ["select count(*) from t", "insert into t select generate_series(1, 1000)"] {
+            let error = cluster.try_sql(sql).unwrap_err();
+            assert!(error.contains("blocks to 10, and not by Postgres"), "{error}");
+        }
+        cluster.must(&["endpoint", "stop", "main"]);
+        cluster.must(&["endpoint", "start", "main"]);
+        assert_eq!(cluster.sql("select count(*), sum(i) from t"), "10000|50005000");
+    }
+}
+
 /// Flips a byte in the middle of a block, and returns true, unless the block is a hole.
 fn damage(file: &std::path::Path, block: u64) -> bool {
     use std::os::unix::fs::FileExt;
