@@ -1,6 +1,7 @@
 //! `ironpage status`: shows what runs, and the position of each branch. Works when nothing runs.
 
 mod bucket;
+mod frozen;
 mod idle_copies;
 mod logins;
 mod problems;
@@ -269,6 +270,7 @@ fn collect(cluster: &Cluster) -> Result<Status> {
     }
     problems.extend(followers.iter().filter_map(problems::of_follower));
     problems.extend(problems::of_keeper(cluster));
+    problems.extend(frozen::problems(cluster, &endpoints, &followers));
     problems.extend(problems::of_credentials(cluster));
     problems.extend(problems::of_roster(cluster));
     let api = pageserver.map(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT));

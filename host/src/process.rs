@@ -68,18 +68,30 @@ impl Process {
     }
 }
 
+/// A process that a signal such as SIGSTOP has stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Frozen {
+    pub pid: i32,
+    pub parent: i32,
+}
+
+fn frozen(pid: i32) -> Option<Frozen> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The state and the parent follow the name, proc(5).
+    Some(Frozen { pid, parent: stat.rsplit_once(") ")?.1.strip_prefix("T ")?.split(' ').next()?.parse().ok()? })
+}
+
+pub fn all_frozen() -> Vec<Frozen> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| frozen(entry.file_name().to_str()?.parse().ok()?)).collect()
+}
+
 /// Continues the process `pid` and its children, as far as SIGSTOP has frozen them. Returns their pids.
 pub(crate) fn continue_frozen(pid: i32) -> Vec<i32> {
-    let is_frozen = |other: i32| {
-        let stat = fs::read_to_string(format!("/proc/{other}/stat")).unwrap_or_default();
-        // The state and the parent follow the name, proc(5).
-        let parent = stat.rsplit_once(") ").and_then(|(_, fields)| fields.strip_prefix("T ")?.split(' ').next()?.parse().ok());
-        parent.is_some_and(|parent: i32| pid == other || pid == parent)
-    };
     // The second look rules out that the pid went to another process before we held it.
-    let resume = |other: i32| PidFd::open(other).is_ok_and(|held| is_frozen(other) && held.signal(libc::SIGCONT).is_ok());
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    all.filter(|other| is_frozen(*other) && resume(*other)).collect()
+    let resume =
+        |it: Frozen| PidFd::open(it.pid).is_ok_and(|held| frozen(it.pid) == Some(it) && held.signal(libc::SIGCONT).is_ok());
+    all_frozen().into_iter().filter(|it| (it.pid == pid || it.parent == pid) && resume(*it)).map(|it| it.pid).collect()
 }
 
 fn boot_id() -> Option<String> {

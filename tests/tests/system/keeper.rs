@@ -1,7 +1,7 @@
 //! Processes that die are restarted.
 
 use crate::time_travel::beside::kill_supervisor;
-use ironpage_tests::{Cluster, Process, eventually, signal};
+use ironpage_tests::{Cluster, Process, eventually, signal, wait_until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -69,6 +69,9 @@ fn an_endpoint_that_is_stopped_after_it_died_stays_down() {
     let keeper = std::fs::read_to_string(cluster.dir.join("run/keeper.json")).unwrap();
     let keeper = serde_json::from_str::<serde_json::Value>(&keeper).unwrap()["pid"].as_i64().unwrap() as i32;
     signal(keeper, libc::SIGSTOP);
+    wait_until("the status names the frozen keeper", Duration::from_secs(60), || {
+        String::from_utf8_lossy(&cluster.ironpage(&["status"]).stdout).contains(&format!("`kill -CONT {keeper}`"))
+    });
     kill_supervisor(&cluster, "main");
     cluster.must(&["endpoint", "stop", "main"]);
     signal(keeper, libc::SIGCONT);
