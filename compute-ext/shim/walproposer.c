@@ -49,6 +49,10 @@ PGDLLEXPORT void ironpage_walproposer_main(Datum arg);
 /* Rust: local WAL begins at `begin`. Sets `keep` to where it must be kept from; the proposer never asks for earlier WAL again. */
 extern int	ironpage_rs_proposer_keep(IronpageProposer *proposer, uint64 begin, uint64 laggard_bytes, uint64 *keep);
 
+/* Rust: ../src/wal_check.rs. */
+extern void *ironpage_rs_wal_check_new(uint64 start, uint64 *position);
+extern int	ironpage_rs_wal_check(void *stream, const uint8 *wal, size_t length, char message[512]);
+
 static IronpageProposer *proposer;
 static bool contact_lost;
 static bool stalled;
@@ -149,6 +153,27 @@ read_wal(XLogRecPtr begin, size_t length)
 					(errcode_for_file_access(), errmsg("could not read WAL at %X/%X: %m", LSN_FORMAT_ARGS(begin + done))));
 	}
 	return wal;
+}
+
+/* Stops the endpoint if its files have damaged the WAL before `end`. No commit in it is acknowledged yet, so a new start is safe. */
+static void
+check_wal(XLogRecPtr end)
+{
+	static void *stream;
+	static uint64 position;
+
+	if (stream == NULL)
+		stream = ironpage_rs_wal_check_new(pg_atomic_read_u64(&ironpage_shared->commit_lsn), &position);
+	while (position < end)
+	{
+		size_t		length = Min(end - position, WAL_CHUNK_MAX - position % WAL_CHUNK_MAX);
+		char		why[512];
+
+		why[0] = '\0';
+		if (ironpage_rs_wal_check(stream, read_wal(position, length), length, why) < 0)
+			stop_postmaster(psprintf("a file in its pg_wal is damaged, so check its disk: %s", why));
+		position += length;
+	}
 }
 
 static void
@@ -460,6 +485,7 @@ ironpage_walproposer_main(Datum arg)
 		uint64		now_ms = now_us / 1000;
 		uint64		until_ms;
 		XLogRecPtr	flushed;
+		XLogRecPtr	end;
 
 		ResetLatch(MyLatch);
 		if (ConfigReloadPending)
@@ -473,7 +499,9 @@ ironpage_walproposer_main(Datum arg)
 			replace_proposer();
 		ironpage_safekeepers_connect(proposer, now_ms);
 		flushed = GetFlushRecPtr(NULL);
-		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, last_lsn != InvalidXLogRecPtr ? last_lsn : flushed, now_ms));
+		end = last_lsn != InvalidXLogRecPtr ? last_lsn : flushed;
+		check_wal(end);
+		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, end, now_ms));
 		ironpage_proposer_check(ironpage_rs_proposer_tick(proposer, now_ms));
 		do_work(now_ms);
 		ironpage_safekeepers_send(proposer, now_ms);

@@ -251,6 +251,33 @@ fn a_primary_whose_walproposer_stood_still_acknowledges_nothing_later() {
 }
 
 #[test]
+fn a_commit_that_the_local_wal_file_has_damaged_is_not_acknowledged() {
+    use std::os::unix::fs::FileExt;
+    let cluster = Cluster::up("damaged-local-wal");
+    cluster.sql("create table t as select 'before'::text");
+    let postgres = cluster.process("postgres", "main");
+    let segment = postgres.data_dir.join("pg_wal").join(cluster.sql("select pg_walfile_name(pg_current_wal_insert_lsn())"));
+    let walproposer = children(postgres.pid.unwrap(), "walproposer")[0];
+    let mut session = cluster.session();
+    session.must("begin; insert into t values ('lost')");
+    signal(walproposer, libc::SIGSTOP);
+    session.must("insert into t values (repeat('victim', 2)), (repeat('victim', 2))");
+    std::thread::scope(|scope| {
+        let commit = scope.spawn(move || session.run("commit", LONG));
+        let find = || std::fs::read(&segment).unwrap().windows(12).position(|bytes| bytes == b"victimvictim");
+        let at = ironpage_tests::eventually("the record is in the file", LONG, find);
+        let status = String::from_utf8(cluster.ironpage(&["status", "--check"]).stdout).unwrap();
+        assert!(status.contains(&format!("may hang. Run `kill -CONT {walproposer}`")), "{status}");
+        std::fs::OpenOptions::new().write(true).open(&segment).unwrap().write_all_at(b"V", at as u64).unwrap();
+        signal(walproposer, libc::SIGCONT);
+        assert!(!matches!(commit.join().unwrap(), Outcome::Success(_)));
+    });
+    wait_until("the endpoint is back", LONG, || cluster.try_sql("insert into t values ('after')").is_ok());
+    assert_eq!(cluster.sql("select string_agg(text, ' ') from t"), "before after");
+    assert!(std::fs::read_to_string(&postgres.log).unwrap().contains("a file in its pg_wal is damaged"));
+}
+
+#[test]
 fn a_safekeeper_that_stood_still_through_elections_ends_up_with_the_one_history() {
     let cluster = Cluster::up("stalled-safekeeper");
     cluster.sql("create table acked(i bigint primary key)");
