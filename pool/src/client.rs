@@ -352,12 +352,15 @@ async fn must_give_back(pool: &Pool, kept: &Option<Loan>) {
 /// Reads on into `request`, and returns if the connection ends. Nobody can see a request that waits, so its application may have
 /// repeated it by the time that it would run.
 async fn gives_up(stream: &mut (impl AsyncBufRead + Unpin), request: &mut Vec<u8>, pool: &Pool) {
-    let (began, mut charge) = (Instant::now(), Charge::new(&pool.definitions.memory));
-    while !(request.ends_with(TERMINATE) && began.elapsed() < HASTE) {
+    let (mut asked_at, mut charge) = (Instant::now(), Charge::new(&pool.waiting_requests));
+    while !(request.ends_with(TERMINATE) && asked_at.elapsed() < HASTE) {
         let Ok(bytes @ [_, ..]) = stream.fill_buf().await else { return };
         let (more, length) = (bytes.len(), request.len() + bytes.len());
         if length > WAITING_BYTES_MAX || !charge.resize(length.saturating_sub(BUFFER_BYTES)) {
             break;
+        }
+        if bytes != TERMINATE {
+            asked_at = Instant::now();
         }
         request.extend_from_slice(bytes);
         stream.consume(more);

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot, watch};
 
 const TICK: Duration = Duration::from_millis(100);
+/// For the long requests of clients that wait. This is apart from the memory for sessions, whose shortage would pin them for good.
+const WAITING_REQUESTS_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
@@ -62,6 +64,7 @@ pub struct Pool {
     has_work: Notify,
     pub(crate) mode: watch::Sender<Mode>,
     pub(crate) definitions: Arc<Definitions>,
+    pub(crate) waiting_requests: Arc<Memory>,
 }
 
 struct State {
@@ -82,6 +85,7 @@ impl Pool {
             has_work: Notify::new(),
             mode: watch::Sender::new(limits.mode),
             definitions: Definitions::new(memory),
+            waiting_requests: Memory::new(WAITING_REQUESTS_BYTES_MAX),
         })
     }
 

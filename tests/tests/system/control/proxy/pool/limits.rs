@@ -92,10 +92,11 @@ fn a_query_that_waits_is_dropped_if_its_client_gives_up_but_not_if_it_never_wait
     short.raw.query("insert into t values (1)");
     long.raw.write(&padded(2));
     patient.raw.write(&padded(3));
-    hasty.raw.write(&[query("insert into t values (4)"), message(b'X', &[])].concat());
-    drop(hasty);
+    hasty.raw.query("insert into t values (4)");
     pool_state(platform, &project, |pool| pool["waiting_clients"] == 4);
     std::thread::sleep(std::time::Duration::from_millis(200));
+    hasty.raw.write(&[query("insert into t values (5)"), message(b'X', &[])].concat());
+    drop(hasty);
     // Drivers say goodbye before they close.
     for mut client in [short, long] {
         client.raw.write(&message(b'X', &[]));
@@ -104,7 +105,7 @@ fn a_query_that_waits_is_dropped_if_its_client_gives_up_but_not_if_it_never_wait
     busy.cancel();
     assert_eq!(patient.answer(), "");
     pool_state(platform, &project, |pool| pool["clients"] == 2);
-    assert_eq!(patient.ask("select string_agg(n::text, ' ' order by n) from t"), "3 4");
+    assert_eq!(patient.ask("select string_agg(n::text, ' ' order by n) from t"), "3 4 5");
 }
 
 #[test]
