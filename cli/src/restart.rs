@@ -79,11 +79,13 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
         wait_until_caught_up(cluster, daemon, signals)?;
     }
     let pageserver = daemons::pageserver(cluster);
-    if hosted::may_take_pageserver_port(cluster) {
-        stop_services(cluster)?;
-        hosted::stop_all(cluster, Stop::Fast)?;
+    let is_control_first = hosted::may_take_pageserver_port(cluster);
+    let restart_pageserver = || restart_daemon(cluster, &pageserver, programs, signals);
+    if is_control_first {
+        restart_control(cluster, programs, signals, restart_pageserver)?;
+    } else {
+        restart_pageserver()?;
     }
-    restart_daemon(cluster, &pageserver, programs, signals)?;
     for follower in follow::all(cluster) {
         if follower.process()?.is_some() {
             follower.pause()?;
@@ -103,10 +105,9 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
         endpoint::start(cluster, endpoint, programs, signals)?;
         progress::line(&format!("endpoint {} restarted", endpoint.name));
     }
-    stop_services(cluster)?;
-    // Each starts again at its next connection.
-    let stopped = hosted::stop_all(cluster, Stop::Fast);
-    control::start(cluster, &control::Options::default(), programs, signals).and(stopped)?;
+    if !is_control_first {
+        restart_control(cluster, programs, signals, || Ok(()))?;
+    }
     // The pageserver could not get a roster or a bucket beside the processes of an earlier release.
     let lacks_bucket = cluster.settings.bucket.is_none() && cluster.installed().is_none();
     if lacks_bucket {
@@ -119,8 +120,19 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals) ->
     Ok(())
 }
 
-fn stop_services(cluster: &Cluster) -> Result<()> {
-    Service::all(cluster).into_iter().rev().try_for_each(|service| service.stop(cluster))
+/// Restarts the services of the control plane. They come back even if `meanwhile` fails.
+fn restart_control(
+    cluster: &Cluster,
+    programs: &Programs,
+    signals: &Signals,
+    meanwhile: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    for service in Service::all(cluster).into_iter().rev() {
+        service.stop(cluster)?;
+    }
+    // Each starts again at its next connection.
+    let stopped = hosted::stop_all(cluster, Stop::Fast);
+    meanwhile().and(control::start(cluster, &control::Options::default(), programs, signals)).and(stopped)
 }
 
 fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signals: &Signals) -> Result<()> {
