@@ -2,7 +2,7 @@
  * utility.c: changes or refuses commands that would bypass the pageserver or the safekeepers, and refuses replication
  * connections.
  */
-#include "ironpage.h"
+#include "forks.h"
 
 #include "access/xact.h"
 #include "access/xlog.h"
@@ -333,8 +333,8 @@ object_access(ObjectAccessType access, Oid class, Oid object, int part, void *ar
 
 /*
  * If CREATE DATABASE fails, Postgres removes the files without telling the storage manager (createdb_failure_callback
- * in commands/dbcommands.c). So the database's blocks are forgotten here. That must not happen where the error is
- * raised, which may be under a lock of the cache: an abort first releases those locks.
+ * in commands/dbcommands.c). So the database's blocks and sizes are forgotten here. That must not happen where the
+ * error is raised, which may be under a lock of the cache: an abort first releases those locks.
  */
 static void
 transaction_event(XactEvent event, void *argument)
@@ -342,7 +342,10 @@ transaction_event(XactEvent event, void *argument)
 	if (event != XACT_EVENT_COMMIT && event != XACT_EVENT_ABORT)
 		return;
 	if (event == XACT_EVENT_ABORT && OidIsValid(created_database))
+	{
 		ironpage_cache_database_dropped(created_database);
+		ironpage_sizes_forget();
+	}
 	created_database = InvalidOid;
 	note_dropped(InvalidOid);
 }

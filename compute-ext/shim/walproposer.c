@@ -155,25 +155,44 @@ read_wal(XLogRecPtr begin, size_t length)
 	return wal;
 }
 
-/* Stops the endpoint if its files have damaged the WAL before `end`. No commit in it is acknowledged yet, so a new start is safe. */
 static void
-check_wal(XLogRecPtr end)
+check_wal(void *stream, const uint8 *wal, size_t length)
+{
+	char		why[512];
+
+	why[0] = '\0';
+	if (ironpage_rs_wal_check(stream, wal, length, why) < 0)
+		stop_postmaster(psprintf("a file in its pg_wal is damaged, so check its disk: %s", why));
+}
+
+/*
+ * Like read_wal(), but stops the endpoint if WAL that is read for the first time is damaged. No commit in it is acknowledged
+ * yet, so a new start loses nothing. If a later read is damaged, the first safekeeper still has an intact copy.
+ */
+static const uint8 *
+read_checked_wal(XLogRecPtr begin, size_t length)
 {
 	static void *stream;
 	static uint64 position;
+	const uint8 *wal;
 
 	if (stream == NULL)
 		stream = ironpage_rs_wal_check_new(pg_atomic_read_u64(&ironpage_shared->commit_lsn), &position);
-	while (position < end)
+	/* After a restart of this worker, the safekeepers may have more than is committed, and may end within a record. */
+	while (position < begin)
 	{
-		size_t		length = Min(end - position, WAL_CHUNK_MAX - position % WAL_CHUNK_MAX);
-		char		why[512];
+		size_t		gap = Min(begin - position, WAL_CHUNK_MAX - position % WAL_CHUNK_MAX);
 
-		why[0] = '\0';
-		if (ironpage_rs_wal_check(stream, read_wal(position, length), length, why) < 0)
-			stop_postmaster(psprintf("a file in its pg_wal is damaged, so check its disk: %s", why));
-		position += length;
+		check_wal(stream, read_wal(position, gap), gap);
+		position += gap;
 	}
+	wal = read_wal(begin, length);
+	if (position < begin + length)
+	{
+		check_wal(stream, wal + (position - begin), begin + length - position);
+		position = begin + length;
+	}
+	return wal;
 }
 
 static void
@@ -187,7 +206,7 @@ do_work(uint64 now_ms)
 		if (work.kind == IPW_NOTHING)
 			return;
 		if (work.kind == IPW_READ_WAL)
-			ironpage_proposer_check(ironpage_rs_proposer_supply(proposer, read_wal(work.begin, work.length), work.length));
+			ironpage_proposer_check(ironpage_rs_proposer_supply(proposer, read_checked_wal(work.begin, work.length), work.length));
 		else if (work.kind == IPW_CONNECT)
 			ironpage_safekeepers_replace(proposer, work.member, work.address, now_ms);
 		else if (work.kind == IPW_RETIRE)
@@ -485,7 +504,6 @@ ironpage_walproposer_main(Datum arg)
 		uint64		now_ms = now_us / 1000;
 		uint64		until_ms;
 		XLogRecPtr	flushed;
-		XLogRecPtr	end;
 
 		ResetLatch(MyLatch);
 		if (ConfigReloadPending)
@@ -499,9 +517,7 @@ ironpage_walproposer_main(Datum arg)
 			replace_proposer();
 		ironpage_safekeepers_connect(proposer, now_ms);
 		flushed = GetFlushRecPtr(NULL);
-		end = last_lsn != InvalidXLogRecPtr ? last_lsn : flushed;
-		check_wal(end);
-		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, end, now_ms));
+		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, last_lsn != InvalidXLogRecPtr ? last_lsn : flushed, now_ms));
 		ironpage_proposer_check(ironpage_rs_proposer_tick(proposer, now_ms));
 		do_work(now_ms);
 		ironpage_safekeepers_send(proposer, now_ms);

@@ -94,9 +94,12 @@ fn a_copy_of_a_damaged_database_names_the_layer_and_leaves_no_directory() {
     flip_a_catalog_page(&cluster);
     let directories = || cluster.sql("select string_agg(name, ' ' order by name) from pg_ls_dir('base') name");
     let before = directories();
-    let error = cluster.try_sql("create database copy template template0").unwrap_err();
-    assert!(error.contains(".layer"), "{error}");
-    assert_eq!(directories(), before);
+    // The second attempt has the same files, and must find nothing left of the first.
+    for _ in 0..2 {
+        let error = cluster.try_sql("create database copy template template0 oid 50000").unwrap_err();
+        assert!(error.contains(".layer"), "{error}");
+        assert_eq!(directories(), before);
+    }
 }
 
 #[test]
