@@ -2,6 +2,7 @@
 
 use super::record::Step;
 use super::{Head, IngestError, Sink};
+use crate::fault;
 use ironpage_layout::file::{CHUNK_BYTES, FileChange, FileHead, FileId, FilePath, MESSAGE_PREFIX, decode_stored, encode_stored};
 use ironpage_layout::postgres::logical_message::LogicalMessage;
 use ironpage_layout::{Key, Lsn, Value};
@@ -122,6 +123,10 @@ impl<S: Sink> Step<'_, '_, S> {
     pub fn logical_message(&mut self) -> Result<(), IngestError> {
         let message = LogicalMessage::read(self.record.main_data).ok_or_else(|| self.short())?;
         let is_ours = message.database == 0 && !message.is_transactional && message.prefix == MESSAGE_PREFIX;
+        // The fault spares our own messages, because a test cannot know when an endpoint sends one.
+        if !is_ours && fault::is_wanted("logical-message-unknown") {
+            return Err(self.unknown());
+        }
         if is_ours && let Some(change) = FileChange::decode(message.body) {
             self.head.files.change(&change, self.end, self.sink);
         }

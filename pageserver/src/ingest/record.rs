@@ -3,7 +3,6 @@
 use super::control::advance_next_xid;
 use super::import::origin_value;
 use super::{Head, IngestAction, IngestError, Sink};
-use crate::fault;
 use crate::planted::planted_after_reconnection;
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::bytes::Reader;
@@ -76,7 +75,7 @@ impl<'r, S: Sink> Step<'_, 'r, S> {
             Rmgr::Standby => self.standby(info)?,
             Rmgr::CommitTs => self.commit_ts(info)?,
             Rmgr::ReplicationOrigin => self.replication_origin(info)?,
-            Rmgr::LogicalMessage if info == 0 && !fault::is_wanted("logical-message-unknown") => self.logical_message()?,
+            Rmgr::LogicalMessage if info == 0 => self.logical_message()?,
             Rmgr::Heap | Rmgr::Heap2 if known.is_some() => self.heap(rmgr, info)?,
             _ if known.is_some() => self.pages()?,
             _ => return Err(self.unknown()),

@@ -18,7 +18,7 @@ fn nothing_is_committed_behind_a_record_that_the_pageserver_cannot_take_until_it
     let cluster = Cluster::up("stopped-ingest");
     cluster.sql("create table t(i int primary key); insert into t select generate_series(1, 1000); create table other()");
     cluster.sql("begin; insert into t values (1001); prepare transaction 'p'");
-    // This pageserver acts like an older one that does not know logical messages yet.
+    // This pageserver acts like an older one that does not know the logical messages of users yet.
     replace_pageserver(&cluster, "logical-message-unknown");
     cluster.sql("insert into t values (1002)");
     cluster.sql("select pg_logical_emit_message(true, 'test', 'of a later version')");
