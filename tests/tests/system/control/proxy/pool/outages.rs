@@ -112,8 +112,9 @@ fn each_query_runs_at_most_once_while_backends_are_terminated_all_the_time() {
     };
     let acknowledged = std::thread::scope(|scope| {
         let writers = [0, 1, 2, 3].map(|first| scope.spawn(move || write(first)));
-        for _ in 0..amount(40, 1000) {
-            killer.ask("select pg_sleep(0.05)");
+        // On a busy machine, only the longer pauses let a new backend get as far as a commit.
+        for round in 0..amount(40, 1000) {
+            killer.ask(if round % 10 == 9 { "select pg_sleep(1)" } else { "select pg_sleep(0.05)" });
             killer
                 .ask("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app' and pid <> pg_backend_pid()");
         }
