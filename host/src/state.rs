@@ -56,7 +56,7 @@ pub struct State {
     /// With TLS: the safekeepers to which its Postgres has no connection. Others may reach them, while they refuse its token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconnected: Vec<SocketAddr>,
-    /// Where the supervisor serves metrics, or keeps trying to. Those of earlier releases do not say.
+    /// Where the supervisor serves metrics, or keeps trying to. `None` if the supervisor is of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<SocketAddr>,
 }

@@ -43,7 +43,7 @@ eventually 60 is_healthy
 
 say "the endpoints of projects serve metrics, and leave the pageserver its port"
 on db1 systemctl stop ironpage-pageserver
-# A supervisor that lacks its port tries again every 2 s.
+# A supervisor that lacks its port tries again every 2 s. Nothing should happen in this time, so there is no condition to wait for.
 sleep 3
 on db1 systemctl start ironpage-pageserver
 eventually 60 is_healthy

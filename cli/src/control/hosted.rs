@@ -83,8 +83,8 @@ pub fn refuse_change(cluster: &Cluster, tenant: &str) -> Result<()> {
     )))
 }
 
-/// Whether a running endpoint may take the pageserver's port for its metrics as soon as that is free. Those of earlier releases do,
-/// and so do those that started before the pageserver's `listen` was changed.
+/// Whether a running supervisor would take the pageserver's port for its metrics while the pageserver restarts. A supervisor wants
+/// that port if it is of an earlier release, or if it started before the pageserver's `listen` was changed.
 pub fn may_take_pageserver_port(cluster: &Cluster) -> bool {
     let is_outdated = |endpoint: &Endpoint| {
         let state = State::read(&cluster.paths(endpoint)).ok().flatten();
