@@ -50,8 +50,9 @@ PGDLLEXPORT void ironpage_walproposer_main(Datum arg);
 extern int	ironpage_rs_proposer_keep(IronpageProposer *proposer, uint64 begin, uint64 laggard_bytes, uint64 *keep);
 
 /* Rust: ../src/wal_check.rs. */
-extern void *ironpage_rs_wal_check_new(uint64 start, uint64 *position);
-extern int	ironpage_rs_wal_check(void *stream, const uint8 *wal, size_t length, char message[512]);
+extern void *ironpage_rs_wal_check_new(uint64 start);
+extern uint64 ironpage_rs_wal_check_end(const void *check);
+extern int	ironpage_rs_wal_check(void *check, uint64 kept_from, uint64 begin, const uint8 *wal, size_t length, char message[512]);
 
 static IronpageProposer *proposer;
 static bool contact_lost;
@@ -117,7 +118,7 @@ log_messages(void)
 static const uint8 *
 read_wal(XLogRecPtr begin, size_t length)
 {
-	static uint8 wal[WAL_CHUNK_MAX];
+	static uint8 wal[WAL_CHUNK_MAX + 2 * XLOG_BLCKSZ];
 	static int	fd = -1;
 	static XLogSegNo open_segment;
 	XLogSegNo	segment;
@@ -155,44 +156,46 @@ read_wal(XLogRecPtr begin, size_t length)
 	return wal;
 }
 
-static void
-check_wal(void *stream, const uint8 *wal, size_t length)
+/* Reads and checks the WAL from `begin` to `end`, with as much of its first and last page as the check has seen before. */
+static const uint8 *
+check_wal(void *check, XLogRecPtr begin, XLogRecPtr end)
 {
+	XLogRecPtr	from = begin - begin % XLOG_BLCKSZ;
+	XLogRecPtr	to = Max(end, Min(TYPEALIGN64(XLOG_BLCKSZ, end), ironpage_rs_wal_check_end(check)));
+	const uint8 *wal = read_wal(from, to - from);
 	char		why[512];
 
 	why[0] = '\0';
-	if (ironpage_rs_wal_check(stream, wal, length, why) < 0)
+	if (ironpage_rs_wal_check(check, MyReplicationSlot->data.restart_lsn, from, wal, to - from, why) < 0)
 		stop_postmaster(psprintf("a file in its pg_wal is damaged, so check its disk: %s", why));
+	return wal + (begin - from);
 }
 
 /*
- * Like read_wal(), but stops the endpoint if WAL that is read for the first time is damaged. No commit in it is acknowledged
- * yet, so a new start loses nothing. If a later read is damaged, the first safekeeper still has an intact copy.
+ * Like read_wal(), but stops the endpoint if the WAL is damaged. A quorum has an intact copy of every acknowledged commit, so a
+ * new start loses none.
  */
 static const uint8 *
 read_checked_wal(XLogRecPtr begin, size_t length)
 {
-	static void *stream;
-	static uint64 position;
-	const uint8 *wal;
+	static void *check;
+	static const uint8 *last;
+	static XLogRecPtr last_begin;
+	static size_t last_length;
+	XLogRecPtr	seen;
 
-	if (stream == NULL)
-		stream = ironpage_rs_wal_check_new(pg_atomic_read_u64(&ironpage_shared->commit_lsn), &position);
+	/* Safekeepers that keep up get the same piece, one after the other. */
+	if (begin == last_begin && length == last_length)
+		return last;
+	if (check == NULL)
+		check = ironpage_rs_wal_check_new(pg_atomic_read_u64(&ironpage_shared->commit_lsn));
 	/* After a restart of this worker, the safekeepers may have more than is committed, and may end within a record. */
-	while (position < begin)
-	{
-		size_t		gap = Min(begin - position, WAL_CHUNK_MAX - position % WAL_CHUNK_MAX);
-
-		check_wal(stream, read_wal(position, gap), gap);
-		position += gap;
-	}
-	wal = read_wal(begin, length);
-	if (position < begin + length)
-	{
-		check_wal(stream, wal + (position - begin), begin + length - position);
-		position = begin + length;
-	}
-	return wal;
+	while ((seen = ironpage_rs_wal_check_end(check)) < begin)
+		check_wal(check, seen, Min(begin, TYPEALIGN64(WAL_CHUNK_MAX, seen + 1)));
+	last = check_wal(check, begin, begin + length);
+	last_begin = begin;
+	last_length = length;
+	return last;
 }
 
 static void

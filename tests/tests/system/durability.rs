@@ -5,6 +5,9 @@ use crate::crash::{assert_all_there, commits_during};
 use ironpage_tests::{Cluster, Outcome, alive, signal, wait_until};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 const SHORT: Duration = Duration::from_secs(2);
@@ -252,7 +255,6 @@ fn a_primary_whose_walproposer_stood_still_acknowledges_nothing_later() {
 
 #[test]
 fn a_commit_that_the_local_wal_file_has_damaged_is_not_acknowledged() {
-    use std::os::unix::fs::FileExt;
     let cluster = Cluster::up("damaged-local-wal");
     cluster.sql("create table t as select 'before'::text");
     let postgres = cluster.process("postgres", "main");
@@ -264,17 +266,52 @@ fn a_commit_that_the_local_wal_file_has_damaged_is_not_acknowledged() {
     session.must("insert into t values (repeat('victim', 2)), (repeat('victim', 2))");
     std::thread::scope(|scope| {
         let commit = scope.spawn(move || session.run("commit", LONG));
-        let find = || std::fs::read(&segment).unwrap().windows(12).position(|bytes| bytes == b"victimvictim");
-        let at = ironpage_tests::eventually("the record is in the file", LONG, find);
+        damage_victim(&segment);
         let status = String::from_utf8(cluster.ironpage(&["status", "--check"]).stdout).unwrap();
         assert!(status.contains(&format!("may hang. Run `kill -CONT {walproposer}`")), "{status}");
-        std::fs::OpenOptions::new().write(true).open(&segment).unwrap().write_all_at(b"V", at as u64).unwrap();
         signal(walproposer, libc::SIGCONT);
         assert!(!matches!(commit.join().unwrap(), Outcome::Success(_)));
     });
     wait_until("the endpoint is back", LONG, || cluster.try_sql("insert into t values ('after')").is_ok());
     assert_eq!(cluster.sql("select string_agg(text, ' ') from t"), "before after");
     assert!(std::fs::read_to_string(&postgres.log).unwrap().contains("a file in its pg_wal is damaged"));
+}
+
+/// The first safekeeper gets the intact record. The others would make a quorum with a damaged one.
+#[test]
+fn wal_that_is_damaged_after_its_first_read_reaches_no_safekeeper() {
+    let cluster = Cluster::up("damaged-local-wal-later");
+    cluster.sql("create table t as select 'before'::text");
+    let postgres = cluster.process("postgres", "main");
+    let segment = cluster.sql("select pg_walfile_name(pg_current_wal_insert_lsn())");
+    let safekeepers = [0, 1, 2].map(|number| cluster.nth("safekeeper", number));
+    let has = |safekeeper: usize, text: &str| {
+        Command::new("grep").args(["-rqF", text]).arg(&safekeepers[safekeeper].data_dir).status().unwrap().success()
+    };
+    let (mut session, mut next) = (cluster.session(), cluster.session());
+    next.must("begin; insert into t values ('first')");
+    session.must("begin; insert into t values (repeat('first', 2))");
+    safekeepers[1..].iter().for_each(|safekeeper| cluster.kill(safekeeper));
+    // The second commit takes the first one's place in the walproposer's buffer.
+    for (session, word) in [(&mut session, "victim"), (&mut next, "later")] {
+        session.send(&format!("insert into t values (repeat('{word}', 2)); commit"));
+        wait_until("the first safekeeper has the record", LONG, || has(0, &word.repeat(2)));
+    }
+    damage_victim(&postgres.data_dir.join("pg_wal").join(segment));
+    // This command may fail, because the endpoint restarts under it.
+    cluster.ironpage(&["up", "--detach", "--no-restart"]);
+    assert!(!matches!(session.answer(LONG), Outcome::Success(_)));
+    wait_until("the endpoint is back", LONG, || cluster.try_sql("insert into t values ('after')").is_ok());
+    assert!(std::fs::read_to_string(&postgres.log).unwrap().contains("has changed since it was first read"));
+    assert!(!(0..3).any(|safekeeper| has(safekeeper, "Victimvictim")));
+    assert_eq!(cluster.sql("select count(*) from t where text in ('before', 'after')"), "2");
+}
+
+/// Waits until the text `victimvictim` is in a WAL file, and changes its first letter.
+fn damage_victim(segment: &Path) {
+    let find = || std::fs::read(segment).unwrap().windows(12).position(|bytes| bytes == b"victimvictim");
+    let at = ironpage_tests::eventually("the record is in the file", LONG, find);
+    std::fs::OpenOptions::new().write(true).open(segment).unwrap().write_all_at(b"V", at as u64).unwrap();
 }
 
 #[test]
