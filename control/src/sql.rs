@@ -14,6 +14,12 @@ use tokio_postgres::{Config, NoTls};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A user's open transaction must not hold up the project's operations for long.
 const SESSION: &str = "SET lock_timeout = '10s'";
+/// Finds another session of the control plane. A project's steps run one at a time, so an earlier attempt or step has left it.
+const EARLIER_SESSION: &str = "SELECT pid FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid() \
+    AND usesysid = current_user::text::regrole AND application_name = current_setting('application_name') LIMIT 1";
+/// How often an attempt looks for that session before it fails, and lets the steps of other projects run.
+const LOOKS_MAX: usize = 100;
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 const METRICS_PATIENCE: Duration = Duration::from_secs(5);
 /// Leaves out the administrator's sessions and database, which only the server uses.
 const METRICS: &str = "SELECT to_jsonb(sessions) || to_jsonb(sums) FROM ( \
@@ -51,9 +57,19 @@ async fn log_in(socket: tokio::net::UnixStream, application: &str) -> Result<Lin
 pub struct Postgres(Link);
 
 impl Postgres {
+    /// Postgres goes on with a statement whose client has timed out or died. The new session waits for its end, because it
+    /// would otherwise miss its effect, and take its locks for those of a user.
     pub async fn of(app: &App, branch: &rows::Branch) -> Result<Postgres> {
         let link = connect(&app.agent, &definitions::agent_id(branch.writer()?)?).await?;
         patiently(link.client.batch_execute(SESSION)).await?;
+        let mut looks = 0..LOOKS_MAX;
+        while let Some(earlier) = patiently(link.client.query_opt(EARLIER_SESSION, &[])).await? {
+            if looks.next().is_none() {
+                let pid: i32 = earlier.try_get(0).map_err(failed)?;
+                return Err(Error::unavailable(format!("process {pid} of the endpoint still works on an earlier attempt")));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
         Ok(Postgres(link))
     }
 

@@ -1,7 +1,8 @@
 //! The control plane while its database, the agent or the pageserver is down, and when they disagree with its tables.
 
 use super::*;
-use ironpage_tests::{Cluster, wait_until};
+use crate::durability::children;
+use ironpage_tests::{Cluster, signal, wait_until};
 
 fn wait_refused(platform: &Platform, why: &str) {
     wait_until(&format!("the API says: {why}"), MINUTE, || {
@@ -81,4 +82,27 @@ fn the_control_plane_outlasts_outages_and_refuses_tables_that_are_not_its_own() 
         check["differences"].as_array().unwrap().iter().map(|it| [text(&it["kind"]), text(&it["object"])]).collect();
     assert_eq!(found, [["differs", tenant], ["missing", "br-x"], ["unknown", dev], ["unknown", dev_endpoint]]);
     assert_eq!(platform.sql(text(&made["connection"]["uri"]), "select 1"), "1");
+}
+
+#[test]
+fn a_step_waits_for_the_slow_statement_of_its_earlier_attempt() {
+    let platform = &Platform::up("api-slow-statement", &[]);
+    let main = platform.project("shop");
+    let postmaster = platform.cluster.process("postgres", &main.endpoint).pid.unwrap();
+    // CREATE DATABASE waits for a checkpoint before it commits.
+    let checkpointer = children(postmaster, "checkpointer")[0];
+    signal(checkpointer, libc::SIGSTOP);
+    let (_, made) = platform.call("POST", &format!("{}/databases", main.branch_path), &json!({ "name": "slow" }));
+    let operation = format!("/v1/operations/{}", text(&made["operation"]["id"]));
+    let first = eventually("the statement runs", MINUTE, || children(postmaster, "CREATE DATABASE").pop());
+
+    platform.cluster.kill(&platform.cluster.process("control", "control"));
+    platform.start();
+    let waiting =
+        eventually("the next attempt ends", MINUTE, || Some(platform.get(&operation)).filter(|it| !it["error"].is_null()));
+    signal(checkpointer, libc::SIGCONT);
+    assert!(text(&waiting["error"]["message"]).contains(&format!("process {first} ")), "{waiting}");
+    let ended = platform.get(&format!("{operation}?wait=true"));
+    assert_eq!(json!([ended["state"], ended["error"]]), json!(["succeeded", null]));
+    assert_eq!(names(platform, &main.branch_path, "databases"), ["app", "slow"]);
 }
