@@ -27,6 +27,8 @@ pub(super) struct Ownership {
     renewed: Notify,
     /// When a spare heartbeat was last tried, if the bucket may have one.
     spare: Cell<Option<Instant>>,
+    /// When the heartbeat began that is under way.
+    pub beating_since: Cell<Option<Instant>>,
 }
 
 impl Ownership {
@@ -54,12 +56,14 @@ impl Shared {
                 self.claimed.notified().await;
             }
             let begun = now();
+            self.ownership.beating_since.set(Some(begun));
             let result = match self.check_owner().await {
                 // This write could overtake the last one.
                 Ok(()) if self.is_stopping.get() => Ok(()),
                 Ok(()) => self.put_heartbeat(&branches).await,
                 error => error.inspect_err(|_| self.ownership.checked.set(None)),
             };
+            self.ownership.beating_since.set(None);
             match &result {
                 Ok(()) if self.ownership.taken_by.get().is_some() => {}
                 Ok(()) => self.problems.end(Task::Heartbeat),

@@ -29,6 +29,11 @@ impl Mirrors {
         if problems.is_empty() {
             problems = mirrors.iter().flat_map(|mirror| mirror.problems.lasting().into_iter().chain(mirror.lateness())).collect();
         }
+        // A request to a frozen store fails only after all its retries, and an idle cluster has no uploads that could be late.
+        let silence = shared.ownership.beating_since.get().map(|since| since.elapsed());
+        if let Some(silence) = silence.filter(|silence| *silence > LAG_MAX && problems.is_empty()) {
+            problems.push(format!("{}: the heartbeat has waited {} s for the store", shared.problems.subject, silence.as_secs()));
+        }
         problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
         let unrecovered = branches.unrecovered();
         problems.extend(unrecovered.iter().map(ToString::to_string));
@@ -85,6 +90,10 @@ impl Mirror {
             let (set, committed_lsn) = (timeline.store().layers(), timeline.committed_lsn());
             let layer_bytes =
                 set.all().filter(|layer| ledger.is_there(Item::layer(id, layer))).map(|layer| layer.file_length).sum();
+            // If a restore would not reach the branch's start, the branch waits for layers or for the WAL of an ancestor.
+            let unreached = |id: &TimelineId| !uploaded.contains_key(id);
+            let ancestor = |id: &TimelineId| branches.state().branch(self.tenant, *id)?.ancestor.filter(|_| unreached(id));
+            let wal_lag = std::iter::successors(Some(id), ancestor).filter_map(|id| lags.get(&id).copied()).max();
             Some(Branch {
                 id,
                 name: branch.name.clone(),
@@ -92,12 +101,7 @@ impl Mirror {
                 committed_lsn,
                 uploaded_lsn: uploaded.get(&id).copied().unwrap_or_default().min(committed_lsn),
                 confirmed_lsn: confirmed.get(&id).copied().unwrap_or_default().min(committed_lsn),
-                lag_seconds: lags
-                    .get(&id)
-                    .copied()
-                    .max(waiting.filter(|_| !uploaded.contains_key(&id)))
-                    .unwrap_or_default()
-                    .as_secs(),
+                lag_seconds: wal_lag.max(waiting.filter(|_| unreached(&id))).unwrap_or_default().as_secs(),
                 layer_bytes,
                 pending_layer_bytes: set.bytes() - layer_bytes,
                 evicted_bytes: timeline.store().evicted_bytes(),

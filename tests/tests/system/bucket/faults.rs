@@ -2,7 +2,7 @@
 
 use super::trimming::wait_trimmed;
 use super::writer::{Writer, check_rows};
-use super::{MINUTE, is_done, lose_and_restore, switch_wal, up_on, wait_confirmed, wait_for_problem};
+use super::{MINUTE, is_done, items, lose_and_restore, switch_wal, up_on, wait_confirmed, wait_for_problem};
 use crate::amount;
 use crate::collection::{LONG, set_history};
 use ironpage_tests::s3::{Deletions, Fault, Server, Verb};
@@ -126,4 +126,34 @@ fn commits_and_reads_continue_while_the_store_fails_and_uploads_catch_up() {
     }
     lose_and_restore(&cluster, &store);
     written.check(&cluster);
+}
+
+#[test]
+fn the_status_reports_a_store_that_does_not_answer_although_nothing_is_written() {
+    let store = Server::start();
+    let cluster = up_on(&store, "bucket-frozen", Duration::from_secs(1));
+    cluster.must(&["endpoint", "stop", "main"]);
+    wait_confirmed(&cluster);
+    store.inject(Fault::Silent);
+    wait_for_problem(&cluster, "the heartbeat has waited");
+    store.heal();
+    wait_until("the status is good again", 2 * MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+}
+
+#[test]
+fn a_branch_is_behind_while_the_bucket_lacks_the_wal_of_its_ancestor() {
+    let store = Server::start();
+    let cluster = up_on(&store, "bucket-ancestor", Duration::from_secs(1));
+    wait_confirmed(&cluster);
+    store.inject(Fault::Busy.rule().on(Verb::Put).keys_containing("/wal/"));
+    cluster.sql("create table t as select generate_series(1, 20000)");
+    cluster.must(&["branch", "create", "child"]);
+    let child = || {
+        let status = cluster.json(&["status"]);
+        items(&status["bucket"]["tenants"][0]["branches"]).iter().find(|branch| branch["name"] == "child").unwrap().clone()
+    };
+    wait_until("the child is behind", MINUTE, || child()["lag_seconds"].as_u64() >= Some(3));
+    store.heal();
+    wait_confirmed(&cluster);
+    assert_eq!(child()["lag_seconds"], 0);
 }
