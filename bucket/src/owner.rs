@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A running cluster checks that it is the owner, and writes its heartbeat, this often.
 pub const HEARTBEAT_PERIOD: Duration = Duration::from_secs(3);
-const HEARTBEATS: &str = "heartbeats/";
+pub const HEARTBEATS: &str = "heartbeats/";
 
 /// Whose a bucket is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,9 +4,10 @@ use crate::bucket::{contents, copy};
 use crate::error::{Error, Result};
 use crate::{moment, progress};
 use ironpage_bucket::Bucket;
-use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat};
+use ironpage_bucket::owner::{HEARTBEAT_PERIOD, HEARTBEATS, Heartbeat};
 use ironpage_io::futures::try_join_all;
 use ironpage_io::time::sleep;
+use ironpage_layout::ClusterId;
 use ironpage_layout::bucket::{Name, Owner};
 use ironpage_layout::metadata::{Record, TenantRecord};
 use ironpage_s3::Location;
@@ -27,7 +28,7 @@ pub struct Source {
 impl Source {
     pub async fn open(location: &Location) -> Result<Source> {
         let (bucket, url) = (location.open()?, &location.url);
-        let Some(owner) = bucket.owners().await?.pop() else {
+        let Some(owner) = complete_owners(&bucket).await?.pop() else {
             return Err(Error::Refused(format!(
                 "there is no cluster in the bucket {url}: give the directory or prefix that contains `owners` and `tenants`"
             )));
@@ -127,6 +128,27 @@ impl Source {
             }
         }
         Ok(())
+    }
+}
+
+/// Refuses a bucket that has lost an owner's object. A restore would otherwise overlook that cluster, which may still run, and use
+/// its epoch a second time.
+async fn complete_owners(bucket: &Bucket) -> Result<Vec<Owner>> {
+    // A cluster writes its owner object first, so that is listed last.
+    let (objects, heartbeats, owners) =
+        (bucket.list(Name::PREFIX).await?, bucket.list(HEARTBEATS).await?, bucket.owners().await?);
+    let last = owners.last().map(|owner| owner.epoch);
+    let with_heartbeat = heartbeats.iter().filter_map(|object| object.key.strip_prefix(HEARTBEATS)?.parse::<Owner>().ok());
+    let newest = objects.iter().filter_map(|object| Some(Name::parse(&object.key)?.item.version()?.epoch)).max();
+    // Only a heartbeat has the cluster's id. Without one, any id will do.
+    let without = newest.filter(|_| newest > last).map(|epoch| Owner { epoch, cluster: ClusterId::default() });
+    match with_heartbeat.filter(|owner| !owners.contains(owner)).chain(without).max() {
+        None => Ok(owners),
+        Some(lost) => Err(Error::Refused(format!(
+            "{}/{} is missing. Only its name matters, so create it with any content, and run this command again",
+            bucket.url().trim_end_matches('/'),
+            lost.key()
+        ))),
     }
 }
 

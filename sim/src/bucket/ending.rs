@@ -86,7 +86,12 @@ impl World {
     /// All machines are lost, and the store loses power too.
     fn restore_everything(&mut self) {
         info!("the last restore");
-        let rot = (self.shared.plan.scenario == Scenario::Rot).then(|| Rot::at_random(&mut self.random));
+        let rot = match self.shared.plan.scenario {
+            Scenario::Rot => Some(Rot::at_random(Kind::OF_TENANTS, &mut self.random)),
+            // A running cluster writes these objects again, so only a restore can miss them.
+            Scenario::Wipe => Some(Rot::at_random(Kind::OF_CLUSTERS, &mut self.random)),
+            _ => None,
+        };
         if rot.is_some() {
             // From then on, a durable inventory or heartbeat tells of every commit.
             self.run_until(self.cluster.now() + 3 * self.shared.plan.grace() + Duration::from_secs(15), |_| false);

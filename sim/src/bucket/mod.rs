@@ -53,6 +53,8 @@ events! {
     ManifestRotted "old_manifests_harmed",
     LayerRotted "old_layers_harmed",
     WalRotted "old_wal_objects_harmed",
+    HeartbeatRotted "heartbeats_harmed",
+    OwnerRotted "owner_objects_harmed",
     RotOvercome "recoveries_that_did_without_harmed_objects",
     RotRepaired "tenants_recovered_after_a_repair",
     LossAccepted "losses_accepted",

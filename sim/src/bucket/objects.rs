@@ -4,6 +4,7 @@ use super::plan::{Forgets, Harm, Kind, Rot};
 use super::{Event, Events};
 use crate::random::Random;
 use ironpage_bucket::Bytes;
+use ironpage_bucket::owner::HEARTBEATS;
 use ironpage_io::time::Instant;
 use ironpage_layout::bucket::{Item, Name, Owner};
 use ironpage_layout::layer;
@@ -150,14 +151,14 @@ impl Objects {
     /// Harms durable objects.
     pub fn rot(&mut self, Rot { kind, harm, objects }: Rot, random: &mut Random) {
         for _ in 0..objects {
-            let is_of_kind = |key: &str| {
-                matches!(
-                    (kind, item_of(key)),
-                    (Kind::Inventory, Some(Item::Inventory(_) | Item::Metadata(_)))
-                        | (Kind::Manifest, Some(Item::Manifest(..)))
-                        | (Kind::Layer, Some(Item::Layer(..)))
-                        | (Kind::Wal, Some(Item::Wal(..)))
-                )
+            let is_of_kind = |key: &str| match kind {
+                Kind::Inventory => matches!(item_of(key), Some(Item::Inventory(_) | Item::Metadata(_))),
+                Kind::Manifest => matches!(item_of(key), Some(Item::Manifest(..))),
+                Kind::Layer => matches!(item_of(key), Some(Item::Layer(..))),
+                Kind::Wal => matches!(item_of(key), Some(Item::Wal(..))),
+                // Spare heartbeats are empty.
+                Kind::Heartbeat => key.strip_prefix(HEARTBEATS).is_some_and(|name| name.parse::<Owner>().is_ok()),
+                Kind::Owner => key.starts_with(Owner::PREFIX),
             };
             let is_settled = |key: &str| !self.copies.contains_key(key) && self.recent.iter().all(|change| change.key != key);
             let keys: Vec<&String> = self.durable.keys().filter(|key| is_of_kind(key) && is_settled(key)).collect();
@@ -179,6 +180,8 @@ impl Objects {
                 Kind::Manifest => Event::ManifestRotted,
                 Kind::Layer => Event::LayerRotted,
                 Kind::Wal => Event::WalRotted,
+                Kind::Heartbeat => Event::HeartbeatRotted,
+                Kind::Owner => Event::OwnerRotted,
             });
         }
     }

@@ -77,6 +77,13 @@ pub enum Kind {
     Manifest,
     Layer,
     Wal,
+    Heartbeat,
+    Owner,
+}
+
+impl Kind {
+    pub(super) const OF_TENANTS: &[Kind] = &[Kind::Inventory, Kind::Manifest, Kind::Layer, Kind::Wal];
+    pub(super) const OF_CLUSTERS: &[Kind] = &[Kind::Heartbeat, Kind::Owner];
 }
 
 /// What happens to some old objects of one kind.
@@ -95,8 +102,8 @@ pub enum Harm {
 }
 
 impl Rot {
-    pub(super) fn at_random(random: &mut Random) -> Rot {
-        let kind = random.pick(&[Kind::Inventory, Kind::Manifest, Kind::Layer, Kind::Wal]);
+    pub(super) fn at_random(kinds: &[Kind], random: &mut Random) -> Rot {
+        let kind = random.pick(kinds);
         Rot { kind, harm: random.pick(&[Harm::Flipped, Harm::Cut, Harm::Removed]), objects: random.pick(&[1, 2, 20]) }
     }
 }
@@ -296,7 +303,7 @@ impl Plan {
             Scenario::Wipe => (0..random.between(1, 3)).for_each(|_| add_wipe(faults, random.between(2000, end), random)),
             Scenario::Rot => {
                 let at = random.between(end / 2, end);
-                faults.push((at, Fault::Rot(Rot::at_random(random))));
+                faults.push((at, Fault::Rot(Rot::at_random(Kind::OF_TENANTS, random))));
                 add_wipe(faults, at, random);
             }
             Scenario::Hour => {

@@ -234,6 +234,36 @@ fn a_restore_names_a_damaged_heartbeat() {
     assert_says(&report["damage"].to_string(), &format!("{} is missing or damaged", heartbeat.display()));
 }
 
+#[test]
+fn a_restore_names_a_missing_owner_object_and_works_once_it_is_created_again() {
+    let cluster = Cluster::prepare("missing-owner");
+    let bucket = Outside::of(&cluster);
+    let remove_last = |dir: &str| {
+        let last = every_object(&Path::new(&bucket.0).join(dir)).pop_last().unwrap();
+        fs::remove_file(&last).map(|()| last).unwrap()
+    };
+    up(&cluster, &bucket.arguments());
+    cluster.sql("create table t (i int)");
+    // The only owner, and then the newer of two, which has lost its heartbeat too.
+    for (rows, keeps_heartbeat) in [("1", true), ("2", false)] {
+        cluster.sql("insert into t values (0)");
+        wait_confirmed(&cluster);
+        cluster.must(&["destroy"]);
+        let mut owner = remove_last("owners");
+        if !keeps_heartbeat {
+            remove_last("heartbeats");
+            owner.set_file_name(format!("00000002-{:032}", 0));
+        }
+        let before = every_object(Path::new(&bucket.0));
+        let said = exits(1, starting(&cluster, &["restore"], &bucket.arguments())).concat();
+        assert_says(&said, &format!("{} is missing", owner.display()));
+        assert_eq!(every_object(Path::new(&bucket.0)), before);
+        fs::write(owner, "").unwrap();
+        restore(&cluster, &bucket.arguments(), &["--take-over"]);
+        assert_eq!(cluster.sql(COUNT), rows);
+    }
+}
+
 /// A restore has to read some layers, for itself and for a branch in the past.
 #[test]
 fn no_lost_layer_costs_more_than_the_refusal_says_or_deletes_the_tenant() {
@@ -296,9 +326,12 @@ fn a_new_tenant_takes_no_commit_before_the_bucket_has_its_data_and_gets_its_laye
         });
         store.heal();
     });
+    store.inject(Fault::Down);
     cluster.sql_on("new-child", "create table t as select 1");
     let dir = cluster.nth("pageserver", 0).data_dir;
+    cluster.kill(&cluster.nth("pageserver", 0));
     lose_pageserver(&cluster);
+    store.heal();
     cluster.start();
     wait_until("all layers are on the disk again", MINUTE, || !dir.join("refilling").exists());
     let status = cluster.json(&["status"]);
