@@ -236,3 +236,13 @@ fn a_build_without_cores_is_not_passed_off_as_one_with_several() {
     assert!(!run.status.success() && errors.contains("has no option --cores"), "{errors}");
     assert!(!cluster.dir.join("bench").exists(), "its directory is still there");
 }
+
+#[test]
+fn the_proxy_and_its_pool_are_measured() {
+    let cluster = Cluster::prepare("bench-proxy");
+    let report = report(&cluster, "proxy", &["--time", amount("1s", "2m")]);
+    assert_eq!(rows(&report, "Wake-up").len(), 3);
+    for mode in ["simple", "extended", "prepared"] {
+        assert_eq!(rows(&report, &format!("Pooled queries, {mode}"))[0], "proxy, pooled");
+    }
+}

@@ -95,7 +95,7 @@ fn daemons_are_started_again_while_a_command_holds_the_clusters_lock() {
     let moment = cluster.sql("select pg_current_wal_lsn()");
     cluster.sql("insert into t values (2)");
 
-    // The restore cannot get past the stop of this Postgres.
+    // The stop of a frozen Postgres takes long enough to freeze the command in the middle of it.
     let postgres = cluster.process("postgres", "main").pid.unwrap();
     let daemons = [cluster.process("pageserver", "pageserver-1"), cluster.process("safekeeper", "safekeeper-2")];
     signal(postgres, libc::SIGSTOP);
@@ -103,10 +103,11 @@ fn daemons_are_started_again_while_a_command_holds_the_clusters_lock() {
     eventually("the restore stops the endpoint", MINUTE, || {
         std::fs::read_to_string(cluster.dir.join("run/endpoint-main.json")).unwrap().contains("stopping").then_some(())
     });
+    signal(restore.id() as i32, libc::SIGSTOP);
     daemons.iter().for_each(kill);
     daemons.iter().for_each(|old| wait_for_successor(&cluster, old));
     assert_eq!(restore.try_wait().unwrap(), None);
-    signal(postgres, libc::SIGCONT);
+    signal(restore.id() as i32, libc::SIGCONT);
     assert!(restore.wait().unwrap().success());
     assert_eq!(cluster.sql("table t"), "1");
 }

@@ -129,6 +129,7 @@ fn a_flipped_page_of_a_layer_is_named_and_the_others_are_served() {
     ironpage_tests::wait_until("the damage is listed", MINUTE, || list.exists());
     restart_pageserver(&cluster, || {});
     assert!(cluster.must(&["status"]).contains("a layer file is damaged"));
+    cluster.must_fail(1, &["status", "--check"]);
 
     restart_pageserver(&cluster, || layers.iter().for_each(Kept::restore));
     assert!(!cluster.must(&["status"]).contains("a layer file is damaged"));

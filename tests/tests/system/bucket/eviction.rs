@@ -1,6 +1,6 @@
 //! Layers leave the pageserver's disk once the bucket has them, and are read from there.
 
-use super::{items, up, up_on};
+use super::{items, up, up_on, wait_confirmed};
 use crate::bad_input::disk::Disk;
 use crate::collection::{LONG, NOISE, files_in, flush_early, set_history, wait_collected};
 use ironpage_tests::s3::{Fault, Server, Verb};
@@ -123,4 +123,20 @@ fn a_damaged_layer_file_is_replaced_from_the_bucket() {
         cluster.sql(query) == expected && cluster.pageserver_counter("store_downloads") > 0
     });
     wait_until("no problem is left", LONG, || cluster.ironpage(&["status", "--check"]).status.success());
+}
+
+#[test]
+fn a_recovery_fetches_layers_back_only_while_there_is_room() {
+    let store = Server::start();
+    let cluster = up_on(&store, "refill", Duration::ZERO);
+    ["second", "third"].iter().for_each(|name| drop(cluster.must(&["tenant", "create", name])));
+    let expected = load(&cluster, 100);
+    wait_confirmed(&cluster);
+    let (dir, limit) = (cluster.nth("pageserver", 0).data_dir, local_bytes(&cluster) * 5 / 6);
+    cluster.must(&["down"]);
+    fs::remove_dir_all(&dir).unwrap();
+    up(&cluster, &["--max-layer-size", &format!("{}MiB", limit / MIB)]);
+    wait_until("no more layers are fetched", LONG, || !dir.join("refilling").exists());
+    assert!((1..=limit).contains(&local_bytes(&cluster)), "{} of {limit}", local_bytes(&cluster));
+    assert_eq!(cluster.sql(ALL_ROWS), expected);
 }

@@ -55,6 +55,7 @@ fn two_pageservers_with_one_tenant_damage_nothing_in_a_store_that_ignores_condit
     assert!(store.execute_late_writes() >= 2);
 
     wait_for_problem(&cluster, "another pageserver has claimed the tenant");
+    assert_eq!(cluster.json(&["status"])["bucket"]["is_replaced"], true);
     let written = writer.stop();
     written.check(&cluster);
 

@@ -63,7 +63,7 @@ fn up(cluster: &Cluster, options: &[impl AsRef<str>]) -> String {
 }
 
 /// Starts a cluster on the store, with a short grace period.
-fn up_on(store: &Server, name: &str, grace: Duration) -> Cluster {
+pub fn up_on(store: &Server, name: &str, grace: Duration) -> Cluster {
     let cluster = Cluster::prepare(name);
     up(&cluster, &[&store.arguments()[..], &["--bucket-grace".into(), format!("{}s", grace.as_secs())]].concat());
     cluster

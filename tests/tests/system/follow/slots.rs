@@ -2,10 +2,13 @@
 //! ours.
 
 use super::proxy::{Moment, Proxy};
-use super::{LONG, follower, source, wait_state};
+use super::{LONG, branch, follower, number, source, wait_level, wait_state};
+use crate::bucket::up_on;
+use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::stock::Stock;
 use ironpage_tests::{Cluster, signal, wait_until};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 const CREATE: &str = "CREATE_REPLICATION_SLOT";
 const DROP: &str = "DROP_REPLICATION_SLOT";
@@ -119,4 +122,27 @@ fn a_strangers_slot_of_a_name_that_was_chosen_is_left_alone() {
     assert_eq!(slots(&stock), "0");
     let said = cluster.must_fail(1, &go_on);
     assert!(said.contains("does not follow a server yet"), "nothing is left of it: {said}");
+}
+
+#[test]
+fn the_slot_holds_the_wal_until_the_bucket_has_the_first_copy() {
+    let (stock, store) = (source("slots-store", &[]), Server::start());
+    let cluster = up_on(&store, "slots-store", Duration::from_secs(1));
+    store.inject(Fault::Down);
+    let mut begun = cluster.command(&["follow", &stock.url(), "--tenant", "prod"]).spawn().unwrap();
+    wait_until("the follower waits for the upload", LONG, || {
+        cluster.must(&["status"]).contains("cannot be written before the bucket has its first data")
+    });
+    let before = stock.sql("select pg_current_wal_lsn()");
+    stock.sql("create table t as select 1");
+    let requests = store.count(|_| true);
+    wait_until("the upload is tried again", LONG, || store.count(|_| true) > requests + 10);
+    assert!(number(&follower(&cluster, "prod").committed_lsn) <= number(&before));
+    assert_eq!(stock.sql(&format!("select restart_lsn <= '{before}' from pg_replication_slots")), "t");
+
+    store.heal();
+    begun.wait().unwrap();
+    wait_level(&cluster, &stock, "prod");
+    branch(&cluster, "copy", None);
+    assert_eq!(cluster.sql_on("copy", "table t"), "1");
 }
