@@ -24,7 +24,7 @@ impl WalCheck {
     /// `start` is the end of a committed record. Earlier pages are not checked: a quorum has them already.
     fn new(start: Lsn) -> WalCheck {
         let records = WalStream::new(start, Verify::Crc);
-        let first_page = Lsn(records.position().0 - records.position().page_offset());
+        let first_page = records.position().page_start();
         WalCheck { records, pages: VecDeque::new(), first_page, end: first_page }
     }
 

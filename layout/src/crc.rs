@@ -18,7 +18,7 @@ pub fn crc32c_append_page(crc: u32, crc_of_page: u32) -> u32 {
 }
 
 /// The byte of `bytes` in which a single flipped bit would explain that their CRC is not `expected`.
-pub(crate) fn flipped_byte(bytes: &[u8], expected: u32) -> Option<usize> {
+pub fn flipped_byte(bytes: &[u8], expected: u32) -> Option<usize> {
     // CRCs are linear, so a flipped bit changes one by a value that depends only on the bit's distance from the end.
     let difference = crc32c(bytes) ^ expected;
     let changes = std::iter::successors(Some(POLYNOMIAL), |change| Some((change >> 1) ^ ((change & 1) * POLYNOMIAL)));

@@ -103,7 +103,7 @@ async fn timeline_status(registry: &Registry, (tenant, id): Id) -> TimelineStatu
         term: timeline.term(),
         flush_lsn: position.flush_lsn,
         commit_lsn: position.commit_lsn,
-        stopped: timeline.stopped().or_else(|| timeline.held_up()).map(|error| error.to_string()).unwrap_or_default(),
+        stopped: timeline.hindrance().unwrap_or_default(),
         ..status
     }
 }

@@ -56,6 +56,8 @@ pub struct Timeline {
     stopped: RefCell<Option<Error>>,
     /// The trouble that a stopped timeline causes in the daemon's status.
     trouble: RefCell<Option<Ongoing>>,
+    /// Why the last leader was refused, if it lacks WAL that is committed here.
+    conflict: RefCell<Option<String>>,
     wal_room: Room,
     control_room: Room,
     recovering: Cell<bool>,
@@ -148,6 +150,7 @@ impl Timeline {
             moved: Notify::new(),
             stopped: RefCell::default(),
             trouble: RefCell::default(),
+            conflict: RefCell::default(),
             wal_room: Room::default(),
             control_room: Room::default(),
             recovering: Cell::new(false),
@@ -203,6 +206,9 @@ impl Timeline {
     }
 
     pub fn elected(self: &Rc<Timeline>, conn: ConnId, term: Term, history: &TermHistory) {
+        if term >= self.term() {
+            self.conflict.take();
+        }
         self.step(Incoming::default(), |acceptor, out| acceptor.elected(conn, term, history, out));
     }
 
@@ -359,6 +365,11 @@ impl Timeline {
     /// Why the timeline stopped, if it did.
     pub fn stopped(&self) -> Option<Error> {
         self.stopped.borrow().clone()
+    }
+
+    /// Why this copy takes no WAL, for the status.
+    pub fn hindrance(&self) -> Option<String> {
+        self.stopped().or_else(|| self.held_up()).map(|error| error.to_string()).or_else(|| self.conflict.borrow().clone())
     }
 
     pub fn check_running(&self) -> Result<()> {
@@ -545,6 +556,10 @@ impl Timeline {
             }
             Action::Recover(_) => self.recover(),
             Action::Close { conn, error } => {
+                if let ironpage_consensus::Error::CutBelowCommit { .. } = error {
+                    let advice = format!("The branch has lost these commits, so first save {}", self.dir.display());
+                    self.conflict.replace(Some(format!("{error}. {advice}")));
+                }
                 if let Some(replies) = self.proposers.borrow().get(&conn) {
                     replies.close(&error.into(), self.term());
                 }

@@ -199,6 +199,7 @@ fn a_new_leader_cuts_what_it_does_not_have() {
     assert!(second.vote(2).unwrap().1.granted);
     let refused = second.elected(2, &[(2, START)]).unwrap_err();
     assert_eq!(refused.code, ErrorCode::Protocol);
+    assert!(Client::admin(daemon.address).status().timelines[0].stopped.contains("has lost these commits"));
     // The old leader learns of the higher term from the reply to its next message.
     first.append(1, end, commit, &[]);
     assert_eq!(first.append_reply().unwrap().0, Term(2));

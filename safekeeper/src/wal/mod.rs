@@ -17,6 +17,7 @@
 //! follows. Its acknowledged bytes are the same both times, so a torn write does no harm.
 
 mod batch;
+mod damage;
 pub mod reader;
 pub mod scan;
 pub mod segment;

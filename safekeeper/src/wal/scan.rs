@@ -1,5 +1,6 @@
 //! Finds the ends of records, both in arriving WAL and in WAL that a crash has left on disk.
 
+use super::damage::{self, EXAMINED_BYTES};
 use super::reader::Reader;
 use crate::error::{Error, Result};
 use crate::limits::DISK_CHUNK_BYTES;
@@ -64,28 +65,38 @@ pub struct End {
     pub prev: Option<Lsn>,
     /// The error that ended the scan, unless it ended at zeros. After a crash during a write, an error is normal.
     pub broken: Option<WalError>,
+    /// Whether the next record is damaged, and not just torn.
+    pub is_damaged: bool,
 }
 
 /// Reads records from `from`, the end of a record, until one is invalid or the segments end.
 pub async fn find_end(reader: &mut Reader, from: Lsn, prev: Option<Lsn>, system_id: u64) -> Result<End> {
     let mut stream = WalStream::new(from, Verify::Crc).with_prev(prev.unwrap_or(Lsn::INVALID)).with_system_id(system_id);
-    let mut broken = None;
-    'read: while let Some(chunk) = reader.read_if_there(stream.position(), DISK_CHUNK_BYTES).await? {
-        if let Err(error) = stream.feed(stream.position(), &chunk) {
-            broken = Some(error);
-            break;
+    // `rest` has the first bytes after the last valid record.
+    let (mut goes_on, mut rest) = (Ok(true), Vec::new());
+    while goes_on == Ok(true)
+        && let Some(chunk) = reader.read_if_there(stream.position(), DISK_CHUNK_BYTES).await?
+    {
+        let begin = stream.position();
+        goes_on = pass_records(&mut stream, &chunk);
+        if stream.record_end() > begin {
+            rest.clear();
         }
-        loop {
-            match stream.next_record() {
-                Ok(Next::Record(_)) => {}
-                Ok(Next::NeedBytes) => break,
-                Ok(Next::EndOfWal) => break 'read,
-                Err(error) => {
-                    broken = Some(error);
-                    break 'read;
-                }
-            }
+        rest.extend(chunk.iter().skip(stream.record_end().since(begin) as usize).take(EXAMINED_BYTES - rest.len()));
+    }
+    stream.rewind();
+    let is_damaged = damage::is_certain(&stream, &rest);
+    Ok(End { record_end: stream.record_end(), prev: stream.prev(), broken: goes_on.err(), is_damaged })
+}
+
+/// Returns false if the WAL ends with zeros in these bytes.
+fn pass_records(stream: &mut WalStream, bytes: &[u8]) -> std::result::Result<bool, WalError> {
+    stream.feed(stream.position(), bytes)?;
+    loop {
+        match stream.next_record()? {
+            Next::Record(_) => {}
+            Next::NeedBytes => return Ok(true),
+            Next::EndOfWal => return Ok(false),
         }
     }
-    Ok(End { record_end: stream.record_end(), prev: stream.prev(), broken })
 }

@@ -99,8 +99,17 @@ impl Wal {
         let segments = segments_with(committed.start..from, dir, properties).await?;
         let mut reader = Reader::new(dir);
         let prev = (from == properties.start_lsn).then_some(properties.prev_record_lsn);
-        let end = scan::find_end(&mut reader, from, prev, properties.system_id).await?;
+        let mut end = scan::find_end(&mut reader, from, prev, properties.system_id).await?;
+        if end.is_damaged {
+            // A single read may have gone wrong.
+            end = scan::find_end(&mut reader, from, prev, properties.system_id).await?;
+        }
         let at = end.record_end;
+        if end.is_damaged {
+            let why =
+                format!("the record after {at} is damaged, and may have been acknowledged; {}", crate::error::replaced(None));
+            return Err(Error::DamagedWal { timeline, dir: dir.to_path_buf(), why });
+        }
         if let Some(broken) = &end.broken {
             warn!("timeline {timeline}: WAL ends at {at}, what stands behind it is no record and is cleared: {broken}");
         }

@@ -307,6 +307,37 @@ fn wal_that_is_damaged_after_its_first_read_reaches_no_safekeeper() {
     assert_eq!(cluster.sql("select count(*) from t where text in ('before', 'after')"), "2");
 }
 
+#[test]
+fn a_safekeeper_with_a_damaged_last_commit_makes_no_quorum_with_one_that_lags() {
+    let cluster = Cluster::up("damaged-tail");
+    let (timeline, postgres) = (cluster.branch("main").id, cluster.process("postgres", "main"));
+    let [damaged, intact, lagging] = [0, 1, 2].map(|number| cluster.nth("safekeeper", number));
+    let mut session = cluster.session();
+    session.must("create table t (word text); insert into t values (repeat('a', 2))");
+    let segment = session.must("select pg_walfile_name(pg_current_wal_insert_lsn())");
+    let mut dirs = std::fs::read_dir(&damaged.data_dir).unwrap().map(|tenant| tenant.unwrap().path().join(&timeline));
+    let dir = dirs.find(|dir| dir.exists()).unwrap();
+    [&lagging, &cluster.nth("pageserver", 0)].iter().for_each(|daemon| cluster.kill(daemon));
+    let control = std::fs::read(dir.join("control")).unwrap();
+    session.must("insert into t values (repeat('victim', 2))");
+    signal(intact.pid.unwrap(), libc::SIGSTOP);
+    [&damaged, &postgres].iter().for_each(|process| cluster.kill(process));
+    // A tick may have persisted the commit's position just before the kill.
+    std::fs::write(dir.join("control"), control).unwrap();
+    damage_victim(&dir.join(segment));
+
+    let mut up = cluster.command(&["up", "--detach", "--no-restart"]).spawn().unwrap();
+    let refusal = "is damaged, and may have been acknowledged";
+    wait_until("an election is refused", 2 * LONG, || std::fs::read_to_string(&postgres.log).unwrap().contains(refusal));
+    signal(intact.pid.unwrap(), libc::SIGCONT);
+    up.wait().unwrap();
+    cluster.wait_ready(LONG);
+    assert_eq!(cluster.sql("select string_agg(word, ' ') from t"), "aa victimvictim");
+    assert!(cluster.must(&["status"]).contains(refusal));
+    cluster.must(&["safekeeper", "replace", "1"]);
+    wait_until("the status is good again", LONG, || cluster.ironpage(&["status", "--check"]).status.success());
+}
+
 /// Waits until the text `victimvictim` is in a WAL file, and changes its first letter.
 fn damage_victim(segment: &Path) {
     let find = || std::fs::read(segment).unwrap().windows(12).position(|bytes| bytes == b"victimvictim");
