@@ -19,6 +19,8 @@ const LOOKS_PER_PERIOD: u32 = 6;
 /// A running owner may replace its metadata between a listing and the read.
 const LISTINGS_MAX: usize = 3;
 const READS_MAX: usize = 16;
+/// The most tenants that an error names.
+const NAMED_MAX: usize = 3;
 
 pub struct Source {
     bucket: Bucket,
@@ -70,6 +72,9 @@ impl Source {
         let mut tenants = Vec::new();
         let listed = contents::list(&self.bucket, Name::PREFIX).await?;
         self.check_archived().await?;
+        let url = self.bucket.url().trim_end_matches('/');
+        let inventories: Vec<_> =
+            listed.keys().take(NAMED_MAX).map(|id| format!("{url}/{}inventories/", Name::prefix_of(*id))).collect();
         for (id, mut objects) in listed {
             for _ in 0..LISTINGS_MAX {
                 if let Some(metadata) = contents::newest(&self.bucket, id, objects.keys()).await? {
@@ -80,6 +85,12 @@ impl Source {
                 }
                 objects = contents::of_tenant(&self.bucket, id).await?;
             }
+        }
+        if tenants.is_empty() && !inventories.is_empty() {
+            return Err(Error::Refused(format!(
+                "the bucket has no intact tenant: the objects in {} are missing or damaged. Put them back from a copy",
+                inventories.join(" and ")
+            )));
         }
         Ok(tenants)
     }
@@ -145,7 +156,8 @@ async fn complete_owners(bucket: &Bucket) -> Result<Vec<Owner>> {
     match with_heartbeat.filter(|owner| !owners.contains(owner)).chain(without).max() {
         None => Ok(owners),
         Some(lost) => Err(Error::Refused(format!(
-            "{}/{} is missing. Only its name matters, so create it with any content, and run this command again",
+            "{}/{} is missing. If its cluster still exists, start that, and it writes the object again. Otherwise create the object \
+             with any content, because only its name matters",
             bucket.url().trim_end_matches('/'),
             lost.key()
         ))),

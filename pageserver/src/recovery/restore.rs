@@ -42,9 +42,11 @@ impl Rebuild<'_> {
             let known = self.contents.wal_of(id).into_keys().map(|piece| piece.end).chain(heard.map(|head| head.lsn));
             let (tenant, lsn) = (self.tenant.name.clone(), successor.start_lsn);
             let known_lsn = known.chain(committed).chain(confirmed).fold(branch.start_lsn.max(lsn), Lsn::max);
-            // Uploads overtake each other. So after a crash, a gap is only damage if the store is known to have taken that WAL.
-            let stored = confirmed.max(heard.map(|head| head.stored_lsn)).unwrap_or_default();
-            let uploaded = if heartbeat.is_some_and(|last| last.is_last) { known_lsn } else { stored };
+            // Uploads overtake each other. So after a crash, a gap is only damage if the store is known to have taken that WAL, as
+            // it has for an object that is cut short. Without a heartbeat, no crash is known.
+            let cut = self.contents.wal_of(id).into_iter().filter(|(piece, length)| piece.length() != *length);
+            let stored = cut.map(|(piece, _)| piece.end).chain(confirmed).chain(heard.map(|head| head.stored_lsn)).max();
+            let uploaded = if heartbeat.is_none_or(|last| last.is_last) { known_lsn } else { stored.unwrap_or_default() };
             if from.id() == id {
                 self.note_missing_wal(id, lsn, uploaded);
             }

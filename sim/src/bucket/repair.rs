@@ -1,6 +1,7 @@
 //! What the operator does after a recovery that has met damage.
 
 use super::model::{Seat, Site};
+use super::objects::item_of;
 use super::{Event, Shared};
 use crate::world::TENANT;
 use ironpage_daemon::info;
@@ -12,7 +13,7 @@ use std::time::Duration;
 /// Returns once the tenant is served, or another cluster has the bucket.
 pub async fn attend(shared: &Shared, site: &Site, seat: &Seat, branches: &Branches) {
     let repair = || shared.store.borrow_mut().objects.repair();
-    let rotten: Vec<String> = shared.store.borrow().objects.copies.keys().cloned().collect();
+    let rotten: Vec<String> = shared.store.borrow().objects.copies.keys().filter(|key| item_of(key).is_some()).cloned().collect();
     let names_rot = |texts: &[String]| {
         // A missing inventory leaves no trace of its name, and a missing piece of WAL none of its length.
         let is_named = |text: &String, key: &String| text.contains(key.rsplit_once('/').map_or(key.as_str(), |(dir, _)| dir));

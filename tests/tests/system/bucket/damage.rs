@@ -223,6 +223,32 @@ fn a_restore_after_a_crash_misses_unconfirmed_wal_that_the_store_had_taken_and_a
 }
 
 #[test]
+fn a_restore_without_a_heartbeat_does_not_take_damaged_wal_for_a_late_upload() {
+    let store = Server::start();
+    let cluster = up_on(&store, "unheard-wal", Duration::from_secs(3600));
+    let pieces = ["create table t as select 1", "insert into t values (2)"].map(|sql| {
+        cluster.sql(sql);
+        wait_uploaded(&cluster);
+        let key = store.objects().into_keys().rfind(|key| key.ends_with(".partial")).unwrap();
+        (store.get(&key).unwrap(), key)
+    });
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["destroy"]);
+    store.damage(&store.objects().into_keys().find(|key| key.contains("heartbeats/")).unwrap());
+    let [(first, first_key), (last, last_key)] = pieces;
+    store.put(&last_key, &last[..8]);
+    let said = exits(1, starting(&cluster, &["restore", "--take-over", "--allow-lag"], &store.arguments())).concat();
+    assert_says(&said, &last_key);
+    store.put(&last_key, last);
+    store.delete(&first_key);
+    assert_says(&cluster.must_fail(1, &["tenant", "recover", "main"]), &format!("{first_key} is missing"));
+    store.put(&first_key, first);
+    cluster.must(&["tenant", "recover", "main"]);
+    cluster.start();
+    assert_eq!(cluster.sql(COUNT), "2");
+}
+
+#[test]
 fn a_restore_names_a_damaged_heartbeat() {
     let cluster = Cluster::prepare("damaged-heartbeat");
     let bucket = Outside::of(&cluster);
@@ -232,6 +258,20 @@ fn a_restore_names_a_damaged_heartbeat() {
     flip(&heartbeat);
     let report = restore(&cluster, &bucket.arguments(), &["--take-over"]);
     assert_says(&report["damage"].to_string(), &format!("{} is missing or damaged", heartbeat.display()));
+}
+
+#[test]
+fn a_restore_names_the_missing_inventories_of_the_only_tenant() {
+    let cluster = Cluster::prepare("missing-inventories");
+    let bucket = Outside::of(&cluster);
+    up(&cluster, &bucket.arguments());
+    cluster.must(&["destroy"]);
+    let tenant = fs::read_dir(Path::new(&bucket.0).join("tenants")).unwrap().next().unwrap().unwrap().path();
+    for dir in ["inventories", "metadata"] {
+        every_object(&tenant.join(dir)).iter().for_each(|object| fs::remove_file(object).unwrap());
+    }
+    let said = exits(1, starting(&cluster, &["restore"], &bucket.arguments())).concat();
+    assert_says(&said, &format!("{}/inventories/ are missing or damaged", tenant.display()));
 }
 
 #[test]
