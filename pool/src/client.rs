@@ -20,6 +20,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long a login or a query waits for a backend.
 const PATIENCE: Duration = Duration::from_secs(120);
+/// Lets a connector that has had the whole time give its own reason.
+const CONNECTOR_GRACE: Duration = Duration::from_secs(1);
 /// Bounds the parameters and notices of a login.
 const WELCOME_BYTES_MAX: usize = 64 << 10;
 /// How often a login is repeated if its backend ends without a word. A login trigger may be what crashes it.
@@ -234,14 +236,15 @@ impl<C: Connect> Client<C> {
                 }
                 Grant::Open => {}
             }
-            let failure = match self.connector.connect().await {
-                Ok(connection) => {
-                    let backend = Backend::new(connection);
-                    lease.note(status(Phase::Running, Pins::NONE, &backend));
-                    return Ok((lease, backend));
-                }
-                Err(failure) => failure,
-            };
+            let failure =
+                match timeout_at(deadline + CONNECTOR_GRACE, self.connector.connect()).await.map_err(|_| self.timeout(search))? {
+                    Ok(connection) => {
+                        let backend = Backend::new(connection);
+                        lease.note(status(Phase::Running, Pins::NONE, &backend));
+                        return Ok((lease, backend));
+                    }
+                    Err(failure) => failure,
+                };
             // A client that has logged in goes on with the backends that there are, even if it could not log in again.
             let is_full = failure.state() == state::TOO_MANY_CONNECTIONS;
             let can_wait = (is_full || search.purpose == Purpose::Request) && lease.note_refusal();
@@ -274,17 +277,15 @@ impl<C: Connect> Client<C> {
 
     fn timeout(&self, search: &Search) -> Failure {
         let problem = format!("the pool had no backend for this client for {} s", PATIENCE.as_secs());
-        let (state, rest) = match &search.refusal {
-            Some(refusal) => (state::TOO_MANY_CONNECTIONS, format!(", and could open no further one: {refusal}")),
-            None if !self.member.pool.has_open_backends() => {
-                (state::CANNOT_CONNECT, ", because the endpoint is not ready; see `ironpage status` on the server".into())
-            }
+        let rest = match &search.refusal {
+            Some(refusal) => format!(", and could open no further one: {refusal}"),
+            None if !self.member.pool.has_open_backends() => return not_ready(),
             None => {
                 let advice = "end long transactions, or raise pool_size or max_connections";
-                (state::TOO_MANY_CONNECTIONS, format!("; see `ironpage endpoint list` for its pinned sessions, {advice}"))
+                format!("; see `ironpage endpoint list` for its pinned sessions, {advice}")
             }
         };
-        Failure::new(state, problem + &rest)
+        Failure::new(state::TOO_MANY_CONNECTIONS, problem + &rest)
     }
 
     fn all_pinned(&self) -> Failure {
@@ -384,6 +385,11 @@ fn last_error(mut messages: &[u8]) -> Option<Failure> {
         error = if *tag == b'E' { Some(Failure::Relayed(body.to_vec())) } else { error };
     }
     error
+}
+
+fn not_ready() -> Failure {
+    let problem = format!("the endpoint is not ready after {} s", PATIENCE.as_secs());
+    Failure::new(state::CANNOT_CONNECT_NOW, problem + "; see `ironpage status` on the server")
 }
 
 fn violation() -> Failure {

@@ -5,7 +5,7 @@ use super::{Address, branch, clients};
 use crate::amount;
 use crate::control::{MINUTE, state};
 use crate::durability::children;
-use ironpage_tests::{Platform, Project, alive, signal, wait_until};
+use ironpage_tests::{Outcome, Platform, Project, alive, signal, wait_until};
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -141,4 +141,23 @@ fn no_query_fails_when_it_comes_just_as_the_endpoint_goes_to_sleep() {
     }
     assert_eq!(client.ask("select 1"), "1");
     assert_eq!(starts.len(), amount(2, 50));
+}
+
+#[test]
+fn queued_clients_of_a_frozen_endpoint_all_fail_after_two_minutes() {
+    let (platform, project) = branch("frozen-queue", json!({ "pool_size": 1 }));
+    let mut sessions = [(); 3].map(|()| platform.session(&project.pooled_uri));
+    sessions.iter_mut().for_each(|session| drop(session.must("\\set VERBOSITY verbose\nselect 1")));
+    platform.suspend(&project);
+    platform.sql(&project.uri, "select");
+    let postmaster = platform.cluster.process("postgres", &project.endpoint).pid.unwrap();
+    signal(postmaster, libc::SIGSTOP);
+    for session in &mut sessions {
+        // The second client gets its turn to connect just before its time is up.
+        assert_eq!(session.run("select 1", MINUTE / 30), Outcome::Waiting);
+    }
+    let deadline = std::time::Instant::now() + MINUTE * 5 / 2;
+    let answers = sessions.map(|mut session| format!("{:?}", session.answer(deadline - std::time::Instant::now())));
+    signal(postmaster, libc::SIGCONT);
+    assert!(answers.iter().all(|answer| answer.contains("57P03") && answer.contains("is not ready after 120 s")), "{answers:?}");
 }
