@@ -69,16 +69,18 @@ fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) ->
     // The link comes last, so that it never names a branch that `.env` does not have.
     let written = env_file::set(&dir.join(".env"), &variables)?;
     warnings.iter().for_each(|warning| progress::line(&format!("warning: {warning}")));
-    // Many frameworks prefer this file to `.env`. Its values may refer to those of `.env`.
-    let local = dir.join(".env.local");
-    let both = env_variables::expanded(&[present.clone(), env_file::read(&local).unwrap_or_default()].concat(), &variables);
-    let (of_env, of_local) = both.split_at(present.len());
-    for (file, variables, changed) in [(&written, of_env, &names[..]), (&local, of_local, &[])] {
+    let warn = |file: &Path, variables: &[(String, String)], changed: &[&str]| {
         let unchanged = variables.iter().filter(|(name, _)| !changed.contains(&name.as_str()));
         let stale = env_variables::leading_elsewhere(unchanged, &connection.api.endpoint_id).join(", ");
         if !stale.is_empty() {
             progress::line(&format!("warning: not changed in {}, and may lead to another database: {stale}", file.display()));
         }
+    };
+    warn(&written, &env_variables::expanded(&present, &variables), &names);
+    for file in preferred_files(&dir)? {
+        // Its values may refer to those of `.env`.
+        let both = env_variables::expanded(&[present.clone(), env_file::read(&file).unwrap_or_default()].concat(), &variables);
+        warn(&file, &both[present.len()..], &[]);
     }
     let named = |id: &str, name: &str| Named { id: id.into(), name: name.into() };
     let (project, Account { role, database }) = (named(&scope.project.id, &scope.project.name), account);
@@ -91,6 +93,13 @@ fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) ->
     }
     let (last, first) = names.split_last().expect("two variables are always set");
     output::line(&format!("on {}: {} and {last} are in {}", scope.in_words(branch), first.join(", "), written.display()))
+}
+
+/// The files that an application in development may prefer to the `.env` in the linked directory.
+fn preferred_files(linked: &Path) -> Result<Vec<PathBuf>> {
+    let (here, names) = (here()?, [".env", ".env.local", ".env.development", ".env.development.local"]);
+    let dirs = here.ancestors().take_while(|dir| dir.starts_with(linked));
+    Ok(dirs.flat_map(|dir| names.map(|name| dir.join(name))).filter(|file| *file != linked.join(".env")).collect())
 }
 
 fn here() -> Result<PathBuf> {

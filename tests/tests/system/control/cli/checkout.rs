@@ -121,3 +121,20 @@ fn node_postgres_trusts_a_private_authority_through_dot_env_alone() {
     shell.env("NODE_PATH", INSTALLED.join("node_modules")).env("PATH", std::env::var_os("PATH").unwrap());
     assert_eq!(Ran::by(&mut shell).success(), "app\napp");
 }
+
+#[test]
+fn a_checkout_names_stale_files_for_development_and_in_the_current_directory() {
+    let platform = Platform::shared();
+    let mut user = User::logged_in("stale-files", platform);
+    platform.project("cli-stale-files");
+    user.run(&["link", "cli-stale-files"]).success();
+    fs::create_dir(user.cwd.join("sub")).unwrap();
+    let files = [("sub/.env", true), (".env.development", true), (".env.production", false)];
+    files.iter().for_each(|(file, _)| fs::write(user.cwd.join(file), "DATABASE_URL=postgres://old/a\n").unwrap());
+    user.cwd.push("sub");
+    let said = user.run(&["checkout", "main"]).err;
+    for (file, is_named) in files {
+        assert_eq!(said.contains(&format!("{file}, and may lead to another database: DATABASE_URL")), is_named, "{said}");
+    }
+    platform.must("DELETE", "/v1/projects/cli-stale-files", &serde_json::Value::Null);
+}
