@@ -90,9 +90,12 @@ impl Minder<'_> {
             };
             let minded = minder.mind();
             endpoint.change(|life| life.state = State::Suspending);
-            minded.and(minder.stop())
+            let stopped = commands::watch_stop(&minder.specification, Stop::Fast, || minder.stop());
+            stopped.iter().flatten().for_each(|warning| minder.say(Level::Warn, warning));
+            minded.and(stopped)
         });
         let may_pass = outcome.as_ref().is_err_and(Error::may_pass);
+        let warnings = outcome.iter().flatten().cloned().collect();
         let failure = outcome.err().map(|error| error.to_string());
         lock(&endpoint.context.counts).failures += u64::from(failure.is_some());
         match &failure {
@@ -103,7 +106,7 @@ impl Minder<'_> {
         endpoint.context.reap();
         endpoint.change(|life| {
             life.state = if failure.is_some() { State::Failed } else { State::Suspended };
-            (life.message, life.warnings, life.share, life.ends) = (failure, Vec::new(), None, life.ends + 1);
+            (life.message, life.warnings, life.share, life.ends) = (failure, warnings, None, life.ends + 1);
             (life.ended_at, life.may_pass) = (Some(Instant::now()), may_pass);
         });
     }

@@ -218,7 +218,12 @@ impl Server {
 
     fn find(&self, role: Role, id: &EndpointId) -> Answered<Arc<Endpoint>> {
         let found = lock(&self.endpoints).get(id).cloned().filter(|_| role == Role::Control || *id != EndpointId::of_metadata());
-        found.ok_or_else(|| Refusal::new(Code::NoEndpoint, format!("there is no endpoint {id}")))
+        found.ok_or_else(|| match role == Role::Proxy && self.context.records.read(id).is_err() {
+            true => {
+                Refusal::new(Code::Unavailable, format!("endpoint {id} has a damaged record, which the control plane repairs"))
+            }
+            false => Refusal::new(Code::NoEndpoint, format!("there is no endpoint {id}")),
+        })
     }
 
     /// Each request holds a reference to its endpoint.

@@ -4,7 +4,7 @@ use crate::api::Member;
 use crate::cluster::Cluster;
 use crate::error::{AtPath, Error, HostError, Result, log_tail};
 use crate::port;
-use crate::process::{Process, spawn_detached};
+use crate::process::{Process, spawn_with_pid_file};
 use crate::programs::Programs;
 use crate::progress;
 use crate::safekeeper::disk::Fault;
@@ -212,7 +212,7 @@ impl Daemon {
     /// Whether the daemon ended without being stopped: a stop removes the pid file.
     pub fn has_died(&self) -> bool {
         match &self.runner {
-            Runner::Us { pid_file } => matches!(Process::read(pid_file), Ok(Some(process)) if !process.is_alive()),
+            Runner::Us { pid_file } => Process::has_died(pid_file),
             Runner::Systemd(unit) => unit.has_died(),
             Runner::Elsewhere => false,
         }
@@ -248,9 +248,7 @@ impl Daemon {
             Some(installation) => _ = command.arg("--config").arg(&installation.config).arg("--log").arg(&self.log),
             None => command = self.prepare(cluster, programs)?,
         }
-        let process = spawn_detached(command.current_dir("/"), &self.log)?;
-        process.write(pid_file)?;
-        Ok(process)
+        Ok(spawn_with_pid_file(command.current_dir("/"), &self.log, pid_file)?)
     }
 
     /// Checks the ports of a daemon that has no configuration file, makes its directory, and returns its command.

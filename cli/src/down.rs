@@ -61,7 +61,7 @@ pub fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
             if how == Stop::Fast && daemon.dir.join(NOT_UPLOADED_FILE).exists() {
                 progress::line(
                     "warning: the last uploads did not finish, so the bucket may lack commits. The next `ironpage up` uploads \
-                     them from the safekeepers",
+                     them from the safekeepers, unless another cluster has taken the bucket over",
                 );
             }
         }

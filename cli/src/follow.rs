@@ -14,7 +14,7 @@ use crate::error::{AtPath, Error, HostError, Result, log_tail};
 use crate::files::{self, Lasting};
 use crate::import::collation_versions;
 use crate::place::Place;
-use crate::process::{Process, spawn_detached};
+use crate::process::{Process, spawn_with_pid_file};
 use crate::programs::Programs;
 use crate::progress;
 use crate::source;
@@ -152,9 +152,7 @@ impl Follower {
     pub fn spawn(&self, cluster: &Cluster) -> Result<Process> {
         // Remove what the previous run reported: it says nothing about this one.
         files::remove_if_there(&self.dir.join("progress.json"))?;
-        let process = spawn_detached(self.command(cluster)?.current_dir("/"), &self.log)?;
-        process.write(&self.pid_file)?;
-        Ok(process)
+        Ok(spawn_with_pid_file(self.command(cluster)?.current_dir("/"), &self.log, &self.pid_file)?)
     }
 
     /// Waits until the follower copies, streams or waits for something, but not forever. An error if it has ended.
@@ -193,6 +191,12 @@ impl Follower {
     }
 
     pub fn stop(&self) -> Result<()> {
+        self.pause()?;
+        Ok(files::remove_if_there(&self.pid_file)?)
+    }
+
+    /// Ends the follower, but keeps its pid file, so that `up` starts it again.
+    pub fn pause(&self) -> Result<()> {
         if let Some(process) = self.process()?
             && !process.end(libc::SIGTERM, Duration::from_secs(STOP_SECONDS_MAX))
         {
@@ -204,7 +208,7 @@ impl Follower {
             }
             .into());
         }
-        Ok(files::remove_if_there(&self.pid_file)?)
+        Ok(())
     }
 
     pub fn status(&self) -> FollowerStatus {
@@ -504,13 +508,6 @@ impl Follower {
     /// Whether the follower is meant to run: if a user stops it, its pid file is removed.
     pub fn should_run(&self) -> bool {
         self.pid_file.is_file()
-    }
-
-    /// Ends the follower, but keeps its pid file, so that `up` starts it again.
-    pub fn pause(&self) -> Result<()> {
-        let process = self.process()?;
-        self.stop()?;
-        process.map_or(Ok(()), |process| Ok(process.write(&self.pid_file)?))
     }
 
     /// Tells the user about the slot at the former address, after the follower was given another one.

@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::files;
 use crate::follow;
 use crate::log;
-use crate::process::{Process, spawn_detached};
+use crate::process::{Process, spawn_with_pid_file};
 use crate::programs::Programs;
 use crate::safekeeper::finish;
 use crate::sys::{Signals, Woken};
@@ -50,7 +50,7 @@ pub fn running(cluster: &Cluster) -> Result<Option<Process>> {
 
 /// Whether the cluster should have a keeper, and it is gone.
 pub fn has_died(cluster: &Cluster) -> bool {
-    Process::read(&file(cluster)).is_ok_and(|keeper| keeper.is_some_and(|keeper| !keeper.is_alive()))
+    Process::has_died(&file(cluster))
 }
 
 /// Dismisses the keeper: from now on nothing is restarted. The caller holds the cluster's lock.
@@ -71,8 +71,7 @@ pub fn leave_behind(cluster: &Cluster, programs: &Programs) -> Result<()> {
     }
     let mut command = Command::new(&programs.ironpage);
     command.arg("--dir").arg(&cluster.dir).arg("keep").arg(&programs.postgres_bindir);
-    let process = spawn_detached(command.current_dir("/"), &log_file(cluster))?;
-    Ok(process.write(&file(cluster))?)
+    Ok(spawn_with_pid_file(command.current_dir("/"), &log_file(cluster), &file(cluster)).map(drop)?)
 }
 
 /// `ironpage keep`: keeps the cluster until another command dismisses this process.

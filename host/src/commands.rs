@@ -172,6 +172,20 @@ pub fn stop(endpoint: &Specification, how: Stop, patience: Duration) -> Result<(
     Ok(())
 }
 
+/// Runs `stop`. Returns a warning if a primary that should have stopped cleanly has not, for example because its disk is full.
+pub fn watch_stop<E>(
+    endpoint: &Specification,
+    how: Stop,
+    stop: impl FnOnce() -> std::result::Result<(), E>,
+) -> std::result::Result<Option<String>, E> {
+    let Specification { paths, at, .. } = endpoint;
+    let was_up = State::read(paths).is_ok_and(|state| state.is_some_and(|state| state.is_up()));
+    stop()?;
+    let is_lost = was_up && how == Stop::Fast && at.is_none() && !crate::clean_stop::has_kept(paths) && !runs(paths);
+    let log = paths.log.display();
+    Ok(is_lost.then(|| format!("it did not stop cleanly, so its unlogged tables and statistics are lost; its log is {log}")))
+}
+
 /// Stops an endpoint for a user. A supervisor that has died cannot record the stop, and its endpoint would be started again.
 pub fn stop_for_good(endpoint: &Specification, how: Stop, patience: Duration) -> Result<()> {
     let paths = &endpoint.paths;

@@ -5,9 +5,14 @@ use crate::files::{self, Lasting};
 use crate::sys::{self, PidFd};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
+
+/// Has the path of a process's pid file, so that the process can be found without the file's contents.
+const PID_FILE_VARIABLE: &str = "IRONPAGE_PID_FILE";
+const KILL_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A process, told apart from later ones of the same pid by when it started and under which boot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,9 +35,16 @@ impl Process {
         Some(Process { pid, started_ticks, boot_id: boot_id()? })
     }
 
-    /// Reads a pid file, whether its process is alive or not; `None` if there is no such file.
+    /// Reads a pid file, whether its process is alive or not; `None` if there is no such file. If the file is empty or torn,
+    /// looks for the process that [`spawn_with_pid_file`] has started for it.
     pub fn read(pid_file: &Path) -> Result<Option<Process>> {
-        files::read_json_of_this_boot(pid_file)
+        Ok(files::read_json_of_this_boot(pid_file)?.or_else(|| pid_file.exists().then(|| started_for(pid_file))?))
+    }
+
+    /// Whether the process of this pid file has ended without being stopped: a stop removes the file.
+    pub fn has_died(pid_file: &Path) -> bool {
+        let is_gone = || Process::read(pid_file).is_ok_and(|process| !process.is_some_and(|process| process.is_alive()));
+        pid_file.exists() && is_gone()
     }
 
     pub fn write(&self, pid_file: &Path) -> Result<()> {
@@ -82,8 +94,25 @@ fn frozen(pid: i32) -> Option<Frozen> {
 }
 
 pub fn all_frozen() -> Vec<Frozen> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| frozen(entry.file_name().to_str()?.parse().ok()?)).collect()
+    all_pids().filter_map(frozen).collect()
+}
+
+fn all_pids() -> impl Iterator<Item = i32> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+fn started_for(pid_file: &Path) -> Option<Process> {
+    let wanted = [PID_FILE_VARIABLE.as_bytes(), b"=", pid_file.as_os_str().as_bytes()].concat();
+    let has_variable =
+        |pid: &i32| fs::read(format!("/proc/{pid}/environ")).is_ok_and(|all| all.split(|byte| *byte == 0).any(|it| it == wanted));
+    // Children inherit the variable, but lead no session.
+    let leaders = all_pids().filter(|pid| session_of(*pid) == Some(*pid));
+    leaders.filter(has_variable).filter_map(Process::of).min_by_key(|process| process.started_ticks)
+}
+
+/// Field 6 of /proc/PID/stat, proc(5).
+fn session_of(pid: i32) -> Option<i32> {
+    fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ")?.1.split(' ').nth(3)?.parse().ok()
 }
 
 /// Continues the process `pid` and its children, as far as SIGSTOP has frozen them. Returns their pids.
@@ -100,6 +129,19 @@ fn boot_id() -> Option<String> {
 
 /// Starts a program in a session of its own, its output appended to `log`.
 pub fn spawn_detached(command: &mut Command, log: &Path) -> Result<Process> {
+    spawn(command.env_remove(PID_FILE_VARIABLE), log)
+}
+
+/// Like [`spawn_detached`], and writes the pid file. After an error the program does not run, because no command could stop it.
+pub fn spawn_with_pid_file(command: &mut Command, log: &Path, pid_file: &Path) -> Result<Process> {
+    let process = spawn(command.env(PID_FILE_VARIABLE, pid_file), log)?;
+    // A full disk still has room for an empty file.
+    let written = process.write(pid_file).or_else(|error| File::create(pid_file).map(drop).map_err(|_| error));
+    written.inspect_err(|_| _ = process.end(libc::SIGKILL, KILL_PATIENCE))?;
+    Ok(process)
+}
+
+fn spawn(command: &mut Command, log: &Path) -> Result<Process> {
     let output = File::options().append(true).create(true).open(log).at("open", log)?;
     let error_output = output.try_clone().at("open", log)?;
     let program = Path::new(command.get_program()).to_path_buf();

@@ -49,8 +49,12 @@ pub fn choose_groups(cluster: &Cluster) -> Result<Option<Group>> {
     if !sys::is_root() {
         return Ok(None);
     }
+    // The file is not written again, so that an agent can restart on a full disk.
+    if let Some(left) = groups(cluster).filter(Group::exists) {
+        return Ok(Some(left));
+    }
     let name = format!("ironpage-{}-{:x}", cluster.settings.tenant, cluster.control()?.first_user >> 16);
-    let chosen = groups(cluster).filter(Group::exists).unwrap_or_else(|| Group::of_cluster(&name));
+    let chosen = Group::of_cluster(&name);
     files::write_json(&groups_file(cluster), &chosen, Lasting::ThisBoot)?;
     Ok(Some(chosen))
 }

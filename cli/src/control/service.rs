@@ -3,7 +3,7 @@
 use super::files;
 use crate::cluster::{Cluster, reachable};
 use crate::error::{Error, HostError, Result, log_tail};
-use crate::process::{Process, spawn_detached};
+use crate::process::{Process, spawn_with_pid_file};
 use crate::programs::{self, Programs};
 use crate::sys::{self, Signals, Woken};
 use crate::units::Unit;
@@ -108,9 +108,7 @@ impl Service {
                 |name: &std::ffi::OsStr| ["SSL_CERT_FILE", "SSL_CERT_DIR", "TZ"].iter().chain(network).any(|it| name == *it);
             command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_needed(name))).arg("--dir").arg(self.dir(cluster));
         }
-        let process = spawn_detached(command.current_dir("/"), &self.log(cluster))?;
-        process.write(&self.pid_file(cluster))?;
-        Ok(process)
+        Ok(spawn_with_pid_file(command.current_dir("/"), &self.log(cluster), &self.pid_file(cluster))?)
     }
 
     /// Returns why it cannot work, if it cannot.

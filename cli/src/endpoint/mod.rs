@@ -27,7 +27,7 @@ use crate::progress;
 use crate::sys::Signals;
 use ironpage_host::commands::Launch;
 use ironpage_host::state::{self, State};
-use ironpage_host::{commands, lease, supervisor};
+use ironpage_host::{Specification, commands, lease, supervisor};
 use ironpage_layout::TimelineId;
 use launch::Launcher;
 use std::path::Path;
@@ -104,19 +104,28 @@ pub fn supervise(dir: &Path, name: &str, postgres_bindir: Option<&Path>, begin: 
 
 /// Stops an endpoint. Succeeds if it is down already.
 pub fn stop(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Duration) -> Result<()> {
-    if cluster.unit_of(endpoint).is_some() {
-        return launch::stop_unit(cluster, endpoint, how, patience);
-    }
-    Ok(commands::stop(&cluster.specification(endpoint), how, patience)?)
+    let specification = cluster.specification(endpoint);
+    stop_and_warn(&specification, how, || match cluster.unit_of(endpoint) {
+        Some(_) => launch::stop_unit(cluster, endpoint, how, patience),
+        None => Ok(commands::stop(&specification, how, patience)?),
+    })
 }
 
 /// Stops an endpoint, so that neither the keeper nor systemd starts it again.
 pub fn stop_for_good(cluster: &Cluster, endpoint: &Endpoint, how: Stop, patience: Duration) -> Result<()> {
     if cluster.unit_of(endpoint).is_some() {
         launch::disable(cluster, endpoint)?;
-        return launch::stop_unit(cluster, endpoint, how, patience);
+        return stop(cluster, endpoint, how, patience);
     }
-    Ok(commands::stop_for_good(&cluster.specification(endpoint), how, patience)?)
+    let specification = cluster.specification(endpoint);
+    stop_and_warn(&specification, how, || Ok(commands::stop_for_good(&specification, how, patience)?))
+}
+
+fn stop_and_warn(endpoint: &Specification, how: Stop, stop: impl FnOnce() -> Result<()>) -> Result<()> {
+    if let Some(warning) = commands::watch_stop(endpoint, how, stop)? {
+        progress::line(&format!("warning: endpoint {}: {warning}", endpoint.name));
+    }
+    Ok(())
 }
 
 /// Whether any process of an endpoint runs.

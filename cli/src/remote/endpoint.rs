@@ -24,6 +24,7 @@ pub fn run(scope: &Scope<'_>, verb: &Verb) -> Result<()> {
         Verb::Stop { name, .. } => {
             let stopped: EndpointChanged = scope.client().order(&path(scope, &find(scope, name)?, "/stop"))?;
             progress::line(&format!("endpoint {} is suspended; the next connection starts it again", stopped.endpoint.id));
+            stopped.endpoint.warnings.iter().for_each(|warning| progress::line(&format!("warning: {}", printable(warning))));
             Ok(())
         }
         Verb::Move { .. } => {

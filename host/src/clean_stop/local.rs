@@ -106,6 +106,11 @@ impl Note {
     }
 }
 
+/// Whether the endpoint's last stop has kept its files, and no start has taken them yet.
+pub fn has_kept(paths: &Paths) -> bool {
+    paths.kept().join(NOTE).exists()
+}
+
 /// The directory of the kept files, which is laid out like a data directory.
 pub fn files_dir(paths: &Paths) -> PathBuf {
     paths.kept().join(FILES)

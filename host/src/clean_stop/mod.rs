@@ -11,6 +11,8 @@ mod local;
 mod remote;
 mod sums;
 
+pub use local::has_kept;
+
 use crate::beside::beside;
 use crate::commands::RELOAD;
 use crate::error::{Error, Result};

@@ -4,7 +4,8 @@
 use super::disk::Disk;
 use super::{MINUTE, assert_no_panic, commits_survive, log_of, wait_logged};
 use crate::crash::{assert_all_there, commits_during};
-use ironpage_tests::{Cluster, Outcome, Process, eventually, wait_until};
+use crate::durability::children;
+use ironpage_tests::{Cluster, Outcome, Platform, Process, eventually, wait_until};
 use std::fs::OpenOptions;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -166,4 +167,36 @@ fn a_compute_without_space_loses_nothing_it_acknowledged() {
     assert_eq!(cluster.sql("select count(*) from bulk"), "500");
     commits_survive(&cluster, 2, || drop(cluster.sql(&bulk(20))));
     assert_no_panic(&cluster);
+}
+
+#[test]
+fn a_stop_warns_if_a_full_disk_costs_the_unlogged_tables() {
+    let cluster = Cluster::up("full-stop");
+    let stop = || String::from_utf8(cluster.ironpage(&["endpoint", "stop", "main"]).stderr).unwrap();
+    let data_dir = cluster.process("postgres", "main").data_dir;
+    assert!(!stop().contains("warning"));
+    let disk = Disk::under(data_dir.parent().unwrap(), 200);
+    cluster.must(&["endpoint", "start", "main"]);
+    cluster.sql("create unlogged table t as select generate_series(1, 100000)");
+    disk.fill(&children(pid(&cluster.process("postgres", "main")), "checkpointer"));
+    let said = stop();
+    assert!(said.contains("its unlogged tables and statistics are lost"), "{said}");
+}
+
+#[test]
+fn the_agent_and_the_proxy_restart_without_room_for_their_pid_files() {
+    let platform = Platform::up("full-run", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    cluster.must(&["down"]);
+    let disk = Disk::under(&cluster.dir.join("run"), 8);
+    cluster.must(&["up", "--detach"]);
+    platform.sql(&project.uri, "select");
+    for name in ["agent", "proxy"] {
+        disk.fill(&[]);
+        cluster.kill(&cluster.process(name, name));
+        wait_until(&format!("the {name} runs again"), MINUTE, || cluster.process(name, name).state == "running");
+        platform.sql(&project.pooled_uri, "select");
+        disk.free(&[]);
+    }
+    cluster.must(&["down"]);
 }

@@ -2,7 +2,7 @@
 
 use super::MINUTE;
 use ironpage_tests::platform::{as_role, text};
-use ironpage_tests::{Platform, signal, wait_until};
+use ironpage_tests::{Outcome, Platform, alive, signal, wait_until};
 use std::fs;
 
 #[test]
@@ -65,6 +65,50 @@ fn a_lost_record_of_an_endpoint_and_a_damaged_key_of_the_proxy_are_written_again
     cluster.kill(&proxy);
     platform.start();
     platform.sql(&project.uri, "select");
+}
+
+#[test]
+fn a_client_waits_until_the_damaged_record_of_its_endpoint_is_repaired() {
+    let platform = Platform::up("damaged-record", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("repaired"));
+    let mut session = platform.session(&project.pooled_uri);
+    session.must("set work_mem = '5MB'");
+    platform.suspend(&project);
+    ["control", "agent"].iter().for_each(|name| cluster.kill(&cluster.process(name, name)));
+    fs::write(cluster.dir.join(format!("control/endpoints/{}.json", project.endpoint)), "junk").unwrap();
+    session.send("show work_mem");
+    platform.start();
+    assert_eq!(session.answer(2 * MINUTE), Outcome::Success("5MB".into()));
+}
+
+#[test]
+fn a_suspension_that_loses_unlogged_tables_says_so() {
+    let platform = Platform::up("unclean-suspension", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    let stop = || String::from_utf8(cluster.ironpage(&["--project", "shop", "endpoint", "stop", "main"]).stderr).unwrap();
+    assert!(!stop().contains("warning"));
+    platform.sql(&project.uri, "create unlogged table t as select 1");
+    // Without this file, the last checkpoint fails.
+    fs::remove_file(cluster.process("postgres", &project.endpoint).data_dir.join("global/pg_control")).unwrap();
+    let said = stop();
+    assert!(said.contains("its unlogged tables and statistics are lost"), "{said}");
+}
+
+#[test]
+fn processes_whose_pid_files_were_emptied_are_still_shown_and_stopped() {
+    let platform = Platform::up("empty-pid-files", &[]);
+    let cluster = &platform.cluster;
+    let pids = || -> Vec<_> {
+        cluster.status().processes.into_iter().filter(|it| it.kind != "postgres").map(|it| (it.name, it.pid.unwrap())).collect()
+    };
+    let before = pids();
+    before.iter().for_each(|(name, _)| fs::write(cluster.dir.join(format!("run/{name}.pid")), "").unwrap());
+    assert_eq!(pids(), before);
+    // The supervisors that the agent has started outlive it, and must not be taken for it.
+    cluster.kill(&cluster.process("agent", "agent"));
+    assert_eq!(cluster.process("agent", "agent").pid, None);
+    cluster.must(&["down"]);
+    assert!(!before.iter().any(|(_, pid)| alive(*pid)));
 }
 
 #[test]
