@@ -161,6 +161,7 @@ shmem_startup(void)
 	check_settings();
 	ironpage_check_resource_managers();
 	ironpage_ticket_consume();
+	ironpage_sequences_note_start();
 
 	LWLockAcquire(AddinShmemInitLock, LW_EXCLUSIVE);
 	ironpage_shared = ShmemInitStruct("ironpage", sizeof(IronpageShared), &found);

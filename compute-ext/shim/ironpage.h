@@ -364,6 +364,9 @@ extern void ironpage_images_log(void);
 /* sequences.c: writes the state of all sequences to WAL. Call it only when no process uses sequences any more. */
 extern void ironpage_sequences_log(void);
 
+/* pool_sequences.c: finds out whether a crash came before this start. The postmaster calls it once it has the ticket. */
+extern void ironpage_sequences_note_start(void);
+
 /* Advances a sequence beyond the values that nextval() may have returned without writing WAL. */
 struct FormData_pg_sequence;
 extern void ironpage_sequence_advance(RelFileLocator locator, const struct FormData_pg_sequence *definition);

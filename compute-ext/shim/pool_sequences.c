@@ -12,9 +12,13 @@
 #include "commands/sequence.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
+#include "storage/fd.h"
 #include "storage/proc.h"
 #include "utils/fmgrprotos.h"
 #include "utils/rel.h"
+
+/* Has `crash_free_since`. Only a clean stop passes this directory on to the next start (host/src/clean_stop). */
+#define CRASH_FREE_FILE "pg_stat/ironpage.crash_free_since"
 
 /* SeqTableData of commands/sequence.c. */
 typedef struct Sequence
@@ -33,6 +37,8 @@ static HTAB *table;
 static bool was_discarded;
 /* The entry that Postgres's pointer is known to point at. Its key is InvalidOid if the session has no lastval(). */
 static Sequence *last_used;
+/* The term of the first start after the last crash. */
+static uint64 crash_free_since;
 
 #define foreach_sequence(sequence, scan) \
 	for (hash_seq_init(&scan, table); (sequence = hash_seq_search(&scan)) != NULL;)
@@ -176,6 +182,25 @@ ironpage_sequences_report(void)
 
 /* ---- switches ---- */
 
+void
+ironpage_sequences_note_start(void)
+{
+	FILE	   *file = AllocateFile(CRASH_FREE_FILE, PG_BINARY_R);
+	bool		is_kept = file != NULL && fread(&crash_free_since, sizeof(crash_free_since), 1, file) == 1;
+
+	if (file != NULL)
+		FreeFile(file);
+	if (is_kept && crash_free_since <= ironpage_ticket.term)
+		return;
+	crash_free_since = ironpage_ticket.term;
+	/* If this fails, the next start assumes a crash. */
+	if ((file = AllocateFile(CRASH_FREE_FILE, PG_BINARY_W)) != NULL)
+	{
+		fwrite(&crash_free_since, sizeof(crash_free_since), 1, file);
+		FreeFile(file);
+	}
+}
+
 /* Postgres creates its table before it finds that there is no such sequence (init_sequence). */
 static void
 use_no_sequence(void *unused)
@@ -226,8 +251,11 @@ void
 ironpage_sequences_switch(const StringInfoData *bytes)
 {
 	StringInfoData part = ironpage_reader(bytes->data, bytes->len);
-	bool		is_same_start;
+	uint64		term = part.len > 0 ? pq_getmsgint64(&part) : 0;
 
+	/* A crash may have set sequences back, so that these values now belong to the rows of other sessions. */
+	if (term < crash_free_since)
+		part.cursor = part.len = 0;
 	/* Postgres may point at an entry that we do not know. Its memory must not be used again. */
 	if (table != NULL && last_used == NULL)
 		ResetSequenceCaches();
@@ -236,7 +264,6 @@ ironpage_sequences_switch(const StringInfoData *bytes)
 	was_discarded = false;
 	if (table == NULL)
 		return;
-	is_same_start = part.len > 0 && pq_getmsgint64(&part) == ironpage_ticket.term;
 	clear(part.len > 0 ? pq_getmsgint(&part, 4) : InvalidOid);
 	while (part.cursor < part.len)
 	{
@@ -247,8 +274,8 @@ ironpage_sequences_switch(const StringInfoData *bytes)
 		sequence->value = pq_getmsgint64(&part);
 		sequence->cached_up_to = pq_getmsgint64(&part);
 		sequence->increment = pq_getmsgint64(&part);
-		/* A crash may have lost the WAL that reserved the cached values. */
-		if (!is_same_start)
+		/* As for a direct client, a restart skips the cached values. */
+		if (term != ironpage_ticket.term)
 			sequence->cached_up_to = sequence->value;
 	}
 }

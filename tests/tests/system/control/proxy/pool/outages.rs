@@ -21,8 +21,7 @@ fn an_idle_client_keeps_its_session_through_a_suspension_a_restart_and_a_crash()
         let address = Address::pooled(platform, &project);
         let mut client = address.try_connect("application_name|shop|", "").unwrap();
         client.run("create table t (id serial); insert into t default values; set timezone = 'Japan'");
-        client
-            .prepare("s", "select count(*), lastval(), current_setting('timezone'), current_setting('application_name') from t");
+        client.prepare("s", "select count(*), current_setting('timezone'), current_setting('application_name') from t");
         let outages: [&dyn Fn(i32); 4] = [
             &|_| platform.suspend(&project),
             &|backend| kill_postgres(platform, &project, backend, libc::SIGQUIT),
@@ -32,18 +31,37 @@ fn an_idle_client_keeps_its_session_through_a_suspension_a_restart_and_a_crash()
                 wait_until("the backend has ended", MINUTE, || !alive(backend));
             },
         ];
-        for outage in outages {
+        for (outage, last_value) in outages.into_iter().zip(["1", "55000", "55000", "55000"]) {
             let mut pinned = address.connect();
             pinned.run("listen a");
             outage(client.pid());
             // A pinned session has lost its state, so its client must hear of that.
             assert!(pinned.answer().ends_with("(closed)"));
-            assert_eq!(client.call("s", &[]), "1,1,Japan,shop");
+            assert_eq!(client.call("s", &[]), "1,Japan,shop");
+            assert_eq!(client.ask("select lastval()").split([' ', ':']).next(), Some(last_value));
         }
         platform.suspend(&project);
         client.close();
         assert_eq!(state(platform, &project), "suspended", "the end of a client wakes nothing");
     }
+}
+
+#[test]
+fn lastval_never_names_the_row_of_another_client_after_a_crash() {
+    let (platform, project) = branch("pool-lastval", json!({}));
+    let [mut before, mut after] = clients(&Address::pooled(platform, &project));
+    before.run("create unlogged table t (id serial); insert into t default values");
+    kill_postgres(platform, &project, before.pid(), libc::SIGKILL);
+    assert_eq!(after.ask("insert into t default values returning id"), "1");
+    // Later clean stops neither hide the crash nor count as one.
+    for _ in 0..3 {
+        for value in ["lastval()", "currval('t_id_seq')"] {
+            assert!(before.ask(&format!("delete from t where id = {value}")).starts_with("55000"));
+        }
+        platform.suspend(&project);
+    }
+    assert_eq!(after.ask("select count(*) from t where id = lastval()"), "1");
+    assert_eq!(before.ask("select nextval('t_id_seq'), lastval()"), "2,2");
 }
 
 #[test]
