@@ -63,13 +63,14 @@ eventually has_warning "needed more than its 512 MiB"
 say "a start gets the maximum memory"
 project endpoint stop main >/dev/null
 [ ! -e "$group" ] || fail "a suspended endpoint has a cgroup"
-pageserver=$(pgrep -x pageserver)
-kill -STOP "$pageserver"
 sql "table t" >/dev/null &
+# The login needs the pageserver before it wakes anything, so only a frozen supervisor holds the start up.
+until supervisor=$(pgrep --oldest -f "endpoint supervise.* ${group##*/}"); do kill -0 $! || fail "no supervisor has started"; done
+kill -STOP "$supervisor"
 eventually has memory.max "$(mib 512)"
 sleep 3
 has memory.high max || fail "the start is slowed down from $(cat "$group/memory.high") bytes"
-kill -CONT "$pageserver"
+kill -CONT "$supervisor"
 wait $! || fail "the endpoint did not wake"
 eventually has memory.high "$(mib 256)"
 
@@ -79,7 +80,14 @@ kill -KILL "$(pgrep -f 'control agent')" "$(<"$scope/holder/cgroup.procs")"
 local_ironpage up --detach >/dev/null
 [ "$(sql "select pg_postmaster_start_time()")" = "$started" ] || fail "Postgres has restarted"
 project endpoint stop main >/dev/null
+
+say "the scope ends with its last endpoint, and the next start makes another"
+# The control plane's database is in the scope too, and the control plane would wake it at once.
+control=$(pgrep -f 'ironpage-control --dir')
+kill -STOP "$control"
+kill -INT "$(pgrep --oldest -f 'endpoint supervise control')"
 eventually test ! -e "$scope"
+kill -CONT "$control"
 answers && has memory.max "$(mib 512)" || fail "the next start has no limits"
 
 say "a stop of the cluster ends the scope"

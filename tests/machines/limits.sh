@@ -44,8 +44,9 @@ mkfs.ext4 -q -d "$work/root" "$work/disk" 8G
 vmlinuz=$(kernel)
 
 mkdir -p "${log%/*}"
-timeout --foreground 30m qemu-system-x86_64 -machine accel=kvm:tcg -cpu max -smp 2 -m 3G -nodefaults -nic none -display none \
+# Without KVM, a newer CPU, the kernel's mitigations and a clock other than the TSC make the machine too slow for the product's time limits.
+timeout --foreground 30m qemu-system-x86_64 -machine accel=kvm:tcg -cpu Westmere -smp 2 -m 3G -nodefaults -nic none -display none \
     -serial stdio -no-reboot -drive "file=$work/disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=disk \
     -kernel "$vmlinuz" -append 'root=/dev/nvme0n1 rw rootwait console=ttyS0 quiet panic=-1 systemd.unit=limits.service
-        systemd.mask=serial-getty@ttyS0.service systemd.mask=ssh.service' </dev/null | tee "$log"
+        mitigations=off tsc=reliable systemd.mask=serial-getty@ttyS0.service systemd.mask=ssh.service' </dev/null | tee "$log"
 grep -q '] passed' "$log" || die "failed; the console's output is in $log"
