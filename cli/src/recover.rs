@@ -79,6 +79,13 @@ pub fn run(cluster: &Cluster, name: &str, request: RecoverTenant, format: Format
         let notes = answer.damage.iter().map(|text| format!("note: {text}"));
         notes.chain(answer.losses.iter().map(|loss| format!("! {loss}"))).chain([end]).collect::<Vec<_>>().join("\n")
     })?;
+    // Right after a restore, only the control plane's tenant shows that there are projects.
+    if !answer.losses.is_empty() && (cluster.settings.control.is_some() || api.find_tenant(METADATA)?.is_some()) {
+        progress::line(
+            "warning: a project's branch that has lost its first commits accepts its parent's passwords again. Run \
+             `ironpage role reset-password` for its roles",
+        );
+    }
     // Damage that costs commits has failed above. As in a restore, the remaining losses are what the old cluster had not uploaded.
     if answer.losses.is_empty() || request.accept_loss {
         return Ok(());

@@ -124,9 +124,11 @@ fn ask<T>(
 ) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::Refused(format!("cannot ask the agent: {error}")))?;
-    runtime
-        .block_on(request(&Agent::new(&files::dir(cluster, Service::Control))))
-        .map_err(|error| Error::Refused(error.to_string()))
+    runtime.block_on(request(&Agent::new(&files::dir(cluster, Service::Control)))).map_err(|error| match error {
+        // The usual advice is to run `ironpage status`, which may be the caller.
+        ironpage_agent_wire::Error::Unreachable(why) => Error::Refused(format!("the agent does not answer ({why})")),
+        error => Error::Refused(error.to_string()),
+    })
 }
 
 /// What the agent says about its endpoints.

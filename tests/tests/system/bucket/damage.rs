@@ -438,3 +438,21 @@ fn commands_for_projects_say_which_tenant_is_not_recovered_and_their_advice_work
     cluster.must(&["tenant", "recover", &id]);
     cluster.must(&check);
 }
+
+#[test]
+fn an_accepted_loss_warns_that_a_branch_of_a_project_may_have_the_passwords_of_its_parent() {
+    let cluster = Cluster::prepare("lost-passwords");
+    let bucket = Outside::of(&cluster);
+    let platform = Platform::on(cluster, &bucket.arguments());
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    platform.branch(&project, &serde_json::json!({ "name": "kid" }));
+    let kid = cluster.status().branches.into_iter().find(|branch| branch.parent.is_some()).unwrap();
+    wait_confirmed(cluster);
+    cluster.must(&["destroy"]);
+    for kind in ["manifests", "wal"] {
+        objects(Path::new(&bucket.0), &kid.id, kind).iter().for_each(|path| fs::remove_file(path).unwrap());
+    }
+    exits(1, starting(cluster, &["restore"], &bucket.arguments()));
+    let [_, said] = exits(0, cluster.command(&["tenant", "recover", &kid.tenant, "--accept-loss"]));
+    assert_says(&said, "accepts its parent's passwords again");
+}
