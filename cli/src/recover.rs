@@ -82,8 +82,8 @@ pub fn run(cluster: &Cluster, name: &str, request: RecoverTenant, format: Format
     // Right after a restore, only the control plane's tenant shows that there are projects.
     if !answer.losses.is_empty() && (cluster.settings.control.is_some() || api.find_tenant(METADATA)?.is_some()) {
         progress::line(
-            "warning: a project's branch that has lost its first commits accepts its parent's passwords again. Run \
-             `ironpage role reset-password` for its roles",
+            "note: if a child branch of a project has lost its first commits, it accepts its parent's passwords again. In that \
+             case, run `ironpage role reset-password` for its roles",
         );
     }
     // Damage that costs commits has failed above. As in a restore, the remaining losses are what the old cluster had not uploaded.
