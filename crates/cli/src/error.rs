@@ -1,26 +1,42 @@
 //! The errors of the command line, and how they are shown.
 
 use ironpage_cluster::error::Error as ClusterError;
+use ironpage_control_api::Code;
+use ironpage_control_client::Error as ControlError;
 use std::io;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Cluster(ClusterError),
-    /// A control plane has refused a request.
-    #[error("{message}")]
-    Server { code: ironpage_control_api::Code, message: String },
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    #[error(transparent)]
+    EnvFile(#[from] ironpage_env_file::Error),
     #[error("{0}")]
     Refused(String),
 }
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-impl<E: Into<ClusterError>> From<E> for Error {
-    fn from(error: E) -> Error {
-        Error::Cluster(error.into())
-    }
+/// Errors of the crates below the cluster manager are wrapped as its errors, so that callers match on only one form.
+macro_rules! from_cluster {
+    ($($source:ty),*) => {$(
+        impl From<$source> for Error {
+            fn from(error: $source) -> Error {
+                Error::Cluster(error.into())
+            }
+        }
+    )*};
 }
+
+from_cluster!(
+    ironpage_auth::Error,
+    ironpage_endpoint::Error,
+    ironpage_import::error::Error,
+    ironpage_io::Error,
+    ironpage_s3::Error
+);
 
 impl Error {
     /// For functions that the cluster manager calls.
@@ -29,6 +45,14 @@ impl Error {
             Error::Cluster(error) => error,
             other => ClusterError::Refused(other.to_string()),
         }
+    }
+}
+
+/// Turns a control plane's refusal with this code into `None`.
+pub fn unless<T>(code: Code, result: std::result::Result<T, impl Into<Error>>) -> Result<Option<T>> {
+    match result.map_err(Into::into) {
+        Err(Error::Control(ControlError::Server { code: found, .. })) if found == code => Ok(None),
+        result => result.map(Some),
     }
 }
 

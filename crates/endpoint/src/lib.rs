@@ -24,6 +24,7 @@ pub mod confine;
 mod control;
 mod creation;
 pub mod error;
+pub mod escape;
 mod failure;
 pub mod files;
 mod forks;

@@ -4,7 +4,7 @@
 //! gives a new timeline to its first safekeepers, and `contacts` says where to look for them later. `quorum` holds a proposer's
 //! conversations with all its safekeepers, both to win a term and to lead one. `http` speaks to the pageserver's API.
 //! All of them use `transport`, which adds TLS if the process has credentials. `http_transport` runs ureq over such a stream,
-//! or over the command line's TLS connection to a control plane.
+//! or over the control client's TLS connection to a control plane.
 // Blocking calls are fine here: this crate is no part of a daemon, and the simulator does not run it.
 #![allow(clippy::disallowed_methods)]
 

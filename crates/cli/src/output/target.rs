@@ -1,6 +1,6 @@
 //! Says which server a changing command acts on. The line goes to stderr, so scripts read the same output as without it.
 
-use super::text::printable;
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
 use std::path::Path;
 

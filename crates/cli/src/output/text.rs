@@ -2,11 +2,7 @@
 
 use crate::output;
 use ironpage_cluster::time;
-
-/// SQL can put control characters into a name. A terminal would act on them.
-pub fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
-}
+use ironpage_endpoint::escape::printable;
 
 pub fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     output::table(head, rows.map(|row| row.map(|cell| printable(&cell)))).join("\n")

@@ -1,21 +1,22 @@
 //! `ironpage branch ...` for projects.
 
 use super::branch_list::{self, as_json};
-use super::client::{unless, with_query};
 use super::connect::Connection;
 use super::diff;
 use super::history::PointInTime;
 use super::target::Scope;
 use crate::arguments::branch::Command;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless};
 use crate::output::branch::which_point;
-use crate::output::text::{local_time, printable, quoted, with_fields};
+use crate::output::text::{local_time, quoted, with_fields};
 use crate::output::tree::Shape;
 use crate::output::{self, Format};
 use ironpage_control_api::{
     Branch, BranchChange, BranchChanged, BranchCreated, BranchRestored, BranchState, Code, NewBranch, Reset, Restore,
 };
+use ironpage_control_client::with_query;
 use ironpage_endpoint::api::{At, Reach};
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
 use ironpage_layout::Lsn;
 use serde_json::{Value, json};

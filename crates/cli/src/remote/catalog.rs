@@ -1,12 +1,12 @@
 //! `ironpage role ...` and `ironpage database ...`. Each branch has its own roles and databases.
 
-use super::client::member;
 use super::target::Scope;
 use crate::arguments::catalog::{DatabaseCommand, Request, RoleCommand};
 use crate::error::Result;
 use crate::output::text::{quoted, table, with_fields, yes_no};
 use crate::output::{self, Format};
 use ironpage_control_api::{Branch, Database, DatabaseChanged, NewDatabase, NewRole, Role, RoleChange, RoleChanged};
+use ironpage_control_client::member;
 use ironpage_endpoint::progress;
 use serde_json::json;
 
@@ -69,9 +69,9 @@ fn delete(scope: &Scope<'_>, branch: &Branch, (noun, collection): (&str, &str), 
 }
 
 pub fn roles(scope: &Scope<'_>, branch: &Branch) -> Result<Vec<Role>> {
-    scope.client().list(&scope.branch_path(branch, "roles"), "roles")
+    Ok(scope.client().list(&scope.branch_path(branch, "roles"), "roles")?)
 }
 
 pub fn databases(scope: &Scope<'_>, branch: &Branch) -> Result<Vec<Database>> {
-    scope.client().list(&scope.branch_path(branch, "databases"), "databases")
+    Ok(scope.client().list(&scope.branch_path(branch, "databases"), "databases")?)
 }

@@ -1,17 +1,16 @@
 //! `ironpage link` and `checkout`: tie a directory to a project and a branch, and write their connection strings to `.env`.
 
-use super::client::unless;
 use super::connect::connection;
-use super::link::{Link, Named};
 use super::target::{Scope, Target};
-use super::{env_file, env_variables};
 use crate::arguments::checkout::{CheckoutRequest, LinkRequest};
 use crate::arguments::connect::Account;
-use crate::error::Result;
+use crate::error::{Result, unless};
 use crate::output;
 use ironpage_control_api::{Branch, BranchCreated, Code, NewBranch};
+use ironpage_control_client::link::{Link, Named};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::progress;
+use ironpage_env_file::{self as env_file, variables};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -45,22 +44,23 @@ fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) ->
     let connection = connection(scope, branch, &account, None)?;
     connection.warn_without_password();
     let present = env_file::read(&dir.join(".env"))?;
-    let env_variables::Changes { variables, warnings } = env_variables::wanted(&connection, &present)?;
+    let variables::Changes { variables, warnings } =
+        variables::wanted(&connection.api, connection.authority.as_deref(), &present)?;
     let names: Vec<_> = variables.iter().map(|(name, _)| *name).collect();
     // The link comes last, so that it never names a branch that `.env` does not have.
     let written = env_file::set(&dir.join(".env"), &variables)?;
     warnings.iter().for_each(|warning| progress::line(&format!("warning: {warning}")));
     let warn = |file: &Path, variables: &[(String, String)], changed: &[&str]| {
         let unchanged = variables.iter().filter(|(name, _)| !changed.contains(&name.as_str()));
-        let stale = env_variables::leading_elsewhere(unchanged, &connection.api.endpoint_id).join(", ");
+        let stale = variables::leading_elsewhere(unchanged, &connection.api.endpoint_id).join(", ");
         if !stale.is_empty() {
             progress::line(&format!("warning: not changed in {}, and may lead to another database: {stale}", file.display()));
         }
     };
-    warn(&written, &env_variables::expanded(&present, &variables), &names);
+    warn(&written, &variables::expanded(&present, &variables), &names);
     for file in preferred_files(&dir)? {
         // Its values may refer to those of `.env`.
-        let both = env_variables::expanded(&[present.clone(), env_file::read(&file).unwrap_or_default()].concat(), &variables);
+        let both = variables::expanded(&[present.clone(), env_file::read(&file).unwrap_or_default()].concat(), &variables);
         warn(&file, &both[present.len()..], &[]);
     }
     let named = |id: &str, name: &str| Named { id: id.into(), name: name.into() };

@@ -1,15 +1,16 @@
 //! `connstr` and `psql`: how a client reaches a branch through the SQL proxy.
 
-use super::client::{percent_encode, unless, with_query};
 use super::endpoint_name;
-use super::login::store_ca;
 use super::target::{Scope, Target};
 use crate::arguments::connect::{Account, Choice};
-use crate::error::{Error, Result};
-use crate::output::text::{printable, quoted};
+use crate::error::{Error, Result, unless};
+use crate::output::text::quoted;
 use crate::{output, postgres_client};
 use ironpage_control_api as api;
 use ironpage_control_api::{Branch, Code, Server};
+use ironpage_control_client::login::store_ca;
+use ironpage_control_client::with_query;
+use ironpage_endpoint::escape::{percent_encode, printable};
 use ironpage_endpoint::{Error as EndpointError, progress};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;

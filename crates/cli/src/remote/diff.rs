@@ -1,17 +1,17 @@
 //! `branch diff` for projects. pg_dumpall needs a superuser, so this runs pg_dump on each database, through the SQL proxy.
 
 use super::catalog::{databases, roles};
-use super::client::unless;
 use super::connect::{Route, connection};
 use super::endpoint;
 use super::target::Scope;
 use crate::arguments::connect::Account;
-use crate::error::{Error, Result};
-use crate::output::text::{printable, quoted};
+use crate::error::{Error, Result, unless};
+use crate::output::text::quoted;
 use crate::output::{Format, branch};
 use crate::postgres_client;
 use ironpage_cluster::branch::diff::{comparable, compare};
 use ironpage_control_api::{Branch, Code, Database, EndpointCreated, EndpointKind, NewEndpoint, Role};
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::{Error as EndpointError, interrupts, progress};
 use std::process::{Command, ExitCode, Stdio};
 

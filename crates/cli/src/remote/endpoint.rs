@@ -8,10 +8,11 @@ use super::target::Scope;
 use crate::arguments::connect::Account;
 use crate::arguments::endpoint::Command;
 use crate::error::{Error, Result};
-use crate::output::text::{printable, table, word};
+use crate::output::text::{table, word};
 use crate::output::{self, Format};
 use ironpage_control_api::{Branch, Endpoint, EndpointChanged, EndpointCreated, NewEndpoint, PoolState};
 use ironpage_endpoint::api::At;
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
 
 pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<()> {
@@ -42,7 +43,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<()> {
             let Endpoint { id, branch, settings, .. } = &changed.endpoint;
             output::line(&format!("endpoint {id} of branch '{}':\n{}", printable(branch), settings::in_words(settings)))
         }
-        Command::Delete { name } => scope.client().delete(&path(scope, &find(scope, name)?, "")),
+        Command::Delete { name } => Ok(scope.client().delete(&path(scope, &find(scope, name)?, ""))?),
         Command::List { json } => {
             let endpoints = all(scope)?;
             output::answer(Format::of(*json), &endpoints, || in_table(&endpoints))
@@ -52,7 +53,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<()> {
 }
 
 pub fn all(scope: &Scope<'_>) -> Result<Vec<Endpoint>> {
-    scope.client().list(&scope.path("endpoints"), "endpoints")
+    Ok(scope.client().list(&scope.path("endpoints"), "endpoints")?)
 }
 
 fn start(scope: &Scope<'_>, name: &str, branch: Option<&str>, at: Option<At>) -> Result<()> {

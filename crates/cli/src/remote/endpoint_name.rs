@@ -1,10 +1,10 @@
 //! Finds the endpoint that an id or the name of a branch stands for.
 
-use super::client::{member, unless};
 use super::target::Scope;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless};
 use crate::output::text::quoted;
 use ironpage_control_api::{Branch, Code, Endpoint};
+use ironpage_control_client::member;
 
 pub fn is_id(name: &str) -> bool {
     let is_random = |rest: &str| rest.len() == 10 && rest.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
@@ -21,7 +21,7 @@ pub fn find(scope: &Scope<'_>, name: &str) -> Result<Endpoint> {
             branch.endpoint_id.ok_or(Error::Refused(none))?
         }
     };
-    scope.client().get(&member(&scope.path("endpoints"), &id)?)
+    Ok(scope.client().get(&member(&scope.path("endpoints"), &id)?)?)
 }
 
 pub fn branch_for(scope: &Scope<'_>, name: &str) -> Result<Branch> {

@@ -1,30 +1,18 @@
 //! Asks the control plane on this machine whether it can work, and for the names of its projects.
 
-use super::client::Client;
-use super::https::{Https, Trust, Unanswered, Url};
 use crate::error::{Error, Result};
-use crate::output::text::printable;
 use ironpage_agent::machine::service_files::LocalLogin;
 use ironpage_cluster::control::health::ControlClient;
 use ironpage_cluster::error::Result as ClusterResult;
 use ironpage_control_api::Project;
-use serde_json::Value;
+use ironpage_control_client::https::{Https, Trust, Url};
+use ironpage_control_client::{Client, check_health};
+use ironpage_endpoint::escape::printable;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use ureq::http::Method;
 
 fn check(local: &LocalLogin, patience: Duration) -> Result<()> {
-    let https = Https::new(&Url::parse(&local.url)?, Trust::Certificate(&local.identity), patience)?;
-    match https.send(&Method::GET, "/v1/health", &[], "") {
-        Ok((200, _)) => Ok(()),
-        Ok((status, body)) => {
-            let failure: Value = serde_json::from_str(&body).unwrap_or_default();
-            Err(Error::Refused(
-                failure["error"]["message"].as_str().map_or(format!("it answers with status {status}"), Into::into),
-            ))
-        }
-        Err(Unanswered::Broken(why) | Unanswered::Lasting(why)) => Err(Error::Refused(why)),
-    }
+    Ok(check_health(&Https::new(&Url::parse(&local.url)?, Trust::Certificate(&local.identity), patience)?)?)
 }
 
 /// By id, and fit for a terminal.

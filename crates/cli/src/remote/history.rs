@@ -1,6 +1,5 @@
 //! `lsn` and `timestamp` for projects.
 
-use super::client::with_query;
 use super::target::Scope;
 use crate::error::{Error, Result};
 use crate::output::Format;
@@ -8,6 +7,7 @@ use crate::output::history::{print_lsn, print_timestamp};
 use crate::output::text::microseconds;
 use ironpage_cluster::time;
 use ironpage_control_api as api;
+use ironpage_control_client::with_query;
 use ironpage_endpoint::api::At;
 use ironpage_layout::Lsn;
 

@@ -1,6 +1,6 @@
 //! The commands for the projects of a control plane: at a server, or in a cluster on this machine (docs/guides/remote-cli.md).
 //!
-//! `target` decides where a command goes, from the `login` and the directory's `link`. `client` sends the requests over `https`.
+//! `target` decides where a command goes, from the login and the directory's link. `ironpage_control_client` sends the requests.
 //! The other modules have one group of subcommands each.
 
 mod accounts;
@@ -8,20 +8,13 @@ mod branch;
 mod branch_list;
 mod catalog;
 mod checkout;
-mod client;
 mod connect;
 mod diff;
 mod endpoint;
 mod endpoint_name;
-mod env_file;
-mod env_url;
-mod env_variables;
 pub mod health;
 mod history;
-mod https;
-mod link;
 mod login;
-mod pinned;
 mod project;
 mod settings;
 mod status;
@@ -32,6 +25,8 @@ use crate::arguments::{Arguments, Command};
 use crate::error::{Error, Result};
 use crate::output::health::Health;
 use crate::output::{self, Format};
+use ironpage_control_client::link::Link;
+use ironpage_control_client::login::Login;
 use std::process::ExitCode;
 use target::{Kind, Target};
 
@@ -54,7 +49,7 @@ pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
 
 /// Whether a login or a link sends commands in this directory to a control plane. One that cannot be used counts too.
 pub fn is_configured() -> bool {
-    !matches!(login::Login::find(), Ok(None)) || !matches!(link::Link::find(), Ok(None))
+    !matches!(Login::find(), Ok(None)) || !matches!(Link::find(), Ok(None))
 }
 
 fn run_at(mut target: Target, subcommand: &Command) -> Result<ExitCode> {

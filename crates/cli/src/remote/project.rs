@@ -1,15 +1,16 @@
 //! `ironpage project ...`. At a server, `ironpage tenant ...` means the same.
 
 use super::connect::Connection;
-use super::login::variable;
 use super::settings;
 use super::target::{Scope, Target};
 use crate::arguments::project::{Command, Create, Set};
 use crate::error::{Error, Result};
-use crate::output::text::{local_time, printable, quoted, table, with_fields, word, yes_no};
+use crate::output::text::{local_time, quoted, table, with_fields, word, yes_no};
 use crate::output::{self, Format};
 use ironpage_cluster::time;
 use ironpage_control_api::{NewProject, Project, ProjectChange, ProjectChanged, ProjectCreated, ProjectState};
+use ironpage_control_client::login::variable;
+use ironpage_endpoint::escape::printable;
 use ironpage_layout::Major;
 use serde_json::{Value, json};
 

@@ -1,13 +1,14 @@
 //! `ironpage status` for a control plane: its projects, their endpoints, and what is wrong.
 
-use super::client::{unless, with_query};
 use super::target::{Scope, Target};
 use super::{branch_list, endpoint, project};
-use crate::error::{Error, Result};
+use crate::error::{Result, unless};
 use crate::output::health::{Health, verdict};
-use crate::output::text::{printable, quoted, word};
+use crate::output::text::{quoted, word};
 use crate::output::{self, Format};
 use ironpage_control_api::{Branch, BranchState, Code, EndpointState, Operations, Outages, Project, Server};
+use ironpage_control_client::{Error as ControlError, with_query};
+use ironpage_endpoint::escape::printable;
 use serde_json::{Value, json};
 
 /// Shows the chosen project, or else all.
@@ -102,8 +103,8 @@ fn storage_problems(scope: &Scope<'_>, branches: &[Branch]) -> Result<Vec<String
         let (code, message) = match scope.client().get::<Value>(&scope.branch_path(branch, "databases")) {
             // The list did not wait long enough.
             Ok(_) => break,
-            Err(Error::Server { code, message }) => (code, message),
-            Err(error) => return Err(error),
+            Err(ControlError::Server { code, message }) => (code, message),
+            Err(error) => return Err(error.into()),
         };
         // An operation may have changed the branch meanwhile.
         if !unless(Code::NotFound, scope.branch(&branch.id))?.is_some_and(|now| is_unknown(&now)) {

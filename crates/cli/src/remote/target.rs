@@ -1,19 +1,20 @@
 //! Chooses the control plane that a command goes to, and the project and branch that it works on.
 
-use super::client::{Client, member, unless};
-use super::https::{ANSWER, Https, Trust, Url};
-use super::link::{Home, Link};
-use super::login::{Login, variable};
 use crate::arguments::{Arguments, Command, branch, endpoint, tenant};
-use crate::error::{Error, Result};
-use crate::output::text::{printable, quoted};
+use crate::error::{Error, Result, unless};
+use crate::output::text::quoted;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::service_files::{LocalLogin, local_login};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::error::Error as ClusterError;
 use ironpage_cluster::{daemons, recover};
 use ironpage_control_api::{Branch, Code, Me, Organisation, Project};
+use ironpage_control_client::https::{ANSWER, Https, Trust, Url};
+use ironpage_control_client::link::{Home, Link};
+use ironpage_control_client::login::{Login, variable};
+use ironpage_control_client::{Client, member};
 use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::escape::printable;
 use std::path::{Path, PathBuf};
 
 pub struct Target {
@@ -101,18 +102,18 @@ impl Target {
                 _ => return Err(Error::Refused("say which organisation you mean: add `--organisation NAME`".into())),
             },
         };
-        self.client.get(&member("/v1/organisations", &name)?)
+        Ok(self.client.get(&member("/v1/organisations", &name)?)?)
     }
 
     pub fn projects(&self) -> Result<Vec<Project>> {
-        self.client.list("/v1/projects", "projects")
+        Ok(self.client.list("/v1/projects", "projects")?)
     }
 
     /// The project that the command, an option, the environment or the link names.
     pub fn chosen_project(&self, given: Option<&str>) -> Result<Option<Project>> {
         let get = |name| self.client.get(&member("/v1/projects", name)?);
         if let Some(name) = given.or(self.named.as_deref()) {
-            return get(name).map(Some);
+            return Ok(Some(get(name)?));
         }
         let Some(link) = &self.link else { return Ok(None) };
         let stale = |why: String| {
@@ -173,11 +174,11 @@ impl Scope<'_> {
     }
 
     pub fn branches(&self) -> Result<Vec<Branch>> {
-        self.client().list(&self.path("branches"), "branches")
+        Ok(self.client().list(&self.path("branches"), "branches")?)
     }
 
     pub fn branch(&self, name_or_id: &str) -> Result<Branch> {
-        self.client().get(&member(&self.path("branches"), name_or_id)?)
+        Ok(self.client().get(&member(&self.path("branches"), name_or_id)?)?)
     }
 
     /// The given branch, or else the checked-out one, or else the project's default.

@@ -4,9 +4,9 @@ use crate::arguments::accounts::AuditRequest;
 use crate::error::Result;
 use crate::output::text::{local_time, table};
 use crate::output::{self, Format};
-use crate::remote::client::with_query;
 use crate::remote::target::Target;
 use ironpage_control_api::{AuditEntries, AuditEntry};
+use ironpage_control_client::with_query;
 
 pub fn run(target: &Target, request: &AuditRequest) -> Result<()> {
     let path = match request.all {

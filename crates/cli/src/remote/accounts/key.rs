@@ -2,13 +2,13 @@
 
 use crate::arguments::accounts::{KeyCommand, Request};
 use crate::error::{Error, Result};
-use crate::output::text::{local_time, printable, quoted, table};
+use crate::output::text::{local_time, quoted, table};
 use crate::output::{self, Format};
-use crate::remote::client::member;
 use crate::remote::target::Target;
 use ironpage_control_api::{Done, Key, KeyCreated, NewKey, Organisation};
+use ironpage_control_client::{Method, member};
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
-use ureq::http::Method;
 
 pub fn run(target: &Target, organisation: &Organisation, request: &Request<KeyCommand>) -> Result<()> {
     let (client, keys) = (&target.client, format!("/v1/organisations/{}/keys", organisation.id));

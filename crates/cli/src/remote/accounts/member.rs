@@ -2,14 +2,14 @@
 
 use crate::arguments::accounts::{MemberCommand, Request};
 use crate::error::Result;
-use crate::output::text::{local_time, printable, quoted, table};
+use crate::output::text::{local_time, quoted, table};
 use crate::output::{self, Format};
-use crate::remote::client::member;
 use crate::remote::target::Target;
 use ironpage_control_api::{Done, Invitation, InvitationCreated, Member, MemberChange, MemberRole, NewInvitation, Organisation};
+use ironpage_control_client::{Method, member};
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
 use serde_json::json;
-use ureq::http::Method;
 
 pub fn run(target: &Target, organisation: &Organisation, request: &Request<MemberCommand>) -> Result<()> {
     let (client, name) = (&target.client, quoted(&organisation.name));

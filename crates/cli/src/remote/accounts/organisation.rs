@@ -6,7 +6,7 @@ use crate::output::text::{local_time, quoted, table};
 use crate::output::{self, Format};
 use crate::remote::target::Target;
 use ironpage_control_api::{Done, Organisation, OrganisationName};
-use ureq::http::Method;
+use ironpage_control_client::Method;
 
 pub fn run(target: &Target, request: &Request<OrganisationCommand>) -> Result<()> {
     let client = &target.client;

@@ -2,13 +2,13 @@
 
 use crate::arguments::accounts::{Request, UserCommand};
 use crate::error::Result;
-use crate::output::text::{local_time, printable, quoted, table, yes_no};
+use crate::output::text::{local_time, quoted, table, yes_no};
 use crate::output::{self, Format};
-use crate::remote::client::member;
 use crate::remote::target::Target;
 use ironpage_control_api::{Done, PasswordLink, User, UserChange};
+use ironpage_control_client::{Method, member};
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
-use ureq::http::Method;
 
 pub fn run(target: &Target, request: &Request<UserCommand>) -> Result<()> {
     let (client, path) = (&target.client, |email| member("/v1/users", email));

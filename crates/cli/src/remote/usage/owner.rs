@@ -2,8 +2,8 @@
 
 use crate::arguments::usage::Owner;
 use crate::error::{Error, Result};
-use crate::output::text::printable;
 use crate::remote::target::Target;
+use ironpage_endpoint::escape::printable;
 
 /// A link is ignored, because it would silently turn an organisation's figures into those of one project.
 pub fn path(owner: &Owner, target: &Target, below: &str) -> Result<String> {

@@ -3,15 +3,15 @@
 use super::text::warn;
 use crate::arguments::usage::{PricesCommand, PricesRequest, StatementRequest};
 use crate::error::{Error, Result};
-use crate::output::text::{printable, table};
+use crate::output::text::table;
 use crate::output::{self, Format};
-use crate::remote::client::member;
 use crate::remote::target::Target;
 use ironpage_control_api::{NewPriceList, PriceList, PriceLists, Statement, StatementLine};
+use ironpage_control_client::{Method, member};
 use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::escape::printable;
 use std::io::Read;
 use std::path::Path;
-use ureq::http::Method;
 
 const FILE_BYTES_MAX: usize = 16 << 10;
 

@@ -4,12 +4,13 @@ use super::owner;
 use super::text::{bytes, hours, warn};
 use crate::arguments::usage::{Limit, QuotaCommand, QuotaRequest};
 use crate::error::Result;
-use crate::output::text::{printable, table, word};
+use crate::output::text::{table, word};
 use crate::output::{self, Format};
 use crate::remote::target::Target;
 use ironpage_cluster::time;
 use ironpage_control_api::{Quota, QuotaChange, QuotaKind, Quotas};
-use ureq::http::Method;
+use ironpage_control_client::Method;
+use ironpage_endpoint::escape::printable;
 
 pub fn run(target: &Target, request: &QuotaRequest) -> Result<()> {
     let path = owner::path(&request.owner, target, "quotas")?;

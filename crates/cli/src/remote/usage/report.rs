@@ -6,9 +6,9 @@ use crate::arguments::usage::UsageRequest;
 use crate::error::Result;
 use crate::output::text::table;
 use crate::output::{self, Format};
-use crate::remote::client::with_query;
 use crate::remote::target::Target;
 use ironpage_control_api::{Usage, UsagePage};
+use ironpage_control_client::with_query;
 
 pub fn run(target: &Target, UsageRequest { branch, from, to, step, by, json, owner }: &UsageRequest) -> Result<()> {
     let choice = [("from", from.as_deref()), ("to", to.as_deref()), ("branch", branch.as_deref())];

@@ -1,6 +1,6 @@
 //! Shows amounts of usage, and warnings about them.
 
-use crate::output::text::printable;
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
 
 pub fn warn(warnings: &[String]) {

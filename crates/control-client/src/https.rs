@@ -1,7 +1,7 @@
 //! HTTPS to the control plane: ureq, with a TLS connection of our own for each request.
 
-use super::pinned::Pinned;
 use crate::error::{Error, Result};
+use crate::pinned::Pinned;
 use ironpage_storage_client::http_transport;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -66,7 +66,7 @@ impl fmt::Display for Url {
 }
 
 /// Why a request got no answer.
-pub enum Unanswered {
+pub(crate) enum Unanswered {
     /// The server may be restarting.
     Broken(String),
     /// Another attempt would end in the same way.
@@ -112,7 +112,7 @@ impl Https {
     }
 
     /// Returns the status and the body of the answer.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         method: &Method,
         path: &str,

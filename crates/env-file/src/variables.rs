@@ -1,10 +1,11 @@
 //! Decides which variables of a `.env` file follow a checkout, and which may still lead to another database.
 
-use super::connect::Connection;
-use super::env_file::can_hold;
-use super::env_url::{Own, is_connection_string};
 use crate::error::{Error, Result};
-use crate::output::text::printable;
+use crate::file::can_hold;
+use crate::url::{Own, is_connection_string};
+use ironpage_control_api::Connection;
+use ironpage_endpoint::escape::printable;
+use std::path::Path;
 
 /// The two connection strings that every checkout sets.
 const MAIN: &str = "DATABASE_URL";
@@ -30,9 +31,9 @@ pub struct Changes {
     pub warnings: Vec<String>,
 }
 
-/// The changes for a file that has the `present` variables.
-pub fn wanted(connection: &Connection, present: &Variables) -> Result<Changes> {
-    let (api, mut changes) = (&connection.api, Changes::default());
+/// The changes for a file that has the `present` variables. `ca_file` has the proxy's CA, if that is a private one.
+pub fn wanted(api: &Connection, ca_file: Option<&Path>, present: &Variables) -> Result<Changes> {
+    let mut changes = Changes::default();
     let before = expanded(present, &[]);
     let old = |name: &str| value_in(&before, name).unwrap_or_default();
     changes.point(MAIN, old(MAIN), &api.uri)?;
@@ -52,7 +53,7 @@ pub fn wanted(connection: &Connection, present: &Variables) -> Result<Changes> {
             changes.point(name, old(name), uri)?;
         }
     }
-    changes.variables.extend(of_libpq(connection, present));
+    changes.variables.extend(of_libpq(api, ca_file, present));
     Ok(changes)
 }
 
@@ -81,11 +82,11 @@ impl Changes {
 }
 
 /// The host is of no use with the old port, role or endpoint, so libpq's variables change together or not at all.
-fn of_libpq(connection: &Connection, present: &Variables) -> Vec<(&'static str, String)> {
-    let (api, value_of) = (&connection.api, |name: &str| value_in(present, name));
+fn of_libpq(api: &Connection, ca_file: Option<&Path>, present: &Variables) -> Vec<(&'static str, String)> {
+    let value_of = |name: &str| value_in(present, name);
     let own_options = value_of("PGOPTIONS").unwrap_or_default().split(' ').filter(|word| !word.starts_with("endpoint="));
     let options = api.options.as_deref().into_iter().chain(own_options).collect::<Vec<_>>().join(" ");
-    let authority = connection.authority.as_ref().map(|file| file.display().to_string());
+    let authority = ca_file.map(|file| file.display().to_string());
     let mut libpq = vec![
         ("PGHOST", api.host.clone()),
         ("PGPORT", api.port.to_string()),
@@ -158,9 +159,9 @@ mod tests {
     fn checkout(file: &str) -> Result<(Changes, String)> {
         let api = serde_json::json!({ "uri": NEW, "pooled_uri": NEW, "endpoint_id": "ep-n", "host": "ep-n.db",
             "pooled_host": "ep-n.db", "port": 5, "database": "d", "role": "a" });
-        let connection = Connection { api: serde_json::from_value(api).unwrap(), authority: None };
+        let connection: Connection = serde_json::from_value(api).unwrap();
         let present: Vec<_> = file.lines().filter_map(|line| line.split_once('=')).map(|(a, b)| (a.into(), b.into())).collect();
-        let changes = wanted(&connection, &present)?;
+        let changes = wanted(&connection, None, &present)?;
         let after = expanded(&present, &changes.variables);
         let others = after.iter().filter(|(name, _)| changes.variables.iter().all(|(set, _)| set != name));
         let stale = leading_elsewhere(others, "ep-n").join(" ");

@@ -1,8 +1,8 @@
 //! The file `.ironpage-link`: the project and branch that commands in a directory, and below it, work on. It has no secrets.
 
 use crate::error::{Error, Result};
-use crate::output::text;
 use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::sys;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ pub enum Home {
 
 impl fmt::Display for Home {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&text::printable(&match self {
+        f.write_str(&printable(&match self {
             Home::Server(url) => url.clone(),
             Home::Cluster(dir) => format!("the cluster in {}", dir.display()),
         }))

@@ -1,9 +1,9 @@
 //! Requests to the control plane's API. They are repeated while the server restarts, and a change still happens only once.
 
-use super::https::{Https, Unanswered, Url};
 use crate::error::{Error, Result};
-use crate::output::text::printable;
+use crate::https::{Https, Unanswered, Url};
 use ironpage_control_api::{Code, Failure, Operation, OperationState, Problem};
+use ironpage_endpoint::escape::{percent_encode, printable};
 use ironpage_endpoint::progress;
 use ironpage_endpoint::random::random;
 use serde::Serialize;
@@ -201,11 +201,17 @@ impl Client {
     }
 }
 
-/// Turns a refusal with this code into `None`.
-pub fn unless<T>(code: Code, result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(Error::Server { code: found, .. }) if found == code => Ok(None),
-        result => result.map(Some),
+/// Asks once whether the server can work. This needs no key.
+pub fn check_health(https: &Https) -> Result<()> {
+    match https.send(&Method::GET, "/v1/health", &[], "") {
+        Ok((200, _)) => Ok(()),
+        Ok((status, body)) => {
+            let failure: Value = serde_json::from_str(&body).unwrap_or_default();
+            Err(Error::Refused(
+                failure["error"]["message"].as_str().map_or(format!("it answers with status {status}"), Into::into),
+            ))
+        }
+        Err(Unanswered::Broken(why) | Unanswered::Lasting(why)) => Err(Error::Refused(why)),
     }
 }
 
@@ -228,15 +234,6 @@ pub fn with_query<const N: usize>(path: &str, parameters: [(&str, Option<&str>);
 /// Dots are escaped too, so that a name like `..` stays a name.
 fn escape(text: &str) -> String {
     percent_encode(text.as_bytes(), b"-_")
-}
-
-/// Escapes all bytes except ASCII letters, digits and `plain`.
-pub fn percent_encode(bytes: &[u8], plain: &[u8]) -> String {
-    let encode = |byte: &u8| match byte.is_ascii_alphanumeric() || plain.contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    bytes.iter().map(encode).collect()
 }
 
 fn json(body: &impl Serialize) -> Result<String> {

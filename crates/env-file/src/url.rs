@@ -1,6 +1,6 @@
 //! Points a connection string of a `.env` file to another server, and keeps the parts that belong to the application.
 
-use super::client::percent_encode;
+use ironpage_endpoint::escape::percent_encode;
 use ironpage_import::conninfo::{self, Url, decoded};
 
 /// Schemes of Postgres's drivers that do not have "postg" in them.
