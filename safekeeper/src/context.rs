@@ -2,7 +2,7 @@
 
 use crate::peers::Peers;
 use ironpage_consensus::ConnId;
-use ironpage_daemon::troubles::Troubles;
+use ironpage_daemon::problems::Problems;
 use ironpage_io::fs::Durability;
 use ironpage_io::sync::Watch;
 use ironpage_layout::NodeId;
@@ -16,7 +16,7 @@ pub struct Context {
     pub durability: Durability,
     pub counters: Counters,
     /// Problems that keep it from acknowledging WAL.
-    pub troubles: Troubles,
+    pub troubles: Problems,
     /// Whether the safekeeper may make promises. It may not before a peer has confirmed its disk.
     pub admitted: Watch<bool>,
     /// Where `/metrics` is served. Only the first core knows.
@@ -31,7 +31,7 @@ impl Context {
             peers,
             durability,
             counters: Counters::default(),
-            troubles: Troubles::default(),
+            troubles: Problems::default(),
             admitted: Watch::new(true),
             http_port: Cell::new(None),
             last_conn: Cell::new(0),

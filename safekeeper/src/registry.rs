@@ -16,7 +16,7 @@ use crate::timeline::Timeline;
 use crate::tombstone;
 use crate::wal::trim;
 use ironpage_consensus::PersistentState;
-use ironpage_daemon::troubles::Ongoing;
+use ironpage_daemon::problems::Ongoing;
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::sync::Notify;
 use ironpage_io::{fs, time};

@@ -18,7 +18,7 @@ use crate::wal_service;
 use ironpage_auth::Reach;
 use ironpage_daemon::frames::{self, Accepted, FrameError, FrameWriter};
 use ironpage_daemon::log::Level;
-use ironpage_daemon::newcomers::{NEWCOMERS_MAX, Newcomer, Newcomers};
+use ironpage_daemon::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated, UnauthenticatedSlot};
 use ironpage_daemon::{debug, log, warn};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::spawn;
@@ -31,7 +31,7 @@ use std::rc::Rc;
 
 /// Accepts connections for ever.
 pub async fn run(mut listener: Listener, registry: Rc<Registry>, identity: Rc<Identity>) {
-    let (newcomers, registers) = (Newcomers::new(NEWCOMERS_MAX), Rc::new(Registers::below(&registry.dir)));
+    let (unauthenticated, registers) = (Unauthenticated::new(UNAUTHENTICATED_MAX), Rc::new(Registers::below(&registry.dir)));
     loop {
         let stream = match listener.accept().await {
             Ok(stream) => stream,
@@ -41,11 +41,11 @@ pub async fn run(mut listener: Listener, registry: Rc<Registry>, identity: Rc<Id
                 continue;
             }
         };
-        let newcomer = newcomers.enter().await;
+        let slot = unauthenticated.enter().await;
         let (registry, registers, identity) = (registry.clone(), registers.clone(), identity.clone());
         spawn(async move {
             let peer = stream.peer().to_string();
-            let Err(error) = connection(stream, &registry, &registers, &identity, newcomer).await;
+            let Err(error) = connection(stream, &registry, &registers, &identity, slot).await;
             match error {
                 Error::Frame(error) if error.is_close() => debug!("{peer}: closed"),
                 // Refusals are logged where they are counted.
@@ -74,9 +74,9 @@ async fn connection(
     registry: &Rc<Registry>,
     registers: &Registers,
     identity: &Rc<Identity>,
-    newcomer: Newcomer,
+    slot: UnauthenticatedSlot,
 ) -> Result<Infallible> {
-    let mut accepted = match newcomer.unless_evicted(frames::accept(stream)).await {
+    let mut accepted = match slot.unless_evicted(frames::accept(stream)).await {
         Some(Ok(accepted)) => accepted,
         Some(Err(error)) if error.is_close() => return Err(error.into()),
         failed => {
@@ -84,7 +84,7 @@ async fn connection(
             return Err(Error::Stranger(failed.and_then(|it| it.err()).map_or("it was too slow".into(), |it| it.to_string())));
         }
     };
-    drop(newcomer);
+    drop(slot);
     let reach = accepted.or_deny(accepted.rights.reach(accepted.hello.tenant, accepted.hello.timeline)).await?;
     let _place = or_refuse(&accepted, place_for(accepted.hello.role)).await?;
     if accepted.hello.role == Role::Admin {

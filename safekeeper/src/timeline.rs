@@ -26,7 +26,7 @@ use crate::wal::writer::Wal;
 use ironpage_consensus::Standing;
 use ironpage_consensus::acceptor::{Acceptor, Action, ConnId, Identity, PersistentState, Recovery, Reply};
 use ironpage_consensus::planted::planted;
-use ironpage_daemon::troubles::Ongoing;
+use ironpage_daemon::problems::Ongoing;
 use ironpage_daemon::{error, info};
 use ironpage_io::sync::{Notified, Notify, Permits};
 use ironpage_io::{fs, spawn};

@@ -54,7 +54,7 @@ pub struct Definition {
     pub tenant: String,
     pub branch: String,
     /// The moment that a read-only endpoint shows. It never changes.
-    pub at: Option<Moment>,
+    pub at: Option<PointInTime>,
     pub gate: Gate,
     /// New limits apply at once, and Postgres's memory settings at the next start.
     pub size: Size,
@@ -102,7 +102,7 @@ pub enum Access {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Moment {
+pub struct PointInTime {
     #[serde(with = "text")]
     pub timeline: TimelineId,
     #[serde(with = "text")]

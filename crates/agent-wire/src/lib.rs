@@ -15,7 +15,7 @@ pub mod service;
 pub mod tls;
 
 pub use client::{Agent, Error};
-pub use definition::{Access, Definition, EndpointId, Gate, Moment, Pool, PoolMode, Range, Restriction, Size};
+pub use definition::{Access, Definition, EndpointId, Gate, PointInTime, Pool, PoolMode, Range, Restriction, Size};
 pub use message::{
     Admission, Answer, Code, Counts, Keeps, PinnedSession, PoolLimits, PoolState, ProxyCounts, Refusal, Report, Request, Run,
     Runs, State, Target,

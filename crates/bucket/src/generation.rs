@@ -1,18 +1,18 @@
 //! Decides which pageserver owns a tenant. Safekeepers keep a register for the tenant, and a claim counts while a quorum of the
 //! *members* holds exactly this claim. The register's newest value says who the members are.
 //!
-//! This file has a safekeeper's rule. `round` counts answers, `claim` wins a [`Tenure`], and `tenure` keeps it and moves the
-//! register. They ask their questions through a [`Link`]. docs/internals/bucket-design.md says why a move is safe.
+//! This file has a safekeeper's rule. `round` counts answers, `claim` wins a [`GenerationOwnership`], and `ownership` keeps it
+//! and moves the register. They ask their questions through a [`Link`]. docs/internals/bucket-design.md says why a move is safe.
 
 mod claim;
+mod ownership;
 mod round;
-mod tenure;
 #[cfg(test)]
 mod tests;
 
 pub use claim::{Claiming, Novelty, claim};
+pub use ownership::{GenerationOwnership, Value};
 pub use round::{Answer, Round};
-pub use tenure::{Tenure, Value};
 
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Register;

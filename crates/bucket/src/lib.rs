@@ -1,18 +1,18 @@
 //! The bucket: the permanent home of all data. docs/internals/bucket-design.md explains the whole.
 //!
-//! The rules are state machines without I/O: `generation` says which pageserver owns a tenant, `ledger` and `archive` say what to
-//! upload, read back and delete. `owner` says which cluster owns the bucket. A [`Bucket`] adds deadlines and retries to an
-//! [`Executor`], which only carries out requests.
+//! The rules are state machines without I/O: `generation` says which pageserver owns a tenant, `upload_tracker` and `archive` say
+//! what to upload, read back and delete. `owner` says which cluster owns the bucket. A [`Bucket`] adds deadlines and retries to
+//! an [`Executor`], which only carries out requests.
 
 pub mod archive;
 mod client;
 mod directory;
 mod executor;
 pub mod generation;
-pub mod ledger;
-pub mod marks;
+pub mod marker_files;
 mod object;
 pub mod owner;
+pub mod upload_tracker;
 
 pub use bytes::Bytes;
 pub use client::{Bucket, Error};

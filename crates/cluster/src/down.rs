@@ -6,7 +6,7 @@ use crate::follow::follower;
 use crate::{daemons, process_monitor};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::{hosted, shutdown};
-use ironpage_bucket::marks::NOT_UPLOADED_FILE;
+use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::progress;
 

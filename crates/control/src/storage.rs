@@ -67,8 +67,8 @@ pub async fn catalog(app: &App, branch: &rows::Branch, through: Option<&rows::En
 }
 
 /// The storage takes such a time for the output of initdb, which has none of the project's roles and databases.
-pub async fn refuse_before_project(app: &App, branch: &rows::Branch, at: Option<crate::values::Moment>) -> Result<()> {
-    let Some(crate::values::Moment::TimeUs(time_us)) = at else { return Ok(()) };
+pub async fn refuse_before_project(app: &App, branch: &rows::Branch, at: Option<crate::values::PointInTime>) -> Result<()> {
+    let Some(crate::values::PointInTime::TimeUs(time_us)) = at else { return Ok(()) };
     let created = app.db().await?.project(&branch.project_id).await?.created_at.0;
     match created.parse::<jiff::Timestamp>().is_ok_and(|created| time_us < created.as_microsecond()) {
         true => Err(Error::new(Code::OutOfRange, format!("the project was created at {created}; give a later time"))),
@@ -77,7 +77,7 @@ pub async fn refuse_before_project(app: &App, branch: &rows::Branch, at: Option<
 }
 
 /// Refuses a moment that the branch's history lacks.
-pub async fn point(app: &App, branch: &rows::Branch, at: crate::values::Moment) -> Result<ironpage_storage_api::Point> {
+pub async fn point(app: &App, branch: &rows::Branch, at: crate::values::PointInTime) -> Result<ironpage_storage_api::Point> {
     refuse_before_project(app, branch, Some(at)).await?;
     let name = branch.storage_name.clone();
     ask(app, &branch.project_id, move |api, tenant| api.point(tenant, &name, at.into())).await

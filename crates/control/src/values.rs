@@ -12,28 +12,28 @@ const EXPIRY_MAX: SignedDuration = SignedDuration::from_secs(315_360_000);
 /// An [`At`] in the steps of an operation.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Moment {
+pub enum PointInTime {
     Lsn(#[serde(with = "ironpage_storage_api::text")] Lsn),
     TimeUs(i64),
 }
 
-impl From<Moment> for At {
-    fn from(moment: Moment) -> At {
+impl From<PointInTime> for At {
+    fn from(moment: PointInTime) -> At {
         match moment {
-            Moment::Lsn(lsn) => At::Lsn(lsn),
-            Moment::TimeUs(time) => At::TimestampUs(time),
+            PointInTime::Lsn(lsn) => At::Lsn(lsn),
+            PointInTime::TimeUs(time) => At::TimestampUs(time),
         }
     }
 }
 
-pub fn moment(lsn: Option<&str>, time: Option<&str>) -> Result<Option<Moment>> {
+pub fn moment(lsn: Option<&str>, time: Option<&str>) -> Result<Option<PointInTime>> {
     let no_lsn = |text| Error::bad_request(format!("{} is no LSN; an LSN looks like 0/1500028", quoted(text)));
     let is_half = |half: &str| (1..=8).contains(&half.len()) && half.bytes().all(|byte| byte.is_ascii_hexdigit());
     let parse = |text: &str| text.parse().ok().filter(|_| text.split('/').all(is_half));
     match (lsn.map(|text| parse(text).ok_or_else(|| no_lsn(text))).transpose()?, time.map(parse_time).transpose()?) {
         (Some(_), Some(_)) => Err(Error::invalid("give either an LSN or a time, not both")),
-        (Some(lsn), None) => Ok(Some(Moment::Lsn(lsn))),
-        (None, time) => Ok(time.map(|time| Moment::TimeUs(time.as_microsecond()))),
+        (Some(lsn), None) => Ok(Some(PointInTime::Lsn(lsn))),
+        (None, time) => Ok(time.map(|time| PointInTime::TimeUs(time.as_microsecond()))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The metrics that both daemons have. docs/operations/monitoring.md says how to use them.
 
 use crate::http::{Request, Response};
-use crate::{newcomers, settings, transport};
+use crate::{settings, transport, unauthenticated};
 use ironpage_io::fs;
 use ironpage_io::metrics::Histogram;
 use ironpage_io::sched::Class;
@@ -96,7 +96,7 @@ impl Exporter {
             page.set(DISK_DAYS, &[], self.forecast.borrow().days_until_full(space.free_bytes));
         }
         page.set(DENIED, &[], transport::DENIED.load(Ordering::Relaxed) as f64);
-        page.set(EVICTED, &[], newcomers::EVICTED.load(Ordering::Relaxed) as f64);
+        page.set(EVICTED, &[], unauthenticated::EVICTED.load(Ordering::Relaxed) as f64);
         page.set(RELOAD, &[], f64::from(settings::has_reload_failed()));
         if let Some(expiry) = transport::keyring().and_then(|keyring| keyring.current().expiry()) {
             page.set(EXPIRY, &[], expiry.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());

@@ -20,8 +20,8 @@ const GREETING: Duration = Duration::from_secs(1);
 /// Most safekeepers that one read asks: all of the recorded joint membership, and all of a newer one.
 const ASKED_MAX: usize = 4 * MEMBERS_MAX;
 
-/// Where one safekeeper stands.
-struct Standing {
+/// The durable state of one safekeeper.
+struct AcceptorState {
     node: NodeId,
     peer: Peer,
     term: Term,
@@ -31,14 +31,14 @@ struct Standing {
 /// Reads the WAL from `from` to `until`, which is known to be committed, from `contacts` or from the newer members that they name.
 /// Returns `None` if they have trimmed this WAL, deleted the timeline, or left the cluster.
 pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -> Result<Option<Vec<u8>>> {
-    let (mut asked, mut standings, mut missing, mut errors) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut asked, mut acceptors, mut missing, mut errors) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ASKED_MAX {
         let Some((node, peer)) = contacts.reachable().find(|(node, _)| !asked.contains(node)) else { break };
         asked.push(node);
         match greet(peer, identity) {
-            Ok(standing) => {
-                contacts.learn(standing.state.announcement.membership, &standing.state.announcement.addresses);
-                standings.push(standing);
+            Ok(acceptor) => {
+                contacts.learn(acceptor.state.announcement.membership, &acceptor.state.announcement.addresses);
+                acceptors.push(acceptor);
             }
             Err(error) => {
                 missing.extend(has_code(&error, ErrorCode::NotFound).then_some(node));
@@ -46,19 +46,19 @@ pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -
             }
         }
     }
-    for standing in standings.iter().filter(|standing| standing.state.commit_lsn >= until) {
-        match wal::read_committed(&standing.peer, identity, from, until) {
+    for acceptor in acceptors.iter().filter(|acceptor| acceptor.state.commit_lsn >= until) {
+        match wal::read_committed(&acceptor.peer, identity, from, until) {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(error) => errors.push(error),
         }
     }
-    match donor(&contacts.expected, &standings).filter(|donor| donor.state.flush_lsn >= until) {
+    match donor(&contacts.expected, &acceptors).filter(|donor| donor.state.flush_lsn >= until) {
         Some(donor) => match wal::read_flushed(&donor.peer, identity, donor.term, from, until) {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(error) => errors.push(error),
         },
         None => {
-            let stand = standings.iter().map(|standing| format!("{} has {}", standing.peer.name, standing.state.flush_lsn));
+            let stand = acceptors.iter().map(|acceptor| format!("{} has {}", acceptor.peer.name, acceptor.state.flush_lsn));
             errors.extend(stand.map(Error::Endpoint));
         }
     }
@@ -75,9 +75,10 @@ pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -
 }
 
 /// The member with the newest log, if a quorum has answered under the revision of `membership`.
-fn donor<'a>(membership: &Membership, standings: &'a [Standing]) -> Option<&'a Standing> {
-    let counts = |it: &&Standing| membership.has(it.node) && it.state.announcement.membership.revision == membership.revision;
-    let voters = || standings.iter().filter(counts);
+fn donor<'a>(membership: &Membership, acceptors: &'a [AcceptorState]) -> Option<&'a AcceptorState> {
+    let counts =
+        |it: &&AcceptorState| membership.has(it.node) && it.state.announcement.membership.revision == membership.revision;
+    let voters = || acceptors.iter().filter(counts);
     let newest = voters().max_by_key(|it| (it.state.history.term_at(it.state.flush_lsn), it.state.flush_lsn));
     newest.filter(|_| membership.is_quorum(|node| voters().any(|it| it.node == node)))
 }
@@ -87,11 +88,11 @@ fn has_code(error: &Error, code: ErrorCode) -> bool {
 }
 
 /// Asks a safekeeper for its state. Only candidates get a greeting, so this connects as one, but asks for no vote.
-fn greet(peer: Peer, identity: Identity) -> Result<Standing> {
+fn greet(peer: Peer, identity: Identity) -> Result<AcceptorState> {
     let mut client = Client::connect(&peer, Role::Proposer, identity, GREETING)?;
     let (header, payload) = client.expect(Kind::Greeting, "Greeting")?;
     let state = VoteReply::decode(&payload).map_err(|error| peer.wire(error))?;
-    Ok(Standing { node: client.node, peer, term: header.term, state })
+    Ok(AcceptorState { node: client.node, peer, term: header.term, state })
 }
 
 #[cfg(test)]
@@ -101,8 +102,8 @@ mod tests {
     use ironpage_layout::wire::append::TermHistory;
 
     /// The donor among safekeepers that are given as id, revision and end of the log.
-    fn donor_of(membership: Membership, standings: &[(u64, u64, u64)]) -> Option<u64> {
-        let standing = |&(id, revision, end): &(u64, u64, u64)| Standing {
+    fn donor_of(membership: Membership, acceptors: &[(u64, u64, u64)]) -> Option<u64> {
+        let acceptor = |&(id, revision, end): &(u64, u64, u64)| AcceptorState {
             node: NodeId(id),
             peer: Peer::safekeeper(NodeId(id), ([127, 0, 0, 1], 0).into()),
             term: Term(1),
@@ -117,7 +118,7 @@ mod tests {
                 history: TermHistory(vec![(Term(1), Lsn(8))]),
             },
         };
-        donor(&membership, &standings.iter().map(standing).collect::<Vec<_>>()).map(|it| it.node.0)
+        donor(&membership, &acceptors.iter().map(acceptor).collect::<Vec<_>>()).map(|it| it.node.0)
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Branches.
 
-use crate::{At, Moment, text};
+use crate::{At, PointInTime, text};
 use ironpage_layout::{Lsn, TimelineId};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -151,7 +151,7 @@ pub struct NewBranch {
 impl NewBranch {
     /// A branch that never expires.
     pub fn new(name: &str, kind: Kind, from: &str, at: Option<At>) -> NewBranch {
-        let Moment { at_lsn, at_timestamp_us } = at.map(Moment::from).unwrap_or_default();
+        let PointInTime { at_lsn, at_timestamp_us } = at.map(PointInTime::from).unwrap_or_default();
         let kind = Some(kind.to_string());
         NewBranch { name: name.into(), from: from.into(), at_lsn, at_timestamp_us, ttl_seconds: None, kind }
     }

@@ -1,4 +1,4 @@
-//! Moments in the history of a branch.
+//! Points in time in the history of a branch.
 
 use crate::text;
 use ironpage_layout::Lsn;
@@ -13,18 +13,18 @@ pub enum At {
 /// An [`At`] in a request, which must have one of the two fields. This is the body of a restore.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Moment {
+pub struct PointInTime {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_lsn: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_timestamp_us: Option<i64>,
 }
 
-impl From<At> for Moment {
-    fn from(at: At) -> Moment {
+impl From<At> for PointInTime {
+    fn from(at: At) -> PointInTime {
         match at {
-            At::Lsn(lsn) => Moment { at_lsn: Some(lsn.to_string()), at_timestamp_us: None },
-            At::TimestampUs(time) => Moment { at_lsn: None, at_timestamp_us: Some(time) },
+            At::Lsn(lsn) => PointInTime { at_lsn: Some(lsn.to_string()), at_timestamp_us: None },
+            At::TimestampUs(time) => PointInTime { at_lsn: None, at_timestamp_us: Some(time) },
         }
     }
 }

@@ -20,6 +20,6 @@ pub use branch::{
     AddSafekeepers, Branch, BranchState, Branches, Created, Kind, Member, NewBranch, PatchBranch, Reset, ResetBranch, Restored,
 };
 pub use failure::{ApiCode, Failure, FailureBody};
-pub use history::{At, LsnOfTime, Moment, Point, TimeOfLsn};
+pub use history::{At, LsnOfTime, Point, PointInTime, TimeOfLsn};
 pub use status::{Report, Status};
 pub use tenant::{NewTenant, PatchTenant, Tenant, Tenants};

@@ -14,7 +14,7 @@ pub struct Moves {
     /// Number of branches that safekeepers keep.
     pub written_branches: usize,
     pub branches: Vec<MovingBranch>,
-    pub registers: Vec<MovingRegister>,
+    pub registers: Vec<MovingGenerationRecord>,
 }
 
 /// Of how many branches and registers a safekeeper is a member.
@@ -38,7 +38,7 @@ pub struct MovingBranch {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MovingRegister {
+pub struct MovingGenerationRecord {
     pub tenant: String,
     pub obstacle: Option<String>,
 }

@@ -8,7 +8,9 @@ use crate::timeline::At;
 use ironpage_daemon::http::Response;
 use ironpage_layout::lsn::ParseLsnError;
 use ironpage_layout::{Lsn, NodeId};
-use ironpage_storage_api::{self as api, AddSafekeepers, Branch, Branches, Moment, NewBranch, PatchBranch, Reset, ResetBranch};
+use ironpage_storage_api::{
+    self as api, AddSafekeepers, Branch, Branches, NewBranch, PatchBranch, PointInTime, Reset, ResetBranch,
+};
 use std::rc::Rc;
 
 impl Call<'_> {
@@ -81,7 +83,7 @@ impl Call<'_> {
 
     pub(super) async fn restore_branch(&self) -> Result<Response, ApiError> {
         self.query.none()?;
-        let Moment { at_lsn, at_timestamp_us } = input::body(self.body)?;
+        let PointInTime { at_lsn, at_timestamp_us } = input::body(self.body)?;
         let missing = || ApiError::BadRequest("give at_lsn or at_timestamp_us".into());
         let at = at(at_lsn.as_deref(), at_timestamp_us)?.ok_or_else(missing)?;
         let Restored { branch, backup, point } = self.service.branches().restore(self.name(0), self.name(1), at).await?;

@@ -8,10 +8,10 @@ use crate::metadata::{BranchKind, BranchRecord, BranchState, Record, State, Tena
 use ironpage_daemon::http::Method;
 use ironpage_layout::{Lsn, NodeId, TenantId, TimelineId};
 use ironpage_storage_api::catalog::{Catalog, Database, Role, Verifier};
-use ironpage_storage_api::moves::{Load, Loss, Losses, Moves, MovingBranch, MovingRegister};
+use ironpage_storage_api::moves::{Load, Loss, Losses, Moves, MovingBranch, MovingGenerationRecord};
 use ironpage_storage_api::{
-    AddSafekeepers, Branches, Created, LsnOfTime, Moment, NewBranch, NewTenant, PatchBranch, PatchTenant, Point, Report, Reset,
-    ResetBranch, Restored, Status, Tenants, TimeOfLsn,
+    AddSafekeepers, Branches, Created, LsnOfTime, NewBranch, NewTenant, PatchBranch, PatchTenant, Point, PointInTime, Report,
+    Reset, ResetBranch, Restored, Status, Tenants, TimeOfLsn,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -172,8 +172,10 @@ fn answers_have_the_fields_of_their_description() {
     let (tenant, name, id, lsn) = ("t".to_string(), "b1".to_string(), TimelineId([1; 16]), Lsn(24));
     let moving =
         MovingBranch { tenant: tenant.clone(), name: name.clone(), id, members: vec![1], wanted: vec![2], obstacle: None };
-    let (safekeepers, registers) =
-        (vec![Load { id: 1, branches: 1, registers: 1 }], vec![MovingRegister { tenant: tenant.clone(), obstacle: None }]);
+    let (safekeepers, registers) = (
+        vec![Load { id: 1, branches: 1, registers: 1 }],
+        vec![MovingGenerationRecord { tenant: tenant.clone(), obstacle: None }],
+    );
     fits(&Moves { serial: None, safekeepers, written_branches: 1, branches: vec![moving], registers }, "Moves");
     let loss =
         Loss { tenant, name, id, kept_lsn: lsn, last_commit_us: None, known_lsn: lsn, term: 1, survivor: None, silent: vec![3] };
@@ -226,7 +228,7 @@ fn requests_have_the_fields_of_their_description() {
     takes::<PatchBranch>("PatchBranch", r#"{"name":"a","ttl_seconds":null}"#);
     takes::<PatchTenant>("PatchTenant", r#"{"history_seconds":0}"#);
     takes::<ResetBranch>("ResetBranch", r#"{"recursive":true}"#);
-    takes::<Moment>("RestoreBranch", r#"{"at_lsn":"0/1","at_timestamp_us":1}"#);
+    takes::<PointInTime>("RestoreBranch", r#"{"at_lsn":"0/1","at_timestamp_us":1}"#);
     takes::<AddSafekeepers>("AddSafekeepers", r#"{"members":[1,2]}"#);
     let patch = |body: &str| input::body::<PatchBranch>(body.as_bytes()).unwrap().ttl_seconds;
     assert_eq!((patch("{}"), patch(r#"{"ttl_seconds":null}"#), patch(r#"{"ttl_seconds":5}"#)), (None, Some(None), Some(Some(5))));

@@ -53,7 +53,7 @@ use crate::store::MANIFEST_NAME;
 use crate::timeline::{Keepers, Known, Timeline, Timelines, TimelinesConfig};
 use crate::worker::Worker;
 use expiry::Dates;
-use ironpage_daemon::troubles::Troubles;
+use ironpage_daemon::problems::Problems;
 use ironpage_daemon::warn;
 use ironpage_io::futures::race;
 use ironpage_io::sync::Permits;
@@ -77,7 +77,7 @@ pub struct Branches {
 
 struct Shared {
     journal: Journal,
-    troubles: Troubles,
+    troubles: Problems,
     leases: Leases,
     dates: Dates,
     /// History up to this time was given up because the disk ran low. Microseconds since 1970 UTC.
@@ -291,7 +291,7 @@ impl Branches {
     }
 
     /// Problems that keep this pageserver from its work at present, such as a full disk.
-    pub fn troubles(&self) -> &Troubles {
+    pub fn troubles(&self) -> &Problems {
         &self.shared.troubles
     }
 

@@ -198,7 +198,7 @@ fn a_full_disk_changes_no_branch_and_all_can_be_changed_once_there_is_room() {
     for seed in 0..60 {
         let (disk, mut cluster) = (Disk::new(), Cluster::new(seed));
         let machine = cluster.add_machine(disk.clone());
-        let (step, troubles) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Troubles::default())));
+        let (step, troubles) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Problems::default())));
         let (at, told) = (step.clone(), troubles.clone());
         let main = move || async move {
             let branches = open().await.unwrap();

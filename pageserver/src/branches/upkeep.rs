@@ -10,7 +10,7 @@ use crate::metadata::{BranchKind, BranchState, State};
 use crate::room::{evicts, reserve};
 use crate::store::{Progress, StoreConfig, divide_caches};
 use crate::timeline::Timeline;
-use ironpage_daemon::troubles::Ongoing;
+use ironpage_daemon::problems::Ongoing;
 use ironpage_daemon::{info, warn};
 use ironpage_io::time::{now, sleep, sleep_until};
 use ironpage_io::{cores, fs, yield_now};

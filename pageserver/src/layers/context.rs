@@ -8,7 +8,7 @@ use super::remote::{CHUNK_CACHE_BYTES, ChunkKey, Fetches};
 use super::residence::Residence;
 use crate::store::StoreConfig;
 use ironpage_bucket::{Bucket, Bytes};
-use ironpage_daemon::troubles::{Ongoing, Troubles};
+use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_io::IoBuf;
 use ironpage_io::sched::Class;
 use ironpage_io::sync::Notify;
@@ -41,7 +41,7 @@ pub struct LayerCaches {
     pub downloads: Downloads,
     /// Number of stores that have used the caches so far.
     stores: Cell<u64>,
-    pub(super) troubles: Troubles,
+    pub(super) troubles: Problems,
 }
 
 /// What all layers of a store share.

@@ -6,7 +6,7 @@
 
 use super::{MetadataError, Record, State, Witness};
 use crate::fault;
-use ironpage_daemon::troubles::{Ongoing, Troubles};
+use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::fs::{self, File, Options};
@@ -45,7 +45,7 @@ pub struct Journal {
     /// Notified when `failure` is set.
     failed: Notify,
     changed: Notify,
-    troubles: Troubles,
+    troubles: Problems,
     busy: Cell<bool>,
     freed: Notify,
     rewrite_bytes_min: u64,
@@ -64,11 +64,11 @@ impl Journal {
     /// Reads the journal in `dir`, or creates one. An incomplete write at its end is cut off with a warning, because nobody was
     /// told of that change. Other damage is an error. On a full disk, the metadata can be read, but not changed until there
     /// is room.
-    pub async fn open(dir: &Path, troubles: Troubles) -> Result<Journal, MetadataError> {
+    pub async fn open(dir: &Path, troubles: Problems) -> Result<Journal, MetadataError> {
         Journal::open_with(dir, troubles, REWRITE_BYTES_MIN).await
     }
 
-    pub(super) async fn open_with(dir: &Path, troubles: Troubles, rewrite_bytes_min: u64) -> Result<Journal, MetadataError> {
+    pub(super) async fn open_with(dir: &Path, troubles: Problems, rewrite_bytes_min: u64) -> Result<Journal, MetadataError> {
         let path = dir.join(JOURNAL_FILE);
         if !fs::exists(&path).await? {
             fs::write_atomic(&path, &FileHead { first_sequence: 1 }.encode()).await?;

@@ -47,7 +47,7 @@ impl Mirror {
         self.compare(branches, &contents, begun);
         for (id, (entry, manifest)) in &inherited {
             let confirmed = manifest.layers.iter().filter(|layer| layer.sequence < entry.layers_confirmed_below);
-            confirmed.for_each(|layer| self.ledger.borrow_mut().trust(Item::layer(*id, layer)));
+            confirmed.for_each(|layer| self.tracker.borrow_mut().trust(Item::layer(*id, layer)));
             self.wal.with(*id, |archive| archive.trust(entry.wal_confirmed));
         }
         Ok(inherited)
@@ -69,7 +69,7 @@ impl Mirror {
                     self.compare(branches, &self.list().await?, begun);
                     last = Listing { begun, took: begun.elapsed(), errors };
                 }
-                let due = self.ledger.borrow().due(now());
+                let due = self.tracker.borrow().due(now());
                 in_parallel(due, REQUESTS_MAX, async |(item, length)| self.read_back(item, length).await).await?;
                 let is_purged = was_purged && self.is_purged(branches);
                 if is_purged {
@@ -85,12 +85,12 @@ impl Mirror {
     }
 
     fn is_purged(&self, branches: &Branches) -> bool {
-        let (metadata, ledger) = (self.metadata(branches), self.ledger.borrow());
-        let is_known = ledger.confirmed().is_some_and(|facts| facts.metadata.number == metadata.number);
+        let (metadata, tracker) = (self.metadata(branches), self.tracker.borrow());
+        let is_known = tracker.confirmed().is_some_and(|facts| facts.metadata.number == metadata.number);
         metadata.records.is_empty()
             && is_known
             && self.copied.borrow().number == metadata.number
-            && ledger.is_idle()
+            && tracker.is_idle()
             && self.wal.is_empty()
     }
 
@@ -99,7 +99,7 @@ impl Mirror {
     }
 
     fn is_listing_due(&self, branches: &Branches, last: &Listing) -> bool {
-        let is_busy = !self.ledger.borrow().is_idle() || !self.unconfirmed_heads(branches).is_empty();
+        let is_busy = !self.tracker.borrow().is_idle() || !self.unconfirmed_heads(branches).is_empty();
         let period = match (is_busy, self.errors() > last.errors) {
             (true, true) => LISTING_AFTER_ERRORS,
             (true, false) | (false, true) => LISTING_WHILE_BUSY,
@@ -121,7 +121,7 @@ impl Mirror {
 
     fn compare(&self, branches: &Branches, contents: &Contents<'_>, begun: Instant) {
         let lost_wal = self.compare_wal(branches, contents, begun);
-        let lost = lost_wal + self.ledger.borrow_mut().listed(&contents.lengths, (begun, now()));
+        let lost = lost_wal + self.tracker.borrow_mut().listed(&contents.lengths, (begun, now()));
         if lost > 0 {
             warn!(
                 "tenant {}: the store has lost or cut {lost} objects that it had acknowledged; they are uploaded again",
@@ -139,7 +139,7 @@ impl Mirror {
             _ => Inventory::decode(&bytes).is_ok_and(|inventory| Some(inventory.version) == item.version()),
         };
         let (sent, finding) = (now(), self.examine(item, length, is_intact).await?);
-        if self.ledger.borrow_mut().read_back(item, finding, (sent, now())) {
+        if self.tracker.borrow_mut().read_back(item, finding, (sent, now())) {
             self.report(item, finding);
         }
         Ok(())

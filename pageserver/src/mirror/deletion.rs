@@ -13,8 +13,8 @@ const DELETIONS_MAX: usize = 64 * BATCH;
 
 impl Mirror {
     pub async fn delete_garbage(&self, branches: &Branches) -> Result<(), MirrorError> {
-        let Some(confirmed) = self.ledger.borrow().confirmed().cloned() else { return Ok(()) };
-        let mut garbage = self.ledger.borrow_mut().garbage();
+        let Some(confirmed) = self.tracker.borrow().confirmed().cloned() else { return Ok(()) };
+        let mut garbage = self.tracker.borrow_mut().garbage();
         garbage.retain(|item| match item {
             Item::Layer(id, name) => {
                 branches.timelines().get(self.tenant, *id).is_none_or(|timeline| !timeline.store().is_still_read(*name))
@@ -36,7 +36,7 @@ impl Mirror {
         self.bucket().delete(&item.key(self.tenant)).await?;
         match item {
             Item::Wal(id, piece) => drop(self.wal.with(id, |archive| archive.deleted(piece))),
-            _ => self.ledger.borrow_mut().deleted(item),
+            _ => self.tracker.borrow_mut().deleted(item),
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use super::{MirrorError, RegisterPlace, attachment};
 use crate::branches::Branches;
 use crate::metadata::{BranchKind, BranchState};
 use crate::planted::planted;
-use ironpage_bucket::generation::{self, Claiming, Novelty, Refusal, Tenure, Value};
+use ironpage_bucket::generation::{self, Claiming, GenerationOwnership, Novelty, Refusal, Value};
 use ironpage_daemon::info;
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::timeout;
@@ -19,38 +19,38 @@ const REPAIR_PERIOD: Duration = Duration::from_secs(10);
 
 impl Mirror {
     pub fn register_place(&self) -> RegisterPlace {
-        let membership = self.tenure().ok().and_then(|tenure| tenure.membership(self.shared.pool.roster().as_deref()));
+        let membership = self.ownership().ok().and_then(|ownership| ownership.membership(self.shared.pool.roster().as_deref()));
         let obstacle = [Task::Generation, Task::Move, Task::Repair].into_iter().find_map(|task| self.problems.of_task(task));
         RegisterPlace { tenant: self.tenant, membership, obstacle }
     }
 
     /// Claims a generation.
-    pub async fn attach(&self, branches: &Branches) -> Result<Rc<Tenure>, MirrorError> {
+    pub async fn attach(&self, branches: &Branches) -> Result<Rc<GenerationOwnership>, MirrorError> {
         let found = attachment::read(&self.shared.dir, self.tenant).await?;
         self.attachment.set(found.unwrap_or_default());
         let (copied, novelty) = (self.attachment.get().copied, if found.is_none() { Novelty::New } else { Novelty::Old });
         let claiming =
             Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: copied.generation, copied: Some(copied) };
         let permit = self.shared.questions.take().await;
-        let tenure = Rc::new(generation::claim(&self.registers, claiming).await?);
+        let ownership = Rc::new(generation::claim(&self.registers, claiming).await?);
         drop(permit);
-        self.confirm_deletions(branches, &tenure).await?;
-        self.copy(branches, &tenure).await?;
-        info!("tenant {}: this pageserver has generation {}", self.tenant, tenure.claim().generation.0);
-        self.tenure.replace(Some(tenure.clone()));
+        self.confirm_deletions(branches, &ownership).await?;
+        self.copy(branches, &ownership).await?;
+        info!("tenant {}: this pageserver has generation {}", self.tenant, ownership.claim().generation.0);
+        self.ownership.replace(Some(ownership.clone()));
         self.shared.claimed.notify_all();
-        Ok(tenure)
+        Ok(ownership)
     }
 
     /// A branch that the journal lacks is deleted from the bucket, but the journal may only have lost it. A branch with data leaves
     /// the journal only after the safekeepers know of its deletion (`forget_wal`), so their copy tells the two cases apart.
-    async fn confirm_deletions(&self, branches: &Branches, tenure: &Tenure) -> Result<(), MirrorError> {
+    async fn confirm_deletions(&self, branches: &Branches, ownership: &GenerationOwnership) -> Result<(), MirrorError> {
         let (state, copied) = (branches.state(), self.attachment.get().copied);
         let _permit = self.shared.questions.take().await;
         let copy = if state.tenant(self.tenant).is_none() {
-            self.registers.fetch(tenure).await?
-        } else if tenure.inherited() == copied && copied != Version::default() {
-            self.registers.fetch_inherited(tenure).await?
+            self.registers.fetch(ownership).await?
+        } else if ownership.inherited() == copied && copied != Version::default() {
+            self.registers.fetch_inherited(ownership).await?
         } else {
             // An older copy proves nothing: a recovery may have given branches up, or the safekeepers with the deletion are abandoned.
             None
@@ -65,14 +65,14 @@ impl Mirror {
     }
 
     /// Gives each change of the metadata to the safekeepers, for ever. All changes that come during one copy share the next.
-    pub async fn copy_metadata(&self, branches: &Branches, tenure: &Tenure) {
+    pub async fn copy_metadata(&self, branches: &Branches, ownership: &GenerationOwnership) {
         loop {
             let before = self.copied.borrow().clone();
             if self.metadata(branches).number == before.number {
                 branches.changed().await;
                 continue;
             }
-            self.retry(Task::Generation, async || self.copy(branches, tenure).await).await;
+            self.retry(Task::Generation, async || self.copy(branches, ownership).await).await;
             // A move of many branches changes their members many times a second. The regular inventories are enough for that.
             if !self.copied.borrow().differs_only_in_members(&before) {
                 self.wake.notify_all();
@@ -80,18 +80,22 @@ impl Mirror {
         }
     }
 
-    async fn copy(&self, branches: &Branches, tenure: &Tenure) -> Result<(), MirrorError> {
+    async fn copy(&self, branches: &Branches, ownership: &GenerationOwnership) -> Result<(), MirrorError> {
         let _permit = self.shared.questions.take().await;
-        let (value, metadata) = self.next_value(branches, tenure).await?;
-        tenure.store(&self.registers, value).await?;
+        let (value, metadata) = self.next_value(branches, ownership).await?;
+        ownership.store(&self.registers, value).await?;
         self.copied.replace(metadata);
         Ok(())
     }
 
     /// The present metadata under a new version. The caller must send it without an await in between, so versions go out in order.
-    async fn next_value(&self, branches: &Branches, tenure: &Tenure) -> Result<(Value, Rc<Metadata>), MirrorError> {
+    async fn next_value(
+        &self,
+        branches: &Branches,
+        ownership: &GenerationOwnership,
+    ) -> Result<(Value, Rc<Metadata>), MirrorError> {
         let _turn = self.attaching.take().await;
-        let (metadata, version) = (self.metadata(branches), self.next_version(tenure.claim()));
+        let (metadata, version) = (self.metadata(branches), self.next_version(ownership.claim()));
         self.write_attachment(Attachment { copied: version, is_purged: false, ..self.attachment.get() }).await?;
         Ok((Value { version, metadata: metadata.inventory(self.tenant, version).encode().into() }, metadata))
     }
@@ -103,19 +107,19 @@ impl Mirror {
 
     /// Moves the register whenever the roster changes, and looks after the registers that were away or are lost, for ever. This is
     /// also how an idle tenant learns of another claim.
-    pub async fn tend_registers(&self, branches: &Branches, tenure: &Tenure) {
+    pub async fn tend_registers(&self, branches: &Branches, ownership: &GenerationOwnership) {
         let (pool, registers) = (&self.shared.pool, self.registers.until_roster_changes());
-        let fresh = async || Ok::<_, MirrorError>(self.next_value(branches, tenure).await?.0);
+        let fresh = async || Ok::<_, MirrorError>(self.next_value(branches, ownership).await?.0);
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let permit = self.shared.repairs.take().await;
             let (changed, roster) = (pool.changed(), pool.roster());
-            let before = tenure.membership(roster.as_deref());
-            let has_moved = self.attempt(Task::Move, tenure.follow(&registers, &fresh)).await.is_some();
-            if let Some(after) = tenure.membership(roster.as_deref()).filter(|after| has_moved && Some(*after) != before) {
+            let before = ownership.membership(roster.as_deref());
+            let has_moved = self.attempt(Task::Move, ownership.follow(&registers, &fresh)).await.is_some();
+            if let Some(after) = ownership.membership(roster.as_deref()).filter(|after| has_moved && Some(*after) != before) {
                 info!("tenant {}: its generation record is on {after}", self.tenant);
             }
-            let repair = async { Ok(tenure.repair(&registers).await?) };
+            let repair = async { Ok(ownership.repair(&registers).await?) };
             let are_fine = pool.roster() == roster && self.attempt(Task::Repair, repair).await == Some(true);
             drop(permit);
             // A new safekeeper may be in the roster a moment before it listens.
@@ -129,11 +133,11 @@ impl Mirror {
     }
 
     pub async fn confirm_generation(&self) -> Result<(), MirrorError> {
-        if planted("generation-from-memory") && self.tenure().is_ok() {
+        if planted("generation-from-memory") && self.ownership().is_ok() {
             return Ok(());
         }
         let _permit = self.shared.questions.take().await;
-        Ok(self.tenure()?.confirm(&self.registers).await?)
+        Ok(self.ownership()?.confirm(&self.registers).await?)
     }
 
     /// Allows the deletions that were chosen before the call. Never answers from memory.

@@ -121,5 +121,5 @@ impl Shared {
 }
 
 fn has_generation(branches: &Branches) -> bool {
-    branches.mirrors().tenants.borrow().values().any(|mirror| mirror.tenure().is_ok())
+    branches.mirrors().tenants.borrow().values().any(|mirror| mirror.ownership().is_ok())
 }

@@ -31,7 +31,7 @@ use crate::planted::planted;
 use crate::pool::Pool;
 use crate::timeline::Timeline;
 use heartbeat::Ownership;
-use ironpage_bucket::marks::NOT_UPLOADED_FILE;
+use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_daemon::warn;
 use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::{Notify, Permits};
@@ -144,11 +144,11 @@ impl Mirrors {
     /// Whether the local file of a layer may go.
     pub fn is_confirmed(&self, timeline: &Timeline, layer: &LayerRecord) -> bool {
         self.get(timeline.tenant()).is_some_and(|mirror| {
-            let (ledger, item) = (mirror.ledger.borrow(), Item::layer(timeline.id(), layer));
+            let (tracker, item) = (mirror.tracker.borrow(), Item::layer(timeline.id(), layer));
             mirror.may_write().is_ok()
                 // A lifecycle rule that has archived some objects will reach this one too.
                 && mirror.shared.config.bucket.archive_problem().is_none()
-                && (ledger.is_confirmed(item) || planted("unconfirmed-layer-evicted") && ledger.is_there(item))
+                && (tracker.is_confirmed(item) || planted("unconfirmed-layer-evicted") && tracker.is_there(item))
         })
     }
 
@@ -163,7 +163,7 @@ impl Mirrors {
     pub fn untrimmable_bytes(&self, branches: &Branches) -> u64 {
         let trimmable = |timeline: &Timeline| {
             let mirror = self.get(timeline.tenant())?;
-            let flushed = mirror.ledger.borrow().confirmed()?.timelines.get(&timeline.id())?.flushed;
+            let flushed = mirror.tracker.borrow().confirmed()?.timelines.get(&timeline.id())?.flushed;
             Some(mirror.wal.with(timeline.id(), |archive| archive.done())?.min(flushed))
         };
         let bytes = |timeline: Rc<Timeline>| {
@@ -201,7 +201,7 @@ impl Mirrors {
         }
         let Some(mirror) = self.get(branch.tenant) else { return Ok(()) };
         let has_base = |facts: &Rc<Facts>| line.iter().any(|id| facts.timelines.contains_key(id));
-        let is_there = || mirror.ledger.borrow().complete().into_iter().chain(&*mirror.inherited.borrow()).any(has_base);
+        let is_there = || mirror.tracker.borrow().complete().into_iter().chain(&*mirror.inherited.borrow()).any(has_base);
         let _ = timeout(BASE_WAIT, mirror.wait_until(|| is_there() || mirror.is_failing())).await;
         if is_there() { Ok(()) } else { Err(self.holdup(branch.tenant).unwrap_or("its upload is still running".into())) }
     }
@@ -219,7 +219,7 @@ impl Mirrors {
             let before = mirror.sequence.get();
             mirror.wants_inventory.set(true);
             mirror.wake.notify_all();
-            mirror.wait_until(|| mirror.ledger.borrow().confirmed().is_some_and(|facts| facts.sequence > before)).await;
+            mirror.wait_until(|| mirror.tracker.borrow().confirmed().is_some_and(|facts| facts.sequence > before)).await;
         }
     }
 

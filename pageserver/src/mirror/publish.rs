@@ -59,7 +59,7 @@ impl Facts {
 /// The manifests of the newest inventory of an earlier generation.
 pub(super) type Inherited = BTreeMap<TimelineId, (Entry, Manifest)>;
 
-/// What the ledger was told to need.
+/// What the upload tracker was told to need.
 struct Publisher<'a> {
     mirror: &'a Mirror,
     inherited: Inherited,
@@ -120,8 +120,8 @@ impl Mirror {
 
     /// The newest metadata of this generation that the bucket has.
     pub fn metadata_in_bucket(&self) -> Rc<Metadata> {
-        let (ledger, (version, alone)) = (self.ledger.borrow(), &*self.uploaded.borrow());
-        let both = [ledger.complete().map(|facts| &facts.metadata), ledger.is_there(Item::Metadata(*version)).then_some(alone)];
+        let (tracker, (version, alone)) = (self.tracker.borrow(), &*self.uploaded.borrow());
+        let both = [tracker.complete().map(|facts| &facts.metadata), tracker.is_there(Item::Metadata(*version)).then_some(alone)];
         both.into_iter().flatten().max_by_key(|metadata| metadata.number).cloned().unwrap_or_default()
     }
 
@@ -129,9 +129,9 @@ impl Mirror {
         let (_permit, key) = (self.shared.layers.take().await, item.key(self.tenant));
         self.may_write()?;
         if how == Put::New && self.bucket().link(&key, &file.path).await? {
-            let mut ledger = self.ledger.borrow_mut();
-            ledger.stored(item, file.length, now());
-            ledger.trust(item);
+            let mut tracker = self.tracker.borrow_mut();
+            tracker.stored(item, file.length, now());
+            tracker.trust(item);
             return Ok(());
         }
         let bytes = match file.read().await {
@@ -175,20 +175,20 @@ impl Publisher<'_> {
             mirror.may_delete().await?;
         }
         mirror.put(Item::Inventory(version), inventory, Put::New).await?;
-        mirror.ledger.borrow_mut().published(version, Rc::new(facts));
+        mirror.tracker.borrow_mut().published(version, Rc::new(facts));
         Ok(())
     }
 
-    /// Tells the ledger what these timelines need, and returns what the bucket lacks of it.
+    /// Tells the upload tracker what these timelines need, and returns what the bucket lacks of it.
     fn plan(&mut self, timelines: &BTreeMap<TimelineId, Rc<Timeline>>, version: Version) -> Round {
         let mut round = Round::default();
         for (id, gone) in self.timelines.extract_if(.., |id, _| !timelines.contains_key(id)) {
             let items = gone.layers.into_iter().map(|name| Item::Layer(id, name)).chain([Item::Manifest(id, gone.manifest)]);
-            items.for_each(|item| self.mirror.ledger.borrow_mut().release(item, version));
+            items.for_each(|item| self.mirror.tracker.borrow_mut().release(item, version));
         }
         round.manifests = timelines.values().filter_map(|timeline| self.renew(timeline, version)).collect();
         self.inherited.clear();
-        let lacking: BTreeMap<Item, Put> = self.mirror.ledger.borrow().uploads().collect();
+        let lacking: BTreeMap<Item, Put> = self.mirror.tracker.borrow().uploads().collect();
         let ids: BTreeSet<_> =
             lacking.keys().filter_map(|item| if let Item::Layer(id, _) = item { Some(*id) } else { None }).collect();
         for (id, store) in ids.into_iter().map(|id| (id, timelines[&id].store())) {
@@ -201,37 +201,37 @@ impl Publisher<'_> {
 
     /// Returns a new manifest if the timeline has changed, or if the bucket lacks the last one.
     fn renew(&mut self, timeline: &Timeline, version: Version) -> Option<(Item, Bytes)> {
-        let (id, set_version, ledger) =
-            (timeline.id(), timeline.store().layers().version(), &mut *self.mirror.ledger.borrow_mut());
+        let (id, set_version, tracker) =
+            (timeline.id(), timeline.store().layers().version(), &mut *self.mirror.tracker.borrow_mut());
         let old = self.timelines.get(&id);
-        if old.is_some_and(|old| old.set_version == set_version && ledger.is_there(Item::Manifest(id, old.manifest))) {
+        if old.is_some_and(|old| old.set_version == set_version && tracker.is_there(Item::Manifest(id, old.manifest))) {
             return None;
         }
         let manifest = timeline.store().durable_manifest();
         let layers: BTreeSet<LayerName> = manifest.layers.iter().map(LayerName::of).collect();
         for layer in manifest.layers.iter().filter(|layer| old.is_none_or(|old| !old.layers.contains(&LayerName::of(layer)))) {
-            ledger.need(Item::layer(id, layer), layer.file_length, version);
+            tracker.need(Item::layer(id, layer), layer.file_length, version);
         }
         if let Some(old) = old {
-            old.layers.difference(&layers).for_each(|name| ledger.release(Item::Layer(id, *name), version));
-            ledger.release(Item::Manifest(id, old.manifest), version);
+            old.layers.difference(&layers).for_each(|name| tracker.release(Item::Layer(id, *name), version));
+            tracker.release(Item::Manifest(id, old.manifest), version);
         }
         let same = self
             .inherited
             .remove(&id)
-            .filter(|(entry, theirs)| has_same_files(theirs, &manifest) && ledger.is_there(Item::Manifest(id, entry.manifest)));
+            .filter(|(entry, theirs)| has_same_files(theirs, &manifest) && tracker.is_there(Item::Manifest(id, entry.manifest)));
         let (name, bytes) =
             same.map_or_else(|| (version, manifest.encode()), |(entry, theirs)| (entry.manifest, theirs.encode()));
-        ledger.need(Item::Manifest(id, name), bytes.len() as u64, version);
+        tracker.need(Item::Manifest(id, name), bytes.len() as u64, version);
         self.timelines.insert(id, Needed { set_version, manifest: name, layers });
         (name == version).then(|| (Item::Manifest(id, name), bytes.into()))
     }
 
     /// `None` if the last inventory is in the bucket, and says the same.
     fn next_inventory(&mut self, metadata: &Metadata, version: Version) -> Option<Bytes> {
-        let (mirror, ledger) = (self.mirror, &mut *self.mirror.ledger.borrow_mut());
+        let (mirror, tracker) = (self.mirror, &mut *self.mirror.tracker.borrow_mut());
         let mut first_unconfirmed = BTreeMap::new();
-        for item in ledger.unconfirmed() {
+        for item in tracker.unconfirmed() {
             if let Item::Layer(id, name) = item {
                 first_unconfirmed.entry(id).or_insert(name.sequence);
             }
@@ -244,14 +244,14 @@ impl Publisher<'_> {
         });
         let (entries, is_wanted): (Vec<Entry>, _) = (entries.collect(), mirror.wants_inventory.take());
         if let Some((last, number, last_entries)) = &self.inventory {
-            let is_complete = ledger.complete().is_some_and(|facts| facts.sequence == last.sequence);
+            let is_complete = tracker.complete().is_some_and(|facts| facts.sequence == last.sequence);
             if is_complete && !is_wanted && *number == metadata.number && *last_entries == entries {
                 return None;
             }
-            ledger.release(Item::Inventory(*last), version);
+            tracker.release(Item::Inventory(*last), version);
         }
         let bytes = Inventory { entries: entries.clone(), ..metadata.inventory(mirror.tenant, version) }.encode();
-        ledger.need(Item::Inventory(version), bytes.len() as u64, version);
+        tracker.need(Item::Inventory(version), bytes.len() as u64, version);
         self.inventory = Some((version, metadata.number, entries));
         Some(bytes.into())
     }

@@ -3,7 +3,7 @@
 use super::MirrorError;
 use crate::pool::Pool;
 use crate::receiver::administer_node;
-use ironpage_bucket::generation::{Answer, Link, Question, Round, Tenure};
+use ironpage_bucket::generation::{Answer, GenerationOwnership, Link, Question, Round};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
 use ironpage_io::futures::{First, race};
@@ -56,8 +56,8 @@ impl Registers {
     }
 
     /// Confirms a claim, and returns the newest metadata, if there is any.
-    pub async fn fetch(&self, tenure: &Tenure) -> Result<Option<Inventory>, MirrorError> {
-        let (version, copies) = tenure.fetch(self).await?;
+    pub async fn fetch(&self, ownership: &GenerationOwnership) -> Result<Option<Inventory>, MirrorError> {
+        let (version, copies) = ownership.fetch(self).await?;
         match copies.iter().find_map(|bytes| Inventory::decode(bytes).ok().filter(|copy| copy.tenant == self.tenant)) {
             None if version != Version::default() => Err(MirrorError::NoQuorum {
                 why: "the newest copy of the metadata is damaged; stop the safekeeper that has it".into(),
@@ -67,16 +67,16 @@ impl Registers {
     }
 
     /// The metadata that a claim has found, from the first safekeeper that sends it. `None` if a majority answers and none can read it.
-    pub async fn fetch_inherited(&self, tenure: &Tenure) -> Result<Option<Inventory>, MirrorError> {
+    pub async fn fetch_inherited(&self, ownership: &GenerationOwnership) -> Result<Option<Inventory>, MirrorError> {
         let find = |round: &Round| {
             let holds =
-                |node| matches!(round.answers.get(node), Some(Answer::Holds(held)) if held.metadata == tenure.inherited());
+                |node| matches!(round.answers.get(node), Some(Answer::Holds(held)) if held.metadata == ownership.inherited());
             let mut copies = round.bodies.iter().filter(|(node, _)| holds(*node));
             copies.find_map(|(_, bytes)| Inventory::decode(bytes).ok().filter(|copy| copy.tenant == self.tenant))
         };
         let copy = find(&self.ask(Question::of(Operation::Fetch), |round| find(round).is_some()).await);
         if copy.is_none() {
-            tenure.confirm(self).await?;
+            ownership.confirm(self).await?;
         }
         Ok(copy)
     }

@@ -6,7 +6,7 @@ use super::tenant::{Metadata, Mirror};
 use crate::branches::Branches;
 use crate::metadata::{BranchKind, BranchRecord};
 use ironpage_bucket::archive::Archive;
-use ironpage_bucket::marks::RECOVERY_FILE;
+use ironpage_bucket::marker_files::RECOVERY_FILE;
 use ironpage_io::fs;
 use ironpage_layout::bucket::Item;
 use ironpage_layout::{Lsn, TimelineId};
@@ -74,9 +74,9 @@ impl Mirror {
     }
 
     fn status(&self, branches: &Branches) -> Option<Tenant> {
-        let (metadata, in_bucket, ledger) = (self.metadata(branches), self.metadata_in_bucket(), self.ledger.borrow());
-        let (complete, lags) = (ledger.complete().cloned().or_else(|| self.inherited.borrow().clone()), self.wal.lags());
-        let [complete, confirmed] = [complete, ledger.confirmed().cloned()].map(|facts| facts.filter(|_| !self.is_deposed()));
+        let (metadata, in_bucket, tracker) = (self.metadata(branches), self.metadata_in_bucket(), self.tracker.borrow());
+        let (complete, lags) = (tracker.complete().cloned().or_else(|| self.inherited.borrow().clone()), self.wal.lags());
+        let [complete, confirmed] = [complete, tracker.confirmed().cloned()].map(|facts| facts.filter(|_| !self.is_deposed()));
         let waiting = self.publishing_since.get().or((complete.is_none()).then_some(self.started)).map(|since| since.elapsed());
         let known = |facts: &Facts| if in_bucket.number > 0 { in_bucket.clone() } else { facts.metadata.clone() };
         let uploaded = complete.as_ref().map(|facts| self.reach(facts, &known(facts), Archive::stored_from)).unwrap_or_default();
@@ -89,7 +89,7 @@ impl Mirror {
             let timeline = branches.timeline(branch).ok().filter(|_| branch.kind != BranchKind::Snapshot)?;
             let (set, committed_lsn) = (timeline.store().layers(), timeline.committed_lsn());
             let layer_bytes =
-                set.all().filter(|layer| ledger.is_there(Item::layer(id, layer))).map(|layer| layer.file_length).sum();
+                set.all().filter(|layer| tracker.is_there(Item::layer(id, layer))).map(|layer| layer.file_length).sum();
             // If a restore would not reach the branch's start, the branch waits for layers or for the WAL of an ancestor.
             let unreached = |id: &TimelineId| !uploaded.contains_key(id);
             let ancestor = |id: &TimelineId| branches.state().branch(self.tenant, *id)?.ancestor.filter(|_| unreached(id));
@@ -111,10 +111,10 @@ impl Mirror {
         Some(Tenant {
             id: self.tenant,
             name: branches.state().tenant(self.tenant)?.name.clone(),
-            generation: self.tenure().ok().map(|tenure| tenure.claim().generation.0),
+            generation: self.ownership().ok().map(|ownership| ownership.claim().generation.0),
             metadata_at_safekeepers: self.copied.borrow().number == metadata.number,
             metadata_in_bucket: in_bucket.number == metadata.number && !self.is_deposed(),
-            bytes: ledger.bytes() + self.wal.bytes(),
+            bytes: tracker.bytes() + self.wal.bytes(),
             branches: shown.collect(),
         })
     }

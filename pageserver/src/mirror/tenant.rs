@@ -8,8 +8,8 @@ use super::{MirrorError, PERIOD, Shared};
 use crate::branches::Branches;
 use crate::metadata::{BranchRecord, BranchState, Record, State};
 use crate::planted::planted;
-use ironpage_bucket::generation::Tenure;
-use ironpage_bucket::ledger::Ledger;
+use ironpage_bucket::generation::GenerationOwnership;
+use ironpage_bucket::upload_tracker::UploadTracker;
 use ironpage_bucket::{Bucket, Bytes, Put};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::futures::race;
@@ -29,7 +29,7 @@ pub(super) struct Mirror {
     pub shared: Rc<Shared>,
     pub registers: Registers,
     /// Set while the pageserver owns a generation.
-    pub tenure: RefCell<Option<Rc<Tenure>>>,
+    pub ownership: RefCell<Option<Rc<GenerationOwnership>>>,
     /// The sequence of the last version.
     pub sequence: Cell<u64>,
     /// What the tenant's attachment file has, and the one permit to change it.
@@ -41,7 +41,7 @@ pub(super) struct Mirror {
     pub copied: RefCell<Rc<Metadata>>,
     /// The last metadata that was uploaded without an inventory.
     pub uploaded: RefCell<(Version, Rc<Metadata>)>,
-    pub ledger: RefCell<Ledger<Rc<Facts>>>,
+    pub tracker: RefCell<UploadTracker<Rc<Facts>>>,
     /// The newest inventory of an earlier generation, if it is complete. For the status, until this generation has one.
     pub inherited: RefCell<Option<Rc<Facts>>>,
     pub wal: Wal,
@@ -98,14 +98,18 @@ impl Mirror {
         let mirror = Rc::new(Mirror {
             tenant,
             registers: Registers::new(&shared.pool, tenant),
-            tenure: RefCell::default(),
+            ownership: RefCell::default(),
             sequence: Cell::new(0),
             attachment: Cell::default(),
             attaching: Permits::new(1),
             metadata: RefCell::default(),
             copied: RefCell::default(),
             uploaded: RefCell::default(),
-            ledger: RefCell::new(Ledger::new(if planted("no-grace-period") { Duration::ZERO } else { shared.config.grace })),
+            tracker: RefCell::new(UploadTracker::new(if planted("no-grace-period") {
+                Duration::ZERO
+            } else {
+                shared.config.grace
+            })),
             inherited: RefCell::default(),
             wal: Wal::default(),
             started: now(),
@@ -130,8 +134,8 @@ impl Mirror {
 
     /// Returns once the tenant is deleted and purged.
     async fn run(&self, branches: &Branches) {
-        let tenure = self.retry(Task::Generation, async || self.attach(branches).await).await;
-        let at_safekeepers = race(self.copy_metadata(branches, &tenure), Box::pin(self.tend_registers(branches, &tenure)));
+        let ownership = self.retry(Task::Generation, async || self.attach(branches).await).await;
+        let at_safekeepers = race(self.copy_metadata(branches, &ownership), Box::pin(self.tend_registers(branches, &ownership)));
         let in_bucket = async {
             let inherited = self.retry(Task::Audit, async || self.inherit(branches).await).await;
             let uploads = race(Box::pin(self.publish(branches, inherited)), Box::pin(self.archive(branches)));
@@ -166,7 +170,7 @@ impl Mirror {
                 self.problems.begin(task, error, begun);
                 if error.is_final() {
                     self.is_fenced.set(true);
-                    self.tenure.take();
+                    self.ownership.take();
                 }
             }
         }
@@ -183,7 +187,7 @@ impl Mirror {
     /// Whether the tenant exists, and this or an earlier generation has uploaded a complete inventory of it.
     pub fn is_in_bucket(&self, branches: &Branches) -> bool {
         branches.state().tenant(self.tenant).is_some()
-            && (self.ledger.borrow().complete().is_some() || self.inherited.borrow().is_some())
+            && (self.tracker.borrow().complete().is_some() || self.inherited.borrow().is_some())
     }
 
     pub fn is_failing(&self) -> bool {
@@ -222,20 +226,20 @@ impl Mirror {
     /// Uploads other than inventories need no fresh confirmation, because they cannot harm another owner.
     pub fn may_write(&self) -> Result<Claim, MirrorError> {
         self.shared.ownership.check()?;
-        Ok(self.tenure()?.claim())
+        Ok(self.ownership()?.claim())
     }
 
     /// Fails before the claim is confirmed, and once it is lost.
-    pub fn tenure(&self) -> Result<Rc<Tenure>, MirrorError> {
-        self.tenure.borrow().clone().ok_or(MirrorError::Superseded)
+    pub fn ownership(&self) -> Result<Rc<GenerationOwnership>, MirrorError> {
+        self.ownership.borrow().clone().ok_or(MirrorError::Superseded)
     }
 
-    /// Uploads an object of the ledger.
+    /// Uploads an object of the upload tracker.
     pub async fn put(&self, item: Item, bytes: Bytes, how: Put) -> Result<(), MirrorError> {
         self.may_write()?;
         let length = bytes.len() as u64;
         self.bucket().put(&item.key(self.tenant), bytes, how).await?;
-        self.ledger.borrow_mut().stored(item, length, now());
+        self.tracker.borrow_mut().stored(item, length, now());
         Ok(())
     }
 }

@@ -47,8 +47,8 @@ impl Mirror {
     }
 
     fn allowed(&self, branches: &Branches) -> Begins {
-        let (state, ledger) = (branches.state(), self.ledger.borrow());
-        let facts = if planted("trim-before-confirmation") { ledger.complete() } else { ledger.confirmed() };
+        let (state, tracker) = (branches.state(), self.tracker.borrow());
+        let facts = if planted("trim-before-confirmation") { tracker.complete() } else { tracker.confirmed() };
         let allowed = facts.into_iter().flat_map(|facts| &facts.timelines).filter_map(|(id, facts)| {
             let branch = state.branch(self.tenant, *id).filter(|branch| !branch.safekeepers.is_empty())?;
             let begin = self.wal.with(*id, |archive| archive.done())?.min(facts.flushed).segment_start();

@@ -147,7 +147,7 @@ impl Mirror {
                 let mut needs = timeline.map_or(Needs::NOTHING, |timeline| needs_of(&state, &timeline));
                 if let Some((_, manifest)) = inherited.get(&branch.timeline) {
                     needs.from = needs.from.min(manifest.disk_consistent_lsn);
-                } else if branch.ancestor.is_some() && self.ledger.borrow().complete().is_some() {
+                } else if branch.ancestor.is_some() && self.tracker.borrow().complete().is_some() {
                     needs.from = branch.start_lsn;
                 }
                 Archived::new(Archive::new(branch.start_lsn, needs, self.shared.config.grace))
@@ -219,7 +219,7 @@ impl Mirror {
         if self.metadata_in_bucket().number >= number {
             self.look_at_heads(branches).await;
         }
-        let has_all = || self.ledger.borrow().complete().is_some_and(|facts| facts.metadata.number >= number);
+        let has_all = || self.tracker.borrow().complete().is_some_and(|facts| facts.metadata.number >= number);
         let is_drained = || has_all() && self.wal.lags().is_empty();
         self.wait_until(|| self.is_failing() || is_drained()).await;
         is_drained()
@@ -230,7 +230,7 @@ impl Mirror {
     pub fn unconfirmed_heads(&self, branches: &Branches) -> Vec<Head> {
         let head = |(id, archived): (&TimelineId, &Archived)| {
             let lsn = self.written(branches, *id)?.committed_lsn();
-            let said = self.ledger.borrow().confirmed().and_then(|facts| Some(facts.timelines.get(id)?.wal_confirmed));
+            let said = self.tracker.borrow().confirmed().and_then(|facts| Some(facts.timelines.get(id)?.wal_confirmed));
             let said = said.unwrap_or(self.written(branches, *id)?.record().start_lsn);
             let stored_lsn = archived.first_gap().or(archived.head).unwrap_or_default();
             (lsn > archived.archive.confirmed().min(said)).then_some(Head { tenant: self.tenant, timeline: *id, lsn, stored_lsn })

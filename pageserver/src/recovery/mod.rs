@@ -22,7 +22,7 @@ use crate::mirror::{BucketConfig, MirrorError, attachment};
 use crate::pool::Pool;
 use crate::timeline::{TimelineError, TimelinesConfig};
 use crate::worker::Worker;
-use ironpage_bucket::marks::{RECOVERING_FILE, RECOVERY_FILE, REFILLING_FILE};
+use ironpage_bucket::marker_files::{RECOVERING_FILE, RECOVERY_FILE, REFILLING_FILE};
 use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
 use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;

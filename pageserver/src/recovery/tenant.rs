@@ -44,12 +44,12 @@ impl Attempt<'_> {
             false => Novelty::New,
         };
         let claiming = Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: newest.generation, copied: None };
-        let tenure = match generation::claim(&registers, claiming).await.map_err(MirrorError::from) {
+        let ownership = match generation::claim(&registers, claiming).await.map_err(MirrorError::from) {
             // The registers of a deleted tenant stay behind when safekeepers are replaced.
             Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Ok(Recovered::default())),
-            tenure => tenure?,
+            ownership => ownership?,
         };
-        let (generation, copy) = (tenure.claim().generation, registers.fetch(&tenure).await?);
+        let (generation, copy) = (ownership.claim().generation, registers.fetch(&ownership).await?);
         // Only from now on is it certain that nobody deletes what the listing shows.
         let contents = Contents::list(&self.bucket.bucket, tenant).await?;
         let all = [copy, contents.newest_metadata().await?];

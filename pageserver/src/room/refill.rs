@@ -3,7 +3,7 @@
 use super::evicts;
 use crate::branches::Branches;
 use crate::mirror::in_parallel;
-use ironpage_bucket::marks::REFILLING_FILE;
+use ironpage_bucket::marker_files::REFILLING_FILE;
 use ironpage_daemon::info;
 use ironpage_io::fs;
 use ironpage_io::time::sleep;

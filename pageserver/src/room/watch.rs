@@ -8,7 +8,7 @@ use crate::metadata::{BranchRecord, BranchState};
 use crate::mirror::BucketConfig;
 use crate::receiver::administer;
 use ironpage_daemon::cli::Address;
-use ironpage_daemon::troubles::Ongoing;
+use ironpage_daemon::problems::Ongoing;
 use ironpage_daemon::{info, warn};
 use ironpage_io::fs::{self, Space};
 use ironpage_io::futures::{race, try_join_all};

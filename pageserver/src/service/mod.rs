@@ -23,7 +23,7 @@ use crate::scope;
 use crate::timeline::Timeline;
 use error::{Failure, refusal};
 use ironpage_daemon::frames::{Accepted, FrameError, accept};
-use ironpage_daemon::newcomers::{NEWCOMERS_MAX, Newcomer, Newcomers};
+use ironpage_daemon::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated, UnauthenticatedSlot};
 use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::{self, Kept};
 use ironpage_io::net::{Listener, Stream};
@@ -70,10 +70,10 @@ impl Service {
 
     /// Accepts connections for ever.
     pub async fn serve(&self, mut listener: Listener) {
-        let newcomers = Newcomers::new(NEWCOMERS_MAX);
+        let unauthenticated = Unauthenticated::new(UNAUTHENTICATED_MAX);
         loop {
             match listener.accept().await {
-                Ok(stream) => drop(ironpage_io::spawn(self.clone().connection(stream, newcomers.enter().await))),
+                Ok(stream) => drop(ironpage_io::spawn(self.clone().connection(stream, unauthenticated.enter().await))),
                 Err(error) => {
                     warn!("{error}");
                     sleep(ACCEPT_PAUSE).await;
@@ -82,10 +82,10 @@ impl Service {
         }
     }
 
-    async fn connection(self, stream: Stream, newcomer: Newcomer) {
+    async fn connection(self, stream: Stream, slot: UnauthenticatedSlot) {
         let result = async {
-            let Some(accepted) = newcomer.unless_evicted(accept(stream)).await.transpose()? else { return Ok(()) };
-            drop(newcomer);
+            let Some(accepted) = slot.unless_evicted(accept(stream)).await.transpose()? else { return Ok(()) };
+            drop(slot);
             let Hello { tenant, timeline, .. } = accepted.hello;
             let record = self.shared.branches.state().branch(tenant, timeline).cloned();
             let owns = |own: &_| scope::owns(own, (tenant, timeline), record.as_deref());

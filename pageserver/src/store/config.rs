@@ -3,7 +3,7 @@
 use crate::layers::CacheSizes;
 use crate::meter::Meter;
 use crate::mirror::BucketConfig;
-use ironpage_daemon::troubles::Troubles;
+use ironpage_daemon::problems::Problems;
 use std::time::Duration;
 
 /// Limits of one store, or of all that share them. They apply to all cores together.
@@ -30,7 +30,7 @@ pub struct StoreConfig {
     /// Maximum number of open layer files. Stores that share their limits have this many together.
     pub open_files_max: usize,
     /// Where the store reports that it cannot flush. The daemon's status shows this.
-    pub troubles: Troubles,
+    pub troubles: Problems,
     /// Where the store reports the sizes of its files.
     pub meter: Meter,
     /// Without a bucket, nothing is uploaded, evicted or trimmed.
@@ -83,7 +83,7 @@ impl Default for StoreConfig {
             layer_bytes_max: None,
             upkeep_period: Duration::from_secs(1),
             open_files_max: 2048,
-            troubles: Troubles::default(),
+            troubles: Problems::default(),
             meter: Meter::default(),
             bucket: None,
             first_sequence: 1,

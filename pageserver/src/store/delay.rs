@@ -1,7 +1,7 @@
 //! A flush, compaction or collection that failed and is tried again.
 
 use super::StoreError;
-use ironpage_daemon::troubles::{Ongoing, Troubles};
+use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::{Instant, now};
 use ironpage_layout::wire::admin::Trouble;
@@ -25,7 +25,7 @@ pub struct Delay {
 
 impl Delay {
     /// Records a failure. `before` is the delay that earlier failures caused.
-    pub fn after(before: Option<Delay>, reason: StoreError, troubles: &Troubles) -> Delay {
+    pub fn after(before: Option<Delay>, reason: StoreError, troubles: &Problems) -> Delay {
         let trouble = match &reason {
             StoreError::Io(error) => troubles.begin_with_disk(error),
             StoreError::Layer { .. } => troubles.begin(Trouble::DAMAGED_LAYER),

@@ -7,7 +7,7 @@
 use super::Timeline;
 use crate::error::{Error, Result};
 use crate::limits::ROOM_PAUSE;
-use ironpage_daemon::troubles::{Ongoing, Troubles};
+use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::IoError;
 use ironpage_io::time::sleep;
@@ -24,7 +24,7 @@ impl Room {
     }
 
     /// Notes that there is no room. Returns whether that is news.
-    fn note_lack(&self, error: IoError, troubles: &Troubles) -> bool {
+    fn note_lack(&self, error: IoError, troubles: &Problems) -> bool {
         let mut lack = self.0.borrow_mut();
         let is_news = lack.is_none();
         if is_news {

@@ -3,7 +3,7 @@
 //! After a look at the registers, a claim takes two rounds: one writes it, and a later one confirms it. The second round makes it
 //! safe to replace a lost register (see [`Round::replaceable`]).
 
-use super::{Link, Question, Refusal, Round, Tenure};
+use super::{GenerationOwnership, Link, Question, Refusal, Round};
 use ironpage_layout::bucket::{Claim, Claimant, Generation, Register, Version};
 use ironpage_layout::members::Membership;
 use ironpage_layout::wire::register::Operation;
@@ -28,7 +28,7 @@ pub enum Novelty {
 }
 
 /// The metadata is not stored yet when this returns, so the next claim may find the same value.
-pub async fn claim(link: &impl Link, claiming: Claiming) -> Result<Tenure, Refusal> {
+pub async fn claim(link: &impl Link, claiming: Claiming) -> Result<GenerationOwnership, Refusal> {
     let check = |round: &Round| match claiming.copied {
         Some(copied) if round.newest().metadata > copied => Err(Refusal::Outdated),
         _ => Ok(()),
@@ -59,7 +59,9 @@ pub async fn claim(link: &impl Link, claiming: Claiming) -> Result<Tenure, Refus
     };
     let confirmed = link.ask(Question::of(Operation::Read), confirms).await;
     check(&confirmed)?;
-    confirms(&confirmed).then(|| Tenure::new(Register { claim, ..found })).ok_or_else(|| confirmed.no_quorum(found.membership))
+    confirms(&confirmed)
+        .then(|| GenerationOwnership::new(Register { claim, ..found }))
+        .ok_or_else(|| confirmed.no_quorum(found.membership))
 }
 
 /// Reads the registers. Creates them first if the tenant is new, or if all of them are abandoned.

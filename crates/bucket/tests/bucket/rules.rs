@@ -1,8 +1,8 @@
 //! The rules for owners, confirmation and deletion, one by one. `tests/sim/src/bucket/` checks them together.
 
 use ironpage_bucket::archive::{Archive, Job, Needs};
-use ironpage_bucket::ledger::Ledger;
 use ironpage_bucket::owner::{Verdict, verdict};
+use ironpage_bucket::upload_tracker::UploadTracker;
 use ironpage_bucket::{Finding, Put};
 use ironpage_io::time::Instant;
 use ironpage_layout::bucket::{Epoch, Generation, Item, LayerName, Owner, Version, WalPiece};
@@ -38,53 +38,53 @@ fn items(sequence: u64) -> [Item; 2] {
 }
 
 /// Inventory N is uploaded at second N, and shares no layer with the one before.
-fn ledger(inventories: u64) -> Ledger<u64> {
-    let mut ledger = Ledger::new(GRACE);
+fn tracker(inventories: u64) -> UploadTracker<u64> {
+    let mut tracker = UploadTracker::new(GRACE);
     for sequence in 1..=inventories {
         for (old, new) in items(sequence - 1).into_iter().zip(items(sequence)) {
-            ledger.release(old, version(sequence));
-            ledger.need(new, 1, version(sequence));
-            ledger.stored(new, 1, at(sequence));
+            tracker.release(old, version(sequence));
+            tracker.need(new, 1, version(sequence));
+            tracker.stored(new, 1, at(sequence));
         }
-        ledger.published(version(sequence), sequence);
+        tracker.published(version(sequence), sequence);
     }
-    ledger
+    tracker
 }
 
-fn read_due(ledger: &mut Ledger<u64>, second: u64) -> Vec<Item> {
-    let due: Vec<Item> = ledger.due(at(second)).into_iter().map(|(item, _)| item).collect();
-    due.iter().for_each(|item| assert!(!ledger.read_back(*item, Finding::Intact, (at(second), at(second)))));
+fn read_due(tracker: &mut UploadTracker<u64>, second: u64) -> Vec<Item> {
+    let due: Vec<Item> = tracker.due(at(second)).into_iter().map(|(item, _)| item).collect();
+    due.iter().for_each(|item| assert!(!tracker.read_back(*item, Finding::Intact, (at(second), at(second)))));
     due
 }
 
 #[test]
 fn deletes_only_what_a_confirmed_inventory_has_replaced() {
-    let mut ledger = ledger(3);
-    assert_eq!((read_due(&mut ledger, 360), ledger.garbage()), (vec![], vec![]));
-    assert_eq!(read_due(&mut ledger, 362), items(2), "the first inventory is never read");
-    assert_eq!((ledger.garbage(), ledger.confirmed(), ledger.complete()), (items(1).into(), Some(&2), Some(&3)));
+    let mut tracker = tracker(3);
+    assert_eq!((read_due(&mut tracker, 360), tracker.garbage()), (vec![], vec![]));
+    assert_eq!(read_due(&mut tracker, 362), items(2), "the first inventory is never read");
+    assert_eq!((tracker.garbage(), tracker.confirmed(), tracker.complete()), (items(1).into(), Some(&2), Some(&3)));
 }
 
 #[test]
 fn a_read_that_was_sent_within_the_grace_period_confirms_nothing() {
-    let mut ledger = ledger(1);
-    ledger.read_back(items(1)[1], Finding::Intact, (at(360), at(999)));
-    assert!(!ledger.is_confirmed(items(1)[1]));
+    let mut tracker = tracker(1);
+    tracker.read_back(items(1)[1], Finding::Intact, (at(360), at(999)));
+    assert!(!tracker.is_confirmed(items(1)[1]));
 }
 
 #[test]
 fn a_forgotten_object_is_uploaded_again_and_keeps_the_inventory_before_it() {
-    let mut ledger = ledger(2);
-    read_due(&mut ledger, 361);
+    let mut tracker = tracker(2);
+    read_due(&mut tracker, 361);
     let listing = items(1).into_iter().chain([items(2)[0]]).map(|item| (item, 1)).collect();
-    assert_eq!(ledger.listed(&listing, (at(1), at(400))), 0, "this listing began before the upload");
-    assert_eq!(ledger.listed(&listing, (at(400), at(400))), 1);
-    assert_eq!(ledger.uploads().collect::<Vec<_>>(), [(items(2)[1], Put::New)]);
-    ledger.stored(items(2)[1], 1, at(401));
-    read_due(&mut ledger, 760);
-    assert_eq!((ledger.garbage(), ledger.confirmed()), (vec![], Some(&1)));
-    read_due(&mut ledger, 761);
-    assert_eq!(ledger.garbage(), items(1));
+    assert_eq!(tracker.listed(&listing, (at(1), at(400))), 0, "this listing began before the upload");
+    assert_eq!(tracker.listed(&listing, (at(400), at(400))), 1);
+    assert_eq!(tracker.uploads().collect::<Vec<_>>(), [(items(2)[1], Put::New)]);
+    tracker.stored(items(2)[1], 1, at(401));
+    read_due(&mut tracker, 760);
+    assert_eq!((tracker.garbage(), tracker.confirmed()), (vec![], Some(&1)));
+    read_due(&mut tracker, 761);
+    assert_eq!(tracker.garbage(), items(1));
 }
 
 fn lsn(segment: u64, offset: u64) -> Lsn {

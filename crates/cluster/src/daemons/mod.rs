@@ -11,7 +11,7 @@ use crate::settings::safekeepers::{self, Entry};
 use directory::Fault;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::units::Unit;
-use ironpage_bucket::marks::{RECOVERING_FILE, RECOVERY_FILE};
+use ironpage_bucket::marker_files::{RECOVERING_FILE, RECOVERY_FILE};
 use ironpage_endpoint::api::Member;
 use ironpage_endpoint::error::log_tail;
 use ironpage_endpoint::process::Process;

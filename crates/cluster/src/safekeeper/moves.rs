@@ -108,7 +108,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ironpage_storage_api::moves::{Load, MovingBranch, MovingRegister};
+    use ironpage_storage_api::moves::{Load, MovingBranch, MovingGenerationRecord};
 
     fn branch(name: &str, members: [Member; 3], obstacle: Option<&str>) -> MovingBranch {
         let (tenant, id, obstacle) = ("main".into(), Default::default(), obstacle.map(String::from));
@@ -132,6 +132,9 @@ mod tests {
         assert!(!need(&load(0, 0), 3) && need(&load(1, 0), 3) && need(&load(0, 1), 3) && !need(&load(1, 1), 5));
         assert!(need(&Moves { branches: vec![branch("a", [1, 2, 3], None)], ..load(0, 0) }, 3));
         assert!(!need(&Moves { branches: vec![branch("a", [1, 2, 5], None)], ..load(0, 0) }, 3));
-        assert!(need(&Moves { registers: vec![MovingRegister { tenant: "main".into(), obstacle: None }], ..load(0, 0) }, 3));
+        assert!(need(
+            &Moves { registers: vec![MovingGenerationRecord { tenant: "main".into(), obstacle: None }], ..load(0, 0) },
+            3
+        ));
     }
 }

@@ -91,7 +91,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
 }
 
 /// Makes the endpoint's snapshot for a moment, because its starts must find exactly the same point.
-async fn find_moment(app: &App, branch: rows::Branch, id: &str, at: Option<values::Moment>) -> Result<wire::Moment> {
+async fn find_moment(app: &App, branch: rows::Branch, id: &str, at: Option<values::PointInTime>) -> Result<wire::PointInTime> {
     storage::refuse_before_project(app, &branch, at).await?;
     check_ready(&branch)?;
     let (id, from) = (id.to_string(), branch.storage_name.clone());
@@ -102,7 +102,7 @@ async fn find_moment(app: &App, branch: rows::Branch, id: &str, at: Option<value
     });
     let (point, holder) = found.await?;
     if holder == branch.storage_name && point.timeline == storage::branch(app, &branch).await?.id {
-        return Ok(wire::Moment { timeline: point.timeline, lsn: point.lsn });
+        return Ok(wire::PointInTime { timeline: point.timeline, lsn: point.lsn });
     }
     // The endpoint would stop working when that other branch is deleted or reset.
     let all = app.db().await?.branches(&branch.project_id).await?;

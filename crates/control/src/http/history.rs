@@ -126,10 +126,10 @@ pub async fn get_moment(call: Call) -> Result<Json<Moment>> {
     let (project, branch) = call.branch().await?;
     branch.check_created()?;
     let moment = storage::ask(&call.app, &project.id, move |api, tenant| match at {
-        values::Moment::Lsn(lsn) => {
+        values::PointInTime::Lsn(lsn) => {
             api.time_of_lsn(tenant, &branch.storage_name, lsn).map(|found| (lsn, Some(found.timestamp_us)))
         }
-        values::Moment::TimeUs(time) => {
+        values::PointInTime::TimeUs(time) => {
             api.lsn_of_time(tenant, &branch.storage_name, time).map(|found| (found.lsn, found.last_commit_timestamp_us))
         }
     });

@@ -5,13 +5,13 @@ use super::Row;
 use crate::app::App;
 use crate::error::{Error, Result, quoted};
 use crate::store::rows;
-use crate::values::Moment;
+use crate::values::PointInTime;
 use crate::{passwords, storage};
 use ironpage_control_api::Code;
 use ironpage_endpoint::api::Reach;
 
 /// Refuses what would fail, before any endpoint is stopped. Returns the present timeline. `at` is `None` for a reset.
-pub async fn prepare(app: &App, operation: &Row, branch: &rows::Branch, at: Option<Moment>) -> Result<String> {
+pub async fn prepare(app: &App, operation: &Row, branch: &rows::Branch, at: Option<PointInTime>) -> Result<String> {
     let old = storage::branch(app, branch).await?;
     match at {
         Some(at) => drop(storage::point(app, branch, at).await?),
@@ -30,7 +30,7 @@ pub async fn reset(app: &App, operation: &Row, branch: &rows::Branch) -> Result<
     unless_done(app, operation, branch, reset.await.map(drop)).await
 }
 
-pub async fn restore(app: &App, operation: &Row, branch: &rows::Branch, at: Moment) -> Result<()> {
+pub async fn restore(app: &App, operation: &Row, branch: &rows::Branch, at: PointInTime) -> Result<()> {
     let old = noted(operation)?;
     if present(app, branch).await?.id.to_string() != old {
         return Ok(());

@@ -8,7 +8,7 @@ use crate::error::{Error, Result, found, quoted};
 use crate::passwords::{self, Replace};
 use crate::sql::{self, Postgres};
 use crate::store::rows;
-use crate::values::Moment;
+use crate::values::PointInTime;
 use crate::{definitions, fault, storage};
 use ironpage_storage_api::{BranchState, Kind, NewBranch};
 use serde::{Deserialize, Serialize};
@@ -39,17 +39,17 @@ pub enum Step {
     SetHistory,
     CreateBranch {
         parent_id: String,
-        at: Option<Moment>,
+        at: Option<PointInTime>,
     },
     /// Fails if the branch of a new read-only endpoint was reset or restored since the request.
     CheckMoment,
     /// Notes the branch's timeline, so that a repeated reset or restore sees that it is done.
     NoteTimeline {
-        at: Option<Moment>,
+        at: Option<PointInTime>,
     },
     Reset,
     Restore {
-        at: Moment,
+        at: PointInTime,
     },
     AdoptBackup {
         backup_id: String,
@@ -234,7 +234,7 @@ async fn set_history(app: &App, project_id: &str) -> Result<()> {
     found(storage::change(app, project_id, move |api, tenant| api.set_history(tenant, project.history_seconds)).await).map(drop)
 }
 
-async fn create_branch(app: &App, branch: &rows::Branch, parent_id: &str, at: Option<Moment>) -> Result<()> {
+async fn create_branch(app: &App, branch: &rows::Branch, parent_id: &str, at: Option<PointInTime>) -> Result<()> {
     match found(storage::branch(app, branch).await)? {
         Some(there) if there.state == BranchState::Active => return Ok(()),
         Some(_) => return Err(Error::unavailable("the storage is still creating the branch")),

@@ -3,7 +3,7 @@
 use super::Session;
 use crate::error::{Error, Result, quoted};
 use crate::values::Time;
-use ironpage_agent_wire::{Moment, Restriction};
+use ironpage_agent_wire::{PointInTime, Restriction};
 use ironpage_control_api::{BranchState, Code, EndpointSettings, ProjectState};
 use serde::Deserialize;
 
@@ -64,7 +64,7 @@ pub struct Endpoint {
     pub is_created: bool,
     pub is_deleting: bool,
     pub is_held: bool,
-    pub moment: Option<Moment>,
+    pub moment: Option<PointInTime>,
     pub settings: EndpointSettings,
     pub restrictions: Vec<Restriction>,
     pub created_at: Time,
@@ -124,7 +124,7 @@ impl Session {
         &self,
         id: &str,
         branch_id: &str,
-        at: Option<Moment>,
+        at: Option<PointInTime>,
         settings: &EndpointSettings,
     ) -> Result<()> {
         let (at, settings) = (at.map(serde_json::to_value).transpose()?, serde_json::to_value(settings)?);

@@ -2,8 +2,8 @@
 
 use super::message::{Request, Response};
 use super::socket::Socket;
-use crate::newcomers::{NEWCOMERS_MAX, Newcomer, Newcomers};
 use crate::transport::{Channel, Gate};
+use crate::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated, UnauthenticatedSlot};
 use crate::{debug, warn};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
@@ -27,7 +27,7 @@ pub type Handler = Rc<dyn Fn(Request) -> Pin<Box<dyn Future<Output = Response>>>
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// How many connections may be open whose clients have not shown a valid token yet. The oldest makes room for another.
-    pub newcomers: usize,
+    pub unauthenticated: usize,
     /// How many other connections may be open. Another one is answered with 503.
     pub connections: usize,
     /// How many requests may be in progress. Another one is answered with 503.
@@ -50,7 +50,7 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits {
             // Each can hold about 130 KiB in the buffers of TLS and of hyper.
-            newcomers: NEWCOMERS_MAX / 2,
+            unauthenticated: UNAUTHENTICATED_MAX / 2,
             connections: 256,
             requests: 128,
             head_bytes: 16 << 10,
@@ -76,10 +76,10 @@ struct Server {
 /// Accepts connections forever.
 pub async fn serve(mut listener: Listener, limits: Limits, handler: Handler) {
     let server = Rc::new(Server { limits, handler, connections: Cell::new(0), requests: Cell::new(0) });
-    let newcomers = Newcomers::new(limits.newcomers);
+    let unauthenticated = Unauthenticated::new(limits.unauthenticated);
     loop {
         match listener.accept().await {
-            Ok(stream) => drop(ironpage_io::spawn(server.clone().connection(stream, newcomers.enter().await))),
+            Ok(stream) => drop(ironpage_io::spawn(server.clone().connection(stream, unauthenticated.enter().await))),
             Err(error) => {
                 warn!("{error}");
                 sleep(ACCEPT_PAUSE).await;
@@ -89,10 +89,10 @@ pub async fn serve(mut listener: Listener, limits: Limits, handler: Handler) {
 }
 
 impl Server {
-    async fn connection(self: Rc<Self>, stream: Stream, newcomer: Newcomer) {
+    async fn connection(self: Rc<Self>, stream: Stream, slot: UnauthenticatedSlot) {
         let phase = Phase { deadline: Cell::new(now() + self.limits.head_time), changed: Notify::new() };
-        let client = Client { peer: stream.peer().to_string(), phase, newcomer, place: Cell::new(None) };
-        let served = client.newcomer.unless_evicted(race(self.converse(stream, &client), client.phase.late())).await;
+        let client = Client { peer: stream.peer().to_string(), phase, slot, place: Cell::new(None) };
+        let served = client.slot.unless_evicted(race(self.converse(stream, &client), client.phase.late())).await;
         if let Some(First::Left(Err(error))) = served {
             // Log this at debug level only, since clients that send garbage could fill the log.
             debug!("{}: {error}", client.peer);
@@ -126,7 +126,7 @@ impl Server {
             let text = format!("{} connections are open already; try again", self.limits.connections);
             return encode(Response::error(503, ApiCode::Unavailable, text));
         }
-        client.newcomer.leave();
+        client.slot.leave();
         client.place.set(Some(Counted::new(self, |server| &server.connections)));
         let limits = self.limits;
         // A slow body is answered after `body_time`. This later deadline is for a client that does not take that answer.
@@ -186,8 +186,8 @@ impl Server {
 struct Client {
     peer: String,
     phase: Phase,
-    newcomer: Newcomer,
-    /// Its place among the connections, once it has left the newcomers.
+    slot: UnauthenticatedSlot,
+    /// Its place among the connections, once it has authenticated.
     place: Cell<Option<Counted>>,
 }
 

@@ -119,7 +119,7 @@ fn slow_clients_and_slow_answers_have_an_end() {
 #[test]
 fn a_silent_connection_makes_room_for_a_client() {
     run(Config::default(), || async {
-        let address = start(Limits { newcomers: 1, head_time: PATIENCE * 9, ..limits() }, echo());
+        let address = start(Limits { unauthenticated: 1, head_time: PATIENCE * 9, ..limits() }, echo());
         let mut silent = Stream::connect_tcp(address, PATIENCE).await.unwrap();
         assert!(exchange(address, "GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200"));
         let closed = ironpage_io::time::timeout(PATIENCE, silent.read_into(&mut Vec::new(), 1)).await;

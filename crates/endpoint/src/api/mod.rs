@@ -15,7 +15,7 @@ use ironpage_storage_api::catalog::Catalog;
 use ironpage_storage_api::moves::{Losses, Moves};
 use ironpage_storage_api::usage::Readings;
 use ironpage_storage_api::{
-    AddSafekeepers, Branches, Failure, Moment, NewTenant, PatchBranch, PatchTenant, Reset, ResetBranch, Tenants, bucket,
+    AddSafekeepers, Branches, Failure, NewTenant, PatchBranch, PatchTenant, PointInTime, Reset, ResetBranch, Tenants, bucket,
 };
 use ironpage_storage_client::Peer;
 use ironpage_storage_client::http::Http;
@@ -225,7 +225,7 @@ impl Api {
 
     /// A new timeline from the branch at `at` takes its name; the old one stays as a backup.
     pub fn restore_branch(&self, tenant: &str, branch: &str, at: At) -> Result<Restored> {
-        self.ask(Method::Post, &format!("{}/restore", branch_path(tenant, branch)), Some(to_json(&Moment::from(at))?))
+        self.ask(Method::Post, &format!("{}/restore", branch_path(tenant, branch)), Some(to_json(&PointInTime::from(at))?))
     }
 
     /// Notes durably that these safekeepers have the branch's timeline. A pageserver with a roster only takes the first such note, so

@@ -68,7 +68,7 @@ fn a_branch_that_is_being_deleted_is_not_found_by_its_id() {
 fn what_is_not_asked_for_is_not_sent() {
     let new = NewBranch::new("b", Kind::Snapshot, "main", None);
     assert_eq!(to_json(&new).unwrap(), json!({"name": "b", "from": "main", "kind": "snapshot"}));
-    assert_eq!(to_json(&Moment::from(At::TimestampUs(-1))).unwrap(), json!({"at_timestamp_us": -1}));
+    assert_eq!(to_json(&PointInTime::from(At::TimestampUs(-1))).unwrap(), json!({"at_timestamp_us": -1}));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::Branches;
 use crate::metadata::{BranchRecord, BranchState};
 use ironpage_layout::NodeId;
 use ironpage_layout::members::Members;
-use ironpage_storage_api::moves::{Load, Moves, MovingBranch, MovingRegister};
+use ironpage_storage_api::moves::{Load, Moves, MovingBranch, MovingGenerationRecord};
 use std::collections::BTreeMap;
 
 /// Whether the branch is on `wanted`, and a majority of these knows it. Only safekeepers that are away may still have to be told.
@@ -44,12 +44,12 @@ impl Branches {
             for place in self.mirrors().registers() {
                 place.membership.iter().flat_map(|membership| membership.ids()).for_each(|node| count(node, 0, 1));
                 if !place.membership.is_some_and(|it| !it.is_joint() && it.members == roster.staying()) {
-                    moves.registers.push(MovingRegister { tenant: tenant_name(place.tenant), obstacle: place.obstacle });
+                    moves.registers.push(MovingGenerationRecord { tenant: tenant_name(place.tenant), obstacle: place.obstacle });
                 }
             }
             // Nothing of an unrecovered tenant moves, and a safekeeper that leaves may have its WAL.
             for tenant in self.unrecovered().into_iter().filter(|_| roster.safekeepers.len() > roster.staying().len()) {
-                moves.registers.push(MovingRegister { obstacle: Some(tenant.to_string()), tenant: tenant.name });
+                moves.registers.push(MovingGenerationRecord { obstacle: Some(tenant.to_string()), tenant: tenant.name });
             }
         }
         Moves { safekeepers: loads.into_values().collect(), ..moves }

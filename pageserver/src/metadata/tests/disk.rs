@@ -2,7 +2,7 @@
 
 use super::super::{BranchRecord, BranchState, Journal, MetadataError, Record};
 use super::{branch, tenant};
-use ironpage_daemon::troubles::Troubles;
+use ironpage_daemon::problems::Problems;
 use ironpage_io::driver::simulator::{Disk, Faults, Simulator};
 use ironpage_io::time::timeout;
 use ironpage_io::{fs, random, run_on, spawn};
@@ -23,7 +23,7 @@ fn simulate<F: Future>(seed: u64, disk: &Disk, faults: Faults, main: impl FnOnce
 
 async fn open() -> Result<Journal, MetadataError> {
     fs::create_durable_dir("/data").await?;
-    Journal::open_with(Path::new("/data"), Troubles::default(), REWRITE_BYTES).await
+    Journal::open_with(Path::new("/data"), Problems::default(), REWRITE_BYTES).await
 }
 
 /// The id with this number.

@@ -1,7 +1,7 @@
 //! The rules one by one. Messages arrive in the order in which they were sent.
 
-use super::network::{Client, Keeper, Network, roster};
-use crate::generation::{Answer, Claiming, Link, Novelty, Question, Refusal, Round, Tenure, Value, accept, claim};
+use super::network::{Client, Network, SafekeeperState, roster};
+use crate::generation::{Answer, Claiming, GenerationOwnership, Link, Novelty, Question, Refusal, Round, Value, accept, claim};
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::{Claim, Claimant, Epoch, Generation, Register, Version};
 use ironpage_layout::members::{Membership, Roster};
@@ -19,25 +19,26 @@ struct Cluster {
 
 impl Cluster {
     fn empty(roster: Rc<Roster>) -> Cluster {
-        let network = Network { keepers: (1..=8).map(|id| (NodeId(id), Keeper::default())).collect(), messages: Vec::new() };
+        let network =
+            Network { safekeepers: (1..=8).map(|id| (NodeId(id), SafekeeperState::default())).collect(), messages: Vec::new() };
         let client = Client { network: Rc::new(RefCell::new(network)), roster: RefCell::new(roster), has_fixed_list: false };
         Cluster { client, numbers: Cell::new(0) }
     }
 
     /// A tenant with an owner, on safekeepers 1, 2 and 3.
-    fn owned() -> (Cluster, Tenure) {
+    fn owned() -> (Cluster, GenerationOwnership) {
         let cluster = Cluster::empty(roster(&[1, 2, 3], &[], &[]));
-        let tenure = cluster.attach(Novelty::New).unwrap();
-        assert_eq!(cluster.run(tenure.repair(&cluster.client)), Ok(true));
-        (cluster, tenure)
+        let ownership = cluster.attach(Novelty::New).unwrap();
+        assert_eq!(cluster.run(ownership.repair(&cluster.client)), Ok(true));
+        (cluster, ownership)
     }
 
-    fn keeper(&self, id: u64) -> RefMut<'_, Keeper> {
-        RefMut::map(self.client.network.borrow_mut(), |network| network.keepers.get_mut(&NodeId(id)).unwrap())
+    fn safekeeper(&self, id: u64) -> RefMut<'_, SafekeeperState> {
+        RefMut::map(self.client.network.borrow_mut(), |network| network.safekeepers.get_mut(&NodeId(id)).unwrap())
     }
 
     fn stop(&self, ids: &[u64]) {
-        (1..=8).for_each(|id| self.keeper(id).is_down = ids.contains(&id));
+        (1..=8).for_each(|id| self.safekeeper(id).is_down = ids.contains(&id));
     }
 
     fn set(&self, staying: &[u64], leaving: &[u64], abandoned: &[u64]) {
@@ -67,38 +68,38 @@ impl Cluster {
         self.numbers.replace(self.numbers.get() + 1) + 1
     }
 
-    fn value(&self, tenure: &Tenure) -> Value {
-        let version = Version { epoch: Epoch(1), generation: tenure.claim().generation, sequence: self.number() };
+    fn value(&self, ownership: &GenerationOwnership) -> Value {
+        let version = Version { epoch: Epoch(1), generation: ownership.claim().generation, sequence: self.number() };
         Value { version, metadata: Rc::new(*b"branches") }
     }
 
-    fn claim(&self, novelty: Novelty) -> Result<Tenure, Refusal> {
+    fn claim(&self, novelty: Novelty) -> Result<GenerationOwnership, Refusal> {
         let claiming = Claiming { claimant: Claimant(self.number()), novelty, above: Generation(0), copied: None };
         self.run(claim(&self.client, claiming))
     }
 
-    fn store(&self, tenure: &Tenure) -> Result<(), Refusal> {
-        self.run(tenure.store(&self.client, self.value(tenure)))
+    fn store(&self, ownership: &GenerationOwnership) -> Result<(), Refusal> {
+        self.run(ownership.store(&self.client, self.value(ownership)))
     }
 
-    fn attach(&self, novelty: Novelty) -> Result<Tenure, Refusal> {
-        self.claim(novelty).and_then(|tenure| self.store(&tenure).map(|()| tenure))
+    fn attach(&self, novelty: Novelty) -> Result<GenerationOwnership, Refusal> {
+        self.claim(novelty).and_then(|ownership| self.store(&ownership).map(|()| ownership))
     }
 
     /// `meanwhile` is called before each new value is sent.
-    fn follow_while(&self, tenure: &Tenure, meanwhile: impl Fn()) -> Result<(), Refusal> {
-        self.run(tenure.follow(&self.client, async || {
+    fn follow_while(&self, ownership: &GenerationOwnership, meanwhile: impl Fn()) -> Result<(), Refusal> {
+        self.run(ownership.follow(&self.client, async || {
             meanwhile();
-            Ok(self.value(tenure))
+            Ok(self.value(ownership))
         }))
     }
 
-    fn follow(&self, tenure: &Tenure) -> Result<(), Refusal> {
-        self.follow_while(tenure, || {})
+    fn follow(&self, ownership: &GenerationOwnership) -> Result<(), Refusal> {
+        self.follow_while(ownership, || {})
     }
 
-    fn members(&self, tenure: &Tenure) -> String {
-        let membership = tenure.membership(self.client.roster().as_deref()).unwrap();
+    fn members(&self, ownership: &GenerationOwnership) -> String {
+        let membership = ownership.membership(self.client.roster().as_deref()).unwrap();
         if membership.is_joint() {
             format!("{} to {}", membership.members, membership.next)
         } else {
@@ -159,12 +160,12 @@ fn a_lost_register_takes_no_part_until_all_other_members_agree() {
 #[test]
 fn a_claim_fails_if_its_first_round_counted_a_register_that_is_lost_since() {
     let (cluster, owner) = Cluster::owned();
-    let before = cluster.keeper(2).clone();
+    let before = cluster.safekeeper(2).clone();
     cluster.stop(&[3]);
     let claiming = Claiming { claimant: Claimant(99), novelty: Novelty::Old, above: Generation(0), copied: None };
     let mut rival = pin!(claim(&cluster.client, claiming));
-    cluster.run_until(&mut rival, || cluster.keeper(2).register != before.register);
-    *cluster.keeper(2) = before;
+    cluster.run_until(&mut rival, || cluster.safekeeper(2).register != before.register);
+    *cluster.safekeeper(2) = before;
     assert!(cluster.run(rival).is_err());
     cluster.stop(&[]);
     assert_eq!(cluster.store(&owner), Ok(()));
@@ -214,7 +215,7 @@ fn a_successor_needs_both_sets_only_if_a_majority_has_the_joint_membership() {
             cluster.stop(unreached);
             Ok::<_, Refusal>(cluster.value(&owner))
         };
-        cluster.run_until(owner.follow(&cluster.client, fresh), || cluster.keeper(1).register.unwrap().membership.is_joint());
+        cluster.run_until(owner.follow(&cluster.client, fresh), || cluster.safekeeper(1).register.unwrap().membership.is_joint());
         cluster.stop(&[4, 5]);
         assert_eq!(cluster.attach(Novelty::Old).is_ok(), inherited.is_none());
         cluster.stop(&[]);
@@ -233,7 +234,7 @@ fn registers_of_an_earlier_release_are_on_the_first_three_safekeepers() {
     cluster.client.has_fixed_list = false;
     let owner = cluster.attach(Novelty::Old).unwrap();
     assert_eq!((cluster.follow(&owner), cluster.members(&owner)), (Ok(()), "1, 2, 3".into()));
-    assert!(!cluster.keeper(1).register.unwrap().membership.is_set(), "a longer file would need free space");
+    assert!(!cluster.safekeeper(1).register.unwrap().membership.is_set(), "a longer file would need free space");
     cluster.set(&[1, 3, 4], &[], &[]);
     cluster.stop(&[1]);
     assert!(
@@ -252,7 +253,10 @@ fn a_new_tenant_begins_on_the_staying_safekeepers() {
     assert!(cluster.claim(Novelty::Old).is_err() && cluster.claim(Novelty::Listed).is_err());
     // This pageserver dies before it has stored anything.
     cluster.claim(Novelty::New).unwrap();
-    assert_eq!((cluster.members(&cluster.attach(Novelty::Old).unwrap()), cluster.keeper(1).register), ("4, 5, 6".into(), None));
+    assert_eq!(
+        (cluster.members(&cluster.attach(Novelty::Old).unwrap()), cluster.safekeeper(1).register),
+        ("4, 5, 6".into(), None)
+    );
 }
 
 #[test]
@@ -272,7 +276,7 @@ fn blank_newcomers_make_no_majority_for_a_recovery() {
     assert_eq!([lists_all(&[1]), lists_all(&[1, 2])], [true, false]);
     cluster.set(&[1, 4, 5], &[], &[2, 3]);
     assert_eq!([lists_all(&[]), lists_all(&[1])], [true, false]);
-    assert!(cluster.claim(Novelty::Listed).is_err() && cluster.keeper(4).register.is_none());
+    assert!(cluster.claim(Novelty::Listed).is_err() && cluster.safekeeper(4).register.is_none());
     cluster.set(&[1, 2, 3, 4, 5], &[], &[]);
     assert_eq!([lists_all(&[1, 2]), lists_all(&[4, 5]), lists_all(&[])], [false, true, true]);
     cluster.follow(&owner).unwrap();
@@ -314,7 +318,7 @@ fn a_register_that_has_a_majority_without_the_abandoned_safekeepers_still_needs_
 fn the_staying_safekeepers_begin_again_if_all_registers_are_abandoned() {
     for is_restarted in [false, true] {
         let (cluster, owner) = Cluster::owned();
-        cluster.keeper(3).lose_register();
+        cluster.safekeeper(3).lose_register();
         cluster.set(&[3, 4, 5], &[], &[1, 2]);
         let owner = if is_restarted { cluster.attach(Novelty::Old).unwrap() } else { owner };
         assert_eq!((cluster.follow(&owner), cluster.members(&owner)), (Ok(()), "3, 4, 5".into()));

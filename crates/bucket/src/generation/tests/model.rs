@@ -7,8 +7,8 @@
 //! - Once the faults end, one pageserver gets the register to the staying safekeepers. After a single loss it abandons nobody.
 
 use super::SKIPS_JOINT_STEP;
-use super::network::{Client, Keeper, Network, roster};
-use crate::generation::{Claiming, Novelty, Refusal, Tenure, Value, claim};
+use super::network::{Client, Network, SafekeeperState, roster};
+use crate::generation::{Claiming, GenerationOwnership, Novelty, Refusal, Value, claim};
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::{Claim, Claimant, Epoch, Generation, Register, Version};
 use ironpage_layout::members::Roster;
@@ -120,27 +120,29 @@ impl Pageserver {
         let novelty = if secured.is_empty() { Novelty::New } else { Novelty::Old };
         let (claimant, above) = (Claimant(world.below(u64::MAX)), copied.unwrap_or_default().generation);
         self.claiming_since.set(Some(world.lost_registers.get()));
-        let tenure = claim(&self.client, Claiming { claimant, novelty, above, copied }).await;
+        let ownership = claim(&self.client, Claiming { claimant, novelty, above, copied }).await;
         self.claiming_since.set(None);
-        let tenure = tenure?;
-        let rival = world.history.borrow_mut().owners.insert(tenure.claim().generation, claimant);
+        let ownership = ownership?;
+        let rival = world.history.borrow_mut().owners.insert(ownership.claim().generation, claimant);
         world.require(rival.is_none(), "a generation has two owners");
         let disk = self.disk.borrow().clone();
         let log = match disk {
             Some(disk) => disk.log,
-            None => world.confirming(tenure.claim(), tenure.fetch(&self.client)).await?.1.pop().unwrap_or_default(),
+            None => world.confirming(ownership.claim(), ownership.fetch(&self.client)).await?.1.pop().unwrap_or_default(),
         };
         world.require(log.starts_with(&secured), "a new owner lacks metadata that was secured");
-        self.disk
-            .replace(Some(Disk { copied: Version { epoch: Epoch(1), generation: tenure.claim().generation, sequence: 0 }, log }));
-        self.secure(&tenure).await?;
-        if tenure.membership(None).is_some_and(|membership| membership.is_joint()) {
+        self.disk.replace(Some(Disk {
+            copied: Version { epoch: Epoch(1), generation: ownership.claim().generation, sequence: 0 },
+            log,
+        }));
+        self.secure(&ownership).await?;
+        if ownership.membership(None).is_some_and(|membership| membership.is_joint()) {
             world.note("inherited moves");
         }
         let mut tasks: [Pin<Box<dyn Future<Output = Refusal>>>; 3] = [
-            Box::pin(self.repeat(async || self.secure(&tenure).await)),
-            Box::pin(self.repeat(async || world.confirming(tenure.claim(), tenure.confirm(&self.client)).await)),
-            Box::pin(self.repeat(async || self.tend(&tenure).await)),
+            Box::pin(self.repeat(async || self.secure(&ownership).await)),
+            Box::pin(self.repeat(async || world.confirming(ownership.claim(), ownership.confirm(&self.client)).await)),
+            Box::pin(self.repeat(async || self.tend(&ownership).await)),
         ];
         let first = |context: &mut Context| {
             tasks.iter_mut().map(|task| task.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
@@ -164,11 +166,11 @@ impl Pageserver {
         Value { version: disk.copied, metadata: disk.log.clone().into() }
     }
 
-    async fn secure(&self, tenure: &Tenure) -> Result<(), Refusal> {
+    async fn secure(&self, ownership: &GenerationOwnership) -> Result<(), Refusal> {
         self.disk.borrow_mut().as_mut().unwrap().log.extend((self.world.below(1 << 32) as u32).to_le_bytes());
         let value = self.next_value();
         let log = value.metadata.clone();
-        self.world.confirming(tenure.claim(), tenure.store(&self.client, value)).await?;
+        self.world.confirming(ownership.claim(), ownership.store(&self.client, value)).await?;
         let secured = &mut self.world.history.borrow_mut().secured;
         self.world.require(log.starts_with(secured) || secured.starts_with(&log), "two secured copies of the metadata diverge");
         if log.len() > secured.len() {
@@ -177,22 +179,22 @@ impl Pageserver {
         Ok(())
     }
 
-    async fn tend(&self, tenure: &Tenure) -> Result<(), Refusal> {
+    async fn tend(&self, ownership: &GenerationOwnership) -> Result<(), Refusal> {
         let roster = self.client.roster.borrow().clone();
         let fresh = async || {
             self.world.pause(5).await;
             Ok(self.next_value())
         };
-        let before = tenure.membership(Some(&roster)).unwrap();
-        let followed = tenure.follow(&self.client, fresh).await;
-        let after = tenure.membership(Some(&roster)).unwrap();
+        let before = ownership.membership(Some(&roster)).unwrap();
+        let followed = ownership.follow(&self.client, fresh).await;
+        let after = ownership.membership(Some(&roster)).unwrap();
         if after != before && !after.is_joint() {
             self.world.note(if after.members == before.members { "moves rolled back" } else { "moves" });
         }
         if let Err(Refusal::Superseded) = followed {
             return followed;
         }
-        if tenure.repair(&self.client).await? && !after.is_joint() && after.members == roster.staying() {
+        if ownership.repair(&self.client).await? && !after.is_joint() && after.members == roster.staying() {
             self.settled.replace(Some(roster));
         }
         followed
@@ -214,8 +216,9 @@ impl Run {
     fn new(seed: u64) -> Run {
         let world = Rc::new(World { random: Cell::new(seed << 32), ..World::default() });
         // Every other cluster is of the release that had registers without members.
-        let keeper = Keeper { register: seed.is_multiple_of(2).then(Register::default), ..Keeper::default() };
-        world.network.borrow_mut().keepers = (1..=3).map(|id| (NodeId(id), keeper.clone())).collect();
+        let safekeeper =
+            SafekeeperState { register: seed.is_multiple_of(2).then(Register::default), ..SafekeeperState::default() };
+        world.network.borrow_mut().safekeepers = (1..=3).map(|id| (NodeId(id), safekeeper.clone())).collect();
         Run {
             world,
             running: Vec::new(),
@@ -227,7 +230,7 @@ impl Run {
     }
 
     fn nodes(&self) -> Vec<NodeId> {
-        self.world.network.borrow().keepers.keys().copied().collect()
+        self.world.network.borrow().safekeepers.keys().copied().collect()
     }
 
     fn present(&self) -> Rc<Roster> {
@@ -238,7 +241,7 @@ impl Run {
     fn change_roster(&mut self, abandoned: &[u64]) {
         let (count, new) = (self.world.pick(&[3, 3, 3, 4, 5]), self.world.below(3) as usize);
         for _ in self.nodes().len()..(self.nodes().len() + new).clamp(count, 7) {
-            self.world.network.borrow_mut().keepers.insert(NodeId(self.next_id), Keeper::default());
+            self.world.network.borrow_mut().safekeepers.insert(NodeId(self.next_id), SafekeeperState::default());
             self.next_id += 1;
         }
         let mut ids: Vec<u64> = self.nodes().iter().map(|node| node.0).collect();
@@ -286,7 +289,7 @@ impl Run {
                     self.running[world.below(self.running.len() as u64) as usize].0.client.roster.replace(self.present());
                 }
                 39..49 => slow = self.nodes().into_iter().filter(|_| world.below(4) == 0).collect(),
-                49..59 => world.network.borrow_mut().keepers.get_mut(&node).unwrap().is_down = world.below(5) == 0,
+                49..59 => world.network.borrow_mut().safekeepers.get_mut(&node).unwrap().is_down = world.below(5) == 0,
                 // The two rounds of a claim make up for one register that is lost while they last.
                 59..62
                     if losses > 0
@@ -295,12 +298,12 @@ impl Run {
                             .iter()
                             .all(|(one, _)| one.claiming_since.get().is_none_or(|since| since == world.lost_registers.get())) =>
                 {
-                    world.network.borrow_mut().keepers.get_mut(&node).unwrap().lose_register();
+                    world.network.borrow_mut().safekeepers.get_mut(&node).unwrap().lose_register();
                     world.lost_registers.update(|count| count + 1);
                     losses -= 1;
                 }
                 62 if losses > 0 => {
-                    world.network.borrow_mut().keepers.remove(&node);
+                    world.network.borrow_mut().safekeepers.remove(&node);
                     self.lost.push(node.0);
                     self.change_roster(&[]);
                     losses -= 1;
@@ -325,7 +328,7 @@ impl Run {
 
     /// Leaves one pageserver, which has the true roster. Returns whether it gets all registers to agree with that.
     fn calm(&mut self) -> bool {
-        self.world.network.borrow_mut().keepers.values_mut().for_each(|keeper| keeper.is_down = false);
+        self.world.network.borrow_mut().safekeepers.values_mut().for_each(|safekeeper| safekeeper.is_down = false);
         while self.running.len() > 1 {
             self.kill_one();
         }
@@ -347,8 +350,8 @@ impl Run {
 
     /// The operator gives up the lost safekeepers and those without a register, and with them whatever only they knew.
     fn abandon(&mut self) {
-        let blank = |_: &NodeId, keeper: &mut Keeper| keeper.register.is_none();
-        self.lost.extend(self.world.network.borrow_mut().keepers.extract_if(.., blank).map(|(node, _)| node.0));
+        let blank = |_: &NodeId, safekeeper: &mut SafekeeperState| safekeeper.register.is_none();
+        self.lost.extend(self.world.network.borrow_mut().safekeepers.extract_if(.., blank).map(|(node, _)| node.0));
         let abandoned = self.lost[self.lost.len().saturating_sub(16)..].to_vec();
         self.rosters.clear();
         self.change_roster(&abandoned);
@@ -358,8 +361,8 @@ impl Run {
     }
 
     fn describe(&self) -> String {
-        let line = |(node, keeper): (&NodeId, &Keeper)| format!("{node}: {:?}\n", keeper.register);
-        format!("{}{}", self.present(), self.world.network.borrow().keepers.iter().map(line).collect::<String>())
+        let line = |(node, safekeeper): (&NodeId, &SafekeeperState)| format!("{node}: {:?}\n", safekeeper.register);
+        format!("{}{}", self.present(), self.world.network.borrow().safekeepers.iter().map(line).collect::<String>())
     }
 
     fn run(&mut self) -> Result<(), String> {

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 #[derive(Clone, Default)]
-pub struct Keeper {
+pub struct SafekeeperState {
     pub register: Option<Register>,
     pub metadata: Rc<[u8]>,
     pub process: u64,
@@ -37,7 +37,7 @@ enum Content {
 #[derive(Default)]
 pub struct Network {
     /// A safekeeper that is lost for good has no entry.
-    pub keepers: BTreeMap<NodeId, Keeper>,
+    pub safekeepers: BTreeMap<NodeId, SafekeeperState>,
     pub messages: Vec<Message>,
 }
 
@@ -58,9 +58,9 @@ pub fn roster(staying: &[u64], leaving: &[u64], abandoned: &[u64]) -> Rc<Roster>
     Rc::new(Roster { safekeepers, abandoned: abandoned.iter().copied().map(NodeId).collect(), ..Roster::founding([]) })
 }
 
-impl Keeper {
+impl SafekeeperState {
     pub fn lose_register(&mut self) {
-        *self = Keeper { process: self.process + 1, ..Keeper::default() };
+        *self = SafekeeperState { process: self.process + 1, ..SafekeeperState::default() };
     }
 
     fn serve(&mut self, node: NodeId, question: &Question) -> (Answer, Vec<u8>) {
@@ -89,8 +89,11 @@ impl Network {
         let Message { node, inbox, content } = self.messages.remove(at);
         match content {
             Content::Request(question) => {
-                let reply =
-                    self.keepers.get_mut(&node).filter(|keeper| !keeper.is_down).map(|keeper| keeper.serve(node, &question));
+                let reply = self
+                    .safekeepers
+                    .get_mut(&node)
+                    .filter(|safekeeper| !safekeeper.is_down)
+                    .map(|safekeeper| safekeeper.serve(node, &question));
                 self.messages.push(Message { node, inbox, content: Content::Reply(reply.into()) });
             }
             Content::Reply(reply) => inbox.into_iter().for_each(|inbox| inbox.borrow_mut().push_back((node, (*reply).clone()))),

@@ -19,9 +19,9 @@ pub struct Value {
     pub metadata: Rc<[u8]>,
 }
 
-/// A generation that a pageserver has won. [`Tenure::confirm`] and [`Tenure::store`] may run at any time. [`Tenure::follow`] and
-/// [`Tenure::repair`] must take turns, after the first store has succeeded.
-pub struct Tenure {
+/// A generation that a pageserver has won. [`Self::confirm`] and [`Self::store`] may run at any time. [`Self::follow`] and
+/// [`Self::repair`] must take turns, after the first store has succeeded.
+pub struct GenerationOwnership {
     claim: Claim,
     /// The version that the claim has found.
     inherited: Version,
@@ -35,9 +35,9 @@ pub struct Tenure {
     sent: RefCell<Question>,
 }
 
-impl Tenure {
-    pub(super) fn new(found: Register) -> Tenure {
-        Tenure {
+impl GenerationOwnership {
+    pub(super) fn new(found: Register) -> GenerationOwnership {
+        GenerationOwnership {
             claim: found.claim,
             inherited: found.metadata,
             counted: Cell::new(found.membership),

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The ledger of one generation. `T` is what the caller wants to remember of each inventory.
-pub struct Ledger<T> {
+/// The upload tracker of one generation. `T` is what the caller wants to remember of each inventory.
+pub struct UploadTracker<T> {
     grace: Duration,
     entries: BTreeMap<Item, Entry>,
     /// The items that are not confirmed or no longer needed. Only these can cause work.
@@ -34,9 +34,9 @@ impl Entry {
     }
 }
 
-impl<T> Ledger<T> {
-    pub fn new(grace: Duration) -> Ledger<T> {
-        Ledger { grace, entries: BTreeMap::new(), open: BTreeSet::new(), inventories: BTreeMap::new() }
+impl<T> UploadTracker<T> {
+    pub fn new(grace: Duration) -> UploadTracker<T> {
+        UploadTracker { grace, entries: BTreeMap::new(), open: BTreeSet::new(), inventories: BTreeMap::new() }
     }
 
     /// The inventories from `version` on need this object. One that an earlier generation has uploaded is taken over.
