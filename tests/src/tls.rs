@@ -19,8 +19,10 @@ impl Client {
         roots.add_parsable_certificates(certificates(authorities));
         // rustls marks ring as deprecated because it has no post-quantum key exchange.
         #[allow(deprecated)]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13]);
+        let mut provider = rustls::crypto::ring::default_provider();
+        // The default, P-384, takes milliseconds, and tests make a connection for each request.
+        provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+        let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&rustls::version::TLS13]);
         let builder = builder.expect("ring has TLS 1.3").with_root_certificates(roots);
         let mut config = match identity {
             Some(file) => {

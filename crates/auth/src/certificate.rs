@@ -15,7 +15,10 @@ pub const DAEMON_NAME: &str = "daemon.ironpage.internal";
 // rustls marks ring as deprecated because it has no post-quantum key exchange. The alternative takes minutes to build.
 #[allow(deprecated)]
 pub(crate) fn provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+    // The client's first group is used. rustls puts P-384 there (`ALL_KX_GROUPS`), for which ring has no fast code.
+    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+    provider
 }
 
 pub(crate) fn daemon_name() -> ServerName<'static> {

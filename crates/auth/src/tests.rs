@@ -63,6 +63,14 @@ fn converse(client: &Credentials, server: &Credentials) -> Result<Session, TlsEr
     Ok(server)
 }
 
+#[test]
+fn clients_begin_with_an_x25519_key_share() {
+    let mut hello = Vec::new();
+    Session::client(&World::new().credentials(Holder::Daemon)).unwrap().flush(&mut hello);
+    // RFC 8446, 4.2.8: extension 51 with one share, of group 29 and 32 bytes.
+    assert!(hello.windows(10).any(|bytes| bytes == [0, 51, 0, 38, 0, 36, 0, 29, 0, 32]));
+}
+
 fn branch() -> Scope {
     let inherits = Some(token::PointInTime { timeline: TimelineId([3; 16]), lsn: Lsn(80) });
     Scope::Branch(token::Branch { tenant: TenantId([1; 16]), name: "dev".into(), timeline: TimelineId([2; 16]), inherits })
