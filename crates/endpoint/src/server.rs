@@ -20,6 +20,9 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
 
 /// What stands before the version in the extension, see compute-ext/shim/ironpage.c.
 const BUILT_FOR: &[u8] = b"ironpage is built for PostgreSQL ";
@@ -29,6 +32,9 @@ const SOURCES: &str = "extension";
 const LIBRARY: &str = "libironpage_compute.a";
 /// Saved servers that are kept for each major version: that of running endpoints and the one before.
 const SAVED_MAX: usize = 2;
+/// Many endpoints may build at once, each within its own memory limit.
+const BUILD_JOBS_MAX: usize = 2;
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// The programs for a start, and what its user should know.
 pub struct Choice {
@@ -67,7 +73,7 @@ impl Match {
 }
 
 /// Returns a server and an extension that fit together, made from what is installed. Calls `tell` before steps that take long.
-pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -> Result<Choice> {
+pub fn choose(installed: &Programs, paths: &Paths, tell: impl FnMut(&str)) -> Result<Choice> {
     let dir = paths.servers();
     let (remembered, now) = (dir.join(format!("match-{}.json", installed.major)), Match::of(installed)?);
     let as_installed = |warning| Ok(Choice { programs: installed.clone(), warning });
@@ -88,8 +94,8 @@ pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -
     let reason = match extension.exists() && files::read_json(&origin).is_ok_and(|known| known.as_ref() == Some(&now.extension)) {
         true => None,
         false => {
-            tell(&format!("PostgreSQL is {} now: building the extension for it", in_words(server)));
-            build(installed, server, &extension).err()
+            let doing = format!("PostgreSQL is {} now: building the extension for it", in_words(server));
+            with_progress(&doing, PROGRESS_EVERY, tell, || build(installed, server, &extension)).err()
         }
     };
     let Some(reason) = reason else {
@@ -106,6 +112,21 @@ pub fn choose(installed: &Programs, paths: &Paths, mut tell: impl FnMut(&str)) -
     };
     let warning = format!("PostgreSQL was upgraded to {new}, and this endpoint still runs {old}: {way_out} ({reason})");
     Ok(Choice { programs: Programs { postgres_bindir, ..installed.clone() }, warning: Some(warning) })
+}
+
+/// Keeps reporting while `work` runs, because a command gives up on a start whose message stays the same.
+fn with_progress<T: Send>(doing: &str, every: Duration, mut tell: impl FnMut(&str), work: impl FnOnce() -> T + Send) -> T {
+    let (began, (done, result)) = (Instant::now(), mpsc::sync_channel(1));
+    tell(doing);
+    thread::scope(|scope| {
+        scope.spawn(move || done.send(work()));
+        loop {
+            match result.recv_timeout(every) {
+                Err(RecvTimeoutError::Timeout) => tell(&format!("{doing} ({} s so far)", began.elapsed().as_secs())),
+                ended => return ended.expect("the work does not panic"),
+            }
+        }
+    })
 }
 
 /// PG_VERSION_NUM of the server that an extension is for; `None` if it does not say so.
@@ -133,6 +154,7 @@ fn build(installed: &Programs, server: u32, to: &Path) -> std::result::Result<()
     let temporary = PathBuf::from(temporary);
     let objects = temporary.with_extension("objects");
     let mut make = Command::new("make");
+    make.arg(format!("-j{}", thread::available_parallelism().map_or(1, usize::from).min(BUILD_JOBS_MAX)));
     make.arg("-s").arg("-C").arg(&sources).arg("all");
     for (name, value) in [("PREBUILT", &library), ("OBJ_DIR", &objects), ("SO", &temporary)] {
         make.arg(format!("{name}={}", value.display()));
@@ -244,5 +266,13 @@ mod tests {
         assert_eq!(with(b"\x7fELF\0ironpage is built for PostgreSQL 150018\0rest"), Some(150_018));
         assert_eq!(with(b"\x7fELF\0ironpage is built for PostgreSQL %d\0rest"), None);
         assert_eq!(with(b"none"), None);
+    }
+
+    #[test]
+    fn a_long_build_keeps_reporting_its_progress() {
+        let (said, heard) = mpsc::channel();
+        let tell = |text: &str| _ = said.send(text.to_string());
+        let texts: Vec<_> = with_progress("building", Duration::from_millis(1), tell, move || heard.iter().take(2).collect());
+        assert!(texts[0] == "building" && texts[1].ends_with("s so far)"), "{texts:?}");
     }
 }
