@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::fs::DirEntry;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 fn sleepy(platform: &Platform, name: &str) -> Project {
@@ -150,15 +151,25 @@ fn subscriptions_slots_and_transactions_keep_an_endpoint_awake_with_a_warning() 
     assert_eq!(warnings(), "[]");
 }
 
+pub fn agent_socket(platform: &Platform) -> PathBuf {
+    platform.cluster.process("control", "control").data_dir.join("agent.sock")
+}
+
+/// Returns the connection on which the answer comes.
+pub fn ask_agent(socket: &Path, request: &str, endpoint: &str) -> UnixStream {
+    let mut agent = UnixStream::connect(socket).unwrap();
+    writeln!(agent, "{}", json!({ request: { "id": endpoint } })).unwrap();
+    agent
+}
+
 #[test]
 fn a_suspension_in_the_middle_of_a_wake_up_leaves_no_process() {
     let platform = Platform::shared();
     let project = platform.project("restless");
-    let socket = platform.cluster.process("control", "control").data_dir.join("agent.sock");
     // The control plane takes one operation after the other, so this asks the agent as the services do.
-    let ask = |verb: &str| {
-        let mut agent = UnixStream::connect(&socket).unwrap();
-        writeln!(agent, "{}", json!({ verb: { "id": project.endpoint } })).unwrap();
+    let socket = agent_socket(platform);
+    let ask = |request: &str| {
+        let agent = ask_agent(&socket, request, &project.endpoint);
         move || std::io::read_to_string(agent).unwrap()
     };
     let agent = platform.cluster.process("agent", "agent").pid.unwrap();

@@ -1,6 +1,7 @@
 //! What `status` and the metrics say about the proxy, the agent and hosted endpoints.
 
 use super::MINUTE;
+use super::sleep::{agent_socket, ask_agent};
 use crate::durability::children;
 use crate::moving::Frozen;
 use ironpage_tests::platform::{as_role, text};
@@ -104,15 +105,14 @@ fn a_waking_endpoint_is_a_problem_only_if_its_start_takes_long() {
     for number in 0..2 {
         cluster.kill(&cluster.nth("safekeeper", number));
     }
-    let mut client = platform.client("psql").args(["-Xqw", "-d", &project.uri, "-c", ""]).spawn().unwrap();
+    // Without a quorum, the proxy cannot check a password, so a client would wake nothing.
+    let _request = ask_agent(&agent_socket(&platform), "wake", &project.endpoint);
     let is_starting = || cluster.status().processes.iter().any(|it| it.name == project.endpoint && it.phase == "starting");
     wait_until("the endpoint starts", MINUTE, is_starting);
     assert!(!is_reported());
     wait_until("the start is reported", MINUTE, is_reported);
     let outages = platform.get("/v1/outages").to_string();
     assert!(outages.contains("takes long to start"), "{outages}");
-    client.kill().unwrap();
-    client.wait().unwrap();
 }
 
 #[test]
