@@ -21,7 +21,7 @@ impl Client {
         #[allow(deprecated)]
         let mut provider = rustls::crypto::ring::default_provider();
         // The default, P-384, takes milliseconds, and tests make a connection for each request.
-        provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+        provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
         let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&rustls::version::TLS13]);
         let builder = builder.expect("ring has TLS 1.3").with_root_certificates(roots);
         let mut config = match identity {

@@ -15,9 +15,14 @@ pub const DAEMON_NAME: &str = "daemon.ironpage.internal";
 // rustls marks ring as deprecated because it has no post-quantum key exchange. The alternative takes minutes to build.
 #[allow(deprecated)]
 pub(crate) fn provider() -> rustls::crypto::CryptoProvider {
-    let mut provider = rustls::crypto::ring::default_provider();
-    // The client's first group is used. rustls puts P-384 there (`ALL_KX_GROUPS`), for which ring has no fast code.
-    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+    rustls::crypto::ring::default_provider()
+}
+
+/// Offers only X25519. A rustls server chooses P-384 whenever it is offered (`choose_suite_and_kx_group`), and ring has no fast
+/// code for that.
+pub(crate) fn client_provider() -> rustls::crypto::CryptoProvider {
+    let mut provider = provider();
+    provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
     provider
 }
 

@@ -77,8 +77,9 @@ impl Credentials {
         let daemon = identity.as_ref().filter(|(chain, _)| chain.first().is_some_and(certificate::is_of_daemon));
         let (versions, is_daemon) = ([&rustls::version::TLS13], daemon.is_some());
 
-        let client =
-            ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions).map_err(of_identity)?;
+        let client = ClientConfig::builder_with_provider(certificate::client_provider().into())
+            .with_protocol_versions(&versions)
+            .map_err(of_identity)?;
         let mut client = match daemon {
             Some((chain, key)) => {
                 client.with_root_certificates(roots).with_client_auth_cert(chain.clone(), key.clone_key()).map_err(of_identity)?
