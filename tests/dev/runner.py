@@ -73,6 +73,9 @@ class Run:
         for major, result in failed:
             panic = result.detail[max(result.detail.find("thread '"), 0) :]
             print(f"FAILED on Postgres {major}: {result.test}\n{panic[:1000]}\n")
+        # The names once more, for those who see only the end of the output.
+        for major, result in failed:
+            print(f"failed: [{major}] {result.test}")
         skipped = self.skipped()
         for test, reason in skipped.items():
             print(f"SKIPPED: {test}: {reason}")

@@ -253,6 +253,9 @@ fn a_primary_whose_walproposer_stood_still_acknowledges_nothing_later() {
     assert_eq!(cluster.sql("select count(*) from acked where i < 10"), "2");
 }
 
+/// Postgres writes the last WAL page again with each flush (XLogWrite, xlog.c), which would undo damage to it.
+const FILL_WAL_PAGE: &str = "select pg_logical_emit_message(true, 'filler', repeat('x', 20000))";
+
 #[test]
 fn a_commit_that_the_local_wal_file_has_damaged_is_not_acknowledged() {
     let cluster = Cluster::up("damaged-local-wal");
@@ -261,9 +264,9 @@ fn a_commit_that_the_local_wal_file_has_damaged_is_not_acknowledged() {
     let segment = postgres.data_dir.join("pg_wal").join(cluster.sql("select pg_walfile_name(pg_current_wal_insert_lsn())"));
     let walproposer = children(postgres.pid.unwrap(), "walproposer")[0];
     let mut session = cluster.session();
-    session.must("begin; insert into t values ('lost')");
+    session.must(&format!("begin; insert into t values ('lost'); {FILL_WAL_PAGE}"));
     signal(walproposer, libc::SIGSTOP);
-    session.must("insert into t values (repeat('victim', 2)), (repeat('victim', 2))");
+    session.must(&format!("insert into t values (repeat('victim', 2)), (repeat('victim', 2)); {FILL_WAL_PAGE}"));
     std::thread::scope(|scope| {
         let commit = scope.spawn(move || session.run("commit", LONG));
         damage_victim(&segment);
@@ -289,12 +292,12 @@ fn wal_that_is_damaged_after_its_first_read_reaches_no_safekeeper() {
         Command::new("grep").args(["-rqF", text]).arg(&safekeepers[safekeeper].data_dir).status().unwrap().success()
     };
     let (mut session, mut next) = (cluster.session(), cluster.session());
-    next.must("begin; insert into t values ('first')");
-    session.must("begin; insert into t values (repeat('first', 2))");
+    next.must(&format!("begin; insert into t values ('first'); {FILL_WAL_PAGE}"));
+    session.must(&format!("begin; insert into t values (repeat('first', 2)); {FILL_WAL_PAGE}"));
     safekeepers[1..].iter().for_each(|safekeeper| cluster.kill(safekeeper));
     // The second commit takes the first one's place in the walproposer's buffer.
     for (session, word) in [(&mut session, "victim"), (&mut next, "later")] {
-        session.send(&format!("insert into t values (repeat('{word}', 2)); commit"));
+        session.send(&format!("insert into t values (repeat('{word}', 2)); {FILL_WAL_PAGE}; commit"));
         wait_until("the first safekeeper has the record", LONG, || has(0, &word.repeat(2)));
     }
     damage_victim(&postgres.data_dir.join("pg_wal").join(segment));

@@ -28,10 +28,16 @@ pub struct Listener {
 
 /// All listeners but those of Postgres and the control plane. The supervisor of an endpoint serves its metrics.
 pub fn all(cluster: &Cluster) -> Vec<Listener> {
+    of_kinds(cluster, |kind| !["agent", "proxy", "control"].contains(&kind))
+}
+
+/// Looks at no other process, because the endpoints of a shared cluster come and go.
+fn of_kinds(cluster: &Cluster, is_wanted: impl Fn(&str) -> bool) -> Vec<Listener> {
     let mut all = Vec::new();
-    let is_service = |kind: &serde_json::Value| ["agent", "proxy", "control"].iter().any(|service| kind == service);
     let status = cluster.json(&["status"]);
-    for process in status["processes"].as_array().unwrap().iter().filter(|it| it["pid"].is_i64() && !is_service(&it["kind"])) {
+    for process in
+        status["processes"].as_array().unwrap().iter().filter(|it| it["pid"].is_i64() && is_wanted(it["kind"].as_str().unwrap()))
+    {
         let text = |name: &str| process[name].as_str().unwrap_or_else(|| panic!("no {name} in {process}")).to_string();
         let (kind, pid, url) = (text("kind"), process["pid"].as_i64().unwrap() as i32, text("metrics"));
         let address = url.strip_prefix("https://").and_then(|rest| rest.strip_suffix("/metrics")).expect(&url).into();
@@ -47,7 +53,7 @@ pub fn all(cluster: &Cluster) -> Vec<Listener> {
 }
 
 pub fn first(cluster: &Cluster, kind: &str, protocol: Protocol) -> Listener {
-    all(cluster).into_iter().find(|it| it.kind == kind && it.protocol == protocol).unwrap()
+    of_kinds(cluster, |it| it == kind).into_iter().find(|it| it.protocol == protocol).unwrap()
 }
 
 impl std::fmt::Display for Listener {
