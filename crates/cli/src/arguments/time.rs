@@ -61,12 +61,25 @@ fn with_offset_attached(text: &str) -> String {
 }
 
 /// The one grammar of spans: `7d`, `7D`, `1 day, 2 hours`, `PT90M`.
-fn parse_span(text: &str) -> Option<Span> {
-    let span = text.trim().to_ascii_lowercase().parse().ok()?;
+/// Returns `None` if the text is no span, and an error if it is ambiguous.
+fn parse_span(text: &str) -> Result<Option<Span>, String> {
+    if may_separate_thousands(text) {
+        return Err(format!(
+            "the comma in '{text}' could separate thousands or decimals: leave it out, or write a decimal point"
+        ));
+    }
+    let Ok(span) = text.trim().to_ascii_lowercase().parse() else { return Ok(None) };
     if may_mean_months(text) {
         progress::line(&format!("warning: the M in '{text}' means minutes, not months. For a month, write 30d"));
     }
-    Some(span)
+    Ok(Some(span))
+}
+
+/// jiff reads a comma between digits as a decimal sign, so `2,160h` would be about two hours.
+fn may_separate_thousands(text: &str) -> bool {
+    text.match_indices(',').any(|(at, _)| {
+        text[..at].ends_with(|it: char| it.is_ascii_digit()) && text[at + 1..].bytes().take_while(u8::is_ascii_digit).count() == 3
+    })
 }
 
 /// `6M` is six minutes, except in ISO 8601, where the place of the letter tells.
@@ -77,7 +90,7 @@ fn may_mean_months(text: &str) -> bool {
 /// `5 minutes ago`, `1 day 2 hours ago`, in microseconds; a day has 24 hours.
 fn parse_ago(text: &str) -> Result<i64, String> {
     let not = |why: &str| format!("'{text}' is not a time: {why}");
-    let span = parse_span(text).ok_or_else(|| not("count in whole weeks, days, hours, minutes or seconds"))?;
+    let span = parse_span(text)?.ok_or_else(|| not("count in whole weeks, days, hours, minutes or seconds"))?;
     match span.total((Unit::Microsecond, SpanRelativeTo::days_are_24_hours())) {
         Ok(before) => Ok(-before as i64),
         // Months and years differ in length.
@@ -88,7 +101,7 @@ fn parse_ago(text: &str) -> Result<i64, String> {
 /// A time to live in seconds: `7d`, `12h`, `30m`, `1d 12h`; a day has 24 hours.
 pub fn parse_ttl(text: &str) -> Result<u64, String> {
     let way_out = "a time to live is like 7d, 1d12h or 30m, a second at least";
-    let span = parse_span(text).ok_or(way_out)?;
+    let span = parse_span(text)?.ok_or(way_out)?;
     match span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())) {
         Ok(seconds) if (1.0..=1e11).contains(&seconds) => Ok(seconds as u64),
         Ok(_) => Err(way_out.into()),
@@ -105,7 +118,7 @@ pub fn parse_duration(text: &str) -> Result<u32, String> {
     if may_mean_months(text) {
         return Err("M could mean minutes or months: write m for minutes, or 30d for a month".into());
     }
-    match parse_span(text).and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
+    match parse_span(text)?.and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
         Some(seconds) if seconds > f64::from(u32::MAX) => Err(format!("the longest retention period is {}d", u32::MAX / 86_400)),
         Some(seconds) if seconds >= 0.0 && seconds.fract() == 0.0 => Ok(seconds as u32),
         _ => Err("give weeks, days, hours, minutes or whole seconds, like 2w, 7d, 12h, 1m or 30s, or 0 for no history".into()),
@@ -207,6 +220,13 @@ mod tests {
             assert_eq!(parse_ttl(bad).unwrap_err(), "a time to live is like 7d, 1d12h or 30m, a second at least");
         }
         assert!(parse_time("1.5d ago").unwrap_err().contains("is not a time: count in whole weeks"));
+    }
+
+    #[test]
+    fn a_thousands_separator_is_not_read_as_a_decimal_sign() {
+        let errors = [parse_duration("2,160h").err(), parse_ttl("1,440 minutes").err(), parse_at("1,000 minutes ago").err()];
+        assert!(errors.iter().all(|error| error.as_ref().is_some_and(|text| text.contains("thousands"))), "{errors:?}");
+        assert_eq!((parse_duration("1,5h"), parse_duration("1h, 120m")), (Ok(5400), Ok(10_800)));
     }
 
     #[test]
