@@ -25,7 +25,7 @@ pub fn programs_of_new(context: &Context, asked: Option<Major>) -> Result<Progra
 /// an endpoint first starts on it.
 pub fn complete(context: &Context, tenant: &Tenant, template: Template) -> Result<()> {
     progress::line(&format!("{}: importing the template", branch_in_words(&tenant.name, MAIN)));
-    template.with_new_system_id()?.import_main(&context.pageserver, tenant.id)
+    template.for_new_tenant()?.import_main(&context.pageserver, tenant.id)
 }
 
 /// Whether the tenant can be used. One whose creation was interrupted has no branch.

@@ -70,11 +70,14 @@ impl Template {
     /// Gives the template a system identifier of its own. Like Postgres's, it consists of the time and of bits that tell apart
     /// clusters of the same second (BootStrapXLOG, xlog.c). Only pg_control has to change, because none of the template's WAL is
     /// kept.
-    pub(crate) fn with_new_system_id(mut self) -> Result<Template> {
+    pub(crate) fn for_new_tenant(mut self) -> Result<Template> {
         let mut low = [0; 4];
         random(&mut low)?;
         let seconds = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         self.directory.control.system_id = U64::new(seconds << 32 | u64::from(u32::from_le_bytes(low)));
+        // The tenant's history begins a second after this time. With that of a cached initdb, a restore to a time before the
+        // tenant existed would give an empty database instead of an error.
+        self.directory.control.checkpoint_copy.time.set(seconds.cast_signed() - 1);
         Ok(self)
     }
 

@@ -1,7 +1,7 @@
 //! After restores and resets: what a branch's name stands for at a time, and which branches read a backup.
 
 use super::{Ledger, assert_ledger, start, stop};
-use ironpage_tests::{Cluster, Stock, alive};
+use ironpage_tests::{Cluster, Stock, Tenant, alive};
 
 /// The time by the clock that commits use, in RFC 3339 and UTC.
 fn now(cluster: &Cluster, endpoint: &str) -> String {
@@ -147,6 +147,19 @@ fn a_restore_to_a_moment_that_does_not_exist_stops_nothing() {
     cluster.must(&["branch", "create", "earlier", "--at", "7 seconds ago"]);
     start(&cluster, "earlier");
     assert_ledger(&cluster, "earlier", 2);
+}
+
+#[test]
+fn the_history_of_a_tenant_begins_with_its_creation_and_not_with_its_template() {
+    let cluster = Tenant::named("newborn").cluster;
+    // The cluster has made the template by now.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    let before = String::from_utf8(std::process::Command::new("date").arg("--rfc-3339=ns").output().unwrap().stdout).unwrap();
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    let tenant = Tenant::create("newborn");
+    let said = cluster.must_fail(1, &["--tenant", "newborn", "branch", "restore", "main", "--at", &before]);
+    assert!(said.contains("begins at 20"), "{said}");
+    tenant.must(&["branch", "create", "first", "--at", "now"]);
 }
 
 #[test]
