@@ -5,11 +5,13 @@ use ironpage_endpoint::Error as EndpointError;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::paths::CACHE_NOTE_FILE;
 use ironpage_endpoint::programs::Programs;
+use ironpage_layout::key::{SLRU_PAGES_PER_SEGMENT, SlruKind};
 use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE};
 use ironpage_layout::postgres::checksum::Checksums;
 use ironpage_layout::postgres::control::{CheckPoint, ControlError, ControlFile, state};
 use ironpage_layout::postgres::rmgr::{Rmgr, xlog};
 use ironpage_layout::postgres::wal::{DecodedRecord, Next, Verify, WalStream};
+use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::{Lsn, Major, Oid};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -51,6 +53,7 @@ impl DataDirectory {
         check(dir)?;
         let (control_bytes, control) = read_control(dir)?;
         check_state(dir, &control)?;
+        check_transaction_status(dir, &control.checkpoint_copy)?;
         let prev_record_lsn = Lsn(control.checkpoint.get());
         let end_lsn = checkpoint_end(dir, &control, prev_record_lsn)?;
         let start_lsn = Lsn(end_lsn.0 - 1).segment_start() + WAL_SEGMENT_SIZE;
@@ -187,7 +190,12 @@ fn check_not_running(dir: &Path) -> Result<()> {
 /// like ours.
 pub fn read_control(dir: &Path) -> Result<(Vec<u8>, ControlFile)> {
     let path = dir.join("global/pg_control");
-    let bytes = fs::read(&path).at("read", &path)?;
+    let bytes = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(refuse(dir, "it has no global/pg_control, so it is incomplete", "copy it again, or take a new backup"));
+        }
+        read => read.at("read", &path)?,
+    };
     let control = ControlFile::read(&bytes).map_err(|error| {
         let way_out = match error {
             ControlError::WalSegmentSize(_) => RESIZE_SEGMENTS,
@@ -212,9 +220,32 @@ fn check_state(dir: &Path, control: &ControlFile) -> Result<()> {
             "it was not shut down cleanly, and looks like a base backup that has lost its backup_label",
             "put that file back, or take a new backup. Do not start a server on a backup without its label: that corrupts the data",
         ),
-        _ => ("its server was not shut down cleanly", "start the server, let it recover, and stop it with `pg_ctl stop -m fast`"),
+        _ => (
+            "its server was not shut down cleanly",
+            "start the server, let it recover, and stop it with `pg_ctl stop -m fast`. But if this was copied from a running server \
+             and has no backup_label, take a new backup: a start would corrupt the data",
+        ),
     };
     Err(refuse(dir, why, way_out))
+}
+
+/// Postgres does not start without the partly used pages of pg_xact and pg_multixact/offsets (TrimCLOG, TrimMultiXact). Earlier
+/// files may be missing with good reason, after pg_resetwal or pg_upgrade.
+fn check_transaction_status(dir: &Path, checkpoint: &CheckPoint) -> Result<()> {
+    let page_size = PAGE_SIZE as u32;
+    let (xid, multi) = (checkpoint.next_xid.get() as u32, checkpoint.next_multi.get());
+    for (slru, next, per_page) in [(SlruKind::Clog, xid, page_size * 4), (SlruKind::MultiOffsets, multi, page_size / 4)] {
+        let page = next / per_page;
+        let name = format!("{}/{:04X}", slru.directory(), page / SLRU_PAGES_PER_SEGMENT);
+        let length = match fs::metadata(dir.join(&name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            found => found.at("look at", &dir.join(&name))?.len(),
+        };
+        if next % per_page != 0 && length < u64::from((page % SLRU_PAGES_PER_SEGMENT + 1) * page_size) {
+            return Err(refuse(dir, format!("{name} is missing or too short"), "bring the file back, or restore a backup"));
+        }
+    }
+    Ok(())
 }
 
 /// The end of the shutdown checkpoint. Its record must be the one that pg_control names.

@@ -231,6 +231,9 @@ fn directory(
 /// Does the checks of [`check_usable`] on the few files that were taken out of a tar. If one is missing, this is no error yet: it
 /// shows when everything is unpacked.
 fn check_outline(dir: &Path, config: Option<&Path>, programs: &Programs, owner: &Owner) -> Result<()> {
+    if !dir.join("global/pg_control").exists() {
+        return Ok(());
+    }
     match data_dir::read_control(dir).and_then(|_| check_usable(dir, config, programs, owner)) {
         Err(error) if error.is_not_found() => Ok(()),
         checked => checked.map(drop),

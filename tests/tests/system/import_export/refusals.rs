@@ -69,6 +69,10 @@ fn what_cannot_be_imported_is_refused_with_the_way_out() {
     copy(&first, &first.with_extension("2"));
     std::fs::OpenOptions::new().write(true).open(&first).unwrap().set_len(1 << 30).unwrap();
     import(&path("gap"), &[&format!("{file}.1 is missing"), "restore a backup"]);
+    for missing in ["pg_multixact/offsets/0000", "pg_xact/0000", "global/pg_control"] {
+        std::fs::remove_file(dir.join("gap").join(missing)).unwrap();
+        import(&path("gap"), &[missing, " backup"]);
+    }
     copy(&stock.dir, &dir.join("no-wal"));
     for segment in std::fs::read_dir(dir.join("no-wal/pg_wal")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
         std::fs::OpenOptions::new().write(true).open(segment.path()).unwrap().set_len(0).unwrap();
