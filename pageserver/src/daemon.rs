@@ -74,6 +74,8 @@ pub enum Error {
         dir.display()
     )]
     Damaged { dir: PathBuf, error: Box<BranchError> },
+    #[error("data directory {}: {error}. This pageserver has no bucket to recover from, so restore its files from a copy", dir.display())]
+    DamagedWithoutBucket { dir: PathBuf, error: Box<BranchError> },
     #[error(
         "data directory {} has lost its file {JOURNAL_FILE} while the pageserver ran. Put its disk back, or move away what is left: a pageserver with an empty directory recovers from the bucket",
         dir.display()
@@ -137,8 +139,9 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
     let has_bucket = timelines.store.bucket.is_some();
     // A recovery may wait for the bucket for ever.
     let branches = match race(Branches::open(timelines, worker.clone(), pool), &mut shutdown).await {
-        First::Left(opened) => opened.map_err(|error| match has_bucket && error.is_local_damage() {
-            true => Error::Damaged { dir: config.dir.clone(), error: Box::new(error) },
+        First::Left(opened) => opened.map_err(|error| match error.is_local_damage() {
+            true if has_bucket => Error::Damaged { dir: config.dir.clone(), error: Box::new(error) },
+            true => Error::DamagedWithoutBucket { dir: config.dir.clone(), error: Box::new(error) },
             false => Error::Timelines { dir: config.dir.clone(), error: Box::new(error) },
         })?,
         First::Right(signal) => {

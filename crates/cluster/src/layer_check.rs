@@ -5,7 +5,7 @@ use crate::bucket::{self, contents};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::manifest::read_manifest;
-use crate::{catalogue, daemon_kind, daemons, installed};
+use crate::{catalogue, daemon_kind, daemons, installed, recover};
 use ironpage_endpoint::api::BranchState;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::names::branch_in_words;
@@ -16,6 +16,7 @@ use memmap2::Mmap;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Default, Serialize)]
@@ -65,7 +66,7 @@ impl Report {
             if objects.get(&Item::layer(timeline.timeline, record)) == Some(&record.file_length) {
                 self.only_in_bucket += 1;
             } else {
-                self.damaged.push(error.to_string());
+                self.damaged.push(format!("{error}; the bucket does not have it either"));
                 (self.files, self.bytes) = (self.files + 1, self.bytes + record.file_length);
             }
         }
@@ -78,7 +79,10 @@ fn directory(cluster: &Cluster, tenant: &str, branch: &str) -> Result<PathBuf> {
         catalogue::branches(cluster)?.into_iter().filter(|found| found.tenant == tenant && found.state == BranchState::Active);
     let named = branch_in_words(tenant, branch);
     let found = all.find(|found| found.name == branch || found.id.to_string() == branch);
-    let id = found.ok_or_else(|| Error::Refused(format!("there is no {named}: `ironpage status` lists the branches")))?.id;
+    let Some(id) = found.map(|found| found.id) else {
+        recover::refuse_if_unrecovered(cluster, tenant)?;
+        return Err(Error::Refused(format!("there is no {named}: `ironpage status` lists the branches")));
+    };
     for pageserver in daemons::all(cluster).into_iter().filter(|daemon| daemon.kind == daemon_kind::Kind::Pageserver) {
         let tenants = fs::read_dir(&pageserver.dir).at("list", &pageserver.dir)?.flatten();
         if let Some(dir) = tenants.map(|tenant| tenant.path().join(id.to_string())).find(|dir| dir.is_dir()) {
@@ -103,5 +107,7 @@ fn check_file(path: &Path, manifest: &Manifest, record: &LayerRecord) -> Result<
         mapped.advise(memmap2::Advice::PopulateRead).at("read", path)?;
     }
     let checked = record.decode_header(&manifest.timeline, &mapped).and_then(|_| layer::check(&mapped));
-    checked.map(drop).map_err(|error| Error::Refused(format!("{}: {error}", path.display())))
+    let is_linked = file.metadata().at("look at", path)?.nlink() > 1;
+    let copy = if is_linked { "; the bucket has no intact copy, because its object is a hard link to this file" } else { "" };
+    checked.map(drop).map_err(|error| Error::Refused(format!("{}: {error}{copy}", path.display())))
 }

@@ -31,13 +31,15 @@ pub(crate) fn holds_up(unrecovered: &[Unrecovered], cluster: &Cluster, name: &st
     unrecovered.iter().any(may_be) && !matches!(cluster.api().find_tenant(name), Ok(Some(_)))
 }
 
-/// Fails if the control plane waits for its own tenant. A pageserver that cannot be asked is no reason.
-pub fn refuse_without_control_tenant(cluster: &Cluster) -> Result<()> {
+/// Fails if this tenant waits for its recovery. A pageserver that cannot be asked is no reason.
+pub(crate) fn refuse_if_unrecovered(cluster: &Cluster, tenant: &str) -> Result<()> {
     let all = cluster.log_in().and_then(|()| unrecovered(cluster)).unwrap_or_default();
-    if !holds_up(&all, cluster, METADATA) {
-        return Ok(());
-    }
-    verdict(&all).map_err(|error| {
+    if holds_up(&all, cluster, tenant) { verdict(&all) } else { Ok(()) }
+}
+
+/// Fails if the control plane waits for its own tenant.
+pub fn refuse_without_control_tenant(cluster: &Cluster) -> Result<()> {
+    refuse_if_unrecovered(cluster, METADATA).map_err(|error| {
         Error::Unrecovered(format!("the control plane cannot start without tenant '{METADATA}', which has its tables: {error}"))
     })
 }

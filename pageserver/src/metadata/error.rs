@@ -44,12 +44,12 @@ pub enum MetadataError {
     Invalid(#[from] Invalid),
     #[error(transparent)]
     Io(#[from] IoError),
-    #[error("{}: {error}; restore the file from a copy", path.display())]
+    #[error("{}: {error}", path.display())]
     Format { path: PathBuf, error: FormatError },
-    #[error("{}: damage at offset {offset}: a change there contradicts those before it: {error}; restore the file from a copy", path.display())]
+    #[error("{}: damage at offset {offset}: a change there contradicts those before it: {error}", path.display())]
     Contradiction { path: PathBuf, offset: u64, error: Invalid },
     #[error(
-        "{}: damage at offset {offset}: acknowledged changes of tenants or branches are missing from there on; restore the file from a copy. To give up those changes and their branches in a cluster without a bucket, remove {}",
+        "{}: damage at offset {offset}: acknowledged changes of tenants or branches are missing from there on. To give up those changes and their branches in a cluster without a bucket, remove {}",
         path.display(), witness.display()
     )]
     Shortened { path: PathBuf, offset: u64, witness: PathBuf },

@@ -109,7 +109,7 @@ pub enum TimelineError {
     NoWorker(Box<crate::worker::WorkerError>),
     #[error("start_lsn {start_lsn} and prev_record_lsn {prev_record_lsn} are not those of a record")]
     StartLsn { start_lsn: Lsn, prev_record_lsn: Lsn },
-    #[error("{}: the file {} does not know this timeline. If that file is from another time or cluster, restore the right one; only if this timeline is from another cluster, move its directory away", path.display(), ironpage_layout::metadata::JOURNAL_FILE)]
+    #[error("{}: the file {} does not know this timeline, so one of them is from another time or cluster", path.display(), ironpage_layout::metadata::JOURNAL_FILE)]
     Unknown { path: std::path::PathBuf },
     #[error("no timeline {timeline} of tenant {tenant} is open here")]
     NotFound { tenant: TenantId, timeline: TimelineId },

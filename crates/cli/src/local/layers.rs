@@ -108,6 +108,7 @@ pub fn check(cluster: &Cluster, tenant: &str, branch: &str, format: Format) -> R
     }
     let branch = branch_in_words(tenant, branch);
     Err(Error::Refused(format!(
-        "{branch} has damaged files. Check the disk, then put them back from a copy and restart the cluster"
+        "{branch} has damaged files. Check the disk. If the bucket has intact copies, stop the cluster, move the pageserver's directory \
+         away, and start again: the pageserver then recovers. Otherwise overwrite them from a backup and restart, or delete the branch"
     )))
 }

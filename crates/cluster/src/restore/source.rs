@@ -74,19 +74,21 @@ impl Source {
         let listed = contents::list(&self.bucket, Name::PREFIX).await?;
         self.check_archived().await?;
         let url = self.bucket.url().trim_end_matches('/');
-        let inventories: Vec<_> =
-            listed.keys().take(NAMED_MAX).map(|id| format!("{url}/{}inventories/", Name::prefix_of(*id))).collect();
-        for (id, mut objects) in listed {
+        let mut inventories = Vec::new();
+        'tenants: for (id, mut objects) in listed {
             for _ in 0..LISTINGS_MAX {
                 if let Some(metadata) = contents::newest(&self.bucket, id, objects.keys()).await? {
+                    // That of a deleted tenant has no records.
                     if let Some(Record::Tenant(tenant)) = metadata.records.into_iter().next() {
                         tenants.push(tenant);
                     }
-                    break;
+                    continue 'tenants;
                 }
                 objects = contents::of_tenant(&self.bucket, id).await?;
             }
+            inventories.push(format!("{url}/{}inventories/", Name::prefix_of(id)));
         }
+        inventories.truncate(NAMED_MAX);
         if tenants.is_empty() && !inventories.is_empty() {
             return Err(Error::Refused(format!(
                 "the bucket has no intact tenant: the objects in {} are missing or damaged. Put them back from a copy",

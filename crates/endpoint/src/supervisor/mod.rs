@@ -52,6 +52,7 @@ use std::time::{Duration, Instant};
 const FAILED_STARTS_MAX: u32 = 3;
 /// Settings that a confined endpoint leaves out before it gives up.
 const LEFT_OUT_MAX: usize = 8;
+const RESET_ADVICE: &str = ". If a setting is the cause, `--reset-setting NAME` starts the endpoint without it";
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Longest pause after a crash.
@@ -261,7 +262,10 @@ impl Supervisor {
             self.reset.clear();
             let pause = crashes.count(ran);
             if crashes.failed_starts == FAILED_STARTS_MAX {
-                return Err(Error::Endpoint(format!("postgres {how} {FAILED_STARTS_MAX} times in a row before it was ready")));
+                let advice = if self.endpoint.confinement.is_none() { RESET_ADVICE } else { "" };
+                return Err(Error::Endpoint(format!(
+                    "postgres {how} {FAILED_STARTS_MAX} times in a row before it was ready{advice}"
+                )));
             }
             let mut message = format!("postgres {how}; starting it again");
             if pause > PAUSE_MAX {
@@ -304,7 +308,7 @@ impl Supervisor {
             }
             (None, None) => {
                 let dir = self.state.data_dir.as_deref().unwrap_or(&self.endpoint.paths.dir);
-                format!("correct the file in {}, then run `ironpage endpoint start {name}`", dir.display())
+                format!("correct the file in {}, then run `ironpage endpoint start {name}`{RESET_ADVICE}", dir.display())
             }
         };
         Err(Error::Refused(format!("its configuration keeps Postgres from starting: {line}; {way_out}")))

@@ -115,6 +115,8 @@ fn a_flipped_page_of_a_layer_is_named_and_the_others_are_served() {
     wait_logged(&pageserver, &["WARN", ".layer"]);
     assert!(cluster.must(&["status"]).contains("a layer file is damaged"));
     cluster.must_fail(1, &["status", "--check"]);
+    let checked = String::from_utf8(cluster.ironpage(&["layers", "--check"]).stdout).unwrap();
+    assert!(checked.contains("the bucket has no intact copy"), "the default bucket has hard links: {checked}");
     // Its neighbours, and all other tables, can be read.
     assert_ne!(cluster.sql("select count(*) from pg_description where ctid < '(3,0)'"), "0");
     assert_ne!(cluster.sql("select count(*) from pg_class, pg_attribute where attrelid = pg_class.oid"), "0");
@@ -226,6 +228,7 @@ fn a_journal_without_its_end_deletes_no_branch_and_the_advice_brings_it_back() {
     Kept::read(dir.join("metadata.journal")).cut(created as usize - 5);
     let said = cluster.must_fail(1, &["up", "--detach"]);
     assert!(said.contains("acknowledged changes of tenants or branches are missing") && said.contains("move it away"), "{said}");
+    assert!(!said.contains("from a copy"), "an older journal would lose branches: {said}");
     fs::rename(&dir, cluster.dir.join("damaged")).unwrap();
     cluster.start();
     cluster.must(&["endpoint", "start", "work"]);

@@ -87,7 +87,12 @@ fn a_tenant_with_a_damaged_manifest_waits_untouched_for_its_repair_while_the_oth
     assert!(!cluster.must(&["status"]).contains("orphaned"), "the endpoint's branch is not gone");
     cluster.must(&["--tenant", "other", "endpoint", "start", "other", "--branch", "main"]);
     cluster.sql_on("other", "create table t ()");
-    for command in [&["tenant", "create", "main"][..], &["endpoint", "start", "main"], &["tenant", "recover", "main"]] {
+    for command in [
+        &["tenant", "create", "main"][..],
+        &["endpoint", "start", "main"],
+        &["tenant", "recover", "main"],
+        &["layers", "main", "--check"],
+    ] {
         assert_says(&cluster.must_fail(1, command), "is not recovered");
     }
     cluster.must(&["down"]);
@@ -274,13 +279,19 @@ fn a_restore_names_the_missing_inventories_of_the_only_tenant() {
     let cluster = Cluster::prepare("missing-inventories");
     let bucket = Outside::of(&cluster);
     up(&cluster, &bucket.arguments());
-    cluster.must(&["destroy"]);
     let tenant = fs::read_dir(Path::new(&bucket.0).join("tenants")).unwrap().next().unwrap().unwrap().path();
+    // A deleted tenant leaves an intact inventory.
+    cluster.must(&["tenant", "create", "deleted"]);
+    wait_uploaded(&cluster);
+    cluster.must(&["tenant", "delete", "deleted", "--recursive"]);
+    cluster.must(&["down"]);
+    cluster.must(&["destroy"]);
     for dir in ["inventories", "metadata"] {
         every_object(&tenant.join(dir)).iter().for_each(|object| fs::remove_file(object).unwrap());
     }
     let said = exits(1, starting(&cluster, &["restore"], &bucket.arguments())).concat();
     assert_says(&said, &format!("{}/inventories/ are missing or damaged", tenant.display()));
+    assert_eq!(said.matches("/inventories/").count(), 1, "{said}");
 }
 
 #[test]
