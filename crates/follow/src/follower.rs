@@ -16,6 +16,7 @@ use crate::state::{Copy, Slot, Store, damaged_state};
 use crate::stream::{Shared, SourceState, Stream};
 use crate::suitability;
 use crate::wal::{WalLog, last_record};
+use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::wal::{Verify, WalStream};
 use ironpage_layout::{Lsn, TimelineId};
 use ironpage_storage_client::quorum::Event;
@@ -245,14 +246,14 @@ struct FollowedLog<'a> {
 }
 
 impl FollowedLog<'_> {
-    /// Loads the log from a safekeeper, from the start of the segment that contains `end`, or ends there. Also returns
-    /// a checker for the WAL that follows: if nothing of a segment is received again, only the link to the last record
-    /// tells histories apart.
+    /// Loads the last two segments before `end` from a safekeeper, to compare them with the source's. The last one alone may
+    /// have no record that tells histories apart, but it has to do if the safekeepers have removed the other. Also returns a
+    /// checker for the WAL that follows.
     fn load(&self, end: Lsn, peers: &[Peer]) -> Result<(WalLog, WalStream)> {
         let start: Lsn = self.copy.start_lsn.parse().map_err(|_| damaged_state())?;
-        let from = Lsn(end.0.saturating_sub(1)).segment_start().max(start);
+        let starts = [WAL_SEGMENT_SIZE + 1, 1].map(|back| Lsn(end.0.saturating_sub(back)).segment_start().max(start));
         let mut failure = Error::Wal { at: end, why: "no safekeeper has it".into() };
-        for peer in peers {
+        for (from, peer) in starts.into_iter().flat_map(|from| peers.iter().map(move |peer| (from, peer))) {
             match read_wal(peer, self.identity, from, end) {
                 Ok(wal) => {
                     let prev = if end == start { self.copy.prev_record_lsn.parse().ok() } else { last_record(from, &wal, end) };

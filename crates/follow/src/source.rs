@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const POSTGRES_EPOCH: u64 = 946_684_800;
 
 /// SQLSTATE undefined_file.
-const NO_SUCH_FILE: &str = "58P01";
+pub const NO_SUCH_FILE: &str = "58P01";
 
 /// Who the source is, and where its WAL ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

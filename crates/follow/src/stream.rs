@@ -6,10 +6,11 @@ use crate::lineage::Lineage;
 use crate::log::{info, warn};
 use crate::progress::Lag;
 use crate::slot::{self, Moved};
-use crate::source::{Said, Source};
+use crate::source::{NO_SUCH_FILE, Said, Source};
 use crate::state::Store;
 use crate::wal::{WalLog, put_on_our_timeline};
 use ironpage_layout::Lsn;
+use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::wal::{Next, WalError, WalStream};
 use std::io::Read;
 use std::os::fd::AsFd;
@@ -147,14 +148,17 @@ pub struct Stream {
 impl Stream {
     /// Follows until the source is refused, or the log abandoned.
     pub fn run(mut self) {
-        let mut pause = RETRY_FIRST;
+        let (mut pause, mut resume, mut moved) = (RETRY_FIRST, None, None);
         loop {
             let end_before = self.shared.lock().log.end();
-            let Err(error) = self.follow() else {
-                // The source continues on another timeline, so go on. The short pause is for a source that says so
-                // again and again.
-                std::thread::sleep(RETRY_FIRST);
-                continue;
+            let error = match self.follow(resume.take(), &mut moved) {
+                Ok(at) => {
+                    resume = Some(at);
+                    // The short pause is for a source that ends its timeline again and again.
+                    std::thread::sleep(RETRY_FIRST);
+                    continue;
+                }
+                Err(error) => error,
             };
             let mut inner = self.shared.lock();
             if inner.abandoned {
@@ -189,61 +193,72 @@ impl Stream {
         }
     }
 
-    /// One connection, to its end. Returns without an error when the source continues on another timeline.
-    fn follow(&mut self) -> Result<()> {
+    /// One connection, to its end. Returns where the next one resumes, if the source continues on another timeline or
+    /// at a later segment. `moved` has the slot that was made at a new server, until that server has proved to continue the log.
+    fn follow(&mut self, resume: Option<Lsn>, moved: &mut Option<Moved>) -> Result<Lsn> {
         let mut source = Source::connect(&self.config.settings.source)?;
         // The source may never send the rest of a record that it has begun.
         self.checker.rewind();
-        let (received, at) = {
+        let (oldest, received) = {
             let mut inner = self.shared.lock();
             inner.log.forget_incomplete();
-            let received = inner.log.end();
-            // Request the current segment again from its start. The slot has it, and it must be the same as before.
-            (received, received.segment_start().max(inner.log.start()))
+            (inner.log.start(), inner.log.end())
         };
         self.shared.commit()?;
-        let (lineage, moved) = self.check_source(&mut source, received)?;
-        let outcome = self.stream(source, &lineage, at);
-        let is_refused = outcome.as_ref().is_err_and(|error| !error.passes()) && self.shared.lock().log.end() == received;
-        if let Some(moved) = moved.filter(|_| is_refused) {
+        let (lineage, made) = self.check_source(&mut source, received)?;
+        *moved = moved.take().or(made);
+        let kept_from = source.slot(&self.config.settings.slot)?.flatten();
+        let at = resume.unwrap_or_else(|| compared_from(received, kept_from));
+        let mut at = at.min(received).segment_start().max(oldest);
+        let outcome = match self.stream(source, &lineage, &mut at) {
+            Ok(()) => Ok(at),
+            // The source has removed a segment that was only wanted for the comparison.
+            Err(Error::SourceSays { sqlstate, .. }) if sqlstate == NO_SUCH_FILE && at < received.segment_start() => {
+                Ok(at + WAL_SEGMENT_SIZE)
+            }
+            Err(error) => Err(final_or_not(error, self.shared.lock().log.end())),
+        };
+        if self.shared.lock().log.end() > received {
+            *moved = None;
+        }
+        if let Some(moved) = moved.take_if(|_| outcome.as_ref().is_err_and(|error| !error.passes())) {
             slot::move_back(&self.config, &self.store, moved);
         }
         outcome
     }
 
-    /// Receives what a checked source sends from `at` on, until the connection or the source's timeline ends.
-    fn stream(&mut self, mut source: Source, lineage: &Lineage, mut at: Lsn) -> Result<()> {
+    /// Receives what a checked source sends from `at` on, until the connection or the source's timeline ends. Moves `at` along.
+    fn stream(&mut self, mut source: Source, lineage: &Lineage, at: &mut Lsn) -> Result<()> {
         if !self.has_room() {
             return Err(nothing_is_committed());
         }
         let received = self.shared.lock().log.end();
-        source.start_replication(lineage.stream_from(at), at).map_err(|error| final_or_not(error, received))?;
-        info(&format!("the source streams WAL from {received} on, on timeline {}", lineage.stream_from(at)));
+        let timeline = lineage.stream_from(*at);
+        source.start_replication(timeline, *at)?;
+        info(&format!("the source streams WAL from {received} on, on timeline {timeline}"));
         let mut acknowledged = Lsn::INVALID;
         let mut acknowledged_at = Instant::now();
         let (mut moved_at, mut asked_since) = (Instant::now(), 0);
         loop {
-            let said = source
-                .next(Some(self.wake.as_fd()), ANSWER_EVERY / 2)
-                .map_err(|error| final_or_not(error, self.shared.lock().log.end()))?;
+            let said = source.next(Some(self.wake.as_fd()), ANSWER_EVERY / 2)?;
             let mut asked = false;
             match said {
                 Said::Wal(wal) => {
-                    if wal.begin != at {
+                    if wal.begin != *at {
                         return Err(Error::Source(format!("it sent WAL from {} where {at} was next", wal.begin)));
                     }
-                    at = wal.begin + wal.bytes().len() as u64;
+                    *at = wal.begin + wal.bytes().len() as u64;
                     self.take(wal.begin, wal.bytes(), lineage)?;
-                    self.note_streaming();
+                    self.note_streaming(*at);
                     self.saw_end(wal.wal_end);
                     self.wait_for_room(&mut source)?;
                 }
                 Said::Keepalive { wal_end, reply } => {
                     asked = reply;
-                    self.note_streaming();
+                    self.note_streaming(*at);
                     self.saw_end(wal_end);
                 }
-                Said::Nothing => self.note_streaming(),
+                Said::Nothing => self.note_streaming(*at),
                 Said::Ended { next_timeline: Some(next) } => {
                     info(&format!("the source continues on timeline {next}"));
                     return Ok(());
@@ -252,7 +267,7 @@ impl Stream {
             }
             drain(&mut self.wake);
             let commit = self.shared.commit()?;
-            if commit > acknowledged || commit >= at {
+            if commit > acknowledged || commit >= *at {
                 (moved_at, asked_since) = (Instant::now(), 0);
             }
             if asked && asked_since == 0 {
@@ -270,9 +285,10 @@ impl Stream {
     }
 
     /// Notes that the source really streams. A source that has removed the WAL says so only after the stream began.
-    fn note_streaming(&self) {
+    /// The comparison must be over too, because the slot moves from now on.
+    fn note_streaming(&self, at: Lsn) {
         let mut inner = self.shared.lock();
-        if inner.state != SourceState::Streaming {
+        if inner.state != SourceState::Streaming && at >= inner.log.end() {
             inner.state = SourceState::Streaming;
             drop(inner);
             self.shared.moved.notify_all();
@@ -393,6 +409,14 @@ impl Stream {
     }
 }
 
+/// Returns a position in the first segment to request again, and to compare with what was received.
+///
+/// A source that goes back to a copy of its disk keeps its timeline, and its new records may end where the old ones did. But
+/// its slot goes back too, to `kept_from`, and the histories part after that.
+fn compared_from(received: Lsn, kept_from: Option<Lsn>) -> Lsn {
+    Lsn(received.0.saturating_sub(1)).min(kept_from.unwrap_or(received))
+}
+
 fn nothing_is_committed() -> Error {
     Error::Source("the follower waits until the safekeepers have what was received; the source's slot keeps the rest".into())
 }
@@ -425,8 +449,7 @@ fn other_history(at: Lsn) -> Error {
 fn final_or_not(error: Error, received: Lsn) -> Error {
     let Error::SourceSays { sqlstate, message } = &error else { return error };
     let why = match sqlstate.as_str() {
-        // undefined_file: the WAL is gone.
-        "58P01" => "it has removed WAL that was not received yet",
+        NO_SUCH_FILE => "it has removed WAL that was not received yet",
         _ => return error,
     };
     Error::Refused(format!(

@@ -102,8 +102,61 @@ fn wal_that_the_source_has_removed_is_not_waited_for() {
     assert!(said.contains("has removed WAL") && said.contains("follow it anew"), "{said}");
 }
 
-/// The received WAL ends with a segment, so none of it is sent again and could be compared. But the next record links to its last
-/// one.
+/// Writes a segment that has one message, and returns where its last record ends.
+fn write_segment(stock: &Stock, message: &str) -> u64 {
+    let sql = format!("select pg_switch_wal(); select pg_logical_emit_message(false, '', '{message}'); select pg_switch_wal()");
+    number(stock.sql(&sql).lines().last().unwrap())
+}
+
+/// The first new record links to the last received one, so only the bytes of the segment before it differ.
+#[test]
+fn another_history_with_records_of_the_same_lengths_is_refused() {
+    let stock = source("follow-same-lengths", &[]);
+    let tenant = Tenant::named("follow-same-lengths");
+    let cluster = tenant.cluster;
+    stock.sql("alter system set autovacuum = off");
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
+    wait_state(cluster, tenant.name, "streaming");
+    stock.stop();
+    let older = stock.dir.with_extension("older");
+    copy(&stock.dir, &older);
+    stock.start();
+    let end = write_segment(&stock, "first");
+    eventually("the follower has the segment", LONG, || {
+        (number(&follower(cluster, tenant.name).committed_lsn) > end).then_some(())
+    });
+    cluster.must(&["follow", "--stop", tenant.name]);
+    stock.stop();
+    copy(&older, &stock.dir);
+    stock.start();
+    write_segment(&stock, "other");
+    stock.sql("create table others as select generate_series(1, 20000) i");
+    let slot = || stock.sql("select restart_lsn from pg_replication_slots");
+    let before = slot();
+    for _ in 0..2 {
+        let said = cluster.must_fail(1, &["follow", "--tenant", tenant.name]);
+        assert!(said.contains("restored or replaced"), "{said}");
+        assert_eq!(slot(), before);
+    }
+}
+
+#[test]
+fn following_continues_after_the_source_has_removed_the_last_received_segment() {
+    let stock = source("follow-recycled", &[]);
+    let tenant = Tenant::named("follow-recycled");
+    let cluster = tenant.cluster;
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
+    wait_state(cluster, tenant.name, "streaming");
+    let end = write_segment(&stock, "received");
+    let slot = || number(&stock.sql("select restart_lsn from pg_replication_slots"));
+    eventually("the slot has left the segment", LONG, || (slot() > end).then_some(()));
+    cluster.must(&["follow", "--stop", tenant.name]);
+    stock.sql("checkpoint; checkpoint");
+    assert_eq!(stock.sql(&format!("select count(*) from pg_ls_waldir() where name = pg_walfile_name('0/{end:X}')")), "0");
+    cluster.must(&["follow", "--tenant", tenant.name]);
+    wait_level(cluster, &stock, tenant.name);
+}
+
 #[test]
 fn another_history_behind_a_segment_switch_is_refused() {
     let stock = source("follow-switched", &[]);
