@@ -301,9 +301,14 @@ fn wal_that_is_damaged_after_its_first_read_reaches_no_safekeeper() {
         wait_until("the first safekeeper has the record", LONG, || has(0, &word.repeat(2)));
     }
     damage_victim(&postgres.data_dir.join("pg_wal").join(segment));
+    // Otherwise the others may fetch the intact WAL from the first safekeeper, before the walproposer reaches them.
+    signal(safekeepers[0].pid.unwrap(), libc::SIGSTOP);
     // This command may fail, because the endpoint restarts under it.
-    cluster.ironpage(&["up", "--detach", "--no-restart"]);
-    assert!(!matches!(session.answer(LONG), Outcome::Success(_)));
+    let mut up = cluster.command(&["up", "--detach", "--no-restart"]).spawn().unwrap();
+    let outcome = session.answer(2 * LONG);
+    signal(safekeepers[0].pid.unwrap(), libc::SIGCONT);
+    up.wait().unwrap();
+    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
     wait_until("the endpoint is back", LONG, || cluster.try_sql("insert into t values ('after')").is_ok());
     assert!(std::fs::read_to_string(&postgres.log).unwrap().contains("has changed since it was first read"));
     assert!(!(0..3).any(|safekeeper| has(safekeeper, "Victimvictim")));

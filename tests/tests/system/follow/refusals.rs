@@ -102,6 +102,15 @@ fn wal_that_the_source_has_removed_is_not_waited_for() {
     assert!(said.contains("has removed WAL") && said.contains("follow it anew"), "{said}");
 }
 
+/// A source without vacuums and early checkpoints, so that its WAL can end with a segment.
+fn quiet_source(name: &str) -> Stock {
+    let stock = source(name, &[]);
+    for sql in ["alter system set autovacuum = off", "alter system set max_wal_size = '1GB'", "select pg_reload_conf()"] {
+        stock.sql(sql);
+    }
+    stock
+}
+
 /// Writes a segment that has one message, and returns where its last record ends.
 fn write_segment(stock: &Stock, message: &str) -> u64 {
     let sql = format!("select pg_switch_wal(); select pg_logical_emit_message(false, '', '{message}'); select pg_switch_wal()");
@@ -111,10 +120,9 @@ fn write_segment(stock: &Stock, message: &str) -> u64 {
 /// The first new record links to the last received one, so only the bytes of the segment before it differ.
 #[test]
 fn another_history_with_records_of_the_same_lengths_is_refused() {
-    let stock = source("follow-same-lengths", &[]);
+    let stock = quiet_source("follow-same-lengths");
     let tenant = Tenant::named("follow-same-lengths");
     let cluster = tenant.cluster;
-    stock.sql("alter system set autovacuum = off");
     cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
     wait_state(cluster, tenant.name, "streaming");
     stock.stop();
@@ -142,7 +150,7 @@ fn another_history_with_records_of_the_same_lengths_is_refused() {
 
 #[test]
 fn following_continues_after_the_source_has_removed_the_last_received_segment() {
-    let stock = source("follow-recycled", &[]);
+    let stock = quiet_source("follow-recycled");
     let tenant = Tenant::named("follow-recycled");
     let cluster = tenant.cluster;
     cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
