@@ -248,6 +248,16 @@ impl Source {
     /// restarts wal_sender_timeout (ProcessRepliesIfAny, walsender.c), a shutdown of the source waits until `lsn` has come to
     /// the end of the WAL (WalSndDone), and the slot stays where it is (ProcessStandbyReplyMessage).
     pub fn acknowledge(&mut self, lsn: Lsn) -> Result<()> {
+        self.send_status(lsn, false)
+    }
+
+    /// Like [`Source::acknowledge`], but the source answers with a keepalive. It sends none by itself while it hears from us
+    /// (WalSndKeepaliveIfNecessary, walsender.c).
+    pub fn ping(&mut self, lsn: Lsn) -> Result<()> {
+        self.send_status(lsn, true)
+    }
+
+    fn send_status(&mut self, lsn: Lsn, wants_answer: bool) -> Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let micros = (now.as_micros() as u64).saturating_sub(POSTGRES_EPOCH * 1_000_000);
         let (flushed, applied) = (Lsn::INVALID, Lsn::INVALID);
@@ -255,7 +265,7 @@ impl Source {
         for number in [lsn.0, flushed.0, applied.0, micros] {
             message.extend_from_slice(&number.to_be_bytes());
         }
-        message.push(0);
+        message.push(wants_answer.into());
         self.connection.put(&message)
     }
 }

@@ -29,6 +29,8 @@ const ANSWER_UNASKED_EVERY: Duration = Duration::from_millis(200);
 /// if nothing was committed for this time, and it asked more than this many times meanwhile. Its slot keeps the rest.
 const PATIENCE: Duration = Duration::from_secs(10);
 const ASKED_MAX: u32 = 50;
+/// A source that answers no ping for this time hangs. TCP does not notice that, because its kernel still answers.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Pauses between attempts to reach the source: doubled from the first to the last.
 const RETRY_FIRST: Duration = Duration::from_millis(200);
 const RETRY_LAST: Duration = Duration::from_secs(5);
@@ -237,11 +239,11 @@ impl Stream {
         source.start_replication(timeline, *at)?;
         info(&format!("the source streams WAL from {received} on, on timeline {timeline}"));
         let mut acknowledged = Lsn::INVALID;
-        let mut acknowledged_at = Instant::now();
+        let (mut acknowledged_at, mut heard_at) = (Instant::now(), Instant::now());
         let (mut moved_at, mut asked_since) = (Instant::now(), 0);
         loop {
             let said = source.next(Some(self.wake.as_fd()), ANSWER_EVERY / 2)?;
-            let mut asked = false;
+            let (mut asked, is_silent) = (false, matches!(said, Said::Nothing));
             match said {
                 Said::Wal(wal) => {
                     if wal.begin != *at {
@@ -265,6 +267,11 @@ impl Stream {
                 }
                 Said::Ended { next_timeline: None } => return Err(Error::Source("it ended the stream: it shuts down".into())),
             }
+            if !is_silent {
+                heard_at = Instant::now();
+            } else if heard_at.elapsed() > SILENCE_MAX {
+                return Err(Error::Source(format!("its walsender has not answered for {} s", SILENCE_MAX.as_secs())));
+            }
             drain(&mut self.wake);
             let commit = self.shared.commit()?;
             if commit > acknowledged || commit >= *at {
@@ -278,7 +285,7 @@ impl Stream {
                 return Err(nothing_is_committed());
             }
             if asked || commit > acknowledged || acknowledged_at.elapsed() > ANSWER_EVERY {
-                source.acknowledge(commit)?;
+                if heard_at.elapsed() > ANSWER_EVERY { source.ping(commit) } else { source.acknowledge(commit) }?;
                 (acknowledged, acknowledged_at) = (commit, Instant::now());
             }
         }

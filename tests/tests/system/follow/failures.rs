@@ -1,6 +1,7 @@
 //! The source or the cluster goes away, and comes back.
 
 use super::{LONG, Load, branch, follower, number, source, wait_level, wait_state};
+use crate::moving::Frozen;
 use ironpage_tests::stock::{Stock, dump};
 use ironpage_tests::{Cluster, eventually, signal, wait_until};
 
@@ -139,4 +140,15 @@ fn an_import_that_was_cut_off_at_its_end_is_found_or_made_again() {
         assert_eq!(dump(cluster.client("pg_dumpall", point)), dump(stock.client("pg_dumpall")));
     }
     assert_eq!(stock.sql("select count(*) from pg_replication_slots"), "2");
+}
+
+#[test]
+fn a_follower_leaves_a_frozen_walsender_for_a_new_one() {
+    let stock = source("follow-frozen", &[]);
+    let cluster = Cluster::up("follow-frozen");
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    wait_level(&cluster, &stock, "prod");
+    let walsender = stock.sql("select pid from pg_stat_replication order by backend_start desc limit 1").parse().unwrap();
+    let _frozen = Frozen::new(Some(walsender));
+    wait_level(&cluster, &stock, "prod");
 }
