@@ -279,6 +279,10 @@ fn read_wal(dir: &Path, timeline: u32, from: Lsn) -> Result<Vec<u8>> {
         let mut file = match File::open(&path) {
             // The record may end in this segment, the last one.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !wal.is_empty() => break,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let why = format!("{}, which has its last checkpoint, is missing", path.display());
+                return Err(refuse(dir, why, "bring the file back, or restore a backup"));
+            }
             opened => opened.at("open", &path)?,
         };
         file.seek(SeekFrom::Start(at.segment_offset())).at("read", &path)?;

@@ -23,6 +23,7 @@ use ironpage_endpoint::user::Owner;
 use ironpage_layout::TimelineId;
 use ironpage_storage_client::Identity;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 /// What `ironpage import` was asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +76,12 @@ pub fn import(context: &Context, request: Request<'_>) -> Result<()> {
     let imported = prepared.import(context, &tenant, request);
     if imported.is_err() && is_new {
         // Nobody has seen the new tenant, so delete it. Report the first failure, not one of the cleanup.
-        let _ = api.delete_tenant(request.tenant, Reach::Alone);
+        // The pageserver refuses until it has noticed that the import broke off.
+        let is_refused = || matches!(api.delete_tenant(request.tenant, Reach::Alone), Err(ironpage_endpoint::Error::Api { .. }));
+        let deadline = Instant::now() + Duration::from_secs(5);
+        while is_refused() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(100));
+        }
     }
     imported?.lines().iter().for_each(|line| progress::line(line));
     let uploaded =

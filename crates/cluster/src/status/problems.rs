@@ -115,9 +115,10 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
             vec![Problem::new(daemon.name(), "is stopped, while other processes run", "`ironpage up` starts it")]
         }
         DaemonState::Dead => Vec::new(),
-        DaemonState::Starting(_) => {
+        DaemonState::Starting(process) => {
             let what = daemon.recovering().unwrap_or("does not answer".into());
-            vec![Problem::new(daemon.name(), what, format!("It may still be starting; its log is {log}{if_broken}"))]
+            let if_frozen = format!("If a signal has stopped it, run `kill -CONT {}`", process.pid);
+            vec![Problem::new(daemon.name(), what, format!("It may still be starting; its log is {log}. {if_frozen}{if_broken}"))]
         }
         DaemonState::Running(_, reply) | DaemonState::Elsewhere(Ok(reply)) => {
             reply.troubles.iter().map(|trouble| of_reported(daemon, trouble)).collect()

@@ -78,6 +78,9 @@ fn what_cannot_be_imported_is_refused_with_the_way_out() {
         std::fs::OpenOptions::new().write(true).open(segment.path()).unwrap().set_len(0).unwrap();
     }
     import(&path("no-wal"), &["checkpoint", "is not in its WAL"]);
+    std::fs::remove_dir_all(dir.join("no-wal/pg_wal")).unwrap();
+    std::fs::create_dir(dir.join("no-wal/pg_wal")).unwrap();
+    import(&path("no-wal"), &["last checkpoint, is missing", "restore a backup"]);
 
     // Tars that are cut off, at the end and within a file, and a file that is no tar.
     let base = dir.join("tars/base.tar");
