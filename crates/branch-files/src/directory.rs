@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 const ENTRIES_MAX: usize = 1 << 16;
 /// Most directories below one another.
 const DEPTH_MAX: usize = 16;
+/// Every data directory has these, and Postgres cannot work without them.
+pub(crate) const ESSENTIALS: [&str; 4] = ["postgresql.conf", "pg_hba.conf", "PG_VERSION", "global"];
+/// A running server has these too. Ironpage itself removes those of a stopped one, to free their space.
+pub(crate) const CACHES: [&str; 7] = ["base", "pg_multixact", "pg_subtrans", "pg_tblspc", "pg_twophase", "pg_wal", "pg_xact"];
 
 /// A directory that is held open. Its contents are reached through the open handle, even if its name leads elsewhere by now.
 pub struct Directory {
@@ -77,6 +81,12 @@ impl Directory {
         let mut listing = Listing::default();
         self.list_into(&mut Vec::new(), 0, &mut listing);
         listing
+    }
+
+    /// Returns one of `names` that is missing. The directory is then damaged, or somebody deletes it as the cache that it is,
+    /// and the branch must keep its files. Call this after [`Directory::list`], because a deletion may begin meanwhile.
+    pub(crate) fn missing(&self, names: &[&'static str]) -> Option<&'static str> {
+        names.iter().copied().find(|name| fs::symlink_metadata(self.below(name.as_ref())).is_err())
     }
 
     fn list_into(&self, path: &mut Vec<u8>, depth: usize, listing: &mut Listing) {

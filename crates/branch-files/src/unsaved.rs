@@ -1,6 +1,7 @@
 //! What the data directory of a stopped server has and its branch lacks.
 
 use crate::Directory;
+use crate::directory::ESSENTIALS;
 use ironpage_layout::file::FilePath;
 use ironpage_layout::file::known::{KnownFile, KnownFiles};
 
@@ -16,7 +17,7 @@ pub enum Unsaved {
 /// those that the branch has now. Call this only if nobody else has written to the branch meanwhile: then everything
 /// that differs is newer here.
 ///
-/// A file that cannot be read stays as the branch has it.
+/// A file that cannot be read stays as the branch has it. So do all that a partly deleted directory lacks.
 pub fn unsaved<E>(
     directory: &Directory,
     noted: &KnownFiles,
@@ -39,7 +40,7 @@ pub fn unsaved<E>(
             each(Unsaved::Written { path: found.path.clone(), mode: stamp.mode, bytes })?;
         }
     }
-    if listing.is_partial {
+    if listing.is_partial || directory.missing(&ESSENTIALS).is_some() {
         return Ok(());
     }
     for (path, _) in branch.iter().filter(|(path, file)| file.is_stored && !listing.has(path)) {
@@ -70,6 +71,11 @@ mod tests {
             fs::write(root.join(path), text).unwrap();
             fs::set_permissions(root.join(path), fs::Permissions::from_mode(0o600)).unwrap();
         }
+        ESSENTIALS
+            .iter()
+            .map(|name| root.join(name))
+            .filter(|path| !path.exists())
+            .for_each(|path| fs::create_dir(path).unwrap());
         let file = |text: &str, is_stored| KnownFile::of(0o600, text.as_bytes(), is_stored).unwrap();
         let noted = KnownFiles::from([
             (b"pg_hba.conf".to_vec(), file("trust", false)),

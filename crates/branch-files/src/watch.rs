@@ -1,17 +1,19 @@
 //! Tells a branch what changes among its files while its primary runs.
 
 use crate::Directory;
-use crate::directory::{Found, Stamp};
+use crate::directory::{CACHES, ESSENTIALS, Found, Listing, Stamp};
 use crate::sent::Sent;
 use ironpage_layout::file::known::{KnownFile, KnownFiles, NOTE, decode_note};
 use ironpage_layout::file::{CHUNK_BYTES, FileChange, FilePath};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A file that changed less than this ago may be half written: the next look takes it, finished or not.
 const QUIET: Duration = Duration::from_millis(100);
+/// A file counts as removed after this time, because it may be the first to go in a deletion of the whole directory.
+const MISSING_MIN: Duration = Duration::from_secs(5);
 /// Largest note that is read: a sum for each chunk of all files, and their paths.
 const NOTE_BYTES_MAX: u64 = 16 << 20;
 
@@ -37,6 +39,8 @@ pub struct Watch {
     /// Files that are not kept, and why. `warnings` has the lines that the log does not have yet.
     left_out: BTreeMap<Vec<u8>, String>,
     warnings: Vec<String>,
+    /// The last look missed something that every data directory has.
+    is_damaged: bool,
 }
 
 #[derive(Default)]
@@ -49,6 +53,7 @@ struct Seen {
     stamp: Option<Stamp>,
     /// The last look left the file to the next one.
     is_put_off: bool,
+    missing_since: Option<Instant>,
 }
 
 impl Watch {
@@ -68,7 +73,7 @@ impl Watch {
         files.extend(note.into_iter().map(|(path, known)| (path, Seen { known: Some(known), ..Seen::default() })));
         files.extend(sent.paths().map(|path| (path.clone(), Seen { is_in_doubt: true, ..Seen::default() })));
         let (changed, gone, warnings) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(Watch { directory, files, noted, sent, changed, gone, left_out: BTreeMap::new(), warnings })
+        Ok(Watch { directory, files, noted, sent, changed, gone, left_out: BTreeMap::new(), warnings, is_damaged: false })
     }
 
     /// Looks at all files. [`Watch::next_change`] then returns what changed, and [`Watch::next_warning`] what is not kept.
@@ -78,12 +83,7 @@ impl Watch {
         }
         let mut listing = self.directory.list();
         listing.keep_limits();
-        self.gone.clear();
-        if !listing.is_partial {
-            let there: BTreeSet<&[u8]> = listing.files.iter().map(|found| &found.path[..]).collect();
-            let is_gone = |path: &&Vec<u8>| !there.contains(&path[..]) && !listing.has(path);
-            self.gone.extend(self.files.keys().filter(is_gone).cloned());
-        }
+        self.find_removed(&listing, look);
         self.changed.clear();
         for found in listing.files {
             let seen = self.files.entry(found.path.clone()).or_default();
@@ -96,6 +96,26 @@ impl Watch {
             }
         }
         self.warn(listing.odd.into_iter().collect());
+    }
+
+    fn find_removed(&mut self, listing: &Listing, look: Look) {
+        let missing = self.directory.missing(&ESSENTIALS).or_else(|| self.directory.missing(&CACHES));
+        if let Some(name) = missing.filter(|_| !self.is_damaged) {
+            self.warnings.push(format!(
+                "the data directory has lost \"{name}\", so the branch keeps all files that are missing there; restart the \
+                 endpoint to get them back"
+            ));
+        }
+        self.is_damaged = missing.is_some();
+        self.gone.clear();
+        let there: BTreeSet<&[u8]> = listing.files.iter().map(|found| &found.path[..]).collect();
+        for (path, seen) in &mut self.files {
+            if self.is_damaged || listing.is_partial || there.contains(&path[..]) || listing.has(path) {
+                seen.missing_since = None;
+            } else if look == Look::Last || seen.missing_since.get_or_insert_with(Instant::now).elapsed() >= MISSING_MIN {
+                self.gone.push(path.clone());
+            }
+        }
     }
 
     /// Returns the body of the next message to the branch (see `ironpage_layout::file::FileChange`). From then on, the
@@ -202,6 +222,7 @@ mod tests {
         fn new(known: KnownFiles) -> Fixture {
             let root = tempfile::tempdir().unwrap();
             fs::create_dir_all(root.path().join("log")).unwrap();
+            ESSENTIALS.iter().chain(&CACHES).for_each(|name| fs::create_dir(root.path().join(name)).unwrap());
             Fixture { watch: Watch::of(Directory::open(root.path()).unwrap(), known).unwrap(), root }
         }
 
@@ -236,6 +257,7 @@ mod tests {
             fs::set_permissions(root.join(path), mode).unwrap();
         };
         let told = |path: &str, length, chunks: &[u32]| (path.to_string(), length, chunks.to_vec());
+        fs::remove_dir(root.join("pg_hba.conf")).unwrap();
         write("pg_hba.conf", b"trust");
         write("pg_ident.conf", b"made");
         assert_eq!(fixture.told(), [], "what a start made is not the branch's");
@@ -250,6 +272,26 @@ mod tests {
         fs::remove_file(root.join("log/audit")).unwrap();
         fs::remove_file(root.join("pg_ident.conf")).unwrap();
         assert_eq!(fixture.told(), [told("log/audit", -1, &[])]);
+    }
+
+    #[test]
+    fn a_deletion_of_the_directory_removes_no_file_from_the_branch() {
+        let mut fixture = Fixture::new(KnownFiles::from([(b"key".to_vec(), KnownFile::of(0o600, b"key", true).unwrap())]));
+        fixture.watch.look(Look::Routine);
+        assert_eq!(fixture.watch.next_change(), None);
+        fs::remove_dir(fixture.root.path().join("pg_xact")).unwrap();
+        assert_eq!([fixture.told(), fixture.told()], [[], []]);
+        assert!(fixture.watch.next_warning().unwrap().contains("pg_xact"));
+        assert_eq!(fixture.watch.next_warning(), None);
+    }
+
+    #[test]
+    fn a_file_that_stays_missing_is_removed_from_the_branch() {
+        let mut fixture = Fixture::new(KnownFiles::from([(b"key".to_vec(), KnownFile::of(0o600, b"key", true).unwrap())]));
+        fixture.watch.look(Look::Routine);
+        *fixture.watch.files.get_mut(&b"key"[..]).unwrap().missing_since.as_mut().unwrap() -= MISSING_MIN;
+        fixture.watch.look(Look::Routine);
+        assert!(matches!(FileChange::decode(&fixture.watch.next_change().unwrap()).unwrap(), FileChange::Removed { .. }));
     }
 
     #[test]

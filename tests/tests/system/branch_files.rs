@@ -121,6 +121,37 @@ fn a_password_rule_and_other_files_hold_after_everything_was_killed() {
 }
 
 #[test]
+fn a_partly_deleted_data_directory_costs_the_branch_no_settings_or_password_rules() {
+    let cluster = Cluster::up("branch-files-deleted");
+    ask_for_password(&cluster);
+    cluster.sql("alter system set timezone = 'Asia/Tokyo'");
+    append(&data_dir(&cluster, "main").join(AUDIT), "one");
+    let endpoint = |command: &str| cluster.must(&["endpoint", command, "main"]);
+    endpoint("stop");
+    endpoint("start");
+    for is_running in [true, false] {
+        let dir = data_dir(&cluster, "main");
+        if !is_running {
+            kill_supervisor(&cluster, "main");
+        }
+        [AUDIT, "postgresql.auto.conf", "pg_hba.conf"].iter().for_each(|name| fs::remove_file(dir.join(name)).unwrap());
+        if is_running {
+            endpoint("stop");
+        }
+        endpoint("start");
+        assert!(!lets_in_without_password(&cluster, "main"));
+        assert_eq!(cluster.sql("show timezone"), "Asia/Tokyo");
+        assert_eq!(read(&cluster, "main", AUDIT).as_deref(), Some("one"));
+    }
+    // In an intact directory, a removal is meant.
+    let dir = data_dir(&cluster, "main");
+    endpoint("stop");
+    fs::remove_file(dir.join(AUDIT)).unwrap();
+    endpoint("start");
+    assert_eq!(read(&cluster, "main", AUDIT), None);
+}
+
+#[test]
 fn a_branch_has_the_settings_it_needs_to_start_and_says_which_one_keeps_it_from_that() {
     let cluster = Cluster::up("branch-settings");
     cluster.set_and_restart(&[("shared_preload_libraries", "pg_stat_statements"), ("log_statement", "ddl")]);
