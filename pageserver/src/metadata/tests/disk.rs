@@ -243,8 +243,11 @@ fn a_torn_tail_is_cut_and_damage_is_named() {
     for at in (0..bytes.len()).step_by(7) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x10;
-        let error = simulate(1, &put(damaged), Faults::default(), || async { open().await.map(drop).unwrap_err().to_string() });
-        assert!(error.contains("/data/metadata.journal") && error.contains("restore"), "{error}");
+        let error = simulate(1, &put(damaged), Faults::default(), || async { open().await.map(drop).unwrap_err() });
+        // The daemon adds the advice to errors of this kind, because it depends on whether there is a bucket.
+        assert!(matches!(error, MetadataError::Format { .. }), "{error}");
+        let error = error.to_string();
+        assert!(error.contains("/data/metadata.journal"), "{error}");
         assert!(at < 8 || error.contains("offset"), "{error}");
     }
 }
