@@ -89,6 +89,11 @@ impl Directory {
         names.iter().copied().find(|name| fs::symlink_metadata(self.below(name.as_ref())).is_err())
     }
 
+    /// Whether nobody has begun to delete the directory, or to free its space.
+    pub fn is_whole(&self) -> bool {
+        self.missing(&ESSENTIALS).or_else(|| self.missing(&CACHES)).is_none()
+    }
+
     fn list_into(&self, path: &mut Vec<u8>, depth: usize, listing: &mut Listing) {
         let entries = match fs::read_dir(self.below(OsStr::new("."))) {
             Ok(entries) if depth < DEPTH_MAX => entries,

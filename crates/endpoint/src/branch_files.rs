@@ -10,6 +10,7 @@ use crate::own_settings;
 use crate::paths::{DataDir, Paths};
 use crate::settings;
 use ironpage_branch_files::{Directory, Unsaved, unsaved};
+use ironpage_layout::file::FilePath;
 use ironpage_layout::file::known::{KnownFile, KnownFiles, NOTE, Start, decode_note, encode_note};
 use ironpage_layout::wire::append::TermHistory;
 use ironpage_layout::{Term, TimelineId};
@@ -18,7 +19,7 @@ use std::fs::{self, Permissions};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// Largest note that is read.
 const NOTE_BYTES_MAX: u64 = 16 << 20;
@@ -94,6 +95,21 @@ impl<'a> BranchFiles<'a> {
         Ok(self.configuration()?.iter().find_map(|file| settings::value_of(&file.text, name)))
     }
 
+    /// A branch keeps no empty directory, and Postgres does not start if that of an `include_dir` is missing.
+    pub fn create_included_dirs(&self) -> Result<()> {
+        for file in self.configuration()? {
+            for name in settings::included_dirs(&file.text) {
+                let path = Path::new(OsStr::from_bytes(&file.path)).with_file_name(name);
+                let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
+                if FilePath::may_lie_below(path.as_os_str().as_bytes()) {
+                    // If a file is in the way, Postgres says so and names the line.
+                    let _ = self.create_dirs(&path);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// All files with settings, the most important first.
     fn configuration(&self) -> Result<Vec<ConfigurationFile>> {
         let directory = Directory::open(&self.data_dir.path).at("open", &self.data_dir.path)?;
@@ -108,8 +124,9 @@ impl<'a> BranchFiles<'a> {
         found.into_iter().map(|file| read(file.path)).collect()
     }
 
-    /// Writes the changes that the branch's last primary made on this machine and did not tell the branch.
-    pub fn take_unsaved(&self, last: &LastPrimary) -> Result<()> {
+    /// Writes the changes that the branch's last primary made on this machine and did not tell the branch. A missing file
+    /// only counts as removed if its data directory is among `whole_dirs`.
+    pub fn take_unsaved(&self, last: &LastPrimary, whole_dirs: &[PathBuf]) -> Result<()> {
         let mut changed = Vec::new();
         unsaved(&last.directory, &last.noted, &self.known, |change| {
             let path = match &change {
@@ -117,6 +134,7 @@ impl<'a> BranchFiles<'a> {
                     self.write(path, *mode, bytes)?;
                     path
                 }
+                Unsaved::Removed { .. } if !whole_dirs.contains(&last.path) => return Ok(()),
                 Unsaved::Removed { path } => {
                     crate::files::remove_if_there(&self.path_of(path))?;
                     path
@@ -152,16 +170,20 @@ impl<'a> BranchFiles<'a> {
     /// Writes a file. Nobody else can enter the directory yet, so no link can lead the path elsewhere.
     fn write(&self, path: &[u8], mode: u32, bytes: &[u8]) -> Result<()> {
         let owner = &self.data_dir.owner;
-        let mut directory = self.data_dir.path.clone();
-        for part in Path::new(OsStr::from_bytes(path)).parent().into_iter().flat_map(Path::components) {
-            directory.push(part);
-            owner.create_dir(&directory)?;
-        }
+        Path::new(OsStr::from_bytes(path)).parent().map_or(Ok(()), |parent| self.create_dirs(parent))?;
         let path = self.path_of(path);
         crate::files::remove_if_there(&path)?;
         let mut file = owner.create_file(&path)?;
         file.write_all(bytes).at("write", &path)?;
         file.set_permissions(Permissions::from_mode(mode & 0o777)).at("change the mode of", &path)
+    }
+
+    fn create_dirs(&self, relative: &Path) -> Result<()> {
+        let mut directory = self.data_dir.path.clone();
+        relative.components().try_for_each(|part| {
+            directory.push(part);
+            self.data_dir.owner.create_dir(&directory)
+        })
     }
 
     fn path_of(&self, path: &[u8]) -> PathBuf {
@@ -181,6 +203,7 @@ fn has_settings(path: &[u8]) -> bool {
 
 /// The data directory of the branch's last primary, which ran here.
 pub struct LastPrimary {
+    path: PathBuf,
     directory: Directory,
     /// The files that it found there when it began.
     noted: KnownFiles,
@@ -198,7 +221,7 @@ pub fn last_primary(paths: &Paths, timeline: TimelineId, history: &TermHistory) 
         directory.read_note("PG_VERSION", NOTE_BYTES_MAX).ok()?;
         let (start, noted) = decode_note(&directory.read_note(NOTE, NOTE_BYTES_MAX).ok()?)?;
         let is_last = start.timeline == timeline && start.boot == boot && start.term >= written;
-        is_last.then_some((start.term, LastPrimary { directory, noted }))
+        is_last.then_some((start.term, LastPrimary { path, directory, noted }))
     };
     let found = paths.data_dirs().into_iter().filter_map(read);
     found.max_by_key(|found| found.0).map(|found| found.1)
@@ -247,7 +270,7 @@ mod tests {
             files.take_kept_settings(&self.paths).unwrap();
             let history = TermHistory(history.iter().map(|(term, lsn)| (Term(*term), Lsn(*lsn))).collect());
             if let Some(last) = last_primary(&self.paths, BRANCH, &history) {
-                files.take_unsaved(&last).unwrap();
+                files.take_unsaved(&last, &self.paths.data_dirs()).unwrap();
             }
             files.write_note(BRANCH, Term(term)).unwrap();
             data_dir

@@ -54,6 +54,7 @@ pub fn prepare(
     data_dir.owner.create_file(&signal)?;
     let mut files = BranchFiles::new(data_dir, received.files.clone());
     postgres::write_defaults(&mut files, data_dir)?;
+    files.create_included_dirs()?;
     files.leave_out_settings(settings::is_of_a_machine)?;
     files.add_own_settings(paths)?;
     files.leave_out_settings(|name| settings::is_among(name, reset))?;

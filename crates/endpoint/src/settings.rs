@@ -1,6 +1,6 @@
 //! Settings in the text of Postgres's configuration files.
 
-use ironpage_layout::postgres::settings::{Line, parse};
+use ironpage_layout::postgres::settings::{Include, Line, parse};
 
 /// Settings that fit one machine: where a server listens and has its files, and how much memory it takes. A branch does not take them
 /// over, so that one of production starts on a laptop.
@@ -73,6 +73,16 @@ pub fn without(text: &[u8], leave: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
         let commented = |line: &&[u8]| if is_left(line) { [b"#", *line].concat() } else { line.to_vec() };
         lines.iter().flat_map(commented).collect()
     })
+}
+
+/// The directories that the text's `include_dir` lines name.
+pub fn included_dirs(text: &[u8]) -> Vec<String> {
+    let directory = |line| match parse(line).ok()?.pop()? {
+        Line::Include(Include::Directory(name)) => Some(name),
+        _ => None,
+    };
+    let text = String::from_utf8_lossy(text);
+    text.lines().filter_map(directory).collect()
 }
 
 /// Whether a line sets something.

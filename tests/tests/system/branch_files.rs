@@ -129,12 +129,12 @@ fn a_partly_deleted_data_directory_costs_the_branch_no_settings_or_password_rule
     let endpoint = |command: &str| cluster.must(&["endpoint", command, "main"]);
     endpoint("stop");
     endpoint("start");
-    for is_running in [true, false] {
+    for (is_running, essential) in [(true, "pg_hba.conf"), (false, "pg_hba.conf"), (true, "base"), (false, "pg_wal")] {
         let dir = data_dir(&cluster, "main");
         if !is_running {
             kill_supervisor(&cluster, "main");
         }
-        [AUDIT, "postgresql.auto.conf", "pg_hba.conf"].iter().for_each(|name| fs::remove_file(dir.join(name)).unwrap());
+        must(Command::new("rm").args(["-r", AUDIT, "postgresql.auto.conf", essential]).current_dir(dir));
         if is_running {
             endpoint("stop");
         }
@@ -149,6 +149,22 @@ fn a_partly_deleted_data_directory_costs_the_branch_no_settings_or_password_rule
     fs::remove_file(dir.join(AUDIT)).unwrap();
     endpoint("start");
     assert_eq!(read(&cluster, "main", AUDIT), None);
+}
+
+#[test]
+fn an_empty_include_directory_keeps_no_endpoint_from_starting() {
+    let cluster = Cluster::up("branch-files-include");
+    let dir = data_dir(&cluster, "main");
+    fs::create_dir(dir.join("conf.d")).unwrap();
+    append(&dir.join("postgresql.conf"), "include_dir './conf.d/'\n");
+    append(
+        &dir.join("unused.conf"),
+        &format!("include_dir '../outside'\ninclude_dir '{}'\n", dir.with_file_name("outside").display()),
+    );
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.must(&["endpoint", "start", "main"]);
+    assert!(data_dir(&cluster, "main").join("conf.d").is_dir() && !dir.with_file_name("outside").exists());
+    cluster.must(&["endpoint", "start", "past", "--branch", "main", "--at", &cluster.sql("select pg_current_wal_lsn()")]);
 }
 
 #[test]

@@ -44,7 +44,7 @@ use ironpage_storage_client::{Contacts, Identity};
 use ironpage_telemetry::notice::{self, Notice};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -117,6 +117,7 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         reset: if let Begin::Start { reset } = &begin { reset.clone() } else { Vec::new() },
         left_out: None,
         clearing: None,
+        whole_dirs: Vec::new(),
         primary: None,
     };
     let mut rule = Rule::TakeOver;
@@ -231,6 +232,8 @@ struct Supervisor {
     left_out: Option<String>,
     /// Removes the caches of earlier starts.
     clearing: Option<JoinHandle<()>>,
+    /// The earlier data directories that were whole until this supervisor removed their caches.
+    whole_dirs: Vec<PathBuf>,
     /// `None` for a read-only endpoint.
     primary: Option<Primary>,
     monitor: Monitor,
@@ -609,8 +612,9 @@ impl Supervisor {
             log_left("the branch does not take over settings that fit another machine", &left);
         }
         if let Some(last) = branch_files::last_primary(paths, timeline, &won.history) {
-            files.take_unsaved(&last)?;
+            files.take_unsaved(&last, &self.whole_dirs)?;
         }
+        files.create_included_dirs()?;
         let left = files.leave_out_settings(|name| settings::is_among(name, &self.reset))?;
         log_left("left out of the branch's configuration, as asked for", &left);
         files.write_note(timeline, won.term)?;

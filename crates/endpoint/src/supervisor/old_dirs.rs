@@ -3,6 +3,7 @@
 use super::Supervisor;
 use crate::paths::DataDir;
 use crate::{basebackup, files, log};
+use ironpage_branch_files::Directory;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
 
@@ -12,6 +13,8 @@ impl Supervisor {
     /// background.
     pub(super) fn clear_other_data_dirs(&mut self, ours: &DataDir) {
         let old = self.other_data_dirs(ours);
+        let is_whole = |path: &&PathBuf| self.whole_dirs.contains(path) || Directory::open(path).is_ok_and(|it| it.is_whole());
+        self.whole_dirs = old.iter().filter(is_whole).cloned().collect();
         let directories = old.iter().flat_map(|path| basebackup::DIRECTORIES.map(|name| path.join(name)));
         // Files that extensions keep beside the shared tables belong to the branch.
         let directories: Vec<_> = directories.filter(|path| !path.ends_with("global")).collect();
