@@ -271,6 +271,7 @@ impl FollowedLog<'_> {
         let broken = |error: std::io::Error| Error::Source(format!("a pair of sockets: {error}"));
         let (wake, woken) = UnixStream::pair().map_err(broken)?;
         wake.set_nonblocking(true).and_then(|()| woken.set_nonblocking(true)).map_err(broken)?;
+        let summed = log.start();
         let shared = Arc::new(Shared::new(log, commit));
         let sender = self.sender.clone();
         let stream = Stream {
@@ -279,6 +280,7 @@ impl FollowedLog<'_> {
             system_id: self.copy.system_id,
             shared: Arc::clone(&shared),
             checker,
+            summed,
             wake: woken,
             notify: Box::new(move || {
                 if let Some(sender) = &sender {

@@ -170,7 +170,7 @@ fn beginning(config: &Config, lineage: &Lineage, redo: Lsn, system_id: u64) -> R
 
 /// Reads the source's WAL from `from` on, on a connection of its own, until `take` returns true. That may take long: a
 /// busy server writes many gigabytes between the start of a checkpoint and its record.
-fn read_wal(config: &Config, lineage: &Lineage, from: Lsn, take: &mut dyn FnMut(Lsn, &[u8]) -> Result<bool>) -> Result<()> {
+pub fn read_wal(config: &Config, lineage: &Lineage, from: Lsn, take: &mut dyn FnMut(Lsn, &[u8]) -> Result<bool>) -> Result<()> {
     let mut source = Source::connect(&config.settings.source)?;
     let (mut at, mut timeline) = (from, lineage.stream_from(from));
     source.start_replication(timeline, at)?;

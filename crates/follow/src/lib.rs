@@ -14,6 +14,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod backup;
+pub mod checksums;
 pub mod config;
 pub mod error;
 pub mod follower;

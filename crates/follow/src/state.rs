@@ -1,5 +1,6 @@
 //! What a follower must not forget: which timeline it fills, from which source, and how far that timeline is set up.
 
+use crate::checksums::Checksum;
 use crate::error::{AtPath, Error, Result};
 use crate::lineage::Lineage;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,9 @@ pub struct State {
     #[serde(default)]
     pub lineage: Lineage,
     pub copy: Option<Copy>,
+    /// Those of the last received segments, oldest first.
+    #[serde(default)]
+    pub checksums: Vec<Checksum>,
 }
 
 /// What is known of the slot at the source.

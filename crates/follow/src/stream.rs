@@ -1,7 +1,9 @@
 //! Receives the source's WAL into the log, and checks record by record that it continues what is there.
 
+use crate::checksums::Checksum;
 use crate::config::Config;
 use crate::error::{Error, Result};
+use crate::import::read_wal;
 use crate::lineage::Lineage;
 use crate::log::{info, warn};
 use crate::progress::Lag;
@@ -10,6 +12,7 @@ use crate::source::{NO_SUCH_FILE, Said, Source};
 use crate::state::Store;
 use crate::wal::{WalLog, put_on_our_timeline};
 use ironpage_layout::Lsn;
+use ironpage_layout::crc::crc32c_append;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::wal::{Next, WalError, WalStream};
 use std::io::Read;
@@ -141,6 +144,8 @@ pub struct Stream {
     pub shared: Arc<Shared>,
     /// Checks the records, and stands where the log ends.
     pub checker: WalStream,
+    /// The segments before this have their checksums.
+    pub summed: Lsn,
     /// Readable whenever there is something to confirm.
     pub wake: UnixStream,
     /// Wakes the leader when there is something new.
@@ -211,8 +216,9 @@ impl Stream {
         *moved = moved.take().or(made);
         let kept_from = source.slot(&self.config.settings.slot)?.flatten();
         let at = resume.unwrap_or_else(|| compared_from(received, kept_from));
+        let compared = self.compare_checksums(&lineage, at, oldest);
         let mut at = at.min(received).segment_start().max(oldest);
-        let outcome = match self.stream(source, &lineage, &mut at) {
+        let outcome = match compared.and_then(|()| self.stream(source, &lineage, &mut at)) {
             Ok(()) => Ok(at),
             // The source has removed a segment that was only wanted for the comparison.
             Err(Error::SourceSays { sqlstate, .. }) if sqlstate == NO_SUCH_FILE && at < received.segment_start() => {
@@ -227,6 +233,24 @@ impl Stream {
             slot::move_back(&self.config, &self.store, moved);
         }
         outcome
+    }
+
+    /// Compares the source's segments that have WAL between `from` and `until` with the received ones.
+    fn compare_checksums(&self, lineage: &Lineage, from: Lsn, until: Lsn) -> Result<()> {
+        for known in self.store.get().checksums.into_iter().filter(|it| it.end() > from && Lsn(it.begin) < until) {
+            let mut crc = 0;
+            let read = read_wal(&self.config, lineage, Lsn(known.begin), &mut |begin, bytes| {
+                let left = known.end().since(begin) as usize;
+                crc = crc32c_append(crc, bytes.get(..left).unwrap_or(bytes));
+                Ok(bytes.len() >= left)
+            });
+            match read {
+                Ok(()) if crc != known.crc => return Err(other_history(Lsn(known.begin))),
+                Err(Error::SourceSays { sqlstate, .. }) if sqlstate == NO_SUCH_FILE => {}
+                read => read?,
+            }
+        }
+        Ok(())
     }
 
     /// Receives what a checked source sends from `at` on, until the connection or the source's timeline ends. Moves `at` along.
@@ -340,8 +364,17 @@ impl Stream {
         let record_end = self.checker.record_end();
         inner = self.shared.lock();
         inner.log.append(new, record_end);
+        let first = Checksum::of(&inner.log, self.summed.max(inner.log.start()));
+        let checksums: Vec<_> = std::iter::successors(first, |last| Checksum::of(&inner.log, last.end())).collect();
         drop(inner);
         (self.notify)();
+        if let Some(last) = checksums.last() {
+            self.summed = last.end();
+            // A full disk must not keep us from following.
+            if let Err(error) = self.store.update(|state| checksums.iter().for_each(|it| it.append_to(&mut state.checksums))) {
+                warn(&format!("the checksum of a segment is not kept: {error}"));
+            }
+        }
         outcome
     }
 

@@ -4,7 +4,7 @@ use crate::arguments::verify::Request;
 use crate::error::{Error, Result};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::follow::follower;
-use ironpage_endpoint::Error as EndpointError;
+use ironpage_endpoint::{Error as EndpointError, progress};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 
@@ -19,6 +19,13 @@ pub fn verify(cluster: &Cluster, tenant: &str, request: &Request) -> Result<()> 
              them, choose one with --tenant"
         ))
     })?;
+    let status = follower.status();
+    if status.state == "refused" {
+        progress::line(&format!(
+            "warning: the copy is not the source's present state, even if all compared pages match: {}",
+            status.message
+        ));
+    }
     let mut command = follower.command(cluster)?;
     command.args(["verify", "--rate", &request.rate.to_string()]);
     for (option, value) in [("--database", &request.database), ("--relation", &request.relation)] {

@@ -120,8 +120,18 @@ fn write_segment(stock: &Stock, message: &str) -> u64 {
 /// The first new record links to the last received one, so only the bytes of the segment before it differ.
 #[test]
 fn another_history_with_records_of_the_same_lengths_is_refused() {
-    let stock = quiet_source("follow-same-lengths");
-    let tenant = Tenant::named("follow-same-lengths");
+    check_refused_after_equal_segments("follow-same-lengths", 0);
+}
+
+#[test]
+fn another_history_that_ends_with_the_same_segments_is_refused() {
+    check_refused_after_equal_segments("follow-same-end", 3);
+}
+
+fn check_refused_after_equal_segments(name: &'static str, count: usize) {
+    let stock = quiet_source(name);
+    let tenant = Tenant::named(name);
+    let write_history = |message| (0..count).fold(write_segment(&stock, message), |_, _| write_segment(&stock, "equal"));
     let cluster = tenant.cluster;
     cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
     wait_state(cluster, tenant.name, "streaming");
@@ -129,7 +139,7 @@ fn another_history_with_records_of_the_same_lengths_is_refused() {
     let older = stock.dir.with_extension("older");
     copy(&stock.dir, &older);
     stock.start();
-    let end = write_segment(&stock, "first");
+    let end = write_history("first");
     eventually("the follower has the segment", LONG, || {
         (number(&follower(cluster, tenant.name).committed_lsn) > end).then_some(())
     });
@@ -137,7 +147,7 @@ fn another_history_with_records_of_the_same_lengths_is_refused() {
     stock.stop();
     copy(&older, &stock.dir);
     stock.start();
-    write_segment(&stock, "other");
+    write_history("other");
     stock.sql("create table others as select generate_series(1, 20000) i");
     let slot = || stock.sql("select restart_lsn from pg_replication_slots");
     let before = slot();
@@ -146,6 +156,28 @@ fn another_history_with_records_of_the_same_lengths_is_refused() {
         assert!(said.contains("restored or replaced"), "{said}");
         assert_eq!(slot(), before);
     }
+    let said =
+        cluster.ironpage(&["verify", "--tenant", tenant.name, "--database", "postgres", "--relation", "pgbench_branches"]).stderr;
+    let said = String::from_utf8_lossy(&said);
+    assert!(said.contains("not the source's present state"), "{said}");
+}
+
+/// A crash takes the slot back to its position at the last checkpoint.
+#[test]
+fn following_continues_after_a_crash_has_moved_the_slot_back() {
+    let stock = quiet_source("follow-slot-back");
+    let tenant = Tenant::named("follow-slot-back");
+    let cluster = tenant.cluster;
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name]);
+    wait_state(cluster, tenant.name, "streaming");
+    let [first, ..] = ["one", "two", "three"].map(|message| write_segment(&stock, message));
+    wait_level(cluster, &stock, tenant.name);
+    cluster.must(&["follow", "--stop", tenant.name]);
+    stock.stop_in("immediate");
+    stock.start();
+    assert!(number(&stock.sql("select restart_lsn from pg_replication_slots")) < first);
+    cluster.must(&["follow", "--tenant", tenant.name]);
+    wait_level(cluster, &stock, tenant.name);
 }
 
 #[test]
