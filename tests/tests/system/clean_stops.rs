@@ -281,3 +281,31 @@ fn the_files_stay_local_if_the_pageserver_is_full_or_hangs_or_is_down() {
     cluster.kill(&pageserver);
     restart(3, &|| cluster.start());
 }
+
+#[test]
+fn an_unlogged_relation_whose_file_was_missing_at_the_stop_fails_instead_of_being_empty() {
+    let cluster = Cluster::up("missing-unlogged");
+    for table in ["a", "b", "c", "intact"] {
+        cluster.sql(&format!(
+            "create unlogged table {table}(i int primary key); insert into {table} select generate_series(1, 1000)"
+        ));
+    }
+    let restart = || ["stop", "start"].map(|verb| cluster.must(&["endpoint", verb, "main"]));
+    cluster.set_and_restart(&[("autovacuum", "off")]);
+    let data_dir = cluster.process("postgres", "main").data_dir;
+    for (relation, fork) in [("a_pkey", "_init"), ("b_pkey", ""), ("c", "_init")] {
+        fs::remove_file(data_dir.join(cluster.sql(&format!("select pg_relation_filepath('{relation}')")) + fork)).unwrap();
+    }
+    let count = |table: &str| cluster.try_sql(&format!("select count(*) from {table} where i = 5"));
+    for starts in 1..=2 {
+        restart();
+        assert_eq!(times_logged(&cluster, "main", "was missing at the last stop"), 3 * starts);
+        for table in ["a", "b", "c"] {
+            assert!(count(table).unwrap_err().contains("could not open file"), "{table}");
+        }
+    }
+    cluster.sql("reindex index a_pkey; reindex index b_pkey; truncate c");
+    restart();
+    assert_eq!(["a", "b", "c", "intact"].map(|table| count(table).unwrap()), ["1", "1", "0", "1"]);
+    assert_eq!(times_logged(&cluster, "main", "was missing at the last stop"), 6);
+}

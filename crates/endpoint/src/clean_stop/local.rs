@@ -21,7 +21,7 @@ use ironpage_layout::{Lsn, Oid, RelTag, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -301,6 +301,7 @@ pub fn remove_note(paths: &Paths) -> Result<()> {
 
 fn take(data_dir: &DataDir, kept: &Path, note: &Note, forks: &mut Forks) -> Result<()> {
     continue_unlogged_lsn(data_dir, kept)?;
+    remove_empty_unlogged(data_dir, kept)?;
     // The maps must not name blocks that do not exist, so the lengths come first.
     for (rel, blocks) in note.lengths.iter().filter_map(|(path, length)| end_of(path, *length)) {
         forks.lengthen(rel, blocks);
@@ -310,6 +311,26 @@ fn take(data_dir: &DataDir, kept: &Path, note: &Note, forks: &mut Forks) -> Resu
         fs::rename(kept.join(STATISTICS).join(name), &to).at("replace", &to)?;
     }
     database_directories(kept).iter().try_for_each(|directory| take_of_database(data_dir, kept, directory, forks))
+}
+
+/// Removes the empty unlogged relations of a new data directory. If one stood in for a file that the stop could not keep, an
+/// empty index would give wrong results for a table with rows. Without the file, Postgres reports an error.
+fn remove_empty_unlogged(data_dir: &DataDir, kept: &Path) -> Result<()> {
+    for directory in database_directories(&data_dir.path) {
+        for relation in names(&data_dir.path.join(&directory)).iter().filter_map(|name| name.strip_suffix("_init")) {
+            let path = directory.join(relation);
+            files::remove_if_there(&data_dir.path.join(&path))?;
+            if !kept.join(&path).exists() {
+                let text = format!(
+                    "unlogged relation {} is lost, because one of its files was missing at the last stop. Queries that use it \
+                     fail: REINDEX it if it is an index, or else TRUNCATE it",
+                    path.display()
+                );
+                log::write(log::Level::Warn, &text);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Unlogged GiST indexes order their page splits by a counter in pg_control (gistGetFakeLSN, gistutil.c), which no WAL has. If it
@@ -355,11 +376,7 @@ fn take_of_database(data_dir: &DataDir, kept: &Path, directory: &Path, forks: &F
         }
     }
     for name in &made {
-        match fs::hard_link(new.join(name), old.join(name)) {
-            // The rows of an unlogged table take the place of the copy of its init fork.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            linked => linked.at("link", &new.join(name))?,
-        }
+        fs::hard_link(new.join(name), old.join(name)).at("link", &new.join(name))?;
     }
     data_dir.owner.give(&File::open(&old).at("open", &old)?, &old)?;
     let aside = old.with_extension("new");
