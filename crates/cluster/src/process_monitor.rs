@@ -175,6 +175,10 @@ impl ProcessMonitor {
 
     /// Restarts daemons and services while a command holds the cluster's lock, unless that command starts or stops them itself.
     pub fn look_beside_command(&mut self, dir: &Path, programs: &Programs) {
+        // Taking the lock creates its file, and `destroy` could then not remove the directory.
+        if !Cluster::open(dir).is_ok_and(|cluster| ProcessMonitor::is_ours(&cluster)) {
+            return;
+        }
         // The first start of a daemon in the cluster of an earlier release writes `cluster.json`, which needs the cluster's lock.
         if let Some(_lock) = Cluster::try_lock_restarts(dir)
             && let Ok(mut cluster) = Cluster::open(dir)

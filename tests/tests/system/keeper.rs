@@ -111,3 +111,17 @@ fn daemons_are_started_again_while_a_command_holds_the_clusters_lock() {
     assert!(restore.wait().unwrap().success());
     assert_eq!(cluster.sql("table t"), "1");
 }
+
+#[test]
+fn a_dismissed_process_monitor_creates_no_file_while_destroy_removes_them() {
+    let cluster = Cluster::prepare("keeper-destroy");
+    cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
+    // The first steps of `destroy`, with time for several rounds of the process monitor after each.
+    let lock = std::fs::File::open(cluster.dir.join("cluster.lock")).unwrap();
+    lock.lock().unwrap();
+    for file in ["run/keeper.json", "run/restarts.lock"].map(|name| cluster.dir.join(name)) {
+        let _ = std::fs::remove_file(&file);
+        std::thread::sleep(Duration::from_millis(1500));
+        assert!(!file.exists(), "{file:?}");
+    }
+}
