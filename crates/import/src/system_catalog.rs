@@ -79,6 +79,15 @@ impl SystemCatalog<'_> {
         Ok(databases)
     }
 
+    /// The names of the databases whose catalogs cannot be found.
+    pub fn databases_without_files(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for database in self.databases()? {
+            names.extend(self.directory(database.oid)?.is_none().then_some(database.name));
+        }
+        Ok(names)
+    }
+
     /// The visible rows of a catalog that each database has. Empty if the database's directory is missing, because a DROP
     /// DATABASE may have been interrupted.
     pub fn rows_of(&self, database: Oid, catalog: Oid) -> Result<Vec<Row>> {

@@ -7,6 +7,7 @@ use crate::data_dir::{DataDirectory, refuse};
 use crate::error::{Error, Result};
 use crate::relation_file::RelationFile;
 use crate::sender::Sender;
+use crate::system_catalog::SystemCatalog;
 use ironpage_endpoint::basebackup::ORIGINS_MAX;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::progress;
@@ -79,6 +80,12 @@ pub fn send(source: &DataDirectory, sender: &mut Sender) -> Result<Report> {
     walk.two_phase()?;
     walk.replication_origins()?;
     walk.left_out()?;
+    for name in SystemCatalog::of(&source.dir)?.databases_without_files()? {
+        walk.report.notes.push(format!(
+            "warning: database '{name}' is unusable, because its directory or its pg_filenode.map is missing. If the source is an \
+             incomplete copy, copy and import it again; otherwise drop that database"
+        ));
+    }
     Ok(walk.report)
 }
 
@@ -223,7 +230,15 @@ impl Walk<'_> {
         checksum::verify(page, BlockNumber(block), self.source.checksums()).map_err(|error| damaged(error.to_string()))?;
         let lsn = page::lsn(page);
         if lsn > self.source.end_lsn {
-            return Err(damaged(format!("its LSN is {lsn}, but the WAL ends at {}", self.source.end_lsn)));
+            return Err(refuse(
+                &self.source.dir,
+                format!(
+                    "block {block} of {} is too new: its LSN is {lsn}, but the WAL ends at {}",
+                    path.display(),
+                    self.source.end_lsn
+                ),
+                "either the page is damaged, or the files were copied at different times: stop the server and copy them again",
+            ));
         }
         Ok(())
     }

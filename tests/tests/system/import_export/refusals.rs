@@ -133,3 +133,26 @@ fn the_files_of_an_endpoint_pass_for_no_servers() {
     refused(cluster, &["import", &dir.to_string_lossy(), "--tenant", "copied"], &wanted);
     tenant.must(&["endpoint", "start", &main]);
 }
+
+#[test]
+fn an_import_reports_an_outdated_control_file_and_a_missing_database() {
+    let stock = Stock::init(&Stock::scratch("bad-copies").join("source"), &[]);
+    let control = stock.dir.join("global/pg_control");
+    let outdated = std::fs::read(&control).unwrap();
+    stock.start();
+    stock.sql("create database shop oid 20000");
+    stock.stop();
+    let current = std::fs::read(&control).unwrap();
+    let tenant = Tenant::named("import-bad-copies");
+    let import = ["import", stock.dir.to_str().unwrap(), "--tenant", tenant.name];
+
+    patch(&control, 0, &outdated);
+    refused(tenant.cluster, &import, &["is too new", "copied at different times"]);
+    assert!(!tenant.cluster.must(&["tenant", "list"]).contains(tenant.name));
+
+    patch(&control, 0, &current);
+    std::fs::remove_dir_all(stock.dir.join("base/20000")).unwrap();
+    let output = tenant.cluster.ironpage(&import);
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && said.contains("warning: database 'shop' is unusable"), "{said}");
+}
