@@ -22,7 +22,7 @@ pub struct State {
     #[serde(default)]
     pub lineage: Lineage,
     pub copy: Option<Copy>,
-    /// Those of the last received segments, oldest first.
+    /// Checksums of the last received segments, oldest first.
     #[serde(default)]
     pub checksums: Vec<Checksum>,
 }

@@ -100,7 +100,10 @@ impl Shared {
         let mut inner = self.lock();
         inner.commit = inner.commit.max(commit);
         let commit = inner.commit;
-        inner.log.trim(commit);
+        // A new connection first compares the source's WAL with all of the log.
+        if inner.state == SourceState::Streaming {
+            inner.log.trim(commit);
+        }
         drop(inner);
         self.moved.notify_all();
     }
@@ -498,4 +501,21 @@ fn final_or_not(error: Error, received: Lsn) -> Error {
          that a follower may be away, and the wal_keep_size of standbys the time until the follower gets the address of a \
          promoted one"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_removes_no_wal_that_a_new_connection_still_compares() {
+        let start = Lsn(WAL_SEGMENT_SIZE);
+        let shared = Shared::new(WalLog::new(start, vec![0; 80 << 20]), start);
+        let end = shared.lock().log.end();
+        shared.committed(end);
+        assert_eq!(shared.lock().log.start(), start);
+        shared.lock().state = SourceState::Streaming;
+        shared.committed(end);
+        assert!(shared.lock().log.start() > start);
+    }
 }
