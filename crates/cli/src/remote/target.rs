@@ -194,7 +194,7 @@ impl Scope<'_> {
         };
         // Falling back to the default branch would run commands on production that were meant for a copy.
         let name = printable(&link.branch.name);
-        let gone = format!("the checked-out branch '{name}' does not exist any more: run `ironpage checkout BRANCH`");
+        let gone = format!("the branch that was checked out as '{name}' does not exist any more: run `ironpage checkout BRANCH`");
         unless(Code::NotFound, self.branch(&link.branch.id))?.ok_or(Error::Refused(gone))
     }
 

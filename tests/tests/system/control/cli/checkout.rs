@@ -43,7 +43,7 @@ fn a_checkout_changes_only_its_two_variables_in_dot_env() {
     user.is_refused(&["checkout", "none"], "no branch");
     assert_eq!(fs::read_to_string(&env).unwrap(), text(&direct, &pooled));
     user.must(&["branch", "delete", "feature/x"]);
-    user.is_refused(&["psql"], "the checked-out branch 'feature/x' does not exist any more");
+    user.is_refused(&["psql"], "the branch that was checked out as 'feature/x' does not exist any more");
     user.must(&["checkout", "main"]);
     assert!(fs::read_to_string(&env).unwrap().contains(&main));
 
