@@ -173,6 +173,7 @@ impl SlotAdvancer {
                     kept_from = from;
                     (String::new(), ADVANCE_EVERY)
                 }
+                Err(Error::Refused(why)) => (why, RETRY),
                 Err(error) => (format!("the slot at the source cannot be moved forward, so WAL piles up there: {error}"), RETRY),
             };
             if self.shared.set_slot_trouble(&trouble) && !trouble.is_empty() {
@@ -198,14 +199,22 @@ impl SlotAdvancer {
             &[slot, &commit.to_string(), &self.system_id.to_string()],
         );
         let rows = rows.map_err(|error| explained(error, &self.config))?;
-        let from = rows.first().ok_or_else(|| Error::Source(format!("it has no slot '{slot}' any more")))?;
+        let from = rows.first().ok_or_else(|| keeps_nothing(&format!("has no slot '{slot}' any more"), "Create it", slot))?;
         let from = from.first().and_then(|lsn| lsn.as_ref()?.parse().ok());
         let from = from.ok_or_else(|| {
-            Error::Source(format!("it has invalidated slot '{slot}', which kept more WAL than max_slot_wal_keep_size allows"))
+            let why = format!("has invalidated slot '{slot}', which kept more WAL than max_slot_wal_keep_size allows");
+            keeps_nothing(&why, "Drop it and create it", slot)
         })?;
         *connection = Some(open);
         Ok(from)
     }
+}
+
+fn keeps_nothing(why: &str, action: &str, slot: &str) -> Error {
+    Error::Refused(format!(
+        "the source {why}, so it keeps no WAL for an interruption. {action} again there: SELECT \
+         pg_create_physical_replication_slot('{slot}', true)"
+    ))
 }
 
 /// Explains a refusal: every role with REPLICATION may call the function, unless somebody took that right from PUBLIC.

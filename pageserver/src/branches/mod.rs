@@ -318,9 +318,15 @@ impl Branches {
             majority: pool.majority(branch),
             all: if branch.kind == BranchKind::Archive { Rc::default() } else { pool.addresses() },
             have_branch: !branch.safekeepers.is_empty(),
-            follow: branch.kind == BranchKind::Follow,
+            follow: is_or_was_followed(branch),
         }
     }
+}
+
+/// A restore turns a followed branch into an archive. No other root is readable only from the end of a base backup.
+fn is_or_was_followed(branch: &BranchRecord) -> bool {
+    branch.kind == BranchKind::Follow
+        || branch.kind == BranchKind::Archive && branch.ancestor.is_none() && branch.readable_lsn > branch.start_lsn
 }
 
 async fn open_timelines(config: &TimelinesConfig, worker: &Worker, state: &State) -> Result<Timelines, BranchError> {

@@ -149,7 +149,8 @@ impl Timeline {
             timeline: self.id(),
             wanted: utc(time),
             range: format!(
-                "{known}, and no later one has come from the server it follows. Wait for the next commit there, or name an LSN up to {}",
+                "{known}, and no later one has come from the followed server. Name an LSN up to {}, or, if the branch still \
+                 follows, wait for the next commit there",
                 head.lsn
             ),
         }

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use ironpage_endpoint::error::log_tail;
 use ironpage_endpoint::names::check_name;
-use ironpage_endpoint::process::{Process, spawn_with_pid_file};
+use ironpage_endpoint::process::{Process, all_frozen, spawn_with_pid_file};
 use ironpage_endpoint::sys::{Signals, Woken};
 use ironpage_endpoint::{Error as EndpointError, files, progress};
 use ironpage_import::conninfo;
@@ -16,6 +16,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+/// A shorter lag is normal under load.
+const NOTABLE_LAG_SECONDS: u64 = 5;
 /// How long `follow` waits until the follower has begun. After that it returns, and the follower goes on.
 const BEGIN_SECONDS_MAX: u64 = 60;
 const STOP_SECONDS_MAX: u64 = 10;
@@ -182,6 +184,21 @@ impl Follower {
             .into());
         }
         Ok(())
+    }
+
+    /// Why the followed branch may lack recent commits of the source, as far as that is known.
+    pub fn why_behind(&self) -> Option<String> {
+        let status = self.status();
+        if all_frozen().iter().any(|it| Some(it.pid) == status.pid) {
+            return Some("a signal has stopped the follower".into());
+        }
+        match status.state.as_str() {
+            "streaming" if status.lag_seconds < NOTABLE_LAG_SECONDS => None,
+            "streaming" => Some(format!("the follower lags by {} s", status.lag_seconds)),
+            "refused" | "waiting" => Some(status.message),
+            "stopped" => Some("the follower is stopped".into()),
+            _ => Some("the follower is still starting".into()),
+        }
     }
 
     pub fn status(&self) -> FollowerStatus {

@@ -262,7 +262,16 @@ pub fn stop(dir: &Path, tenant: &str, slot: Slot) -> Result<()> {
     let settings = settings.ok_or_else(|| {
         Error::Refused(format!("tenant '{tenant}' does not follow a server: `ironpage status` lists those that do"))
     })?;
+    let was_refused = follower.is_refused();
     follower.stop()?;
+    if slot == Slot::Keep && was_refused {
+        progress::line(&format!(
+            "the follower had stopped already, because it cannot continue. Slot {} may still keep WAL at the source: `ironpage \
+             follow --stop {tenant} --drop-slot` gives it up",
+            settings.slot
+        ));
+        return Ok(());
+    }
     if slot == Slot::Keep {
         progress::line(&format!(
             "stopped; slot {} keeps WAL at the source until you continue with `ironpage follow --tenant {tenant}`, or give it up \
@@ -332,6 +341,14 @@ pub(crate) fn forget(cluster: &Cluster, tenant: &str) -> Result<()> {
     follower.tell_of_slot(&settings);
     files::remove_if_there(&follower.dir)?;
     Ok(())
+}
+
+/// Warns a user who takes the latest state of `branch`, if that branch follows a server and is behind it.
+pub fn warn_if_behind(cluster: &Cluster, tenant: &str, branch: &str) {
+    let followed = cluster.api().branch(tenant, branch).ok().filter(|branch| branch.kind == Kind::Follow);
+    if let Some(why) = followed.and_then(|branch| Follower::of(cluster, &branch.tenant).why_behind()) {
+        progress::line(&format!("warning: the followed server may have later commits: {why}"));
+    }
 }
 
 /// Refuses a branch that follows another server: only its follower may write to it.

@@ -191,7 +191,7 @@ fn branches_equal(name: &str, initdb: &[&str]) {
     // Until a later commit has come, an earlier one may still be on its way.
     let then = stock.sql("select clock_timestamp()");
     let said = cluster.must_fail(1, &["--tenant", "prod", "branch", "create", "then", "--from", "main", "--at", &then]);
-    assert!(said.contains("come from the server it follows"), "{said}");
+    assert!(said.contains("come from the followed server"), "{said}");
     stock.sql("create table later as select 1 i");
     wait_level(&cluster, &stock, "prod");
     branch(&cluster, "then", Some(&then));

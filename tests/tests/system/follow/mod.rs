@@ -1,5 +1,6 @@
 //! Follow mode: a stock server elsewhere, its copy here, and what goes wrong between them.
 
+mod behind;
 mod branches;
 mod collations;
 mod copies;

@@ -4,7 +4,7 @@ use crate::error::Result;
 use crate::output::branch::{since_replacement, which_point};
 use crate::output::{self, Format};
 use ironpage_cluster::cluster::Cluster;
-use ironpage_cluster::time;
+use ironpage_cluster::{follow, time};
 use ironpage_endpoint::api::{At, Created, Kind, NewBranch};
 use ironpage_endpoint::names::{MAIN, branch_in_words};
 
@@ -19,6 +19,9 @@ pub fn create(cluster: &Cluster, tenant: &str, wanted: Wanted<'_>, format: Forma
     let new = NewBranch { ttl_seconds: wanted.ttl_seconds, ..NewBranch::new(wanted.name, Kind::Branch, wanted.from, wanted.at) };
     let api = cluster.api();
     let created = api.create_branch(tenant, &new)?;
+    if wanted.at.is_none() {
+        follow::warn_if_behind(cluster, tenant, wanted.from);
+    }
     let since = match wanted.at {
         // The branch exists by now, so it does not matter if this request fails.
         Some(at @ At::Lsn(_)) => api.branch(tenant, wanted.from).ok().map(|from| since_replacement(&from, at)),

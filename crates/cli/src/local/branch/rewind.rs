@@ -5,12 +5,14 @@ use crate::output::branch::{since_replacement, which_point};
 use crate::output::{self, Format};
 use ironpage_cluster::branch::rewind::{self, Reset};
 use ironpage_cluster::cluster::Cluster;
+use ironpage_cluster::follow;
 use ironpage_endpoint::api::{At, Reach};
 use ironpage_endpoint::names::branch_in_words;
 use serde_json::json;
 
 pub fn reset(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reach, format: Format) -> Result<()> {
     let Reset { name, parent, branch } = &rewind::reset(cluster, tenant, name_or_id, reach)?;
+    follow::warn_if_behind(cluster, tenant, parent);
     output::answer(format, &json!({ "branch": branch }), || {
         let now = branch_in_words(tenant, name);
         format!("{now} is reset: it continues from the present state of '{parent}' ({})", branch.start_lsn)

@@ -1,0 +1,66 @@
+//! A followed branch lacks the source's latest commits.
+
+use super::{LONG, follower, source, wait_level};
+use crate::moving::Frozen;
+use ironpage_tests::{Cluster, wait_until};
+
+#[test]
+fn a_restore_fails_for_a_time_that_a_followed_branch_had_not_received() {
+    let stock = source("follow-restore", &[]);
+    let cluster = Cluster::up("follow-restore");
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    wait_level(&cluster, &stock, "prod");
+    wait_level(&cluster, &stock, "prod");
+    let received = stock.sql("select clock_timestamp()");
+    wait_level(&cluster, &stock, "prod");
+    cluster.must(&["follow", "--stop", "prod"]);
+    stock.sql("create table missed()");
+    let missed = stock.sql("select clock_timestamp()");
+    cluster.must(&["down"]);
+
+    let new = Cluster::prepare("follow-restored");
+    let (bucket, port) = (format!("file://{}/bucket", cluster.dir.display()), new.port_base.to_string());
+    let output = new.ironpage(&["restore", "--bucket", &bucket, "--port-base", &port, "--no-restart", "--at", &missed]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("of tenant 'prod' cannot go back"), "{output:?}");
+    let said = new.must_fail(1, &["--tenant", "prod", "branch", "create", "then", "--at", &missed]);
+    assert!(said.contains("come from the followed server"), "{said}");
+    new.must(&["--tenant", "prod", "branch", "restore", "main", "--at", &received]);
+}
+
+#[test]
+fn creating_or_resetting_a_branch_warns_if_the_follower_does_not_stream() {
+    let stock = source("follow-behind", &[]);
+    let cluster = Cluster::up("follow-behind");
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    wait_level(&cluster, &stock, "prod");
+    let warns = |arguments: &[&str]| {
+        let output = cluster.ironpage(&[&["--tenant", "prod", "branch"], arguments].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("the followed server may have later commits")
+    };
+    assert!(!warns(&["create", "fresh"]));
+    let frozen = Frozen::new(follower(&cluster, "prod").pid);
+    assert!(warns(&["create", "frozen"]));
+    drop(frozen);
+    cluster.must(&["follow", "--stop", "prod"]);
+    assert!(warns(&["reset", "fresh"]));
+    assert!(!warns(&["create", "child", "--from", "fresh"]));
+}
+
+#[test]
+fn status_says_how_to_replace_a_slot_that_was_dropped_while_following() {
+    let stock = source("follow-no-slot", &[]);
+    let cluster = Cluster::up("follow-no-slot");
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    wait_level(&cluster, &stock, "prod");
+    let drop = "select pg_drop_replication_slot(slot_name) from pg_replication_slots";
+    wait_until("the slot is dropped", LONG, || {
+        stock.client("psql").args(["-Xc", drop, "postgres"]).output().unwrap().status.success()
+    });
+    wait_level(&cluster, &stock, "prod");
+    let message = || follower(&cluster, "prod").message;
+    wait_until("the follower misses its slot", LONG, || message().contains("keeps no WAL"));
+    stock.sql(message().split_once("again there: ").unwrap().1);
+    wait_until("the slot moves again", LONG, || message().is_empty());
+}
