@@ -75,6 +75,13 @@ extern void ironpage_sizes_forget(void);
 /* Answers like mdnblocks(), but raises an error if the fork is shorter than it should be. */
 extern BlockNumber ironpage_size_checked(SMgrRelation reln, ForkNumber fork);
 
+/* ---- unlogged.c ---- */
+
+extern void ironpage_unlogged_note_created(RelFileLocator locator);
+
+/* Takes a page that was just read from a relation without an init fork. Raises an error if the relation should have one. */
+extern void ironpage_unlogged_check(RelFileLocator locator, char *page);
+
 /* direct.c */
 extern void ironpage_direct_install(void);
 

@@ -239,6 +239,8 @@ ironpage_readv(SMgrRelation reln, ForkNumber fork, BlockNumber first, void **pag
 			ironpage_end_waiting();
 		}
 	}
+	for (void **page = pages; page < read.pages && fork == MAIN_FORKNUM; page++)
+		ironpage_unlogged_check(reln->smgr_rlocator.locator, *page);
 	if (read.count > 0)
 		mdreadv(reln, fork, read.key.block, read.pages, read.count);
 }

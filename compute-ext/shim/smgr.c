@@ -219,6 +219,8 @@ ironpage_create(SMgrRelation reln, ForkNumber fork, bool redo)
 	mdcreate(reln, fork, redo);
 	if (!SmgrIsTemp(reln))
 		ironpage_images_note_fork(locator, fork);
+	if (fork == MAIN_FORKNUM)
+		ironpage_unlogged_note_created(locator);
 
 	/*
 	 * Only now is the relation known to be unlogged: an index builds its main fork before (index_build in

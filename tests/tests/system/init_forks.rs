@@ -54,3 +54,28 @@ fn unlogged_indexes_of_every_access_method_work_on_a_branch_and_after_a_crash() 
     cluster.must(&["endpoint", "start", "main"]);
     assert_usable(&cluster, "main", "postgres");
 }
+
+#[test]
+fn an_unlogged_table_whose_init_fork_was_deleted_fails_instead_of_looking_empty() {
+    let cluster = Cluster::up("init-deleted");
+    cluster.sql("create unlogged table u as select generate_series(1, 1000) i");
+    cluster.set_and_restart(&[("autovacuum", "off"), ("allow_in_place_tablespaces", "on"), ("shared_buffers", "1MB")]);
+    let file = cluster.sql("select pg_relation_filepath('u')") + "_init";
+    std::fs::remove_file(cluster.process("postgres", "main").data_dir.join(&file)).unwrap();
+    for statement in ["select count(*) from u", "alter table u set logged", "vacuum full u"] {
+        let said = cluster.try_sql(statement).unwrap_err();
+        assert!(said.contains(&file), "{said}");
+    }
+    cluster.sql("create tablespace other location ''");
+    cluster.sql("alter table u set tablespace other");
+    assert!(cluster.try_sql("select count(*) from u").unwrap_err().contains("an unlogged relation is lost"));
+
+    // These indexes do not fit into the buffers, so their builds read pages before there is an init fork.
+    cluster.sql("truncate u; insert into u select generate_series(1, 60000)");
+    for method in
+        ["btree (i)", "hash (i)", "gin ((array[i]))", "gist (int4range(i, i + 1))", "spgist (point(i, i % 97))", "brin (i)"]
+    {
+        cluster.sql(&format!("create index concurrently on u using {method}"));
+    }
+    assert_eq!(cluster.sql("select count(*) from u where array[i] @> '{5}'"), "1");
+}

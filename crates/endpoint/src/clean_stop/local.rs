@@ -323,7 +323,7 @@ fn remove_empty_unlogged(data_dir: &DataDir, kept: &Path) -> Result<()> {
             if !kept.join(&path).exists() {
                 let text = format!(
                     "unlogged relation {} is lost, because one of its files was missing at the last stop. Queries that use it \
-                     fail: REINDEX it if it is an index, or else TRUNCATE it",
+                     fail: REINDEX an index, TRUNCATE a table, or drop a sequence and create it again",
                     path.display()
                 );
                 log::write(log::Level::Warn, &text);
