@@ -8,9 +8,9 @@
 //! that commit.
 
 use super::history::{to_postgres_us, to_unix_us};
-use super::{BranchError, Branches, now_us};
+use super::{BranchError, Branches, is_or_was_followed, now_us};
 use crate::metadata::{BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Replacement, State};
-use crate::timeline::{Timeline, TimelineError, utc};
+use crate::timeline::{COMMITTED_WAIT, Timeline, TimelineError, utc};
 use ironpage_layout::{Lsn, TimelineId};
 use std::rc::Rc;
 
@@ -62,8 +62,32 @@ impl Branches {
                     later: utc(later),
                 })
             }
-            _ => Ok(()),
+            _ => self.check_was_received(branch, time).await,
         }
+    }
+
+    /// Refuses a time at which the branch's history was still that of a followed ancestor, if the followed server may have commits
+    /// from before that time which have not come.
+    async fn check_was_received(&self, branch: &BranchRecord, time: i64) -> Result<(), BranchError> {
+        let (state, mut record) = (self.state(), branch);
+        while !is_or_was_followed(record) {
+            let begun_us = record.formers.last().map_or(record.created_at_us, |former| former.until_us);
+            match record.ancestor.and_then(|ancestor| state.branch(branch.tenant, ancestor)) {
+                Some(ancestor) if to_unix_us(time) < begun_us => record = ancestor,
+                _ => return Ok(()),
+            }
+        }
+        let Some(followed) = self.timelines().get(record.tenant, record.timeline) else { return Ok(()) };
+        followed.wait_for(Lsn::INVALID, COMMITTED_WAIT).await.map_err(TimelineError::from)?;
+        if followed.last_commit_time().await? > time {
+            return Ok(());
+        }
+        Err(BranchError::OutOfRange {
+            name: branch.name.clone(),
+            wanted: utc(time),
+            range: "did not exist then, and no later commit has come from the followed server".into(),
+            hint: ". Name an earlier time, or an LSN".into(),
+        })
     }
 
     /// Names the branch in an error instead of its timeline, which users do not know. After a restore, the user may have meant an

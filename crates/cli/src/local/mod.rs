@@ -103,10 +103,11 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             )?;
         }
         Command::Export { branch, out, at } => {
-            let path = export::export(
-                &Cluster::open(dir)?.machine().import_context(),
-                export::Request { tenant, branch, at: *at, out },
-            )?;
+            let cluster = Cluster::open(dir)?;
+            if at.is_none() {
+                follow::warn_if_behind(&cluster, tenant, branch);
+            }
+            let path = export::export(&cluster.machine().import_context(), export::Request { tenant, branch, at: *at, out })?;
             output::line(&path.display().to_string())?;
         }
         Command::Endpoint { subcommand } => endpoint::run(dir, tenant, subcommand)?,

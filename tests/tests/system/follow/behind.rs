@@ -16,6 +16,14 @@ fn a_restore_fails_for_a_time_that_a_followed_branch_had_not_received() {
     cluster.must(&["follow", "--stop", "prod"]);
     stock.sql("create table missed()");
     let missed = stock.sql("select clock_timestamp()");
+    for (name, from) in [("child", "main"), ("grandchild", "child")] {
+        cluster.must(&["--tenant", "prod", "branch", "create", name, "--from", from]);
+        let said = cluster.must_fail(1, &["--tenant", "prod", "branch", "restore", name, "--at", &missed]);
+        assert!(said.contains("come from the followed server"), "{said}");
+        for (suffix, at) in [("then", received.as_str()), ("now", "now")] {
+            cluster.must(&["--tenant", "prod", "branch", "create", &format!("{name}-{suffix}"), "--from", name, "--at", at]);
+        }
+    }
     cluster.must(&["down"]);
 
     let new = Cluster::prepare("follow-restored");
@@ -29,7 +37,7 @@ fn a_restore_fails_for_a_time_that_a_followed_branch_had_not_received() {
 }
 
 #[test]
-fn creating_or_resetting_a_branch_warns_if_the_follower_does_not_stream() {
+fn a_new_branch_a_reset_and_an_export_warn_if_the_follower_does_not_stream() {
     let stock = source("follow-behind", &[]);
     let cluster = Cluster::up("follow-behind");
     cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
@@ -46,6 +54,8 @@ fn creating_or_resetting_a_branch_warns_if_the_follower_does_not_stream() {
     cluster.must(&["follow", "--stop", "prod"]);
     assert!(warns(&["reset", "fresh"]));
     assert!(!warns(&["create", "child", "--from", "fresh"]));
+    let output = cluster.ironpage(&["--tenant", "prod", "export", "main", stock.dir.with_file_name("out").to_str().unwrap()]);
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("may have later commits"), "{output:?}");
 }
 
 #[test]
