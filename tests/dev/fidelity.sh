@@ -16,15 +16,14 @@ sources_of() {
 fidelity() {
     local major suite versions=("$main_major") status=0
     [ -n "$chosen" ] || { all_versions; versions=("${majors[@]}"); }
-    [ "$1" = redo ] || build ci || return
+    build ci || return
     for major in "${versions[@]}"; do
         # PG_REGRESS_DIR can only be that of one version.
         suite=${chosen:+${PG_REGRESS_DIR:-}}
         suite=${suite:-$(tests/postgres.sh sources "$major")/src/test/regress}
         [ -f "$suite/parallel_schedule" ] || die "$suite has no parallel_schedule: it should be src/test/regress of PostgreSQL $major"
         if [ "$1" = redo ]; then
-            PG_REGRESS_DIR=$suite IRONPAGE_REDO_DOC=$PWD/docs/internals/redo.md with_version "$major" cargo test --locked --profile ci \
-                -p ironpage-pageserver "${faults[@]}" --test against_postgres -- --ignored --nocapture \
+            PG_REGRESS_DIR=$suite IRONPAGE_REDO_DOC=$PWD/docs/internals/redo.md main_major=$major run_tests ci all --ignored --nocapture \
                 native::native_redo_is_the_stock_one_at_length || status=1
         else
             PG_REGRESS_DIR=$suite main_major=$major run_tests ci all --ignored --nocapture regression:: || status=1
