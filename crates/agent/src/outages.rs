@@ -10,20 +10,31 @@ use crate::machine::settings::Machine;
 use crate::machine::{self, quorum};
 use ironpage_agent_wire::{Definition, Gate, State};
 use ironpage_endpoint::api::{Api, Branch, Member};
-use ironpage_endpoint::process;
 use ironpage_endpoint::state::{Phase, State as SupervisorState};
+use ironpage_endpoint::{process, sys};
 use ironpage_layout::TimelineId;
 use ironpage_layout::wire::admin::StatusReply;
 use ironpage_storage_client::{self as client, Peer};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
+
+/// An endpoint needs this much for its next WAL segment.
+const FREE_BYTES_MIN: u64 = ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 
 pub fn find(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
     let checks: [&(dyn Fn() -> Vec<String> + Sync); 3] =
         [&|| Vec::from_iter(of_safekeepers(machine, endpoints)), &|| Vec::from_iter(of_proxy(machine)), &|| {
             of_postgres(machine, endpoints)
         }];
-    probe::each(&checks, |check| check())
+    let mut outages = probe::each(&checks, |check| check());
+    outages.extend(of_disk(&machine.compute_dir.join("endpoints")));
+    outages
+}
+
+fn of_disk(dir: &Path) -> Option<String> {
+    (sys::free_space(dir).ok()? < FREE_BYTES_MIN)
+        .then(|| "the disk of the endpoints is full, so writes and starts may fail".into())
 }
 
 fn of_proxy(machine: &Machine) -> Option<String> {
@@ -77,7 +88,7 @@ fn of_safekeepers(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Option<Stri
     Some(format!("commits have stopped at endpoint {first}{others}, because too few safekeepers work"))
 }
 
-/// The safekeepers that do not answer, and the copies of timelines that take no more WAL.
+/// The safekeepers that do not answer or have a full disk, and the copies of timelines that take no more WAL.
 #[derive(Default)]
 struct Failures {
     silent: BTreeSet<Member>,
@@ -92,7 +103,9 @@ impl Failures {
         let mut failures = Failures::default();
         for (id, reply) in replies {
             match reply {
-                Ok(StatusReply { node, timelines, .. }) if node == id => {
+                Ok(StatusReply { node, timelines, troubles, .. })
+                    if node == id && !troubles.iter().any(|it| it.what == "disk full") =>
+                {
                     failures.stopped.extend(timelines.iter().filter(|it| !it.stopped.is_empty()).map(|it| (id.0, it.timeline)));
                 }
                 _ => _ = failures.silent.insert(id.0),

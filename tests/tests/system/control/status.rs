@@ -2,6 +2,7 @@
 
 use super::MINUTE;
 use super::sleep::{agent_socket, ask_agent};
+use crate::bad_input::disk::Disk;
 use crate::durability::children;
 use crate::moving::Frozen;
 use ironpage_tests::platform::{as_role, text};
@@ -197,4 +198,25 @@ fn the_control_plane_serves_the_metrics_of_the_proxy_and_the_agent() {
 
     platform.cluster.kill(&platform.cluster.process("agent", "agent"));
     assert_eq!(["agent_up", "proxy_up"].map(value), [Some(0.0), None]);
+}
+
+#[test]
+fn the_status_of_a_project_reports_full_disks() {
+    let platform = Platform::up("project-full", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    let endpoints = cluster.process("postgres", "main").data_dir.ancestors().nth(2).unwrap().to_path_buf();
+    cluster.must(&["down"]);
+    let disk = Disk::under(&endpoints, 1024);
+    if !disk.is_mounted() {
+        return ironpage_tests::skip("needs root, to mount a small disk");
+    }
+    platform.start();
+    platform.sql(&project.uri, "select");
+    let check = ["status", "--check", "--project", "shop"];
+    cluster.must(&check);
+    disk.fill(&[]);
+    let checked = cluster.ironpage(&check);
+    disk.free(&[]);
+    cluster.must(&["down"]);
+    assert!(checked.status.code() == Some(1) && String::from_utf8_lossy(&checked.stdout).contains("is full"), "{checked:?}");
 }
