@@ -18,6 +18,11 @@ use std::process::{Command, Stdio};
 pub fn link(target: &Target, request: &LinkRequest) -> Result<()> {
     let scope = target.scope(request.project.as_deref())?;
     let kept = scope.link().map(|link| unless(Code::NotFound, scope.branch(&link.branch.id))).transpose()?.flatten();
+    if scope.link().is_some() && kept.is_none() {
+        progress::line(
+            "warning: the checked-out branch does not exist any more, so this directory goes back to the default branch",
+        );
+    }
     let branch = kept.map_or_else(|| scope.branch(&scope.project.default_branch_id), Ok)?;
     write(&scope, &branch, &request.account, here()?)
 }

@@ -43,7 +43,7 @@ pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
                 .into(),
         )),
         (_, Kind::Machine) => Ok(None),
-        (subcommand, kind) => Target::of(arguments, kind)?.map(|target| run_at(target, subcommand)).transpose(),
+        (_, kind) => Target::of(arguments, kind)?.map(|target| run_at(target, arguments)).transpose(),
     }
 }
 
@@ -52,8 +52,10 @@ pub fn is_configured() -> bool {
     !matches!(Login::find(), Ok(None)) || !matches!(Link::find(), Ok(None))
 }
 
-fn run_at(mut target: Target, subcommand: &Command) -> Result<ExitCode> {
-    if subcommand.is_change() {
+fn run_at(mut target: Target, arguments: &Arguments) -> Result<ExitCode> {
+    let subcommand = &arguments.subcommand;
+    // SQL can change anything, and a user beside a local cluster may expect it to run there.
+    if subcommand.is_change() || matches!(subcommand, Command::Psql { .. }) && arguments.dir().exists() {
         output::target::control_plane(&target.client.url.to_string());
     }
     if matches!(subcommand, Command::Status { .. }) {

@@ -137,3 +137,15 @@ fn a_checkout_names_stale_files_for_development_and_in_the_current_directory() {
     }
     platform.must("DELETE", "/v1/projects/cli-stale-files", &serde_json::Value::Null);
 }
+
+#[test]
+fn link_warns_when_it_leaves_a_deleted_branch_for_the_default_one() {
+    let user = User::logged_in("relink", Platform::shared());
+    user.must(&["project", "create", "cli-relink"]);
+    let warns = || user.run(&["link", "cli-relink"]).err.contains("goes back to the default branch");
+    assert!(!warns());
+    user.must(&["checkout", "-b", "brief"]);
+    assert!(!warns());
+    user.must(&["branch", "delete", "brief"]);
+    assert!(warns());
+}

@@ -117,6 +117,7 @@ fn a_changing_command_says_which_server_it_acts_on() {
     assert_eq!(targets(&user.run(&["down"])), format!("the local cluster in {}", dir.display()));
     assert_eq!(targets(&user.run(&["down", "--dir", ".ironpage"])), "");
     assert_eq!(targets(&user.run(&["layers"])), "");
+    assert_eq!(targets(&user.run(&["psql", "--project", "cli-target"])), server);
     user.must(&["logout"]);
     assert_eq!(targets(&user.run(&["down"])), "");
 }
