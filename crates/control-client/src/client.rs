@@ -21,12 +21,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A list may have this many pages of 1,000 items.
 const PAGES_MAX: usize = 1000;
 /// The server's advice names the fields of its API. Users of the command line need the options.
-const OPTIONS: [(&str, &str); 5] = [
+const OPTIONS: [(&str, &str); 6] = [
     ("recursive=true", "--recursive"),
     ("\"recursive\": true", "--recursive"),
     ("\"backdate\": true", "--backdate"),
     ("keep_children=true", "--keep-children"),
     ("Set protected to false, or expires_at to null", "Add --unprotect or --no-ttl"),
+    ("Set protected to false first", "Run its `set` command with --unprotect first"),
 ];
 
 pub struct Client {

@@ -11,11 +11,12 @@ pub enum Error {
     #[error("cannot {action} {path}: {source}")]
     File { action: &'static str, path: PathBuf, source: io::Error },
     #[error(
-        "{path} is damaged: {why}. Only `ironpage` writes this file: restore it from a copy, or give up all data with `ironpage destroy`"
+        "{path} is damaged: {why}. Only `ironpage` writes this file: restore it from a copy. As a last resort, `ironpage --dir NEW \
+         restore` rebuilds the cluster from its bucket"
     )]
     Damaged { path: PathBuf, why: String },
     #[error(
-        "port {port} on 127.0.0.1 is taken{holder}, and {wanted_by} wants it: free it, or move the whole cluster with `ironpage up --port-base N`"
+        "port {port} on 127.0.0.1 is taken{holder}, and {wanted_by} wants it: free it, or move the whole cluster with `ironpage up --port-base N`. For a restore, give that option to `restore`"
     )]
     PortBusy { port: u16, holder: String, wanted_by: String },
     #[error("cannot run {program}: {source}")]

@@ -46,7 +46,7 @@ pub fn refuse_change(machine: &Machine, tenant: &str) -> Result<()> {
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "tenant '{tenant}' belongs to the control plane, which would not hear of this change: give --project instead of --tenant, \
+        "tenant '{tenant}' belongs to the control plane, which would not know of this change: give --project instead of --tenant, \
          or use `ironpage project`"
     )))
 }

@@ -141,7 +141,7 @@ pub enum UserCommand {
         /// The user's email address
         email: String,
         /// Whether the user manages the whole server
-        #[arg(long, value_name = "yes|no", required = true, action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+        #[arg(long, value_name = "yes|no", hide_possible_values = true, required = true, action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
         administrator: bool,
     },
     /// Print a one-time link at which a user chooses a new password

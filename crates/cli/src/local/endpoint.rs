@@ -9,7 +9,7 @@ use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::endpoint::claim::{Takeover, Wanted};
 use ironpage_cluster::endpoint::{self, orphan, remote, start};
 use ironpage_endpoint::commands::{Stop, phase_in_words};
-use ironpage_endpoint::names::{branch_in_words, branch_label};
+use ironpage_endpoint::names::{MAIN, branch_in_words, branch_label};
 use ironpage_endpoint::state::State;
 use ironpage_endpoint::supervisor::Begin;
 use ironpage_endpoint::{interrupts, lease};
@@ -49,7 +49,22 @@ fn list(cluster: &Cluster) -> Result<()> {
 /// How long `endpoint stop` waits.
 const STOP_PATIENCE: Duration = Duration::from_secs(300);
 
+/// The endpoint that a command finds by its name alone.
+fn existing_target(subcommand: &Command) -> Option<&str> {
+    match subcommand {
+        Command::Set(request) => Some(&request.name),
+        Command::Start { name, branch: None, .. }
+        | Command::Stop { name, .. }
+        | Command::Move { name, .. }
+        | Command::Delete { name } => Some(name),
+        Command::Start { .. } | Command::List { .. } | Command::Supervise { .. } => None,
+    }
+}
+
 pub fn run(dir: &Path, tenant: &str, subcommand: &Command) -> Result<()> {
+    if let Some(name) = existing_target(subcommand).filter(|_| tenant != MAIN) {
+        endpoint::check_tenant(&Cluster::open(dir)?, name, tenant)?;
+    }
     match subcommand {
         Command::Set(request) if request.settings.change().is_some() => Err(needs_project("sizes and limits")),
         Command::Set(request) => output::line(&remote::set(dir, &request.into(), &interrupts::catch()?)?),

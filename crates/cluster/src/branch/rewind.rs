@@ -13,6 +13,8 @@ use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::sys::Signals;
 use ironpage_endpoint::{interrupts, progress};
 
+const NOT_RESTARTED: &str = "but its endpoint may not run: `ironpage endpoint start` starts it";
+
 pub struct Reset {
     /// The branch's name and its parent's, from before the reset.
     pub name: String,
@@ -48,7 +50,7 @@ pub fn reset(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reach
     let reset = while_stopped(cluster, &old, || Ok(api.reset_branch(tenant, &old.id.to_string(), reach)?));
     let (branch, restarted) = (reset.0?, reset.1);
     cluster.forget_endpoints(|endpoint| doomed.iter().any(|child| endpoint.is_on(child)))?;
-    restarted?;
+    restarted.inspect_err(|_| progress::line(&format!("{} is reset, {NOT_RESTARTED}", branch_in_words(tenant, name))))?;
     Ok(Reset { name: name.clone(), parent: parent.clone(), branch })
 }
 
@@ -61,7 +63,10 @@ pub fn restore(cluster: &mut Cluster, tenant: &str, name_or_id: &str, at: At) ->
     endpoint::release_leases_of_dead(cluster, tenant, old.id)?;
     let (restored, restarted) = while_stopped(cluster, &old, || Ok(api.restore_branch(tenant, &old.id.to_string(), at)?));
     let restored = restored?;
-    restarted?;
+    restarted.inspect_err(|_| {
+        let (branch, backup) = (branch_in_words(tenant, &old.name), &restored.backup.name);
+        progress::line(&format!("{branch} is restored, with the backup '{backup}', {NOT_RESTARTED}"));
+    })?;
     Ok((old, restored))
 }
 

@@ -126,6 +126,18 @@ pub(crate) fn release_leases_of_dead(cluster: &Cluster, tenant: &str, branch: Ti
     Ok(())
 }
 
+/// Refuses an endpoint of another tenant, because the user means a different one.
+pub fn check_tenant(cluster: &Cluster, name: &str, tenant: &str) -> Result<()> {
+    match cluster.endpoint(name) {
+        Ok(endpoint) if endpoint.tenant != tenant => Err(Error::Refused(format!(
+            "endpoint '{name}' belongs to tenant '{}', not to '{tenant}'. Each name is used once in the whole cluster: `ironpage \
+             endpoint list` shows them",
+            endpoint.tenant
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// `endpoint delete`: removes a stopped endpoint and its files, none of which is the only copy of anything.
 pub fn delete(cluster: &mut Cluster, name: &str) -> Result<()> {
     let endpoint = cluster.endpoint(name)?.clone();

@@ -15,6 +15,9 @@ pub fn claim_and_start(dir: &Path, wanted: &Wanted<'_>, reset_setting: &[String]
     let programs = programs::Programs::find()?;
     let (cluster, Claimed { endpoint, displaced }) = {
         let (mut cluster, _lock) = Cluster::locked(dir)?;
+        if let Some(plan) = &cluster.settings.restore {
+            return Err(plan.refusal());
+        }
         if daemons::are_stopped(&cluster) {
             return Err(Error::Refused("the cluster is stopped: run `ironpage up` first".into()));
         }
@@ -27,7 +30,10 @@ pub fn claim_and_start(dir: &Path, wanted: &Wanted<'_>, reset_setting: &[String]
         let on = branch_in_words(&endpoint.tenant, &endpoint.branch);
         progress::line(&format!("endpoint {name} took over {on} from endpoint {other}, which is fenced and ends"));
     }
-    if branch.is_none() && endpoint.branch != name && endpoint.branch != MAIN {
+    if let Some(point) = endpoint.at.filter(|_| wanted.at.is_none()) {
+        let on = branch_in_words(&endpoint.tenant, &endpoint.branch);
+        progress::line(&format!("endpoint {name} is read-only, and shows {on} at {}", point.lsn));
+    } else if branch.is_none() && endpoint.branch != name && endpoint.branch != MAIN {
         progress::line(&format!("endpoint {name} serves {}", branch_in_words(&endpoint.tenant, &endpoint.branch)));
     }
     Ok(connstr::of(&cluster, &endpoint))

@@ -61,8 +61,9 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
             }
             read => read?,
         };
-        problems.extend(problems::of_endpoint(cluster, endpoint, state.as_ref()));
-        processes.push(postgres(cluster, endpoint, state, remark.is_empty().then_some(known.as_slice())));
+        let process = postgres(cluster, endpoint, state.clone(), remark.is_empty().then_some(known.as_slice()));
+        problems.extend(problems::of_endpoint(cluster, endpoint, state.as_ref(), process.orphaned));
+        processes.push(process);
     }
     problems.extend(logins::problems(cluster));
     let (mut safekeepers, mut pageserver) = (Vec::new(), None);

@@ -223,13 +223,17 @@ fn of_reported(daemon: &Daemon, trouble: &Trouble) -> Problem {
 }
 
 /// What is wrong with an endpoint. One that was stopped, or that another endpoint of this machine replaced, has no problem.
-pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&EndpointState>) -> Option<Problem> {
+pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&EndpointState>, is_orphaned: bool) -> Option<Problem> {
     let (subject, log) = (format!("endpoint {}", endpoint.name), cluster.machine().paths(endpoint).log);
     let start = format!("`ironpage endpoint start {}` starts it again", endpoint.name);
     let state = state?;
     match commands::phase_in_words(Some(state)) {
         "failed" => {
-            Some(Problem::new(subject, format!("does not start: {}", state.message), format!("Its log is {}", log.display())))
+            let way_out = match is_orphaned {
+                true => format!("Its branch is gone: `ironpage endpoint delete {}` removes it", endpoint.name),
+                false => format!("Its log is {}", log.display()),
+            };
+            Some(Problem::new(subject, format!("does not start: {}", state.message), way_out))
         }
         "dead" => Some(Problem::new(subject, "died", format!("{start}; {} says why it ended", log.display()))),
         "fenced" if cluster.installed().is_some() && connstr::serving(cluster, &endpoint.tenant, &endpoint.branch).is_none() => {

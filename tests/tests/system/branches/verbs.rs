@@ -2,6 +2,8 @@
 
 use super::{start, stop};
 use ironpage_tests::{Cluster, wait_until};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 use std::time::Duration;
 
 #[test]
@@ -140,4 +142,16 @@ fn usage_and_answers() {
     assert!(cluster.must(&["connstr", "main"]).contains("postgresql://"));
     cluster.start();
     assert_eq!(cluster.json(&["branch", "list"]).as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn an_interrupted_restore_says_that_the_branch_has_changed() {
+    let cluster = Cluster::up("restore-interrupted");
+    let mut command = cluster.command(&["branch", "restore", "main", "--at", "now"]);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("stopping")));
+    ironpage_tests::signal(child.id() as i32, libc::SIGINT);
+    let said: String = lines.collect();
+    assert!(!child.wait().unwrap().success() && said.contains("is restored, with the backup 'main"), "{said}");
 }

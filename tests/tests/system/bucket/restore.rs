@@ -133,11 +133,12 @@ fn a_killed_restore_to_a_time_continues_although_the_store_has_forgotten_its_new
     first.kill().unwrap();
     first.wait().unwrap();
     assert_says(&new.must_fail(1, &["up", "--detach"]), "has not finished");
+    assert_says(&new.must_fail(1, &["endpoint", "start", "main"]), "has not finished");
     new.kill(&new.nth("pageserver", 0));
     store.delete(store.objects().keys().find(|key| key.starts_with("owners/") && !objects.contains_key(*key)).unwrap());
     store.heal();
     let [report, _] = exits(0, restore_at(&past));
-    for expected in ["stopped in order", "'main' is back at", "'early' is back at", "'late' did not exist then"] {
+    for expected in ["stopped cleanly", "'main' is back at", "'early' is back at", "'late' did not exist then"] {
         assert_says(&report, expected);
     }
     assert_eq!(new.sql(WORDS), "a");
@@ -227,4 +228,16 @@ fn an_old_cluster_that_starts_again_changes_nothing_for_the_next_restore() {
     assert_eq!(third.sql(WORDS), "a b second");
     third.must(&["branch", "restore", "main", "--at", &past]);
     assert_eq!(third.sql(WORDS), "a");
+}
+
+#[test]
+fn destroy_warns_if_the_bucket_that_it_leaves_may_lack_commits() {
+    let (cluster, elsewhere) = (Cluster::prepare("destroy-lag"), ironpage_tests::Stock::scratch("destroy-lag"));
+    let bucket = ["--bucket", elsewhere.to_str().unwrap()];
+    let warns = || exits(0, cluster.command(&["destroy"])).concat().contains("may lack commits");
+    up(&cluster, &bucket);
+    assert!(!warns());
+    restore(&cluster, &bucket, &[]);
+    cluster.kill(&cluster.nth("pageserver", 0));
+    assert!(warns());
 }

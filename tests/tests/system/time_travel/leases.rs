@@ -101,6 +101,7 @@ fn endpoints_of_a_branch_that_expired_are_told_and_their_names_are_free() {
     let orphaned = status["processes"].as_array().unwrap().iter().filter(|process| process["orphaned"] == true);
     assert_eq!(orphaned.map(|process| process["name"].as_str().unwrap()).collect::<Vec<_>>(), ["one", "two", "three"]);
     assert!(cluster.must(&["status"]).contains("orphaned"));
+    assert!(status["problems"].to_string().contains("endpoint delete three"), "{status}");
 
     let refused = cluster.must_fail(1, &["endpoint", "start", "one"]);
     assert!(refused.contains("brief"), "{refused}");
@@ -177,4 +178,17 @@ fn a_lease_that_runs_out_under_its_endpoint_is_taken_again_and_nothing_wrong_is_
 
     cluster.must(&["endpoint", "stop", "past"]);
     assert!(!names(&cluster).contains(&"at-past".to_string()), "given back");
+}
+
+#[test]
+fn commands_do_not_silently_take_another_endpoint_of_the_same_name() {
+    let cluster = Cluster::up("namesakes");
+    cluster.must(&["endpoint", "start", "past", "--branch", "main", "--at", "now"]);
+    cluster.must(&["branch", "create", "past"]);
+    assert!(said(&cluster, &["endpoint", "start", "past"]).contains("is read-only, and shows branch 'main'"));
+    for verb in ["start", "stop", "delete"] {
+        let refused = cluster.must_fail(1, &["--tenant", "other", "endpoint", verb, "past"]);
+        assert!(refused.contains("belongs to tenant 'main'"), "{refused}");
+    }
+    assert_eq!(cluster.sql_on("past", "select 1"), "1");
 }

@@ -46,7 +46,7 @@ fn in_words(tenant: &str, wanted: &Wanted<'_>, created: &Created, since: &str) -
         which_point(wanted.at, created.requested_lsn, created.lsn, created.rounded)
     );
     if let Some(expires) = created.branch.expires_at_us {
-        text += &format!("\nit is deleted automatically at {}", time::local(expires));
+        text += &format!("\nit is deleted automatically at {}, or later if it has children then", time::local(expires));
     }
     let tenant_option = if tenant == MAIN { String::new() } else { format!(" --tenant {tenant}") };
     text + &format!("\n`ironpage endpoint start NAME --branch {}{tenant_option}` starts a Postgres on it", wanted.name)
