@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::error::{AtPath, Error, Result};
 use crate::import::{self, Imported};
+use crate::lag::{CaughtUp, Lag};
 use crate::leader::{self, Ended};
 use crate::log::{info, warn};
 use crate::members::{Members, read_wal};
@@ -48,6 +49,7 @@ pub struct Follower {
     config: Config,
     store: Arc<Store>,
     progress: Progress,
+    caught_up: CaughtUp,
     failed_backups: u32,
     _lock: File,
 }
@@ -66,7 +68,8 @@ impl Follower {
         let store = Arc::new(Store::open(&config.dir)?);
         let source = pq::without_password(&config.settings.source)?;
         let progress = Progress { state: "starting".into(), source, slot: config.settings.slot.clone(), ..Progress::default() };
-        Ok(Follower { config, store, progress, failed_backups: 0, _lock: lock })
+        let caught_up = CaughtUp::open(&config.dir);
+        Ok(Follower { config, store, progress, caught_up, failed_backups: 0, _lock: lock })
     }
 
     /// Runs until an error that no retry can help.
@@ -272,7 +275,7 @@ impl FollowedLog<'_> {
         let (wake, woken) = UnixStream::pair().map_err(broken)?;
         wake.set_nonblocking(true).and_then(|()| woken.set_nonblocking(true)).map_err(broken)?;
         let summed = log.start();
-        let shared = Arc::new(Shared::new(log, commit));
+        let shared = Arc::new(Shared::new(log, commit, Lag::new(self.follower.caught_up.get())));
         let sender = self.sender.clone();
         let stream = Stream {
             config: self.follower.config.clone(),
@@ -375,7 +378,7 @@ impl leader::Log for FollowedLog<'_> {
             progress.committed_lsn = commit.to_string();
             progress.source_lsn = inner.source_end.max(commit).to_string();
             progress.lag_bytes = inner.source_end.since(commit);
-            progress.lag_seconds = inner.lag.seconds(commit, now);
+            progress.lag_seconds = inner.lag.age(commit, now).as_secs();
             match &inner.state {
                 SourceState::Refused(why) => refused = Some(why.clone()),
                 SourceState::Away { why, since } => {
@@ -401,6 +404,9 @@ impl leader::Log for FollowedLog<'_> {
             self.told = now;
             progress.state = state.0.into();
             progress.message = state.1;
+            if state.0 == "streaming" {
+                self.follower.caught_up.set(Duration::from_secs(progress.lag_seconds));
+            }
             // A full disk must not keep us from following.
             let _ = progress.write(&self.follower.config.dir);
         }

@@ -19,6 +19,7 @@ pub mod config;
 pub mod error;
 pub mod follower;
 pub mod import;
+pub mod lag;
 pub mod leader;
 pub mod lineage;
 pub mod locale;

@@ -1,11 +1,9 @@
 //! How far a follower is, in a file that `ironpage status` reads. Written often, never flushed.
 
 use crate::error::{AtPath, Result};
-use ironpage_layout::Lsn;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
 use std::path::Path;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Name of [`Progress`] in a follower's directory.
 pub const PROGRESS_FILE: &str = "progress.json";
@@ -44,49 +42,5 @@ impl Progress {
         let (path, new) = (dir.join(PROGRESS_FILE), dir.join("progress.json.new"));
         std::fs::write(&new, text).at("write", &new)?;
         std::fs::rename(&new, &path).at("rename", &new)
-    }
-}
-
-/// Most points that a [`Lag`] remembers. While it is full, it takes no new ones.
-const POINTS_MAX: usize = 4096;
-
-/// Measures the time lag: notes when the source's WAL ended where.
-#[derive(Debug, Default)]
-pub struct Lag {
-    points: VecDeque<(Lsn, Instant)>,
-}
-
-impl Lag {
-    /// Notes that the source's WAL now ends at `end`.
-    pub fn seen(&mut self, end: Lsn, now: Instant) {
-        if self.points.back().is_none_or(|(last, _)| end > *last) && self.points.len() < POINTS_MAX {
-            self.points.push_back((end, now));
-        }
-    }
-
-    /// Seconds since the oldest point that is not committed was seen.
-    pub fn seconds(&mut self, committed: Lsn, now: Instant) -> u64 {
-        while self.points.front().is_some_and(|(end, _)| *end <= committed) {
-            self.points.pop_front();
-        }
-        self.points.front().map_or(0, |(_, at)| now.duration_since(*at).as_secs())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-
-    #[test]
-    fn lag_is_the_age_of_what_is_not_committed() {
-        let (mut lag, began) = (Lag::default(), Instant::now());
-        let at = |seconds| began + Duration::from_secs(seconds);
-        lag.seen(Lsn(100), at(0));
-        lag.seen(Lsn(200), at(5));
-        lag.seen(Lsn(200), at(9));
-        assert_eq!(lag.seconds(Lsn(50), at(10)), 10);
-        assert_eq!(lag.seconds(Lsn(100), at(10)), 5);
-        assert_eq!(lag.seconds(Lsn(200), at(10)), 0);
     }
 }

@@ -4,9 +4,9 @@ use crate::checksums::Checksum;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::import::read_wal;
+use crate::lag::Lag;
 use crate::lineage::Lineage;
 use crate::log::{info, warn};
-use crate::progress::Lag;
 use crate::slot::{self, Moved};
 use crate::source::{NO_SUCH_FILE, Said, Source};
 use crate::state::Store;
@@ -75,8 +75,8 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(log: WalLog, commit: Lsn) -> Shared {
-        let (source_end, lag, state) = (Lsn::INVALID, Lag::default(), SourceState::Connecting);
+    pub fn new(log: WalLog, commit: Lsn, lag: Lag) -> Shared {
+        let (source_end, state) = (Lsn::INVALID, SourceState::Connecting);
         let inner = Inner { log, commit, source_end, lag, state, slot_trouble: String::new(), abandoned: false };
         Shared { inner: Mutex::new(inner), moved: Condvar::new() }
     }
@@ -510,7 +510,7 @@ mod tests {
     #[test]
     fn a_commit_removes_no_wal_that_a_new_connection_still_compares() {
         let start = Lsn(WAL_SEGMENT_SIZE);
-        let shared = Shared::new(WalLog::new(start, vec![0; 80 << 20]), start);
+        let shared = Shared::new(WalLog::new(start, vec![0; 80 << 20]), start, Lag::new(Instant::now()));
         let end = shared.lock().log.end();
         shared.committed(end);
         assert_eq!(shared.lock().log.start(), start);

@@ -14,10 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// A shorter lag is normal under load.
 const NOTABLE_LAG_SECONDS: u64 = 5;
+/// A burst of WAL can hold many commits before it is that old.
+const NOTABLE_LAG_BYTES: u64 = 16 << 20;
 /// How long `follow` waits until the follower has begun. After that it returns, and the follower goes on.
 const BEGIN_SECONDS_MAX: u64 = 60;
 const STOP_SECONDS_MAX: u64 = 10;
@@ -193,8 +195,13 @@ impl Follower {
             return Some("a signal has stopped the follower".into());
         }
         match status.state.as_str() {
-            "streaming" if status.lag_seconds < NOTABLE_LAG_SECONDS => None,
-            "streaming" => Some(format!("the follower lags by {} s", status.lag_seconds)),
+            "streaming" if status.lag_seconds >= NOTABLE_LAG_SECONDS => {
+                Some(format!("the follower lags by up to {} s", status.lag_seconds))
+            }
+            "streaming" if status.lag_bytes >= NOTABLE_LAG_BYTES => {
+                Some(format!("the follower lags by {} MB of WAL", status.lag_bytes >> 20))
+            }
+            "streaming" => None,
             "refused" | "waiting" => Some(status.message),
             "stopped" => Some("the follower is stopped".into()),
             _ => Some("the follower is still starting".into()),
@@ -210,6 +217,9 @@ impl Follower {
             (Some(_), "") => "starting",
             (Some(_), state) => state,
         };
+        // A follower that is stopped, hangs or has a full disk reports nothing, while its source goes on.
+        let unreported = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(progress.updated_at);
+        let is_outdated = !progress.committed_lsn.is_empty() && unreported >= NOTABLE_LAG_SECONDS;
         FollowerStatus {
             tenant: self.tenant.clone(),
             pid,
@@ -221,7 +231,7 @@ impl Follower {
             committed_lsn: progress.committed_lsn,
             source_lsn: progress.source_lsn,
             lag_bytes: progress.lag_bytes,
-            lag_seconds: progress.lag_seconds,
+            lag_seconds: progress.lag_seconds.saturating_add(if is_outdated { unreported } else { 0 }),
             backup_bytes: progress.backup_bytes,
             log: self.log.clone(),
         }

@@ -59,6 +59,29 @@ fn a_new_branch_a_reset_and_an_export_warn_if_the_follower_does_not_stream() {
 }
 
 #[test]
+fn the_lag_includes_the_time_in_which_the_source_was_silent_or_the_follower_stopped() {
+    let stock = source("follow-lag", &[]);
+    let cluster = Cluster::up("follow-lag");
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    wait_level(&cluster, &stock, "prod");
+    let lag = || follower(&cluster, "prod").lag_seconds;
+    let walsender = stock.sql("select pid from pg_stat_replication order by backend_start desc limit 1").parse().unwrap();
+    let frozen = Frozen::new(Some(walsender));
+    wait_until("the silence counts", LONG, || lag() >= 5);
+    assert_eq!(follower(&cluster, "prod").state, "streaming");
+    drop(frozen);
+    wait_until("the lag is over", LONG, || lag() == 0);
+
+    cluster.must(&["follow", "--stop", "prod"]);
+    stock.sql("select count(pg_logical_emit_message(true, 'filler', repeat('x', 1 << 20))) from generate_series(1, 300)");
+    wait_until("the stop counts", LONG, || lag() >= 6);
+    cluster.must(&["follow", "--tenant", "prod"]);
+    let resumed = follower(&cluster, "prod");
+    assert!(resumed.lag_seconds >= 5 || resumed.lag_bytes < 1 << 20, "{} s, {} bytes", resumed.lag_seconds, resumed.lag_bytes);
+    wait_until("the follower has caught up", LONG, || lag() == 0);
+}
+
+#[test]
 fn status_says_how_to_replace_a_slot_that_was_dropped_while_following() {
     let stock = source("follow-no-slot", &[]);
     let cluster = Cluster::up("follow-no-slot");

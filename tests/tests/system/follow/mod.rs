@@ -39,6 +39,7 @@ struct Follower {
     slot: String,
     committed_lsn: String,
     lag_bytes: u64,
+    lag_seconds: u64,
 }
 
 /// A hot standby of `primary`, running.
