@@ -62,6 +62,8 @@ pub struct Life {
     pub state: State,
     pub message: Option<String>,
     pub warnings: Vec<String>,
+    /// Stays until the next suspension, because a client may wake the endpoint before anybody has seen it.
+    pub stop_warning: Option<String>,
     pub share: Option<Share>,
     pub last_used: Option<Instant>,
     /// The proxy's last description of the pool, and when it came.
@@ -108,6 +110,7 @@ impl Endpoint {
             state: State::Suspended,
             message: None,
             warnings: Vec::new(),
+            stop_warning: None,
             share: None,
             last_used: None,
             pool: None,
@@ -196,7 +199,12 @@ impl Endpoint {
             definition: life.record.definition.clone(),
             state: life.state,
             message: life.message.clone(),
-            warnings: [quota::warnings(&life.record.definition), life.warnings.clone()].concat(),
+            warnings: [
+                quota::warnings(&life.record.definition),
+                life.warnings.clone(),
+                Vec::from_iter(life.stop_warning.clone()),
+            ]
+            .concat(),
             millicpus: life.share.map(|share| share.millicpus),
             memory_mib: life.share.map(|share| share.memory_mib),
             last_used_at_us: used_at.and_then(|time| time.as_micros().try_into().ok()),

@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-/// An endpoint needs this much for its next WAL segment.
-const FREE_BYTES_MIN: u64 = ironpage_layout::lsn::WAL_SEGMENT_SIZE;
+/// A start needs room for its data directory, and for the current and the next WAL segment.
+const FREE_BYTES_MIN: u64 = 4 * ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 
 pub fn find(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
     let checks: [&(dyn Fn() -> Vec<String> + Sync); 3] =
@@ -34,7 +34,7 @@ pub fn find(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
 
 fn of_disk(dir: &Path) -> Option<String> {
     (sys::free_space(dir).ok()? < FREE_BYTES_MIN)
-        .then(|| "the disk of the endpoints is full, so writes and starts may fail".into())
+        .then(|| "the disk of the endpoints is full or nearly so, and writes and starts may fail".into())
 }
 
 fn of_proxy(machine: &Machine) -> Option<String> {

@@ -96,7 +96,7 @@ impl Worker<'_> {
             served.and(stopped)
         });
         let may_pass = outcome.as_ref().is_err_and(Error::may_pass);
-        let warnings = outcome.iter().flatten().cloned().collect();
+        let stopped = outcome.as_ref().ok().cloned();
         let failure = outcome.err().map(|error| error.to_string());
         lock(&endpoint.context.counts).failures += u64::from(failure.is_some());
         match &failure {
@@ -107,7 +107,10 @@ impl Worker<'_> {
         endpoint.context.reap();
         endpoint.change(|life| {
             life.state = if failure.is_some() { State::Failed } else { State::Suspended };
-            (life.message, life.warnings, life.share, life.ends) = (failure, warnings, None, life.ends + 1);
+            (life.message, life.warnings, life.share, life.ends) = (failure, Vec::new(), None, life.ends + 1);
+            if let Some(warning) = stopped {
+                life.stop_warning = warning.map(|warning| format!("at its last suspension, {warning}"));
+            }
             (life.ended_at, life.may_pass) = (Some(Instant::now()), may_pass);
         });
     }

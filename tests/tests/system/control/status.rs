@@ -158,6 +158,10 @@ fn a_suspension_that_loses_unlogged_tables_says_so() {
     fs::remove_file(cluster.process("postgres", &project.endpoint).data_dir.join("global/pg_control")).unwrap();
     let said = stop();
     assert!(said.contains("its unlogged tables and statistics are lost"), "{said}");
+    platform.sql(&project.uri, "select");
+    let listed = cluster.must(&["--project", "shop", "endpoint", "list"]);
+    assert!(listed.contains("statistics are lost"), "a wake-up hides the warning: {listed}");
+    assert!(!stop().contains("warning"));
 }
 
 #[test]
@@ -214,7 +218,11 @@ fn the_status_of_a_project_reports_full_disks() {
     platform.sql(&project.uri, "select");
     let check = ["status", "--check", "--project", "shop"];
     cluster.must(&check);
+    let reserve = endpoints.join("reserve");
+    fs::write(&reserve, vec![1; 24 << 20]).unwrap();
     disk.fill(&[]);
+    // That is room for a WAL segment, but not for a start.
+    fs::remove_file(reserve).unwrap();
     let checked = cluster.ironpage(&check);
     disk.free(&[]);
     cluster.must(&["down"]);
