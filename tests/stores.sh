@@ -36,13 +36,17 @@ install_minio() {
     rm -r environment
 }
 
-install_if_missing() {
+# Two tests may need a store at the same time.
+install_if_missing() (
+    mkdir -p "$programs"
+    exec 9>"$programs/$1.lock"
+    flock 9
     [ ! -d "$programs/$1" ] || return 0
     rm -rf "$programs/$1.new"
     mkdir -p "$programs/$1.new"
     (cd "$programs/$1.new"; "install_$1")
     mv "$programs/$1.new" "$programs/$1"
-}
+)
 
 # One monitor, and one OSD with BlueStore in a sparse file. There is no manager, which is the part of Ceph that has telemetry.
 start_radosgw() {
