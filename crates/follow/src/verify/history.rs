@@ -59,6 +59,11 @@ impl History {
         Ok(History { runs: connect()?, singles: connect()?, known: Lsn::INVALID })
     }
 
+    /// The latest LSN that needs no [`History::wait_for`].
+    pub fn known(&self) -> Lsn {
+        self.known
+    }
+
     /// Waits until pages can be requested as of `at`.
     pub fn wait_for(&mut self, at: Lsn) -> Result<()> {
         let at = at.to_record_end();

@@ -33,7 +33,7 @@ use disk::Disk;
 use doubt::Doubt;
 use history::History;
 use ironpage_layout::postgres::checksum;
-use ironpage_layout::postgres::page::{Page, lsn};
+use ironpage_layout::postgres::page::{Page, is_new, lsn};
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::MAX_PAGES;
@@ -215,7 +215,7 @@ impl Verification {
         let mut doubtful = Vec::new();
         for ((block, page), then) in (first.0..).map(BlockNumber).zip(pages).zip(&redone.pages) {
             self.report.pages += 1;
-            self.report.pages_copied += u64::from(lsn(page) < self.start_lsn);
+            self.report.pages_copied += u64::from(block.0 < redone.blocks && !is_new(page) && lsn(page) < self.start_lsn);
             let is_sound = lsn(page) <= end && checksum::verify(page, block, self.disk.checksums).is_ok();
             let own;
             let (then, is_collected) = if is_sound && is_newer(page) {
@@ -228,6 +228,9 @@ impl Verification {
                 self.report.pages_unsettled += 1;
             } else if !is_sound || difference(relation.kind, fork, block, page, then).is_some() {
                 doubtful.push((block, *page));
+            } else if is_new(page) && !is_new(&self.history.page(relation.rel, fork, block, self.history.known())?.page) {
+                // A block that was added after the checkpoint is all zeros until the server writes it.
+                self.report.pages_unsettled += 1;
             }
         }
         for (block, page) in doubtful {

@@ -267,3 +267,15 @@ fn whoever_may_not_read_the_files_is_told_who_may_allow_it() {
     let said = cluster.must_fail(2, &["verify", "--tenant", "prod"]);
     assert!(said.contains("the source"), "{said}");
 }
+
+#[test]
+fn new_pages_that_the_source_has_not_written_are_reported_as_not_compared() {
+    let stock = source("follow-unwritten", &[]);
+    let cluster = Cluster::up("follow-unwritten");
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    wait_state(&cluster, "prod", "streaming");
+    stock.sql("create table fresh as select generate_series(1, 10000)");
+    wait_level(&cluster, &stock, "prod");
+    let report = verify(&cluster, 0, &["--database", "postgres", "--relation", "fresh"]);
+    assert!(report.pages_copied == 0 && report.pages_unsettled > 0, "{report:?}");
+}
