@@ -9,7 +9,7 @@ use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::endpoint::claim::{Takeover, Wanted};
 use ironpage_cluster::endpoint::{self, orphan, remote, start};
 use ironpage_endpoint::commands::{Stop, phase_in_words};
-use ironpage_endpoint::names::{MAIN, branch_in_words, branch_label};
+use ironpage_endpoint::names::{branch_in_words, branch_label};
 use ironpage_endpoint::state::State;
 use ironpage_endpoint::supervisor::Begin;
 use ironpage_endpoint::{interrupts, lease};
@@ -61,8 +61,9 @@ fn existing_target(subcommand: &Command) -> Option<&str> {
     }
 }
 
-pub fn run(dir: &Path, tenant: &str, subcommand: &Command) -> Result<()> {
-    if let Some(name) = existing_target(subcommand).filter(|_| tenant != MAIN) {
+/// `tenant` is `None` without `--tenant`.
+pub fn run(dir: &Path, tenant: Option<&str>, subcommand: &Command) -> Result<()> {
+    if let Some((name, tenant)) = existing_target(subcommand).zip(tenant) {
         endpoint::check_tenant(&Cluster::open(dir)?, name, tenant)?;
     }
     match subcommand {

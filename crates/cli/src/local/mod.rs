@@ -110,7 +110,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let path = export::export(&cluster.machine().import_context(), export::Request { tenant, branch, at: *at, out })?;
             output::line(&path.display().to_string())?;
         }
-        Command::Endpoint { subcommand } => endpoint::run(dir, tenant, subcommand)?,
+        Command::Endpoint { subcommand } => endpoint::run(dir, arguments.tenant.is_some().then_some(tenant), subcommand)?,
         Command::Branch { subcommand } => return Ok(branch::run(dir, tenant, subcommand)?),
         Command::Tenant { subcommand } => tenant::run(dir, subcommand)?,
         Command::Layers { branch, check: true, json, .. } => {

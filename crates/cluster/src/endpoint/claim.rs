@@ -14,7 +14,8 @@ use ironpage_endpoint::{lease, progress, state};
 /// What a user asks for.
 pub struct Wanted<'a> {
     pub name: &'a str,
-    pub tenant: &'a str,
+    /// If `None`, a known endpoint stays with its tenant, and a new one gets main.
+    pub tenant: Option<&'a str>,
     /// If `None`, a known endpoint stays on its branch, and a new one gets the branch of its own name, or else main.
     pub branch: Option<&'a str>,
     /// The moment that a read-only endpoint is to show.
@@ -44,11 +45,7 @@ pub(crate) fn claim(cluster: &mut Cluster, wanted: &Wanted<'_>) -> Result<Claime
         orphan::free_name(cluster, &known)?;
     }
     let known = cluster.endpoint(wanted.name).ok().cloned();
-    // Without `--tenant`, a known endpoint stays with its tenant.
-    let tenant = match &known {
-        Some(known) if wanted.tenant == MAIN => known.tenant.as_str(),
-        _ => wanted.tenant,
-    };
+    let tenant = wanted.tenant.or(known.as_ref().map(|known| known.tenant.as_str())).unwrap_or(MAIN);
     let named = wanted.branch.map(|branch| branch_name(cluster, tenant, branch)).transpose()?;
     let namesake = match (&named, &known) {
         (None, None) => cluster.api().find_branch(tenant, wanted.name)?.map(|branch| branch.name),

@@ -30,10 +30,11 @@ pub fn claim_and_start(dir: &Path, wanted: &Wanted<'_>, reset_setting: &[String]
         let on = branch_in_words(&endpoint.tenant, &endpoint.branch);
         progress::line(&format!("endpoint {name} took over {on} from endpoint {other}, which is fenced and ends"));
     }
+    let is_other_branch = branch.is_none() && endpoint.branch != name && endpoint.branch != MAIN;
     if let Some(point) = endpoint.at.filter(|_| wanted.at.is_none()) {
         let on = branch_in_words(&endpoint.tenant, &endpoint.branch);
         progress::line(&format!("endpoint {name} is read-only, and shows {on} at {}", point.lsn));
-    } else if branch.is_none() && endpoint.branch != name && endpoint.branch != MAIN {
+    } else if is_other_branch || endpoint.tenant != wanted.tenant.unwrap_or(MAIN) {
         progress::line(&format!("endpoint {name} serves {}", branch_in_words(&endpoint.tenant, &endpoint.branch)));
     }
     Ok(connstr::of(&cluster, &endpoint))

@@ -191,4 +191,12 @@ fn commands_do_not_silently_take_another_endpoint_of_the_same_name() {
         assert!(refused.contains("belongs to tenant 'main'"), "{refused}");
     }
     assert_eq!(cluster.sql_on("past", "select 1"), "1");
+
+    cluster.must(&["tenant", "create", "shop"]);
+    cluster.must(&["--tenant", "shop", "endpoint", "start", "app"]);
+    assert!(said(&cluster, &["endpoint", "start", "app"]).contains("of tenant 'shop'"));
+    for command in [&["start", "app", "--branch", "main"][..], &["start", "app"], &["stop", "app"], &["delete", "app"]] {
+        let refused = cluster.must_fail(1, &[&["--tenant", "main", "endpoint"], command].concat());
+        assert!(refused.contains("tenant 'shop'"), "{refused}");
+    }
 }
