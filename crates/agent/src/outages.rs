@@ -7,20 +7,16 @@ use crate::machine::control::reachable;
 use crate::machine::probe::{self, PATIENCE};
 use crate::machine::service::Service;
 use crate::machine::settings::Machine;
-use crate::machine::{self, quorum};
+use crate::machine::{self, disk, quorum};
 use ironpage_agent_wire::{Definition, Gate, State};
 use ironpage_endpoint::api::{Api, Branch, Member};
+use ironpage_endpoint::process;
 use ironpage_endpoint::state::{Phase, State as SupervisorState};
-use ironpage_endpoint::{process, sys};
 use ironpage_layout::TimelineId;
 use ironpage_layout::wire::admin::StatusReply;
 use ironpage_storage_client::{self as client, Peer};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
-
-/// A start needs room for its data directory, and for the current and the next WAL segment.
-const FREE_BYTES_MIN: u64 = 4 * ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 
 pub fn find(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
     let checks: [&(dyn Fn() -> Vec<String> + Sync); 3] =
@@ -28,13 +24,8 @@ pub fn find(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
             of_postgres(machine, endpoints)
         }];
     let mut outages = probe::each(&checks, |check| check());
-    outages.extend(of_disk(&machine.compute_dir.join("endpoints")));
+    outages.extend(disk::find_full(machine, &[]).map(|_| format!("the disk of the endpoints {}", disk::FULL)));
     outages
-}
-
-fn of_disk(dir: &Path) -> Option<String> {
-    (sys::free_space(dir).ok()? < FREE_BYTES_MIN)
-        .then(|| "the disk of the endpoints is full or nearly so, and writes and starts may fail".into())
 }
 
 fn of_proxy(machine: &Machine) -> Option<String> {

@@ -1,9 +1,9 @@
-//! Finds endpoints whose processes live, but at which logins would hang.
+//! Finds endpoints whose processes live, but at which logins would hang or fail.
 
 use super::problems::Problem;
 use crate::cluster::Cluster;
 use ironpage_agent::machine::endpoint::Endpoint;
-use ironpage_agent::machine::{hosted, probe};
+use ironpage_agent::machine::{disk, hosted, probe};
 use ironpage_endpoint::state::{self, State};
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -15,6 +15,9 @@ pub fn problems(cluster: &Cluster) -> Vec<Problem> {
     let endpoints: Vec<_> = cluster.settings.endpoints.iter().cloned().chain(hosted::all(&cluster.machine())).collect();
     let check = |endpoint: &Endpoint| of_state_file(cluster, endpoint).or_else(|| of_postgres(cluster, endpoint));
     let mut problems = probe::each(&endpoints, check);
+    problems.extend(disk::find_full(&cluster.machine(), &endpoints).map(|dir| {
+        Problem::new("endpoints", format!("their disk {}", disk::FULL), format!("Free space on the disk of {}", dir.display()))
+    }));
     let records = cluster.machine().records();
     problems.extend(records.ids().unwrap_or_default().iter().filter_map(|id| {
         let way_out = "After `ironpage restart`, the control plane writes it again";

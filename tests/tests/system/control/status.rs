@@ -223,8 +223,10 @@ fn the_status_of_a_project_reports_full_disks() {
     disk.fill(&[]);
     // That is room for a WAL segment, but not for a start.
     fs::remove_file(reserve).unwrap();
-    let checked = cluster.ironpage(&check);
+    let of_project_and_server = [cluster.ironpage(&check), cluster.ironpage(&["status", "--check"])];
     disk.free(&[]);
     cluster.must(&["down"]);
-    assert!(checked.status.code() == Some(1) && String::from_utf8_lossy(&checked.stdout).contains("is full"), "{checked:?}");
+    for checked in of_project_and_server {
+        assert!(checked.status.code() == Some(1) && String::from_utf8_lossy(&checked.stdout).contains("is full"), "{checked:?}");
+    }
 }
