@@ -15,13 +15,22 @@ pub struct Client(Arc<ClientConfig>);
 impl Client {
     /// A client that trusts the certificates in `authorities`. It shows the certificate and key in `identity`, if that is given.
     pub fn new(authorities: &Path, identity: Option<&Path>) -> Client {
+        // The default, P-384, takes milliseconds, and tests make a connection for each request.
+        Client::offering(rustls::NamedGroup::X25519, authorities, identity)
+    }
+
+    /// By default, Postgres 15 and 17 take only P-256 (`ssl_ecdh_curve`).
+    pub fn of_postgres(authorities: &Path) -> Client {
+        Client::offering(rustls::NamedGroup::secp256r1, authorities, None)
+    }
+
+    fn offering(group: rustls::NamedGroup, authorities: &Path, identity: Option<&Path>) -> Client {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(authorities));
         // rustls marks ring as deprecated because it has no post-quantum key exchange.
         #[allow(deprecated)]
         let mut provider = rustls::crypto::ring::default_provider();
-        // The default, P-384, takes milliseconds, and tests make a connection for each request.
-        provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
+        provider.kx_groups.retain(|offered| offered.name() == group);
         let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&rustls::version::TLS13]);
         let builder = builder.expect("ring has TLS 1.3").with_root_certificates(roots);
         let mut config = match identity {

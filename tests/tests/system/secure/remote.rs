@@ -1,7 +1,7 @@
 //! SQL clients on other machines. Two other addresses of loopback stand for the server's and the client's.
 
 use super::listeners::exchange;
-use super::{MINUTE, client, crash, credential, start_branch, up, wait_for};
+use super::{MINUTE, crash, credential, start_branch, up, wait_for};
 use ironpage_tests::{Cluster, Session, tls};
 use std::fs;
 use std::io::{Read, Write};
@@ -131,7 +131,7 @@ fn asks_for_tls(port: u16) -> TcpStream {
 }
 
 fn secured_from_afar(cluster: &Cluster, port: u16) -> tls::Stream {
-    client(cluster).shake_hands(asks_for_tls(port), "localhost").unwrap()
+    tls::Client::of_postgres(&credential(cluster, "ca.crt")).shake_hands(asks_for_tls(port), "localhost").unwrap()
 }
 
 /// Sends a StartupMessage. Returns the answer, which is an error or a request for a password.
