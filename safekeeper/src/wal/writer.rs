@@ -404,8 +404,13 @@ async fn segments_with(committed: Range<Lsn>, dir: &Path, properties: &Propertie
     let known = Lsn(end.0 - 1).segment();
     if let Some(gap) = (committed.start.segment()..=known).find(|number| segments.binary_search(number).is_err()) {
         let name = ironpage_layout::lsn::segment_file_name(gap);
+        // `end` is only a lower bound. With a shorter last segment, this safekeeper would vote without WAL that it acknowledged.
+        let advice = match gap == known {
+            true => "do not use a copy of it, which may lack acknowledged commits. Start all other safekeepers, and",
+            false => "copy it from a safekeeper that has all of it or from the bucket, or",
+        };
         let why = format!(
-            "segment {name} is missing, WAL is committed up to {end}; copy it from another safekeeper or from the bucket, or {}",
+            "segment {name} is missing, WAL is committed up to {end} or later; {advice} {}",
             crate::error::replaced(None)
         );
         return Err(Error::DamagedWal { timeline: properties.timeline, dir: dir.to_path_buf(), why });
