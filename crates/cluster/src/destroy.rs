@@ -1,7 +1,7 @@
 //! `ironpage destroy`: stops the cluster and deletes all its data.
 
 use crate::cluster::{CA_DIR, CREDENTIALS_LINK, Cluster, LOCK_FILE};
-use crate::daemons::{self, Daemon};
+use crate::daemons::Daemon;
 use crate::error::Result;
 use crate::safekeeper::disk;
 use crate::settings::bucket::BUCKET_DIR;
@@ -17,7 +17,7 @@ use std::path::PathBuf;
 /// Removes everything that `up` and its processes made, and the directory too if nothing else is in it.
 pub fn destroy(cluster: &Cluster) -> Result<()> {
     cluster.refuse_if_installed("`destroy`", "run `ironpage down`, and delete /var/lib/ironpage on each machine")?;
-    let had_died = daemons::pageserver(cluster).has_died();
+    let lacked_pageserver = down::lacks_pageserver(cluster);
     down::stop_all(cluster, Stop::Immediate)?;
     follow::tell_of_slots(cluster);
     let compute_dir = &cluster.settings.compute_dir;
@@ -40,7 +40,7 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
         progress::line(&format!(
             "the bucket {url} is left alone: delete it yourself, or bring the cluster back with `ironpage restore --bucket {url}`"
         ));
-        if had_died || cluster.pageserver_dir().join(NOT_UPLOADED_FILE).exists() {
+        if lacked_pageserver || cluster.pageserver_dir().join(NOT_UPLOADED_FILE).exists() {
             progress::line("warning: the last uploads did not finish, so the bucket may lack commits");
         }
     }

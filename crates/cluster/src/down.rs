@@ -15,10 +15,19 @@ pub fn down(cluster: &Cluster) -> Result<()> {
     stop_all(cluster, Stop::Fast)
 }
 
+/// Whether the pageserver has ended before the writers, so that nothing uploads their last commits.
+pub(crate) fn lacks_pageserver(cluster: &Cluster) -> bool {
+    let (pageserver, machine) = (daemons::pageserver(cluster), cluster.machine());
+    // The safekeepers of an installed cluster also run after `down`.
+    let others_run = cluster.installed().is_none() && daemons::any_runs(cluster)
+        || cluster.all_endpoints().iter().any(|endpoint| machine.runs(endpoint));
+    pageserver.has_died() || others_run && matches!(pageserver.process(), Ok(None))
+}
+
 pub(crate) fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
     let machine = cluster.machine();
     process_monitor::dismiss(cluster)?;
-    let mut failure = None;
+    let (mut failure, mut lacks_uploads) = (None, lacks_pageserver(cluster));
     let mut note = |name: &str, outcome: Result<()>| match outcome {
         Ok(()) => progress::line(&format!("{name} stopped")),
         Err(error) => {
@@ -53,13 +62,14 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
         // systemd would restart a daemon that has died.
         if daemon.process()?.is_some() || cluster.has_units() && daemon.has_died() {
             note(daemon.name(), daemon.stop());
-            if how == Stop::Fast && daemon.dir.join(NOT_UPLOADED_FILE).exists() {
-                progress::line(
-                    "warning: the last uploads did not finish, so the bucket may lack commits. The next `ironpage up` uploads \
-                     them from the safekeepers, unless another cluster has taken the bucket over",
-                );
-            }
+            lacks_uploads |= daemon.dir.join(NOT_UPLOADED_FILE).exists();
         }
+    }
+    if how == Stop::Fast && lacks_uploads {
+        progress::line(
+            "warning: the last uploads did not finish, so the bucket may lack commits. The next `ironpage up` uploads them from \
+             the safekeepers, unless another cluster has taken the bucket over",
+        );
     }
     if cluster.installed().is_some() {
         progress::line("the safekeepers keep running: `systemctl stop ironpage-safekeeper` stops one on its machine");

@@ -35,7 +35,7 @@ fn in_words(report: &Report) -> String {
     let mut lines = output::table(head, report.recovery.restored.iter().map(row));
     lines.push(match report.recovery.last_seen_us.map(time::local) {
         Some(time) if report.recovery.had_stopped => {
-            format!("the old cluster was last seen at {time}, when it was stopped cleanly")
+            format!("the old cluster was last seen at {time}, when its pageserver was stopped cleanly; any commits after that are missing")
         }
         Some(time) => format!("the old cluster was last seen running at {time}; commits after that may be missing too"),
         None => "it is not known when the old cluster last ran; later commits may be missing".into(),

@@ -241,3 +241,18 @@ fn destroy_warns_if_the_bucket_that_it_leaves_may_lack_commits() {
     cluster.kill(&cluster.nth("pageserver", 0));
     assert!(warns());
 }
+
+#[test]
+fn down_and_restore_warn_of_commits_after_a_clean_stop_of_the_pageserver() {
+    let (cluster, new) = (Cluster::up("early-stop"), Cluster::prepare("early-stop-new"));
+    let warns = || exits(0, cluster.command(&["down"])).concat().contains("may lack commits");
+    assert!(!warns() && !warns());
+    cluster.start();
+    ironpage_tests::signal(cluster.nth("pageserver", 0).pid.unwrap(), libc::SIGTERM);
+    wait_until("the pageserver has stopped", MINUTE, || cluster.nth("pageserver", 0).pid.is_none());
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    assert!(warns());
+    let (bucket, port) = (format!("file://{}/bucket", cluster.dir.display()), new.port_base.to_string());
+    let report = new.must(&["restore", "--bucket", &bucket, "--port-base", &port, "--no-restart"]);
+    assert_says(&report, "any commits after that are missing");
+}
