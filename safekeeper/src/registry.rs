@@ -14,12 +14,12 @@ use crate::limits::{TICK, UNLOAD_TICKS};
 use crate::proposer_service::can_be_record_end;
 use crate::timeline::Timeline;
 use crate::tombstone;
-use crate::wal::trim;
+use crate::wal::{last_segment, trim};
 use ironpage_consensus::PersistentState;
 use ironpage_daemon::problems::Ongoing;
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::sync::Notify;
-use ironpage_io::{fs, time};
+use ironpage_io::{fs, time, yield_now};
 use ironpage_layout::Major;
 use ironpage_layout::lsn::WAL_PAGE_SIZE;
 use ironpage_layout::members::{Membership, Revision};
@@ -276,6 +276,10 @@ impl Registry {
     pub async fn upkeep(&self) {
         loop {
             time::sleep(TICK).await;
+            for timeline in self.loaded() {
+                timeline.check_last_segment().await;
+                yield_now().await;
+            }
             self.tick();
             self.load_again().await;
         }
@@ -329,12 +333,21 @@ impl Registry {
         }
     }
 
-    /// The control file of a timeline that is not loaded. If the timeline could not be loaded, returns that error.
+    /// The control file of a timeline that is not loaded. If the timeline could not be loaded, or has lost its last segment, returns
+    /// that error.
     pub async fn read_control(&self, tenant: TenantId, timeline: TimelineId) -> Result<Control> {
         if let Some((error, _)) = self.failed.borrow().get(&(tenant, timeline)) {
             return Err(error.clone());
         }
-        control::read(&self.timeline_dir((tenant, timeline))).await
+        let dir = self.timeline_dir((tenant, timeline));
+        let control = control::read(&dir).await?;
+        if let Some(last) = last_segment::number(control.state.wal_begin, control.state.commit_lsn)
+            && last_segment::seems_lost(&dir, last).await
+        {
+            // A deletion or a trim may be the reason. A load waits for these.
+            self.get(tenant, timeline).await?;
+        }
+        Ok(control)
     }
 
     pub fn loaded(&self) -> Vec<Rc<Timeline>> {

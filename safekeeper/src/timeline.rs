@@ -21,8 +21,8 @@ use crate::readers::Readers;
 use crate::recovery;
 use crate::wal::reader::Reader;
 use crate::wal::scan::{self, Scanner};
-use crate::wal::trim;
 use crate::wal::writer::Wal;
+use crate::wal::{last_segment, trim};
 use ironpage_consensus::Standing;
 use ironpage_consensus::acceptor::{Acceptor, Action, ConnId, Identity, PersistentState, Recovery, Reply};
 use ironpage_consensus::planted::planted;
@@ -101,6 +101,7 @@ impl Timeline {
         for number in crate::wal::segment::list(dir).await? {
             fs::remove_file(&crate::wal::segment::path(dir, number)).await?;
         }
+        last_segment::unmark(dir).await?;
         Wal::create(dir, properties.start_lsn, prefix).await?;
         let control = Control { properties: properties.clone(), state, in_use: Use::Written };
         fs::write_atomic(&dir.join(control::FILE_NAME), &control.encode()).await?;
@@ -412,6 +413,16 @@ impl Timeline {
         self.quiet_ticks.set(ticks);
         if ticks >= REST_TICKS && self.may_rest() && self.control.begin_rest() {
             self.start(|timeline| async move { timeline.rest().await });
+        }
+    }
+
+    /// Stops an idle timeline whose last segment is lost. Each flush does the same for a busy one.
+    pub async fn check_last_segment(&self) {
+        if self.stopped().is_none()
+            && !self.at_work()
+            && let Err(lost @ Error::DamagedWal { .. }) = self.wal.check_last_segment(self.wal_begin()).await
+        {
+            self.stop(lost);
         }
     }
 

@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::time::SystemTime;
 
 use crate::error::Errno;
-use crate::fs::{Entry, Options, Space};
+use crate::fs::{Entry, Options, Space, Stat};
 use crate::sched::Kind;
 use crate::time::Instant;
 
@@ -278,6 +278,7 @@ pub trait Names {
     fn remove_file(&mut self, path: &Path) -> Result<(), Errno>;
     fn hard_link(&mut self, from: &Path, to: &Path) -> Result<(), Errno>;
     fn entry(&mut self, path: &Path) -> Result<Entry, Errno>;
+    fn stat(&mut self, path: &Path) -> Result<Stat, Errno>;
     fn remove_dir(&mut self, path: &Path) -> Result<(), Errno>;
     fn remove_dir_all(&mut self, path: &Path) -> Result<(), Errno>;
     fn create_dir_all(&mut self, path: &Path) -> Result<(), Errno>;

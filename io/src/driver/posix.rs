@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Handle, Names};
 use crate::error::Errno;
-use crate::fs::{Entry, Options, Space};
+use crate::fs::{Entry, Options, Space, Stat};
 
 pub(crate) struct Posix;
 
@@ -88,6 +88,20 @@ impl Names for Posix {
     fn entry(&mut self, path: &Path) -> Result<Entry, Errno> {
         let metadata = std::fs::metadata(path)?;
         Ok(if metadata.is_dir() { Entry::Directory } else { Entry::File { length: metadata.len() } })
+    }
+
+    fn stat(&mut self, path: &Path) -> Result<Stat, Errno> {
+        let path = c_path(path)?;
+        // This asks for no times. Since Linux 6.13, a query of them makes the next write store a new time in the inode
+        // (`fill_mg_cmtime` in fs/stat.c).
+        let wanted = libc::STATX_INO | libc::STATX_SIZE;
+        // SAFETY: all zeros is a valid statx.
+        let mut stat: libc::statx = unsafe { std::mem::zeroed() };
+        // SAFETY: path is a NUL-terminated string, and stat is a valid place to write to.
+        if unsafe { libc::statx(libc::AT_FDCWD, path.as_ptr(), 0, wanted, &mut stat) } < 0 {
+            return Err(Errno::last());
+        }
+        Ok(Stat { device: (stat.stx_dev_major, stat.stx_dev_minor), inode: stat.stx_ino, length: stat.stx_size })
     }
 
     fn remove_dir(&mut self, path: &Path) -> Result<(), Errno> {

@@ -17,8 +17,8 @@ pub(crate) use directories::Directories;
 pub use durability::{Choice, Durability, Source, choose_durability};
 pub use file::{File, Options};
 pub use names::{
-    Entry, Space, create_dir_all, create_durable_dir, entry, exists, hard_link, put_in_place, read, read_dir, remove_dir,
-    remove_dir_all, remove_file, rename, space, sync_dir, sync_dir_anew, write_atomic, write_atomic_as, write_beside,
+    Entry, Space, Stat, create_dir_all, create_durable_dir, entry, exists, hard_link, put_in_place, read, read_dir, remove_dir,
+    remove_dir_all, remove_file, rename, space, stat, sync_dir, sync_dir_anew, write_atomic, write_atomic_as, write_beside,
     write_sector,
 };
 

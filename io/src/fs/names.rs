@@ -124,6 +124,20 @@ pub async fn entry(path: impl AsRef<Path>) -> Result<Entry, IoError> {
     named("look up", path, |names| names.entry(path))
 }
 
+/// Identifies a file, and gives its length. A later file may get the same numbers once this one is removed and closed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stat {
+    pub(crate) device: (u32, u32),
+    pub(crate) inode: u64,
+    pub length: u64,
+}
+
+/// Looks up the file with this name, and follows symbolic links. It is cheap enough to follow each flush.
+pub async fn stat(path: impl AsRef<Path>) -> Result<Stat, IoError> {
+    let path = path.as_ref();
+    named("look up", path, |names| names.stat(path))
+}
+
 /// The size of a file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {

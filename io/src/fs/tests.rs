@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 
-use super::{File, Options, create_dir_all, exists, read, read_dir, remove_dir_all, remove_file, rename, write_atomic};
+use super::{File, Options, create_dir_all, exists, read, read_dir, remove_dir_all, remove_file, rename, stat, write_atomic};
 use crate::buf::ALIGNMENT;
 use crate::driver::both::{Place, on_both, places};
 use crate::driver::simulator::Faults;
@@ -331,6 +331,23 @@ fn names() {
         assert!(remove_file(sub.join("x")).await.unwrap_err().is_not_found());
         remove_dir_all(dir.path("a")).await.unwrap();
         assert!(!exists(dir.path("a")).await.unwrap());
+    });
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "no such system call")]
+fn stat_tells_an_open_file_from_its_replacement() {
+    let dir = Dir::new();
+    on_both(|| async {
+        create_dir_all(&dir.0).await.unwrap();
+        let path = dir.path("f");
+        write_atomic(&path, b"one").await.unwrap();
+        let (_open, first) = (File::open(&path, READ_WRITE).await.unwrap(), stat(&path).await.unwrap());
+        assert_eq!((first.length, stat(&path).await.unwrap()), (3, first));
+        write_atomic(&path, b"one").await.unwrap();
+        assert_ne!(stat(&path).await.unwrap(), first);
+        remove_file(&path).await.unwrap();
+        assert!(stat(&path).await.unwrap_err().is_not_found());
     });
 }
 

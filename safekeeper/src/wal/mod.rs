@@ -5,6 +5,7 @@
 //!                         000000010000000000000002    prepared ahead: all zeros
 //!                         000000010000000000000003.new    being made; removed at load
 //!                         clearing    WAL is being cut: what reads as zeros behind its end may not be durable
+//!                         lost-wal    the last segment was lost, so the timeline is refused
 //! ```
 //!
 //! A segment is filled with zeros before WAL is written there, so that flushes change no metadata. A busy timeline fills whole
@@ -18,6 +19,7 @@
 
 mod batch;
 mod damage;
+pub mod last_segment;
 pub mod reader;
 pub mod scan;
 pub mod segment;

@@ -179,7 +179,7 @@ fn a_missing_segment_below_what_is_committed_is_damage() {
         }
         ironpage_io::fs::remove_file(segment::path(&dir, 1)).await.unwrap();
         let error = load(model.end()).await.err().unwrap().to_string();
-        assert!(error.contains("000000010000000000000001 is missing") && error.contains("copy it"), "{error}");
+        assert!(error.contains("000000010000000000000001 is missing") && error.contains("copy only this segment"), "{error}");
         let of_last_segment = load(Lsn(model.end().segment_start().0 - 8)).await.err().unwrap().to_string();
         assert!(of_last_segment.contains("do not use a copy"), "{of_last_segment}");
     })

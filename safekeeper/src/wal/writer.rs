@@ -6,14 +6,14 @@
 use super::batch::{Batch, Recent};
 use super::reader::{Chunk, Reader};
 use super::scan::{self, Scanner};
-use super::{BLOCK_SIZE, block_end, block_start, segment};
+use super::{BLOCK_SIZE, block_end, block_start, last_segment, segment};
 use crate::control::Properties;
 use crate::error::{Error, Result};
 use crate::limits::{DISK_CHUNK_BYTES, PENDING_BYTES_MAX, PREPARE_AHEAD_BYTES, STEP_BYTES};
 use ironpage_consensus::planted::planted;
 use ironpage_daemon::{info, warn};
 use ironpage_io::IoBuf;
-use ironpage_io::fs::{self, Durability, File, Options, SharedClass};
+use ironpage_io::fs::{self, Durability, File, Options, SharedClass, Stat};
 use ironpage_io::sched::Class;
 use ironpage_io::sync::Notify;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
@@ -63,6 +63,8 @@ impl State {
 struct Current {
     number: u64,
     file: Rc<File>,
+    /// The file that had the segment's name when it was opened.
+    stat: Stat,
     /// Offset up to which it is known to have space.
     filled: u64,
 }
@@ -72,7 +74,7 @@ enum Next {
     None,
     /// It is being created, in the background until a task waits for it.
     Preparing(SharedClass),
-    Ready(u64, Rc<File>),
+    Ready(Current),
     /// Its creation failed. Another attempt is made when the segment is needed, and not before.
     Failed(u64),
 }
@@ -260,13 +262,14 @@ impl Wal {
 
     /// Writes and flushes a batch at the end of the durable WAL, within one segment. If this fails, returns the batch.
     async fn write(self: &Rc<Wal>, batch: Batch) -> std::result::Result<(), (Error, Batch)> {
-        let file = match self.file_for(batch.start().segment(), batch.end()).await {
-            Ok(file) => file,
+        let current = match self.segment_for(batch.start().segment(), batch.end()).await {
+            Ok(current) => current,
             Err(error) => return Err((error, batch)),
         };
-        let (result, batch) = batch.write(&file, !planted("flush-without-sync")).await;
-        if let Err(error) = result {
-            return Err((error.into(), batch));
+        let (result, batch) = batch.write(&current.file, !planted("flush-without-sync")).await;
+        // A write to a removed file succeeds too.
+        if let Err(error) = self.check_in_place(&current).await.and(result.map_err(Error::from)) {
+            return Err((error, batch));
         }
         let mut state = self.state.borrow_mut();
         assert_eq!(state.durable, batch.start(), "one flush at a time");
@@ -277,7 +280,7 @@ impl Wal {
     }
 
     /// The segment `number`, with space for WAL up to `end`.
-    async fn file_for(self: &Rc<Wal>, number: u64, end: Lsn) -> Result<Rc<File>> {
+    async fn segment_for(self: &Rc<Wal>, number: u64, end: Lsn) -> Result<Current> {
         let open = self.state.borrow().current.clone().filter(|current| current.number == number);
         let mut current = match open {
             Some(current) => current,
@@ -287,19 +290,26 @@ impl Wal {
         if current.filled < wanted {
             let step = block_end(self.state.borrow().written.clamp(*STEP_BYTES.start(), *STEP_BYTES.end()));
             let until = (wanted + step).min(WAL_SEGMENT_SIZE);
+            self.check_in_place(&current).await?;
             segment::fill(&self.dir, number, current.filled..until).await?;
             current.filled = until;
         }
-        let file = current.file.clone();
-        self.state.borrow_mut().current = Some(current);
-        Ok(file)
+        self.state.borrow_mut().current = Some(current.clone());
+        Ok(current)
     }
 
     async fn open(&self, number: u64) -> Result<Current> {
-        if let Some(file) = self.take_prepared(number).await {
-            return Ok(Current { number, file, filled: WAL_SEGMENT_SIZE });
+        let path = segment::path(&self.dir, number);
+        // A prepared segment has no WAL yet, so nothing is lost if somebody has removed it.
+        if let Some(prepared) = self.take_prepared(number).await
+            && fs::stat(&path).await.is_ok_and(|stat| stat == prepared.stat)
+        {
+            return Ok(prepared);
         }
-        let file = if fs::exists(&segment::path(&self.dir, number)).await? {
+        if self.durable() > Lsn(number * WAL_SEGMENT_SIZE) {
+            last_segment::check(self.timeline, &self.dir, number, None).await?;
+        }
+        let file = if fs::exists(&path).await? {
             // A failed preparation may have left this segment, with a name that is not durable.
             fs::sync_dir(&self.dir).await?;
             segment::open_to_write(&self.dir, number, self.durability).await?
@@ -308,14 +318,26 @@ impl Wal {
         };
         // An earlier process may have filled more of the segment. That part is filled again.
         let filled = block_end(self.durable().since(Lsn(number * WAL_SEGMENT_SIZE)));
-        Ok(Current { number, file: Rc::new(file), filled })
+        Ok(Current { number, file: Rc::new(file), stat: fs::stat(&path).await?, filled })
+    }
+
+    async fn check_in_place(&self, current: &Current) -> Result<()> {
+        last_segment::check(self.timeline, &self.dir, current.number, Some(current.stat)).await.map(drop)
+    }
+
+    /// Fails if the segment in which the WAL ends was removed, cut or replaced. `begin` is the start of the first segment. No flush
+    /// or cut may be in progress.
+    pub async fn check_last_segment(&self, begin: Lsn) -> Result<()> {
+        let Some(number) = last_segment::number(begin, self.durable()) else { return Ok(()) };
+        let open = self.state.borrow().current.as_ref().filter(|current| current.number == number).map(|current| current.stat);
+        last_segment::check(self.timeline, &self.dir, number, open).await.map(drop)
     }
 
     /// Returns the prepared segment, and waits if it is still being prepared. `None` if the prepared segment has another number.
-    async fn take_prepared(&self, number: u64) -> Option<Rc<File>> {
+    async fn take_prepared(&self, number: u64) -> Option<Current> {
         self.preparation_ended().await;
         match self.next.replace(Next::None) {
-            Next::Ready(ready, file) if ready == number => Some(file),
+            Next::Ready(ready) if ready.number == number => Some(ready),
             _ => None,
         }
     }
@@ -350,8 +372,8 @@ impl Wal {
         *self.next.borrow_mut() = Next::Preparing(class.clone());
         let wal = self.clone();
         ironpage_io::spawn(async move {
-            let next = match segment::create(&wal.dir, number, WAL_SEGMENT_SIZE, &class, wal.durability).await {
-                Ok(file) => Next::Ready(number, Rc::new(file)),
+            let next = match wal.prepare(number, &class).await {
+                Ok(ready) => Next::Ready(ready),
                 Err(error) => {
                     // This is not a failure of the timeline yet. The write that needs the segment tries again, and decides.
                     warn!("timeline {}: the next WAL segment cannot be prepared: {error}", wal.timeline);
@@ -361,6 +383,12 @@ impl Wal {
             *wal.next.borrow_mut() = next;
             wal.prepared.notify_all();
         });
+    }
+
+    async fn prepare(&self, number: u64, class: &SharedClass) -> Result<Current> {
+        let file = segment::create(&self.dir, number, WAL_SEGMENT_SIZE, class, self.durability).await?;
+        let stat = fs::stat(file.path()).await?;
+        Ok(Current { number, file: Rc::new(file), stat, filled: WAL_SEGMENT_SIZE })
     }
 
     /// Durably removes all WAL from `to` on. `to` is the end of a record, or the end of the durable WAL. No WAL may be pending or
@@ -399,21 +427,20 @@ impl Wal {
 /// The segments in `dir`. It is an error if one is missing that has `committed` WAL, because that WAL is known to have been
 /// here.
 async fn segments_with(committed: Range<Lsn>, dir: &Path, properties: &Properties) -> Result<Vec<u64>> {
+    let (timeline, end) = (properties.timeline, committed.end);
+    last_segment::check_unmarked(timeline, dir).await?;
     let segments = segment::list(dir).await?;
-    let end = committed.end;
-    let known = Lsn(end.0 - 1).segment();
-    if let Some(gap) = (committed.start.segment()..=known).find(|number| segments.binary_search(number).is_err()) {
+    let Some(last) = last_segment::number(committed.start, end) else { return Ok(segments) };
+    // This comes first, because an operator who is told to copy an earlier segment may copy the last one with it.
+    last_segment::check(timeline, dir, last, None).await?;
+    if let Some(gap) = (committed.start.segment()..last).find(|number| segments.binary_search(number).is_err()) {
         let name = ironpage_layout::lsn::segment_file_name(gap);
-        // `end` is only a lower bound. With a shorter last segment, this safekeeper would vote without WAL that it acknowledged.
-        let advice = match gap == known {
-            true => "do not use a copy of it, which may lack acknowledged commits. Start all other safekeepers, and",
-            false => "copy it from a safekeeper that has all of it or from the bucket, or",
-        };
         let why = format!(
-            "segment {name} is missing, WAL is committed up to {end} or later; {advice} {}",
+            "segment {name} is missing, WAL is committed up to {end} or later; copy only this segment from a safekeeper that has \
+             all of it or from the bucket, or {}",
             crate::error::replaced(None)
         );
-        return Err(Error::DamagedWal { timeline: properties.timeline, dir: dir.to_path_buf(), why });
+        return Err(Error::DamagedWal { timeline, dir: dir.to_path_buf(), why });
     }
     Ok(segments)
 }

@@ -8,6 +8,7 @@ mod crash;
 mod deletion;
 mod failures;
 mod identity;
+mod lost_segments;
 mod members;
 mod peers;
 mod refill;

@@ -14,7 +14,7 @@ use super::inode::Inode;
 use crate::buf::ALIGNMENT;
 use crate::driver::random::SplitMix;
 use crate::error::Errno;
-use crate::fs::{Entry, Options};
+use crate::fs::{Entry, Options, Stat};
 
 /// A simulated disk. Clones share it, so that it outlives the core that used it.
 #[derive(Clone, Default)]
@@ -248,6 +248,13 @@ impl Disk {
         gate(Needs::Room)?;
         self.set(&directory, &name, Some(node));
         Ok(())
+    }
+
+    pub(super) fn stat(&self, path: &Path) -> Result<Stat, Errno> {
+        let node = self.find(path)?;
+        // The address differs between two runs with one seed, but callers can only compare it.
+        let inode = Rc::as_ptr(node.file()?).addr() as u64;
+        Ok(Stat { device: (0, 0), inode, length: node.size()? })
     }
 
     pub(super) fn entry(&self, path: &Path) -> Result<Entry, Errno> {

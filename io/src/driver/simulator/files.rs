@@ -11,7 +11,7 @@ use super::disk::{Disk, Gate};
 use super::world::World;
 use crate::driver::{Handle, Names};
 use crate::error::Errno;
-use crate::fs::{Entry, Options, Space};
+use crate::fs::{Entry, Options, Space, Stat};
 
 #[derive(Clone)]
 pub(super) struct OpenFile {
@@ -121,6 +121,10 @@ impl Names for Simulator {
 
     fn entry(&mut self, path: &Path) -> Result<Entry, Errno> {
         self.look(|disk| disk.entry(path))
+    }
+
+    fn stat(&mut self, path: &Path) -> Result<Stat, Errno> {
+        self.disk()?.stat(path)
     }
 
     fn remove_dir(&mut self, path: &Path) -> Result<(), Errno> {
