@@ -91,7 +91,7 @@ impl Worker<'_> {
             };
             let served = worker.serve();
             endpoint.change(|life| life.state = State::Suspending);
-            let stopped = commands::watch_stop(&worker.specification, Stop::Fast, || worker.stop());
+            let stopped = commands::watch_stop(&worker.specification, || worker.stop());
             stopped.iter().flatten().for_each(|warning| worker.say(Level::Warn, warning));
             served.and(stopped)
         });

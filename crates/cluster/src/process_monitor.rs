@@ -1,6 +1,6 @@
 //! Restarts processes that died: safekeepers, the pageserver, followers, the control plane's services, and endpoints whose
-//! supervisor was killed. Also completes changes of the safekeepers, and renews the tokens of endpoints. Where there are units,
-//! systemd does the restarts.
+//! supervisor was killed. Also completes changes of the safekeepers and interrupted restarts of endpoints, and renews the tokens
+//! of endpoints. Where there are units, systemd restarts the processes that died.
 //!
 //! One process keeps a cluster: `ironpage up` while it stays in the foreground, or a process that `ironpage up --detach` leaves
 //! behind. `run/keeper.json` names this process, and means that the cluster should run. `ironpage down` removes the file before
@@ -12,10 +12,10 @@ use crate::endpoint;
 use crate::error::{Error, Result};
 use crate::follow::follower;
 use crate::safekeeper::finish;
-use ironpage_agent::machine::access;
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::units::Unit;
+use ironpage_agent::machine::{access, pending_restart};
 use ironpage_endpoint::process::{Process, spawn_with_pid_file};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::state::{Phase, State};
@@ -165,6 +165,7 @@ impl ProcessMonitor {
             let name = format!("endpoint {}", endpoint.name);
             self.restart(&name, &cluster.machine().paths(endpoint).log, || endpoint::resume(cluster, endpoint, programs));
         }
+        self.complete_restarts(cluster, programs);
         self.restart_services(cluster, programs);
         // Daemons and the supervisors of endpoints keep their own logs short.
         for log in follower::all(cluster).into_iter().map(|follower| follower.log).chain([log_file(cluster)]) {
@@ -195,6 +196,19 @@ impl ProcessMonitor {
         let is_ours = |daemon: &&Daemon| !has_units && !daemon.is_elsewhere();
         for daemon in daemons::all(cluster).iter().filter(is_ours).filter(|daemon| matches!(daemon.process(), Ok(None))) {
             self.restart_daemon(cluster, daemon, programs);
+        }
+    }
+
+    /// Starts the endpoints that a killed command has left stopped. systemd does not, because their units have not failed.
+    fn complete_restarts(&mut self, cluster: &Cluster, programs: &Programs) {
+        let machine = cluster.machine();
+        let is_due = |endpoint: &&Endpoint| pending_restart::is_interrupted(&machine, endpoint) && !machine.runs(endpoint);
+        for endpoint in cluster.settings.endpoints.iter().filter(is_due) {
+            let name = format!("endpoint {}", endpoint.name);
+            self.restart(&name, &machine.paths(endpoint).log, || {
+                log::write(log::Level::Warn, &format!("{name} was stopped by a command that ended before it started it again"));
+                endpoint::resume(cluster, endpoint, programs)
+            });
         }
     }
 

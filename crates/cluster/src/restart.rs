@@ -51,11 +51,11 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
     // The process monitor may be of an earlier release, and would start its own programs.
     let had_monitor = process_monitor::running(&cluster)?.is_some() || process_monitor::has_died(&cluster);
     process_monitor::dismiss(&cluster)?;
-    let restarted = restart_all(&mut cluster, &programs, &signals, client);
+    // The new one waits for this command's locks. If the command is killed, it starts the processes that were left stopped.
     if had_monitor {
         process_monitor::spawn(&cluster, &programs)?;
     }
-    restarted
+    restart_all(&mut cluster, &programs, &signals, client)
 }
 
 /// Refuses to stop endpoints whose version of Postgres could not be found for their start. A pageserver that does not answer is no
@@ -109,7 +109,7 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals, cl
             ));
             continue;
         }
-        shutdown::stop_endpoint(&cluster.machine(), endpoint, Stop::Fast)?;
+        shutdown::stop_for_restart(&cluster.machine(), endpoint)?;
         endpoint::start(cluster, endpoint, programs, signals)?;
         progress::line(&format!("endpoint {} restarted", endpoint.name));
     }

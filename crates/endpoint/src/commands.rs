@@ -172,16 +172,19 @@ pub fn stop(endpoint: &Specification, how: Stop, patience: Duration) -> Result<(
     Ok(())
 }
 
-/// Runs `stop`. Returns a warning if a primary that should have stopped cleanly has not, for example because its disk is full.
+/// Runs `stop`. Returns a warning if a primary has not stopped cleanly, for example because its disk is full or it has no quorum.
 pub fn watch_stop<E>(
     endpoint: &Specification,
-    how: Stop,
     stop: impl FnOnce() -> std::result::Result<(), E>,
 ) -> std::result::Result<Option<String>, E> {
     let Specification { paths, at, .. } = endpoint;
-    let was_up = State::read(paths).is_ok_and(|state| state.is_some_and(|state| state.is_up()));
+    // An earlier command may have begun the stop, and given up waiting for it.
+    let has_postgres = |state: State| {
+        matches!(state.phase, Phase::Running | Phase::Stopping) && state.postmaster.as_ref().is_some_and(Process::is_alive)
+    };
+    let had_postgres = State::read(paths).is_ok_and(|state| state.is_some_and(has_postgres));
     stop()?;
-    let is_lost = was_up && how == Stop::Fast && at.is_none() && !crate::clean_stop::has_kept(paths) && !runs(paths);
+    let is_lost = had_postgres && at.is_none() && !crate::clean_stop::has_kept(paths) && !runs(paths);
     let log = paths.log.display();
     Ok(is_lost.then(|| format!("it did not stop cleanly, so its unlogged tables and statistics are lost; its log is {log}")))
 }
@@ -237,7 +240,9 @@ impl<'a> Stopping<'a> {
         };
         if std::mem::replace(&mut self.said, what) != what {
             // The endpoints of projects have no such option.
-            let way_out = confinement.is_none().then(|| format!("; `ironpage endpoint stop {name} --immediate` does not wait"));
+            let way_out = confinement
+                .is_none()
+                .then(|| format!("; `ironpage endpoint stop {name} --immediate` does not wait, but can empty unlogged tables"));
             progress::line(&format!("endpoint {name}: waiting for {what}{}", way_out.unwrap_or_default()));
         }
         Ok(())

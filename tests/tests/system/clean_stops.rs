@@ -309,3 +309,33 @@ fn an_unlogged_relation_whose_file_was_missing_at_the_stop_fails_instead_of_bein
     assert_eq!(["a", "b", "c", "intact"].map(|table| count(table).unwrap()), ["1", "1", "0", "1"]);
     assert_eq!(times_logged(&cluster, "main", "was missing at the last stop"), 6);
 }
+
+#[test]
+fn a_stop_without_a_quorum_warns_that_unlogged_tables_are_lost() {
+    let cluster = Cluster::up("no-quorum-stop");
+    cluster.sql("create table t(i int); create unlogged table u as select 1");
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    (0..2).for_each(|number| cluster.kill(&cluster.nth("safekeeper", number)));
+    for endpoint in ["main", "dev"] {
+        cluster.sql_on(endpoint, "set synchronous_commit = off; insert into t values (1)");
+    }
+    let assert_warns = |command: &[&str], endpoint: &str| {
+        let output = cluster.ironpage(command);
+        let said = String::from_utf8_lossy(&output.stderr);
+        let warning = format!("endpoint {endpoint}: it did not stop cleanly, so its unlogged tables and statistics are lost");
+        assert!(output.status.success() && said.matches(&warning).count() == 1, "{command:?}: {said}");
+    };
+
+    // The user gives up waiting, and follows the advice of the first command.
+    let mut waiting = cluster.command(&["endpoint", "stop", "dev"]).spawn().unwrap();
+    wait_until("the stop has begun", MINUTE, || cluster.process("postgres", "dev").phase == "stopping");
+    waiting.kill().unwrap();
+    waiting.wait().unwrap();
+    assert_warns(&["endpoint", "stop", "dev", "--immediate"], "dev");
+
+    assert_warns(&["down"], "main");
+    cluster.start();
+    assert_eq!(cluster.sql("select count(*) from u"), "0");
+    assert!(!String::from_utf8_lossy(&cluster.ironpage(&["down"]).stderr).contains("warning"));
+}

@@ -2,6 +2,7 @@
 
 use crate::time_travel::beside::kill_supervisor;
 use ironpage_tests::{Cluster, Process, eventually, signal, wait_until};
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -124,4 +125,84 @@ fn a_dismissed_process_monitor_creates_no_file_while_destroy_removes_them() {
         std::thread::sleep(Duration::from_millis(1500));
         assert!(!file.exists(), "{file:?}");
     }
+}
+
+/// Kills a command with SIGKILL while it waits for endpoint `name` to stop. The stop goes on afterwards.
+fn kill_during_stop(cluster: &Cluster, name: &str, command: &[&str]) {
+    // Postgres cannot shut down while a session's program waits for this lock.
+    let path = cluster.dir.join("run/test.lock");
+    let lock = std::fs::File::create(&path).unwrap();
+    lock.lock().unwrap();
+    let mut session = cluster.session_on(name);
+    session.send(&format!("copy (select) to program $$trap '' INT TERM; flock {} true$$", path.display()));
+    let inode = format!(":{} ", lock.metadata().unwrap().ino());
+    wait_until("the program waits", MINUTE, || {
+        std::fs::read_to_string("/proc/locks").unwrap().lines().any(|line| line.contains("->") && line.contains(&inode))
+    });
+    let mut command = cluster.command(command).spawn().unwrap();
+    wait_until("the command stops the endpoint", MINUTE, || cluster.process("postgres", name).phase == "stopping");
+    command.kill().unwrap();
+    command.wait().unwrap();
+}
+
+#[test]
+fn an_endpoint_comes_back_if_the_command_that_restarts_it_is_killed() {
+    let cluster = Cluster::prepare("keeper-killed");
+    cluster.must(&["up", "--detach", "--tls", "--port-base", &cluster.port_base.to_string()]);
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    cluster.sql_on("dev", "create table t as select 1 i");
+    let moment = cluster.sql_on("dev", "select pg_current_wal_lsn()");
+    cluster.sql_on("dev", "insert into t values (2); create unlogged table u as table t");
+    let rules = cluster.dir.join("run/rules");
+    std::fs::write(&rules, "hostssl all all 127.0.0.0/8 scram-sha-256\n").unwrap();
+    for command in [
+        &["branch", "restore", "dev", "--at", &moment][..],
+        &["branch", "reset", "dev"],
+        &["endpoint", "set", "dev", "--listen", "127.0.0.9", "--hba", rules.to_str().unwrap(), "--restart"],
+        &["restart"],
+    ] {
+        let old = cluster.process("postgres", "dev");
+        kill_during_stop(&cluster, "dev", command);
+        wait_for_successor(&cluster, &old);
+        assert_eq!(cluster.sql_on("dev", "select count(*) from t, u"), "4", "{command:?}");
+        wait_until("the cluster is healthy", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+    }
+
+    // A restart that has finished does not undo a later stop.
+    cluster.must(&["branch", "reset", "dev"]);
+    cluster.must(&["endpoint", "stop", "dev"]);
+    cluster.must(&["status", "--check"]);
+}
+
+#[test]
+fn status_reports_an_interrupted_restart_until_the_endpoint_is_started_or_stopped() {
+    let cluster = Cluster::up("keeper-interrupted");
+    cluster.must(&["branch", "create", "dev"]);
+    let interrupt = || {
+        cluster.must(&["endpoint", "start", "dev"]);
+        cluster.must(&["status", "--check"]);
+        kill_during_stop(&cluster, "dev", &["branch", "reset", "dev"]);
+        wait_until("the endpoint has stopped", MINUTE, || cluster.process("postgres", "dev").phase == "stopped");
+        cluster.must_fail(1, &["status", "--check"]);
+        let status = cluster.must(&["status"]);
+        assert!(status.contains("did not finish. `ironpage endpoint start dev` starts it again"), "{status}");
+    };
+    interrupt();
+    interrupt();
+    cluster.must(&["endpoint", "stop", "dev"]);
+    cluster.must(&["status", "--check"]);
+    interrupt();
+    cluster.must(&["down"]);
+    cluster.start();
+    cluster.must(&["status", "--check"]);
+
+    // The endpoint also comes back if the branch has another timeline by then.
+    interrupt();
+    let old = cluster.branch("dev").id;
+    cluster.must(&["branch", "reset", "dev"]);
+    assert_ne!(cluster.branch("dev").id, old);
+    cluster.must(&["up", "--detach"]);
+    eventually("the process monitor starts it", MINUTE, || cluster.try_sql_on("dev", "postgres", "create table t()").ok());
+    cluster.must(&["status", "--check"]);
 }

@@ -67,10 +67,13 @@ pub fn stop_all(machine: &Machine, how: Stop) -> Result<()> {
     let stop = |endpoint: &Endpoint| {
         if let Some(record) = endpoint.hosted.as_ref().filter(|_| machine.runs(endpoint)) {
             // Its superuser may have stopped Postgres with a signal.
-            shutdown::stop_endpoint(machine, endpoint, how).or_else(|error| {
-                settings::cgroups(machine).ok_or(error)?.of(record.id()).remove()?;
-                shutdown::stop_endpoint(machine, endpoint, Stop::Immediate)
-            })?;
+            let stop_or_kill = || {
+                shutdown::stop_in_time(machine, endpoint, how).or_else(|error| {
+                    settings::cgroups(machine).ok_or(error)?.of(record.id()).remove()?;
+                    shutdown::stop_in_time(machine, endpoint, Stop::Immediate)
+                })
+            };
+            if how == Stop::Fast { shutdown::warn_if_unclean(machine, endpoint, stop_or_kill) } else { stop_or_kill() }?;
             lease::keep(&machine.specification(endpoint));
             progress::line(&format!("endpoint {} stopped", endpoint.name));
         }

@@ -11,6 +11,7 @@ pub mod hba;
 pub mod host;
 pub mod hosted;
 pub mod launch;
+pub mod pending_restart;
 pub mod ports;
 pub mod probe;
 pub mod quorum;

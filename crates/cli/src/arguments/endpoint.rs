@@ -93,7 +93,7 @@ pub enum Command {
     Stop {
         /// Name of the endpoint
         name: String,
-        /// Stop at once, and give up WAL that no quorum of safekeepers has acknowledged
+        /// Stop at once, and give up unlogged tables and the WAL that no quorum of safekeepers has acknowledged
         #[arg(long)]
         immediate: bool,
     },

@@ -7,7 +7,6 @@ use crate::error::{Error, Result};
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_agent::machine::shutdown;
 use ironpage_endpoint::api::{At, Branch, Reach, Restored};
-use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::names::branch_in_words;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::sys::Signals;
@@ -114,7 +113,7 @@ impl Stopped {
             }
             progress::line(&format!("endpoint {}: stopping; it starts again on the new state of the branch", endpoint.name));
             self.endpoints.push(endpoint.clone());
-            shutdown::stop_endpoint(&cluster.machine(), &endpoint, Stop::Fast)?;
+            shutdown::stop_for_restart(&cluster.machine(), &endpoint)?;
         }
         Ok(())
     }

@@ -57,8 +57,8 @@ fn start_without(
     Ok(commands::start(&machine.specification(endpoint), &launcher, signals)?)
 }
 
-/// Starts an endpoint whose supervisor was killed, unless another endpoint has taken over its branch meanwhile. Returns at once,
-/// with the pid of the new supervisor.
+/// Starts an endpoint whose supervisor was killed or whose restart was interrupted, unless another endpoint has taken over its
+/// branch meanwhile. Returns at once, with the pid of the new supervisor.
 pub(crate) fn resume(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs) -> Result<i32> {
     Ok(Launcher { machine: &cluster.machine(), endpoint, programs, begin: Begin::Resume }.spawn()?.pid)
 }

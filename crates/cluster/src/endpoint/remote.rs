@@ -7,7 +7,6 @@ use ironpage_agent::machine::access::Access;
 use ironpage_agent::machine::endpoint::{Endpoint, RULES_FILE, RemoteSettings, SERVER_FILE};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::{hba, shutdown, signal};
-use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::progress;
@@ -46,7 +45,7 @@ pub fn set(dir: &Path, request: &Request, signals: &Signals) -> Result<String> {
     }
     check_address(&cluster, &old, &new)?;
     if runs && needs_restart {
-        shutdown::stop_endpoint(&cluster.machine(), &old, Stop::Fast)?;
+        shutdown::stop_for_restart(&cluster.machine(), &old)?;
     }
     let access = Access::open(&cluster.machine(), &new)?;
     rules.map(|rules| access.put(RULES_FILE, rules.as_bytes())).transpose()?;
