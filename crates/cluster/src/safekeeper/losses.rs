@@ -29,7 +29,7 @@ pub struct BranchLoss {
     pub id: TimelineId,
     #[serde(with = "text")]
     kept_lsn: Lsn,
-    /// RFC 3339: the time of the last commit that the pageserver has.
+    /// RFC 3339: the time of the last commit that the pageserver has. A survivor or the bucket may have later ones.
     kept_time: Option<String>,
     /// The WAL from `kept_lsn` to here was acknowledged, and only the lost safekeepers had it.
     #[serde(with = "text::option")]
@@ -98,7 +98,7 @@ impl BranchLoss {
     }
 
     fn in_words(&self) -> String {
-        let time = self.kept_time.as_ref().map(|time| format!(" (last known commit at {time})")).unwrap_or_default();
+        let time = self.kept_time.as_ref().map(|time| format!(" (at least until the commit at {time})")).unwrap_or_default();
         let mut parts = vec![format!("kept up to {}{time}", self.kept_lsn)];
         if let Some(end) = self.certainly_lost_to_lsn {
             let bytes = progress::bytes(end.since(self.kept_lsn));

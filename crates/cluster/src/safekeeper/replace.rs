@@ -1,7 +1,7 @@
 //! `ironpage safekeeper replace`: a new safekeeper takes the seat of another, and so gets exactly its branches.
 
 use super::change::{Change, Changed, Outcome, Wait};
-use super::shortfall::{Shortfall, some_branches};
+use super::shortfall::{Shortfall, damaged_majority, some_branches};
 use crate::error::{Error, Result};
 use crate::settings::safekeepers::{Entry, Role, name, names};
 use ironpage_agent::machine::quorum::spare;
@@ -43,16 +43,15 @@ pub(crate) fn check_majorities(change: &Change, leaver: &Entry) -> Result<()> {
     if let Some(shortfall) = shortfall.filter(is_affected) {
         return refused(shortfall.in_words(cluster));
     }
+    if let Some(why) = damaged_majority(survey, leaver.id) {
+        return refused(why);
+    }
     let own = survey.branches.iter().filter(|branch| branch.safekeepers.contains(&leaver.id));
     let short = some_branches(own.filter(|branch| spare(&branch.safekeepers, |id| survey.has(id, branch)) < 0));
     let registers =
         (spare(&change.set().staying(), |id| survey.answers(id)) < 0).then(|| "the tenants' generation records".to_string());
     let Some(short) = short.or(registers) else { return Ok(()) };
     let down = change.set().in_roster().filter(|entry| !survey.answers(entry.id) && !change.is_lost(entry));
-    refused(match names(down.map(|entry| &entry.id)) {
-        down if down.is_empty() => {
-            format!("too few of the safekeepers still have {short}. `ironpage status` names those that lost it")
-        }
-        down => format!("no majority of the safekeepers answers for {short}. First start {down} with `ironpage up`"),
-    })
+    let down = names(down.map(|entry| &entry.id));
+    refused(format!("no majority of the safekeepers answers for {short}. First start {down} with `ironpage up`"))
 }

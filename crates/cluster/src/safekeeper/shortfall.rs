@@ -1,10 +1,10 @@
 //! Finds the branches and registers whose majority of safekeepers is lost, and says what to do about lost safekeepers.
 
 use super::disk::replace_command;
-use super::survey::is_written;
+use super::survey::{Survey, is_written, survivors};
 use crate::cluster::Cluster;
+use crate::daemons::Daemon;
 use crate::daemons::directory::Fault;
-use crate::daemons::{self, Daemon};
 use crate::settings::safekeepers::{Role, joined, names};
 use ironpage_agent::machine::quorum::spare;
 use ironpage_endpoint::api::{Branch, Member};
@@ -18,11 +18,6 @@ pub struct Shortfall {
     pub branches: Vec<Branch>,
     /// Whether the tenants' registers, which all staying safekeepers keep, are affected.
     pub has_registers: bool,
-}
-
-/// The safekeepers of the roster whose directories are not lost.
-fn survivors(cluster: &Cluster) -> BTreeSet<Member> {
-    daemons::safekeepers(cluster).iter().filter(|daemon| daemon.fault().is_none()).map(|daemon| daemon.id).collect()
 }
 
 /// `branch 'dev'`, or `branch 'dev' and 4 more`.
@@ -80,6 +75,19 @@ impl Shortfall {
 pub fn restore_in_words(cluster: &Cluster) -> String {
     let url = cluster.settings.bucket.as_ref().map_or_else(|| "URL".into(), |bucket| bucket.location(&cluster.dir).url);
     format!("run `ironpage down`, and then `ironpage restore --bucket {url}` with a new --dir")
+}
+
+/// Why safekeeper `id` cannot be replaced and what to do instead, if one of its branches has too many damaged copies.
+pub fn damaged_majority(survey: &Survey, id: Member) -> Option<String> {
+    let mut own = survey.branches.iter().filter(|branch| branch.safekeepers.contains(&id));
+    let (branch, bad) = own.find_map(|branch| Some((branch, survey.without_good_majority(branch)?)))?;
+    Some(format!(
+        "a replacement needs a majority of good copies, which {} does not have. Put the original files of {} back. If they are \
+         gone, move the directories of these safekeepers away: `ironpage status` then shows what `ironpage safekeeper abandon` \
+         would give up. Stop nothing before that",
+        branch_in_words(&branch.tenant, &branch.name),
+        names(&bad)
+    ))
 }
 
 /// What to do about one lost safekeeper.

@@ -7,7 +7,7 @@ use crate::error::Result;
 use ironpage_agent::machine::quorum;
 use ironpage_endpoint::api::{Branch, Kind, Member};
 use ironpage_layout::TimelineId;
-use ironpage_layout::wire::admin::StatusReply;
+use ironpage_layout::wire::admin::{StatusReply, TimelineStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ const LISTED_TIMELINES_MAX: usize = 4096;
 /// How long a busy safekeeper may take to answer before a change counts it as down.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+#[derive(Default)]
 pub struct Survey {
     /// The branches that safekeepers keep.
     pub branches: Vec<Branch>,
@@ -23,6 +24,21 @@ pub struct Survey {
     answers: BTreeMap<Member, BTreeMap<TimelineId, bool>>,
     /// The branches that moved or were deleted while the safekeepers were asked.
     changed: BTreeSet<TimelineId>,
+    /// The copies that a running safekeeper refuses because of their files.
+    damaged: BTreeSet<(Member, TimelineId)>,
+    /// The safekeepers whose directories are not lost.
+    survivors: BTreeSet<Member>,
+}
+
+/// The timelines that a safekeeper cannot use because of their files. If its whole disk is full or fails, that says more.
+pub fn damaged_copies(reply: &StatusReply) -> impl Iterator<Item = &TimelineStatus> {
+    let disk_works = reply.troubles.iter().all(|trouble| trouble.what == "disk has lost WAL");
+    reply.timelines.iter().filter(move |timeline| disk_works && !timeline.stopped.is_empty())
+}
+
+/// The safekeepers of the list whose directories are not lost.
+pub fn survivors(cluster: &Cluster) -> BTreeSet<Member> {
+    daemons::safekeepers(cluster).iter().filter(|daemon| daemon.fault().is_none()).map(|daemon| daemon.id).collect()
 }
 
 /// Whether safekeepers keep the branch.
@@ -39,10 +55,12 @@ impl Survey {
     }
 
     /// The `branches` must have been listed before the safekeepers gave their `replies`.
-    pub fn new<'a>(cluster: &Cluster, branches: &[Branch], replies: impl Iterator<Item = &'a StatusReply>) -> Survey {
+    pub fn new<'a>(cluster: &Cluster, branches: &[Branch], replies: impl Iterator<Item = &'a StatusReply> + Clone) -> Survey {
         let timelines = |reply: &StatusReply| reply.timelines.iter().map(|it| (it.timeline, it.stopped.is_empty())).collect();
         let mut survey = Survey {
             branches: branches.iter().filter(|branch| is_written(branch)).cloned().collect(),
+            damaged: replies.clone().flat_map(|reply| damaged_copies(reply).map(|it| (reply.node.0, it.timeline))).collect(),
+            survivors: survivors(cluster),
             answers: replies.map(|reply| (reply.node.0, timelines(reply))).collect(),
             changed: BTreeSet::new(),
         };
@@ -82,6 +100,15 @@ impl Survey {
         self.branches.iter().filter(move |branch| self.answers(id) && branch.safekeepers.contains(&id) && !self.has(id, branch))
     }
 
+    /// The running safekeepers whose copy of the branch is damaged or missing, if no majority is left without them. A replacement
+    /// cannot work then, because it needs a majority.
+    pub fn without_good_majority(&self, branch: &Branch) -> Option<Vec<Member>> {
+        let is_bad = |id| self.damaged.contains(&(id, branch.id)) || (self.answers(id) && !self.has(id, branch));
+        let bad: Vec<_> = branch.safekeepers.iter().copied().filter(|id| is_bad(*id)).collect();
+        let spare = quorum::spare(&branch.safekeepers, |id| self.survivors.contains(&id) && !is_bad(id));
+        (spare < 0 && !bad.is_empty()).then_some(bad)
+    }
+
     /// How many more safekeepers may fail before commits stop. Negative if they have stopped, and `None` if no safekeeper keeps
     /// the branch.
     pub fn failures_survived(&self, branch: &Branch) -> Option<i64> {
@@ -101,7 +128,7 @@ mod tests {
         let has = |works| BTreeMap::from([(branch.id, works)]);
         // Safekeeper 4 has a full disk, 5 has lost the branch, and 6 is down.
         let answers = BTreeMap::from([(1, has(true)), (2, has(true)), (3, has(true)), (4, has(false)), (5, BTreeMap::new())]);
-        let survey = Survey { branches: Vec::new(), answers, changed: BTreeSet::new() };
+        let survey = Survey { answers, ..Survey::default() };
         let cases: [(&[Member], &[Member], _); 6] = [
             (&[], &[], None),
             (&[1, 2, 3], &[], Some(1)),

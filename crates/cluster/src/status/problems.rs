@@ -7,11 +7,11 @@ use crate::daemons::{Daemon, State as DaemonState};
 use crate::follow::status::FollowerStatus;
 use crate::safekeeper::disk::replace_command;
 use crate::safekeeper::shortfall::{self, Shortfall};
-use crate::safekeeper::survey::Survey;
+use crate::safekeeper::survey::{Survey, damaged_copies};
 use crate::settings::safekeepers;
 use crate::{connstr, process_monitor, processes, time};
 use ironpage_agent::machine::endpoint::Endpoint;
-use ironpage_agent::machine::{access, probe, service_files};
+use ironpage_agent::machine::{access, pending_restart, probe, service_files};
 use ironpage_agent_wire::METADATA;
 use ironpage_auth::renewal::NOTICE;
 use ironpage_auth::token;
@@ -148,20 +148,26 @@ pub fn of_lost_wal(daemon: &Daemon, survey: &Survey) -> Option<Problem> {
     Some(Problem::new(
         daemon.name(),
         format!("has lost the WAL of {}", shortfall::some_branches(survey.missing_at(daemon.id))?),
-        format!("{} puts a new safekeeper in its place, which gets all copies again", replace_command(daemon)),
+        for_bad_copies(daemon, survey),
     ))
 }
 
-/// A safekeeper that cannot use its copy of some branches. If it reports a trouble, that says more.
+/// A safekeeper that cannot use its copy of some branches.
 pub fn of_stopped_copies(daemon: &Daemon, reply: &StatusReply, survey: &Survey) -> Option<Problem> {
-    let stopped = reply.timelines.iter().filter(|timeline| !timeline.stopped.is_empty() && reply.troubles.is_empty());
-    let reasons: BTreeMap<_, _> = stopped.map(|timeline| (timeline.timeline, &timeline.stopped)).collect();
+    let reasons: BTreeMap<_, _> = damaged_copies(reply).map(|timeline| (timeline.timeline, &timeline.stopped)).collect();
     let affected = || survey.branches.iter().filter(|it| it.safekeepers.contains(&daemon.id) && reasons.contains_key(&it.id));
     Some(Problem::new(
         daemon.name(),
         format!("cannot keep {}: {}", shortfall::some_branches(affected())?, reasons.get(&affected().next()?.id)?),
-        format!("{} puts a new safekeeper in its place, which gets all copies again", replace_command(daemon)),
+        for_bad_copies(daemon, survey),
     ))
+}
+
+fn for_bad_copies(daemon: &Daemon, survey: &Survey) -> String {
+    match shortfall::damaged_majority(survey, daemon.id) {
+        Some(why) => format!("It cannot be replaced now: {why}"),
+        None => format!("{} puts a new safekeeper in its place, which gets all copies again", replace_command(daemon)),
+    }
 }
 
 /// A safekeeper that answers us, but not the endpoint.
@@ -222,7 +228,7 @@ fn of_reported(daemon: &Daemon, trouble: &Trouble) -> Problem {
     Problem { since, ..Problem::new(daemon.name(), &trouble.what, way_out) }
 }
 
-/// What is wrong with an endpoint. One that was stopped, or that another endpoint of this machine replaced, has no problem.
+/// What is wrong with an endpoint. One that a user stopped, or that another endpoint of this machine replaced, has no problem.
 pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&EndpointState>, is_orphaned: bool) -> Option<Problem> {
     let (subject, log) = (format!("endpoint {}", endpoint.name), cluster.machine().paths(endpoint).log);
     let start = format!("`ironpage endpoint start {}` starts it again", endpoint.name);
@@ -236,6 +242,9 @@ pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&Endpoi
             Some(Problem::new(subject, format!("does not start: {}", state.message), way_out))
         }
         "dead" => Some(Problem::new(subject, "died", format!("{start}; {} says why it ended", log.display()))),
+        "stopping" | "stopped" if pending_restart::is_interrupted(&cluster.machine(), endpoint) => {
+            Some(Problem::new(subject, "was stopped for a restart by a command that did not finish", start))
+        }
         "fenced" if cluster.installed().is_some() && connstr::serving(cluster, &endpoint.tenant, &endpoint.branch).is_none() => {
             let way_out = format!("If this machine is the pageserver host, {start}. Run `ironpage down` on any earlier one");
             Some(Problem::new(subject, "was ended by an endpoint that does not run on this machine", way_out))

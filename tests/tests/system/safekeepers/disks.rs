@@ -4,10 +4,11 @@ use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said, wip
 use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, wait_uploaded};
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, eventually};
+use ironpage_tests::{Cluster, Outcome, eventually};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 const UP: [&str; 3] = ["up", "--detach", "--no-restart"];
 
@@ -152,6 +153,33 @@ fn a_safekeeper_with_damaged_files_is_named_and_does_not_keep_the_cluster_down()
     let status = cluster.must(&["status"]);
     assert!(status.contains("safekeeper-2: cannot keep branch 'main'") && status.contains("safekeeper replace 2`"), "{status}");
     assert_eq!(replace(&cluster, 2), 5);
+    assert_settled(&cluster, &[3, 4, 5], 3);
+    written.check(&cluster);
+}
+
+#[test]
+fn commits_stop_if_a_majority_of_running_safekeepers_loses_its_last_segment() {
+    let cluster = Cluster::up("lost-segments");
+    let (written, timeline) = (Writer::start(&cluster, "main").stop(), cluster.branch("main").id);
+    let mut session = cluster.session();
+    let segment = session.must("create table later(); select pg_walfile_name(pg_current_wal_insert_lsn())");
+    cluster.wait_safekeepers_level(MINUTE);
+    for id in [1, 2] {
+        let files =
+            fs::read_dir(dir_of(&cluster, id)).unwrap().map(|tenant| tenant.unwrap().path().join(&timeline).join(&segment));
+        assert_eq!(files.filter(|file| fs::remove_file(file).is_ok()).count(), 1);
+    }
+    assert_eq!(session.run("insert into later default values", Duration::from_secs(2)), Outcome::Waiting);
+    let status = eventually("both safekeepers have stopped", MINUTE, || {
+        Some(cluster.must(&["status"])).filter(|status| status.matches(&format!("{segment} is missing")).count() == 2)
+    });
+    cluster.must_fail(1, &["status", "--check"]);
+    let advice = "Put the original files of safekeeper-1, safekeeper-2 back";
+    assert_says(&status, advice);
+    assert_says(&cluster.must_fail(1, &["safekeeper", "replace", "1"]), advice);
+
+    [1, 2].into_iter().for_each(|id| wipe(&cluster, id));
+    cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
     assert_settled(&cluster, &[3, 4, 5], 3);
     written.check(&cluster);
 }
