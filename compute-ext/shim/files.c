@@ -24,6 +24,8 @@
 
 #define NAP_MS 1000
 #define NAP_AT_END_MS 10
+/* A look may leave a file that is newer than this to the next look: QUIET in ../../crates/branch-files/src/watch.rs. */
+#define NAP_FOR_MARKER_MS 100
 /* The worker sleeps at least REST times as long as it worked, because it reads large logs completely to find what changed. */
 #define REST 20
 
@@ -66,6 +68,7 @@ ironpage_files_main(Datum argument)
 {
 	BranchFiles *files;
 	uint8		why[512] = "";
+	int			looks_at_marker = 0;
 
 	pqsignal(SIGHUP, SIG_IGN);
 	pqsignal(SIGTERM, SignalHandlerForShutdownRequest);
@@ -95,11 +98,16 @@ ironpage_files_main(Datum argument)
 		uint64		began_us = ironpage_now_us();
 		/* Other processes may write files until they end, so look once more after that. The walproposer waits for us. */
 		bool		is_last = ShutdownRequestPending && ironpage_postmaster_stops() && ironpage_others_ended();
+		bool		marker_waits = ironpage_subscriptions_marker_waits();
 		uint64		nap_ms;
 
 		/* While the server stops, others still write. One look after they have ended takes it all. */
 		if (is_last || !ShutdownRequestPending)
+		{
 			tell_branch(files, is_last);
+			if (marker_waits && ++looks_at_marker == 2)
+				ironpage_subscriptions_marker_saved();
+		}
 		if (is_last)
 		{
 			ironpage_sequences_log();
@@ -109,6 +117,8 @@ ironpage_files_main(Datum argument)
 		if (ShutdownRequestPending && !ironpage_postmaster_stops())
 			proc_exit(1);
 		nap_ms = Max(NAP_MS, (ironpage_now_us() - began_us) / 1000 * REST);
+		if (ironpage_subscriptions_marker_waits())
+			nap_ms = NAP_FOR_MARKER_MS;
 		if (ShutdownRequestPending)
 			nap_ms = NAP_AT_END_MS;
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, nap_ms, PG_WAIT_EXTENSION);

@@ -154,6 +154,7 @@ typedef struct IronpageShared
 	pg_atomic_uint64 last_pass_pinned;
 	pg_atomic_uint32 fenced;	/* a higher term exists: answer nothing any more */
 	pg_atomic_uint32 subscriptions_inherited;	/* 1 until subscriptions.c has disabled inherited subscriptions */
+	pg_atomic_uint32 subscriptions_marker_unsaved;	/* 1 until files.c has written the marker of that work to WAL */
 	pg_atomic_uint32 followed_pending;	/* 1 while sessions wait for followed.c */
 	Latch	   *volatile janitor_latch;
 	pg_atomic_uint64 urgent_until_us;	/* until when the first session waits for prewarm.c; 0 once its pages are here */
@@ -384,10 +385,14 @@ extern PGDLLEXPORT void ironpage_subscriptions_database_main(Datum database);
 /* Starts a worker that runs `function` for the database, and waits for its end. */
 extern void ironpage_run_in_database(Oid database, const char *function, const char *name);
 
-/* Returns once the subscriptions that this branch inherited are disabled. */
+/* Returns once the subscriptions that this branch inherited are disabled, and the marker that says so is in the WAL. */
 extern void ironpage_subscriptions_wait(void);
 
-/* Does the same if this process is Postgres's launcher of subscription workers, and nothing otherwise. */
+/* For files.c: whether the marker is written but not in the WAL yet, and the report that it is there now. */
+extern bool ironpage_subscriptions_marker_waits(void);
+extern void ironpage_subscriptions_marker_saved(void);
+
+/* In Postgres's launcher of subscription workers, returns once inherited subscriptions are disabled. Elsewhere it does nothing. */
 extern void ironpage_subscriptions_hold_launcher(void);
 
 /* selftest.c */

@@ -4,10 +4,12 @@
  * A branch has a copy of each subscription. If the copy worked, it would use the original's slot at the publisher, and
  * rows would reach the copy instead of the original. So the first primary of a branch disables the inherited
  * subscriptions and separates them from their slots, so that DROP SUBSCRIPTION does not drop the slots either. Until
- * this is committed, no subscription worker starts, and nobody can create, alter or drop a subscription.
+ * this is committed, no subscription worker starts.
  *
  * Afterwards, the file MARKER contains the id of the branch for which this was done. The file belongs to the branch
  * (see files.c): later starts of the branch find it, and branches made from this one find another branch's id in it.
+ * Nobody can create, alter or drop a subscription until that file is in the WAL. Otherwise the start after a crash would
+ * disable a subscription that a user has made or enabled.
  *
  * The same worker first does the work of followed.c, so the marker also says that this is done.
  */
@@ -64,10 +66,10 @@ is_settled(void)
 	return pg_atomic_read_u32(&ironpage_shared->subscriptions_inherited) == 0;
 }
 
-void
-ironpage_subscriptions_wait(void)
+static void
+wait_until_cleared(pg_atomic_uint32 *flag)
 {
-	while (!is_settled())
+	while (pg_atomic_read_u32(flag) != 0)
 	{
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, NAP_MS, PG_WAIT_EXTENSION);
 		ResetLatch(MyLatch);
@@ -76,11 +78,29 @@ ironpage_subscriptions_wait(void)
 }
 
 void
+ironpage_subscriptions_wait(void)
+{
+	wait_until_cleared(&ironpage_shared->subscriptions_marker_unsaved);
+}
+
+bool
+ironpage_subscriptions_marker_waits(void)
+{
+	return is_settled() && pg_atomic_read_u32(&ironpage_shared->subscriptions_marker_unsaved) != 0;
+}
+
+void
+ironpage_subscriptions_marker_saved(void)
+{
+	pg_atomic_write_u32(&ironpage_shared->subscriptions_marker_unsaved, 0);
+}
+
+void
 ironpage_subscriptions_hold_launcher(void)
 {
 	if (!is_settled() && MyBgworkerEntry != NULL && strcmp(MyBgworkerEntry->bgw_function_name, "ApplyLauncherMain") == 0)
 	{
-		ironpage_subscriptions_wait();
+		wait_until_cleared(&ironpage_shared->subscriptions_inherited);
 		/* The launcher's snapshot is older than what was done meanwhile: have it look again at once. */
 		SetLatch(MyLatch);
 	}

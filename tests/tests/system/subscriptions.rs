@@ -13,6 +13,13 @@ fn has_rows(cluster: &Cluster, endpoint: &str, rows: &str) -> bool {
     cluster.sql_on(endpoint, "select count(*) from t") == rows
 }
 
+/// A subscription commits asynchronously, so its rows are visible before the safekeepers have them. A new branch may lack them
+/// until a later commit has been acknowledged.
+fn wait_for_durable_rows(cluster: &Cluster, rows: &str) {
+    wait_until(&format!("main has {rows} rows"), MINUTE, || has_rows(cluster, "main", rows));
+    cluster.sql("select pg_logical_emit_message(true, 'test', 'a synchronous commit')");
+}
+
 /// Starts a server that publishes table t with one row. Also returns the statement that subscribes to it.
 fn publisher(name: &str) -> (Stock, String) {
     let dir = Stock::scratch(name).join("data");
@@ -39,7 +46,7 @@ fn a_branch_leaves_the_subscription_of_its_original_alone() {
     let cluster = Cluster::up("subscriptions");
     cluster.sql("create table t(i int primary key)");
     cluster.sql(&subscribe);
-    wait_until("the first row has come", MINUTE, || has_rows(&cluster, "main", "1"));
+    wait_for_durable_rows(&cluster, "1");
 
     // The branch could take the slot while main does not hold it.
     cluster.must(&["branch", "create", "dev"]);
@@ -57,7 +64,7 @@ fn a_branch_leaves_the_subscription_of_its_original_alone() {
     cluster.must(&["branch", "reset", "dev"]);
     drop_inherited(&cluster, "dev", &publisher);
     publisher.sql("insert into t values (3)");
-    wait_until("main still gets rows", MINUTE, || has_rows(&cluster, "main", "3"));
+    wait_for_durable_rows(&cluster, "3");
 
     // A subscription that a user enables in a branch stays enabled after a restart.
     cluster.must(&["branch", "create", "second"]);
@@ -68,7 +75,8 @@ fn a_branch_leaves_the_subscription_of_its_original_alone() {
     cluster.must(&["endpoint", "stop", "second"]);
     publisher.sql("insert into t values (4)");
     cluster.must(&["endpoint", "start", "second"]);
-    wait_until("both get the row", MINUTE, || has_rows(&cluster, "second", "4") && has_rows(&cluster, "main", "4"));
+    wait_until("the branch gets the row", MINUTE, || has_rows(&cluster, "second", "4"));
+    wait_for_durable_rows(&cluster, "4");
 
     // A restored branch must not use the slot either: the slot has moved past rows that only the backup has.
     let before = cluster.sql("select pg_current_wal_flush_lsn()");
@@ -78,6 +86,21 @@ fn a_branch_leaves_the_subscription_of_its_original_alone() {
     publisher.sql("insert into t values (6)");
     drop_inherited(&cluster, "main", &publisher);
     assert!(has_rows(&cluster, "main", "4"));
+}
+
+#[test]
+fn a_subscription_that_is_made_right_after_the_first_start_survives_a_crash() {
+    let cluster = Cluster::up("early-subscription");
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    let postgres = cluster.process("postgres", "dev");
+    let subscribe = "create subscription s connection 'host=/nonexistent' publication p with (connect = false)";
+    cluster.sql_on("dev", &format!("set client_min_messages = error; {subscribe}"));
+    cluster.kill(&postgres);
+    cluster.must(&["endpoint", "start", "dev"]);
+    // This waits until inherited subscriptions have lost their slots.
+    cluster.sql_on("dev", "alter subscription s set (binary = true)");
+    assert_eq!(cluster.sql_on("dev", "select subslotname from pg_subscription"), "s");
 }
 
 #[test]
