@@ -131,9 +131,8 @@ fn a_cancel_does_not_end_a_split_that_waits_for_a_page() {
     let cluster = Cluster::up("crash-split");
     cluster.sql("create table t as select generate_series(1, 200000) i");
     cluster.sql("create index on t(i) with (deduplicate_items = off)");
-    // Empty the cache.
-    cluster.must(&["endpoint", "stop", "main"]);
-    cluster.must(&["endpoint", "start", "main"]);
+    // Empty the cache. Prewarming would race with this test for the page that the split must wait for.
+    cluster.set_and_restart(&[("ironpage.prewarm_size", "0")]);
     let (mut session, mut observer) = (cluster.session(), cluster.session());
     let backend: i32 = session.must("select pg_backend_pid()").parse().unwrap();
     let waits = format!("select count(*) from pg_stat_activity where pid = {backend} and wait_event = 'IronpagePageRead'");
