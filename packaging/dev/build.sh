@@ -24,7 +24,8 @@ build() {
             die "the programs in target/$profile have fault points or mutations, which are only for tests"
         fi
     fi
-    build_libraries "$profile"
+    # Two runs of ./dev would write the same temporary files.
+    (flock 9 && build_libraries "$profile") 9>target/libraries.lock
 }
 
 # build_tests PROFILE CARGO ARGUMENTS
