@@ -2,11 +2,11 @@
 
 use crate::cluster::{CA_DIR, CREDENTIALS_LINK, Cluster, LOCK_FILE};
 use crate::daemons::Daemon;
+use crate::down::Uploads;
 use crate::error::Result;
 use crate::safekeeper::disk;
 use crate::settings::bucket::BUCKET_DIR;
 use crate::{bucket, down, follow};
-use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_bucket::owner::{Verdict, verdict};
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::{files, progress};
@@ -17,8 +17,7 @@ use std::path::PathBuf;
 /// Removes everything that `up` and its processes made, and the directory too if nothing else is in it.
 pub fn destroy(cluster: &Cluster) -> Result<()> {
     cluster.refuse_if_installed("`destroy`", "run `ironpage down`, and delete /var/lib/ironpage on each machine")?;
-    let lacked_pageserver = down::lacks_pageserver(cluster);
-    down::stop_all(cluster, Stop::Immediate)?;
+    let uploads = down::stop_all(cluster, Stop::Immediate, Uploads::of(cluster))?;
     follow::tell_of_slots(cluster);
     let compute_dir = &cluster.settings.compute_dir;
     for entry in &cluster.settings.safekeepers.list {
@@ -40,7 +39,7 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
         progress::line(&format!(
             "the bucket {url} is left alone: delete it yourself, or bring the cluster back with `ironpage restore --bucket {url}`"
         ));
-        if lacked_pageserver || cluster.pageserver_dir().join(NOT_UPLOADED_FILE).exists() {
+        if uploads == Uploads::Unfinished {
             progress::line("warning: the last uploads did not finish, so the bucket may lack commits");
         }
     }

@@ -1,33 +1,71 @@
 //! `ironpage down`: stops everything. Endpoints come first, so that their WAL still reaches a quorum of safekeepers.
 
 use crate::cluster::Cluster;
+use crate::daemon_kind::Kind;
 use crate::error::{Error, Result};
 use crate::follow::follower;
 use crate::{daemons, process_monitor};
 use ironpage_agent::machine::service::Service;
-use ironpage_agent::machine::{hosted, shutdown};
+use ironpage_agent::machine::{hosted, pending_restart, shutdown};
 use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_endpoint::commands::Stop;
+use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::progress;
+use std::path::PathBuf;
+
+/// Whether the bucket gets every commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Uploads {
+    /// It has them all, or the pageserver runs and uploads them when it stops.
+    Complete,
+    /// It may lack some.
+    Unfinished,
+}
+
+impl Uploads {
+    /// Looks at a cluster before it is stopped. If the pageserver has ended before the writers, nothing uploads their last commits.
+    pub(crate) fn of(cluster: &Cluster) -> Uploads {
+        let pageserver = daemons::pageserver(cluster);
+        // The safekeepers of an installed cluster also run after `down`.
+        let others_run = cluster.installed().is_none() && daemons::any_runs(cluster) || any_endpoint_runs(cluster);
+        let lacks_pageserver = pageserver.has_died() || others_run && matches!(pageserver.process(), Ok(None));
+        if lacks_pageserver || unfinished_file(cluster).exists() { Uploads::Unfinished } else { Uploads::Complete }
+    }
+}
+
+/// This empty file exists if the last stop left uploads unfinished. Once everything is down, the processes no longer show that.
+fn unfinished_file(cluster: &Cluster) -> PathBuf {
+    cluster.run().join("uploads-unfinished")
+}
+
+fn any_endpoint_runs(cluster: &Cluster) -> bool {
+    cluster.all_endpoints().iter().any(|endpoint| cluster.machine().runs(endpoint))
+}
 
 /// Stops all processes of the cluster. If one does not stop, stops the others all the same, and returns the first error.
 pub fn down(cluster: &Cluster) -> Result<()> {
-    stop_all(cluster, Stop::Fast)
+    stop_all(cluster, Stop::Fast, Uploads::of(cluster)).map(drop)
 }
 
-/// Whether the pageserver has ended before the writers, so that nothing uploads their last commits.
-pub(crate) fn lacks_pageserver(cluster: &Cluster) -> bool {
-    let (pageserver, machine) = (daemons::pageserver(cluster), cluster.machine());
-    // The safekeepers of an installed cluster also run after `down`.
-    let others_run = cluster.installed().is_none() && daemons::any_runs(cluster)
-        || cluster.all_endpoints().iter().any(|endpoint| machine.runs(endpoint));
-    pageserver.has_died() || others_run && matches!(pageserver.process(), Ok(None))
+/// Stops a cluster again after a failed start. Nothing ran before that start, and the uploads were as `before` says.
+pub(crate) fn undo_start(cluster: &Cluster, before: Uploads) -> Result<()> {
+    let has_followers = follower::all(cluster).iter().any(|follower| matches!(follower.process(), Ok(Some(_))));
+    if has_followers || any_endpoint_runs(cluster) {
+        return down(cluster);
+    }
+    // Nothing was committed, so a pageserver that did not start has missed nothing.
+    match stop_all(cluster, Stop::Fast, before)? {
+        // Remove its pid file, from which later commands would conclude that it died with uploads to do.
+        Uploads::Complete => daemons::pageserver(cluster).kill(),
+        Uploads::Unfinished => Ok(()),
+    }
 }
 
-pub(crate) fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
+/// Takes the state of the uploads before the stop, and returns that after it.
+pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Result<Uploads> {
     let machine = cluster.machine();
     process_monitor::dismiss(cluster)?;
-    let (mut failure, mut lacks_uploads) = (None, lacks_pageserver(cluster));
+    let mut failure = None;
     let mut note = |name: &str, outcome: Result<()>| match outcome {
         Ok(()) => progress::line(&format!("{name} stopped")),
         Err(error) => {
@@ -45,6 +83,11 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
     if let Err(error) = hosted::stop_all(&machine, how) {
         note("the endpoints of the control plane", Err(error.into()));
     }
+    for endpoint in &cluster.settings.endpoints {
+        if let Err(error) = pending_restart::cancel(&machine, endpoint) {
+            note(&format!("endpoint {}", endpoint.name), Err(error.into()));
+        }
+    }
     for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| machine.runs(endpoint)) {
         if how == Stop::Fast {
             progress::line(&format!("endpoint {}: stopping, its WAL goes to a quorum first", endpoint.name));
@@ -61,11 +104,17 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
     for daemon in daemons::with_retired(cluster).iter().rev() {
         // systemd would restart a daemon that has died.
         if daemon.process()?.is_some() || cluster.has_units() && daemon.has_died() {
-            note(daemon.name(), daemon.stop());
-            lacks_uploads |= daemon.dir.join(NOT_UPLOADED_FILE).exists();
+            // A pageserver that is ready also uploads what an earlier stop has left, or else writes `NOT_UPLOADED_FILE`.
+            let catches_up = uploads == Uploads::Unfinished && daemon.kind == Kind::Pageserver && daemon.answers();
+            let stopped = daemon.stop();
+            if catches_up && stopped.is_ok() {
+                uploads = Uploads::Complete;
+            }
+            note(daemon.name(), stopped);
         }
     }
-    if how == Stop::Fast && lacks_uploads {
+    let uploads = record_uploads(cluster, uploads);
+    if how == Stop::Fast && uploads == Uploads::Unfinished {
         progress::line(
             "warning: the last uploads did not finish, so the bucket may lack commits. The next `ironpage up` uploads them from \
              the safekeepers, unless another cluster has taken the bucket over",
@@ -74,5 +123,20 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop) -> Result<()> {
     if cluster.installed().is_some() {
         progress::line("the safekeepers keep running: `systemctl stop ironpage-safekeeper` stops one on its machine");
     }
-    failure.map_or(Ok(()), Err)
+    failure.map_or(Ok(uploads), Err)
+}
+
+/// Adds what the stopped pageserver reports, and saves the result for later commands.
+fn record_uploads(cluster: &Cluster, uploads: Uploads) -> Uploads {
+    let is_unfinished = uploads == Uploads::Unfinished || cluster.pageserver_dir().join(NOT_UPLOADED_FILE).exists();
+    // A cluster takes no commits until its restore has finished.
+    let (uploads, saved) = match is_unfinished && cluster.settings.restore.is_none() {
+        true => (Uploads::Unfinished, files::replace(&unfinished_file(cluster), &[], 0o644, Lasting::Durable)),
+        false => (Uploads::Complete, files::remove_if_there(&unfinished_file(cluster))),
+    };
+    // A full disk must not make the stop fail.
+    if let Err(error) = saved {
+        progress::line(&format!("warning: {error}"));
+    }
+    uploads
 }

@@ -8,6 +8,7 @@ use crate::control::health::ControlClient;
 use crate::control::options::ControlOptions;
 use crate::daemon_kind::Kind;
 use crate::daemons::{self, Daemon, launch};
+use crate::down::Uploads;
 use crate::error::{Error, Result};
 use crate::process_monitor::{self, ProcessMonitor};
 use crate::processes::{self, report};
@@ -84,6 +85,8 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
     // between.
     let (signals, programs, lock) = begin(dir)?;
     let ran_before = matches!(Cluster::open(dir).as_ref().map(processes::first_running), Ok(Ok(Some(_))));
+    let uploads = Cluster::open(dir).map_or(Uploads::Complete, |cluster| Uploads::of(&cluster));
+    let undo = |cluster: &Cluster| if ran_before { down::down(cluster) } else { down::undo_start(cluster, uploads) };
     let outcome = start(dir, options, &programs, &signals, hooks);
     // An installed cluster outlives the terminal.
     let mode = if Cluster::open(dir).is_ok_and(|cluster| cluster.installed().is_some()) { Mode::Detach } else { mode };
@@ -102,7 +105,7 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
         (_, Err(Error::Endpoint(EndpointError::Interrupted))) if mode == Mode::Foreground || !ran_before => {
             progress::line("interrupted: stopping the cluster");
             if let Ok(cluster) = Cluster::open(dir) {
-                down::down(&cluster)?;
+                undo(&cluster)?;
             }
             Err(EndpointError::Interrupted.into())
         }
@@ -120,7 +123,7 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
             if let Ok(cluster) = Cluster::open(dir) {
                 progress::line("the start failed: stopping the cluster again");
                 // Report the first failure, not one of the cleanup.
-                let _ = down::down(&cluster);
+                let _ = undo(&cluster);
             }
             Err(error)
         }

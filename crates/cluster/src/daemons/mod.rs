@@ -275,7 +275,7 @@ impl Daemon {
         }
     }
 
-    /// Ends a safekeeper whose data nobody needs.
+    /// Ends a daemon that has nothing to save, and removes its pid file.
     pub fn kill(&self) -> Result<()> {
         self.end(libc::SIGKILL, KILL_SECONDS_MAX)
     }

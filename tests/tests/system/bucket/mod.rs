@@ -12,6 +12,7 @@ mod recovery;
 mod restore;
 mod room;
 mod setup;
+mod stop_warnings;
 mod stores;
 mod trimming;
 pub mod writer;
