@@ -18,7 +18,7 @@ use ironpage_endpoint::user::Owner;
 use ironpage_endpoint::{Error, Result, lease, progress};
 use ironpage_layout::TenantId;
 use std::fs::{self, DirBuilder, Permissions};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -52,7 +52,9 @@ impl Access {
         DirBuilder::new().recursive(true).mode(0o755).create(&dir).at("create directory", &dir)?;
         let (mode, dir_mode) = if owner.ids().is_some() { (0o640, 0o2750) } else { (0o600, 0o700) };
         // New files get the directory's group.
-        lchown(&dir, None, owner.ids().map(|(_, group)| group)).at("change the group of", &dir)?;
+        if let Some((_, group)) = owner.ids() {
+            give_to_group(&dir, group)?;
+        }
         fs::set_permissions(&dir, Permissions::from_mode(dir_mode)).at("change the mode of", &dir)?;
         Ok(Access { dir, mode })
     }
@@ -88,6 +90,21 @@ impl Access {
         }
         Ok(())
     }
+}
+
+/// Sets the group of a directory and of its files. In a copy of a cluster, they still have a group of the original.
+fn give_to_group(dir: &Path, group: u32) -> Result<()> {
+    lchown(dir, None, Some(group)).at("change the group of", dir)?;
+    for entry in fs::read_dir(dir).at("list", dir)? {
+        let entry = entry.at("list", dir)?;
+        let path = entry.path();
+        match entry.metadata().and_then(|file| if file.gid() == group { Ok(()) } else { lchown(&path, None, Some(group)) }) {
+            // Another process has renamed its temporary file meanwhile.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            changed => changed.at("change the group of", &path)?,
+        }
+    }
+    Ok(())
 }
 
 /// The claims of the endpoint's token, if it has one with a valid signature.

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 const NOTE: &str = "flushed.json";
@@ -300,6 +300,7 @@ pub fn remove_note(paths: &Paths) -> Result<()> {
 }
 
 fn take(data_dir: &DataDir, kept: &Path, note: &Note, forks: &mut Forks) -> Result<()> {
+    give_to_owner(kept, &data_dir.owner)?;
     continue_unlogged_lsn(data_dir, kept)?;
     remove_empty_unlogged(data_dir, kept)?;
     // The maps must not name blocks that do not exist, so the lengths come first.
@@ -311,6 +312,17 @@ fn take(data_dir: &DataDir, kept: &Path, note: &Note, forks: &mut Forks) -> Resu
         fs::rename(kept.join(STATISTICS).join(name), &to).at("replace", &to)?;
     }
     database_directories(kept).iter().try_for_each(|directory| take_of_database(data_dir, kept, directory, forks))
+}
+
+/// The endpoint may have had another user at its stop, because a copy of a cluster chooses new users.
+fn give_to_owner(kept: &Path, owner: &Owner) -> Result<()> {
+    let Some((user, group)) = owner.ids() else { return Ok(()) };
+    for path in files_below(kept).into_iter().map(|path| kept.join(path)) {
+        if fs::symlink_metadata(&path).at("look at", &path)?.uid() != user {
+            lchown(&path, Some(user), Some(group)).at("change the owner of", &path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes the empty unlogged relations of a new data directory. If one stood in for a file that the stop could not keep, an

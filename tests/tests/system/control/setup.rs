@@ -114,6 +114,29 @@ fn a_restore_from_the_bucket_brings_back_projects_endpoints_and_passwords() {
 }
 
 #[test]
+fn a_copy_of_a_stopped_cluster_keeps_its_keys_projects_and_unlogged_tables() {
+    let original = Platform::up("control-original", &[]);
+    let project = original.project("shop");
+    original.sql(&project.uri, "create table t as select 5 i; create unlogged table u as table t");
+    original.sql(&project.uri, "vacuum t");
+    original.cluster.must(&["down"]);
+
+    let copy = Platform { cluster: Cluster::prepare("control-copy"), key: original.key.clone() };
+    must(Command::new("cp").arg("-a").args([&original.cluster.dir, &copy.cluster.dir]));
+    copy.start();
+    assert_eq!(text(&copy.get(&project.path)["name"]), "shop");
+    let uri = project.uri.replace(&format!(":{}/", original.proxy_port()), &format!(":{}/", copy.proxy_port()));
+    copy.sql(&uri, "insert into t values (6); insert into u values (6)");
+    let sums = "select sum(i) from t union all select sum(i) from u";
+    assert_eq!(copy.sql(&uri, sums), "11\n11");
+    copy.project("another");
+    copy.cluster.must(&["status", "--check"]);
+
+    original.start();
+    assert_eq!(original.sql(&project.uri, sums), "5\n5");
+}
+
+#[test]
 fn the_tables_can_be_in_another_database() {
     let outside = Cluster::up("control-outside");
     let (cluster, file) = (Cluster::prepare("control-inside"), outside.dir.join("url"));
