@@ -19,6 +19,8 @@ const DUPLICATE_OBJECT: &str = "42710";
 const UNDEFINED_OBJECT: &str = "42704";
 /// SQLSTATE insufficient_privilege.
 const NOT_ALLOWED: &str = "42501";
+/// SQLSTATE feature_not_supported, with which READ_REPLICATION_SLOT refuses a logical slot.
+const IS_LOGICAL: &str = "0A000";
 /// Shortest time between two moves of the slot.
 const ADVANCE_EVERY: Duration = Duration::from_secs(1);
 /// The pause after an attempt that failed.
@@ -34,7 +36,10 @@ pub fn make(config: &Config, store: &Store, source: &mut Source) -> Result<()> {
             state.slot_at = if slot == Slot::None { String::new() } else { at.clone() };
         })
     };
-    let there = source.slot(slot)?.is_some();
+    let there = match source.slot(slot) {
+        Err(error) if is_logical(&error) => return Err(not_ours(slot)),
+        found => found?.is_some(),
+    };
     match store.get().slot {
         Slot::Ours if there => return note(Slot::Ours),
         Slot::Making | Slot::Dropping if there && is_unique => return note(Slot::Ours),
@@ -76,7 +81,16 @@ pub fn check(config: &Config, store: &Store, source: &mut Source, timeline: u32)
     let (slot, state) = (&config.settings.slot, store.get());
     let at = pq::without_password(&config.settings.source)?;
     let is_elsewhere = !state.slot_at.is_empty() && state.slot_at != at;
-    if source.slot(slot)?.is_some() {
+    let refusal = |loss: Loss| {
+        Error::Refused(format!(
+            "{}. Then run `ironpage follow --tenant {}`, which continues if the source still has the WAL that is missing here. \
+             Otherwise follow it anew into another tenant; branches of what was received stay usable",
+            loss.advice(slot),
+            config.settings.tenant
+        ))
+    };
+    let found = source.slot(slot).map_err(|error| if is_logical(&error) { refusal(Loss::Logical) } else { error })?;
+    if found.is_some() {
         store.update(|state| state.slot_at = at)?;
         return Ok(None);
     }
@@ -91,10 +105,26 @@ pub fn check(config: &Config, store: &Store, source: &mut Source, timeline: u32)
         }
         return Ok(Some(Moved { from: state.slot_at }));
     }
-    Err(Error::Refused(format!(
-        "the slot '{slot}' was dropped at the source, so nothing keeps the WAL that is still missing here. Branches of what was \
-         received stay usable; follow it anew into another tenant"
-    )))
+    Err(refusal(Loss::Dropped))
+}
+
+/// Explains why the slot has not kept the WAL from `received` on, if somebody has replaced it. `kept_from` is the slot's position.
+pub fn replacement(config: &Config, kept_from: Option<Lsn>, received: Lsn) -> Option<String> {
+    let slot = &config.settings.slot;
+    match kept_from {
+        // The follower never moves its slot beyond what it has received.
+        Some(from) => (from > received).then(|| {
+            format!(
+                "Slot '{slot}' keeps WAL only from {from} on: it was dropped and created again, or somebody else moved it forward"
+            )
+        }),
+        // Only SQL tells a slot that has never reserved WAL from an invalidated one.
+        None => {
+            let query = "SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_name = $1 AND wal_status IS NULL";
+            let rows = Connection::any_database(&config.settings.source).and_then(|mut open| open.ask(query, &[slot])).ok()?;
+            (!rows.is_empty()).then(|| format!("Slot '{slot}' was dropped and created again, and the new one reserves no WAL"))
+        }
+    }
 }
 
 /// Drops a slot again that was made at a new server, if that server turned out not to continue the old one. Nobody
@@ -123,7 +153,12 @@ pub fn drop(config: &Config) -> Result<()> {
         return Err(another_server(config));
     }
     let before = state.slot;
-    if source.slot(slot)?.is_some() {
+    let there = match source.slot(slot) {
+        // Ours is gone, and somebody else uses its name.
+        Err(error) if is_logical(&error) => false,
+        found => found?.is_some(),
+    };
+    if there {
         if before != Slot::Ours && !config.settings.slot_is_unique {
             return Err(in_doubt(slot));
         }
@@ -192,29 +227,65 @@ impl SlotAdvancer {
         };
         let slot = &self.config.settings.slot;
         let rows = open.ask(
-            "SELECT CASE WHEN restart_lsn < $2::pg_lsn THEN (pg_catalog.pg_replication_slot_advance(slot_name, $2::pg_lsn)).end_lsn
-                ELSE restart_lsn END
+            "SELECT CASE WHEN slot_type <> 'physical' THEN NULL
+                WHEN restart_lsn < $2::pg_lsn THEN (pg_catalog.pg_replication_slot_advance(slot_name, $2::pg_lsn)).end_lsn
+                ELSE restart_lsn END, slot_type, wal_status
              FROM pg_catalog.pg_replication_slots, pg_catalog.pg_control_system()
              WHERE slot_name = $1 AND system_identifier::text = $3",
             &[slot, &commit.to_string(), &self.system_id.to_string()],
         );
         let rows = rows.map_err(|error| explained(error, &self.config))?;
-        let from = rows.first().ok_or_else(|| keeps_nothing(&format!("has no slot '{slot}' any more"), "Create it", slot))?;
-        let from = from.first().and_then(|lsn| lsn.as_ref()?.parse().ok());
-        let from = from.ok_or_else(|| {
-            let why = format!("has invalidated slot '{slot}', which kept more WAL than max_slot_wal_keep_size allows");
-            keeps_nothing(&why, "Drop it and create it", slot)
+        let column = |index: usize| rows.first()?.get(index)?.as_deref();
+        let from = column(0).and_then(|lsn| lsn.parse().ok()).ok_or_else(|| {
+            let loss = match (column(1), column(2)) {
+                (None, _) => Loss::Dropped,
+                (Some("logical"), _) => Loss::Logical,
+                (_, None) => Loss::Unreserved,
+                (_, Some(_)) => Loss::Invalidated,
+            };
+            Error::Refused(loss.advice(slot))
         })?;
         *connection = Some(open);
         Ok(from)
     }
 }
 
-fn keeps_nothing(why: &str, action: &str, slot: &str) -> Error {
-    Error::Refused(format!(
-        "the source {why}, so it keeps no WAL for an interruption. {action} again there: SELECT \
-         pg_create_physical_replication_slot('{slot}', true)"
-    ))
+/// Why the source keeps no WAL for the follower.
+#[derive(Clone, Copy)]
+enum Loss {
+    Dropped,
+    /// The slot was created again without `immediately_reserve`. It stays like that, because the stream does not use it.
+    Unreserved,
+    /// A logical slot has its name now. That one belongs to somebody else, who would miss changes if it were moved.
+    Logical,
+    Invalidated,
+}
+
+impl Loss {
+    fn advice(self, slot: &str) -> String {
+        let (what, action) = match self {
+            Loss::Dropped => ("was dropped at the source", "Create it again"),
+            Loss::Unreserved => {
+                ("was dropped at the source and created again without reserving WAL", "Drop it and create it again")
+            }
+            Loss::Logical => (
+                "was dropped at the source, and a logical slot has its name now",
+                "Once nobody needs the logical slot, drop it and create a physical one",
+            ),
+            Loss::Invalidated => (
+                "was invalidated at the source, because it kept more WAL than max_slot_wal_keep_size allows",
+                "Drop it and create it again",
+            ),
+        };
+        format!(
+            "slot '{slot}' {what}, so the source keeps no WAL for the follower. {action} there: SELECT \
+             pg_create_physical_replication_slot('{slot}', true)"
+        )
+    }
+}
+
+fn is_logical(error: &Error) -> bool {
+    matches!(error, Error::SourceSays { sqlstate, .. } if sqlstate == IS_LOGICAL)
 }
 
 /// Explains a refusal: every role with REPLICATION may call the function, unless somebody took that right from PUBLIC.

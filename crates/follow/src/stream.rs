@@ -227,7 +227,14 @@ impl Stream {
             Err(Error::SourceSays { sqlstate, .. }) if sqlstate == NO_SUCH_FILE && at < received.segment_start() => {
                 Ok(at + WAL_SEGMENT_SIZE)
             }
-            Err(error) => Err(final_or_not(error, self.shared.lock().log.end())),
+            // The source notices missing WAL only when it has to send it, and waiting cannot help.
+            Err(Error::SourceSays { sqlstate, message }) if sqlstate == NO_SUCH_FILE => {
+                let end = self.shared.lock().log.end();
+                // A slot that the follower has just made at a new server is expected to begin late.
+                let replacement = if moved.is_none() { slot::replacement(&self.config, kept_from, end) } else { None };
+                Err(removed_wal(&message, end, replacement, &self.config.settings.tenant))
+            }
+            Err(error) => Err(error),
         };
         if self.shared.lock().log.end() > received {
             *moved = None;
@@ -488,18 +495,22 @@ fn other_history(at: Lsn) -> Error {
     ))
 }
 
-/// Makes a refusal to stream final if waiting cannot help. The source only notices missing WAL when it has to send it.
-fn final_or_not(error: Error, received: Lsn) -> Error {
-    let Error::SourceSays { sqlstate, message } = &error else { return error };
-    let why = match sqlstate.as_str() {
-        NO_SUCH_FILE => "it has removed WAL that was not received yet",
-        _ => return error,
+/// The error for a source that has removed WAL. `replacement` says what happened to the slot, if that is the cause.
+fn removed_wal(message: &str, received: Lsn, replacement: Option<String>, tenant: &str) -> Error {
+    let cause = match replacement {
+        Some(what) => format!(
+            "{what}. A new slot cannot bring removed WAL back; `ironpage follow --stop {tenant} --drop-slot` drops it. To prevent \
+             this, leave the follower's slot alone, although the source shows it as inactive"
+        ),
+        None => {
+            "To prevent this, let the source's max_slot_wal_keep_size cover the longest time that a follower may be away, and \
+                 the wal_keep_size of standbys the time until the follower gets the address of a promoted one"
+                .into()
+        }
     };
     Error::Refused(format!(
-        "cannot continue following the source from {received}: {why} ({message}). Branches of what was received stay usable; \
-         follow it anew into another tenant. To prevent this, let the source's max_slot_wal_keep_size cover the longest time \
-         that a follower may be away, and the wal_keep_size of standbys the time until the follower gets the address of a \
-         promoted one"
+        "cannot continue following the source from {received}: it has removed WAL that was not received yet ({message}). Branches \
+         of what was received stay usable; follow it anew into another tenant. {cause}"
     ))
 }
 

@@ -2,11 +2,11 @@
 //! ours.
 
 use super::proxy::{Moment, Proxy};
-use super::{LONG, branch, follower, number, source, wait_level, wait_state};
-use crate::bucket::up_on;
+use super::{LONG, branch, follower, number, source, wait_level, wait_refused, wait_state};
+use crate::bucket::{assert_says, up_on};
 use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::stock::Stock;
-use ironpage_tests::{Cluster, signal, wait_until};
+use ironpage_tests::{Cluster, Tenant, signal, wait_until};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -145,4 +145,86 @@ fn the_slot_holds_the_wal_until_the_bucket_has_the_first_copy() {
     wait_level(&cluster, &stock, "prod");
     branch(&cluster, "copy", None);
     assert_eq!(cluster.sql_on("copy", "table t"), "1");
+}
+
+#[test]
+fn a_slot_that_was_created_again_is_named_as_the_cause_of_removed_wal() {
+    let (stock, tenant) = (source("slots-late", &[]), Tenant::named("slots-late"));
+    let (cluster, go_on) = (tenant.cluster, ["follow", "--tenant", tenant.name]);
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name, "--slot", "mine"]);
+    wait_state(cluster, tenant.name, "streaming");
+    cluster.must(&["follow", "--stop", tenant.name]);
+    stock.sql("select pg_drop_replication_slot('mine')");
+    for _ in 0..3 {
+        stock.sql("select pg_logical_emit_message(true, '', ''); select pg_switch_wal()");
+        stock.sql("checkpoint");
+    }
+    let refusal = |reserves: bool| {
+        stock.sql("select pg_drop_replication_slot(slot_name) from pg_replication_slots");
+        stock.sql(&format!("select pg_create_physical_replication_slot('mine', {reserves})"));
+        cluster.must_fail(1, &go_on);
+        wait_refused(cluster, tenant.name).message
+    };
+    for (said, slot) in [(refusal(false), "reserves no WAL"), (refusal(true), "keeps WAL only from")] {
+        for part in ["has removed WAL", "dropped and created again", slot, "follow it anew", "--drop-slot"] {
+            assert_says(&said, part);
+        }
+        assert!(!said.contains("max_slot_wal_keep_size"), "{said}");
+    }
+    cluster.must(&["follow", "--stop", tenant.name, "--drop-slot"]);
+    assert_eq!(slots(&stock), "0");
+}
+
+#[test]
+fn a_follower_says_what_replaced_its_slot_and_continues_after_the_advised_repair() {
+    let (stock, tenant) = (source("slots-again", &[]), Tenant::named("slots-again"));
+    for sql in ["alter system set wal_level = logical", "alter system set wal_keep_size = '1GB'"] {
+        stock.sql(sql);
+    }
+    stock.stop();
+    stock.start();
+    let (cluster, go_on) = (tenant.cluster, ["follow", "--tenant", tenant.name]);
+    let [drop, repair] = ["pg_drop_replication_slot('mine')", "pg_create_physical_replication_slot('mine', true)"];
+    let logical = "pg_create_logical_replication_slot('mine', 'pgoutput')";
+    // The follower holds the slot for a moment whenever it moves it.
+    let replace = |create: &str| {
+        wait_until("the slot is dropped", LONG, || {
+            stock.client("psql").args(["-d", "postgres", "-c", &format!("select {drop}")]).output().unwrap().status.success()
+        });
+        stock.sql(&format!("select {create}"));
+    };
+    let wait_for = |what: &str, is_it: &dyn Fn(&str) -> bool| {
+        wait_until(what, LONG, || {
+            stock.sql("select pg_logical_emit_message(true, '', ''); select txid_current()");
+            is_it(&follower(cluster, tenant.name).message)
+        });
+    };
+    cluster.must(&["follow", &stock.url(), "--tenant", tenant.name, "--slot", "mine"]);
+    wait_state(cluster, tenant.name, "streaming");
+
+    replace("pg_create_physical_replication_slot('mine')");
+    wait_for("the slot without WAL is reported", &|said| said.contains("without reserving WAL") && said.contains(repair));
+    replace(logical);
+    let position = || stock.sql("select confirmed_flush_lsn from pg_replication_slots");
+    let before = position();
+    wait_for("the logical slot is reported", &|said| said.contains("a logical slot has its name"));
+    assert_eq!(position(), before, "the follower has moved the slot of somebody else");
+
+    cluster.must(&["follow", "--stop", tenant.name]);
+    assert_says(&cluster.must_fail(1, &go_on), "a logical slot has its name");
+    wait_refused(cluster, tenant.name);
+    stock.sql(&format!("select {drop}"));
+    let said = cluster.must_fail(1, &go_on);
+    for part in ["was dropped at the source", repair, &format!("`ironpage {}`", go_on.join(" "))] {
+        assert_says(&said, part);
+    }
+    wait_refused(cluster, tenant.name);
+    stock.sql(&format!("select {repair}"));
+    cluster.must(&go_on);
+    wait_level(cluster, &stock, tenant.name);
+    assert_eq!(follower(cluster, tenant.name).message, "");
+
+    replace(logical);
+    cluster.must(&["follow", "--stop", tenant.name, "--drop-slot"]);
+    assert_eq!(slots(&stock), "1", "the logical slot stays");
 }
