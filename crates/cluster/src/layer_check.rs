@@ -6,17 +6,17 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::manifest::read_manifest;
 use crate::{catalogue, daemon_kind, daemons, installed, recover};
+use ironpage_bucket::Bytes;
 use ironpage_endpoint::api::BranchState;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::names::branch_in_words;
 use ironpage_layout::bucket::Item;
-use ironpage_layout::layer::manifest::Manifest;
-use ironpage_layout::layer::{self, LAYERS_NAME, LayerRecord};
+use ironpage_layout::layer::manifest::{Manifest, TimelineRecord};
+use ironpage_layout::layer::{self, LAYERS_NAME, LayerError, LayerRecord};
 use memmap2::Mmap;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Default, Serialize)]
@@ -27,6 +27,19 @@ pub struct Report {
     pub only_in_bucket: u64,
     /// For each damaged or missing file, its path and what is wrong.
     pub damaged: Vec<String>,
+    /// The least favourable finding among the damaged files.
+    #[serde(skip)]
+    copies: Copies,
+}
+
+/// What the bucket has of a damaged file.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Copies {
+    #[default]
+    Intact,
+    NotIntact,
+    NoBucket,
+    Unreadable,
 }
 
 /// Checks the branch's own files, and those of the branches that it reads from.
@@ -41,7 +54,8 @@ pub fn verify(cluster: &Cluster, tenant: &str, branch: &str) -> Result<Report> {
                     absent.push((record, error));
                     continue;
                 }
-                checked => report.damaged.extend(checked.err().map(|error| error.to_string())),
+                Err(error) => report.add_damaged(cluster, &manifest.timeline, record, &error),
+                Ok(()) => {}
             }
             (report.files, report.bytes) = (report.files + 1, report.bytes + record.file_length);
         }
@@ -54,12 +68,48 @@ pub fn verify(cluster: &Cluster, tenant: &str, branch: &str) -> Result<Report> {
 }
 
 impl Report {
+    /// What to do about the damaged files. It mentions deleting the branch only if the bucket is known to have no intact copy.
+    pub fn advice(&self) -> String {
+        const RECOVER: &str = "run `ironpage down`, move the pageserver's directory away, and run `ironpage up`";
+        const GIVE_UP: &str = "the damaged parts are lost: save what can still be read before you delete the branch";
+        match self.copies {
+            Copies::Intact => {
+                format!("The bucket has an intact copy of each, so nothing is lost. To replace them with those copies, {RECOVER}")
+            }
+            Copies::NotIntact => format!(
+                "Overwrite the files that have no intact copy from a backup, and restart. If their first upload has never finished, \
+                 the pageserver can rebuild them from WAL: {RECOVER}. If neither is possible, {GIVE_UP}"
+            ),
+            Copies::NoBucket => format!("Overwrite them from a backup, and restart. Without a backup, {GIVE_UP}"),
+            Copies::Unreadable => "The bucket may have intact copies: run this check again once it can be read".into(),
+        }
+    }
+
+    /// Reads the bucket's copy, because nothing else shows whether it is intact. It may be a hard link to the damaged file, but a
+    /// link may also be left from a former bucket. And the damage may be older than the upload.
+    fn add_damaged(&mut self, cluster: &Cluster, timeline: &TimelineRecord, record: &LayerRecord, error: &Error) {
+        // Each request to a store that is down takes long, so the first failure ends them.
+        if self.copies == Copies::Unreadable {
+            return self.damaged.push(error.to_string());
+        }
+        let (copies, finding) = match check_copy(cluster, timeline, record) {
+            Ok(Copies::Intact) => (Copies::Intact, "the bucket has an intact copy".into()),
+            Ok(Copies::NoBucket) => (Copies::NoBucket, "the cluster has no bucket".into()),
+            Ok(copies) => (copies, "the bucket has no intact copy".into()),
+            Err(error) => (Copies::Unreadable, format!("the bucket's copy cannot be checked: {error}")),
+        };
+        self.copies = self.copies.max(copies);
+        self.damaged.push(format!("{error}; {finding}"));
+    }
+
     /// A layer that is not on the disk must be in the bucket, unless compaction has replaced it meanwhile.
     fn add_absent(&mut self, cluster: &Cluster, dir: &Path, absent: Vec<(&LayerRecord, Error)>) -> Result<()> {
         let timeline = read_manifest(dir)?.timeline;
-        let objects = match installed::bucket_location(cluster)? {
-            Some(location) => bucket::run(async { contents::of_tenant(&location.open()?, timeline.tenant).await })?,
-            None => contents::Objects::new(),
+        let (objects, copies) = match installed::bucket_location(cluster)? {
+            Some(location) => {
+                (bucket::run(async { contents::of_tenant(&location.open()?, timeline.tenant).await })?, Copies::NotIntact)
+            }
+            None => (contents::Objects::new(), Copies::NoBucket),
         };
         let manifest = read_manifest(dir)?;
         for (record, error) in absent.into_iter().filter(|(record, _)| is_named(&manifest, record)) {
@@ -67,6 +117,7 @@ impl Report {
                 self.only_in_bucket += 1;
             } else {
                 self.damaged.push(format!("{error}; the bucket does not have it either"));
+                self.copies = self.copies.max(copies);
                 (self.files, self.bytes) = (self.files + 1, self.bytes + record.file_length);
             }
         }
@@ -106,8 +157,17 @@ fn check_file(path: &Path, manifest: &Manifest, record: &LayerRecord) -> Result<
     if !mapped.is_empty() {
         mapped.advise(memmap2::Advice::PopulateRead).at("read", path)?;
     }
-    let checked = record.decode_header(&manifest.timeline, &mapped).and_then(|_| layer::check(&mapped));
-    let is_linked = file.metadata().at("look at", path)?.nlink() > 1;
-    let copy = if is_linked { "; the bucket has no intact copy, because its object is a hard link to this file" } else { "" };
-    checked.map(drop).map_err(|error| Error::Refused(format!("{}: {error}{copy}", path.display())))
+    check_bytes(&manifest.timeline, record, &mapped).map_err(|error| Error::Refused(format!("{}: {error}", path.display())))
+}
+
+fn check_copy(cluster: &Cluster, timeline: &TimelineRecord, record: &LayerRecord) -> Result<Copies> {
+    let Some(location) = installed::bucket_location(cluster)? else { return Ok(Copies::NoBucket) };
+    let key = Item::layer(timeline.timeline, record).key(timeline.tenant);
+    let check = async |bytes: Bytes| check_bytes(timeline, record, &bytes);
+    let checked = bucket::run(async { Ok(location.open()?.get_checked(&key, record.file_length, check).await?) })?;
+    Ok(if matches!(checked, Some(Ok(()))) { Copies::Intact } else { Copies::NotIntact })
+}
+
+fn check_bytes(timeline: &TimelineRecord, record: &LayerRecord, bytes: &[u8]) -> std::result::Result<(), LayerError> {
+    record.decode_header(timeline, bytes).and_then(|_| layer::check(bytes)).map(drop)
 }

@@ -107,8 +107,5 @@ pub fn check(cluster: &Cluster, tenant: &str, branch: &str, format: Format) -> R
         return Ok(());
     }
     let branch = branch_in_words(tenant, branch);
-    Err(Error::Refused(format!(
-        "{branch} has damaged files. Check the disk. If the bucket has intact copies, stop the cluster, move the pageserver's directory \
-         away, and start again: the pageserver then recovers. Otherwise overwrite them from a backup and restart, or delete the branch"
-    )))
+    Err(Error::Refused(format!("{branch} has damaged files. Check the disk. {}", report.advice())))
 }
