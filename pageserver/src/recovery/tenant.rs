@@ -179,12 +179,17 @@ fn named(contents: &Contents<'_>, items: impl IntoIterator<Item = Item>) -> Vec<
     named
 }
 
-/// The WAL of a gap within a segment may have been in any number of objects, so their names are not known.
+/// The WAL of a gap within a segment may have been in any number of objects, so their names are not known. A restore also knows of
+/// commits from manifests and later WAL, so absent WAL may never have had an object.
 fn fault_of(contents: &Contents<'_>, item: Item) -> String {
     match item {
-        Item::Wal(id, gap) if !gap.is_segment() && !contents.lengths.contains_key(&item) => {
+        Item::Wal(id, gap) if !contents.lengths.contains_key(&item) => {
             let (folder, segment) = (folder_of(contents, id), gap.begin.segment_file_name());
-            format!("{folder}wal/ is missing the WAL from {} to {} (objects {segment}*)", gap.begin, gap.end)
+            let what = match gap.is_segment() {
+                true => contents.fault_of(item),
+                false => format!("{folder}wal/ is missing the WAL from {} to {} (objects {segment}*)", gap.begin, gap.end),
+            };
+            format!("{what}: either the bucket has lost that WAL, or it was never uploaded")
         }
         _ => contents.fault_of(item),
     }

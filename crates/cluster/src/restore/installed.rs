@@ -1,9 +1,9 @@
 //! `ironpage restore --config`: gives a bucket to a newly installed cluster, whose pageserver then rebuilds the data.
 
-use super::main_endpoint;
 use super::report::Report;
 use super::request::Request;
 use super::source::{self, Source};
+use super::{control_plane, main_endpoint};
 use crate::bucket::{self, choice};
 use crate::cluster::{Cluster, DEFAULT_PORT_BASE};
 use crate::daemon_kind::Kind;
@@ -29,6 +29,7 @@ pub fn restore(dir: &Path, file: &Path, request: &Request, show: impl FnOnce(&Re
     let connstr = started.as_ref().ok().cloned().flatten();
     let report = Report { recovery, at_us: None, rewound: Vec::new(), connstr };
     show(&report)?;
+    control_plane::tell_next_step(&cluster, &report.recovery);
     process_monitor::spawn(&cluster, &programs)?;
     started.and_then(|_| report.verdict(request.lag()))
 }

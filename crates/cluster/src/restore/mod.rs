@@ -4,6 +4,7 @@
 //! may happen (`source`), goes back to `--at` (`rewind`), and says what came back (`report`). A [`Plan`] in `cluster.json` lets
 //! it continue after a kill, and keeps `up` from serving a half-restored cluster.
 
+mod control_plane;
 mod installed;
 mod main_endpoint;
 pub mod report;
@@ -65,6 +66,7 @@ pub fn restore(dir: &Path, request: &Request, show: impl FnOnce(&Report) -> Resu
     // The report matters even if Postgres does not start.
     let started = start_main(&cluster, &programs, &signals).map(|connstr| report.connstr = connstr);
     show(&report)?;
+    control_plane::tell_next_step(&cluster, &report.recovery);
     if !request.no_restart {
         process_monitor::spawn(&cluster, &programs)?;
     }

@@ -9,6 +9,7 @@ use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::{Cluster, Platform, wait_until};
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -163,7 +164,9 @@ fn a_restore_fails_if_archived_wal_is_damaged_or_missing() {
     assert_says(&said, &format!("{} is damaged", last.display()));
     assert_says(&said, "loses its commits up to");
     fs::remove_file(&last).unwrap();
-    assert_says(&new.must_fail(1, &["tenant", "recover", "main"]), "is missing");
+    let said = new.must_fail(1, &["tenant", "recover", "main"]);
+    assert_says(&said, "is missing");
+    assert_says(&said, "either the bucket has lost that WAL, or it was never uploaded");
     fs::write(&last, intact).unwrap();
     assert!(items(&new.json(&["tenant", "recover", "main"])["losses"]).is_empty());
     new.start();
@@ -260,6 +263,85 @@ fn a_restore_without_a_heartbeat_does_not_take_damaged_wal_for_a_late_upload() {
     cluster.must(&["tenant", "recover", "main"]);
     cluster.start();
     assert_eq!(cluster.sql(COUNT), "2");
+}
+
+#[test]
+fn a_restore_without_a_heartbeat_says_that_absent_wal_may_never_have_been_uploaded() {
+    let store = Server::start();
+    let cluster = up_on(&store, "never-uploaded", Duration::from_secs(1));
+    cluster.sql("create table t as select 1");
+    wait_confirmed(&cluster);
+    // The piece that ends this segment never arrives, but those of the next segment do.
+    let segment = cluster.sql("select pg_walfile_name(pg_current_wal_insert_lsn())");
+    store.inject(Fault::Down.rule().keys_containing(&format!("/wal/{segment}")));
+    cluster.sql("insert into t values (2)");
+    super::switch_wal(&cluster);
+    let is_later = |key: &String| key.contains("/wal/") && key.rsplit('/').next().unwrap()[..24] > *segment;
+    wait_until("later WAL is uploaded", MINUTE, || store.objects().keys().any(is_later));
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["destroy"]);
+    store.heal();
+    store.damage(&store.objects().into_keys().find(|key| key.contains("heartbeats/")).unwrap());
+    let said = exits(1, starting(&cluster, &["restore", "--take-over"], &store.arguments())).concat();
+    assert_says(&said, "either the bucket has lost that WAL, or it was never uploaded");
+    assert!(!said.contains("up --control"), "{said}");
+    cluster.must(&["tenant", "recover", "main", "--accept-loss"]);
+    cluster.start();
+    assert_eq!(cluster.sql(COUNT), "1");
+}
+
+#[test]
+fn the_layer_check_reads_the_present_bucket_before_it_gives_advice() {
+    let cluster = Cluster::up("check-moved");
+    let (bucket, dir) = (Outside::of(&cluster), cluster.nth("pageserver", 0).data_dir);
+    let main = cluster.branch("main").id;
+    cluster.sql("create table t as select generate_series(1, 100)");
+    wait_confirmed(&cluster);
+    cluster.must(&["down"]);
+    up(&cluster, &bucket.arguments());
+    cluster.must(&["down"]);
+    let is_linked = |path: &PathBuf| path.metadata().unwrap().nlink() > 1;
+    let in_old_bucket = objects(&cluster.dir.join("bucket"), &main, "layers").into_iter().find(is_linked).unwrap();
+    let copy = Path::new(&bucket.0).join(in_old_bucket.strip_prefix(cluster.dir.join("bucket")).unwrap());
+    // This also changes the pageserver's file.
+    fs::OpenOptions::new().write(true).open(&in_old_bucket).unwrap().write_all_at(&[0xA5; 64], 0).unwrap();
+    let check = || exits(1, cluster.command(&["layers", "--check"])).concat();
+
+    let unmounted = cluster.dir.join("unmounted");
+    fs::rename(&bucket.0, &unmounted).unwrap();
+    let said = check();
+    assert!(said.contains("copy cannot be checked") && !said.contains("delete"), "{said}");
+    fs::rename(&unmounted, &bucket.0).unwrap();
+
+    let intact = fs::read(&copy).unwrap();
+    fs::write(&copy, &intact[..intact.len() / 2]).unwrap();
+    let said = check();
+    assert!(said.contains("the bucket has no intact copy") && said.contains("from a backup"), "{said}");
+    fs::write(&copy, intact).unwrap();
+
+    let said = check();
+    assert!(said.contains("the bucket has an intact copy") && !said.contains("delete"), "{said}");
+    assert_says(&said, "move the pageserver's directory away");
+    fs::rename(dir, cluster.dir.join("damaged")).unwrap();
+    cluster.start();
+    assert_eq!(cluster.sql(COUNT), "100");
+    cluster.must(&["layers", "--check"]);
+}
+
+#[test]
+fn a_restore_says_how_to_start_the_control_plane_of_the_old_cluster() {
+    let old = Platform::up("next-step-old", &[]);
+    old.project("shop");
+    wait_uploaded(&old.cluster);
+    old.cluster.must(&["down"]);
+    let (new, bucket) = (Cluster::prepare("next-step-new"), old.cluster.dir.join("bucket"));
+    let [report, said] = exits(0, starting(&new, &["restore", "--json"], &["--bucket", bucket.to_str().unwrap()]));
+    serde_json::from_str::<serde_json::Value>(&report).unwrap();
+    let ironpage = format!("ironpage --dir '{}'", new.dir.display());
+    assert_says(&said, &format!("Run `{ironpage} down`, and then `{ironpage} up --control`"));
+    new.must(&["down"]);
+    let new = Platform::on(new, &[]);
+    assert_says(&new.cluster.must(&["project", "list"]), "shop");
 }
 
 #[test]
