@@ -196,6 +196,11 @@ impl Connection {
             assert!(write.is_some(), "a cluster that was replaced deletes {key}");
             assert!(store.borrow().objects.has_lost_owner, "a cluster that was replaced writes {key}");
         }
+        assert!(
+            !self.seat.lacks_started_branch.get() || item_of(key).is_none(),
+            "a pageserver whose journal has lost a started branch {} {key}",
+            if write.is_some() { "writes" } else { "deletes" }
+        );
         let request = if write.is_some() { Request::Write } else { Request::Deletion };
         let fate = store.borrow_mut().fate(self.seat.machine, request);
         let at = now() + fate.there;

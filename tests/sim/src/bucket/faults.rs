@@ -44,6 +44,8 @@ impl World {
             Fault::Roster(change) => self.change_roster(change),
             Fault::JointBegins => self.wait_for_joint(),
             Fault::Wipe(target) => self.wipe(self.index_of(target) - FIRST_PAGESERVER),
+            Fault::CopyJournal => self.copy_journal(),
+            Fault::LoseJournal(loss) => self.lose_journal(loss),
             Fault::Restore { takes_over } => {
                 if takes_over {
                     shared.events.note(Event::TakeOver);

@@ -11,6 +11,7 @@
 //! - A recovery that would lose anything to old objects that have rotted names them, and deletes nothing before the `repair`.
 //! - After each deletion and each trim, a complete inventory would survive a power cut of the store (`durable`).
 //! - A deposed pageserver publishes no changes, and chooses no more deletions. A replaced cluster that starts again neither writes nor deletes.
+//! - A pageserver whose `journal` has lost a started branch gets no generation, and neither writes nor deletes objects of the tenant.
 //! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
 //! - After changes of the `roster`, the register and all branches are where it wants them, and each member has all WAL.
 
@@ -19,6 +20,7 @@ mod durable;
 mod ending;
 mod executor;
 mod faults;
+mod journal;
 mod model;
 mod objects;
 mod operator;
@@ -87,6 +89,11 @@ events! {
     Deposition "depositions",
     DeposedDeletion "branches_deleted_on_a_deposed_pageserver",
     Outdated "outdated_disks_refused",
+    JournalPutBack "older_journals_put_back",
+    JournalRemoved "journals_removed_with_the_manifests",
+    JournalRefused "starts_refused_for_their_journal",
+    JournalOutdated "journals_found_outdated_by_a_claim",
+    JournalAccepted "older_journals_that_lacked_no_started_branch",
     Upgrade "upgrades_to_a_roster",
     Added "safekeepers_added",
     Removed "safekeepers_removed",

@@ -1,5 +1,6 @@
 //! What the users of a cluster were told: its branches, their commits, and how much of them the bucket has.
 
+use super::plan::JournalLoss;
 use crate::log::Beginning;
 use crate::oracle::Oracle;
 use ironpage_daemon::cli::Address;
@@ -37,11 +38,13 @@ pub struct Site {
     pub has_switched_segment: Cell<bool>,
     /// Whether the operator gives up what rot has taken, instead of putting the objects back.
     pub accepts_rot: Cell<bool>,
+    /// The operator's copy of the pageserver's metadata journal.
+    pub journal_copy: RefCell<Vec<u8>>,
 }
 
 impl Site {
     pub fn new(owner: Owner, safekeepers: Vec<Address>, predecessor: Option<Rc<Site>>) -> Site {
-        let (roster, branches, seats, serving) = Default::default();
+        let (roster, branches, seats, serving, journal_copy) = Default::default();
         let [is_replaced, has_lost_bucket, is_quiet, has_switched_segment, accepts_rot] = Default::default();
         Site {
             owner,
@@ -56,6 +59,7 @@ impl Site {
             is_quiet,
             has_switched_segment,
             accepts_rot,
+            journal_copy,
         }
     }
 
@@ -102,12 +106,31 @@ pub struct Seat {
     pub moves: RefCell<Option<Moves>>,
     /// The branches that were deleted here after it was deposed.
     pub deleted_too_late: RefCell<BTreeSet<TimelineId>>,
+    /// Whether the safekeepers have its present metadata. Only the scenario `Journal` keeps this up to date.
+    pub is_metadata_copied: Cell<bool>,
+    /// What has happened to its journal, and whether that has lost a branch which computes may have written to.
+    pub journal_loss: Cell<Option<JournalLoss>>,
+    pub lacks_started_branch: Cell<bool>,
 }
 
 impl Seat {
     pub fn new(index: usize, machine: Machine, address: Address) -> Seat {
         let (has_served, is_wiped, awaits_operator, status, moves, deleted_too_late) = Default::default();
-        Seat { index, machine, address, has_served, is_wiped, awaits_operator, status, moves, deleted_too_late }
+        let (is_metadata_copied, journal_loss, lacks_started_branch) = Default::default();
+        Seat {
+            index,
+            machine,
+            address,
+            has_served,
+            is_wiped,
+            awaits_operator,
+            status,
+            moves,
+            deleted_too_late,
+            is_metadata_copied,
+            journal_loss,
+            lacks_started_branch,
+        }
     }
 
     pub fn has_problem(&self, words: &str) -> bool {

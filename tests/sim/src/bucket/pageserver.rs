@@ -2,7 +2,7 @@
 
 use super::executor::Connection;
 use super::model::{Seat, Site};
-use super::{Event, Shared, operator, repair};
+use super::{Event, Scenario, Shared, operator, repair};
 use crate::pageserver::{TENANT_NAME, import, open, start_cores, store_config};
 use crate::random::on_this_core;
 use ironpage_bucket::Bucket;
@@ -41,6 +41,7 @@ pub struct Process {
 pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     let (plan, mut random) = (&shared.plan, on_this_core());
     seat.awaits_operator.set(false);
+    seat.is_metadata_copied.set(false);
     let bytes_per_core = start_cores(plan.seed).await;
     let bucket = Bucket::new("s3://simulated", Connection::new(shared.clone(), site.clone(), seat.clone()));
     if let Some(old) = site.predecessor.as_ref().filter(|_| site.serving().is_none()) {
@@ -77,7 +78,9 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
         Err(error) => {
             let is_not_its_bucket =
                 site.is_replaced.get() || site.serving().is_none() && shared.store.borrow().objects.has_lost_owner;
-            assert!(is_not_its_bucket, "the pageserver does not start: {error}");
+            let has_lost_journal = seat.journal_loss.get().is_some() && !seat.has_served.get();
+            assert!(is_not_its_bucket || has_lost_journal, "the pageserver does not start: {error}");
+            shared.events.count(Event::JournalRefused, has_lost_journal.into());
             warn!("the pageserver ends: {error}");
             return sleep(Duration::from_secs(1)).await;
         }
@@ -95,6 +98,9 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     spawn(process.clone().watch());
     if process.site.roster.borrow().is_some() {
         spawn(process.clone().watch_memberships());
+    }
+    if plan.scenario == Scenario::Journal {
+        spawn(process.clone().watch_metadata());
     }
     if let Some(main) = &imported {
         process.start(main).await;
@@ -151,7 +157,8 @@ impl Process {
             let (was_outdated, events) = (self.seat.has_problem(OUTDATED), &self.shared.events);
             let is_taken = status.taken_by.is_some();
             let was_taken = self.seat.status.replace(Some(status)).is_some_and(|status| status.taken_by.is_some());
-            events.count(Event::Outdated, u64::from(!was_outdated && self.seat.has_problem(OUTDATED)));
+            let outdated = if self.seat.journal_loss.get().is_some() { Event::JournalOutdated } else { Event::Outdated };
+            events.count(outdated, u64::from(!was_outdated && self.seat.has_problem(OUTDATED)));
             events.count(Event::OldClusterRefused, u64::from(!was_taken && is_taken));
         }
     }

@@ -25,6 +25,12 @@ impl Process {
                     assert!(self.has(&branch.name), "branch '{}' is gone after a restart", branch.name);
                 }
             }
+            (Some(_), _) if self.seat.journal_loss.get().is_some() => {
+                for branch in site.branches() {
+                    assert!(self.has(&branch.name), "a journal that has lost branch '{}' is accepted", branch.name);
+                }
+                events.note(Event::JournalAccepted);
+            }
             (Some((_, before)), _) => {
                 events.note(if before.is_wiped.get() { Event::Recovery } else { Event::Deposition });
                 let has_moved = site.roster().staying().ids().any(|id| id.0 > site.safekeepers.len() as u64);

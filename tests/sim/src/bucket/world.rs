@@ -70,7 +70,7 @@ pub fn run(shared: Rc<Shared>) -> u64 {
         let before = world.cluster.now();
         world.fault(*fault);
         // These wait for the cluster, and the next faults are meant to follow right after them.
-        if matches!(fault, Fault::Roster(_) | Fault::JointBegins) {
+        if matches!(fault, Fault::Roster(_) | Fault::JointBegins | Fault::LoseJournal(_)) {
             begin += world.cluster.now() - before;
         }
     }

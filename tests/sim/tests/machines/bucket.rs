@@ -11,9 +11,18 @@ fn outcome(scenario: Scenario, seed: u64) -> Outcome {
 fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
     use Scenario::*;
     let mut tally = Tally::default();
-    for (scenario, seeds) in
-        [(Store, 8), (Minutes, 1), (Wipe, 8), (Hour, 1), (Restore, 8), (Rivals, 12), (Trim, 4), (Members, 8), (Rot, 24)]
-    {
+    for (scenario, seeds) in [
+        (Store, 8),
+        (Minutes, 1),
+        (Wipe, 8),
+        (Hour, 1),
+        (Restore, 8),
+        (Rivals, 12),
+        (Trim, 4),
+        (Members, 8),
+        (Rot, 24),
+        (Journal, 11),
+    ] {
         (1..=seeds).for_each(|seed| tally.merge(&outcome(scenario, seed).tally));
     }
     println!("{tally}");
@@ -40,6 +49,20 @@ fn a_recovery_says_that_the_complete_inventories_are_gone() {
 #[test]
 fn a_recovery_without_a_complete_inventory_names_the_damage_of_earlier_ones() {
     outcome(Scenario::Rot, 1798380253215261);
+}
+
+#[test]
+fn a_journal_that_has_lost_a_branch_deletes_nothing_from_the_bucket() {
+    for (seed, fault) in [(6, "journals_removed_with_the_manifests"), (7, "older_journals_put_back")] {
+        let tally = outcome(Scenario::Journal, seed).tally;
+        assert!(tally.of(fault) > 0 && tally.of("journals_found_outdated_by_a_claim") > 0, "{tally}");
+    }
+}
+
+#[test]
+#[ignore = "the pageserver accepts such a journal, and no longer uploads the branch's commits: docs/reference/limits.md"]
+fn a_journal_that_has_lost_the_first_start_of_a_branch_does_not_stop_its_uploads() {
+    outcome(Scenario::Journal, 12);
 }
 
 #[test]
