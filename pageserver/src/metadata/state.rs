@@ -277,6 +277,11 @@ fn names<'a>(branches: impl Iterator<Item = &'a Rc<BranchRecord>>) -> Option<Str
     }
 }
 
+/// Whether changes of the journal can lead from one record of a branch to the other.
+pub fn may_follow(old: &BranchRecord, new: &BranchRecord) -> bool {
+    forbidden(old, new).is_none()
+}
+
 /// What changes in a branch's record although it must not.
 fn forbidden(old: &BranchRecord, new: &BranchRecord) -> Option<&'static str> {
     use BranchState::{Active, Creating, Deleting};

@@ -4,7 +4,7 @@ use super::problems::Task;
 use super::tenant::{Metadata, Mirror, RETRY_MAX, RETRY_MIN};
 use super::{MirrorError, RegisterPlace, attachment};
 use crate::branches::Branches;
-use crate::metadata::{BranchKind, BranchState};
+use crate::metadata::{BranchKind, BranchState, may_follow};
 use crate::planted::planted;
 use ironpage_bucket::generation::{self, Claiming, GenerationOwnership, Novelty, Refusal, Value};
 use ironpage_daemon::info;
@@ -34,7 +34,7 @@ impl Mirror {
         let permit = self.shared.questions.take().await;
         let ownership = Rc::new(generation::claim(&self.registers, claiming).await?);
         drop(permit);
-        self.confirm_deletions(branches, &ownership).await?;
+        self.confirm_journal(branches, &ownership).await?;
         self.copy(branches, &ownership).await?;
         info!("tenant {}: this pageserver has generation {}", self.tenant, ownership.claim().generation.0);
         self.ownership.replace(Some(ownership.clone()));
@@ -43,8 +43,9 @@ impl Mirror {
     }
 
     /// A branch that the journal lacks is deleted from the bucket, but the journal may only have lost it. A branch with data leaves
-    /// the journal only after the safekeepers know of its deletion (`forget_wal`), so their copy tells the two cases apart.
-    async fn confirm_deletions(&self, branches: &Branches, ownership: &GenerationOwnership) -> Result<(), MirrorError> {
+    /// the journal only after the safekeepers know of its deletion (`forget_wal`), so their copy tells the two cases apart. It
+    /// also shows whether the journal has lost a branch's first start or a move, without which its WAL would not be found.
+    async fn confirm_journal(&self, branches: &Branches, ownership: &GenerationOwnership) -> Result<(), MirrorError> {
         let (state, copied) = (branches.state(), self.attachment.get().copied);
         let _permit = self.shared.questions.take().await;
         let copy = if state.tenant(self.tenant).is_none() {
@@ -56,8 +57,8 @@ impl Mirror {
             None
         };
         let copy = Metadata { number: 0, records: copy.map(|copy| copy.records).unwrap_or_default() };
-        let missing = copy.branches().filter(|branch| state.branch(self.tenant, branch.timeline).is_none());
-        let mut with_data = missing.filter(|branch| branch.ancestor.is_none() || !branch.safekeepers.is_empty());
+        let lost = copy.branches().filter(|it| state.branch(self.tenant, it.timeline).is_none_or(|own| !may_follow(it, own)));
+        let mut with_data = lost.filter(|branch| branch.ancestor.is_none() || !branch.safekeepers.is_empty());
         if with_data.any(|branch| branch.state == BranchState::Active && branch.kind != BranchKind::Snapshot) {
             return Err(Refusal::Outdated.into());
         }

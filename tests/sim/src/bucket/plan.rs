@@ -223,13 +223,13 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The seed chooses the scenario. Expensive ones are rare. `Journal` is left out, because some of its seeds meet a known fault:
-    /// the pageserver accepts a journal that has lost a branch's first start (docs/reference/limits.md).
+    /// The seed chooses the scenario. Expensive ones are rare.
     pub fn new(seed: u64) -> Plan {
         let scenario = match Random(seed ^ 0x5ce).below(100) {
             0..12 => Scenario::Store,
             12..14 => Scenario::Minutes,
-            14..30 => Scenario::Wipe,
+            14..26 => Scenario::Wipe,
+            26..30 => Scenario::Journal,
             30..40 => Scenario::Rot,
             40..41 => Scenario::Hour,
             41..65 => Scenario::Restore,

@@ -60,7 +60,6 @@ fn a_journal_that_has_lost_a_branch_deletes_nothing_from_the_bucket() {
 }
 
 #[test]
-#[ignore = "the pageserver accepts such a journal, and no longer uploads the branch's commits: docs/reference/limits.md"]
 fn a_journal_that_has_lost_the_first_start_of_a_branch_does_not_stop_its_uploads() {
     outcome(Scenario::Journal, 12);
 }
