@@ -89,6 +89,7 @@ ironpage_files_main(Datum argument)
 				(errmsg("could not read \"ironpage.files\": %s", (char *) why),
 				 errdetail("Changes to configuration, logs and other files are not kept in the branch."),
 				 errhint("Restart the endpoint with the ironpage command.")));
+		pg_atomic_write_u32(&ironpage_shared->files_given_up, 1);
 		/* Exit with status 0, so that Postgres does not start the worker again: nothing would create the file. */
 		proc_exit(0);
 	}

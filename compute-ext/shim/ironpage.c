@@ -174,6 +174,7 @@ shmem_startup(void)
 		pg_atomic_init_u64(&ironpage_shared->horizon, ironpage_ticket.start_lsn);
 		pg_atomic_init_u32(&ironpage_shared->subscriptions_inherited, ironpage_ticket.subscriptions_inherited);
 		pg_atomic_init_u32(&ironpage_shared->subscriptions_marker_unsaved, ironpage_ticket.subscriptions_inherited);
+		pg_atomic_init_u32(&ironpage_shared->files_given_up, 0);
 		pg_atomic_init_u32(&ironpage_shared->followed_pending, ironpage_ticket.followed);
 		/* Blocks that no vacuum needs are written as of generation 0, which is over once generation 2 is open. */
 		pg_atomic_init_u64(&ironpage_shared->vacuum_generation, 2);

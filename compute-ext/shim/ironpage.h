@@ -41,6 +41,7 @@ typedef struct IronpageTicket
 	uint8		timeline[IRONPAGE_ID_SIZE];
 	uint64		system_id;
 	bool		subscriptions_inherited;
+	int64		copy;			/* the number of a copied cluster, or -1 */
 	bool		followed;		/* the pages are as a followed server's WAL left them (followed.c) */
 	char	   *history;
 	uint32		voters;			/* or IRONPAGE_VOTERS_UNKNOWN */
@@ -155,6 +156,7 @@ typedef struct IronpageShared
 	pg_atomic_uint32 fenced;	/* a higher term exists: answer nothing any more */
 	pg_atomic_uint32 subscriptions_inherited;	/* 1 until subscriptions.c has disabled inherited subscriptions */
 	pg_atomic_uint32 subscriptions_marker_unsaved;	/* 1 until files.c has written the marker of that work to WAL */
+	pg_atomic_uint32 files_given_up;	/* 1 if files.c saves no file any more */
 	pg_atomic_uint32 followed_pending;	/* 1 while sessions wait for followed.c */
 	Latch	   *volatile janitor_latch;
 	pg_atomic_uint64 urgent_until_us;	/* until when the first session waits for prewarm.c; 0 once its pages are here */
@@ -385,7 +387,10 @@ extern PGDLLEXPORT void ironpage_subscriptions_database_main(Datum database);
 /* Starts a worker that runs `function` for the database, and waits for its end. */
 extern void ironpage_run_in_database(Oid database, const char *function, const char *name);
 
-/* Returns once the subscriptions that this branch inherited are disabled, and the marker that says so is in the WAL. */
+/*
+ * Returns once the subscriptions that this branch inherited are disabled, and the marker that says so is in the WAL. Raises an
+ * error if the marker cannot get there.
+ */
 extern void ironpage_subscriptions_wait(void);
 
 /* For files.c: whether the marker is written but not in the WAL yet, and the report that it is there now. */

@@ -8,6 +8,7 @@
  *
  * Afterwards, the file MARKER contains the id of the branch for which this was done. The file belongs to the branch
  * (see files.c): later starts of the branch find it, and branches made from this one find another branch's id in it.
+ * A copied cluster has the same ids as its original, so there the number of the copy follows the id.
  * Nobody can create, alter or drop a subscription until that file is in the WAL. Otherwise the start after a crash would
  * disable a subscription that a user has made or enabled.
  *
@@ -57,7 +58,9 @@ static const char *const statements[] = {
 	"UPDATE pg_subscription_rel SET srsubstate = 'r' WHERE srsubstate <> 'r'",
 	"SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin, pg_subscription AS subscription"
 	" WHERE roname ~ ('^pg_' || subscription.oid || '_[0-9]+$') AND " OF_THIS_DATABASE,
-	"UPDATE pg_subscription SET subenabled = false, subslotname = NULL WHERE " OF_THIS_DATABASE " RETURNING subname::text",
+	"UPDATE pg_subscription SET subenabled = false, subslotname = NULL"
+	" FROM (SELECT oid AS id, subslotname AS slot FROM pg_subscription) AS inherited WHERE oid = id AND " OF_THIS_DATABASE
+	" RETURNING subname::text, coalesce(quote_literal(slot), 'NONE')",
 };
 
 static bool
@@ -67,20 +70,25 @@ is_settled(void)
 }
 
 static void
-wait_until_cleared(pg_atomic_uint32 *flag)
+nap(void)
 {
-	while (pg_atomic_read_u32(flag) != 0)
-	{
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, NAP_MS, PG_WAIT_EXTENSION);
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
-	}
+	(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, NAP_MS, PG_WAIT_EXTENSION);
+	ResetLatch(MyLatch);
+	CHECK_FOR_INTERRUPTS();
 }
 
 void
 ironpage_subscriptions_wait(void)
 {
-	wait_until_cleared(&ironpage_shared->subscriptions_marker_unsaved);
+	while (pg_atomic_read_u32(&ironpage_shared->subscriptions_marker_unsaved) != 0)
+	{
+		if (pg_atomic_read_u32(&ironpage_shared->files_given_up) != 0)
+			ereport(ERROR,
+					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+					 errmsg("subscriptions cannot be changed, because this endpoint cannot save the files of its branch"),
+					 errhint("Restart the endpoint with the ironpage command.")));
+		nap();
+	}
 }
 
 bool
@@ -100,7 +108,8 @@ ironpage_subscriptions_hold_launcher(void)
 {
 	if (!is_settled() && MyBgworkerEntry != NULL && strcmp(MyBgworkerEntry->bgw_function_name, "ApplyLauncherMain") == 0)
 	{
-		wait_until_cleared(&ironpage_shared->subscriptions_inherited);
+		while (!is_settled())
+			nap();
 		/* The launcher's snapshot is older than what was done meanwhile: have it look again at once. */
 		SetLatch(MyLatch);
 	}
@@ -184,14 +193,17 @@ ironpage_subscriptions_database_main(Datum database)
 	{
 		if (SPI_execute(statements[i], false, 0) < 0)
 			ereport(ERROR, (errcode(ERRCODE_INTERNAL_ERROR), errmsg("could not disable inherited subscriptions")));
-		/* The last statement returns the names of the subscriptions. */
+		/* The last statement returns the names of the subscriptions and of their former slots. */
 		for (uint64 row = 0; i == (int) lengthof(statements) - 1 && row < SPI_processed; row++)
 			ereport(LOG,
 					(errmsg("subscription \"%s\" is disabled in this branch",
 							SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, 1)),
-					 errdetail("It was inherited, and would receive the publisher's changes in place of the original."),
+					 errdetail("It was inherited, and would receive the publisher's changes in place of the original. Its "
+							   "slot_name was %s. If the original is gone, that slot keeps WAL at the publisher until you drop it.",
+							   SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, 2)),
 					 errhint("To subscribe here too, create another slot at the publisher, and set it with ALTER SUBSCRIPTION "
-							 "... SET (slot_name = ...) before you enable the subscription.")));
+							 "... SET (slot_name = ...) before you enable the subscription. A new slot sends no earlier "
+							 "changes. To get all rows, drop the subscription, empty its tables, and create it again.")));
 	}
 	SPI_finish();
 	PopActiveSnapshot();
@@ -203,14 +215,17 @@ ironpage_subscriptions_database_main(Datum database)
 static void
 write_marker(void)
 {
-	char		text[2 * IRONPAGE_ID_SIZE + 2];
+	StringInfoData text;
 	int			fd;
 
+	initStringInfo(&text);
 	for (int i = 0; i < IRONPAGE_ID_SIZE; i++)
-		snprintf(text + 2 * i, 3, "%02x", ironpage_ticket.timeline[i]);
-	text[2 * IRONPAGE_ID_SIZE] = '\n';
+		appendStringInfo(&text, "%02x", ironpage_ticket.timeline[i]);
+	if (ironpage_ticket.copy >= 0)
+		appendStringInfo(&text, " " INT64_FORMAT, ironpage_ticket.copy);
+	appendStringInfoChar(&text, '\n');
 	fd = open(MARKER ".tmp", O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-	if (fd < 0 || write(fd, text, sizeof(text) - 1) != (ssize_t) sizeof(text) - 1 || close(fd) != 0 ||
+	if (fd < 0 || write(fd, text.data, text.len) != text.len || close(fd) != 0 ||
 		rename(MARKER ".tmp", MARKER) != 0)
 		ereport(ERROR, (errcode_for_file_access(), errmsg("could not write \"%s\": %m", MARKER)));
 }

@@ -172,7 +172,8 @@ ironpage_ticket_consume(void)
 	id_of(text, length, "timeline", ironpage_ticket.timeline);
 	ironpage_ticket.system_id = number_of(text, length, "system_id");
 	ironpage_ticket.subscriptions_inherited = strcmp(value_of(text, length, "subscriptions"), "inherited") == 0;
-	/* The line is there only if it applies. */
+	/* These lines are there only if they apply. */
+	ironpage_ticket.copy = find_value(text, length, "copy") != NULL ? (int64) number_of(text, length, "copy") : -1;
 	ironpage_ticket.followed = find_value(text, length, "followed") != NULL;
 	if (!ironpage_ticket.read_only)
 	{

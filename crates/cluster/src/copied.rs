@@ -9,6 +9,7 @@ use crate::settings::file::DirIdentity;
 use crate::{bucket, processes};
 use ironpage_agent::machine::control::ControlSettings;
 use ironpage_agent::machine::hosted;
+use ironpage_endpoint::random::random;
 use ironpage_endpoint::user::Owner;
 use ironpage_endpoint::{files, progress};
 use std::path::Path;
@@ -63,6 +64,13 @@ pub fn make_independent(dir: &Path) -> Result<()> {
             "the copy's follower of tenant {tenant} is not started, because the original's uses the same replication slot"
         ));
     }
+    follower::all(&cluster).iter().try_for_each(|follower| follower.leave_slot_to_original())?;
+    progress::line(
+        "any subscriptions are disabled in the copy, because they would take the publisher's changes from the original",
+    );
+    let mut number = [0; 4];
+    random(&mut number)?;
+    cluster.settings.copy = Some(u32::from_le_bytes(number));
     files::remove_if_there(&cluster.run())?;
     disk::shared_links(&cluster, &from).iter().try_for_each(|link| files::remove_if_there(link))?;
     // The original may have moved, so that its links are not recognised. Never delete what they lead to.

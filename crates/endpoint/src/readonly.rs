@@ -68,6 +68,7 @@ pub fn prepare(
         system_id,
         // Subscriptions do not work in a standby.
         subscriptions: Subscriptions::Own,
+        copy: None,
         followed: place.is_as_followed(&specification.api(), &data_dir.path)?,
     };
     ticket.write(&data_dir.path, &data_dir.owner)?;

@@ -59,6 +59,8 @@ pub struct Specification {
     pub branch: String,
     /// The moment that a read-only endpoint shows; others follow their branch.
     pub at: Option<Point>,
+    /// Tells a copied cluster from its original, whose subscriptions it must not take over.
+    pub copy: Option<u32>,
     /// Where Postgres listens.
     pub address: SocketAddr,
     /// The safekeepers of the cluster. A branch's record says which of them keep it.

@@ -30,6 +30,8 @@ pub struct Ticket {
     pub timeline: TimelineId,
     pub system_id: u64,
     pub subscriptions: Subscriptions,
+    /// See [`Specification::copy`](crate::Specification::copy).
+    pub copy: Option<u32>,
     /// Whether the pages are as a followed server's WAL left them: see [`Place::is_as_followed`](crate::place::Place::is_as_followed).
     pub followed: bool,
 }
@@ -46,6 +48,11 @@ pub enum Subscriptions {
 /// (compute-ext/shim/subscriptions.c). Like other files, it belongs to the branch.
 pub const SUBSCRIPTIONS_MARKER: &str = "ironpage-subscriptions";
 
+/// The text of [`SUBSCRIPTIONS_MARKER`], without its line break. In a copied cluster, the copy's number follows the id.
+pub fn marker_text(timeline: TimelineId, copy: Option<u32>) -> String {
+    copy.map_or_else(|| timeline.to_string(), |copy| format!("{timeline} {copy}"))
+}
+
 impl Ticket {
     fn text(&self) -> String {
         let mode = match &self.mode {
@@ -61,8 +68,9 @@ impl Ticket {
             Subscriptions::Inherited => "inherited",
         };
         let followed = if self.followed { "followed=yes\n" } else { "" };
+        let copy = self.copy.map(|copy| format!("copy={copy}\n")).unwrap_or_default();
         format!(
-            "{mode}\nstart_lsn={}\ntenant={}\ntimeline={}\nsystem_id={}\nsubscriptions={subscriptions}\n{followed}",
+            "{mode}\nstart_lsn={}\ntenant={}\ntimeline={}\nsystem_id={}\nsubscriptions={subscriptions}\n{followed}{copy}",
             self.start_lsn, self.tenant, self.timeline, self.system_id
         )
     }
@@ -89,6 +97,7 @@ mod tests {
             timeline: TimelineId([1; 16]),
             system_id: 99,
             subscriptions: Subscriptions::Inherited,
+            copy: None,
             followed: false,
         };
         let rest = "start_lsn=1/28\ntenant=abababababababababababababababab\n\

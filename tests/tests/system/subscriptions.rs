@@ -4,6 +4,7 @@ use ironpage_tests::stock::must;
 use ironpage_tests::{Cluster, Stock, wait_until};
 use std::fs::File;
 use std::io::Write;
+use std::process::Command;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -101,6 +102,48 @@ fn a_subscription_that_is_made_right_after_the_first_start_survives_a_crash() {
     // This waits until inherited subscriptions have lost their slots.
     cluster.sql_on("dev", "alter subscription s set (binary = true)");
     assert_eq!(cluster.sql_on("dev", "select subslotname from pg_subscription"), "s");
+}
+
+#[test]
+fn a_copy_of_a_cluster_leaves_the_subscription_of_its_original_alone() {
+    let (publisher, subscribe) = publisher("publisher-of-copied");
+    let (cluster, copy) = (Cluster::up("subscribed-original"), Cluster::prepare("subscribed-copy"));
+    cluster.sql("create table t(i int primary key)");
+    cluster.sql(&subscribe);
+    wait_for_durable_rows(&cluster, "1");
+    cluster.must(&["down"]);
+    must(Command::new("cp").arg("-a").args([&cluster.dir, &copy.dir]));
+    publisher.sql("insert into t values (2)");
+    copy.start();
+    drop_inherited(&copy, "main", &publisher);
+    assert!(has_rows(&copy, "main", "1"));
+    assert!(std::fs::read_to_string(copy.process("postgres", "main").log).unwrap().contains("Its slot_name was 's'"));
+    cluster.start();
+    wait_until("the original gets the row", MINUTE, || has_rows(&cluster, "main", "2"));
+
+    // The copy keeps a subscription of its own through a restart.
+    copy.sql(&format!("{subscribe} with (slot_name = 'of_copy', copy_data = false)"));
+    copy.set_and_restart(&[]);
+    publisher.sql("insert into t values (3)");
+    wait_until("both get the row", MINUTE, || has_rows(&copy, "main", "2") && has_rows(&cluster, "main", "3"));
+    publisher.stop_in("immediate");
+}
+
+#[test]
+fn a_copy_of_a_cluster_does_not_drop_the_slot_of_the_originals_follower() {
+    let (source, _) = publisher("source-of-copied");
+    let (cluster, copy) = (Cluster::up("following-original"), Cluster::prepare("following-copy"));
+    cluster.must(&["follow", &source.url(), "--tenant", "followed"]);
+    wait_until("the follower streams", MINUTE, || cluster.json(&["status"])["followers"][0]["state"] == "streaming");
+    cluster.must(&["down"]);
+    must(Command::new("cp").arg("-a").args([&cluster.dir, &copy.dir]));
+    let slots_after_stop = |cluster: &Cluster| {
+        cluster.start();
+        cluster.must(&["follow", "--stop", "followed", "--drop-slot"]);
+        source.sql("select count(*) from pg_replication_slots")
+    };
+    assert_eq!([slots_after_stop(&copy), slots_after_stop(&cluster)], ["1", "0"]);
+    source.stop_in("immediate");
 }
 
 #[test]

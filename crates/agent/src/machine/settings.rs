@@ -34,6 +34,8 @@ pub struct Machine {
     pub run: PathBuf,
     pub port_base: u16,
     pub main_tenant: TenantId,
+    /// See [`Specification::copy`].
+    pub copy: Option<u32>,
     pub roster: Roster,
     pub pageserver: Peer,
     pub pageserver_http: Peer,
@@ -172,6 +174,7 @@ impl Machine {
             tenant_id: (endpoint.tenant == MAIN).then_some(self.main_tenant),
             branch: endpoint.branch.clone(),
             at: endpoint.at,
+            copy: self.copy,
             address: self.endpoint_address(endpoint),
             roster: self.roster.clone(),
             pageserver: self.pageserver.clone(),

@@ -113,6 +113,7 @@ impl Cluster {
         let settings = Settings {
             format: FORMAT,
             place: DirIdentity::of(&dir)?,
+            copy: None,
             port_base,
             tenant,
             compute_dir,
@@ -427,6 +428,7 @@ impl Cluster {
             run: self.run(),
             port_base: self.settings.port_base,
             main_tenant: self.settings.tenant,
+            copy: self.settings.copy,
             roster: self.roster(),
             pageserver: self.pageserver(),
             pageserver_http: self.pageserver_http(),

@@ -126,7 +126,22 @@ impl Follower {
         Ok(command)
     }
 
+    /// This empty file exists in a copied cluster until its follower first runs.
+    fn copied_file(&self) -> PathBuf {
+        self.dir.join("copied")
+    }
+
+    pub(crate) fn leave_slot_to_original(&self) -> Result<()> {
+        Ok(files::replace(&self.copied_file(), &[], 0o644, files::Lasting::Durable)?)
+    }
+
+    /// Whether the slot belongs to the cluster that this one was copied from.
+    pub(crate) fn has_slot_of_original(&self) -> bool {
+        self.copied_file().exists()
+    }
+
     pub(crate) fn spawn(&self, cluster: &Cluster) -> Result<Process> {
+        files::remove_if_there(&self.copied_file())?;
         // Remove what the previous run reported: it says nothing about this one.
         files::remove_if_there(&self.dir.join("progress.json"))?;
         Ok(spawn_with_pid_file(self.command(cluster)?.current_dir("/"), &self.log, &self.pid_file)?)

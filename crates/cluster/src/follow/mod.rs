@@ -280,6 +280,15 @@ pub fn stop(dir: &Path, tenant: &str, slot: Slot) -> Result<()> {
         ));
         return Ok(());
     }
+    if follower.has_slot_of_original() {
+        files::remove_if_there(&follower.dir)?;
+        progress::line(&format!(
+            "stopped for good; tenant '{tenant}' stays with its branches. Slot {slot} is not dropped, because it belongs to the \
+             cluster that this one was copied from. If that is gone, run `SELECT pg_drop_replication_slot('{slot}')` at the source",
+            slot = settings.slot
+        ));
+        return Ok(());
+    }
     let mut command = follower.command(&cluster)?;
     let log = File::options().append(true).create(true).open(&follower.log).at("open", &follower.log)?;
     let program = PathBuf::from(command.get_program());

@@ -30,6 +30,9 @@ pub struct Settings {
     /// in `run` belong.
     #[serde(default)]
     pub place: DirIdentity,
+    /// A random number that tells a copied cluster from its original, whose branches have the same ids.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<u32>,
     pub port_base: u16,
     /// Id of tenant main.
     #[serde(with = "text")]

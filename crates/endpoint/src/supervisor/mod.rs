@@ -34,7 +34,7 @@ use crate::settings;
 use crate::specification::{Point, Source, Specification};
 use crate::state::{self, Phase, State};
 use crate::sys::{Signals, Woken};
-use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket};
+use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket, marker_text};
 use crate::user::Owner;
 use crate::wal;
 use ironpage_layout::file::known::KnownFiles;
@@ -571,13 +571,14 @@ impl Supervisor {
         control::write(data_dir, &received, lsn, system_id, &prefix)?;
         let files = self.write_files(place, won, data_dir, received.files.clone())?;
         let settings = postgres::settings_beside(&files, &received)?;
-        let marker = files.text(SUBSCRIPTIONS_MARKER);
+        let (marker, copy) = (files.text(SUBSCRIPTIONS_MARKER), self.endpoint.copy);
         // Releases up to 0.1 wrote no marker. Their endpoints have settings in the old place until the branch has them.
-        let is_of_earlier_release = marker.is_none() && won.history.0.len() > 1 && self.endpoint.paths.auto_conf().exists();
+        let is_of_earlier_release =
+            marker.is_none() && copy.is_none() && won.history.0.len() > 1 && self.endpoint.paths.auto_conf().exists();
         if is_of_earlier_release {
             files.add(SUBSCRIPTIONS_MARKER, &format!("{}\n", place.branch.id))?;
         }
-        let is_own = marker.is_some_and(|id| id.trim() == place.branch.id.to_string()) || is_of_earlier_release;
+        let is_own = marker.is_some_and(|id| id.trim() == marker_text(place.branch.id, copy)) || is_of_earlier_release;
         let ticket = Ticket {
             mode: Mode::Primary { term: won.term, history: won.history.clone(), voters: members.voters() },
             start_lsn: lsn,
@@ -585,6 +586,7 @@ impl Supervisor {
             timeline: place.branch.id,
             system_id,
             subscriptions: if is_own { Subscriptions::Own } else { Subscriptions::Inherited },
+            copy,
             followed: place.is_as_followed(&self.endpoint.api(), &data_dir.path)?,
         };
         ticket.write(&data_dir.path, &self.owner)?;
