@@ -199,6 +199,9 @@ impl Election {
                 "All are connected, but the pageserver has not told them yet that they are the members".to_string()
             }
             [] => "All are connected, but too few have recovered the WAL up to the end of the log".to_string(),
+            some if answering >= needed => {
+                format!("Too few of those that answered have recovered the WAL up to the end of the log; {}", some.join("; "))
+            }
             some => some.join("; "),
         };
         Error::NoQuorum { branch: branch.to_string(), answered: answering, members, needed, reasons }

@@ -2,9 +2,10 @@
 
 use crate::error::{AtPath, Error, Result};
 use crate::paths::DataDir;
-use crate::sys;
+use crate::{log, sys};
 use ironpage_layout::lsn::WAL_PAGE_SIZE;
 use ironpage_layout::postgres::wal::checkpoint::CheckpointWal;
+use ironpage_layout::postgres::wal::page_header::PageHeader;
 use ironpage_layout::{Lsn, Term};
 use ironpage_storage_client::wal::{Run, Upto};
 use ironpage_storage_client::{Identity, Peer};
@@ -42,7 +43,18 @@ pub fn read_flushed(peer: &Peer, identity: Identity, term: Term, from: Lsn, unti
 fn read_from(peer: &Peer, identity: Identity, term: Term, upto: Upto, from: Lsn, until: Lsn) -> Result<Vec<u8>> {
     // A quorum has this WAL, so do not wait for a safekeeper that lacks it.
     let run = Run { from, until, upto, term, silence: SILENCE_MAX, keepalives_max: 3 };
-    Ok(ironpage_storage_client::wal::read(peer, identity, run)?)
+    let bytes = ironpage_storage_client::wal::read(peer, identity, run)?;
+    // Postgres continues the last page, so a start cannot use a copy in which that page's header is damaged.
+    let page = until.page_start();
+    if from <= page
+        && page < until
+        && let Err(error) = PageHeader::read(page, bytes.get(page.since(from) as usize..).unwrap_or_default(), None)
+    {
+        let why = format!("{} has a damaged WAL page at {page} ({error}): `ironpage safekeeper replace` replaces it", peer.name);
+        log::write(log::Level::Warn, &why);
+        return Err(Error::Endpoint(why));
+    }
+    Ok(bytes)
 }
 
 /// `prefix` without whole pages of zeros at its beginning. Nobody keeps the WAL before a timeline's own.

@@ -41,6 +41,11 @@ pub fn abandon(
         losses::in_words(accounts).iter().for_each(|line| progress::line(&format!("  {line}")));
         if accounts.is_empty() {
             progress::line("  no commit is lost, because only the tenants' generation records lack a majority");
+        } else {
+            progress::line(
+                "Their running endpoints stop at once, which empties unlogged tables. A branch without an up-to-date survivor \
+                 continues as after a restore, which disables its subscriptions: the endpoint's log says how to subscribe again.",
+            );
         }
         confirm(&cluster)?;
     }
@@ -109,7 +114,10 @@ fn check_lost(cluster: &Cluster, entry: &Entry) -> Result<()> {
         return Ok(());
     }
     let (state, instead) = match daemon.process()? {
-        Some(_) => ("still runs", format!("if its disk works, {} replaces it without a loss", replace_command(&daemon))),
+        Some(_) => (
+            "still runs",
+            format!("if a majority of the copies is good, {} replaces it without a loss", replace_command(&daemon)),
+        ),
         None => ("is only down", "`ironpage up` starts it".into()),
     };
     Err(Error::Refused(format!(

@@ -82,9 +82,9 @@ pub fn damaged_majority(survey: &Survey, id: Member) -> Option<String> {
     let mut own = survey.branches.iter().filter(|branch| branch.safekeepers.contains(&id));
     let (branch, bad) = own.find_map(|branch| Some((branch, survey.without_good_majority(branch)?)))?;
     Some(format!(
-        "a replacement needs a majority of good copies, which {} does not have. Put the original files of {} back. If they are \
-         gone, move the directories of these safekeepers away: `ironpage status` then shows what `ironpage safekeeper abandon` \
-         would give up. Stop nothing before that",
+        "a replacement needs a majority of good copies, which {} does not have. Put the original files of {} back, or \
+         delete the branch if nobody needs it. Otherwise move the directories of these safekeepers away, which stops their other \
+         branches too: `ironpage status` then shows what `ironpage safekeeper abandon` would give up. Stop nothing before that",
         branch_in_words(&branch.tenant, &branch.name),
         names(&bad)
     ))

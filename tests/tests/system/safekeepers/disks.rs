@@ -1,11 +1,12 @@
 //! Directories that are lost, outdated, or on other disks.
 
 use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said, wipe};
-use crate::bucket::writer::Writer;
-use crate::bucket::{assert_says, wait_uploaded};
+use crate::bucket::writer::{Writer, check_rows};
+use crate::bucket::{assert_says, items, wait_uploaded};
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, Outcome, eventually};
+use ironpage_tests::{Cluster, Outcome, eventually, wait_until};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -157,18 +158,38 @@ fn a_safekeeper_with_damaged_files_is_named_and_does_not_keep_the_cluster_down()
     written.check(&cluster);
 }
 
+/// Removes the segment with the end of a branch's WAL on safekeepers 1 and 2, and returns its name.
+fn remove_last_segments(cluster: &Cluster, branch: &str) -> String {
+    let timeline = cluster.branch(branch).id;
+    let segment = cluster.sql_on(branch, "create table later(); select pg_walfile_name(pg_current_wal_insert_lsn())");
+    for id in [1, 2] {
+        let file = |tenant: std::io::Result<fs::DirEntry>| tenant.unwrap().path().join(&timeline).join(&segment);
+        let find = || fs::read_dir(dir_of(cluster, id)).unwrap().map(file).find(|file| file.exists());
+        fs::remove_file(eventually("the safekeeper has the segment", MINUTE, find)).unwrap();
+    }
+    segment
+}
+
+#[test]
+fn a_branch_that_has_lost_its_last_segments_leaves_the_others_alone_and_can_be_deleted() {
+    let cluster = Cluster::up("lost-segments-dev");
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    remove_last_segments(&cluster, "dev");
+    wait_until("the status gives advice", MINUTE, || cluster.must(&["status"]).contains("delete the branch if nobody needs it"));
+    let written = Writer::start(&cluster, "main").stop();
+    cluster.must(&["endpoint", "stop", "dev", "--immediate"]);
+    cluster.must(&["endpoint", "delete", "dev"]);
+    cluster.must(&["branch", "delete", "dev"]);
+    wait_until("the status is good again", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+    written.check(&cluster);
+}
+
 #[test]
 fn commits_stop_if_a_majority_of_running_safekeepers_loses_its_last_segment() {
     let cluster = Cluster::up("lost-segments");
-    let (written, timeline) = (Writer::start(&cluster, "main").stop(), cluster.branch("main").id);
-    let mut session = cluster.session();
-    let segment = session.must("create table later(); select pg_walfile_name(pg_current_wal_insert_lsn())");
-    cluster.wait_safekeepers_level(MINUTE);
-    for id in [1, 2] {
-        let files =
-            fs::read_dir(dir_of(&cluster, id)).unwrap().map(|tenant| tenant.unwrap().path().join(&timeline).join(&segment));
-        assert_eq!(files.filter(|file| fs::remove_file(file).is_ok()).count(), 1);
-    }
+    let (written, mut session) = (Writer::start(&cluster, "main").stop(), cluster.session());
+    let segment = remove_last_segments(&cluster, "main");
     assert_eq!(session.run("insert into later default values", Duration::from_secs(2)), Outcome::Waiting);
     let status = eventually("both safekeepers have stopped", MINUTE, || {
         Some(cluster.must(&["status"])).filter(|status| status.matches(&format!("{segment} is missing")).count() == 2)
@@ -182,4 +203,31 @@ fn commits_stop_if_a_majority_of_running_safekeepers_loses_its_last_segment() {
     cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
     assert_settled(&cluster, &[3, 4, 5], 3);
     written.check(&cluster);
+}
+
+#[test]
+fn endpoints_and_branches_start_from_the_one_safekeeper_whose_last_wal_page_is_intact() {
+    let cluster = Cluster::up("damaged-page");
+    let (written, timeline) = (Writer::start(&cluster, "main").stop(), cluster.branch("main").id);
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.wait_safekeepers_level(MINUTE);
+    cluster.must(&["branch", "create", "dev"]);
+    wait_uploaded(&cluster);
+    let status = cluster.json(&["status"]);
+    let end = items(&status["processes"]).iter().filter_map(|it| it["counters"]["flush_lsn:main"].as_u64()).max().unwrap();
+    let (segment, page) = (format!("0000000100000000{:08X}", (end - 1) >> 24), (end - 1) % (1 << 24) / 8192 * 8192);
+    cluster.must(&["down"]);
+    for id in [1, 2] {
+        let mut files =
+            fs::read_dir(dir_of(&cluster, id)).unwrap().map(|tenant| tenant.unwrap().path().join(&timeline).join(&segment));
+        let file = files.find_map(|file| fs::OpenOptions::new().write(true).open(file).ok()).unwrap();
+        file.write_all_at(&[0, 0], page).unwrap();
+    }
+    cluster.start();
+    written.check(&cluster);
+    cluster.must(&["endpoint", "start", "dev"]);
+    check_rows(&cluster, "dev");
+    // A start needs nothing of a page that is full.
+    let log = fs::read_to_string(cluster.process("postgres", "main").log).unwrap();
+    assert!(end % 8192 == 0 || log.contains("safekeeper-1 has a damaged WAL page"), "{log}");
 }
