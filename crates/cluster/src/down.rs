@@ -2,9 +2,10 @@
 
 use crate::cluster::Cluster;
 use crate::daemon_kind::Kind;
+use crate::daemons::{self, Daemon};
 use crate::error::{Error, Result};
 use crate::follow::follower;
-use crate::{daemons, process_monitor};
+use crate::process_monitor;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::{hosted, pending_restart, shutdown};
 use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
@@ -104,8 +105,11 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
     for daemon in daemons::with_retired(cluster).iter().rev() {
         // systemd would restart a daemon that has died.
         if daemon.process()?.is_some() || cluster.has_units() && daemon.has_died() {
-            // A pageserver that is ready also uploads what an earlier stop has left, or else writes `NOT_UPLOADED_FILE`.
-            let catches_up = uploads == Uploads::Unfinished && daemon.kind == Kind::Pageserver && daemon.answers();
+            // A pageserver that is ready also uploads what an earlier stop has left, or else writes `NOT_UPLOADED_FILE`. But it knows
+            // nothing of the commits on safekeepers that do not answer.
+            let catches_up = uploads == Uploads::Unfinished
+                && daemon.kind == Kind::Pageserver
+                && daemons::all(cluster).iter().all(Daemon::answers);
             let stopped = daemon.stop();
             if catches_up && stopped.is_ok() {
                 uploads = Uploads::Complete;

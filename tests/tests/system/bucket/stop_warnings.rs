@@ -56,6 +56,11 @@ fn a_warning_of_missing_commits_is_repeated_until_a_pageserver_has_uploaded_them
     };
     commit_without_pageserver("a");
     assert!(failed_up_warns(&cluster));
+    // The pageserver cannot know whether dead safekeepers have more.
+    cluster.start();
+    (1..=3).for_each(|id| crate::safekeepers::kill(&cluster, id));
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    assert!(warns(0, cluster.command(&["down"])));
     cluster.start();
     assert!(!warns(0, cluster.command(&["down"])) && !warns(0, cluster.command(&["down"])));
 
