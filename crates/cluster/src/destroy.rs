@@ -43,6 +43,12 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
             progress::line("warning: the last uploads did not finish, so the bucket may lack commits");
         }
     }
+    // A killed command may have left its new `cluster.json` behind.
+    let names = fs::read_dir(&cluster.dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let is_temporary = |name: &str| {
+        name.strip_prefix("cluster.json.").and_then(|it| it.strip_suffix(".tmp")).is_some_and(|pid| pid.parse::<u32>().is_ok())
+    };
+    ours.extend(names.filter(|name| name.to_str().is_some_and(is_temporary)).map(|name| cluster.dir.join(name)));
     // Remove `cluster.json` last: without it, an interrupted `destroy` could not be repeated.
     ours.extend(["cluster.json", LOCK_FILE].map(|name| cluster.dir.join(name)));
     for path in ours {

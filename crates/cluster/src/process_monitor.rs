@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 use crate::follow::follower;
 use crate::safekeeper::finish;
 use ironpage_agent::machine::endpoint::Endpoint;
+use ironpage_agent::machine::launch::refuse_if_replaced;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::units::Unit;
 use ironpage_agent::machine::{access, pending_restart};
@@ -207,6 +208,7 @@ impl ProcessMonitor {
             let name = format!("endpoint {}", endpoint.name);
             self.restart(&name, &machine.paths(endpoint).log, || {
                 log::write(log::Level::Warn, &format!("{name} was stopped by a command that ended before it started it again"));
+                refuse_if_replaced(&machine)?;
                 endpoint::resume(cluster, endpoint, programs)
             });
         }

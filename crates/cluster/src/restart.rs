@@ -51,7 +51,8 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
     // The process monitor may be of an earlier release, and would start its own programs.
     let had_monitor = process_monitor::running(&cluster)?.is_some() || process_monitor::has_died(&cluster);
     process_monitor::dismiss(&cluster)?;
-    // The new one waits for this command's locks. If the command is killed, it starts the processes that were left stopped.
+    // The new one waits for this command's locks. If the command is killed, it starts a stopped endpoint again, and
+    // without systemd the daemons too.
     if had_monitor {
         process_monitor::spawn(&cluster, &programs)?;
     }

@@ -127,6 +127,16 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
             }
             Err(error)
         }
+        // The operator may start the failed endpoint by hand, and then has a complete cluster without another `up`.
+        (Mode::Detach, Err(error)) if !ran_before && on_death == OnDeath::Restart => {
+            if let Ok(cluster) = Cluster::open(dir)
+                && matches!(daemons::pageserver(&cluster).process(), Ok(Some(_)))
+                && let Err(error) = process_monitor::spawn(&cluster, &programs)
+            {
+                progress::line(&format!("warning: {error}"));
+            }
+            Err(error)
+        }
         (_, Err(error)) => Err(error),
     }
 }

@@ -193,6 +193,11 @@ fn status_reports_an_interrupted_restart_until_the_endpoint_is_started_or_stoppe
     cluster.must(&["endpoint", "stop", "dev"]);
     cluster.must(&["status", "--check"]);
     interrupt();
+    cluster.must(&["branch", "create", "other"]);
+    cluster.must(&["endpoint", "move", "dev", "other"]);
+    cluster.must(&["status", "--check"]);
+    cluster.must(&["endpoint", "move", "dev", "dev"]);
+    interrupt();
     cluster.must(&["down"]);
     cluster.start();
     cluster.must(&["status", "--check"]);
@@ -205,4 +210,21 @@ fn status_reports_an_interrupted_restart_until_the_endpoint_is_started_or_stoppe
     cluster.must(&["up", "--detach"]);
     eventually("the process monitor starts it", MINUTE, || cluster.try_sql_on("dev", "postgres", "create table t()").ok());
     cluster.must(&["status", "--check"]);
+}
+
+#[test]
+fn daemons_are_started_again_although_up_has_failed_at_an_endpoint() {
+    let cluster = Cluster::up("keeper-failed-up");
+    cluster.sql("alter system set shared_preload_libraries = 'missing'");
+    cluster.must(&["down"]);
+    cluster.must_fail(1, &["up", "--detach"]);
+    cluster.must(&["endpoint", "start", "main", "--reset-setting", "shared_preload_libraries"]);
+    let pageserver = cluster.nth("pageserver", 0);
+    cluster.kill(&pageserver);
+    wait_for_successor(&cluster, &pageserver);
+
+    // A killed command leaves this file.
+    std::fs::write(cluster.dir.join("cluster.json.1.tmp"), "").unwrap();
+    cluster.must(&["destroy"]);
+    assert!(!cluster.dir.exists());
 }

@@ -11,8 +11,8 @@ pub mod start;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use ironpage_agent::machine::endpoint::Endpoint;
-use ironpage_agent::machine::hosted;
 use ironpage_agent::machine::launch::{self, Launcher};
+use ironpage_agent::machine::{hosted, pending_restart};
 use ironpage_endpoint::api::{Branch, Kind};
 use ironpage_endpoint::commands::{self, Launch, phase_in_words};
 use ironpage_endpoint::names::{MAIN, branch_in_words};
@@ -175,6 +175,7 @@ pub fn move_to(cluster: &mut Cluster, name: &str, branch: &str) -> Result<Endpoi
     if let Some(other) = cluster.settings.endpoints.iter().find(|other| writes_to(cluster, other, &branch)) {
         return Err(Error::EndpointRuns { endpoint: other.name.clone(), on: branch_in_words(&branch.tenant, &branch.name) });
     }
+    pending_restart::cancel(&cluster.machine(), &endpoint)?;
     endpoint.branch = branch.name;
     cluster.update_endpoint(&endpoint);
     cluster.save()?;
