@@ -274,7 +274,11 @@ fn new_pages_that_the_source_has_not_written_are_reported_as_not_compared() {
     let cluster = Cluster::up("follow-unwritten");
     cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
     wait_state(&cluster, "prod", "streaming");
-    stock.sql("create table fresh as select generate_series(1, 10000)");
+    // Neither the background writer nor a vacuum may write the new pages.
+    stock.sql("alter system set bgwriter_lru_maxpages = 0");
+    stock.sql("select pg_reload_conf()");
+    stock.sql("checkpoint");
+    stock.sql("create table fresh with (autovacuum_enabled = off) as select generate_series(1, 10000)");
     wait_level(&cluster, &stock, "prod");
     let report = verify(&cluster, 0, &["--database", "postgres", "--relation", "fresh"]);
     assert!(report.pages_copied == 0 && report.pages_unsettled > 0, "{report:?}");
