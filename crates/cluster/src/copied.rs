@@ -51,6 +51,7 @@ pub fn make_independent(dir: &Path) -> Result<()> {
         )));
     }
     if !matches!(Cluster::open(dir), Err(Error::Copied { .. })) {
+        warn_if_put_back(dir);
         return Ok(());
     }
     let _lock = Cluster::lock(dir)?;
@@ -91,6 +92,22 @@ pub fn make_independent(dir: &Path) -> Result<()> {
     cluster.settings.compute_dir = compute_dir(&cluster.dir, &Owner::of_postgres()?)?;
     cluster.settings.place = DirIdentity::of(&cluster.dir)?;
     cluster.save()
+}
+
+/// A copy at the original's path takes the original's place. This only warns, because the copy may be current, and because some
+/// file systems give a directory another inode at each mount.
+fn warn_if_put_back(dir: &Path) {
+    if let Ok(cluster) = Cluster::read(dir)
+        && let Ok(here) = DirIdentity::of(&cluster.dir)
+        && here.dir == cluster.settings.place.dir
+        && here.inode != cluster.settings.place.inode
+    {
+        progress::line(&format!(
+            "warning: {} seems to have been put back from a copy. If the cluster has run since that was made, subscriptions skip \
+             the changes that they received meanwhile: drop them, empty their tables, and create them again",
+            here.dir.display()
+        ));
+    }
 }
 
 /// A copy has no data of its own, and would control the original's daemons.

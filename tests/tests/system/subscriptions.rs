@@ -127,6 +127,15 @@ fn a_copy_of_a_cluster_leaves_the_subscription_of_its_original_alone() {
     publisher.sql("insert into t values (3)");
     wait_until("both get the row", MINUTE, || has_rows(&copy, "main", "2") && has_rows(&cluster, "main", "3"));
     publisher.stop_in("immediate");
+
+    // A copy at the original's path cannot be told from a move to another disk, so it gets only a warning.
+    copy.must(&["destroy"]);
+    cluster.must(&["down"]);
+    std::fs::rename(&cluster.dir, &copy.dir).unwrap();
+    must(Command::new("cp").arg("-a").args([&copy.dir, &cluster.dir]));
+    std::fs::remove_dir_all(&copy.dir).unwrap();
+    let warns = || cluster.must_fail(0, &["up", "--detach", "--no-restart"]).contains("put back from a copy");
+    assert_eq!([warns(), warns()], [true, false]);
 }
 
 #[test]
@@ -137,6 +146,8 @@ fn a_copy_of_a_cluster_does_not_drop_the_slot_of_the_originals_follower() {
     wait_until("the follower streams", MINUTE, || cluster.json(&["status"])["followers"][0]["state"] == "streaming");
     cluster.must(&["down"]);
     must(Command::new("cp").arg("-a").args([&cluster.dir, &copy.dir]));
+    copy.start();
+    assert!(copy.must_fail(0, &["follow", "--tenant", "followed"]).contains("belongs to the cluster that this one was copied"));
     let slots_after_stop = |cluster: &Cluster| {
         cluster.start();
         cluster.must(&["follow", "--stop", "followed", "--drop-slot"]);

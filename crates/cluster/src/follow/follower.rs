@@ -126,22 +126,23 @@ impl Follower {
         Ok(command)
     }
 
-    /// This empty file exists in a copied cluster until its follower first runs.
+    /// In a copied cluster, this file has the name of the original's slot.
     fn copied_file(&self) -> PathBuf {
         self.dir.join("copied")
     }
 
     pub(crate) fn leave_slot_to_original(&self) -> Result<()> {
-        Ok(files::replace(&self.copied_file(), &[], 0o644, files::Lasting::Durable)?)
+        // A follower with damaged settings cannot use its slot anyway.
+        let Ok(Some(settings)) = self.settings() else { return Ok(()) };
+        Ok(files::replace(&self.copied_file(), settings.slot.as_bytes(), 0o644, files::Lasting::Durable)?)
     }
 
     /// Whether the slot belongs to the cluster that this one was copied from.
-    pub(crate) fn has_slot_of_original(&self) -> bool {
-        self.copied_file().exists()
+    pub(crate) fn has_slot_of_original(&self, settings: &Settings) -> bool {
+        fs::read(self.copied_file()).is_ok_and(|slot| slot == settings.slot.as_bytes())
     }
 
     pub(crate) fn spawn(&self, cluster: &Cluster) -> Result<Process> {
-        files::remove_if_there(&self.copied_file())?;
         // Remove what the previous run reported: it says nothing about this one.
         files::remove_if_there(&self.dir.join("progress.json"))?;
         Ok(spawn_with_pid_file(self.command(cluster)?.current_dir("/"), &self.log, &self.pid_file)?)
@@ -281,8 +282,12 @@ impl Follower {
     pub(crate) fn tell_of_slot(&self, settings: &Settings) {
         // Without this file, the follower has never asked for a slot (`State` of the crate `follow`).
         if self.dir.join("state.json").is_file() {
+            let condition = match self.has_slot_of_original(settings) {
+                true => ". It belongs to the cluster that this one was copied from. Only if that is gone",
+                false => "",
+            };
             progress::line(&format!(
-                "slot {slot} stays at {} and keeps WAL there: SELECT pg_drop_replication_slot('{slot}') drops it",
+                "slot {slot} stays at {} and keeps WAL there{condition}: SELECT pg_drop_replication_slot('{slot}') drops it",
                 conninfo::without_secrets(&settings.source),
                 slot = settings.slot,
             ));

@@ -98,6 +98,13 @@ pub fn follow(dir: &Path, request: Request<'_>) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(&follower.dir).at("create directory", &follower.dir)?;
     fs::set_permissions(&follower.dir, fs::Permissions::from_mode(0o700)).at("change the mode of", &follower.dir)?;
     files::write_json(&follower.dir.join("settings.json"), &settings, Lasting::Durable)?;
+    if follower.has_slot_of_original(&settings) {
+        progress::line(&format!(
+            "warning: this follower moves slot {} forward, which belongs to the cluster that this one was copied from. The source \
+             may then remove WAL that the original still needs",
+            settings.slot
+        ));
+    }
     if request.foreground {
         let mut command = follower.command(&cluster)?;
         let own = Process::of(std::process::id() as i32);
@@ -280,13 +287,10 @@ pub fn stop(dir: &Path, tenant: &str, slot: Slot) -> Result<()> {
         ));
         return Ok(());
     }
-    if follower.has_slot_of_original() {
+    if follower.has_slot_of_original(&settings) {
+        follower.tell_of_slot(&settings);
         files::remove_if_there(&follower.dir)?;
-        progress::line(&format!(
-            "stopped for good; tenant '{tenant}' stays with its branches. Slot {slot} is not dropped, because it belongs to the \
-             cluster that this one was copied from. If that is gone, run `SELECT pg_drop_replication_slot('{slot}')` at the source",
-            slot = settings.slot
-        ));
+        progress::line(&format!("stopped for good, but the slot is not dropped; tenant '{tenant}' stays with its branches"));
         return Ok(());
     }
     let mut command = follower.command(&cluster)?;
