@@ -352,6 +352,8 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
             Some(process) if daemon.recovering().is_some() || cluster.settings.restore.is_some() || is_new(cluster, &daemon) => {
                 started.push((daemon, process))
             }
+            // A killed command may have left the pageserver in the middle of its start, and the next steps call its API.
+            Some(process) if daemon.kind == Kind::Pageserver && daemon.refuses_connections() => started.push((daemon, process)),
             Some(process) => report(daemon.name(), "runs", process.pid, &daemon.peer.address.to_string()),
             None => {
                 if cluster.is_of_earlier_release() {

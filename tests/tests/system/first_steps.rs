@@ -1,7 +1,7 @@
 //! What a user does first.
 
 use ironpage_tests::{Cluster, alive, signal, wait_until};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -179,6 +179,31 @@ fn an_interrupted_up_leaves_alone_what_ran_before() {
     signal(cluster.nth("safekeeper", 2).pid.unwrap(), libc::SIGKILL);
     std::fs::remove_file(model).unwrap();
     cluster.start();
+}
+
+#[test]
+fn up_waits_for_a_pageserver_that_a_killed_up_has_left_in_its_start() {
+    let cluster = Cluster::up("killed-up");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    // The pageserver waits for its device model, which is a pipe.
+    let model = cluster.dir.join("device-model.toml");
+    assert!(Command::new("mkfifo").arg(&model).status().unwrap().success());
+    let up = || cluster.command(&["up", "--detach", "--no-restart"]).stderr(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
+    let mut first = up();
+    wait_until("the pageserver begins", Duration::from_secs(60), || cluster.nth("pageserver", 0).pid.is_some());
+    first.kill().unwrap();
+    first.wait().unwrap();
+    let mut second = up();
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(second.try_wait().unwrap(), None, "up has not waited");
+    // The pageserver reads the model twice, and finds a file the second time.
+    let mut pipe = std::fs::File::options().write(true).open(&model).unwrap();
+    std::fs::remove_file(&model).unwrap();
+    std::fs::write(&model, DEVICE_MODEL).unwrap();
+    pipe.write_all(DEVICE_MODEL.as_bytes()).unwrap();
+    drop(pipe);
+    assert!(second.wait().unwrap().success());
+    assert_eq!(cluster.sql("select 1"), "1");
 }
 
 #[test]

@@ -21,7 +21,8 @@ use ironpage_layout::wire::admin::{HTTP_PORT, StatusReply};
 use ironpage_storage_api::bucket::Recovery;
 use ironpage_storage_client as client;
 use ironpage_storage_client::Peer;
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -184,6 +185,12 @@ impl Daemon {
     pub fn ports(&self, cluster: &Cluster) -> Vec<u16> {
         let http = (self.kind == Kind::Pageserver).then(|| cluster.pageserver_http().address.port());
         [self.peer.address.port()].into_iter().chain(http).filter(|_| cluster.installed().is_none()).collect()
+    }
+
+    /// A daemon opens its port last, so this holds during its start, but not while it is frozen or busy.
+    pub fn refuses_connections(&self) -> bool {
+        TcpStream::connect_timeout(&self.peer.address, Duration::from_secs(1))
+            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
     }
 
     /// The daemon's process, if it is alive.
