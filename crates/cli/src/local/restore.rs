@@ -15,9 +15,13 @@ pub fn run(dir: &Path, args: &RestoreArgs) -> Result<()> {
     Ok(restore::restore(dir, &args.into(), |report| show(report).map_err(Error::into_cluster))?)
 }
 
-fn row(Restored { tenant, branch, lsn, last_commit_us, known_lsn }: &Restored) -> [String; 4] {
-    let missing =
-        if known_lsn > lsn { format!("{lsn} to {known_lsn} ({} bytes of WAL)", known_lsn.since(*lsn)) } else { "nothing".into() };
+fn row(Restored { tenant, branch, lsn, last_commit_us, known_lsn }: &Restored, last_seen_us: Option<i64>) -> [String; 4] {
+    let missing = match last_seen_us {
+        _ if known_lsn > lsn => format!("{lsn} to {known_lsn} ({} bytes of WAL)", known_lsn.since(*lsn)),
+        Some(_) => "nothing".into(),
+        // Only the heartbeat says how far the old cluster had come.
+        None => "unknown".into(),
+    };
     [branch_label(tenant, branch), lsn.to_string(), last_commit_us.map_or("-".into(), time::local), missing]
 }
 
@@ -32,7 +36,7 @@ fn sentence(one: &Rewound) -> String {
 
 fn in_words(report: &Report) -> String {
     let head = ["BRANCH", "RESTORED UP TO", "LAST COMMIT", "KNOWN TO BE MISSING"];
-    let mut lines = output::table(head, report.recovery.restored.iter().map(row));
+    let mut lines = output::table(head, report.recovery.restored.iter().map(|branch| row(branch, report.recovery.last_seen_us)));
     lines.push(match report.recovery.last_seen_us.map(time::local) {
         Some(time) if report.recovery.had_stopped => {
             format!("the old cluster was last seen at {time}, when its pageserver was stopped cleanly; any commits after that are missing")

@@ -354,6 +354,11 @@ fn a_restore_names_a_damaged_heartbeat() {
     flip(&heartbeat);
     let report = restore(&cluster, &bucket.arguments(), &["--take-over"]);
     assert_says(&report["damage"].to_string(), &format!("{} is missing or damaged", heartbeat.display()));
+
+    cluster.must(&["destroy"]);
+    every_object(&Path::new(&bucket.0).join("heartbeats")).iter().for_each(|heartbeat| std::fs::remove_file(heartbeat).unwrap());
+    let [table, _] = exits(0, starting(&cluster, &["restore", "--take-over"], &bucket.arguments()));
+    assert!(table.lines().any(|line| line.starts_with("main ") && line.ends_with("unknown")), "{table}");
 }
 
 #[test]
