@@ -70,7 +70,7 @@ pub enum Error {
     #[error("data directory {}: {error}", dir.display())]
     Timelines { dir: PathBuf, error: Box<BranchError> },
     #[error(
-        "data directory {}: {error}. The bucket and the safekeepers can replace this directory: check its disk, move it away, and start the pageserver again",
+        "data directory {}: {error}. If the bucket is intact, it and the safekeepers can replace this directory: check its disk, move it away, and start the pageserver again. Keep the directory until that recovery has succeeded",
         dir.display()
     )]
     Damaged { dir: PathBuf, error: Box<BranchError> },

@@ -124,7 +124,11 @@ async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
             }
             Ok(Left::Failed(why)) => debug!("timeline {}: {why}; trying the next safekeeper", receiver.timeline.id()),
             Ok(Left::BadWal(error)) if receiver.refused.len() < receiver.safekeepers.len() => {
-                warn!("timeline {}: safekeeper {}: {error}", receiver.timeline.id(), receiver.safekeepers[receiver.chosen]);
+                let (id, safekeeper) = (receiver.timeline.id(), &receiver.safekeepers[receiver.chosen]);
+                warn!(
+                    "timeline {id}: safekeeper {safekeeper}: {error}. If ingest continues from another safekeeper, this one has \
+                     damaged WAL: check its disk, and replace it"
+                );
                 receiver.stream.rewind();
             }
             Ok(Left::BadWal(error)) | Err(error) => {

@@ -213,7 +213,8 @@ fn of_reported(daemon: &Daemon, trouble: &Trouble) -> Problem {
              writers then speed up by themselves"
             .into(),
         Trouble::LOST_LAYER => format!(
-            "Reads and compactions that need the layer fail. {log} names the object. Put it back from a copy, or delete its branch"
+            "Reads and compactions that need the layer fail. {log} names the object. Put it back from a copy. Without one, \
+             delete its branch and all that descend from it: the object's name has the branch's id, as in `ironpage branch list --json`"
         ),
         Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
         Trouble::DAMAGED_LAYER => format!(

@@ -23,10 +23,11 @@ pub fn collect(
     let (mut notes, mut has_agent) = (Vec::new(), false);
     for service in Service::all(&machine) {
         let (process, name, log) = (service.process(&machine)?, service.name(), service.log(&machine));
-        let (state, phase) = match process.as_ref().map(|_| health::check(service, cluster, client)) {
-            Some(Ok(())) => ("running", "running"),
-            Some(Err(why)) => {
-                problems.push(Problem::new(name, format!("is not ready: {why}"), format!("Its log is {}", log.display())));
+        let (state, phase) = match process.as_ref().map(|process| (process.pid, health::check(service, cluster, client))) {
+            Some((_, Ok(()))) => ("running", "running"),
+            Some((pid, Err(why))) => {
+                let way_out = format!("Its log is {}. If a signal has stopped it, run `kill -CONT {pid}`", log.display());
+                problems.push(Problem::new(name, format!("is not ready: {why}"), way_out));
                 ("starting", "starting")
             }
             None if processes::first_running(cluster)?.is_some() => {
