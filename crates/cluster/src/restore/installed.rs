@@ -24,14 +24,14 @@ pub fn restore(dir: &Path, file: &Path, request: &Request, show: impl FnOnce(&Re
     up::start_daemons(&mut cluster, &programs, &signals)?;
     let emptied = || Error::Refused("the pageserver has restored nothing: check that its directory was empty".into());
     let recovery = daemons::last_recovery(&cluster).ok_or_else(emptied)?;
+    let mut report = Report { recovery, at_us: None, rewound: Vec::new(), connstr: None };
+    report.warn_of_losses();
     installed::adopt_main(&mut cluster)?;
-    let started = main_endpoint::start_main(&cluster, &programs, &signals);
-    let connstr = started.as_ref().ok().cloned().flatten();
-    let report = Report { recovery, at_us: None, rewound: Vec::new(), connstr };
+    let started = main_endpoint::start_main(&cluster, &programs, &signals).map(|connstr| report.connstr = connstr);
     show(&report)?;
     control_plane::tell_next_step(&cluster, &report.recovery);
     process_monitor::spawn(&cluster, &programs)?;
-    started.and_then(|_| report.verdict(request.lag()))
+    started.and_then(|()| report.verdict(request.lag()))
 }
 
 /// Checks all that can be checked before the old cluster is affected, and then takes the bucket. This can be repeated.

@@ -182,6 +182,8 @@ fn rebuild(cluster: &mut Cluster, mut plan: Plan, programs: &Programs, signals: 
     }
     cluster.settings.restore = None;
     cluster.settings.restored_to_us = plan.at_us.filter(|_| !recovery.unrecovered.is_empty());
+    let report = Report { recovery, at_us: plan.at_us, rewound, connstr: None };
+    report.warn_of_losses();
     cluster.save()?;
-    Ok(Report { recovery, at_us: plan.at_us, rewound, connstr: None })
+    Ok(report)
 }

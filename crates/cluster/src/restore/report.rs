@@ -3,6 +3,8 @@
 use super::rewind::{Outcome, Rewound};
 use crate::error::{Error, Result};
 use crate::recover;
+use ironpage_endpoint::names::branch_in_words;
+use ironpage_endpoint::progress;
 use ironpage_storage_api::bucket::{Recovery, Restored};
 use serde::Serialize;
 
@@ -32,6 +34,14 @@ impl Report {
             self.rewound.iter().any(|one| is_it(one) && matches!(one.outcome, Outcome::Rewound { lsn } if lsn < branch.lsn))
         };
         !self.recovery.losses.is_empty() || self.recovery.restored.iter().any(|it| it.known_lsn > it.lsn && !is_rewound(it))
+    }
+
+    /// Call this before the restore is recorded as finished. If the command is killed after that, the report never appears.
+    pub(crate) fn warn_of_losses(&self) {
+        for Restored { tenant, branch, lsn, known_lsn, .. } in self.recovery.restored.iter().filter(|it| it.known_lsn > it.lsn) {
+            progress::line(&format!("the bucket lacks the WAL of {} from {lsn} to {known_lsn}", branch_in_words(tenant, branch)));
+        }
+        self.recovery.losses.iter().for_each(|loss| progress::line(loss));
     }
 
     /// Fails if a tenant did not come back, if commits are known to be missing, or if a branch does not show the time that the user

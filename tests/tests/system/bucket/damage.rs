@@ -184,7 +184,10 @@ fn a_restore_fails_for_commits_that_the_old_cluster_could_not_upload() {
     cluster.kill(&cluster.nth("pageserver", 0));
     cluster.must(&["destroy"]);
     store.heal();
-    assert_says(&exits(1, starting(&cluster, &["restore", "--take-over"], &store.arguments())).concat(), "had not uploaded");
+    let [_, said] = exits(1, starting(&cluster, &["restore", "--take-over"], &store.arguments()));
+    assert_says(&said, "had not uploaded");
+    // A restore that is killed while Postgres starts cannot be repeated, so it must have named the loss by then.
+    assert_says(said.split_once("endpoint main").unwrap().0, "the bucket lacks the WAL of");
     assert_eq!(cluster.sql(COUNT), "1");
 }
 
