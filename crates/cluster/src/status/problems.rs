@@ -214,7 +214,7 @@ fn of_reported(daemon: &Daemon, trouble: &Trouble) -> Problem {
             .into(),
         Trouble::LOST_LAYER => format!(
             "Reads and compactions that need the layer fail. {log} names the object. Put it back from a copy. Without one, \
-             delete its branch and all that descend from it: the object's name has the branch's id, as in `ironpage branch list --json`"
+             find the branches that need it with `pg_dumpall`, and delete only those on which that fails, after saving what can be read"
         ),
         Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
         Trouble::DAMAGED_LAYER => format!(
