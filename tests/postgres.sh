@@ -3,6 +3,7 @@
 #
 #   tests/postgres.sh bindir MAJOR    prints the directory with its programs; unpacks them first, unless the system has that version
 #   tests/postgres.sh sources MAJOR   prints the directory with Debian's sources of that version; downloads them first
+#   tests/postgres.sh pgvector MAJOR  adds that extension to the version; the system's own needs root
 #
 # The builds come from later releases of Debian, and need the C library of those. So each is unpacked together with the libraries
 # of its release, and its programs are pointed at them. JIT compilation is left out, because LLVM is larger than all the rest.
@@ -14,7 +15,7 @@ declare -A suites=([15]=bookworm [17]=trixie [18]=sid)
 die() { echo "postgres.sh: $*" >&2; exit 1; }
 
 verb=${1:-} major=${2:-}
-[ -n "${suites[${major:-0}]:-}" ] || die "name a verb (bindir, sources) and one of the versions ${!suites[*]}"
+[ -n "${suites[${major:-0}]:-}" ] || die "name a verb (bindir, sources, pgvector) and one of the versions ${!suites[*]}"
 root=$home/$major
 umask 022
 
@@ -65,6 +66,24 @@ sources() {
     touch complete
 }
 
+# pgvector PG_CONFIG. The package is only unpacked, because apt could upgrade the server with it.
+pgvector() {
+    local to=$root
+    [[ $1 = "$root"/* ]] || to=
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    cd "$work"
+    if [ "$major" = 15 ]; then
+        # Debian 12 has no such package, so this builds the sources of the next release.
+        (major=17 root=$home/17 && apt_get source pgvector >&2) || die "cannot download the sources of pgvector"
+        make -s -j"$(nproc)" -C pgvector-*/ PG_CONFIG="$1" OPTFLAGS=-O1 with_llvm=no install >&2
+    else
+        apt_get download "postgresql-$major-pgvector" && dpkg-deb --extract ./*.deb . || die "cannot download pgvector"
+        cp "usr/lib/postgresql/$major/lib/vector.so" "$to/usr/lib/postgresql/$major/lib/"
+        cp -d "usr/share/postgresql/$major/extension/"* "$to/usr/share/postgresql/$major/extension/"
+    fi
+}
+
 system=/usr/lib/postgresql/$major/bin
 mkdir -p "$home"
 [ -O "$home" ] || die "$home belongs to another user: set IRONPAGE_POSTGRES_DIR to a directory that every user can read"
@@ -82,5 +101,6 @@ case $verb in
         [ -e "$root.sources/complete" ] || (sources)
         realpath "$root.sources"/*/
         ;;
-    *) die "$verb? There are bindir and sources" ;;
+    pgvector) pgvector "$bindir/pg_config" ;;
+    *) die "$verb? There are bindir, sources and pgvector" ;;
 esac

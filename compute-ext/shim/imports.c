@@ -1,9 +1,10 @@
 /*
- * imports.c: takes the place of a function of libc in the global offset table of Postgres's program. Calls from libraries,
- * including this one, go to libc as before.
+ * imports.c: takes the place of an imported function in the global offset table of Postgres's program, or of one library.
+ * Calls from other libraries, including this one, go to the function as before.
  */
 #include "ironpage.h"
 
+#include <dlfcn.h>
 #include <link.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -38,6 +39,13 @@ find_program(struct dl_phdr_info *info, size_t size, void *argument)
 		}
 	}
 	return 1;
+}
+
+/* Takes the library whose base is in `argument`. */
+static int
+find_library(struct dl_phdr_info *info, size_t size, void *argument)
+{
+	return info->dlpi_addr == ((Program *) argument)->base && find_program(info, size, argument);
 }
 
 /* Returns an entry of the dynamic section, or 0. */
@@ -115,4 +123,18 @@ ironpage_replace_import(const char *name, void *function, const char *consequenc
 				 errmsg("this Postgres binary does not call %s() through its global offset table", name),
 				 errdetail_internal("%s", consequence),
 				 errhint(IRONPAGE_OTHER_SERVER_HINT)));
+}
+
+void
+ironpage_replace_import_of(void *library, const char *name, void *function)
+{
+	struct link_map *map;
+	Program		program = {0};
+
+	if (dlinfo(library, RTLD_DI_LINKMAP, &map) != 0)
+		ereport(FATAL, (errmsg("could not inspect a library: %s", dlerror())));
+	program.base = map->l_addr;
+	if (dl_iterate_phdr(find_library, &program) == 0)
+		ereport(FATAL, (errmsg("could not find the segments of library \"%s\"", map->l_name)));
+	(void) replace(&program, name, function);
 }

@@ -3,6 +3,7 @@
  */
 #include "ahead.h"
 #include "monitor.h"
+#include "owner.h"
 #include "pool.h"
 
 #include <fcntl.h>
@@ -30,7 +31,7 @@ LWLockPadded *ironpage_locks;
 char	   *ironpage_safekeepers;
 char	   *ironpage_administrator;
 char	   *ironpage_pageserver;
-static char *credentials;
+char	   *ironpage_credentials;
 int			ironpage_cache_size_mb;
 int			ironpage_prewarm_size_mb;
 bool		ironpage_paranoid;
@@ -52,7 +53,7 @@ define_settings(void)
 							   &ironpage_pageserver, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
 	DefineCustomStringVariable("ironpage.credentials", "Directory with the certificate authority and this endpoint's token.",
 							   "It is read again for each new connection to a daemon. If this is empty, TLS is not used.",
-							   &credentials, "", PGC_POSTMASTER, GUC_SUPERUSER_ONLY, NULL, NULL, NULL);
+							   &ironpage_credentials, "", PGC_POSTMASTER, GUC_SUPERUSER_ONLY, NULL, NULL, NULL);
 	DefineCustomStringVariable("ironpage.administrator", "Role with which the control plane logs in.",
 							   "Event triggers and transaction_timeout do not apply to its sessions.",
 							   &ironpage_administrator, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
@@ -110,7 +111,7 @@ open_credentials(void)
 {
 	char		why[IRONPAGE_REASON_SIZE] = "";
 
-	if (credentials[0] != '\0' && ironpage_rs_use_credentials(credentials, why) < 0)
+	if (ironpage_credentials[0] != '\0' && ironpage_rs_use_credentials(ironpage_credentials, why) < 0)
 		ereport(FATAL, (errcode(ERRCODE_CONFIG_FILE_ERROR), errmsg("could not use the endpoint's credentials: %s", why)));
 }
 
@@ -207,6 +208,7 @@ _PG_init(void)
 		return;
 	check_environment();
 	define_settings();
+	ironpage_owner_define_settings();
 	ironpage_report_init();
 	ironpage_statement_init();
 	ironpage_libraries_init();
@@ -230,9 +232,11 @@ _PG_init(void)
 	ironpage_files_register();
 	ironpage_subscriptions_register();
 	ironpage_commit_init();
+	ironpage_owner_init();
 	ironpage_utility_init();
 	ironpage_images_init();
 	ironpage_recent_init();
+	ironpage_owner_preload();
 }
 
 void

@@ -229,6 +229,7 @@ ironpage_raise(pg_atomic_uint64 *target, uint64 value)
 extern char *ironpage_safekeepers;
 extern char *ironpage_administrator;
 extern char *ironpage_pageserver;
+extern char *ironpage_credentials;
 extern int	ironpage_cache_size_mb;
 extern int	ironpage_prewarm_size_mb;
 extern bool ironpage_paranoid;
@@ -324,6 +325,9 @@ extern void ironpage_check_resource_managers(void);
 /* imports.c: FATAL, with `consequence` as its detail, if Postgres does not import the function. */
 extern void ironpage_replace_import(const char *name, void *function, const char *consequence);
 
+/* The same for a library, by its handle from dlopen(). Does nothing if the library does not import the function. */
+extern void ironpage_replace_import_of(void *library, const char *name, void *function);
+
 /* smgr.c */
 extern void ironpage_smgr_install(void);
 
@@ -384,7 +388,8 @@ extern void ironpage_subscriptions_register(void);
 extern PGDLLEXPORT void ironpage_subscriptions_main(Datum argument);
 extern PGDLLEXPORT void ironpage_subscriptions_database_main(Datum database);
 
-/* Starts a worker that runs `function` for the database, and waits for its end. */
+/* Starts a worker that runs `function` for the database, and waits for its end. The first returns false if no worker is free. */
+extern bool ironpage_try_in_database(Oid database, const char *function, const char *name);
 extern void ironpage_run_in_database(Oid database, const char *function, const char *name);
 
 /*

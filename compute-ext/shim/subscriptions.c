@@ -146,8 +146,8 @@ next_database(void)
 	return database;
 }
 
-void
-ironpage_run_in_database(Oid database, const char *function, const char *name)
+bool
+ironpage_try_in_database(Oid database, const char *function, const char *name)
 {
 	BackgroundWorker worker = {
 		.bgw_flags = BGWORKER_SHMEM_ACCESS | BGWORKER_BACKEND_DATABASE_CONNECTION,
@@ -163,12 +163,20 @@ ironpage_run_in_database(Oid database, const char *function, const char *name)
 	strlcpy(worker.bgw_type, name, sizeof(worker.bgw_type));
 	snprintf(worker.bgw_name, sizeof(worker.bgw_name), "%s of one database", name);
 	if (!RegisterDynamicBackgroundWorker(&worker, &handle))
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
-				 errmsg("no background worker is free for \"%s\"", worker.bgw_name),
-				 errhint("Increase max_worker_processes.")));
+		return false;
 	if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
 		proc_exit(1);
+	return true;
+}
+
+void
+ironpage_run_in_database(Oid database, const char *function, const char *name)
+{
+	if (!ironpage_try_in_database(database, function, name))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
+				 errmsg("no background worker is free for \"%s of one database\"", name),
+				 errhint("Increase max_worker_processes.")));
 }
 
 /* A process cannot change its database, so each database gets its own worker. */

@@ -62,6 +62,18 @@ typedef PGAlignedBlock PGIOAlignedBlock;
 #define ironpage_create_wait_set(events)	CreateWaitEventSet(TopMemoryContext, events)
 #define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false)
 #define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false)
+#define ironpage_may_create_in_database()	(pg_database_aclcheck(MyDatabaseId, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
+#define ironpage_may_create_in_schema(schema) (pg_namespace_aclcheck(schema, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
+#define ironpage_may_execute(function, role) (pg_proc_aclcheck(function, role, ACL_EXECUTE) == ACLCHECK_OK)
+#define ironpage_grant_role(parse, grant)	GrantRole(grant)
+
+#define IRONPAGE_CREATEROLE_IS_UNLIMITED	true
+#define IRONPAGE_USERS_CAN_SUBSCRIBE		false
+
+/* The hook that checks a statement's relations. Each element of `relations` has relid and requiredPerms. */
+#define IronpageCheckedRelation				RangeTblEntry
+#define IRONPAGE_CHECK_PERMS_PARAMETERS		List *relations, bool raises
+#define IRONPAGE_CHECK_PERMS_ARGUMENTS		relations, raises
 
 /* md.c moves one block at a time. version.c builds the later functions from that. */
 #define mdextend(reln, fork, block, page, skip_fsync) mdextend(reln, fork, block, (char *) (page), skip_fsync)
@@ -87,6 +99,18 @@ extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, 
 #define ironpage_create_wait_set(events)	CreateWaitEventSet(NULL, events)
 #define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false, false, false)
 #define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false, false)
+#define ironpage_may_create_in_database() \
+	(object_aclcheck(DatabaseRelationId, MyDatabaseId, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
+#define ironpage_may_create_in_schema(schema) (object_aclcheck(NamespaceRelationId, schema, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
+#define ironpage_may_execute(function, role) (object_aclcheck(ProcedureRelationId, function, role, ACL_EXECUTE) == ACLCHECK_OK)
+#define ironpage_grant_role(parse, grant)	GrantRole(parse, grant)
+
+#define IRONPAGE_CREATEROLE_IS_UNLIMITED	false
+#define IRONPAGE_USERS_CAN_SUBSCRIBE		true
+
+#define IronpageCheckedRelation				RTEPermissionInfo
+#define IRONPAGE_CHECK_PERMS_PARAMETERS		List *range_table, List *relations, bool raises
+#define IRONPAGE_CHECK_PERMS_ARGUMENTS		range_table, relations, raises
 
 #define IRONPAGE_NO_WAL_SOURCE_MESSAGE "specified neither \"primary_conninfo\" nor \"restore_command\""
 

@@ -16,8 +16,21 @@ prepare_tests() {
     prepare
     need python3:python3 openssl:openssl systemd-analyze:systemd "$@"
     all_versions
+    test_extensions
     mkdir -p target
     rm -f "$test_log" target/test-times.tsv
+}
+
+# The tests of a project's owner need pgvector, on the versions that tests/postgres.sh knows.
+test_extensions() {
+    local major extensions
+    for major in "${!pg_configs[@]}"; do
+        extensions=$("${pg_configs[$major]}" --sharedir)/extension
+        [ ! -e "$extensions/vector.control" ] || continue
+        [ "${pg_configs[$major]}" = "$(tests/postgres.sh bindir "$major")/pg_config" ] || die "install pgvector for ${pg_configs[$major]}"
+        need dpkg-source:dpkg-dev
+        if [ -w "$extensions" ]; then tests/postgres.sh pgvector "$major"; else as_root tests/postgres.sh pgvector "$major"; fi
+    done
 }
 
 # Prints the hash of HEAD's tree, unless the files differ from it.

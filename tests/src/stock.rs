@@ -10,8 +10,9 @@ use std::thread::{self, ThreadId};
 /// A data directory. Its server listens on a socket beside it, and is stopped when this is dropped.
 pub struct Stock {
     pub dir: PathBuf,
-    /// Part of the socket's name. No port is open.
+    /// Part of the socket's name. No port is open, unless `address` is set.
     port: u16,
+    address: &'static str,
 }
 
 impl Stock {
@@ -25,7 +26,7 @@ impl Stock {
 
     /// A data directory that exists already.
     pub fn on(dir: &Path) -> Stock {
-        Stock { dir: dir.to_path_buf(), port: 5432 }
+        Stock { dir: dir.to_path_buf(), port: 5432, address: "" }
     }
 
     /// A directory for tests, to which the user that Postgres runs as may write. Panics if another test has used `name`: side by
@@ -55,13 +56,25 @@ impl Stock {
         assert!(output.status.success(), "{}\n{}", said(&output), std::fs::read_to_string(self.log()).unwrap_or_default());
     }
 
+    /// Starts the server on a free port of 127.0.0.1 too, and returns that.
+    pub fn start_on_loopback(&mut self) -> u16 {
+        let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("finding a port");
+        (self.address, self.port) = ("127.0.0.1", free.port());
+        self.start();
+        self.port
+    }
+
     fn log(&self) -> PathBuf {
         self.dir.with_extension("log")
     }
 
     fn pg_ctl(&self, arguments: &[&str]) -> Output {
-        let options =
-            format!("-c listen_addresses='' -c unix_socket_directories={} -p {}", self.socket_dir().display(), self.port);
+        let options = format!(
+            "-c listen_addresses='{}' -c unix_socket_directories={} -p {}",
+            self.address,
+            self.socket_dir().display(),
+            self.port
+        );
         let mut command = tool("pg_ctl");
         command.arg("-D").arg(&self.dir).arg("-l").arg(self.log()).args(arguments);
         if arguments.first() == Some(&"start") {

@@ -67,6 +67,18 @@ pub struct Definition {
     pub pool: Pool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restrictions: Vec<Restriction>,
+    /// `None` for the control plane's own database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ownership: Option<Ownership>,
+}
+
+/// Who may administer the branch without being a superuser, and with which extensions.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Ownership {
+    /// Becomes a member of [`crate::OWNER_ROLE`] at the first login to a branch that lacks that role.
+    pub first_role: String,
+    /// A change applies at once.
+    pub allowed_extensions: Vec<String>,
 }
 
 impl Definition {

@@ -15,7 +15,7 @@ pub mod service;
 pub mod tls;
 
 pub use client::{Agent, Error};
-pub use definition::{Access, Definition, EndpointId, Gate, PointInTime, Pool, PoolMode, Range, Restriction, Size};
+pub use definition::{Access, Definition, EndpointId, Gate, Ownership, PointInTime, Pool, PoolMode, Range, Restriction, Size};
 pub use message::{
     Admission, Answer, Code, Counts, Keeps, PinnedSession, PoolLimits, PoolState, ProxyCounts, Refusal, Report, Request, Run,
     Runs, State, Target,
@@ -23,13 +23,15 @@ pub use message::{
 
 /// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.
 pub const ADMINISTRATOR: &str = "postgres";
+/// Its members administer a branch without being superusers. The extension creates it (`compute-ext/shim/owner.h`).
+pub const OWNER_ROLE: &str = "ironpage_owner";
 /// The database in which the agent and the control plane work.
 pub const ADMINISTRATION_DATABASE: &str = "postgres";
 /// Settings for these sessions. They override those of the branch, which its users can change.
 pub const ADMINISTRATION_OPTIONS: &str = "-c search_path=pg_catalog -c role=none -c default_transaction_read_only=off \
     -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=0 -c lock_timeout=0 \
     -c idle_session_timeout=0 -c standard_conforming_strings=on -c log_statement=none -c log_min_duration_statement=-1 \
-    -c log_min_error_statement=panic";
+    -c log_min_error_statement=panic -c pg_stat_statements.track=none -c local_preload_libraries=";
 /// The application name of the administrator's sessions that do not count as use of an endpoint.
 pub const OBSERVER: &str = "ironpage-metrics";
 /// The name of the tenant and of the endpoint that keep the control plane's tables. The proxy cannot reach that endpoint.

@@ -186,7 +186,11 @@ impl Endpoint {
         if (&old.tenant, &old.branch, old.at) != (&new.tenant, &new.branch, new.at) {
             return Err(Refusal::new(Code::Failed, format!("endpoint {} exists, and stays on its branch", old.id)));
         }
+        let has_new_ownership = old.ownership != new.ownership;
         self.save(|record| record.definition = new).map_err(refusal)?;
+        if has_new_ownership {
+            self.context.provisioner.write_allowed_extensions(&self.record()).map_err(refusal)?;
+        }
         self.change(Life::suspend_if_outdated);
         Ok(())
     }

@@ -49,6 +49,10 @@ impl Provisioner {
         self.with(record, |machine, endpoint| access::refresh(machine, endpoint, access::Renew::IfDue))
     }
 
+    pub fn write_allowed_extensions(&self, record: &Record) -> Result<()> {
+        self.with(record, access::write_allowed_extensions)
+    }
+
     /// Removes all files of a stopped endpoint.
     pub fn remove_files(&self, record: &Record) -> Result<()> {
         self.with(record, |machine, endpoint| {

@@ -28,6 +28,7 @@ pub fn of(Record { definition, access, .. }: &Record) -> Vec<(&'static str, Stri
         // Unlike the options of a connection, this may concern settings that only some versions have.
         ("ironpage.administrator", ADMINISTRATOR.into()),
     ];
+    settings.extend(definition.ownership.as_ref().map(|ownership| ("ironpage.first_role", ownership.first_role.clone())));
     settings.extend((*access == Access::ReadOnly).then(|| ("default_transaction_read_only", "on".into())));
     settings
 }

@@ -15,11 +15,11 @@ pub struct Role {
     pub has_password: bool,
 }
 
-/// A new role can log in and create databases.
+/// A new role can log in and create databases, unless `can_login` is false.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewRole {
-    /// At most 63 bytes. `postgres`, `public`, `none` and names that begin with `pg_` are reserved.
+    /// At most 63 bytes. `postgres`, `public`, `none`, `ironpage_owner` and names that begin with `pg_` are reserved.
     #[schema(min_length = 1, max_length = 63, example = "reports")]
     pub name: String,
     /// The server keeps only a hash of it. Default: a random password, which the server keeps for connection strings.
@@ -29,9 +29,16 @@ pub struct NewRole {
     /// Only an administrator of a server that isolates its endpoints may give true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superuser: Option<bool>,
+    /// False makes a role without a password, which only owns objects and passes privileges on to its members. Default: true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub can_login: Option<bool>,
+    /// Roles whose privileges it gets. `ironpage_owner` makes it an owner.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 100)]
+    pub member_of: Vec<String>,
 }
 
-/// Gives a role another password. Give `password`, or `reset_password` with true. Open connections stay.
+/// Changes a role's password, with `password` or `reset_password`, or else its memberships. Open connections stay.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RoleChange {
@@ -42,6 +49,14 @@ pub struct RoleChange {
     /// Sets a random password, which the server keeps for connection strings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reset_password: Option<bool>,
+    /// Roles of which it becomes a member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 100)]
+    pub grant: Vec<String>,
+    /// Roles of which it is no member any more.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 100)]
+    pub revoke: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]

@@ -13,6 +13,9 @@ pub struct ServerSettings {
     /// For each user with the user's keys, for each shared key, and for unauthenticated requests from each address. The administrator's key has no limit.
     pub requests_per_minute: u32,
     pub provider: Option<Provider>,
+    /// The extensions that a project's owners may create although Postgres keeps them for superusers.
+    #[serde(default)]
+    pub allowed_extensions: Vec<String>,
 }
 
 /// Fields that are left out keep their values.
@@ -30,6 +33,10 @@ pub struct ServerSettingsChange {
     /// The server asks the provider for its configuration before it accepts this. Null removes the provider.
     #[serde(default, deserialize_with = "crate::nullable", skip_serializing_if = "Option::is_none")]
     pub provider: Option<Option<Provider>>,
+    /// Replaces the whole list, for all projects. Null brings back the default.
+    #[serde(default, deserialize_with = "crate::nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 500)]
+    pub allowed_extensions: Option<Option<Vec<String>>>,
 }
 
 /// A provider of OpenID Connect.

@@ -29,7 +29,7 @@ pub async fn run(app: &App) -> Result<Check> {
     let ended = "SELECT id FROM operations WHERE finished_at > $1::text::timestamptz";
     let ended: Vec<String> = db.column(ended, &[&recently.first()]).await?;
     let projects: Vec<rows::Project> = db.all("SELECT * FROM project_states", &[]).await?;
-    let endpoints: Vec<rows::Endpoint> = db.all("SELECT * FROM endpoint_states", &[]).await?;
+    let endpoints: Vec<rows::Endpoint> = db.all(rows::ENDPOINTS, &[]).await?;
     drop(db);
 
     let mut findings = Findings::default();
@@ -61,7 +61,7 @@ pub async fn run(app: &App) -> Result<Check> {
         let (project_id, id) = (&endpoint.project_id, &endpoint.id);
         match defined.remove(id) {
             None => findings.add(project_id, Missing, id, format!("the agent does not know endpoint {id}")),
-            Some(definition) if definition != definitions::of(endpoint)? => {
+            Some(definition) if definition != definitions::of(app, endpoint)? => {
                 findings.add(project_id, Differs, id, format!("the agent has another definition of endpoint {id}"));
             }
             Some(_) => {}

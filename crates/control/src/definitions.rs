@@ -7,7 +7,7 @@ use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::store::rows;
 use crate::{fault, settings};
-use ironpage_agent_wire::{self as wire, Definition, EndpointId, Gate, Pool, Range, Size};
+use ironpage_agent_wire::{self as wire, Definition, EndpointId, Gate, Ownership, Pool, Range, Size};
 use ironpage_control_api::PoolMode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub async fn send(app: &Arc<App>, id: &str) -> Result<()> {
     let task = tokio::spawn(async move {
         let _lock = app.endpoint_locks.lock(&id).await;
         let Some(row) = found(app.store.session().await?.endpoint_by_id(&id).await)? else { return Ok(()) };
-        Ok(fault::around("a definition", app.agent.define(&of(&row)?)).await?)
+        Ok(fault::around("a definition", app.agent.define(&of(&app, &row)?)).await?)
     });
     task.await?
 }
@@ -45,10 +45,10 @@ pub async fn remove(app: &App, id: &str) -> Result<()> {
 /// Sends every definition that the agent lacks or has in another form, and returns their number.
 pub async fn reconcile(app: &Arc<App>) -> Result<usize> {
     let defined = defined(app).await?;
-    let rows: Vec<rows::Endpoint> = app.store.session().await?.all("SELECT * FROM endpoint_states", &[]).await?;
+    let rows: Vec<rows::Endpoint> = app.store.session().await?.all(rows::ENDPOINTS, &[]).await?;
     let (mut sent, mut failure) = (0, None);
     for row in rows {
-        if defined.get(&row.id) != Some(&of(&row)?) {
+        if defined.get(&row.id) != Some(&of(app, &row)?) {
             match send(app, &row.id).await {
                 Ok(()) => sent += 1,
                 Err(error) => failure = Some(Error::new(error.code, format!("endpoint {}: {error}", row.id))),
@@ -68,8 +68,8 @@ pub fn agent_id(id: &str) -> Result<EndpointId> {
     id.parse().map_err(Error::internal)
 }
 
-pub fn of(row: &rows::Endpoint) -> Result<Definition> {
-    let wanted = &row.settings;
+pub fn of(app: &App, row: &rows::Endpoint) -> Result<Definition> {
+    let (wanted, allowed_extensions) = (&row.settings, app.preferences.borrow().allowed_extensions());
     let mode = match wanted.pool_mode {
         PoolMode::Transaction => wire::PoolMode::Transaction,
         PoolMode::Session => wire::PoolMode::Session,
@@ -89,5 +89,6 @@ pub fn of(row: &rows::Endpoint) -> Result<Definition> {
         connections_max: wanted.max_connections,
         pool: Pool { mode, size: wanted.pool_size, clients_max: wanted.max_pooled_connections },
         restrictions: row.restrictions.clone(),
+        ownership: Some(Ownership { first_role: row.first_role.clone(), allowed_extensions }),
     })
 }

@@ -1,7 +1,7 @@
 //! Ids, and the rules for the names that users choose.
 
 use crate::error::{Error, Result, quoted};
-use ironpage_agent_wire::{ADMINISTRATION_DATABASE, ADMINISTRATOR};
+use ironpage_agent_wire::{ADMINISTRATION_DATABASE, ADMINISTRATOR, OWNER_ROLE};
 use ring::rand::{SecureRandom, SystemRandom};
 
 const ID_ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
@@ -75,6 +75,11 @@ pub fn check_role(name: &str) -> Result<()> {
     check("role", name, sql_problem(name).or(is_reserved_role(name).then_some("it is reserved")))
 }
 
+/// A role that is granted may be one of Postgres's own. The endpoint refuses the dangerous ones.
+pub fn check_granted_role(name: &str) -> Result<()> {
+    check("role", name, sql_problem(name))
+}
+
 pub fn check_database(name: &str) -> Result<()> {
     // libpq expands such a dbname (recognized_connection_string in fe-connect.c), so psql and pg_dump would connect elsewhere.
     let is_connection_string = name.contains('=') || name.starts_with("postgres://") || name.starts_with("postgresql://");
@@ -86,7 +91,7 @@ pub fn check_database(name: &str) -> Result<()> {
 
 /// The API neither shows nor changes these roles.
 pub fn is_reserved_role(name: &str) -> bool {
-    [ADMINISTRATOR, "public", "none"].contains(&name) || name.starts_with("pg_")
+    [ADMINISTRATOR, OWNER_ROLE, "public", "none"].contains(&name) || name.starts_with("pg_")
 }
 
 /// The API neither shows nor changes these databases.

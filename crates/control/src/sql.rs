@@ -4,14 +4,18 @@ use crate::app::App;
 use crate::error::{Error, Result, quoted, with_causes};
 use crate::store::{Link, Parameters, rows};
 use crate::{definitions, fault};
-use ironpage_agent_wire::{ADMINISTRATION_DATABASE, ADMINISTRATION_OPTIONS, ADMINISTRATOR, Agent, EndpointId, OBSERVER, Target};
+use ironpage_agent_wire::{
+    ADMINISTRATION_DATABASE, ADMINISTRATION_OPTIONS, ADMINISTRATOR, Agent, EndpointId, OBSERVER, OWNER_ROLE, Target,
+};
 use ironpage_control_api::{Code, PostgresMetrics};
+use ironpage_telemetry::log::{self, Level};
 use postgres_protocol::escape::{escape_identifier as name_of, escape_literal};
 use std::time::Duration;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
 
 const PATIENCE: Duration = Duration::from_secs(120);
+const APPLICATION: &str = "ironpage-control";
 /// A user's open transaction must not hold up the project's operations for long.
 const SESSION: &str = "SET lock_timeout = '10s'";
 /// Finds another session of the control plane. A project's steps run one at a time, so an earlier attempt or step has left it.
@@ -34,22 +38,22 @@ const METRICS: &str = "SELECT to_jsonb(sessions) || to_jsonb(sums) FROM ( \
 
 /// Wakes the endpoint, and logs in as the administrator.
 pub async fn connect(agent: &Agent, id: &EndpointId) -> Result<Link> {
-    log_in(agent.connect(id, Target::Postgres).await?, "ironpage-control").await
+    log_in(agent.connect(id, Target::Postgres).await?, ADMINISTRATION_DATABASE, APPLICATION).await
 }
 
 /// `None` unless the endpoint runs.
 pub async fn metrics(agent: &Agent, id: &EndpointId) -> Result<Option<PostgresMetrics>> {
     let ask = async {
         let Ok(socket) = agent.connect(id, Target::RunningPostgres).await else { return Ok(None) };
-        let row = patiently(log_in(socket, OBSERVER).await?.client.query_one(METRICS, &[])).await?;
+        let row = patiently(log_in(socket, ADMINISTRATION_DATABASE, OBSERVER).await?.client.query_one(METRICS, &[])).await?;
         Ok(Some(serde_json::from_value(row.try_get(0).map_err(failed)?)?))
     };
     tokio::time::timeout(METRICS_PATIENCE, ask).await.map_err(|_| Error::unavailable("the endpoint does not answer"))?
 }
 
-async fn log_in(socket: tokio::net::UnixStream, application: &str) -> Result<Link> {
+async fn log_in(socket: tokio::net::UnixStream, database: &str, application: &str) -> Result<Link> {
     let mut config = Config::new();
-    config.user(ADMINISTRATOR).dbname(ADMINISTRATION_DATABASE).options(ADMINISTRATION_OPTIONS).application_name(application);
+    config.user(ADMINISTRATOR).dbname(database).options(ADMINISTRATION_OPTIONS).application_name(application);
     let (client, connection) = patiently(config.connect_raw(socket, NoTls)).await?;
     Ok(Link::new(client, connection))
 }
@@ -74,14 +78,38 @@ impl Postgres {
     }
 
     /// The verifier has a random salt, so a role that has it was made by an earlier attempt.
-    pub async fn create_role(&self, name: &str, verifier: &str, superuser: bool) -> Result<()> {
+    pub async fn create_role(&self, name: &str, verifier: &str, superuser: bool, member_of: &[String]) -> Result<()> {
         let query = "SELECT oid FROM pg_authid WHERE rolname = $1::text AND rolpassword = $2";
         if self.oid(query, &[&name, &verifier]).await?.is_some() {
             return Ok(());
         }
-        // Never CREATEROLE: in the oldest supported Postgres it can grant pg_execute_server_program.
         let rights = if superuser { "LOGIN CREATEDB SUPERUSER" } else { "LOGIN CREATEDB" };
-        self.change(&format!("CREATE ROLE {} {rights} PASSWORD {}", name_of(name), escape_literal(verifier))).await
+        let create = format!("CREATE ROLE {} {rights} PASSWORD {};", name_of(name), escape_literal(verifier));
+        self.change(&(create + &memberships(name, member_of, &[]))).await
+    }
+
+    pub async fn check_no_role(&self, name: &str) -> Result<()> {
+        match self.role_oid(name).await? {
+            Some(_) => Err(Error::new(Code::RoleExists, format!("the branch already has a role {}", quoted(name)))),
+            None => Ok(()),
+        }
+    }
+
+    /// An earlier step has seen that the name is free, so a role of this name was made by an earlier attempt.
+    pub async fn create_role_without_login(&self, name: &str, member_of: &[String]) -> Result<()> {
+        if self.role_oid(name).await?.is_some() {
+            return Ok(());
+        }
+        self.change(&format!("CREATE ROLE {} NOLOGIN;{}", name_of(name), memberships(name, member_of, &[]))).await
+    }
+
+    /// Makes all changes or none.
+    pub async fn change_memberships(&self, name: &str, grant: &[String], revoke: &[String]) -> Result<()> {
+        self.change(&memberships(name, grant, revoke)).await
+    }
+
+    async fn role_oid(&self, name: &str) -> Result<Option<u32>> {
+        self.oid("SELECT oid FROM pg_authid WHERE rolname = $1::text", &[&name]).await
     }
 
     /// Takes pairs of role and verifier, and sets all or none.
@@ -134,8 +162,42 @@ impl Postgres {
         }
     }
 
-    pub async fn drop_database(&self, name: &str) -> Result<()> {
+    /// Postgres refuses to drop a template, and a database with subscriptions or prepared transactions (dropdb, dbcommands.c).
+    pub async fn drop_database(&self, app: &App, branch: &rows::Branch, name: &str) -> Result<()> {
+        let query = "SELECT oid FROM pg_database d WHERE datname = $1::text AND (datistemplate \
+            OR EXISTS (SELECT FROM pg_subscription WHERE subdbid = d.oid) OR EXISTS (SELECT FROM pg_prepared_xact() WHERE dbid = d.oid))";
+        if self.oid(query, &[&name]).await?.is_some() {
+            self.change(&format!("ALTER DATABASE {} IS_TEMPLATE false ALLOW_CONNECTIONS true", name_of(name))).await?;
+            let socket = app.agent.connect(&definitions::agent_id(branch.writer()?)?, Target::Postgres).await?;
+            Postgres(log_in(socket, name, APPLICATION).await?).end_lasting_work().await?;
+        }
         self.change(&format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", name_of(name))).await
+    }
+
+    /// Rolls back the prepared transactions of the session's database, and drops its subscriptions.
+    async fn end_lasting_work(&self) -> Result<()> {
+        // Neither a publisher that does not answer nor a broken event trigger may hold up the operation.
+        let settings = format!("{SESSION}; SET statement_timeout = '15s'; SET session_replication_role = replica");
+        patiently(self.0.client.batch_execute(&settings)).await?;
+        let query = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()";
+        for row in patiently(self.0.client.query(query, &[])).await? {
+            self.change(&format!("ROLLBACK PREPARED {}", escape_literal(row.try_get(0).map_err(failed)?))).await?;
+        }
+        let query = "SELECT subname::text, pg_get_userbyid(subowner)::text, subslotname::text FROM pg_subscription \
+            WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+        for row in patiently(self.0.client.query(query, &[])).await? {
+            let text = |column: usize| row.try_get::<_, Option<&str>>(column).map(Option::unwrap_or_default).map_err(failed);
+            let (subscription, owner, slot) = (name_of(text(0)?), name_of(text(1)?), quoted(text(2)?));
+            // A user has chosen the publisher's address, so the connection to it must not have a superuser's rights.
+            self.change(&format!("SET ROLE {owner}; ALTER SUBSCRIPTION {subscription} DISABLE")).await?;
+            if let Err(error) = self.change(&format!("DROP SUBSCRIPTION {subscription}")).await {
+                log::write(Level::Warn, &format!("a deleted database may leave the slot {slot} at its publisher: {error}"));
+                self.change(&format!("ALTER SUBSCRIPTION {subscription} SET (slot_name = NONE)")).await?;
+                self.change(&format!("DROP SUBSCRIPTION {subscription}")).await?;
+            }
+            self.change("SET ROLE none").await?;
+        }
+        Ok(())
     }
 
     async fn oid(&self, query: &str, parameters: Parameters<'_>) -> Result<Option<u32>> {
@@ -145,6 +207,14 @@ impl Postgres {
     async fn change(&self, script: &str) -> Result<()> {
         fault::around("a statement in an endpoint", patiently(self.0.client.batch_execute(script))).await
     }
+}
+
+/// The statements run with an owner's rights, so the extension refuses every role that leads to a superuser, a file or a program.
+fn memberships(name: &str, grant: &[String], revoke: &[String]) -> String {
+    let member = name_of(name);
+    let revokes = revoke.iter().map(|role| format!("REVOKE {} FROM {member};", name_of(role)));
+    let statements: String = revokes.chain(grant.iter().map(|role| format!("GRANT {} TO {member};", name_of(role)))).collect();
+    if statements.is_empty() { statements } else { format!("SET LOCAL ROLE {OWNER_ROLE};{statements}") }
 }
 
 pub fn database_exists(name: &str) -> Error {

@@ -1,11 +1,13 @@
 //! The files that say what an endpoint may do, and who may connect to it. The endpoint can read them, but not change them.
 //!
-//! They are a client's credentials (`ironpage_auth::credentials`), a pg_hba.conf, and perhaps a certificate of the user's.
+//! They are a client's credentials (`ironpage_auth::credentials`), a pg_hba.conf, and perhaps a certificate of the user's or a list of
+//! allowed extensions.
 
 use super::endpoint::{Endpoint, HBA_FILE, RULES_FILE};
 use super::hba::{self, HOSTED};
 use super::settings::Machine;
 use super::signal;
+use crate::mutex::lock;
 use ironpage_auth::credentials::{AUTHORITIES, IDENTITY, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN, TOKEN_KEYS};
 use ironpage_auth::renewal::{self, LIFE};
 use ironpage_auth::token::{self, Signer, Verifier};
@@ -20,10 +22,14 @@ use ironpage_layout::TenantId;
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 /// How long the pageserver may take to say what a branch is.
 const PATIENCE: Duration = Duration::from_secs(2);
+
+/// One name on each line. `compute-ext/shim/owner_extensions.c` reads it at each command.
+const ALLOWED_EXTENSIONS: &str = "allowed-extensions";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Renew {
@@ -140,6 +146,7 @@ pub fn refresh(machine: &Machine, endpoint: &Endpoint, renew: Renew) -> Result<(
     }
     let (access, old) = (Access::open(machine, endpoint)?, claims(machine, endpoint));
     access.write_hba(machine, endpoint)?;
+    write_allowed_extensions(machine, endpoint)?;
     for public in [AUTHORITIES, TOKEN_KEYS] {
         access.put(public, &read(&source, public)?)?;
     }
@@ -157,6 +164,18 @@ pub fn refresh(machine: &Machine, endpoint: &Endpoint, renew: Renew) -> Result<(
         (Err(error), None) => return Err(error),
     };
     access.renew_token(&source, scope, renew)
+}
+
+/// Writes the list from the stored record, so that a start with an older record in hand does not bring an old list back.
+pub(crate) fn write_allowed_extensions(machine: &Machine, endpoint: &Endpoint) -> Result<()> {
+    static WRITING: Mutex<()> = Mutex::new(());
+    let Some(record) = &endpoint.hosted else { return Ok(()) };
+    let _writing = lock(&WRITING);
+    let Some(ownership) = machine.records().read(record.id())?.and_then(|record| record.definition.ownership) else {
+        return Ok(());
+    };
+    let lines: String = ownership.allowed_extensions.iter().map(|name| format!("{name}\n")).collect();
+    Access::open(machine, endpoint)?.put(ALLOWED_EXTENSIONS, lines.as_bytes()).map(drop)
 }
 
 /// Reads one of this machine's credentials.

@@ -23,6 +23,28 @@ pub enum RoleCommand {
         /// Make it a superuser, which can run programs on its endpoint
         #[arg(long)]
         superuser: bool,
+        /// Make a role without login and password, which owns objects or passes privileges on to its members
+        #[arg(long, conflicts_with = "superuser")]
+        no_login: bool,
+        /// Give it the privileges of these roles; ironpage_owner makes it an owner
+        #[arg(long, value_name = "ROLE")]
+        member_of: Vec<String>,
+    },
+    /// Make a role a member of another, whose privileges it then has
+    Grant {
+        /// Role with the privileges; ironpage_owner makes the member an owner
+        role: String,
+        /// Name of the new member
+        #[arg(long, value_name = "MEMBER")]
+        to: String,
+    },
+    /// End a role's membership in another
+    Revoke {
+        /// Role with the privileges
+        role: String,
+        /// Name of the member
+        #[arg(long, value_name = "MEMBER")]
+        from: String,
     },
     /// List the roles of a branch
     List,

@@ -13,13 +13,34 @@ use serde_json::json;
 pub fn role(scope: &Scope<'_>, request: &Request<RoleCommand>) -> Result<()> {
     let (branch, format) = (scope.branch_or_current(request.branch.as_deref())?, Format::of(request.json));
     let path = scope.branch_path(&branch, "roles");
+    let change_membership = |name: &str, change: RoleChange, article: &str, role: &str| {
+        let changed: RoleChanged = scope.client().patch(&member(&path, name)?, &change)?;
+        output::answer(format, &changed.role, || {
+            format!("role {} is {article} member of {} on {}", quoted(name), quoted(role), scope.in_words(&branch))
+        })
+    };
     let changed: RoleChanged = match &request.subcommand {
-        RoleCommand::Create { name, superuser } => {
-            scope.client().post(&path, &NewRole { name: name.clone(), password: None, superuser: superuser.then_some(true) })?
+        RoleCommand::Create { name, superuser, no_login, member_of } => {
+            let (superuser, can_login) = (superuser.then_some(true), no_login.then_some(false));
+            let new = NewRole { name: name.clone(), password: None, superuser, can_login, member_of: member_of.clone() };
+            let created: RoleChanged = scope.client().post(&path, &new)?;
+            if *no_login {
+                return output::answer(format, &created.role, || {
+                    format!("made role {} on {}", quoted(name), scope.in_words(&branch))
+                });
+            }
+            created
+        }
+        RoleCommand::Grant { role, to } => {
+            return change_membership(to, RoleChange { grant: vec![role.clone()], ..RoleChange::default() }, "a", role);
+        }
+        RoleCommand::Revoke { role, from } => {
+            return change_membership(from, RoleChange { revoke: vec![role.clone()], ..RoleChange::default() }, "no", role);
         }
         RoleCommand::ResetPassword { name } => {
-            let changed =
-                scope.client().patch(&member(&path, name)?, &RoleChange { password: None, reset_password: Some(true) })?;
+            let changed = scope
+                .client()
+                .patch(&member(&path, name)?, &RoleChange { reset_password: Some(true), ..RoleChange::default() })?;
             if scope.is_checked_out(&branch) {
                 progress::line("if .env has this role, run `ironpage link` in its directory to update it");
             }

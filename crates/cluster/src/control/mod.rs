@@ -92,5 +92,6 @@ fn metadata_endpoint() -> Definition {
         connections_max: 20,
         pool: Pool::DEFAULT,
         restrictions: Vec::new(),
+        ownership: None,
     }
 }

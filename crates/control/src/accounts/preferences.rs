@@ -7,6 +7,30 @@ use ironpage_control_api::Provider;
 use serde::{Deserialize, Serialize};
 
 const REQUESTS_PER_MINUTE: u32 = 1200;
+/// Postgres lets every owner of a database create the extensions that it marks as trusted, so they need no entry. These are left
+/// out: those that use files (adminpack, file_fdw, xml2, pg_prewarm, pg_walinspect, postgis_raster), those that read or change
+/// any page (pageinspect, pg_surgery, pg_visibility, amcheck), and those that build SQL from unquoted input (refint).
+const ALLOWED_EXTENSIONS: [&str; 19] = [
+    "autoinc",
+    "bloom",
+    "dblink",
+    "dict_xsyn",
+    "earthdistance",
+    "insert_username",
+    "intagg",
+    "ironpage",
+    "moddatetime",
+    "pg_buffercache",
+    "pg_freespacemap",
+    "pg_stat_statements",
+    "pgrowlocks",
+    "pgstattuple",
+    "postgis",
+    "postgis_topology",
+    "postgres_fdw",
+    "sslinfo",
+    "vector",
+];
 /// The page of the console to which the provider sends the browser back.
 pub const REDIRECT_PATH: &str = "/sign-in/callback";
 
@@ -16,6 +40,8 @@ pub struct Preferences {
     pub requests_per_minute: Option<u32>,
     /// Its `join` names the organisation by id.
     pub provider: Option<Provider>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_extensions: Option<Vec<String>>,
 }
 
 impl Preferences {
@@ -26,6 +52,10 @@ impl Preferences {
 
     pub fn requests_per_minute(&self) -> u32 {
         self.requests_per_minute.unwrap_or(REQUESTS_PER_MINUTE)
+    }
+
+    pub fn allowed_extensions(&self) -> Vec<String> {
+        self.allowed_extensions.clone().unwrap_or_else(|| ALLOWED_EXTENSIONS.map(String::from).into())
     }
 
     /// Administrators can always use a password, or a broken provider would lock everybody out.

@@ -36,8 +36,11 @@ pub async fn list_branch_endpoints(call: Call) -> Result<Json<Endpoints>> {
 }
 
 async fn list(call: &Call, project_id: &str, branch_id: Option<&str>) -> Result<Json<Endpoints>> {
-    let query = "SELECT * FROM endpoint_states WHERE project_id = $1 AND ($2::text IS NULL OR branch_id = $2) AND sequence > $3 \
-        ORDER BY sequence LIMIT $4";
+    let query = &format!(
+        "{} WHERE project_id = $1 AND ($2::text IS NULL OR branch_id = $2) AND sequence > $3 \
+        ORDER BY sequence LIMIT $4",
+        rows::ENDPOINTS
+    );
     let (page, db) = (call.page()?, call.app.db().await?);
     let mut rows: Vec<rows::Endpoint> =
         db.all(query, &[&project_id, &branch_id, &page.after_number()?.unwrap_or(0), &page.rows()]).await?;

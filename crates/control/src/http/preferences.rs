@@ -4,6 +4,7 @@ use super::call::Call;
 use crate::accounts::preferences::Preferences;
 use crate::accounts::provider;
 use crate::app::App;
+use crate::definitions;
 use crate::error::{Error, Result, quoted};
 use crate::store::Session;
 use axum::Json;
@@ -26,7 +27,8 @@ pub async fn get_settings(call: Call) -> Result<Json<ServerSettings>> {
 #[utoipa::path(patch, path = "/v1/settings", tag = "server", request_body = ServerSettingsChange,
     responses((status = 200, description = "The settings apply.", body = ServerSettings)))]
 pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
-    let ServerSettingsChange { url, requests_per_minute, provider } = call.body()?;
+    let ServerSettingsChange { url, requests_per_minute, provider, allowed_extensions } = call.body()?;
+    let allowed_extensions = allowed_extensions.map(|names| names.map(extension_names).transpose()).transpose()?;
     let url = url.map(|url| url.as_deref().map(origin).transpose()).transpose()?;
     if let Some(Some(provider)) = &provider {
         provider::discover(provider).await.map_err(|error| Error::invalid(error.message))?;
@@ -41,13 +43,35 @@ pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
             None => old.provider,
         };
         let requests_per_minute = requests_per_minute.or(old.requests_per_minute);
-        let new = Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider };
+        let concerns_endpoints = allowed_extensions.is_some();
+        let allowed_extensions = allowed_extensions.unwrap_or(old.allowed_extensions);
+        let new = Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider, allowed_extensions };
         db.change("UPDATE preferences SET value = $1", &[&serde_json::to_value(&new)?]).await?;
         db.commit().await?;
         call.app.preferences.send_replace(new);
+        if concerns_endpoints {
+            let late =
+                |error| Error::unavailable(format!("the settings are saved, but reach some endpoints only later: {error}"));
+            definitions::reconcile(&call.app).await.map_err(late)?;
+        }
         Ok(Json(shown(&call.app)))
     });
     task.await?
+}
+
+fn extension_names(mut names: Vec<String>) -> Result<Vec<String>> {
+    let is_plain = |name: &String| {
+        (1..=63).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte))
+    };
+    if let Some(name) = names.iter().find(|name| !is_plain(name)) {
+        let name = quoted(name);
+        return Err(Error::invalid(format!(
+            "allowed_extensions has {name}. Give each name as for CREATE EXTENSION, without quotes"
+        )));
+    }
+    names.sort();
+    names.dedup();
+    Ok(names)
 }
 
 fn origin(text: &str) -> Result<String> {
@@ -84,6 +108,7 @@ fn shown(app: &App) -> ServerSettings {
         url: app.url(),
         redirect_uri: app.redirect_uri(),
         requests_per_minute: preferences.requests_per_minute(),
+        allowed_extensions: preferences.allowed_extensions(),
         provider: preferences.provider.map(|provider| Provider { client_secret: None, ..provider }),
     }
 }

@@ -89,11 +89,12 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     let verifier = passwords::add(&db, &branch_id, &role, None).await?;
     // A branch that is asked for before this project is ready needs to know the role.
     passwords::make_current(&db, &branch_id, &role, &verifier).await?;
+    let member_of = if superuser { Vec::new() } else { vec![ironpage_agent_wire::OWNER_ROLE.into()] };
     let steps = vec![
         Step::Define,
         Step::CreateTenant { postgres: new.postgres_version },
         Step::SetHistory,
-        Step::CreateRole { name: role.clone(), verifier, superuser },
+        Step::CreateRole { name: role.clone(), verifier, superuser, member_of },
         Step::CreateDatabase { name: database, owner: role },
         Step::Open,
     ];

@@ -27,11 +27,16 @@ pub async fn list_roles(call: Call) -> Result<Json<Roles>> {
 
 /// Create a role
 #[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/roles", tag = "roles", request_body = NewRole,
-    responses((status = 201, description = "The role can log in.", body = RoleChanged)))]
+    responses((status = 201, description = "The role exists.", body = RoleChanged)))]
 pub async fn create_role(call: Call) -> Changed<RoleChanged> {
-    let NewRole { name, password, superuser } = call.body()?;
+    let NewRole { name, password, superuser, can_login, member_of } = call.body()?;
+    let can_login = can_login != Some(false);
     let prepare = async {
         names::check_role(&name)?;
+        member_of.iter().try_for_each(|role| names::check_granted_role(role))?;
+        if !can_login && (password.is_some() || superuser == Some(true)) {
+            return Err(Error::invalid("a role that cannot log in has no password, and is no superuser"));
+        }
         let superuser = may_be_superuser(&call, superuser)?;
         if let Some((branch, catalog)) = settled(&call).await?
             && find(&catalog, &branch, &name).is_ok()
@@ -43,12 +48,19 @@ pub async fn create_role(call: Call) -> Changed<RoleChanged> {
         }
         let (db, _, branch) = call.lock_branch().await?;
         branch.writer()?;
-        let verifier = passwords::add(&db, &branch.id, &name, password.as_deref()).await?;
-        let step = Step::CreateRole { name: name.clone(), verifier, superuser };
-        Ok((db, Plan::on_branch(OperationKind::CreateRole, &branch, vec![step])))
+        let (name, member_of) = (name.clone(), member_of.clone());
+        let steps = if can_login {
+            let verifier = passwords::add(&db, &branch.id, &name, password.as_deref()).await?;
+            vec![Step::CreateRole { name, verifier, superuser, member_of }]
+        } else {
+            vec![Step::CheckNoRole { name: name.clone() }, Step::CreateRoleWithoutLogin { name, member_of }]
+        };
+        Ok((db, Plan::on_branch(OperationKind::CreateRole, &branch, steps)))
     };
     let (status, operation) = call.change(prepare).await?;
-    Ok((status, Json(changed(&call, &operation, new_role(&name, superuser == Some(true))).await?)))
+    let role =
+        Role { can_login, can_create_databases: can_login, has_password: false, ..new_role(&name, superuser == Some(true)) };
+    Ok((status, Json(changed(&call, &operation, role).await?)))
 }
 
 /// Get a role
@@ -61,27 +73,33 @@ pub async fn get_role(call: Call) -> Result<Json<Role>> {
     Ok(Json(shown(find(&catalog, &branch, call.named("role"))?)))
 }
 
-/// Set or reset a role's password
+/// Change a role's password or memberships
 #[utoipa::path(patch, path = "/v1/projects/{project}/branches/{branch}/roles/{role}", tag = "roles", request_body = RoleChange,
-    responses((status = 200, description = "The new password is valid.", body = RoleChanged)))]
+    responses((status = 200, description = "The change applies.", body = RoleChanged)))]
 pub async fn update_role(call: Call) -> Changed<RoleChanged> {
     let name = call.named("role");
     let prepare = async {
-        let RoleChange { password, reset_password } = call.body()?;
-        if password.is_some() == (reset_password == Some(true)) {
-            return Err(Error::invalid("give either password, or reset_password with true"));
+        let RoleChange { password, reset_password, grant, revoke } = call.body()?;
+        let changes_memberships = !grant.is_empty() || !revoke.is_empty();
+        if [password.is_some(), reset_password == Some(true), changes_memberships].into_iter().filter(|is| *is).count() != 1 {
+            return Err(Error::invalid("give either password, or reset_password with true, or grant and revoke"));
         }
+        grant.iter().chain(&revoke).try_for_each(|role| names::check_granted_role(role))?;
         check_exists(&call, name).await?;
         let (db, _, branch) = call.lock_branch().await?;
         branch.writer()?;
-        let verifier = passwords::add(&db, &branch.id, name, password.as_deref()).await?;
-        Ok((db, Plan::on_branch(OperationKind::UpdateRole, &branch, vec![Step::SetPassword { name: name.into(), verifier }])))
+        let step = if changes_memberships {
+            Step::ChangeMemberships { name: name.into(), grant, revoke }
+        } else {
+            Step::SetPassword { name: name.into(), verifier: passwords::add(&db, &branch.id, name, password.as_deref()).await? }
+        };
+        Ok((db, Plan::on_branch(OperationKind::UpdateRole, &branch, vec![step])))
     };
     let (status, operation) = call.change(prepare).await?;
     let branch = call.app.db().await?.branch_by_id(operation.branch_id()?).await?;
     let catalog = if branch.is_created { storage::catalog(&call.app, &branch, None).await? } else { Catalog::default() };
     let role = found(find(&catalog, &branch, name))?.map_or_else(|| new_role(name, false), shown);
-    Ok((status, Json(changed(&call, &operation, Role { has_password: true, ..role }).await?)))
+    Ok((status, Json(changed(&call, &operation, role).await?)))
 }
 
 /// Delete a role
@@ -156,10 +174,11 @@ pub fn find<'a>(catalog: &'a Catalog, branch: &rows::Branch, name: &str) -> Resu
 
 async fn changed(call: &Call, operation: &operation::Row, role: Role) -> Result<RoleChanged> {
     let Some(Step::CreateRole { verifier, .. } | Step::SetPassword { verifier, .. }) = operation.steps.first() else {
-        return Err(Error::internal("the operation sets no password"));
+        return Ok(RoleChanged { role, password: None, operation: operation.shown() });
     };
     let password = passwords::find(&call.app.db().await?, operation.branch_id()?, &role.name, Some(verifier)).await?;
     let is_withheld = super::connection::is_withheld(call, &operation.project_id, password.as_deref()).await?;
+    let role = Role { has_password: true, ..role };
     Ok(RoleChanged { role, password: password.filter(|_| !is_withheld), operation: operation.shown() })
 }
 

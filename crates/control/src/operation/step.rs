@@ -62,6 +62,20 @@ pub enum Step {
         name: String,
         verifier: String,
         superuser: bool,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        member_of: Vec<String>,
+    },
+    CheckNoRole {
+        name: String,
+    },
+    CreateRoleWithoutLogin {
+        name: String,
+        member_of: Vec<String>,
+    },
+    ChangeMemberships {
+        name: String,
+        grant: Vec<String>,
+        revoke: Vec<String>,
     },
     SetPassword {
         name: String,
@@ -137,10 +151,15 @@ impl Step {
                 db.commit().await?;
             }
             Step::ApplyPasswords { replace } => passwords::apply(app, &branch().await?, *replace).await?,
-            Step::CreateRole { name, verifier, superuser } => {
-                postgres().await?.create_role(name, verifier, *superuser).await?;
+            Step::CreateRole { name, verifier, superuser, member_of } => {
+                postgres().await?.create_role(name, verifier, *superuser, member_of).await?;
                 passwords::make_current(&app.db().await?, operation.branch_id()?, name, verifier).await?;
             }
+            Step::CheckNoRole { name } => postgres().await?.check_no_role(name).await?,
+            Step::CreateRoleWithoutLogin { name, member_of } => {
+                postgres().await?.create_role_without_login(name, member_of).await?
+            }
+            Step::ChangeMemberships { name, grant, revoke } => postgres().await?.change_memberships(name, grant, revoke).await?,
             Step::SetPassword { name, verifier } => {
                 postgres().await?.set_passwords(&[(name, verifier)]).await?;
                 passwords::make_current(&app.db().await?, operation.branch_id()?, name, verifier).await?;
@@ -162,7 +181,7 @@ impl Step {
                 let oid = oid.ok_or_else(|| Error::internal("the operation has not noted the database"))?;
                 postgres().await?.alter_database(oid, name.as_deref(), owner.as_deref()).await?;
             }
-            Step::DropDatabase { name } => postgres().await?.drop_database(name).await?,
+            Step::DropDatabase { name } => postgres().await?.drop_database(app, &branch().await?, name).await?,
         }
         Ok(None)
     }
@@ -192,7 +211,9 @@ impl Step {
             Step::AdoptBackup { .. } => "recording the backup",
             Step::InheritPasswords => "choosing passwords",
             Step::ApplyPasswords { .. } | Step::SetPassword { .. } => "setting passwords",
-            Step::CreateRole { .. } => "creating the role",
+            Step::CreateRole { .. } | Step::CreateRoleWithoutLogin { .. } => "creating the role",
+            Step::CheckNoRole { .. } => "looking for the role",
+            Step::ChangeMemberships { .. } => "changing the role's memberships",
             Step::DropRole { .. } => "deleting the role",
             Step::CheckNoDatabase { .. } | Step::NoteDatabase { .. } => "looking for the database",
             Step::CreateDatabase { .. } => "creating the database",

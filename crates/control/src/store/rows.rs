@@ -67,8 +67,13 @@ pub struct Endpoint {
     pub moment: Option<PointInTime>,
     pub settings: EndpointSettings,
     pub restrictions: Vec<Restriction>,
+    pub first_role: String,
     pub created_at: Time,
 }
+
+/// Selects every [`Endpoint`]. A WHERE clause may follow.
+pub const ENDPOINTS: &str =
+    "SELECT *, (SELECT first_role FROM projects p WHERE p.id = project_id) AS first_role FROM endpoint_states";
 
 impl Session {
     pub async fn organisation(&self, id_or_name: &str) -> Result<Organisation> {
@@ -105,18 +110,18 @@ impl Session {
     }
 
     pub async fn endpoint(&self, project: &Project, id: &str) -> Result<Endpoint> {
-        let found = self.first("SELECT * FROM endpoint_states WHERE project_id = $1 AND id = $2", &[&project.id, &id]).await?;
+        let found = self.first(&format!("{ENDPOINTS} WHERE project_id = $1 AND id = $2"), &[&project.id, &id]).await?;
         found.ok_or_else(|| Error::not_found(format!("project {} has no endpoint {}", quoted(&project.name), quoted(id))))
     }
 
     pub async fn endpoint_by_id(&self, id: &str) -> Result<Endpoint> {
-        let found = self.first("SELECT * FROM endpoint_states WHERE id = $1", &[&id]).await?;
+        let found = self.first(&format!("{ENDPOINTS} WHERE id = $1"), &[&id]).await?;
         found.ok_or_else(|| Error::not_found(format!("endpoint {id} does not exist any more")))
     }
 
     /// The endpoints with these ids, and those of the branches and projects with these ids.
     pub async fn endpoints_below(&self, project_id: &str, ids: &[String]) -> Result<Vec<Endpoint>> {
-        let query = "SELECT * FROM endpoint_states WHERE project_id = $1 AND ARRAY[project_id, branch_id, id] && $2";
+        let query = &format!("{ENDPOINTS} WHERE project_id = $1 AND ARRAY[project_id, branch_id, id] && $2");
         self.all(query, &[&project_id, &ids]).await
     }
 

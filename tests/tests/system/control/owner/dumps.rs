@@ -1,0 +1,60 @@
+//! The commands of docs/guides/owner.md that move a database in and out.
+
+use super::in_database;
+use ironpage_tests::Platform;
+use ironpage_tests::platform::as_role;
+use ironpage_tests::stock::{Stock, must};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Fails at the first error.
+fn load(platform: &Platform, uri: &str, file: &Path) {
+    platform.sql(uri, "alter role current_user set ironpage.replace_superusers = on");
+    must(platform.client("psql").args(["-Xq", "-v", "ON_ERROR_STOP=1", "-d", uri, "-f"]).arg(file));
+    platform.sql(uri, "alter role current_user reset ironpage.replace_superusers");
+}
+
+/// Without comments, and without the random key that recent versions write.
+fn lines(dump: &str) -> BTreeSet<String> {
+    dump.lines().filter(|line| !line.starts_with("--") && !line.contains("restrict ")).map(String::from).collect()
+}
+
+#[test]
+fn an_owner_loads_the_roles_and_the_dump_of_a_production_database_and_dumps_them_again() {
+    let dir = Stock::scratch("shop");
+    let source = Stock::init(&dir.join("data"), &["--encoding=UTF8", "--locale=C.UTF-8"]);
+    let file = |name: &str, text: &str| {
+        std::fs::write(dir.join(name), text).unwrap();
+        dir.join(name)
+    };
+    source.start();
+    must(source.client("psql").args(["-Xq", "-v", "ON_ERROR_STOP=1", "-f"]).arg(file("shop.sql", include_str!("shop.sql"))));
+    let roles = must(source.client("pg_dumpall").arg("--roles-only"));
+    let data = must(source.client("pg_dump").args(["--create", "shop"]));
+    source.stop();
+
+    let platform = Platform::shared();
+    let [first, second] = ["shop", "shop again"].map(|name| platform.project(name));
+    load(platform, &first.uri, &file("roles.sql", &roles));
+    load(platform, &first.uri, &file("data.sql", &data));
+    let shop = in_database(&first.uri, "shop");
+    let web = as_role(&shop, "web", "webwebwebweb");
+    assert_eq!(platform.sql(&web, "select count(*), current_setting('statement_timeout') from billing.orders"), "1000|30s");
+    assert_eq!(platform.sql(&as_role(&shop, "migrator", "migmigmigmig"), "select count(*) from billing.orders"), "5000");
+    assert_eq!(platform.sql(&web, "select id from docs order by e <-> '[7,7,7]' limit 1"), "7");
+
+    platform.sql(&first.uri, "create role backup bypassrls in role pg_read_all_data");
+    let own_roles = must(platform.client("pg_dumpall").args(["--roles-only", "--role=backup", "-l", "app", "-d", &first.uri]));
+    let own_data = must(platform.client("pg_dump").args(["--create", "--role=backup", &shop]));
+    let (before, after) = (lines(&data.replace("OWNER TO postgres", "OWNER TO app")), lines(&own_data));
+    // Loading has fired the event trigger, so its table has more rows.
+    let differing: Vec<_> = before.symmetric_difference(&after).filter(|line| !line.contains("+00\t")).collect();
+    assert_eq!(differing, Vec::<&String>::new());
+    assert!(roles.lines().filter(|line| line.contains("PASSWORD")).all(|line| own_roles.contains(line)), "{own_roles}");
+
+    load(platform, &second.uri, &file("roles.sql", &own_roles));
+    load(platform, &second.uri, &file("data.sql", &own_data));
+    assert_eq!(platform.sql(&in_database(&second.uri, "shop"), "select count(*) from customers"), "5000");
+    [first, second].iter().for_each(|project| platform.suspend(project));
+    std::fs::remove_dir_all(dir).unwrap();
+}

@@ -1,0 +1,106 @@
+//! What an owner can do in SQL.
+
+use super::super::MINUTE;
+use super::{in_database, is_refused};
+use ironpage_tests::platform::as_role;
+use ironpage_tests::{Platform, skip_without_root, wait_until};
+use serde_json::json;
+
+#[test]
+fn an_owner_manages_roles_objects_settings_and_statistics() {
+    let platform = Platform::shared();
+    let project = platform.project("owner");
+    let sql = |text: &str| platform.sql(&project.uri, text);
+    sql("create role web login password 'webwebwebweb'; create role staff bypassrls createrole; grant staff to web");
+    sql("alter role staff nosuperuser noreplication nobypassrls; alter role staff rename to crew; comment on role crew is 'all'");
+    let web = as_role(&project.uri, "web", "webwebwebweb");
+
+    // Neither role may create objects in the schema, which Postgres would ask of a new owner.
+    sql("create table t(id serial); create function f() returns int return 1; create type mood as enum ()");
+    sql("alter table t owner to crew; alter function f owner to crew; alter type mood owner to web");
+    assert_eq!(sql("select relowner::regrole from pg_class where relname = 't_id_seq'"), "crew");
+    sql("reassign owned by crew to app; revoke crew from web; drop role crew");
+    assert_eq!(sql("select proowner::regrole from pg_proc where proname = 'f'"), "app");
+
+    sql(
+        "alter role web set app.tenant = 7; alter role web set session_replication_role = replica; alter database app set app.zone = 1",
+    );
+    let shown = "select current_setting('app.tenant'), current_setting('app.zone'), current_setting('session_replication_role')";
+    assert_eq!(platform.sql(&web, shown), "7|1|replica");
+    assert_eq!(sql("create function g() returns text set app.level = 3 return current_setting('app.level'); select g()"), "3");
+    assert_eq!(
+        platform.sql(&project.pooled_uri, "set session_replication_role = replica; show session_replication_role"),
+        "replica"
+    );
+    is_refused(platform, &web, "set session_replication_role = origin", "permission denied");
+    is_refused(platform, &web, "create role other", "permission denied");
+
+    std::thread::scope(|scope| {
+        let query = scope.spawn(|| platform.try_sql(&web, "select pg_sleep(100)"));
+        let end = "select pg_terminate_backend(pid) from pg_stat_activity where query = 'select pg_sleep(100)'";
+        wait_until("the owner ends the query", MINUTE, || sql(end) == "t");
+        assert!(query.join().unwrap().unwrap_err().contains("terminating connection"));
+    });
+
+    sql("create extension pg_stat_statements");
+    platform.sql(&web, "select 'probe' as of_web");
+    let counted = "select count(*) from pg_stat_statements where userid = 'web'::regrole and query like '%as of_web'";
+    assert_eq!(sql(counted), "1");
+    assert_eq!(sql("select count(*) from pg_stat_statements where query like '%SCRAM-SHA%' and userid = 10"), "0");
+    sql("select pg_stat_statements_reset(), pg_stat_reset(), pg_stat_reset_shared('wal')");
+    assert_eq!(sql(counted), "0");
+    sql("create role g; create role deputy; grant g to deputy with admin option; set role deputy; grant g to web");
+    assert_eq!(sql("revoke g from web; select pg_has_role('web', 'g', 'member')"), "f");
+    sql("create extension vector");
+    sql("create function near() returns int language sql set ivfflat.probes = 10 as $$ select vector_dims('[1,2]'::vector) $$");
+    sql("create database other template template0");
+    platform.sql(&in_database(&project.uri, "other"), "select pg_stat_reset()");
+    platform.suspend(&project);
+}
+
+#[test]
+fn an_owners_event_trigger_sees_its_commands_with_its_own_rights() {
+    let platform = Platform::shared();
+    let project = platform.project("event triggers");
+    let sql = |text: &str| platform.sql(&project.uri, text);
+    sql("create table seen(id serial, tag text, who name); create role other; create schema s; \
+         create function note() returns event_trigger language plpgsql as \
+         $$ begin insert into public.seen(tag, who) values (tg_tag, current_user); end $$; \
+         create event trigger audit on ddl_command_end execute function note()");
+    sql(
+        "create extension vector; comment on extension vector is 'v'; alter extension vector set schema s; drop extension vector",
+    );
+    sql("create publication everything for all tables; create publication some_of for tables in schema s");
+    sql("alter publication some_of add tables in schema public; alter publication everything owner to other");
+    sql("alter event trigger audit owner to other; alter event trigger audit disable; drop publication everything, some_of");
+    assert_eq!(
+        sql("select string_agg(tag, ', ' order by id), string_agg(distinct who, ',') from seen"),
+        "CREATE EXTENSION, COMMENT, ALTER EXTENSION, DROP EXTENSION, CREATE PUBLICATION, CREATE PUBLICATION, ALTER PUBLICATION, \
+         ALTER PUBLICATION|app"
+    );
+    platform.suspend(&project);
+}
+
+#[test]
+fn the_first_role_becomes_an_owner_of_a_branch_that_has_none() {
+    if skip_without_root() {
+        return;
+    }
+    let platform = Platform::shared();
+    let project = platform.project("from before owners");
+    let roles = format!("{}/roles", project.branch_path);
+    platform.must("POST", &roles, &json!({ "name": "root", "password": "rootrootroot", "superuser": true }));
+    platform.must("POST", &roles, &json!({ "name": "reports", "password": "reportsreports" }));
+    let root = as_role(&project.uri, "root", "rootrootroot");
+    platform.sql(&in_database(&root, "postgres"), "drop owned by ironpage_owner");
+    platform.sql(&root, "drop owned by ironpage_owner; drop role ironpage_owner");
+    platform.suspend(&project);
+    is_refused(platform, &as_role(&project.uri, "reports", "reportsreports"), "create role other", "permission denied");
+    platform.sql(&project.uri, "create role other; select pg_stat_reset()");
+    // An application may rely on row security for this role.
+    assert_eq!(
+        platform.sql(&project.uri, "select rolbypassrls or pg_has_role('reports', 'usage') from pg_roles where rolname = 'app'"),
+        "f"
+    );
+    platform.suspend(&project);
+}
