@@ -1,29 +1,32 @@
-//! `ironpage layers --check`: verifies the files that a branch reads. It goes to the disk itself, so it also works while the
-//! pageserver is stopped.
+//! `ironpage layers --check`: verifies the files that a branch reads. It goes to the disk and the bucket itself, so it also
+//! works while the pageserver is stopped.
 
-use crate::bucket::{self, contents};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::manifest::read_manifest;
-use crate::{catalogue, daemon_kind, daemons, installed, recover};
+use crate::{bucket, catalogue, daemon_kind, daemons, installed, recover};
 use ironpage_bucket::Bytes;
 use ironpage_endpoint::api::BranchState;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::names::branch_in_words;
+use ironpage_endpoint::progress;
 use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::manifest::{Manifest, TimelineRecord};
 use ironpage_layout::layer::{self, LAYERS_NAME, LayerError, LayerRecord};
+use ironpage_s3::Location;
 use memmap2::Mmap;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+type Checked = std::result::Result<(), LayerError>;
+
 #[derive(Default, Serialize)]
 pub struct Report {
     pub files: u64,
     pub bytes: u64,
-    /// Number of layers that were not checked, because only the bucket has them.
+    /// Number of layers that were read from the bucket, because only it has them.
     pub only_in_bucket: u64,
     /// For each damaged or missing file, its path and what is wrong.
     pub damaged: Vec<String>,
@@ -70,15 +73,18 @@ pub fn verify(cluster: &Cluster, tenant: &str, branch: &str) -> Result<Report> {
 impl Report {
     /// What to do about the damaged files. It mentions deleting the branch only if the bucket is known to have no intact copy.
     pub fn advice(&self) -> String {
-        const RECOVER: &str = "run `ironpage down`, move the pageserver's directory away, and run `ironpage up`";
         const GIVE_UP: &str = "the damaged parts are lost: save what can still be read before you delete the branch";
         match self.copies {
+            // A recovery of the whole directory would also depend on the bucket's other objects, which were not checked.
             Copies::Intact => {
-                format!("The bucket has an intact copy of each, so nothing is lost. To replace them with those copies, {RECOVER}")
+                "The bucket has an intact copy of each, so nothing is lost: run `ironpage down`, overwrite each file \
+                 with the object that is named above, and run `ironpage up`"
+                    .into()
             }
             Copies::NotIntact => format!(
                 "Overwrite the files that have no intact copy from a backup, and restart. If their first upload has never finished, \
-                 the pageserver can rebuild them from WAL: {RECOVER}. If neither is possible, {GIVE_UP}"
+                 the pageserver can rebuild them from WAL: run `ironpage down`, move the pageserver's directory away, and run \
+                 `ironpage up`. Keep that directory until this check passes for every branch. If neither is possible, {GIVE_UP}"
             ),
             Copies::NoBucket => format!("Overwrite them from a backup, and restart. Without a backup, {GIVE_UP}"),
             Copies::Unreadable => "The bucket may have intact copies: run this check again once it can be read".into(),
@@ -92,34 +98,39 @@ impl Report {
         if self.copies == Copies::Unreadable {
             return self.damaged.push(error.to_string());
         }
-        let (copies, finding) = match check_copy(cluster, timeline, record) {
-            Ok(Copies::Intact) => (Copies::Intact, "the bucket has an intact copy".into()),
-            Ok(Copies::NoBucket) => (Copies::NoBucket, "the cluster has no bucket".into()),
-            Ok(copies) => (copies, "the bucket has no intact copy".into()),
+        let read = |location: Location| Ok((check_object(&location, timeline, record)?, object_url(&location, timeline, record)));
+        let (copies, finding) = match installed::bucket_location(cluster).and_then(|location| location.map(read).transpose()) {
+            Ok(Some((Some(Ok(())), url))) => (Copies::Intact, format!("the bucket has an intact copy: {url}")),
+            Ok(Some(_)) => (Copies::NotIntact, "the bucket has no intact copy".into()),
+            Ok(None) => (Copies::NoBucket, "the cluster has no bucket".into()),
             Err(error) => (Copies::Unreadable, format!("the bucket's copy cannot be checked: {error}")),
         };
         self.copies = self.copies.max(copies);
         self.damaged.push(format!("{error}; {finding}"));
     }
 
-    /// A layer that is not on the disk must be in the bucket, unless compaction has replaced it meanwhile.
+    /// A layer that is not on the disk must be intact in the bucket, unless compaction has replaced it meanwhile.
     fn add_absent(&mut self, cluster: &Cluster, dir: &Path, absent: Vec<(&LayerRecord, Error)>) -> Result<()> {
-        let timeline = read_manifest(dir)?.timeline;
-        let (objects, copies) = match installed::bucket_location(cluster)? {
-            Some(location) => {
-                (bucket::run(async { contents::of_tenant(&location.open()?, timeline.tenant).await })?, Copies::NotIntact)
+        let (timeline, location) = (read_manifest(dir)?.timeline, installed::bucket_location(cluster)?);
+        if location.is_some() {
+            let bytes = progress::bytes(absent.iter().map(|(record, _)| record.file_length).sum());
+            progress::line(&format!("reading {bytes} of layers from the bucket, because they are not on the disk"));
+        }
+        for (record, error) in absent {
+            let read = |location| Ok::<_, Error>(check_object(location, &timeline, record)?.map(|checked| (location, checked)));
+            let damage = match location.as_ref().map(read).transpose()?.flatten() {
+                Some((location, checked)) => {
+                    self.only_in_bucket += 1;
+                    checked.err().map(|why| format!("{}: {why}; only the bucket has it", object_url(location, &timeline, record)))
+                }
+                None if is_named(&read_manifest(dir)?, record) => Some(format!("{error}; the bucket does not have it either")),
+                None => continue,
+            };
+            if let Some(damage) = damage {
+                self.damaged.push(damage);
+                self.copies = self.copies.max(if location.is_some() { Copies::NotIntact } else { Copies::NoBucket });
             }
-            None => (contents::Objects::new(), Copies::NoBucket),
-        };
-        let manifest = read_manifest(dir)?;
-        for (record, error) in absent.into_iter().filter(|(record, _)| is_named(&manifest, record)) {
-            if objects.get(&Item::layer(timeline.timeline, record)) == Some(&record.file_length) {
-                self.only_in_bucket += 1;
-            } else {
-                self.damaged.push(format!("{error}; the bucket does not have it either"));
-                self.copies = self.copies.max(copies);
-                (self.files, self.bytes) = (self.files + 1, self.bytes + record.file_length);
-            }
+            (self.files, self.bytes) = (self.files + 1, self.bytes + record.file_length);
         }
         Ok(())
     }
@@ -160,14 +171,17 @@ fn check_file(path: &Path, manifest: &Manifest, record: &LayerRecord) -> Result<
     check_bytes(&manifest.timeline, record, &mapped).map_err(|error| Error::Refused(format!("{}: {error}", path.display())))
 }
 
-fn check_copy(cluster: &Cluster, timeline: &TimelineRecord, record: &LayerRecord) -> Result<Copies> {
-    let Some(location) = installed::bucket_location(cluster)? else { return Ok(Copies::NoBucket) };
+/// `None` if the bucket does not have the layer.
+fn check_object(location: &Location, timeline: &TimelineRecord, record: &LayerRecord) -> Result<Option<Checked>> {
     let key = Item::layer(timeline.timeline, record).key(timeline.tenant);
     let check = async |bytes: Bytes| check_bytes(timeline, record, &bytes);
-    let checked = bucket::run(async { Ok(location.open()?.get_checked(&key, record.file_length, check).await?) })?;
-    Ok(if matches!(checked, Some(Ok(()))) { Copies::Intact } else { Copies::NotIntact })
+    bucket::run(async { Ok(location.open()?.get_checked(&key, record.file_length, check).await?) })
 }
 
-fn check_bytes(timeline: &TimelineRecord, record: &LayerRecord, bytes: &[u8]) -> std::result::Result<(), LayerError> {
+fn object_url(location: &Location, timeline: &TimelineRecord, record: &LayerRecord) -> String {
+    format!("{}/{}", location.url, Item::layer(timeline.timeline, record).key(timeline.tenant))
+}
+
+fn check_bytes(timeline: &TimelineRecord, record: &LayerRecord, bytes: &[u8]) -> Checked {
     record.decode_header(timeline, bytes).and_then(|_| layer::check(bytes)).map(drop)
 }

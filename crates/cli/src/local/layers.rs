@@ -99,9 +99,7 @@ pub fn check(cluster: &Cluster, tenant: &str, branch: &str, format: Format) -> R
     let report = layer_check::verify(cluster, tenant, branch)?;
     output::answer(format, &report, || {
         let summary = format!("checked {} files with {}: {} damaged", report.files, bytes(report.bytes), report.damaged.len());
-        let skipped =
-            (report.only_in_bucket > 0).then(|| format!("skipped {} files that only the bucket has", report.only_in_bucket));
-        [&report.damaged[..], skipped.as_slice(), &[summary]].concat().join("\n")
+        [&report.damaged[..], &[summary]].concat().join("\n")
     })?;
     if report.damaged.is_empty() {
         return Ok(());

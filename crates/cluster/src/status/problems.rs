@@ -218,9 +218,9 @@ fn of_reported(daemon: &Daemon, trouble: &Trouble) -> Problem {
         ),
         Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
         Trouble::DAMAGED_LAYER => format!(
-            "Reads, ingest and compactions that need the damaged part fail: `ironpage layers BRANCH --check` and {log} name the \
-             file. A bucket on other disks replaces it within seconds, if it has confirmed its copy. If this problem stays, that \
-             command says what to do. Do not just remove the file. In any case, check the disk of {dir}"
+            "Reads, ingest and compactions that need the damaged part fail: `ironpage layers BRANCH --check --tenant TENANT` and \
+             {log} name the file. A bucket on other disks replaces it within seconds, if it has confirmed its copy. If this problem \
+             stays, that command says what to do. Do not just remove the file. In any case, check the disk of {dir}"
         ),
         what if what.starts_with("disk fails") => format!("Check the disk of {dir}; the log is {log}{}", if_broken(daemon)),
         _ => format!("Its log is {log}"),

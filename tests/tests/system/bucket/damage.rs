@@ -296,8 +296,7 @@ fn a_restore_without_a_heartbeat_says_that_absent_wal_may_never_have_been_upload
 #[test]
 fn the_layer_check_reads_the_present_bucket_before_it_gives_advice() {
     let cluster = Cluster::up("check-moved");
-    let (bucket, dir) = (Outside::of(&cluster), cluster.nth("pageserver", 0).data_dir);
-    let main = cluster.branch("main").id;
+    let (bucket, main) = (Outside::of(&cluster), cluster.branch("main").id);
     cluster.sql("create table t as select generate_series(1, 100)");
     wait_confirmed(&cluster);
     cluster.must(&["down"]);
@@ -324,11 +323,33 @@ fn the_layer_check_reads_the_present_bucket_before_it_gives_advice() {
 
     let said = check();
     assert!(said.contains("the bucket has an intact copy") && !said.contains("delete"), "{said}");
-    assert_says(&said, "move the pageserver's directory away");
-    fs::rename(dir, cluster.dir.join("damaged")).unwrap();
+    assert_says(&said, "overwrite each file with the object that is named above");
+    let line = said.lines().find(|line| line.contains("an intact copy: ")).unwrap();
+    fs::copy(line.rsplit_once(": ").unwrap().1, line.split_once(": ").unwrap().0).unwrap();
     cluster.start();
     assert_eq!(cluster.sql(COUNT), "100");
     cluster.must(&["layers", "--check"]);
+}
+
+#[test]
+fn the_layer_check_finds_damage_in_a_layer_that_only_the_bucket_has() {
+    let cluster = Cluster::prepare("check-evicted");
+    let bucket = Outside::of(&cluster);
+    up(&cluster, &bucket.arguments());
+    let (main, dir) = (cluster.branch("main").id, cluster.nth("pageserver", 0).data_dir);
+    wait_confirmed(&cluster);
+    cluster.must(&["down"]);
+    assert!(Command::new("find").arg(dir).args(["-name", "*.layer", "-delete"]).status().unwrap().success());
+    let intact = cluster.json(&["layers", "--check"]);
+    assert!(intact["files"].as_u64() > Some(0) && intact["files"] == intact["only_in_bucket"], "{intact}");
+
+    let object =
+        objects(Path::new(&bucket.0), &main, "layers").into_iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();
+    let middle = object.metadata().unwrap().len() / 2;
+    fs::OpenOptions::new().write(true).open(&object).unwrap().write_all_at(&[0xA5; 64], middle).unwrap();
+    let said = exits(1, cluster.command(&["layers", "--check"])).concat();
+    assert_says(&said, object.to_str().unwrap());
+    assert!(said.contains(": 1 damaged") && !said.contains("nothing is lost"), "{said}");
 }
 
 #[test]
