@@ -84,7 +84,10 @@ run_statements(const char *query, Oid argument)
 	{
 		if (SPI_execute(TextDatumGetCString(column(rows, row, 1)), false, 0) != SPI_OK_UTILITY)
 			elog(ERROR, "could not give " IRONPAGE_OWNER_ROLE " its privileges");
-		/* pg_dump leaves out initial privileges, so dumps load on servers without our role. Those of users must stay in. */
+		/*
+		 * Record our grant as an initial privilege. pg_dump omits those, so a dump also loads on a server without our role. Skip
+		 * objects whose privileges a user has changed, because pg_dump would then omit the user's grants too.
+		 */
 		if (rows->tupdesc->natts > 1 && DatumGetBool(column(rows, row, 4)))
 			recordExtObjInitPriv(DatumGetObjectId(column(rows, row, 3)), DatumGetObjectId(column(rows, row, 2)));
 	}

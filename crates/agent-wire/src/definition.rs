@@ -72,12 +72,12 @@ pub struct Definition {
     pub ownership: Option<Ownership>,
 }
 
-/// Who may administer the branch without being a superuser, and with which extensions.
+/// Names the role that owns the branch, and the extensions that an owner may create.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ownership {
     /// Becomes a member of [`crate::OWNER_ROLE`] at the first login to a branch that lacks that role.
     pub first_role: String,
-    /// A change applies at once.
+    /// A running endpoint applies a changed list without a restart.
     pub allowed_extensions: Vec<String>,
 }
 

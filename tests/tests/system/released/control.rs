@@ -19,6 +19,9 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
         let platform = Platform::on(cluster, &[]);
         let uri = read(&note).lines().nth(1).unwrap().replace(":26009/", &format!(":{}/", platform.proxy_port()));
         assert_eq!(platform.sql(&uri, "table t"), "dev");
+        // The first role of an existing project becomes its owner.
+        platform.sql(&uri, "create role reader; grant select on t to reader; create extension pg_stat_statements");
+        assert_eq!(platform.sql(&uri, "select pg_has_role('ironpage_owner', 'usage'), current_setting('is_superuser')"), "t|off");
         assert_eq!(platform.get("/v1/projects/shop/branches/dev/endpoints")["endpoints"][0]["settings"]["max_connections"], 7);
         // A project's operations run in order, so this one ends after the unfinished one.
         platform.must("POST", "/v1/projects/shop/branches", &json!({ "name": "new" }));

@@ -1,4 +1,4 @@
-//! What the owner of a project can do without being a superuser, and what it cannot.
+//! Tests the rights and the limits of a project's owner, who is not a superuser.
 
 mod api;
 mod dumps;

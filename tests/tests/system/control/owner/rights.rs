@@ -1,4 +1,4 @@
-//! What an owner can do in SQL.
+//! Tests the SQL commands that an owner may run.
 
 use super::super::MINUTE;
 use super::{in_database, is_refused};
