@@ -143,12 +143,13 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
 
 /// Makes and locks the directory of a cluster that is about to start.
 pub(crate) fn begin(dir: &Path) -> Result<(Signals, Programs, ClusterLock)> {
-    let signals = interrupts::catch()?;
     let programs = Programs::find()?;
     copied::check(dir)?;
     copied::make_independent(dir)?;
     DirBuilder::new().recursive(true).mode(0o755).create(dir).at("create directory", dir)?;
-    Ok((signals, programs, Cluster::lock(dir)?))
+    // The lock comes first, so that Ctrl-C ends the wait for it.
+    let lock = Cluster::lock(dir)?;
+    Ok((interrupts::catch()?, programs, lock))
 }
 
 /// Undoes [`begin`] if no cluster was made: removes the lock file, and the directory too if nothing else is in it.
@@ -353,7 +354,10 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
                 started.push((daemon, process))
             }
             // A killed command may have left the pageserver in the middle of its start, and the next steps call its API.
-            Some(process) if daemon.kind == Kind::Pageserver && daemon.refuses_connections() => started.push((daemon, process)),
+            Some(process) if daemon.kind == Kind::Pageserver && daemon.refuses_connections() => {
+                progress::line("waiting for the pageserver, which an earlier command has started");
+                started.push((daemon, process));
+            }
             Some(process) => report(daemon.name(), "runs", process.pid, &daemon.peer.address.to_string()),
             None => {
                 if cluster.is_of_earlier_release() {

@@ -1,7 +1,8 @@
 //! What a user does first.
 
 use ironpage_tests::{Cluster, alive, signal, wait_until};
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -188,14 +189,15 @@ fn up_waits_for_a_pageserver_that_a_killed_up_has_left_in_its_start() {
     // The pageserver waits for its device model, which is a pipe.
     let model = cluster.dir.join("device-model.toml");
     assert!(Command::new("mkfifo").arg(&model).status().unwrap().success());
-    let up = || cluster.command(&["up", "--detach", "--no-restart"]).stderr(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
+    let up =
+        || cluster.command(&["up", "--detach", "--no-restart"]).stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut first = up();
     wait_until("the pageserver begins", Duration::from_secs(60), || cluster.nth("pageserver", 0).pid.is_some());
     first.kill().unwrap();
     first.wait().unwrap();
     let mut second = up();
-    std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(second.try_wait().unwrap(), None, "up has not waited");
+    let mut said = BufReader::new(second.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(said.any(|line| line.starts_with("waiting for the pageserver")), "up has not waited");
     // The pageserver reads the model twice, and finds a file the second time.
     let mut pipe = std::fs::File::options().write(true).open(&model).unwrap();
     std::fs::remove_file(&model).unwrap();
@@ -229,6 +231,29 @@ fn an_up_that_is_refused_leaves_alone_what_ran_when_its_turn_came() {
     up.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     assert!(!up.wait().unwrap().success() && said.contains("`ironpage down` first"), "{said}");
     assert_eq!(cluster.sql("select 1"), "1");
+}
+
+#[test]
+fn status_and_waiting_commands_name_a_frozen_command_that_has_the_lock() {
+    let cluster = Cluster::up("frozen-command");
+    let mut holder = Command::new("flock");
+    holder.arg("--no-fork").arg(cluster.dir.join("cluster.lock")).args(["sh", "-c", "kill -STOP $$"]);
+    let mut holder = holder.spawn().unwrap();
+    let (advice, stat) = (format!("un `kill -CONT {}`", holder.id()), format!("/proc/{}/stat", holder.id()));
+    wait_until("it stands still", Duration::from_secs(60), || std::fs::read_to_string(&stat).unwrap().contains(") T "));
+    let status = cluster.ironpage(&["status", "--check"]);
+
+    let mut up = cluster.command(&["up", "--detach"]).stderr(Stdio::piped()).spawn().unwrap();
+    let said = BufReader::new(up.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+    signal(up.id() as i32, libc::SIGINT);
+    let interrupted = up.wait().unwrap();
+    signal(holder.id() as i32, libc::SIGCONT);
+    holder.wait().unwrap();
+
+    assert!(!status.status.success() && String::from_utf8_lossy(&status.stdout).contains(&advice), "{status:?}");
+    assert!(said.starts_with("waiting for another `ironpage` command") && said.contains(&advice), "{said}");
+    assert_eq!(interrupted.signal(), Some(libc::SIGINT));
+    cluster.must(&["status", "--check"]);
 }
 
 #[test]

@@ -9,10 +9,10 @@ use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::endpoint::claim::{Takeover, Wanted};
 use ironpage_cluster::endpoint::{self, orphan, remote, start};
 use ironpage_endpoint::commands::{Stop, phase_in_words};
+use ironpage_endpoint::lease;
 use ironpage_endpoint::names::{branch_in_words, branch_label};
 use ironpage_endpoint::state::State;
 use ironpage_endpoint::supervisor::Begin;
-use ironpage_endpoint::{interrupts, lease};
 use std::path::Path;
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ pub fn run(dir: &Path, tenant: Option<&str>, subcommand: &Command) -> Result<()>
     }
     match subcommand {
         Command::Set(request) if request.settings.change().is_some() => Err(needs_project("sizes and limits")),
-        Command::Set(request) => output::line(&remote::set(dir, &request.into(), &interrupts::catch()?)?),
+        Command::Set(request) => output::line(&remote::set(dir, &request.into())?),
         Command::Start { name, branch, take_over, at, reset_setting } => {
             let takeover = if *take_over { Takeover::Allowed } else { Takeover::IfMeant };
             let wanted = Wanted { name, tenant, branch: branch.as_deref(), at: *at, takeover };

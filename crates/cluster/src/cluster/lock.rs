@@ -6,7 +6,7 @@
 use super::{Cluster, LOCK_FILE};
 use crate::error::{Error, Result};
 use ironpage_endpoint::error::AtPath;
-use ironpage_endpoint::{files, sys};
+use ironpage_endpoint::{files, process, progress, sys};
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 const RESTARTS_LOCK_FILE: &str = "run/restarts.lock";
 const PATIENCE: Duration = Duration::from_secs(120);
+/// How long a command waits for a lock before it says so.
+const SILENCE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The right to change a cluster, held until dropped.
@@ -31,18 +33,50 @@ impl ClusterLock {
         // A new cluster has no `run` yet, and no process monitor. If the file cannot be made, the process monitor cannot lock it
         // either.
         let Some(file) = open_restarts(dir) else { return Ok(self) };
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            match file.try_lock() {
-                Ok(()) => return Ok(ClusterLock { _restarts: Some(RestartsLock(file)), ..self }),
-                Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(PAUSE),
-                Err(fs::TryLockError::WouldBlock) => return Err(Error::Locked(dir.to_path_buf())),
-                Err(fs::TryLockError::Error(error)) => {
-                    return Err(error).at("lock", &dir.join(RESTARTS_LOCK_FILE)).map_err(Error::from);
-                }
-            }
+        wait_for_lock(&file, &dir.join(RESTARTS_LOCK_FILE), dir)?;
+        Ok(ClusterLock { _restarts: Some(RestartsLock(file)), ..self })
+    }
+}
+
+/// Locks `file`, which is at `path`. If that takes long, it tells the user which process has the lock.
+fn wait_for_lock(file: &File, path: &Path, dir: &Path) -> Result<()> {
+    let (began, mut has_told) = (Instant::now(), false);
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(()),
+            Err(fs::TryLockError::WouldBlock) if began.elapsed() < PATIENCE => std::thread::sleep(PAUSE),
+            Err(fs::TryLockError::WouldBlock) => return Err(Error::Locked(dir.to_path_buf())),
+            Err(fs::TryLockError::Error(error)) => return Err(error).at("lock", path).map_err(Error::from),
+        }
+        if !has_told && began.elapsed() >= SILENCE {
+            let is_frozen = |pid| process::all_frozen().iter().any(|it| it.pid == pid);
+            let holder = match holder(path) {
+                Some(pid) if is_frozen(pid) => format!(". A signal has stopped it: run `kill -CONT {pid}`"),
+                Some(pid) => format!(" (pid {pid})"),
+                None => String::new(),
+            };
+            progress::line(&format!("waiting for another `ironpage` command that works on this cluster{holder}"));
+            has_told = true;
         }
     }
+}
+
+/// The process that has locked the file at `path`, if we may see its open files.
+fn holder(path: &Path) -> Option<i32> {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let wanted = identity(path)?;
+    let has_open = |pid: &i32| {
+        let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        files.any(|file| identity(&file.path()) == Some(wanted))
+    };
+    // A line is like `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`, proc_locks(5). On btrfs and overlayfs, stat(2) reports
+    // another device, so the process's open files decide.
+    let (locks, inode) = (fs::read_to_string("/proc/locks").ok()?, format!(":{}", wanted.1));
+    let pid_of = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
+        _ => None,
+    };
+    locks.lines().filter_map(pid_of).find(has_open)
 }
 
 fn open_restarts(dir: &Path) -> Option<File> {
@@ -83,22 +117,22 @@ impl Cluster {
             return Err(Error::OtherOwner { dir: dir.to_path_buf(), owner: user_name(settings.uid()) });
         }
         let path = dir.join(LOCK_FILE);
-        let open = || File::options().write(true).create(true).truncate(false).open(&path).at("open", &path);
-        let mut file = open()?;
-        // Whoever can read the file can hold the lock. Some file systems have no modes.
-        let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
-        let deadline = Instant::now() + PATIENCE;
         loop {
-            match file.try_lock() {
-                // The previous holder may have deleted the lock file, as `destroy` does. Then this lock protects nothing: open
-                // the new file.
-                Ok(()) if files::is_at(&file, &path) => return Ok(ClusterLock { _restarts: None, _file: file }),
-                Ok(()) => file = open()?,
-                Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(PAUSE),
-                Err(fs::TryLockError::WouldBlock) => return Err(Error::Locked(dir.to_path_buf())),
-                Err(fs::TryLockError::Error(error)) => return Err(error).at("lock", &path).map_err(Error::from),
+            let file = File::options().write(true).create(true).truncate(false).open(&path).at("open", &path)?;
+            // Whoever can read the file can hold the lock. Some file systems have no modes.
+            let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
+            wait_for_lock(&file, &path, dir)?;
+            // The previous holder may have deleted the lock file, as `destroy` does. Then this lock protects nothing: open the new
+            // file.
+            if files::is_at(&file, &path) {
+                return Ok(ClusterLock { _restarts: None, _file: file });
             }
         }
+    }
+
+    /// The process that has locked the cluster.
+    pub(crate) fn lock_holder(&self) -> Option<i32> {
+        holder(&self.dir.join(LOCK_FILE))
     }
 
     /// Locks the cluster and its restarts. `None` if another command has locked it, or if its lock file is gone.

@@ -9,8 +9,7 @@ use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::{hba, shutdown, signal};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::programs::Programs;
-use ironpage_endpoint::progress;
-use ironpage_endpoint::sys::Signals;
+use ironpage_endpoint::{interrupts, progress};
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -28,8 +27,9 @@ pub struct Request {
 }
 
 /// Returns the connection string.
-pub fn set(dir: &Path, request: &Request, signals: &Signals) -> Result<String> {
+pub fn set(dir: &Path, request: &Request) -> Result<String> {
     let (mut cluster, lock) = Cluster::locked(dir)?;
+    let signals = &interrupts::catch()?;
     let old = cluster.endpoint(&request.name)?.clone();
     let new = old.with_remote(if request.local { None } else { Some(wanted(&cluster, &old, request)?) });
     let rules = request.hba.as_deref().map(read_rules).transpose()?;

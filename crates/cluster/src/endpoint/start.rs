@@ -11,10 +11,10 @@ use std::path::Path;
 /// Returns the endpoint's connection string.
 pub fn claim_and_start(dir: &Path, wanted: &Wanted<'_>, reset_setting: &[String]) -> Result<String> {
     let (name, branch) = (wanted.name, wanted.branch);
-    let signals = interrupts::catch()?;
     let programs = programs::Programs::find()?;
-    let (cluster, Claimed { endpoint, displaced }) = {
+    let (cluster, Claimed { endpoint, displaced }, signals) = {
         let (mut cluster, _lock) = Cluster::locked(dir)?;
+        let signals = interrupts::catch()?;
         if let Some(plan) = &cluster.settings.restore {
             return Err(plan.refusal());
         }
@@ -23,7 +23,7 @@ pub fn claim_and_start(dir: &Path, wanted: &Wanted<'_>, reset_setting: &[String]
         }
 
         let claimed = claim::claim(&mut cluster, wanted)?;
-        (cluster, claimed)
+        (cluster, claimed, signals)
     };
     endpoint::start_without(&cluster, &endpoint, &programs, reset_setting, &signals)?;
     for other in displaced {

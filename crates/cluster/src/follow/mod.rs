@@ -70,9 +70,9 @@ pub fn tenant_for(cluster: &Cluster, source: Option<&str>) -> Result<String> {
 
 /// `ironpage follow CONNINFO --tenant NAME`.
 pub fn follow(dir: &Path, request: Request<'_>) -> Result<()> {
-    let signals = interrupts::catch()?;
     check_name(request.tenant)?;
     let (cluster, lock) = Cluster::locked(dir)?;
+    let signals = interrupts::catch()?;
     let follower = Follower::of(&cluster, request.tenant);
     let known = follower.settings()?;
     let is_new = known.is_none();

@@ -18,6 +18,9 @@ pub fn problems(cluster: &Cluster, endpoints: &[Endpoint], followers: &[Follower
     if let Ok(Some(monitor)) = process_monitor::running(cluster) {
         report("restarts", "the process that starts others again", monitor.pid);
     }
+    if let Some(pid) = cluster.lock_holder() {
+        report("commands", "an `ironpage` command in the middle of its change, and other commands wait for it", pid);
+    }
     for (tenant, pid) in followers.iter().filter_map(|follower| Some((&follower.tenant, follower.pid?))) {
         report(&format!("follower of tenant {tenant}"), "it, so its branch falls behind", pid);
     }
