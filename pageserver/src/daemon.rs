@@ -159,6 +159,7 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
         config.dir.display()
     );
     branches.clean_stops().remove_leftovers(branches.timelines()).await;
+    branches.mirrors().mark_not_uploaded().await;
     branches.start();
     check_other_versions(&branches, &worker);
     let service = Service::new(config.node, branches.clone());

@@ -7,5 +7,5 @@ pub const RECOVERING_FILE: &str = "recovering";
 pub const RECOVERY_FILE: &str = "recovery.json";
 /// This empty file is in a pageserver's directory while the layers of recovered tenants are being fetched back.
 pub const REFILLING_FILE: &str = "refilling";
-/// This empty file is in a pageserver's directory if the uploads before its last orderly stop did not finish.
+/// This empty file is in a pageserver's directory from its start until an orderly stop has finished all uploads.
 pub const NOT_UPLOADED_FILE: &str = "not-uploaded";

@@ -105,7 +105,7 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
     for daemon in daemons::with_retired(cluster).iter().rev() {
         // systemd would restart a daemon that has died.
         if daemon.process()?.is_some() || cluster.has_units() && daemon.has_died() {
-            // A pageserver that is ready also uploads what an earlier stop has left, or else writes `NOT_UPLOADED_FILE`. But it knows
+            // A pageserver that is ready also uploads what an earlier stop has left, or else keeps `NOT_UPLOADED_FILE`. But it knows
             // nothing of the commits on safekeepers that do not answer.
             let catches_up = uploads == Uploads::Unfinished
                 && daemon.kind == Kind::Pageserver

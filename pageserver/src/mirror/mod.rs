@@ -233,11 +233,17 @@ impl Mirrors {
         }
     }
 
+    /// Creates the file that only a complete [`Self::drain`] removes. So it also stays if the process is killed.
+    pub async fn mark_not_uploaded(&self) {
+        let Some(shared) = &self.shared else { return };
+        let options = fs::Options { write: true, create: true, ..fs::Options::default() };
+        let _ = fs::File::open(shared.dir.join(NOT_UPLOADED_FILE), options).await;
+    }
+
     /// Uploads the last WAL and metadata before a stop, unless the bucket fails.
     pub async fn drain(&self, branches: &Branches) {
         let Some(shared) = &self.shared else { return };
         shared.is_stopping.set(true);
-        let _ = fs::remove_file(shared.dir.join(NOT_UPLOADED_FILE)).await;
         let has_all = Cell::new(true);
         let drain = async |mirror: Rc<Mirror>| {
             let is_drained = mirror.drain(branches).await;
@@ -250,8 +256,10 @@ impl Mirrors {
         };
         if timeout(DRAIN_WAIT, drained).await.is_err() || !has_all.get() {
             warn!("the bucket may lack the last commits until the next start; the safekeepers have them");
-            let options = fs::Options { write: true, create: true, ..fs::Options::default() };
-            let _ = fs::File::open(shared.dir.join(NOT_UPLOADED_FILE), options).await;
+            // The disk may have been full at the start.
+            self.mark_not_uploaded().await;
+        } else {
+            let _ = fs::remove_file(shared.dir.join(NOT_UPLOADED_FILE)).await;
         }
     }
 

@@ -1,10 +1,11 @@
 //! When a stop warns that the bucket may lack commits.
 
 use super::{Outside, assert_says, exits, starting, up};
-use ironpage_tests::Cluster;
+use ironpage_tests::{Cluster, signal};
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 fn warns(code: i32, command: Command) -> bool {
     exits(code, command).concat().contains("may lack commits")
@@ -66,4 +67,20 @@ fn a_warning_of_missing_commits_is_repeated_until_a_pageserver_has_uploaded_them
 
     commit_without_pageserver("b");
     assert!(warns(0, cluster.command(&["destroy"])));
+}
+
+#[test]
+fn a_stop_warns_if_the_pageserver_is_killed_in_its_course() {
+    let cluster = Cluster::up("killed-in-stop");
+    let pageserver = cluster.nth("pageserver", 0);
+    // Without a quorum the endpoint's stop waits, so the kill comes after `down` has first looked at the pageserver.
+    let frozen = [0, 1].map(|number| cluster.nth("safekeeper", number).pid.unwrap());
+    frozen.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    let mut down = cluster.command(&["down"]).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(down.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(said.any(|line| line.starts_with("endpoint main: stopping")));
+    cluster.kill(&pageserver);
+    frozen.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
+    assert_says(&said.collect::<String>(), "the bucket may lack commits");
+    assert!(down.wait().unwrap().success());
 }
