@@ -23,6 +23,9 @@ use ironpage_endpoint::state::State;
 use ironpage_storage_api::moves::Moves;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 
 /// Reports what would be lost, and goes on only if `confirm` then succeeds.
 pub fn abandon(
@@ -52,7 +55,7 @@ pub fn abandon(
     let mut change = Change::begin(dir)?;
     let mut outcome = Outcome { removed: ids.iter().copied().collect(), ..Outcome::default() };
     let lost: Vec<Entry> = ids.iter().filter_map(|id| change.set().get(*id)).cloned().collect();
-    let Some(accounts) = examine(&change.cluster, ids, &change.moves)? else {
+    let Some(mut accounts) = examine(&change.cluster, ids, &change.moves)? else {
         progress::line(&format!("an earlier command has already taken {} out of the cluster", names(ids)));
         outcome.added = lost.iter().filter_map(|entry| Some(change.set().successor(entry)?.id)).collect();
         return change.conclude(outcome, wait);
@@ -63,7 +66,17 @@ pub fn abandon(
     }
     let predecessors: Vec<_> = lost.iter().filter(|entry| entry.role.stays()).cloned().map(Some).collect();
     outcome.added = change.start_safekeepers(&predecessors, disks)?;
+    let all: BTreeSet<_> = ids.union(&change.set().abandoned).copied().collect();
+    let may_shrink = accounts.iter().any(BranchLoss::may_shrink);
+    if may_shrink {
+        wait_for_writers(&change.cluster, &all);
+    }
     pause_writers(&mut change.cluster, &accounts)?;
+    let later = losses::ask(&change.cluster, &all)?;
+    if accounts.iter_mut().fold(may_shrink, |is_news, account| account.update(&later) || is_news) {
+        progress::line("The final report, now that the endpoints have stopped:");
+        losses::in_words(&accounts).iter().for_each(|line| progress::line(&format!("  {line}")));
+    }
     change.commit((&outcome.added, Role::Staying), &lost, |set| set.abandoned.extend(ids))?;
     let cluster = &change.cluster;
     if cluster.endpoint(MAIN).is_ok_and(|main| !cluster.machine().runs(main)) && !change.set().paused.endpoints.contains(MAIN) {
@@ -126,6 +139,16 @@ fn check_lost(cluster: &Cluster, entry: &Entry) -> Result<()> {
         name(entry.id),
         daemon.dir.display()
     )))
+}
+
+/// Gives running endpoints the time to send their WAL to a survivor. A restarted survivor accepts that only after a new safekeeper
+/// has confirmed its disk.
+fn wait_for_writers(cluster: &Cluster, lost: &BTreeSet<Member>) {
+    progress::line("waiting for the endpoints to pass their last commits to a survivor");
+    let deadline = Instant::now() + HAND_OVER_MAX;
+    while Instant::now() < deadline && losses::ask(cluster, lost).is_ok_and(|all| all.iter().any(BranchLoss::may_shrink)) {
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 /// Stops the endpoints and followers of these branches at once. They have seen WAL that may be given up.

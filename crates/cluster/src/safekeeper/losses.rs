@@ -38,6 +38,9 @@ pub struct BranchLoss {
     more_may_be_lost: bool,
     /// Members that do not answer, and may have more.
     pub silent: Vec<Member>,
+    /// Whether a Postgres still runs that has the WAL beyond `kept_lsn`. It sends that to a survivor as soon as one accepts it.
+    #[serde(skip)]
+    has_running_writer: bool,
 }
 
 /// What one endpoint that wrote to the branch knows.
@@ -61,7 +64,8 @@ pub(crate) fn ask(cluster: &Cluster, lost: &BTreeSet<Member>) -> Result<Vec<Bran
     };
     let account = |loss: Loss| {
         let witnesses: Vec<_> = states.iter().filter(|state| state.timeline == Some(loss.id)).map(witness).collect();
-        BranchLoss::new(loss, &witnesses)
+        let has_running_writer = states.iter().any(|state| state.timeline == Some(loss.id) && state.is_up());
+        BranchLoss { has_running_writer, ..BranchLoss::new(loss, &witnesses) }
     };
     let mut accounts: Vec<_> = branches.into_iter().map(account).collect();
     accounts.sort_by_key(|it| (it.certainly_lost_to_lsn.is_none(), it.tenant.clone(), it.name.clone()));
@@ -94,7 +98,21 @@ impl BranchLoss {
             certainly_lost_to_lsn: (known > loss.kept_lsn && loss.silent.is_empty()).then_some(known),
             more_may_be_lost: !is_exact || (known > loss.kept_lsn && !loss.silent.is_empty()),
             silent: loss.silent,
+            has_running_writer: false,
         }
+    }
+
+    pub(crate) fn may_shrink(&self) -> bool {
+        self.has_running_writer && self.certainly_lost_to_lsn.is_some()
+    }
+
+    /// Takes over what is kept according to a later account, for which the endpoint was stopped. Returns whether that is more.
+    pub(crate) fn update(&mut self, later: &[BranchLoss]) -> bool {
+        self.has_running_writer = false;
+        let Some(later) = later.iter().find(|it| it.id == self.id && it.kept_lsn > self.kept_lsn) else { return false };
+        (self.kept_lsn, self.kept_time) = (later.kept_lsn, later.kept_time.clone());
+        self.certainly_lost_to_lsn = self.certainly_lost_to_lsn.filter(|end| *end > later.kept_lsn);
+        true
     }
 
     fn in_words(&self) -> String {
@@ -102,7 +120,8 @@ impl BranchLoss {
         let mut parts = vec![format!("kept up to {}{time}", self.kept_lsn)];
         if let Some(end) = self.certainly_lost_to_lsn {
             let bytes = progress::bytes(end.since(self.kept_lsn));
-            parts.push(format!("certainly lost: the commits from there to {end} ({bytes} of WAL)"));
+            let unless = if self.may_shrink() { ", unless its running endpoint still passes them to a survivor" } else { "" };
+            parts.push(format!("certainly lost: the commits from there to {end} ({bytes} of WAL){unless}"));
         }
         parts.push(match (self.more_may_be_lost, self.certainly_lost_to_lsn) {
             (true, _) => "may be lost: anything later".into(),

@@ -4,7 +4,7 @@ use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said, wip
 use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, wait_uploaded};
 use crate::crash::lsn;
-use ironpage_tests::{Cluster, Outcome, eventually, wait_until};
+use ironpage_tests::{Cluster, Outcome, eventually, signal, wait_until};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::Write;
@@ -139,6 +139,29 @@ fn commits_that_only_the_lost_safekeepers_had_are_reported_as_certainly_lost() {
     cluster.sql("insert into t values (4)");
     cluster.set_and_restart(&[]);
     assert_eq!(cluster.sql("select string_agg(i::text, ' ' order by i) from t"), "1 2 4");
+}
+
+#[test]
+fn the_final_report_calls_no_commit_lost_that_a_running_endpoint_has_saved() {
+    let cluster = Cluster::prepare("abandon-saved");
+    cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
+    let mut session = cluster.session();
+    session.must("create table t(i int); insert into t values (1)");
+    cluster.wait_safekeepers_level(MINUTE);
+    let daemons = [safekeeper(&cluster, 1), safekeeper(&cluster, 2), safekeeper(&cluster, 3), cluster.nth("pageserver", 0)];
+    daemons[2..].iter().for_each(|daemon| signal(daemon.pid.unwrap(), libc::SIGSTOP));
+    session.must("insert into t values (2)");
+    for id in [1, 2] {
+        fs::rename(dir_of(&cluster, id), cluster.dir.join(format!("lost-{id}"))).unwrap();
+    }
+    daemons.iter().for_each(|daemon| cluster.kill(daemon));
+    // The process monitor starts the survivor, which then waits for a peer to confirm its disk.
+    wait_until("the loss is reported", MINUTE, || cluster.must(&["status"]).contains("unless its running endpoint"));
+
+    let said = said(&cluster, &["safekeeper", "abandon", "1", "2", "--yes"]);
+    let last = said.split_once("The final report").unwrap_or_else(|| panic!("{said}")).1;
+    assert!(!last.contains("certainly lost"), "{said}");
+    assert_eq!(cluster.sql("select sum(i) from t"), "3");
 }
 
 #[test]
