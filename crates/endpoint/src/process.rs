@@ -41,6 +41,11 @@ impl Process {
         Ok(files::read_json_of_this_boot(pid_file)?.or_else(|| pid_file.exists().then(|| started_for(pid_file))?))
     }
 
+    /// The living process of a pid file. This also finds one whose file somebody has removed.
+    pub fn running(pid_file: &Path) -> Result<Option<Process>> {
+        Ok(files::read_json_of_this_boot(pid_file)?.or_else(|| started_for(pid_file)).filter(Process::is_alive))
+    }
+
     /// Whether the process of this pid file has ended without being stopped: a stop removes the file.
     pub fn has_died(pid_file: &Path) -> bool {
         let is_gone = || Process::read(pid_file).is_ok_and(|process| !process.is_some_and(|process| process.is_alive()));

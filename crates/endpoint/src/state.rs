@@ -89,7 +89,14 @@ pub fn committed_without_quorum(state: &State) -> Option<(Term, Lsn)> {
 }
 
 /// A supervisor holds this lock while it lives, so there is never a second one.
-pub struct SupervisorLock(#[expect(dead_code, reason = "its drop unlocks")] File);
+pub struct SupervisorLock(File);
+
+impl SupervisorLock {
+    /// Whether somebody has removed the lock's file or the state. Commands would then take the endpoint for stopped.
+    pub fn has_lost_files(&self, paths: &Paths) -> bool {
+        !files::is_at(&self.0, &paths.lock) || !paths.state.exists()
+    }
+}
 
 /// Takes the supervisor's lock. `None` if another supervisor holds it.
 pub fn hold(paths: &Paths) -> Result<Option<SupervisorLock>> {

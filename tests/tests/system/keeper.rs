@@ -228,3 +228,18 @@ fn daemons_are_started_again_although_up_has_failed_at_an_endpoint() {
     cluster.must(&["destroy"]);
     assert!(!cluster.dir.exists());
 }
+
+#[test]
+fn a_cluster_whose_pid_files_were_removed_still_counts_as_running() {
+    let cluster = Cluster::up("no-pid-files");
+    let pids = || [("postgres", 0), ("pageserver", 0), ("safekeeper", 2)].map(|(kind, number)| cluster.nth(kind, number).pid);
+    let before = pids();
+    // A rename is atomic, so the supervisor cannot create a file in the middle of the removal.
+    std::fs::rename(cluster.dir.join("run"), cluster.dir.join("logs/removed")).unwrap();
+    wait_until("status finds the processes", MINUTE, || pids() == before);
+    cluster.start();
+    assert_eq!(pids(), before);
+    cluster.sql("create table t()");
+    cluster.must(&["down"]);
+    assert!(!before.iter().any(|pid| ironpage_tests::alive(pid.unwrap())));
+}

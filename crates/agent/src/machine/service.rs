@@ -79,7 +79,7 @@ impl Service {
     pub fn process(self, machine: &Machine) -> Result<Option<Process>> {
         match self.unit(machine) {
             Some(unit) => unit.process(),
-            None => Ok(Process::read(&self.pid_file(machine))?.filter(Process::is_alive)),
+            None => Ok(Process::running(&self.pid_file(machine))?),
         }
     }
 

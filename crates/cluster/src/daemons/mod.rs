@@ -196,7 +196,7 @@ impl Daemon {
     /// The daemon's process, if it is alive.
     pub fn process(&self) -> Result<Option<Process>> {
         match &self.runner {
-            Runner::Us { pid_file } => Ok(Process::read(pid_file)?.filter(Process::is_alive)),
+            Runner::Us { pid_file } => Ok(Process::running(pid_file)?),
             Runner::Systemd(unit) => Ok(unit.process()?),
             Runner::Elsewhere => Ok(None),
         }

@@ -89,7 +89,7 @@ impl Follower {
     }
 
     pub fn process(&self) -> Result<Option<Process>> {
-        Ok(Process::read(&self.pid_file)?.filter(Process::is_alive))
+        Ok(Process::running(&self.pid_file)?)
     }
 
     /// Whether the follower has ended for a reason that a restart does not solve. Somebody has to look at the source.

@@ -32,7 +32,7 @@ use crate::readonly;
 use crate::server::{self, Choice};
 use crate::settings;
 use crate::specification::{Point, Source, Specification};
-use crate::state::{self, Phase, State};
+use crate::state::{self, Phase, State, SupervisorLock};
 use crate::sys::{Signals, Woken};
 use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket, marker_text};
 use crate::user::Owner;
@@ -77,7 +77,7 @@ pub enum Begin {
 /// Runs the endpoint until it is stopped, fenced, or cannot start. `postgres_bindir` is used if its version is that of the branch.
 pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -> Result<()> {
     let Specification { name, paths, .. } = source()?;
-    let Some(_lock) = state::hold(&paths)? else {
+    let Some(lock) = state::hold(&paths)? else {
         return Err(Error::Refused(format!("endpoint '{name}' has a supervisor already")));
     };
     // The previous lock holder may have deleted the endpoint.
@@ -110,6 +110,7 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         monitor: Monitor::start(&endpoint),
         endpoint,
         signals,
+        lock,
         state,
         record: Record::default(),
         untold: false,
@@ -219,6 +220,7 @@ struct Supervisor {
     programs: Programs,
     owner: Owner,
     signals: Signals,
+    lock: SupervisorLock,
     state: State,
     /// The terms of this supervisor in the timeline's elections.
     record: Record,
@@ -658,6 +660,20 @@ impl Supervisor {
             Phase::Stopping => notice::send(Notice::Stopping, message),
             _ => notice::send(Notice::Status, message),
         }
+    }
+
+    /// Creates the lock's file and the state again if somebody has removed them. A confined supervisor may not do that.
+    fn restore_files(&mut self) {
+        let paths = &self.endpoint.paths;
+        if self.endpoint.confinement.is_some() || !self.lock.has_lost_files(paths) {
+            return;
+        }
+        // If the cluster's directory is gone too, this fails, and `tell` logs that.
+        let _ = paths.state.parent().map(fs::create_dir);
+        if let Ok(Some(lock)) = state::hold(paths) {
+            self.lock = lock;
+        }
+        self.tell();
     }
 
     /// Writes the state for every command to read. That fails on a full disk, and `watch` tries again.

@@ -72,6 +72,7 @@ impl Supervisor {
                 }
                 Woken::Timeout if ready_since.is_some() => {
                     self.keep_settings(data_dir);
+                    self.restore_files();
                     let unconnected = self.endpoint.credentials.as_ref().map(|_| self.monitor.unconnected()).unwrap_or_default();
                     if self.untold || unconnected != self.state.unconnected {
                         self.state.unconnected = unconnected;
