@@ -279,7 +279,7 @@ fn holds_up_main(cluster: &Cluster, shortfall: &Shortfall) -> bool {
 fn start_main(cluster: &Cluster, programs: &Programs, signals: &Signals, on_ready: &dyn Fn(&str)) -> Result<()> {
     let main = cluster.endpoint(MAIN).cloned().ok();
     // The branch of endpoint main may have been renamed.
-    let (tenant, branch) = main.as_ref().map_or((MAIN, MAIN), |main| (main.tenant.as_str(), main.branch.as_str()));
+    let (tenant, branch) = cluster.endpoint(MAIN).map_or((MAIN, MAIN), |main| (main.tenant.as_str(), main.branch.as_str()));
     if main.as_ref().is_none_or(|main| main.at.is_none())
         && let Some(other) = connstr::serving(cluster, tenant, branch).filter(|endpoint| endpoint.name != MAIN)
     {
@@ -301,6 +301,9 @@ fn start_main(cluster: &Cluster, programs: &Programs, signals: &Signals, on_read
     let state = endpoint::start(cluster, &main, programs, signals)?;
     let pid = state.postmaster.map(|postmaster| postmaster.pid).unwrap_or_default();
     report(MAIN_ENDPOINT, if was_up { "runs" } else { "started" }, pid, &cluster.machine().endpoint_address(&main).to_string());
+    if (tenant, branch) != (MAIN, MAIN) {
+        progress::line(&format!("endpoint main serves {}", branch_in_words(tenant, branch)));
+    }
     on_ready(&connstr::of(cluster, &main));
     Ok(())
 }

@@ -38,7 +38,11 @@ pub fn checkout(target: &Target, request: &CheckoutRequest) -> Result<()> {
     } else {
         scope.branch(&request.branch)?
     };
-    write(&scope, &branch, &request.account, target.link.as_ref().map_or_else(here, |link| Ok(link.dir.clone()))?)
+    let written = write(&scope, &branch, &request.account, target.link.as_ref().map_or_else(here, |link| Ok(link.dir.clone()))?);
+    if written.is_err() && request.create {
+        progress::line("the branch exists now, so leave out -b when you repeat the command");
+    }
+    written
 }
 
 fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) -> Result<()> {

@@ -76,6 +76,10 @@ fn while_stopped<T>(cluster: &mut Cluster, branch: &Branch, work: impl FnOnce() 
         Err(error) => return (Err(error), Ok(())),
     };
     let done = stopped.stop(cluster, branch).and_then(|()| work());
+    if let (Err(error), false) = (&done, stopped.endpoints.is_empty()) {
+        // The same cause may hold up the starts for minutes.
+        progress::line(&format!("the command has failed, and starts the endpoints again: {error}"));
+    }
     let restarted = stopped.start_again(cluster);
     if let (Err(_), Err(error)) = (&done, &restarted) {
         // Print the second failure, because callers return the first.
