@@ -1,5 +1,6 @@
 //! `ironpage destroy`: stops the cluster and deletes all its data.
 
+use crate::cluster::storage::{SETTINGS_FILE, SPARE_FILE};
 use crate::cluster::{CA_DIR, CREDENTIALS_LINK, Cluster, LOCK_FILE};
 use crate::daemons::Daemon;
 use crate::down::Uploads;
@@ -46,11 +47,12 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
     // A killed command may have left its new `cluster.json` behind.
     let names = fs::read_dir(&cluster.dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let is_temporary = |name: &str| {
-        name.strip_prefix("cluster.json.").and_then(|it| it.strip_suffix(".tmp")).is_some_and(|pid| pid.parse::<u32>().is_ok())
+        let parts = name.strip_suffix(".tmp").and_then(|name| name.rsplit_once('.'));
+        parts.is_some_and(|(file, pid)| [SETTINGS_FILE, SPARE_FILE].contains(&file) && pid.parse::<u32>().is_ok())
     };
     ours.extend(names.filter(|name| name.to_str().is_some_and(is_temporary)).map(|name| cluster.dir.join(name)));
     // Remove `cluster.json` last: without it, an interrupted `destroy` could not be repeated.
-    ours.extend(["cluster.json", LOCK_FILE].map(|name| cluster.dir.join(name)));
+    ours.extend([SPARE_FILE, SETTINGS_FILE, LOCK_FILE].map(|name| cluster.dir.join(name)));
     for path in ours {
         files::remove_if_there(&path)?;
     }

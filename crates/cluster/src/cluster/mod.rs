@@ -1,6 +1,7 @@
-//! A cluster: its directory, and `cluster.json`, the only copy of its ports, places and endpoints.
+//! A cluster: its directory, and `cluster.json`, which has its ports, places and endpoints.
 
 pub(crate) mod lock;
+pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -76,8 +77,8 @@ impl Cluster {
     pub fn read(dir: &Path) -> Result<Cluster> {
         let missing = || Error::NoCluster(dir.to_path_buf());
         let dir = fs::canonicalize(dir).map_err(|_| missing())?;
-        let path = dir.join("cluster.json");
-        let mut settings: Settings = files::read_json(&path)?.ok_or_else(missing)?;
+        let path = dir.join(storage::SETTINGS_FILE);
+        let mut settings = storage::read(&dir)?.ok_or_else(missing)?;
         if !(FORMAT_WITHOUT_BUCKET..=FORMAT).contains(&settings.format) {
             let why = format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} to {FORMAT}", settings.format);
             return Err(EndpointError::Damaged { path, why }.into());
@@ -136,7 +137,7 @@ impl Cluster {
     }
 
     pub fn save(&self) -> Result<()> {
-        Ok(files::write_json(&self.dir.join("cluster.json"), &self.settings, Lasting::Durable)?)
+        storage::write(&self.dir, &self.settings)
     }
 
     pub(crate) fn save_bucket(&mut self, bucket: BucketSettings) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Tests of opening, changing and saving a cluster.
 
 use super::Cluster;
+use crate::cluster::storage;
 use crate::error::Error;
 use crate::settings::file::Settings;
 use ironpage_agent::machine::ports::ENDPOINTS_MAX;
@@ -53,6 +54,29 @@ fn directories_and_ports_that_cannot_be_used_are_refused() {
     let temporary = scratch("co:lon");
     let dir = temporary.path().to_path_buf();
     assert!(matches!(Cluster::create(&dir, 40000, &owner), Err(Error::Refused(_))));
+}
+
+#[test]
+fn outdated_and_damaged_settings_are_refused_until_the_spare_replaces_them() {
+    let temporary = scratch("spare");
+    let mut cluster = Cluster::create(temporary.path(), 40000, &Owner::of_postgres().unwrap()).unwrap();
+    let [path, spare] = [storage::SETTINGS_FILE, storage::SPARE_FILE].map(|name| cluster.dir.join(name));
+    cluster.save().unwrap();
+    let earlier = fs::read(&path).unwrap();
+    cluster.endpoint_for("dev", MAIN, "dev").unwrap();
+    cluster.save().unwrap();
+    for (bytes, what) in [(&earlier[..], "is an outdated copy"), (&earlier[..100], "is damaged")] {
+        fs::write(&path, bytes).unwrap();
+        let said = Cluster::open(&cluster.dir).unwrap_err().to_string();
+        assert!(said.contains(what) && said.contains("cluster.spare.json"), "{said}");
+        fs::copy(&spare, &path).unwrap();
+        assert_eq!(Cluster::open(&cluster.dir).unwrap(), cluster);
+    }
+    // A crash between the two writes leaves the spare behind, and its damage does no harm.
+    for bytes in [&earlier[..], &earlier[..100]] {
+        fs::write(&spare, bytes).unwrap();
+        assert_eq!(Cluster::open(&cluster.dir).unwrap(), cluster);
+    }
 }
 
 #[test]

@@ -117,7 +117,7 @@ fn check_files(run: &dyn Fn(&str) -> String, dirs: [&Path; 2], own: &Project) {
     assert_eq!(find("-writable"), "");
     // These say where things are and which processes run, or are programs.
     let is_public = |path: &&str| {
-        ["/cluster.json", "/ironpage.so", "/lib/ironpage.json"].iter().any(|name| path.ends_with(name))
+        ["/cluster.json", "/cluster.spare.json", "/ironpage.so", "/lib/ironpage.json"].iter().any(|name| path.ends_with(name))
             || ["/run/", "/servers/", &format!("/access/{own}/")].iter().any(|dir| path.contains(dir))
     };
     let readable = find("! -type d -readable");
