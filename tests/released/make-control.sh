@@ -33,6 +33,10 @@ api_key=$(shop key create ci)
 api /prices --output /dev/null -X PUT \
     --data '{"toml": "currency = \"EUR\"\ncompute_hour = 3600\ndata_gib_month = 0\nhistory_gib_month = 0\nwal_gib = 0"}'
 shop quota set --branches 50
+ironpage quota set --max-cpu 1
+link=$(ironpage member invite bob@example.com --role viewer)
+api /sign-up --output /dev/null --data "{\"link\": \"$link\", \"password\": \"correct horse battery\"}"
+shop project grant bob@example.com --role admin
 now=$(date -u +%FT%TZ)
 seconds=$(api '/projects/shop/usage?branch=dev&step=month' | grep -o '"compute_seconds":[0-9]*' | cut -d: -f2)
 # Without the pageserver, this operation stays at its first step that needs the storage.

@@ -66,6 +66,8 @@ pub struct Life {
     pub stop_warning: Option<String>,
     pub share: Option<Share>,
     pub last_used: Option<Instant>,
+    /// Whether an operation has woken it behind its held gate, and no client has connected since.
+    pub is_unvisited: bool,
     /// The proxy's last description of the pool, and when it came.
     pub pool: Option<(PoolState, Instant)>,
     /// The requests that wait for it to run.
@@ -113,6 +115,7 @@ impl Endpoint {
             stop_warning: None,
             share: None,
             last_used: None,
+            is_unvisited: false,
             pool: None,
             waiting: 0,
             must_suspend: false,

@@ -3,7 +3,7 @@
 use crate::endpoint::{Answer, Endpoint, Life};
 use crate::socket;
 use crate::worker::Worker;
-use ironpage_agent_wire::{Code, Definition, Refusal, State, Target};
+use ironpage_agent_wire::{Code, Definition, Gate, Refusal, State, Target};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +18,7 @@ pub fn begin(endpoint: &Arc<Endpoint>, life: &mut Life) -> Answer<()> {
     let thread = std::thread::Builder::new().name(life.record.id().to_string()).spawn(move || Worker::run(&endpoint));
     thread.map_err(|error| Refusal::new(Code::Unavailable, format!("the agent cannot start a thread: {error}")))?;
     (life.state, life.message, life.must_suspend) = (State::Starting, None, false);
+    life.is_unvisited = life.record.definition.gate == Gate::Held;
     life.note_use(Duration::ZERO);
     Ok(())
 }
@@ -54,6 +55,7 @@ pub fn wake(endpoint: &Arc<Endpoint>, allows: &dyn Fn(&Definition) -> Answer<()>
         life = endpoint.wait_while(life, deadline.saturating_duration_since(Instant::now()), |now| (now.state, now.ends) == seen);
     };
     life.waiting -= 1;
+    life.is_unvisited &= life.record.definition.gate == Gate::Held;
     life.note_use(Duration::ZERO);
     outcome
 }

@@ -20,6 +20,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// In the first second of a start, a client is waiting. A start that takes longer is stuck.
 const LOOK_EVERY_AT_START: Duration = Duration::from_millis(2);
 const LOOK_EVERY_WHILE_STUCK: Duration = Duration::from_millis(25);
+/// The idle limit of an endpoint that was only woken to get its passwords. A first client that comes at once still finds it running.
+const UNVISITED_IDLE: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(20);
 /// How long Postgres may take to bring its WAL to a quorum and send what a clean stop keeps.
 const FAST_STOP: Duration = Duration::from_secs(60);
@@ -348,7 +350,10 @@ impl Worker<'_> {
 fn idle_limit(life: &Life) -> Option<Duration> {
     match life.record.access {
         Access::Closed => Some(quota::CLOSED_IDLE),
-        _ => life.record.definition.suspend_after_seconds.map(|seconds| Duration::from_secs(seconds.into())),
+        _ => {
+            let limit = Duration::from_secs(life.record.definition.suspend_after_seconds?.into());
+            Some(if life.is_unvisited { limit.min(UNVISITED_IDLE) } else { limit })
+        }
     }
 }
 

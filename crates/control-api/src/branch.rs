@@ -23,8 +23,8 @@ pub struct Branch {
     pub backup_of: Option<String>,
     /// Whether it is the project's default branch.
     pub default: bool,
-    /// A protected branch cannot be deleted, reset or restored, and cannot have an expiry. The API deletes neither its roles, its
-    /// databases nor its read-write endpoint.
+    /// A protected branch cannot be deleted or reset, cannot have an expiry, and is restored only with a confirmation. The API deletes
+    /// neither its roles, its databases nor its read-write endpoint.
     pub protected: bool,
     /// Its read-write endpoint, if it has one.
     pub endpoint_id: Option<String>,
@@ -96,7 +96,7 @@ pub struct NewBranch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 315360000)]
     pub ttl_seconds: Option<u32>,
-    /// A protected branch cannot be deleted, reset or restored, and cannot have an expiry.
+    /// A protected branch cannot be deleted or reset, cannot have an expiry, and is restored only with a confirmation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protected: Option<bool>,
     /// By default, the roles that this API manages get new passwords, so that the branch's connection string does not open its
@@ -154,6 +154,10 @@ pub struct Restore {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 1, max_length = 128)]
     pub backup_name: Option<String>,
+    /// The branch's name. A protected branch needs it, and stays protected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 128)]
+    pub confirm: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
@@ -175,7 +179,7 @@ pub struct BranchChanged {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct BranchRestored {
     pub branch: Branch,
-    /// The state before the restore. It has no endpoint, and stays until it is deleted.
+    /// The state before the restore. It has no endpoint, and gets the branch's expiry, if that has one.
     pub backup: Branch,
     pub operation: Operation,
 }

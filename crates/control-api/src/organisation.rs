@@ -98,6 +98,27 @@ pub struct Members {
     pub next_cursor: Option<String>,
 }
 
+/// A member of a project's organisation.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ProjectMember {
+    pub user_id: String,
+    pub email: String,
+    pub name: String,
+    /// The role that counts in this project.
+    pub role: MemberRole,
+    pub organisation_role: MemberRole,
+    /// The role that was given for this project. It replaces `organisation_role`, unless that is `admin` or `owner`.
+    pub project_role: Option<MemberRole>,
+}
+
+/// The members of a project's organisation, by email address.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ProjectMembers {
+    pub members: Vec<ProjectMember>,
+    /// The `cursor` of the next page. Null on the last page.
+    pub next_cursor: Option<String>,
+}
+
 /// An invitation that has not been used yet.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Invitation {
@@ -164,7 +185,7 @@ pub struct NewKey {
     /// What it is for.
     #[schema(min_length = 1, max_length = 128, example = "deployments")]
     pub name: String,
-    /// At most the caller's own role, and never `owner`. Default: `developer`, or `viewer` for a viewer.
+    /// At most the caller's own role, in `project` if that is given, and never `owner`. Default: `developer`, or `viewer` for a viewer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<MemberRole>,
     /// The id or name of the only project that it opens. Default: all projects of the organisation.

@@ -1,6 +1,6 @@
 //! Projects.
 
-use crate::{Branch, Connection, Endpoint, EndpointSettings, Operation, SettingsChange};
+use crate::{Branch, Connection, Endpoint, EndpointSettings, MemberRole, Operation, SettingsChange};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -18,6 +18,9 @@ pub struct Project {
     #[serde(default)]
     pub organisation: String,
     pub state: ProjectState,
+    /// The caller's role in it. Null in the answer of a server that has no roles for projects yet.
+    #[serde(default)]
+    pub role: Option<MemberRole>,
     /// A protected project cannot be deleted.
     pub protected: bool,
     /// How far back its branches can be restored or branched.

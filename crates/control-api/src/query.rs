@@ -23,7 +23,7 @@ pub struct Waiting {
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct BranchDeletion {
-    /// Also deletes the branches that were made from it, and theirs.
+    /// Also deletes the branches that were made from it, its backups, and theirs.
     pub recursive: Option<bool>,
     /// Keeps the branches that were made from it, without a parent. Without this or `recursive`, they prevent the deletion.
     pub keep_children: Option<bool>,

@@ -84,6 +84,12 @@ pub struct Quotas {
     pub quotas: Vec<Quota>,
     /// For how long a quota that is used up only warns.
     pub grace_seconds: u32,
+    /// No endpoint of the organisation gets more CPUs. Null means no limit.
+    #[serde(default)]
+    pub max_cpu: Option<f64>,
+    /// The same for memory.
+    #[serde(default)]
+    pub max_memory_mib: Option<u32>,
     /// Why the latest usage may be missing. For a project, also the messages of its organisation's quotas.
     pub warnings: Vec<String>,
 }
@@ -142,6 +148,15 @@ pub struct QuotaChange {
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 1_000_000_000)]
     pub branches: Option<Option<u64>>,
+    /// The largest size of an endpoint, only for an organisation. Larger endpoints shrink without a grace period, and get their own
+    /// size back when the limit rises.
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 0.1, maximum = 1024)]
+    pub max_cpu: Option<Option<f64>>,
+    /// The same for memory. A running endpoint keeps its memory until its next start.
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 256, maximum = 4194304)]
+    pub max_memory_mib: Option<Option<u32>>,
     /// For how long a quota that is used up only warns. At first it is a day.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 2_678_400)]

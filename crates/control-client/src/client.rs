@@ -21,7 +21,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A list may have this many pages of 1,000 items.
 const PAGES_MAX: usize = 1000;
 /// The server's advice names the fields of its API. Users of the command line need the options.
-const OPTIONS: [(&str, &str); 6] = [
+const OPTIONS: [(&str, &str); 7] = [
+    ("in \"confirm\"", "after --confirm"),
     ("recursive=true", "--recursive"),
     ("\"recursive\": true", "--recursive"),
     ("\"backdate\": true", "--backdate"),

@@ -69,7 +69,7 @@ pub fn agent_id(id: &str) -> Result<EndpointId> {
 }
 
 pub fn of(app: &App, row: &rows::Endpoint) -> Result<Definition> {
-    let (wanted, allowed_extensions) = (&row.settings, app.preferences.borrow().allowed_extensions());
+    let (wanted, allowed_extensions) = (row.largest.applied_to(&row.settings), app.preferences.borrow().allowed_extensions());
     let mode = match wanted.pool_mode {
         PoolMode::Transaction => wire::PoolMode::Transaction,
         PoolMode::Session => wire::PoolMode::Session,

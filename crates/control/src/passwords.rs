@@ -40,6 +40,8 @@ pub enum Replace {
     All,
     /// After a restore, and when a branch gets its endpoint late.
     Inherited,
+    /// After the restore of a protected branch. Its earlier passwords may be known to people whom the protection keeps out.
+    Known,
 }
 
 /// Remembers a password that is not set yet, and returns its verifier. Generates the password unless the user has chosen one.
@@ -99,7 +101,7 @@ pub async fn apply(app: &App, branch: &rows::Branch, replace: Replace) -> Result
         };
         let row = known.iter().find(|row| row.role == role.name && row.verifier == present);
         match (replace, row) {
-            (Replace::Inherited, None) => continue,
+            (Replace::Inherited | Replace::Known, None) => continue,
             (Replace::Inherited, Some(row)) if row.is_own => {
                 make_current(&app.db().await?, &branch.id, &role.name, &present).await?;
                 continue;

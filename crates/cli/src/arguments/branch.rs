@@ -22,7 +22,7 @@ pub enum Command {
         /// Succeed if there is a branch of this name, and leave it as it is
         #[arg(long)]
         if_not_exists: bool,
-        /// Refuse to delete, reset or restore it; only for projects
+        /// Refuse to delete or reset it, and to restore it without --confirm; only for projects
         #[arg(long, conflicts_with = "ttl")]
         protect: bool,
         /// Keep the passwords of its parent, instead of giving it its own; only for projects
@@ -52,7 +52,7 @@ pub enum Command {
         /// Never delete it automatically
         #[arg(long, conflicts_with = "ttl")]
         no_ttl: bool,
-        /// Refuse to delete, reset or restore it
+        /// Refuse to delete or reset it, and to restore it without --confirm
         #[arg(long, conflicts_with = "ttl")]
         protect: bool,
         /// Allow that again
@@ -66,7 +66,7 @@ pub enum Command {
     Delete {
         /// Name or id of the branch
         name: String,
-        /// Also delete the branches made from it, and those made from them
+        /// Also delete the branches made from it, and those made from them; in a project, also their backups
         #[arg(long)]
         recursive: bool,
         /// Keep the branches made from it, with all their data; they have no parent to be reset to afterwards
@@ -107,6 +107,9 @@ pub enum Command {
         /// Point in time to go back to: an LSN, a time, or '5 minutes ago'
         #[arg(long, value_name = "LSN|TIMESTAMP", value_parser = time::parse_at, allow_hyphen_values = true)]
         at: At,
+        /// The branch's name again; a protected branch of a project needs it
+        #[arg(long, value_name = "NAME")]
+        confirm: Option<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -308,7 +308,9 @@ impl Command {
             Self::Safekeeper { subcommand } => !matches!(subcommand, safekeeper::Command::List { .. }),
             Self::Control { subcommand } => !matches!(subcommand, control::Command::Agent { .. }),
             Self::Tokens { subcommand } => matches!(subcommand, tokens::Command::Renew),
-            Self::Project { subcommand } => !matches!(subcommand, project::Command::List { .. }),
+            Self::Project { subcommand } => {
+                !matches!(subcommand, project::Command::List { .. } | project::Command::Members { .. })
+            }
             Self::Checkout(request) => request.create,
             Self::Role(request) => !matches!(request.subcommand, RoleCommand::List),
             Self::Database(request) => !matches!(request.subcommand, DatabaseCommand::List),

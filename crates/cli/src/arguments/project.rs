@@ -3,6 +3,7 @@
 use super::endpoint_settings::Settings;
 use super::{tenant, time};
 use clap::{ArgGroup, Subcommand};
+use ironpage_control_api::MemberRole;
 use ironpage_layout::Major;
 
 #[derive(Subcommand)]
@@ -17,6 +18,31 @@ pub enum Command {
     },
     /// Change a project, or the settings that its new endpoints begin with
     Set(Set),
+    /// List the members' roles in a project
+    Members {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Give a member a role in a project, in place of the role in the organisation
+    Grant {
+        /// The member's email address
+        email: String,
+        /// viewer, developer or admin
+        #[arg(long)]
+        role: MemberRole,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove a member's role in a project, so that the role in the organisation counts again
+    Revoke {
+        /// The member's email address
+        email: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Delete a project
     Delete {
         /// Name or id of the project

@@ -93,6 +93,12 @@ pub struct Set {
     /// Number of branches
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     pub branches: Option<Limit>,
+    /// Most CPUs of each endpoint in the organisation, like 4
+    #[arg(long, value_name = "CPUS", value_parser = parse_millicpus)]
+    pub max_cpu: Option<Limit>,
+    /// Most memory of each endpoint in the organisation, like 8GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub max_memory: Option<Limit>,
     /// For how long a quota that is used up only warns, like 1d
     #[arg(long, value_name = "DURATION", value_parser = parse_grace)]
     pub grace: Option<u32>,
@@ -142,6 +148,11 @@ fn parse_count(text: &str) -> std::result::Result<Limit, String> {
 
 fn parse_bytes(text: &str) -> std::result::Result<Limit, String> {
     parse_limit(text, "a size with a unit, like 500MB or 50GB", || size::parse_bytes(text).ok())
+}
+
+fn parse_millicpus(text: &str) -> std::result::Result<Limit, String> {
+    let cpus = text.parse::<f64>().ok().filter(|cpus| cpus.is_finite() && *cpus > 0.0);
+    parse_limit(text, "a number like 0.5 or 4", || cpus.map(|cpus| (cpus * 1000.0).round() as u64))
 }
 
 fn parse_grace(text: &str) -> std::result::Result<u32, String> {

@@ -90,7 +90,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<ExitCode> {
                 format!("{} is reset: it continues from the present state of '{parent}'", scope.in_words(&branch))
             })?;
         }
-        Command::Restore { name, at, json } => restore(scope, name, *at, Format::of(*json))?,
+        Command::Restore { name, at, confirm, json } => restore(scope, name, *at, confirm.clone(), Format::of(*json))?,
         Command::Diff { a, b, user, json } => return diff::diff(scope, [a, b], user.as_deref(), Format::of(*json)),
     }
     Ok(ExitCode::SUCCESS)
@@ -162,7 +162,7 @@ fn delete(scope: &Scope<'_>, name: &str, reach: Reach) -> Result<BTreeSet<String
     if reach == Reach::Recursive {
         // The list has the oldest first, so parents come before their children.
         for branch in scope.branches()? {
-            if doomed.iter().any(|parent| branch.parent_id.as_ref() == Some(&parent.id)) {
+            if doomed.iter().any(|above| branch.parent_id.iter().chain(&branch.backup_of).any(|id| *id == above.id)) {
                 doomed.push(branch);
             }
         }
@@ -174,14 +174,20 @@ fn delete(scope: &Scope<'_>, name: &str, reach: Reach) -> Result<BTreeSet<String
     Ok(doomed.into_iter().map(|branch| branch.name).collect())
 }
 
-fn restore(scope: &Scope<'_>, name: &str, at: At, format: Format) -> Result<()> {
+fn restore(scope: &Scope<'_>, name: &str, at: At, confirm: Option<String>, format: Format) -> Result<()> {
     let (PointInTime { at_lsn, at_time }, path) = (PointInTime::of(Some(at)), scope.branch_path(&scope.branch(name)?, "restore"));
-    let restored: BranchRestored = scope.client().post(&path, &Restore { at_lsn, at_time, backup_name: None })?;
+    let restored: BranchRestored = scope.client().post(&path, &Restore { at_lsn, at_time, backup_name: None, confirm })?;
     let (branch, backup) = (finished(scope, restored.branch)?, finished(scope, restored.backup)?);
     let more = json!({ "branch": as_json(scope, &branch), "backup": as_json(scope, &backup) });
     output::answer(format, &with_fields(&point_as_json(&branch, Some(at)), more), || {
         let (now, point) = (scope.in_words(&branch), point_in_words(&branch, Some(at), " to"));
-        let passwords = "its roles have the passwords of that point in time, including any that were changed since";
+        let passwords = match branch.protected {
+            true => {
+                "its roles keep the passwords that this server gave them last. If SQL has changed one, an older password may be \
+                 back: run `ironpage role reset-password` for that role"
+            }
+            false => "its roles have the passwords of that point in time, including any that were changed since",
+        };
         format!("{now} is restored{point}\nits state until now is kept as branch '{}'\n{passwords}", printable(&backup.name))
     })
 }

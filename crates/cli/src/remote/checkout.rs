@@ -24,7 +24,14 @@ pub fn link(target: &Target, request: &LinkRequest) -> Result<()> {
         );
     }
     let branch = kept.map_or_else(|| scope.branch(&scope.project.default_branch_id), Ok)?;
-    write(&scope, &branch, &request.account, here()?)
+    if unless(Code::Forbidden, write(&scope, &branch, &request.account, here()?))?.is_none() {
+        save_link(&scope, &branch, account_of(&scope, &request.account), here()?)?;
+        output::line(&format!(
+            "linked to {}. You may not connect to it, so .env is unchanged: `ironpage checkout -b NAME` makes a branch of your own",
+            scope.in_words(&branch)
+        ))?;
+    }
+    Ok(())
 }
 
 pub fn checkout(target: &Target, request: &CheckoutRequest) -> Result<()> {
@@ -45,11 +52,22 @@ pub fn checkout(target: &Target, request: &CheckoutRequest) -> Result<()> {
     written
 }
 
+/// The role and the database that are given, or else those of the present link.
+fn account_of(scope: &Scope<'_>, given: &Account) -> Account {
+    Account {
+        role: given.role.clone().or_else(|| scope.link()?.role.clone()),
+        database: given.database.clone().or_else(|| scope.link()?.database.clone()),
+    }
+}
+
+fn save_link(scope: &Scope<'_>, branch: &Branch, Account { role, database }: Account, dir: PathBuf) -> Result<()> {
+    let named = |id: &str, name: &str| Named { id: id.into(), name: name.into() };
+    let (project, branch) = (named(&scope.project.id, &scope.project.name), named(&branch.id, &branch.name));
+    Ok(Link { dir, home: scope.target.home.clone(), project, branch, role, database }.save()?)
+}
+
 fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) -> Result<()> {
-    let account = Account {
-        role: account.role.clone().or_else(|| scope.link()?.role.clone()),
-        database: account.database.clone().or_else(|| scope.link()?.database.clone()),
-    };
+    let account = account_of(scope, account);
     let connection = connection(scope, branch, &account, None)?;
     connection.warn_without_password();
     let present = env_file::read(&dir.join(".env"))?;
@@ -72,9 +90,7 @@ fn write(scope: &Scope<'_>, branch: &Branch, account: &Account, dir: PathBuf) ->
         let both = variables::expanded(&[present.clone(), env_file::read(&file).unwrap_or_default()].concat(), &variables);
         warn(&file, &both[present.len()..], &[]);
     }
-    let named = |id: &str, name: &str| Named { id: id.into(), name: name.into() };
-    let (project, Account { role, database }) = (named(&scope.project.id, &scope.project.name), account);
-    Link { dir, home: scope.target.home.clone(), project, branch: named(&branch.id, &branch.name), role, database }.save()?;
+    save_link(scope, branch, account, dir)?;
     if git_would_commit(&written) {
         progress::line(&format!(
             "warning: {} has a password, and git does not ignore it: add it to .gitignore",

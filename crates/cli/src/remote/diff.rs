@@ -10,10 +10,14 @@ use crate::output::text::quoted;
 use crate::output::{Format, branch};
 use crate::postgres_client;
 use ironpage_cluster::branch::diff::{comparable, compare};
-use ironpage_control_api::{Branch, Code, Database, EndpointCreated, EndpointKind, NewEndpoint, Role};
+use ironpage_control_api::{Branch, BranchCreated, Code, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Role};
 use ironpage_endpoint::escape::printable;
+use ironpage_endpoint::sys::Signals;
 use ironpage_endpoint::{Error as EndpointError, interrupts, progress};
 use std::process::{Command, ExitCode, Stdio};
+
+/// The server deletes a temporary branch after this time, in case the command is killed.
+const COPY_TTL_SECONDS: u32 = 3600;
 
 pub fn diff(scope: &Scope<'_>, [a, b]: [&str; 2], user: Option<&str>, format: Format) -> Result<ExitCode> {
     // Look for both branches before anything is started.
@@ -23,6 +27,21 @@ pub fn diff(scope: &Scope<'_>, [a, b]: [&str; 2], user: Option<&str>, format: Fo
 }
 
 fn schema(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
+    unless(Code::Forbidden, own_schema(scope, branch, user))?.map_or_else(|| schema_of_copy(scope, branch, user), Ok)
+}
+
+/// A developer may not connect to a protected branch, but may copy it.
+fn schema_of_copy(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
+    progress::line(&format!("you may not connect to {}: reading its schema from a temporary branch", scope.in_words(branch)));
+    let name = format!("diff-{}-{}", jiff::Timestamp::now().as_microsecond(), std::process::id());
+    let new = NewBranch { name, parent: Some(branch.id.clone()), ttl_seconds: Some(COPY_TTL_SECONDS), ..NewBranch::default() };
+    let signals = interrupts::catch()?;
+    let copy = scope.client().post::<BranchCreated>(&scope.path("branches"), &new)?.branch;
+    let text = own_schema(scope, &copy, user);
+    clean_up(scope, &scope.branch_path(&copy, ""), &signals, text)
+}
+
+fn own_schema(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
     if let Some(endpoint) = &branch.endpoint_id {
         return dump_all(scope, branch, endpoint, user);
     }
@@ -32,7 +51,12 @@ fn schema(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<Stri
     let new = NewEndpoint { kind: Some(EndpointKind::ReadOnly), ..NewEndpoint::default() };
     let temporary: EndpointCreated = scope.client().post(&scope.branch_path(branch, "endpoints"), &new)?;
     let text = dump_all(scope, branch, &temporary.endpoint.id, user);
-    let deleted = unless(Code::NotFound, scope.client().delete(&endpoint::path(scope, &temporary.endpoint, "")));
+    clean_up(scope, &endpoint::path(scope, &temporary.endpoint, ""), &signals, text)
+}
+
+/// Deletes the temporary object at `path`, whether reading `text` from it has worked or not.
+fn clean_up(scope: &Scope<'_>, path: &str, signals: &Signals, text: Result<String>) -> Result<String> {
+    let deleted = unless(Code::NotFound, scope.client().delete(path));
     match signals.take() {
         Some(_) => Err(Error::Refused("interrupted".into())),
         None => text.and_then(|text| deleted.map(|_| text)),

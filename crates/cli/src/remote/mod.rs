@@ -16,6 +16,7 @@ pub mod health;
 mod history;
 mod login;
 mod project;
+mod project_members;
 mod settings;
 mod status;
 mod target;

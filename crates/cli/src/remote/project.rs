@@ -1,8 +1,8 @@
 //! `ironpage project ...`. At a server, `ironpage tenant ...` means the same.
 
 use super::connect::Connection;
-use super::settings;
 use super::target::{Scope, Target};
+use super::{project_members, settings};
 use crate::arguments::project::{Command, Create, Set};
 use crate::error::{Error, Result};
 use crate::output::text::{local_time, quoted, table, with_fields, word, yes_no};
@@ -22,6 +22,9 @@ pub fn run(target: &Target, subcommand: &Command) -> Result<()> {
             output::answer(Format::of(*json), &projects.iter().map(as_json).collect::<Vec<_>>(), || in_table(&projects))
         }
         Command::Set(request) => set(&target.scope(request.name.as_deref())?, request),
+        Command::Members { json } => project_members::list(&target.scope(None)?, Format::of(*json)),
+        Command::Grant { email, role, json } => project_members::set(&target.scope(None)?, email, Some(*role), Format::of(*json)),
+        Command::Revoke { email, json } => project_members::set(&target.scope(None)?, email, None, Format::of(*json)),
         Command::Delete { name, recursive, json } => {
             let scope = target.scope(Some(name))?;
             let name = printable(&scope.project.name);

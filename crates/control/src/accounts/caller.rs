@@ -25,6 +25,8 @@ pub struct Caller {
     pub project_id: Option<String>,
     /// By the id of an organisation. An administrator reaches the others too, but finds their projects only by id.
     pub memberships: BTreeMap<String, MemberRole>,
+    /// By the id of a project. Each replaces the role in that project's organisation.
+    pub project_roles: BTreeMap<String, MemberRole>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -48,8 +50,9 @@ impl Caller {
     }
 
     fn new(credential: Credential, id: &str, name: &str) -> Caller {
-        let (user_id, project_id, memberships) = Default::default();
-        Caller { credential, id: id.into(), name: name.into(), is_administrator: false, user_id, project_id, memberships }
+        let (user_id, project_id, memberships, project_roles) = Default::default();
+        let (id, name) = (id.into(), name.into());
+        Caller { credential, id, name, is_administrator: false, user_id, project_id, memberships, project_roles }
     }
 
     /// Nothing is cached, so a replaced key and a changed role count at once.
@@ -81,7 +84,8 @@ impl Caller {
     }
 
     pub fn role_at(&self, organisation_id: &str, project_id: &str) -> Option<MemberRole> {
-        self.role_in(organisation_id).filter(|_| self.project_id.as_ref().is_none_or(|only| only == project_id))
+        let general = self.role_in(organisation_id).filter(|_| self.project_id.as_ref().is_none_or(|only| only == project_id))?;
+        Some(self.project_roles.get(project_id).copied().unwrap_or(general))
     }
 
     /// The ids of the organisations that it can see. `None` means all.
@@ -133,6 +137,10 @@ impl Caller {
     }
 }
 
+/// The column `project_roles` of the user `u`. An administrator is an owner everywhere.
+const PROJECT_ROLES: &str = "coalesce((SELECT jsonb_object_agg(r.project_id, r.role) FROM project_roles r \
+    WHERE r.user_id = u.id AND NOT u.administrator), '{}') AS project_roles";
+
 /// Needs no database, so the metrics can say that the database is down.
 fn of_cluster(app: &App, given: &[u8]) -> Result<Caller> {
     let administrator = Caller {
@@ -159,15 +167,19 @@ async fn of_session(db: &Session, hash: String) -> Result<Caller> {
         #[serde(flatten)]
         user: users::Row,
         memberships: Option<BTreeMap<String, MemberRole>>,
+        project_roles: BTreeMap<String, MemberRole>,
     }
-    let query = "SELECT u.*, (SELECT jsonb_object_agg(organisation_id, role) FROM members WHERE user_id = u.id) AS memberships \
-        FROM sessions s JOIN users u ON u.id = s.user_id WHERE s.hash = $1 AND s.expires_at > now()";
-    let Found { user, memberships } =
+    let query = &format!(
+        "SELECT u.*, (SELECT jsonb_object_agg(organisation_id, role) FROM members WHERE user_id = u.id) AS memberships, \
+        {PROJECT_ROLES} FROM sessions s JOIN users u ON u.id = s.user_id WHERE s.hash = $1 AND s.expires_at > now()"
+    );
+    let Found { user, memberships, project_roles } =
         db.first(query, &[&hash]).await?.ok_or_else(|| refused("the session has ended. Sign in again"))?;
     Ok(Caller {
         is_administrator: user.administrator,
         user_id: Some(user.id.clone()),
         memberships: memberships.unwrap_or_default(),
+        project_roles,
         ..Caller::new(Credential::Session { hash }, &user.id, &user.email)
     })
 }
@@ -184,13 +196,16 @@ async fn of_key(db: &Session, hash: &str) -> Result<Caller> {
         email: Option<String>,
         /// The present role of the member whose key it is.
         ceiling: Option<MemberRole>,
+        project_roles: BTreeMap<String, MemberRole>,
         has_expired: Option<bool>,
         was_just_used: Option<bool>,
     }
-    let query = "SELECT k.*, u.email, CASE WHEN k.user_id IS NULL OR u.administrator THEN 'owner' ELSE m.role END AS ceiling, \
-            k.expires_at <= now() AS has_expired, k.last_used_at > now() - interval '1 minute' AS was_just_used \
+    let query = &format!(
+        "SELECT k.*, u.email, CASE WHEN k.user_id IS NULL OR u.administrator THEN 'owner' ELSE m.role END AS ceiling, \
+            k.expires_at <= now() AS has_expired, k.last_used_at > now() - interval '1 minute' AS was_just_used, {PROJECT_ROLES} \
         FROM keys k LEFT JOIN users u ON u.id = k.user_id \
-        LEFT JOIN members m ON m.user_id = k.user_id AND m.organisation_id = k.organisation_id WHERE k.hash = $1";
+        LEFT JOIN members m ON m.user_id = k.user_id AND m.organisation_id = k.organisation_id WHERE k.hash = $1"
+    );
     let key: Found =
         db.first(query, &[&hash]).await?.ok_or_else(|| refused("the key is not valid on this server, or was deleted"))?;
     if key.has_expired == Some(true) {
@@ -207,6 +222,7 @@ async fn of_key(db: &Session, hash: &str) -> Result<Caller> {
         user_id: key.user_id,
         project_id: key.project_id,
         memberships: [(key.organisation_id, role)].into(),
+        project_roles: key.project_roles.into_iter().map(|(project, role)| (project, role.min(key.role))).collect(),
         ..Caller::new(Credential::Key { hash: hash.into() }, &key.id, &name)
     })
 }

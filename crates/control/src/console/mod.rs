@@ -51,6 +51,7 @@ pub fn router(api: Router) -> Router {
         .route("/organisations/{organisation}/settings", with_forms(organisations::settings))
         .route("/projects/{project}", with_forms(project::branches))
         .route("/projects/{project}/usage", with_forms(usage::of_project))
+        .route("/projects/{project}/members", with_forms(members::of_project))
         .route("/projects/{project}/settings", with_forms(project::settings))
         .route(BRANCH, with_forms(branch::overview))
         .route(&format!("{BRANCH}/sql"), with_forms(editor::editor))

@@ -20,10 +20,12 @@ pub enum Need {
     Caller,
     /// A person's session.
     Person,
-    /// This role in the organisation that the request is about.
+    /// This role in the project or organisation that the request is about.
     Role(MemberRole),
     /// A developer, or an admin if the branch is protected.
     Branch,
+    /// An admin of the project, but no key for only that project, because the members are those of the organisation.
+    Members,
     Administrator,
 }
 
@@ -50,6 +52,7 @@ pub fn need(action: &str) -> Option<Need> {
 
         "update_project" | "delete_project" | "update_member" | "list_audit" => Need::Role(Admin),
         "list_invitations" | "create_invitation" | "delete_invitation" => Need::Role(Admin),
+        "list_project_members" | "set_project_role" | "remove_project_role" => Need::Members,
         "rename_organisation" | "delete_organisation" => Need::Role(Owner),
 
         "check" | "create_organisation" | "list_server_audit" | "get_settings" | "update_settings" => Need::Administrator,
@@ -73,6 +76,7 @@ impl Need {
             Need::Person => "a person's session".into(),
             Need::Role(role) => format!("the role {role}"),
             Need::Branch => "the role developer, or admin if the branch is protected".into(),
+            Need::Members => "the role admin, and no key for only one project".into(),
             Need::Administrator => "an administrator of the server".into(),
         })
     }
@@ -101,6 +105,7 @@ pub async fn check(
     let role = match need {
         Need::Role(role) => role,
         Need::Branch => Developer,
+        Need::Members => Admin,
         // The handler and the audit log need the object that the path names.
         Need::Administrator
             if caller.is_administrator && ["organisation", "project"].iter().any(|it| input.path.contains_key(*it)) =>
@@ -117,6 +122,9 @@ pub async fn check(
         _ => of_organisation(db, caller, input, scope).await?,
     }
     scope.require(role, "do this")?;
+    if need == Need::Members && caller.project_id.is_some() {
+        return Err(Error::new(Code::Forbidden, "this key only opens one project, and not the members of its organisation"));
+    }
     // The answer to a repeated creation has the branch's present password.
     let guarded = scope.branch.as_ref().filter(|_| need == Need::Branch || earlier.is_some());
     match guarded {

@@ -8,7 +8,7 @@ use crate::operation::{Plan, Step};
 use crate::passwords::{self, Replace};
 use crate::store::{Session, rows};
 use crate::usage::quota;
-use crate::{names, settings, storage, values};
+use crate::{names, storage, values};
 use axum::Json;
 use ironpage_control_api::*;
 use std::time::Duration;
@@ -98,7 +98,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     .await?;
     let endpoint_id = (new.no_endpoint != Some(true)).then(|| names::new_id("ep")).transpose()?;
     if let Some(endpoint_id) = &endpoint_id {
-        db.insert_endpoint(endpoint_id, &id, None, &settings::changed(&project.endpoint_defaults, new.endpoint.as_ref())?)
+        db.insert_endpoint(endpoint_id, &id, None, &call.changed_settings(&project.endpoint_defaults, new.endpoint.as_ref())?)
             .await?;
     }
     let branch = db.branch_by_id(&id).await?;
@@ -146,6 +146,11 @@ pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
         }
         let statement =
             "UPDATE branches SET name = coalesce($2, name), protected = $3, expires_at = $4::text::timestamptz WHERE id = $1";
+        // The backups that expire together with the branch follow its change, and so do theirs.
+        let of_backups = "WITH RECURSIVE together AS (SELECT id, expires_at FROM branches WHERE id = $1 UNION \
+                SELECT b.id, b.expires_at FROM branches b JOIN together t ON (b.backup_of, b.expires_at) = (t.id, t.expires_at)) \
+            UPDATE branches SET expires_at = $2::text::timestamptz WHERE id IN (SELECT id FROM together) AND id <> $1";
+        db.change(of_backups, &[&branch.id, &expires_at]).await?;
         db.change(statement, &[&branch.id, &change.name, &protected, &expires_at]).await?;
         Ok((db, Plan::on_branch(OperationKind::UpdateBranch, &branch, Vec::new())))
     };
@@ -156,7 +161,7 @@ pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
 
 /// Delete a branch
 ///
-/// Deletes its endpoints too. Refused for a protected branch and for the default branch.
+/// Deletes its endpoints too, and with `recursive` its children and backups. Refused for a protected branch and for the default branch.
 #[utoipa::path(delete, path = "/v1/projects/{project}/branches/{branch}", tag = "branches", params(BranchDeletion),
     responses((status = 200, description = "The branch is deleted.", body = Deleted)))]
 pub async fn delete_branch(call: Call) -> Changed<Deleted> {
@@ -170,8 +175,10 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
         let mut ids = vec![branch.id.clone()];
         if keep_children != Some(true) {
             let all = db.branches(&project.id).await?;
-            let below = descendants(&all, &ids);
+            let below = descendants(&all, &ids, if recursive == Some(true) { Backups::Go } else { Backups::Stay });
             if !below.is_empty() && recursive != Some(true) {
+                // Name all that the advice would delete.
+                let below = descendants(&all, &ids, Backups::Go);
                 let (name, below) = (quoted(&branch.name), listed(below.iter().map(|branch| &branch.name)));
                 let help = "recursive=true deletes them too, and keep_children=true keeps them";
                 return Err(Error::new(Code::HasChildren, format!("branches were made from {name}: {below}. {help}")));
@@ -185,12 +192,20 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
     Ok((status, Json(Deleted { operation: operation.shown() })))
 }
 
+/// Whether the backups of a branch count among its descendants.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Backups {
+    Go,
+    Stay,
+}
+
 /// The branches that were made from these, and from those, unless they are being deleted. `all` is ordered by age, and a
 /// branch is younger than its parent.
-pub fn descendants<'a>(all: &'a [rows::Branch], ids: &[String]) -> Vec<&'a rows::Branch> {
+pub fn descendants<'a>(all: &'a [rows::Branch], ids: &[String], backups: Backups) -> Vec<&'a rows::Branch> {
     let mut below: Vec<&rows::Branch> = Vec::new();
     for branch in all.iter().filter(|branch| branch.state != BranchState::Deleting && !ids.contains(&branch.id)) {
-        if branch.parent_id.as_ref().is_some_and(|parent| ids.contains(parent) || below.iter().any(|above| above.id == *parent)) {
+        let mut origins = branch.parent_id.iter().chain(branch.backup_of.iter().filter(|_| backups == Backups::Go));
+        if origins.any(|origin| ids.contains(origin) || below.iter().any(|above| above.id == *origin)) {
             below.push(branch);
         }
     }

@@ -5,17 +5,17 @@ use super::audit::Remarks;
 use super::{document, validation};
 use crate::accounts::{Caller, Credential, secrets};
 use crate::app::App;
-use crate::definitions;
 use crate::error::{Error, Result, quoted};
 use crate::operation::{self, Idempotency, Plan};
 use crate::store::{Session, rows};
+use crate::{definitions, settings};
 use axum::body::HttpBody;
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ironpage_control_api::{Code, OperationKind, OperationState, Paging, Waiting};
+use ironpage_control_api::{Code, EndpointSettings, OperationKind, OperationState, Paging, SettingsChange, Waiting};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -133,6 +133,12 @@ impl Call {
         self.scope.organisation.as_ref().ok_or_else(|| Error::not_found("the organisation does not exist any more"))
     }
 
+    /// The settings of an endpoint after a change, which must fit the organisation's largest size.
+    pub fn changed_settings(&self, old: &EndpointSettings, change: Option<&SettingsChange>) -> Result<EndpointSettings> {
+        self.organisation()?.largest.check(change)?;
+        settings::changed(old, change)
+    }
+
     /// For the request's entry in the audit log.
     pub fn remarks(&self) -> MutexGuard<'_, Remarks> {
         self.remarks.lock().unwrap_or_else(PoisonError::into_inner)
@@ -159,8 +165,12 @@ impl Call {
         let db = self.app.db().await?.begin().await?;
         db.lock_accounts().await?;
         let now = self.caller.refreshed(&db).await?;
+        let role = |organisation: &rows::Organisation| match &self.scope.project {
+            Some((project_id, _)) => now.role_at(&organisation.id, project_id),
+            None => now.role_in(&organisation.id),
+        };
         let has_lost = self.caller.is_administrator && !now.is_administrator
-            || self.scope.organisation.as_ref().is_some_and(|organisation| now.role_in(&organisation.id) < self.scope.role);
+            || self.scope.organisation.as_ref().is_some_and(|organisation| role(organisation) < self.scope.role);
         if has_lost { Err(Error::new(Code::Forbidden, "your role has just changed")) } else { Ok(db) }
     }
 

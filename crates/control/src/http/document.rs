@@ -51,7 +51,7 @@ pub fn route(path: &str, method: &Method) -> &'static Value {
 /// Whether the route is answered with an operation.
 pub fn has_operation(path: &str, method: &str) -> bool {
     let is_safe = ["get", "head"].iter().any(|safe| method.eq_ignore_ascii_case(safe));
-    !is_safe && path.starts_with("/v1/projects") && !path.ends_with("/sql") && !path.ends_with("/quotas")
+    !is_safe && path.starts_with("/v1/projects") && !["/sql", "/quotas", "/members/{user}"].iter().any(|end| path.ends_with(end))
 }
 
 fn build() -> Value {

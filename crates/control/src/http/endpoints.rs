@@ -88,7 +88,8 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
             return Err(Error::new(Code::EndpointExists, message));
         }
     };
-    db.insert_endpoint(&id, &branch.id, moment, &settings::changed(&project.endpoint_defaults, new.settings.as_ref())?).await?;
+    db.insert_endpoint(&id, &branch.id, moment, &call.changed_settings(&project.endpoint_defaults, new.settings.as_ref())?)
+        .await?;
     let plan = Plan::on_branch(OperationKind::CreateEndpoint, &branch, vec![Step::Define, check, Step::Open]);
     Ok((db, Plan { creates: vec![id.clone()], holds: vec![id.clone()], endpoint_id: Some(id), ..plan }))
 }
@@ -139,7 +140,7 @@ pub async fn get_endpoint(call: Call) -> Result<Json<Endpoint>> {
 pub async fn update_endpoint(call: Call) -> Changed<EndpointChanged> {
     let prepare = async {
         let (db, endpoint, plan) = lock(&call, OperationKind::UpdateEndpoint, Step::Redefine).await?;
-        let settings = serde_json::to_value(settings::changed(&endpoint.settings, Some(&call.body()?))?)?;
+        let settings = serde_json::to_value(call.changed_settings(&endpoint.settings, Some(&call.body()?))?)?;
         db.change("UPDATE endpoints SET settings = $2 WHERE id = $1", &[&endpoint.id, &settings]).await?;
         Ok((db, plan))
     };
@@ -234,7 +235,7 @@ fn with_report(row: rows::Endpoint, reports: &[Report]) -> Endpoint {
         state,
         message: report.and_then(|report| report.message.clone()),
         warnings: report.map(|report| report.warnings.clone()).unwrap_or_default(),
-        settings: row.settings,
+        settings: row.largest.applied_to(&row.settings),
         cpu: report.and_then(|report| report.millicpus).map(settings::cpu),
         memory_mib: report.and_then(|report| report.memory_mib),
         last_used_at: report.and_then(|report| report.last_used_at_us).and_then(values::time_of_us),

@@ -69,7 +69,7 @@ impl Visit {
         }
         let mut scope = Scope::default();
         let allowed = match need {
-            Need::Role(_) | Need::Branch | Need::Administrator => {
+            Need::Role(_) | Need::Branch | Need::Members | Need::Administrator => {
                 let db = app.db().await?;
                 let earlier = input.earlier(&db).await?;
                 access::check(&db, need, &caller, &input, earlier.as_ref(), &mut scope).await

@@ -1,5 +1,6 @@
 //! The routes that reset and restore a branch, and that find moments in its history.
 
+use super::branches::Backups;
 use super::call::Call;
 use super::{Changed, branches};
 use crate::error::{Error, Result, found, quoted};
@@ -41,7 +42,7 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
     let mut all = db.branches(&project.id).await?;
     all.retain(|other| other.parent_id.as_ref() != Some(&branch.id) || !stays(other));
     let mut holds = vec![branch.id.clone()];
-    let children = branches::descendants(&all, &holds);
+    let children = branches::descendants(&all, &holds, Backups::Stay);
     let mut readers = db.endpoints_below(&project.id, &holds).await?;
     readers.retain(|endpoint| endpoint.moment.is_some() && !endpoint.is_deleting);
     if recursive != Some(true) && !(children.is_empty() && readers.is_empty()) {
@@ -64,7 +65,8 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
 /// Restore a branch to a point in time
 ///
 /// Its present state stays as a backup branch, to which its read-only endpoints move. Open connections end, and new ones wait.
-/// Roles get the passwords that they had on this branch at that time.
+/// Roles get the passwords that they had on this branch at that time. A protected branch needs `confirm`, and keeps the passwords
+/// that the API has set last.
 #[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/restore", tag = "branches", request_body = Restore,
     responses((status = 200, description = "The branch is restored.", body = BranchRestored)))]
 pub async fn restore_branch(call: Call) -> Changed<BranchRestored> {
@@ -75,22 +77,22 @@ pub async fn restore_branch(call: Call) -> Changed<BranchRestored> {
 }
 
 async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
-    let Restore { at_lsn, at_time, backup_name } = call.body()?;
+    let Restore { at_lsn, at_time, backup_name, confirm } = call.body()?;
     let at = values::moment(at_lsn.as_deref(), at_time.as_deref())?.ok_or_else(|| Error::invalid("give at_lsn or at_time"))?;
     let (_, branch) = call.branch().await?;
-    branch.check_unprotected("restored")?;
+    check_confirmed(&branch, confirm.as_deref())?;
     if branch.state == BranchState::Ready {
         storage::point(&call.app, &branch, at).await?;
     }
     let (db, project, branch) = call.lock_branch().await?;
-    branch.check_unprotected("restored")?;
+    check_confirmed(&branch, confirm.as_deref())?;
     let backup_name = backup_name.unwrap_or(free_backup_name(&db.branches(&project.id).await?, &branch.name));
     branches::check_name(&db, &project, &backup_name).await?;
     let backup_id = names::new_id("br")?;
     db.change(
-        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, backup_of, keeps_passwords) \
-        VALUES ($1, $1, $2, $3, $4, $5, $6)",
-        &[&backup_id, &project.id, &backup_name, &branch.parent_id, &branch.id, &branch.keeps_passwords],
+        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, backup_of, keeps_passwords, expires_at) \
+        SELECT $1, $1, project_id, $2, parent_id, id, keeps_passwords, expires_at FROM branches WHERE id = $3",
+        &[&backup_id, &backup_name, &branch.id],
     )
     .await?;
     let steps = vec![
@@ -99,11 +101,22 @@ async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
         Step::Suspend,
         Step::Restore { at },
         Step::AdoptBackup { backup_id: backup_id.clone() },
-        Step::ApplyPasswords { replace: Replace::Inherited },
+        Step::ApplyPasswords { replace: if branch.protected { Replace::Known } else { Replace::Inherited } },
         Step::Open,
     ];
     let (creates, holds) = (vec![backup_id.clone()], vec![branch.id.clone(), backup_id]);
     Ok((db, Plan { creates, holds, ..Plan::on_branch(OperationKind::RestoreBranch, &branch, steps) }))
+}
+
+fn check_confirmed(branch: &rows::Branch, confirm: Option<&str>) -> Result<()> {
+    let name = quoted(&branch.name);
+    match confirm {
+        Some(given) if given != branch.name => Err(Error::invalid(format!("nothing was changed: to confirm, give {name}"))),
+        None if branch.protected => {
+            Err(Error::new(Code::Protected, format!("branch {name} is protected. To restore it, repeat its name in \"confirm\"")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// `NAME-before-20261122T110000`, with a number if that is taken.

@@ -1,5 +1,6 @@
 //! The routes of API keys.
 
+use super::access::Scope;
 use super::call::Call;
 use super::{Changed, created};
 use crate::accounts::secrets;
@@ -59,11 +60,6 @@ pub async fn create_key(call: Call) -> Changed<KeyCreated> {
         return Err(Error::new(Code::Forbidden, "a key cannot create keys. Sign in to the console, and create it there"));
     }
     names::check_key(&name)?;
-    let role = role.or(call.scope.role.min(Some(MemberRole::Developer))).unwrap_or(MemberRole::Viewer);
-    call.scope.require(role, &format!("create a key with the role {role}"))?;
-    if role == MemberRole::Owner {
-        return Err(Error::invalid("no key can be an owner. Give it the role admin"));
-    }
     let user_id = match (shared, &caller.user_id) {
         (Some(false), None) => {
             return Err(Error::invalid("the administrator's key is no member, so it can only create shared keys"));
@@ -77,6 +73,12 @@ pub async fn create_key(call: Call) -> Changed<KeyCreated> {
         Some(named) => Some(find_project(&db, &organisation_id, named).await?.id),
         None => None,
     };
+    let own = project_id.as_ref().map_or(call.scope.role, |id| caller.role_at(&organisation_id, id));
+    let role = role.or(own.min(Some(MemberRole::Developer))).unwrap_or(MemberRole::Viewer);
+    Scope { role: own, ..Scope::default() }.require(role, &format!("create a key with the role {role}"))?;
+    if role == MemberRole::Owner {
+        return Err(Error::invalid("no key can be an owner. Give it the role admin"));
+    }
     let query = "SELECT count(*) FROM keys WHERE organisation_id = $1 AND user_id IS NOT DISTINCT FROM $2";
     if db.column::<i64>(query, &[&organisation_id, &user_id]).await?.pop() >= Some(KEYS_MAX) {
         return Err(Error::conflict(format!("there are {KEYS_MAX} such keys already. Delete some first")));

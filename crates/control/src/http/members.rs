@@ -36,7 +36,8 @@ pub async fn list_members(call: Call) -> Result<Json<Members>> {
 
 /// Change a member's role
 ///
-/// Only an owner makes or changes owners. With a lower role, the member's open invitations end.
+/// Only an owner makes or changes owners. With a lower role, the member's open invitations end, and so do higher roles in
+/// projects.
 #[utoipa::path(patch, path = "/v1/organisations/{organisation}/members/{user}", tag = "members", request_body = MemberChange,
     responses((status = 200, description = "The member.", body = Member)))]
 pub async fn update_member(call: Call) -> Result<Json<Member>> {
@@ -45,6 +46,9 @@ pub async fn update_member(call: Call) -> Result<Json<Member>> {
     call.scope.require(role.max(member.role), "make or change an owner")?;
     if role < member.role {
         step_down(&call, &db, &member).await?;
+        let higher: Vec<_> = MemberRole::ALL.into_iter().filter(|other| *other > role).map(MemberRole::name).collect();
+        let statement = "DELETE FROM project_members WHERE organisation_id = $1 AND user_id = $2 AND role = ANY ($3)";
+        db.change(statement, &[&call.named("organisation"), &member.user_id, &higher]).await?;
     }
     let statement = "UPDATE members SET role = $3 WHERE organisation_id = $1 AND user_id = $2";
     db.change(statement, &[&call.named("organisation"), &member.user_id, &role.name()]).await?;

@@ -18,6 +18,7 @@ mod members;
 mod operations;
 mod organisations;
 mod preferences;
+mod project_members;
 mod projects;
 mod roles;
 mod server;
@@ -120,6 +121,9 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(members::list_members))
         .routes(routes!(members::update_member))
         .routes(routes!(members::remove_member))
+        .routes(routes!(project_members::list_project_members))
+        .routes(routes!(project_members::set_project_role))
+        .routes(routes!(project_members::remove_project_role))
         .routes(routes!(members::list_invitations))
         .routes(routes!(members::create_invitation))
         .routes(routes!(members::delete_invitation))

@@ -31,7 +31,7 @@ pub async fn list_projects(call: Call) -> Result<Json<Projects>> {
     let mut rows: Vec<rows::Project> =
         db.all(query, &[&organisations, &caller.project_id, &page.after_number()?.unwrap_or(0), &page.rows()]).await?;
     let next_cursor = page.cut(&mut rows, |row| row.sequence);
-    Ok(Json(Projects { projects: rows.into_iter().map(shown).collect(), next_cursor }))
+    Ok(Json(Projects { projects: rows.into_iter().map(|row| shown(&call, row)).collect(), next_cursor }))
 }
 
 /// Create a project
@@ -47,7 +47,7 @@ pub async fn create_project(call: Call) -> Changed<ProjectCreated> {
     drop(db);
     let created = ProjectCreated {
         connection: connection::of(&call, &project, &branch, &endpoint, &ConnectionChoice::default()).await?,
-        project: shown(project),
+        project: shown(&call, project),
         branch: branches::shown(app, branch).await,
         endpoint: endpoints::shown(app, endpoint).await,
         operation: operation.shown(),
@@ -68,7 +68,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     if new.protected == Some(true) {
         call.scope.require(MemberRole::Admin, "protect a project")?;
     }
-    let defaults = settings::changed(&settings::defaults(), new.endpoint_defaults.as_ref())?;
+    let defaults = call.changed_settings(&settings::defaults(), new.endpoint_defaults.as_ref())?;
     let (id, branch_id, endpoint_id) = (names::new_id("pr")?, names::new_id("br")?, names::new_id("ep")?);
     let (protected, history) = (new.protected == Some(true), i64::from(new.history_seconds.unwrap_or(HISTORY_SECONDS_DEFAULT)));
 
@@ -112,7 +112,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
 #[utoipa::path(get, path = "/v1/projects/{project}", tag = "projects",
     responses((status = 200, description = "The project.", body = Project)))]
 pub async fn get_project(call: Call) -> Result<Json<Project>> {
-    Ok(Json(shown(call.app.db().await?.project(call.named("project")).await?)))
+    Ok(Json(shown(&call, call.app.db().await?.project(call.named("project")).await?)))
 }
 
 /// Change a project
@@ -129,7 +129,8 @@ pub async fn update_project(call: Call) -> Changed<ProjectChanged> {
             Some(branch) => check_can_be_default(db.branch(&project, branch).await?, &project)?,
             None => project.default_branch_id,
         };
-        let defaults = serde_json::to_value(settings::changed(&project.endpoint_defaults, change.endpoint_defaults.as_ref())?)?;
+        let defaults =
+            serde_json::to_value(call.changed_settings(&project.endpoint_defaults, change.endpoint_defaults.as_ref())?)?;
         db.change(
             "UPDATE projects SET name = coalesce($2, name), protected = coalesce($3, protected), \
             history_seconds = coalesce($4, history_seconds), default_branch_id = $5, endpoint_defaults = $6 WHERE id = $1",
@@ -147,7 +148,7 @@ pub async fn update_project(call: Call) -> Changed<ProjectChanged> {
         Ok((db, Plan::new(OperationKind::UpdateProject, &project.id, steps)))
     };
     let (status, operation) = call.change(prepare).await?;
-    let project = shown(call.app.db().await?.project(&operation.project_id).await?);
+    let project = shown(&call, call.app.db().await?.project(&operation.project_id).await?);
     Ok((status, Json(ProjectChanged { project, operation: operation.shown() })))
 }
 
@@ -199,8 +200,9 @@ fn check_can_be_default(branch: rows::Branch, project: &rows::Project) -> Result
     Ok(branch.id)
 }
 
-fn shown(row: rows::Project) -> Project {
+fn shown(call: &Call, row: rows::Project) -> Project {
     Project {
+        role: call.caller.role_at(&row.organisation_id, &row.id),
         id: row.id,
         name: row.name,
         organisation_id: row.organisation_id,

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::usage::calendar::Month;
 use crate::usage::quota::{self, Owner};
 use crate::usage::report::{self, Question};
-use crate::usage::{prices, statement};
+use crate::usage::{largest, prices, statement};
 use crate::values::parse_time;
 use axum::Json;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -85,7 +85,10 @@ pub async fn update_project_quotas(call: Call) -> Result<Json<Quotas>> {
 async fn update_quotas(call: &Call) -> Result<Json<Quotas>> {
     let (change, owner) = (call.body::<QuotaChange>()?, owner(call)?);
     quota::change(call.app.db().await?, owner, &change).await?;
-    quota::shown(&call.app, owner).await.map(Json)
+    let told = if largest::is_changed(&change) { quota::tell_agent(&call.app).await } else { Ok(()) };
+    let mut quotas = quota::shown(&call.app, owner).await?;
+    quotas.warnings.extend(told.err().map(|error| format!("the new size reaches the endpoints later: {error}")));
+    Ok(Json(quotas))
 }
 
 fn owner(call: &Call) -> Result<Owner<'_>> {

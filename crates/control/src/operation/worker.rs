@@ -135,7 +135,7 @@ async fn record_failure(app: &App, operation: &Row, mut error: Error) -> Result<
     }
     let mut done = operation.steps.iter().take(operation.step);
     if done.any(|step| matches!(step, Step::Reset | Step::Restore { .. })) {
-        error.message = format!("the branch has its new data, but may have other passwords than before: {error}");
+        error.message = format!("the branch has its new data, but may have other passwords than before, so reset them: {error}");
     }
     log::write(Level::Warn, &format!("operation {} fails: {error}", operation.id));
     let statement = "UPDATE operations SET state = 'undoing', step = 0, retries = 0, error = $3 \

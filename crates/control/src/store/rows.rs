@@ -2,6 +2,7 @@
 
 use super::Session;
 use crate::error::{Error, Result, quoted};
+use crate::usage::largest::LargestSize;
 use crate::values::Time;
 use ironpage_agent_wire::{PointInTime, Restriction};
 use ironpage_control_api::{BranchState, Code, EndpointSettings, ProjectState};
@@ -12,6 +13,8 @@ pub struct Organisation {
     pub id: String,
     pub sequence: i64,
     pub name: String,
+    #[serde(flatten)]
+    pub largest: LargestSize,
     pub created_at: Time,
 }
 
@@ -65,15 +68,18 @@ pub struct Endpoint {
     pub is_deleting: bool,
     pub is_held: bool,
     pub moment: Option<PointInTime>,
+    /// What was asked for. `largest` may allow less.
     pub settings: EndpointSettings,
+    #[serde(flatten)]
+    pub largest: LargestSize,
     pub restrictions: Vec<Restriction>,
     pub first_role: String,
     pub created_at: Time,
 }
 
 /// Selects every [`Endpoint`]. A WHERE clause may follow.
-pub const ENDPOINTS: &str =
-    "SELECT *, (SELECT first_role FROM projects p WHERE p.id = project_id) AS first_role FROM endpoint_states";
+pub const ENDPOINTS: &str = "SELECT * FROM endpoint_states JOIN (SELECT p.id AS project_id, first_role, max_cpu, max_memory_mib \
+    FROM projects p JOIN organisations o ON o.id = p.organisation_id) above USING (project_id)";
 
 impl Session {
     pub async fn organisation(&self, id_or_name: &str) -> Result<Organisation> {
@@ -150,7 +156,7 @@ impl Branch {
         check_stays("branch", &self.name, self.state == BranchState::Deleting)
     }
 
-    /// `what` is "deleted", "reset" or "restored".
+    /// `what` is like "deleted" or "reset".
     pub fn check_unprotected(&self, what: &str) -> Result<()> {
         let message = format!("branch {} is protected, so it cannot be {what}. Set protected to false first", quoted(&self.name));
         if self.protected { Err(Error::new(Code::Protected, message)) } else { Ok(()) }

@@ -6,6 +6,7 @@
 pub mod calendar;
 mod collect;
 mod decimal;
+pub mod largest;
 mod limit;
 pub mod prices;
 pub mod quota;

@@ -1,6 +1,7 @@
 //! The quotas of organisations and projects. Their effects on endpoints go into the definitions, which the agent keeps.
 
 use super::calendar::{Month, now};
+use super::largest::{self, LargestSize};
 use super::limit::{Facts, Limit};
 use crate::app::App;
 use crate::definitions;
@@ -68,7 +69,8 @@ pub async fn shown(app: &App, owner: Owner<'_>) -> Result<Quotas> {
         let all = above.quotas(&Used::of(&db, owner.organisation_id).await?).into_iter();
         warnings.extend(all.filter(|quota| quota.kind != QuotaKind::Projects).filter_map(|quota| quota.message));
     }
-    Ok(Quotas { quotas, grace_seconds: row.grace_seconds, warnings })
+    let LargestSize { max_cpu, max_memory_mib } = db.organisation(owner.organisation_id).await?.largest;
+    Ok(Quotas { quotas, grace_seconds: row.grace_seconds, max_cpu, max_memory_mib, warnings })
 }
 
 /// The next review passes the effects on.
@@ -76,7 +78,11 @@ pub async fn change(db: Session, owner: Owner<'_>, change: &QuotaChange) -> Resu
     if owner.project_id.is_some() && change.projects.is_some() {
         return Err(Error::invalid("only an organisation has a quota of projects"));
     }
+    if owner.project_id.is_some() && largest::is_changed(change) {
+        return Err(Error::invalid("only an organisation has a largest size of endpoints"));
+    }
     let db = db.begin().await?;
+    largest::change(&db, owner.organisation_id, change).await?;
     let statement = "INSERT INTO quotas (organisation_id, project_id, grace_seconds) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING";
     db.change(statement, &[&owner.organisation_id, &owner.project_id, &(GRACE_SECONDS_DEFAULT as i32)]).await?;
     let mut row = lock(&db, &[owner.id()]).await?.pop().ok_or_else(|| Error::not_found("the quota's owner was deleted"))?;
@@ -141,10 +147,14 @@ pub async fn review_all(app: &Arc<App>) -> Result<Vec<QuotaState>> {
         has_news |= new.restrictions != old.restrictions;
     }
     if has_news {
-        let silent = |_| Error::unavailable("the agent does not answer");
-        tokio::time::timeout(AGENT_PATIENCE, definitions::reconcile(app)).await.map_err(silent)??;
+        tell_agent(app).await?;
     }
     Ok(states)
+}
+
+pub async fn tell_agent(app: &Arc<App>) -> Result<()> {
+    let silent = |_| Error::unavailable("the agent does not answer");
+    tokio::time::timeout(AGENT_PATIENCE, definitions::reconcile(app)).await.map_err(silent)?.map(drop)
 }
 
 async fn lock(db: &Session, owner_ids: &[&str]) -> Result<Vec<Row>> {

@@ -1,6 +1,7 @@
 //! The command line against a control plane (docs/guides/remote-cli.md).
 
 mod checkout;
+mod protected;
 mod recipe;
 mod targets;
 mod verbs;

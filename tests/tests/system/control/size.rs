@@ -77,3 +77,44 @@ fn an_endpoint_that_passes_its_memory_is_restarted_and_keeps_its_commits() {
     wait_until("the endpoint says why", MINUTE, || warnings().contains("needed more than its 256 MiB"));
     platform.suspend(&project);
 }
+
+#[test]
+fn no_endpoint_is_larger_than_its_organisation_allows() {
+    let platform = Platform::shared();
+    let (organisation, administrator) = (platform.organisation("largest"), platform.caller(&platform.key));
+    let defaults = json!({ "min_memory_mib": 2048, "max_memory_mib": 4096, "max_cpu": 4 });
+    let project = platform.project_from(&json!({ "name": "large", "organisation": "largest", "endpoint_defaults": defaults }));
+    let buffers = || {
+        platform.suspend(&project);
+        platform.sql(&project.uri, "select setting from pg_settings where name = 'shared_buffers'").parse::<u32>().unwrap()
+    };
+    let size = |project: &ironpage_tests::Project| {
+        let settings = &platform.get(&project.endpoint_path())["settings"];
+        json!([settings["max_cpu"], settings["min_memory_mib"], settings["max_memory_mib"]])
+    };
+    let (quotas, large) = (format!("{organisation}/quotas"), buffers());
+
+    administrator.must("PATCH", &quotas, json!({ "max_cpu": 1.5, "max_memory_mib": 512 }));
+    assert!(buffers() < large);
+    assert_eq!(platform.get(&format!("{}/quotas", project.path))["max_cpu"], 1.5);
+    let branch = platform.branch(&project, &json!({ "name": "new" }));
+    assert_eq!([size(&project), size(&branch)], [json!([1.5, 512, 512]), json!([1.5, 512, 512])]);
+    for (method, path, body) in [
+        ("PATCH", project.endpoint_path(), json!({ "max_cpu": 2 })),
+        ("PATCH", project.path.clone(), json!({ "endpoint_defaults": { "min_memory_mib": 513 } })),
+        ("POST", format!("{}/branches", project.path), json!({ "name": "big", "endpoint": { "min_cpu": 2 } })),
+        ("POST", format!("{}/endpoints", project.branch_path), json!({ "kind": "read_only", "settings": { "max_cpu": 2 } })),
+        ("POST", "/v1/projects".into(), json!({ "name": "big", "organisation": "largest", "endpoint_defaults": defaults })),
+    ] {
+        administrator.is_refused(method, &path, body, (409, "at most"));
+    }
+    administrator.is_refused(
+        "PATCH",
+        &format!("{}/quotas", project.path),
+        json!({ "max_cpu": 9 }),
+        (422, "only an organisation"),
+    );
+
+    administrator.must("PATCH", &quotas, json!({ "max_cpu": null, "max_memory_mib": null }));
+    assert_eq!((size(&project), buffers()), (json!([4.0, 2048, 4096]), large));
+}

@@ -311,3 +311,13 @@ fn branches_work_and_wake_while_the_control_plane_and_its_database_are_down() {
     platform.wait_healthy();
     assert_eq!([status(&platform.key), status(key.trim())], [401, 200]);
 }
+
+#[test]
+fn a_new_branch_is_suspended_early_unless_a_client_has_connected() {
+    let platform = Platform::shared();
+    let project = platform.project("unvisited");
+    let visited = platform.branch(&project, &json!({ "name": "visited" }));
+    let started = platform.sql(&visited.uri, STARTED);
+    wait_asleep(platform, &platform.branch(&project, &json!({ "name": "unvisited" })));
+    assert_eq!(platform.sql(&visited.uri, STARTED), started);
+}

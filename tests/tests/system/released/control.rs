@@ -32,6 +32,10 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
         if let [_, _, key, time, seconds] = read(&note).lines().collect::<Vec<_>>()[..] {
             check_accounts_and_usage(&platform, key, time, seconds.parse().unwrap());
         }
+        if note.ends_with("control-2026-12-30-roles.txt") {
+            assert_eq!(platform.get("/v1/projects/shop/members")["members"][1]["role"], "admin");
+            assert_eq!(platform.get("/v1/projects/shop/endpoints")["endpoints"][0]["settings"]["max_cpu"], 1.0);
+        }
         // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
         if note.ends_with("control-2026-12-26.txt") {
             let usage = &platform.get("/v1/projects/shop/usage?branch=main&step=month")["usage"][0];

@@ -62,7 +62,8 @@ pub fn run(dir: &Path, tenant: &str, subcommand: &Command) -> Result<ExitCode> {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
             rewind::reset(&mut cluster, tenant, name, Reach::of(*recursive), Format::of(*json))?;
         }
-        Command::Restore { name, at, json } => {
+        Command::Restore { confirm: Some(_), .. } => return Err(needs_project("protection and --confirm")),
+        Command::Restore { name, at, json, .. } => {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
             rewind::restore(&mut cluster, tenant, name, *at, Format::of(*json))?;
         }

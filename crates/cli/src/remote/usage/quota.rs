@@ -19,7 +19,19 @@ pub fn run(target: &Target, request: &QuotaRequest) -> Result<()> {
         Some(QuotaCommand::Set(set)) => {
             let [compute_seconds, wal_bytes, stored_bytes, projects, branches] =
                 [set.compute, set.wal, set.stored, set.projects, set.branches].map(|limit| limit.map(|Limit(amount)| amount));
-            let change = QuotaChange { compute_seconds, wal_bytes, stored_bytes, projects, branches, grace_seconds: set.grace };
+            let change = QuotaChange {
+                compute_seconds,
+                wal_bytes,
+                stored_bytes,
+                projects,
+                branches,
+                max_cpu: set.max_cpu.map(|Limit(millicpus)| millicpus.map(|millicpus| millicpus as f64 / 1000.0)),
+                // The server refuses a size that is too large, and names the limit.
+                max_memory_mib: set
+                    .max_memory
+                    .map(|Limit(bytes)| bytes.map(|bytes| (bytes >> 20).try_into().unwrap_or(u32::MAX))),
+                grace_seconds: set.grace,
+            };
             target.client.send(Method::PATCH, &path, &change)?
         }
     };
@@ -30,6 +42,8 @@ pub fn run(target: &Target, request: &QuotaRequest) -> Result<()> {
             "A quota that is used up warns for {} before it takes effect.",
             time::duration(answer.grace_seconds.into())
         ));
+        lines.extend(answer.max_cpu.map(|cpu| format!("An endpoint may have {cpu} CPU at most.")));
+        lines.extend(answer.max_memory_mib.map(|mib| format!("An endpoint may have {mib} MiB of memory at most.")));
         lines.extend(answer.quotas.iter().filter_map(|quota| quota.message.as_deref()).map(printable));
         lines.join("\n")
     })

@@ -67,7 +67,11 @@ pub async fn restore(visit: Visit) -> Page {
     let work = async {
         match visit.action() {
             "restore" => {
-                let moment = json!({ "at_time": time(form)?, "at_lsn": form.given("lsn") });
+                let mut moment = json!({ "at_time": time(form)?, "at_lsn": form.given("lsn") });
+                if branch.protected {
+                    form.confirms(&branch.name)?;
+                    moment["confirm"] = branch.name.clone().into();
+                }
                 if moment["at_time"].is_null() && moment["at_lsn"].is_null() {
                     return Err(Error::new(Code::Invalid, "give a time or an LSN"));
                 }

@@ -16,6 +16,7 @@ pub async fn keys(visit: Visit) -> Page {
         f: &'a Frame,
         keys: Vec<Key>,
         projects: Vec<(String, String)>,
+        roles: Vec<&'static str>,
     }
     let ((mut f, organisation, path), api, form) = (places::organisation(&visit).await?, &visit.api, &visit.form);
     let keys = format!("{path}/keys");
@@ -41,6 +42,10 @@ pub async fn keys(visit: Visit) -> Page {
     };
     visit.act(&mut f, work).await?;
     let projects: Vec<Project> = api.list(&format!("/projects?organisation={}", organisation.id), "projects").await?;
+    // A key for one project may have the member's role in that project.
+    let highest = projects.iter().filter_map(|project| project.role).fold(organisation.role, MemberRole::max);
+    let roles =
+        MemberRole::ALL.into_iter().filter(|role| *role <= highest.min(MemberRole::Admin)).map(MemberRole::name).collect();
     let projects = projects.into_iter().map(|project| (project.id, project.name)).collect();
-    f.show(Shown { f: &f, keys: api.list(&keys, "keys").await?, projects })
+    f.show(Shown { f: &f, keys: api.list(&keys, "keys").await?, projects, roles })
 }

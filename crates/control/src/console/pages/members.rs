@@ -1,4 +1,4 @@
-//! An organisation's members and invitations.
+//! An organisation's members and invitations, and the members' roles in a project.
 
 use super::places;
 use crate::console::frame::{Frame, Page};
@@ -6,7 +6,7 @@ use crate::console::text;
 use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Invitation, InvitationCreated, Member, MemberRole};
+use ironpage_control_api::{Invitation, InvitationCreated, Member, MemberRole, ProjectMember};
 use serde_json::{Value, json};
 
 pub async fn members(visit: Visit) -> Page {
@@ -54,4 +54,26 @@ pub async fn members(visit: Visit) -> Page {
     visit.act(&mut f, work).await?;
     let invitations = if f.is_admin() { api.list(&invitations, "invitations").await? } else { Vec::new() };
     f.show(Shown { f: &f, members: api.list(&members, "members").await?, invitations, own_id })
+}
+
+pub async fn of_project(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "project_members.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        members: Vec<ProjectMember>,
+    }
+    let ((mut f, project, path), api, form) = (places::project(&visit).await?, &visit.api, &visit.form);
+    let members = format!("{path}/members");
+    let work = async {
+        let one = format!("{members}/{}", text::escaped(form.text("id")));
+        let member: ProjectMember = match visit.action() {
+            "role" => api.send(Method::PUT, &one, json!({ "role": form.text("role") })).await?,
+            "remove" => api.send(Method::DELETE, &one, Value::Null).await?,
+            _ => return unknown_form(),
+        };
+        Ok(Done::saying(format!("{} now has the role {} in {}.", member.email, member.role, project.name)))
+    };
+    visit.act(&mut f, work).await?;
+    f.show(Shown { f: &f, members: api.list(&members, "members").await? })
 }

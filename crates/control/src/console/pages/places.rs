@@ -28,8 +28,11 @@ pub async fn project(visit: &Visit) -> Result<(Frame, Project, String), Refusal>
     let organisation = enter(visit, &mut f, &project.organisation_id).await?;
     let path = format!("/projects/{}", project.id);
     descend(&mut f, format!("/organisations/{}", organisation.id), &project.name);
+    f.role = project.role.unwrap_or(organisation.role);
     f.tabs = below(&path, [("Branches", ""), ("Usage", "/usage")]);
-    f.tabs.extend(below(&path, [("Settings", "/settings")]).into_iter().filter(|_| organisation.role >= MemberRole::Admin));
+    if f.is_admin() {
+        f.tabs.extend(below(&path, [("Members", "/members"), ("Settings", "/settings")]));
+    }
     Ok((f, project, path))
 }
 

@@ -36,13 +36,15 @@ async fn show(visit: &Visit, mut f: Frame, path: &str) -> Page {
         charts: Vec<Chart>,
         quotas: Vec<Quota>,
         grace_hours: f64,
+        /// The largest CPU and memory of an endpoint. A text is empty if there is no limit.
+        largest: (String, String),
         /// Only for an organisation's admins. The error says why there is none.
         statement: Option<std::result::Result<Statement, String>>,
     }
     let (api, month) = (&visit.api, Month::of(visit.query.given("month"))?);
-    let Quotas { quotas, warnings, grace_seconds } = api.get(&format!("{path}/quotas")).await?;
+    let Quotas { quotas, warnings, grace_seconds, max_cpu, max_memory_mib } = api.get(&format!("{path}/quotas")).await?;
     let save = async {
-        api.send::<Value>(Method::PATCH, &format!("{path}/quotas"), changed_limits(&quotas, &visit.form)?).await?;
+        api.send::<Value>(Method::PATCH, &format!("{path}/quotas"), changed_limits(path, &quotas, &visit.form)?).await?;
         Ok(Done::saying("The quotas are saved."))
     };
     visit.act(&mut f, save).await?;
@@ -57,7 +59,10 @@ async fn show(visit: &Visit, mut f: Frame, path: &str) -> Page {
             api.get(&format!("{path}/statements/{}", name(&month.first))).await.map_err(|error| text::sentence(&error.message)),
         );
     }
-    f.show(Shown { f: &f, path, month, branches, charts, quotas, grace_hours: f64::from(grace_seconds) / 3600.0, statement })
+    let grace_hours = f64::from(grace_seconds) / 3600.0;
+    let largest =
+        (max_cpu.map(|cpu| cpu.to_string()).unwrap_or_default(), max_memory_mib.map(|mib| mib.to_string()).unwrap_or_default());
+    f.show(Shown { f: &f, path, month, branches, charts, quotas, grace_hours, largest, statement })
 }
 
 /// The API's answer, as a file.
@@ -129,10 +134,13 @@ impl Unit {
     }
 }
 
-fn changed_limits(quotas: &[Quota], form: &Fields) -> Result<Value> {
+fn changed_limits(path: &str, quotas: &[Quota], form: &Fields) -> Result<Value> {
     let mut change = json!({ "grace_seconds": form.number::<f64>("grace_seconds")?.map(|hours| (hours * 3600.0).round()) });
     for unit in quotas.iter().map(Unit::of) {
         change[unit.field] = form.number::<f64>(unit.field)?.map(|amount| (amount * unit.size).round()).into();
+    }
+    for name in ["max_cpu", "max_memory_mib"].into_iter().filter(|_| path.starts_with("/organisations")) {
+        change[name] = form.number::<f64>(name)?.into();
     }
     Ok(form.only_changed(change))
 }

@@ -56,6 +56,9 @@ fn routes() -> Vec<(&'static str, Level, Value, u16)> {
         ("GET /v1/projects/{project}", Viewer, NONE, 200),
         ("PATCH /v1/projects/{project}", Admin, json!({}), 200),
         ("DELETE /v1/projects/{project}", Admin, NONE, 409),
+        ("GET /v1/projects/{project}/members", Admin, NONE, 200),
+        ("PUT /v1/projects/{project}/members/{user}", Admin, json!({ "role": "owner" }), 422),
+        ("DELETE /v1/projects/{project}/members/{user}", Admin, NONE, 200),
         ("GET /v1/projects/{project}/branches", Viewer, NONE, 200),
         ("POST /v1/projects/{project}/branches", Developer, name("main"), 409),
         ("GET /v1/projects/{project}/branches/{branch}", Viewer, NONE, 200),
@@ -122,6 +125,7 @@ impl Who<'_> {
     fn refusals(&self, route: &str, needed: Level) -> &'static [u16] {
         let (is_about_project, is_own) = (route.contains("{project}") || route.contains("{operation}"), route.contains("/v1/me"));
         match self.level {
+            Admin if self.name == "key of the project" && route.contains("{project}/members") => &[403],
             _ if needed == Stranger => &[],
             Stranger => &[401],
             _ if needed == Administrator && self.level < Administrator => &[403],
@@ -163,7 +167,8 @@ impl Objects<'_> {
             .replace("{database}", "app")
             .replace("{month}", "2026-01")
             .replace("{invitation}", &self.invitation);
-        let waits = method != "GET" && path.starts_with("/v1/projects") && !path.ends_with("/sql") && !path.ends_with("/quotas");
+        let has_no_operation = ["/sql", "/quotas", "{user}"].iter().any(|end| route.ends_with(end));
+        let waits = method != "GET" && path.starts_with("/v1/projects") && !has_no_operation;
         (method.into(), path + if waits { "?wait=true" } else { "" })
     }
 

@@ -3,6 +3,8 @@
 mod audit;
 mod matrix;
 mod members;
+mod project_roles;
+mod protection;
 mod provider;
 mod sign_in;
 mod sql;

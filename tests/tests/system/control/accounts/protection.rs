@@ -1,0 +1,58 @@
+//! Tests the restore of a protected branch, and what happens to the backups of restores.
+
+use super::*;
+
+fn head(platform: &Platform, project: &Project) -> String {
+    platform.sql(&project.uri, "select pg_current_wal_flush_lsn()")
+}
+
+#[test]
+fn an_admin_restores_a_protected_branch_with_a_confirmation_and_no_old_password_comes_back() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("protected-restore");
+    let shop = project_in(platform, &organisation, "shop");
+    let [admin, ci] = ["admin", "developer"]
+        .map(|role| platform.caller(&platform.key).key(&organisation, json!({ "name": role, "role": role })));
+    platform.sql(&shop.uri, "create table t as select 1");
+    let (before, connection) = (head(platform, &shop), format!("{}/connection", shop.branch_path));
+    platform.sql(&shop.uri, "drop table t");
+    platform.must("PATCH", &shop.branch_path, &json!({ "protected": true }));
+    platform.must("PATCH", &format!("{}/roles/app", shop.branch_path), &json!({ "reset_password": true }));
+    let uri = text(&admin.get(&connection)["uri"]).to_string();
+
+    let restore = format!("{}/restore?wait=true", shop.branch_path);
+    admin.is_refused("POST", &restore, json!({ "at_lsn": before }), (409, "repeat its name"));
+    admin.is_refused("POST", &restore, json!({ "at_lsn": before, "confirm": "dev" }), (422, "nothing was changed"));
+    ci.is_refused("POST", &restore, json!({ "at_lsn": before, "confirm": "main" }), (403, "admin"));
+    let restored = admin.must("POST", &restore, json!({ "at_lsn": before, "confirm": "main" }));
+    assert_eq!(restored["branch"]["protected"], true);
+    assert_eq!(platform.sql(&uri, "table t"), "1");
+    assert!(platform.try_sql(&shop.uri, "select").is_err_and(|error| error.contains("password authentication failed")));
+    ci.is_refused("GET", &connection, NONE, (403, "protected"));
+    ci.is_refused("DELETE", &format!("{}/branches/{}", shop.path, text(&restored["backup"]["id"])), NONE, (403, "backups"));
+}
+
+#[test]
+fn a_backup_follows_the_expiry_of_its_branch_and_goes_with_a_recursive_deletion() {
+    let platform = Platform::shared();
+    let project = platform.project("backup-expiry");
+    let branch = platform.branch(&project, &json!({ "name": "pr", "ttl_seconds": 3600 }));
+    let [follows, apart] = ["follows", "apart"].map(|name| {
+        platform.sql(&branch.uri, &format!("create table {name}()"));
+        let request = json!({ "at_lsn": head(platform, &branch), "backup_name": name });
+        platform.must("POST", &format!("{}/restore", branch.branch_path), &request);
+        format!("{}/branches/{name}", project.path)
+    });
+    let expiry = |path: &str| platform.get(path)["expires_at"].clone();
+    assert!(expiry(&follows).is_string() && expiry(&follows) == expiry(&branch.branch_path));
+
+    platform.must("PATCH", &apart, &json!({ "expires_at": null }));
+    platform.must("PATCH", &branch.branch_path, &json!({ "ttl_seconds": 7200 }));
+    assert_eq!([expiry(&follows), expiry(&apart)], [expiry(&branch.branch_path), NONE]);
+
+    platform.branch(&project, &json!({ "name": "below", "parent": "apart" }));
+    platform.branch(&project, &json!({ "name": "child", "parent": "pr" }));
+    platform.caller(&platform.key).is_refused("DELETE", &branch.branch_path, NONE, (409, "'follows', 'apart', 'below', 'child'"));
+    platform.must("DELETE", &format!("{}?recursive=true", branch.branch_path), &NONE);
+    assert_eq!(column(&platform.get(&format!("{}/branches", project.path))["branches"], "name"), ["main"]);
+}
