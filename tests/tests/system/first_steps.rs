@@ -245,14 +245,15 @@ fn status_and_waiting_commands_name_a_frozen_command_that_has_the_lock() {
 
     let mut up = cluster.command(&["up", "--detach"]).stderr(Stdio::piped()).spawn().unwrap();
     let said = BufReader::new(up.stderr.take().unwrap()).lines().next().unwrap().unwrap();
-    signal(up.id() as i32, libc::SIGINT);
+    // A shell's background job inherits an ignored SIGINT, and `up` treats both signals alike.
+    signal(up.id() as i32, libc::SIGTERM);
     let interrupted = up.wait().unwrap();
     signal(holder.id() as i32, libc::SIGCONT);
     holder.wait().unwrap();
 
     assert!(!status.status.success() && String::from_utf8_lossy(&status.stdout).contains(&advice), "{status:?}");
     assert!(said.starts_with("waiting for another `ironpage` command") && said.contains(&advice), "{said}");
-    assert_eq!(interrupted.signal(), Some(libc::SIGINT));
+    assert_eq!(interrupted.signal(), Some(libc::SIGTERM));
     cluster.must(&["status", "--check"]);
 }
 
