@@ -662,10 +662,10 @@ impl Supervisor {
         }
     }
 
-    /// Creates the lock's file and the state again if somebody has removed them. A confined supervisor may not do that.
+    /// Creates the lock's file and the state again if somebody has removed them.
     fn restore_files(&mut self) {
         let paths = &self.endpoint.paths;
-        if self.endpoint.confinement.is_some() || !self.lock.has_lost_files(paths) {
+        if !self.lock.has_lost_files(paths) {
             return;
         }
         // If the cluster's directory is gone too, this fails, and `tell` logs that.

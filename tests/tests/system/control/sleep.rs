@@ -321,3 +321,14 @@ fn a_new_branch_is_suspended_early_unless_a_client_has_connected() {
     wait_asleep(platform, &platform.branch(&project, &json!({ "name": "unvisited" })));
     assert_eq!(platform.sql(&visited.uri, STARTED), started);
 }
+
+#[test]
+fn an_endpoint_whose_state_and_lock_were_removed_takes_clients_again() {
+    let platform = Platform::shared();
+    let project = platform.project("no-state");
+    let started = platform.sql(&project.uri, STARTED);
+    let files = ["lock", "json"].map(|end| platform.cluster.dir.join(format!("run/endpoint-{}.{end}", project.endpoint)));
+    files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    wait_until("its supervisor writes them again", MINUTE, || files.iter().all(|file| file.exists()));
+    assert_eq!(platform.sql(&project.uri, STARTED), started);
+}
