@@ -26,9 +26,7 @@ pub enum Error {
         "{dir} is a copy of the cluster in {from}: `ironpage --dir {dir} up` makes it a cluster of its own, with other ports (`--port-base N`) if both are to run"
     )]
     Copied { dir: PathBuf, from: PathBuf },
-    #[error(
-        "{0} has files but no cluster.json, so it is not an Ironpage cluster: choose another directory with `--dir DIR`. If it has a cluster.spare.json, copy that to cluster.json"
-    )]
+    #[error("{0} has files but no cluster.json, so it is not an Ironpage cluster: choose another directory with `--dir DIR`")]
     ForeignDirectory(PathBuf),
     #[error(
         "the cluster in {dir} belongs to {owner}, and files that another user creates there would lock {owner} out: run `sudo -u {owner} ironpage ...`"

@@ -7,7 +7,7 @@ use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State, launch};
 use crate::error::{Error, Result};
 use crate::follow::{self, follower};
 use crate::settings::bucket::BucketSettings;
-use crate::{control, endpoint, installed, process_monitor, up};
+use crate::{bucket, control, endpoint, installed, process_monitor, up};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::{hosted, shutdown};
 use ironpage_endpoint::commands::Stop;
@@ -48,6 +48,7 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
         )));
     }
     check_versions(&cluster)?;
+    bucket::refuse_if_left(&cluster)?;
     // The process monitor may be of an earlier release, and would start its own programs.
     let had_monitor = process_monitor::running(&cluster)?.is_some() || process_monitor::has_died(&cluster);
     process_monitor::dismiss(&cluster)?;

@@ -209,6 +209,7 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
 fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals, hooks: &Hooks<'_>) -> Result<Cluster> {
     let owner = Owner::of_postgres()?;
     let mut cluster = configure(dir, options, programs, signals).inspect_err(|_| remove_unused(dir))?;
+    bucket::refuse_if_left(&cluster)?;
     // Write `cluster.json` first. Without it, no command knows that the other files in the directory are a cluster's.
     cluster.save()?;
     cluster.make_directories()?;

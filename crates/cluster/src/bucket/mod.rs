@@ -48,6 +48,21 @@ pub(crate) fn run_until<T>(signals: &Signals, work: impl Future<Output = Result<
     })
 }
 
+/// Refuses settings that name a bucket from which the cluster has moved. Uploads would go there, and a restore would use the new one.
+/// A store that does not answer is no reason.
+pub(crate) fn refuse_if_left(cluster: &Cluster) -> Result<()> {
+    let Some(location) = cluster.settings.bucket.as_ref().map(|settings| settings.location(&cluster.dir)) else { return Ok(()) };
+    let Ok(bucket) = location.open() else { return Ok(()) };
+    let Ok(Ok(Ok(Some(new)))) = run(async move { Ok(timeout(OWNER_PATIENCE, copy::moved_to(&bucket)).await) }) else {
+        return Ok(());
+    };
+    Err(Error::Refused(format!(
+        "cluster.json is outdated: it names the bucket {}, from which the cluster has moved to {new}. Put the current file back. \
+         Without one, stop the cluster, and run `ironpage restore --bucket {new}` with a new --dir",
+        location.url
+    )))
+}
+
 /// Says where the bucket is, and warns if the cluster cannot use it.
 pub(crate) fn tell(cluster: &Cluster) {
     let Some(settings) = &cluster.settings.bucket else {

@@ -65,8 +65,14 @@ fn outdated_and_damaged_settings_are_refused_until_the_spare_replaces_them() {
     let earlier = fs::read(&path).unwrap();
     cluster.endpoint_for("dev", MAIN, "dev").unwrap();
     cluster.save().unwrap();
-    for (bytes, what) in [(&earlier[..], "is an outdated copy"), (&earlier[..100], "is damaged")] {
-        fs::write(&path, bytes).unwrap();
+    let of_copy = fs::read_to_string(&path).unwrap().replace(cluster.dir.to_str().unwrap(), "/copy");
+    for (bytes, what) in [
+        (Some(&earlier[..]), "is an outdated copy"),
+        (Some(&earlier[..100]), "is damaged"),
+        (Some(of_copy.as_bytes()), "is that of another directory"),
+        (None, "is missing"),
+    ] {
+        bytes.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
         let said = Cluster::open(&cluster.dir).unwrap_err().to_string();
         assert!(said.contains(what) && said.contains("cluster.spare.json"), "{said}");
         fs::copy(&spare, &path).unwrap();

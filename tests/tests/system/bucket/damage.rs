@@ -332,6 +332,22 @@ fn the_layer_check_reads_the_present_bucket_before_it_gives_advice() {
 }
 
 #[test]
+fn a_cluster_does_not_go_back_to_a_bucket_that_it_has_left() {
+    let cluster = Cluster::up("left-bucket");
+    let (bucket, files) = (Outside::of(&cluster), ["cluster.json", "cluster.spare.json"].map(|name| cluster.dir.join(name)));
+    let put_back = |bytes: &[u8]| files.iter().for_each(|file| fs::write(file, bytes).unwrap());
+    cluster.must(&["down"]);
+    let earlier = fs::read(&files[0]).unwrap();
+    up(&cluster, &bucket.arguments());
+    let current = fs::read(&files[0]).unwrap();
+    put_back(&earlier);
+    let said =
+        [&["restart"][..], &["up", "--detach"]].map(|command| String::from_utf8(cluster.ironpage(command).stderr).unwrap());
+    put_back(&current);
+    said.iter().for_each(|said| assert_says(said, &format!("from which the cluster has moved to {}", bucket.0)));
+}
+
+#[test]
 fn the_layer_check_finds_damage_in_a_layer_that_only_the_bucket_has() {
     let cluster = Cluster::prepare("check-evicted");
     let bucket = Outside::of(&cluster);
