@@ -26,7 +26,8 @@ pub async fn replace_manifests(config: &TimelinesConfig, state: &State) -> bool 
         let dir = config.dir.join(branch.tenant.to_string()).join(branch.timeline.to_string());
         let path = dir.join(MANIFEST_NAME);
         let fault = match fs::read(&path).await.map(|bytes| Manifest::decode(&bytes)) {
-            Err(error) if error.is_not_found() && branch.state == BranchState::Active => "it is missing".into(),
+            // Other branches may still read a deleted one. If none does, its directory is removed again.
+            Err(error) if error.is_not_found() => "it is missing".into(),
             Ok(Err(error)) if !matches!(error, LayerError::BadVersion { .. }) => error.to_string(),
             _ => continue,
         };

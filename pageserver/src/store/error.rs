@@ -10,7 +10,11 @@ use std::sync::Arc;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    #[error("{} has no manifest: the timeline there was never completed, the directory may be removed", dir.display())]
+    #[error(
+        "{} has no manifest. Do not remove it, because other branches may read it. Put the manifest back from a copy, or move the \
+         pageserver's whole directory away, so that it recovers from the bucket",
+        dir.display()
+    )]
     NoManifest { dir: PathBuf },
     #[error("{} already has a timeline", dir.display())]
     Exists { dir: PathBuf },

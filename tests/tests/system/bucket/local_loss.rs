@@ -82,3 +82,17 @@ fn a_pageserver_whose_directory_vanishes_exits_and_recovers_from_the_bucket() {
     cluster.must(&["endpoint", "start", "after"]);
     assert_eq!(cluster.sql_on("after", "table acked"), "1");
 }
+
+#[test]
+fn the_bucket_replaces_the_lost_manifest_of_a_deleted_branch_that_others_read() {
+    let cluster = Cluster::up("deleted-base");
+    cluster.sql("create table t as select 1");
+    let (old, dir) = (cluster.branch("main").id, cluster.nth("pageserver", 0).data_dir);
+    cluster.must(&["branch", "restore", "main", "--at", "now"]);
+    cluster.must(&["branch", "delete", &old]);
+    super::wait_confirmed(&cluster);
+    cluster.must(&["down"]);
+    fs::remove_file(timeline_dir(&dir, &old).unwrap().join("manifest")).unwrap();
+    cluster.start();
+    assert_eq!(cluster.sql("table t"), "1");
+}
