@@ -188,7 +188,9 @@ fn restore(scope: &Scope<'_>, name: &str, at: At, confirm: Option<String>, forma
             }
             false => "its roles have the passwords of that point in time, including any that were changed since",
         };
-        format!("{now} is restored{point}\nits state until now is kept as branch '{}'\n{passwords}", printable(&backup.name))
+        let until = backup.expires_at.as_deref().map(|at| format!(" until {}", local_time(Some(at)))).unwrap_or_default();
+        let backup = printable(&backup.name);
+        format!("{now} is restored{point}\nits state until now is kept as branch '{backup}'{until}\n{passwords}")
     })
 }
 

@@ -184,8 +184,9 @@ async fn of_organisation(db: &Session, caller: &Caller, input: &Input, scope: &m
 impl Scope {
     /// The backup of a restore has the only copy of what a branch has lost, so it counts like that branch.
     pub async fn check_protection(&self, db: &Session, branch: &rows::Branch) -> Result<()> {
-        let query = "SELECT name FROM branches WHERE id IN ($1, $2) AND protected";
-        match db.column::<String>(query, &[&branch.id, &branch.backup_of]).await?.pop() {
+        let query = "WITH RECURSIVE origins AS (SELECT * FROM branches WHERE id = $1 \
+            UNION SELECT b.* FROM branches b JOIN origins o ON b.id = o.backup_of) SELECT name FROM origins WHERE protected";
+        match db.column::<String>(query, &[&branch.id]).await?.pop() {
             Some(name) => {
                 self.require(Admin, &format!("change or connect to the protected branch {} and its backups", quoted(&name)))
             }

@@ -183,7 +183,7 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
                 let help = "recursive=true deletes them too, and keep_children=true keeps them";
                 return Err(Error::new(Code::HasChildren, format!("branches were made from {name}: {below}. {help}")));
             }
-            below.iter().try_for_each(|branch| check_can_go(branch))?;
+            check_all_can_go(&call, &db, &below).await?;
             ids.extend(below.iter().map(|branch| branch.id.clone()));
         }
         Ok((db, Plan { branch_id: Some(branch.id), ..Plan::deletion(OperationKind::DeleteBranch, &project.id, ids) }))
@@ -212,7 +212,16 @@ pub fn descendants<'a>(all: &'a [rows::Branch], ids: &[String], backups: Backups
     below
 }
 
-pub fn check_can_go(branch: &rows::Branch) -> Result<()> {
+/// For the branches that a recursive deletion or reset takes with it. The caller needs the right to delete each of them.
+pub async fn check_all_can_go(call: &Call, db: &Session, branches: &[&rows::Branch]) -> Result<()> {
+    branches.iter().try_for_each(|branch| check_can_go(branch))?;
+    for backup in branches.iter().filter(|branch| branch.backup_of.is_some()) {
+        call.scope.check_protection(db, backup).await?;
+    }
+    Ok(())
+}
+
+fn check_can_go(branch: &rows::Branch) -> Result<()> {
     branch.check_unprotected("deleted")?;
     if branch.is_default {
         let help = "Choose another default_branch first, or delete the project";

@@ -52,7 +52,7 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
         );
         return Err(Error::new(Code::HasChildren, message));
     }
-    children.iter().try_for_each(|child| branches::check_can_go(child))?;
+    branches::check_all_can_go(call, &db, &children).await?;
     let deletes: Vec<_> =
         children.iter().map(|child| child.id.clone()).chain(readers.into_iter().map(|reader| reader.id)).collect();
     holds.extend(deletes.iter().cloned());

@@ -79,7 +79,9 @@ pub async fn change(db: Session, owner: Owner<'_>, change: &QuotaChange) -> Resu
         return Err(Error::invalid("only an organisation has a quota of projects"));
     }
     if owner.project_id.is_some() && largest::is_changed(change) {
-        return Err(Error::invalid("only an organisation has a largest size of endpoints"));
+        return Err(Error::invalid(
+            "only an organisation has a largest size of endpoints. Name the organisation, and no project",
+        ));
     }
     let db = db.begin().await?;
     largest::change(&db, owner.organisation_id, change).await?;

@@ -56,3 +56,20 @@ fn a_backup_follows_the_expiry_of_its_branch_and_goes_with_a_recursive_deletion(
     platform.must("DELETE", &format!("{}?recursive=true", branch.branch_path), &NONE);
     assert_eq!(column(&platform.get(&format!("{}/branches", project.path))["branches"], "name"), ["main"]);
 }
+
+#[test]
+fn a_developer_cannot_delete_the_backups_of_a_protected_branch_by_resetting_its_parent() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("protected-backups");
+    let shop = project_in(platform, &organisation, "shop");
+    let ci = platform.caller(&platform.key).key(&organisation, json!({ "name": "ci" }));
+    let stage = platform.branch(&shop, &json!({ "name": "stage" }));
+    let release = platform.branch(&shop, &json!({ "name": "release", "parent": "stage", "protected": true }));
+    let at_lsn = head(platform, &release);
+    for (name, backup) in [("release", "first"), ("first", "second")] {
+        let request = json!({ "at_lsn": at_lsn, "confirm": name, "backup_name": backup });
+        platform.must("POST", &format!("{}/branches/{name}/restore", shop.path), &request);
+    }
+    ci.is_refused("POST", &format!("{}/reset", stage.branch_path), json!({ "recursive": true }), (403, "and its backups"));
+    ci.is_refused("DELETE", &format!("{}/branches/second", shop.path), NONE, (403, "and its backups"));
+}
