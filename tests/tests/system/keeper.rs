@@ -2,7 +2,9 @@
 
 use crate::time_travel::beside::kill_supervisor;
 use ironpage_tests::{Cluster, Process, eventually, signal, wait_until};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -129,6 +131,10 @@ fn a_dismissed_process_monitor_creates_no_file_while_destroy_removes_them() {
 
 /// Kills a command with SIGKILL while it waits for endpoint `name` to stop. The stop goes on afterwards.
 fn kill_during_stop(cluster: &Cluster, name: &str, command: &[&str]) {
+    signal_during_stop(cluster, name, command, libc::SIGKILL).wait().unwrap();
+}
+
+fn signal_during_stop(cluster: &Cluster, name: &str, command: &[&str], number: i32) -> Child {
     // Postgres cannot shut down while a session's program waits for this lock.
     let path = cluster.dir.join("run/test.lock");
     let lock = std::fs::File::create(&path).unwrap();
@@ -139,10 +145,32 @@ fn kill_during_stop(cluster: &Cluster, name: &str, command: &[&str]) {
     wait_until("the program waits", MINUTE, || {
         std::fs::read_to_string("/proc/locks").unwrap().lines().any(|line| line.contains("->") && line.contains(&inode))
     });
-    let mut command = cluster.command(command).spawn().unwrap();
+    let command = cluster.command(command).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("the command stops the endpoint", MINUTE, || cluster.process("postgres", name).phase == "stopping");
-    command.kill().unwrap();
-    command.wait().unwrap();
+    signal(command.id() as i32, number);
+    command
+}
+
+#[test]
+fn a_restore_that_gets_no_answer_says_that_it_has_taken_effect() {
+    let cluster = Cluster::up("unanswered");
+    let moment = cluster.sql("select pg_current_wal_lsn()");
+    cluster.sql("create table t()");
+    let pageserver = cluster.nth("pageserver", 0).pid.unwrap();
+    let mut restore = signal_during_stop(&cluster, "main", &["branch", "restore", "main", "--at", &moment], libc::SIGSTOP);
+    wait_until("the endpoint has stopped", MINUTE, || cluster.process("postgres", "main").phase == "stopped");
+    signal(pageserver, libc::SIGSTOP);
+    signal(restore.id() as i32, libc::SIGCONT);
+    let mut said = BufReader::new(restore.stderr.take().unwrap()).lines().map(Result::unwrap);
+    // The request times out after two minutes. The command waits until the pageserver has read it.
+    assert!(said.any(|line| line.contains("no answer in time")));
+    signal(restore.id() as i32, libc::SIGSTOP);
+    signal(pageserver, libc::SIGCONT);
+    wait_until("the branch is restored", MINUTE, || cluster.must(&["branch", "list"]).contains("main-before-"));
+    signal(restore.id() as i32, libc::SIGCONT);
+    let said: String = said.collect();
+    assert!(!restore.wait().unwrap().success() && said.contains("has its new state, so do not repeat"), "{said}");
+    assert_eq!(cluster.sql("select to_regclass('t') is null"), "t");
 }
 
 #[test]

@@ -2,15 +2,15 @@
 
 use super::remove::{Going, goes_with, names, refuse_if_running, refuse_running};
 use crate::cluster::Cluster;
-use crate::endpoint;
 use crate::error::{Error, Result};
+use crate::{catalogue, endpoint};
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_agent::machine::shutdown;
-use ironpage_endpoint::api::{At, Branch, Reach, Restored};
+use ironpage_endpoint::api::{Api, At, Branch, Reach, Restored};
 use ironpage_endpoint::names::branch_in_words;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::sys::Signals;
-use ironpage_endpoint::{interrupts, progress};
+use ironpage_endpoint::{Error as EndpointError, interrupts, progress};
 
 const NOT_RESTARTED: &str = "but its endpoint may not run: `ironpage endpoint start` starts it";
 
@@ -75,12 +75,28 @@ fn while_stopped<T>(cluster: &mut Cluster, branch: &Branch, work: impl FnOnce() 
         Ok(stopped) => stopped,
         Err(error) => return (Err(error), Ok(())),
     };
-    let done = stopped.stop(cluster, branch).and_then(|()| work());
+    let halted = stopped.stop(cluster, branch);
+    let was_sent = halted.is_ok();
+    let mut done = halted.and_then(|()| work());
     if let (Err(error), false) = (&done, stopped.endpoints.is_empty()) {
         // The same cause may hold up the starts for minutes.
-        progress::line(&format!("the command has failed, and starts the endpoints again: {error}"));
+        progress::line(&format!("the endpoints start again after this error: {error}"));
     }
-    let restarted = stopped.start_again(cluster);
+    let mut restarted = stopped.start_again(cluster);
+    if was_sent && let Err(Error::Endpoint(error @ EndpointError::ApiUnreachable { .. })) = &done {
+        let now = Api::with_patience(cluster.pageserver_http(), catalogue::PATIENCE).find_branch(&branch.tenant, &branch.name);
+        let (named, id) = (branch_in_words(&branch.tenant, &branch.name), branch.id);
+        let outcome = if now.is_ok_and(|now| now.is_some_and(|now| now.id != id)) {
+            // A start fails if the branch changes in the middle of it.
+            restarted = restarted.or_else(|_| stopped.start_again(cluster));
+            format!("But it has carried out the request: {named} has its new state, so do not repeat the command")
+        } else {
+            format!(
+                "It may have carried out the request, or still do so. If so, `ironpage status` shows another id than {id} for {named}"
+            )
+        };
+        done = Err(Error::Refused(format!("{error}. {outcome}. After a restore, `ironpage branch list` shows the backup")));
+    }
     if let (Err(_), Err(error)) = (&done, &restarted) {
         // Print the second failure, because callers return the first.
         progress::line(&error.to_string());
