@@ -65,11 +65,14 @@ fn outdated_and_damaged_settings_are_refused_until_the_spare_replaces_them() {
     let earlier = fs::read(&path).unwrap();
     cluster.endpoint_for("dev", MAIN, "dev").unwrap();
     cluster.save().unwrap();
-    let of_copy = fs::read_to_string(&path).unwrap().replace(cluster.dir.to_str().unwrap(), "/copy");
+    let current = fs::read_to_string(&path).unwrap();
+    let flipped = current.replace("40000", "40400");
+    let of_copy = current.replace(cluster.dir.to_str().unwrap(), "/copy").replace("checksum", "edited");
     for (bytes, what) in [
         (Some(&earlier[..]), "is an outdated copy"),
         (Some(&earlier[..100]), "is damaged"),
         (Some(of_copy.as_bytes()), "is that of another directory"),
+        (Some(flipped.as_bytes()), "its checksum is wrong"),
         (None, "is missing"),
     ] {
         bytes.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();

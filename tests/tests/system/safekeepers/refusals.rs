@@ -17,7 +17,7 @@ fn refused(cluster: &Cluster, line: &str, code: i32, expected: &str) {
 fn while_edited(file: &Path, (from, to): (&str, &str), work: impl FnOnce()) {
     let text = fs::read_to_string(file).unwrap();
     assert_says(&text, from);
-    fs::write(file, text.replace(from, to)).unwrap();
+    fs::write(file, text.replace(from, to).replace("\"checksum\"", "\"edited\"")).unwrap();
     work();
     fs::write(file, text).unwrap();
 }
