@@ -345,7 +345,8 @@ fn a_full_disk_stops_acknowledging_until_there_is_room_and_loses_nothing() {
     let begun = std::time::Instant::now();
     let status = loop {
         let status = daemon.status();
-        if !status.troubles.is_empty() {
+        // The disk counts as full from the first failed write on, which may be that of the control file. The WAL stops later.
+        if !status.troubles.is_empty() && status.timelines.iter().any(|timeline| !timeline.stopped.is_empty()) {
             break status;
         }
         assert!(begun.elapsed() < crate::common::PATIENCE, "60 MiB of WAL found room");
