@@ -1,0 +1,50 @@
+//! Handles a start of Postgres that failed because of its configuration.
+
+use super::Supervisor;
+use crate::error::{Error, Result};
+use crate::{failure, log};
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+
+/// Settings that a confined endpoint leaves out before it gives up.
+const LEFT_OUT_MAX: usize = 8;
+pub(super) const RESET_ADVICE: &str = ". If a setting is the cause, `--reset-setting NAME` starts the endpoint without it";
+/// How much of Postgres's log is searched for the reason of a failed start.
+const START_LOG_BYTES_MAX: u64 = 1 << 20;
+
+impl Supervisor {
+    /// What in its configuration kept Postgres from getting ready, if anything: another attempt would end the same way.
+    pub(super) fn blame_configuration(&self, log_length: u64) -> Option<failure::Blame> {
+        let mut log = File::open(&self.endpoint.paths.log).ok()?;
+        log.seek(SeekFrom::Start(log_length)).ok()?;
+        let mut said = Vec::new();
+        log.take(START_LOG_BYTES_MAX).read_to_end(&mut said).ok()?;
+        failure::blame(&String::from_utf8_lossy(&said))
+    }
+
+    /// A confined endpoint starts without the setting, because its users have no other way in. For all others this returns an error.
+    pub(super) fn leave_out(&mut self, failure::Blame { setting, line }: failure::Blame) -> Result<()> {
+        let name = &self.endpoint.name;
+        let way_out = match (setting, &self.endpoint.confinement) {
+            (Some(setting), Some(it)) if it.settings.iter().any(|(own, _)| *own == setting) => {
+                format!("the endpoint's size may not fit the machine: `ironpage endpoint set {name}` changes it")
+            }
+            (Some(setting), Some(_)) if !self.reset.contains(&setting) && self.reset.len() < LEFT_OUT_MAX => {
+                let warning = format!("{setting} was removed from the configuration, because Postgres did not start: {line}");
+                log::write(log::Level::Warn, &warning);
+                self.reset.push(setting);
+                self.left_out = Some(warning);
+                return Ok(());
+            }
+            (_, Some(_)) => "restore the branch to an LSN before the change".into(),
+            (Some(setting), None) => {
+                format!("`ironpage endpoint start {name} --reset-setting {setting}` starts without that setting")
+            }
+            (None, None) => {
+                let dir = self.state.data_dir.as_deref().unwrap_or(&self.endpoint.paths.dir);
+                format!("correct the file in {}, then run `ironpage endpoint start {name}`{RESET_ADVICE}", dir.display())
+            }
+        };
+        Err(Error::Refused(format!("its configuration keeps Postgres from starting: {line}; {way_out}")))
+    }
+}
