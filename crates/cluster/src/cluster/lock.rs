@@ -119,7 +119,7 @@ impl Cluster {
         let path = dir.join(LOCK_FILE);
         loop {
             let file = File::options().write(true).create(true).truncate(false).open(&path).at("open", &path)?;
-            // Whoever can read the file can hold the lock. Some file systems have no modes.
+            // Hide the file from other users, because reading it is enough to take the lock. Ignore a file system without modes.
             let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
             wait_for_lock(&file, &path, dir)?;
             // The previous holder may have deleted the lock file, as `destroy` does. Then this lock protects nothing: open the new

@@ -68,7 +68,7 @@ pub struct Endpoint {
     pub is_deleting: bool,
     pub is_held: bool,
     pub moment: Option<PointInTime>,
-    /// What was asked for. `largest` may allow less.
+    /// The settings that the user chose. The organisation's `largest` size may limit them.
     pub settings: EndpointSettings,
     #[serde(flatten)]
     pub largest: LargestSize,
