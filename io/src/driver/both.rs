@@ -21,6 +21,11 @@ pub(crate) fn places() -> Vec<Place> {
     (!cfg!(miri)).then_some(Place::Ring).into_iter().chain(simulated).collect()
 }
 
+/// An unused name in the directory for temporary files, which the real disk and the simulated ones have.
+pub(crate) fn temp_path() -> tempfile::TempPath {
+    tempfile::Builder::new().make(|_| Ok(())).unwrap().into_temp_path()
+}
+
 impl Place {
     /// Sets the faults from now on. The real ring has none to set.
     pub(crate) fn set_faults(&mut self, wanted: Faults) {

@@ -80,7 +80,7 @@ fn tasks_that_always_wake_one_another_do_not_starve_others() {
         one.notify_one();
         // A timer must still fire and an operation must still end.
         sleep(Duration::from_millis(1)).await;
-        let path = std::env::temp_dir().join(format!("ironpage-io-beside-{}", std::process::id()));
+        let path = crate::driver::both::temp_path();
         let file = File::open(&path, Options { write: true, create: true, ..Options::default() }).await.unwrap();
         file.write_all_at(IoBuf::zeroed(8), 0).await.0.unwrap();
         remove_file(&path).await.unwrap();

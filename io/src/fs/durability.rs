@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn the_probe_measures_both_ways_and_leaves_nothing() {
-        let dir = std::env::temp_dir().join(format!("ironpage-io-durability-{}", std::process::id()));
+        let dir = crate::driver::both::temp_path();
         on_both(|| async {
             create_dir_all(&dir).await.unwrap();
             let choice = choose_durability(&dir).await.unwrap();

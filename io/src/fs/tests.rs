@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 
 use super::{File, Options, create_dir_all, exists, read, read_dir, remove_dir_all, remove_file, rename, stat, write_atomic};
@@ -27,25 +26,15 @@ const READ_WRITE: Options = Options {
 };
 const DIRECT: Options = Options { direct: true, ..READ_WRITE };
 
-struct Dir(PathBuf);
+struct Dir(tempfile::TempDir);
 
 impl Dir {
     fn new() -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("ironpage-io-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self(tempfile::tempdir().unwrap())
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-}
-
-impl Drop for Dir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        self.0.path().join(name)
     }
 }
 
@@ -69,7 +58,7 @@ async fn poll_once_and_drop<F: Future>(future: F) {
 fn what_was_written_is_read_and_ends_short_at_eof() {
     let dir = Dir::new();
     on_both(|| async {
-        create_dir_all(&dir.0).await.unwrap();
+        create_dir_all(dir.0.path()).await.unwrap();
         for (name, options) in [("buffered", READ_WRITE), ("direct", DIRECT)] {
             let file = File::open(dir.path(name), options).await.unwrap();
             let data = pattern(5 * ALIGNMENT, 1);
@@ -98,7 +87,7 @@ fn what_was_written_is_read_and_ends_short_at_eof() {
 fn durable_writes_and_zeros() {
     let dir = Dir::new();
     on_both(|| async {
-        create_dir_all(&dir.0).await.unwrap();
+        create_dir_all(dir.0.path()).await.unwrap();
         for (name, options) in [("linked", DIRECT), ("dsync", Options { dsync: true, ..DIRECT })] {
             let file = File::open(dir.path(name), options).await.unwrap();
             file.fill_zeros(0, (3 << 20) + 8192).await.unwrap();
@@ -118,7 +107,7 @@ fn many_operations_beyond_the_queue() {
     let dir = Dir::new();
     for place in places() {
         place.run_with(Config { sq_entries: 8, ..Config::default() }, || async {
-            create_dir_all(&dir.0).await.unwrap();
+            create_dir_all(dir.0.path()).await.unwrap();
             let file = File::open(dir.path("f"), DIRECT).await.unwrap();
             const BLOCKS: usize = 256;
             let (result, _) = file.write_all_at(pattern(BLOCKS * ALIGNMENT, 0), 0).await;
@@ -202,7 +191,7 @@ fn background_is_flushed_as_it_is_written() {
     for mut place in places().into_iter().filter(|place| matches!(place, Place::Simulated { .. })) {
         place.set_faults(Faults { failed_syncs: 1000, ..Faults::default() });
         place.run(|| async {
-            create_dir_all(&dir.0).await.unwrap();
+            create_dir_all(dir.0.path()).await.unwrap();
             const PIECE: u64 = FLUSH_EVERY / 4;
             for (class, flushed) in
                 [(Class::Wal, false), (Class::PageRead, false), (Class::Flush, true), (Class::Compaction, true)]
@@ -235,7 +224,7 @@ fn the_failure_of_a_dropped_write_poisons() {
 fn a_dropped_write_ends_and_is_waited_for() {
     let dir = Dir::new();
     on_both(|| async {
-        create_dir_all(&dir.0).await.unwrap();
+        create_dir_all(dir.0.path()).await.unwrap();
         let file = File::open(dir.path("f"), DIRECT).await.unwrap();
         poll_once_and_drop(file.write_durable_at(pattern(1 << 20, 4), 1 << 20)).await;
         poll_once_and_drop(file.write_all_at(pattern(1 << 20, 3), 0)).await;
@@ -263,7 +252,7 @@ fn a_core_that_ends_waits_for_its_operations() {
         // No interrupted writes here, because a dropped future cannot resume one.
         place.set_faults(Faults::default());
         place.run(|| async {
-            create_dir_all(&dir.0).await.unwrap();
+            create_dir_all(dir.0.path()).await.unwrap();
             let file = File::open(dir.path("f"), DIRECT).await.unwrap();
             for index in 0..16 {
                 let file = file.clone();
@@ -285,7 +274,7 @@ fn a_core_that_ends_waits_for_its_operations() {
 fn errors_name_path_operation_and_reason() {
     let dir = Dir::new();
     on_both(|| async {
-        create_dir_all(&dir.0).await.unwrap();
+        create_dir_all(dir.0.path()).await.unwrap();
         let missing = File::open(dir.path("missing"), Options { read: true, ..Options::default() }).await.unwrap_err();
         assert!(missing.is_not_found());
         assert!(missing.to_string().starts_with("open of ") && missing.to_string().contains("missing failed: No such file"));
@@ -339,7 +328,7 @@ fn names() {
 fn stat_tells_an_open_file_from_its_replacement() {
     let dir = Dir::new();
     on_both(|| async {
-        create_dir_all(&dir.0).await.unwrap();
+        create_dir_all(dir.0.path()).await.unwrap();
         let path = dir.path("f");
         write_atomic(&path, b"one").await.unwrap();
         let (_open, first) = (File::open(&path, READ_WRITE).await.unwrap(), stat(&path).await.unwrap());
@@ -356,7 +345,7 @@ fn stat_tells_an_open_file_from_its_replacement() {
 fn bytes_that_are_punched_are_zeros_and_give_their_room_to_others() {
     let dir = Dir::new();
     on_both(|| async {
-        create_dir_all(&dir.0).await.unwrap();
+        create_dir_all(dir.0.path()).await.unwrap();
         let file = File::open(dir.path("f"), DIRECT).await.unwrap();
         file.write_all_at(pattern(3 * ALIGNMENT, 1), 0).await.0.unwrap();
         let page = ALIGNMENT as u64;
@@ -369,7 +358,7 @@ fn bytes_that_are_punched_are_zeros_and_give_their_room_to_others() {
     // Space that was given back has to be found again.
     for mut place in places().into_iter().filter(|place| matches!(place, Place::Simulated { .. })) {
         place.run(|| async {
-            create_dir_all(&dir.0).await.unwrap();
+            create_dir_all(dir.0.path()).await.unwrap();
             let file = File::open(dir.path("f"), READ_WRITE).await.unwrap();
             file.write_all_at(pattern(8192, 1), 0).await.0.unwrap();
         });

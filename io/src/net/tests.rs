@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Listener, Stream};
-use crate::driver::both::on_both;
+use crate::driver::both::{on_both, temp_path};
 use crate::driver::simulator::{Cluster, Disk};
 use crate::error::Errno;
 use crate::time::timeout;
@@ -14,10 +14,6 @@ use crate::{Config, IoError, run, spawn, yield_now};
 
 const SOON: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(20);
-
-fn socket_path(name: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("ironpage-io-{}-{name}.sock", std::process::id()))
-}
 
 /// Answers each 32-byte request with `answer` copies of its first byte.
 async fn serve(stream: Stream, answer: usize) -> usize {
@@ -57,7 +53,7 @@ async fn ask(stream: &mut Stream, byte: u8, answer: usize) {
 #[test]
 fn frames_go_to_and_fro_over_tcp_and_unix() {
     on_both(|| async {
-        let path = socket_path("echo");
+        let path = temp_path();
         let tcp = Listener::bind_tcp("127.0.0.1:0").unwrap();
         let address = tcp.local_addr().unwrap();
         let unix = Listener::bind_unix(&path).unwrap();
@@ -80,7 +76,7 @@ fn frames_go_to_and_fro_over_tcp_and_unix() {
             .collect();
         let clients: Vec<_> = (0..2 * CLIENTS)
             .map(|number| {
-                let path = path.clone();
+                let path = path.to_path_buf();
                 spawn(async move {
                     let mut stream = match number % 2 {
                         0 => Stream::connect_tcp(address, PATIENCE).await.unwrap(),
@@ -195,7 +191,7 @@ fn errors_name_the_address() {
         assert_eq!(error.to_string(), format!("connect to {address}: Connection refused (os error 111)"));
         let error = Listener::bind_tcp("nonsense").err().unwrap();
         assert!(matches!(error, IoError::Address { .. }), "{error}");
-        let error = Stream::connect_unix(socket_path("missing")).await.err().unwrap();
+        let error = Stream::connect_unix(temp_path()).await.err().unwrap();
         assert!(error.is_not_found());
         let error = Stream::connect_unix("x".repeat(200)).await.err().unwrap();
         assert_eq!(error.errno(), Some(Errno(libc::ENAMETOOLONG)));
@@ -221,7 +217,7 @@ async fn takes_over(path: PathBuf) {
     let live = Listener::bind_unix(&path).unwrap();
     let error = Listener::bind_unix(&path).err().unwrap();
     assert_eq!(error.errno(), Some(Errno(libc::EADDRINUSE)));
-    assert!(error.to_string().contains("stale.sock"));
+    assert!(error.to_string().contains(path.to_str().unwrap()));
     drop(live);
     drop(Listener::bind_unix(&path).unwrap());
 }
@@ -229,7 +225,8 @@ async fn takes_over(path: PathBuf) {
 #[test]
 #[cfg_attr(miri, ignore = "needs a ring")]
 fn a_unix_socket_of_a_dead_process_is_replaced_and_a_live_one_not() {
-    let path = socket_path("stale");
+    let temp = temp_path();
+    let path = temp.to_path_buf();
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     assert!(path.exists());
     run(Config::default(), || takes_over(path.clone())).unwrap();

@@ -161,7 +161,7 @@ fn cores_count_their_background_writes_together_and_share_the_bandwidth() {
 async fn write_and_read_on_four_cores() {
     cores::start(4).await.unwrap();
     let work = async || {
-        let path = std::env::temp_dir().join(format!("ironpage-sched-{}-{}", std::process::id(), cores::current()));
+        let path = crate::driver::both::temp_path();
         let file = File::open(&path, Options { direct: false, ..FILE }).await.unwrap();
         crate::fs::remove_file(&path).await.unwrap();
         for piece in 0..16 {
