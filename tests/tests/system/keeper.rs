@@ -98,21 +98,29 @@ fn daemons_are_started_again_while_a_command_holds_the_clusters_lock() {
     let moment = cluster.sql("select pg_current_wal_lsn()");
     cluster.sql("insert into t values (2)");
 
-    // The stop of a frozen Postgres takes long enough to freeze the command in the middle of it.
-    let postgres = cluster.process("postgres", "main").pid.unwrap();
-    let daemons = [cluster.process("pageserver", "pageserver-1"), cluster.process("safekeeper", "safekeeper-2")];
-    signal(postgres, libc::SIGSTOP);
-    let mut restore = cluster.command(&["branch", "restore", "main", "--at", &moment]).spawn().unwrap();
-    eventually("the restore stops the endpoint", MINUTE, || {
-        std::fs::read_to_string(cluster.dir.join("run/endpoint-main.json")).unwrap().contains("stopping").then_some(())
-    });
-    signal(restore.id() as i32, libc::SIGSTOP);
-    daemons.iter().for_each(kill);
-    daemons.iter().for_each(|old| wait_for_successor(&cluster, old));
-    assert_eq!(restore.try_wait().unwrap(), None);
-    signal(restore.id() as i32, libc::SIGCONT);
-    assert!(restore.wait().unwrap().success());
-    assert_eq!(cluster.sql("table t"), "1");
+    let kill_daemons_during = |name: &str, command: &[&str]| {
+        // The stop of a frozen Postgres takes long enough to freeze the command in the middle of it.
+        let postgres = cluster.process("postgres", name).pid.unwrap();
+        let daemons = [cluster.process("pageserver", "pageserver-1"), cluster.process("safekeeper", "safekeeper-2")];
+        signal(postgres, libc::SIGSTOP);
+        let mut rewind = cluster.command(command).spawn().unwrap();
+        eventually("the command stops the endpoint", MINUTE, || {
+            let state = std::fs::read_to_string(cluster.dir.join(format!("run/endpoint-{name}.json"))).unwrap();
+            state.contains("stopping").then_some(())
+        });
+        signal(rewind.id() as i32, libc::SIGSTOP);
+        daemons.iter().for_each(kill);
+        daemons.iter().for_each(|old| wait_for_successor(&cluster, old));
+        assert_eq!(rewind.try_wait().unwrap(), None);
+        signal(rewind.id() as i32, libc::SIGCONT);
+        assert!(rewind.wait().unwrap().success());
+        assert_eq!(cluster.sql_on(name, "table t"), "1");
+    };
+    kill_daemons_during("main", &["branch", "restore", "main", "--at", &moment]);
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    cluster.sql_on("dev", "insert into t values (3)");
+    kill_daemons_during("dev", &["branch", "reset", "dev"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::MINUTE;
 use ironpage_tests::platform::text;
-use ironpage_tests::{Platform, Project, eventually, is_root};
+use ironpage_tests::{Platform, Project, eventually, skip_without_root};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::{Child, Command};
@@ -62,7 +62,7 @@ fn after_a_kill_at_any_step_an_object_is_whole_or_absent() {
     let all = [2, 1].into_iter().flat_map(|first| KINDS.map(|kind| (kind, first))).collect();
     for (kind, first) in crate::amount(SHORT.to_vec(), all) {
         // Only a superuser can make a branch fail that late.
-        if (kind == "failing_branch" && !is_root()) || only.as_ref().is_some_and(|only| !only.contains(kind)) {
+        if (kind == "failing_branch" && skip_without_root()) || only.as_ref().is_some_and(|only| !only.contains(kind)) {
             continue;
         }
         let points = (first..).step_by(2).take(crate::amount(1, usize::MAX));

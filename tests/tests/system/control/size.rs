@@ -1,7 +1,7 @@
 //! The CPU and memory of endpoints.
 
 use super::MINUTE;
-use ironpage_tests::{Outcome, Platform, Project, is_root, skip_without_root, wait_until};
+use ironpage_tests::{Outcome, Platform, Project, skip_without_root, wait_until};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ fn an_endpoint_grows_with_its_load_up_to_its_size_without_a_restart() {
     let size = json!({ "min_cpu": 0.5, "max_cpu": 0.5, "min_memory_mib": 256, "max_memory_mib": 1024 });
     let project = platform.project_from(&json!({ "name": "sized", "endpoint_defaults": size }));
     assert_eq!(platform.sql(&project.uri, SETTINGS), "64MB 768MB 64MB 4MB");
-    if is_root() {
+    if !skip_without_root() {
         grows(platform, &project);
     }
     resize(platform, &project, json!({ "min_cpu": 1, "min_memory_mib": 1024, "max_memory_mib": 4096 }));

@@ -2,7 +2,7 @@
 
 use super::{Ran, User};
 use crate::control::clients::INSTALLED;
-use ironpage_tests::{Platform, is_root};
+use ironpage_tests::{Platform, skip_without_root};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 
@@ -58,7 +58,7 @@ fn a_checkout_changes_only_its_two_variables_in_dot_env() {
     user.is_refused(&["checkout", "main"], "UTF-16");
     fs::write(&link, "{").unwrap();
     user.is_refused(&["branch", "list"], ".ironpage-link is damaged");
-    if is_root() {
+    if !skip_without_root() {
         chown(&link, Some(54_321), None).unwrap();
         // Another user's link in a parent directory does not count.
         user.must(&["branch", "list", "--project", "cli-checkout"]);

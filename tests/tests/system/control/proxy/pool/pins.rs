@@ -2,7 +2,7 @@
 
 use super::client::{SYNC, message, parse, query};
 use super::{Address, branch, clients, on_both, pool_state};
-use ironpage_tests::is_root;
+use ironpage_tests::skip_without_root;
 use serde_json::json;
 use std::io::Read;
 
@@ -22,7 +22,7 @@ fn a_session_is_pinned_for_as_long_as_it_holds_state_and_the_api_says_why() {
         ("large_state", query("select count(set_config('app.n' || n, '', true)) from generate_series(1, 300) n"), None),
         ("random_seed", query("select setseed(0.5)"), None),
     ];
-    if is_root() {
+    if !skip_without_root() {
         cases.push(("library", query("load 'auto_explain'"), None));
         cases.push(("replication", query("select pg_create_physical_replication_slot('t', false, true)"), None));
     }
