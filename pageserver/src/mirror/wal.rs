@@ -146,7 +146,10 @@ impl Mirror {
                 let timeline = branches.timelines().get(self.tenant, branch.timeline);
                 let mut needs = timeline.map_or(Needs::NOTHING, |timeline| needs_of(&state, &timeline));
                 if let Some((_, manifest)) = inherited.get(&branch.timeline) {
-                    needs.from = needs.from.min(manifest.disk_consistent_lsn);
+                    // With this cutoff, the files of a deleted branch have all that others read, and its WAL may be gone already.
+                    if manifest.past.retained.cutoff != Lsn::MAX {
+                        needs.from = needs.from.min(manifest.disk_consistent_lsn);
+                    }
                 } else if branch.ancestor.is_some() && self.tracker.borrow().complete().is_some() {
                     needs.from = branch.start_lsn;
                 }

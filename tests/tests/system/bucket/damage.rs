@@ -6,6 +6,7 @@ use super::{
 };
 use crate::collection::{NOISE, flush_early, set_history};
 use ironpage_tests::s3::{Fault, Server};
+use ironpage_tests::stock::Stock;
 use ironpage_tests::{Cluster, Platform, wait_until};
 use std::collections::BTreeSet;
 use std::fs;
@@ -531,6 +532,29 @@ fn a_new_tenant_takes_no_commit_before_the_bucket_has_its_data_and_gets_its_laye
 }
 
 #[test]
+fn an_import_warns_and_takes_no_commit_before_the_bucket_has_its_data() {
+    let (store, dir) = (Server::start(), Stock::scratch("import-without-store"));
+    let source = Stock::init(&dir.join("data"), &[]);
+    source.start();
+    source.sql("create table t as select 1");
+    source.stop();
+    let cluster = up_on(&store, "import-without-store", Duration::from_secs(1));
+    store.inject(Fault::Down);
+    let import = cluster.command(&["import", dir.join("data").to_str().unwrap(), "--tenant", "new"]);
+    assert_says(&exits(0, import).concat(), "keep the source");
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.must(&["--tenant", "new", "endpoint", "start", "imported", "--branch", "main"]));
+        wait_until("the start waits for the upload", MINUTE, || {
+            let log = fs::read_to_string(cluster.dir.join("logs/postgres-imported.log")).unwrap_or_default();
+            log.contains("cannot be written before the bucket has its first data")
+        });
+        store.heal();
+    });
+    assert_eq!(cluster.sql_on("imported", COUNT), "1");
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
 fn an_import_without_commits_is_not_given_up_when_its_manifests_are_missing() {
     let cluster = Cluster::up("damaged-import");
     cluster.must(&["tenant", "create", "new"]);
@@ -613,6 +637,35 @@ fn a_branch_whose_parent_is_gone_is_not_rebuilt_from_the_commits_of_its_grandpar
     lose_pageserver(&cluster);
     objects(&cluster.dir.join("bucket"), &kid, "manifests").iter().for_each(|path| fs::remove_file(path).unwrap());
     assert_says(&try_up(1, &cluster), "branch 'kid' is lost");
+}
+
+#[test]
+fn a_restart_does_not_miss_the_wal_of_a_deleted_branch_that_others_read() {
+    let store = Server::start();
+    let cluster = up_on(&store, "deleted-parent", Duration::from_secs(1));
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    cluster.sql_on("dev", "create table t as select 1");
+    cluster.must(&["endpoint", "stop", "dev"]);
+    for kid in ["one", "two"] {
+        cluster.must(&["branch", "create", kid, "--from", "dev"]);
+        cluster.must(&["endpoint", "start", kid]);
+        cluster.sql_on(kid, "insert into t values (2)");
+    }
+    let dev = cluster.branch("dev").id;
+    cluster.must(&["branch", "delete", "dev", "--keep-children"]);
+    let has_wal = |dir: &Path| every_object(dir).iter().any(|path| path.to_string_lossy().contains(&dev));
+    let safekeepers = [0, 1, 2].map(|nth| cluster.nth("safekeeper", nth).data_dir);
+    wait_until("the safekeepers have deleted its WAL", MINUTE, || !safekeepers.iter().any(|dir| has_wal(dir)));
+    wait_confirmed(&cluster);
+
+    // The manifests of the last run count until the grace period ends. A stop waits for all uploads that they need.
+    cluster.must(&["down"]);
+    up(&cluster, &["--bucket-grace", "1h"]);
+    cluster.must(&["endpoint", "start", "two"]);
+    assert_eq!(cluster.sql_on("two", COUNT), "2");
+    let said = exits(0, cluster.command(&["down"])).concat();
+    assert!(!said.to_lowercase().contains("warning"), "{said}");
 }
 
 #[test]
