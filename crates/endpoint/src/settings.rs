@@ -49,6 +49,37 @@ const OF_A_MACHINE: [&str; 42] = [
     "work_mem",
 ];
 
+/// Settings that say how much shared memory Postgres takes at its start, or of which kind.
+const OF_SHARED_MEMORY: [&str; 20] = [
+    "autovacuum_max_workers",
+    "commit_timestamp_buffers",
+    "huge_page_size",
+    "huge_pages",
+    "max_connections",
+    "max_locks_per_transaction",
+    "max_pred_locks_per_transaction",
+    "max_prepared_transactions",
+    "max_worker_processes",
+    "min_dynamic_shared_memory",
+    "multixact_member_buffers",
+    "multixact_offset_buffers",
+    "notify_buffers",
+    "pg_stat_statements.max",
+    "serializable_buffers",
+    "shared_buffers",
+    "subtransaction_buffers",
+    "track_activity_query_size",
+    "transaction_buffers",
+    "wal_buffers",
+];
+
+/// The settings of shared memory that the text has, from its last line to its first.
+pub fn of_shared_memory(text: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(text);
+    let names = text.lines().rev().filter_map(assignment).map(|(name, _)| name.to_ascii_lowercase());
+    names.filter(|name| OF_SHARED_MEMORY.contains(&name.as_str())).collect()
+}
+
 pub fn is_of_a_machine(name: &str) -> bool {
     OF_A_MACHINE.contains(&name.to_ascii_lowercase().as_str())
 }

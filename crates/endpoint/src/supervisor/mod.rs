@@ -196,8 +196,9 @@ impl Supervisor {
         loop {
             let log_length = fs::metadata(&self.endpoint.paths.log).map_or(0, |log| log.len());
             let End::Crashed { ran, how } = self.round(rule)? else { return Ok(()) };
+            let is_last = crashes.failed_starts + 1 == FAILED_STARTS_MAX;
             if ran.is_none()
-                && let Some(blame) = self.blame_configuration(log_length)
+                && let Some(blame) = self.blame_configuration(log_length).or_else(|| self.blame_kills(&how).filter(|_| is_last))
             {
                 self.leave_out(blame)?;
                 rule = Rule::StayFenced;

@@ -197,6 +197,27 @@ fn a_suspension_in_the_middle_of_a_wake_up_leaves_no_process() {
 }
 
 #[test]
+fn a_setting_that_needs_too_much_shared_memory_locks_nobody_out() {
+    if skip_without_root() {
+        return;
+    }
+    let platform = Platform::shared();
+    let size = json!({ "min_memory_mib": 256, "max_memory_mib": 256 });
+    let project = platform.project_from(&json!({ "name": "greedy", "superuser": true, "endpoint_defaults": size }));
+    platform.sql(&project.uri, "alter system set max_pred_locks_per_transaction = 65");
+    // The kernel refuses the first at once. For the second, it kills Postgres at the cgroup's limit.
+    for (name, value) in [("max_locks_per_transaction", 2_000_000_000), ("max_prepared_transactions", 100_000)] {
+        platform.sql(&project.uri, &format!("alter system set {name} = {value}"));
+        platform.suspend(&project);
+        wait_until("the endpoint starts", 2 * MINUTE, || platform.try_sql(&project.uri, "select").is_ok());
+        assert_eq!(platform.sql(&project.uri, "show max_pred_locks_per_transaction"), "65");
+        let warnings = || platform.get(&project.endpoint_path())["warnings"].to_string();
+        wait_until("the endpoint says so", MINUTE, || warnings().contains(&format!("{name} was removed")));
+    }
+    platform.suspend(&project);
+}
+
+#[test]
 fn a_setting_that_keeps_postgres_from_starting_locks_nobody_out() {
     if skip_without_root() {
         return;
