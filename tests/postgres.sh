@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Unpacks Debian's builds of other major versions of Postgres for the tests, without touching the system's packages.
 #
-#   tests/postgres.sh bindir MAJOR    prints the directory with its programs; unpacks them first, unless the system has that version
-#   tests/postgres.sh sources MAJOR   prints the directory with Debian's sources of that version; downloads them first
-#   tests/postgres.sh pgvector MAJOR  adds that extension to the version; the system's own needs root
+#   tests/postgres.sh bindir MAJOR      prints the directory with its programs; unpacks them first, unless the system has that version
+#   tests/postgres.sh sources MAJOR     prints the directory with Debian's sources of that version; downloads them first
+#   tests/postgres.sh extensions MAJOR  adds pgvector and pg_cron to the version; the system's own needs root
 #
 # The builds come from later releases of Debian, and need the C library of those. So each is unpacked together with the libraries
 # of its release, and its programs are pointed at them. JIT compilation is left out, because LLVM is larger than all the rest.
@@ -15,7 +15,7 @@ declare -A suites=([15]=bookworm [17]=trixie [18]=sid)
 die() { echo "postgres.sh: $*" >&2; exit 1; }
 
 verb=${1:-} major=${2:-}
-[ -n "${suites[${major:-0}]:-}" ] || die "name a verb (bindir, sources, pgvector) and one of the versions ${!suites[*]}"
+[ -n "${suites[${major:-0}]:-}" ] || die "name a verb (bindir, sources, extensions) and one of the versions ${!suites[*]}"
 root=$home/$major
 umask 022
 
@@ -66,22 +66,24 @@ sources() {
     touch complete
 }
 
-# pgvector PG_CONFIG. The package is only unpacked, because apt could upgrade the server with it.
-pgvector() {
-    local to=$root
+# extensions PG_CONFIG. The packages are only unpacked, because apt could upgrade the server with them.
+extensions() {
+    local to=$root packages=("postgresql-$major-cron") package
     [[ $1 = "$root"/* ]] || to=
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     cd "$work"
-    if [ "$major" = 15 ]; then
+    if [ "$major" != 15 ]; then
+        packages+=("postgresql-$major-pgvector")
+    elif [ ! -e "$("$1" --sharedir)/extension/vector.control" ]; then
         # Debian 12 has no such package, so this builds the sources of the next release.
         (major=17 root=$home/17 && apt_get source pgvector >&2) || die "cannot download the sources of pgvector"
         make -s -j"$(nproc)" -C pgvector-*/ PG_CONFIG="$1" OPTFLAGS=-O1 with_llvm=no install >&2
-    else
-        apt_get download "postgresql-$major-pgvector" && dpkg-deb --extract ./*.deb . || die "cannot download pgvector"
-        cp "usr/lib/postgresql/$major/lib/vector.so" "$to/usr/lib/postgresql/$major/lib/"
-        cp -d "usr/share/postgresql/$major/extension/"* "$to/usr/share/postgresql/$major/extension/"
     fi
+    apt_get download "${packages[@]}" || die "cannot download ${packages[*]}"
+    for package in *.deb; do dpkg-deb --extract "$package" .; done
+    cp "usr/lib/postgresql/$major/lib/"*.so "$to/usr/lib/postgresql/$major/lib/"
+    cp -d "usr/share/postgresql/$major/extension/"* "$to/usr/share/postgresql/$major/extension/"
 }
 
 system=/usr/lib/postgresql/$major/bin
@@ -101,6 +103,6 @@ case $verb in
         [ -e "$root.sources/complete" ] || (sources)
         realpath "$root.sources"/*/
         ;;
-    pgvector) pgvector "$bindir/pg_config" ;;
-    *) die "$verb? There are bindir, sources and pgvector" ;;
+    extensions) extensions "$bindir/pg_config" ;;
+    *) die "$verb? There are bindir, sources and extensions" ;;
 esac

@@ -11,6 +11,7 @@
 #include "ironpage.h"
 
 #include "access/xlog.h"
+#include "commit.h"
 #include "miscadmin.h"
 #include "postmaster/bgworker.h"
 #include "postmaster/interrupt.h"
@@ -24,6 +25,7 @@
 
 #define NAP_MS 1000
 #define NAP_AT_END_MS 10
+#define NAP_OF_WAITER_MS 5
 /* A look may leave a file that is newer than this to the next look: QUIET in ../../crates/branch-files/src/watch.rs. */
 #define NAP_FOR_MARKER_MS 100
 /* The worker sleeps at least REST times as long as it worked, because it reads large logs completely to find what changed. */
@@ -94,6 +96,7 @@ ironpage_files_main(Datum argument)
 		proc_exit(0);
 	}
 
+	ironpage_shared->files_latch = MyLatch;
 	for (;;)
 	{
 		uint64		began_us = ironpage_now_us();
@@ -106,6 +109,7 @@ ironpage_files_main(Datum argument)
 		if (is_last || !ShutdownRequestPending)
 		{
 			tell_branch(files, is_last);
+			pg_atomic_fetch_add_u32(&ironpage_shared->files_looks, 1);
 			if (marker_waits && ++looks_at_marker == 2)
 				ironpage_subscriptions_marker_saved();
 		}
@@ -125,6 +129,31 @@ ironpage_files_main(Datum argument)
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, nap_ms, PG_WAIT_EXTENSION);
 		ResetLatch(MyLatch);
 	}
+}
+
+void
+ironpage_files_wait(void)
+{
+	uint32		first = pg_atomic_read_u32(&ironpage_shared->files_looks);
+	XLogRecPtr	end;
+
+	/* One look may have begun before the change, and the next may leave a new file to the third. */
+	while (pg_atomic_read_u32(&ironpage_shared->files_looks) - first < 3)
+	{
+		if (pg_atomic_read_u32(&ironpage_shared->files_given_up) != 0)
+			ereport(ERROR,
+					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+					 errmsg("this endpoint cannot save the files of its branch"),
+					 errhint("Restart the endpoint with the ironpage command.")));
+		if (ironpage_shared->files_latch != NULL)
+			SetLatch(ironpage_shared->files_latch);
+		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, NAP_OF_WAITER_MS, PG_WAIT_EXTENSION);
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
+	end = ironpage_insert_record_end();
+	XLogFlush(end);
+	ironpage_commit_wait(end);
 }
 
 void

@@ -176,6 +176,8 @@ shmem_startup(void)
 		pg_atomic_init_u32(&ironpage_shared->subscriptions_inherited, ironpage_ticket.subscriptions_inherited);
 		pg_atomic_init_u32(&ironpage_shared->subscriptions_marker_unsaved, ironpage_ticket.subscriptions_inherited);
 		pg_atomic_init_u32(&ironpage_shared->files_given_up, 0);
+		pg_atomic_init_u32(&ironpage_shared->files_looks, 0);
+		pg_atomic_init_u32(&ironpage_shared->active_cron_jobs, 0);
 		pg_atomic_init_u32(&ironpage_shared->followed_pending, ironpage_ticket.followed);
 		/* Blocks that no vacuum needs are written as of generation 0, which is over once generation 2 is open. */
 		pg_atomic_init_u64(&ironpage_shared->vacuum_generation, 2);
@@ -208,6 +210,7 @@ _PG_init(void)
 		return;
 	check_environment();
 	define_settings();
+	ironpage_settings_define();
 	ironpage_owner_define_settings();
 	ironpage_report_init();
 	ironpage_statement_init();

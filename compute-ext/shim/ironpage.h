@@ -157,6 +157,9 @@ typedef struct IronpageShared
 	pg_atomic_uint32 subscriptions_inherited;	/* 1 until subscriptions.c has disabled inherited subscriptions */
 	pg_atomic_uint32 subscriptions_marker_unsaved;	/* 1 until files.c has written the marker of that work to WAL */
 	pg_atomic_uint32 files_given_up;	/* 1 if files.c saves no file any more */
+	pg_atomic_uint32 files_looks;	/* how often files.c has looked for changes */
+	Latch	   *volatile files_latch;
+	pg_atomic_uint32 active_cron_jobs;	/* as owner_cron.c has last counted them */
 	pg_atomic_uint32 followed_pending;	/* 1 while sessions wait for followed.c */
 	Latch	   *volatile janitor_latch;
 	pg_atomic_uint64 urgent_until_us;	/* until when the first session waits for prewarm.c; 0 once its pages are here */
@@ -355,10 +358,14 @@ extern PGDLLEXPORT void ironpage_janitor_main(Datum arg);
 
 /* files.c */
 extern void ironpage_files_register(void);
+
+/* Returns once a quorum has the present contents of the branch's files. May raise an error. */
+extern void ironpage_files_wait(void);
 extern PGDLLEXPORT void ironpage_files_main(Datum argument);
 
 /* settings.c. The last two raise an error if the statement must not run. */
 struct VariableSetStmt;
+extern void ironpage_settings_define(void);
 extern void ironpage_settings_init(void);
 extern void ironpage_settings_refuse_fixed(const struct VariableSetStmt *set);
 extern void ironpage_settings_check_alter_system(struct VariableSetStmt *set);

@@ -315,6 +315,7 @@ ironpage_owner_init(void)
 	ironpage_owner_guards_init();
 	ironpage_owner_connections_init();
 	ironpage_owner_setup_init();
+	ironpage_owner_cron_init();
 }
 
 /* This must come after our own hooks, so that the library's statistics include our waits. Some distributions package it apart. */

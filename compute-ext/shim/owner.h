@@ -79,6 +79,9 @@ extern void ironpage_owner_setup_init(void);
 extern void ironpage_grant_to_owners(Oid extension);
 extern PGDLLEXPORT void ironpage_owner_setup_main(Datum database);
 
+/* owner_cron.c */
+extern void ironpage_owner_cron_init(void);
+
 /* owner_guards.c */
 extern void ironpage_owner_guards_init(void);
 extern void ironpage_check_extension_objects(Oid extension);

@@ -98,7 +98,7 @@ refuse_unless_allowed(const char *name)
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("permission denied for extension \"%s\"", name),
 				 errdetail("It needs a superuser, and is not on this server's list of allowed extensions."),
-				 errhint("An administrator of the server can add it to the setting allowed_extensions.")));
+				 errhint("An administrator of the server can add it to allowed_extensions with \"ironpage extension allow\".")));
 }
 
 /* The row is not visible to the present command yet (OAT_POST_CREATE, catalog/objectaccess.h). */

@@ -41,23 +41,30 @@ static const char role_statements[] =
  * $1 is an extension, or 0 for Postgres's own objects and all extensions. Besides a statement, each row has the object, and
  * whether its privileges are still the initial ones. Users also need the tables that extensions keep users' data in, such as
  * spatial_ref_sys.
+ *
+ * pg_cron's functions run SQL as a superuser with the caller's search path (AlterJob, job_metadata.c), so they get a fixed one.
  */
 static const char grant_statements[] =
 	"WITH members AS (SELECT classid, objid, extname, extconfig FROM pg_depend JOIN pg_extension e ON e.oid = refobjid "
 	"  WHERE refclassid = 'pg_extension'::regclass AND deptype = 'e' AND $1 IN (0, e.oid) AND extname IN "
-	"  ('dblink', 'postgres_fdw', 'pg_stat_statements', 'postgis', 'postgis_topology')), "
+	"  ('dblink', 'postgres_fdw', 'pg_cron', 'pg_stat_statements', 'postgis', 'postgis_topology')), "
 	"wanted (privilege, class, object, acl) AS ("
 	"  SELECT 'EXECUTE ON FUNCTION ' || oid::regprocedure, tableoid, oid, proacl FROM pg_proc "
 	"    WHERE $1 = 0 AND oid < 10000 AND proname >= 'pg_stat_reset' AND proname < 'pg_stat_reseu' "
 	"  UNION ALL SELECT 'EXECUTE ON FUNCTION ' || oid::regprocedure, classid, oid, proacl FROM pg_proc "
-	"    JOIN members ON (classid, objid) = (tableoid, oid) WHERE proname = 'pg_stat_statements_reset' "
+	"    JOIN members ON (classid, objid) = (tableoid, oid) "
+	"    WHERE proname IN ('pg_stat_statements_reset', 'alter_job', 'schedule_in_database') "
+	"  UNION ALL SELECT format('USAGE ON SCHEMA %I', nspname), classid, oid, nspacl FROM pg_namespace "
+	"    JOIN members ON (classid, objid) = (tableoid, oid) WHERE extname = 'pg_cron' "
 	"  UNION ALL SELECT format('USAGE ON FOREIGN DATA WRAPPER %I', fdwname), classid, oid, fdwacl FROM pg_foreign_data_wrapper "
 	"    JOIN members ON (classid, objid) = (tableoid, oid) "
 	"  UNION ALL SELECT CASE relkind WHEN 'S' THEN 'ALL ON SEQUENCE ' ELSE 'SELECT, INSERT, UPDATE, DELETE ON ' END || oid::regclass, "
 	"    classid, oid, relacl FROM pg_class JOIN members ON (classid, objid) = (tableoid, oid) WHERE oid = ANY (extconfig)) "
 	"SELECT 'GRANT ' || privilege || ' TO " IRONPAGE_OWNER_ROLE " WITH GRANT OPTION', class, object, "
 	"  acl IS NOT DISTINCT FROM (SELECT initprivs FROM pg_init_privs WHERE (classoid, objoid, objsubid) = (class, object, 0)) "
-	"FROM wanted";
+	"FROM wanted "
+	"UNION ALL SELECT format('ALTER FUNCTION %s SET search_path = pg_catalog, pg_temp', objid::regprocedure), classid, objid, false "
+	"  FROM members WHERE extname = 'pg_cron' AND classid = 'pg_proc'::regclass";
 
 static Datum
 column(SPITupleTable *rows, uint64 row, int number)

@@ -3,7 +3,8 @@
  *
  * The supervisor puts some on the command line (../../crates/endpoint/src/postgres.rs). Changing one of those elsewhere would have no
  * effect, so it is refused or warned of. Two others get an addition. Their check hooks add the same to the value in a file.
- * Otherwise each reload would take that value for a change that needs a restart, and report an error.
+ * Otherwise each reload would take that value for a change that needs a restart, and report an error. And some settings have
+ * defaults that follow the endpoint's size.
  */
 #include "pool.h"
 
@@ -166,6 +167,38 @@ check_libraries(char **value, void **extra, GucSource source)
 	return true;
 }
 
+static char *defaults;
+
+/* A reload gives a setting its boot_val once no file names it any more (ProcessConfigFileInternal, utils/misc/guc.c). */
+static void
+replace_defaults(void)
+{
+	char	   *list = pstrdup(defaults);
+	char	   *rest;
+
+	for (char *item = strtok_r(list, ",", &rest); item != NULL; item = strtok_r(NULL, ",", &rest))
+	{
+		char	   *name,
+				   *value;
+		struct config_generic *variable;
+
+		ParseLongOption(item, &name, &value);
+		variable = ironpage_find_variable(name);
+		if (variable == NULL || variable->vartype != PGC_INT || value == NULL ||
+			!parse_int(value, &((struct config_int *) variable)->boot_val, variable->flags, NULL))
+			ereport(FATAL, (errcode(ERRCODE_INVALID_PARAMETER_VALUE), errmsg("\"%s\" in ironpage.defaults sets no integer", item)));
+		SetConfigOption(name, value, PGC_POSTMASTER, PGC_S_DEFAULT);
+	}
+}
+
+void
+ironpage_settings_define(void)
+{
+	DefineCustomStringVariable("ironpage.defaults", "Defaults of Postgres's settings that follow the endpoint's size.",
+							   "name=value of each, separated by commas. The configuration files override them.",
+							   &defaults, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
+}
+
 /* Modules may still change settings at this point (PostmasterMain, postmaster/postmaster.c). */
 void
 ironpage_settings_init(void)
@@ -174,6 +207,7 @@ ironpage_settings_init(void)
 	struct config_string *libraries = (struct config_string *) ironpage_find_variable("shared_preload_libraries");
 	char		count[16];
 
+	replace_defaults();
 	snprintf(count, sizeof(count), "%d", with_own_workers(max_worker_processes));
 	SetConfigOption("max_worker_processes", count, PGC_POSTMASTER, PGC_S_OVERRIDE);
 	stock_check_workers = workers->check_hook;

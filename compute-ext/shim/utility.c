@@ -294,6 +294,10 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 		ironpage_cache_database_dropped(dropped_database);
 		note_dropped(InvalidOid);
 	}
+	/* The control plane reports a changed setting as durable, and its client may create a branch at once. */
+	if (IsA(statement, AlterSystemStmt) && !RecoveryInProgress() && MyProcPort != NULL &&
+		strcmp(ironpage_session_role(), ironpage_administrator) == 0)
+		ironpage_files_wait();
 	if (copies_sequences(statement))
 		have_sequences_logged(statement);
 	ironpage_commit_end_command();

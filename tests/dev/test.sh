@@ -21,15 +21,15 @@ prepare_tests() {
     rm -f "$test_log" target/test-times.tsv
 }
 
-# The tests of a project's owner need pgvector, on the versions that tests/postgres.sh knows.
+# The tests of a project's owner need pgvector and pg_cron, on the versions that tests/postgres.sh knows.
 test_extensions() {
     local major extensions
     for major in "${!pg_configs[@]}"; do
         extensions=$("${pg_configs[$major]}" --sharedir)/extension
-        [ ! -e "$extensions/vector.control" ] || continue
-        [ "${pg_configs[$major]}" = "$(tests/postgres.sh bindir "$major")/pg_config" ] || die "install pgvector for ${pg_configs[$major]}"
+        [ ! -e "$extensions/vector.control" ] || [ ! -e "$extensions/pg_cron.control" ] || continue
+        [ "${pg_configs[$major]}" = "$(tests/postgres.sh bindir "$major")/pg_config" ] || die "install pgvector and pg_cron for ${pg_configs[$major]}"
         need dpkg-source:dpkg-dev
-        if [ -w "$extensions" ]; then tests/postgres.sh pgvector "$major"; else as_root tests/postgres.sh pgvector "$major"; fi
+        if [ -w "$extensions" ]; then tests/postgres.sh extensions "$major"; else as_root tests/postgres.sh extensions "$major"; fi
     done
 }
 

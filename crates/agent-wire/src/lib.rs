@@ -31,7 +31,8 @@ pub const ADMINISTRATION_DATABASE: &str = "postgres";
 pub const ADMINISTRATION_OPTIONS: &str = "-c search_path=pg_catalog -c role=none -c default_transaction_read_only=off \
     -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=0 -c lock_timeout=0 \
     -c idle_session_timeout=0 -c standard_conforming_strings=on -c log_statement=none -c log_min_duration_statement=-1 \
-    -c log_min_error_statement=panic -c pg_stat_statements.track=none -c local_preload_libraries=";
+    -c log_min_error_statement=panic -c pg_stat_statements.track=none -c auto_explain.log_min_duration=-1 \
+    -c log_min_duration_sample=-1 -c work_mem=4MB -c temp_file_limit=-1 -c local_preload_libraries=";
 /// The application name of the administrator's sessions that do not count as use of an endpoint.
 pub const OBSERVER: &str = "ironpage-metrics";
 /// The name of the tenant and of the endpoint that keep the control plane's tables. The proxy cannot reach that endpoint.

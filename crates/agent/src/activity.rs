@@ -13,7 +13,10 @@ pub const QUERY: &str = "select \
     (select count(*) from pg_subscription where subenabled), \
     (select count(*) from pg_replication_slots where slot_name <> 'ironpage'), \
     (select count(*) from pg_prepared_xact()), \
-    (select count(*) from pg_stat_activity where backend_type = 'autovacuum worker' and query like 'autovacuum:%') \
+    (select count(*) from pg_stat_activity where backend_type = 'autovacuum worker' and query like 'autovacuum:%'), \
+    case when current_setting('shared_preload_libraries') not like '%pg_cron%' then '0' \
+        else (select coalesce(current_setting('ironpage.active_cron_jobs', true), '0') from pg_database \
+            where datname::text = current_setting('cron.database_name', true)) end \
     from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() \
     and (usename = current_user and application_name in ('ironpage-metrics', 'ironpage vacuum')) is not true";
 
@@ -28,12 +31,16 @@ pub struct Activity {
     subscriptions: u32,
     slots: u32,
     prepared_transactions: u32,
+    /// pg_cron's active jobs. `None` if it is loaded, but its database does not exist.
+    cron_jobs: Option<u32>,
 }
 
 impl Activity {
     /// Reads the answer to [`QUERY`].
     pub fn parse(rows: &[Row]) -> Option<Activity> {
-        let [active, idle_ms, open, untracked, subscriptions, slots, prepared, workers] = &rows.first()?[..] else { return None };
+        let [active, idle_ms, open, untracked, subscriptions, slots, prepared, workers, jobs] = &rows.first()?[..] else {
+            return None;
+        };
         let count = |text: &Option<String>| text.as_ref()?.parse::<u32>().ok();
         // A clock that was set back makes this negative.
         let idle_ms = idle_ms.as_ref().map(|text| text.parse::<u64>().unwrap_or(0));
@@ -45,12 +52,19 @@ impl Activity {
             subscriptions: count(subscriptions)?,
             slots: count(slots)?,
             prepared_transactions: count(prepared)?,
+            cron_jobs: count(jobs),
         })
     }
 
     /// Whether it has work that outlasts all sessions, and goes on after a restart.
     pub fn has_lasting_work(&self) -> bool {
-        self.subscriptions > 0 || self.slots > 0 || self.prepared_transactions > 0
+        self.subscriptions > 0 || self.slots > 0 || self.prepared_transactions > 0 || self.cron_jobs > Some(0)
+    }
+
+    pub fn warning(&self) -> Option<String> {
+        let words =
+            "pg_cron runs no jobs, because the database that cron.database_name names does not exist; see `ironpage setting`";
+        self.cron_jobs.is_none().then(|| words.into())
     }
 
     /// One warning for each thing that keeps it awake without queries.
@@ -59,6 +73,7 @@ impl Activity {
             (self.subscriptions, "enabled subscription", "ALTER SUBSCRIPTION ... DISABLE"),
             (self.slots, "replication slot", "pg_drop_replication_slot()"),
             (self.prepared_transactions, "prepared transaction", "COMMIT PREPARED or ROLLBACK PREPARED"),
+            (self.cron_jobs.unwrap_or(0), "active pg_cron job", "cron.unschedule()"),
             (self.open_transactions, "open transaction", "idle_in_transaction_session_timeout"),
             (self.untracked_sessions, "untracked session", "track_activities = on"),
         ];
@@ -74,7 +89,7 @@ mod tests {
     use super::*;
 
     fn parse(row: [&str; 8]) -> Option<Activity> {
-        Activity::parse(&[row.map(|text| (!text.is_empty()).then(|| text.to_string())).into()])
+        Activity::parse(&[row.iter().chain(&["0"]).map(|text| (!text.is_empty()).then(|| text.to_string())).collect()])
     }
 
     #[test]
@@ -82,7 +97,7 @@ mod tests {
         assert_eq!(parse(["1", "90000", "0", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
         assert_eq!(parse(["0", "90000", "0", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::from_secs(90)));
         assert_eq!(parse(["0", "-5", "0", "0", "0", "0", "0", "0"]).unwrap().idle, Some(Duration::ZERO));
-        assert_eq!(parse(["0", "", "0", "0", "0", "0", "0", "0"]), Some(Activity::default()));
+        assert_eq!(parse(["0", "", "0", "0", "0", "0", "0", "0"]), Some(Activity { cron_jobs: Some(0), ..Activity::default() }));
         assert_eq!(parse(["x", "", "0", "0", "0", "0", "0", "0"]), None);
     }
 

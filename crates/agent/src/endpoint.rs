@@ -7,7 +7,7 @@ use crate::record::{Record, Records};
 use crate::scaling::Share;
 use crate::sql::{Lender, Session};
 use crate::{quota, roles, socket};
-use ironpage_agent_wire::{Code, Counts, Definition, PoolState, Refusal, Report, State};
+use ironpage_agent_wire::{Code, Counts, Definition, Gate, PoolState, Refusal, Report, State};
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::process::Process;
 use ironpage_endpoint::{Specification, lease};
@@ -221,7 +221,8 @@ impl Endpoint {
 
     /// Returns when the processes that ran at the call are gone.
     pub fn suspend(&self) -> Answer<()> {
-        self.save(|record| record.stays_awake = false).map_err(refusal)?;
+        // A restore holds the gate. Its endpoint starts again afterwards, because scheduled jobs must not wait for a client.
+        self.save(|record| record.stays_awake &= record.definition.gate == Gate::Held).map_err(refusal)?;
         let (ends, had_worker) = self.change(|life| {
             life.must_suspend = life.has_worker();
             (life.ends, life.has_worker())

@@ -229,7 +229,7 @@ impl Worker<'_> {
                 let saved = self.endpoint.save(|record| {
                     record.stays_awake = activity.has_lasting_work() || record.definition.suspend_after_seconds.is_none();
                 });
-                warnings.extend(saved.err().map(|error| error.to_string()));
+                warnings.extend(saved.err().map(|error| error.to_string()).into_iter().chain(activity.warning()));
                 (activity.holds(), activity.vacuum_workers)
             }
             Err(error) => (vec![format!("it is not suspended, because the agent cannot see its sessions: {error}")], 0),

@@ -21,6 +21,7 @@ mod maintenance;
 mod names;
 mod operation;
 mod passwords;
+mod postgres_settings;
 mod script;
 mod settings;
 mod sql;

@@ -77,6 +77,12 @@ impl Postgres {
         Ok(Postgres(link))
     }
 
+    /// A session beside the project's operations, which must change nothing.
+    pub async fn observer(app: &App, branch: &rows::Branch) -> Result<Postgres> {
+        let socket = app.agent.connect(&definitions::agent_id(branch.writer()?)?, Target::Postgres).await?;
+        log_in(socket, ADMINISTRATION_DATABASE, OBSERVER).await.map(Postgres)
+    }
+
     /// The verifier has a random salt, so a role that has it was made by an earlier attempt.
     pub async fn create_role(&self, name: &str, verifier: &str, superuser: bool, member_of: &[String]) -> Result<()> {
         let query = "SELECT oid FROM pg_authid WHERE rolname = $1::text AND rolpassword = $2";
@@ -204,7 +210,12 @@ impl Postgres {
         patiently(self.0.client.query_opt(query, parameters)).await?.map(|row| row.try_get(0).map_err(failed)).transpose()
     }
 
-    async fn change(&self, script: &str) -> Result<()> {
+    /// The first column of each row.
+    pub async fn texts(&self, query: &str, parameters: Parameters<'_>) -> Result<Vec<String>> {
+        patiently(self.0.client.query(query, parameters)).await?.iter().map(|row| row.try_get(0).map_err(failed)).collect()
+    }
+
+    pub async fn change(&self, script: &str) -> Result<()> {
         fault::around("a statement in an endpoint", patiently(self.0.client.batch_execute(script))).await
     }
 }
@@ -243,6 +254,8 @@ fn failed(error: tokio_postgres::Error) -> Error {
         }
         _ => (Code::Conflict, ""),
     };
-    let detail = refusal.detail().map(|detail| format!(" ({})", detail.replace('\n', "; "))).unwrap_or_default();
+    // The hint of a bad value lists the valid ones. Other hints are about SQL, which the caller has not written.
+    let hint = refusal.hint().filter(|_| *refusal.code() == SqlState::INVALID_PARAMETER_VALUE);
+    let detail = refusal.detail().or(hint).map(|detail| format!(" ({})", detail.replace('\n', "; "))).unwrap_or_default();
     Error::new(code, format!("Postgres says: {}{detail}{help}", refusal.message()))
 }

@@ -14,6 +14,7 @@ mod cores;
 pub mod endpoint;
 mod endpoint_settings;
 pub mod explain;
+pub mod postgres;
 pub mod project;
 pub mod restore;
 pub mod s3;
@@ -129,6 +130,10 @@ pub enum Command {
     Role(catalog::Request<RoleCommand>),
     /// Create, list and delete the databases of a project's branch
     Database(catalog::Request<DatabaseCommand>),
+    /// List and change the settings of Postgres on a project's branch, including preloaded libraries
+    Setting(catalog::Request<postgres::SettingCommand>),
+    /// List and change the extensions that the owners of projects may use; for administrators
+    Extension(postgres::ExtensionRequest),
     /// Run the private certificate authority (CA)
     Certs(certs::Request),
     /// Issue and renew tokens
@@ -314,6 +319,8 @@ impl Command {
             Self::Checkout(request) => request.create,
             Self::Role(request) => !matches!(request.subcommand, RoleCommand::List),
             Self::Database(request) => !matches!(request.subcommand, DatabaseCommand::List),
+            Self::Setting(request) => !matches!(request.subcommand, postgres::SettingCommand::List),
+            Self::Extension(request) => !matches!(request.subcommand, postgres::ExtensionCommand::List),
             Self::Accounts(Organisation(request)) => !matches!(request.subcommand, accounts::OrganisationCommand::List),
             Self::Accounts(Member(within)) => !matches!(within.request.subcommand, accounts::MemberCommand::List),
             Self::Accounts(Key(within)) => !matches!(within.request.subcommand, accounts::KeyCommand::List),

@@ -69,6 +69,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         | Command::Link(_)
         | Command::Checkout(_)
         | Command::Role(_)
+        | Command::Setting(_)
+        | Command::Extension(_)
         | Command::Database(_) => {
             unreachable!("`remote::run` takes these commands")
         }

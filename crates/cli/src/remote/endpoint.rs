@@ -19,7 +19,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<()> {
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     match subcommand {
         Command::Start { reset_setting, .. } if !reset_setting.is_empty() => refuse(
-            "the control plane has no --reset-setting: use ALTER SYSTEM RESET. An endpoint removes by itself a setting that keeps it from starting",
+            "the control plane has no --reset-setting: use `ironpage setting reset`. An endpoint removes by itself a setting that keeps it from starting",
         ),
         Command::Start { name, branch, at, .. } => start(scope, name, branch.as_deref(), *at),
         Command::Stop { immediate: true, .. } => refuse("the control plane only stops endpoints cleanly: leave out --immediate"),

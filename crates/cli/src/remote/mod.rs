@@ -15,6 +15,7 @@ mod endpoint_name;
 pub mod health;
 mod history;
 mod login;
+mod postgres;
 mod project;
 mod project_members;
 mod settings;
@@ -76,6 +77,8 @@ fn run_at(mut target: Target, arguments: &Arguments) -> Result<ExitCode> {
         Command::Endpoint { subcommand } => endpoint::run(&scope()?, subcommand)?,
         Command::Role(request) => catalog::role(&scope()?, request)?,
         Command::Database(request) => catalog::database(&scope()?, request)?,
+        Command::Setting(request) => postgres::setting(&scope()?, request)?,
+        Command::Extension(request) => postgres::extension(&target, request)?,
         Command::Link(request) => checkout::link(&target, request)?,
         Command::Checkout(request) => checkout::checkout(&target, request)?,
         Command::Psql { branch, choice, arguments } => connect::psql(&scope()?, branch.as_deref(), choice, arguments)?,

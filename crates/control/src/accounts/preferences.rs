@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 const REQUESTS_PER_MINUTE: u32 = 1200;
 /// Postgres lets every owner of a database create the extensions that it marks as trusted, so they need no entry. These are left
 /// out: those that use files (adminpack, file_fdw, xml2, pg_prewarm, pg_walinspect, postgis_raster), those that read or change
-/// any page (pageinspect, pg_surgery, pg_visibility, amcheck), and those that build SQL from unquoted input (refint).
-const ALLOWED_EXTENSIONS: [&str; 19] = [
+/// any page (pageinspect, pg_surgery, pg_visibility, amcheck), and those that build SQL from unquoted input (refint). auto_explain
+/// is no extension, but the list also says which libraries a project may preload.
+pub const ALLOWED_EXTENSIONS: [&str; 21] = [
+    "auto_explain",
     "autoinc",
     "bloom",
     "dblink",
@@ -21,6 +23,7 @@ const ALLOWED_EXTENSIONS: [&str; 19] = [
     "ironpage",
     "moddatetime",
     "pg_buffercache",
+    "pg_cron",
     "pg_freespacemap",
     "pg_stat_statements",
     "pgrowlocks",

@@ -17,6 +17,7 @@ mod me;
 mod members;
 mod operations;
 mod organisations;
+mod postgres_settings;
 mod preferences;
 mod project_members;
 mod projects;
@@ -89,6 +90,8 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(databases::get_database))
         .routes(routes!(databases::update_database))
         .routes(routes!(databases::delete_database))
+        .routes(routes!(postgres_settings::get_postgres_settings))
+        .routes(routes!(postgres_settings::update_postgres_settings))
         .routes(routes!(operations::list_operations))
         .routes(routes!(operations::get_operation))
         .routes(routes!(usage::get_project_usage))

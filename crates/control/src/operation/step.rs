@@ -9,7 +9,8 @@ use crate::passwords::{self, Replace};
 use crate::sql::{self, Postgres};
 use crate::store::rows;
 use crate::values::PointInTime;
-use crate::{definitions, fault, storage};
+use crate::{definitions, fault, postgres_settings, storage};
+use ironpage_control_api::PostgresSettingsChange;
 use ironpage_storage_api::{BranchState, Kind, NewBranch};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -102,6 +103,11 @@ pub enum Step {
     DropDatabase {
         name: String,
     },
+    /// Notes the branch's settings of Postgres, to which a failed change goes back.
+    NoteSettings,
+    ChangeSettings {
+        change: PostgresSettingsChange,
+    },
 }
 
 impl Step {
@@ -182,6 +188,12 @@ impl Step {
                 postgres().await?.alter_database(oid, name.as_deref(), owner.as_deref()).await?;
             }
             Step::DropDatabase { name } => postgres().await?.drop_database(app, &branch().await?, name).await?,
+            Step::NoteSettings => return Ok(Some(serde_json::to_string(&postgres_settings::chosen(&postgres().await?).await?)?)),
+            Step::ChangeSettings { change } => {
+                let before = serde_json::from_str(operation.note.as_deref().unwrap_or_default())?;
+                let project = app.db().await?.project(project_id).await?;
+                postgres_settings::change(&postgres().await?, &before, change, &project.first_database).await?;
+            }
         }
         Ok(None)
     }
@@ -219,6 +231,7 @@ impl Step {
             Step::CreateDatabase { .. } => "creating the database",
             Step::AlterDatabase { .. } => "changing the database",
             Step::DropDatabase { .. } => "deleting the database",
+            Step::NoteSettings | Step::ChangeSettings { .. } => "changing the settings",
         }
     }
 }

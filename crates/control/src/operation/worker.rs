@@ -133,6 +133,9 @@ async fn record_failure(app: &App, operation: &Row, mut error: Error) -> Result<
     if error.code == Code::Unavailable {
         error = Error::internal(format!("the operation was given up: {error}"));
     }
+    if error.code == Code::Internal && matches!(operation.remaining().first(), Some(Step::ChangeSettings { .. })) {
+        error.message = format!("some of the settings may be changed, so list them: {error}");
+    }
     let mut done = operation.steps.iter().take(operation.step);
     if done.any(|step| matches!(step, Step::Reset | Step::Restore { .. })) {
         error.message = format!("the branch has its new data, but may have other passwords than before, so reset them: {error}");

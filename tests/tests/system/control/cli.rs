@@ -3,6 +3,7 @@
 mod checkout;
 mod protected;
 mod recipe;
+mod settings;
 mod targets;
 mod verbs;
 
