@@ -42,6 +42,18 @@ pub struct Heartbeat {
     /// The tenants that the bucket had, so that a restore misses one whose objects are all gone. `None` from earlier releases.
     #[serde(default)]
     pub tenants: Option<Vec<Tenant>>,
+    /// The newest complete inventory of each tenant, so that a restore misses it even if an earlier one is left.
+    #[serde(default)]
+    pub inventories: Vec<Published>,
+}
+
+/// An inventory. Its epoch is that of the heartbeat's owner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Published {
+    #[serde(with = "text")]
+    pub tenant: TenantId,
+    pub generation: u32,
+    pub sequence: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -122,6 +122,10 @@ impl<T> UploadTracker<T> {
         self.newest(Object::is_there).map(|(_, facts)| facts)
     }
 
+    pub fn complete_version(&self) -> Option<Version> {
+        self.newest(Object::is_there).map(|(version, _)| version.to_owned())
+    }
+
     /// The newest inventory whose objects are all confirmed.
     pub fn confirmed(&self) -> Option<&T> {
         self.newest(|object| object.trust == Trust::Confirmed).map(|(_, facts)| facts)

@@ -5,11 +5,11 @@ use super::{MirrorError, PERIOD, Shared};
 use crate::branches::{Branches, now_us};
 use crate::planted::planted;
 use ironpage_bucket::Failure;
-use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Tenant, Verdict};
+use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Published, Tenant, Verdict};
 use ironpage_daemon::warn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep_until};
-use ironpage_layout::bucket::Owner;
+use ironpage_layout::bucket::{Owner, Version};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -104,7 +104,12 @@ impl Shared {
         let heads = mirrors.iter().flat_map(|mirror| mirror.unconfirmed_heads(branches)).collect();
         let uploaded = mirrors.iter().filter(|mirror| mirror.is_in_bucket(branches)).map(|mirror| mirror.tenant);
         let tenants = uploaded.chain(branches.unrecovered().into_iter().map(|tenant| tenant.id)).map(Tenant).collect();
-        let heartbeat = Heartbeat { time_us: now_us(), is_last: self.is_stopping.get(), heads, tenants: Some(tenants) };
+        let inventories = mirrors.iter().filter_map(|mirror| {
+            let Version { generation, sequence, .. } = mirror.tracker.borrow().complete_version()?;
+            Some(Published { tenant: mirror.tenant, generation: generation.0, sequence })
+        });
+        let (inventories, is_last) = (inventories.collect(), self.is_stopping.get());
+        let heartbeat = Heartbeat { time_us: now_us(), is_last, heads, tenants: Some(tenants), inventories };
         let (bucket, owner, spare) = (&self.config.bucket, self.config.owner, &self.ownership.spare);
         let result = bucket.put_heartbeat(owner, &heartbeat).await;
         match result.as_ref().map_err(|error| &error.failure) {

@@ -146,13 +146,24 @@ impl Attempt<'_> {
         let is_unread = |item: &&Item| matches!(item, Item::Metadata(version) if *version > metadata.version);
         findings.damage.extend(contents.lengths.keys().filter(is_unread));
         report.damage = named(contents, findings.damage);
+        report.damage.extend(
+            self.missing_inventory(contents, metadata.version)
+                .map(|item| format!("{}, so the last changes to branches and settings may be undone", fault_of(contents, item))),
+        );
         if contents.inventories().next().is_none() && (records.len() > 1 || !losses.is_empty()) {
             report.damage.push(no_inventory(contents));
         } else if !findings.has_complete_inventory && !losses.is_empty() {
-            // An inventory that was removed leaves no trace, and may be all that is needed.
+            // An earlier inventory that was removed leaves no trace, and may be all that is needed.
             report.damage.push(format!("{} has no tenant manifest whose objects are all intact", inventories_of(contents)));
         }
         Ok(Some(Built { recovered: Recovered { records, report }, losses, lacks_layers: findings.lacks_layers }))
+    }
+
+    /// The inventory that the last heartbeat names, if it is absent and newer than the metadata that is `used`.
+    fn missing_inventory(&self, contents: &Contents<'_>, used: Version) -> Option<Item> {
+        let heard = self.heartbeats.get(&used.epoch)?.inventories.iter().find(|it| it.tenant == contents.tenant)?;
+        let version = Version { epoch: used.epoch, generation: Generation(heard.generation), sequence: heard.sequence };
+        Some(Item::Inventory(version)).filter(|item| version > used && !contents.lengths.contains_key(item))
     }
 }
 

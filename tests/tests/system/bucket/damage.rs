@@ -215,6 +215,24 @@ fn a_repaired_tenant_fails_its_recovery_for_commits_that_the_old_cluster_could_n
 }
 
 #[test]
+fn a_restore_names_a_missing_tenant_manifest_although_an_earlier_one_is_left() {
+    let store = Server::start();
+    let cluster = up_on(&store, "newest-manifest", Duration::from_secs(3600));
+    cluster.sql("create table t as select 1");
+    wait_uploaded(&cluster);
+    let inventories = || store.objects().into_keys().filter(|key| key.contains("/inventories/")).collect::<BTreeSet<_>>();
+    let earlier = inventories();
+    cluster.must(&["tenant", "set", "main", "--history", "30d"]);
+    cluster.must(&["down"]);
+    cluster.must(&["destroy"]);
+    let later = &inventories() - &earlier;
+    later.iter().for_each(|key| store.delete(key));
+    let damage = restore(&cluster, &store.arguments(), &[])["damage"].to_string();
+    assert!(later.iter().any(|key| damage.contains(key)) && damage.contains("may be undone"), "{damage}");
+    assert_eq!(cluster.sql(COUNT), "1");
+}
+
+#[test]
 fn a_restore_after_a_crash_misses_unconfirmed_wal_that_the_store_had_taken_and_a_whole_tenant() {
     let store = Server::start();
     let cluster = up_on(&store, "holes", Duration::from_secs(3600));

@@ -203,7 +203,7 @@ fn a_setting_that_needs_too_much_shared_memory_locks_nobody_out() {
     }
     let platform = Platform::shared();
     let size = json!({ "min_memory_mib": 256, "max_memory_mib": 256 });
-    let project = platform.project_from(&json!({ "name": "greedy", "superuser": true, "endpoint_defaults": size }));
+    let project = platform.project_from(&json!({ "name": "shared memory", "superuser": true, "endpoint_defaults": size }));
     platform.sql(&project.uri, "alter system set max_pred_locks_per_transaction = 65");
     // The kernel refuses the first at once. For the second, it kills Postgres at the cgroup's limit.
     for (name, value) in [("max_locks_per_transaction", 2_000_000_000), ("max_prepared_transactions", 100_000)] {
