@@ -2,7 +2,7 @@
 //! never replaced, so a write that arrives late cannot give the bucket back to an earlier owner.
 
 use crate::{Bucket, Bytes, Error, Listed, Put};
-use ironpage_layout::bucket::Owner;
+use ironpage_layout::bucket::{Generation, Owner};
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
 use ironpage_storage_api::text;
@@ -52,9 +52,14 @@ pub struct Heartbeat {
 pub struct Published {
     #[serde(with = "text")]
     pub tenant: TenantId,
-    pub generation: u32,
+    #[serde(with = "GenerationAsNumber")]
+    pub generation: Generation,
     pub sequence: u64,
 }
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Generation")]
+struct GenerationAsNumber(u32);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Tenant(#[serde(with = "text")] pub TenantId);

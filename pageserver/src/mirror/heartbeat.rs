@@ -106,7 +106,7 @@ impl Shared {
         let tenants = uploaded.chain(branches.unrecovered().into_iter().map(|tenant| tenant.id)).map(Tenant).collect();
         let inventories = mirrors.iter().filter_map(|mirror| {
             let Version { generation, sequence, .. } = mirror.tracker.borrow().complete_version()?;
-            Some(Published { tenant: mirror.tenant, generation: generation.0, sequence })
+            Some(Published { tenant: mirror.tenant, generation, sequence })
         });
         let (inventories, is_last) = (inventories.collect(), self.is_stopping.get());
         let heartbeat = Heartbeat { time_us: now_us(), is_last, heads, tenants: Some(tenants), inventories };

@@ -162,7 +162,7 @@ impl Attempt<'_> {
     /// The inventory that the last heartbeat names, if it is absent and newer than the metadata that is `used`.
     fn missing_inventory(&self, contents: &Contents<'_>, used: Version) -> Option<Item> {
         let heard = self.heartbeats.get(&used.epoch)?.inventories.iter().find(|it| it.tenant == contents.tenant)?;
-        let version = Version { epoch: used.epoch, generation: Generation(heard.generation), sequence: heard.sequence };
+        let version = Version { epoch: used.epoch, generation: heard.generation, sequence: heard.sequence };
         Some(Item::Inventory(version)).filter(|item| version > used && !contents.lengths.contains_key(item))
     }
 }

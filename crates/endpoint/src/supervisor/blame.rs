@@ -15,7 +15,7 @@ const START_LOG_BYTES_MAX: u64 = 1 << 20;
 const AUTO_CONF_BYTES_MAX: u64 = 1 << 20;
 
 impl Supervisor {
-    /// What in its configuration kept Postgres from getting ready, if anything: another attempt would end the same way.
+    /// Finds the setting or file that made the start of Postgres fail. If there is one, another attempt would fail too.
     pub(super) fn blame_configuration(&self, log_length: u64) -> Option<failure::Blame> {
         let mut log = File::open(&self.endpoint.paths.log).ok()?;
         log.seek(SeekFrom::Start(log_length)).ok()?;

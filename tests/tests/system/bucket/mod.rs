@@ -1,5 +1,6 @@
 //! The bucket, and what the cluster may delete because of it.
 
+mod ancestors;
 mod archive;
 mod damage;
 mod doctor;
