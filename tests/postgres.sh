@@ -1,21 +1,23 @@
 #!/usr/bin/env bash
-# Unpacks Debian's builds of other major versions of Postgres for the tests, without touching the system's packages.
+# Unpacks builds of other major versions of Postgres for the tests, without touching the system's packages.
 #
+#   tests/postgres.sh has MAJOR         succeeds if this machine has the version, or can get it
 #   tests/postgres.sh bindir MAJOR      prints the directory with its programs; unpacks them first, unless the system has that version
 #   tests/postgres.sh sources MAJOR     prints the directory with Debian's sources of that version; downloads them first
 #   tests/postgres.sh extensions MAJOR  adds pgvector and pg_cron to the version; the system's own needs root
 #
-# The builds come from later releases of Debian, and need the C library of those. So each is unpacked together with the libraries
+# Most builds come from later releases of Debian, and need the C library of those. So each is unpacked together with the libraries
 # of its release, and its programs are pointed at them. JIT compilation is left out, because LLVM is larger than all the rest.
+# No release of Debian has Postgres 16, so micromamba gets it from conda-forge. That build lacks ICU, lz4 and zstd.
 set -euo pipefail
 # Not in target/: the unprivileged user that runs Postgres may be unable to reach the clone.
 home=${IRONPAGE_POSTGRES_DIR:-/var/tmp/ironpage-postgres-$(id -u)}
-declare -A suites=([15]=bookworm [17]=trixie [18]=sid)
+declare -A suites=([15]=bookworm [16]=none [17]=trixie [18]=sid)
 
 die() { echo "postgres.sh: $*" >&2; exit 1; }
 
 verb=${1:-} major=${2:-}
-[ -n "${suites[${major:-0}]:-}" ] || die "name a verb (bindir, sources, extensions) and one of the versions ${!suites[*]}"
+[ -n "${suites[${major:-0}]:-}" ] || die "name a verb (has, bindir, sources, extensions) and one of the versions ${!suites[*]}"
 root=$home/$major
 umask 022
 
@@ -58,12 +60,33 @@ unpack() {
     touch complete
 }
 
+unpack_conda() {
+    command -v micromamba >/dev/null || die "Postgres $major comes from conda-forge: install micromamba, or the packages of that version"
+    rm -rf "$root"
+    micromamba create -q -y -p "$root" --always-copy --override-channels -c conda-forge "postgresql=$major" pgvector patchelf >&2 ||
+        die "cannot download Postgres $major from conda-forge"
+    # The pageserver runs a copy of the server, and names it after its build id. This build finds its libraries relative to itself,
+    # and has no such id. So its ABI tag, a note of the same size that the loader does not need, becomes one (elf(5)).
+    local server=$root/bin/postgres note id
+    "$root/bin/patchelf" --force-rpath --set-rpath "$root/lib" "$server"
+    note=$(objdump -h "$server" | awk '$2 == ".note.ABI-tag" { print $6 }') id=$(md5sum <"$server" | cut -c -32 | sed 's/../\\x&/g')
+    printf "\3\0\0\0GNU\0$id" | dd of="$server" bs=1 seek=$((0x$note + 8)) conv=notrunc status=none
+    touch "$root/complete"
+}
+
 sources() {
+    [ "$major" != 16 ] || die "Debian has no sources of Postgres 16: set PG_REGRESS_DIR to their src/test/regress"
     rm -rf "$root.sources"
     mkdir "$root.sources"
     cd "$root.sources"
     apt_get source "postgresql-$major" >&2 || die "cannot download the sources of Postgres $major"
     touch complete
+}
+
+# build_extension PG_CONFIG PACKAGE: compiles the sources that Debian 13 has. conda-forge's build names a compiler of its own.
+build_extension() {
+    (major=17 root=$home/17 && apt_get source "$2" >&2) || die "cannot download the sources of $2"
+    make -s -j"$(nproc)" -C "$2"-*/ PG_CONFIG="$1" CC=cc OPTFLAGS=-O1 with_llvm=no install >&2
 }
 
 # extensions PG_CONFIG. The packages are only unpacked, because apt could upgrade the server with them.
@@ -73,12 +96,14 @@ extensions() {
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     cd "$work"
-    if [ "$major" != 15 ]; then
+    if [ "$major" -ge 17 ]; then
         packages+=("postgresql-$major-pgvector")
     elif [ ! -e "$("$1" --sharedir)/extension/vector.control" ]; then
-        # Debian 12 has no such package, so this builds the sources of the next release.
-        (major=17 root=$home/17 && apt_get source pgvector >&2) || die "cannot download the sources of pgvector"
-        make -s -j"$(nproc)" -C pgvector-*/ PG_CONFIG="$1" OPTFLAGS=-O1 with_llvm=no install >&2
+        build_extension "$1" pgvector
+    fi
+    if [ "$major" = 16 ]; then
+        build_extension "$1" pg-cron
+        return
     fi
     apt_get download "${packages[@]}" || die "cannot download ${packages[*]}"
     for package in *.deb; do dpkg-deb --extract "$package" .; done
@@ -87,12 +112,21 @@ extensions() {
 }
 
 system=/usr/lib/postgresql/$major/bin
+is_installed() { [ -x "$system/postgres" ] && [ -d "/usr/include/postgresql/$major/server" ]; }
+
+if [ "$verb" = has ]; then
+    [ "$major" != 16 ] || is_installed || [ -e "$root/complete" ] || command -v micromamba >/dev/null
+    exit
+fi
 mkdir -p "$home"
 [ -O "$home" ] || die "$home belongs to another user: set IRONPAGE_POSTGRES_DIR to a directory that every user can read"
 exec 9>"$root.lock"
 flock 9
-if [ -x "$system/postgres" ] && [ -d "/usr/include/postgresql/$major/server" ]; then
+if is_installed; then
     bindir=$system
+elif [ "$major" = 16 ]; then
+    [ -e "$root/complete" ] || unpack_conda
+    bindir=$root/bin
 else
     [ -e "$root/complete" ] || (unpack)
     bindir=$root$system
@@ -104,5 +138,5 @@ case $verb in
         realpath "$root.sources"/*/
         ;;
     extensions) extensions "$bindir/pg_config" ;;
-    *) die "$verb? There are bindir, sources and extensions" ;;
+    *) die "$verb? There are has, bindir, sources and extensions" ;;
 esac

@@ -106,6 +106,13 @@ our_stat(const char *path, struct stat *status)
 	return stat(path, status);
 }
 
+/* A program that was built with glibc before 2.33 calls this instead. `version` names the only layout of struct stat. */
+static int
+our_xstat(int version, const char *path, struct stat *status)
+{
+	return our_stat(path, status);
+}
+
 static DIR *
 our_opendir(const char *path)
 {
@@ -129,6 +136,7 @@ ironpage_direct_install(void)
 	const char *consequence = "It would overlook relations whose files are not created yet.";
 
 	ironpage_replace_import("access", our_access, consequence);
-	ironpage_replace_import("stat", our_stat, consequence);
+	if (!ironpage_try_replace_import("__xstat", our_xstat))
+		ironpage_replace_import("stat", our_stat, consequence);
 	ironpage_replace_import("opendir", our_opendir, consequence);
 }

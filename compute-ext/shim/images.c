@@ -8,7 +8,7 @@
  *
  * Each access method has to log the init forks of its unlogged relations itself. Those that fill them through generic WAL
  * records log nothing, because the relation needs no WAL (GenericXLogStart, access/transam/generic_xlog.c). So does bloom
- * in Postgres 17 and 18. Every new init fork is therefore logged as a whole when its transaction ends.
+ * since Postgres 16. Every new init fork is therefore logged as a whole when its transaction ends.
  */
 #include "cache.h"
 

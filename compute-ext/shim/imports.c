@@ -111,13 +111,19 @@ replace(const Program *program, const char *name, void *function)
 	return found;
 }
 
-void
-ironpage_replace_import(const char *name, void *function, const char *consequence)
+bool
+ironpage_try_replace_import(const char *name, void *function)
 {
 	Program		program = {0};
 
 	dl_iterate_phdr(find_program, &program);
-	if (!replace(&program, name, function))
+	return replace(&program, name, function);
+}
+
+void
+ironpage_replace_import(const char *name, void *function, const char *consequence)
+{
+	if (!ironpage_try_replace_import(name, function))
 		ereport(FATAL,
 				(errcode(ERRCODE_CONFIG_FILE_ERROR),
 				 errmsg("this Postgres binary does not call %s() through its global offset table", name),

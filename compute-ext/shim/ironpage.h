@@ -328,6 +328,9 @@ extern void ironpage_check_resource_managers(void);
 /* imports.c: FATAL, with `consequence` as its detail, if Postgres does not import the function. */
 extern void ironpage_replace_import(const char *name, void *function, const char *consequence);
 
+/* The same, but returns whether Postgres calls that function. */
+extern bool ironpage_try_replace_import(const char *name, void *function);
+
 /* The same for a library, by its handle from dlopen(). Does nothing if the library does not import the function. */
 extern void ironpage_replace_import_of(void *library, const char *name, void *function);
 

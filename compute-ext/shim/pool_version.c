@@ -9,7 +9,7 @@
 #include "utils/acl.h"
 #include "utils/guc_tables.h"
 #include "utils/syscache.h"
-#if PG_VERSION_NUM < 170000
+#if PG_VERSION_NUM < 160000
 #include "utils/queryjumble.h"
 #else
 #include "nodes/queryjumble.h"
@@ -24,7 +24,7 @@ typedef struct config_generic Variable;
 
 /* ---- Postgres 15 keeps its variables in a sorted array, and later versions in a hash table (utils/misc/guc.c) ---- */
 
-#if PG_VERSION_NUM < 170000
+#if PG_VERSION_NUM < 160000
 
 /* Each removal adds an entry to Postgres's list of reserved prefixes, which it searches for every new custom setting. */
 #define REMOVALS_MAX 2000
@@ -153,7 +153,7 @@ ironpage_variables_are_worn_out(void)
 bool
 ironpage_may_connect(Oid database, Oid role)
 {
-#if PG_VERSION_NUM < 170000
+#if PG_VERSION_NUM < 160000
 	return pg_database_aclcheck(database, role, ACL_CONNECT) == ACLCHECK_OK;
 #else
 	return object_aclcheck(DatabaseRelationId, database, role, ACL_CONNECT) == ACLCHECK_OK;
@@ -236,7 +236,7 @@ ironpage_set_query_id(Query *query, const char *text)
 {
 	if (!IsQueryIdEnabled())
 		return;
-#if PG_VERSION_NUM < 170000
+#if PG_VERSION_NUM < 160000
 	(void) JumbleQuery(query, text);
 #else
 	(void) JumbleQuery(query);

@@ -4,7 +4,7 @@
  * A block is read from the local file only if the cache map knows it. The partition's lock is held during the file
  * access, so that no punch, truncation or store comes in between. It is never held while waiting for the pageserver.
  *
- * Postgres 15 asks for one block at a time, later versions for up to io_combine_limit neighbouring blocks.
+ * Postgres 15 and 16 ask for one block at a time, later versions for up to io_combine_limit neighbouring blocks.
  */
 #include "smgr.h"
 

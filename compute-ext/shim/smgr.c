@@ -157,7 +157,7 @@ ironpage_extend(SMgrRelation reln, ForkNumber fork, BlockNumber block, const voi
 }
 
 /*
- * From Postgres 17 on, the buffer manager adds all blocks this way, up to 64 at once (ExtendBufferedRelShared in
+ * From Postgres 16 on, the buffer manager adds all blocks this way, up to 64 at once (ExtendBufferedRelShared in
  * storage/buffer/bufmgr.c). No WAL record tells of them, so they must be valid here as in fill_gap().
  */
 void

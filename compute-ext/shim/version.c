@@ -16,13 +16,28 @@
 #include "storage/aio_subsys.h"
 #endif
 
-/* ---- Postgres 15 moves one block at a time ---- */
-
-#if PG_VERSION_NUM < 170000
-
 /* From here on, these names mean md.c's own functions. */
 #undef mdextend
 #undef mdprefetch
+
+/* ---- Postgres 15 adds one block at a time ---- */
+
+#if PG_VERSION_NUM < 160000
+
+void
+mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count, bool skip_fsync)
+{
+	PGAlignedBlock zeros = {0};
+
+	for (int i = 0; i < count; i++)
+		mdextend(reln, fork, first + i, zeros.data, skip_fsync);
+}
+
+#endif
+
+/* ---- Postgres 15 and 16 move one block at a time ---- */
+
+#if PG_VERSION_NUM < 170000
 
 bool
 ironpage_mdprefetch(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count)
@@ -44,20 +59,11 @@ void
 mdwritev(SMgrRelation reln, ForkNumber fork, BlockNumber first, const void **pages, BlockNumber count, bool skip_fsync)
 {
 	for (BlockNumber i = 0; i < count; i++)
-		mdwrite(reln, fork, first + i, (char *) pages[i], skip_fsync);
-}
-
-void
-mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count, bool skip_fsync)
-{
-	PGAlignedBlock zeros = {0};
-
-	for (int i = 0; i < count; i++)
-		mdextend(reln, fork, first + i, zeros.data, skip_fsync);
+		mdwrite(reln, fork, first + i, (IronpageWrittenPage) pages[i], skip_fsync);
 }
 
 static void
-extend_one(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page, bool skip_fsync)
+extend_one(SMgrRelation reln, ForkNumber fork, BlockNumber block, IronpageWrittenPage page, bool skip_fsync)
 {
 	ironpage_extend(reln, fork, block, page, skip_fsync);
 }
@@ -69,13 +75,13 @@ prefetch_one(SMgrRelation reln, ForkNumber fork, BlockNumber block)
 }
 
 static void
-read_one(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page)
+read_one(SMgrRelation reln, ForkNumber fork, BlockNumber block, IronpageReadPage page)
 {
 	ironpage_readv(reln, fork, block, (void *[]) {page}, 1);
 }
 
 static void
-write_one(SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page, bool skip_fsync)
+write_one(SMgrRelation reln, ForkNumber fork, BlockNumber block, IronpageWrittenPage page, bool skip_fsync)
 {
 	ironpage_writev(reln, fork, block, (const void *[]) {page}, 1, skip_fsync);
 }
@@ -167,14 +173,15 @@ typedef struct StorageManager
 	void		(*create) (SMgrRelation reln, ForkNumber fork, bool redo);
 	bool		(*exists) (SMgrRelation reln, ForkNumber fork);
 	void		(*unlink) (RelFileLocatorBackend relation, ForkNumber fork, bool redo);
-#if PG_VERSION_NUM < 170000
-	void		(*extend) (SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page, bool skip_fsync);
-	bool		(*prefetch) (SMgrRelation reln, ForkNumber fork, BlockNumber block);
-	void		(*read) (SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page);
-	void		(*write) (SMgrRelation reln, ForkNumber fork, BlockNumber block, char *page, bool skip_fsync);
-#else
-	void		(*extend) (SMgrRelation reln, ForkNumber fork, BlockNumber block, const void *page, bool skip_fsync);
+	void		(*extend) (SMgrRelation reln, ForkNumber fork, BlockNumber block, IronpageWrittenPage page, bool skip_fsync);
+#if PG_VERSION_NUM >= 160000
 	void		(*zeroextend) (SMgrRelation reln, ForkNumber fork, BlockNumber first, int count, bool skip_fsync);
+#endif
+#if PG_VERSION_NUM < 170000
+	bool		(*prefetch) (SMgrRelation reln, ForkNumber fork, BlockNumber block);
+	void		(*read) (SMgrRelation reln, ForkNumber fork, BlockNumber block, IronpageReadPage page);
+	void		(*write) (SMgrRelation reln, ForkNumber fork, BlockNumber block, IronpageWrittenPage page, bool skip_fsync);
+#else
 	bool		(*prefetch) (SMgrRelation reln, ForkNumber fork, BlockNumber first, int count);
 #if PG_VERSION_NUM >= 180000
 	uint32		(*maxcombine) (SMgrRelation reln, ForkNumber fork, BlockNumber first);
@@ -203,10 +210,13 @@ static const StorageManager stock = {
 	.init = mdinit, .open = mdopen, .close = mdclose, .create = mdcreate, .exists = mdexists, .unlink = mdunlink,
 	.extend = mdextend, .prefetch = mdprefetch, .writeback = mdwriteback, .nblocks = mdnblocks, .truncate = mdtruncate,
 	.immedsync = mdimmedsync,
+#if PG_VERSION_NUM >= 160000
+	.zeroextend = mdzeroextend,
+#endif
 #if PG_VERSION_NUM < 170000
 	.read = mdread, .write = mdwrite,
 #else
-	.zeroextend = mdzeroextend, .readv = mdreadv, .writev = mdwritev, .registersync = mdregistersync,
+	.readv = mdreadv, .writev = mdwritev, .registersync = mdregistersync,
 #endif
 #if PG_VERSION_NUM >= 180000
 	.maxcombine = mdmaxcombine, .startreadv = mdstartreadv, .fd = mdfd,
@@ -229,6 +239,9 @@ ironpage_storage_tables(void)
 	ours.writeback = ironpage_writeback;
 	ours.nblocks = ironpage_nblocks;
 	ours.truncate = ironpage_truncate;
+#if PG_VERSION_NUM >= 160000
+	ours.zeroextend = ironpage_zeroextend;
+#endif
 #if PG_VERSION_NUM < 170000
 	ours.extend = extend_one;
 	ours.prefetch = prefetch_one;
@@ -236,7 +249,6 @@ ironpage_storage_tables(void)
 	ours.write = write_one;
 #else
 	ours.extend = ironpage_extend;
-	ours.zeroextend = ironpage_zeroextend;
 	ours.prefetch = ironpage_prefetch;
 	ours.readv = ironpage_readv;
 	ours.writev = ironpage_writev;
@@ -259,6 +271,8 @@ ironpage_probe_newer_calls(SMgrRelation reln, void *page)
 	(void) smgrprefetch(reln, MAIN_FORKNUM, 0);
 #else
 	(void) smgrprefetch(reln, MAIN_FORKNUM, 0, 1);
+#endif
+#if PG_VERSION_NUM >= 160000
 	smgrzeroextend(reln, MAIN_FORKNUM, 0, 1, true);
 	probes |= IPP_ZERO_EXTEND;
 #endif
@@ -289,11 +303,11 @@ ironpage_path(RelFileLocator file, ForkNumber fork)
 	return path;
 }
 
-/* Compare BackgroundWriterMain (postmaster/bgwriter.c). From 17 on, the resource owner ends the I/O of buffers. */
+/* Compare BackgroundWriterMain (postmaster/bgwriter.c). From 16 on, the resource owner ends the I/O of buffers. */
 void
 ironpage_abort_reads(void)
 {
-#if PG_VERSION_NUM < 170000
+#if PG_VERSION_NUM < 160000
 	AbortBufferIO();
 #elif PG_VERSION_NUM >= 180000
 	pgaio_error_cleanup();
@@ -308,7 +322,7 @@ ironpage_abort_reads(void)
 void
 ironpage_wake_at_flush(void)
 {
-#if PG_VERSION_NUM >= 170000
+#if PG_VERSION_NUM >= 160000
 	ConditionVariablePrepareToSleep(&WalSndCtl->wal_flush_cv);
 #endif
 }
@@ -361,10 +375,12 @@ ironpage_shield_session(void)
 }
 
 const char *const ironpage_newer_fixed_settings[] = {
+#if PG_VERSION_NUM >= 160000
+	"debug_io_direct",
+#endif
 #if PG_VERSION_NUM >= 170000
 	/* The summarizer would read WAL from before the start, and keeps all WAL that it has not read (KeepLogSeg, xlog.c). */
 	"summarize_wal",
-	"debug_io_direct",
 #endif
 #if PG_VERSION_NUM >= 180000
 	/* While the walproposer restarts, a checkpoint could give up its slot, and remove WAL that no quorum has. */

@@ -10,8 +10,13 @@
 
 #include "postgres.h"
 
-#if PG_MAJORVERSION_NUM != 15 && PG_MAJORVERSION_NUM != 17 && PG_MAJORVERSION_NUM != 18
-#error "Ironpage supports PostgreSQL 15, 17 and 18: point PG_CONFIG at the pg_config of one of them"
+#if PG_MAJORVERSION_NUM < 15 || PG_MAJORVERSION_NUM > 18
+#error "Ironpage supports PostgreSQL 15, 16, 17 and 18: point PG_CONFIG at the pg_config of one of them"
+#endif
+
+/* These releases have changed the storage manager's function that truncates a fork. */
+#if PG_VERSION_NUM < (PG_MAJORVERSION_NUM == 15 ? 150011 : PG_MAJORVERSION_NUM == 16 ? 160007 : 170003)
+#error "Ironpage needs at least PostgreSQL 15.11, 16.7 or 17.3: install the latest minor release"
 #endif
 
 #include "common/relpath.h"
@@ -28,9 +33,9 @@ extern size_t strlcpy(char *to, const char *from, size_t size);
 #define IRONPAGE_OTHER_SERVER_HINT \
 	"Use the server of PostgreSQL " PG_MAJORVERSION " of Debian or the PGDG packages, and build again with ./dev build."
 
-/* ---- what changed between 15 and 17 ---- */
+/* ---- what changed between 15 and 16 ---- */
 
-#if PG_VERSION_NUM < 170000
+#if PG_VERSION_NUM < 160000
 
 typedef RelFileNode RelFileLocator;
 typedef RelFileNodeBackend RelFileLocatorBackend;
@@ -46,22 +51,13 @@ typedef PGAlignedBlock PGIOAlignedBlock;
 #define RelFileLocatorEquals				RelFileNodeEquals
 #define RelFileLocatorBackendIsTemp			RelFileNodeBackendIsTemp
 #define RelationMapOidToFilenumberForDatabase RelationMapOidToFilenodeForDatabase
-#define INVALID_PROC_NUMBER					InvalidBackendId
-#define AmAutoVacuumWorkerProcess			IsAutoVacuumWorkerProcess
 #define pgstat_get_local_beentry_by_index	pgstat_fetch_stat_local_beentry
 #define BufTagGetRelFileLocator(tag)		((tag)->rnode)
 #define InitBufferTag(tag, file, fork, block) INIT_BUFFERTAG(*(tag), *(file), fork, block)
 
-/* There is no transaction_timeout. */
-#define TransactionTimeoutPending false
-
 #define ironpage_guc_strdup(text)			strdup(text)
 #define ironpage_guc_free(text)				free(text)
-#define ironpage_lxid_of(proc)				((proc)->lxid)
 #define ironpage_owns_database(database)	pg_database_ownercheck(database, GetUserId())
-#define ironpage_create_wait_set(events)	CreateWaitEventSet(TopMemoryContext, events)
-#define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false)
-#define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false)
 #define ironpage_may_create_in_database()	(pg_database_aclcheck(MyDatabaseId, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
 #define ironpage_may_create_in_schema(schema) (pg_namespace_aclcheck(schema, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
 #define ironpage_may_execute(function, role) (pg_proc_aclcheck(function, role, ACL_EXECUTE) == ACLCHECK_OK)
@@ -75,16 +71,12 @@ typedef PGAlignedBlock PGIOAlignedBlock;
 #define IRONPAGE_CHECK_PERMS_PARAMETERS		List *relations, bool raises
 #define IRONPAGE_CHECK_PERMS_ARGUMENTS		relations, raises
 
-/* md.c moves one block at a time. version.c builds the later functions from that. */
-#define mdextend(reln, fork, block, page, skip_fsync) mdextend(reln, fork, block, (char *) (page), skip_fsync)
-#define mdprefetch(reln, fork, block, count) ironpage_mdprefetch(reln, fork, block, count)
-extern bool ironpage_mdprefetch(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count);
-extern void mdreadv(SMgrRelation reln, ForkNumber fork, BlockNumber first, void **pages, BlockNumber count);
-extern void mdwritev(SMgrRelation reln, ForkNumber fork, BlockNumber first, const void **pages, BlockNumber count,
-					 bool skip_fsync);
-extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count, bool skip_fsync);
+/* The type through which md.c takes a page to write, and one to read. */
+typedef char *IronpageWrittenPage;
+typedef char *IronpageReadPage;
 
-#define IRONPAGE_NO_WAL_SOURCE_MESSAGE "specified neither primary_conninfo nor restore_command"
+#define mdextend(reln, fork, block, page, skip_fsync) mdextend(reln, fork, block, (char *) (page), skip_fsync)
+extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count, bool skip_fsync);
 
 #else
 
@@ -93,12 +85,7 @@ extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, 
 
 #define ironpage_guc_strdup(text)			guc_strdup(LOG, text)
 #define ironpage_guc_free(text)				guc_free(text)
-#define ironpage_lxid_of(proc)				((proc)->vxid.lxid)
 #define ironpage_owns_database(database)	object_ownercheck(DatabaseRelationId, database, GetUserId())
-/* No resource owner frees the set. */
-#define ironpage_create_wait_set(events)	CreateWaitEventSet(NULL, events)
-#define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false, false, false)
-#define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false, false)
 #define ironpage_may_create_in_database() \
 	(object_aclcheck(DatabaseRelationId, MyDatabaseId, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
 #define ironpage_may_create_in_schema(schema) (object_aclcheck(NamespaceRelationId, schema, GetUserId(), ACL_CREATE) == ACLCHECK_OK)
@@ -111,6 +98,43 @@ extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, 
 #define IronpageCheckedRelation				RTEPermissionInfo
 #define IRONPAGE_CHECK_PERMS_PARAMETERS		List *range_table, List *relations, bool raises
 #define IRONPAGE_CHECK_PERMS_ARGUMENTS		range_table, relations, raises
+
+typedef const void *IronpageWrittenPage;
+typedef void *IronpageReadPage;
+
+#endif
+
+/* ---- what changed between 16 and 17 ---- */
+
+#if PG_VERSION_NUM < 170000
+
+#define INVALID_PROC_NUMBER					InvalidBackendId
+#define AmAutoVacuumWorkerProcess			IsAutoVacuumWorkerProcess
+
+/* There is no transaction_timeout. */
+#define TransactionTimeoutPending false
+
+#define ironpage_lxid_of(proc)				((proc)->lxid)
+#define ironpage_create_wait_set(events)	CreateWaitEventSet(TopMemoryContext, events)
+#define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false)
+#define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false)
+
+/* md.c moves one block at a time. version.c builds the later functions from that. */
+#define mdprefetch(reln, fork, block, count) ironpage_mdprefetch(reln, fork, block, count)
+extern bool ironpage_mdprefetch(SMgrRelation reln, ForkNumber fork, BlockNumber first, int count);
+extern void mdreadv(SMgrRelation reln, ForkNumber fork, BlockNumber first, void **pages, BlockNumber count);
+extern void mdwritev(SMgrRelation reln, ForkNumber fork, BlockNumber first, const void **pages, BlockNumber count,
+					 bool skip_fsync);
+
+#define IRONPAGE_NO_WAL_SOURCE_MESSAGE "specified neither primary_conninfo nor restore_command"
+
+#else
+
+#define ironpage_lxid_of(proc)				((proc)->vxid.lxid)
+/* No resource owner frees the set. */
+#define ironpage_create_wait_set(events)	CreateWaitEventSet(NULL, events)
+#define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false, false, false)
+#define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false, false)
 
 #define IRONPAGE_NO_WAL_SOURCE_MESSAGE "specified neither \"primary_conninfo\" nor \"restore_command\""
 

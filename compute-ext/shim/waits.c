@@ -1,7 +1,7 @@
 /*
  * waits.c: names for pg_stat_activity.wait_event.
  *
- * Postgres 15 calls every wait of an extension "Extension". Only tranches of LWLocks can have names of their own
+ * Postgres 15 and 16 call every wait of an extension "Extension". Only tranches of LWLocks can have names of their own
  * (GetLWLockIdentifier, storage/lmgr/lwlock.c), so each wait gets a tranche, whose lock is never taken. Later versions
  * have WaitEventExtensionNew(). It is not used, so that wait_event_type is the same in all versions.
  */

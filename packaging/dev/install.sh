@@ -22,11 +22,13 @@ as_root() {
     fi
 }
 
-# The version of Postgres that this release of Debian has.
+# The version of Postgres that this release of Debian or Ubuntu has.
 debians_major() {
     case $(cat /etc/debian_version 2>/dev/null) in
-        12.*) echo "${majors[0]}" ;;
-        13.*) echo "${majors[1]}" ;;
+        12.*) echo 15 ;;
+        13.*) echo 17 ;;
+        # Ubuntu 24.04.
+        trixie/sid) echo 16 ;;
         *) echo "${majors[-1]}" ;;
     esac
 }
@@ -77,7 +79,13 @@ find_postgres() {
 all_versions() {
     local major
     for major in "${majors[@]}"; do
-        [ -n "${pg_configs[$major]:-}" ] || pg_configs[$major]=$(tests/postgres.sh bindir "$major")/pg_config
+        if [ -n "${pg_configs[$major]:-}" ]; then
+            continue
+        elif tests/postgres.sh has "$major"; then
+            pg_configs[$major]=$(tests/postgres.sh bindir "$major")/pg_config
+        else
+            say "dev: no test runs on Postgres $major; install it, or micromamba, which gets it from conda-forge"
+        fi
     done
 }
 

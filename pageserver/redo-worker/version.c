@@ -97,6 +97,11 @@ static const IoMethodOps in_memory_method = {.submit = complete_at_once};
 #endif
 
 /* The members of struct f_smgr in order (storage/smgr/smgr.c), each with its replacement. */
+#if PG_MAJORVERSION_NUM < 16
+#define SINCE_16(member)
+#else
+#define SINCE_16(member) member
+#endif
 #if PG_MAJORVERSION_NUM < 17
 #define SINCE_17(member)
 #define BEFORE_17(member) member
@@ -118,7 +123,7 @@ static const IoMethodOps in_memory_method = {.submit = complete_at_once};
     M(mdexists, mem_true)                       \
     M(mdunlink, mem_refuse)                     \
     M(mdextend, mem_refuse)                     \
-    SINCE_17(M(mdzeroextend, mem_refuse))       \
+    SINCE_16(M(mdzeroextend, mem_refuse))       \
     M(mdprefetch, mem_true)                     \
     SINCE_18(M(mdmaxcombine, mem_maxcombine))   \
     BEFORE_17(M(mdread, storage_read))          \
@@ -190,7 +195,7 @@ version_confine_record(DecodedXLogRecord *record)
 void
 version_abort_buffer_io(void)
 {
-#if PG_MAJORVERSION_NUM < 17
+#if PG_MAJORVERSION_NUM < 16
     AbortBufferIO();
 #endif
 }

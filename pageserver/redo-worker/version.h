@@ -10,17 +10,16 @@
 #include "storage/buf_internals.h"
 #include "storage/smgr.h"
 
-#if PG_MAJORVERSION_NUM != 15 && PG_MAJORVERSION_NUM != 17 && PG_MAJORVERSION_NUM != 18
-#error "the smgr layout, the order of shared memory and the redo behaviour relied upon are those of PostgreSQL 15, 17 and 18"
+#if PG_MAJORVERSION_NUM < 15 || PG_MAJORVERSION_NUM > 18
+#error "the smgr layout, the order of shared memory and the redo behaviour relied upon are those of PostgreSQL 15 to 18"
 #endif
 
-#if PG_MAJORVERSION_NUM < 17
+#if PG_MAJORVERSION_NUM < 16
 typedef RelFileNode RelFileLocator;
 #define RelFileLocatorEquals(a, b) RelFileNodeEquals(a, b)
 #define InitBufferTag(tag, locator, fork, block) INIT_BUFFERTAG(*(tag), *(locator), fork, block)
 #define BufferTagsEqual(a, b) BUFFERTAGS_EQUAL(*(a), *(b))
 #define BufTagGetRelFileLocator(tag) ((tag)->rnode)
-#define smgrdestroyall smgrcloseall
 #define LOCATOR_OF_BLOCK(block) ((block)->rnode)
 #define LOCATOR_OF_SMGR(reln) ((reln)->smgr_rnode.node)
 #define DATABASE_OF(locator) ((locator).dbNode)
@@ -28,6 +27,10 @@ typedef RelFileNode RelFileLocator;
 #define LOCATOR_OF_BLOCK(block) ((block)->rlocator)
 #define LOCATOR_OF_SMGR(reln) ((reln)->smgr_rlocator.locator)
 #define DATABASE_OF(locator) ((locator).dbOid)
+#endif
+
+#if PG_MAJORVERSION_NUM < 17
+#define smgrdestroyall smgrcloseall
 #endif
 
 #if PG_MAJORVERSION_NUM < 18

@@ -15,11 +15,15 @@ sources_of() {
 # redo with stock Postgres, and writes the results to docs/internals/redo.md. `regression` compares an endpoint with a stock server.
 fidelity() {
     local major suite versions=("$main_major") status=0
-    [ -n "$chosen" ] || { all_versions; versions=("${majors[@]}"); }
+    [ -n "$chosen" ] || { all_versions; versions=("${!pg_configs[@]}"); }
     build ci || return
     for major in "${versions[@]}"; do
         # PG_REGRESS_DIR can only be that of one version.
         suite=${chosen:+${PG_REGRESS_DIR:-}}
+        if [ -z "$suite$chosen" ] && [ "$major" = 16 ]; then
+            say "dev: skipped Postgres 16, whose sources Debian does not have; run it alone, with PG_CONFIG and PG_REGRESS_DIR"
+            continue
+        fi
         suite=${suite:-$(tests/postgres.sh sources "$major")/src/test/regress}
         [ -f "$suite/parallel_schedule" ] || die "$suite has no parallel_schedule: it should be src/test/regress of PostgreSQL $major"
         if [ "$1" = redo ]; then

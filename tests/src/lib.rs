@@ -25,7 +25,7 @@ mod wait;
 pub use cluster::{Branch, Cluster, Process, Status, alive, forced_cores, signal};
 pub use platform::{Platform, Project};
 pub use session::{Outcome, Session};
-pub use skip::{is_root, skip, skip_before_postgres, skip_without_root};
+pub use skip::{is_root, skip, skip_before_postgres, skip_without_icu, skip_without_root};
 pub use stock::Stock;
 pub use tenant::Tenant;
 pub use wait::{eventually, keeps_within, wait_until};

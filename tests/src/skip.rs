@@ -18,6 +18,15 @@ pub fn skip_without_root() -> bool {
     !is_root()
 }
 
+/// Whether the test has to return because this run's Postgres cannot sort text with ICU.
+pub fn skip_without_icu() -> bool {
+    let lacks_icu = !postgres::is_built_with("icu");
+    if lacks_icu {
+        skip("needs a Postgres with ICU");
+    }
+    lacks_icu
+}
+
 /// Whether the test has to return because this run's Postgres is too old. The runner then repeats it on the other versions.
 pub fn skip_before_postgres(major: u32) -> bool {
     let is_older = postgres::major() < major;

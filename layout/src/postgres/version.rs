@@ -10,6 +10,7 @@ use std::str::FromStr;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Major {
     V15,
+    V16,
     V17,
     V18,
 }
@@ -79,6 +80,21 @@ const V15: Formats = Formats {
     library_suffix: "",
 };
 
+const V16: Formats = Formats {
+    number: 16,
+    page_magic: 0xD113,
+    catalog_version: 202_307_071,
+    version_file: "16\n",
+    tablespace_directory: "PG_16_202307071",
+    rel_map_bytes: 524,
+    rel_map_crc_offset: 520,
+    locale_columns: 4,
+    // Direct I/O on the endpoint's cache is untested.
+    fixed_settings: &[("debug_io_direct", "")],
+    library_suffix: "-16",
+    ..V15
+};
+
 const V17: Formats = Formats {
     number: 17,
     page_magic: 0xD116,
@@ -89,15 +105,12 @@ const V17: Formats = Formats {
     more_directories: &["pg_wal/summaries"],
     slru_page_number_bytes: 8,
     two_phase_names_have_epoch: true,
-    rel_map_bytes: 524,
-    rel_map_crc_offset: 520,
     marks_redo_point: true,
     database_flags: 3,
-    locale_columns: 4,
-    // Summaries serve incremental backups of a data directory, and an endpoint's is only a cache. Direct I/O on that cache is untested.
-    fixed_settings: &[("summarize_wal", "off"), ("debug_io_direct", "")],
+    // Summaries serve incremental backups of a data directory, and an endpoint's is only a cache.
+    fixed_settings: &[("summarize_wal", "off"), V16.fixed_settings[0]],
     library_suffix: "-17",
-    ..V15
+    ..V16
 };
 
 const V18: Formats = Formats {
@@ -119,7 +132,7 @@ const V18: Formats = Formats {
 
 impl Major {
     /// Oldest first.
-    pub const ALL: [Major; 3] = [Major::V15, Major::V17, Major::V18];
+    pub const ALL: [Major; 4] = [Major::V15, Major::V16, Major::V17, Major::V18];
     /// The version of everything that was written before Ironpage had a choice.
     pub const OLDEST: Major = Major::V15;
 
@@ -127,6 +140,7 @@ impl Major {
     pub const fn formats(self) -> &'static Formats {
         match self {
             Major::V15 => &V15,
+            Major::V16 => &V16,
             Major::V17 => &V17,
             Major::V18 => &V18,
         }
@@ -179,7 +193,7 @@ impl Major {
         u64::from_str_radix(file, 16).ok().filter(|_| is_name).map(|xid| xid as u32)
     }
 
-    /// All versions for a message: `15, 17 and 18`.
+    /// All versions for a message: `15, 16, 17 and 18`.
     pub fn all_in_words() -> String {
         let [older @ .., newest] = Major::ALL.map(|major| major.to_string());
         format!("{} and {newest}", older.join(", "))
@@ -239,8 +253,8 @@ mod tests {
             assert_eq!(formats.version_file, format!("{major}\n"));
             assert_eq!(formats.tablespace_directory, format!("PG_{major}_{}", formats.catalog_version));
         }
-        let refusal = Major::supporting(160_004).unwrap_err().to_string();
-        assert_eq!(refusal, "Postgres 16 is not supported; the supported versions are 15, 17 and 18");
+        let refusal = Major::supporting(140_004).unwrap_err().to_string();
+        assert_eq!(refusal, "Postgres 14 is not supported; the supported versions are 15, 16, 17 and 18");
         assert!("17.4".parse::<Major>().is_err());
     }
 

@@ -35,7 +35,7 @@ pub use delta::{Kind, initialises};
 pub use encode::{Encoded, encode};
 pub use error::{EncodeError, RedoError};
 pub use image::{page_of_image, restore};
-pub use version::{HintBits, POSTGRES_15, POSTGRES_17, POSTGRES_18, Postgres, RecordType};
+pub use version::{HintBits, POSTGRES_15, POSTGRES_16, POSTGRES_17, POSTGRES_18, Postgres, RecordType};
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ mod records;
 use crate::encode::Source;
 use ironpage_layout::Major;
 use ironpage_layout::postgres::rmgr::Rmgr;
-use records::{RECORDS_15, RECORDS_17, RECORDS_18};
+use records::{RECORDS_15, RECORDS_16, RECORDS_17, RECORDS_18};
 
 /// Whether hint bits are logged, because of data checksums or wal_log_hints (XLogHintBitIsNeeded, access/xlog.h). This decides
 /// whether a heap page gets a new LSN when it becomes all-visible.
@@ -127,6 +127,7 @@ const fn index(records: &[RecordType]) -> Index {
 }
 
 pub static POSTGRES_15: Postgres = Postgres::new(Major::V15, &RECORDS_15);
+pub static POSTGRES_16: Postgres = Postgres::new(Major::V16, &RECORDS_16);
 pub static POSTGRES_17: Postgres = Postgres::new(Major::V17, &RECORDS_17);
 pub static POSTGRES_18: Postgres = Postgres::new(Major::V18, &RECORDS_18);
 
@@ -138,6 +139,7 @@ impl Postgres {
     pub fn of(major: Major) -> &'static Postgres {
         match major {
             Major::V15 => &POSTGRES_15,
+            Major::V16 => &POSTGRES_16,
             Major::V17 => &POSTGRES_17,
             Major::V18 => &POSTGRES_18,
         }

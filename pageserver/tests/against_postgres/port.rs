@@ -174,11 +174,11 @@ async fn imports(pageserver: &Pageserver, scratch: &Scratch, wal: &Wal, dir: &Pa
     let mut admin = Client::connect(&pageserver.address, Role::Admin).await;
     assert_eq!(import(&mut admin, scratch, &create(wal, "main"), 0).await.kind, Kind::TimelineCreated);
     let mut other = create(wal, "main");
-    other.postgres_version = 160_001;
+    other.postgres_version = 140_001;
     assert_eq!(import(&mut admin, scratch, &other, 0).await.code(), ErrorCode::Exists);
     let mut admin = Client::connect(&pageserver.address, Role::Admin).await;
     let mut other = create(wal, "main");
-    (other.tenant, other.postgres_version) = (TenantId([9; 16]), 160_001);
+    (other.tenant, other.postgres_version) = (TenantId([9; 16]), 140_001);
     assert_eq!(import(&mut admin, scratch, &other, 0).await.code(), ErrorCode::NotFound, "the tenant comes first");
 }
 

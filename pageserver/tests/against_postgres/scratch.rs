@@ -53,7 +53,7 @@ impl Scratch {
             .args(["-U", "postgres", "--no-sync", "-A", "trust", "--locale=C", "-E", "UTF8"])
             .args(setup.checksums.initdb_option()));
         let settings = format!("{SETTINGS}unix_socket_directories = '{}'\n{}", dir.display(), setup.settings);
-        fs::write(initial.join("postgresql.auto.conf"), settings).unwrap();
+        fs::write(initial.join("postgresql.auto.conf"), with_usable_compression(&settings)).unwrap();
         copy(&initial, &primary);
         let scratch = Scratch { dir, temp, initial: DataDir(initial), primary: DataDir(primary) };
         scratch.serve(workload);
@@ -88,7 +88,7 @@ impl Scratch {
     /// Runs a script in psql, statement by statement, because VACUUM and CREATE DATABASE cannot run in a transaction.
     pub fn sql(&self, database: &str, sql: &str) {
         let script = self.dir.join("script.sql");
-        fs::write(&script, sql).unwrap();
+        fs::write(&script, with_usable_compression(sql)).unwrap();
         run(self
             .client("psql")
             .args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-o", "/dev/null", "-d", database, "-f"])
@@ -175,6 +175,17 @@ pub fn major() -> Major {
     static MAJOR: std::sync::OnceLock<Major> = std::sync::OnceLock::new();
     // "PostgreSQL 17.4 (Debian 17.4-1)"
     *MAJOR.get_or_init(|| pg_config("--version").split([' ', '.']).nth(1).unwrap().parse().unwrap())
+}
+
+/// The methods for `wal_compression` that the server under test was built without.
+pub fn missing_compressions() -> impl Iterator<Item = &'static str> {
+    let options = pg_config("--configure");
+    ["lz4", "zstd"].into_iter().filter(move |method| !options.contains(&format!("--with-{method}")))
+}
+
+/// Puts pglz in the place of those methods.
+fn with_usable_compression(text: &str) -> String {
+    missing_compressions().fold(text.into(), |text, method| text.replace(method, "pglz"))
 }
 
 /// The record types of the server under test.

@@ -105,7 +105,7 @@ fn a_client_with_a_wrong_timeline_cluster_version_or_role_is_refused() {
     assert!(error.code == ErrorCode::NotFound && error.message.contains(&TimelineId([1; 16]).to_string()), "{error}");
     let error = refused(|hello| hello.system_id = 5);
     assert!(error.code == ErrorCode::Refused && error.message.contains("another Postgres cluster"), "{error}");
-    assert_eq!(refused(|hello| hello.postgres_version = 160_002).code, ErrorCode::Unsupported);
+    assert_eq!(refused(|hello| hello.postgres_version = 140_002).code, ErrorCode::Unsupported);
     assert_eq!(refused(|hello| hello.role = Role::PageReader).code, ErrorCode::Refused);
 
     let mut admin = Client::admin(daemon.address);
@@ -115,7 +115,7 @@ fn a_client_with_a_wrong_timeline_cluster_version_or_role_is_refused() {
     assert_eq!(admin.create(&other).unwrap_err().code, ErrorCode::Exists);
     let mut create = wal::create();
     create.timeline = TimelineId([3; 16]);
-    create.postgres_version = 160_004;
+    create.postgres_version = 140_004;
     assert_eq!(admin.create(&create).unwrap_err().code, ErrorCode::Unsupported);
     for start in [Lsn(0), Lsn(0x0100_0018), Lsn(0x0100_0031), Lsn(u64::MAX), Lsn(1 << 63)] {
         let mut create = wal::create();

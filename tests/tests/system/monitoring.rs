@@ -242,14 +242,17 @@ fn events(log: &Path) -> Vec<Value> {
 }
 
 /// Creates the extension as release 0.1 did, and updates it. Postgres 18, and Debian's builds of older versions, can
-/// find its files outside their own directories.
+/// find its files outside their own directories. Other builds are the tests' own, so the files go into them.
 fn create_extension(cluster: &Cluster) {
     let place = cluster.dir.join("share");
     let (setting, dir) = if postgres::major() >= 18 {
         ("extension_control_path", place.join("extension"))
     } else {
         let shared = must(Command::new(postgres::program("pg_config")).arg("--sharedir"));
-        ("extension_destdir", place.join(shared.trim_start_matches('/')).join("extension"))
+        match cluster.sql("select count(*) from pg_settings where name = 'extension_destdir'").as_str() {
+            "0" => ("tests.unused", Path::new(&shared).join("extension")),
+            _ => ("extension_destdir", place.join(shared.trim_start_matches('/')).join("extension")),
+        }
     };
     fs::create_dir_all(&dir).unwrap();
     let is_script = |path: &PathBuf| path.extension().is_some_and(|end| end == "sql" || end == "control");
@@ -336,7 +339,7 @@ fn follow_statements(cluster: &Cluster, spans: &Mutex<Vec<Value>>) {
     let mut session = cluster.session();
     session.must("set ironpage.trace_sample_rate = 0");
     let unsampled = session.must("select ironpage_request_id()");
-    let parallel = if postgres::major() >= 17 { "debug_parallel_query" } else { "force_parallel_mode" };
+    let parallel = if postgres::major() >= 16 { "debug_parallel_query" } else { "force_parallel_mode" };
     session.must(&format!("set ironpage.trace_sample_rate = 1; set log_min_duration_statement = 0; set {parallel} = on"));
     // A parallel worker computes the id and reads the table. The leader logs the statement.
     let id = session.must("select ironpage_request_id() from t where i = 10000 and 'secret' <> ''");

@@ -231,7 +231,7 @@ fn a_slot_at_the_publisher_is_not_changed_without_a_quorum() {
 /// From Postgres 16 on, a second worker can apply and commit a large transaction, while the first one talks to the publisher.
 #[test]
 fn a_transaction_that_is_applied_in_parallel_without_a_quorum_comes_again() {
-    if skip_before_postgres(17) {
+    if skip_before_postgres(16) {
         return;
     }
     let pair = Pair::new("subscription-parallel");

@@ -116,7 +116,7 @@ pub fn vacuum_ending_cycle(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()>
     delete_of(source, Kind::BtreeVacuum, source.main(), out)
 }
 
-/// xl_btree_delete: the same fields after latestRemovedXid. That and isCatalogRel, which follows them since 17, only matter to
+/// xl_btree_delete: the same fields after latestRemovedXid. That and isCatalogRel, which follows them since 16, only matter to
 /// queries on a standby.
 pub fn delete(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let mut main = source.main();

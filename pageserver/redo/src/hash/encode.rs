@@ -207,7 +207,7 @@ pub fn delete(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     delete_of(if clear { flags::HAS_DEAD_TUPLES } else { 0 }, source.block.data, out)
 }
 
-/// xl_hash_vacuum_one_page before 17: latestRemovedXid, ntuples, offset numbers.
+/// xl_hash_vacuum_one_page before 16: latestRemovedXid, ntuples, offset numbers.
 pub fn vacuum_one(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let mut main = source.main();
     main.u32()?;
@@ -226,7 +226,7 @@ pub fn fewer(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     tuples(Count::Add, -f64::from(main.i32()?), out)
 }
 
-/// The offset numbers of xl_hash_vacuum_one_page since 17: snapshotConflictHorizon, ntuples of 16 bits, isCatalogRel, a byte of
+/// The offset numbers of xl_hash_vacuum_one_page since 16: snapshotConflictHorizon, ntuples of 16 bits, isCatalogRel, a byte of
 /// padding, offset numbers.
 fn vacuumed<'a>(source: &Source<'a>) -> Option<&'a [u8]> {
     let mut main = source.main();

@@ -22,7 +22,7 @@ const PRUNE_HAS_FREEZE_PLANS: u8 = 0x10;
 const PRUNE_HAS_REDIRECTIONS: u8 = 0x20;
 const PRUNE_HAS_DEAD_ITEMS: u8 = 0x40;
 const PRUNE_HAS_NOW_UNUSED_ITEMS: u8 = 0x80;
-/// Size of xlhp_freeze_plan.
+/// Size of xl_heap_freeze_plan, which is xlhp_freeze_plan since 17.
 const FREEZE_PLAN: usize = 12;
 
 fn when(condition: bool, flag: u8) -> u8 {
@@ -209,7 +209,7 @@ pub fn vacuum(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     DeltaWriter::new(out, Kind::HeapVacuum).bytes(source.block.data.get(..count * 2)?).done()
 }
 
-/// xl_heap_freeze_page: cutoff_xid, ntuples. Block: xl_heap_freeze_tuple, 12 bytes each: xmax, offset, infomask2,
+/// xl_heap_freeze_page before 16: cutoff_xid, ntuples. Block: xl_heap_freeze_tuple, 12 bytes each: xmax, offset, infomask2,
 /// infomask, frzflags.
 pub fn freeze(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let mut main = source.main();
@@ -224,6 +224,17 @@ pub fn freeze(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
         delta = delta.u16(offset).u32(xmax).u16(infomask2).u16(infomask).u8(flags);
     }
     delta.done()
+}
+
+/// xl_heap_freeze_page of 16: snapshotConflictHorizon, nplans, isCatalogRel. Block: the plans, and the offsets of each plan's
+/// tuples (heap_xlog_freeze_page). That is a record of 17 which removes no tuple.
+pub fn freeze_by_plans(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
+    let mut main = source.main();
+    main.u32()?;
+    let mut data = Reader::new(source.block.data);
+    let plans = data.take(usize::from(main.u16()?) * FREEZE_PLAN)?;
+    let removes_nothing = DeltaWriter::new(out, Kind::HeapPruneFreeze).u8(0).u16(0).u16(0).u16(0);
+    end_with_plans(removes_nothing, plans, data)
 }
 
 /// xl_heap_prune since 17: reason, flags. Block: the parts that the flags announce, in this order: freeze plans, redirections,
@@ -246,13 +257,18 @@ pub fn prune_and_freeze(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
         let count = if flags & part != 0 { data.u16()? } else { 0 };
         delta = delta.u16(count).bytes(data.take(usize::from(count) * item_size)?);
     }
+    end_with_plans(delta, plans, data)
+}
+
+/// Writes each freeze plan with its share of `offsets`. `None` unless the plans use all of them.
+fn end_with_plans(mut delta: DeltaWriter<'_>, plans: &[u8], mut offsets: Reader<'_>) -> Option<()> {
     for plan in plans.chunks_exact(FREEZE_PLAN) {
-        // xlhp_freeze_plan: xmax, infomask2, infomask, frzflags, a byte of padding, ntuples.
+        // xmax, infomask2, infomask, frzflags, a byte of padding, ntuples.
         let mut plan = Reader::new(plan);
         let (change, _, count) = (plan.take(9)?, plan.u8()?, plan.u16()?);
-        delta = delta.bytes(change).u16(count).bytes(data.take(usize::from(count) * 2)?);
+        delta = delta.bytes(change).u16(count).bytes(offsets.take(usize::from(count) * 2)?);
     }
-    data.rest().is_empty().then_some(())
+    offsets.rest().is_empty().then_some(())
 }
 
 /// xl_heap_visible, for the heap page.

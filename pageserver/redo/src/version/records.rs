@@ -154,8 +154,17 @@ pub const RECORDS_15: [RecordType; TYPES] = [
 ];
 
 /// The rows that differ from 15. The records of GiST and SP-GiST have new fields too, but only the worker reads those.
-pub const RECORDS_17: [RecordType; TYPES] = replacing(
+pub const RECORDS_16: [RecordType; TYPES] = replacing(
     RECORDS_15,
+    &[
+        heap2(0x30, "FREEZE_PAGE", &[Delta(heap::encode::freeze_by_plans)]),
+        hash(0xC0, "VACUUM_ONE_PAGE", &[Delta(hash::encode::vacuum_one_short_count), Delta(hash::encode::fewer_short_count)]),
+    ],
+);
+
+/// The rows that differ from 16.
+pub const RECORDS_17: [RecordType; TYPES] = replacing(
+    RECORDS_16,
     &[
         // Later minor releases reference the page of the visibility map (HEAP_*_BLKREF_VM*, access/heapam_xlog.h).
         heap(0x00, "INSERT", &[Delta(heap::encode::insert), Delta(heap::map::insert)]),
@@ -170,7 +179,6 @@ pub const RECORDS_17: [RecordType; TYPES] = replacing(
         heap2(0x20, "PRUNE_VACUUM_SCAN", &[Delta(heap::encode::prune_and_freeze)]),
         heap2(0x30, "PRUNE_VACUUM_CLEANUP", &[Delta(heap::encode::prune_and_freeze)]),
         hash(0x80, "SQUEEZE_PAGE", &hash_squeeze(Part::DeltaIf(hash::encode::squeeze_writes, hash::encode::squeeze))),
-        hash(0xC0, "VACUUM_ONE_PAGE", &[Delta(hash::encode::vacuum_one_short_count), Delta(hash::encode::fewer_short_count)]),
     ],
 );
 

@@ -78,6 +78,25 @@ fn a_record_that_only_freezes_does_not_compact_its_page() {
 }
 
 #[test]
+fn the_freeze_plans_of_16_change_a_page_like_the_tuples_of_15() {
+    let freezing = |major, count, data: &[u16]| {
+        delta_of(major, (Rmgr::Heap2, 0x30), &[block(0, Fork::Main, 0, &halves(data))], &halves(&[700, 0, count, 0xEE01]))
+    };
+    // Two plans, with garbage in their padding, and then their tuples.
+    let plans = [0, 0, 2, 0x0B02, 0xEE00, 1, 9, 0, 2, 0x0302, 0xEE02, 2, 2, 4, 5];
+    let tuples = [0, 0, 2, 2, 0x0B02, 0, 9, 0, 4, 2, 0x0302, 2, 9, 0, 5, 2, 0x0302, 2];
+    let mut before = heap_page(&[&b"a row"[..]; 6]);
+    Item::UNUSED.set(&mut before, 6).unwrap();
+    let (mut page, mut older) = (before, before);
+    redo(&mut page, &freezing(Major::V16, 2, &plans).unwrap().unwrap()).unwrap();
+    redo(&mut older, &freezing(Major::V15, 3, &tuples).unwrap().unwrap()).unwrap();
+    assert!(same(&page, &older) && !same(&page, &before));
+    for (count, data) in [(1, &plans[..]), (3, &plans), (2, &plans[..14])] {
+        assert!(freezing(Major::V16, count, data).is_err(), "{count} plans in {data:?}");
+    }
+}
+
+#[test]
 fn a_pruning_whose_parts_disagree_with_its_flags_is_refused() {
     assert!(pruning(0x44, &[1, 3]).is_ok());
     for (flags, data) in
@@ -139,7 +158,7 @@ fn a_btree_vacuum_clears_the_cycle_id_since_18() {
         redo(&mut page, &vacuum).unwrap();
         (vacuum[0], max_offset(&page), page[PAGE_SIZE - 2])
     };
-    assert_eq!(Major::ALL.map(cycle_after), [(28, 1, 9), (28, 1, 9), (31, 1, 0)]);
+    assert_eq!(Major::ALL.map(cycle_after), [(28, 1, 9), (28, 1, 9), (28, 1, 9), (31, 1, 0)]);
 }
 
 #[test]
@@ -148,7 +167,7 @@ fn a_squeeze_that_writes_nothing_to_a_page_leaves_its_lsn_since_17() {
         let main = [&[0; 8][..], &tail].concat();
         delta_of(major, (Rmgr::Hash, 0x80), &[block(1, Fork::Main, 1, &[])], &main).unwrap().is_some()
     };
-    assert_eq!(Major::ALL.map(|major| changes(major, [0, 0, 1, 0])), [true, false, false]);
+    assert_eq!(Major::ALL.map(|major| changes(major, [0, 0, 1, 0])), [true, true, false, false]);
     assert!(changes(Major::V17, [0, 0, 1, 1]) && changes(Major::V17, [0, 1, 1, 0]));
 }
 
@@ -157,7 +176,7 @@ fn both_layouts_of_a_hash_vacuum_give_the_same_deltas() {
     for id in [0, 1] {
         let of = |major, main: &[u16]| delta_of(major, (Rmgr::Hash, 0xC0), &[block(id, Fork::Main, 1, &[])], &halves(main));
         // isCatalogRel and its padding stand where the high half of the count was.
-        assert_eq!(of(Major::V17, &[700, 0, 2, 0xEE01, 4, 6]).unwrap(), of(Major::V15, &[700, 0, 2, 0, 4, 6]).unwrap());
+        assert_eq!(of(Major::V16, &[700, 0, 2, 0xEE01, 4, 6]).unwrap(), of(Major::V15, &[700, 0, 2, 0, 4, 6]).unwrap());
     }
 }
 

@@ -416,7 +416,7 @@ fn imports_and_stored_state_are_checked() {
     let page = [0; 8192];
     let beyond = Item::RelPages { rel: REL, fork: Fork::Main, block: BlockNumber(0), pages: &page };
     assert!(matches!(head.import(&beyond, START, &mut sink), Err(IngestError::Import { .. })));
-    let wrong = Item::Database { tablespace: 1663, database: 5, version: b"16\n" };
+    let wrong = Item::Database { tablespace: 1663, database: 5, version: b"14\n" };
     assert!(matches!(head.import(&wrong, START, &mut sink), Err(IngestError::Import { .. })));
     assert_eq!(head.control(), Err(IngestError::NoControl));
 

@@ -159,6 +159,7 @@ fn everything_is_in(lockstep: &Lockstep, hint_bits: HintBits) {
 fn kinds_of_other_releases() -> Vec<Kind> {
     let mut kinds = match major() {
         Major::V15 => vec![Kind::HeapPruneFreeze, Kind::BtreeVacuum],
+        Major::V16 => vec![Kind::HeapFreeze, Kind::BtreeVacuum],
         Major::V17 => vec![Kind::HeapPrune, Kind::HeapVacuum, Kind::HeapFreeze, Kind::BtreeVacuum],
         Major::V18 => vec![Kind::HeapPrune, Kind::HeapVacuum, Kind::HeapFreeze],
     };

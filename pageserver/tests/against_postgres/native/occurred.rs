@@ -1,6 +1,6 @@
 //! Checks that a workload's WAL has certain contents, besides each record type that has pages.
 
-use crate::scratch::major;
+use crate::scratch::{major, missing_compressions};
 use ironpage_layout::postgres::rmgr::{Rmgr, multixact, xact};
 use ironpage_layout::postgres::wal::DecodedRecord;
 use ironpage_layout::postgres::wal::record::Compression;
@@ -54,7 +54,8 @@ impl Occurred {
 
     /// The wanted contents that never occurred.
     pub fn missing(&self) -> Vec<&'static str> {
-        WANTED.into_iter().filter(|what| !self.counts.contains_key(what)).collect()
+        let is_possible = |what: &&str| !missing_compressions().any(|method| what.ends_with(method));
+        WANTED.into_iter().filter(is_possible).filter(|what| !self.counts.contains_key(what)).collect()
     }
 
     /// The shortest record of each kind with a name, in the format that tests/fuzz/src/ingest.rs reads.

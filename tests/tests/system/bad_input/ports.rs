@@ -161,7 +161,7 @@ fn clients_of_others_are_told_so() {
                 ("another tenant", other(1, 0).hello(own), NOT_FOUND, stranger_tenant.clone()),
                 ("another timeline", other(0, 1).hello(own), NOT_FOUND, stranger_timeline),
                 ("another cluster", Identity { system_id: 5, ..us }.hello(own), REFUSED, "system identifier".into()),
-                ("another Postgres", Identity { postgres_version: 160_004, ..us }.hello(own), UNSUPPORTED, "16".into()),
+                ("another Postgres", Identity { postgres_version: 140_004, ..us }.hello(own), UNSUPPORTED, "14".into()),
                 ("a role of others", us.hello(foreign), REFUSED, "address".into()),
             ];
             for (what, hello, code, answer) in cases {

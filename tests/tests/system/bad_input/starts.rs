@@ -108,7 +108,7 @@ fn the_pageserver_refuses_what_is_no_supported_postgres() {
     let bindir = scratch.join("bin");
     assert_refused(&start(&bindir, &library), &["bin/postgres", "--postgres-bindir"]);
     fs::create_dir(&bindir).unwrap();
-    scratch.script("bin/postgres", "echo 'postgres (PostgreSQL) 16.4 (Debian 16.4-1)'");
+    scratch.script("bin/postgres", "echo 'postgres (PostgreSQL) 14.4 (Debian 14.4-1)'");
     assert_refused(&start(&bindir, &library), &["bin/postgres"]);
     // First a program that is not Postgres, then a Postgres of another release.
     fs::copy("/bin/sh", bindir.join("postgres")).unwrap();
@@ -136,11 +136,11 @@ fn the_command_line_refuses_what_is_no_postgres_15() {
         let mut command = Command::new(Cluster::program("ironpage"));
         run(command.arg("--dir").arg(dir).args(["up", "--detach"]).env("PG_CONFIG", &pg_config))
     };
-    assert_refused(&up(), &["PG_CONFIG", "15, 17 and 18"]);
+    assert_refused(&up(), &["PG_CONFIG", "15, 16, 17 and 18"]);
     for program in ["postgres", "initdb", "psql"] {
-        scratch.script(&format!("bin/{program}"), "echo 'postgres (PostgreSQL) 16.4 (Debian 16.4-1)'");
+        scratch.script(&format!("bin/{program}"), "echo 'postgres (PostgreSQL) 14.4 (Debian 14.4-1)'");
     }
-    assert_refused(&up(), &["16"]);
+    assert_refused(&up(), &["Postgres 14 is not supported"]);
     assert!(!scratch.join("cluster/cluster.json").exists(), "a cluster was made nevertheless");
 }
 

@@ -1,9 +1,12 @@
 //! Sources whose indexes were sorted by another version of ICU.
 
-use ironpage_tests::{Cluster, Stock};
+use ironpage_tests::{Cluster, Stock, skip_without_icu};
 
 #[test]
 fn other_versions_of_icu_collations_are_named_with_the_reindex() {
+    if skip_without_icu() {
+        return;
+    }
     let dir = Stock::scratch("follow-icu");
     let stock = Stock::init(&dir.join("data"), &[]);
     stock.start();

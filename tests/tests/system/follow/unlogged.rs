@@ -80,7 +80,7 @@ fn branches_repeat_no_value_of_a_sequence_and_can_use_every_unlogged_index() {
     let export = tenant.ironpage(&["export", "main", &exported.dir.display().to_string()]);
     let said = String::from_utf8_lossy(&export.stderr);
     assert!(export.status.success(), "{said}");
-    assert_eq!(said.contains("REINDEX the unlogged index 'passing"), ironpage_tests::postgres::major() >= 17, "{said}");
+    assert_eq!(said.contains("REINDEX the unlogged index 'passing"), ironpage_tests::postgres::major() >= 16, "{said}");
     exported.start();
     assert_eq!(last_values(&|database, sql| exported.sql_in(database, sql)), advanced, "an export");
 

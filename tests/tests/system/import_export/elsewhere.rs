@@ -3,7 +3,7 @@
 use super::backups::basebackup;
 use super::endpoint_sql;
 use ironpage_tests::stock::{dump, must, tool};
-use ironpage_tests::{Cluster, Stock, Tenant};
+use ironpage_tests::{Cluster, Stock, Tenant, skip_without_icu};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -101,6 +101,9 @@ fn a_locale_that_this_machine_lacks_is_named_before_anything_is_copied() {
 
 #[test]
 fn a_backup_needs_no_template1_and_other_collation_versions_are_told() {
+    if skip_without_icu() {
+        return;
+    }
     let dir = Stock::scratch("collations");
     let stock = Stock::init(&dir.join("source"), &[]);
     stock.start();

@@ -51,7 +51,7 @@ fn what_cannot_be_imported_is_refused_with_the_way_out() {
     import(&path("old"), &["Postgres 14", "pg_upgrade"]);
     std::fs::write(dir.join("old/PG_VERSION"), "15\n").unwrap();
     patch(&dir.join("old/global/pg_control"), 12, &202_107_181u32.to_le_bytes());
-    import(&path("old"), &["catalog version 202107181", "only Postgres 15, 17 and 18"]);
+    import(&path("old"), &["catalog version 202107181", "only Postgres 15, 16, 17 and 18"]);
     copy(&stock.dir, &dir.join("torn-control"));
     patch(&dir.join("torn-control/global/pg_control"), 100, &[0x55]);
     import(&path("torn-control"), &["pg_control", "CRC"]);

@@ -19,7 +19,7 @@ fn with_versions<'a>(command: &'a mut Command, majors: &[u32]) -> &'a mut Comman
 
 /// Runs `ironpage` on a machine with all versions.
 pub fn ironpage(cluster: &Cluster, line: &str) -> String {
-    must(with_versions(&mut cluster.command(&line.split(' ').collect::<Vec<_>>()), &MAJORS))
+    must(with_versions(&mut cluster.command(&line.split(' ').collect::<Vec<_>>()), postgres::available()))
 }
 
 pub fn up(cluster: &Cluster, more: &str) {
@@ -59,7 +59,7 @@ const CHECK: &str = "set enable_seqscan = off; \
 fn one_cluster_keeps_tenants_of_all_versions_through_a_crash() {
     let cluster = Cluster::prepare("all-versions");
     up(&cluster, "");
-    for major in MAJORS {
+    for &major in postgres::available() {
         ironpage(&cluster, &format!("tenant create v{major} --postgres {major}"));
         ironpage(&cluster, &format!("--tenant v{major} endpoint start e{major} --branch main"));
         let mut psql = cluster.client("psql", &format!("e{major}"));
@@ -69,7 +69,7 @@ fn one_cluster_keeps_tenants_of_all_versions_through_a_crash() {
     cluster.kill(&cluster.nth("pageserver", 0));
     up(&cluster, "");
     let tenants = cluster.json(&["tenant", "list"]);
-    for major in MAJORS {
+    for &major in postgres::available() {
         let listed = tenants.as_array().unwrap().iter().find(|tenant| tenant["name"] == format!("v{major}"));
         assert_eq!(listed.unwrap()["postgres_versions"], json!([major]));
         let (primary, copy) = (format!("e{major}"), format!("c{major}"));
@@ -100,8 +100,8 @@ fn a_new_cluster_takes_the_newest_version_and_keeps_it() {
     assert_eq!(version_of(&cluster, "main"), MAJORS[0]);
     ironpage(&cluster, "tenant create usual");
     let mut chosen = cluster.command(&["tenant", "create", "chosen"]);
-    must(with_versions(&mut chosen, &MAJORS).env("PG_CONFIG", postgres::bindir_of(MAJORS[1]).join("pg_config")));
-    for (tenant, major) in [("usual", MAJORS[0]), ("chosen", MAJORS[1])] {
+    must(with_versions(&mut chosen, postgres::available()).env("PG_CONFIG", postgres::bindir_of(17).join("pg_config")));
+    for (tenant, major) in [("usual", MAJORS[0]), ("chosen", 17)] {
         ironpage(&cluster, &format!("--tenant {tenant} endpoint start {tenant} --branch main"));
         assert_eq!(version_of(&cluster, tenant), major);
     }
@@ -126,8 +126,9 @@ fn imports_and_followers_take_the_version_of_their_source() {
     source.sql("create tablespace inside location ''");
     source.sql("create table t tablespace inside as select 7 id");
     ironpage(&cluster, &format!("import {} --tenant imported", source.url()));
-    let followed =
-        with_versions(&mut cluster.command(&["follow", &source.url(), "--tenant", "followed"]), &MAJORS).output().unwrap();
+    let followed = with_versions(&mut cluster.command(&["follow", &source.url(), "--tenant", "followed"]), postgres::available())
+        .output()
+        .unwrap();
     let said = String::from_utf8_lossy(&followed.stderr);
     assert!(followed.status.success(), "{said}");
     assert_eq!(said.contains("idle_replication_slot_timeout = 1d"), postgres::major() >= 18, "{said}");
@@ -145,7 +146,8 @@ fn imports_and_followers_take_the_version_of_their_source() {
 
 #[test]
 fn a_restart_stops_nothing_if_it_cannot_find_the_version_of_a_running_endpoint() {
-    let Some(major) = MAJORS.into_iter().find(|major| !postgres::bindir_of(*major).starts_with("/usr/lib")) else {
+    let Some(major) = postgres::available().iter().copied().find(|major| !postgres::bindir_of(*major).starts_with("/usr/lib"))
+    else {
         return skip("needs a version of Postgres that is not installed");
     };
     let cluster = Cluster::prepare("restart-version");
@@ -178,10 +180,10 @@ fn refuses_an_incremental_backup_and_names_the_program_that_completes_it() {
 #[test]
 fn refuses_versions_that_are_unsupported_or_missing_and_leaves_no_tenant() {
     let cluster = Cluster::up("missing-version");
-    let refusal = cluster.must_fail(2, &["tenant", "create", "t", "--postgres", "16"]);
-    assert!(refusal.contains("15, 17 and 18"), "{refusal}");
+    let refusal = cluster.must_fail(2, &["tenant", "create", "t", "--postgres", "14"]);
+    assert!(refusal.contains("15, 16, 17 and 18"), "{refusal}");
     let is_unpacked = |major: &u32| *major != postgres::major() && !postgres::bindir_of(*major).starts_with("/usr/lib");
-    for major in MAJORS.into_iter().filter(is_unpacked) {
+    for major in postgres::available().iter().copied().filter(is_unpacked) {
         let create = ["tenant", "create", "t", "--postgres", &major.to_string()];
         let refusal = cluster.must_fail(1, &create);
         assert!(refusal.contains(&format!("apt-get install postgresql-{major}")), "{refusal}");

@@ -17,14 +17,14 @@ fn follow_manual(cluster: &Cluster, work: &Path, heading: &str) {
     };
     let mut script = [block("### The steps"), block(heading)].concat().replace("/var/tmp/upgrade", work.to_str().unwrap());
     script = script.replace("/usr/lib/ironpage", Cluster::program("ironpage").parent().unwrap().to_str().unwrap());
-    for major in MAJORS {
+    for &major in postgres::available() {
         script = script.replace(&format!("/usr/lib/postgresql/{major}/bin"), postgres::bindir_of(major).to_str().unwrap());
     }
     let as_postgres = if postgres_user().is_some() { "runuser -u postgres --" } else { "" };
     let functions = format!("sudo() {{ shift 2; {as_postgres} \"$@\"; }}; ironpage() {{ \"$PROGRAM\" --dir \"$DIR\" \"$@\"; }}");
     let mut shell = Command::new("bash");
     shell.arg("-ec").arg(format!("{functions}\n{script}")).current_dir("/");
-    must(with_versions(&mut shell, &MAJORS).env("PROGRAM", Cluster::program("ironpage")).env("DIR", &cluster.dir));
+    must(with_versions(&mut shell, postgres::available()).env("PROGRAM", Cluster::program("ironpage")).env("DIR", &cluster.dir));
 }
 
 /// Runs CREATE EXTENSION ironpage on the oldest version, with the scripts of this checkout.

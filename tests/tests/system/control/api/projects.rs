@@ -151,7 +151,7 @@ fn a_repeated_request_has_one_effect_and_lists_come_in_pages() {
 fn a_version_of_postgres_that_is_not_installed_is_the_clients_mistake() {
     let is_missing =
         |major: &u32| *major != postgres::major() && !Path::new(&format!("/usr/lib/postgresql/{major}/bin/postgres")).exists();
-    for major in [15, 17, 18].into_iter().filter(is_missing) {
+    for major in postgres::MAJORS.into_iter().filter(is_missing) {
         let (status, answer) = Platform::shared().call(
             "POST",
             "/v1/projects?wait=true",
