@@ -179,6 +179,9 @@ shmem_startup(void)
 		pg_atomic_init_u32(&ironpage_shared->files_looks, 0);
 		pg_atomic_init_u32(&ironpage_shared->active_cron_jobs, 0);
 		pg_atomic_init_u32(&ironpage_shared->followed_pending, ironpage_ticket.followed);
+		pg_atomic_init_u32(&ironpage_shared->is_adopted, 0);
+		pg_atomic_init_u32(&ironpage_shared->adoption_steps, 0);
+		pg_atomic_init_u32(&ironpage_shared->adoption_has_failed, 0);
 		/* Blocks that no vacuum needs are written as of generation 0, which is over once generation 2 is open. */
 		pg_atomic_init_u64(&ironpage_shared->vacuum_generation, 2);
 		ConditionVariableInit(&ironpage_shared->commit_moved);

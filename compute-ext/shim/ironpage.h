@@ -161,6 +161,10 @@ typedef struct IronpageShared
 	Latch	   *volatile files_latch;
 	pg_atomic_uint32 active_cron_jobs;	/* as owner_cron.c has last counted them */
 	pg_atomic_uint32 followed_pending;	/* 1 while sessions wait for followed.c */
+	pg_atomic_uint32 is_adopted;	/* 1 once owner_adoption.c lets sessions in */
+	pg_atomic_uint32 adoption_steps;	/* how many of its workers have succeeded */
+	pg_atomic_uint32 adoption_has_failed;	/* 1 once adoption_failure has a message */
+	char		adoption_failure[IRONPAGE_REASON_SIZE];
 	Latch	   *volatile janitor_latch;
 	pg_atomic_uint64 urgent_until_us;	/* until when the first session waits for prewarm.c; 0 once its pages are here */
 	pg_atomic_uint32 prewarming;	/* 1 while prewarm.c has work; only for statistics */

@@ -253,6 +253,28 @@ is_of_interest(const Node *statement)
 	}
 }
 
+/*
+ * A dump repeats a grant that was passed on WITH GRANT OPTION after SET SESSION AUTHORIZATION (buildACLCommands,
+ * bin/pg_dump/dumputils.c), which needs a superuser. SET ROLE has the same effect on the grant.
+ */
+static PlannedStmt *
+with_role_for_authorization(PlannedStmt *planned)
+{
+	VariableSetStmt *set = (VariableSetStmt *) planned->utilityStmt;
+	Oid			role;
+
+	if (!ironpage_replace_superusers || !IsA(set, VariableSetStmt) || set->name == NULL ||
+		strcmp(set->name, "session_authorization") != 0 || superuser_arg(GetAuthenticatedUserId()))
+		return planned;
+	planned = copyObject(planned);
+	set = (VariableSetStmt *) planned->utilityStmt;
+	set->name = "role";
+	role = set->kind == VAR_SET_VALUE ? get_role_oid(ExtractSetVariableArgs(set), true) : InvalidOid;
+	if (OidIsValid(role) && superuser_arg(role))
+		set->kind = VAR_SET_DEFAULT;
+	return planned;
+}
+
 static void
 process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, ProcessUtilityContext context,
 				ParamListInfo params, QueryEnvironment *environment, DestReceiver *destination, QueryCompletion *completion)
@@ -261,7 +283,20 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	OwnerCommand command;
 	List	   *settings;
 
+	planned = with_role_for_authorization(planned);
 	ironpage_check_foreign_options(planned->utilityStmt);
+	if (ironpage_may_finish_any_transaction(planned->utilityStmt))
+	{
+		Oid			user;
+		int			security;
+
+		/* These commands run no user's code. After an error, the abort of the transaction restores the user. */
+		GetUserIdAndSecContext(&user, &security);
+		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+		next(planned, text, read_only_tree, context, params, environment, destination, completion);
+		SetUserIdAndSecContext(user, security);
+		return;
+	}
 	/* Postgres refuses all these commands in a read-only transaction and in a parallel operation. */
 	if (!is_of_interest(planned->utilityStmt) || XactReadOnly || IsInParallelMode() || superuser())
 	{
@@ -282,7 +317,8 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	settings = ironpage_allow_custom_settings(command.statement);
 	PG_TRY();
 	{
-		if (!ironpage_owner_run_role(&command) && !ironpage_owner_run_extension(&command) && !ironpage_owner_run_object(&command))
+		if (!ironpage_skips_stored_setting(command.statement) && !ironpage_owner_run_role(&command) &&
+			!ironpage_owner_run_extension(&command) && !ironpage_owner_run_object(&command))
 			next(planned, text, false, context, params, environment, destination, completion);
 	}
 	PG_FINALLY();
@@ -302,6 +338,7 @@ ironpage_owner_define_settings(void)
 	DefineCustomBoolVariable("ironpage.replace_superusers", "Lets an owner load a dump that names superusers.",
 							 "The current user takes their place, and new roles get neither SUPERUSER nor REPLICATION.",
 							 &ironpage_replace_superusers, false, PGC_USERSET, 0, NULL, NULL, NULL);
+	ironpage_adoption_define_settings();
 }
 
 /* This must come before all other hooks of ProcessUtility, because it runs some statements without calling the previous one. */
@@ -316,6 +353,7 @@ ironpage_owner_init(void)
 	ironpage_owner_connections_init();
 	ironpage_owner_setup_init();
 	ironpage_owner_cron_init();
+	ironpage_adoption_register();
 }
 
 /* This must come after our own hooks, so that the library's statistics include our waits. Some distributions package it apart. */

@@ -63,6 +63,9 @@ extern bool ironpage_owner_run_extension(OwnerCommand *command);
 /* owner_objects.c: raises an error in a database of a superuser, unless the user may create objects there. */
 extern void ironpage_check_own_database(void);
 
+/* For objects without privileges of their own, of which Postgres lets only superusers be owners. */
+extern void ironpage_write_owner(ObjectAddress object, Oid owner);
+
 /* owner_roles.c: raises an error if a role that is no owner would gain something through CREATEROLE. */
 extern void ironpage_check_createrole(Node *statement);
 
@@ -71,13 +74,29 @@ extern List *ironpage_allow_custom_settings(Node *statement);
 extern void ironpage_restore_custom_settings(List *names);
 extern void ironpage_check_stored_setting(VariableSetStmt *set);
 
+/* With ironpage.replace_superusers, warns of a setting that only a superuser may store, and returns true. */
+extern bool ironpage_skips_stored_setting(Node *statement);
+
 /* owner_extensions.c: called when a command has added a row to pg_extension, before the script runs. */
 extern void ironpage_extension_created(Oid extension);
 
 /* owner_setup.c */
 extern void ironpage_owner_setup_init(void);
+extern void ironpage_connect_for_setup(Oid database);
+extern void ironpage_create_owner_role(void);
 extern void ironpage_grant_to_owners(Oid extension);
 extern PGDLLEXPORT void ironpage_owner_setup_main(Datum database);
+
+/* owner_adoption.c */
+extern bool ironpage_is_adopting;
+extern void ironpage_adoption_define_settings(void);
+extern void ironpage_adoption_register(void);
+extern void ironpage_adoption_wait(void);
+extern bool ironpage_may_finish_any_transaction(Node *statement);
+extern PGDLLEXPORT void ironpage_adoption_main(Datum argument);
+extern PGDLLEXPORT void ironpage_adoption_first_main(Datum database);
+extern PGDLLEXPORT void ironpage_adoption_database_main(Datum database);
+extern PGDLLEXPORT void ironpage_adoption_last_main(Datum database);
 
 /* owner_cron.c */
 extern void ironpage_owner_cron_init(void);

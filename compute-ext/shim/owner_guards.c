@@ -93,7 +93,11 @@ is_used_by_trigger_of_user(Oid function)
 static bool
 is_skipped_trigger(Oid function)
 {
-	if (get_func_rettype(function) != EVENT_TRIGGEROID || !is_of_user(ProcedureRelationId, function) ||
+	if (get_func_rettype(function) != EVENT_TRIGGEROID)
+		return false;
+	if (ironpage_is_adopting)
+		return true;
+	if (!is_of_user(ProcedureRelationId, function) ||
 		!(creating_extension || ironpage_is_privileged(GetUserId()) || ironpage_is_privileged(GetAuthenticatedUserId())))
 		return false;
 	/* A superuser who has made a trigger with a user's function has chosen to trust it. */

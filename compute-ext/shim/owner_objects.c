@@ -50,9 +50,8 @@ row_of(Relation catalog, Oid object)
 	return row;
 }
 
-/* For objects without privileges of their own, of which Postgres lets only superusers be owners. */
-static void
-write_owner(ObjectAddress object, Oid owner)
+void
+ironpage_write_owner(ObjectAddress object, Oid owner)
 {
 	Relation	catalog = table_open(object.classId, RowExclusiveLock);
 	int			column = get_object_attnum_owner(object.classId);
@@ -101,7 +100,7 @@ hand_over(OwnerCommand *command)
 		ATExecChangeOwner(handed_object.objectId, new_owner, false, AccessExclusiveLock);
 	}
 	else if (class == EventTriggerRelationId || class == PublicationRelationId || class == SubscriptionRelationId)
-		write_owner(handed_object, new_owner);
+		ironpage_write_owner(handed_object, new_owner);
 	else
 		alter_owner_by_name((AlterOwnerStmt *) command->statement);
 	return handed_object;
@@ -216,7 +215,7 @@ create_elevated(OwnerCommand *command)
 		object = CreatePublication(command->parse, (CreatePublicationStmt *) statement);
 	else
 		object = CreateSubscription(command->parse, (CreateSubscriptionStmt *) statement, command->is_top_level);
-	write_owner(object, ironpage_acting_role());
+	ironpage_write_owner(object, ironpage_acting_role());
 	return object;
 }
 

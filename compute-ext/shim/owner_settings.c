@@ -94,19 +94,37 @@ ironpage_restore_custom_settings(List *names)
 		ironpage_find_variable(lfirst(cell))->flags |= GUC_CUSTOM_PLACEHOLDER;
 }
 
-/* Makes the check that Postgres leaves out when the command is elevated. */
-void
-ironpage_check_stored_setting(VariableSetStmt *set)
+static bool
+may_store(const VariableSetStmt *set)
 {
 	struct config_generic *variable;
 
 	if (set->name == NULL)
-		return;
+		return true;
 	variable = ironpage_find_variable(set->name);
 	/* Postgres refuses an unknown name without a dot for everybody. */
 	if (variable == NULL ? strchr(set->name, '.') == NULL :
 		variable->context == PGC_USERSET && !(variable->flags & (GUC_CUSTOM_PLACEHOLDER | GUC_SUPERUSER_ONLY)))
-		return;
-	if (pg_parameter_aclcheck(set->name, GetUserId(), ACL_SET) != ACLCHECK_OK)
+		return true;
+	return pg_parameter_aclcheck(set->name, GetUserId(), ACL_SET) == ACLCHECK_OK;
+}
+
+/* Makes the check that Postgres leaves out when the command is elevated. */
+void
+ironpage_check_stored_setting(VariableSetStmt *set)
+{
+	if (!may_store(set))
 		ereport(ERROR, (errcode(ERRCODE_INSUFFICIENT_PRIVILEGE), errmsg("permission denied to set parameter \"%s\"", set->name)));
+}
+
+bool
+ironpage_skips_stored_setting(Node *statement)
+{
+	VariableSetStmt *set = IsA(statement, AlterRoleSetStmt) ? ((AlterRoleSetStmt *) statement)->setstmt :
+		IsA(statement, AlterDatabaseSetStmt) ? ((AlterDatabaseSetStmt *) statement)->setstmt : NULL;
+
+	if (!ironpage_replace_superusers || set == NULL || set->kind != VAR_SET_VALUE || may_store(set))
+		return false;
+	ereport(WARNING, (errmsg("parameter \"%s\" is not stored, because only a superuser may set it", set->name)));
+	return true;
 }

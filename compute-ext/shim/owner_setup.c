@@ -116,25 +116,40 @@ is_set_up(void)
 	return OidIsValid(owners) && ironpage_may_execute(F_PG_STAT_RESET, owners);
 }
 
+/* The caller is a superuser. */
 void
-ironpage_owner_setup_main(Datum database)
+ironpage_create_owner_role(void)
+{
+	if (!OidIsValid(get_role_oid(IRONPAGE_OWNER_ROLE, true)))
+		run_statements(role_statements, InvalidOid);
+}
+
+/* Connects a new background worker as a superuser. The database's own settings must not disturb its work. */
+void
+ironpage_connect_for_setup(Oid database)
 {
 	pqsignal(SIGTERM, die);
 	BackgroundWorkerUnblockSignals();
-	BackgroundWorkerInitializeConnectionByOid(DatumGetObjectId(database), InvalidOid, BGWORKER_BYPASS_ALLOWCONN);
+	BackgroundWorkerInitializeConnectionByOid(database, InvalidOid, BGWORKER_BYPASS_ALLOWCONN);
 	ironpage_shield_session();
 	SetConfigOption("synchronous_commit", "off", PGC_SUSET, PGC_S_OVERRIDE);
 	SetConfigOption("default_transaction_isolation", "read committed", PGC_SUSET, PGC_S_OVERRIDE);
 	SetConfigOption("lock_timeout", "2s", PGC_SUSET, PGC_S_OVERRIDE);
 	SetConfigOption("role", "none", PGC_SUSET, PGC_S_OVERRIDE);
+	/* Postgres 15 and 16 have no other way to skip event triggers, and the library of one may be missing. */
+	SetConfigOption("session_replication_role", "replica", PGC_SUSET, PGC_S_OVERRIDE);
+}
 
+void
+ironpage_owner_setup_main(Datum database)
+{
+	ironpage_connect_for_setup(DatumGetObjectId(database));
 	StartTransactionCommand();
 	XactReadOnly = false;
 	/* Several logins may have come at once. */
 	LockSharedObject(AuthIdRelationId, InvalidOid, 0, AccessExclusiveLock);
 	PushActiveSnapshot(GetTransactionSnapshot());
-	if (!OidIsValid(get_role_oid(IRONPAGE_OWNER_ROLE, true)))
-		run_statements(role_statements, InvalidOid);
+	ironpage_create_owner_role();
 	if (!is_set_up())
 		ironpage_grant_to_owners(InvalidOid);
 	PopActiveSnapshot();

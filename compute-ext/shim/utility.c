@@ -18,6 +18,7 @@
 #include "move.h"
 #include "nodes/makefuncs.h"
 #include "nodes/parsenodes.h"
+#include "owner.h"
 #include "pool.h"
 #include "postmaster/bgwriter.h"
 #include "replication/walsender.h"
@@ -383,6 +384,7 @@ client_authentication(struct Port *port, int status)
 	if (status != STATUS_OK)
 		return;
 	ironpage_followed_wait();
+	ironpage_adoption_wait();
 	ironpage_pool_authenticated();
 }
 

@@ -1,8 +1,8 @@
 //! Asks the agent.
 
 use crate::{
-    Admission, Answer, Code, Counts, Definition, EndpointId, PoolLimits, PoolState, ProxyCounts, Refusal, Report, Request, Runs,
-    Target,
+    Admission, Answer, Code, Counts, Definition, EndpointId, Following, PoolLimits, PoolState, ProxyCounts, Refusal, Report,
+    Request, Runs, Target,
 };
 use ironpage_storage_api::catalog::Catalog;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -97,6 +97,13 @@ impl Agent {
     pub async fn outages(&self, tenants: Vec<String>) -> Result<Vec<String>, Error> {
         match self.ask(Request::Outages { tenants: tenants.into_iter().collect() }).await? {
             (Answer::Outages(outages), _) => Ok(outages),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn following(&self, tenant: &str) -> Result<Option<Following>, Error> {
+        match self.ask(Request::Following { tenant: tenant.into() }).await? {
+            (Answer::Following(following), _) => Ok(following),
             _ => Err(strange()),
         }
     }

@@ -79,6 +79,19 @@ pub struct Ownership {
     pub first_role: String,
     /// A running endpoint applies a changed list without a restart.
     pub allowed_extensions: Vec<String>,
+    /// `None` unless the branch descends from an imported or followed server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Adoption>,
+}
+
+/// Makes the endpoint turn that server's superusers into ordinary roles (`compute-ext/shim/owner_adoption.c`).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Adoption {
+    /// The id of the branch that was imported or follows. The endpoint stores it in the data when the work is done.
+    pub source_id: String,
+    pub first_database: String,
+    /// False if an ordinary role of the source is meant to become the first role.
+    pub first_role_is_new: bool,
 }
 
 impl Definition {

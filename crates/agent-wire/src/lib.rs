@@ -15,10 +15,12 @@ pub mod service;
 pub mod tls;
 
 pub use client::{Agent, Error};
-pub use definition::{Access, Definition, EndpointId, Gate, Ownership, PointInTime, Pool, PoolMode, Range, Restriction, Size};
+pub use definition::{
+    Access, Adoption, Definition, EndpointId, Gate, Ownership, PointInTime, Pool, PoolMode, Range, Restriction, Size,
+};
 pub use message::{
-    Admission, Answer, Code, Counts, Keeps, PinnedSession, PoolLimits, PoolState, ProxyCounts, Refusal, Report, Request, Run,
-    Runs, State, Target,
+    Admission, Answer, Code, Counts, Following, Keeps, PinnedSession, PoolLimits, PoolState, ProxyCounts, Refusal, Report,
+    Request, Run, Runs, State, Target,
 };
 
 /// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.

@@ -46,6 +46,8 @@ pub enum Request {
     Counts,
     /// Asks what makes logins or commits hang at the endpoints of these tenants. This wakes nothing, and may take seconds.
     Outages { tenants: BTreeSet<String> },
+    /// Asks about the follower of a tenant.
+    Following { tenant: String },
 }
 
 /// After an upgrade, a proxy of an earlier release may still ask for its PgBouncer. It gets Postgres.
@@ -73,7 +75,17 @@ pub enum Answer {
     Runs(Runs),
     Counts(Counts),
     Outages(Vec<String>),
+    Following(Option<Following>),
     Refused(Refusal),
+}
+
+/// A follower. It may have a replication slot at its source, whether it runs or not.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Following {
+    /// The name that the pageserver knows.
+    pub branch: String,
+    /// Why the branch may lack recent commits of the source.
+    pub why_behind: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

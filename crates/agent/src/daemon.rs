@@ -3,7 +3,7 @@
 use crate::machine::service::Service;
 use crate::machine::settings::Machine;
 use crate::machine::{hosted, service_files};
-use crate::provisioner::{Provisioner, Source};
+use crate::provisioner::{Followers, Provisioner, Source};
 use crate::server::{self, Role};
 use ironpage_agent_wire::service::{self, SOCKET};
 use ironpage_endpoint::error::AtPath;
@@ -20,7 +20,12 @@ use std::time::Duration;
 const REFRESH_EVERY: Duration = Duration::from_secs(20);
 
 /// Ends only by a signal, or when the cluster is gone. Calls `make_directories` once it is the only agent.
-pub fn run(source: Source, postgres_bindir: Option<&Path>, make_directories: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn run(
+    source: Source,
+    followers: Followers,
+    postgres_bindir: Option<&Path>,
+    make_directories: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let machine = source()?;
     notice::begin();
     ironpage_telemetry::log::set_format(machine.log_format);
@@ -32,7 +37,7 @@ pub fn run(source: Source, postgres_bindir: Option<&Path>, make_directories: imp
     // The token may have expired while the machine was off.
     service_files::refresh(&machine)?;
     let listeners = vec![(Role::Proxy, listen(&machine, Service::Proxy)?), (Role::Control, listen(&machine, Service::Control)?)];
-    let provisioner = Provisioner { source: source.clone(), programs: Programs::with_postgres(postgres_bindir)? };
+    let provisioner = Provisioner { source: source.clone(), followers, programs: Programs::with_postgres(postgres_bindir)? };
     server::serve(provisioner, records, hosted::choose_cgroups(&machine)?, listeners)?;
     notice::send(Notice::Ready, "serves");
     let mut complaint = None;

@@ -5,6 +5,7 @@ use crate::machine::launch::{self, Launcher};
 use crate::machine::settings::Machine;
 use crate::machine::{access, shutdown};
 use crate::record::Record;
+use ironpage_agent_wire::Following;
 use ironpage_endpoint::commands::{self, Launch};
 use ironpage_endpoint::process::Process;
 use ironpage_endpoint::programs::Programs;
@@ -20,8 +21,12 @@ use std::sync::Arc;
 /// Returns the machine's present settings. Fails once the cluster is gone.
 pub type Source = Arc<dyn Fn() -> Result<Machine> + Send + Sync>;
 
+/// Describes the follower of a tenant, if it has one.
+pub type Followers = Box<dyn Fn(&str) -> Result<Option<Following>> + Send + Sync>;
+
 pub struct Provisioner {
     pub source: Source,
+    pub followers: Followers,
     pub programs: Programs,
 }
 

@@ -200,6 +200,7 @@ impl Server {
                 endpoints.retain(|endpoint| tenants.contains(&endpoint.life().record.definition.tenant));
                 Answer::Outages(outages::find(&(self.context.provisioner.source)().map_err(refusal)?, &endpoints))
             }
+            Request::Following { tenant } => Answer::Following((self.context.provisioner.followers)(&tenant).map_err(refusal)?),
             Request::Runs => Answer::Runs(runs::list(&self.context.records.runs()).map_err(refusal)?),
             Request::ForgetRuns { ids } => self.context.records.runs().remove(&ids).map(done).map_err(refusal)?,
             Request::CreateTenant { name, postgres } => {

@@ -1,6 +1,6 @@
 //! Branches and their history.
 
-use crate::{Connection, Endpoint, Operation, SettingsChange};
+use crate::{Connection, Endpoint, Operation, Origin, SettingsChange};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -21,6 +21,9 @@ pub struct Branch {
     pub parent: Option<String>,
     /// The id of the branch whose restore left this one as its backup.
     pub backup_of: Option<String>,
+    /// Null unless `ironpage import` or `ironpage follow` has made it.
+    #[serde(default)]
+    pub origin: Option<Origin>,
     /// Whether it is the project's default branch.
     pub default: bool,
     /// A protected branch cannot be deleted or reset, cannot have an expiry, and is restored only with a confirmation. The API deletes
@@ -167,12 +170,18 @@ pub struct BranchCreated {
     pub endpoint: Option<Endpoint>,
     /// Null with `no_endpoint`, and if the branch has no role or no database to connect to.
     pub connection: Option<Connection>,
+    /// For example that the parent follows a server, and lags behind it.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     pub operation: Operation,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct BranchChanged {
     pub branch: Branch,
+    /// For example that the parent follows a server, and lags behind it.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     pub operation: Operation,
 }
 

@@ -38,6 +38,10 @@ pub async fn run(app: &App) -> Result<Check> {
     tenants.retain(|tenant| tenant.state != BranchState::Deleting && names::is_id("pr", &tenant.name));
     for project in &projects {
         let (id, name) = (&project.id, quoted(&project.name));
+        if project.state == ProjectState::Creating && app.db().await?.branches(id).await?.iter().any(rows::Branch::awaits_data) {
+            tenants.retain(|tenant| tenant.name != *id);
+            continue;
+        }
         if project.state != ProjectState::Ready {
             findings.add(id, Unfinished, id, format!("project {name} ({id}) is unfinished, but no operation works on it"));
         }
@@ -94,6 +98,10 @@ async fn compare_branches(app: &App, project: &rows::Project, findings: &mut Fin
     });
     let (project_id, project) = (&project.id, quoted(&project.name));
     for row in &rows {
+        if row.awaits_data() {
+            stored.retain(|branch| branch.name != row.storage_name);
+            continue;
+        }
         let (id, name) = (&row.id, format!("branch {} ({}) of project {project}", quoted(&row.name), row.id));
         if !row.is_created {
             findings.add(project_id, Unfinished, id, format!("{name} is unfinished, but no operation works on it"));

@@ -7,7 +7,7 @@ use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::store::rows;
 use crate::{fault, settings};
-use ironpage_agent_wire::{self as wire, Definition, EndpointId, Gate, Ownership, Pool, Range, Size};
+use ironpage_agent_wire::{self as wire, Adoption, Definition, EndpointId, Gate, Ownership, Pool, Range, Size};
 use ironpage_control_api::PoolMode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,6 +74,8 @@ pub fn of(app: &App, row: &rows::Endpoint) -> Result<Definition> {
         PoolMode::Transaction => wire::PoolMode::Transaction,
         PoolMode::Session => wire::PoolMode::Session,
     };
+    let (first_database, first_role_is_new) = (row.first_database.clone(), row.first_role_is_new);
+    let adoption = row.source_id.clone().map(|source_id| Adoption { source_id, first_database, first_role_is_new });
     Ok(Definition {
         id: agent_id(&row.id)?,
         tenant: row.project_id.clone(),
@@ -89,6 +91,6 @@ pub fn of(app: &App, row: &rows::Endpoint) -> Result<Definition> {
         connections_max: wanted.max_connections,
         pool: Pool { mode, size: wanted.pool_size, clients_max: wanted.max_pooled_connections },
         restrictions: row.restrictions.clone(),
-        ownership: Some(Ownership { first_role: row.first_role.clone(), allowed_extensions }),
+        ownership: Some(Ownership { first_role: row.first_role.clone(), allowed_extensions, adoption }),
     })
 }

@@ -16,6 +16,7 @@ mod definitions;
 mod error;
 mod fault;
 mod http;
+mod imports;
 mod listener;
 mod maintenance;
 mod names;

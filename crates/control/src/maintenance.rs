@@ -1,11 +1,11 @@
-//! The work that no request asks for: claiming the database, running the workers, expiry, reconciliation and pruning.
+//! The work that no request asks for: claiming the database, running the workers, imports, expiry, reconciliation and pruning.
 
 use crate::accounts::{self, preferences::Preferences};
 use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::operation::{Plan, worker};
 use crate::store::{Session, rows, schema};
-use crate::{check, definitions, fault, storage, usage};
+use crate::{check, definitions, fault, imports, storage, usage};
 use ironpage_control_api::{BranchState, OperationKind};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
@@ -39,6 +39,7 @@ pub async fn run(app: &Arc<App>) -> Infallible {
                 tokio::select! {
                     error = watch(&lock) => error,
                     never = worker::dispatch(app) => match never {},
+                    never = imports::keep_completing(app) => match never {},
                     never = expire(app) => match never {},
                     never = keep_reconciled(app, is_reconciled) => match never {},
                     never = fault::of_usage(usage::keep_collecting(app)) => match never {},

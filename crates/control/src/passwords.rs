@@ -132,6 +132,10 @@ pub async fn find(db: &Session, branch_id: &str, role: &str, verifier: Option<&s
     Ok(known.into_iter().filter_map(|row| row.password).take(TRIED_MAX).find(|password| fits(password, verifier) == Some(true)))
 }
 
+pub async fn current_verifier(db: &Session, branch_id: &str, role: &str) -> Result<Option<String>> {
+    Ok(current(&rows(db, branch_id).await?, role).map(|row| row.verifier.clone()))
+}
+
 /// Whether the password was generated for a protected branch. Its backups have it too, and children that keep passwords.
 pub async fn opens_protected(db: &Session, project_id: &str, password: &str) -> Result<bool> {
     let query = "SELECT b.id FROM branches b JOIN passwords p ON p.branch_id = b.id \

@@ -114,7 +114,7 @@ impl Postgres {
         self.change(&memberships(name, grant, revoke)).await
     }
 
-    async fn role_oid(&self, name: &str) -> Result<Option<u32>> {
+    pub async fn role_oid(&self, name: &str) -> Result<Option<u32>> {
         self.oid("SELECT oid FROM pg_authid WHERE rolname = $1::text", &[&name]).await
     }
 

@@ -9,7 +9,7 @@ use ironpage_endpoint::api::Api;
 use ironpage_endpoint::error::{Error as HostError, Result as HostResult};
 use ironpage_endpoint::{Point, lease};
 use ironpage_storage_api::catalog::Catalog;
-use ironpage_storage_api::{ApiCode, Branch, Kind};
+use ironpage_storage_api::{ApiCode, Branch, BranchState, Kind};
 use ironpage_storage_client::Peer;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,6 +50,13 @@ pub async fn change<T: Send + 'static>(
 pub async fn branch(app: &App, branch: &rows::Branch) -> Result<Branch> {
     let name = branch.storage_name.clone();
     ask(app, &branch.project_id, move |api, tenant| api.branch(tenant, &name)).await
+}
+
+/// Whether the storage has all data of the branch.
+pub async fn has_branch(app: &App, branch: &rows::Branch) -> Result<bool> {
+    let (tenant, name) = (branch.project_id.clone(), branch.storage_name.clone());
+    let stored = ask_cluster(app, move |api| api.find_branch(&tenant, &name)).await?;
+    Ok(stored.is_some_and(|stored| stored.state == BranchState::Active))
 }
 
 pub async fn branches(app: &App, project_id: &str) -> Result<Vec<Branch>> {

@@ -83,6 +83,18 @@ fn in_url(rest: &str, offset: usize) -> Vec<Range<usize>> {
     found.into_iter().map(|range| range.start + offset..range.end + offset).collect()
 }
 
+/// The database that the text names.
+pub fn database(text: &str) -> Option<String> {
+    let is_dbname = |text: &str, parameter: &Parameter| &text[parameter.keyword.clone()] == "dbname";
+    let Some(rest) = behind_scheme(text) else {
+        return keywords(text).into_iter().rfind(|it| is_dbname(text, it)).map(|it| text[it.value].into());
+    };
+    let url = Url::of(rest);
+    let of_path = rest[url.hosts.end..].strip_prefix('/').and_then(|path| path.split('?').next());
+    let of_query = url.parameters.into_iter().rfind(|it| is_dbname(rest, it)).map(|it| &rest[it.value]);
+    decoded(of_query.or(of_path)?).filter(|name| !name.is_empty())
+}
+
 /// The places of a URL's parts, in the text after its scheme.
 pub struct Url {
     /// The password in USER:PASSWORD@.
@@ -210,6 +222,20 @@ mod tests {
         for odd in ["", "=", "password", "password=", "password='", "password=\\", "a==b", "postgres://", "postgres://:@", "é=ü"]
         {
             assert!(found(odd).iter().all(|secret| secret.len() < 2), "{odd}");
+        }
+    }
+
+    #[test]
+    fn finds_the_database_of_each_form() {
+        for (text, wanted) in [
+            ("postgres://u:p@db:5432/my%20shop?sslmode=require", Some("my shop")),
+            ("postgres:///a?host=/tmp&dbname=b", Some("b")),
+            ("host=db dbname = 'shop'", Some("shop")),
+            ("postgres://db/?user=a", None),
+            ("postgres://?host=/tmp", None),
+            ("/backups/shop", None),
+        ] {
+            assert_eq!(database(text).as_deref(), wanted, "{text}");
         }
     }
 }

@@ -32,6 +32,8 @@ pub struct Request<'a> {
     pub source: &'a str,
     pub tenant: &'a str,
     pub branch: &'a str,
+    /// Names both in messages, for a project. Its users do not know the names of the storage.
+    pub shown_as: Option<&'a str>,
     /// Where copies are made. `None` means beside the endpoints' data directories.
     pub scratch: Option<&'a Path>,
     /// The source's postgresql.conf, if it is not in its data directory.
@@ -146,12 +148,8 @@ impl Prepared {
             system_id: self.directory.system_id(),
             postgres_version: self.postgres_version,
         };
-        progress::line(&format!(
-            "importing {} into branch '{}' of tenant '{}'",
-            request.source_shown(),
-            request.branch,
-            tenant.name
-        ));
+        let place = format!("branch '{}' of tenant '{}'", request.branch, tenant.name);
+        progress::line(&format!("importing {} into {}", request.source_shown(), request.shown_as.unwrap_or(&place)));
         let mut report = timeline::create(&context.pageserver, identity, request.branch, &self.directory, &self.settings.kept)?;
         report.slots.extend(self.scratch.iter().flat_map(|scratch| scratch.slots.iter().cloned()));
         report.notes.extend(self.settings.said);

@@ -14,6 +14,7 @@ mod cores;
 pub mod endpoint;
 mod endpoint_settings;
 pub mod explain;
+pub mod import;
 pub mod postgres;
 pub mod project;
 pub mod restore;
@@ -158,7 +159,7 @@ pub enum Command {
         #[command(subcommand)]
         subcommand: endpoint::Command,
     },
-    /// Import a stock Postgres into a tenant
+    /// Import a stock Postgres into a tenant, or with --project into a new or existing project
     Import {
         /// Data directory of a server that was shut down, base backup (directory or tar), or postgres://USER@HOST
         #[arg(value_name = "DIR|TAR|postgres://...")]
@@ -175,6 +176,8 @@ pub enum Command {
         /// The source's postgresql.conf, if it is outside the data directory, like /etc/postgresql/17/main/postgresql.conf
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
+        #[command(flatten)]
+        into: import::IntoProject,
     },
     /// Write a branch as a data directory that stock Postgres starts with
     Export {
@@ -237,9 +240,9 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Copy a running Postgres into a tenant and follow its WAL, so that you can branch it
+    /// Copy a running Postgres into a tenant or project and follow its WAL, so that you can branch it
     Follow {
-        /// Connection string of the server, as libpq takes it; leave it out to go on with what --tenant followed before
+        /// Connection string of the server, as libpq takes it; leave it out to go on with what --tenant or --project followed before
         #[arg(value_name = "CONNINFO", conflicts_with = "stop")]
         source: Option<String>,
         /// Name for the physical replication slot at the server [default: ironpage_TENANT_NUMBER]
@@ -248,12 +251,17 @@ pub enum Command {
         /// Stay in the foreground, and log to standard error
         #[arg(long, conflicts_with = "stop")]
         foreground: bool,
-        /// Stop following into this tenant, and keep the received data
-        #[arg(long, value_name = "TENANT")]
+        /// Stop following into this tenant or project, and keep the received data
+        #[arg(long, value_name = "NAME")]
         stop: Option<String>,
         /// Also drop the replication slot; following cannot go on after that
         #[arg(long, requires = "stop")]
         drop_slot: bool,
+        /// With --project: the branch to create [default: main]
+        #[arg(long, value_name = "NAME", conflicts_with = "stop")]
+        branch: Option<String>,
+        #[command(flatten)]
+        into: import::IntoProject,
     },
     /// Compare the pages on a followed server's disk with the same pages redone from its WAL
     Verify {

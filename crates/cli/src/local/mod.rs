@@ -96,12 +96,23 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Doctor => return Ok(doctor::doctor(dir)?),
         Command::S3 { subcommand } => s3::run(subcommand)?,
         Command::Safekeeper { subcommand } => safekeeper::run(dir, subcommand)?,
-        Command::Import { source, tenant, branch, scratch, config } => {
+        Command::Import { into, .. } | Command::Follow { into, .. } if *into != Default::default() => {
+            return Err(error::needs_project("--organisation, --role and --database").into());
+        }
+        Command::Follow { branch: Some(_), .. } => return Err(error::needs_project("--branch").into()),
+        Command::Import { source, tenant, branch, scratch, config, .. } => {
             let context = Cluster::open(dir)?.machine().import_context();
             let tenant = &tenant.clone().map_or_else(|| import::tenant_for(&context, source), Ok)?;
             import::import(
                 &context,
-                import::Request { source, tenant, branch, scratch: scratch.as_deref(), config: config.as_deref() },
+                import::Request {
+                    source,
+                    tenant,
+                    branch,
+                    shown_as: None,
+                    scratch: scratch.as_deref(),
+                    config: config.as_deref(),
+                },
             )?;
         }
         Command::Export { branch, out, at } => {
@@ -140,7 +151,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 Some(_) => tenant,
                 None => &follow::tenant_for(&Cluster::open(dir)?, source)?,
             };
-            follow::follow(dir, follow::Request { source, tenant, slot, foreground: *foreground })?;
+            let destination = follow::Destination::OwnTenant;
+            follow::follow(dir, follow::Request { source, tenant, slot, foreground: *foreground, destination })?;
         }
         Command::Verify { request } => verify::verify(&Cluster::open(dir)?, tenant, request)?,
         Command::Psql { choice, .. } | Command::Connstr { choice, .. } if *choice != Default::default() => {

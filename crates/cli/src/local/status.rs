@@ -13,6 +13,7 @@ use ironpage_cluster::status;
 use ironpage_cluster::status::bucket::{self, BucketStatus};
 use ironpage_cluster::status::model::{BranchStatus, Status};
 use ironpage_cluster::time;
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::names::branch_label;
 use ironpage_endpoint::progress::{self, bytes};
 use ironpage_layout::Lsn;
@@ -121,7 +122,7 @@ fn follower_table(followers: &[FollowerStatus]) -> Vec<String> {
         let pid = follower.pid.map_or("-".into(), |pid| pid.to_string());
         lines.push(format!(
             "{:<12} {pid:<8} {:<10} {:<14} {:<14} {:<14} {:>12} {:>7} s {}",
-            follower.tenant,
+            printable(follower.project.as_ref().unwrap_or(&follower.tenant)),
             follower.state,
             follower.received_lsn,
             follower.committed_lsn,

@@ -84,6 +84,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<ExitCode> {
         Command::Reset { name, recursive, json } => {
             let path = scope.branch_path(&scope.branch(name)?, "reset");
             let reset: BranchChanged = scope.client().post(&path, &Reset { recursive: recursive.then_some(true) })?;
+            warn(&reset.warnings);
             let branch = finished(scope, reset.branch)?;
             output::answer(Format::of(*json), &json!({ "branch": as_json(scope, &branch) }), || {
                 let parent = printable(branch.parent.as_deref().unwrap_or_default());
@@ -101,8 +102,13 @@ fn seconds(ttl: Option<u64>) -> Option<u32> {
     ttl.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX))
 }
 
+pub fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| progress::line(&format!("warning: {}", printable(warning))));
+}
+
 fn create(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format: Format) -> Result<()> {
     let created: BranchCreated = scope.client().post(&scope.path("branches"), new)?;
+    warn(&created.warnings);
     let branch = finished(scope, created.branch)?;
     if format == Format::Json {
         let connection = created.connection.map(|api| Connection::of(scope.target, api)).transpose()?.map(|found| found.api);

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::output::text::{local_time, microseconds, table, with_fields, word};
 use crate::output::tree::Shape;
 use crate::output::{self, Format};
-use ironpage_control_api::{Branch, BranchState};
+use ironpage_control_api::{Branch, BranchState, Origin};
 use serde_json::{Value, json};
 
 pub fn list(scope: &Scope<'_>, shape: Shape, format: Format) -> Result<()> {
@@ -60,5 +60,9 @@ pub fn as_json(scope: &Scope<'_>, branch: &Branch) -> Value {
 }
 
 fn kind(branch: &Branch) -> &'static str {
-    if branch.backup_of.is_some() { "backup" } else { "branch" }
+    match branch {
+        Branch { origin: Some(Origin::Follow), .. } => "follow",
+        Branch { backup_of: Some(_), .. } => "backup",
+        _ => "branch",
+    }
 }

@@ -6,7 +6,7 @@ use crate::arguments::checkout::{CheckoutRequest, LinkRequest};
 use crate::arguments::connect::Account;
 use crate::error::{Result, unless};
 use crate::output;
-use ironpage_control_api::{Branch, BranchCreated, Code, NewBranch};
+use ironpage_control_api::{Branch, BranchCreated, Code, NewBranch, Origin};
 use ironpage_control_client::link::{Link, Named};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::progress;
@@ -24,10 +24,12 @@ pub fn link(target: &Target, request: &LinkRequest) -> Result<()> {
         );
     }
     let branch = kept.map_or_else(|| scope.branch(&scope.project.default_branch_id), Ok)?;
-    if unless(Code::Forbidden, write(&scope, &branch, &request.account, here()?))?.is_none() {
+    let follows = branch.origin == Some(Origin::Follow);
+    if follows || unless(Code::Forbidden, write(&scope, &branch, &request.account, here()?))?.is_none() {
+        let why = if follows { "It follows another server" } else { "You may not connect to it" };
         save_link(&scope, &branch, account_of(&scope, &request.account), here()?)?;
         output::line(&format!(
-            "linked to {}. You may not connect to it, so .env is unchanged: `ironpage checkout -b NAME` makes a branch of your own",
+            "linked to {}. {why}, so .env is unchanged: `ironpage checkout -b NAME` makes a branch of your own",
             scope.in_words(&branch)
         ))?;
     }
@@ -41,6 +43,7 @@ pub fn checkout(target: &Target, request: &CheckoutRequest) -> Result<()> {
         let new = NewBranch { name: request.branch.clone(), parent: Some(parent.id), ..NewBranch::default() };
         let created: BranchCreated = target.client.post(&scope.path("branches"), &new)?;
         progress::line(&format!("made {} from '{}'", scope.in_words(&created.branch), parent.name));
+        super::branch::warn(&created.warnings);
         created.branch
     } else {
         scope.branch(&request.branch)?

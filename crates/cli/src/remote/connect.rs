@@ -84,7 +84,9 @@ fn completed(uri: &str, authority: Option<&PathBuf>) -> String {
 /// The connection to this endpoint of the branch, or else to its read-write endpoint.
 pub fn connection(scope: &Scope<'_>, branch: &Branch, account: &Account, endpoint: Option<&str>) -> Result<Connection> {
     let parameters = [("role", account.role.as_deref()), ("database", account.database.as_deref()), ("endpoint", endpoint)];
-    let found = unless(Code::NoEndpoint, scope.client().get(&with_query(&scope.branch_path(branch, "connection"), parameters)))?;
+    let asked = scope.client().get(&with_query(&scope.branch_path(branch, "connection"), parameters));
+    // A branch that follows a server cannot get an endpoint, and the server's error says so.
+    let found = if branch.origin == Some(api::Origin::Follow) { Some(asked?) } else { unless(Code::NoEndpoint, asked)? };
     let (start, name) = (scope.command("endpoint start"), quoted(&branch.name));
     let none = || Error::Refused(format!("{} has no endpoint: `{start} {name}` makes one", scope.in_words(branch)));
     Connection::of(scope.target, found.ok_or_else(none)?)

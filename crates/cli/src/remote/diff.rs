@@ -10,7 +10,9 @@ use crate::output::text::quoted;
 use crate::output::{Format, branch};
 use crate::postgres_client;
 use ironpage_cluster::branch::diff::{comparable, compare};
-use ironpage_control_api::{Branch, BranchCreated, Code, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Role};
+use ironpage_control_api::{
+    Branch, BranchCreated, Code, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Origin, Role,
+};
 use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::sys::Signals;
 use ironpage_endpoint::{Error as EndpointError, interrupts, progress};
@@ -27,16 +29,19 @@ pub fn diff(scope: &Scope<'_>, [a, b]: [&str; 2], user: Option<&str>, format: Fo
 }
 
 fn schema(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
-    unless(Code::Forbidden, own_schema(scope, branch, user))?.map_or_else(|| schema_of_copy(scope, branch, user), Ok)
+    let own =
+        if branch.origin == Some(Origin::Follow) { None } else { unless(Code::Forbidden, own_schema(scope, branch, user))? };
+    own.map_or_else(|| schema_of_copy(scope, branch, user), Ok)
 }
 
-/// A developer may not connect to a protected branch, but may copy it.
+/// A developer may not connect to a protected branch, and nobody to one that follows a server. Both can be copied.
 fn schema_of_copy(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
     progress::line(&format!("you may not connect to {}: reading its schema from a temporary branch", scope.in_words(branch)));
     let name = format!("diff-{}-{}", jiff::Timestamp::now().as_microsecond(), std::process::id());
     let new = NewBranch { name, parent: Some(branch.id.clone()), ttl_seconds: Some(COPY_TTL_SECONDS), ..NewBranch::default() };
     let signals = interrupts::catch()?;
-    let copy = scope.client().post::<BranchCreated>(&scope.path("branches"), &new)?.branch;
+    let BranchCreated { branch: copy, warnings, .. } = scope.client().post(&scope.path("branches"), &new)?;
+    super::branch::warn(&warnings);
     let text = own_schema(scope, &copy, user);
     clean_up(scope, &scope.branch_path(&copy, ""), &signals, text)
 }

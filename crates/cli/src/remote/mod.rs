@@ -14,6 +14,7 @@ mod endpoint;
 mod endpoint_name;
 pub mod health;
 mod history;
+mod import;
 mod login;
 mod postgres;
 mod project;
@@ -36,6 +37,9 @@ use target::{Kind, Target};
 pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
     if arguments.project.is_some() && arguments.tenant.is_some() {
         return Err(Error::Refused("give --project or --tenant, not both".into()));
+    }
+    if import::run(arguments)? {
+        return Ok(Some(ExitCode::SUCCESS));
     }
     match (&arguments.subcommand, Kind::of(&arguments.subcommand)) {
         (Command::Login { url, ca }, _) => login::login(url, ca.as_deref()).map(|()| Some(ExitCode::SUCCESS)),

@@ -62,7 +62,7 @@ impl Target {
         Ok(Some(Target { named, link: link.clone(), ..Target::of_cluster(dir)? }))
     }
 
-    fn of_cluster(dir: &Path) -> Result<Target> {
+    pub fn of_cluster(dir: &Path) -> Result<Target> {
         let none = |what: &str| {
             let ways = "run `ironpage login URL` for a server, or `ironpage up --control` for this machine";
             Error::Refused(format!("you are not logged in, and {} has {what}: {ways}", dir.display()))

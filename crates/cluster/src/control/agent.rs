@@ -2,9 +2,11 @@
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
+use crate::follow::follower::Follower;
 use ironpage_agent::daemon;
 use ironpage_agent::machine::service::{self, Service};
-use ironpage_agent_wire::{Agent, Report, State};
+use ironpage_agent_wire::{Agent, Following, Report, State};
+use ironpage_endpoint::names::check_name;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,5 +48,13 @@ pub(crate) fn notes(reports: &[Report]) -> Vec<String> {
 pub fn run_agent(cluster: &Cluster, postgres_bindir: Option<&Path>) -> Result<()> {
     let dir = cluster.dir.clone();
     let source = Arc::new(move || Cluster::open(&dir).map(|cluster| cluster.machine()).map_err(Error::into_endpoint));
-    Ok(daemon::run(source, postgres_bindir, || cluster.make_directories().map_err(Error::into_endpoint))?)
+    let dir = cluster.dir.clone();
+    let followers = Box::new(move |tenant: &str| following(&dir, tenant).map_err(Error::into_endpoint));
+    Ok(daemon::run(source, followers, postgres_bindir, || cluster.make_directories().map_err(Error::into_endpoint))?)
+}
+
+fn following(dir: &Path, tenant: &str) -> Result<Option<Following>> {
+    check_name(tenant)?;
+    let follower = Follower::of(&Cluster::open(dir)?, tenant);
+    Ok(follower.settings()?.map(|settings| Following { branch: settings.branch, why_behind: follower.why_behind() }))
 }

@@ -238,6 +238,7 @@ impl Follower {
         let is_outdated = !progress.committed_lsn.is_empty() && unreported >= NOTABLE_LAG_SECONDS;
         FollowerStatus {
             tenant: self.tenant.clone(),
+            project: None,
             pid,
             state: state.to_string(),
             message: progress.message,

@@ -41,6 +41,16 @@ pub struct Request<'a> {
     pub tenant: &'a str,
     pub slot: Option<&'a str>,
     pub foreground: bool,
+    pub destination: Destination<'a>,
+}
+
+/// Where in its tenant a new follower puts the copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Destination<'a> {
+    /// The branch main of a tenant that has no other.
+    OwnTenant,
+    /// The branch of a project, by the name that the pageserver knows.
+    Project { branch: &'a str },
 }
 
 /// The tenant for a source, if the user names none: the one that follows it already, or a new one named after its host.
@@ -120,6 +130,10 @@ pub fn follow(dir: &Path, request: Request<'_>) -> Result<()> {
     match follower.wait_begun(&process, &signals) {
         Ok(begun) => {
             report(&follower, &process, &begun);
+            if request.destination == Destination::OwnTenant {
+                let create = format!("ironpage branch create NAME --tenant {}", follower.tenant);
+                progress::line(&format!("`ironpage status` shows how far it is; `{create}` makes a branch"));
+            }
             if let Some(former) = &former {
                 follower.tell_of_former_slot(former);
             }
@@ -168,10 +182,6 @@ fn report(follower: &Follower, process: &Process, begun: &Progress) {
     };
     progress::line(&format!("follower of {} {what}, pid {}; its log is {}", begun.source, process.pid, follower.log.display()));
     begun.warnings.iter().for_each(|warning| progress::line(&format!("WARNING: {warning}")));
-    progress::line(&format!(
-        "`ironpage status` shows how far it is; `ironpage branch create NAME --tenant {}` makes a branch",
-        follower.tenant
-    ));
 }
 
 /// The settings of a known follower, with the user's changes.
@@ -220,6 +230,7 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
     let there = match api.find_tenant(tenant)? {
         // An interrupted attempt left this tenant.
         Some(there) if api.branches(tenant)?.is_empty() => there,
+        Some(there) if request.destination != Destination::OwnTenant => there,
         Some(_) => {
             return Err(Error::Refused(format!(
                 "tenant '{tenant}' already has branches: choose another tenant for the followed server with --tenant"
@@ -233,7 +244,10 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
         slot_is_unique: request.slot.is_none(),
         tenant: tenant.to_string(),
         tenant_id: there.id.to_string(),
-        branch: MAIN.to_string(),
+        branch: match request.destination {
+            Destination::OwnTenant => MAIN.into(),
+            Destination::Project { branch } => branch.into(),
+        },
         environment: BTreeMap::new(),
         icu_versions,
     })
@@ -401,7 +415,8 @@ mod tests {
             environment: BTreeMap::from([("PGPASSWORD".into(), "old".into())]),
         };
         let password = |word: &str| BTreeMap::from([("PGPASSWORD".to_string(), word.to_string())]);
-        let request = Request { source: Some("host=b"), tenant: "t", slot: None, foreground: false };
+        let request =
+            Request { source: Some("host=b"), tenant: "t", slot: None, foreground: false, destination: Destination::OwnTenant };
         let told = changed(known.clone(), request, password("new")).unwrap();
         assert_eq!((told.source.as_str(), told.environment), ("host=b", password("new")));
         assert_eq!(changed(known.clone(), request, BTreeMap::new()).unwrap().environment, BTreeMap::new());

@@ -9,6 +9,9 @@ use std::path::PathBuf;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct FollowerStatus {
     pub tenant: String,
+    /// The name of the tenant's project, if it has one and the control plane answers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// Null if the follower does not run.
     pub pid: Option<i32>,
     /// stopped, starting, backup, streaming, waiting, refused

@@ -24,7 +24,7 @@ use crate::{catalogue, connstr, daemon_kind, time};
 use bucket::BucketStatus;
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_endpoint::api::{Api, Branch, Kind};
-use ironpage_endpoint::names::{MAIN, branch_in_words, branch_label};
+use ironpage_endpoint::names::{branch_in_words, branch_label};
 use ironpage_endpoint::state::State as EndpointState;
 use ironpage_endpoint::{Error as EndpointError, commands};
 use ironpage_layout::Lsn;
@@ -130,7 +130,7 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         let timeline = pageserver.as_ref().and_then(|reply| find(reply, branch.id));
         if let Some(timeline) = timeline.filter(|timeline| !timeline.stopped.is_empty()) {
             problems.push(problems::of_branch(&branch.tenant, &branch.name, &timeline.stopped));
-            let followed = followers.iter_mut().find(|follower| follower.tenant == branch.tenant && branch.name == MAIN);
+            let followed = followers.iter_mut().find(|follower| follower.tenant == branch.tenant && branch.kind == Kind::Follow);
             if let Some(follower) = followed {
                 follower.note(&stopped_ingest(cluster, branch, timeline), time::now());
             }

@@ -22,6 +22,9 @@ pub fn add_names(cluster: &Cluster, client: &dyn ControlClient, status: &mut Sta
     for branch in &mut status.branches {
         branch.project = names.get(&branch.tenant).cloned();
     }
+    for follower in &mut status.followers {
+        follower.project = names.get(&follower.tenant).cloned();
+    }
     for problem in &mut status.problems {
         problem.project = named_in(&problem.subject).or_else(|| named_in(&problem.what));
     }

@@ -57,7 +57,7 @@ pub fn need(action: &str) -> Option<Need> {
         "rename_organisation" | "delete_organisation" => Need::Role(Owner),
 
         "check" | "create_organisation" | "list_server_audit" | "get_settings" | "update_settings" => Need::Administrator,
-        "list_users" | "update_user" | "delete_user" | "create_password_link" => Need::Administrator,
+        "list_users" | "update_user" | "delete_user" | "create_password_link" | "create_import" => Need::Administrator,
 
         "get_prices" => Need::Caller,
         "get_project_usage" | "get_organisation_usage" | "get_project_quotas" | "get_organisation_quotas" => Need::Role(Viewer),

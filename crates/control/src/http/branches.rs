@@ -8,7 +8,7 @@ use crate::operation::{Plan, Step};
 use crate::passwords::{self, Replace};
 use crate::store::{Session, rows};
 use crate::usage::quota;
-use crate::{names, storage, values};
+use crate::{imports, names, storage, values};
 use axum::Json;
 use ironpage_control_api::*;
 use std::time::Duration;
@@ -56,7 +56,12 @@ pub async fn create_branch(call: Call) -> Changed<BranchCreated> {
         Some(row) => (connection::if_any(&call, &project, &branch, &row).await?, Some(endpoints::shown(app, row).await)),
         None => (None, None),
     };
-    Ok((status, Json(BranchCreated { branch: shown(app, branch).await, endpoint, connection, operation: operation.shown() })))
+    let new: NewBranch = call.body()?;
+    let warnings = if new.at_lsn.is_none() && new.at_time.is_none() { imports::warnings(app, &branch).await } else { Vec::new() };
+    Ok((
+        status,
+        Json(BranchCreated { branch: shown(app, branch).await, endpoint, connection, warnings, operation: operation.shown() }),
+    ))
 }
 
 async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
@@ -78,6 +83,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     check_name(&db, &project, &new.name).await?;
     let parent = db.branch(&project, new.parent.as_ref().unwrap_or(&project.default_branch_id)).await?;
     drop(db);
+    parent.check_has_data()?;
     if keeps_passwords && parent.protected {
         call.scope.require(MemberRole::Admin, "keep the passwords of a protected branch")?;
     }
@@ -91,8 +97,10 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     quota::check_creation(&db, quota::Owner::of(&project)).await?;
     let id = names::new_id("br")?;
     db.change(
-        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, protected, keeps_passwords, expires_at) \
-        VALUES ($1, $1, $2, $3, $4, $5, $6, $7::text::timestamptz)",
+        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, protected, keeps_passwords, expires_at, \
+            source_id, own_role, own_database, first_role_is_new) \
+        SELECT $1, $1, $2, $3, id, $5, $6, $7::text::timestamptz, source_id, own_role, own_database, first_role_is_new \
+        FROM branches WHERE id = $4",
         &[&id, &project.id, &new.name, &parent.id, &protected, &keeps_passwords, &expires_at],
     )
     .await?;
@@ -105,6 +113,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     // The answer needs the passwords now. The step adds those of roles that earlier operations have yet to create.
     passwords::inherit(&db, &branch).await?;
     let mut steps = vec![Step::Define, Step::CreateBranch { parent_id: parent.id, at }, Step::InheritPasswords];
+    steps.extend(Step::adoption(&branch));
     steps.extend((!keeps_passwords).then_some(Step::ApplyPasswords { replace: Replace::All }));
     steps.push(Step::Open);
     let creates = [Some(id.clone()), endpoint_id.clone()].into_iter().flatten().collect();
@@ -139,6 +148,9 @@ pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
                 format!("branch {name} cannot both be protected and expire. Set protected to false, or expires_at to null");
             return Err(Error::new(Code::Protected, message));
         }
+        if expires_at.is_some() && branch.origin == Some(Origin::Follow) {
+            return Err(Error::conflict(format!("branch {name} follows another server, so it cannot expire")));
+        }
         if expires_at.is_some() && branch.is_default {
             return Err(Error::conflict(format!(
                 "branch {name} is the default, so it cannot expire. Choose another default first"
@@ -156,7 +168,7 @@ pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
     };
     let (status, operation) = call.change(prepare).await?;
     let branch = shown_by_id(&call.app, operation.branch_id()?).await?;
-    Ok((status, Json(BranchChanged { branch, operation: operation.shown() })))
+    Ok((status, Json(BranchChanged { branch, warnings: Vec::new(), operation: operation.shown() })))
 }
 
 /// Delete a branch
@@ -172,6 +184,7 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
         }
         let (db, project, branch) = call.lock_branch().await?;
         check_can_go(&branch)?;
+        imports::check_not_following(&call.app, &branch).await?;
         let mut ids = vec![branch.id.clone()];
         if keep_children != Some(true) {
             let all = db.branches(&project.id).await?;
@@ -276,6 +289,7 @@ fn with_storage(row: rows::Branch, stored: Option<&ironpage_storage_api::Branch>
         parent_id: row.parent_id,
         parent: row.parent,
         backup_of: row.backup_of,
+        origin: row.origin,
         default: row.is_default,
         protected: row.protected,
         endpoint_id: row.endpoint_id,

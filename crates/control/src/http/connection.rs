@@ -47,7 +47,7 @@ pub async fn of(
     choice: &ConnectionChoice,
 ) -> Result<Connection> {
     let app = &call.app;
-    let (mut role, mut database) = (project.first_role.clone(), project.first_database.clone());
+    let (mut role, mut database) = (branch.first_role.clone(), branch.first_database.clone());
     // Until its operation ends, the branch may lack its data, or have its parent's passwords. Clients wait until then.
     let will_get_passwords = matches!(branch.state, BranchState::Creating | BranchState::Resetting)
         || (!endpoint.is_created && endpoint.moment.is_none());

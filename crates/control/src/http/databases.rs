@@ -31,7 +31,7 @@ pub async fn create_database(call: Call) -> Changed<DatabaseChanged> {
     let NewDatabase { name, owner } = call.body()?;
     let prepare = async {
         check_free(&call, &name).await?;
-        let owner = owner.unwrap_or(call.branch().await?.0.first_role);
+        let owner = owner.unwrap_or(call.branch().await?.1.first_role);
         roles::check_exists(&call, &owner).await?;
         let (db, _, branch) = call.lock_branch().await?;
         branch.writer()?;

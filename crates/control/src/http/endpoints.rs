@@ -68,6 +68,7 @@ pub async fn create_endpoint(call: Call) -> Changed<EndpointCreated> {
 
 async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     let new: NewEndpoint = call.body()?;
+    call.branch().await?.1.check_usable(Code::Conflict)?;
     let (id, at) = (names::new_id("ep")?, values::moment(new.at_lsn.as_deref(), new.at_time.as_deref())?);
     let moment = match (new.kind, at) {
         (Some(EndpointKind::ReadWrite), Some(_)) => {
@@ -90,7 +91,9 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     };
     db.insert_endpoint(&id, &branch.id, moment, &call.changed_settings(&project.endpoint_defaults, new.settings.as_ref())?)
         .await?;
-    let plan = Plan::on_branch(OperationKind::CreateEndpoint, &branch, vec![Step::Define, check, Step::Open]);
+    let adoption = Step::adoption(&branch).filter(|_| moment.is_none());
+    let steps = [Step::Define].into_iter().chain(adoption).chain([check, Step::Open]).collect();
+    let plan = Plan::on_branch(OperationKind::CreateEndpoint, &branch, steps);
     Ok((db, Plan { creates: vec![id.clone()], holds: vec![id.clone()], endpoint_id: Some(id), ..plan }))
 }
 

@@ -7,7 +7,7 @@ use crate::error::{Error, Result, found, quoted};
 use crate::operation::{Plan, Step};
 use crate::passwords::Replace;
 use crate::store::{Session, rows};
-use crate::{names, storage, values};
+use crate::{imports, names, storage, values};
 use axum::Json;
 use ironpage_control_api::*;
 
@@ -19,8 +19,9 @@ use ironpage_control_api::*;
     responses((status = 200, description = "The branch is reset.", body = BranchChanged)))]
 pub async fn reset_branch(call: Call) -> Changed<BranchChanged> {
     let (status, operation) = call.change(prepare_reset(&call)).await?;
-    let branch = branches::shown_by_id(&call.app, operation.branch_id()?).await?;
-    Ok((status, Json(BranchChanged { branch, operation: operation.shown() })))
+    let branch = call.app.db().await?.branch_by_id(operation.branch_id()?).await?;
+    let warnings = imports::warnings(&call.app, &branch).await;
+    Ok((status, Json(BranchChanged { branch: branches::shown(&call.app, branch).await, warnings, operation: operation.shown() })))
 }
 
 async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
@@ -58,7 +59,9 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
     holds.extend(deletes.iter().cloned());
     let mut steps = vec![Step::NoteTimeline { at: None }, Step::Define, Step::Suspend, Step::Reset];
     steps.extend((!deletes.is_empty()).then_some(Step::Erase));
-    steps.extend([Step::InheritPasswords, Step::ApplyPasswords { replace: Replace::All }, Step::Open]);
+    steps.push(Step::InheritPasswords);
+    steps.extend(Step::adoption(&branch));
+    steps.extend([Step::ApplyPasswords { replace: Replace::All }, Step::Open]);
     Ok((db, Plan { deletes, holds, ..Plan::on_branch(OperationKind::ResetBranch, &branch, steps) }))
 }
 
@@ -80,6 +83,7 @@ async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
     let Restore { at_lsn, at_time, backup_name, confirm } = call.body()?;
     let at = values::moment(at_lsn.as_deref(), at_time.as_deref())?.ok_or_else(|| Error::invalid("give at_lsn or at_time"))?;
     let (_, branch) = call.branch().await?;
+    branch.check_usable(Code::Conflict)?;
     check_confirmed(&branch, confirm.as_deref())?;
     if branch.state == BranchState::Ready {
         storage::point(&call.app, &branch, at).await?;
@@ -90,20 +94,25 @@ async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
     branches::check_name(&db, &project, &backup_name).await?;
     let backup_id = names::new_id("br")?;
     db.change(
-        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, backup_of, keeps_passwords, expires_at) \
-        SELECT $1, $1, project_id, $2, parent_id, id, keeps_passwords, expires_at FROM branches WHERE id = $3",
+        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, backup_of, keeps_passwords, expires_at, \
+            source_id, own_role, own_database, first_role_is_new) \
+        SELECT $1, $1, project_id, $2, parent_id, id, keeps_passwords, expires_at, \
+            source_id, own_role, own_database, first_role_is_new FROM branches WHERE id = $3",
         &[&backup_id, &backup_name, &branch.id],
     )
     .await?;
-    let steps = vec![
+    let mut steps = vec![
         Step::NoteTimeline { at: Some(at) },
         Step::Define,
         Step::Suspend,
         Step::Restore { at },
         Step::AdoptBackup { backup_id: backup_id.clone() },
+    ];
+    steps.extend(Step::adoption(&branch));
+    steps.extend([
         Step::ApplyPasswords { replace: if branch.protected { Replace::Known } else { Replace::Inherited } },
         Step::Open,
-    ];
+    ]);
     let (creates, holds) = (vec![backup_id.clone()], vec![branch.id.clone(), backup_id]);
     Ok((db, Plan { creates, holds, ..Plan::on_branch(OperationKind::RestoreBranch, &branch, steps) }))
 }

@@ -12,6 +12,7 @@ mod connection;
 mod databases;
 mod endpoints;
 mod history;
+mod imports;
 mod keys;
 mod me;
 mod members;
@@ -63,6 +64,7 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(projects::get_project))
         .routes(routes!(projects::update_project))
         .routes(routes!(projects::delete_project))
+        .routes(routes!(imports::create_import))
         .routes(routes!(branches::list_branches))
         .routes(routes!(branches::create_branch))
         .routes(routes!(branches::get_branch))

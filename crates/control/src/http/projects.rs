@@ -6,7 +6,7 @@ use crate::error::{Error, Result, quoted};
 use crate::operation::{Plan, Step};
 use crate::store::{Session, rows};
 use crate::usage::quota;
-use crate::{names, passwords, settings, storage};
+use crate::{imports, names, passwords, settings, storage};
 use axum::Json;
 use ironpage_control_api::*;
 use ironpage_layout::Major;
@@ -57,9 +57,8 @@ pub async fn create_project(call: Call) -> Changed<ProjectCreated> {
 
 async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     let new: NewProject = call.body()?;
-    let branch_name = new.branch.unwrap_or(storage::MAIN.into());
-    let (role, database) = (new.role.unwrap_or(FIRST_NAME_DEFAULT.into()), new.database.unwrap_or(FIRST_NAME_DEFAULT.into()));
-    names::check_branch(&branch_name)?;
+    let (role, database) = first_names(&new);
+    new.branch.as_deref().map(names::check_branch).transpose()?;
     names::check_role(&role)?;
     names::check_database(&database)?;
     let major = new.postgres_version.map(|number| number.to_string().parse::<Major>());
@@ -69,22 +68,10 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
         call.scope.require(MemberRole::Admin, "protect a project")?;
     }
     let defaults = call.changed_settings(&settings::defaults(), new.endpoint_defaults.as_ref())?;
-    let (id, branch_id, endpoint_id) = (names::new_id("pr")?, names::new_id("br")?, names::new_id("ep")?);
-    let (protected, history) = (new.protected == Some(true), i64::from(new.history_seconds.unwrap_or(HISTORY_SECONDS_DEFAULT)));
 
     let db = call.app.db().await?.begin().await?;
-    let organisation_id = &call.organisation()?.id;
-    claim_name(&db, organisation_id, &new.name).await?;
-    quota::check_creation(&db, quota::Owner { organisation_id, project_id: None }).await?;
+    let ((id, branch_id), endpoint_id) = (insert(&db, &call.organisation()?.id, &new, &defaults).await?, names::new_id("ep")?);
     call.remarks().project = Some((id.clone(), new.name.clone()));
-    db.change(
-        "INSERT INTO projects (id, name, protected, history_seconds, default_branch_id, first_role, first_database, endpoint_defaults, \
-        organisation_id) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)",
-        &[&id, &new.name, &protected, &history, &branch_id, &role, &database, &serde_json::to_value(&defaults)?, organisation_id],
-    )
-    .await?;
-    let statement = "INSERT INTO branches (id, project_id, name, storage_name) VALUES ($1, $2, $3, $4)";
-    db.change(statement, &[&branch_id, &id, &branch_name, &storage::MAIN]).await?;
     db.insert_endpoint(&endpoint_id, &branch_id, None, &defaults).await?;
     let verifier = passwords::add(&db, &branch_id, &role, None).await?;
     // A branch that is asked for before this project is ready needs to know the role.
@@ -106,6 +93,34 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
         ..Plan::new(OperationKind::CreateProject, &id, steps)
     };
     Ok((db, plan))
+}
+
+/// Those of the project's first role and database.
+fn first_names(new: &NewProject) -> (String, String) {
+    let name = |given: &Option<String>| given.clone().unwrap_or(FIRST_NAME_DEFAULT.into());
+    (name(&new.role), name(&new.database))
+}
+
+/// Writes the rows of a project and of its first branch, and returns their ids.
+pub async fn insert(
+    db: &Session,
+    organisation_id: &str,
+    new: &NewProject,
+    defaults: &EndpointSettings,
+) -> Result<(String, String)> {
+    let (id, branch_id, (role, database)) = (names::new_id("pr")?, names::new_id("br")?, first_names(new));
+    let (protected, history) = (new.protected == Some(true), i64::from(new.history_seconds.unwrap_or(HISTORY_SECONDS_DEFAULT)));
+    claim_name(db, organisation_id, &new.name).await?;
+    quota::check_creation(db, quota::Owner { organisation_id, project_id: None }).await?;
+    db.change(
+        "INSERT INTO projects (id, name, protected, history_seconds, default_branch_id, first_role, first_database, endpoint_defaults, \
+        organisation_id) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)",
+        &[&id, &new.name, &protected, &history, &branch_id, &role, &database, &serde_json::to_value(defaults)?, &organisation_id],
+    )
+    .await?;
+    let statement = "INSERT INTO branches (id, project_id, name, storage_name) VALUES ($1, $2, $3, $4)";
+    db.change(statement, &[&branch_id, &id, &new.branch.as_deref().unwrap_or(storage::MAIN), &storage::MAIN]).await?;
+    Ok((id, branch_id))
 }
 
 /// Get a project
@@ -165,7 +180,10 @@ pub async fn delete_project(call: Call) -> Changed<Deleted> {
             let message = format!("project {name} is protected, so it cannot be deleted. Set protected to false first");
             return Err(Error::new(Code::Protected, message));
         }
-        db.branches(&project.id).await?.iter().try_for_each(|branch| branch.check_unprotected("deleted with its project"))?;
+        for branch in db.branches(&project.id).await? {
+            branch.check_unprotected("deleted with its project")?;
+            imports::check_not_following(&call.app, &branch).await?;
+        }
         Ok((db, Plan::deletion(OperationKind::DeleteProject, &project.id, vec![project.id.clone()])))
     };
     let (status, operation) = call.change(prepare).await?;
@@ -200,7 +218,7 @@ fn check_can_be_default(branch: rows::Branch, project: &rows::Project) -> Result
     Ok(branch.id)
 }
 
-fn shown(call: &Call, row: rows::Project) -> Project {
+pub fn shown(call: &Call, row: rows::Project) -> Project {
     Project {
         role: call.caller.role_at(&row.organisation_id, &row.id),
         id: row.id,

@@ -9,7 +9,7 @@ use crate::passwords::{self, Replace};
 use crate::sql::{self, Postgres};
 use crate::store::rows;
 use crate::values::PointInTime;
-use crate::{definitions, fault, postgres_settings, storage};
+use crate::{definitions, fault, imports, postgres_settings, storage};
 use ironpage_control_api::PostgresSettingsChange;
 use ironpage_storage_api::{BranchState, Kind, NewBranch};
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,8 @@ pub enum Step {
     Redefine,
     /// Marks the new objects as created, and lets the clients of the held endpoints in.
     Open,
+    /// Also marks the branch and its project as created. They are not among the new objects, so a failure keeps their data.
+    OpenImport,
     Erase,
     EraseUnfinished,
     Wake,
@@ -56,6 +58,8 @@ pub enum Step {
         backup_id: String,
     },
     InheritPasswords,
+    /// Lets the endpoint make the source's superusers ordinary roles.
+    Adopt,
     ApplyPasswords {
         replace: Replace,
     },
@@ -111,6 +115,11 @@ pub enum Step {
 }
 
 impl Step {
+    /// Comes before [`Step::ApplyPasswords`] whenever a branch gets other data or an endpoint.
+    pub fn adoption(branch: &rows::Branch) -> Option<Step> {
+        branch.source_id.as_ref().map(|_| Step::Adopt)
+    }
+
     /// Returns a note for later steps, if it has one.
     pub async fn run(&self, app: &Arc<App>, operation: &Row) -> Result<Option<String>> {
         let project_id = &operation.project_id;
@@ -123,7 +132,11 @@ impl Step {
                 let _ = definitions::send_below(app, project_id, &operation.holds).await;
             }
             Step::Define => definitions::send_below(app, project_id, &operation.holds).await?,
-            Step::Open => open(app, operation).await?,
+            Step::Open => open(app, operation, &operation.creates).await?,
+            Step::OpenImport => {
+                let waiting = [project_id.clone(), operation.branch_id()?.into()];
+                open(app, operation, &[&operation.creates, &waiting[..]].concat()).await?;
+            }
             Step::Erase => erase::objects(app, project_id, &operation.deletes).await?,
             Step::EraseUnfinished => erase::unfinished(app, operation).await?,
             Step::Wake => {
@@ -146,6 +159,7 @@ impl Step {
                 if endpoint.moment.map(|at| at.timeline) != Some(storage::branch(app, &branch().await?).await?.id) {
                     return Err(Error::conflict("the branch was reset or restored meanwhile. Try again"));
                 }
+                imports::check_adopted(app, &branch().await?, &endpoint).await?;
             }
             Step::NoteTimeline { at } => return rewind::prepare(app, operation, &branch().await?, *at).await.map(Some),
             Step::Reset => rewind::reset(app, operation, &branch().await?).await?,
@@ -156,6 +170,7 @@ impl Step {
                 passwords::inherit(&db, &db.branch_by_id(operation.branch_id()?).await?).await?;
                 db.commit().await?;
             }
+            Step::Adopt => imports::adopt(app, &branch().await?).await?,
             Step::ApplyPasswords { replace } => passwords::apply(app, &branch().await?, *replace).await?,
             Step::CreateRole { name, verifier, superuser, member_of } => {
                 postgres().await?.create_role(name, verifier, *superuser, member_of).await?;
@@ -191,8 +206,7 @@ impl Step {
             Step::NoteSettings => return Ok(Some(serde_json::to_string(&postgres_settings::chosen(&postgres().await?).await?)?)),
             Step::ChangeSettings { change } => {
                 let before = serde_json::from_str(operation.note.as_deref().unwrap_or_default())?;
-                let project = app.db().await?.project(project_id).await?;
-                postgres_settings::change(&postgres().await?, &before, change, &project.first_database).await?;
+                postgres_settings::change(&postgres().await?, &before, change, &branch().await?.first_database).await?;
             }
         }
         Ok(None)
@@ -202,14 +216,20 @@ impl Step {
     pub fn must_succeed(&self) -> bool {
         matches!(
             self,
-            Step::Open | Step::Erase | Step::EraseUnfinished | Step::SetHistory | Step::Redefine | Step::AdoptBackup { .. }
+            Step::Open
+                | Step::OpenImport
+                | Step::Erase
+                | Step::EraseUnfinished
+                | Step::SetHistory
+                | Step::Redefine
+                | Step::AdoptBackup { .. }
         )
     }
 
     pub fn in_words(&self) -> &'static str {
         match self {
             Step::Define | Step::Redefine => "defining endpoints",
-            Step::Open => "letting clients in",
+            Step::Open | Step::OpenImport => "letting clients in",
             Step::Erase => "deleting",
             Step::EraseUnfinished => "deleting what was created",
             Step::Wake => "starting the endpoint",
@@ -222,6 +242,7 @@ impl Step {
             Step::Restore { .. } => "restoring the branch",
             Step::AdoptBackup { .. } => "recording the backup",
             Step::InheritPasswords => "choosing passwords",
+            Step::Adopt => "making the source's superusers ordinary roles",
             Step::ApplyPasswords { .. } | Step::SetPassword { .. } => "setting passwords",
             Step::CreateRole { .. } | Step::CreateRoleWithoutLogin { .. } => "creating the role",
             Step::CheckNoRole { .. } => "looking for the role",
@@ -236,11 +257,11 @@ impl Step {
     }
 }
 
-async fn open(app: &Arc<App>, operation: &Row) -> Result<()> {
+async fn open(app: &Arc<App>, operation: &Row, created: &[String]) -> Result<()> {
     let db = app.db().await?.begin().await?;
     found(db.lock_project(&operation.project_id).await)?;
     for table in ["projects", "branches", "endpoints"] {
-        db.change(&format!("UPDATE {table} SET is_created = true WHERE id = ANY ($1)"), &[&operation.creates]).await?;
+        db.change(&format!("UPDATE {table} SET is_created = true WHERE id = ANY ($1)"), &[&created]).await?;
     }
     db.change("UPDATE operations SET is_holding = false WHERE id = $1", &[&operation.id]).await?;
     db.commit().await?;

@@ -5,7 +5,7 @@ use crate::error::{Error, Result, quoted};
 use crate::usage::largest::LargestSize;
 use crate::values::Time;
 use ironpage_agent_wire::{PointInTime, Restriction};
-use ironpage_control_api::{BranchState, Code, EndpointSettings, ProjectState};
+use ironpage_control_api::{BranchState, Code, EndpointSettings, Origin, ProjectState};
 use serde::Deserialize;
 
 #[derive(Clone, Deserialize)]
@@ -29,8 +29,6 @@ pub struct Project {
     pub protected: bool,
     pub history_seconds: u32,
     pub default_branch_id: String,
-    pub first_role: String,
-    pub first_database: String,
     pub endpoint_defaults: EndpointSettings,
     pub created_at: Time,
 }
@@ -50,6 +48,14 @@ pub struct Branch {
     pub is_default: bool,
     pub protected: bool,
     pub keeps_passwords: bool,
+    pub origin: Option<Origin>,
+    /// The id of the imported or followed branch that it is, or descends from.
+    pub source_id: Option<String>,
+    /// Its first role, if that is not its project's. Until its data has arrived, only a role that the user has named.
+    pub own_role: Option<String>,
+    /// What a connection string names by default.
+    pub first_role: String,
+    pub first_database: String,
     /// Its read-write endpoint.
     pub endpoint_id: Option<String>,
     pub expires_at: Option<Time>,
@@ -73,13 +79,17 @@ pub struct Endpoint {
     #[serde(flatten)]
     pub largest: LargestSize,
     pub restrictions: Vec<Restriction>,
+    pub source_id: Option<String>,
     pub first_role: String,
+    pub first_database: String,
+    pub first_role_is_new: bool,
     pub created_at: Time,
 }
 
 /// Selects every [`Endpoint`]. A WHERE clause may follow.
-pub const ENDPOINTS: &str = "SELECT * FROM endpoint_states JOIN (SELECT p.id AS project_id, first_role, max_cpu, max_memory_mib \
-    FROM projects p JOIN organisations o ON o.id = p.organisation_id) above USING (project_id)";
+pub const ENDPOINTS: &str = "SELECT * FROM endpoint_states JOIN ( \
+    SELECT b.id AS branch_id, b.source_id, b.first_role, b.first_database, b.first_role_is_new, max_cpu, max_memory_mib \
+    FROM branch_states b JOIN projects p ON p.id = b.project_id JOIN organisations o ON o.id = p.organisation_id) above USING (branch_id)";
 
 impl Session {
     pub async fn organisation(&self, id_or_name: &str) -> Result<Organisation> {
@@ -164,12 +174,36 @@ impl Branch {
 
     /// Refuses a branch that the storage does not have yet.
     pub fn check_created(&self) -> Result<()> {
+        self.check_has_data()?;
         let message = format!("branch {} is still being created. Wait for its operation", quoted(&self.name));
         if self.is_created { Ok(()) } else { Err(Error::conflict(message)) }
     }
 
+    /// Whether it waits for `ironpage import`, or for a follower's first copy.
+    pub fn awaits_data(&self) -> bool {
+        self.origin.is_some() && !self.is_created
+    }
+
+    /// Unlike the creation of another branch, this is no operation that a request could wait for.
+    pub fn check_has_data(&self) -> Result<()> {
+        let message = format!("branch {} still waits for the copy of its source. Try again when it is ready", quoted(&self.name));
+        if self.awaits_data() { Err(Error::conflict(message)) } else { Ok(()) }
+    }
+
+    /// `code` is for a branch that follows a server. Its data has that server's superusers, and only its follower may change it.
+    pub fn check_usable(&self, code: Code) -> Result<()> {
+        let (name, help) = (quoted(&self.name), "Create a branch of it, and use that");
+        match self.origin {
+            Some(Origin::Follow) => Err(Error::new(code, format!("branch {name} follows another server. {help}"))),
+            _ => self.check_has_data(),
+        }
+    }
+
     /// The id of its read-write endpoint.
     pub fn writer(&self) -> Result<&str> {
+        if self.endpoint_id.is_none() {
+            self.check_usable(Code::NoEndpoint)?;
+        }
         let missing = || format!("branch {} has no read-write endpoint. Create one first", quoted(&self.name));
         self.endpoint_id.as_deref().ok_or_else(|| Error::new(Code::NoEndpoint, missing()))
     }

@@ -9,7 +9,7 @@ use crate::console::visit::{Done, Visit, unknown_form};
 use crate::error::{Error, Result, quoted};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Branch, Code, Connection, Endpoint, EndpointKind, EndpointState, Project};
+use ironpage_control_api::{Branch, Code, Connection, Endpoint, EndpointKind, EndpointState, Origin, Project};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde_json::{Value, json};
@@ -50,6 +50,12 @@ pub async fn overview(visit: Visit) -> Page {
     f.show(Shown { f: &f, branch: &branch, endpoints, connection, catalog, chosen })
 }
 
+/// Adds the warnings in an answer of the API.
+pub fn with_warnings(said: &str, answer: &Value) -> String {
+    let warnings = answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    warnings.fold(said.into(), |said, warning| format!("{said} {}", text::sentence(warning)))
+}
+
 /// The connection string for the screen, which others may see.
 fn masked(uri: &str, password: &Option<String>) -> String {
     password.as_ref().map_or(uri.into(), |password| uri.replacen(&format!(":{password}@"), ":••••••••@", 1))
@@ -82,8 +88,9 @@ pub async fn restore(visit: Visit) -> Page {
             }
             "reset" => {
                 form.confirms(&branch.name)?;
-                api.operate(Method::POST, &format!("{path}/reset"), json!({ "recursive": form.is_checked("recursive") })).await?;
-                Ok(Done::saying("The branch has its parent's present data.").at(path.clone()))
+                let reset = json!({ "recursive": form.is_checked("recursive") });
+                let done = api.operate(Method::POST, &format!("{path}/reset"), reset).await?;
+                Ok(Done::saying(with_warnings("The branch has its parent's present data.", &done)).at(path.clone()))
             }
             _ => unknown_form(),
         }

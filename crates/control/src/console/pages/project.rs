@@ -7,7 +7,7 @@ use crate::console::text;
 use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Branch, BranchState, Endpoint, Project};
+use ironpage_control_api::{Branch, BranchState, Endpoint, Origin, Project};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,8 @@ pub async fn branches(visit: Visit) -> Page {
         let (at_time, ttl) = (super::branch::time(form)?, form.number::<u32>("life")?);
         let new = json!({ "name": form.text("name"), "parent": form.given("parent"), "at_time": at_time, "ttl_seconds": ttl });
         let made = api.operate(Method::POST, &branches, new).await?;
-        Ok(Done::saying("The branch is ready.").at(format!("{branches}/{}", made["branch"]["id"].as_str().unwrap_or_default())))
+        let said = super::branch::with_warnings("The branch is ready.", &made);
+        Ok(Done::saying(said).at(format!("{branches}/{}", made["branch"]["id"].as_str().unwrap_or_default())))
     };
     visit.act(&mut f, create).await?;
     places::warn_of_quotas(&visit, &mut f, &path).await;
@@ -45,6 +46,7 @@ pub async fn branches(visit: Visit) -> Page {
         let branch = all[place.index].clone();
         let state = match (branch.state, branch.endpoint_id.as_ref().and_then(|id| states.get(id))) {
             (BranchState::Ready, Some(state)) => text::word(state),
+            (BranchState::Ready, None) if branch.origin == Some(Origin::Follow) => "follows".into(),
             (BranchState::Ready, None) => "no endpoint".into(),
             (state, _) => text::word(state),
         };

@@ -105,6 +105,7 @@ fn routes() -> Vec<(&'static str, Level, Value, u16)> {
         ("GET /v1/settings", Administrator, NONE, 200),
         ("PATCH /v1/settings", Administrator, json!({}), 200),
         ("POST /v1/organisations", Administrator, name("matrix"), 409),
+        ("POST /v1/imports", Administrator, json!({ "project": "shop", "branch": ".", "origin": "import" }), 422),
         ("GET /v1/users", Administrator, NONE, 200),
         ("PATCH /v1/users/{user}", Administrator, json!({ "administrator": false }), 200),
         ("POST /v1/users/{user}/password-link", Administrator, NONE, 201),

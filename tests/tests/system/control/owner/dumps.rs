@@ -58,3 +58,27 @@ fn an_owner_loads_the_roles_and_the_dump_of_a_production_database_and_dumps_them
     [first, second].iter().for_each(|project| platform.suspend(project));
     std::fs::remove_dir_all(dir).unwrap();
 }
+
+#[test]
+fn a_dump_loads_with_grants_that_were_passed_on_and_without_the_settings_of_superusers() {
+    let dir = Stock::scratch("passed-on");
+    let source = Stock::init(&dir.join("data"), &["--encoding=UTF8", "--locale=C.UTF-8"]);
+    source.start();
+    source.sql("create database blog");
+    let script = "create role lead; create role junior; create table t (); grant select on t to lead with grant option; \
+        alter role junior set log_min_messages = 'info'; alter role junior set work_mem = '9MB'; \
+        alter database blog set pgaudit.log = 'all'; set role lead; grant select on t to junior";
+    source.sql_in("blog", script);
+    let dump = [must(source.client("pg_dumpall").arg("--roles-only")), must(source.client("pg_dump").args(["--create", "blog"]))];
+    source.stop();
+    std::fs::write(dir.join("all.sql"), dump.join("\n")).unwrap();
+
+    let platform = Platform::shared();
+    let project = platform.project("passed on");
+    load(platform, &project.uri, &dir.join("all.sql"));
+    let query =
+        "select relacl[3], (select string_agg(setconfig::text, '') from pg_db_role_setting) from pg_class where relname = 't'";
+    assert_eq!(platform.sql(&in_database(&project.uri, "blog"), query), "junior=r/lead|{work_mem=9MB}");
+    platform.suspend(&project);
+    std::fs::remove_dir_all(dir).unwrap();
+}

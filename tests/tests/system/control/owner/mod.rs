@@ -4,6 +4,7 @@ mod api;
 mod cron;
 mod dumps;
 mod escapes;
+mod imports;
 mod rights;
 mod settings;
 

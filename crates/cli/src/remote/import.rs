@@ -1,0 +1,279 @@
+//! `ironpage import` and `ironpage follow` for projects. They send pages to the storage, so they only run on the server.
+
+use super::target::{Scope, Target};
+use crate::arguments::import::IntoProject;
+use crate::arguments::{Arguments, Command};
+use crate::error::{Error, Result, unless};
+use crate::output::{self, text::quoted};
+use ironpage_cluster::cluster::Cluster;
+use ironpage_cluster::error::Error as ClusterError;
+use ironpage_cluster::follow::follower::Follower;
+use ironpage_cluster::follow::{self, Destination};
+use ironpage_control_api::{
+    Branch, BranchState, Code, Connection, Import, NewImport, Operation, OperationKind, Operations, Origin, Project, ProjectState,
+};
+use ironpage_control_client::login::variable;
+use ironpage_control_client::{Method, member, with_query};
+use ironpage_endpoint::api::{Api, Reach};
+use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::escape::printable;
+use ironpage_endpoint::names::MAIN;
+use ironpage_endpoint::progress;
+use ironpage_import::{conninfo, import};
+use ironpage_layout::crc::crc32c;
+use ironpage_storage_api::BranchState as StoredState;
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+const SETTLE_MAX: Duration = Duration::from_secs(60);
+/// How often a long wait says what it waits for.
+const TELL_EVERY: Duration = Duration::from_secs(15);
+/// The API refuses these as the database of connection strings, but the address of a source often names them.
+const ADMINISTRATION_DATABASES: [&str; 3] = ["postgres", "template0", "template1"];
+
+/// Returns whether the command was for a project.
+pub fn run(arguments: &Arguments) -> Result<bool> {
+    match (&arguments.subcommand, arguments.project.as_deref()) {
+        (Command::Follow { stop: Some(name), drop_slot, .. }, project) => {
+            let Some(tenant) = followed_project(arguments, name, project)? else { return Ok(false) };
+            follow::stop(arguments.dir(), &tenant, if *drop_slot { follow::Slot::Drop } else { follow::Slot::Keep })?;
+        }
+        (Command::Import { source, branch, scratch, config, into, .. }, Some(project)) => {
+            let server = Server::of(arguments)?;
+            let waiting = server.begin(new_import(project, branch, Origin::Import, source, into))?;
+            let (tenant, shown) = (&waiting.scope.project.id, waiting.scope.in_words(&waiting.branch));
+            let (branch, scratch, config) = (&waiting.storage_name, scratch.as_deref(), config.as_deref());
+            let request = import::Request { source, tenant, branch, shown_as: Some(&shown), scratch, config };
+            waiting.undo_if_failed(import::import(&server.cluster.machine().import_context(), request))?;
+            server.finish(&waiting, into)?;
+        }
+        (Command::Follow { source, slot, foreground, branch, into, .. }, Some(project)) => {
+            let (source, slot, destination) = (source.as_deref(), slot.as_deref(), Destination::OwnTenant);
+            let request = follow::Request { source, tenant: "", slot, foreground: *foreground, destination };
+            Server::of(arguments)?.follow(project, branch.as_deref(), into, request)?;
+        }
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+/// The tenant of the project that `--stop` names. `None` if a tenant of that name has a follower, or if no project is meant.
+fn followed_project(arguments: &Arguments, name: &str, project: Option<&str>) -> Result<Option<String>> {
+    if project.is_some_and(|project| project != name) {
+        return Err(Error::Refused("--stop names the project already: leave out --project".into()));
+    }
+    let cluster = Cluster::open(arguments.dir())?;
+    let is_tenant = follow::follower::all(&cluster).iter().any(|follower| follower.tenant == name);
+    if project.is_none() && (is_tenant || cluster.machine().control.is_none()) {
+        return Ok(None);
+    }
+    let server = Server::of(arguments)?;
+    match server.project(name, None)? {
+        Some(found) if Follower::of(&cluster, &found.id).settings()?.is_some() => Ok(Some(found.id)),
+        _ => Err(Error::Refused(format!("{} does not follow a server: `ironpage status` lists those that do", quoted(name)))),
+    }
+}
+
+fn organisation(into: &IntoProject) -> Option<String> {
+    into.organisation.clone().or_else(|| variable("IRONPAGE_ORGANISATION"))
+}
+
+fn new_import(project: &str, branch: &str, origin: Origin, source: &str, into: &IntoProject) -> NewImport {
+    let of_source = || conninfo::database(source).filter(|name| !ADMINISTRATION_DATABASES.contains(&name.as_str()));
+    let (role, database) = (into.role.clone(), into.database.clone().or_else(of_source));
+    NewImport { project: project.into(), organisation: organisation(into), branch: branch.into(), origin, role, database }
+}
+
+/// The cluster on this machine, and its control plane.
+struct Server {
+    cluster: Cluster,
+    target: Target,
+}
+
+/// A branch that waits for its data.
+struct Waiting<'t> {
+    scope: Scope<'t>,
+    branch: Branch,
+    storage_name: String,
+    api: Api,
+    _lock: Lock,
+}
+
+/// Keeps a second command away from a branch.
+struct Lock {
+    _file: File,
+    path: PathBuf,
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+impl Server {
+    fn of(arguments: &Arguments) -> Result<Server> {
+        let cluster = Cluster::open(arguments.dir()).map_err(|error| match error {
+            ClusterError::NoCluster(_) => Error::Refused(format!(
+                "{} has no cluster. This command sends pages to the storage, so it only runs on the server. From another machine, \
+                 load a dump as the project's owner",
+                arguments.dir().display()
+            )),
+            other => other.into(),
+        })?;
+        if arguments.dir.is_none() && super::is_configured() {
+            output::target::local_cluster(arguments.dir());
+        }
+        cluster.log_in()?;
+        Ok(Server { target: Target::of_cluster(arguments.dir())?, cluster })
+    }
+
+    fn project(&self, name: &str, organisation: Option<String>) -> Result<Option<Project>> {
+        let Some(organisation) = organisation else {
+            return unless(Code::NotFound, self.target.client.get(&member("/v1/projects", name)?));
+        };
+        let is_meant = |project: &Project| {
+            [&project.organisation, &project.organisation_id].contains(&&organisation)
+                && (project.name == name || project.id == name)
+        };
+        Ok(self.target.projects()?.into_iter().find(is_meant))
+    }
+
+    fn begin(&self, new: NewImport) -> Result<Waiting<'_>> {
+        let (project, name) = (quoted(&new.project), quoted(&new.branch));
+        let lock_path = self.cluster.run().join(format!("import-{:08x}.lock", crc32c(format!("{project} {name}").as_bytes())));
+        let lock = File::create(&lock_path).at("create", &lock_path)?;
+        lock.try_lock().map_err(|_| Error::Refused(format!("another command is filling branch {name} of project {project}")))?;
+        let lock = Lock { _file: lock, path: lock_path };
+        let taken =
+            || Error::Refused(format!("project {project} has a branch {name} already: choose another name with --branch"));
+        let asked = self.target.client.send(Method::POST, "/v1/imports", &new);
+        let Import { project, branch, storage_name } = unless(Code::BranchExists, asked)?.ok_or_else(taken)?;
+        // The storage may still be completing or removing what a killed command has sent.
+        let (api, begun) = (self.cluster.api(), Instant::now());
+        while let Some(stored) = api.find_branch(&project.id, &storage_name)? {
+            if stored.state == StoredState::Active || begun.elapsed() > SETTLE_MAX {
+                return Err(taken());
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+        if project.state == ProjectState::Creating {
+            let Project { name, id, organisation, .. } = &project;
+            progress::line(&format!("project {} ({id}) is new in organisation {}", quoted(name), quoted(organisation)));
+        }
+        Ok(Waiting { scope: Scope { target: &self.target, project }, api, branch, storage_name, _lock: lock })
+    }
+
+    /// Waits until the control plane has made the imported branch ready.
+    fn finish(&self, waiting: &Waiting<'_>, into: &IntoProject) -> Result<()> {
+        let (scope, place, mut told) = (&waiting.scope, waiting.scope.in_words(&waiting.branch), Instant::now());
+        loop {
+            match unless(Code::NotFound, scope.branch(&waiting.branch.id))?.map(|branch| branch.state) {
+                Some(BranchState::Creating) => {}
+                None | Some(BranchState::Deleting) => return Err(Server::discard(waiting)),
+                Some(_) => return self.report(waiting, into),
+            }
+            let operation = waiting.operation()?;
+            if let Some(problem) = operation.clone().filter(|it| it.state.has_ended()).and_then(|it| it.error) {
+                return Err(Error::Refused(format!(
+                    "the data is imported, but {place} is not ready: {}. The control plane tries again every minute, until you delete it",
+                    printable(&problem.message)
+                )));
+            }
+            if told.elapsed() >= TELL_EVERY {
+                let step = operation.and_then(|it| it.step).unwrap_or("waiting for the upload to the bucket".into());
+                progress::line(&format!("{place}: {step}. This goes on even after Ctrl-C"));
+                told = Instant::now();
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+
+    /// Deletes data that arrived after its branch or project was deleted.
+    fn discard(Waiting { scope, branch, storage_name, api, .. }: &Waiting<'_>) -> Error {
+        let _ = api.delete_branch(&scope.project.id, storage_name, Reach::Alone);
+        // This only succeeds if the tenant has no branch.
+        let _ = api.delete_tenant(&scope.project.id, Reach::Alone);
+        Error::Refused(format!("{} was deleted during the import", scope.in_words(branch)))
+    }
+
+    fn report(&self, Waiting { scope, branch, storage_name, .. }: &Waiting<'_>, into: &IntoProject) -> Result<()> {
+        let Connection { role, database, .. } = scope.client().get(&scope.branch_path(branch, "connection"))?;
+        if let Some(wanted) = into.database.as_ref().filter(|wanted| **wanted != database) {
+            progress::line(&format!("warning: the source has no database {}", quoted(wanted)));
+        }
+        let roles = self.cluster.api().catalog(&scope.project.id, storage_name, None)?.roles;
+        let with_md5 = roles.iter().filter(|role| role.verifier.as_ref().is_some_and(|verifier| verifier.0.starts_with("md5")));
+        let with_md5 = with_md5.map(|role| quoted(&role.name)).collect::<Vec<_>>().join(", ");
+        if !with_md5.is_empty() {
+            progress::line(&format!("warning: these roles cannot log in until their md5 passwords are set again: {with_md5}"));
+        }
+        output::line(&format!(
+            "{} is ready. The source's superusers are ordinary roles, and role {} has the objects of its first one\n\
+             `{} {}` connects to database {} as that role",
+            scope.in_words(branch),
+            quoted(&role),
+            scope.command("psql"),
+            quoted(&branch.name),
+            quoted(&database)
+        ))
+    }
+
+    /// `request` lacks the tenant and the destination.
+    fn follow(&self, name: &str, branch: Option<&str>, into: &IntoProject, request: follow::Request<'_>) -> Result<()> {
+        let start = |scope: &Scope<'_>, branch: &str| {
+            let request = follow::Request { tenant: &scope.project.id, destination: Destination::Project { branch }, ..request };
+            follow::follow(&self.cluster.dir, request)
+        };
+        let project = self.project(name, organisation(into))?;
+        let known = project.as_ref().map(|project| Follower::of(&self.cluster, &project.id).settings()).transpose()?.flatten();
+        if let Some((project, known)) = project.zip(known) {
+            let scope = Scope { target: &self.target, project };
+            let is_followed = |it: &Branch| it.origin == Some(Origin::Follow) && (it.id == known.branch || known.branch == MAIN);
+            let followed = scope.branches()?.into_iter().find(is_followed).map(|it| it.name).unwrap_or_default();
+            if branch.is_some_and(|branch| branch != followed) || into.role.is_some() || into.database.is_some() {
+                return Err(Error::Refused(format!(
+                    "branch {} of project {} follows a server already, and a project can follow only one. To continue with it, leave \
+                     out --branch, --role and --database",
+                    quoted(&followed),
+                    quoted(name)
+                )));
+            }
+            return Ok(start(&scope, &known.branch)?);
+        }
+        let missing = || format!("project {} does not follow a server yet: name one, like postgres://user@host", quoted(name));
+        let source = request.source.ok_or_else(|| Error::Refused(missing()))?;
+        let waiting = self.begin(new_import(name, branch.unwrap_or(MAIN), Origin::Follow, source, into))?;
+        waiting.undo_if_failed(start(&waiting.scope, &waiting.storage_name))?;
+        let (create, branch) = (waiting.scope.command("branch create NAME"), quoted(&waiting.branch.name));
+        progress::line(&format!(
+            "`ironpage status` shows how far it is. After the first copy, `{create} --from {branch}` makes a branch"
+        ));
+        Ok(())
+    }
+}
+
+impl Waiting<'_> {
+    /// Deletes the branch, or a new project, after a failure that has left no complete copy. The control plane refuses that while
+    /// the branch has a follower.
+    fn undo_if_failed<E: Into<Error>>(&self, outcome: std::result::Result<(), E>) -> Result<()> {
+        let stored = || self.api.find_branch(&self.scope.project.id, &self.storage_name);
+        if outcome.is_err() && stored().is_ok_and(|stored| stored.is_none_or(|it| it.state != StoredState::Active)) {
+            let project = format!("/v1/projects/{}", self.scope.project.id);
+            let path = if self.branch.default { project } else { self.scope.branch_path(&self.branch, "") };
+            let _ = self.scope.client().delete(&path);
+        }
+        outcome.map_err(Into::into)
+    }
+
+    /// The last attempt to make the branch ready.
+    fn operation(&self) -> Result<Option<Operation>> {
+        let Operations { operations, .. } =
+            self.scope.client().get(&with_query("/v1/operations", [("project", Some(self.scope.project.id.as_str()))]))?;
+        let is_attempt =
+            |it: &Operation| it.kind == OperationKind::CreateBranch && it.branch_id.as_ref() == Some(&self.branch.id);
+        Ok(operations.into_iter().find(is_attempt))
+    }
+}
