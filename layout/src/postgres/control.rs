@@ -247,7 +247,7 @@ pub(crate) mod tests {
         assert_eq!(ControlFile::read(&other.to_bytes()), Err(ControlError::WalSegmentSize(1 << 20)));
         other.block_size = U32::new(16384);
         assert!(matches!(ControlFile::read(&other.to_bytes()), Err(ControlError::Unsupported { .. })));
-        other.catalog_version = U32::new(202_307_071);
+        other.catalog_version = U32::new(202_107_181);
         assert!(matches!(ControlFile::read(&other.to_bytes()), Err(ControlError::Version { .. })));
     }
 

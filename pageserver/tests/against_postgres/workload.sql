@@ -15,6 +15,10 @@ COPY heap TO '@DIR@/copy.bin' WITH (FORMAT binary);
 COPY heap FROM '@DIR@/copy.bin' WITH (FORMAT binary);
 DELETE FROM heap WHERE ctid >= '(400,0)';
 VACUUM (TRUNCATE) heap;
+-- This table never grows again, so its visibility map keeps what the truncation has left.
+CREATE TABLE shortened WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 5000) AS a;
+DELETE FROM shortened WHERE ctid >= '(5,0)';
+VACUUM (TRUNCATE) shortened;
 
 CREATE TABLE trees (a int, t text, p point, r int4range, v tsvector, arr int[]);
 CREATE INDEX ON trees USING btree (a);
