@@ -83,7 +83,7 @@ extern void ironpage_extension_created(Oid extension);
 /* owner_setup.c */
 extern void ironpage_owner_setup_init(void);
 extern void ironpage_connect_for_setup(Oid database);
-extern void ironpage_create_owner_role(void);
+extern void ironpage_set_up_owner_role(void);
 extern void ironpage_grant_to_owners(Oid extension);
 extern PGDLLEXPORT void ironpage_owner_setup_main(Datum database);
 
@@ -97,6 +97,14 @@ extern PGDLLEXPORT void ironpage_adoption_main(Datum argument);
 extern PGDLLEXPORT void ironpage_adoption_first_main(Datum database);
 extern PGDLLEXPORT void ironpage_adoption_database_main(Datum database);
 extern PGDLLEXPORT void ironpage_adoption_last_main(Datum database);
+
+/* owner_adoption_sql.c. Each script ends with NULL. */
+extern const char *const ironpage_adoption_first_script[];
+extern const char *const ironpage_adoption_database_script[];
+extern const char ironpage_adoption_owners_query[];
+extern const char *const ironpage_adoption_privileges_script[];
+extern const char *const ironpage_adoption_renames_script[];
+extern const char *const ironpage_adoption_last_script[];
 
 /* owner_cron.c */
 extern void ironpage_owner_cron_init(void);

@@ -27,7 +27,7 @@
 
 /* Each query returns the statements to run. Not every version has all these roles and settings. */
 static const char role_statements[] =
-	"SELECT 'CREATE ROLE " IRONPAGE_OWNER_ROLE " NOLOGIN' "
+	"SELECT 'CREATE ROLE " IRONPAGE_OWNER_ROLE " NOLOGIN' WHERE to_regrole('" IRONPAGE_OWNER_ROLE "') IS NULL "
 	"UNION ALL SELECT format('GRANT %I TO " IRONPAGE_OWNER_ROLE "', rolname) FROM pg_authid "
 	"  WHERE rolname IN ('pg_monitor', 'pg_signal_backend', 'pg_create_subscription') "
 	"UNION ALL SELECT format('GRANT SET ON PARAMETER %s TO " IRONPAGE_OWNER_ROLE " WITH GRANT OPTION', name) "
@@ -40,7 +40,7 @@ static const char role_statements[] =
 /*
  * $1 is an extension, or 0 for Postgres's own objects and all extensions. Besides a statement, each row has the object, and
  * whether its privileges are still the initial ones. Users also need the tables that extensions keep users' data in, such as
- * spatial_ref_sys.
+ * spatial_ref_sys, and their sequences.
  *
  * pg_cron's functions run SQL as a superuser with the caller's search path (AlterJob, job_metadata.c), so they get a fixed one.
  */
@@ -59,7 +59,8 @@ static const char grant_statements[] =
 	"  UNION ALL SELECT format('USAGE ON FOREIGN DATA WRAPPER %I', fdwname), classid, oid, fdwacl FROM pg_foreign_data_wrapper "
 	"    JOIN members ON (classid, objid) = (tableoid, oid) "
 	"  UNION ALL SELECT CASE relkind WHEN 'S' THEN 'ALL ON SEQUENCE ' ELSE 'SELECT, INSERT, UPDATE, DELETE ON ' END || oid::regclass, "
-	"    classid, oid, relacl FROM pg_class JOIN members ON (classid, objid) = (tableoid, oid) WHERE oid = ANY (extconfig)) "
+	"    classid, oid, relacl FROM pg_class JOIN members ON (classid, objid) = (tableoid, oid) "
+	"    WHERE oid = ANY (extconfig) OR relkind = 'S') "
 	"SELECT 'GRANT ' || privilege || ' TO " IRONPAGE_OWNER_ROLE " WITH GRANT OPTION', class, object, "
 	"  acl IS NOT DISTINCT FROM (SELECT initprivs FROM pg_init_privs WHERE (classoid, objoid, objsubid) = (class, object, 0)) "
 	"FROM wanted "
@@ -118,10 +119,9 @@ is_set_up(void)
 
 /* The caller is a superuser. */
 void
-ironpage_create_owner_role(void)
+ironpage_set_up_owner_role(void)
 {
-	if (!OidIsValid(get_role_oid(IRONPAGE_OWNER_ROLE, true)))
-		run_statements(role_statements, InvalidOid);
+	run_statements(role_statements, InvalidOid);
 }
 
 /* Connects a new background worker as a superuser. The database's own settings must not disturb its work. */
@@ -149,7 +149,8 @@ ironpage_owner_setup_main(Datum database)
 	/* Several logins may have come at once. */
 	LockSharedObject(AuthIdRelationId, InvalidOid, 0, AccessExclusiveLock);
 	PushActiveSnapshot(GetTransactionSnapshot());
-	ironpage_create_owner_role();
+	if (!OidIsValid(get_role_oid(IRONPAGE_OWNER_ROLE, true)))
+		ironpage_set_up_owner_role();
 	if (!is_set_up())
 		ironpage_grant_to_owners(InvalidOid);
 	PopActiveSnapshot();

@@ -90,6 +90,8 @@ pub struct Adoption {
     /// The id of the branch that was imported or follows. The endpoint stores it in the data when the work is done.
     pub source_id: String,
     pub first_database: String,
+    /// True if the source's database `postgres` is meant to become the first database.
+    pub first_database_is_new: bool,
     /// False if an ordinary role of the source is meant to become the first role.
     pub first_role_is_new: bool,
 }

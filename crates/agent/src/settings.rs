@@ -1,7 +1,7 @@
 //! Postgres's settings for an endpoint's size, quotas and owner.
 
 use crate::record::Record;
-use ironpage_agent_wire::{ADMINISTRATOR, Access, Adoption};
+use ironpage_agent_wire::{ADMINISTRATOR, Access};
 
 /// Postgres keeps its last free connections for superusers, so the agent and the control plane always get in.
 const RESERVED_CONNECTIONS: u32 = 8;
@@ -39,9 +39,13 @@ pub fn of(Record { definition, access, .. }: &Record) -> Vec<(&'static str, Stri
             ("cron.use_background_workers", "on".into()),
             ("cron.host", format!("{}/{}", definition.tenant, definition.branch)),
         ]);
-        if let Some(Adoption { source_id, first_database, first_role_is_new }) = ownership.adoption.clone() {
-            settings.extend([("ironpage.source_id", source_id), ("ironpage.first_database", first_database)]);
-            settings.push(("ironpage.first_role_is_new", first_role_is_new.to_string()));
+        if let Some(adoption) = &ownership.adoption {
+            settings.extend([
+                ("ironpage.source_id", adoption.source_id.clone()),
+                ("ironpage.first_database", adoption.first_database.clone()),
+                ("ironpage.first_database_is_new", adoption.first_database_is_new.to_string()),
+                ("ironpage.first_role_is_new", adoption.first_role_is_new.to_string()),
+            ]);
         }
     }
     settings.extend((*access == Access::ReadOnly).then(|| ("default_transaction_read_only", "on".into())));

@@ -74,8 +74,12 @@ pub fn of(app: &App, row: &rows::Endpoint) -> Result<Definition> {
         PoolMode::Transaction => wire::PoolMode::Transaction,
         PoolMode::Session => wire::PoolMode::Session,
     };
-    let (first_database, first_role_is_new) = (row.first_database.clone(), row.first_role_is_new);
-    let adoption = row.source_id.clone().map(|source_id| Adoption { source_id, first_database, first_role_is_new });
+    let adoption = row.source_id.clone().map(|source_id| Adoption {
+        source_id,
+        first_database: row.first_database.clone(),
+        first_database_is_new: row.first_database_is_new,
+        first_role_is_new: row.first_role_is_new,
+    });
     Ok(Definition {
         id: agent_id(&row.id)?,
         tenant: row.project_id.clone(),

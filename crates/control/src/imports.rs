@@ -56,9 +56,12 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
     }
     let role = branch.own_role.clone().unwrap_or_else(|| first_role(&catalog, &branch.first_role));
     let database = first_database(&catalog, &branch.first_database);
-    let is_new = catalog.roles.iter().all(|other| other.name != role || other.superuser);
-    let statement = "UPDATE branches SET own_role = $2, own_database = $3, first_role_is_new = $4 WHERE id = $1";
-    db.change(statement, &[&branch.id, &role, &database, &is_new]).await?;
+    let is_database_new = catalog.databases.iter().all(|other| other.name != database);
+    let is_role_new = catalog.roles.iter().all(|other| other.name != role || other.superuser);
+    let statement = "UPDATE branches SET own_role = $2, own_database = $3, first_role_is_new = $4, first_database_is_new = $5 \
+        WHERE id = $1";
+    db.change(statement, &[&branch.id, &role, &database, &is_role_new, &is_database_new]).await?;
+    passwords::recognise(&db, &branch, &catalog.roles).await?;
     // The children of a followed branch get passwords for the roles that have one here.
     let verifier = passwords::add(&db, &branch.id, &role, None).await?;
     passwords::make_current(&db, &branch.id, &role, &verifier).await?;

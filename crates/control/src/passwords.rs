@@ -11,6 +11,7 @@ use crate::store::{Session, rows};
 use crate::{names, storage};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ironpage_storage_api::catalog::Role;
 use ring::{digest, hmac, pbkdf2};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
@@ -63,6 +64,17 @@ pub async fn copy(db: &Session, from_id: &str, to_id: &str) -> Result<()> {
     let statement = "INSERT INTO passwords SELECT $2, role, verifier, is_own, password, set_at FROM passwords WHERE branch_id = $1 \
         ON CONFLICT (branch_id, role, verifier) DO UPDATE SET set_at = excluded.set_at";
     db.change(statement, &[&from_id, &to_id]).await.map(drop)
+}
+
+/// Keeps managing the roles of an import that have a password of another branch of the project, as after an upgrade of Postgres.
+/// Otherwise that password would open all children of the import.
+pub async fn recognise(db: &Session, branch: &rows::Branch, roles: &[Role]) -> Result<()> {
+    let with_password = roles.iter().filter_map(|role| Some((&role.name, &role.verifier.as_ref()?.0)));
+    let (names, verifiers): (Vec<_>, Vec<_>) = with_password.unzip();
+    let statement = "INSERT INTO passwords SELECT $1, role, verifier, true, max(password), clock_timestamp() \
+        FROM passwords JOIN branches b ON b.id = branch_id JOIN unnest($3::text[], $4::text[]) imported (role, verifier) USING (role, verifier) \
+        WHERE project_id = $2 AND is_own GROUP BY role, verifier ON CONFLICT DO NOTHING";
+    db.change(statement, &[&branch.id, &branch.project_id, &names, &verifiers]).await.map(drop)
 }
 
 /// Gives the branch a current password for each managed role of its parent, unless it has one. `db` is in a transaction.

@@ -25,6 +25,12 @@ use ironpage_storage_client::Identity;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+const TENANT_NOTE: &str = "pg_hba.conf is not taken over: endpoints listen on 127.0.0.1 alone and, unless the cluster has TLS, ask nobody \
+    there for a password. Where other users of this machine must not read the data, change pg_hba.conf in an endpoint's data \
+    directory: it belongs to the branch";
+const PROJECT_NOTE: &str = "pg_hba.conf is not taken over: every role with a password can log in through the proxy, unless `ironpage \
+    endpoint set --allow` limits the addresses. In a project, `ironpage setting` takes the place of ALTER SYSTEM";
+
 /// What `ironpage import` was asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Request<'a> {
@@ -86,6 +92,7 @@ pub fn import(context: &Context, request: Request<'_>) -> Result<()> {
         }
     }
     imported?.lines().iter().for_each(|line| progress::line(line));
+    progress::line(if request.shown_as.is_some() { PROJECT_NOTE } else { TENANT_NOTE });
     let uploaded =
         upload::wait(&context.api(), None, |of, branch| of.id != tenant.id || branch.name != request.branch || branch.has_base);
     if let Err(error) = uploaded {

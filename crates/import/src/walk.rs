@@ -348,9 +348,6 @@ impl Report {
         }
         lines.extend(self.odd.iter().map(|odd| format!("warning: ignored, as Postgres itself would do: {odd}. If the source is an incomplete copy, rows are missing: copy and import it again")));
         lines.extend(self.notes.iter().cloned());
-        lines.push(
-            "pg_hba.conf is not taken over: endpoints listen on 127.0.0.1 alone and, unless the cluster has TLS, ask nobody there for a password. Where other users of this machine must not read the data, change pg_hba.conf in an endpoint's data directory: it belongs to the branch".into(),
-        );
         lines
     }
 }

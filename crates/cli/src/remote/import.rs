@@ -178,7 +178,8 @@ impl Server {
             let operation = waiting.operation()?;
             if let Some(problem) = operation.clone().filter(|it| it.state.has_ended()).and_then(|it| it.error) {
                 return Err(Error::Refused(format!(
-                    "the data is imported, but {place} is not ready: {}. The control plane tries again every minute, until you delete it",
+                    "the data is imported, but {place} is not ready: {}. The control plane tries again every minute. To import it \
+                     again, first delete the branch, or the project if it is new",
                     printable(&problem.message)
                 )));
             }
@@ -243,7 +244,8 @@ impl Server {
             }
             return Ok(start(&scope, &known.branch)?);
         }
-        let missing = || format!("project {} does not follow a server yet: name one, like postgres://user@host", quoted(name));
+        let missing =
+            || format!("project {} has no follower: name the server to follow, like postgres://user@host", quoted(name));
         let source = request.source.ok_or_else(|| Error::Refused(missing()))?;
         let waiting = self.begin(new_import(name, branch.unwrap_or(MAIN), Origin::Follow, source, into))?;
         waiting.undo_if_failed(start(&waiting.scope, &waiting.storage_name))?;

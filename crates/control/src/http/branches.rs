@@ -97,13 +97,12 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     quota::check_creation(&db, quota::Owner::of(&project)).await?;
     let id = names::new_id("br")?;
     db.change(
-        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, protected, keeps_passwords, expires_at, \
-            source_id, own_role, own_database, first_role_is_new) \
-        SELECT $1, $1, $2, $3, id, $5, $6, $7::text::timestamptz, source_id, own_role, own_database, first_role_is_new \
-        FROM branches WHERE id = $4",
+        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, protected, keeps_passwords, expires_at) \
+        VALUES ($1, $1, $2, $3, $4, $5, $6, $7::text::timestamptz)",
         &[&id, &project.id, &new.name, &parent.id, &protected, &keeps_passwords, &expires_at],
     )
     .await?;
+    db.inherit_source(&id, &parent.id).await?;
     let endpoint_id = (new.no_endpoint != Some(true)).then(|| names::new_id("ep")).transpose()?;
     if let Some(endpoint_id) = &endpoint_id {
         db.insert_endpoint(endpoint_id, &id, None, &call.changed_settings(&project.endpoint_defaults, new.endpoint.as_ref())?)

@@ -94,13 +94,12 @@ async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
     branches::check_name(&db, &project, &backup_name).await?;
     let backup_id = names::new_id("br")?;
     db.change(
-        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, backup_of, keeps_passwords, expires_at, \
-            source_id, own_role, own_database, first_role_is_new) \
-        SELECT $1, $1, project_id, $2, parent_id, id, keeps_passwords, expires_at, \
-            source_id, own_role, own_database, first_role_is_new FROM branches WHERE id = $3",
+        "INSERT INTO branches (id, storage_name, project_id, name, parent_id, backup_of, keeps_passwords, expires_at) \
+        SELECT $1, $1, project_id, $2, parent_id, id, keeps_passwords, expires_at FROM branches WHERE id = $3",
         &[&backup_id, &backup_name, &branch.id],
     )
     .await?;
+    db.inherit_source(&backup_id, &branch.id).await?;
     let mut steps = vec![
         Step::NoteTimeline { at: Some(at) },
         Step::Define,

@@ -1,6 +1,6 @@
 -- See imports.rs. `origin` is only set on the branch that gets another server's data. The other columns pass to its descendants.
 ALTER TABLE branches ADD origin text, ADD source_id text, ADD own_role text, ADD own_database text,
-    ADD first_role_is_new boolean NOT NULL DEFAULT false;
+    ADD first_role_is_new boolean NOT NULL DEFAULT false, ADD first_database_is_new boolean NOT NULL DEFAULT false;
 CREATE INDEX ON branches (sequence) WHERE origin IS NOT NULL AND NOT is_created;
 
 DROP VIEW branch_states;

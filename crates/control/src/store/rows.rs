@@ -83,13 +83,15 @@ pub struct Endpoint {
     pub first_role: String,
     pub first_database: String,
     pub first_role_is_new: bool,
+    pub first_database_is_new: bool,
     pub created_at: Time,
 }
 
 /// Selects every [`Endpoint`]. A WHERE clause may follow.
 pub const ENDPOINTS: &str = "SELECT * FROM endpoint_states JOIN ( \
-    SELECT b.id AS branch_id, b.source_id, b.first_role, b.first_database, b.first_role_is_new, max_cpu, max_memory_mib \
-    FROM branch_states b JOIN projects p ON p.id = b.project_id JOIN organisations o ON o.id = p.organisation_id) above USING (branch_id)";
+    SELECT b.id AS branch_id, b.source_id, b.first_role, b.first_database, b.first_role_is_new, b.first_database_is_new, \
+    max_cpu, max_memory_mib FROM branch_states b JOIN projects p ON p.id = b.project_id \
+    JOIN organisations o ON o.id = p.organisation_id) above USING (branch_id)";
 
 impl Session {
     pub async fn organisation(&self, id_or_name: &str) -> Result<Organisation> {
@@ -139,6 +141,13 @@ impl Session {
     pub async fn endpoints_below(&self, project_id: &str, ids: &[String]) -> Result<Vec<Endpoint>> {
         let query = &format!("{ENDPOINTS} WHERE project_id = $1 AND ARRAY[project_id, branch_id, id] && $2");
         self.all(query, &[&project_id, &ids]).await
+    }
+
+    /// Gives a new branch what `from_id` knows of the server that its data comes from.
+    pub async fn inherit_source(&self, id: &str, from_id: &str) -> Result<()> {
+        let columns = "source_id, own_role, own_database, first_role_is_new, first_database_is_new";
+        let statement = format!("UPDATE branches SET ({columns}) = (SELECT {columns} FROM branches WHERE id = $2) WHERE id = $1");
+        self.change(&statement, &[&id, &from_id]).await.map(drop)
     }
 
     pub async fn insert_endpoint(
@@ -194,7 +203,7 @@ impl Branch {
     pub fn check_usable(&self, code: Code) -> Result<()> {
         let (name, help) = (quoted(&self.name), "Create a branch of it, and use that");
         match self.origin {
-            Some(Origin::Follow) => Err(Error::new(code, format!("branch {name} follows another server. {help}"))),
+            Some(Origin::Follow) => Err(Error::new(code, format!("branch {name} is the copy of a followed server. {help}"))),
             _ => self.check_has_data(),
         }
     }

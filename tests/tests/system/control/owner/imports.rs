@@ -70,7 +70,7 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     assert_eq!(sql("select current_user, whoami(), current_setting('datestyle')"), "owner|owner false|German, DMY");
     assert_eq!(sql("select count(*) from audit.ddl"), logged, "no event trigger has fired");
     assert_eq!(
-        sql("select count(*), lo_get(7), (select umoptions from pg_user_mappings) from all_orders"),
+        sql("select count(*), lo_get(7), (select umoptions from pg_user_mappings where usename = 'owner') from all_orders"),
         "5000|\\x6c61726765|{user=u,password=p}"
     );
 
@@ -94,6 +94,8 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     let web = as_role(&owner, "web", "webwebwebweb");
     assert_eq!(platform.sql(&web, "select count(*) from billing.orders"), "1000");
     is_refused(platform, &as_role(&owner, "app", "appappappapp"), "table \"Legacy data\".notes", "permission denied");
+    assert_eq!(platform.sql(&web, "select count(*), count(umoptions) from pg_user_mappings where usename = 'web'"), "1|0");
+    is_refused(platform, &owner, "table greeting", "has no handler");
     let dba = as_role(&owner, "dba", "dbadbadbadba");
     assert_eq!(platform.sql(&dba, "create role made_by_dba; select count(*) from billing.orders"), "5000");
     let others =
@@ -128,7 +130,7 @@ const ESCAPES: [&str; 10] = [
     "set session_preload_libraries = 'adminpack'",
     "select pg_create_physical_replication_slot('s')",
     "alter function minus called on null input",
-    "create server files foreign data wrapper file_fdw",
+    "create server more_files foreign data wrapper file_fdw",
     "alter function file_fdw_handler rename to other",
 ];
 
@@ -173,8 +175,7 @@ fn an_import_becomes_a_branch_whatever_its_superuser_and_its_database_are_called
 
 #[test]
 fn a_team_gets_branches_of_a_followed_server_through_the_proxy() {
-    let script =
-        "create database shop; \\c shop\ncreate table t as select 1 id; create role dba login superuser password 'dbadbadbadba'";
+    let script = "create table t as select 1 id; create role dba login superuser password 'dbadbadbadba'";
     let (source, platform) = (Source::with("follow-project", &[script]), Platform::shared());
     let (cluster, main) = (&platform.cluster, "/v1/projects/followed/branches/main");
     cluster.must(&["follow", &source.stock.url(), "--project", "followed"]);
@@ -185,8 +186,10 @@ fn a_team_gets_branches_of_a_followed_server_through_the_proxy() {
     assert_eq!(platform.sql(&dev, "alter table t add more int; select current_user, sum(id) from t"), "app|1");
     assert_eq!(platform.sql(&as_role(&dev, "dba", "dbadbadbadba"), SUPERUSERS), "postgres");
 
-    // A reset brings the source's new rows and its new roles, and keeps the connection string. The source's `app` is no owner.
-    source.stock.sql_in("shop", "insert into t values (2); create role newer superuser; create role app");
+    // A reset brings the source's new rows and its new roles, and keeps the connection string. The source's new role and
+    // database `app` do not take the place of ours.
+    source.stock.sql("create database app");
+    source.stock.sql("insert into t values (2); create role newer superuser; create role app");
     wait_until("a reset has the new row", MINUTE, || {
         cluster.must(&["--project", "followed", "branch", "reset", "dev"]);
         platform.sql(&dev, "select sum(id) from t") == "3"
@@ -197,7 +200,7 @@ fn a_team_gets_branches_of_a_followed_server_through_the_proxy() {
     assert_eq!(cluster.must(&["--project", "followed", "branch", "diff", "main", "dev"]).matches("CREATE TABLE").count(), 0);
 
     for body in [json!({}), json!({ "kind": "read_only" })] {
-        is_conflict(platform, "POST", &format!("{main}/endpoints"), body, "follows another server");
+        is_conflict(platform, "POST", &format!("{main}/endpoints"), body, "copy of a followed server");
     }
     assert!(cluster.must_fail(1, &["--project", "followed", "connstr"]).contains("Create a branch of it"));
     let followers = cluster.json(&["status"])["followers"].clone();
@@ -263,4 +266,30 @@ fn an_import_names_a_missing_library_and_keeps_its_data() {
     assert!(again.contains("has a branch main already"), "{again}");
     assert_eq!(platform.get("/v1/projects/missing-library")["state"], "creating");
     platform.must("DELETE", "/v1/projects/missing-library", &Value::Null);
+}
+
+#[test]
+fn refuses_a_prepared_transaction_that_would_create_a_superuser_after_the_import() {
+    let source = Source::with("prepared-superuser", &["begin; create role late superuser; prepare transaction 'migration'"]);
+    source.stock.stop();
+    let platform = Platform::shared();
+    let said = platform.cluster.must_fail(1, &["import", source.path(), "--project", "prepared-superuser"]);
+    assert!(said.contains("prepared transaction \"migration\""), "{said}");
+    platform.must("DELETE", "/v1/projects/prepared-superuser", &Value::Null);
+}
+
+#[test]
+fn the_passwords_of_an_exported_branch_do_not_open_the_children_of_its_import() {
+    let (platform, dir) = (Platform::shared(), Stock::scratch("reimport"));
+    let (project, out) = (platform.project("reimport"), dir.join("export"));
+    let web = platform.must("POST", &format!("{}/roles", project.branch_path), &json!({ "name": "web" }));
+    let (id, out) = (project.path.rsplit('/').next().unwrap(), out.to_str().unwrap());
+    platform.cluster.must(&["--tenant", id, "export", "main", out]);
+    platform.cluster.must(&["import", out, "--project", "reimport", "--branch", "upgraded"]);
+    let child = platform.branch(&project, &json!({ "name": "child", "parent": "upgraded" }));
+    let as_web = |uri: &str| platform.try_sql(&as_role(uri, "web", text(&web["password"])), "select 1");
+    assert!(as_web(&uri(platform, "reimport", "upgraded")).is_ok() && as_web(&child.uri).is_err());
+    assert_eq!(platform.sql(&child.uri, "select current_user, rolbypassrls from pg_roles where rolname = 'app'"), "app|f");
+    platform.must("DELETE", &project.path, &Value::Null);
+    std::fs::remove_dir_all(dir).unwrap();
 }

@@ -104,3 +104,20 @@ fn the_first_role_becomes_an_owner_of_a_branch_that_has_none() {
     );
     platform.suspend(&project);
 }
+
+#[test]
+#[ignore = "needs PostGIS, such as Debian's postgresql-15-postgis-3"]
+fn an_owner_uses_postgis_and_its_topologies() {
+    let platform = Platform::shared();
+    let project = platform.project("postgis");
+    let sql = |sql: &str| platform.sql(&project.uri, sql);
+    sql("create extension postgis; create extension postgis_topology");
+    sql(
+        "insert into spatial_ref_sys select 990001, auth_name, auth_srid, srtext, proj4text from spatial_ref_sys where srid = 4326",
+    );
+    assert_eq!(sql("select st_astext(st_transform(st_point(0, 0, 990001), 3857))"), "POINT(0 0)");
+    sql("select topology.createtopology('roads', 4326)");
+    assert_eq!(sql("select topology.topogeo_addpoint('roads', st_point(1, 1, 4326))"), "1");
+    sql("drop extension postgis cascade");
+    platform.suspend(&project);
+}

@@ -38,11 +38,16 @@ alter default privileges grant select, trigger on tables to readonly;
 alter default privileges revoke execute on functions from public;
 
 alter table "Legacy data".notes enable row level security;
+alter table "Legacy data".notes force row level security;
+create policy for_admins on "Legacy data".notes to postgres using (true);
+create user mapping for web server legacy options (password_required 'false');
 revoke connect on database shop from public;
 grant connect on database shop to web, app, exporter;
 
 set role dba;
 create extension file_fdw;
+create server files foreign data wrapper file_fdw;
+create foreign table greeting (line text) server files options (program 'echo hello');
 create extension dblink;
 create table of_dba (id int);
 create function minus(int, int) returns int language internal as 'int4mi';
