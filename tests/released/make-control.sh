@@ -37,6 +37,9 @@ ironpage quota set --max-cpu 1
 link=$(ironpage member invite bob@example.com --role viewer)
 api /sign-up --output /dev/null --data "{\"link\": \"$link\", \"password\": \"correct horse battery\"}"
 shop project grant bob@example.com --role admin
+ironpage export main "$scratch/source" >/dev/null
+ironpage import "$scratch/source" --project shop --branch imported --role chief
+shop psql imported -- -qc "create table t as select 'imported' as branch"
 now=$(date -u +%FT%TZ)
 seconds=$(api '/projects/shop/usage?branch=dev&step=month' | grep -o '"compute_seconds":[0-9]*' | cut -d: -f2)
 # Without the pageserver, this operation stays at its first step that needs the storage.

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Records a cluster with a tenant of each version of Postgres but the oldest, with their deltas in layer files and their WAL.
+# Records a cluster with a tenant of each of the versions of Postgres in $VERSIONS (default: all but the oldest), with
+# their deltas in layer files and their WAL.
 #
 #     tests/released/make-versions.sh target/release/ironpage tests/released/versions-VERSION [COMMIT]
 #
@@ -16,10 +17,11 @@ chmod 755 "$scratch"
 ironpage() { "$program" --dir "$scratch/cluster" "$@"; }
 trap 'ironpage destroy >/dev/null 2>&1 || true; rm -rf "$scratch"' EXIT
 
-ironpage up --port-base 26000 --detach --postgres "${majors[-1]}" >/dev/null
-for major in "${majors[@]:1}"; do
+read -ra recorded <<<"${VERSIONS:-${majors[*]:1}}"
+ironpage up --port-base 26000 --detach --postgres "${recorded[-1]}" >/dev/null
+for major in "${recorded[@]}"; do
     tenant=main
-    [ "$major" = "${majors[-1]}" ] || { tenant=v$major; ironpage tenant create "$tenant" --postgres "$major"; }
+    [ "$major" = "${recorded[-1]}" ] || { tenant=v$major; ironpage tenant create "$tenant" --postgres "$major"; }
     ironpage tenant set "$tenant" --history 3650d
     ironpage --tenant "$tenant" endpoint start "$tenant"
     ironpage --tenant "$tenant" psql main -- -q -v ON_ERROR_STOP=1 <<'SQL'

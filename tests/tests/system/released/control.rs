@@ -36,6 +36,10 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
             assert_eq!(platform.get("/v1/projects/shop/members")["members"][1]["role"], "admin");
             assert_eq!(platform.get("/v1/projects/shop/endpoints")["endpoints"][0]["settings"]["max_cpu"], 1.0);
         }
+        if note.ends_with("control-2026-12-31-imports.txt") {
+            let child = platform.must("POST", "/v1/projects/shop/branches", &json!({ "name": "child", "parent": "imported" }));
+            assert_eq!(platform.sql(text(&child["connection"]["uri"]), "select current_user, * from t"), "chief|imported");
+        }
         // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
         if note.ends_with("control-2026-12-26.txt") {
             let usage = &platform.get("/v1/projects/shop/usage?branch=main&step=month")["usage"][0];
