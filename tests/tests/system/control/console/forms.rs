@@ -9,6 +9,8 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
     let platform = Platform::shared();
     let organisation = platform.organisation("forms");
     let project = platform.project_from(&json!({ "name": "shop", "organisation": "forms" }));
+    // An endpoint that nobody has connected to is suspended after 15 s, and a busy machine's browser can take longer.
+    platform.sql(&project.uri, "select");
     let mut browser = browser(platform, "forms", Hands::Keyboard);
     join(&mut browser, &platform.invite(&organisation, "admin@forms.test", "admin"));
     browser.go("shop");
