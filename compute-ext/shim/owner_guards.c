@@ -98,7 +98,8 @@ is_skipped_trigger(Oid function)
 	if (ironpage_is_adopting)
 		return true;
 	if (!is_of_user(ProcedureRelationId, function) ||
-		!(creating_extension || ironpage_is_privileged(GetUserId()) || ironpage_is_privileged(GetAuthenticatedUserId())))
+		!(creating_extension || ironpage_is_elevated() || ironpage_is_privileged(GetUserId()) ||
+		  ironpage_is_privileged(GetAuthenticatedUserId())))
 		return false;
 	/* A superuser who has made a trigger with a user's function has chosen to trust it. */
 	return creating_extension || ironpage_is_elevated() || is_used_by_trigger_of_user(function);

@@ -116,7 +116,9 @@ pub async fn adopt(app: &App, branch: &rows::Branch) -> Result<()> {
     let roles = storage::catalog(app, branch, None).await?.roles;
     let is_ready =
         roles.iter().any(|role| role.name == branch.first_role && role.oid != FIRST_SUPERUSER && role.verifier.is_some());
-    if is_ready || branch.endpoint_id.is_none() {
+    // Before the adoption, a role of this name may be one of the source that will be renamed.
+    let is_adopted = roles.iter().any(|role| role.name == OWNER_ROLE);
+    if is_ready && is_adopted || branch.endpoint_id.is_none() {
         return Ok(());
     }
     let postgres = Postgres::of(app, branch).await?;

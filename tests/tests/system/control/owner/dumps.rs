@@ -55,6 +55,8 @@ fn an_owner_loads_the_roles_and_the_dump_of_a_production_database_and_dumps_them
     load(platform, &second.uri, &file("roles.sql", &own_roles));
     load(platform, &second.uri, &file("data.sql", &own_data));
     assert_eq!(platform.sql(&in_database(&second.uri, "shop"), "select count(*) from customers"), "5000");
+    // The shop's event trigger is SECURITY DEFINER, and must not keep owners from getting an extension's privileges.
+    platform.sql(&shop, "create extension dblink");
     [first, second].iter().for_each(|project| platform.suspend(project));
     std::fs::remove_dir_all(dir).unwrap();
 }

@@ -189,7 +189,7 @@ fn a_team_gets_branches_of_a_followed_server_through_the_proxy() {
     // A reset brings the source's new rows and its new roles, and keeps the connection string. The source's new role and
     // database `app` do not take the place of ours.
     source.stock.sql("create database app");
-    source.stock.sql("insert into t values (2); create role newer superuser; create role app");
+    source.stock.sql("insert into t values (2); create role newer superuser; create role app password 'its own'");
     wait_until("a reset has the new row", MINUTE, || {
         cluster.must(&["--project", "followed", "branch", "reset", "dev"]);
         platform.sql(&dev, "select sum(id) from t") == "3"
