@@ -37,6 +37,14 @@ pub struct ServerSettingsChange {
     #[serde(default, deserialize_with = "crate::nullable", skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 500)]
     pub allowed_extensions: Option<Option<Vec<String>>>,
+    /// Adds these to the list. Unlike a replacement, this keeps the change of a concurrent request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 500)]
+    pub allow_extensions: Vec<String>,
+    /// Removes these from the list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 500)]
+    pub deny_extensions: Vec<String>,
 }
 
 /// A provider of OpenID Connect.

@@ -54,14 +54,14 @@ pub fn setting(scope: &Scope<'_>, request: &Request<SettingCommand>) -> Result<(
 
 pub fn extension(target: &Target, request: &ExtensionRequest) -> Result<()> {
     let present = target.client.get::<ServerSettings>(SERVER_SETTINGS)?.allowed_extensions;
-    let replace = |names: Option<Vec<String>>| {
-        let change = ServerSettingsChange { allowed_extensions: Some(names), ..ServerSettingsChange::default() };
+    let nothing = ServerSettingsChange::default();
+    let send = |change: ServerSettingsChange| {
         target.client.send::<ServerSettings>(Method::PATCH, SERVER_SETTINGS, &change).map(|settings| settings.allowed_extensions)
     };
     let allowed = match &request.subcommand {
         ExtensionCommand::List => present,
-        ExtensionCommand::Reset => replace(None)?,
-        ExtensionCommand::Allow { names } => replace(Some([present, names.clone()].concat()))?,
+        ExtensionCommand::Reset => send(ServerSettingsChange { allowed_extensions: Some(None), ..nothing })?,
+        ExtensionCommand::Allow { names } => send(ServerSettingsChange { allow_extensions: names.clone(), ..nothing })?,
         ExtensionCommand::Deny { names } => {
             if let Some(name) = names.iter().find(|name| !present.contains(name)) {
                 return Err(Error::Refused(format!(
@@ -70,7 +70,7 @@ pub fn extension(target: &Target, request: &ExtensionRequest) -> Result<()> {
                     quoted(name)
                 )));
             }
-            replace(Some(present.into_iter().filter(|name| !names.contains(name)).collect()))?
+            send(ServerSettingsChange { deny_extensions: names.clone(), ..nothing })?
         }
     };
     output::answer(Format::of(request.json), &allowed, || table(["NAME"], allowed.iter().map(|name| [name.clone()])))

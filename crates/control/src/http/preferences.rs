@@ -14,6 +14,7 @@ use url::Url;
 
 /// Keeps the copy in memory in the order of the commits.
 static CHANGING: Mutex<()> = Mutex::const_new(());
+const EXTENSIONS_MAX: usize = 500;
 
 /// Get the server's settings
 #[utoipa::path(get, path = "/v1/settings", tag = "server",
@@ -27,7 +28,8 @@ pub async fn get_settings(call: Call) -> Result<Json<ServerSettings>> {
 #[utoipa::path(patch, path = "/v1/settings", tag = "server", request_body = ServerSettingsChange,
     responses((status = 200, description = "The settings apply.", body = ServerSettings)))]
 pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
-    let ServerSettingsChange { url, requests_per_minute, provider, allowed_extensions } = call.body()?;
+    let ServerSettingsChange { url, requests_per_minute, provider, allowed_extensions, allow_extensions, deny_extensions } =
+        call.body()?;
     let allowed_extensions = allowed_extensions.map(|names| names.map(extension_names).transpose()).transpose()?;
     let url = url.map(|url| url.as_deref().map(origin).transpose()).transpose()?;
     if let Some(Some(provider)) = &provider {
@@ -43,9 +45,15 @@ pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
             None => old.provider,
         };
         let requests_per_minute = requests_per_minute.or(old.requests_per_minute);
-        let concerns_endpoints = allowed_extensions.is_some();
+        let is_list_edited = !allow_extensions.is_empty() || !deny_extensions.is_empty();
+        let concerns_endpoints = allowed_extensions.is_some() || is_list_edited;
         let allowed_extensions = allowed_extensions.unwrap_or(old.allowed_extensions);
-        let new = Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider, allowed_extensions };
+        let mut new = Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider, allowed_extensions };
+        if is_list_edited {
+            let mut names = [new.allowed_extensions(), allow_extensions].concat();
+            names.retain(|name| !deny_extensions.contains(name));
+            new.allowed_extensions = Some(extension_names(names)?);
+        }
         db.change("UPDATE preferences SET value = $1", &[&serde_json::to_value(&new)?]).await?;
         db.commit().await?;
         call.app.preferences.send_replace(new);
@@ -71,6 +79,9 @@ fn extension_names(mut names: Vec<String>) -> Result<Vec<String>> {
     }
     names.sort();
     names.dedup();
+    if names.len() > EXTENSIONS_MAX {
+        return Err(Error::invalid(format!("the list of extensions can have at most {EXTENSIONS_MAX} names")));
+    }
     Ok(names)
 }
 

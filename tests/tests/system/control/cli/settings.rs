@@ -27,5 +27,10 @@ fn an_administrator_allows_a_library_and_a_project_preloads_it() {
 
     user.is_refused(&["extension", "deny", "hstore"], "is not on the list");
     assert!(!user.must(&["extension", "deny", "dblink"]).contains("dblink"));
+    // Concurrent changes do not undo each other.
+    let (user, names) = (&user, ["extra_a", "extra_b", "extra_c", "extra_d"]);
+    std::thread::scope(|scope| names.map(|name| scope.spawn(move || user.must(&["extension", "allow", name]))).map(drop));
+    let listed = user.must(&["extension", "list"]);
+    assert!(names.iter().all(|name| listed.contains(name)) && !listed.contains("dblink"), "{listed}");
     assert_eq!(user.json(&["extension", "reset"]), default);
 }
