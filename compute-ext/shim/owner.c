@@ -88,7 +88,8 @@ ironpage_refuse_privileged(Oid role, const char *action)
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("permission denied to %s role \"%s\"", action, GetUserNameFromId(role, false)),
 				 errdetail("That role has access to the server's files, programs or replication slots."),
-				 superuser_arg(role) ? errhint("To load a dump that names superusers, set ironpage.replace_superusers to on.") : 0));
+				 superuser_arg(role) && !ironpage_replace_superusers ?
+				 errhint("To load a dump that names superusers, set ironpage.replace_superusers to on.") : 0));
 }
 
 void
@@ -237,6 +238,7 @@ is_of_interest(const Node *statement)
 		case T_CreateEventTrigStmt:
 		case T_CreateExtensionStmt:
 		case T_CreateFunctionStmt:
+		case T_CreatePolicyStmt:
 		case T_CreatePublicationStmt:
 		case T_CreateRoleStmt:
 		case T_CreateSchemaStmt:

@@ -241,7 +241,18 @@ check_grant(GrantRoleStmt *grant)
 
 		if (name == NULL)
 			ereport(ERROR, (errcode(ERRCODE_INVALID_GRANT_OPERATION), errmsg("a grant of roles must name them")));
-		ironpage_refuse_privileged(get_role_oid(name, false), grant->is_grant ? "grant" : "revoke");
+		if (ironpage_replace_superusers && grant->is_grant && ironpage_is_privileged(get_role_oid(name, false)))
+		{
+			ListCell   *member;
+
+			foreach(member, grant->grantee_roles)
+				ereport(WARNING,
+						(errmsg("role \"%s\" does not become a member of role \"%s\"", get_rolespec_name(lfirst(member)), name),
+						 errdetail("That role has access to the server's files, programs or replication slots.")));
+			grant->granted_roles = foreach_delete_current(grant->granted_roles, cell);
+		}
+		else
+			ironpage_refuse_privileged(get_role_oid(name, false), grant->is_grant ? "grant" : "revoke");
 	}
 	check_members(grant->grantee_roles);
 	/* Since Postgres 16, a grant depends on a grant to its grantor, unless that is the bootstrap superuser (check_role_grantor). */

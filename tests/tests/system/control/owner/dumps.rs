@@ -7,11 +7,14 @@ use ironpage_tests::stock::{Stock, must};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Fails at the first error.
-fn load(platform: &Platform, uri: &str, file: &Path) {
+/// Fails at the first error, and returns the warnings.
+fn load(platform: &Platform, uri: &str, file: &Path) -> String {
     platform.sql(uri, "alter role current_user set ironpage.replace_superusers = on");
-    must(platform.client("psql").args(["-Xq", "-v", "ON_ERROR_STOP=1", "-d", uri, "-f"]).arg(file));
+    let output = platform.client("psql").args(["-Xq", "-v", "ON_ERROR_STOP=1", "-d", uri, "-f"]).arg(file).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{said}");
     platform.sql(uri, "alter role current_user reset ironpage.replace_superusers");
+    said
 }
 
 /// Without comments, and without the random key that recent versions write.
@@ -62,14 +65,17 @@ fn an_owner_loads_the_roles_and_the_dump_of_a_production_database_and_dumps_them
 }
 
 #[test]
-fn a_dump_loads_with_grants_that_were_passed_on_and_without_the_settings_of_superusers() {
+fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers_may_give() {
     let dir = Stock::scratch("passed-on");
     let source = Stock::init(&dir.join("data"), &["--encoding=UTF8", "--locale=C.UTF-8"]);
     source.start();
     source.sql("create database blog");
     let script = "create role lead; create role junior; create table t (); grant select on t to lead with grant option; \
         alter role junior set log_min_messages = 'info'; alter role junior set work_mem = '9MB'; \
-        alter database blog set pgaudit.log = 'all'; set role lead; grant select on t to junior";
+        alter database blog set pgaudit.log = 'all'; grant postgres, pg_read_server_files to lead; \
+        grant execute on function pg_read_file(text) to lead; grant select on pg_authid to lead; \
+        grant alter system on parameter archive_command to lead; create policy admins on t to postgres using (true); \
+        set role lead; grant select on t to junior";
     source.sql_in("blog", script);
     let dump = [must(source.client("pg_dumpall").arg("--roles-only")), must(source.client("pg_dump").args(["--create", "blog"]))];
     source.stop();
@@ -77,7 +83,13 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_the_settings_of_supe
 
     let platform = Platform::shared();
     let project = platform.project("passed on");
-    load(platform, &project.uri, &dir.join("all.sql"));
+    let said = load(platform, &project.uri, &dir.join("all.sql"));
+    for left_out in ["member of role \"postgres\"", "pg_read_server_files", "pg_read_file", "pg_authid", "archive_command"] {
+        assert!(said.lines().any(|line| line.contains("WARNING") && line.contains(left_out)), "{left_out}: {said}");
+    }
+    let rights = "select pg_has_role('lead', 'postgres', 'member'), pg_has_role('lead', 'pg_read_server_files', 'member'), \
+        has_function_privilege('lead', 'pg_read_file(text)', 'execute'), roles from pg_policies";
+    assert_eq!(platform.sql(&in_database(&project.uri, "blog"), rights), "f|f|f|{app}");
     let query =
         "select relacl[3], (select string_agg(setconfig::text, '') from pg_db_role_setting) from pg_class where relname = 't'";
     assert_eq!(platform.sql(&in_database(&project.uri, "blog"), query), "junior=r/lead|{work_mem=9MB}");
