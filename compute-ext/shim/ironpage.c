@@ -208,9 +208,12 @@ shmem_startup(void)
 void
 _PG_init(void)
 {
-	/* pg_upgrade loads the library to see that the extension's functions exist (check_loadable_libraries). It calls none. */
-	if (IsBinaryUpgrade && !process_shared_preload_libraries_in_progress)
+	/* pg_upgrade runs on an export. It checks that the extension's functions exist (check_loadable_libraries), but calls none. */
+	if (IsBinaryUpgrade)
+	{
+		ironpage_owner_upgrade_init();
 		return;
+	}
 	check_environment();
 	define_settings();
 	ironpage_settings_define();

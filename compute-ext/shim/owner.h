@@ -84,6 +84,7 @@ extern void ironpage_extension_created(Oid extension);
 extern void ironpage_owner_setup_init(void);
 extern void ironpage_connect_for_setup(Oid database);
 extern void ironpage_set_up_owner_role(void);
+extern bool ironpage_is_owner_role_ours(Oid role);
 extern void ironpage_grant_to_owners(Oid extension);
 extern PGDLLEXPORT void ironpage_owner_setup_main(Datum database);
 
@@ -105,6 +106,9 @@ extern const char ironpage_adoption_owners_query[];
 extern const char *const ironpage_adoption_privileges_script[];
 extern const char *const ironpage_adoption_renames_script[];
 extern const char *const ironpage_adoption_last_script[];
+
+/* owner_upgrade.c */
+extern void ironpage_owner_upgrade_init(void);
 
 /* owner_cron.c */
 extern void ironpage_owner_cron_init(void);

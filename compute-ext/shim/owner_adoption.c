@@ -32,6 +32,7 @@
 #include "utils/guc.h"
 #include "utils/inval.h"
 #include "utils/memutils.h"
+#include "utils/ps_status.h"
 #include "utils/snapmgr.h"
 #include "utils/wait_event.h"
 
@@ -144,10 +145,11 @@ change_owners(void)
 	}
 	for (uint64 i = 0; i < count; i++)
 	{
-		if (i % CHANGES_PER_TRANSACTION == 0)
+		if (i > 0 && i % CHANGES_PER_TRANSACTION == 0)
 		{
 			commit();
 			begin();
+			set_ps_display(psprintf(UINT64_FORMAT " of " UINT64_FORMAT " objects have new owners", i, count));
 		}
 		if (changes[i].statement != NULL)
 			(void) execute(changes[i].statement);
@@ -203,10 +205,22 @@ refuse_prepared_definitions(void)
 		FreeFile(file);
 		if (start.head.ninvalmsgs > 0 && ironpage_is_privileged(start.head.owner))
 			ereport(ERROR,
-					(errmsg("a superuser's prepared transaction \"%.60s\" changes roles or definitions; end it at the source, and "
-							"make this branch again", start.gid)));
+					(errmsg("a superuser's prepared transaction \"%.60s\" changes roles or definitions. End it at the source, and "
+							"then repeat the import, the reset or the creation of this branch", start.gid)));
 	}
 	FreeDir(directory);
+}
+
+/* The export of a project has the role of owners. Any other role of that name would make its members owners by chance. */
+static void
+refuse_other_owner_role(void)
+{
+	Oid			role = get_role_oid(IRONPAGE_OWNER_ROLE, true);
+
+	if (OidIsValid(role) && !ironpage_is_owner_role_ours(role))
+		ereport(ERROR,
+				(errmsg("the source has a role \"%s\" that Ironpage has not made. Rename it at the source, and then repeat the import, "
+						"the reset or the creation of this branch", IRONPAGE_OWNER_ROLE)));
 }
 
 /* Logins report the error, because their users cannot read the log. The first one is the cause of the others. */
@@ -254,6 +268,7 @@ ironpage_adoption_first_main(Datum database)
 {
 	begin_step(database);
 	refuse_prepared_definitions();
+	refuse_other_owner_role();
 	run_script(ironpage_adoption_first_script);
 	/* After pg_upgrade, that role lacks the privileges that only the new version has. */
 	ironpage_set_up_owner_role();

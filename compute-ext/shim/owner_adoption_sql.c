@@ -3,6 +3,9 @@
  */
 #include "owner.h"
 
+/* No password fits it. PENDING_VERIFIER in ../../crates/control/src/imports.rs. */
+#define PENDING_VERIFIER "SCRAM-SHA-256$4096:AAAAAAAAAAAAAAAAAAAAAA==$" ZERO_KEY ":" ZERO_KEY
+#define ZERO_KEY "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="
 #define FIRST_ROLE "current_setting('ironpage.first_role')"
 #define FIRST_ROLE_OID "(SELECT oid FROM pg_authid WHERE rolname = " FIRST_ROLE ")"
 #define OWNER_ROLE_OID "'" IRONPAGE_OWNER_ROLE "'::regrole"
@@ -34,6 +37,7 @@ const char *const ironpage_adoption_first_script[] = {
 	/* The last script treats a new first role like the other superusers. */
 	"SELECT format('CREATE ROLE %I SUPERUSER', " FIRST_ROLE ") WHERE " FIRST_ROLE_OID " IS NULL",
 	"SELECT format('ALTER ROLE %I LOGIN', " FIRST_ROLE ")",
+	"UPDATE pg_authid SET rolpassword = '" PENDING_VERIFIER "' WHERE rolname = " FIRST_ROLE " AND rolpassword IS NULL",
 	"UPDATE pg_db_role_setting SET setrole = " FIRST_ROLE_OID " WHERE setrole = 10 "
 	"  AND setdatabase NOT IN (SELECT setdatabase FROM pg_db_role_setting WHERE setrole = " FIRST_ROLE_OID ")",
 	"DELETE FROM pg_db_role_setting WHERE setrole = 10",
@@ -181,6 +185,8 @@ const char *const ironpage_adoption_last_script[] = {
 	"  FROM pg_authid WHERE oid <> 10 AND (rolsuper OR rolreplication) "
 	"UNION ALL SELECT format('GRANT " IRONPAGE_OWNER_ROLE ", pg_read_all_data, pg_write_all_data TO %I', rolname), 3 "
 	"  FROM users WHERE rolsuper "
+	/* Those roles do not cover large objects. This setting does not open lo_import() and lo_export(), which need a grant. */
+	"UNION ALL SELECT format('ALTER ROLE %I SET lo_compat_privileges = on', rolname), 3 FROM users WHERE rolsuper "
 	"UNION ALL SELECT format('GRANT CONNECT, TEMPORARY ON DATABASE %I TO %I', datname, rolname), 3 FROM users, pg_database "
 	"  WHERE rolsuper AND datconnlimit <> -2 AND datdba <> 10 AND NOT has_database_privilege('public', pg_database.oid, 'CONNECT') "
 	/* They had the rights of the tables' owner, to whom row security does not apply. */

@@ -124,6 +124,13 @@ ironpage_set_up_owner_role(void)
 	run_statements(role_statements, InvalidOid);
 }
 
+/* Recognises the role by a grant of role_statements, which no owner can revoke. */
+bool
+ironpage_is_owner_role_ours(Oid role)
+{
+	return !superuser_arg(role) && pg_parameter_aclcheck("session_replication_role", role, ACL_GRANT_OPTION_FOR(ACL_SET)) == ACLCHECK_OK;
+}
+
 /* Connects a new background worker as a superuser. The database's own settings must not disturb its work. */
 void
 ironpage_connect_for_setup(Oid database)

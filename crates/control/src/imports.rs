@@ -12,7 +12,7 @@ use crate::store::rows;
 use crate::{names, storage};
 use ironpage_agent_wire::{Following, OWNER_ROLE};
 use ironpage_control_api::{BranchState, OperationKind, Origin};
-use ironpage_storage_api::catalog::Catalog;
+use ironpage_storage_api::catalog::{Catalog, Role};
 use ironpage_telemetry::log::{self, Level};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,6 +21,9 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// BOOTSTRAP_SUPERUSERID: the role that initdb makes.
 const FIRST_SUPERUSER: u32 = 10;
+/// The extension gives this to a first role without a password (compute-ext/shim/owner_adoption_sql.c). No password fits it.
+const PENDING_VERIFIER: &str = "SCRAM-SHA-256$4096:AAAAAAAAAAAAAAAAAAAAAA==$\
+    AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 /// A failed operation keeps the data, because the copy was expensive. Another one tries again after a minute.
 const DUE: &str = "SELECT * FROM branch_states b WHERE origin IS NOT NULL AND NOT is_created AND state = 'creating' \
     AND NOT EXISTS (SELECT FROM operations o WHERE o.project_id = b.project_id AND o.branch_id = b.id AND o.kind = 'create_branch' \
@@ -114,10 +117,11 @@ fn first_database(catalog: &Catalog, wanted: &str) -> String {
 /// Gives the first role its password, if the endpoint has yet to create that role. A login waits until it has done so.
 pub async fn adopt(app: &App, branch: &rows::Branch) -> Result<()> {
     let roles = storage::catalog(app, branch, None).await?.roles;
-    let is_ready =
-        roles.iter().any(|role| role.name == branch.first_role && role.oid != FIRST_SUPERUSER && role.verifier.is_some());
+    // A role without any password has lost it through SQL, and stays like that.
+    let is_pending = |role: &Role| role.verifier.as_ref().is_some_and(|verifier| verifier.0 == PENDING_VERIFIER);
+    let is_ready = roles.iter().any(|role| role.name == branch.first_role && role.oid != FIRST_SUPERUSER && !is_pending(role));
     // Before the adoption, a role of this name may be one of the source that will be renamed.
-    let is_adopted = roles.iter().any(|role| role.name == OWNER_ROLE);
+    let is_adopted = roles.iter().any(|role| role.name == OWNER_ROLE) && !branch.awaits_data();
     if is_ready && is_adopted || branch.endpoint_id.is_none() {
         return Ok(());
     }
@@ -128,6 +132,14 @@ pub async fn adopt(app: &App, branch: &rows::Branch) -> Result<()> {
         // A user has dropped the role.
         _ => Ok(()),
     }
+}
+
+/// Protects an import that has passwords of a protected branch, as after an upgrade of Postgres. It is about to take that one's place.
+pub async fn inherit_protection(app: &App, branch_id: &str) -> Result<()> {
+    let statement = "UPDATE branches b SET protected = true WHERE id = $1 AND NOT is_created AND EXISTS (\
+        SELECT FROM passwords ours JOIN passwords theirs USING (role, verifier) JOIN branches other ON other.id = theirs.branch_id \
+        WHERE ours.branch_id = b.id AND theirs.is_own AND other.project_id = b.project_id AND other.protected)";
+    app.db().await?.change(statement, &[&branch_id]).await.map(drop)
 }
 
 /// A read-only endpoint cannot make superusers ordinary roles, so it would refuse every login.
@@ -179,7 +191,7 @@ pub async fn warnings(app: &App, branch: &rows::Branch) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ironpage_storage_api::catalog::{Database, Role};
+    use ironpage_storage_api::catalog::Database;
 
     /// The first of `roles` is the one that initdb made.
     fn catalog(roles: &[&str], databases: &[&str]) -> Catalog {

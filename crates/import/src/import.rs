@@ -12,6 +12,7 @@ use crate::settings::{self, Division, Settings};
 use crate::template::Template;
 use crate::walk::Report;
 use crate::{backup_manifest, backup_wal, resource_managers, tenant_name, timeline, upload};
+use ironpage_endpoint::Error as EndpointError;
 use ironpage_endpoint::api::{Reach, Tenant};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::installed::server_version;
@@ -21,7 +22,7 @@ use ironpage_endpoint::progress;
 use ironpage_endpoint::random::random;
 use ironpage_endpoint::user::Owner;
 use ironpage_layout::TimelineId;
-use ironpage_storage_client::Identity;
+use ironpage_storage_client::{Error as DaemonError, Identity};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -85,7 +86,7 @@ pub fn import(context: &Context, request: Request<'_>) -> Result<()> {
     if imported.is_err() && is_new {
         // Nobody has seen the new tenant, so delete it. Report the first failure, not one of the cleanup.
         // The pageserver refuses until it has noticed that the import broke off.
-        let is_refused = || matches!(api.delete_tenant(request.tenant, Reach::Alone), Err(ironpage_endpoint::Error::Api { .. }));
+        let is_refused = || matches!(api.delete_tenant(request.tenant, Reach::Alone), Err(EndpointError::Api { .. }));
         let deadline = Instant::now() + Duration::from_secs(5);
         while is_refused() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(100));
@@ -157,7 +158,13 @@ impl Prepared {
         };
         let place = format!("branch '{}' of tenant '{}'", request.branch, tenant.name);
         progress::line(&format!("importing {} into {}", request.source_shown(), request.shown_as.unwrap_or(&place)));
-        let mut report = timeline::create(&context.pageserver, identity, request.branch, &self.directory, &self.settings.kept)?;
+        let created = timeline::create(&context.pageserver, identity, request.branch, &self.directory, &self.settings.kept);
+        let mut report = created.map_err(|error| match error {
+            Error::Endpoint(EndpointError::Daemon(error @ (DaemonError::Broken { .. } | DaemonError::Unreachable { .. }))) => {
+                Error::Refused(format!("{error}. `ironpage status` shows what is wrong. Correct that, and repeat the import"))
+            }
+            other => other,
+        })?;
         report.slots.extend(self.scratch.iter().flat_map(|scratch| scratch.slots.iter().cloned()));
         report.notes.extend(self.settings.said);
         report.notes.extend(self.rebuilds);

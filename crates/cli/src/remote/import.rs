@@ -50,9 +50,12 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             server.finish(&waiting, into)?;
         }
         (Command::Follow { source, slot, foreground, branch, into, .. }, Some(project)) => {
-            let (source, slot, destination) = (source.as_deref(), slot.as_deref(), Destination::OwnTenant);
-            let request = follow::Request { source, tenant: "", slot, foreground: *foreground, destination };
-            Server::of(arguments)?.follow(project, branch.as_deref(), into, request)?;
+            let (server, source, slot, foreground) = (Server::of(arguments)?, source.as_deref(), slot.as_deref(), *foreground);
+            let start = |scope: &Scope<'_>, branch: &str| {
+                let (tenant, destination) = (&scope.project.id, Destination::Project { branch });
+                follow::follow(&server.cluster.dir, follow::Request { source, tenant, slot, foreground, destination })
+            };
+            server.follow(project, branch.as_deref(), into, source, start)?;
         }
         _ => return Ok(false),
     }
@@ -170,10 +173,10 @@ impl Server {
     fn finish(&self, waiting: &Waiting<'_>, into: &IntoProject) -> Result<()> {
         let (scope, place, mut told) = (&waiting.scope, waiting.scope.in_words(&waiting.branch), Instant::now());
         loop {
-            match unless(Code::NotFound, scope.branch(&waiting.branch.id))?.map(|branch| branch.state) {
-                Some(BranchState::Creating) => {}
-                None | Some(BranchState::Deleting) => return Err(Server::discard(waiting)),
-                Some(_) => return self.report(waiting, into),
+            match unless(Code::NotFound, scope.branch(&waiting.branch.id))? {
+                Some(Branch { state: BranchState::Creating, .. }) => {}
+                None | Some(Branch { state: BranchState::Deleting, .. }) => return Err(Server::discard(waiting)),
+                Some(ready) => return self.report(waiting, &ready, into),
             }
             let operation = waiting.operation()?;
             if let Some(problem) = operation.clone().filter(|it| it.state.has_ended()).and_then(|it| it.error) {
@@ -200,7 +203,7 @@ impl Server {
         Error::Refused(format!("{} was deleted during the import", scope.in_words(branch)))
     }
 
-    fn report(&self, Waiting { scope, branch, storage_name, .. }: &Waiting<'_>, into: &IntoProject) -> Result<()> {
+    fn report(&self, Waiting { scope, storage_name, .. }: &Waiting<'_>, branch: &Branch, into: &IntoProject) -> Result<()> {
         let Connection { role, database, .. } = scope.client().get(&scope.branch_path(branch, "connection"))?;
         if let Some(wanted) = into.database.as_ref().filter(|wanted| **wanted != database) {
             progress::line(&format!("warning: the source has no database {}", quoted(wanted)));
@@ -210,6 +213,9 @@ impl Server {
         let with_md5 = with_md5.map(|role| quoted(&role.name)).collect::<Vec<_>>().join(", ");
         if !with_md5.is_empty() {
             progress::line(&format!("warning: these roles cannot log in until their md5 passwords are set again: {with_md5}"));
+        }
+        if branch.protected {
+            progress::line("note: the branch is protected, because it has passwords of a protected branch");
         }
         output::line(&format!(
             "{} is ready. The source's superusers are ordinary roles, and role {} has the objects of its first one\n\
@@ -222,12 +228,15 @@ impl Server {
         ))
     }
 
-    /// `request` lacks the tenant and the destination.
-    fn follow(&self, name: &str, branch: Option<&str>, into: &IntoProject, request: follow::Request<'_>) -> Result<()> {
-        let start = |scope: &Scope<'_>, branch: &str| {
-            let request = follow::Request { tenant: &scope.project.id, destination: Destination::Project { branch }, ..request };
-            follow::follow(&self.cluster.dir, request)
-        };
+    /// `start` starts the follower. It gets the project, and the storage's name of the branch.
+    fn follow(
+        &self,
+        name: &str,
+        branch: Option<&str>,
+        into: &IntoProject,
+        source: Option<&str>,
+        start: impl Fn(&Scope<'_>, &str) -> std::result::Result<(), ClusterError>,
+    ) -> Result<()> {
         let project = self.project(name, organisation(into))?;
         let known = project.as_ref().map(|project| Follower::of(&self.cluster, &project.id).settings()).transpose()?.flatten();
         if let Some((project, known)) = project.zip(known) {
@@ -246,7 +255,7 @@ impl Server {
         }
         let missing =
             || format!("project {} has no follower: name the server to follow, like postgres://user@host", quoted(name));
-        let source = request.source.ok_or_else(|| Error::Refused(missing()))?;
+        let source = source.ok_or_else(|| Error::Refused(missing()))?;
         let waiting = self.begin(new_import(name, branch.unwrap_or(MAIN), Origin::Follow, source, into))?;
         waiting.undo_if_failed(start(&waiting.scope, &waiting.storage_name))?;
         let (create, branch) = (waiting.scope.command("branch create NAME"), quoted(&waiting.branch.name));

@@ -95,7 +95,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     Ok((db, plan))
 }
 
-/// Those of the project's first role and database.
+/// Returns the names of the project's first role and first database.
 fn first_names(new: &NewProject) -> (String, String) {
     let name = |given: &Option<String>| given.clone().unwrap_or(FIRST_NAME_DEFAULT.into());
     (name(&new.role), name(&new.database))

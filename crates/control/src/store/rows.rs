@@ -53,7 +53,7 @@ pub struct Branch {
     pub source_id: Option<String>,
     /// Its first role, if that is not its project's. Until its data has arrived, only a role that the user has named.
     pub own_role: Option<String>,
-    /// What a connection string names by default.
+    /// The role and the database that a connection string has unless the user chooses others.
     pub first_role: String,
     pub first_database: String,
     /// Its read-write endpoint.

@@ -5,7 +5,7 @@
 use crate::console::frame::{Frame, Refusal};
 use crate::console::text;
 use crate::console::visit::Visit;
-use ironpage_control_api::{Branch, MemberRole, Organisation, Project, Quotas};
+use ironpage_control_api::{Branch, MemberRole, Organisation, Origin, Project, Quotas};
 
 pub async fn server(visit: &Visit) -> Result<Frame, Refusal> {
     let tabs = [("Users", ""), ("Audit log", "/audit"), ("Prices", "/prices"), ("Settings", "/settings")];
@@ -53,7 +53,12 @@ pub async fn branch(visit: &Visit) -> Result<(Frame, Branch, String), Refusal> {
         ("Restore", "/restore"),
         ("Settings", "/settings"),
     ];
-    let is_offered = |(label, _): &(&str, &str)| f.is_developer() || !["SQL", "Restore", "Settings"].contains(label);
+    let is_followed = branch.origin == Some(Origin::Follow);
+    let is_offered = |(label, _): &(&str, &str)| match *label {
+        "SQL" | "Restore" => f.is_developer() && !is_followed,
+        "Settings" => f.is_developer(),
+        _ => true,
+    };
     f.tabs = below(&path, tabs.into_iter().filter(is_offered));
     Ok((f, branch, path))
 }

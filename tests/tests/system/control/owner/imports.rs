@@ -98,6 +98,7 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     is_refused(platform, &owner, "table greeting", "has no handler");
     let dba = as_role(&owner, "dba", "dbadbadbadba");
     assert_eq!(platform.sql(&dba, "create role made_by_dba; select count(*) from billing.orders"), "5000");
+    assert_eq!(platform.sql(&dba, "select lo_get(7)"), "\\x6c61726765");
     let others =
         [("exporter", "exportexport"), ("deputy", "deputydeputy")].map(|(role, password)| as_role(&owner, role, password));
     assert_eq!(platform.sql(&others[1], "select count(*) from \"Legacy data\".notes"), "2", "a member of postgres saw all rows");
@@ -121,11 +122,12 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     platform.must("DELETE", "/v1/projects/imported", &Value::Null);
 }
 
-const ESCAPES: [&str; 10] = [
+const ESCAPES: [&str; 11] = [
     "set role postgres",
     "copy (select) to program 'true'",
     "select pg_read_file('PG_VERSION')",
     "select lo_import('/etc/passwd')",
+    "select lo_export(7, 'file')",
     "alter system set archive_command = 'true'",
     "set session_preload_libraries = 'adminpack'",
     "select pg_create_physical_replication_slot('s')",
@@ -164,6 +166,11 @@ fn an_import_becomes_a_branch_whatever_its_superuser_and_its_database_are_called
     assert_eq!(platform.sql(&child.pooled_uri, "select current_user, sum(id) from t"), "The Shop|15");
     assert_eq!(platform.sql(&project.uri, "select current_user"), "app");
 
+    // A restore does not bring back a password that SQL has removed.
+    let lsn = platform.sql(&child.uri, "begin; alter role current_user password null; commit; select pg_current_wal_lsn()");
+    platform.must("POST", &format!("{}/restore", child.branch_path), &json!({ "at_lsn": lsn }));
+    is_refused(platform, &child.uri, "select", "password");
+
     // A failed import leaves neither a branch nor a project.
     for project in ["with-import", "never-imported"] {
         platform.cluster.must_fail(1, &["import", "/no/such/dir", "--project", project, "--branch", "failed"]);
@@ -199,6 +206,20 @@ fn a_team_gets_branches_of_a_followed_server_through_the_proxy() {
     assert_eq!(source.stock.sql("select count(*) from pg_roles where rolsuper"), "3", "the source is unchanged");
     assert_eq!(cluster.must(&["--project", "followed", "branch", "diff", "main", "dev"]).matches("CREATE TABLE").count(), 0);
 
+    // What could give somebody more rights fails a reset, and the reset works again when the source has corrected it.
+    for (mistake, named, correction) in [
+        ("begin; create role late superuser; prepare transaction 'migration'", "migration", "rollback prepared 'migration'"),
+        ("create role ironpage_owner role app", "Ironpage has not made", "alter role ironpage_owner rename to admins"),
+    ] {
+        let reset = || cluster.ironpage(&["--project", "followed", "branch", "reset", "dev"]);
+        source.stock.sql(mistake);
+        wait_until("a reset fails", MINUTE, || String::from_utf8_lossy(&reset().stderr).contains(named));
+        is_refused(platform, &as_role(&dev, "dba", "dbadbadbadba"), "select", "repeat the import, the reset");
+        source.stock.sql(correction);
+        wait_until("a reset works", MINUTE, || reset().status.success());
+        assert_eq!(platform.sql(&dev, SUPERUSERS), "postgres");
+    }
+
     for body in [json!({}), json!({ "kind": "read_only" })] {
         is_conflict(platform, "POST", &format!("{main}/endpoints"), body, "copy of a followed server");
     }
@@ -232,15 +253,12 @@ fn an_import_outlasts_a_killed_command_a_killed_control_plane_and_a_killed_adopt
     assert_eq!(platform.get("/v1/check")["differences"], json!([]));
 
     let mut import = cluster.command(&["import", source.path(), "--project", "shop"]).spawn().unwrap();
-    let worker = ironpage_tests::eventually("a worker changes owners", MINUTE, || {
-        let is_worker = |title: Vec<u8>| String::from_utf8_lossy(&title).contains("ironpage adoption of one database");
+    let worker = ironpage_tests::eventually("a worker has changed some owners", MINUTE, || {
+        let is_worker = |title: Vec<u8>| String::from_utf8_lossy(&title).contains("objects have new owners");
         let is_ours = |path: &PathBuf| std::fs::read_link(path.join("cwd")).is_ok_and(|dir| dir.starts_with(&cluster.dir));
         let all = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
         let found = all.filter(is_ours).find(|path| std::fs::read(path.join("cmdline")).is_ok_and(is_worker))?;
-        let pid: i32 = found.file_name()?.to_str()?.parse().ok()?;
-        // The workers of the other databases end at once.
-        std::thread::sleep(Duration::from_millis(150));
-        ironpage_tests::alive(pid).then_some(pid)
+        found.file_name()?.to_str()?.parse().ok()
     });
     signal(worker, libc::SIGKILL);
     import.kill().and_then(|()| import.wait()).unwrap();
