@@ -185,8 +185,6 @@ const char *const ironpage_adoption_last_script[] = {
 	"  FROM pg_authid WHERE oid <> 10 AND (rolsuper OR rolreplication) "
 	"UNION ALL SELECT format('GRANT " IRONPAGE_OWNER_ROLE ", pg_read_all_data, pg_write_all_data TO %I', rolname), 3 "
 	"  FROM users WHERE rolsuper "
-	/* Those roles do not cover large objects. This setting does not open lo_import() and lo_export(), which need a grant. */
-	"UNION ALL SELECT format('ALTER ROLE %I SET lo_compat_privileges = on', rolname), 3 FROM users WHERE rolsuper "
 	"UNION ALL SELECT format('GRANT CONNECT, TEMPORARY ON DATABASE %I TO %I', datname, rolname), 3 FROM users, pg_database "
 	"  WHERE rolsuper AND datconnlimit <> -2 AND datdba <> 10 AND NOT has_database_privilege('public', pg_database.oid, 'CONNECT') "
 	/* They had the rights of the tables' owner, to whom row security does not apply. */

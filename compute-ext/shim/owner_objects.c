@@ -323,6 +323,34 @@ grant_or_warn(OwnerCommand *command)
 }
 
 static bool
+is_of_privileged_role(ObjectType type, Node *name)
+{
+	Relation	unused;
+	ObjectAddress object;
+
+	switch (type)
+	{
+		case OBJECT_PARAMETER_ACL:
+			return true;
+		case OBJECT_SEQUENCE:
+		case OBJECT_TABLE:
+			ObjectAddressSet(object, RelationRelationId, RangeVarGetRelid((RangeVar *) name, NoLock, false));
+			break;
+		case OBJECT_DATABASE:
+		case OBJECT_FDW:
+		case OBJECT_FUNCTION:
+		case OBJECT_PROCEDURE:
+		case OBJECT_SCHEMA:
+		case OBJECT_TABLESPACE:
+			object = get_object_address(type, name, &unused, AccessShareLock, false);
+			break;
+		default:
+			return false;
+	}
+	return ironpage_is_privileged(ironpage_owner_of(object.classId, object.objectId));
+}
+
+static bool
 run_grant(OwnerCommand *command)
 {
 	GrantStmt  *grant = (GrantStmt *) command->statement;
@@ -331,7 +359,8 @@ run_grant(OwnerCommand *command)
 		return false;
 	replace_all(grant->grantees);
 	/* A dump names one object at a time. With more, a warning would not say that the others are unchanged too. */
-	if (grant->targtype != ACL_TARGET_OBJECT || list_length(grant->objects) != 1)
+	if (grant->targtype != ACL_TARGET_OBJECT || list_length(grant->objects) != 1 ||
+		!is_of_privileged_role(grant->objtype, linitial(grant->objects)))
 		return false;
 	if (EventTriggerSupportsObjectType(grant->objtype))
 		ironpage_run_command(grant_or_warn, command);

@@ -8,7 +8,7 @@ use crate::error::{Error, Result, found, quoted};
 use crate::operation::{Plan, Step};
 use crate::passwords::{self, Replace};
 use crate::sql::Postgres;
-use crate::store::rows;
+use crate::store::{Session, rows};
 use crate::{names, storage};
 use ironpage_agent_wire::{Following, OWNER_ROLE};
 use ironpage_control_api::{BranchState, OperationKind, Origin};
@@ -65,6 +65,7 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
         WHERE id = $1";
     db.change(statement, &[&branch.id, &role, &database, &is_role_new, &is_database_new]).await?;
     passwords::recognise(&db, &branch, &catalog.roles).await?;
+    inherit_protection(&db, &branch.id).await?;
     // The children of a followed branch get passwords for the roles that have one here.
     let verifier = passwords::add(&db, &branch.id, &role, None).await?;
     passwords::make_current(&db, &branch.id, &role, &verifier).await?;
@@ -79,6 +80,14 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
     plan.submit(db, None).await?;
     app.has_work.notify_one();
     Ok(())
+}
+
+/// Protects an import that has passwords of a protected branch, as after an upgrade of Postgres. It is about to take that one's place.
+async fn inherit_protection(db: &Session, branch_id: &str) -> Result<()> {
+    let statement = "UPDATE branches b SET protected = true, expires_at = NULL WHERE id = $1 AND EXISTS (\
+        SELECT FROM passwords ours JOIN passwords theirs USING (role, verifier) JOIN branches other ON other.id = theirs.branch_id \
+        WHERE ours.branch_id = b.id AND theirs.is_own AND other.project_id = b.project_id AND other.protected)";
+    db.change(statement, &[&branch_id]).await.map(drop)
 }
 
 /// Whether an endpoint could start on the data. That also waits for the bucket, which could keep an operation busy for hours.
@@ -117,11 +126,11 @@ fn first_database(catalog: &Catalog, wanted: &str) -> String {
 /// Gives the first role its password, if the endpoint has yet to create that role. A login waits until it has done so.
 pub async fn adopt(app: &App, branch: &rows::Branch) -> Result<()> {
     let roles = storage::catalog(app, branch, None).await?.roles;
-    // A role without any password has lost it through SQL, and stays like that.
-    let is_pending = |role: &Role| role.verifier.as_ref().is_some_and(|verifier| verifier.0 == PENDING_VERIFIER);
+    // Except in a new import, a role without a password has lost it through SQL, and stays like that.
+    let is_pending = |role: &Role| role.verifier.as_ref().map_or(branch.awaits_data(), |verifier| verifier.0 == PENDING_VERIFIER);
     let is_ready = roles.iter().any(|role| role.name == branch.first_role && role.oid != FIRST_SUPERUSER && !is_pending(role));
     // Before the adoption, a role of this name may be one of the source that will be renamed.
-    let is_adopted = roles.iter().any(|role| role.name == OWNER_ROLE) && !branch.awaits_data();
+    let is_adopted = roles.iter().any(|role| role.name == OWNER_ROLE);
     if is_ready && is_adopted || branch.endpoint_id.is_none() {
         return Ok(());
     }
@@ -132,14 +141,6 @@ pub async fn adopt(app: &App, branch: &rows::Branch) -> Result<()> {
         // A user has dropped the role.
         _ => Ok(()),
     }
-}
-
-/// Protects an import that has passwords of a protected branch, as after an upgrade of Postgres. It is about to take that one's place.
-pub async fn inherit_protection(app: &App, branch_id: &str) -> Result<()> {
-    let statement = "UPDATE branches b SET protected = true WHERE id = $1 AND NOT is_created AND EXISTS (\
-        SELECT FROM passwords ours JOIN passwords theirs USING (role, verifier) JOIN branches other ON other.id = theirs.branch_id \
-        WHERE ours.branch_id = b.id AND theirs.is_own AND other.project_id = b.project_id AND other.protected)";
-    app.db().await?.change(statement, &[&branch_id]).await.map(drop)
 }
 
 /// A read-only endpoint cannot make superusers ordinary roles, so it would refuse every login.

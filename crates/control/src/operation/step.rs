@@ -134,7 +134,6 @@ impl Step {
             Step::Define => definitions::send_below(app, project_id, &operation.holds).await?,
             Step::Open => open(app, operation, &operation.creates).await?,
             Step::OpenImport => {
-                imports::inherit_protection(app, operation.branch_id()?).await?;
                 let waiting = [project_id.clone(), operation.branch_id()?.into()];
                 open(app, operation, &[&operation.creates, &waiting[..]].concat()).await?;
             }

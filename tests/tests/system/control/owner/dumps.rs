@@ -1,6 +1,6 @@
 //! The commands of docs/guides/owner.md that move a database in and out.
 
-use super::in_database;
+use super::{in_database, is_refused};
 use ironpage_tests::Platform;
 use ironpage_tests::platform::as_role;
 use ironpage_tests::stock::{Stock, must};
@@ -90,6 +90,10 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
     let rights = "select pg_has_role('lead', 'postgres', 'member'), pg_has_role('lead', 'pg_read_server_files', 'member'), \
         has_function_privilege('lead', 'pg_read_file(text)', 'execute'), roles from pg_policies";
     assert_eq!(platform.sql(&in_database(&project.uri, "blog"), rights), "f|f|f|{app}");
+    // A grant on an ordinary role's table is still an error.
+    platform.sql(&project.uri, "create table theirs (); alter table theirs owner to junior; revoke junior from app");
+    let grant = "set ironpage.replace_superusers = on; grant select on theirs to lead";
+    is_refused(platform, &project.uri, grant, "permission denied");
     let query =
         "select relacl[3], (select string_agg(setconfig::text, '') from pg_db_role_setting) from pg_class where relname = 't'";
     assert_eq!(platform.sql(&in_database(&project.uri, "blog"), query), "junior=r/lead|{work_mem=9MB}");

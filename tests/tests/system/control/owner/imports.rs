@@ -98,7 +98,6 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     is_refused(platform, &owner, "table greeting", "has no handler");
     let dba = as_role(&owner, "dba", "dbadbadbadba");
     assert_eq!(platform.sql(&dba, "create role made_by_dba; select count(*) from billing.orders"), "5000");
-    assert_eq!(platform.sql(&dba, "select lo_get(7)"), "\\x6c61726765");
     let others =
         [("exporter", "exportexport"), ("deputy", "deputydeputy")].map(|(role, password)| as_role(&owner, role, password));
     assert_eq!(platform.sql(&others[1], "select count(*) from \"Legacy data\".notes"), "2", "a member of postgres saw all rows");
@@ -308,6 +307,14 @@ fn the_passwords_of_an_exported_branch_do_not_open_the_children_of_its_import() 
     let as_web = |uri: &str| platform.try_sql(&as_role(uri, "web", text(&web["password"])), "select 1");
     assert!(as_web(&uri(platform, "reimport", "upgraded")).is_ok() && as_web(&child.uri).is_err());
     assert_eq!(platform.sql(&child.uri, "select current_user, rolbypassrls from pg_roles where rolname = 'app'"), "app|f");
+
+    // In another project, not even a restore to the point of the import brings the first role's old password back.
+    platform.cluster.must(&["import", out, "--project", "reimport-elsewhere"]);
+    let main = "/v1/projects/reimport-elsewhere/branches/main";
+    let own = uri(platform, "reimport-elsewhere", "main");
+    platform.must("POST", &format!("{main}/restore"), &json!({ "at_lsn": platform.get(main)["storage"]["start_lsn"] }));
+    assert_eq!(platform.sql(&own, "select current_user"), "app");
+    platform.must("DELETE", "/v1/projects/reimport-elsewhere", &Value::Null);
     platform.must("DELETE", &project.path, &Value::Null);
     std::fs::remove_dir_all(dir).unwrap();
 }
