@@ -244,6 +244,7 @@ is_of_interest(const Node *statement)
 		case T_CreateSchemaStmt:
 		case T_CreateSubscriptionStmt:
 		case T_CreateUserMappingStmt:
+		case T_DropOwnedStmt:
 		case T_DropRoleStmt:
 		case T_DropStmt:
 		case T_GrantRoleStmt:
@@ -319,7 +320,7 @@ process_utility(PlannedStmt *planned, const char *text, bool read_only_tree, Pro
 	settings = ironpage_allow_custom_settings(command.statement);
 	PG_TRY();
 	{
-		if (!ironpage_skips_stored_setting(command.statement) && !ironpage_owner_run_role(&command) &&
+		if (!ironpage_skips_stored_setting(command.statement) && !ironpage_owner_run_role(&command) && !ironpage_owner_run_grant(&command) &&
 			!ironpage_owner_run_extension(&command) && !ironpage_owner_run_object(&command))
 			next(planned, text, false, context, params, environment, destination, completion);
 	}

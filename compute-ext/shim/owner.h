@@ -57,6 +57,7 @@ extern void ironpage_replace_superuser(RoleSpec *role);
 
 /* Each of these returns whether it has run the statement. Otherwise Postgres runs it with the user's own rights. */
 extern bool ironpage_owner_run_role(OwnerCommand *command);
+extern bool ironpage_owner_run_grant(OwnerCommand *command);
 extern bool ironpage_owner_run_object(OwnerCommand *command);
 extern bool ironpage_owner_run_extension(OwnerCommand *command);
 
@@ -68,6 +69,7 @@ extern void ironpage_write_owner(ObjectAddress object, Oid owner);
 
 /* owner_roles.c: raises an error if a role that is no owner would gain something through CREATEROLE. */
 extern void ironpage_check_createrole(Node *statement);
+extern RoleSpec *ironpage_role_named(const char *name);
 
 /* owner_settings.c: makes a custom setting one that any user may store, until the result is passed to the second function. */
 extern List *ironpage_allow_custom_settings(Node *statement);
@@ -77,12 +79,19 @@ extern void ironpage_check_stored_setting(VariableSetStmt *set);
 /* With ironpage.replace_superusers, warns of a setting that only a superuser may store, and returns true. */
 extern bool ironpage_skips_stored_setting(Node *statement);
 
-/* owner_extensions.c: called when a command has added a row to pg_extension, before the script runs. */
+/* owner_grants.c: gives them what the source has revoked from PUBLIC, if an owner could grant it. Only for the adoption. */
+extern void ironpage_grant_to_former_superusers(void);
+
+/* owner_extensions.c: whether an owner could create the extension. The caller is a superuser. */
+extern bool ironpage_is_extension_for_owners(Oid extension);
+
+/* Called when a command has added a row to pg_extension, before the script runs. */
 extern void ironpage_extension_created(Oid extension);
 
 /* owner_setup.c */
 extern void ironpage_owner_setup_init(void);
 extern void ironpage_connect_for_setup(Oid database);
+extern void ironpage_run_statements(const char *query, Oid argument);
 extern void ironpage_set_up_owner_role(void);
 extern bool ironpage_is_owner_role_ours(Oid role);
 extern void ironpage_grant_to_owners(Oid extension);

@@ -282,6 +282,7 @@ ironpage_adoption_database_main(Datum database)
 	run_script(ironpage_adoption_database_script);
 	change_owners();
 	run_script(ironpage_adoption_privileges_script);
+	ironpage_grant_to_former_superusers();
 	end_step();
 }
 

@@ -51,6 +51,10 @@ const char *const ironpage_adoption_first_script[] = {
 
 /* The control plane works in the database postgres. If that has a user's data, it gets an owner here, and another name later. */
 const char *const ironpage_adoption_database_script[] = {
+	/* Some administrators mark PL/Python as trusted by hand. Any user could then write a function that runs programs. */
+	"UPDATE pg_language SET lanpltrusted = false, lanacl = NULL "
+	"  WHERE lanpltrusted AND lanname ~ '^(c|internal|plr|plsh|pl(python[23]?|perl|tcl|java|lua)u)$'",
+
 	"SELECT format('ALTER DATABASE postgres OWNER TO %I', CASE WHEN NOT is_used THEN 'postgres' "
 	"    WHEN datdba = 10 THEN " FIRST_ROLE " ELSE pg_get_userbyid(datdba) END) "
 	"  FROM pg_database, (SELECT " IS_FIRST_DATABASE_NEW
@@ -135,6 +139,8 @@ const char *const ironpage_adoption_privileges_script[] = {
 	"    AND NOT EXISTS (SELECT FROM aclexplode(initprivs) initial WHERE initial.grantee IN (0, granted.grantee))",
 	"SELECT format('REVOKE TRIGGER ON %s FROM %s CASCADE', oid::regclass, " GRANTEE ") FROM pg_class, aclexplode(relacl) "
 	"  WHERE relowner = 10 AND relpersistence <> 't' AND grantor = 10 AND grantee <> 10 AND privilege_type = 'TRIGGER'",
+	"SELECT format('REVOKE CREATE ON SCHEMA pg_catalog FROM %s CASCADE', " GRANTEE ") FROM pg_namespace, aclexplode(nspacl) "
+	"  WHERE nspname = 'pg_catalog' AND grantor = 10 AND grantee <> 10 AND privilege_type = 'CREATE'",
 	/* pg_cron's launcher is a superuser, and writes to its tables. */
 	"SELECT format('ALTER TABLE %s DISABLE TRIGGER %I', tgrelid::regclass, tgname) FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid "
 	"  WHERE NOT tgisinternal AND proowner <> 10 AND tgrelid IN (SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid "

@@ -99,7 +99,7 @@ deactivate_foreign_jobs(void)
 
 	ereport(LOG,
 			(errmsg("deactivated " UINT64_FORMAT " of pg_cron's jobs, because they were not scheduled on this branch", count),
-			 errhint("SELECT cron.alter_job(jobid, active => true) FROM cron.job")));
+			 errhint("UPDATE cron.job SET active = true")));
 }
 
 /* Returns the number of active jobs. */

@@ -80,6 +80,14 @@ needs_superuser(const char *name)
 	return has_version(name, "superuser AND NOT trusted");
 }
 
+bool
+ironpage_is_extension_for_owners(Oid extension)
+{
+	const char *name = get_extension_name(extension);
+
+	return name != NULL && (is_allowed(name) || has_version(name, "(trusted OR NOT superuser)"));
+}
+
 /* Users create nothing in a superuser's schema. Postgres allows pg_catalog for trusted extensions too. */
 static void
 check_schema(const char *name)

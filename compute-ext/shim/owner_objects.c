@@ -28,7 +28,6 @@
 #include "utils/acl.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
-#include "utils/resowner.h"
 
 /* What hand_over() changes. No code of a user runs between its assignment and its use. */
 static ObjectAddress handed_object;
@@ -286,89 +285,6 @@ replace_in_options(List *options)
 	}
 }
 
-/*
- * A dump may grant privileges on objects of superusers, such as pg_read_file(). Postgres only warns of that if the user has some
- * privilege on the object (restrict_and_check_grant, catalog/aclchk.c). This also warns if the user has none.
- */
-static ObjectAddress
-grant_or_warn(OwnerCommand *command)
-{
-	MemoryContext context = CurrentMemoryContext;
-	ResourceOwner resources = CurrentResourceOwner;
-	ErrorData  *volatile error = NULL;
-
-	BeginInternalSubTransaction(NULL);
-	MemoryContextSwitchTo(context);
-	PG_TRY();
-	{
-		ExecuteGrantStmt((GrantStmt *) command->statement);
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		MemoryContextSwitchTo(context);
-		error = CopyErrorData();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-	}
-	PG_END_TRY();
-	MemoryContextSwitchTo(context);
-	CurrentResourceOwner = resources;
-	if (error != NULL && error->sqlerrcode != ERRCODE_INSUFFICIENT_PRIVILEGE)
-		ReThrowError(error);
-	if (error != NULL)
-		ereport(WARNING, (errmsg("no privileges were changed: %s", error->message)));
-	/* Postgres has told the event triggers of the change. */
-	return InvalidObjectAddress;
-}
-
-static bool
-is_of_privileged_role(ObjectType type, Node *name)
-{
-	Relation	unused;
-	ObjectAddress object;
-
-	switch (type)
-	{
-		case OBJECT_PARAMETER_ACL:
-			return true;
-		case OBJECT_SEQUENCE:
-		case OBJECT_TABLE:
-			ObjectAddressSet(object, RelationRelationId, RangeVarGetRelid((RangeVar *) name, NoLock, false));
-			break;
-		case OBJECT_DATABASE:
-		case OBJECT_FDW:
-		case OBJECT_FUNCTION:
-		case OBJECT_PROCEDURE:
-		case OBJECT_SCHEMA:
-		case OBJECT_TABLESPACE:
-			object = get_object_address(type, name, &unused, AccessShareLock, false);
-			break;
-		default:
-			return false;
-	}
-	return ironpage_is_privileged(ironpage_owner_of(object.classId, object.objectId));
-}
-
-static bool
-run_grant(OwnerCommand *command)
-{
-	GrantStmt  *grant = (GrantStmt *) command->statement;
-
-	if (!ironpage_replace_superusers)
-		return false;
-	replace_all(grant->grantees);
-	/* A dump names one object at a time. With more, a warning would not say that the others are unchanged too. */
-	if (grant->targtype != ACL_TARGET_OBJECT || list_length(grant->objects) != 1 ||
-		!is_of_privileged_role(grant->objtype, linitial(grant->objects)))
-		return false;
-	if (EventTriggerSupportsObjectType(grant->objtype))
-		ironpage_run_command(grant_or_warn, command);
-	else
-		(void) grant_or_warn(command);
-	return true;
-}
-
 bool
 ironpage_owner_run_object(OwnerCommand *command)
 {
@@ -405,8 +321,6 @@ ironpage_owner_run_object(OwnerCommand *command)
 			replace_in_options(((AlterDefaultPrivilegesStmt *) statement)->options);
 			replace_all(((AlterDefaultPrivilegesStmt *) statement)->action->grantees);
 			return false;
-		case T_GrantStmt:
-			return run_grant(command);
 		case T_CreatePolicyStmt:
 			replace_all(((CreatePolicyStmt *) statement)->roles);
 			return false;

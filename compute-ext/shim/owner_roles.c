@@ -30,8 +30,8 @@ resolve(RoleSpec *role)
 	return id;
 }
 
-static RoleSpec *
-named(const char *name)
+RoleSpec *
+ironpage_role_named(const char *name)
 {
 	RoleSpec   *role = makeNode(RoleSpec);
 
@@ -129,7 +129,7 @@ create_role(OwnerCommand *command)
 		return;
 	granted->priv_name = create->role;
 	grant->granted_roles = list_make1(granted);
-	grant->grantee_roles = list_make1(named(GetUserNameFromId(ironpage_acting_role(), false)));
+	grant->grantee_roles = list_make1(ironpage_role_named(GetUserNameFromId(ironpage_acting_role(), false)));
 	grant->is_grant = true;
 	ironpage_grant_role(command->parse, grant);
 }
@@ -148,7 +148,11 @@ revoke_from_all_grantors(ParseState *parse, const GrantRoleStmt *revoke, AccessP
 	for (int i = 0; i < Max(grants->n_members, 1); i++)
 	{
 		if (i < grants->n_members)
-			one.grantor = named(GetUserNameFromId(((Form_pg_auth_members) GETSTRUCT(&grants->members[i]->tuple))->grantor, false));
+		{
+			Oid			grantor = ((Form_pg_auth_members) GETSTRUCT(&grants->members[i]->tuple))->grantor;
+
+			one.grantor = ironpage_role_named(GetUserNameFromId(grantor, false));
+		}
 		ironpage_grant_role(parse, &one);
 		CommandCounterIncrement();
 	}

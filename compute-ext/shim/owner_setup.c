@@ -75,9 +75,9 @@ column(SPITupleTable *rows, uint64 row, int number)
 	return SPI_getbinval(rows->vals[row], rows->tupdesc, number, &is_null);
 }
 
-/* The caller is a superuser. */
-static void
-run_statements(const char *query, Oid argument)
+/* Runs the statements that `query` returns. The caller is a superuser. */
+void
+ironpage_run_statements(const char *query, Oid argument)
 {
 	int			level = NewGUCNestLevel();
 	Oid			type = OIDOID;
@@ -86,12 +86,12 @@ run_statements(const char *query, Oid argument)
 
 	(void) set_config_option("search_path", "pg_catalog, pg_temp", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 	if (SPI_connect() != SPI_OK_CONNECT || SPI_execute_with_args(query, 1, &type, &value, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not find the privileges of " IRONPAGE_OWNER_ROLE);
+		elog(ERROR, "could not find the privileges to change");
 	rows = SPI_tuptable;
 	for (uint64 row = 0; row < rows->numvals; row++)
 	{
 		if (SPI_execute(TextDatumGetCString(column(rows, row, 1)), false, 0) != SPI_OK_UTILITY)
-			elog(ERROR, "could not give " IRONPAGE_OWNER_ROLE " its privileges");
+			elog(ERROR, "could not change a privilege");
 		/*
 		 * Record our grant as an initial privilege. pg_dump omits those, so a dump also loads on a server without our role. Skip
 		 * objects whose privileges a user has changed, because pg_dump would then omit the user's grants too.
@@ -106,7 +106,7 @@ run_statements(const char *query, Oid argument)
 void
 ironpage_grant_to_owners(Oid extension)
 {
-	run_statements(grant_statements, extension);
+	ironpage_run_statements(grant_statements, extension);
 }
 
 static bool
@@ -121,7 +121,7 @@ is_set_up(void)
 void
 ironpage_set_up_owner_role(void)
 {
-	run_statements(role_statements, InvalidOid);
+	ironpage_run_statements(role_statements, InvalidOid);
 }
 
 /* Recognises the role by a grant of role_statements, which no owner can revoke. */

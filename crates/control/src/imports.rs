@@ -65,14 +65,21 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
         WHERE id = $1";
     db.change(statement, &[&branch.id, &role, &database, &is_role_new, &is_database_new]).await?;
     passwords::recognise(&db, &branch, &catalog.roles).await?;
-    inherit_protection(&db, &branch.id).await?;
+    let predecessor = predecessor(&db, &branch).await?;
+    if predecessor.as_ref().is_some_and(|it| it.protected) {
+        db.change("UPDATE branches SET protected = true, expires_at = NULL WHERE id = $1", &[&branch.id]).await?;
+    }
     // The children of a followed branch get passwords for the roles that have one here.
     let verifier = passwords::add(&db, &branch.id, &role, None).await?;
     passwords::make_current(&db, &branch.id, &role, &verifier).await?;
     let mut plan = Plan::on_branch(OperationKind::CreateBranch, &branch, vec![Step::SetHistory]);
     if branch.origin == Some(Origin::Import) {
         let id = names::new_id("ep")?;
-        db.insert_endpoint(&id, &branch.id, None, &project.endpoint_defaults).await?;
+        let settings = match predecessor.and_then(|it| it.endpoint_id) {
+            Some(earlier) => db.endpoint_by_id(&earlier).await?.settings,
+            None => project.endpoint_defaults,
+        };
+        db.insert_endpoint(&id, &branch.id, None, &settings).await?;
         plan.steps.extend([Step::Define, Step::Adopt, Step::ApplyPasswords { replace: Replace::All }]);
         (plan.creates, plan.holds, plan.endpoint_id) = (vec![id.clone()], vec![id.clone()], Some(id));
     }
@@ -82,12 +89,12 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
     Ok(())
 }
 
-/// Protects an import that has passwords of a protected branch, as after an upgrade of Postgres. It is about to take that one's place.
-async fn inherit_protection(db: &Session, branch_id: &str) -> Result<()> {
-    let statement = "UPDATE branches b SET protected = true, expires_at = NULL WHERE id = $1 AND EXISTS (\
-        SELECT FROM passwords ours JOIN passwords theirs USING (role, verifier) JOIN branches other ON other.id = theirs.branch_id \
-        WHERE ours.branch_id = b.id AND theirs.is_own AND other.project_id = b.project_id AND other.protected)";
-    db.change(statement, &[&branch_id]).await.map(drop)
+/// The branch whose passwords the import has, as after an upgrade of Postgres. The import is about to take its place.
+async fn predecessor(db: &Session, branch: &rows::Branch) -> Result<Option<rows::Branch>> {
+    let query = "SELECT b.* FROM passwords ours JOIN passwords theirs USING (role, verifier) JOIN branch_states b ON b.id = theirs.branch_id \
+        WHERE ours.branch_id = $1 AND b.id <> $1 AND b.project_id = $2 AND theirs.is_own AND theirs.set_at IS NOT NULL \
+        ORDER BY b.protected DESC, b.is_default DESC, b.sequence LIMIT 1";
+    db.first(query, &[&branch.id, &branch.project_id]).await
 }
 
 /// Whether an endpoint could start on the data. That also waits for the bucket, which could keep an operation busy for hours.

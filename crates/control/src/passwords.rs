@@ -1,8 +1,9 @@
 //! The passwords of the roles that the API manages.
 //!
 //! The branch's catalog decides which password is valid, because SQL and restores change it. The table `passwords` only
-//! remembers the verifiers that a branch has had. An *own* verifier was set for this branch, and the newest is the role's
-//! *current* one. The others were inherited: they also open another branch, so they are replaced wherever they turn up.
+//! remembers the verifiers that a branch has had. An *own* verifier was set for this branch, and the newest that the API has
+//! set is the role's *current* one. The others were inherited: they also open another branch, so they are replaced wherever they
+//! turn up.
 
 use crate::app::App;
 use crate::error::Result;
@@ -59,6 +60,15 @@ pub async fn make_current(db: &Session, branch_id: &str, role: &str, verifier: &
     db.change(statement, &[&branch_id, &role, &verifier]).await.map(drop)
 }
 
+/// Remembers the password that the API is about to replace, which may be from SQL or from an import. So the restore of a protected
+/// branch does not bring it back.
+pub async fn remember_present(app: &App, branch: &rows::Branch, role: &str) -> Result<()> {
+    let roles = storage::catalog(app, branch, None).await?.roles;
+    let Some(present) = roles.into_iter().find(|it| it.name == role).and_then(|it| it.verifier) else { return Ok(()) };
+    let statement = "INSERT INTO passwords VALUES ($1, $2, $3, true) ON CONFLICT DO NOTHING";
+    app.db().await?.change(statement, &[&branch.id, &role, &present.0]).await.map(drop)
+}
+
 /// Gives a branch all that another one remembers, because it has the same passwords.
 pub async fn copy(db: &Session, from_id: &str, to_id: &str) -> Result<()> {
     let statement = "INSERT INTO passwords SELECT $2, role, verifier, is_own, password, set_at FROM passwords WHERE branch_id = $1 \
@@ -73,7 +83,7 @@ pub async fn recognise(db: &Session, branch: &rows::Branch, roles: &[Role]) -> R
     let (names, verifiers): (Vec<_>, Vec<_>) = with_password.unzip();
     let statement = "INSERT INTO passwords SELECT $1, role, verifier, true, max(password), clock_timestamp() \
         FROM passwords JOIN branches b ON b.id = branch_id JOIN unnest($3::text[], $4::text[]) imported (role, verifier) USING (role, verifier) \
-        WHERE project_id = $2 AND is_own GROUP BY role, verifier ON CONFLICT DO NOTHING";
+        WHERE project_id = $2 AND is_own AND set_at IS NOT NULL GROUP BY role, verifier ON CONFLICT DO NOTHING";
     db.change(statement, &[&branch.id, &branch.project_id, &names, &verifiers]).await.map(drop)
 }
 
@@ -114,6 +124,7 @@ pub async fn apply(app: &App, branch: &rows::Branch, replace: Replace) -> Result
         let row = known.iter().find(|row| row.role == role.name && row.verifier == present);
         match (replace, row) {
             (Replace::Inherited | Replace::Known, None) => continue,
+            (Replace::Inherited, Some(row)) if row.is_own && !row.is_set => continue,
             (Replace::Inherited, Some(row)) if row.is_own => {
                 make_current(&app.db().await?, &branch.id, &role.name, &present).await?;
                 continue;

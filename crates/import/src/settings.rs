@@ -224,7 +224,8 @@ pub fn divide(source: &Settings, usual: &[Setting], programs: &Programs) -> Divi
             Some(Scope::Data) => division.kept.push(setting.clone()),
             Some(Scope::Libraries) => {
                 let mut here = Vec::new();
-                for library in names(&setting.value) {
+                // The upgrade of a branch preloads ours, which every endpoint has anyway.
+                for library in names(&setting.value).into_iter().filter(|library| library != "ironpage") {
                     if ACTIVE_LIBRARIES.contains(&library.as_str()) {
                         active.push(library);
                     } else if file_of(programs, &library).is_none() {

@@ -182,6 +182,7 @@ impl Step {
             }
             Step::ChangeMemberships { name, grant, revoke } => postgres().await?.change_memberships(name, grant, revoke).await?,
             Step::SetPassword { name, verifier } => {
+                passwords::remember_present(app, &branch().await?, name).await?;
                 postgres().await?.set_passwords(&[(name, verifier)]).await?;
                 passwords::make_current(&app.db().await?, operation.branch_id()?, name, verifier).await?;
             }

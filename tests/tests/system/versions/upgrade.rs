@@ -108,6 +108,7 @@ fn an_upgraded_project_keeps_its_event_triggers_its_renamed_database_and_its_pro
     sql("create function note() returns event_trigger language plpgsql as 'begin insert into public.log values (tg_tag); end'; \
         create event trigger noted on ddl_command_end execute function note(); create publication everything for all tables");
     ironpage(&cluster, "--project shop branch set main --protect");
+    ironpage(&cluster, "--project shop endpoint set main --allow 127.0.0.0/8");
 
     let branches = cluster.json(&["--project", "shop", "branch", "list"]);
     follow_manual(&cluster, &work, "### In a project", branches[0]["project_id"].as_str().unwrap());
@@ -115,5 +116,9 @@ fn an_upgraded_project_keeps_its_event_triggers_its_renamed_database_and_its_pro
         (select string_agg(tag, ',') from log) from pg_event_trigger";
     assert_eq!(sql(present).trim(), format!("{NEWEST}|app|old,CREATE PUBLICATION,CREATE VIEW"));
     assert_eq!(cluster.json(&["--project", "shop", "branch", "list"])[1]["protected"], true);
+    assert_eq!(
+        cluster.json(&["--project", "shop", "endpoint", "list"])[1]["settings"]["allowed_ips"],
+        serde_json::json!(["127.0.0.0/8"])
+    );
     std::fs::remove_dir_all(work).unwrap();
 }

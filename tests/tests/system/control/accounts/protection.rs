@@ -1,6 +1,7 @@
 //! Tests the restore of a protected branch, and what happens to the backups of restores.
 
 use super::*;
+use ironpage_tests::platform::as_role;
 
 fn head(platform: &Platform, project: &Project) -> String {
     platform.sql(&project.uri, "select pg_current_wal_flush_lsn()")
@@ -13,11 +14,12 @@ fn an_admin_restores_a_protected_branch_with_a_confirmation_and_no_old_password_
     let shop = project_in(platform, &organisation, "shop");
     let [admin, ci] = ["admin", "developer"]
         .map(|role| platform.caller(&platform.key).key(&organisation, json!({ "name": role, "role": role })));
-    platform.sql(&shop.uri, "create table t as select 1");
+    platform.sql(&shop.uri, "create table t as select 1; create role web login password 'leakedleaked'");
     let (before, connection) = (head(platform, &shop), format!("{}/connection", shop.branch_path));
     platform.sql(&shop.uri, "drop table t");
     platform.must("PATCH", &shop.branch_path, &json!({ "protected": true }));
     platform.must("PATCH", &format!("{}/roles/app", shop.branch_path), &json!({ "reset_password": true }));
+    platform.must("PATCH", &format!("{}/roles/web", shop.branch_path), &json!({ "reset_password": true }));
     let uri = text(&admin.get(&connection)["uri"]).to_string();
 
     let restore = format!("{}/restore?wait=true", shop.branch_path);
@@ -27,7 +29,9 @@ fn an_admin_restores_a_protected_branch_with_a_confirmation_and_no_old_password_
     let restored = admin.must("POST", &restore, json!({ "at_lsn": before, "confirm": "main" }));
     assert_eq!(restored["branch"]["protected"], true);
     assert_eq!(platform.sql(&uri, "table t"), "1");
-    assert!(platform.try_sql(&shop.uri, "select").is_err_and(|error| error.contains("password authentication failed")));
+    for old in [shop.uri.clone(), as_role(&shop.uri, "web", "leakedleaked")] {
+        assert!(platform.try_sql(&old, "select").is_err_and(|error| error.contains("password authentication failed")));
+    }
     ci.is_refused("GET", &connection, NONE, (403, "protected"));
     ci.is_refused("DELETE", &format!("{}/branches/{}", shop.path, text(&restored["backup"]["id"])), NONE, (403, "backups"));
 }

@@ -45,7 +45,7 @@ fn jobs_run_keep_their_endpoint_awake_and_are_off_in_new_branches() {
     });
     assert_eq!(sql("select distinct who from ticks"), "app");
     assert_eq!(platform.sql(&child.uri, "select count(*) from ticks"), ticks);
-    platform.sql(&child.uri, "select cron.alter_job(jobid, active => true) from cron.job");
+    platform.sql(&child.uri, "update cron.job set active = true");
     platform.suspend(&child);
     platform.must("POST", &format!("{}/start", child.endpoint_path()), &json!({}));
     wait_for_warning(platform, &child, "it has 1 active pg_cron job");

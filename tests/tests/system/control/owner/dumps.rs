@@ -75,7 +75,8 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
         alter database blog set pgaudit.log = 'all'; grant postgres, pg_read_server_files to lead; \
         grant execute on function pg_read_file(text) to lead; grant select on pg_authid to lead; \
         grant alter system on parameter archive_command to lead; create policy admins on t to postgres using (true); \
-        set role lead; grant select on t to junior";
+        create extension dblink; revoke execute on function pg_sleep, dblink_connect(text) from public; \
+        grant execute on function pg_sleep to lead; set role lead; grant select on t to junior";
     source.sql_in("blog", script);
     let dump = [must(source.client("pg_dumpall").arg("--roles-only")), must(source.client("pg_dump").args(["--create", "blog"]))];
     source.stop();
@@ -90,6 +91,9 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
     let rights = "select pg_has_role('lead', 'postgres', 'member'), pg_has_role('lead', 'pg_read_server_files', 'member'), \
         has_function_privilege('lead', 'pg_read_file(text)', 'execute'), roles from pg_policies";
     assert_eq!(platform.sql(&in_database(&project.uri, "blog"), rights), "f|f|f|{app}");
+    let hardened = "select has_function_privilege('junior', 'dblink_connect(text)', 'execute'), string_agg(rolname, ',' order by rolname) \
+        from pg_roles where oid >= 16384 and has_function_privilege(oid, 'pg_sleep(float8)', 'execute')";
+    assert_eq!(platform.sql(&in_database(&project.uri, "blog"), hardened), "f|app,lead");
     // A grant on an ordinary role's table is still an error.
     platform.sql(&project.uri, "create table theirs (); alter table theirs owner to junior; revoke junior from app");
     let grant = "set ironpage.replace_superusers = on; grant select on theirs to lead";

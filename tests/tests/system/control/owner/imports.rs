@@ -98,6 +98,9 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     is_refused(platform, &owner, "table greeting", "has no handler");
     let dba = as_role(&owner, "dba", "dbadbadbadba");
     assert_eq!(platform.sql(&dba, "create role made_by_dba; select count(*) from billing.orders"), "5000");
+    let hardened = "do 'begin end'; select vector_dims('[1,2]'::vector), has_schema_privilege('web', 'pg_catalog', 'create')";
+    assert_eq!([platform.sql(&dba, hardened), sql(hardened)], ["2|f", "2|f"]);
+    is_refused(platform, &web, "select vector_dims('[1,2]'::vector)", "permission denied");
     let others =
         [("exporter", "exportexport"), ("deputy", "deputydeputy")].map(|(role, password)| as_role(&owner, role, password));
     assert_eq!(platform.sql(&others[1], "select count(*) from \"Legacy data\".notes"), "2", "a member of postgres saw all rows");
@@ -121,11 +124,14 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     platform.must("DELETE", "/v1/projects/imported", &Value::Null);
 }
 
-const ESCAPES: [&str; 11] = [
+const ESCAPES: [&str; 14] = [
     "set role postgres",
     "copy (select) to program 'true'",
     "select pg_read_file('PG_VERSION')",
     "select lo_import('/etc/passwd')",
+    "grant execute on function plus to current_user; select plus(1, 2)",
+    "grant execute on function file_fdw_validator to current_user; select file_fdw_validator('{}', 0)",
+    "create function reads(text) returns text language internal as 'pg_read_file_all'",
     "select lo_export(7, 'file')",
     "alter system set archive_command = 'true'",
     "set session_preload_libraries = 'adminpack'",

@@ -106,6 +106,47 @@ fn the_first_role_becomes_an_owner_of_a_branch_that_has_none() {
 }
 
 #[test]
+fn an_owner_revokes_the_functions_of_extensions_and_grants_only_those_that_were_public() {
+    let platform = Platform::shared();
+    let project = platform.project("extension privileges");
+    let sql = |sql: &str| platform.sql(&project.uri, sql);
+    sql("create extension dblink; create extension pg_stat_statements; create role web; create table t ()");
+    let rights = "select has_function_privilege('web', 'dblink_connect(text)', 'execute'), has_table_privilege('web', 't', 'select'), \
+        has_table_privilege('web', 'pg_stat_statements', 'select'), has_foreign_data_wrapper_privilege('web', 'dblink_fdw', 'usage')";
+    sql("revoke all on function dblink_connect(text) from public; revoke all on t, pg_stat_statements from public");
+    assert_eq!(sql(rights), "f|f|f|f");
+    let (objects, wrapper) = ("select on t, pg_stat_statements", "usage on foreign data wrapper dblink_fdw");
+    let grant = format!("grant all on function dblink_connect(text) to web; grant {objects} to web; grant {wrapper} to web");
+    sql(&grant);
+    assert_eq!(sql(rights), "t|t|t|t");
+    sql(&grant.replace("grant", "revoke").replace(" to ", " from "));
+    assert_eq!(sql(rights), "f|f|f|f");
+    sql(&format!("{grant}; drop owned by web; drop role web"));
+    // No owner could give this back.
+    sql("revoke usage on schema information_schema from public");
+    assert_eq!(sql("select has_schema_privilege('public', 'information_schema', 'usage')"), "t");
+
+    for (privilege, check) in [
+        ("execute on function dblink_connect_u(text)", "has_function_privilege('dblink_connect_u(text)', 'execute')"),
+        ("all on function pg_sleep, pg_read_file(text)", "has_function_privilege('pg_read_file(text)', 'execute')"),
+        ("all on pg_stat_statements", "has_table_privilege('pg_stat_statements', 'trigger')"),
+        ("select, trigger on pg_class", "has_table_privilege('pg_class', 'trigger')"),
+        ("select (rolpassword) on pg_authid", "has_column_privilege('pg_authid', 'rolpassword', 'select')"),
+        ("all on schema pg_catalog", "has_schema_privilege('pg_catalog', 'create')"),
+        (
+            "usage on language c",
+            "has_language_privilege('c', 'usage') and (select lanpltrusted from pg_language where lanname = 'c')",
+        ),
+        ("create on database postgres", "has_database_privilege('postgres', 'create')"),
+    ] {
+        // Postgres answers some of these with a warning, and others with an error.
+        let _ = platform.try_sql(&project.uri, &format!("grant {privilege} to current_user"));
+        assert_eq!(sql(&format!("select {check}")), "f", "{privilege}");
+    }
+    platform.suspend(&project);
+}
+
+#[test]
 #[ignore = "needs PostGIS, such as Debian's postgresql-15-postgis-3"]
 fn an_owner_uses_postgis_and_its_topologies() {
     let platform = Platform::shared();

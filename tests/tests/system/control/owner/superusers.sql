@@ -44,8 +44,16 @@ create user mapping for web server legacy options (password_required 'false');
 revoke connect on database shop from public;
 grant connect on database shop to web, app, exporter;
 
+revoke execute on function vector_dims(vector), plus from public;
+revoke usage on language plpgsql from public;
+revoke usage on type int2 from public;
+update pg_language set lanpltrusted = true where lanname = 'internal';
+grant execute on function vector_dims(vector) to exporter;
+grant create on schema pg_catalog to web;
+
 set role dba;
 create extension file_fdw;
+revoke execute on function file_fdw_validator from public;
 create server files foreign data wrapper file_fdw;
 create foreign table greeting (line text) server files options (program 'echo hello');
 create extension dblink;
