@@ -273,7 +273,8 @@ with_role_for_authorization(PlannedStmt *planned)
 	set = (VariableSetStmt *) planned->utilityStmt;
 	set->name = "role";
 	role = set->kind == VAR_SET_VALUE ? get_role_oid(ExtractSetVariableArgs(set), true) : InvalidOid;
-	if (OidIsValid(role) && superuser_arg(role))
+	/* Our role may lack USAGE on the object's schema. */
+	if (OidIsValid(role) && (superuser_arg(role) || role == get_role_oid(IRONPAGE_OWNER_ROLE, true)))
 		set->kind = VAR_SET_DEFAULT;
 	return planned;
 }

@@ -125,6 +125,7 @@ extern void ironpage_owner_cron_init(void);
 /* owner_guards.c */
 extern void ironpage_owner_guards_init(void);
 extern void ironpage_check_extension_objects(Oid extension);
+extern void ironpage_refuse_members_of_users(Oid extension);
 
 /* owner_connections.c */
 extern void ironpage_owner_connections_init(void);

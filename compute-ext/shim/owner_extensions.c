@@ -2,7 +2,7 @@
  * owner_extensions.c: lets owners create, update, move and drop the extensions on the administrator's list.
  *
  * Such an extension and its objects belong to the bootstrap superuser, so no user can change what its functions mean.
- * Extensions that need no superuser, and trusted ones, are left to Postgres.
+ * Extensions that need no superuser, and trusted ones, are left to Postgres, except for a change of their schema.
  */
 #include "owner.h"
 
@@ -83,9 +83,19 @@ needs_superuser(const char *name)
 bool
 ironpage_is_extension_for_owners(Oid extension)
 {
+	/* A dump has a grant for each function, and has_version() reads the files of all extensions. */
+	static Oid	last;
+	static bool is_last_trusted;
 	const char *name = get_extension_name(extension);
 
-	return name != NULL && (is_allowed(name) || has_version(name, "(trusted OR NOT superuser)"));
+	if (name == NULL || is_allowed(name))
+		return name != NULL;
+	if (extension != last)
+	{
+		is_last_trusted = has_version(name, "(trusted OR NOT superuser)");
+		last = extension;
+	}
+	return is_last_trusted;
 }
 
 /* Users create nothing in a superuser's schema. Postgres allows pg_catalog for trusted extensions too. */
@@ -183,6 +193,18 @@ run_script(OwnerCommand *command)
 	return address;
 }
 
+/* This checks afterwards, because an event trigger or another session may have replaced the extension since we looked at it. */
+static ObjectAddress
+move(AlterObjectSchemaStmt *statement)
+{
+	ObjectAddress extension = ExecAlterObjectSchemaStmt(statement, NULL);
+
+	CommandCounterIncrement();
+	if (OidIsValid(extension.objectId) && get_namespace_oid(statement->newschema, false) == PG_CATALOG_NAMESPACE)
+		ironpage_refuse_members_of_users(extension.objectId);
+	return extension;
+}
+
 static ObjectAddress
 run_elevated(OwnerCommand *command)
 {
@@ -191,7 +213,7 @@ run_elevated(OwnerCommand *command)
 	if (IsA(statement, CommentStmt))
 		return CommentObject((CommentStmt *) statement);
 	if (IsA(statement, AlterObjectSchemaStmt))
-		return ExecAlterObjectSchemaStmt((AlterObjectSchemaStmt *) statement, NULL);
+		return move((AlterObjectSchemaStmt *) statement);
 	if (!IsA(statement, DropStmt))
 		return run_script(command);
 	RemoveObjects((DropStmt *) statement);
@@ -236,6 +258,18 @@ needs_elevation_to_create(const CreateExtensionStmt *create)
 	return true;
 }
 
+/* The objects of a user's trusted extension belong to the superuser, so Postgres would not let the user move them. */
+static bool
+needs_elevation_to_move(const AlterObjectSchemaStmt *alter)
+{
+	Oid			extension = get_extension_oid(strVal(alter->object), true);
+	Oid			schema = get_namespace_oid(alter->newschema, true);
+
+	return needs_elevation(strVal(alter->object)) ||
+		(OidIsValid(extension) && OidIsValid(schema) && !ironpage_is_privileged(ironpage_owner_of(ExtensionRelationId, extension)) &&
+		 !ironpage_is_privileged(ironpage_owner_of(NamespaceRelationId, schema)));
+}
+
 bool
 ironpage_owner_run_extension(OwnerCommand *command)
 {
@@ -255,7 +289,7 @@ ironpage_owner_run_extension(OwnerCommand *command)
 	else if (IsA(statement, CommentStmt) && ((CommentStmt *) statement)->objtype == OBJECT_EXTENSION)
 		elevates = needs_elevation(strVal(((CommentStmt *) statement)->object));
 	else if (IsA(statement, AlterObjectSchemaStmt) && ((AlterObjectSchemaStmt *) statement)->objectType == OBJECT_EXTENSION)
-		elevates = needs_elevation(strVal(((AlterObjectSchemaStmt *) statement)->object));
+		elevates = needs_elevation_to_move((AlterObjectSchemaStmt *) statement);
 	else if (IsA(statement, DropStmt) && ((DropStmt *) statement)->removeType == OBJECT_EXTENSION)
 		foreach(cell, ((DropStmt *) statement)->objects)
 			elevates |= needs_elevation(strVal(lfirst(cell)));

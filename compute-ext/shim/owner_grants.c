@@ -1,11 +1,13 @@
 /*
  * owner_grants.c: lets owners manage the privileges on objects of superusers, such as the functions of extensions.
  *
- * An owner may grant and revoke the privileges that PUBLIC had when the object was installed, because the object's author holds them
- * to be harmless. It may revoke any privilege of an ordinary role. The grantor stays the superuser, so dumps do not name our role.
+ * An owner may grant the privileges that PUBLIC had when the object was installed, because the object's author holds them to be
+ * harmless, and those that owner_setup.c gives it with a grant option. It may revoke these from PUBLIC, and any privilege from an
+ * ordinary role. The grantor is the superuser, so dumps of databases do not name our role.
  */
 #include "owner.h"
 
+#include "access/genam.h"
 #include "access/htup_details.h"
 #include "access/table.h"
 #include "access/xact.h"
@@ -13,6 +15,7 @@
 #include "catalog/namespace.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_database.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/event_trigger.h"
 #include "executor/spi.h"
@@ -22,6 +25,7 @@
 #include "storage/lmgr.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/rel.h"
 #include "utils/resowner.h"
@@ -49,8 +53,11 @@
 	"    WHERE catalog = " class " AND NOT EXISTS (SELECT FROM pg_proc WHERE (tableoid, oid) = (" class ", " object ") AND prosecdef)))) " \
 	"  WHERE grantee = 0) at_first"
 
-/* $1 and $2 are the object's catalog and oid. */
-static const char public_privileges_query[] = "SELECT lower(privilege_type) FROM " PUBLIC_AT_FIRST("$1", "$2");
+/* $1 and $2 are the object's catalog and oid. $3 says whether its author is trusted. */
+static const char grantable_query[] =
+	"SELECT lower(privilege_type) FROM " PUBLIC_AT_FIRST("$1", "$2") " WHERE $3 "
+	"UNION SELECT lower(privilege_type) FROM " OBJECTS ", aclexplode(acl) "
+	"  WHERE (class, object) = ($1, $2) AND grantee = '" IRONPAGE_OWNER_ROLE "'::regrole AND is_grantable";
 
 /* $1 is a role. Postgres's DROP OWNED only revokes what the user could have granted (RemoveRoleFromObjectACL, catalog/aclchk.c). */
 static const char revoke_statements[] =
@@ -134,25 +141,23 @@ has_grant_option(ObjectAddress object)
 }
 
 /*
- * Returns the names of the privileges that PUBLIC had at first. The caller is a superuser. An imported server may have revoked other
- * objects than those of Postgres and of allowed extensions, because they are dangerous.
+ * Returns the names of the privileges that an owner may grant. The caller is a superuser. An imported server may have revoked other
+ * objects than those of Postgres and of allowed extensions from PUBLIC, because they are dangerous.
  */
 static List *
-harmless_privileges(ObjectAddress object)
+grantable_privileges(ObjectAddress object)
 {
-	Oid			types[] = {OIDOID, OIDOID};
-	Datum		values[] = {ObjectIdGetDatum(object.classId), ObjectIdGetDatum(object.objectId)};
+	bool		is_trusted = object.objectId < FirstNormalObjectId ||
+		ironpage_is_extension_for_owners(getExtensionOfObject(object.classId, object.objectId));
+	Oid			types[] = {OIDOID, OIDOID, BOOLOID};
+	Datum		values[] = {ObjectIdGetDatum(object.classId), ObjectIdGetDatum(object.objectId), BoolGetDatum(is_trusted)};
 	MemoryContext context = CurrentMemoryContext;
 	List	   *names = NIL;
-	int			level;
+	int			level = NewGUCNestLevel();
 
-	if (object.objectId >= FirstNormalObjectId && !ironpage_is_extension_for_owners(getExtensionOfObject(object.classId, object.objectId)))
-		return NIL;
-	level = NewGUCNestLevel();
 	(void) set_config_option("search_path", "pg_catalog, pg_temp", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	if (SPI_connect() != SPI_OK_CONNECT ||
-		SPI_execute_with_args(public_privileges_query, 2, types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not find the initial privileges of object %u", object.objectId);
+	if (SPI_connect() != SPI_OK_CONNECT || SPI_execute_with_args(grantable_query, 3, types, values, NULL, false, 0) != SPI_OK_SELECT)
+		elog(ERROR, "could not find the privileges of object %u", object.objectId);
 	MemoryContextSwitchTo(context);
 	for (uint64 row = 0; row < SPI_processed; row++)
 		names = lappend(names, makeString(SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, 1)));
@@ -161,22 +166,29 @@ harmless_privileges(ObjectAddress object)
 	return names;
 }
 
-static bool
-has_only_privileges(const GrantStmt *grant, List *names)
+/* Returns those of the `wanted` privileges that have one of these names. No privileges mean ALL. */
+static List *
+privileges_among(List *wanted, List *names)
 {
-	ListCell   *cell;
+	List	   *found = NIL;
+	ListCell   *name,
+			   *cell;
 
-	/* ALL has no names. Only relations and schemas have more than one privilege. */
-	if (grant->privileges == NIL)
-		return names != NIL && grant->objtype != OBJECT_TABLE && grant->objtype != OBJECT_SEQUENCE && grant->objtype != OBJECT_SCHEMA;
-	foreach(cell, grant->privileges)
-	{
-		char	   *name = lfirst_node(AccessPriv, cell)->priv_name;
+	if (wanted == NIL)
+		wanted = list_make1(makeNode(AccessPriv));
+	foreach(name, names)
+		foreach(cell, wanted)
+		{
+			AccessPriv *privilege = copyObject(lfirst_node(AccessPriv, cell));
 
-		if (name == NULL || !list_member(names, makeString(name)))
-			return false;
-	}
-	return true;
+			if (privilege->priv_name != NULL && strcmp(privilege->priv_name, strVal(lfirst(name))) != 0)
+				continue;
+			privilege->priv_name = strVal(lfirst(name));
+			/* Columns have no such privilege. */
+			if (privilege->cols == NIL || strcmp(privilege->priv_name, "delete") != 0)
+				found = lappend(found, privilege);
+		}
+	return found;
 }
 
 /*
@@ -213,104 +225,182 @@ grant_or_warn(GrantStmt *grant)
 		ereport(WARNING, (errmsg("no privileges were changed: %s", error->message)));
 }
 
-/* ---- GRANT and REVOKE on one object ---- */
+/* ---- GRANT and REVOKE for one object and one grantee ---- */
 
 static bool
-are_public_or_ordinary(List *grantees)
+is_revoke_from_public(const GrantStmt *grant)
 {
-	ListCell   *cell;
-
-	foreach(cell, grantees)
-		if (lfirst_node(RoleSpec, cell)->roletype != ROLESPEC_PUBLIC && !is_ordinary(get_rolespec_oid(lfirst(cell), false)))
-			return false;
-	return true;
+	return !grant->is_grant && linitial_node(RoleSpec, grant->grantees)->roletype == ROLESPEC_PUBLIC;
 }
 
+/* Postgres does not warn if ALL gives fewer privileges, but a dump means all of them. */
 static bool
-names_public(List *grantees)
+is_less_than_asked(const GrantStmt *asked, List *privileges)
 {
-	ListCell   *cell;
-
-	foreach(cell, grantees)
-		if (lfirst_node(RoleSpec, cell)->roletype == ROLESPEC_PUBLIC)
-			return true;
-	return false;
+	if (asked->privileges != NIL)
+		return list_length(privileges) < list_length(asked->privileges);
+	return ironpage_replace_superusers && (asked->objtype == OBJECT_TABLE || asked->objtype == OBJECT_SCHEMA);
 }
 
 /* Returns the object if it has run the statement. */
 static ObjectAddress
 run_elevated(OwnerCommand *command)
 {
-	GrantStmt  *grant = (GrantStmt *) command->statement;
-	ObjectAddress object = find_object(grant->objtype, linitial(grant->objects));
-	List	   *harmless = is_of_privileged_role(object) ? harmless_privileges(object) : NIL;
-	bool		is_harmless = has_only_privileges(grant, harmless);
-	bool		is_revoked_from_public = !grant->is_grant && names_public(grant->grantees);
+	GrantStmt  *asked = (GrantStmt *) command->statement,
+			   *grant = copyObject(asked);
+	RoleSpec   *grantee = linitial(asked->grantees);
+	ObjectAddress object = find_object(asked->objtype, linitial(asked->objects));
+	List	   *grantable = is_of_privileged_role(object) ? grantable_privileges(object) : NIL;
 
-	/* PUBLIC must not lose what no owner could give back. */
-	if (!is_of_privileged_role(object) || (grant->is_grant && !is_harmless) || (is_revoked_from_public && harmless == NIL))
-		return InvalidObjectAddress;
-	ExecuteGrantStmt(copyObject(grant));
-	/* The user takes the place of a superuser, whose views and functions did not need the privileges of PUBLIC. */
-	if (ironpage_replace_superusers && is_revoked_from_public && is_harmless)
+	grant->privileges = privileges_among(asked->privileges, grantable);
+	if (asked->is_grant)
 	{
-		GrantStmt  *own = copyObject(grant);
-
-		own->is_grant = true;
-		own->grant_option = false;
-		own->grantees = list_make1(ironpage_role_named(GetUserNameFromId(ironpage_acting_role(), false)));
+		if (grant->privileges == NIL)
+			return InvalidObjectAddress;
+		if (is_less_than_asked(asked, grant->privileges))
+			ereport(WARNING, (errmsg("not all privileges were granted for %s", getObjectDescription(&object, false))));
+		ExecuteGrantStmt(grant);
+		return object;
+	}
+	/* PUBLIC and Postgres's own roles must not lose an object that no owner could give back. */
+	if (grantable == NIL && (grantee->roletype == ROLESPEC_PUBLIC || !is_ordinary(get_rolespec_oid(grantee, false))))
+		return InvalidObjectAddress;
+	ExecuteGrantStmt(asked);
+	/* The user takes the place of a superuser, whose views and functions did not need the privileges of PUBLIC. */
+	if (ironpage_replace_superusers && is_revoke_from_public(asked) && grant->privileges != NIL)
+	{
+		grant->is_grant = true;
+		grant->grant_option = false;
+		grant->grantees = list_make1(ironpage_role_named(GetUserNameFromId(ironpage_acting_role(), false)));
 		CommandCounterIncrement();
-		ExecuteGrantStmt(own);
+		ExecuteGrantStmt(grant);
 	}
 	return object;
 }
 
-/* The objects without event triggers are those that all databases share. */
-static bool
-may_elevate(const GrantStmt *grant)
-{
-	return EventTriggerSupportsObjectType(grant->objtype) && grant->grantor == NULL && are_public_or_ordinary(grant->grantees) &&
-		is_in_database_of_user();
-}
-
+/* `is_named` is false for ALL ... IN SCHEMA. The object is a superuser's. */
 static void
-run_for_object(OwnerCommand *command)
+run_for_one(OwnerCommand *command, bool is_named)
 {
 	GrantStmt  *grant = (GrantStmt *) command->statement;
-	ObjectAddress object = find_object(grant->objtype, linitial(grant->objects));
-	bool		is_of_superuser = grant->objtype == OBJECT_PARAMETER_ACL || is_of_privileged_role(object);
+	RoleSpec   *grantee = linitial(grant->grantees);
+	Oid			role = grantee->roletype == ROLESPEC_PUBLIC ? InvalidOid : get_rolespec_oid(grantee, false);
+	bool		is_our_role = role == get_role_oid(IRONPAGE_OWNER_ROLE, false);
 
-	if (is_of_superuser && may_elevate(grant))
+	/* A dump of a project can have the grants that owner_setup.c makes. */
+	if (ironpage_replace_superusers && is_our_role)
+		return;
+	/* The objects without event triggers are those that all databases share. */
+	if (EventTriggerSupportsObjectType(grant->objtype) && !is_our_role && !(OidIsValid(role) && ironpage_is_privileged(role)) &&
+		is_in_database_of_user())
 	{
-		/* With a grant option, the user grants in its own name. Then a REVOKE concerns both grantors. */
-		bool		has_own_grants = has_grant_option(object);
+		ObjectAddress object = find_object(grant->objtype, linitial(grant->objects));
 
-		if (!(grant->is_grant && has_own_grants) && OidIsValid(ironpage_elevate(run_elevated, command).objectId) && !has_own_grants)
+		/* Scripts for other hosts revoke all of a schema from PUBLIC, and rely on keeping the objects of extensions. */
+		if (!is_named && is_revoke_from_public(grant))
+		{
+			/* Otherwise Postgres warns. */
+			if (has_grant_option(object))
+				ereport(WARNING, (errmsg("PUBLIC keeps the superuser's grants on %s", getObjectDescription(&object, false))));
+		}
+		/* With a grant option, the user may also have given grants in its own name. */
+		else if (OidIsValid(ironpage_elevate(run_elevated, command).objectId) && (grant->is_grant || !has_grant_option(object)))
 			return;
 	}
-	if (is_of_superuser && ironpage_replace_superusers)
+	if (ironpage_replace_superusers || !is_named)
 		grant_or_warn(grant);
 	else
 		ExecuteGrantStmt(grant);
 	CommandCounterIncrement();
 }
 
-static ObjectAddress
-run_for_each_object(OwnerCommand *command)
+/* ---- whole statements ---- */
+
+/* Returns NULL unless ALL ... IN SCHEMA means this row of pg_class or pg_proc (objectsInSchemaToOids, catalog/aclchk.c). */
+static Node *
+name_in_schema(ObjectType type, char *schema, HeapTuple row)
 {
-	GrantStmt	grant = *(GrantStmt *) command->statement;
-	OwnerCommand one = {(Node *) &grant, command->parse, command->is_top_level};
+	Form_pg_class relation = (Form_pg_class) GETSTRUCT(row);
+	Form_pg_proc routine = (Form_pg_proc) GETSTRUCT(row);
+	ObjectWithArgs *name;
+
+	if (type == OBJECT_TABLE || type == OBJECT_SEQUENCE)
+		return strchr(type == OBJECT_TABLE ? "rvmfp" : "S", relation->relkind) == NULL ? NULL :
+			(Node *) makeRangeVar(schema, pstrdup(NameStr(relation->relname)), -1);
+	if (type != OBJECT_ROUTINE && (type == OBJECT_PROCEDURE) != (routine->prokind == PROKIND_PROCEDURE))
+		return NULL;
+	name = makeNode(ObjectWithArgs);
+	name->objname = list_make2(makeString(schema), makeString(pstrdup(NameStr(routine->proname))));
+	for (int i = 0; i < routine->pronargs; i++)
+		name->objargs = lappend(name->objargs, makeTypeNameFromOid(routine->proargtypes.values[i], -1));
+	return (Node *) name;
+}
+
+static List *
+names_in_schemas(ObjectType type, List *schemas)
+{
+	Oid			class = type == OBJECT_TABLE || type == OBJECT_SEQUENCE ? RelationRelationId : ProcedureRelationId;
+	Relation	catalog = table_open(class, AccessShareLock);
+	List	   *names = NIL;
 	ListCell   *cell;
 
-	/* CURRENT_USER would mean the superuser once the command is elevated. */
-	foreach(cell, grant.grantees)
-		if (lfirst_node(RoleSpec, cell)->roletype != ROLESPEC_PUBLIC)
-			lfirst(cell) = ironpage_role_named(get_rolespec_name(lfirst(cell)));
-	foreach(cell, ((GrantStmt *) command->statement)->objects)
+	foreach(cell, schemas)
 	{
-		grant.objects = list_make1(lfirst(cell));
-		run_for_object(&one);
+		ScanKeyData key;
+		SysScanDesc scan;
+		HeapTuple	row;
+		Node	   *name;
+
+		ScanKeyInit(&key, get_object_attnum_namespace(class), BTEqualStrategyNumber, F_OIDEQ,
+					ObjectIdGetDatum(LookupExplicitNamespace(strVal(lfirst(cell)), false)));
+		scan = systable_beginscan(catalog, InvalidOid, false, NULL, 1, &key);
+		while (HeapTupleIsValid(row = systable_getnext(scan)))
+			if ((name = name_in_schema(type, strVal(lfirst(cell)), row)) != NULL)
+				names = lappend(names, name);
+		systable_endscan(scan);
 	}
+	table_close(catalog, AccessShareLock);
+	return names;
+}
+
+/* Returns the names of the statement's objects that belong to superusers, or else of the others. */
+static List *
+names_of(const GrantStmt *grant, bool of_superusers)
+{
+	List	   *names = NIL;
+	ListCell   *cell;
+
+	foreach(cell, grant->targtype == ACL_TARGET_OBJECT ? grant->objects : names_in_schemas(grant->objtype, grant->objects))
+		if (of_superusers == (grant->objtype == OBJECT_PARAMETER_ACL || is_of_privileged_role(find_object(grant->objtype, lfirst(cell)))))
+			names = lappend(names, lfirst(cell));
+	return names;
+}
+
+static ObjectAddress
+run_in_parts(OwnerCommand *command)
+{
+	GrantStmt  *whole = (GrantStmt *) command->statement,
+				part = *whole;
+	OwnerCommand one = {(Node *) &part, command->parse, command->is_top_level};
+	ListCell   *object,
+			   *cell;
+
+	part.targtype = ACL_TARGET_OBJECT;
+	part.grantor = NULL;
+	part.objects = names_of(whole, false);
+	if (part.objects != NIL)
+		ExecuteGrantStmt(copyObject(&part));
+	CommandCounterIncrement();
+	foreach(object, names_of(whole, true))
+		foreach(cell, whole->grantees)
+		{
+			RoleSpec   *grantee = lfirst(cell);
+
+			part.objects = list_make1(lfirst(object));
+			/* CURRENT_USER would mean the superuser once the command is elevated. */
+			part.grantees = list_make1(grantee->roletype == ROLESPEC_PUBLIC ? grantee : ironpage_role_named(get_rolespec_name(grantee)));
+			run_for_one(&one, whole->targtype == ACL_TARGET_OBJECT);
+		}
 	/* Postgres has told the event triggers of the changes. */
 	return InvalidObjectAddress;
 }
@@ -319,21 +409,17 @@ static bool
 run_grant(OwnerCommand *command)
 {
 	GrantStmt  *grant = (GrantStmt *) command->statement;
-	bool		is_ours = grant->objtype == OBJECT_PARAMETER_ACL && ironpage_replace_superusers;
 	ListCell   *cell;
 
 	foreach(cell, grant->grantees)
 		ironpage_replace_superuser(lfirst(cell));
-	if (grant->targtype != ACL_TARGET_OBJECT)
-		return false;
-	foreach(cell, grant->objects)
-		is_ours |= is_of_privileged_role(find_object(grant->objtype, lfirst(cell)));
-	if (!is_ours)
+	/* Postgres refuses another grantor. */
+	if ((grant->grantor != NULL && get_rolespec_oid(grant->grantor, false) != GetUserId()) || names_of(grant, true) == NIL)
 		return false;
 	if (EventTriggerSupportsObjectType(grant->objtype))
-		ironpage_run_command(run_for_each_object, command);
+		ironpage_run_command(run_in_parts, command);
 	else
-		(void) run_for_each_object(command);
+		(void) run_in_parts(command);
 	return true;
 }
 

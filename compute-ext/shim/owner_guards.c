@@ -291,6 +291,26 @@ ironpage_check_extension_objects(Oid extension)
 	}
 }
 
+/* Superusers trust whatever is in pg_catalog, and a user can add its own objects to its own extension. */
+void
+ironpage_refuse_members_of_users(Oid extension)
+{
+	ListCell   *cell;
+
+	foreach(cell, dependencies(true, ExtensionRelationId, extension))
+	{
+		Form_pg_depend member = lfirst(cell);
+		ObjectAddress address = {member->classid, member->objid, 0};
+
+		if (member->deptype == DEPENDENCY_EXTENSION && is_objectclass_supported(member->classid) &&
+			get_object_attnum_owner(member->classid) != InvalidAttrNumber && is_of_user(member->classid, member->objid))
+			ereport(ERROR,
+					(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+					 errmsg("permission denied to move %s into schema pg_catalog", getObjectDescription(&address, false)),
+					 errdetail("That object belongs to an ordinary role.")));
+	}
+}
+
 void
 ironpage_owner_guards_init(void)
 {

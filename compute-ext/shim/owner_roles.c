@@ -310,8 +310,6 @@ ironpage_owner_run_role(OwnerCommand *command)
 			return true;
 		check_grant((GrantRoleStmt *) statement);
 	}
-	else if (IsA(statement, GrantStmt) && ((GrantStmt *) statement)->objtype == OBJECT_PARAMETER_ACL)
-		return is_skipped_grant(((GrantStmt *) statement)->grantees);
 	else if (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_ROLE)
 		check_changeable(get_role_oid(((RenameStmt *) statement)->subname, false), "rename");
 	else if (IsA(statement, CommentStmt) && ((CommentStmt *) statement)->objtype == OBJECT_ROLE)

@@ -16,6 +16,7 @@ const HEADER: &str = "# Made by `ironpage follow`, with the source's settings th
     # belong to the branch, and every start has them again.\n\
     shared_preload_libraries = 'ironpage'\n\
     log_line_prefix = '%m [%p] '\n";
+const ADVICE: &str = "On a branch, use ALTER SYSTEM, or `ironpage setting` in a project";
 
 pub struct Taken {
     /// The text of postgresql.conf.
@@ -61,8 +62,7 @@ pub fn take(conninfo: &str) -> Result<Taken> {
     if !of_client.is_empty() {
         let names = of_client.join(", ");
         warnings.push(format!(
-            "branches may lack the source's values of these settings, because the connection has its own: {names}. On a branch, \
-             use ALTER SYSTEM"
+            "branches may lack the source's values of these settings, because the connection has its own: {names}. {ADVICE}"
         ));
     }
 
@@ -73,7 +73,7 @@ pub fn take(conninfo: &str) -> Result<Taken> {
     for (left, why) in [(unusable, "this machine lacks what they name"), (libraries, "a follower takes over no libraries")] {
         if !left.is_empty() {
             let listed = settings::render(left).trim_end().replace('\n', ", ");
-            warnings.push(format!("branches do not get these settings, because {why}: {listed}. On a branch, use ALTER SYSTEM"));
+            warnings.push(format!("branches do not get these settings, because {why}: {listed}. {ADVICE}"));
         }
     }
     Ok(Taken { file: format!("{HEADER}{}", settings::render(kept)), warnings })

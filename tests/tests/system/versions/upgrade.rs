@@ -105,6 +105,9 @@ fn an_upgraded_project_keeps_its_event_triggers_its_renamed_database_and_its_pro
     ironpage(&cluster, &format!("export main {}", export.display()));
     ironpage(&cluster, &format!("import {} --project shop", export.display()));
     let sql = |sql: &str| cluster.must(&["--project", "shop", "psql", "--", "-XAtq", "-v", "ON_ERROR_STOP=1", "-c", sql]);
+    // A grant inside another command has the role of owners as its grantor, like those of earlier releases.
+    sql("create schema private; create extension pg_stat_statements schema private; \
+        create schema other grant execute on function private.pg_stat_statements_reset to pg_monitor");
     sql("create function note() returns event_trigger language plpgsql as 'begin insert into public.log values (tg_tag); end'; \
         create event trigger noted on ddl_command_end execute function note(); create publication everything for all tables");
     ironpage(&cluster, "--project shop branch set main --protect");

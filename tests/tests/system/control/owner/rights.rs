@@ -3,6 +3,7 @@
 use super::super::MINUTE;
 use super::{in_database, is_refused};
 use ironpage_tests::platform::as_role;
+use ironpage_tests::stock::must;
 use ironpage_tests::{Platform, skip_without_root, wait_until};
 use serde_json::json;
 
@@ -122,6 +123,16 @@ fn an_owner_revokes_the_functions_of_extensions_and_grants_only_those_that_were_
     sql(&grant.replace("grant", "revoke").replace(" to ", " from "));
     assert_eq!(sql(rights), "f|f|f|f");
     sql(&format!("{grant}; drop owned by web; drop role web"));
+    sql("create role web");
+    sql("grant all on all functions in schema public to web; grant all on all tables in schema public to web");
+    let on_all = "select has_function_privilege('web', 'pg_stat_statements_reset'::regproc, 'execute'), \
+        has_function_privilege('web', 'dblink_connect_u(text)', 'execute'), has_table_privilege('web', 'pg_stat_statements', 'insert')";
+    assert_eq!([sql(rights), sql(on_all)], ["t|t|t|f", "t|f|f"]);
+    let dump = must(platform.client("pg_dump").arg(&project.uri));
+    assert!(dump.contains("pg_stat_statements_reset") && !dump.contains("ironpage_owner"), "{dump}");
+    sql("revoke all on all routines in schema public from web, pg_monitor; revoke all on all tables in schema public from web");
+    assert_eq!([sql(rights), sql(on_all)], ["f|f|f|f", "f|f|f"]);
+    sql("drop role web; revoke all on all functions in schema public from public; select dblink_get_connections()");
     // No owner could give this back.
     sql("revoke usage on schema information_schema from public");
     assert_eq!(sql("select has_schema_privilege('public', 'information_schema', 'usage')"), "t");
@@ -143,6 +154,26 @@ fn an_owner_revokes_the_functions_of_extensions_and_grants_only_those_that_were_
         let _ = platform.try_sql(&project.uri, &format!("grant {privilege} to current_user"));
         assert_eq!(sql(&format!("select {check}")), "f", "{privilege}");
     }
+    platform.suspend(&project);
+}
+
+#[test]
+fn an_owner_moves_a_trusted_extension_but_not_into_the_catalog() {
+    let platform = Platform::shared();
+    let project = platform.project("moved extension");
+    let moved = "create schema x; create extension citext; alter extension citext set schema x; select 'a'::x.citext";
+    assert_eq!(platform.sql(&project.uri, moved), "a");
+    platform.sql(&project.uri, "create function x.own() returns int return 1; alter extension citext add function x.own");
+    is_refused(platform, &project.uri, "alter extension citext set schema pg_catalog", "permission denied");
+
+    // An event trigger replaces the superuser's extension by one with a user's function, after the first check.
+    let swap = "create extension earthdistance cascade; drop extension earthdistance; \
+        create function swap() returns event_trigger language plpgsql as 'begin alter event trigger swap disable; \
+            drop extension cube; create extension cube; create function own() returns int return 1; \
+            alter extension cube add function own; end'; \
+        create event trigger swap on ddl_command_start when tag in ('ALTER EXTENSION') execute function swap()";
+    platform.sql(&project.uri, swap);
+    is_refused(platform, &project.uri, "alter extension cube set schema pg_catalog", "permission denied to move function");
     platform.suspend(&project);
 }
 
