@@ -136,6 +136,8 @@ const char *const ironpage_adoption_privileges_script[] = {
 	"  FROM pg_proc p JOIN pg_language l ON l.oid = prolang JOIN pg_init_privs ON (classoid, objoid) = (p.tableoid, p.oid), "
 	"    aclexplode(proacl) granted "
 	"  WHERE NOT lanpltrusted AND proowner = 10 AND grantor = 10 AND grantee NOT IN (10, " OWNER_ROLE_OID ") "
+	/* An owner may grant these (owner_setup.c). A grant to PUBLIC would look as if the database were set up already. */
+	"    AND (grantee = 0 OR proname !~ '^(pg_stat_reset.*|pg_stat_statements_reset|alter_job|schedule_in_database)$') "
 	"    AND NOT EXISTS (SELECT FROM aclexplode(initprivs) initial WHERE initial.grantee IN (0, granted.grantee))",
 	"SELECT format('REVOKE TRIGGER ON %s FROM %s CASCADE', oid::regclass, " GRANTEE ") FROM pg_class, aclexplode(relacl) "
 	"  WHERE relowner = 10 AND relpersistence <> 't' AND grantor = 10 AND grantee <> 10 AND privilege_type = 'TRIGGER'",
@@ -179,7 +181,9 @@ const char *const ironpage_adoption_last_script[] = {
 
 	/* A superuser could read and write everything, whatever the policies of row security. Its queries keep their results. */
 	"WITH RECURSIVE first AS (SELECT oid, rolname, rolsuper FROM pg_authid WHERE rolname = " FIRST_ROLE "), "
-	"  deputies AS (SELECT member AS oid FROM pg_auth_members WHERE roleid = 10 AND member >= 16384 EXCEPT SELECT oid FROM first), "
+	/* Since Postgres 16, a membership can be without any effect. */
+	"  deputies AS (SELECT member AS oid FROM pg_auth_members m WHERE roleid = 10 AND member >= 16384 "
+	"    AND NOT to_jsonb(m) @> '{\"admin_option\": false, \"inherit_option\": false, \"set_option\": false}' EXCEPT SELECT oid FROM first), "
 	"  with_first AS (SELECT oid FROM first UNION TABLE deputies "
 	"    UNION SELECT member FROM pg_auth_members JOIN with_first w ON w.oid = roleid), "
 	"  users AS (SELECT * FROM pg_authid WHERE oid >= 16384 AND oid <> " OWNER_ROLE_OID ") "

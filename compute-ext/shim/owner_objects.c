@@ -161,6 +161,20 @@ change_owner(OwnerCommand *command)
 	return ironpage_elevate(hand_over, command);
 }
 
+/* Row security never applied to the superusers whose place the user takes. */
+static void
+warn_of_forced_row_security(const AlterTableStmt *alter)
+{
+	AlterTableCmd *first = linitial(alter->cmds);
+
+	if (ironpage_replace_superusers && IsA(first, AlterTableCmd) && first->subtype == AT_ForceRowSecurity &&
+		!has_bypassrls_privilege(GetUserId()))
+		ereport(WARNING,
+				(errmsg("the row security of table \"%s\" now applies to the views and functions of former superusers",
+						alter->relation->relname),
+				 errhint("If they must see all rows, run ALTER ROLE CURRENT_USER BYPASSRLS.")));
+}
+
 static bool
 run_alter_table(OwnerCommand *command)
 {
@@ -168,6 +182,7 @@ run_alter_table(OwnerCommand *command)
 	RoleSpec   *role = new_owner_of_table(alter);
 	Oid			table = role != NULL ? RangeVarGetRelid(alter->relation, NoLock, true) : InvalidOid;
 
+	warn_of_forced_row_security(alter);
 	ironpage_replace_superuser(role);
 	/* Postgres has the errors for these cases. And nobody may lock a catalog by asking for it. */
 	if (!OidIsValid(table) || ironpage_is_privileged(ironpage_owner_of(RelationRelationId, table)) ||

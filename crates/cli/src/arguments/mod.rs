@@ -257,6 +257,9 @@ pub enum Command {
         /// Also drop the replication slot; following cannot go on after that
         #[arg(long, requires = "stop")]
         drop_slot: bool,
+        /// Stop for good without dropping the slot, because the server is gone
+        #[arg(long, requires = "stop", conflicts_with = "drop_slot")]
+        forget_slot: bool,
         /// With --project: the branch to create [default: main]
         #[arg(long, value_name = "NAME", conflicts_with = "stop")]
         branch: Option<String>,

@@ -142,8 +142,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Timestamp { branch, lsn, json } => {
             history::timestamp(&Cluster::open(dir)?, tenant, branch, *lsn, Format::of(*json))?;
         }
-        Command::Follow { stop: Some(stopped), drop_slot, .. } => {
-            follow::stop(dir, stopped, if *drop_slot { follow::Slot::Drop } else { follow::Slot::Keep })?;
+        Command::Follow { stop: Some(stopped), drop_slot, forget_slot, .. } => {
+            follow::stop(dir, stopped, follow::Slot::of_flags(*drop_slot, *forget_slot))?;
         }
         Command::Follow { source, slot, foreground, .. } => {
             let (source, slot) = (source.as_deref(), slot.as_deref());

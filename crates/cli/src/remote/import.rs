@@ -36,9 +36,9 @@ const ADMINISTRATION_DATABASES: [&str; 3] = ["postgres", "template0", "template1
 /// Returns whether the command was for a project.
 pub fn run(arguments: &Arguments) -> Result<bool> {
     match (&arguments.subcommand, arguments.project.as_deref()) {
-        (Command::Follow { stop: Some(name), drop_slot, .. }, project) => {
+        (Command::Follow { stop: Some(name), drop_slot, forget_slot, .. }, project) => {
             let Some(tenant) = followed_project(arguments, name, project)? else { return Ok(false) };
-            follow::stop(arguments.dir(), &tenant, if *drop_slot { follow::Slot::Drop } else { follow::Slot::Keep })?;
+            follow::stop(arguments.dir(), &tenant, follow::Slot::of_flags(*drop_slot, *forget_slot))?;
         }
         (Command::Import { source, branch, scratch, config, into, .. }, Some(project)) => {
             let server = Server::of(arguments)?;

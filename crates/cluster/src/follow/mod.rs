@@ -273,6 +273,18 @@ pub enum Slot {
     /// The slot keeps WAL at the source, so that following can go on.
     Keep,
     Drop,
+    /// Ends following without asking the source, which may be gone.
+    Forget,
+}
+
+impl Slot {
+    pub fn of_flags(drop_slot: bool, forget_slot: bool) -> Slot {
+        match (drop_slot, forget_slot) {
+            (true, _) => Slot::Drop,
+            (_, true) => Slot::Forget,
+            _ => Slot::Keep,
+        }
+    }
 }
 
 /// `ironpage follow --stop NAME`.
@@ -301,7 +313,7 @@ pub fn stop(dir: &Path, tenant: &str, slot: Slot) -> Result<()> {
         ));
         return Ok(());
     }
-    if follower.has_slot_of_original(&settings) {
+    if slot == Slot::Forget || follower.has_slot_of_original(&settings) {
         follower.tell_of_slot(&settings);
         files::remove_if_there(&follower.dir)?;
         progress::line(&format!("stopped for good, but the slot is not dropped; tenant '{tenant}' stays with its branches"));
@@ -313,7 +325,8 @@ pub fn stop(dir: &Path, tenant: &str, slot: Slot) -> Result<()> {
     let status = command.arg("--drop-slot").stderr(log).status().map_err(|source| EndpointError::Program { program, source })?;
     if !status.success() {
         return Err(Error::Refused(format!(
-            "stopped, but slot {} is not dropped. The end of the log, {}:\n{}",
+            "stopped, but slot {} is not dropped. If the source is gone for good, use --forget-slot instead. The end of the \
+             log, {}:\n{}",
             settings.slot,
             follower.log.display(),
             log_tail(&follower.log)

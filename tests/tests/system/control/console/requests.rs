@@ -3,6 +3,11 @@
 use super::*;
 use ironpage_tests::platform::escaped;
 
+fn session_cookie(token: &str) -> String {
+    use base64::Engine;
+    format!("__Host-ironpage-session={}", base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(json!(token).to_string()))
+}
+
 #[test]
 fn other_sites_cannot_use_a_session_and_links_lead_nowhere_else() {
     let platform = Platform::shared();
@@ -24,9 +29,7 @@ fn other_sites_cannot_use_a_session_and_links_lead_nowhere_else() {
             .is_some_and(|policy| policy.starts_with("default-src 'none'") && !policy.contains("unsafe"))
     );
 
-    use base64::Engine;
-    let cookie = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(json!(person.token).to_string());
-    let cookie = format!("other=ä; __Host-ironpage-session={cookie}");
+    let cookie = format!("other=ä; {}", session_cookie(&person.token));
     let rename =
         |from: (&str, &str)| platform.request("POST", "/account", &[("Cookie", &cookie), from], "do=name&name=Eve").status;
     for from in
@@ -45,4 +48,23 @@ fn other_sites_cannot_use_a_session_and_links_lead_nowhere_else() {
         [200, 404, 404, 403]
     );
     assert!(platform.call("GET", "/projects/shop", &Value::Null).1.to_string().contains("/v1/openapi.json"));
+}
+
+#[test]
+fn the_page_of_a_followed_branch_offers_neither_sql_nor_a_restore() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("followed-tabs");
+    let cookie = session_cookie(&platform.person(&organisation, "ada@followed-tabs.test", "owner").token);
+    for (origin, is_offered) in [("import", true), ("follow", false)] {
+        let new =
+            json!({ "project": format!("tabs-{origin}"), "organisation": "followed-tabs", "branch": "main", "origin": origin });
+        let (status, begun) = platform.call("POST", "/v1/imports", &new);
+        assert_eq!(status, 201, "{begun}");
+        let project = format!("/projects/{}", text(&begun["project"]["id"]));
+        let path = format!("{project}/branches/{}", text(&begun["branch"]["id"]));
+        let page = platform.request("GET", &path, &[("Cookie", &cookie)], "").body;
+        let has_tab = |tab: &str| page.contains(&format!("{path}/{tab}"));
+        assert_eq!(["sql", "restore", "settings"].map(has_tab), [is_offered, is_offered, true], "{page}");
+        platform.must("DELETE", &format!("/v1{project}"), &Value::Null);
+    }
 }

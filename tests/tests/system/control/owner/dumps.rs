@@ -75,7 +75,7 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
         alter database blog set pgaudit.log = 'all'; grant postgres, pg_read_server_files to lead; \
         grant execute on function pg_read_file(text) to lead; grant select on pg_authid to lead; \
         grant alter system on parameter archive_command to lead; create policy admins on t to postgres using (true); \
-        create extension dblink; revoke execute on function pg_sleep, dblink_connect(text) from public; \
+        alter table t force row level security; create extension dblink; revoke execute on function pg_sleep, dblink_connect(text) from public; \
         grant execute on function pg_sleep to lead; set role lead; grant select on t to junior";
     source.sql_in("blog", script);
     let dump = [must(source.client("pg_dumpall").arg("--roles-only")), must(source.client("pg_dump").args(["--create", "blog"]))];
@@ -88,6 +88,7 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
     for left_out in ["member of role \"postgres\"", "pg_read_server_files", "pg_read_file", "pg_authid", "archive_command"] {
         assert!(said.lines().any(|line| line.contains("WARNING") && line.contains(left_out)), "{left_out}: {said}");
     }
+    assert!(said.contains("WARNING:  the row security of table \"t\""), "{said}");
     let rights = "select pg_has_role('lead', 'postgres', 'member'), pg_has_role('lead', 'pg_read_server_files', 'member'), \
         has_function_privilege('lead', 'pg_read_file(text)', 'execute'), roles from pg_policies";
     assert_eq!(platform.sql(&in_database(&project.uri, "blog"), rights), "f|f|f|{app}");

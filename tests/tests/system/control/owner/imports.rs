@@ -101,6 +101,9 @@ fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_
     let hardened = "do 'begin end'; select vector_dims('[1,2]'::vector), has_schema_privilege('web', 'pg_catalog', 'create')";
     assert_eq!([platform.sql(&dba, hardened), sql(hardened)], ["2|f", "2|f"]);
     is_refused(platform, &web, "select vector_dims('[1,2]'::vector)", "permission denied");
+    let kept =
+        "select has_function_privilege('exporter', 'pg_stat_reset()', 'execute'), pg_has_role('bystander', 'owner', 'member')";
+    assert_eq!(sql(kept), "t|f");
     let others =
         [("exporter", "exportexport"), ("deputy", "deputydeputy")].map(|(role, password)| as_role(&owner, role, password));
     assert_eq!(platform.sql(&others[1], "select count(*) from \"Legacy data\".notes"), "2", "a member of postgres saw all rows");
@@ -243,6 +246,17 @@ fn a_team_gets_branches_of_a_followed_server_through_the_proxy() {
     assert_eq!(source.stock.sql("select count(*) from pg_replication_slots"), "0");
     assert!(create("last").contains("not followed any more"));
     platform.must("DELETE", "/v1/projects/followed", &Value::Null);
+}
+
+#[test]
+fn deletes_a_project_whose_followed_server_is_gone() {
+    let (source, platform) = (Source::with("follow-gone", &[]), Platform::shared());
+    platform.cluster.must(&["follow", &source.stock.url(), "--project", "gone"]);
+    wait_until("the first copy is complete", MINUTE, || platform.get("/v1/projects/gone")["state"] == "ready");
+    source.stock.stop();
+    assert!(platform.cluster.must_fail(1, &["follow", "--stop", "gone", "--drop-slot"]).contains("--forget-slot"));
+    assert!(warnings(platform, &["follow", "--stop", "gone", "--forget-slot"]).contains("pg_drop_replication_slot"));
+    platform.must("DELETE", "/v1/projects/gone", &Value::Null);
 }
 
 #[test]

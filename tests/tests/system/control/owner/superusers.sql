@@ -6,6 +6,9 @@ create role deputy login password 'deputydeputy' in role postgres;
 create role app login password 'appappappapp';
 alter role postgres set datestyle = 'German';
 grant execute on function pg_read_file(text), pg_ls_dir(text), lo_import(text) to exporter;
+grant execute on function pg_stat_reset() to exporter;
+create role bystander;
+select 'grant postgres to bystander with inherit false, set false' where current_setting('server_version_num')::int >= 160000 \gexec
 grant alter system on parameter archive_command to exporter;
 grant set on parameter session_preload_libraries to exporter;
 
