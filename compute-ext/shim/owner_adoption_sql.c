@@ -36,7 +36,9 @@ const char *const ironpage_adoption_first_script[] = {
 	"UPDATE pg_authid SET rolname = 'postgres', rolcanlogin = true, rolpassword = NULL, rolvaliduntil = NULL WHERE oid = 10",
 	/* The last script treats a new first role like the other superusers. */
 	"SELECT format('CREATE ROLE %I SUPERUSER', " FIRST_ROLE ") WHERE " FIRST_ROLE_OID " IS NULL",
-	"SELECT format('ALTER ROLE %I LOGIN', " FIRST_ROLE ")",
+	/* The ordinary roles of a project's export stay as they are. */
+	"SELECT format('ALTER ROLE %I LOGIN', rolname) FROM pg_authid "
+	"  WHERE rolname = " FIRST_ROLE " AND (rolsuper OR to_regrole('" IRONPAGE_OWNER_ROLE "') IS NULL)",
 	"UPDATE pg_authid SET rolpassword = '" PENDING_VERIFIER "' WHERE rolname = " FIRST_ROLE " AND rolpassword IS NULL",
 	"UPDATE pg_db_role_setting SET setrole = " FIRST_ROLE_OID " WHERE setrole = 10 "
 	"  AND setdatabase NOT IN (SELECT setdatabase FROM pg_db_role_setting WHERE setrole = " FIRST_ROLE_OID ")",
@@ -200,7 +202,6 @@ const char *const ironpage_adoption_last_script[] = {
 	/* They had the rights of the tables' owner, to whom row security does not apply. */
 	"UNION ALL SELECT format('GRANT %I TO %s', rolname, deputies.oid::regrole), 3 FROM first, deputies "
 	"  WHERE deputies.oid NOT IN (SELECT roleid FROM pg_auth_members WHERE member = first.oid) "
-	"UNION ALL SELECT format('GRANT " IRONPAGE_OWNER_ROLE " TO %I', rolname), 3 FROM first "
 	"UNION ALL SELECT format('GRANT %I TO %I', users.rolname, first.rolname), 4 "
 	"  FROM users, first WHERE first.rolsuper AND users.oid NOT IN (TABLE with_first) "
 	"ORDER BY 2",

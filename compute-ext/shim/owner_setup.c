@@ -34,8 +34,9 @@ static const char role_statements[] =
 	"  FROM unnest('{session_replication_role, event_triggers, deadlock_timeout, track_functions, track_io_timing, log_lock_waits, "
 	"    log_min_duration_statement, log_statement, log_temp_files, pg_stat_statements.track}'::text[]) AS name "
 	"  WHERE name IN (SELECT s.name FROM pg_settings s) "
+	/* In the export of a project, a user may have revoked this. */
 	"UNION ALL SELECT format('GRANT " IRONPAGE_OWNER_ROLE " TO %I', rolname) FROM pg_authid "
-	"  WHERE rolname = current_setting('ironpage.first_role') AND rolname <> '" IRONPAGE_OWNER_ROLE "'";
+	"  WHERE rolname = current_setting('ironpage.first_role') AND to_regrole('" IRONPAGE_OWNER_ROLE "') IS NULL";
 
 /*
  * $1 is an extension, or 0 for Postgres's own objects and all extensions. Besides a statement, each row has the object, and

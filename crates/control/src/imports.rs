@@ -57,15 +57,16 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
     if branch.state != BranchState::Creating {
         return Ok(());
     }
-    let role = branch.own_role.clone().unwrap_or_else(|| first_role(&catalog, &branch.first_role));
-    let database = first_database(&catalog, &branch.first_database);
+    passwords::recognise(&db, &branch, &catalog.roles).await?;
+    let predecessor = predecessor(&db, &branch).await?;
+    let usual = predecessor.as_ref().unwrap_or(&branch);
+    let role = branch.own_role.clone().unwrap_or_else(|| first_role(&catalog, &usual.first_role));
+    let database = first_database(&catalog, branch.own_database.as_ref().unwrap_or(&usual.first_database));
     let is_database_new = catalog.databases.iter().all(|other| other.name != database);
     let is_role_new = catalog.roles.iter().all(|other| other.name != role || other.superuser);
     let statement = "UPDATE branches SET own_role = $2, own_database = $3, first_role_is_new = $4, first_database_is_new = $5 \
         WHERE id = $1";
     db.change(statement, &[&branch.id, &role, &database, &is_role_new, &is_database_new]).await?;
-    passwords::recognise(&db, &branch, &catalog.roles).await?;
-    let predecessor = predecessor(&db, &branch).await?;
     if predecessor.as_ref().is_some_and(|it| it.protected) {
         db.change("UPDATE branches SET protected = true, expires_at = NULL WHERE id = $1", &[&branch.id]).await?;
     }

@@ -53,6 +53,8 @@ pub struct Branch {
     pub source_id: Option<String>,
     /// Its first role, if that is not its project's. Until its data has arrived, only a role that the user has named.
     pub own_role: Option<String>,
+    /// Its first database, under the same conditions.
+    pub own_database: Option<String>,
     /// The role and the database that a connection string has unless the user chooses others.
     pub first_role: String,
     pub first_database: String,

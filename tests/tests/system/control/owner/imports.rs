@@ -338,3 +338,19 @@ fn the_passwords_of_an_exported_branch_do_not_open_the_children_of_its_import() 
     platform.must("DELETE", &project.path, &Value::Null);
     std::fs::remove_dir_all(dir).unwrap();
 }
+
+#[test]
+fn the_import_of_an_exported_branch_keeps_its_first_role_its_database_and_its_owners() {
+    let source = Source::with("successor", &["create role app login; create database shop; create database erp"]);
+    source.stock.stop();
+    let (platform, out) = (Platform::shared(), source.dir.join("export"));
+    let (cluster, out) = (&platform.cluster, out.to_str().unwrap());
+    cluster.must(&["import", source.path(), "--project", "successor", "--database", "erp"]);
+    cluster.must(&["--project", "successor", "role", "revoke", "ironpage_owner", "--from", "owner"]);
+    cluster.must(&["--tenant", text(&platform.get("/v1/projects/successor")["id"]), "export", "main", out]);
+    cluster.must(&["import", out, "--project", "successor", "--branch", "upgraded"]);
+    let present =
+        "select current_user, current_database(), count(*) from pg_auth_members where roleid = 'ironpage_owner'::regrole";
+    assert_eq!(platform.sql(&uri(platform, "successor", "upgraded"), present), "owner|erp|0");
+    platform.must("DELETE", "/v1/projects/successor", &Value::Null);
+}
