@@ -214,7 +214,7 @@ fn a_team_gets_branches_of_a_followed_server_through_the_proxy() {
     assert_eq!(source.stock.sql("select count(*) from pg_roles where rolsuper"), "3", "the source is unchanged");
     assert_eq!(cluster.must(&["--project", "followed", "branch", "diff", "main", "dev"]).matches("CREATE TABLE").count(), 0);
 
-    // What could give somebody more rights fails a reset, and the reset works again when the source has corrected it.
+    // A reset fails while the source has one of these, because they could give a role more rights.
     for (mistake, named, correction) in [
         ("begin; create role late superuser; prepare transaction 'migration'", "migration", "rollback prepared 'migration'"),
         ("create role ironpage_owner role app", "Ironpage has not made", "alter role ironpage_owner rename to admins"),
