@@ -1,7 +1,8 @@
-//! `branch diff` for projects. pg_dumpall needs a superuser, so this runs pg_dump on each database, through the SQL proxy.
+//! `branch diff` for projects. A whole pg_dumpall needs a superuser, so this dumps the roles and each database by themselves,
+//! through the SQL proxy.
 
 use super::catalog::{databases, roles};
-use super::connect::{Route, connection};
+use super::connect::{Connection, Route, connection};
 use super::endpoint;
 use super::target::Scope;
 use crate::arguments::connect::Account;
@@ -69,21 +70,41 @@ fn clean_up(scope: &Scope<'_>, path: &str, signals: &Signals, text: Result<Strin
 }
 
 fn dump_all(scope: &Scope<'_>, branch: &Branch, endpoint: &str, user: Option<&str>) -> Result<String> {
-    let mut text = String::new();
-    for Role { name, superuser, can_login, can_create_databases, .. } in roles(scope, branch)? {
+    let (mut roles, mut schemas) = (None, String::new());
+    for database in databases(scope, branch)? {
+        let connection = connect(scope, branch, endpoint, &database, user)?;
+        let dump = |program, arguments: &[&str]| dump(scope, branch, &connection, program, arguments);
+        if roles.is_none() {
+            // Without passwords, pg_dumpall reads pg_roles, which every role may read.
+            roles = Some(dump("pg_dumpall", &["--roles-only", "--no-role-passwords", "-l", &conninfo_of(&database.name)])?);
+        }
+        schemas += &format!("\n-- Database {}, owned by {}\n", printable(&database.name), printable(&database.owner));
+        // `--create` adds the settings and privileges of the database itself.
+        schemas += &dump("pg_dump", &["--schema-only", "--create", "--no-tablespaces"])?;
+    }
+    Ok(roles.map_or_else(|| roles_without_login(scope, branch), Ok)? + &schemas)
+}
+
+/// Postgres's programs take a name with `=` for a connection string, which could name another host.
+fn conninfo_of(database: &str) -> String {
+    format!("dbname='{}'", database.replace('\\', r"\\").replace('\'', r"\'"))
+}
+
+fn roles_without_login(scope: &Scope<'_>, branch: &Branch) -> Result<String> {
+    let branch_in_words = scope.in_words(branch);
+    progress::line(&format!(
+        "{branch_in_words} has no database to log in to: comparing only the names and main attributes of roles"
+    ));
+    let line = |Role { name, superuser, can_login, can_create_databases, .. }| {
         let flags = [(superuser, " SUPERUSER"), (can_login, " LOGIN"), (can_create_databases, " CREATEDB")];
         let flags: String = flags.iter().filter(|(has, _)| *has).map(|(_, flag)| *flag).collect();
-        text += &format!("-- Role {}{flags}\n", printable(&name));
-    }
-    for database in databases(scope, branch)? {
-        text += &format!("\n-- Database {}, owned by {}\n", printable(&database.name), printable(&database.owner));
-        text += &dump(scope, branch, endpoint, &database, user)?;
-    }
-    Ok(text)
+        format!("-- Role {}{flags}\n", printable(&name))
+    };
+    Ok(roles(scope, branch)?.into_iter().map(line).collect())
 }
 
 /// Connects as `user`, or else as the database's owner if the server knows its password, or else as the project's first role.
-fn dump(scope: &Scope<'_>, branch: &Branch, endpoint: &str, database: &Database, user: Option<&str>) -> Result<String> {
+fn connect(scope: &Scope<'_>, branch: &Branch, endpoint: &str, database: &Database, user: Option<&str>) -> Result<Connection> {
     let connect = |role: Option<&str>| {
         connection(
             scope,
@@ -93,20 +114,25 @@ fn dump(scope: &Scope<'_>, branch: &Branch, endpoint: &str, database: &Database,
         )
     };
     let as_owner = || connect(Some(&database.owner)).ok().filter(|found| user.is_none() && found.api.password.is_some());
-    let connection = as_owner().map_or_else(|| connect(user), Ok)?;
-    let program = postgres_client::find("pg_dump");
+    as_owner().map_or_else(|| connect(user), Ok)
+}
+
+fn dump(scope: &Scope<'_>, branch: &Branch, connection: &Connection, name: &str, arguments: &[&str]) -> Result<String> {
+    let program = postgres_client::find(name);
     let mut command = Command::new(&program);
-    connection.apply(command.args(["--schema-only", "--no-tablespaces", "-w"]), Route::Direct);
+    connection.apply(command.args(arguments).arg("-w"), Route::Direct);
     let output = command.stdin(Stdio::null()).output().map_err(|source| EndpointError::Program { program, source })?;
+    let (api, said) = (&connection.api, String::from_utf8_lossy(&output.stderr));
+    let place = format!("database {} on {}", quoted(&api.database), scope.in_words(branch));
     if !output.status.success() {
-        return Err(Error::Refused(format!(
-            "pg_dump of database {} on {} failed as role {} (--user names another), {}: {}",
-            quoted(&database.name),
-            scope.in_words(branch),
-            quoted(&connection.api.role),
-            output.status,
-            String::from_utf8_lossy(&output.stderr).trim_end()
-        )));
+        let advice = match api.password {
+            Some(_) => "--user names another",
+            None => "the server gave no password for it: set PGPASSWORD, or name another role with --user",
+        };
+        let (role, status, said) = (quoted(&api.role), output.status, said.trim_end());
+        return Err(Error::Refused(format!("{name} of {place} failed as role {role} ({advice}), {status}: {said}")));
     }
+    // A warning names what the dump lacks, such as subscriptions.
+    said.lines().for_each(|warning| progress::line(&format!("{place}: {}", printable(warning))));
     Ok(comparable(&String::from_utf8_lossy(&output.stdout)))
 }

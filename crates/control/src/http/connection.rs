@@ -89,7 +89,10 @@ fn choose(what: &str, first: String, all: Vec<&String>) -> Result<String> {
         _ if all.contains(&&first) => Ok(first),
         [only] => Ok(only.clone()),
         [] => Err(Error::conflict(format!("the branch has no {what} for a connection. Create one first"))),
-        _ => Err(Error::conflict(format!("choose a {what} with the parameter `{what}`: {}", branches::listed(all.into_iter())))),
+        _ => Err(Error::conflict(format!(
+            "choose a {what} with `--{what}`, or in the API with `{what}`: {}",
+            branches::listed(all.into_iter())
+        ))),
     }
 }
 

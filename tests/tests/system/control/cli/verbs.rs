@@ -60,6 +60,29 @@ fn the_commands_for_branches_work_at_a_server() {
 }
 
 #[test]
+fn diff_reports_changed_rights_and_settings_of_roles_and_databases() {
+    let user = User::logged_in("rights", Platform::shared());
+    user.must(&["project", "create", "cli-rights"]);
+    user.must(&["link", "cli-rights"]);
+    user.sql(&[], "create role staff; create role ada; create role bob");
+    // This name comes first, so the roles are read through it. It must not be taken for a connection string.
+    user.sql(&[], r#"create database "a='\ port=1""#);
+    user.must(&["branch", "create", "dev"]);
+    assert_eq!(user.json(&["branch", "diff", "main", "dev"])["same"], true);
+
+    user.sql(
+        &["dev"],
+        "grant staff to ada; alter role bob bypassrls; alter role ada set work_mem = '5MB'; alter database app set jit = off; \
+         alter role bob in database app set work_mem = '6MB'; revoke connect on database app from public",
+    );
+    let diff = user.run(&["branch", "diff", "main", "dev"]);
+    assert_eq!(diff.code, Some(1), "{}", diff.err);
+    for change in ["GRANT staff TO ada", " BYPASSRLS", "'5MB'", "SET jit", "'6MB'", "ON DATABASE app FROM PUBLIC"] {
+        assert!(diff.out.lines().any(|line| line.starts_with('+') && line.contains(change)), "{change}: {}", diff.out);
+    }
+}
+
+#[test]
 fn projects_endpoints_roles_and_databases_are_managed_at_a_server() {
     let platform = Platform::shared();
     let user = User::logged_in("objects", platform);
