@@ -69,7 +69,7 @@ static const char revoke_statements[] =
 static const char former_superusers_statements[] =
 	"SELECT format('GRANT %s ON %s TO %I', privilege_type, name, rolname) "
 	"FROM " OBJECTS ", LATERAL " PUBLIC_AT_FIRST("class", "object") ", pg_authid r "
-	"WHERE r.oid <> 10 AND (rolsuper OR rolname = current_setting('ironpage.first_role')) "
+	"WHERE r.oid <> 10 AND rolsuper "
 	"  AND NOT acl @> makeaclitem(0, 10, privilege_type, false) AND ($1 = 0 AND object < 16384 OR (class, object) IN "
 	"    (SELECT classid, objid FROM pg_depend WHERE (refclassid, refobjid, deptype) = ('pg_extension'::regclass, $1, 'e')))";
 

@@ -8,6 +8,7 @@
 
 #include "access/htup_details.h"
 #include "access/xact.h"
+#include "catalog/namespace.h"
 #include "catalog/pg_auth_members.h"
 #include "catalog/pg_authid.h"
 #include "commands/comment.h"
@@ -18,6 +19,7 @@
 #include "utils/catcache.h"
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
+#include "utils/varlena.h"
 
 /* CURRENT_USER would mean the superuser once the command is elevated. */
 static Oid
@@ -175,6 +177,23 @@ grant_or_revoke(ParseState *parse, GrantRoleStmt *grant)
 			revoke_from_all_grantors(parse, grant, lfirst(role), lfirst(member));
 }
 
+/*
+ * Postgres refuses even to check a value of "role" while the user is changed (GUC_NOT_WHILE_SEC_REST, utils/misc/guc.c). The
+ * value is only stored here. Each login checks that its role may become that one (check_role, commands/variable.c).
+ */
+static void
+alter_role_set(AlterRoleSetStmt *alter)
+{
+	Oid			user;
+	int			context;
+
+	GetUserIdAndSecContext(&user, &context);
+	if (alter->setstmt->name != NULL && pg_strcasecmp(alter->setstmt->name, "role") == 0)
+		SetUserIdAndSecContext(user, context & ~SECURITY_LOCAL_USERID_CHANGE);
+	AlterRoleSet(alter);
+	SetUserIdAndSecContext(user, context);
+}
+
 static ObjectAddress
 run(OwnerCommand *command)
 {
@@ -189,7 +208,7 @@ run(OwnerCommand *command)
 			AlterRole(command->parse, (AlterRoleStmt *) statement);
 			break;
 		case T_AlterRoleSetStmt:
-			AlterRoleSet((AlterRoleSetStmt *) statement);
+			alter_role_set((AlterRoleSetStmt *) statement);
 			break;
 		case T_DropRoleStmt:
 			DropRole((DropRoleStmt *) statement);
@@ -260,10 +279,33 @@ check_grant(GrantRoleStmt *grant)
 	}
 	check_members(grant->grantee_roles);
 	/* Since Postgres 16, a grant depends on a grant to its grantor, unless that is the bootstrap superuser (check_role_grantor). */
-	if (grant->is_grant)
+	if (grant->is_grant || (grant->grantor != NULL && resolve(grant->grantor) == GetUserId()))
 		grant->grantor = NULL;
-	else if (grant->grantor != NULL)
-		(void) resolve(grant->grantor);
+}
+
+/* An elevated command has another search_path, so FROM CURRENT would store that. */
+static void
+spell_out_search_path(VariableSetStmt *set)
+{
+	List	   *names;
+	ListCell   *cell;
+
+	if (set->kind != VAR_SET_CURRENT || pg_strcasecmp(set->name, "search_path") != 0)
+		return;
+	if (!SplitIdentifierString(pstrdup(namespace_search_path), ',', &names))
+		elog(ERROR, "invalid list syntax");
+	set->kind = VAR_SET_VALUE;
+	set->args = NIL;
+	if (names == NIL)
+		names = list_make1(pstrdup(""));
+	foreach(cell, names)
+	{
+		A_Const    *name = makeNode(A_Const);
+
+		name->val.sval = *makeString(lfirst(cell));
+		name->location = -1;
+		set->args = lappend(set->args, name);
+	}
 }
 
 bool
@@ -301,6 +343,7 @@ ironpage_owner_run_role(OwnerCommand *command)
 			return false;
 		check_changeable(role, "alter");
 		ironpage_check_stored_setting(alter->setstmt);
+		spell_out_search_path(alter->setstmt);
 	}
 	else if (IsA(statement, DropRoleStmt))
 		check_drop((DropRoleStmt *) statement);

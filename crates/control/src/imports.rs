@@ -60,7 +60,8 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
     passwords::recognise(&db, &branch, &catalog.roles).await?;
     let predecessor = predecessor(&db, &branch).await?;
     let usual = predecessor.as_ref().unwrap_or(&branch);
-    let role = branch.own_role.clone().unwrap_or_else(|| first_role(&catalog, &usual.first_role));
+    let usual_role = passwords::name_of_first_role(&db, &branch, usual).await?;
+    let role = branch.own_role.clone().unwrap_or_else(|| first_role(&catalog, &usual_role));
     let database = first_database(&catalog, branch.own_database.as_ref().unwrap_or(&usual.first_database));
     let is_database_new = catalog.databases.iter().all(|other| other.name != database);
     let is_role_new = catalog.roles.iter().all(|other| other.name != role || other.superuser);
@@ -92,7 +93,7 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
 
 /// The branch whose passwords the import has, as after an upgrade of Postgres. The import is about to take its place.
 async fn predecessor(db: &Session, branch: &rows::Branch) -> Result<Option<rows::Branch>> {
-    let query = "SELECT b.* FROM passwords ours JOIN passwords theirs USING (role, verifier) JOIN branch_states b ON b.id = theirs.branch_id \
+    let query = "SELECT b.* FROM passwords ours JOIN passwords theirs USING (verifier) JOIN branch_states b ON b.id = theirs.branch_id \
         WHERE ours.branch_id = $1 AND b.id <> $1 AND b.project_id = $2 AND theirs.is_own AND theirs.set_at IS NOT NULL \
         ORDER BY b.protected DESC, b.is_default DESC, b.sequence LIMIT 1";
     db.first(query, &[&branch.id, &branch.project_id]).await

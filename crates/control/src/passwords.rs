@@ -81,10 +81,18 @@ pub async fn copy(db: &Session, from_id: &str, to_id: &str) -> Result<()> {
 pub async fn recognise(db: &Session, branch: &rows::Branch, roles: &[Role]) -> Result<()> {
     let with_password = roles.iter().filter_map(|role| Some((&role.name, &role.verifier.as_ref()?.0)));
     let (names, verifiers): (Vec<_>, Vec<_>) = with_password.unzip();
-    let statement = "INSERT INTO passwords SELECT $1, role, verifier, true, max(password), clock_timestamp() \
-        FROM passwords JOIN branches b ON b.id = branch_id JOIN unnest($3::text[], $4::text[]) imported (role, verifier) USING (role, verifier) \
-        WHERE project_id = $2 AND is_own AND set_at IS NOT NULL GROUP BY role, verifier ON CONFLICT DO NOTHING";
+    let statement = "INSERT INTO passwords SELECT $1, imported.role, verifier, true, max(password), clock_timestamp() \
+        FROM passwords JOIN branches b ON b.id = branch_id JOIN unnest($3::text[], $4::text[]) imported (role, verifier) USING (verifier) \
+        WHERE project_id = $2 AND is_own AND set_at IS NOT NULL GROUP BY imported.role, verifier ON CONFLICT DO NOTHING";
     db.change(statement, &[&branch.id, &branch.project_id, &names, &verifiers]).await.map(drop)
+}
+
+/// The name that the first role of `earlier` has in an import, after [`recognise`]. A renamed role keeps its verifier.
+pub async fn name_of_first_role(db: &Session, import: &rows::Branch, earlier: &rows::Branch) -> Result<String> {
+    let (ours, theirs) = (rows(db, &import.id).await?, rows(db, &earlier.id).await?);
+    let is_first = |row: &&Row| theirs.iter().any(|it| it.role == earlier.first_role && it.verifier == row.verifier);
+    let candidates = ours.iter().filter(is_first).map(|row| &row.role).filter(|role| names::check_role(role).is_ok());
+    Ok(candidates.min_by_key(|role| (**role != earlier.first_role, *role)).unwrap_or(&earlier.first_role).clone())
 }
 
 /// Gives the branch a current password for each managed role of its parent, unless it has one. `db` is in a transaction.

@@ -109,8 +109,19 @@ impl Postgres {
         self.change(&format!("CREATE ROLE {} NOLOGIN;{}", name_of(name), memberships(name, member_of, &[]))).await
     }
 
-    /// Makes all changes or none.
+    /// Makes all changes or none. Refuses to revoke the role of owners if the role would stay an owner.
     pub async fn change_memberships(&self, name: &str, grant: &[String], revoke: &[String]) -> Result<()> {
+        let query = "SELECT DISTINCT r.rolname::text FROM pg_auth_members JOIN pg_authid r ON r.oid = roleid \
+            JOIN pg_authid m ON m.oid = member WHERE m.rolname = $1::text AND r.rolname <> ALL ($2::text[]) \
+            AND $3::text = ANY ($2::text[]) AND pg_has_role(roleid, $3::text, 'MEMBER') ORDER BY 1";
+        let through = self.texts(query, &[&name, &revoke, &OWNER_ROLE]).await?;
+        if !through.is_empty() {
+            let through = through.iter().map(|role| quoted(role)).collect::<Vec<_>>().join(", ");
+            return Err(Error::conflict(format!(
+                "role {} would stay an owner as a member of {through}. Revoke that first",
+                quoted(name)
+            )));
+        }
         self.change(&memberships(name, grant, revoke)).await
     }
 

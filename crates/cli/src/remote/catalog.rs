@@ -35,7 +35,12 @@ pub fn role(scope: &Scope<'_>, request: &Request<RoleCommand>) -> Result<()> {
             return change_membership(to, RoleChange { grant: vec![role.clone()], ..RoleChange::default() }, "a", role);
         }
         RoleCommand::Revoke { role, from } => {
-            return change_membership(from, RoleChange { revoke: vec![role.clone()], ..RoleChange::default() }, "no", role);
+            return change_membership(
+                from,
+                RoleChange { revoke: vec![role.clone()], ..RoleChange::default() },
+                "no direct",
+                role,
+            );
         }
         RoleCommand::ResetPassword { name } => {
             let changed = scope

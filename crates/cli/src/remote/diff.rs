@@ -10,7 +10,7 @@ use crate::error::{Error, Result, unless};
 use crate::output::text::quoted;
 use crate::output::{Format, branch};
 use crate::postgres_client;
-use ironpage_cluster::branch::diff::{comparable, compare};
+use ironpage_cluster::branch::diff::{EXTENSION_VERSIONS, TIME_ZONE, comparable, compare};
 use ironpage_control_api::{
     Branch, BranchCreated, Code, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Origin, Role,
 };
@@ -21,6 +21,11 @@ use std::process::{Command, ExitCode, Stdio};
 
 /// The server deletes a temporary branch after this time, in case the command is killed.
 const COPY_TTL_SECONDS: u32 = 3600;
+/// The API does not list these databases, so no dump has the settings of roles in them.
+const OTHER_SETTINGS: &str = "SELECT pg_catalog.format('-- Role %I in database %I: %s', rolname, datname, setting) \
+    FROM pg_catalog.pg_db_role_setting JOIN pg_catalog.pg_database d ON d.oid = setdatabase \
+    JOIN pg_catalog.pg_roles r ON r.oid = setrole, pg_catalog.unnest(setconfig) setting \
+    WHERE datname IN ('postgres', 'template0', 'template1') ORDER BY 1";
 
 pub fn diff(scope: &Scope<'_>, [a, b]: [&str; 2], user: Option<&str>, format: Format) -> Result<ExitCode> {
     // Look for both branches before anything is started.
@@ -76,11 +81,13 @@ fn dump_all(scope: &Scope<'_>, branch: &Branch, endpoint: &str, user: Option<&st
         let dump = |program, arguments: &[&str]| dump(scope, branch, &connection, program, arguments);
         if roles.is_none() {
             // Without passwords, pg_dumpall reads pg_roles, which every role may read.
-            roles = Some(dump("pg_dumpall", &["--roles-only", "--no-role-passwords", "-l", &conninfo_of(&database.name)])?);
+            let all = dump("pg_dumpall", &["--roles-only", "--no-role-passwords", "-l", &conninfo_of(&database.name)])?;
+            roles = Some(all + &dump("psql", &["-XAtc", OTHER_SETTINGS])?);
         }
         schemas += &format!("\n-- Database {}, owned by {}\n", printable(&database.name), printable(&database.owner));
         // `--create` adds the settings and privileges of the database itself.
         schemas += &dump("pg_dump", &["--schema-only", "--create", "--no-tablespaces"])?;
+        schemas += &dump("psql", &EXTENSION_VERSIONS)?;
     }
     Ok(roles.map_or_else(|| roles_without_login(scope, branch), Ok)? + &schemas)
 }
@@ -120,7 +127,7 @@ fn connect(scope: &Scope<'_>, branch: &Branch, endpoint: &str, database: &Databa
 fn dump(scope: &Scope<'_>, branch: &Branch, connection: &Connection, name: &str, arguments: &[&str]) -> Result<String> {
     let program = postgres_client::find(name);
     let mut command = Command::new(&program);
-    connection.apply(command.args(arguments).arg("-w"), Route::Direct);
+    connection.apply(command.args(arguments).arg("-w").envs([TIME_ZONE]), Route::Direct);
     let output = command.stdin(Stdio::null()).output().map_err(|source| EndpointError::Program { program, source })?;
     let (api, said) = (&connection.api, String::from_utf8_lossy(&output.stderr));
     let place = format!("database {} on {}", quoted(&api.database), scope.in_words(branch));

@@ -204,7 +204,12 @@ impl Server {
     }
 
     fn report(&self, Waiting { scope, storage_name, .. }: &Waiting<'_>, branch: &Branch, into: &IntoProject) -> Result<()> {
-        let Connection { role, database, .. } = scope.client().get(&scope.branch_path(branch, "connection"))?;
+        // In a project's export, the first role may be unable to log in.
+        let connection = unless(Code::Conflict, scope.client().get(&scope.branch_path(branch, "connection")))?;
+        let Some(Connection { role, database, .. }) = connection else {
+            let (psql, name) = (scope.command("psql"), quoted(&branch.name));
+            return output::line(&format!("{} is ready. `{psql} {name} --role ROLE` connects to it", scope.in_words(branch)));
+        };
         if let Some(wanted) = into.database.as_ref().filter(|wanted| **wanted != database) {
             progress::line(&format!("warning: the source has no database {}", quoted(wanted)));
         }

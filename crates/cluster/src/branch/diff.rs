@@ -8,6 +8,7 @@ use ironpage_agent::machine::shutdown;
 use ironpage_endpoint::api::Branch;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::names::branch_in_words;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::random::random;
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 /// How long a temporary endpoint may take to stop.
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
+/// The length of the random key after `\restrict` in a dump.
+const RESTRICT_KEY_LENGTH: usize = 63;
 
 pub fn diff(dir: &Path, tenant: &str, [a, b]: [&str; 2], user: &str) -> Result<Difference> {
     let cluster = Cluster::open(dir)?;
@@ -70,32 +73,57 @@ fn schema(dir: &Path, tenant: &str, branch: &Branch, user: &str, programs: &Prog
     text
 }
 
+/// Dumps show points in time in the session's zone, which may differ between two branches.
+pub const TIME_ZONE: (&str, &str) = ("PGTZ", "UTC");
+/// The arguments with which psql prints what a dump of the current database leaves out.
+pub const EXTENSION_VERSIONS: [&str; 2] = [
+    "-XAtc",
+    "SELECT pg_catalog.format('-- Extension %I, version %s', extname, extversion) FROM pg_catalog.pg_extension ORDER BY extname",
+];
+
 fn dump(cluster: &Cluster, endpoint: &Endpoint, user: &str, programs: &Programs) -> Result<String> {
-    let program = programs.postgres("pg_dumpall");
-    let mut command = Command::new(&program);
+    let run = |name: &str, database: &str, arguments: &[&str]| {
+        let program = programs.postgres(name);
+        let mut command = Command::new(&program);
+        connstr::connect(command.args(arguments).arg("-w"), cluster, endpoint, user);
+        let output = command.env("PGDATABASE", database).envs([TIME_ZONE]).stdin(Stdio::null()).output();
+        let output = output.map_err(|source| EndpointError::Program { program, source })?;
+        if !output.status.success() {
+            return Err(EndpointError::Endpoint(format!(
+                "{name} of endpoint '{}' failed as user '{user}' (--user names another), {}: {}",
+                endpoint.name,
+                output.status,
+                String::from_utf8_lossy(&output.stderr).trim_end()
+            )));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    };
     // Tablespaces lie inside the endpoint's directory, so their paths always differ.
-    command.args(["--schema-only", "--no-role-passwords", "--no-tablespaces", "-w"]);
-    connstr::connect(&mut command, cluster, endpoint, user);
-    let output = command.stdin(Stdio::null()).output().map_err(|source| EndpointError::Program { program, source })?;
-    if !output.status.success() {
-        return Err(EndpointError::Endpoint(format!(
-            "pg_dumpall of endpoint '{}' failed as user '{user}' (--user names another), {}: {}",
-            endpoint.name,
-            output.status,
-            String::from_utf8_lossy(&output.stderr).trim_end()
-        ))
-        .into());
+    let mut text = comparable(&run("pg_dumpall", "postgres", &["--schema-only", "--no-role-passwords", "--no-tablespaces"])?);
+    let databases = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1";
+    for database in run("psql", "postgres", &["-XAt0c", databases])?.split_terminator('\0') {
+        text += &format!("-- Extensions of database {}\n{}", printable(database), run("psql", database, &EXTENSION_VERSIONS)?);
     }
-    Ok(comparable(&String::from_utf8_lossy(&output.stdout)))
+    Ok(text)
 }
 
-/// Removes the lines that say nothing about the schema: the versions of the programs, and a key that differs in every dump.
+/// Removes what says nothing about the schema: the versions of the programs, a key that differs in every dump, and the mark
+/// `pg_attver`, which some releases of Postgres give to each new column.
 pub fn comparable(dump: &str) -> String {
-    const LEFT_OUT: [&str; 4] =
-        ["\\restrict ", "\\unrestrict ", "-- Dumped from database version ", "-- Dumped by pg_dump version "];
-    dump.lines()
-        .filter(|line| !LEFT_OUT.iter().any(|start| line.starts_with(start)))
-        .fold(String::new(), |text, line| text + line + "\n")
+    let is_key = |key: &str| key.len() == RESTRICT_KEY_LENGTH && key.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let is_left_out = |line: &str| {
+        line.starts_with("-- Dumped from database version ")
+            || line.starts_with("-- Dumped by pg_dump version ")
+            || ["\\restrict ", "\\unrestrict "].iter().any(|start| line.trim_end().strip_prefix(start).is_some_and(is_key))
+    };
+    dump.split_inclusive('\n').filter(|line| !is_left_out(line)).map(|line| without_mark(line).unwrap_or(line.into())).collect()
+}
+
+/// `None` unless the line sets a column's options.
+fn without_mark(line: &str) -> Option<String> {
+    let (head, options) = line.strip_suffix(");\n").filter(|line| line.starts_with("ALTER "))?.rsplit_once(" SET (")?;
+    let others: Vec<_> = options.split(", ").filter(|option| !option.starts_with("pg_attver=")).collect();
+    Some(if others.is_empty() { String::new() } else { format!("{head} SET ({});\n", others.join(", ")) })
 }
 
 /// A read-only endpoint for this command alone. It can show a branch that nobody may write to, and it leaves no trace in any
@@ -147,7 +175,16 @@ mod tests {
     #[test]
     fn two_dumps_of_one_schema_compare_equal() {
         let dump = |key: &str| format!("-- Roles\n\\restrict {key}\nCREATE TABLE t();\n\\unrestrict {key}\n");
-        assert_eq!(comparable(&dump("abc")), comparable(&dump("xyz")));
-        assert_eq!(comparable("a\n-- Dumped from database version 17.4\nb"), "a\nb\n");
+        assert_eq!(comparable(&dump(&"abc".repeat(21))), comparable(&dump(&"xyz".repeat(21))));
+        assert_eq!(comparable("a\n-- Dumped from database version 17.4\nb\n"), "a\nb\n");
+        let set = |options: &str| format!("ALTER TABLE ONLY public.t ALTER COLUMN a SET ({options});\n");
+        assert_eq!(comparable(&set("pg_attver=43160544")), "");
+        assert_eq!(comparable(&set("pg_attver=7, n_distinct=5")), set("n_distinct=5"));
+    }
+
+    #[test]
+    fn the_body_of_a_function_stays_as_it_is() {
+        let body = "CREATE FUNCTION f() AS $$ select 'a\r\n\\restrict this\n' $$;\n";
+        assert_eq!(comparable(body), body);
     }
 }

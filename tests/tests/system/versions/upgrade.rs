@@ -110,14 +110,23 @@ fn an_upgraded_project_keeps_its_event_triggers_its_renamed_database_and_its_pro
         create schema other grant execute on function private.pg_stat_statements_reset to pg_monitor");
     sql("create function note() returns event_trigger language plpgsql as 'begin insert into public.log values (tg_tag); end'; \
         create event trigger noted on ddl_command_end execute function note(); create publication everything for all tables");
+    sql("revoke execute on function pg_sleep(float8) from public, app");
     ironpage(&cluster, "--project shop branch set main --protect");
     ironpage(&cluster, "--project shop endpoint set main --allow 127.0.0.0/8");
+    sql("create role admin login password 'adminadminadmin' in role ironpage_owner");
+    let mut rename = Command::new(Cluster::program("ironpage"));
+    rename.arg("--dir").arg(&cluster.dir).args(["--project", "shop", "psql", "--role", "admin", "--", "-Xw", "-c"]);
+    must(rename.arg("alter role app rename to boss").env("PGPASSWORD", "adminadminadmin"));
 
     let branches = cluster.json(&["--project", "shop", "branch", "list"]);
     follow_manual(&cluster, &work, "### In a project", branches[0]["project_id"].as_str().unwrap());
     let present = "create view v as select; select current_setting('server_version_num')::int / 10000, evtowner::regrole, \
         (select string_agg(tag, ',') from log) from pg_event_trigger";
-    assert_eq!(sql(present).trim(), format!("{NEWEST}|app|old,CREATE PUBLICATION,CREATE VIEW"));
+    assert_eq!(sql(present).trim(), format!("{NEWEST}|boss|old,CREATE PUBLICATION,REVOKE,CREATE VIEW"));
+    assert_eq!(
+        sql("select has_function_privilege('pg_sleep(float8)', 'execute'), current_user, to_regrole('app')").trim(),
+        "f|boss|"
+    );
     assert_eq!(cluster.json(&["--project", "shop", "branch", "list"])[1]["protected"], true);
     assert_eq!(
         cluster.json(&["--project", "shop", "endpoint", "list"])[1]["settings"]["allowed_ips"],

@@ -64,20 +64,33 @@ fn diff_reports_changed_rights_and_settings_of_roles_and_databases() {
     let user = User::logged_in("rights", Platform::shared());
     user.must(&["project", "create", "cli-rights"]);
     user.must(&["link", "cli-rights"]);
-    user.sql(&[], "create role staff; create role ada; create role bob");
+    user.sql(&[], "create role staff; create role ada; create role bob; create extension pg_trgm version '1.5'");
     // This name comes first, so the roles are read through it. It must not be taken for a connection string.
     user.sql(&[], r#"create database "a='\ port=1""#);
     user.must(&["branch", "create", "dev"]);
+    for branch in ["main", "dev"] {
+        user.sql(&[branch], "create table t(a int)");
+    }
     assert_eq!(user.json(&["branch", "diff", "main", "dev"])["same"], true);
 
     user.sql(
         &["dev"],
         "grant staff to ada; alter role bob bypassrls; alter role ada set work_mem = '5MB'; alter database app set jit = off; \
-         alter role bob in database app set work_mem = '6MB'; revoke connect on database app from public",
+         alter role bob in database app set work_mem = '6MB'; revoke connect on database app from public; \
+         alter role bob in database template1 set work_mem = '7MB'; alter extension pg_trgm update",
     );
     let diff = user.run(&["branch", "diff", "main", "dev"]);
     assert_eq!(diff.code, Some(1), "{}", diff.err);
-    for change in ["GRANT staff TO ada", " BYPASSRLS", "'5MB'", "SET jit", "'6MB'", "ON DATABASE app FROM PUBLIC"] {
+    for change in [
+        "GRANT staff TO ada",
+        " BYPASSRLS",
+        "'5MB'",
+        "SET jit",
+        "'6MB'",
+        "ON DATABASE app FROM PUBLIC",
+        "7MB",
+        "pg_trgm, version",
+    ] {
         assert!(diff.out.lines().any(|line| line.starts_with('+') && line.contains(change)), "{change}: {}", diff.out);
     }
 }

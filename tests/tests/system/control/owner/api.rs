@@ -22,11 +22,12 @@ fn the_api_makes_roles_without_login_and_grants_harmless_memberships() {
     assert_eq!(platform.sql(&ada, "table t"), "1");
     platform.must("PATCH", &path, &json!({ "grant": ["ironpage_owner"], "revoke": ["readers"] }));
     is_refused(platform, &ada, "table t", "permission denied");
-    platform.sql(&ada, "create role made_by_ada");
+    platform.sql(&ada, "create role made_by_ada; grant ironpage_owner to made_by_ada");
 
     for (method, path, body, status) in [
         ("PATCH", &path, json!({ "grant": ["readers", "pg_execute_server_program"] }), 409),
         ("PATCH", &path, json!({ "grant": ["postgres"] }), 409),
+        ("PATCH", &path, json!({ "revoke": ["ironpage_owner"] }), 409),
         ("PATCH", &path, json!({ "grant": ["nobody"] }), 404),
         ("PATCH", &path, json!({ "grant": ["readers"], "reset_password": true }), 422),
         ("POST", &roles, json!({ "name": "eve", "member_of": ["pg_read_server_files"] }), 409),

@@ -35,6 +35,14 @@ fn an_owner_manages_roles_objects_settings_and_statistics() {
     );
     is_refused(platform, &web, "set session_replication_role = origin", "permission denied");
     is_refused(platform, &web, "create role other", "permission denied");
+    sql("create role tools role web; alter role web set role = tools");
+    assert_eq!(platform.sql(&web, "select current_user"), "tools");
+    sql("alter role web set role = postgres");
+    assert_eq!(platform.sql(&web, "select current_user"), "web", "a stored role gives no membership");
+    sql(r#"alter role web reset role; set search_path = nowhere, "$user", public; alter role web set search_path from current"#);
+    assert_eq!(platform.sql(&web, "show search_path"), r#"nowhere, "$user", public"#);
+    sql("revoke tools from web granted by current_user");
+    assert_eq!(platform.sql(&web, "select pg_has_role('tools', 'member')"), "f");
 
     std::thread::scope(|scope| {
         let query = scope.spawn(|| platform.try_sql(&web, "select pg_sleep(100)"));
