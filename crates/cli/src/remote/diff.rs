@@ -10,7 +10,7 @@ use crate::error::{Error, Result, unless};
 use crate::output::text::quoted;
 use crate::output::{Format, branch};
 use crate::postgres_client;
-use ironpage_cluster::branch::diff::{EXTENSION_VERSIONS, TIME_ZONE, comparable, compare};
+use ironpage_cluster::branch::diff::{EXTENSION_VERSIONS, SYSTEM_DATABASES, TIME_ZONE, comparable, compare};
 use ironpage_control_api::{
     Branch, BranchCreated, Code, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Origin, Role,
 };
@@ -21,11 +21,6 @@ use std::process::{Command, ExitCode, Stdio};
 
 /// The server deletes a temporary branch after this time, in case the command is killed.
 const COPY_TTL_SECONDS: u32 = 3600;
-/// The API does not list these databases, so no dump has the settings of roles in them.
-const OTHER_SETTINGS: &str = "SELECT pg_catalog.format('-- Role %I in database %I: %s', rolname, datname, setting) \
-    FROM pg_catalog.pg_db_role_setting JOIN pg_catalog.pg_database d ON d.oid = setdatabase \
-    JOIN pg_catalog.pg_roles r ON r.oid = setrole, pg_catalog.unnest(setconfig) setting \
-    WHERE datname IN ('postgres', 'template0', 'template1') ORDER BY 1";
 
 pub fn diff(scope: &Scope<'_>, [a, b]: [&str; 2], user: Option<&str>, format: Format) -> Result<ExitCode> {
     // Look for both branches before anything is started.
@@ -82,7 +77,7 @@ fn dump_all(scope: &Scope<'_>, branch: &Branch, endpoint: &str, user: Option<&st
         if roles.is_none() {
             // Without passwords, pg_dumpall reads pg_roles, which every role may read.
             let all = dump("pg_dumpall", &["--roles-only", "--no-role-passwords", "-l", &conninfo_of(&database.name)])?;
-            roles = Some(all + &dump("psql", &["-XAtc", OTHER_SETTINGS])?);
+            roles = Some(all + &dump("psql", &SYSTEM_DATABASES)?);
         }
         schemas += &format!("\n-- Database {}, owned by {}\n", printable(&database.name), printable(&database.owner));
         // `--create` adds the settings and privileges of the database itself.

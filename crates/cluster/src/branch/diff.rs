@@ -81,6 +81,20 @@ pub const EXTENSION_VERSIONS: [&str; 2] = [
     "SELECT pg_catalog.format('-- Extension %I, version %s', extname, extversion) FROM pg_catalog.pg_extension ORDER BY extname",
 ];
 
+/// The same for the databases of initdb, which a dump does not create, and for the settings of all roles.
+pub const SYSTEM_DATABASES: [&str; 4] = [
+    "-XAtqc",
+    "SET search_path = pg_catalog",
+    "-c",
+    "WITH own AS (SELECT * FROM pg_database WHERE datname IN ('postgres', 'template0', 'template1')) \
+     SELECT format('-- Database %I: owner %s, privileges %s, connection limit %s, comment %L', datname, datdba::regrole, datacl, \
+         datconnlimit, shobj_description(oid, 'pg_database')) FROM own \
+     UNION ALL SELECT format('-- Role %s in database %s: %s', coalesce(nullif(setrole, 0)::regrole::text, 'ALL'), \
+         coalesce(datname, 'ALL'), setting) \
+       FROM pg_db_role_setting LEFT JOIN own ON own.oid = setdatabase, unnest(setconfig) setting \
+       WHERE datname IS NOT NULL OR setrole = 0 AND setdatabase = 0 ORDER BY 1",
+];
+
 fn dump(cluster: &Cluster, endpoint: &Endpoint, user: &str, programs: &Programs) -> Result<String> {
     let run = |name: &str, database: &str, arguments: &[&str]| {
         let program = programs.postgres(name);
@@ -100,6 +114,7 @@ fn dump(cluster: &Cluster, endpoint: &Endpoint, user: &str, programs: &Programs)
     };
     // Tablespaces lie inside the endpoint's directory, so their paths always differ.
     let mut text = comparable(&run("pg_dumpall", "postgres", &["--schema-only", "--no-role-passwords", "--no-tablespaces"])?);
+    text += &run("psql", "postgres", &SYSTEM_DATABASES)?;
     let databases = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1";
     for database in run("psql", "postgres", &["-XAt0c", databases])?.split_terminator('\0') {
         text += &format!("-- Extensions of database {}\n{}", printable(database), run("psql", database, &EXTENSION_VERSIONS)?);
@@ -111,12 +126,17 @@ fn dump(cluster: &Cluster, endpoint: &Endpoint, user: &str, programs: &Programs)
 /// `pg_attver`, which some releases of Postgres give to each new column.
 pub fn comparable(dump: &str) -> String {
     let is_key = |key: &str| key.len() == RESTRICT_KEY_LENGTH && key.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    let is_left_out = |line: &str| {
-        line.starts_with("-- Dumped from database version ")
-            || line.starts_with("-- Dumped by pg_dump version ")
-            || ["\\restrict ", "\\unrestrict "].iter().any(|start| line.trim_end().strip_prefix(start).is_some_and(is_key))
-    };
-    dump.split_inclusive('\n').filter(|line| !is_left_out(line)).map(|line| without_mark(line).unwrap_or(line.into())).collect()
+    let (mut lines, mut text) = (dump.split_inclusive('\n').peekable(), String::new());
+    while let Some(line) = lines.next() {
+        let is_version = line.starts_with("-- Dumped from database version ")
+            && lines.next_if(|next| next.starts_with("-- Dumped by pg_dump version ")).is_some();
+        if !is_version
+            && !["\\restrict ", "\\unrestrict "].iter().any(|start| line.trim_end().strip_prefix(start).is_some_and(is_key))
+        {
+            text += without_mark(line).as_deref().unwrap_or(line);
+        }
+    }
+    text
 }
 
 /// `None` unless the line sets a column's options.
@@ -176,7 +196,7 @@ mod tests {
     fn two_dumps_of_one_schema_compare_equal() {
         let dump = |key: &str| format!("-- Roles\n\\restrict {key}\nCREATE TABLE t();\n\\unrestrict {key}\n");
         assert_eq!(comparable(&dump(&"abc".repeat(21))), comparable(&dump(&"xyz".repeat(21))));
-        assert_eq!(comparable("a\n-- Dumped from database version 17.4\nb\n"), "a\nb\n");
+        assert_eq!(comparable("a\n-- Dumped from database version 17.4\n-- Dumped by pg_dump version 18.1\nb\n"), "a\nb\n");
         let set = |options: &str| format!("ALTER TABLE ONLY public.t ALTER COLUMN a SET ({options});\n");
         assert_eq!(comparable(&set("pg_attver=43160544")), "");
         assert_eq!(comparable(&set("pg_attver=7, n_distinct=5")), set("n_distinct=5"));
@@ -184,7 +204,7 @@ mod tests {
 
     #[test]
     fn the_body_of_a_function_stays_as_it_is() {
-        let body = "CREATE FUNCTION f() AS $$ select 'a\r\n\\restrict this\n' $$;\n";
+        let body = "CREATE FUNCTION f() AS $$ select 'a\r\n\\restrict this\n-- Dumped by pg_dump version 1\n' $$;\n";
         assert_eq!(comparable(body), body);
     }
 }

@@ -91,11 +91,18 @@ fn diff_tells_schemas_apart() {
     cluster.sql_on("dev", "insert into t values (1, 'data is no schema')");
     assert_eq!(cluster.ironpage(&["branch", "diff", "main", "dev"]).status.code(), Some(0));
     cluster.sql_on("dev", "alter table t add column born date");
+    cluster.sql_on("dev", "alter database postgres set jit = off; alter role all set work_mem = '6MB'");
+    cluster.sql_on("dev", "revoke temporary on database postgres from public; create extension pg_trgm version '1.5'");
     for round in ["while it runs", "while it does not"] {
         let output = cluster.ironpage(&["branch", "diff", "main", "dev"]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert_eq!(output.status.code(), Some(1), "{round}: {text}");
         assert!(text.starts_with("--- main\n+++ dev\n") && text.contains("+    born date"), "{round}: {text}");
+        for change in
+            ["in database postgres: jit=off", "in database ALL: work_mem=6MB", "privileges {=c/", "pg_trgm, version 1.5"]
+        {
+            assert!(text.lines().any(|line| line.starts_with('+') && line.contains(change)), "{round}, {change}: {text}");
+        }
         stop(&cluster, "dev");
     }
     let output = cluster.ironpage(&["branch", "diff", "main", "dev", "--json"]);
