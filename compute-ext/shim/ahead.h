@@ -44,6 +44,12 @@ extern uint32 ironpage_store(const IronpageKey *key, const IronpageFetched *fetc
 /* The same without a lock on the relation. It only stores pages of forks that have not shrunk or moved since the start. */
 extern void ironpage_store_unlocked(const IronpageKey *key, const IronpageFetched *fetched, uint32 count);
 
+/* The block in the reply that this process stored last, if that is what the map's entry describes. Otherwise NULL. */
+extern const char *ironpage_store_find(const IronpageEntry *entry);
+
+/* Must be called before the memory of that reply changes. */
+extern void ironpage_store_forget_reply(void);
+
 /*
  * readahead.c: call the first function when a block is not cached. It returns how many blocks to fetch at once if the
  * block is not under way. The second one requests the blocks that are likely to be read after those `count`.

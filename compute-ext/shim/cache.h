@@ -200,6 +200,7 @@ ironpage_prewarm_blocks(void)
 typedef struct IronpageFetched
 {
 	const char *pages;
+	const uint8 *crcs;			/* of the pages, checked; four bytes each, the lowest first */
 	uint32		count;
 	XLogRecPtr	lsn;
 	BlockNumber relation_blocks;	/* the fork's size there; blocks beyond it came as zeros */

@@ -4,6 +4,7 @@
  * Each process has one connection, which it opens when it first needs a page. Waits can be cancelled. ../src/pages encodes
  * and decodes the bytes.
  */
+#include "ahead.h"
 #include "connection.h"
 #include "monitor.h"
 
@@ -235,6 +236,7 @@ receive_decrypted(uint8 *bytes, uint32 room, TimestampTz deadline)
 static bool
 receive(IronpageReply *reply, TimestampTz deadline)
 {
+	ironpage_store_forget_reply();
 	for (;;)
 	{
 		int			result;
@@ -470,8 +472,8 @@ IronpageFetched
 ironpage_connection_pages(const IronpageReply *reply)
 {
 	return (IronpageFetched) {
-		.pages = (const char *) server.bytes + reply->pages_at, .count = reply->count, .lsn = reply->lsn,
-		.relation_blocks = reply->relation_blocks, .slow_down = reply->slow_down != 0
+		.pages = (const char *) server.bytes + reply->pages_at, .crcs = server.bytes + reply->pages_at - 4 * reply->count,
+		.count = reply->count, .lsn = reply->lsn, .relation_blocks = reply->relation_blocks, .slow_down = reply->slow_down != 0
 	};
 }
 

@@ -87,18 +87,22 @@ read_cached(Read *read)
 	IronpageKey key = read->key;
 	uint32		most = Min(read->count, IRONPAGE_GROUP);
 	uint32		found = 0;
+	uint32		copied = 0;
+	const char *received;
 	IronpageLocked locked;
 
 	ironpage_lock_run(&key, most, LW_SHARED, &locked);
 	for (; found < most && ironpage_rs_map_find(ironpage_map, &key, &entries[found]) == 0; key.block++)
 		found++;
-	if (found > 0)
-		mdreadv(read->reln, (ForkNumber) key.fork, read->key.block, read->pages, found);
+	for (; copied < found && (received = ironpage_store_find(&entries[copied])) != NULL; copied++)
+		memcpy(read->pages[copied], received, BLCKSZ);
+	if (found > copied)
+		mdreadv(read->reln, (ForkNumber) key.fork, read->key.block + copied, read->pages + copied, found - copied);
 	ironpage_unlock_run(&locked);
 
 	for (uint32 i = 0; i < found; i++)
 	{
-		uint32		crc = ironpage_rs_page_crc(read->pages[0]);
+		uint32		crc = i < copied ? entries[i].written.crc : ironpage_rs_page_crc(read->pages[0]);
 
 		if (unlikely(crc != entries[i].written.crc))
 		{

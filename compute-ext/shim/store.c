@@ -24,6 +24,21 @@ typedef struct Segment
 	BlockNumber end;			/* the first block behind the file */
 } Segment;
 
+/* The reply that was stored last. A scan reads its pages next, and need not get them back from the file. */
+static struct
+{
+	IronpageKey first;
+	IronpageFetched fetched;	/* without pages if there is none */
+} last;
+
+static uint32
+crc_of(const IronpageFetched *fetched, uint32 number)
+{
+	const uint8 *bytes = fetched->crcs + 4 * number;
+
+	return bytes[0] | bytes[1] << 8 | bytes[2] << 16 | (uint32) bytes[3] << 24;
+}
+
 static void
 complain(const IronpageKey *key)
 {
@@ -68,10 +83,14 @@ write_pages(int fd, IronpageKey key, const char *pages, const uint32 *crcs, uint
 		(void) ironpage_try_put(&key, &(IronpageWritten) {.crc = crcs[i]});
 }
 
-/* Stores blocks of one group. Returns how many blocks come before the first that is valid already. */
+/*
+ * Stores blocks of one group, which are in the reply from page `skipped` on. Returns how many blocks come before the first
+ * that is valid already.
+ */
 static uint32
-store_group(const Segment *segment, const IronpageKey *first, const char *pages, uint32 count, XLogRecPtr served)
+store_group(const Segment *segment, const IronpageKey *first, const IronpageFetched *fetched, uint32 skipped, uint32 count)
 {
+	const char *pages = fetched->pages + (size_t) skipped * BLCKSZ;
 	RelFileLocatorBackend relation = {{first->tablespace, first->database, first->relation}, INVALID_PROC_NUMBER};
 	uint32		crcs[IRONPAGE_GROUP];
 	bool		missing[IRONPAGE_GROUP];
@@ -85,14 +104,14 @@ store_group(const Segment *segment, const IronpageKey *first, const char *pages,
 	if (ironpage_is_local(relation, (ForkNumber) first->fork, &generation))
 		return count;
 	for (uint32 i = 0; i < count; i++)
-		crcs[i] = ironpage_rs_page_crc(pages + (size_t) i * BLCKSZ);
+		crcs[i] = crc_of(fetched, skipped + i);
 
 	ironpage_lock_run(first, count, LW_EXCLUSIVE, &locked);
 	for (uint32 i = 0; i < count; i++, key.block++)
 		missing[i] = ironpage_rs_map_peek(ironpage_map, &key, &entry) == IRONPAGE_RS_MISSING;
 
 	/* With another generation, the relation may have become plain local storage (lock_remote_blocks in smgr.c). */
-	is_current = served >= pg_atomic_read_u64(&ironpage_shared->horizon) &&
+	is_current = fetched->lsn >= pg_atomic_read_u64(&ironpage_shared->horizon) &&
 		generation == pg_atomic_read_u64(&ironpage_shared->init_generation);
 	for (uint32 start = 0, end; is_current && start < count; start = end + 1)
 	{
@@ -128,13 +147,33 @@ ironpage_store(const IronpageKey *first, const IronpageFetched *fetched, uint32 
 				close(segment.fd);
 			segment = open_segment(&key);
 		}
-		missing = store_group(&segment, &key, fetched->pages + (size_t) done * BLCKSZ, length, fetched->lsn);
+		missing = store_group(&segment, &key, fetched, done, length);
 		if (leading == done)
 			leading += missing;
 	}
 	if (segment.fd >= 0)
 		close(segment.fd);
+	last.first = *first;
+	last.fetched = *fetched;
 	return leading;
+}
+
+/* A block that was written here, or was dropped since the reply, differs from it even if its CRC is the same by chance. */
+const char *
+ironpage_store_find(const IronpageEntry *entry)
+{
+	uint32		number = entry->key.block - last.first.block;
+
+	if (number >= last.fetched.count || !ironpage_same_fork(&entry->key, &last.first) || entry->written.local ||
+		entry->written.crc != crc_of(&last.fetched, number) || last.fetched.lsn < pg_atomic_read_u64(&ironpage_shared->horizon))
+		return NULL;
+	return last.fetched.pages + (size_t) number * BLCKSZ;
+}
+
+void
+ironpage_store_forget_reply(void)
+{
+	last.fetched.count = 0;
 }
 
 void

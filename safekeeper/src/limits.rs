@@ -30,6 +30,8 @@ pub const PREPARE_AHEAD_BYTES: u64 = 4 << 20;
 /// Other timelines get disk space in steps. A step has as many bytes as they have written since they were loaded, but within
 /// these limits.
 pub const STEP_BYTES: RangeInclusive<u64> = 256 << 10..=PREPARE_AHEAD_BYTES;
+/// A timeline whose flushes have this many bytes on average gets no space in advance.
+pub const BULK_FLUSH_BYTES: u64 = 256 << 10;
 /// commit_lsn is persisted once it has moved this far, and every `TICK` if it moved at all.
 pub const COMMIT_PERSIST_BYTES: u64 = 16 << 20;
 /// A WAL reader gets a message at least this often.

@@ -5,7 +5,7 @@ use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
 use ironpage_layout::wire::pages::{Class, GetPages, IngestStatus, IngestStatusReply, Pages, WriteLimit};
 use ironpage_layout::wire::statement::StatementId;
-use ironpage_layout::wire::{ErrorCode, HEADER_SIZE, Kind, RemoteError, WireError, encode_frame, split_frame};
+use ironpage_layout::wire::{ErrorCode, HEADER_SIZE, Kind, RemoteError, WireError, encode_frame, split_unchecked_frame};
 use zerocopy::little_endian::{U32, U64};
 
 use crate::cache::BlockKey;
@@ -108,13 +108,16 @@ pub fn encode_ingest_status(request_id: u64, term: Term, wait_for: u64, wait_ms_
 /// The first reply in `bytes`; `None` if more are needed.
 pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
     let bad = |what, why| WireError::BadPayload { what, why };
-    let Some((header, payload, taken)) = split_frame(bytes)? else {
+    let Some((header, payload, taken)) = split_unchecked_frame(bytes)? else {
         return Ok(None);
     };
+    if header.kind != Kind::Pages {
+        header.check(payload)?;
+    }
     let reply = match header.kind {
         Kind::HelloReply => HelloReply::decode(payload).map(|_| Reply::Welcome)?,
         Kind::Pages => {
-            let (head, _, pages) = Pages::decode_with(payload)?;
+            let (head, _, pages) = Pages::decode_frame(&header, payload)?;
             if pages.is_empty() {
                 return Err(bad("Pages", "without a page"));
             }
@@ -152,6 +155,7 @@ pub fn retryable(code: ErrorCode) -> bool {
 mod tests {
     use super::*;
     use ironpage_layout::crc::crc32c;
+    use ironpage_layout::wire::split_frame;
 
     const KEY: BlockKey = BlockKey { tablespace: 1663, database: 5, relation: 16384, fork: 0, block: 7 };
 

@@ -147,7 +147,7 @@ pub unsafe extern "C" fn ironpage_rs_decode_reply(bytes: *const u8, length: u32,
                 flat.lsn = lsn;
                 flat.relation_blocks = relation_blocks;
                 flat.slow_down = slow_down.into();
-                // The pages end where the frame does.
+                // The pages end where the frame does, and their CRCs where the pages begin.
                 flat.pages_at = (taken - pages.len()) as u32;
                 flat.count = (pages.len() / PAGE_SIZE) as u32;
             }

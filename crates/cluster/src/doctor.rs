@@ -94,7 +94,7 @@ fn direct_io(dir: &Path) -> Finding {
     }
 }
 
-/// The daemons lock memory for their rings alone: a few hundred KiB each, because buffers are not registered.
+/// The daemons need locked memory only for their rings: a few hundred KiB each. The pageserver maps indexes if it gets more.
 fn memlock() -> Finding {
     match sys::memlock_limit() {
         Ok(Some(limit)) if limit < MEMLOCK_MIN_BYTES => {

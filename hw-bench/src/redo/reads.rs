@@ -7,6 +7,7 @@ use crate::version;
 use anyhow::Context;
 use ironpage_layout::value::RelCuts;
 use ironpage_layout::{Fork, Key, Lsn, RelTag, TenantId, TimelineId, Value};
+use ironpage_pageserver::layers::Access;
 use ironpage_pageserver::reconstruct::{ForkState, Redo, relation_page};
 use ironpage_pageserver::store::{Store, StoreConfig, TimelineRecord};
 use std::borrow::Cow;
@@ -39,7 +40,7 @@ pub fn measure(options: &Options, plan: &Plan) -> anyhow::Result<Option<Spread>>
         for (rel, block) in forks {
             let fork = ForkState { rel, fork: Fork::Main, lsn: end, blocks: u32::MAX, cuts: RelCuts::default() };
             let begin = Instant::now();
-            black_box(relation_page(&store, &redo, &fork, block).await.map_err(told)?);
+            black_box(relation_page(&store, &redo, &fork, block, &Access::default()).await.map_err(told)?);
             times.push(begin.elapsed().as_nanos() as f64);
         }
         store.close().await;

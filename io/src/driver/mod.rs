@@ -288,4 +288,7 @@ pub trait Names {
     fn space(&mut self, path: &Path) -> Result<Space, Errno>;
     /// Name of the file system that `path` or its directory lies on.
     fn filesystem(&mut self, path: &Path) -> String;
+    /// The number of the disk of a file with O_DIRECT. An fdatasync of any file with this number must also make finished writes to
+    /// this file durable, if they only replaced flushed bytes. `None` if that is not certain.
+    fn disk_of_shared_flushes(&mut self, handle: &Handle) -> Option<u64>;
 }

@@ -8,6 +8,9 @@ use super::{Handle, Names};
 use crate::error::Errno;
 use crate::fs::{Entry, Options, Space, Stat};
 
+/// From linux/magic.h.
+const EXT4: u32 = 0xef53;
+
 pub(crate) struct Posix;
 
 impl Names for Posix {
@@ -138,6 +141,21 @@ impl Names for Posix {
     fn filesystem(&mut self, path: &Path) -> String {
         filesystem(path).or_else(|| filesystem(path.parent()?)).unwrap_or_else(|| "an unknown file system".into())
     }
+
+    /// ext4 overwrites blocks in place, and each fdatasync flushes the whole device (`ext4_sync_file` in fs/ext4/fsync.c). XFS and
+    /// btrfs may write to new blocks. With `data=journal`, ext4 silently uses the page cache in spite of O_DIRECT, and then reports
+    /// an alignment of 0 (`ext4_dio_alignment` in fs/ext4/inode.c).
+    fn disk_of_shared_flushes(&mut self, handle: &Handle) -> Option<u64> {
+        // SAFETY: all zeros is a valid statfs and a valid statx.
+        let (mut filesystem, mut stat): (libc::statfs, libc::statx) = unsafe { std::mem::zeroed() };
+        // SAFETY: the descriptor is open, the path is a NUL-terminated string, and both results are valid places to write to.
+        let is_known = unsafe {
+            libc::fstatfs(handle.raw(), &mut filesystem) == 0
+                && libc::statx(handle.raw(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &mut stat) == 0
+        };
+        let is_direct = stat.stx_mask & libc::STATX_DIOALIGN != 0 && stat.stx_dio_offset_align != 0;
+        (is_known && is_direct && filesystem.f_type as u32 == EXT4).then(|| libc::makedev(stat.stx_dev_major, stat.stx_dev_minor))
+    }
 }
 
 fn c_path(path: &Path) -> Result<std::ffi::CString, Errno> {
@@ -175,7 +193,7 @@ fn statfs(path: &Path) -> Result<libc::statfs, Errno> {
 fn filesystem(path: &Path) -> Option<String> {
     // Numbers from linux/magic.h.
     Some(match statfs(path).ok()?.f_type as u32 {
-        0xef53 => "ext4".into(),
+        EXT4 => "ext4".into(),
         0x5846_5342 => "xfs".into(),
         0x9123_683e => "btrfs".into(),
         0x0102_1994 => "tmpfs".into(),

@@ -47,7 +47,7 @@ pub struct Options {
 /// is poisoned.
 #[derive(Clone)]
 pub struct File {
-    shared: Rc<Shared>,
+    pub(super) shared: Rc<Shared>,
     class: SharedClass,
 }
 

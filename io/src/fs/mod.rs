@@ -9,13 +9,16 @@ mod directories;
 mod durability;
 mod file;
 mod io;
+mod mapping;
 mod names;
 mod poison;
+mod shared_flush;
 
 pub use class::SharedClass;
 pub(crate) use directories::Directories;
 pub use durability::{Choice, Durability, Source, choose_durability};
 pub use file::{File, Options};
+pub use mapping::Mapping;
 pub use names::{
     Entry, Space, Stat, create_dir_all, create_durable_dir, entry, exists, hard_link, put_in_place, read, read_dir, remove_dir,
     remove_dir_all, remove_file, rename, space, stat, sync_dir, sync_dir_anew, write_atomic, write_atomic_as, write_beside,

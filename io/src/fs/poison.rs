@@ -1,10 +1,12 @@
 //! What a file remembers: its first failure, and writes whose futures were dropped.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Range;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 
+use super::shared_flush::Disk;
 use crate::driver::Handle;
 use crate::error::IoError;
 use crate::sync::Notify;
@@ -15,6 +17,8 @@ pub(super) struct Shared {
     pub(super) path: Arc<Path>,
     pub(super) direct: bool,
     pub(super) dsync: bool,
+    /// `None` if the file cannot share flushes.
+    pub(super) disk: OnceCell<Option<Rc<Disk>>>,
     poison: RefCell<Option<Arc<IoError>>>,
     /// Ranges of abandoned writes that the kernel is still working on.
     fences: RefCell<Vec<Range<u64>>>,
@@ -30,6 +34,7 @@ impl Shared {
             path,
             direct,
             dsync,
+            disk: OnceCell::new(),
             poison: RefCell::default(),
             fences: RefCell::default(),
             syncing: Cell::new(false),
@@ -86,7 +91,7 @@ impl Shared {
 
     /// Waits for this caller's turn to sync. Only one sync may run at a time: if two overlap, the kernel reports a failed
     /// write-back to only one of them, and the other would acknowledge lost data.
-    pub(super) async fn begin_sync(self: &std::rc::Rc<Self>) -> SyncTurn {
+    pub(super) async fn begin_sync(self: &Rc<Self>) -> SyncTurn {
         loop {
             let changed = self.changed.notified();
             if !self.syncing.replace(true) {
@@ -98,7 +103,7 @@ impl Shared {
 }
 
 /// Held by the operation itself, so that an abandoned sync keeps its turn until the kernel has finished.
-pub(super) struct SyncTurn(std::rc::Rc<Shared>);
+pub(super) struct SyncTurn(Rc<Shared>);
 
 impl Drop for SyncTurn {
     fn drop(&mut self) {

@@ -20,8 +20,8 @@ pub fn check(file: &[u8]) -> Result<Header, LayerError> {
 pub struct Check<'a> {
     file: &'a [u8],
     header: Header,
-    fences: Fences,
-    filter: Filter,
+    fences: Fences<'a>,
+    filter: Filter<'a>,
     blocks: std::ops::Range<u32>,
     seen: Seen,
 }

@@ -1,6 +1,6 @@
 //! Encodes a layer file in one pass over its keys.
 
-use super::filter::{Filter, hash};
+use super::filter::{self, Filter, hash};
 use super::image::pack;
 use super::index::{ENTRIES_PER_BLOCK, Entry, RawEntry, encode_block};
 use super::run::{VERSION_HEADER_SIZE, encode_inline, encode_packed};
@@ -110,17 +110,16 @@ impl Encoder {
             runs + out.len() as u64
         };
         let index = pad(&mut out);
-        let (mut fences, mut filter) = (Vec::new(), Filter::new(entries.len()));
+        let mut fences = Vec::new();
         for block in entries.chunks(ENTRIES_PER_BLOCK) {
             let block: Vec<_> = block.iter().map(|entry| Entry { run: runs + entry.run, ..*entry }.encode()).collect();
             fences.extend_from_slice(&block[0].key);
-            block.iter().for_each(|entry| filter.insert(hash(&entry.key)));
             encode_block(self.salt, pad(&mut out), &block, &mut out);
         }
         let fences_offset = pad(&mut out);
         out.extend_from_slice(&fences);
         let filter_offset = pad(&mut out);
-        let filter_bytes = filter.encode();
+        let filter_bytes = filter::encode(entries.iter().map(|entry| hash(&entry.key.encode())));
         out.extend_from_slice(&filter_bytes);
         let header = Header {
             version: LAYER_VERSION,
@@ -139,7 +138,7 @@ impl Encoder {
             fences: fences_offset,
             fences_crc: crc32c(&fences),
             filter: filter_offset,
-            filter_words: filter.words() as u32,
+            filter_words: Filter::trusted(&filter_bytes).words() as u32,
             filter_crc: crc32c(&filter_bytes),
             file_length: pad(&mut out),
         };

@@ -5,14 +5,14 @@ use crate::crc::crc32c;
 use crate::key::{KEY_SIZE, rank};
 
 /// Tells which index block would hold a key.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Fences {
-    keys: Vec<[u8; KEY_SIZE]>,
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fences<'a> {
+    keys: &'a [[u8; KEY_SIZE]],
 }
 
-impl Fences {
+impl<'a> Fences<'a> {
     /// `bytes` is the whole section, `crc` its CRC according to the header.
-    pub fn decode(bytes: &[u8], offset: u64, crc: u32) -> Result<Fences, LayerError> {
+    pub fn decode(bytes: &'a [u8], offset: u64, crc: u32) -> Result<Fences<'a>, LayerError> {
         let found = crc32c(bytes);
         if found != crc {
             return Err(LayerError::BadCrc { what: "fences", offset, expected: crc, found });
@@ -22,7 +22,12 @@ impl Fences {
         if keys.is_empty() || !rest.is_empty() || !sorted {
             return Err(LayerError::Malformed { what: "fences", offset, why: "none, cut short, or out of order" });
         }
-        Ok(Fences { keys: keys.to_vec() })
+        Ok(Fences { keys })
+    }
+
+    /// A view of a section that [`Fences::decode`] has accepted before.
+    pub fn trusted(bytes: &'a [u8]) -> Fences<'a> {
+        Fences { keys: bytes.as_chunks().0 }
     }
 
     /// Number of the only index block that may hold `key`; `None` if `key` is before the first.

@@ -17,43 +17,45 @@ pub fn hash(key: &[u8; KEY_SIZE]) -> u64 {
     h ^ (h >> 33)
 }
 
-/// Tells that a key is certainly not in the layer, or that it may be.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Filter {
-    words: Vec<u64>,
+/// The filter's section for keys with these hashes.
+pub fn encode(hashes: impl ExactSizeIterator<Item = u64>) -> Vec<u8> {
+    let mut words = vec![0u64; (hashes.len() * BITS_PER_KEY).div_ceil(64).max(1)];
+    for hash in hashes {
+        let (word, mask) = place(hash, words.len());
+        words[word] |= mask;
+    }
+    words.into_iter().flat_map(u64::to_le_bytes).collect()
 }
 
-impl Filter {
-    pub fn new(keys: usize) -> Filter {
-        Filter { words: vec![0; (keys * BITS_PER_KEY).div_ceil(64).max(1)] }
-    }
+fn place(hash: u64, words: usize) -> (usize, u64) {
+    let word = ((hash >> 32) * words as u64) >> 32;
+    let mask = (0..4).fold(0, |mask, i| mask | 1 << ((hash >> (6 * i)) & 63));
+    (word as usize, mask)
+}
 
-    fn place(hash: u64, words: usize) -> (usize, u64) {
-        let word = ((hash >> 32) * words as u64) >> 32;
-        let mask = (0..4).fold(0, |mask, i| mask | 1 << ((hash >> (6 * i)) & 63));
-        (word as usize, mask)
-    }
+/// Tells that a key is certainly not in the layer, or that it may be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Filter<'a> {
+    words: &'a [[u8; 8]],
+}
 
-    pub fn insert(&mut self, hash: u64) {
-        let (word, mask) = Filter::place(hash, self.words.len());
-        self.words[word] |= mask;
-    }
-
+impl<'a> Filter<'a> {
     pub fn may_hold(&self, hash: u64) -> bool {
-        let (word, mask) = Filter::place(hash, self.words.len());
-        self.words[word] & mask == mask
+        let (word, mask) = place(hash, self.words.len());
+        u64::from_le_bytes(self.words[word]) & mask == mask
     }
 
     pub fn words(&self) -> usize {
         self.words.len()
     }
 
-    pub fn encode(&self) -> Vec<u8> {
-        self.words.iter().flat_map(|word| word.to_le_bytes()).collect()
+    /// A view of a section that [`encode`] has made, or that [`Filter::decode`] has accepted before.
+    pub fn trusted(bytes: &'a [u8]) -> Filter<'a> {
+        Filter { words: bytes.as_chunks().0 }
     }
 
     /// `bytes` is the whole section, `crc` its CRC according to the header.
-    pub fn decode(bytes: &[u8], offset: u64, crc: u32) -> Result<Filter, LayerError> {
+    pub fn decode(bytes: &'a [u8], offset: u64, crc: u32) -> Result<Filter<'a>, LayerError> {
         let found = crc32c(bytes);
         if found != crc {
             return Err(LayerError::BadCrc { what: "filter", offset, expected: crc, found });
@@ -62,7 +64,7 @@ impl Filter {
         if words.is_empty() || !rest.is_empty() {
             return Err(LayerError::Malformed { what: "filter", offset, why: "not a whole number of words" });
         }
-        Ok(Filter { words: words.iter().map(|word| u64::from_le_bytes(*word)).collect() })
+        Ok(Filter { words })
     }
 }
 
@@ -74,12 +76,11 @@ mod tests {
     #[test]
     fn holds_every_key_and_few_others() {
         let hash_of = |block| hash(&Key { block, ..Key::MIN }.encode());
-        let mut filter = Filter::new(10_000);
-        (0..10_000).for_each(|block| filter.insert(hash_of(block)));
+        let bytes = encode((0..10_000).map(hash_of));
+        let filter = Filter::trusted(&bytes);
         assert!((0..10_000).all(|block| filter.may_hold(hash_of(block))));
         let wrong = (10_000..110_000).filter(|block| filter.may_hold(hash_of(*block))).count();
         assert!(wrong < 3_000, "{wrong} of 100000");
-        let bytes = filter.encode();
         assert_eq!(Filter::decode(&bytes, 0, crc32c(&bytes)), Ok(filter));
     }
 }

@@ -24,17 +24,38 @@ fn mix(sum: u32, word: u32) -> u32 {
     mixed.wrapping_mul(FNV_PRIME) ^ (mixed >> 17)
 }
 
+#[inline(always)]
+fn mix_row(sums: &mut [u32; SUMS], row: &[u8; SUMS * 4]) {
+    for (sum, word) in sums.iter_mut().zip(row.as_chunks().0) {
+        *sum = mix(*sum, u32::from_le_bytes(*word));
+    }
+}
+
 /// The correct pd_checksum for this page at this block of its fork. The value that the page has there now is ignored.
 pub fn of(page: &Page, block: BlockNumber) -> u16 {
-    let mut sums = STARTS;
-    for (row, bytes) in page.chunks_exact(SUMS * 4).enumerate() {
-        for (column, (sum, word)) in sums.iter_mut().zip(bytes.chunks_exact(4)).enumerate() {
-            let mut word = word.try_into().map_or(0, u32::from_le_bytes);
-            if row == 0 && column == OFFSET / 4 {
-                word &= 0xFFFF_0000;
-            }
-            *sum = mix(*sum, word);
-        }
+    #[cfg(target_arch = "x86_64")]
+    if std::arch::is_x86_feature_detected!("avx2") {
+        // SAFETY: this processor has AVX2.
+        return unsafe { compute_with_avx2(page, block) };
+    }
+    compute(page, block)
+}
+
+/// The instructions that every x86-64 has cannot multiply vectors of 32-bit numbers in one step.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+fn compute_with_avx2(page: &Page, block: BlockNumber) -> u16 {
+    compute(page, block)
+}
+
+#[inline(always)]
+fn compute(page: &Page, block: BlockNumber) -> u16 {
+    let rows = page.as_chunks::<{ SUMS * 4 }>().0;
+    let (mut first, mut sums) = (rows[0], STARTS);
+    first[OFFSET..OFFSET + 2].fill(0);
+    mix_row(&mut sums, &first);
+    for row in &rows[1..] {
+        mix_row(&mut sums, row);
     }
     let folded = sums.into_iter().fold(0, |folded, sum| folded ^ mix(mix(sum, 0), 0));
     ((folded ^ block.0) % 65_535 + 1) as u16

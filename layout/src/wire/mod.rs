@@ -236,7 +236,10 @@ impl Header {
 
     /// Checks the payload, which must have exactly `length` bytes, against the CRC.
     pub fn check(&self, payload: &[u8]) -> Result<(), WireError> {
-        let found = crc32c_append(self.crc_of_header, payload);
+        self.compare(payload, crc32c_append(self.crc_of_header, payload))
+    }
+
+    fn compare(&self, payload: &[u8], found: u32) -> Result<(), WireError> {
         if payload.len() != self.length || found != self.crc {
             return Err(WireError::BadCrc { kind: self.kind, expected: self.crc, found });
         }
@@ -284,16 +287,19 @@ pub type SplitFrame<'a> = (Header, &'a [u8], usize);
 
 /// Splits the first whole frame off `bytes` and checks it. `Ok(None)` if more bytes are needed.
 pub fn split_frame(bytes: &[u8]) -> Result<Option<SplitFrame<'_>>, WireError> {
+    let frame = split_unchecked_frame(bytes)?;
+    frame.iter().try_for_each(|(header, payload, _)| header.check(payload))?;
+    Ok(frame)
+}
+
+/// Like [`split_frame`], but the caller must check the frame, with [`Header::check`] or [`pages::Pages::decode_frame`].
+pub fn split_unchecked_frame(bytes: &[u8]) -> Result<Option<SplitFrame<'_>>, WireError> {
     let Some(head) = bytes.first_chunk::<HEADER_SIZE>() else {
         return Ok(None);
     };
     let header = Header::decode(head)?;
     let end = HEADER_SIZE + header.length;
-    let Some(payload) = bytes.get(HEADER_SIZE..end) else {
-        return Ok(None);
-    };
-    header.check(payload)?;
-    Ok(Some((header, payload, end)))
+    Ok(bytes.get(HEADER_SIZE..end).map(|payload| (header, payload, end)))
 }
 
 /// Why a request failed, as the payload of an `Error` frame.

@@ -1,7 +1,7 @@
 //! Pages from a pageserver. The header has the compute's term; if the pageserver knows a higher one, it answers with a `Fenced`
 //! error. A request with term 0 and a `request_lsn` reads history, which needs no leadership.
 
-use super::{Kind, WireError, cut, encode_frame_with, payload};
+use super::{Header, Kind, WireError, cut, encode_frame_with, payload};
 use crate::crc::{crc32c, crc32c_append, crc32c_append_page};
 use crate::id::Term;
 use crate::postgres::page::Page;
@@ -102,6 +102,15 @@ impl Pages {
         }
         Ok((head, crcs, pages))
     }
+
+    /// Like [`Header::check`] followed by [`Pages::decode_with`], but reads each page only once.
+    pub fn decode_frame<'a>(header: &Header, payload: &'a [u8]) -> Result<(Pages, &'a [u8], &'a [u8]), WireError> {
+        let (head, crcs, pages) = Pages::decode_with(payload)?;
+        let before_pages = crc32c_append(header.crc_of_header, &payload[..payload.len() - pages.len()]);
+        let of_pages = crcs.as_chunks().0.iter().map(|crc| u32::from_le_bytes(*crc));
+        header.compare(payload, of_pages.fold(before_pages, crc32c_append_page))?;
+        Ok((head, crcs, pages))
+    }
 }
 
 payload! {
@@ -191,11 +200,29 @@ mod tests {
             let (header, payload, taken) = split_frame(&out[6..]).unwrap().unwrap();
             assert_eq!((header.kind, header.request_id, taken), (Kind::Pages, 5, out.len() - 6));
             let (found, _, bytes) = Pages::decode_with(payload).unwrap();
+            assert_eq!(Pages::decode_frame(&header, payload), Pages::decode_with(payload));
             assert!(found == head(count as u32) && bytes == pages[..count].concat());
         }
         let mut out = Vec::new();
         head(1).encode_frame(&mut out, 5, Term(2), [(&pages[1], 1)].into_iter());
         assert!(split_frame(&out).is_err());
+    }
+
+    #[test]
+    fn one_pass_finds_a_flipped_bit_in_any_byte_of_a_frame() {
+        let (page, mut frame) = ([7; PAGE_SIZE], Vec::new());
+        let head = Pages { lsn: 7.into(), relation_blocks: 9.into(), count: 2.into(), slow_down: U32::ZERO, reserved: U32::ZERO };
+        head.encode_frame(&mut frame, 5, Term(2), [(&page, crc32c(&page)); 2].into_iter());
+        let is_accepted = |frame: &[u8]| match crate::wire::split_unchecked_frame(frame) {
+            Ok(Some((header, payload, _))) => Pages::decode_frame(&header, payload).is_ok(),
+            _ => false,
+        };
+        assert!(is_accepted(&frame));
+        for at in 0..frame.len() {
+            frame[at] ^= 1 << (at % 8);
+            assert!(!is_accepted(&frame), "byte {at}");
+            frame[at] ^= 1 << (at % 8);
+        }
     }
 
     #[test]

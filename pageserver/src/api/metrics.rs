@@ -13,6 +13,7 @@ const COUNTERS: &[Shown] = &[
     ("store_pages_with_0_device_reads", Metric("pageserver_pages_from_memory_total", "Pages that needed no read from disk.")),
     ("store_index_cache_hits", Metric("pageserver_index_cache_hits_total", "Index blocks that were in the cache.")),
     ("store_index_reads", Metric("pageserver_index_cache_misses_total", "Index blocks that were read from disk.")),
+    ("store_mapped_index_bytes", Metric("pageserver_mapped_index_bytes", "Indexes of hot layers that are locked in memory.")),
     ("store_fetches", Metric("pageserver_bucket_reads_total", "Reads of evicted layers from the bucket.")),
     ("ingest_bytes", Metric("pageserver_ingested_bytes_total", "WAL taken in.")),
     ("ingest_records", Metric("pageserver_ingested_records_total", "WAL records taken in.")),

@@ -3,9 +3,10 @@
 use super::cache::Cache;
 use super::download::Downloads;
 use super::files::OpenFiles;
-use super::layer::Resident;
+use super::neighbours::Neighbours;
 use super::remote::{CHUNK_CACHE_BYTES, ChunkKey, Fetches};
 use super::residence::Residence;
+use super::resident::Resident;
 use crate::store::StoreConfig;
 use ironpage_bucket::{Bucket, Bytes};
 use ironpage_daemon::problems::{Ongoing, Problems};
@@ -35,6 +36,8 @@ pub struct LayerCaches {
     pub(super) loading: RefCell<BTreeSet<LayerKey>>,
     pub(super) loaded: Notify,
     pub(super) files: RefCell<OpenFiles>,
+    /// Whether a task watches the mapped files.
+    pub(super) is_watched: Cell<bool>,
     /// Parts of objects, as the bucket sent them. Each read checks the bytes that it uses.
     pub(super) chunks: RefCell<Cache<ChunkKey, Bytes>>,
     pub(super) bucket: Option<Bucket>,
@@ -85,6 +88,8 @@ pub struct LayerCounters {
 pub struct Access {
     pub class: Class,
     pub device_reads: Cell<u64>,
+    /// Set if other pages of the same request are read at the same time.
+    pub neighbours: Option<Rc<Neighbours>>,
 }
 
 impl Access {
@@ -103,6 +108,7 @@ impl LayerCaches {
             loading: RefCell::default(),
             loaded: Notify::new(),
             files: RefCell::new(OpenFiles::new(files)),
+            is_watched: Cell::new(false),
             chunks: RefCell::new(Cache::new(CHUNK_CACHE_BYTES)),
             bucket: config.bucket.as_ref().map(|config| config.bucket.clone()),
             downloads: Downloads::default(),
@@ -127,9 +133,14 @@ impl LayerCaches {
     }
 
     /// Counters by name, for the status.
-    pub fn counters(&self) -> [(&'static str, u64); 3] {
+    pub fn counters(&self) -> [(&'static str, u64); 4] {
         let [blocks, residents, files] = self.sizes().map(|size| size as u64);
-        [("store_resident_bytes", residents), ("store_index_cache_bytes", blocks), ("store_open_files", files)]
+        [
+            ("store_resident_bytes", residents),
+            ("store_index_cache_bytes", blocks),
+            ("store_open_files", files),
+            ("store_mapped_index_bytes", self.files.borrow().mapped_bytes() as u64),
+        ]
     }
 }
 
@@ -187,6 +198,11 @@ impl LayerContext {
         keys.iter().for_each(|key| self.residence.borrow_mut().forget(key));
         self.caches.residents.borrow_mut().remove_if(|key| keys.contains(key));
         self.caches.blocks.borrow_mut().remove_if(|(key, _)| keys.contains(key));
+    }
+
+    #[cfg(test)]
+    pub fn mapped_bytes(&self) -> usize {
+        self.caches.files.borrow().mapped_bytes()
     }
 
     pub fn close_file(&self, record: &LayerRecord) {

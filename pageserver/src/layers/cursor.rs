@@ -120,7 +120,7 @@ impl<'a> Open<'a> {
             layer,
             header,
             entries: VecDeque::new(),
-            next_block: resident.fences.block_of(&layer.record.key_from.encode()).unwrap_or(0),
+            next_block: resident.fences().block_of(&layer.record.key_from.encode()).unwrap_or(0),
             index: section("index block", header.fences),
             runs: section("run", header.index),
             images: section("page image", header.runs),

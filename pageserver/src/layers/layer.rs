@@ -1,6 +1,7 @@
 //! Reads one layer file.
 
 use super::context::LayerKey;
+use super::resident::{Resident, map_index};
 use super::{Access, Content, LayerContext, Piece, VERSIONS_PER_TURN, count};
 use crate::page::PageBuf;
 use crate::planted::planted;
@@ -10,9 +11,9 @@ use ironpage_io::futures::join;
 use ironpage_io::{IoBuf, fs, yield_now};
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::key::KEY_SIZE;
-use ironpage_layout::layer::filter::{Filter, hash};
+use ironpage_layout::layer::filter::hash;
 use ironpage_layout::layer::index::{Entry, IndexBlock};
-use ironpage_layout::layer::{BLOCK_SIZE, Body, Fences, Header, ImageRef, LayerError, LayerRecord, block_align_up, run, unpack};
+use ironpage_layout::layer::{BLOCK_SIZE, Body, Header, ImageRef, LayerError, LayerRecord, block_align_up, run, unpack};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::{Key, Lsn, Value};
 use std::ops::RangeInclusive;
@@ -29,40 +30,10 @@ pub struct Layer<'a> {
     pub access: &'a Access,
 }
 
-/// The parts of a layer that every search in it needs.
-pub(super) struct Resident {
-    pub header: Header,
-    pub fences: Fences,
-    filter: Filter,
-}
-
-impl Resident {
-    /// `bytes` are those of the file from the fences on.
-    fn decode(header: Header, bytes: &[u8]) -> Result<Resident, LayerError> {
-        let part = |offset, length| slice(bytes, header.fences, offset, length).unwrap_or_default();
-        let fences = Fences::decode(part(header.fences, header.fences_length()), header.fences, header.fences_crc)?;
-        let filter = Filter::decode(part(header.filter, header.filter_length()), header.filter, header.filter_crc)?;
-        Ok(Resident { header, fences, filter })
-    }
-
-    fn bytes(&self) -> usize {
-        size_of::<Resident>() + (self.header.fences_length() + self.header.filter_length()) as usize
-    }
-
-    /// The only index block that may have the key.
-    fn block_of(&self, context: &LayerContext, key: &Wanted) -> Option<u32> {
-        if !self.filter.may_hold(key.hash) {
-            count(&context.counters.filtered, 1);
-            return None;
-        }
-        self.fences.block_of(&key.encoded)
-    }
-}
-
 /// A key in the forms that a search in layers needs.
 pub struct Wanted {
     encoded: [u8; KEY_SIZE],
-    hash: u64,
+    pub(super) hash: u64,
 }
 
 impl Wanted {
@@ -76,17 +47,38 @@ impl Layer<'_> {
     /// Finds the index entry of `key` without reading from disk. The outer `None` means that this is not possible.
     pub fn find_in_memory(&self, key: &Wanted) -> Result<Option<Option<Entry>>, StoreError> {
         let caches = &self.context.caches;
-        let Some(resident) = caches.residents.borrow_mut().get(self.key()) else { return Ok(None) };
-        let Some(number) = resident.block_of(self.context, key) else { return Ok(Some(None)) };
-        let Some(block) = caches.blocks.borrow_mut().get((self.key(), number)) else { return Ok(None) };
-        count(&self.context.counters.index_hits, 1);
-        self.entry(&resident.header, number, &block, key).map(Some)
+        let mapped = caches.files.borrow_mut().mapped(self.key());
+        let Some(resident) = mapped.or_else(|| caches.residents.borrow_mut().get(self.key())) else { return Ok(None) };
+        let Some(number) = self.block_of(&resident, key) else { return Ok(Some(None)) };
+        let search = |block: &[u8]| {
+            count(&self.context.counters.index_hits, 1);
+            self.entry(&resident.header, number, block, key)
+        };
+        if let Some(block) = resident.index_block(number) {
+            return search(block).map(Some);
+        }
+        if !self.access.class.is_background()
+            && let Some(file) = caches.files.borrow_mut().count_search(self.key(), resident.header.index_blocks)
+        {
+            map_index(caches, self.key(), resident.header, file);
+        }
+        let cached = caches.blocks.borrow_mut().get((self.key(), number));
+        cached.map(|block| search(&block)).transpose()
+    }
+
+    /// The only index block that may have the key.
+    fn block_of(&self, resident: &Resident, key: &Wanted) -> Option<u32> {
+        if !resident.may_hold(key) {
+            count(&self.context.counters.filtered, 1);
+            return None;
+        }
+        resident.fences().block_of(&key.encoded)
     }
 
     /// Finds the index entry of `key`, if the layer has one.
     pub async fn find(self, key: &Wanted) -> Result<Option<Entry>, StoreError> {
         let resident = self.resident().await?;
-        let Some(number) = resident.block_of(self.context, key) else { return Ok(None) };
+        let Some(number) = self.block_of(&resident, key) else { return Ok(None) };
         let block = self.index_block(&resident.header, number).await?;
         self.entry(&resident.header, number, &block, key)
     }
@@ -127,7 +119,7 @@ impl Layer<'_> {
     pub async fn scan(self, keys: &RangeInclusive<Key>, lsn: Lsn) -> Result<Vec<(Key, Piece)>, StoreError> {
         let resident = self.resident().await?;
         let mut entries = Vec::new();
-        for number in resident.fences.blocks_of(&keys.start().encode(), &keys.end().encode()) {
+        for number in resident.fences().blocks_of(&keys.start().encode(), &keys.end().encode()) {
             let block = self.index_block(&resident.header, number).await?;
             let all = self.entries(&resident.header, number, &block)?;
             entries.extend(all.into_iter().filter(|entry| keys.contains(&entry.key) && entry.first_lsn <= lsn));
@@ -161,7 +153,7 @@ impl Layer<'_> {
     pub async fn entries_after(self, after: Option<Key>) -> Result<Vec<Entry>, StoreError> {
         let resident = self.resident().await?;
         let from = after.unwrap_or(Key::MIN).max(self.record.key_from);
-        for number in resident.fences.blocks_of(&from.encode(), &self.record.key_max.encode()) {
+        for number in resident.fences().blocks_of(&from.encode(), &self.record.key_max.encode()) {
             let block = self.index_block(&resident.header, number).await?;
             let mut entries = self.entries(&resident.header, number, &block)?;
             entries.retain(|entry| Some(entry.key) > after);
@@ -236,9 +228,15 @@ impl Layer<'_> {
         let Some(file) = self.file().await? else {
             return Box::pin(self.fetch(start..end, &|span| check(span.get(offset, length).unwrap_or_default()))).await;
         };
+        count(&self.access.device_reads, 1);
+        if let Some(neighbours) = &self.access.neighbours
+            && let Some(buf) = neighbours.read(self.key(), &file, offset..offset + length).await
+        {
+            count(&self.context.counters.device_bytes, length);
+            return Ok(Span { buf, start: offset, is_fetched: false });
+        }
         let mut buf = IoBuf::with_capacity((end - start) as usize);
         buf.set_len((end - start) as usize);
-        count(&self.access.device_reads, 1);
         let (result, mut buf) = file.read_at(buf, start).await;
         let got = result? as u64;
         count(&self.context.counters.device_bytes, got);

@@ -9,6 +9,7 @@ mod rebuild;
 
 pub use error::ReconstructError;
 
+use crate::layers::Access;
 use crate::page::PageBuf;
 use crate::planted::planted;
 use crate::store::{PageVersions, Read, Store, Version, VersionRef};
@@ -94,28 +95,36 @@ pub async fn relation_page(
     redo: &Redo,
     fork: &ForkState,
     block: BlockNumber,
+    access: &Access,
 ) -> Result<PageBuf, ReconstructError> {
     if block.0 >= fork.blocks {
         return Ok(PageBuf::zeros());
     }
     let key = Key::page(fork.rel, fork.fork, block);
     let cut = if planted("stale-page-after-truncation") { Lsn::INVALID } else { fork.cuts.cut_of(block.0) };
-    let page = state_at(store, redo, key, fork.lsn, cut).await?;
+    let page = state_at(store, redo, key, fork.lsn, cut, access).await?;
     Ok(page.unwrap_or_else(PageBuf::zeros))
 }
 
 /// A page of an SLRU; `None` if it does not exist at `lsn`.
 pub async fn slru_page(store: &Store, redo: &Redo, key: Key, lsn: Lsn) -> Result<Option<PageBuf>, ReconstructError> {
     debug_assert_eq!(key.kind, KeyKind::Slru);
-    state_at(store, redo, key, lsn, Lsn::INVALID).await
+    state_at(store, redo, key, lsn, Lsn::INVALID, &Access::default()).await
 }
 
-async fn state_at(store: &Store, redo: &Redo, key: Key, lsn: Lsn, floor: Lsn) -> Result<Option<PageBuf>, ReconstructError> {
+async fn state_at(
+    store: &Store,
+    redo: &Redo,
+    key: Key,
+    lsn: Lsn,
+    floor: Lsn,
+    access: &Access,
+) -> Result<Option<PageBuf>, ReconstructError> {
     let natively = |versions: &[VersionRef<'_>]| {
         let is_native = !versions.iter().any(|version| Value::encoded_is_record(version.bytes));
         is_native.then(|| Rebuilt::natively(key, versions))
     };
-    let rebuilt = match store.read(key, lsn, floor, natively).await? {
+    let rebuilt = match store.read(key, lsn, floor, access, natively).await? {
         Read::Made(rebuilt) => rebuilt?,
         Read::Versions(PageVersions { base, above }) => {
             let above: Vec<_> = above.iter().map(Version::borrowed).collect();

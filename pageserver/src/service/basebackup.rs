@@ -190,20 +190,10 @@ impl Sender<'_> {
     /// Sends all pages of a fork, `PAGES_PER_ITEM` at a time.
     async fn fork(&mut self, timeline: &Rc<Timeline>, rel: RelTag, fork: Fork, blocks: u32, lsn: Lsn) -> Result<(), Refused> {
         let failed = |error: ReconstructError| Refused::Request(error.into());
-        let state = Rc::new(timeline.fork(rel, fork, lsn).await.map_err(failed)?);
+        let state = timeline.fork(rel, fork, lsn).await.map_err(failed)?;
         for first in (0..blocks).step_by(PAGES_PER_ITEM) {
-            // Read these pages concurrently, so that the reads overlap and the redo worker's pipe is kept busy.
-            let reads: Vec<_> = (first..blocks.min(first.saturating_add(PAGES_PER_ITEM as u32)))
-                .map(|block| {
-                    let (timeline, state) = (timeline.clone(), state.clone());
-                    ironpage_io::spawn(async move { timeline.page(&state, BlockNumber(block)).await })
-                })
-                .collect();
-            let mut pages = Vec::with_capacity(reads.len() * PAGE_SIZE);
-            for read in reads {
-                let down = |_| Refused::Request(refusal(ErrorCode::Unavailable, "the pageserver is going down".into()));
-                pages.extend_from_slice(&read.await.map_err(down)?.map_err(failed)?[..]);
-            }
+            let read = timeline.pages(&state, first..blocks.min(first.saturating_add(PAGES_PER_ITEM as u32))).await;
+            let pages = read.map_err(failed)?.iter().map(|page| &page[..]).collect::<Vec<_>>().concat();
             self.send(|out| Item::RelPages { rel, fork, block: BlockNumber(first), pages: &pages }.encode(out)).await?;
         }
         Ok(())

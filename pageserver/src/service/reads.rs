@@ -126,19 +126,7 @@ async fn read(timeline: &Rc<Timeline>, wanted: Wanted) -> Result<Read, Failure> 
     let pages = if wanted.count == 1 {
         vec![timeline.page(&fork, BlockNumber(wanted.first)).await?]
     } else {
-        let (fork, mut pages) = (Rc::new(fork), Vec::with_capacity(wanted.count as usize));
-        // Read the pages concurrently, so that the reads overlap and the redo worker's pipe is kept busy.
-        let reads: Vec<_> = (wanted.first..wanted.first + wanted.count)
-            .map(|block| {
-                let (timeline, fork) = (timeline.clone(), fork.clone());
-                ironpage_io::spawn(async move { timeline.page(&fork, BlockNumber(block)).await })
-            })
-            .collect();
-        for read in reads {
-            let page = read.await.map_err(|_| refusal(ErrorCode::Unavailable, "the pageserver is going down".into()))?;
-            pages.push(page?);
-        }
-        pages
+        Box::pin(timeline.pages(&fork, wanted.first..wanted.first + wanted.count)).await?
     };
     // If a new primary has taken over meanwhile, the old one must not get pages that may be newer than what it knows.
     if let Some(term) = wanted.term {

@@ -135,7 +135,7 @@ impl Store {
     /// The versions of `key` that its state at `lsn` depends on, newest first, up to and including the newest whole state.
     /// Versions at or below `floor` are left out. Values that were put count even before `set_last_record`.
     pub async fn values(&self, key: Key, lsn: Lsn, floor: Lsn) -> Result<Values, StoreError> {
-        match self.read(key, lsn, floor, |_| None::<Infallible>).await? {
+        match self.read(key, lsn, floor, &Access::default(), |_| None::<Infallible>).await? {
             Read::Made(never) => match never {},
             Read::Versions(versions) => Ok(versions.into_values()),
         }
@@ -148,12 +148,13 @@ impl Store {
         key: Key,
         lsn: Lsn,
         floor: Lsn,
+        access: &Access,
         mut make: impl FnMut(&[VersionRef<'_>]) -> Option<R>,
     ) -> Result<Read<R>, StoreError> {
-        let (counters, access) = (&self.inner.counters, Access::default());
+        let counters = &self.inner.counters;
         count(&counters.reads, 1);
         let counting = |versions: &[VersionRef<'_>]| make(versions).inspect(|_| count(&counters.versions, versions.len() as u64));
-        let read = self.walk(Query { key, lsn, floor }, Reader::Client, &access, counting, drop).await?;
+        let read = self.walk(Query { key, lsn, floor }, Reader::Client, access, counting, drop).await?;
         if let Read::Versions(found) = &read {
             count(&counters.versions, (found.above.len() + usize::from(found.base.is_some())) as u64);
         }

@@ -25,6 +25,7 @@ pub use parts::native_deltas_of_parts;
 pub use registry::{Known, Timelines, TimelinesConfig};
 
 use crate::ingest::{Head, IngestError, RedoShare};
+use crate::layers::Access;
 use crate::page::PageBuf;
 use crate::reconstruct::{self, ForkState, ReconstructError};
 use crate::store::{Progress, Store, TimelineRecord};
@@ -34,6 +35,7 @@ use format::Format;
 use head::{Whole, read_control, read_head};
 use ingest::Totals;
 use ironpage_io::cores::{self, CoreId};
+use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, timeout};
 use ironpage_layout::Major;
@@ -43,7 +45,9 @@ use ironpage_layout::postgres::wal::{Verify, WalStream};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{BlockNumber, Fork, Key, Lsn, RelTag, TenantId, Term, TimelineId};
 use std::cell::{Cell, OnceCell, RefCell};
+use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -432,8 +436,24 @@ impl Timeline {
 
     /// Reads a block of a fork, with its checksum if the cluster has them. Blocks beyond the fork's end are zeros.
     pub async fn page(&self, fork: &ForkState, block: BlockNumber) -> Result<PageBuf, ReconstructError> {
+        self.read_page(fork, block, Access::default()).await
+    }
+
+    /// Reads neighbouring blocks at the same time, so that they share reads of the disk, and the redo worker's pipe is kept busy.
+    pub async fn pages(&self, fork: &ForkState, blocks: Range<u32>) -> Result<Vec<PageBuf>, ReconstructError> {
+        let neighbours = Some(Rc::default());
+        // A failure must not drop the other reads, which may be talking to the redo worker.
+        let read = async |block| {
+            let access = Access { neighbours: neighbours.clone(), ..Access::default() };
+            Ok::<_, Infallible>(self.read_page(fork, BlockNumber(block), access).await)
+        };
+        let Ok(pages) = try_join_all(blocks.map(&read)).await;
+        pages.into_iter().collect()
+    }
+
+    async fn read_page(&self, fork: &ForkState, block: BlockNumber, access: Access) -> Result<PageBuf, ReconstructError> {
         let format = self.unless_deleted(self.format().await)?;
-        let page = reconstruct::relation_page(&self.store, &format.redo, fork, block).await;
+        let page = reconstruct::relation_page(&self.store, &format.redo, fork, block, &access).await;
         let mut page = self.unless_deleted(page)?;
         if format.checksums {
             checksum::set(&mut page, block);

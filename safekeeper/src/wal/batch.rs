@@ -2,6 +2,7 @@
 
 use super::{BLOCK_SIZE, block_end, block_start};
 use crate::limits::RECENT_BYTES_MAX;
+use ironpage_consensus::planted::planted;
 use ironpage_io::fs::File;
 use ironpage_io::{IoBuf, IoError};
 use ironpage_layout::Lsn;
@@ -11,6 +12,15 @@ use std::collections::VecDeque;
 /// empty.
 const SMALL_BYTES: usize = 8 << 10;
 const GATHERED_BYTES: usize = 64 << 10;
+
+/// The part of a segment that a batch goes to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Space {
+    /// This process has written and flushed all of it before.
+    Filled,
+    /// The file system may have to allocate it, so only a flush of this file makes it durable.
+    New,
+}
 
 /// WAL that one write makes durable. Only whole blocks can be written, so the buffer begins with the older WAL in the first
 /// block.
@@ -51,14 +61,14 @@ impl Batch {
         Batch { start: at, buffer: behind }
     }
 
-    /// Writes the batch to its place in the segment, with zeros up to the end of its last block. If `durably` is true, also
-    /// flushes it.
-    pub async fn write(mut self, segment: &File, durably: bool) -> (Result<(), IoError>, Batch) {
+    /// Writes the batch to its place in the segment, with zeros up to the end of its last block. Then flushes it.
+    pub async fn write(mut self, segment: &File, space: Space) -> (Result<(), IoError>, Batch) {
         let (offset, length) = (block_start(self.start.segment_offset()), self.buffer.len());
         self.buffer.resize(block_end(length as u64) as usize, 0);
-        let (result, mut buffer) = match durably {
-            true => segment.write_durable_at(self.buffer, offset).await,
-            false => segment.write_all_at(self.buffer, offset).await,
+        let (result, mut buffer) = match space {
+            _ if planted("flush-without-sync") => segment.write_all_at(self.buffer, offset).await,
+            Space::Filled => segment.overwrite_durable_at(self.buffer, offset).await,
+            Space::New => segment.write_durable_at(self.buffer, offset).await,
         };
         buffer.truncate(length);
         (result, Batch { start: self.start, buffer })

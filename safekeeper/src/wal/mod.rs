@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A segment is filled with zeros before WAL is written there, so that flushes change no metadata. A busy timeline fills whole
-//! segments ahead, others fill a step at a time. Parts that are not filled yet take no space.
+//! segments ahead, others fill a step at a time. Parts that are not filled yet take no space, and read as zeros too. A bulk load
+//! writes there directly, because zeros would double its bytes.
 //!
 //! After the end of WAL there are only zeros. A restart finds the end by reading records until one is invalid, unless the control
 //! file says where the end is.

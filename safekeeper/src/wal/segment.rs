@@ -85,13 +85,18 @@ pub async fn fill(dir: &Path, number: u64, range: Range<u64>) -> Result<()> {
         failed => failed,
     };
     if let Err(error) = filled {
-        // On a full disk, others need the little space that is left: for votes, and for timelines that want less.
-        if let Ok(anew) = open_to_write(dir, number, Durability::Linked).await {
-            let _ = anew.punch(range).await;
-        }
+        give_back(dir, number, range).await;
         return Err(error.into());
     }
     Ok(())
+}
+
+/// Frees a part of a segment after a write to it has failed. On a full disk, others need the little space that is left: for votes,
+/// and for timelines that want less.
+pub async fn give_back(dir: &Path, number: u64, range: Range<u64>) {
+    if let Ok(file) = open_to_write(dir, number, Durability::Linked).await {
+        let _ = file.punch(range).await;
+    }
 }
 
 #[cfg(test)]

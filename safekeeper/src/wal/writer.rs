@@ -3,13 +3,13 @@
 //! New WAL goes to memory. [`Wal::flush`] writes all of it with a single write. This write has a linked flush or uses O_DSYNC,
 //! whichever suits the disk. WAL that arrives meanwhile waits for the next flush, which is all that group commit needs.
 
-use super::batch::{Batch, Recent};
+use super::batch::{Batch, Recent, Space};
 use super::reader::{Chunk, Reader};
 use super::scan::{self, Scanner};
 use super::{BLOCK_SIZE, block_end, block_start, last_segment, segment};
 use crate::control::Properties;
 use crate::error::{Error, Result};
-use crate::limits::{DISK_CHUNK_BYTES, PENDING_BYTES_MAX, PREPARE_AHEAD_BYTES, STEP_BYTES};
+use crate::limits::{BULK_FLUSH_BYTES, DISK_CHUNK_BYTES, PENDING_BYTES_MAX, PREPARE_AHEAD_BYTES, STEP_BYTES};
 use ironpage_consensus::planted::planted;
 use ironpage_daemon::{info, warn};
 use ironpage_io::IoBuf;
@@ -45,6 +45,8 @@ struct State {
     durable_at_rest: Lsn,
     /// Bytes of WAL written since the load.
     written: u64,
+    /// Moving average of the bytes of a flush, since the last one that failed.
+    flush_bytes: u64,
     current: Option<Current>,
 }
 
@@ -55,6 +57,11 @@ impl State {
         self.pending = Batch::new(at, tail);
         self.recent = Recent::default();
         self.current = None;
+    }
+
+    /// Whether flushes are so large that writing zeros first would cost more than allocating space with each of them.
+    fn is_bulk(&self) -> bool {
+        self.flush_bytes >= BULK_FLUSH_BYTES
     }
 }
 
@@ -161,6 +168,7 @@ impl Wal {
                 recent: Recent::default(),
                 durable_at_rest: at,
                 written: 0,
+                flush_bytes: 0,
                 current: None,
             }),
             next: RefCell::new(Next::None),
@@ -240,6 +248,7 @@ impl Wal {
             let next = state.pending.split_off(end);
             (std::mem::replace(&mut state.pending, next), state.scanner.record_end())
         };
+        let bytes = batch.wal().len() as u64;
         let mut left = Some(batch).filter(|batch| !batch.wal().is_empty());
         while let Some(mut batch) = left {
             let segment_end = batch.start().segment_start() + WAL_SEGMENT_SIZE;
@@ -252,9 +261,12 @@ impl Wal {
                 state.pending = batch;
                 // This file is poisoned, so the next attempt must open the segment again.
                 state.current = None;
+                state.flush_bytes = 0;
                 return Err(error);
             }
         }
+        let average = (7 * self.state.borrow().flush_bytes + bytes) / 8;
+        self.state.borrow_mut().flush_bytes = average;
         let durable = self.durable();
         self.prepare_next(durable);
         Ok((durable, record_end))
@@ -262,11 +274,15 @@ impl Wal {
 
     /// Writes and flushes a batch at the end of the durable WAL, within one segment. If this fails, returns the batch.
     async fn write(self: &Rc<Wal>, batch: Batch) -> std::result::Result<(), (Error, Batch)> {
-        let current = match self.segment_for(batch.start().segment(), batch.end()).await {
-            Ok(current) => current,
+        let (current, space) = match self.segment_for(batch.start().segment(), batch.end()).await {
+            Ok(found) => found,
             Err(error) => return Err((error, batch)),
         };
-        let (result, batch) = batch.write(&current.file, !planted("flush-without-sync")).await;
+        let (result, batch) = batch.write(&current.file, space).await;
+        if result.as_ref().is_err_and(|error| error.is_refused_for_space()) {
+            // This leaves the block in which the durable WAL ends.
+            segment::give_back(&self.dir, current.number, block_end(batch.start().segment_offset())..WAL_SEGMENT_SIZE).await;
+        }
         // A write to a removed file succeeds too.
         if let Err(error) = self.check_in_place(&current).await.and(result.map_err(Error::from)) {
             return Err((error, batch));
@@ -279,15 +295,19 @@ impl Wal {
         Ok(())
     }
 
-    /// The segment `number`, with space for WAL up to `end`.
-    async fn segment_for(self: &Rc<Wal>, number: u64, end: Lsn) -> Result<Current> {
+    /// The segment `number`, for WAL up to `end`.
+    async fn segment_for(self: &Rc<Wal>, number: u64, end: Lsn) -> Result<(Current, Space)> {
         let open = self.state.borrow().current.clone().filter(|current| current.number == number);
-        let mut current = match open {
-            Some(current) => current,
-            None => self.open(number).await?,
+        let (mut current, mut space) = match open {
+            Some(current) => (current, Space::Filled),
+            // Somebody may have copied the segment here without flushing it.
+            None => (self.open(number).await?, Space::New),
         };
         let wanted = block_end(end.since(Lsn(number * WAL_SEGMENT_SIZE)));
-        if current.filled < wanted {
+        if current.filled < wanted && self.state.borrow().is_bulk() {
+            // If the write fails, `flush` forgets this segment.
+            (current.filled, space) = (wanted, Space::New);
+        } else if current.filled < wanted {
             let step = block_end(self.state.borrow().written.clamp(*STEP_BYTES.start(), *STEP_BYTES.end()));
             let until = (wanted + step).min(WAL_SEGMENT_SIZE);
             self.check_in_place(&current).await?;
@@ -295,7 +315,7 @@ impl Wal {
             current.filled = until;
         }
         self.state.borrow_mut().current = Some(current.clone());
-        Ok(current)
+        Ok((current, space))
     }
 
     async fn open(&self, number: u64) -> Result<Current> {
@@ -386,9 +406,10 @@ impl Wal {
     }
 
     async fn prepare(&self, number: u64, class: &SharedClass) -> Result<Current> {
-        let file = segment::create(&self.dir, number, WAL_SEGMENT_SIZE, class, self.durability).await?;
+        let filled = if self.state.borrow().is_bulk() { 0 } else { WAL_SEGMENT_SIZE };
+        let file = segment::create(&self.dir, number, filled, class, self.durability).await?;
         let stat = fs::stat(file.path()).await?;
-        Ok(Current { number, file: Rc::new(file), stat, filled: WAL_SEGMENT_SIZE })
+        Ok(Current { number, file: Rc::new(file), stat, filled })
     }
 
     /// Durably removes all WAL from `to` on. `to` is the end of a record, or the end of the durable WAL. No WAL may be pending or

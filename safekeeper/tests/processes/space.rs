@@ -28,17 +28,17 @@ fn a_branch_that_is_hardly_written_takes_little_space_and_a_busy_one_has_it_ahea
     assert!(proposer.vote(1).unwrap().1.granted);
     proposer.elected(1, &[(1, START)]).unwrap();
     let mut writer = wal::writer();
-    let mut write_up_to = |end: Lsn, from: Lsn, writer: &WalWriter| {
+    let mut write_up_to = |end: Lsn, from: Lsn, writer: &WalWriter, step: u64| {
         let mut at = from;
         while at < end {
-            let to = (at + 500_000).min(end);
+            let to = (at + step).min(end);
             proposer.append(1, at, at, wal::slice(writer, at, to));
             proposer.wait_flushed(to).unwrap();
             at = to;
         }
     };
     let row = *wal::fill(&mut writer, &mut Random(1), 1000).last().unwrap();
-    write_up_to(row, START, &writer);
+    write_up_to(row, START, &writer, 50_000);
     assert!(bytes_on_disk(&timeline) < 512 << 10, "{} bytes for one row", bytes_on_disk(&timeline));
     assert_eq!(
         std::fs::metadata(timeline.join("000000010000000000000001")).unwrap().len(),
@@ -47,11 +47,18 @@ fn a_branch_that_is_hardly_written_takes_little_space_and_a_busy_one_has_it_ahea
     );
 
     let end = *wal::fill(&mut writer, &mut Random(2), 9 << 20).last().unwrap();
-    write_up_to(end, row, &writer);
+    write_up_to(end, row, &writer, 50_000);
     let next = timeline.join("000000010000000000000002");
     let until = Instant::now() + PATIENCE;
     while !std::fs::metadata(&next).is_ok_and(|next| next.blocks() * 512 >= 16 << 20) {
         assert!(Instant::now() < until, "the next segment is not made ready");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
+
+    // A bulk load gets no zeros in advance.
+    let loaded = *wal::fill(&mut writer, &mut Random(3), 28 << 20).last().unwrap();
+    write_up_to(loaded, end, &writer, 500_000);
+    assert_eq!(loaded.segment(), 3);
+    let taken = std::fs::metadata(timeline.join("000000010000000000000003")).unwrap().blocks() * 512;
+    assert!(taken < loaded.segment_offset() + (64 << 10), "{taken} bytes for WAL up to {loaded}");
 }

@@ -19,6 +19,8 @@ pub(super) struct OpenFile {
     pub(super) direct: bool,
     pub(super) dsync: bool,
     pub(super) writable: bool,
+    /// The machine, once the file shares flushes with others of that machine.
+    pub(super) shares_flushes_of: Option<usize>,
 }
 
 /// Closes a descriptor when dropped.
@@ -85,12 +87,18 @@ impl Names for Simulator {
     fn open(&mut self, path: &Path, options: &Options) -> Result<Handle, Errno> {
         self.look(|_| Ok(()))?;
         let node = self.change(|disk, gate| disk.open(path, options, gate))?;
-        Ok(self.add(OpenFile { node, direct: options.direct, dsync: options.dsync, writable: options.write }))
+        Ok(self.add(OpenFile {
+            node,
+            direct: options.direct,
+            dsync: options.dsync,
+            writable: options.write,
+            shares_flushes_of: None,
+        }))
     }
 
     fn open_dir(&mut self, path: &Path) -> Result<Handle, Errno> {
         let node = self.look(|disk| disk.open_dir(path))?;
-        Ok(self.add(OpenFile { node, direct: false, dsync: false, writable: false }))
+        Ok(self.add(OpenFile { node, direct: false, dsync: false, writable: false, shares_flushes_of: None }))
     }
 
     fn size(&mut self, handle: &Handle) -> Result<u64, Errno> {
@@ -158,5 +166,10 @@ impl Names for Simulator {
 
     fn filesystem(&mut self, _path: &Path) -> String {
         "a simulated disk".into()
+    }
+
+    fn disk_of_shared_flushes(&mut self, handle: &Handle) -> Option<u64> {
+        self.world.borrow_mut().files.get_mut(&handle.raw())?.shares_flushes_of = Some(self.machine);
+        Some(0)
     }
 }

@@ -24,6 +24,8 @@ pub(super) struct Inode {
     pub(super) current: Content,
     /// Bytes that have space: all up to the end of the last write. A length that was only set needs none.
     space: usize,
+    /// The part of `space` that a flush of this file has made durable.
+    flushed_space: usize,
     /// Each with its number on the disk.
     changes: Vec<(u64, Change)>,
 }
@@ -34,6 +36,15 @@ impl Change {
             Self::SetLen(len) => content.set_len(*len),
             Self::Zeros { offset, len } => content.write_zeros(*offset, *len),
             Self::Write { offset, bytes } => content.write(*offset, bytes),
+        }
+    }
+
+    /// The offset after the bytes that were written.
+    fn end(&self) -> Option<usize> {
+        match self {
+            Self::SetLen(_) => None,
+            Self::Zeros { offset, len } => Some(offset + len),
+            Self::Write { offset, bytes } => Some(offset + bytes.len()),
         }
     }
 
@@ -118,6 +129,17 @@ impl Inode {
     pub(super) fn sync(&mut self, number: u64) {
         for change in self.take(number) {
             change.apply(&mut self.durable);
+            self.flushed_space = self.flushed_space.max(change.end().unwrap_or(0)).min(self.space);
+        }
+    }
+
+    /// Another file's flush has emptied the disk's cache. That helps only writes which need no new space.
+    pub(super) fn sync_overwrites(&mut self, number: u64) {
+        let space = self.flushed_space.min(self.space);
+        let overwrites =
+            self.changes.iter().take_while(|(made, change)| *made <= number && change.end().is_some_and(|end| end <= space));
+        if let Some(&(last, _)) = overwrites.last() {
+            self.sync(last);
         }
     }
 

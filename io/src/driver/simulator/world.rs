@@ -500,6 +500,11 @@ impl World {
             return Err(Errno(libc::EIO));
         }
         disk.sync(&file.node, changes);
+        if file.shares_flushes_of.is_some() {
+            for other in self.files.values().filter(|other| other.shares_flushes_of == file.shares_flushes_of) {
+                other.node.file()?.borrow_mut().sync_overwrites(changes);
+            }
+        }
         Ok(0)
     }
 }

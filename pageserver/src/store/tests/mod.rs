@@ -8,6 +8,7 @@ mod cores;
 mod crash;
 mod damage;
 mod flushing;
+mod hot;
 mod model;
 
 use super::*;
@@ -85,7 +86,10 @@ fn version(lsn: Lsn, value: &Value<'_>) -> Version {
 /// The result of a read, if memory has all versions.
 async fn where_they_lie(store: &Store, key: Key, lsn: Lsn, floor: Lsn) -> Option<Values> {
     let owned = |version: &VersionRef<'_>| Version { lsn: version.lsn, bytes: version.bytes.to_vec() };
-    match store.read(key, lsn, floor, |versions| Some(versions.iter().map(owned).collect())).await {
+    match store
+        .read(key, lsn, floor, &crate::layers::Access::default(), |versions| Some(versions.iter().map(owned).collect()))
+        .await
+    {
         Ok(Read::Made(versions)) => Some(versions),
         _ => None,
     }
