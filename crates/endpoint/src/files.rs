@@ -105,16 +105,25 @@ pub fn remove_if_there(path: &Path) -> Result<()> {
 
 /// The same for a tree that Postgres's user can write to. It may be so deep that std, which recurses, would overflow its stack.
 pub fn remove_untrusted(path: &Path) -> Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        done => return done.at("remove", path),
+    remove_all_untrusted(&[path])
+}
+
+/// Removes several such trees with one process. Goes on after an error, and returns the first.
+pub fn remove_all_untrusted(paths: &[impl AsRef<Path>]) -> Result<()> {
+    let (mut trees, mut result) = (Vec::new(), Ok(()));
+    for path in paths.iter().map(AsRef::as_ref) {
+        match fs::remove_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => trees.push(path),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            done => result = result.and(done.at("remove", path)),
+        }
     }
+    let Some(first) = trees.first() else { return result };
     let mut rm = Command::new("/bin/rm");
-    let status = rm.args(["-rf", "--one-file-system", "--"]).arg(path).stdin(Stdio::null()).stderr(Stdio::null()).status();
-    status
-        .and_then(|it| it.success().then_some(()).ok_or_else(|| io::Error::other(format!("`rm -rf` ends with {it}"))))
-        .at("remove", path)
+    let status = rm.args(["-rf", "--one-file-system", "--"]).args(&trees).stdin(Stdio::null()).stderr(Stdio::null()).status();
+    let removed =
+        status.and_then(|it| it.success().then_some(()).ok_or_else(|| io::Error::other(format!("`rm -rf` ends with {it}"))));
+    result.and(removed.at("remove", trees.iter().find(|tree| tree.exists()).unwrap_or(first)))
 }
 
 /// Whether the open file is still the one at `path`.

@@ -15,9 +15,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// The server in `bindir`. Asking it for its version takes 10 ms, so a usual directory is trusted to have what its name says.
+    /// The server in `bindir`. Asking it for its version takes 10 ms, so a usual directory is trusted to have what its name says,
+    /// also behind a link.
     pub fn at(bindir: PathBuf) -> Result<Server> {
-        let is_usual = |major: &Major| major.usual_bindirs().iter().any(|usual| bindir == Path::new(usual));
+        let program = bindir.join("postgres").canonicalize().unwrap_or_default();
+        let dirs = [Some(bindir.as_path()), program.parent()];
+        let is_usual = |major: &Major| major.usual_bindirs().iter().any(|usual| dirs.contains(&Some(Path::new(usual))));
         let major = match Major::ALL.into_iter().find(is_usual) {
             Some(major) => major,
             None => Major::supporting(server_version(&bindir)?)

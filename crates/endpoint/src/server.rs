@@ -194,6 +194,10 @@ pub fn save(programs: &Programs, paths: &Paths) {
 }
 
 fn try_save(programs: &Programs, dir: &Path) -> Result<()> {
+    // Running the server to ask for its version would delay the first query.
+    if built_for(&programs.extension)?.is_some_and(|version| dir.join(version.to_string()).exists()) {
+        return Ok(());
+    }
     let bindir = &programs.postgres_bindir;
     let version = server_version(bindir)?;
     let saved = dir.join(version.to_string());

@@ -3,7 +3,7 @@
 use crate::error::{AtPath, Error, Result};
 use crate::paths::DataDir;
 use crate::{log, sys};
-use ironpage_layout::lsn::WAL_PAGE_SIZE;
+use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE, segment_file_name};
 use ironpage_layout::postgres::wal::checkpoint::CheckpointWal;
 use ironpage_layout::postgres::wal::page_header::PageHeader;
 use ironpage_layout::{Lsn, Term};
@@ -66,12 +66,14 @@ pub fn without_leading_zeros(prefix: &[u8]) -> &[u8] {
 /// Writes the WAL from which a server starts into its data directory. Segments get their full size and reserved space,
 /// but pages of zeros are not written.
 pub fn write(data_dir: &DataDir, wal: &CheckpointWal) -> Result<()> {
-    for (name, bytes) in wal.files() {
-        let path = data_dir.path.join("pg_wal").join(name);
+    for (segment, bytes) in &wal.segments {
+        let path = data_dir.path.join("pg_wal").join(segment_file_name(*segment));
         let file = data_dir.owner.create_file(&path)?;
         sys::reserve(&file, bytes.len() as u64).at("reserve space for", &path)?;
+        // Even a look at the untouched memory after the checkpoint would cost a page fault for every 4 KiB.
+        let used = wal.end.since(Lsn(segment * WAL_SEGMENT_SIZE)).next_multiple_of(WAL_PAGE_SIZE).min(WAL_SEGMENT_SIZE);
         // Neighbouring pages share one write.
-        let pages = bytes.as_chunks::<{ WAL_PAGE_SIZE as usize }>().0;
+        let pages = bytes[..used as usize].as_chunks::<{ WAL_PAGE_SIZE as usize }>().0;
         let is_blank: Vec<_> = pages.iter().map(|page| *page == [0; WAL_PAGE_SIZE as usize]).collect();
         let mut first = 0;
         for run in is_blank.chunk_by(|one, next| one == next) {

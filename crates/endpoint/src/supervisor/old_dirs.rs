@@ -36,11 +36,9 @@ impl Supervisor {
         self.clearing = Some(std::thread::spawn(move || {
             // Two threads that remove the same tree would get in each other's way.
             let _ = before.map(JoinHandle::join);
-            for path in paths {
-                // Backends of a killed postmaster may still write there. The next start removes what is left.
-                if let Err(error) = files::remove_untrusted(&path) {
-                    log::write(log::Level::Warn, &error.to_string());
-                }
+            // Backends of a killed postmaster may still write there. The next start removes what is left.
+            if let Err(error) = files::remove_all_untrusted(&paths) {
+                log::write(log::Level::Warn, &error.to_string());
             }
         }));
     }
