@@ -51,7 +51,7 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
 
     progress::step("starting stock Postgres with a synchronous standby");
     let settings = "shared_buffers=16MB";
-    let stock = Stock::start(options, "stock", options.port_base + 30, settings, true)?;
+    let stock = Stock::start(options, "stock", options.port_base + 30, settings, 1)?;
     stock.server.pgbench_init(options, arguments.scale)?;
     progress::step("starting Ironpage");
     let cluster = Cluster::up(options)?;

@@ -1,4 +1,4 @@
-//! Stock Postgres for comparison: alone, or with one synchronous standby.
+//! Stock Postgres for comparison: alone, or with standbys, of which one must confirm each commit.
 
 use crate::Options;
 use crate::command::{clean_up, run};
@@ -59,7 +59,7 @@ impl Server {
     }
 }
 
-/// A stock primary, optionally with a standby. Both are stopped and removed when this is dropped.
+/// A stock primary, optionally with standbys. All are stopped and removed when this is dropped.
 pub struct Stock {
     bindir: PathBuf,
     directories: Vec<PathBuf>,
@@ -67,8 +67,9 @@ pub struct Stock {
 }
 
 impl Stock {
-    /// Runs initdb and starts the server. If this process is root, they run as the user `postgres`.
-    pub fn start(options: &Options, name: &str, port: u16, settings: &str, standby: bool) -> anyhow::Result<Stock> {
+    /// Runs initdb and starts the server. If this process is root, they run as the user `postgres`. Standbys get the
+    /// ports after `port`.
+    pub fn start(options: &Options, name: &str, port: u16, settings: &str, standbys: u16) -> anyhow::Result<Stock> {
         let base = options.dir.join(name);
         let primary = base.join("primary");
         std::fs::create_dir_all(&base).with_context(|| format!("creating {}", base.display()))?;
@@ -86,14 +87,17 @@ impl Stock {
         append(&primary.join("postgresql.conf"), &common)?;
         stock.directories.push(primary.clone());
         stock.pg_ctl_start(&primary)?;
-        if standby {
-            let copy = base.join("standby");
-            let connection = format!("host=127.0.0.1 port={port} user=postgres application_name=standby");
+        let names: Vec<_> = (1..=standbys).map(|number| format!("standby{number}")).collect();
+        for (name, own_port) in names.iter().zip(port + 1..) {
+            let copy = base.join(name);
+            let connection = format!("host=127.0.0.1 port={port} user=postgres application_name={name}");
             run(stock.tool("pg_basebackup").args(["-R", "-X", "stream", "-c", "fast", "-d", &connection, "-D"]).arg(&copy))?;
-            append(&copy.join("postgresql.conf"), &format!("port={}\n", port + 1))?;
+            append(&copy.join("postgresql.conf"), &format!("port={own_port}\n"))?;
             stock.directories.push(copy.clone());
             stock.pg_ctl_start(&copy)?;
-            stock.server.sql(options, "alter system set synchronous_standby_names = 'standby'")?;
+        }
+        if !names.is_empty() {
+            stock.server.sql(options, &format!("alter system set synchronous_standby_names = 'ANY 1 ({})'", names.join(", ")))?;
             stock.server.sql(options, "select pg_reload_conf()")?;
         }
         Ok(stock)

@@ -12,6 +12,7 @@ bench() {
     prepare
     # The pool's peer.
     [ "$1" != proxy ] || ! command -v apt-get >/dev/null || need pgbouncer:pgbouncer
+    [[ $1 != postgres || $* != *oltp* ]] || ! command -v apt-get >/dev/null || need sysbench:sysbench
     build release
     exec target/release/ironpage-bench "$@"
 }

@@ -98,7 +98,7 @@ fn measure(arguments: &Arguments, asked: Size, budget: Budget) -> anyhow::Result
     }
     progress::step(format!("{size}: loading it into stock Postgres, at most {} s for all of it", budget.left().as_secs()));
     let settings = "max_wal_size = 1GB\nwal_level = minimal\nmax_wal_senders = 0\nmaintenance_work_mem = 256MB";
-    let stock = Stock::start(options, "stock", options.port_base + 90, settings, false)?;
+    let stock = Stock::start(options, "stock", options.port_base + 90, settings, 0)?;
     let wanted_rows = data::rows_of(size);
     let data = data::load(options, &stock, size, budget.part(4))?;
     if data.rows < wanted_rows {

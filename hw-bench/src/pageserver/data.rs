@@ -26,7 +26,7 @@ pub struct Data {
 pub fn prepare(options: &Options, size: Size, tenants: u16, budget: Budget) -> anyhow::Result<(Cluster, Data)> {
     progress::step(format!("{size}: loading it into stock Postgres"));
     let settings = "max_wal_size = 1GB\nwal_level = minimal\nmax_wal_senders = 0\nmaintenance_work_mem = 256MB";
-    let stock = Stock::start(options, "stock", options.port_base + 90, settings, false)?;
+    let stock = Stock::start(options, "stock", options.port_base + 90, settings, 0)?;
     let loaded = data::load(options, &stock, size, budget)?;
     let relation_of_table = relation(options, stock.server.of(DATABASE), "numbers")?;
     stock.stop_primary()?;

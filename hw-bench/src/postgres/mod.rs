@@ -1,7 +1,9 @@
 //! `postgres`: compares Ironpage with stock Postgres in one run: pgbench, bulk load, index build, scan and start.
 
+mod checkpoints;
 mod plan;
 mod sides;
+mod sysbench;
 mod wake;
 
 use crate::frame;
@@ -26,7 +28,7 @@ pub struct Arguments {
     /// pgbench scale: 15 MiB each.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     scale: u32,
-    /// Clients of TPC-B; select-only uses the last two.
+    /// Clients of TPC-B and sysbench; select-only uses the last two, and the run with checkpoints the last.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 32], value_name = "N,...")]
     clients: Vec<u32>,
     /// How often everything is measured, in turn; less often if there is no time.
@@ -36,10 +38,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(1..=100_000), value_name = "N")]
     tables: u32,
     /// What to measure.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Tpcb, Part::SelectOnly, Part::Bulk, Part::Start], value_name = "PART,...")]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Tpcb, Part::SelectOnly, Part::Bulk, Part::Start, Part::Branch], value_name = "PART,...")]
     only: Vec<Part>,
     /// The stock servers to compare with.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Side::Alone, Side::AloneOff, Side::Standby, Side::StandbyOff], value_name = "SIDE,...")]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Side::Alone, Side::AloneOff, Side::Standby, Side::StandbyOff, Side::TwoStandbys], value_name = "SIDE,...")]
     beside: Vec<Side>,
 }
 
@@ -57,6 +59,12 @@ enum Part {
     /// The start of a database with many tables, its first scan and its first VACUUM, beside a stock server alone. The time
     /// for this comes on top of --time.
     Wake,
+    /// sysbench's oltp_read_write.
+    Oltp,
+    /// TPC-B with several checkpoints in each run, and its WAL bytes per transaction.
+    Checkpoints,
+    /// The first scan of a new branch, beside the second.
+    Branch,
 }
 
 /// The promise for TPC-B needs runs of this many seconds, which include a checkpoint. Otherwise some of the work would be left
@@ -66,7 +74,7 @@ const LONG_ENOUGH: u64 = 300;
 const START_MORE_MS: f64 = 40.0;
 
 /// The repetitions. For pgbench, `figures` has transactions per second and `transactions` the single ones. For starts, `figures`
-/// has milliseconds. `bulk` has the durations of the bulk measurements.
+/// has milliseconds. `bulk` has the durations of the bulk measurements, and `warm` the milliseconds of second scans.
 struct Results {
     work: Work,
     side: Side,
@@ -75,6 +83,7 @@ struct Results {
     /// Number of checkpoints in the run that had the fewest.
     checkpoints: Option<u64>,
     bulk: Vec<Bulk>,
+    warm: Vec<f64>,
 }
 
 impl Arguments {
@@ -90,12 +99,21 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
 
 fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     let (works, wakes) = (works(arguments), arguments.only.contains(&Part::Wake));
-    anyhow::ensure!(!works.is_empty() || wakes, "nothing is to be done: --clients or --only names nothing");
+    let has_oltp = works.iter().any(|(work, _)| matches!(work, Work::Oltp(_)));
+    let with_checkpoints =
+        arguments.clients.last().filter(|clients| **clients > 0 && arguments.only.contains(&Part::Checkpoints));
+    anyhow::ensure!(
+        !works.is_empty() || wakes || with_checkpoints.is_some(),
+        "nothing is to be done: --clients or --only names nothing"
+    );
+    if has_oltp {
+        sysbench::check_installed()?;
+    }
     let Plan { rounds, seconds, expected } = Plan::of(arguments);
     let options = &Options { seconds, ..arguments.options.clone() };
     let _scratch = Scratch::create(&options.dir)?;
-    // Space for six stock copies, Ironpage with its cache, and the WAL of all.
-    ensure_fits(&options.dir, u64::from(arguments.scale) * 12 * (16 << 20) + (16 << 30))?;
+    // Space for nine stock copies, Ironpage with its cache, and the WAL of all.
+    ensure_fits(&options.dir, u64::from(arguments.scale) * if has_oltp { 30 } else { 15 } * (16 << 20) + (16 << 30))?;
     progress::begin(expected, &scratch::promise(options.dir.display()));
     report.set("scale", arguments.scale);
     report.set("rounds", rounds);
@@ -106,6 +124,9 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     for side in arguments.sides() {
         progress::step(format!("{}: initialising pgbench", side.name()));
         servers.server(side)?.pgbench_init(options, arguments.scale)?;
+        if has_oltp {
+            sysbench::prepare(options, servers.server(side)?, arguments.scale)?;
+        }
     }
     let mut results = Vec::new();
     for (work, sides) in works {
@@ -115,13 +136,15 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
         for row in in_turn(&mut results, round as usize) {
             interrupt::check()?;
             progress::step(format!("round {} of {rounds}: {}, {}", round + 1, row.work.name(), row.side.name()));
-            take(options, &servers, row)?;
+            take(options, &servers, arguments.scale, row)?;
         }
     }
     let sections = [
         table("pgbench TPC-B", "tps", Better::Higher, &results, |work| matches!(work, Work::TpcB(_))),
         table("pgbench select-only", "tps", Better::Higher, &results, |work| matches!(work, Work::SelectOnly(_))),
+        table("sysbench oltp_read_write", "tps", Better::Higher, &results, |work| matches!(work, Work::Oltp(_))),
         bulk_table(&results),
+        branch_table(&results),
         table("Start to first row", "ms", Better::Lower, &results, |work| work == Work::Start),
         table("Scan, nothing cached", "ms", Better::Lower, &results, |work| work == Work::ColdScan),
         table("pgbench select-only, nothing cached", "tps", Better::Higher, &results, |work| {
@@ -130,6 +153,9 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
         targets(&results, seconds),
     ];
     report.sections.extend(sections.into_iter().filter(|section| !section.rows.is_empty()));
+    if let Some(clients) = with_checkpoints {
+        report.sections.push(checkpoints::measure(options, &servers, &arguments.sides(), *clients, rounds)?);
+    }
     // This comes last, because its tables would slow down the other starts.
     if wakes {
         let sides: Vec<_> = arguments.sides().into_iter().filter(|side| matches!(side, Side::Ironpage | Side::Alone)).collect();
@@ -138,7 +164,7 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn take(options: &Options, servers: &Servers<'_>, row: &mut Results) -> anyhow::Result<()> {
+fn take(options: &Options, servers: &Servers<'_>, scale: u32, row: &mut Results) -> anyhow::Result<()> {
     let server = servers.server(row.side)?;
     let mut pgbench = |clients, arguments: &[&str]| {
         let before = servers.checkpoints(row.side)?;
@@ -154,6 +180,12 @@ fn take(options: &Options, servers: &Servers<'_>, row: &mut Results) -> anyhow::
         Work::SelectOnly(clients) => {
             sides::warm(options, server)?;
             pgbench(clients, &["-S"])?;
+        }
+        Work::Oltp(clients) => row.figures.push(sysbench::measure(options, server, scale, clients)?),
+        Work::BranchScan => {
+            let [first, second] = servers.scan_new_branch()?.map(|time| time.as_secs_f64() * 1e3);
+            row.figures.push(first);
+            row.warm.push(second);
         }
         Work::Bulk => row.bulk.push(bulk(options, server)?),
         Work::Start => row.figures.push(servers.restart(row.side)?.as_secs_f64() * 1e3),
@@ -172,7 +204,7 @@ fn take(options: &Options, servers: &Servers<'_>, row: &mut Results) -> anyhow::
 impl Results {
     fn of(work: Work, side: Side) -> Results {
         let (figures, transactions, bulk) = (Vec::new(), Vec::new(), Vec::new());
-        Results { work, side, figures, transactions, checkpoints: None, bulk }
+        Results { work, side, figures, transactions, checkpoints: None, bulk, warm: Vec::new() }
     }
 }
 
@@ -184,7 +216,7 @@ fn table(title: &str, unit: &str, better: Better, results: &[Results], has: fn(W
         columns.extend([("p50 µs", Better::Lower), ("p99 µs", Better::Lower), ("p99.9 µs", Better::Lower)]);
     }
     let mut section =
-        Section::new(title, "all sides in turn on one disk; the standby is synchronous, on the same machine", &columns);
+        Section::new(title, "all sides in turn on one disk; standbys are synchronous, on the same machine", &columns);
     for row in &rows {
         let ours = figure(results, row.work, Side::Ironpage);
         let theirs = median(&row.figures).unwrap_or(0.0);
@@ -201,7 +233,7 @@ fn table(title: &str, unit: &str, better: Better, results: &[Results], has: fn(W
             .iter()
             .filter(|row| row.side == side)
             .filter_map(|row| {
-                let (Work::TpcB(clients) | Work::SelectOnly(clients)) = row.work else { return None };
+                let (Work::TpcB(clients) | Work::SelectOnly(clients) | Work::Oltp(clients)) = row.work else { return None };
                 Some((f64::from(clients), median(&row.figures)?))
             })
             .collect();
@@ -231,6 +263,16 @@ fn bulk_table(results: &[Results]) -> Section {
     for row in results.iter().filter(|row| row.work == Work::Bulk) {
         let all = |figure: fn(&Bulk) -> f64| Cell::all(row.bulk.iter().map(figure));
         section.row(row.side.name(), vec![all(Bulk::copy_rate), all(Bulk::index_ms), all(Bulk::scan_ms)]);
+    }
+    section
+}
+
+fn branch_table(results: &[Results]) -> Section {
+    let note = "pgbench_accounts, by one process, without prewarming; the first scan fetches every page, the second none";
+    let mut section = Section::new("Scan of a new branch", note, &[("ms", Better::Lower)]);
+    for row in results.iter().filter(|row| row.work == Work::BranchScan) {
+        section.row("first scan", vec![Cell::Samples(row.figures.clone())]);
+        section.row("second scan", vec![Cell::Samples(row.warm.clone())]);
     }
     section
 }
@@ -266,6 +308,19 @@ fn targets(results: &[Results], seconds: u64) -> Section {
                 if seconds < LONG_ENOUGH || row.checkpoints.unwrap_or(0) == 0 {
                     targets.too_short();
                 }
+            }
+            (Work::TpcB(clients), Side::TwoStandbys) => {
+                let times = if clients == 1 { 1.5 } else { 1.3 };
+                targets.at_least(&format!("{name}, tps, beside {}", row.side.name()), ours(row.work), theirs, times, "stock");
+            }
+            (Work::BranchScan, _) => {
+                targets.at_most(
+                    "first scan of a new branch, ms",
+                    theirs,
+                    median(&row.warm).unwrap_or(0.0),
+                    2.0,
+                    "the second scan",
+                );
             }
             (Work::SelectOnly(_), Side::Alone) => {
                 targets.at_least(&format!("{name}, tps"), ours(row.work), theirs, 0.9, "stock, warm cache");

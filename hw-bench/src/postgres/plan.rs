@@ -4,7 +4,7 @@ use super::{Arguments, Part, Side};
 use crate::plan::slice;
 use std::time::Duration;
 
-/// Time for everything that is not timed, such as creating five databases, two of them with a standby. The second part grows with
+/// Time for everything that is not timed, such as creating six databases, three of them with standbys. The second part grows with
 /// the scale.
 const REST: Duration = Duration::from_secs(45);
 const REST_PER_SIDE_AND_SCALE: Duration = Duration::from_millis(300);
@@ -15,10 +15,12 @@ const REST_PER_ROUND: Duration = Duration::from_secs(15);
 pub enum Work {
     TpcB(u32),
     SelectOnly(u32),
+    Oltp(u32),
     Bulk,
     Start,
     ColdScan,
     ColdSelectOnly(u32),
+    BranchScan,
 }
 
 impl Work {
@@ -26,6 +28,8 @@ impl Work {
         match self {
             Work::TpcB(clients) => format!("TPC-B, {clients} clients"),
             Work::SelectOnly(clients) => format!("select-only, {clients} clients"),
+            Work::Oltp(clients) => format!("oltp_read_write, {clients} clients"),
+            Work::BranchScan => "scan of a new branch".into(),
             Work::Bulk => "COPY, index, scan".into(),
             Work::Start => "start".into(),
             Work::ColdScan => "cold scan".into(),
@@ -45,6 +49,12 @@ pub fn works(arguments: &Arguments) -> Vec<(Work, Vec<Side>)> {
     }
     if has(&Part::SelectOnly) {
         works.extend(clients.iter().rev().take(2).rev().map(|clients| (Work::SelectOnly(*clients), alone())));
+    }
+    if has(&Part::Oltp) {
+        works.extend(clients.iter().map(|clients| (Work::Oltp(*clients), arguments.sides())));
+    }
+    if has(&Part::Branch) {
+        works.push((Work::BranchScan, vec![Side::Ironpage]));
     }
     if has(&Part::Bulk) {
         works.push((Work::Bulk, arguments.sides()));
@@ -72,8 +82,9 @@ impl Plan {
     pub fn of(arguments: &Arguments) -> Plan {
         let runs = works(arguments)
             .into_iter()
-            .filter(|(work, _)| matches!(work, Work::TpcB(_) | Work::SelectOnly(_) | Work::ColdSelectOnly(_)));
-        let runs: u32 = runs.map(|(_, sides)| sides.len() as u32).sum();
+            .filter(|(work, _)| matches!(work, Work::TpcB(_) | Work::SelectOnly(_) | Work::Oltp(_) | Work::ColdSelectOnly(_)));
+        let with_checkpoints = if arguments.only.contains(&Part::Checkpoints) { arguments.sides().len() } else { 0 };
+        let runs = (runs.map(|(_, sides)| sides.len()).sum::<usize>() + with_checkpoints) as u32;
         let rest = REST + REST_PER_SIDE_AND_SCALE * arguments.scale * arguments.sides().len() as u32;
         let left = arguments.time.saturating_sub(rest);
         let shortest = REST_PER_ROUND + Duration::from_secs(1) * runs;

@@ -26,9 +26,11 @@ pub enum Side {
     Standby,
     /// The same with full_page_writes off.
     StandbyOff,
+    /// A server with two standbys and `ANY 1`. Like Ironpage, it commits once two of three copies are flushed.
+    TwoStandbys,
 }
 
-pub const SIDES: [Side; 5] = [Side::Ironpage, Side::Alone, Side::AloneOff, Side::Standby, Side::StandbyOff];
+pub const SIDES: [Side; 6] = [Side::Ironpage, Side::Alone, Side::AloneOff, Side::Standby, Side::StandbyOff, Side::TwoStandbys];
 
 impl Side {
     pub fn name(self) -> &'static str {
@@ -38,6 +40,15 @@ impl Side {
             Side::AloneOff => "stock alone, full_page_writes off",
             Side::Standby => "stock with standby",
             Side::StandbyOff => "stock with standby, full_page_writes off",
+            Side::TwoStandbys => "stock with two standbys",
+        }
+    }
+
+    fn standbys(self) -> u16 {
+        match self {
+            Side::Ironpage | Side::Alone | Side::AloneOff => 0,
+            Side::Standby | Side::StandbyOff => 1,
+            Side::TwoStandbys => 2,
         }
     }
 }
@@ -51,7 +62,7 @@ pub struct Servers<'a> {
 }
 
 /// Number of ports for each side.
-const PORTS: u16 = 2;
+const PORTS: u16 = 3;
 
 impl<'a> Servers<'a> {
     /// Starts Ironpage and the stock servers in `stock`.
@@ -60,10 +71,9 @@ impl<'a> Servers<'a> {
         for (side, number) in stock.iter().copied().zip(0..) {
             progress::step(format!("starting {}", side.name()));
             let value = if matches!(side, Side::AloneOff | Side::StandbyOff) { "off" } else { "on" };
-            let standby = matches!(side, Side::Standby | Side::StandbyOff);
             let settings = format!("shared_buffers=16MB\nfull_page_writes={value}");
             let port = options.port_base + 40 + number * PORTS;
-            stocks.push((side, Stock::start(options, &format!("stock-{number}"), port, &settings, standby)?));
+            stocks.push((side, Stock::start(options, &format!("stock-{number}"), port, &settings, side.standbys())?));
         }
         progress::step("starting Ironpage");
         let cluster = Cluster::up(options)?;
@@ -104,6 +114,20 @@ impl<'a> Servers<'a> {
         let stock = self.stock(side)?;
         stock.stop_primary()?;
         stock.timed_start(self.options)
+    }
+
+    /// Scans a new branch twice. Returns the time of the first scan, which fetches all pages, and of the second.
+    pub fn scan_new_branch(&self) -> anyhow::Result<[Duration; 2]> {
+        // The branch would otherwise fetch the pages that its parent used last, before the scan.
+        self.set_prewarm_size(Some("0"))?;
+        self.cluster.ironpage(&["branch", "create", "scan"])?;
+        self.set_prewarm_size(None)?;
+        self.cluster.ironpage(&["endpoint", "start", "scan"])?;
+        let server = self.cluster.server_of("scan")?;
+        let times = [scan(self.options, server)?, scan(self.options, server)?];
+        self.cluster.ironpage(&["endpoint", "stop", "scan"])?;
+        self.cluster.ironpage(&["branch", "delete", "scan"])?;
+        Ok(times)
     }
 
     /// Sets `ironpage.prewarm_size` for the next start, or resets it.

@@ -33,7 +33,7 @@ pub struct Done {
 pub fn run(arguments: &Arguments) -> anyhow::Result<Done> {
     let options = &arguments.options;
     progress::step("starting stock Postgres");
-    let stock = Stock::start(options, "redo", options.port_base, SETTINGS, false)?;
+    let stock = Stock::start(options, "redo", options.port_base, SETTINGS, 0)?;
     stock.stop_primary()?;
     let initial = options.dir.join("initial");
     crate::command::run(std::process::Command::new("cp").arg("-a").arg(stock.primary()?).arg(&initial))?;

@@ -62,13 +62,15 @@ fn page_reads_are_measured() {
 #[test]
 fn postgres_is_measured_beside_stock() {
     let cluster = Cluster::prepare("bench-postgres");
-    let sides = amount("alone", "alone,alone-off,standby,standby-off");
-    let parts = amount("tpcb,start,wake", "tpcb,select-only,bulk,start,wake");
+    let sides = amount("alone", "alone,alone-off,standby,standby-off,two-standbys");
+    let parts = amount("tpcb,start,wake,branch,checkpoints", "tpcb,select-only,bulk,start,wake,branch,checkpoints");
     let arguments = ["--time", "1s", "--scale", "1", "--clients", "2", "--tables", "5", "--beside", sides, "--only", parts];
     let report = report(&cluster, "postgres", &arguments);
     assert!(rows(&report, "pgbench TPC-B").len() >= 2);
     assert_eq!(rows(&report, "Start to first row").len(), 2);
     assert_eq!(rows(&report, "After a start").len(), 9);
+    assert_eq!(rows(&report, "Scan of a new branch"), ["first scan", "second scan"]);
+    assert!(rows(&report, "TPC-B with checkpoints").len() >= 2);
 }
 
 #[test]
