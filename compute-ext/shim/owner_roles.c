@@ -317,6 +317,11 @@ ironpage_owner_run_role(OwnerCommand *command)
 	{
 		CreateRoleStmt *create = (CreateRoleStmt *) statement;
 
+		if (ironpage_replace_superusers && get_role_oid(create->role, true) == GetSessionUserId())
+			ereport(WARNING,
+					(errmsg("the source's role \"%s\" is merged with you, the owner", create->role),
+					 errdetail("It gets the objects of the source's superuser too, so row security and missing privileges no longer restrict it."),
+					 errhint("If an application relies on those, load into a project made with \"ironpage project create --role NAME\".")));
 		if (is_skipped(create->role))
 			return true;
 		create->options = check_options(create->role, create->options);
