@@ -15,6 +15,7 @@
 #include "commands/defrem.h"
 #include "commands/user.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "utils/acl.h"
 #include "utils/catcache.h"
 #include "utils/lsyscache.h"
@@ -70,12 +71,25 @@ check_members(List *members)
 	}
 }
 
+/* Row security does not apply to a superuser. Without this attribute, its views and functions would silently return fewer rows. */
+static List *
+with_bypassrls(List *options)
+{
+	ListCell   *cell;
+
+	foreach(cell, options)
+		if (strcmp(lfirst_node(DefElem, cell)->defname, "bypassrls") == 0)
+			options = foreach_delete_current(options, cell);
+	return lappend(options, makeDefElem("bypassrls", (Node *) makeBoolean(true), -1));
+}
+
 /* Returns the options that stay. */
 static List *
 check_options(const char *role, List *options)
 {
 	ListCell   *cell,
 			   *inner;
+	bool		was_superuser = false;
 
 	foreach(cell, options)
 	{
@@ -91,7 +105,10 @@ check_options(const char *role, List *options)
 						(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 						 errmsg("permission denied to give a role the attribute %s", attribute),
 						 errhint("To load a dump without that attribute, set ironpage.replace_superusers to on.")));
-			ereport(WARNING, (errmsg("role \"%s\" does not get the attribute %s", role, attribute)));
+			was_superuser |= strcmp(name, "superuser") == 0;
+			ereport(WARNING,
+					(errmsg("role \"%s\" does not get the attribute %s", role, attribute),
+					 strcmp(name, "superuser") == 0 ? errdetail("It gets BYPASSRLS, so row security still does not apply to it.") : 0));
 			options = foreach_delete_current(options, cell);
 		}
 		else if (strcmp(name, "addroleto") == 0)
@@ -100,7 +117,7 @@ check_options(const char *role, List *options)
 		else if (strcmp(name, "rolemembers") == 0 || strcmp(name, "adminmembers") == 0)
 			check_members((List *) option->arg);
 	}
-	return options;
+	return was_superuser ? with_bypassrls(options) : options;
 }
 
 /* A dump of roles has some that exist here too. They stay as they are, or the session's own password would change. */
@@ -343,6 +360,13 @@ ironpage_owner_run_role(OwnerCommand *command)
 
 		ironpage_replace_superuser(alter->role);
 		role = resolve(alter->role);
+		/* All later sessions of the load would be no owners. */
+		if (ironpage_replace_superusers && role == GetSessionUserId() && alter->setstmt->kind == VAR_SET_VALUE &&
+			pg_strcasecmp(alter->setstmt->name, "role") == 0)
+		{
+			ereport(WARNING, (errmsg("parameter \"role\" is not stored for role \"%s\", because that is you", alter->role->rolename)));
+			return true;
+		}
 		/* Postgres lets a role change its own settings, but would keep the custom ones in a RESET ALL. */
 		if (role == GetUserId() && alter->setstmt->kind != VAR_RESET_ALL)
 			return false;

@@ -70,7 +70,8 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
     let source = Stock::init(&dir.join("data"), &["--encoding=UTF8", "--locale=C.UTF-8"]);
     source.start();
     source.sql("create database blog");
-    let script = "create role app login; create role lead; create role junior; create table t (); grant select on t to lead with grant option; \
+    let script = "create role app login; create role dba superuser; create role lead role app; alter role app set role = lead; \
+        create role junior; create table t (); grant select on t to lead with grant option; \
         alter role junior set log_min_messages = 'info'; alter role junior set work_mem = '9MB'; \
         alter database blog set pgaudit.log = 'all'; grant postgres, pg_read_server_files to lead; \
         grant execute on function pg_read_file(text) to lead; grant select on pg_authid to lead; \
@@ -90,6 +91,7 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
     }
     assert!(said.contains("WARNING:  the row security of table \"t\""), "{said}");
     assert!(said.contains("WARNING:  the source's role \"app\" is merged with you"), "{said}");
+    assert_eq!(platform.sql(&project.uri, "select current_user, rolbypassrls from pg_roles where rolname = 'dba'"), "app|t");
     let rights = "select pg_has_role('lead', 'postgres', 'member'), pg_has_role('lead', 'pg_read_server_files', 'member'), \
         has_function_privilege('lead', 'pg_read_file(text)', 'execute'), roles from pg_policies";
     assert_eq!(platform.sql(&in_database(&project.uri, "blog"), rights), "f|f|f|{app}");
