@@ -13,6 +13,8 @@
 #include "catalog/pg_auth_members.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_database.h"
+#include "catalog/pg_largeobject.h"
+#include "catalog/pg_largeobject_metadata.h"
 #include "commands/event_trigger.h"
 #include "fmgr.h"
 #include "miscadmin.h"
@@ -117,8 +119,15 @@ ironpage_is_elevated(void)
 }
 
 Oid
-ironpage_stored_owner_of(Oid class, Oid object)
+ironpage_catalog_with_owner(Oid class)
 {
+	return class == LargeObjectRelationId ? LargeObjectMetadataRelationId : class;
+}
+
+Oid
+ironpage_stored_owner_of(Oid object_class, Oid object)
+{
+	Oid			class = ironpage_catalog_with_owner(object_class);
 	AttrNumber	column = get_object_attnum_owner(class);
 	int			cache = get_object_catcache_oid(class);
 	Relation	catalog = table_open(class, AccessShareLock);
@@ -234,6 +243,7 @@ is_of_interest(const Node *statement)
 		case T_AlterRoleSetStmt:
 		case T_AlterRoleStmt:
 		case T_AlterTableStmt:
+		case T_AlterUserMappingStmt:
 		case T_CommentStmt:
 		case T_CreateEventTrigStmt:
 		case T_CreateExtensionStmt:
@@ -247,6 +257,7 @@ is_of_interest(const Node *statement)
 		case T_DropOwnedStmt:
 		case T_DropRoleStmt:
 		case T_DropStmt:
+		case T_DropUserMappingStmt:
 		case T_GrantRoleStmt:
 		case T_GrantStmt:
 		case T_RenameStmt:

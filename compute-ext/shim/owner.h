@@ -48,8 +48,11 @@ extern ObjectAddress ironpage_elevate(ObjectAddress (*work) (OwnerCommand *), Ow
 /* Runs `work` in place of Postgres's own code for the statement, between the statement's event triggers. */
 extern void ironpage_run_command(ObjectAddress (*work) (OwnerCommand *), OwnerCommand *command);
 
+/* The catalog that stores the owners of a class of objects. Only for large objects it is not the class itself. */
+extern Oid	ironpage_catalog_with_owner(Oid class);
+
 /* The first may return pg_database_owner. The second returns the present owner of the database in its place. */
-extern Oid	ironpage_stored_owner_of(Oid class, Oid object);
+extern Oid	ironpage_stored_owner_of(Oid object_class, Oid object);
 extern Oid	ironpage_owner_of(Oid class, Oid object);
 
 /* With ironpage.replace_superusers, makes a mention of a privileged role mean the current user. */
@@ -76,7 +79,10 @@ extern List *ironpage_allow_custom_settings(Node *statement);
 extern void ironpage_restore_custom_settings(List *names);
 extern void ironpage_check_stored_setting(VariableSetStmt *set);
 
-/* With ironpage.replace_superusers, warns of a setting that only a superuser may store, and returns true. */
+/*
+ * With ironpage.replace_superusers, warns of each setting that only a superuser may store, and removes it from the statement.
+ * Returns true if nothing is left to run.
+ */
 extern bool ironpage_skips_stored_setting(Node *statement);
 
 /* owner_grants.c: gives them what the source has revoked from PUBLIC, if an owner could grant it. Only for the adoption. */

@@ -73,7 +73,7 @@ ironpage_write_owner(ObjectAddress object, Oid owner)
 static void
 alter_owner_by_name(AlterOwnerStmt *alter)
 {
-	Relation	catalog = table_open(handed_object.classId, AccessShareLock);
+	Relation	catalog = table_open(ironpage_catalog_with_owner(handed_object.classId), AccessShareLock);
 	HeapTuple	before = row_of(catalog, handed_object.objectId),
 				after;
 
@@ -201,8 +201,8 @@ run_alter_owner(OwnerCommand *command)
 				old;
 
 	ironpage_replace_superuser(alter->newowner);
-	/* Any user may own a large object, and no user the other two. */
-	if (alter->objectType == OBJECT_LARGEOBJECT || alter->objectType == OBJECT_FDW || alter->objectType == OBJECT_TABLESPACE)
+	/* Only superusers own these. */
+	if (alter->objectType == OBJECT_FDW || alter->objectType == OBJECT_TABLESPACE)
 		return false;
 	object = find_object(alter);
 	wanted = get_rolespec_oid(alter->newowner, false);
@@ -344,6 +344,12 @@ ironpage_owner_run_object(OwnerCommand *command)
 			return false;
 		case T_CreateUserMappingStmt:
 			ironpage_replace_superuser(((CreateUserMappingStmt *) statement)->user);
+			return false;
+		case T_AlterUserMappingStmt:
+			ironpage_replace_superuser(((AlterUserMappingStmt *) statement)->user);
+			return false;
+		case T_DropUserMappingStmt:
+			ironpage_replace_superuser(((DropUserMappingStmt *) statement)->user);
 			return false;
 		default:
 			return false;

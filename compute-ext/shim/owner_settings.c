@@ -42,7 +42,7 @@ allow(List *names, const VariableSetStmt *set)
 {
 	struct config_generic *variable;
 
-	if (set->name == NULL || strchr(set->name, '.') == NULL)
+	if (set == NULL || set->name == NULL || strchr(set->name, '.') == NULL)
 		return names;
 	/* If pgvector were loaded during the command, it could not replace a placeholder that lacks its flag. */
 	if (pg_strncasecmp(set->name, "hnsw.", 5) == 0 || pg_strncasecmp(set->name, "ivfflat.", 8) == 0)
@@ -60,24 +60,32 @@ allow(List *names, const VariableSetStmt *set)
 	return lappend(names, set->name);
 }
 
+static VariableSetStmt *
+setting_of_role_or_database(Node *statement)
+{
+	return IsA(statement, AlterRoleSetStmt) ? ((AlterRoleSetStmt *) statement)->setstmt :
+		IsA(statement, AlterDatabaseSetStmt) ? ((AlterDatabaseSetStmt *) statement)->setstmt : NULL;
+}
+
+static VariableSetStmt *
+setting_in_option(const DefElem *option)
+{
+	return strcmp(option->defname, "set") == 0 ? (VariableSetStmt *) option->arg : NULL;
+}
+
 List *
 ironpage_allow_custom_settings(Node *statement)
 {
 	List	   *options = NIL,
-			   *names = NIL;
+			   *names = allow(NIL, setting_of_role_or_database(statement));
 	ListCell   *cell;
 
-	if (IsA(statement, AlterRoleSetStmt))
-		names = allow(names, ((AlterRoleSetStmt *) statement)->setstmt);
-	else if (IsA(statement, AlterDatabaseSetStmt))
-		names = allow(names, ((AlterDatabaseSetStmt *) statement)->setstmt);
-	else if (IsA(statement, CreateFunctionStmt))
+	if (IsA(statement, CreateFunctionStmt))
 		options = ((CreateFunctionStmt *) statement)->options;
 	else if (IsA(statement, AlterFunctionStmt))
 		options = ((AlterFunctionStmt *) statement)->actions;
 	foreach(cell, options)
-		if (strcmp(lfirst_node(DefElem, cell)->defname, "set") == 0)
-			names = allow(names, (VariableSetStmt *) lfirst_node(DefElem, cell)->arg);
+		names = allow(names, setting_in_option(lfirst_node(DefElem, cell)));
 	/* Without this flag, a placeholder is an ordinary setting that every user may change. */
 	foreach(cell, names)
 		ironpage_find_variable(lfirst(cell))->flags &= ~GUC_CUSTOM_PLACEHOLDER;
@@ -117,14 +125,26 @@ ironpage_check_stored_setting(VariableSetStmt *set)
 		ereport(ERROR, (errcode(ERRCODE_INSUFFICIENT_PRIVILEGE), errmsg("permission denied to set parameter \"%s\"", set->name)));
 }
 
-bool
-ironpage_skips_stored_setting(Node *statement)
+static bool
+skips(const VariableSetStmt *set)
 {
-	VariableSetStmt *set = IsA(statement, AlterRoleSetStmt) ? ((AlterRoleSetStmt *) statement)->setstmt :
-		IsA(statement, AlterDatabaseSetStmt) ? ((AlterDatabaseSetStmt *) statement)->setstmt : NULL;
-
 	if (!ironpage_replace_superusers || set == NULL || set->kind != VAR_SET_VALUE || may_store(set))
 		return false;
 	ereport(WARNING, (errmsg("parameter \"%s\" is not stored, because only a superuser may set it", set->name)));
 	return true;
+}
+
+bool
+ironpage_skips_stored_setting(Node *statement)
+{
+	if (IsA(statement, CreateFunctionStmt))
+	{
+		CreateFunctionStmt *function = (CreateFunctionStmt *) statement;
+		ListCell   *cell;
+
+		foreach(cell, function->options)
+			if (skips(setting_in_option(lfirst_node(DefElem, cell))))
+				function->options = foreach_delete_current(function->options, cell);
+	}
+	return skips(setting_of_role_or_database(statement));
 }

@@ -108,3 +108,34 @@ fn a_dump_loads_with_grants_that_were_passed_on_and_without_what_only_superusers
     platform.suspend(&project);
     std::fs::remove_dir_all(dir).unwrap();
 }
+
+#[test]
+fn a_dump_with_a_superusers_function_setting_and_user_mapping_loads_twice() {
+    let dir = Stock::scratch("twice");
+    let source = Stock::init(&dir.join("data"), &["--encoding=UTF8", "--locale=C.UTF-8"]);
+    source.start();
+    source.sql(
+        "create function quiet() returns text language sql set log_min_messages = 'fatal' set work_mem = '9MB' set app.level = 3 \
+         as $$ select current_setting('work_mem') || current_setting('app.level') $$; \
+         create extension postgres_fdw; create server far foreign data wrapper postgres_fdw; \
+         create user mapping for postgres server far options (user 'u', password 'p')",
+    );
+    std::fs::write(dir.join("all.sql"), must(source.client("pg_dump").args(["--clean", "--if-exists", "postgres"]))).unwrap();
+    source.stop();
+
+    let platform = Platform::shared();
+    let project = platform.project("loaded twice");
+    for _ in 0..2 {
+        let said = load(platform, &project.uri, &dir.join("all.sql"));
+        assert!(said.contains("WARNING:  parameter \"log_min_messages\" is not stored"), "{said}");
+        assert_eq!(platform.sql(&project.uri, "select quiet(), usename from pg_user_mappings"), "9MB3|app");
+    }
+    is_refused(
+        platform,
+        &project.uri,
+        "create function f() returns int set log_min_messages = 'fatal' return 1",
+        "permission denied",
+    );
+    platform.suspend(&project);
+    std::fs::remove_dir_all(dir).unwrap();
+}

@@ -37,6 +37,7 @@ fn roles_and_settings_lead_no_owner_to_a_superuser_a_file_or_a_program() {
         "drop role ironpage_owner",
         "grant plain to postgres",
         "alter table t owner to postgres",
+        "select lo_create(7); alter large object 7 owner to postgres",
         "create function f() returns int security definer return 1; alter function f owner to postgres",
         "alter role plain set session_preload_libraries = 'adminpack'",
         "alter role plain set dynamic_library_path = '/tmp'",

@@ -20,6 +20,9 @@ fn an_owner_manages_roles_objects_settings_and_statistics() {
     sql("create table t(id serial); create function f() returns int return 1; create type mood as enum ()");
     sql("alter table t owner to crew; alter function f owner to crew; alter type mood owner to web");
     assert_eq!(sql("select relowner::regrole from pg_class where relname = 't_id_seq'"), "crew");
+    sql("select lo_create(7); alter large object 7 owner to web; revoke web from app; alter large object 7 owner to crew");
+    assert_eq!(sql("select lomowner::regrole from pg_largeobject_metadata"), "crew");
+    sql("grant web to app");
     sql("reassign owned by crew to app; revoke crew from web; drop role crew");
     assert_eq!(sql("select proowner::regrole from pg_proc where proname = 'f'"), "app");
 
