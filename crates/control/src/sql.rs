@@ -255,7 +255,9 @@ fn failed(error: tokio_postgres::Error) -> Error {
         &SqlState::DUPLICATE_OBJECT => (Code::RoleExists, ""),
         &SqlState::DUPLICATE_DATABASE => (Code::DatabaseExists, ""),
         &SqlState::UNDEFINED_OBJECT => (Code::NotFound, ""),
-        &SqlState::DEPENDENT_OBJECTS_STILL_EXIST => (Code::Conflict, ". Give them another owner, or delete them"),
+        &SqlState::DEPENDENT_OBJECTS_STILL_EXIST => {
+            (Code::Conflict, ". Give them another owner, or delete them. Privileges count too: `DROP OWNED` revokes those")
+        }
         &SqlState::LOCK_NOT_AVAILABLE => (Code::Conflict, ". End the transaction that has the lock, and try again"),
         // These come from a concurrent change of the same row, perhaps by a killed attempt. XX000 is "tuple concurrently updated".
         &SqlState::UNIQUE_VIOLATION | &SqlState::INTERNAL_ERROR => (Code::Internal, ""),
