@@ -4,12 +4,32 @@ use crate::rel::PAGE_SIZE;
 
 /// CRC-32C of `bytes`: the same value as a finalised `pg_comp_crc32c` (src/include/port/pg_crc32c.h).
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    ::crc32c::crc32c(bytes)
+    crc32c_append(0, bytes)
 }
 
 /// Continues a finished CRC-32C with more bytes: `crc32c_append(crc32c(a), b)` is the CRC of `a ‖ b`.
 pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    if bytes.len() <= SHORT_BYTES_MAX && std::arch::is_x86_feature_detected!("sse4.2") {
+        // SAFETY: this processor has SSE 4.2.
+        return unsafe { append_short(crc, bytes) };
+    }
     ::crc32c::crc32c_append(crc, bytes)
+}
+
+/// Most WAL records and frames are shorter. For them, the crate spends more time on aligning its reads than on the CRC.
+#[cfg(target_arch = "x86_64")]
+const SHORT_BYTES_MAX: usize = 512;
+
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "sse4.2")]
+fn append_short(crc: u32, bytes: &[u8]) -> u32 {
+    use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
+    let (words, rest) = bytes.as_chunks();
+    let (halves, rest) = rest.as_chunks();
+    let crc = words.iter().fold(u64::from(!crc), |crc, word| _mm_crc32_u64(crc, u64::from_le_bytes(*word))) as u32;
+    let crc = halves.iter().fold(crc, |crc, half| _mm_crc32_u32(crc, u32::from_le_bytes(*half)));
+    !rest.iter().fold(crc, |crc, byte| _mm_crc32_u8(crc, *byte))
 }
 
 /// Like [`crc32c_append`] with a whole page, but takes only the page's CRC, so the page is not read again.
@@ -74,6 +94,16 @@ impl Map {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_inputs_have_the_same_crc_as_in_the_crate() {
+        let bytes: Vec<u8> = (0..600).map(|at| (at * 31 % 251) as u8).collect();
+        assert_eq!(crc32c(b"123456789"), 0xE306_9283);
+        for length in 0..bytes.len() - 8 {
+            let (crc, some) = (length as u32 * 7919, &bytes[length % 7..][..length]);
+            assert_eq!(crc32c_append(crc, some), ::crc32c::crc32c_append(crc, some), "{length} bytes");
+        }
+    }
 
     #[test]
     fn a_page_is_appended_by_its_crc() {
