@@ -27,8 +27,8 @@ pub const DISK_CHUNK_BYTES: usize = 1 << 20;
 /// A timeline that has written this many bytes since it was loaded is a busy one. Once it has filled this much of a segment, the
 /// whole next segment is prepared.
 pub const PREPARE_AHEAD_BYTES: u64 = 4 << 20;
-/// Other timelines get disk space in steps. A step has as many bytes as they have written since they were loaded, but within
-/// these limits.
+/// Other timelines get disk space in steps. A step has between half and all of the bytes that they have written since they were
+/// loaded, taken within these limits.
 pub const STEP_BYTES: RangeInclusive<u64> = 256 << 10..=PREPARE_AHEAD_BYTES;
 /// A timeline whose flushes have this many bytes on average gets no space in advance.
 pub const BULK_FLUSH_BYTES: u64 = 256 << 10;

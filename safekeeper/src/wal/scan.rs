@@ -52,7 +52,8 @@ impl Scanner {
                 }
             }
         }
-        Ok(())
+        // This discards the bytes that were read, so that the next copy of the scanner does not include them.
+        self.stream.feed(self.stream.position(), &[]).map_err(bad)
     }
 }
 

@@ -308,7 +308,9 @@ impl Wal {
             // If the write fails, `flush` forgets this segment.
             (current.filled, space) = (wanted, Space::New);
         } else if current.filled < wanted {
-            let step = block_end(self.state.borrow().written.clamp(*STEP_BYTES.start(), *STEP_BYTES.end()));
+            let step = self.state.borrow().written.clamp(*STEP_BYTES.start(), *STEP_BYTES.end());
+            // Timelines that share flushes advance together. With equal steps they would all write their zeros at once.
+            let step = block_end(step - ironpage_io::random() % (step / 2));
             let until = (wanted + step).min(WAL_SEGMENT_SIZE);
             self.check_in_place(&current).await?;
             segment::fill(&self.dir, number, current.filled..until).await?;
