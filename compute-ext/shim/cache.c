@@ -363,7 +363,8 @@ ironpage_cache_database_moved(Oid database, Oid from_tablespace, Oid to_tablespa
 
 /*
  * The cache grows while the pageserver lags behind or pins hold many blocks. Writers only pause briefly, and do not
- * wait for room: a transaction's own pages are pinned until it ends, so it could wait forever. The pause handles no
+ * wait for room: a transaction's own pages are pinned until it ends, so it could wait forever. They pause only if
+ * the janitor could drop about half of the blocks, because no pause frees a pinned one. The pause handles no
  * interrupts, as callers of smgr expect.
  */
 void
@@ -371,11 +372,12 @@ ironpage_cache_throttle(void)
 {
 	uint64		count = ironpage_rs_map_count(ironpage_map);
 	uint64		target = ironpage_cache_target();
+	uint64		pinned = pg_atomic_read_u64(&ironpage_shared->last_pass_pinned);
 	uint64		pause_us;
 
-	if (likely(count < 2 * target) || InterruptHoldoffCount > 0 || CritSectionCount > 0)
+	if (likely(count < 2 * Max(target, pinned)) || InterruptHoldoffCount > 0 || CritSectionCount > 0)
 		return;
-	if (pg_atomic_read_u64(&ironpage_shared->last_pass_unacked) > pg_atomic_read_u64(&ironpage_shared->last_pass_pinned))
+	if (pg_atomic_read_u64(&ironpage_shared->last_pass_unacked) > pinned)
 		pause_us = Min(2000, 100 * count / target);
 	else
 		pause_us = Min(100, 10 * count / target);

@@ -30,6 +30,8 @@
 #define NAP_MS			100		/* with room in the cache */
 #define NAP_BUSY_MS		20		/* with too much in it */
 #define NAP_STUCK_MS	500		/* with too much in it that must stay */
+/* While pins alone fill the cache, the pause after a turn of the clock is this many times as long as the turn. */
+#define STUCK_PAUSE_FACTOR 10
 /* Blocks that are collected before they are punched, in the order of their files. */
 #define BATCH			512
 #define FLUSH_EVERY_MS	100
@@ -49,6 +51,7 @@ static uint32 hand;				/* the bucket that the clock looks at next */
 static TimestampTz flushed_at;
 static TimestampTz warned_at;
 static bool cannot_punch;
+static uint64 next_turn_us;
 
 static void ask_pageserver(void);
 
@@ -311,8 +314,12 @@ make_room(void)
 	uint64		pinned = 0;
 	uint64		punched = 0;
 	int			filled = 0;
+	uint64		began_us = ironpage_now_us();
 	IronpageView view;
 
+	/* A bulk load wakes us all the time, and pins its blocks until it ends. */
+	if (began_us < next_turn_us)
+		return 0;
 	ironpage_view_now(&view);
 	for (uint32 step = 0; step < buckets; step++)
 	{
@@ -343,6 +350,8 @@ make_room(void)
 	count_tally(tally);
 	pg_atomic_write_u64(&ironpage_shared->last_pass_pinned, pinned);
 	pg_atomic_write_u64(&ironpage_shared->last_pass_unacked, tally[IPV_UNACKNOWLEDGED]);
+	if (pinned > ironpage_cache_target())
+		next_turn_us = ironpage_now_us() + Min((ironpage_now_us() - began_us) * STUCK_PAUSE_FACTOR, NAP_STUCK_MS * 1000);
 	return punched;
 }
 

@@ -80,7 +80,7 @@ pub fn standing_pin(key: &BlockKey, page: &[u8; PAGE_SIZE]) -> Pin {
     let u32_at = |at: usize| u32::from_le_bytes([page[at], page[at + 1], page[at + 2], page[at + 3]]);
     // The relation was extended by this block, and nobody has used it yet. The pageserver has zeros there too, or no
     // block at all, which it serves as zeros.
-    if page.iter().all(|byte| *byte == 0) {
+    if *page == [0; PAGE_SIZE] {
         return Pin::None;
     }
     // PageHeaderData (storage/bufpage.h): pd_lsn as two halves, high first; pd_lower at 12, pd_special at 16.

@@ -350,6 +350,24 @@ fn a_long_vacuum_does_not_keep_what_is_written_meanwhile() {
     assert!(runs(), "the vacuum was over before");
 }
 
+#[test]
+fn a_bulk_load_does_not_pause_for_blocks_that_it_pins_itself() {
+    let cluster = Cluster::up("cache-bulk");
+    cluster.set_and_restart(&[("shared_buffers", "2MB"), ("ironpage.cache_size", "8MB"), ("autovacuum", "off")]);
+    cluster.sql("create table t(pad text)");
+    let (mut load, room) = (cluster.session(), cluster.counter("cache_size_blocks"));
+    let insert = |pages: i64| format!("insert into t select repeat('x', 1900) from generate_series(1, {})", 4 * pages);
+    load.must("begin");
+    load.must(&insert(4 * room));
+    let seen = cluster.counter("pinned_xid");
+    wait_until("the evictor has seen the pins", Duration::from_secs(20), || cluster.counter("pinned_xid") > seen + 12 * room);
+    let paused = cluster.counter("cache_throttled_us");
+    load.must(&insert(2 * room));
+    assert_eq!(cluster.counter("cache_throttled_us"), paused);
+    load.must("commit");
+    wait_until("the cache is down to its size", Duration::from_secs(20), || cluster.counter("cached_blocks") <= room);
+}
+
 /// A table that was loaded under wal_level = minimal has pages without LSNs. Reading them changes their hint bits.
 #[test]
 fn an_imported_table_without_lsns_leaves_the_cache() {
