@@ -2,8 +2,9 @@
 
 use crate::basebackup::Received;
 use crate::error::{AtPath, Error, Result};
+use crate::files;
 use crate::paths::DataDir;
-use crate::{files, wal};
+use crate::wal::FirstSegment;
 use ironpage_layout::Lsn;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::wal::checkpoint::CheckpointWal;
@@ -15,18 +16,17 @@ const PATH: &str = "global/pg_control";
 /// PG_CONTROL_FILE_SIZE (catalog/pg_control.h).
 const FILE_BYTES: u64 = 8192;
 
-/// Writes pg_control, and a shutdown checkpoint at `lsn`, which is a record's end. `prefix` is the WAL of its segment
-/// up to there.
-pub fn write(data_dir: &DataDir, received: &Received, lsn: Lsn, system_id: u64, prefix: &[u8]) -> Result<()> {
+/// Writes pg_control, and a shutdown checkpoint at `lsn`, which is a record's end and the start of `segment`.
+pub fn write(data_dir: &DataDir, received: &Received, lsn: Lsn, system_id: u64, segment: FirstSegment) -> Result<()> {
     let control = ControlFile::read(&received.control)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
     let mut checkpoint = control.checkpoint_copy;
     checkpoint.time = I64::new(now);
     checkpoint.full_page_writes = 0;
-    let prefix = wal::without_leading_zeros(prefix);
+    let prefix = segment.last_page();
     let fabricated = CheckpointWal::fabricate(control.major()?, lsn, received.prev_record_lsn, &checkpoint, system_id, prefix)
         .map_err(|error| Error::Endpoint(format!("cannot start at {lsn}: {error}")))?;
-    wal::write(data_dir, &fabricated)?;
+    segment.finish(data_dir, &fabricated)?;
     replace(data_dir, &fabricated.control(&control))
 }
 

@@ -16,6 +16,7 @@ use crate::programs::Programs;
 use crate::settings;
 use crate::specification::Specification;
 use crate::ticket::{Mode, Subscriptions, Ticket};
+use crate::wal::FirstSegment;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::{Lsn, Major, Term};
 use zerocopy::little_endian::I32;
@@ -48,7 +49,8 @@ pub fn prepare(
     let fetch = || basebackup::fetch(&specification.pageserver, place.identity(), Term(0), lsn, data_dir);
     let received = library::install_beside(specification, programs, fetch)?;
     let (received, prepared_max) = without_requirements(received)?;
-    control::write(data_dir, &received, lsn, system_id, &blank_page(programs.major, lsn, system_id))?;
+    let segment = FirstSegment::create(data_dir, lsn, blank_page(programs.major, lsn, system_id))?;
+    control::write(data_dir, &received, lsn, system_id, segment)?;
     received.forks.write(data_dir)?;
     let signal = data_dir.path.join(STANDBY_SIGNAL);
     data_dir.owner.create_file(&signal)?;

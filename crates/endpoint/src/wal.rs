@@ -7,27 +7,97 @@ use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE, segment_file_name};
 use ironpage_layout::postgres::wal::checkpoint::CheckpointWal;
 use ironpage_layout::postgres::wal::page_header::PageHeader;
 use ironpage_layout::{Lsn, Term};
-use ironpage_storage_client::wal::{Run, Upto};
+use ironpage_storage_client::wal::{Run, Upto, read_in_pieces};
 use ironpage_storage_client::{Identity, Peer};
+use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Longest silence of a safekeeper.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+const PAGE_BYTES: usize = WAL_PAGE_SIZE as usize;
 
-/// Reads committed WAL from `from` to `until`, from the first of `peers` that gives it.
-pub fn read(peers: &[Peer], identity: Identity, term: Term, from: Lsn, until: Lsn) -> Result<Vec<u8>> {
-    if from >= until {
-        return Ok(Vec::new());
+/// The segment in which a server starts. The WAL before the start goes straight into its file, because memory for up to 16 MiB
+/// would take longer than all else in a start.
+pub struct FirstSegment {
+    start: Lsn,
+    path: PathBuf,
+    file: File,
+    /// Copies of two pages, up to `start`. The fabricated WAL has these pages too.
+    first_page: Vec<u8>,
+    last_page: Vec<u8>,
+    /// Whether the file may have bytes of a safekeeper that has failed.
+    has_leftovers: bool,
+}
+
+impl FirstSegment {
+    /// `last_page` is the page of `start` up to there, unless [`FirstSegment::fill`] is going to bring it.
+    pub fn create(data_dir: &DataDir, start: Lsn, last_page: Vec<u8>) -> Result<FirstSegment> {
+        let (path, file) = create_segment(data_dir, start.segment())?;
+        Ok(FirstSegment { start, path, file, first_page: Vec::new(), last_page, has_leftovers: false })
     }
-    let mut reasons = Vec::new();
-    for peer in peers {
-        match read_from(peer, identity, term, Upto::Commit, from, until) {
-            Ok(bytes) => return Ok(bytes),
-            Err(error) => reasons.push(error.to_string()),
+
+    /// Copies the committed WAL before the start, from the first of `peers` that gives it.
+    pub fn fill(&mut self, peers: &[Peer], identity: Identity, term: Term) -> Result<()> {
+        let (from, until, mut reasons) = (self.start.segment_start(), self.start, Vec::new());
+        if from == until {
+            return Ok(());
         }
+        for peer in peers {
+            (self.first_page, self.last_page) = (Vec::new(), Vec::new());
+            let mut written = Ok(());
+            let take = |at, wal: &[u8]| written = std::mem::replace(&mut written, Ok(())).and_then(|()| self.take(at, wal));
+            let read = read_in_pieces(peer, identity, run(term, Upto::Commit, from, until), take);
+            written?;
+            match read.map_err(Error::from).and_then(|()| check_last_page(peer, until, &self.last_page)) {
+                Ok(()) => return Ok(()),
+                Err(error) => reasons.push(error.to_string()),
+            }
+            self.has_leftovers = true;
+        }
+        Err(Error::Endpoint(format!("no safekeeper gives the WAL from {from} to {until}: {}", reasons.join("; "))))
     }
-    Err(Error::Endpoint(format!("no safekeeper gives the WAL from {from} to {until}: {}", reasons.join("; "))))
+
+    fn take(&mut self, at: Lsn, wal: &[u8]) -> Result<()> {
+        let offset = at.segment_offset();
+        self.first_page.extend_from_slice(&wal[..wal.len().min(WAL_PAGE_SIZE.saturating_sub(offset) as usize)]);
+        self.last_page.extend_from_slice(wal.get(self.start.page_start().since(at) as usize..).unwrap_or_default());
+        if is_blank(wal) && !self.has_leftovers { Ok(()) } else { self.file.write_all_at(wal, offset).at("write", &self.path) }
+    }
+
+    pub fn last_page(&self) -> &[u8] {
+        &self.last_page
+    }
+
+    /// Adds the fabricated WAL, which may reach into the next segment.
+    pub fn finish(self, data_dir: &DataDir, wal: &CheckpointWal) -> Result<()> {
+        for (segment, bytes) in &wal.segments {
+            let next = (*segment != self.start.segment()).then(|| create_segment(data_dir, *segment)).transpose()?;
+            let (path, file) = next.as_ref().map_or((&self.path, &self.file), |(path, file)| (path, file));
+            // Even a look at the untouched memory between and after these pages would cost a page fault for every 4 KiB.
+            let offset_of = |lsn: Lsn| lsn.since(Lsn(segment * WAL_SEGMENT_SIZE)).min(WAL_SEGMENT_SIZE) as usize;
+            let (from, to) = (offset_of(self.start.page_start()), offset_of(wal.end).next_multiple_of(PAGE_BYTES));
+            // Nobody keeps the WAL before a timeline's own, so the first page may need a made-up header.
+            if from > 0 && is_blank(&self.first_page) {
+                file.write_all_at(&bytes[..PAGE_BYTES], 0).at("write", path)?;
+            }
+            file.write_all_at(&bytes[from..to], from as u64).at("write", path)?;
+        }
+        Ok(())
+    }
+}
+
+/// Segments get their full size and reserved space at once.
+fn create_segment(data_dir: &DataDir, segment: u64) -> Result<(PathBuf, File)> {
+    let path = data_dir.path.join("pg_wal").join(segment_file_name(segment));
+    let file = data_dir.owner.create_file(&path)?;
+    sys::reserve(&file, WAL_SEGMENT_SIZE).at("reserve space for", &path)?;
+    Ok((path, file))
+}
+
+fn is_blank(bytes: &[u8]) -> bool {
+    bytes.chunks(PAGE_BYTES).all(|page| *page == [0; PAGE_BYTES][..page.len()])
 }
 
 /// Reads WAL that one safekeeper knows to be committed.
@@ -40,49 +110,28 @@ pub fn read_flushed(peer: &Peer, identity: Identity, term: Term, from: Lsn, unti
     read_from(peer, identity, term, Upto::Flush, from, until)
 }
 
-fn read_from(peer: &Peer, identity: Identity, term: Term, upto: Upto, from: Lsn, until: Lsn) -> Result<Vec<u8>> {
+fn run(term: Term, upto: Upto, from: Lsn, until: Lsn) -> Run {
     // A quorum has this WAL, so do not wait for a safekeeper that lacks it.
-    let run = Run { from, until, upto, term, silence: SILENCE_MAX, keepalives_max: 3 };
-    let bytes = ironpage_storage_client::wal::read(peer, identity, run)?;
-    // Postgres continues the last page, so a start cannot use a copy in which that page's header is damaged.
-    let page = until.page_start();
-    if from <= page
-        && page < until
-        && let Err(error) = PageHeader::read(page, bytes.get(page.since(from) as usize..).unwrap_or_default(), None)
-    {
-        let why = format!("{} has a damaged WAL page at {page} ({error}): `ironpage safekeeper replace` replaces it", peer.name);
-        log::write(log::Level::Warn, &why);
-        return Err(Error::Endpoint(why));
+    Run { from, until, upto, term, silence: SILENCE_MAX, keepalives_max: 3 }
+}
+
+fn read_from(peer: &Peer, identity: Identity, term: Term, upto: Upto, from: Lsn, until: Lsn) -> Result<Vec<u8>> {
+    let bytes = ironpage_storage_client::wal::read(peer, identity, run(term, upto, from, until))?;
+    if from <= until.page_start() {
+        check_last_page(peer, until, bytes.get(until.page_start().since(from) as usize..).unwrap_or_default())?;
     }
     Ok(bytes)
 }
 
-/// `prefix` without whole pages of zeros at its beginning. Nobody keeps the WAL before a timeline's own.
-pub fn without_leading_zeros(prefix: &[u8]) -> &[u8] {
-    let zero_pages = prefix.chunks_exact(WAL_PAGE_SIZE as usize).take_while(|page| page.iter().all(|byte| *byte == 0)).count();
-    prefix.get(zero_pages * WAL_PAGE_SIZE as usize..).unwrap_or_default()
-}
-
-/// Writes the WAL from which a server starts into its data directory. Segments get their full size and reserved space,
-/// but pages of zeros are not written.
-pub fn write(data_dir: &DataDir, wal: &CheckpointWal) -> Result<()> {
-    for (segment, bytes) in &wal.segments {
-        let path = data_dir.path.join("pg_wal").join(segment_file_name(*segment));
-        let file = data_dir.owner.create_file(&path)?;
-        sys::reserve(&file, bytes.len() as u64).at("reserve space for", &path)?;
-        // Even a look at the untouched memory after the checkpoint would cost a page fault for every 4 KiB.
-        let used = wal.end.since(Lsn(segment * WAL_SEGMENT_SIZE)).next_multiple_of(WAL_PAGE_SIZE).min(WAL_SEGMENT_SIZE);
-        // Neighbouring pages share one write.
-        let pages = bytes[..used as usize].as_chunks::<{ WAL_PAGE_SIZE as usize }>().0;
-        let is_blank: Vec<_> = pages.iter().map(|page| *page == [0; WAL_PAGE_SIZE as usize]).collect();
-        let mut first = 0;
-        for run in is_blank.chunk_by(|one, next| one == next) {
-            if !run[0] {
-                let offset = first as u64 * WAL_PAGE_SIZE;
-                file.write_all_at(pages[first..first + run.len()].as_flattened(), offset).at("write", &path)?;
-            }
-            first += run.len();
-        }
+/// Postgres continues the page of `end`, so a start cannot use a copy in which that page's header is damaged.
+fn check_last_page(peer: &Peer, end: Lsn, bytes: &[u8]) -> Result<()> {
+    let page = end.page_start();
+    if page < end
+        && let Err(error) = PageHeader::read(page, bytes, None)
+    {
+        let why = format!("{} has a damaged WAL page at {page} ({error}): `ironpage safekeeper replace` replaces it", peer.name);
+        log::write(log::Level::Warn, &why);
+        return Err(Error::Endpoint(why));
     }
     Ok(())
 }
@@ -90,14 +139,34 @@ pub fn write(data_dir: &DataDir, wal: &CheckpointWal) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::user::Owner;
+    use ironpage_layout::Major;
+    use ironpage_layout::postgres::control::CheckPoint;
+    use ironpage_storage_client::wal::blank;
+    use zerocopy::FromZeros;
 
     #[test]
-    fn pages_that_were_never_kept_are_no_prefix() {
-        let page = WAL_PAGE_SIZE as usize;
-        let mut wal = vec![0; 3 * page + 100];
-        wal[page + 5] = 1;
-        assert_eq!(without_leading_zeros(&wal).len(), 2 * page + 100);
-        assert_eq!(without_leading_zeros(&[0; 100]).len(), 100);
-        assert_eq!(without_leading_zeros(&[]), [] as [u8; 0]);
+    fn wal_that_comes_in_pieces_gives_the_same_segments_as_wal_in_one_piece() {
+        let (major, segment) = (Major::OLDEST, Lsn(WAL_SEGMENT_SIZE));
+        for offset in [0, 800, WAL_PAGE_SIZE, 3 * WAL_PAGE_SIZE + 800, WAL_SEGMENT_SIZE - 16] {
+            for has_earlier_pages in [true, false] {
+                let (dir, start) = (tempfile::tempdir().unwrap(), segment + offset);
+                let data_dir = DataDir { path: dir.path().into(), owner: Owner::ourselves() };
+                std::fs::create_dir(dir.path().join("pg_wal")).unwrap();
+                let mut wal = vec![u8::from(has_earlier_pages); start.page_start().since(segment) as usize];
+                let last_page = blank(major, start.page_start(), start, 7);
+                wal.extend_from_slice(&last_page);
+                let fabricate =
+                    |prefix| CheckpointWal::fabricate(major, start, Lsn(8), &CheckPoint::new_zeroed(), 7, prefix).unwrap();
+
+                let mut first = FirstSegment::create(&data_dir, start, Vec::new()).unwrap();
+                (0..).step_by(5000).zip(wal.chunks(5000)).for_each(|(at, piece)| first.take(segment + at, piece).unwrap());
+                assert!(first.last_page() == last_page);
+                first.finish(&data_dir, &fabricate(&last_page)).unwrap();
+                for (name, bytes) in fabricate(if has_earlier_pages { &wal } else { &last_page }).files() {
+                    assert!(std::fs::read(dir.path().join("pg_wal").join(&name)).unwrap() == bytes, "{name} up to {start}");
+                }
+            }
+        }
     }
 }

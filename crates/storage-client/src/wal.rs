@@ -35,9 +35,14 @@ pub struct Run {
 
 /// Reads the whole range from one safekeeper.
 pub fn read(peer: &Peer, identity: Identity, run: Run) -> Result<Vec<u8>> {
-    let mut bytes: Vec<u8> = Vec::new();
+    let mut bytes = Vec::with_capacity(run.until.since(run.from) as usize);
+    read_in_pieces(peer, identity, run, |_, wal| bytes.extend_from_slice(wal)).map(|()| bytes)
+}
+
+/// Like [`read`], but gives `take` each piece with its position, in order.
+pub fn read_in_pieces(peer: &Peer, identity: Identity, run: Run, mut take: impl FnMut(Lsn, &[u8])) -> Result<()> {
     if run.from >= run.until {
-        return Ok(bytes);
+        return Ok(());
     }
     let mut client = Client::connect(peer, Role::WalReader, identity, run.silence)?;
     let start = WalStart {
@@ -47,24 +52,24 @@ pub fn read(peer: &Peer, identity: Identity, run: Run) -> Result<Vec<u8>> {
         reserved: U32::ZERO,
     };
     client.send(Kind::WalStart, 1, run.term, |out| start.encode(out))?;
-    bytes.reserve(run.until.since(run.from) as usize);
     let refused = |why: String| Error::Wal { peer: peer.name.clone(), from: run.from, why };
-    let mut keepalives = 0;
-    while run.from + (bytes.len() as u64) < run.until {
+    let (mut expected, mut keepalives) = (run.from, 0);
+    while expected < run.until {
         let (header, payload) = client.receive()?;
         match header.kind {
             Kind::WalData => {
                 let (head, wal) = WalData::decode_prefix(&payload).map_err(|error| peer.wire(error))?;
-                let (expected, got) = (run.from + bytes.len() as u64, Lsn(head.begin_lsn.get()));
+                let got = Lsn(head.begin_lsn.get());
                 if got != expected || wal.len() as u64 > run.until.since(expected) {
                     return Err(refused(format!("it sent {} bytes from {got}, asked for {expected}", wal.len())));
                 }
-                bytes.extend_from_slice(wal);
+                take(got, wal);
+                expected = expected + wal.len() as u64;
             }
             Kind::WalKeepalive if keepalives < run.keepalives_max => keepalives += 1,
             Kind::WalKeepalive => return Err(refused(format!("it does not have it up to {}", run.until))),
             other => return Err(client.unexpected(other, "WalData")),
         }
     }
-    Ok(bytes)
+    Ok(())
 }
