@@ -28,7 +28,7 @@ impl Executor for Directory {
         Box::pin(async move {
             let (path, staged) = (self.path(key).await?, self.staging.reserve().await?);
             let result = async {
-                content::write(staged.path(), &bytes, how).await?;
+                content::write(staged.path(), bytes, how).await?;
                 self.publish(staged.path(), &path, how).await
             };
             let result = result.await;

@@ -9,13 +9,14 @@
 //! - A sender of much data waits for [`room`]. A request with a large reply first [`reserve`]s space for it.
 //!
 //! `link` does the accounting, `exchange` moves the batches to each core's `inbox`, `threads` starts and ends the cores, `cpus`
-//! pins them, `socket` moves a connection, and `kept` lets another core own a value that cannot move. `disk` is the one exception
-//! to messages: the cores' schedulers share a few atomics, so that none has to wait for another core. (The limits of
-//! the buffer pools in [`crate::buf`] are shared in the same way.)
+//! pins them, `socket` moves a connection, `kept` lets another core own a value that cannot move, and `helpers` spreads work that
+//! any core can do. `disk` is the one exception to messages: the cores' schedulers share a few atomics, so that none has to wait for
+//! another core. (The limits of the buffer pools in [`crate::buf`] are shared in the same way.)
 
 mod cpus;
 mod disk;
 mod exchange;
+mod helpers;
 mod inbox;
 mod kept;
 mod link;
@@ -30,6 +31,7 @@ pub(crate) use disk::Seat;
 pub(crate) use disk::SharedDisk;
 pub(crate) use exchange::Exchange;
 pub use exchange::{Call, Reservation};
+pub use helpers::on_helper;
 pub use kept::Kept;
 pub use link::{QUEUE_BYTES_MAX, REPLY_BYTES_MAX};
 pub use socket::Socket;

@@ -262,3 +262,35 @@ fn a_reservation_of_any_size_may_be_dropped_on_another_core() {
         drop(timeout(Duration::from_secs(60), reserve(other, 1)).await.expect("the space was not given back"));
     });
 }
+
+#[test]
+fn helpers_take_turns_and_keep_the_work_that_arises_on_them() {
+    for (cores, expected) in [(1, [0; 4]), (2, [0; 4]), (4, [1, 2, 3, 1])] {
+        on_both(move || async move {
+            start(cores).await.unwrap();
+            for core in expected {
+                assert_eq!(on_helper(async || on_helper(async || current().index()).await).await, core);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_helper_drops_work_that_its_caller_has_given_up() {
+    on_both(|| async {
+        start(3).await.unwrap();
+        let under_way = Arc::new(AtomicUsize::new(0));
+        let held = Counted::new(&under_way, 1, 1);
+        let endless = async move || {
+            let _held = held;
+            std::future::pending::<()>().await
+        };
+        assert!(timeout(Duration::from_millis(5), on_helper(endless)).await.is_err());
+        let dropped = async {
+            while under_way.load(Ordering::SeqCst) > 0 {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), dropped).await.expect("the work goes on");
+    });
+}

@@ -1,11 +1,11 @@
 //! Which relation forks exist, how large they are, and when they were cut.
 
 use super::Sink;
+use crate::memory::KeyMap;
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::value::RelCuts;
 use ironpage_layout::{BlockNumber, Fork, Key, Lsn, Oid, RelTag, Value};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct ForkState {
@@ -16,7 +16,7 @@ struct ForkState {
 /// All forks of all relations of a timeline at its head.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Relations {
-    forks: BTreeMap<(RelTag, Fork), ForkState>,
+    forks: KeyMap<ForkState, (RelTag, Fork)>,
     total_blocks: u64,
 }
 
@@ -33,7 +33,14 @@ impl Relations {
 
     /// All forks and their sizes, in order.
     pub fn iter(&self) -> impl Iterator<Item = (RelTag, Fork, u32)> {
-        self.forks.iter().map(|((rel, fork), state)| (*rel, *fork, state.blocks))
+        self.sorted(|_| true).into_iter()
+    }
+
+    fn sorted(&self, is_wanted: impl Fn(&RelTag) -> bool) -> Vec<(RelTag, Fork, u32)> {
+        let wanted = self.forks.iter().filter(|((rel, _), _)| is_wanted(rel));
+        let mut forks: Vec<_> = wanted.map(|((rel, fork), state)| (*rel, *fork, state.blocks)).collect();
+        forks.sort_unstable();
+        forks
     }
 
     /// Bytes of all forks.
@@ -116,10 +123,7 @@ impl Relations {
 
     /// The forks of a database in a tablespace, in order.
     pub fn of_database(&self, tablespace: Oid, database: Oid) -> Vec<(RelTag, Fork, u32)> {
-        let of = |rel: &RelTag| rel.tablespace == tablespace && rel.database == database;
-        let mut found: Vec<_> = self.iter().filter(|(rel, ..)| of(rel)).collect();
-        found.sort_unstable();
-        found
+        self.sorted(|rel| rel.tablespace == tablespace && rel.database == database)
     }
 
     fn drop_fork(&mut self, rel: RelTag, fork: Fork, lsn: Lsn, sink: &mut impl Sink) {

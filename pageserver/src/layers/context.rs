@@ -7,7 +7,7 @@ use super::neighbours::Neighbours;
 use super::remote::{CHUNK_CACHE_BYTES, ChunkKey, Fetches};
 use super::residence::Residence;
 use super::resident::Resident;
-use crate::store::StoreConfig;
+use crate::store::{StoreConfig, StoreId};
 use ironpage_bucket::{Bucket, Bytes};
 use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_io::IoBuf;
@@ -54,6 +54,8 @@ pub struct LayerContext {
     store: u64,
     pub(super) timeline: Rc<TimelineRecord>,
     dir: PathBuf,
+    /// Set on other cores than the first. That store has the bucket, and knows which layers are remote.
+    pub(super) main: Option<StoreId>,
     /// Files in which a read has found damage.
     pub(super) damaged: RefCell<BTreeMap<LayerKey, Ongoing>>,
     /// Remote layers whose objects are missing, or damaged at an offset.
@@ -146,7 +148,7 @@ impl LayerCaches {
 
 impl LayerContext {
     /// For the layers of `timeline` in `dir`.
-    pub fn new(caches: Rc<LayerCaches>, timeline: Rc<TimelineRecord>, dir: PathBuf) -> LayerContext {
+    pub fn new(caches: Rc<LayerCaches>, timeline: Rc<TimelineRecord>, dir: PathBuf, main: Option<StoreId>) -> LayerContext {
         let store = caches.stores.get();
         caches.stores.set(store + 1);
         LayerContext {
@@ -154,6 +156,7 @@ impl LayerContext {
             store,
             timeline,
             dir,
+            main,
             damaged: RefCell::default(),
             lost: RefCell::default(),
             residence: RefCell::default(),

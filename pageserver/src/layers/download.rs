@@ -5,6 +5,7 @@ use super::writer::Sink;
 use super::{LayerContext, count, verify};
 use ironpage_bucket::{Bucket, Bytes};
 use ironpage_daemon::debug;
+use ironpage_io::cores::{self, CoreId};
 use ironpage_io::sched::Class;
 use ironpage_io::time::sleep;
 use ironpage_io::{fs, spawn};
@@ -76,6 +77,11 @@ impl Downloads {
 impl LayerContext {
     /// Counts a client's read of a value from the bucket, and begins a download if that is due and possible.
     pub(super) fn note_remote_read(self: &Rc<Self>, record: &LayerRecord) {
+        if let Some(main) = self.main {
+            let record = *record;
+            let note = move || main.here().iter().for_each(|store| store.layer_context().note_remote_read(&record));
+            return cores::post(CoreId::FIRST, 0, note);
+        }
         let mut residence = self.residence.borrow_mut();
         let Some((remote, bucket)) = residence.remote.get_mut(&self.key(record)).zip(self.caches.bucket.clone()) else { return };
         let Remote::Settled { reads } = remote else { return };

@@ -85,10 +85,17 @@ impl Layer<'_> {
 
     /// The versions of an entry within `lsns`, newest first, up to and including the newest state.
     pub async fn versions(self, entry: Entry, lsns: RangeInclusive<Lsn>) -> Result<Vec<Piece>, StoreError> {
+        match entry.image.filter(|_| lsns.contains(&entry.state_lsn) && needed_length(&entry, *lsns.end()) == 0) {
+            Some(image) => Ok(vec![self.piece(entry.state_lsn, Content::Page(self.image(image).await?))]),
+            // Every read of a page moves its whole future several times, so the larger steps are boxed.
+            None => Box::pin(self.versions_of_run(entry, lsns)).await,
+        }
+    }
+
+    async fn versions_of_run(self, entry: Entry, lsns: RangeInclusive<Lsn>) -> Result<Vec<Piece>, StoreError> {
         let length = needed_length(&entry, *lsns.end());
         let runs = || self.runs(std::slice::from_ref(&entry), *lsns.end());
         let (span, mut page) = match entry.image.filter(|_| lsns.contains(&entry.state_lsn)) {
-            Some(image) if length == 0 => return Ok(vec![self.piece(entry.state_lsn, Content::Page(self.image(image).await?))]),
             Some(image) => join(runs(), self.image(image)).await.map(|(span, page)| (span, Some(page)))?,
             None => (runs().await?, None),
         };
@@ -190,7 +197,7 @@ impl Layer<'_> {
     /// `None` if only the bucket has the layer.
     async fn file(&self) -> Result<Option<Rc<File>>, StoreError> {
         let open = self.context.caches.files.borrow_mut().get(self.key());
-        let file = if open.is_none() && self.context.is_local(self.record) { self.open().await? } else { open };
+        let file = if open.is_none() && self.context.is_local(self.record) { Box::pin(self.open()).await? } else { open };
         Ok(file.map(|file| if file.class() == self.access.class { file } else { Rc::new(file.with_class(self.access.class)) }))
     }
 
@@ -199,6 +206,9 @@ impl Layer<'_> {
         let file = match File::open(context.path(self.record), options).await {
             Err(error) if error.is_not_found() && context.caches.bucket.is_some() => {
                 context.note_absence(self.record);
+                return Ok(None);
+            }
+            Err(error) if error.is_not_found() && context.main.is_some() && !self.access.class.is_background() => {
                 return Ok(None);
             }
             opened => Rc::new(opened?),
@@ -226,11 +236,15 @@ impl Layer<'_> {
             return Err(self.damaged(cut(self.record.file_length.saturating_sub(offset))));
         }
         let Some(file) = self.file().await? else {
-            return Box::pin(self.fetch(start..end, &|span| check(span.get(offset, length).unwrap_or_default()))).await;
+            let check = |span: &Span| check(span.get(offset, length).unwrap_or_default());
+            return match self.context.main {
+                Some(main) => Box::pin(self.fetch_through(main, start..end, &check)).await,
+                None => Box::pin(self.fetch(start..end, &check)).await,
+            };
         };
         count(&self.access.device_reads, 1);
         if let Some(neighbours) = &self.access.neighbours
-            && let Some(buf) = neighbours.read(self.key(), &file, offset..offset + length).await
+            && let Some(buf) = Box::pin(neighbours.read(self.key(), &file, offset..offset + length)).await
         {
             count(&self.context.counters.device_bytes, length);
             return Ok(Span { buf, start: offset, is_fetched: false });
@@ -288,7 +302,10 @@ impl Layer<'_> {
         }
         // Nobody may wait for a read in the background, which can take long. Reads of the bucket share their requests anyway, and
         // must not fail one after the other.
-        let _loading = (!self.access.class.is_background() && self.context.is_local(self.record)).then(|| Loading::begin(*self));
+        let mut loading = (!self.access.class.is_background()).then(|| Loading::begin(*self));
+        if self.file().await?.is_none() {
+            loading.take();
+        }
         let decode = |block: &[u8]| self.record.decode_header(&self.context.timeline, block);
         let block = self.read("layer header", (0, BLOCK_SIZE as u64), &|block| decode(block).map(drop)).await?;
         let header = decode(&block.buf).map_err(|error| self.damaged(error))?;

@@ -3,10 +3,11 @@
 use super::context::LayerKey;
 use super::layer::Span;
 use super::residence::Remote;
-use super::{Layer, LayerContext, count, verify};
-use crate::store::StoreError;
+use super::{Access, Layer, LayerContext, count, verify};
+use crate::store::{StoreError, StoreId};
 use ironpage_bucket::{Bucket, Bytes, Failure};
 use ironpage_daemon::warn;
+use ironpage_io::cores::{self, CoreId};
 use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::{Permit, Permits, Watch};
 use ironpage_io::time::timeout;
@@ -62,16 +63,12 @@ impl Layer<'_> {
     ) -> Result<Span, StoreError> {
         let context = self.context;
         let bucket = context.caches.bucket.as_ref().filter(|_| !context.is_closed.get()).ok_or(StoreError::Closed)?;
-        let numbers = range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES);
+        let numbers = chunks_of(&range);
         let (mut first, mut repeats) = (None, 0);
         for _ in 0..ATTEMPTS_MAX {
-            let Some(bytes) = self.chunks(bucket, numbers.clone()).await? else { return Err(self.missing(bucket).await) };
-            let (needed, bytes) =
-                (range.end - range.start, bytes.get((range.start % CHUNK_BYTES) as usize..).unwrap_or_default());
-            let found = needed.min(bytes.len() as u64);
-            let span = Span { buf: IoBuf::copy_of(&bytes[..found as usize]), start: range.start, is_fetched: true };
-            let cut = LayerError::Truncated { what: "layer", offset: range.start, needed, found };
-            let Err(error) = (if found < needed { Err(cut) } else { check(&span) }) else {
+            let Some(chunks) = self.chunks(bucket, numbers.clone()).await? else { return Err(self.missing(bucket).await) };
+            let span = span_of(&chunks, &range);
+            let Err(error) = check_length(&span, &range).and_then(|()| check(&span)) else {
                 context.note_intact(self.record, &range);
                 return Ok(span);
             };
@@ -85,21 +82,46 @@ impl Layer<'_> {
         Err(self.unreachable(bucket, "the store returns different wrong bytes each time".into()))
     }
 
-    /// The bytes of these chunks, up to the end of the first one that is short.
-    async fn chunks(&self, bucket: &Bucket, numbers: Range<u64>) -> Result<Option<Vec<u8>>, StoreError> {
-        let mut bytes = Vec::new();
+    /// Like [`Layer::fetch`], for other cores than the first. That core only hands its chunks over. After an error, the caller repeats
+    /// the read there, which deals with damage and loss.
+    pub(super) async fn fetch_through(
+        &self,
+        main: StoreId,
+        range: Range<u64>,
+        check: &dyn Fn(&Span) -> Result<(), LayerError>,
+    ) -> Result<Span, StoreError> {
+        let (record, numbers) = (*self.record, chunks_of(&range));
+        let hand_over = async move || {
+            let context = main.here().ok_or(StoreError::Closed)?.layer_context().clone();
+            let layer = Layer { context: &context, record: &record, access: &Access::default() };
+            let is_plain =
+                !context.is_closed.get() && !context.is_local(&record) && !context.lost.borrow().contains_key(&layer.key());
+            let Some(bucket) = context.caches.bucket.as_ref().filter(|_| is_plain) else { return Ok(None) };
+            layer.chunks(bucket, numbers).await
+        };
+        let path = || self.context.path(self.record);
+        let chunks = cores::call(CoreId::FIRST, hand_over).await?.ok_or_else(|| StoreError::MissingLayer { path: path() })?;
+        let span = span_of(&chunks, &range);
+        check_length(&span, &range).and_then(|()| check(&span)).map_err(|source| StoreError::Layer { path: path(), source })?;
+        Ok(span)
+    }
+
+    /// These chunks, up to the first one that is short.
+    async fn chunks(&self, bucket: &Bucket, numbers: Range<u64>) -> Result<Option<Vec<Bytes>>, StoreError> {
+        let mut chunks = Vec::new();
         for first in numbers.clone().step_by(FETCHES_PER_READ) {
             let some = try_join_all((first..numbers.end).take(FETCHES_PER_READ).map(|number| self.chunk(bucket, number)));
             let late = |_| self.unreachable(bucket, format!("no data within {} s", PATIENCE.as_secs()));
             for chunk in timeout(PATIENCE, some).await.map_err(late)?? {
                 let Some(chunk) = chunk else { return Ok(None) };
-                bytes.extend_from_slice(&chunk);
-                if chunk.len() as u64 != CHUNK_BYTES {
-                    return Ok(Some(bytes));
+                let is_short = chunk.len() as u64 != CHUNK_BYTES;
+                chunks.push(chunk);
+                if is_short {
+                    return Ok(Some(chunks));
                 }
             }
         }
-        Ok(Some(bytes))
+        Ok(Some(chunks))
     }
 
     async fn chunk(&self, bucket: &Bucket, number: u64) -> Fetched {
@@ -155,6 +177,26 @@ impl Layer<'_> {
     fn unreachable(&self, bucket: &Bucket, why: String) -> StoreError {
         StoreError::Unreachable(Arc::new(bucket.error("read", &self.context.object(self.record), Failure::Passing(why))))
     }
+}
+
+fn chunks_of(range: &Range<u64>) -> Range<u64> {
+    range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES)
+}
+
+/// As much of `range` as its chunks have.
+fn span_of(chunks: &[Bytes], range: &Range<u64>) -> Span {
+    let (length, mut skipped) = ((range.end - range.start) as usize, (range.start % CHUNK_BYTES) as usize);
+    let mut buf = IoBuf::with_capacity(length);
+    for chunk in chunks {
+        let bytes = chunk.get(std::mem::take(&mut skipped)..).unwrap_or_default();
+        buf.extend_from_slice(&bytes[..bytes.len().min(length - buf.len())]);
+    }
+    Span { buf, start: range.start, is_fetched: true }
+}
+
+fn check_length(span: &Span, range: &Range<u64>) -> Result<(), LayerError> {
+    let (needed, found) = (range.end - range.start, span.buf.len() as u64);
+    if found < needed { Err(LayerError::Truncated { what: "layer", offset: range.start, needed, found }) } else { Ok(()) }
 }
 
 impl LayerContext {

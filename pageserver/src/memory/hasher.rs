@@ -1,11 +1,11 @@
-//! Hashes keys for the memory layer's table. Keys come from WAL that Postgres wrote, so no flooding is feared.
+//! Hashes keys for the tables that ingest uses for each record. Keys come from WAL that Postgres wrote, so no flooding is feared.
 
 use ironpage_layout::Key;
 use std::hash::{BuildHasher, Hasher};
 
 /// A hash table by key, which has the same order in every run.
 #[allow(clippy::disallowed_types)]
-pub type KeyMap<V> = std::collections::HashMap<Key, V, BuildKeyHasher>;
+pub type KeyMap<V, K = Key> = std::collections::HashMap<K, V, BuildKeyHasher>;
 
 #[derive(Clone, Copy, Default)]
 pub struct BuildKeyHasher;

@@ -7,7 +7,7 @@ mod arena;
 mod hasher;
 
 use arena::{Address, Arena};
-use hasher::KeyMap;
+pub(crate) use hasher::KeyMap;
 use ironpage_layout::{Key, KeyKind, Lsn};
 use std::collections::BTreeMap;
 use std::hint::black_box;

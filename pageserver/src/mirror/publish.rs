@@ -136,13 +136,13 @@ impl Mirror {
         }
         let bytes = match file.read().await {
             Err(error) if error.is_not_found() => return Err(MirrorError::LostLayer { path: file.path.clone(), key }),
-            read => read?,
+            read => Bytes::from(read?),
         };
         // The object was damaged, perhaps because this file is.
         if let (Put::Replace, Item::Layer(_, name)) = (how, item) {
             verify(&bytes, name).await.map_err(|error| MirrorError::DamagedLayer { path: file.path.clone(), error })?;
         }
-        self.put(item, bytes.into(), how).await
+        self.put(item, bytes, how).await
     }
 }
 

@@ -1,14 +1,16 @@
 //! Reads a piece of WAL for the archive, and checks every record that it has a part of. A safekeeper's disk may have damaged it.
 
-use crate::receiver::WalSource;
+use crate::receiver::{Origin, WalSource};
 use crate::timeline::{Timeline, TimelineError};
 use ironpage_daemon::cli::Address;
-use ironpage_io::yield_now;
+use ironpage_io::{cores, yield_now};
 use ironpage_layout::Lsn;
 use ironpage_layout::bucket::WalPiece;
+use ironpage_layout::crc::crc32c;
 use ironpage_layout::lsn::WAL_PAGE_SIZE;
 use ironpage_layout::postgres::wal::page_header::{FIRST_IS_CONTRECORD, PageHeader};
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
+use std::rc::Rc;
 
 /// Bytes that are checked before other tasks get a turn.
 const BYTES_PER_TURN: usize = 128 << 10;
@@ -19,40 +21,47 @@ enum Refusal {
     Damaged(String),
 }
 
-/// `head` is the end of committed WAL. Returns `None` if the safekeepers have deleted the piece.
+/// Returns the piece and its CRC, or `None` if the safekeepers have deleted it.
 pub async fn read(
     timeline: &Timeline,
+    safekeepers: Vec<Address>,
+    piece: WalPiece,
+) -> Result<Option<(u32, Vec<u8>)>, TimelineError> {
+    let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
+    let read = async move || Ok(read_here(origin.into(), &safekeepers, piece, head).await?.map(|bytes| (crc32c(&bytes), bytes)));
+    cores::on_helper(read).await
+}
+
+/// `head` is the end of committed WAL.
+async fn read_here(
+    origin: Rc<Origin>,
     safekeepers: &[Address],
     piece: WalPiece,
     head: Lsn,
 ) -> Result<Option<Vec<u8>>, TimelineError> {
     let mut refused = 0;
-    let source = |refused| WalSource::new(timeline, safekeepers, head).with_archive_below(piece.begin).beginning_with(refused);
+    let source =
+        |refused| WalSource::of(origin.clone(), safekeepers, head).with_archive_below(piece.begin).beginning_with(refused);
     loop {
         let mut wal = source(refused);
         let bytes = match wal.read_range(piece.begin..piece.end).await {
             Err(_) if wal.is_trimmed() => return Ok(None),
             read => read?,
         };
-        match check(timeline, piece, &bytes, || source(refused)).await {
+        match check(&origin, piece, &bytes, || source(refused)).await {
             Ok(()) => return Ok(Some(bytes)),
             Err(Refusal::Unread(error)) => return Err(error),
             Err(Refusal::Damaged(why)) if refused + 1 >= safekeepers.len() => {
                 let why = format!("no safekeeper has intact WAL from {} to {}: {why}", piece.begin, piece.end);
-                return Err(TimelineError::Unavailable { timeline: timeline.id(), why });
+                return Err(TimelineError::Unavailable { timeline: origin.hello.timeline, why });
             }
             Err(Refusal::Damaged(_)) => refused += 1,
         }
     }
 }
 
-async fn check<'a>(
-    timeline: &Timeline,
-    piece: WalPiece,
-    bytes: &[u8],
-    source: impl Fn() -> WalSource<'a>,
-) -> Result<(), Refusal> {
-    let start = timeline.record().start_lsn;
+async fn check<'a>(origin: &Origin, piece: WalPiece, bytes: &[u8], source: impl Fn() -> WalSource<'a>) -> Result<(), Refusal> {
+    let start = origin.start_lsn;
     let after = |lsn: Lsn| bytes.get(lsn.since(piece.begin) as usize..).unwrap_or_default();
     // Only a piece that begins with a segment can begin within a record.
     let first = match piece.begin > start && piece.begin.segment_offset() == 0 {
@@ -68,7 +77,7 @@ async fn check<'a>(
         // The piece has only the rest of a record, perhaps a segment switch, whose beginning nobody needs any more.
         (None, _) => return Ok(()),
     };
-    let (mut stream, mut rest) = (WalStream::new(from, Verify::Crc).with_system_id(timeline.record().system_id), source());
+    let (mut stream, mut rest) = (WalStream::new(from, Verify::Crc).with_system_id(origin.hello.system_id), source());
     walk(&mut stream, &before, piece.end).await?;
     let inside = after(stream.position());
     walk(&mut stream, inside, piece.end).await?;

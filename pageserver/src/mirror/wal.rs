@@ -13,6 +13,7 @@ use ironpage_bucket::archive::{Archive, Job, Needs};
 use ironpage_bucket::owner::Head;
 use ironpage_bucket::{Bytes, Finding, Put};
 use ironpage_daemon::warn;
+use ironpage_io::cores::on_helper;
 use ironpage_io::futures::race;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep};
@@ -301,15 +302,14 @@ impl Mirror {
     async fn do_job(&self, branches: &Branches, timeline: &Timeline, piece: WalPiece, job: Job) -> Result<Finding, MirrorError> {
         let (id, item, sent) = (timeline.id(), Item::Wal(timeline.id(), piece), now());
         let finding = if let Job::Check(Some(crc)) = job {
-            self.examine(item, piece.length(), async |bytes| crc32c(&bytes) == crc).await?
+            self.examine(item, piece.length(), async |bytes| on_helper(async move || crc32c(&bytes)).await == crc).await?
         } else {
             let members = branches.state().branch(self.tenant, id).map_or(Vec::new(), |branch| self.shared.pool.of(branch));
-            let Some(ours) = verified_wal::read(timeline, &members, piece, timeline.committed_lsn()).await? else {
+            let Some((crc, ours)) = verified_wal::read(timeline, members, piece).await? else {
                 self.wal.with(id, |archive| archive.trimmed(piece));
                 return Ok(Finding::Intact);
             };
             if let Job::Upload(how) = job {
-                let crc = crc32c(&ours);
                 self.upload_wal(item, ours.into(), how).await?;
                 self.wal.with(id, |archive| archive.stored(piece, crc, now()));
                 return Ok(Finding::Intact);

@@ -1,10 +1,12 @@
 //! Reads a timeline's WAL from the bucket.
 
-use crate::timeline::Timeline;
+use super::Origin;
 use ironpage_bucket::{Bucket, Bytes, Error, Failure};
+use ironpage_io::cores::Kept;
 use ironpage_layout::bucket::{Item, Name, WalPiece};
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::{Lsn, TenantId, TimelineId};
+use std::rc::Rc;
 
 /// The first read is enough for a new branch. Each further one is twice as long.
 const FIRST_BYTES: u64 = 512 << 10;
@@ -12,7 +14,7 @@ const FIRST_BYTES: u64 = 512 << 10;
 const READS_MAX: usize = 6;
 
 pub struct ArchivedWal {
-    bucket: Bucket,
+    origin: Rc<Origin>,
     tenant: TenantId,
     timeline: TimelineId,
     /// The objects of the segment that was listed last.
@@ -24,9 +26,13 @@ pub struct ArchivedWal {
 
 impl ArchivedWal {
     /// `None` without a bucket.
-    pub fn of(timeline: &Timeline) -> Option<ArchivedWal> {
-        let (bucket, tenant, timeline) = (timeline.store().bucket_config()?.bucket.clone(), timeline.tenant(), timeline.id());
-        Some(ArchivedWal { bucket, tenant, timeline, pieces: Vec::new(), next_bytes: FIRST_BYTES, refusals: 0 })
+    pub fn of(origin: Rc<Origin>) -> Option<ArchivedWal> {
+        let (tenant, timeline) = origin.bucket.is_some().then_some((origin.hello.tenant, origin.hello.timeline))?;
+        Some(ArchivedWal { origin, tenant, timeline, pieces: Vec::new(), next_bytes: FIRST_BYTES, refusals: 0 })
+    }
+
+    fn bucket(&self) -> &Kept<Bucket> {
+        self.origin.bucket.as_ref().expect("there is no archive without a bucket")
     }
 
     /// Returns at least one byte from `at` on, or `None` if no object has it.
@@ -45,7 +51,8 @@ impl ArchivedWal {
     }
 
     async fn list(&mut self, at: Lsn) -> Result<(), Error> {
-        let listed = self.bucket.list(&Name::prefix_of_segment(self.tenant, self.timeline, at)).await?;
+        let prefix = Name::prefix_of_segment(self.tenant, self.timeline, at);
+        let listed = self.bucket().call(async move |bucket| bucket.list(&prefix).await).await?;
         let pieces = listed.iter().filter_map(|object| match Name::parse(&object.key)?.item {
             Item::Wal(_, piece) if piece.length() == object.length => Some(piece),
             _ => None,
@@ -66,14 +73,18 @@ impl ArchivedWal {
         let (key, offset) = (Item::Wal(self.timeline, **piece).key(self.tenant), at.since(piece.begin));
         let range = offset..piece.length().min(offset + self.next_bytes);
         self.next_bytes = WAL_SEGMENT_SIZE.min(2 * self.next_bytes);
-        let mut before: Option<Bytes> = None;
-        for _ in 0..READS_MAX {
-            let bytes = self.bucket.get_range(&key, range.clone()).await?.filter(|bytes| !bytes.is_empty());
-            if self.refusals == 0 || bytes == before {
-                return Ok(bytes.map(Vec::from));
+        let is_trusted = self.refusals == 0;
+        let read = async move |bucket: Rc<Bucket>| {
+            let mut before: Option<Bytes> = None;
+            for _ in 0..READS_MAX {
+                let bytes = bucket.get_range(&key, range.clone()).await?.filter(|bytes| !bytes.is_empty());
+                if is_trusted || bytes == before {
+                    return Ok(bytes);
+                }
+                before = bytes;
             }
-            before = bytes;
-        }
-        Err(self.bucket.error("read", &key, Failure::Passing("the store returns different bytes each time".into())))
+            Err(bucket.error("read", &key, Failure::Passing("the store returns different bytes each time".into())))
+        };
+        Ok(self.bucket().call(read).await?.map(Vec::from))
     }
 }

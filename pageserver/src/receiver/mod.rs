@@ -12,6 +12,7 @@
 mod admin;
 mod archived;
 mod news;
+mod origin;
 mod position;
 mod source;
 mod wal_source;
@@ -19,6 +20,7 @@ mod wal_source;
 pub use admin::{administer, administer_node, trim};
 pub use archived::ArchivedWal;
 pub use news::watch_parked;
+pub use origin::Origin;
 pub use position::{Position, acknowledged_at_most, positions};
 pub use source::{Event, Source};
 pub use wal_source::WalSource;
@@ -178,11 +180,9 @@ impl Receiver {
 
     async fn open(&self, index: usize) -> Result<Source, Left> {
         let address = self.safekeepers.get(index).ok_or(Left::Absent)?;
-        Source::open(address, index, &self.timeline.hello(), self.stream.position(), Lsn::INVALID).await.map_err(|error| {
-            match error {
-                FrameError::Remote { error, .. } if error.code == ErrorCode::NotFound => Left::Absent,
-                error => Left::Failed(error.to_string()),
-            }
+        Source::follow(address, index, &self.timeline, self.stream.position()).await.map_err(|error| match error {
+            FrameError::Remote { error, .. } if error.code == ErrorCode::NotFound => Left::Absent,
+            error => Left::Failed(error.to_string()),
         })
     }
 
@@ -209,7 +209,7 @@ impl Receiver {
                     self.timeline.hear(Some(source.address.socket), term, commit_lsn);
                     known_commit = known_commit.max(commit_lsn);
                     let before = self.stream.record_end();
-                    if let Err(error) = self.take(begin, &bytes).await {
+                    if let Err(error) = self.take(begin, bytes).await {
                         if !error.is_of_the_stream() {
                             return Err(error);
                         }
@@ -248,7 +248,7 @@ impl Receiver {
         let timeline = self.timeline.clone();
         let mut wal = WalSource::new(&timeline, &[], Lsn::MAX);
         while let Ok(bytes) = wal.read(self.stream.position()).await {
-            match self.take(self.stream.position(), &bytes).await {
+            match self.take(self.stream.position(), bytes).await {
                 Err(error) if error.is_of_the_stream() => {
                     wal.distrust(error.to_string());
                     self.stream.rewind();
@@ -263,10 +263,10 @@ impl Receiver {
 
     /// Feeds the new part of a chunk to the stream, and ingests the records that are now complete. After an error that may pass,
     /// it tries again for as long as necessary, because nothing else would restart ingest.
-    async fn take(&mut self, begin: Lsn, bytes: &[u8]) -> Result<(), IngestStop> {
+    async fn take(&mut self, begin: Lsn, mut bytes: Vec<u8>) -> Result<(), IngestStop> {
         let known = self.stream.position().since(begin);
-        let new = usize::try_from(known).ok().and_then(|known| bytes.get(known..)).unwrap_or_default();
-        self.stream.feed(begin + known, new)?;
+        bytes.drain(..known.min(bytes.len() as u64) as usize);
+        self.stream.feed_owned(begin + known, bytes)?;
         let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, WAIT_OUT_MAX), None);
         loop {
             match self.timeline.ingest(&mut self.stream).await {
@@ -297,12 +297,12 @@ impl Receiver {
         }
         probe.turn = probe.turn % (self.safekeepers.len() - 1) + 1;
         let index = (self.chosen + probe.turn) % self.safekeepers.len();
-        let (address, hello, from) = (self.safekeepers[index].clone(), self.timeline.hello(), self.stream.position());
+        let (address, timeline, from) = (self.safekeepers[index].clone(), self.timeline.clone(), self.stream.position());
         let (sender, answer) = oneshot();
         probe.answer = Some(answer);
         drop(ironpage_io::spawn(async move {
             let attempt = timeout(PROBE_MAX, async {
-                let mut source = Source::open(&address, index, &hello, from, Lsn::INVALID).await.ok()?;
+                let mut source = Source::follow(&address, index, &timeline, from).await.ok()?;
                 (source.peek().await? > known_commit.max(from)).then_some(source)
             });
             let _ = sender.send(attempt.await.unwrap_or_default());

@@ -1,5 +1,6 @@
 //! Reads committed WAL from wherever it is: from the safekeepers first, and from the archive second.
 
+use super::Origin;
 use super::archived::ArchivedWal;
 use super::source::{Event, Source};
 use crate::timeline::{Timeline, TimelineError};
@@ -10,6 +11,7 @@ use ironpage_layout::Lsn;
 use ironpage_layout::wire::ErrorCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// How long one safekeeper may take for the next chunk.
@@ -33,7 +35,7 @@ enum Miss {
 
 /// Reads a timeline's committed WAL. Its *places* are the safekeepers, and after them the archive.
 pub struct WalSource<'a> {
-    timeline: &'a Timeline,
+    origin: Rc<Origin>,
     safekeepers: &'a [Address],
     archive: Option<ArchivedWal>,
     /// The archive is asked only for WAL before this LSN.
@@ -50,11 +52,16 @@ pub struct WalSource<'a> {
 
 impl<'a> WalSource<'a> {
     /// For WAL before `until`, which must be committed. Nobody is asked before the first read.
-    pub fn new(timeline: &'a Timeline, safekeepers: &'a [Address], until: Lsn) -> WalSource<'a> {
-        let (archive, misses) = (ArchivedWal::of(timeline), BTreeMap::new());
+    pub fn new(timeline: &Timeline, safekeepers: &'a [Address], until: Lsn) -> WalSource<'a> {
+        WalSource::of(Origin::of(timeline).into(), safekeepers, until)
+    }
+
+    /// Like [`WalSource::new`], on any core.
+    pub fn of(origin: Rc<Origin>, safekeepers: &'a [Address], until: Lsn) -> WalSource<'a> {
+        let (archive, misses) = (ArchivedWal::of(origin.clone()), BTreeMap::new());
         let (archive_below, last_read_at) = (Lsn::MAX, Lsn::INVALID);
         WalSource {
-            timeline,
+            origin,
             safekeepers,
             archive,
             archive_below,
@@ -98,7 +105,8 @@ impl<'a> WalSource<'a> {
             }
         }
         let reasons: Vec<&str> = self.misses.values().map(|(_, why)| why.as_str()).filter(|why| !why.is_empty()).collect();
-        let (timeline, why) = (self.timeline.id(), format!("its WAL from {at} on cannot be read: {}", reasons.join("; ")));
+        let (timeline, why) =
+            (self.origin.hello.timeline, format!("its WAL from {at} on cannot be read: {}", reasons.join("; ")));
         Err(if self.is_gone() { TimelineError::WalGone { timeline, why } } else { TimelineError::Unavailable { timeline, why } })
     }
 
@@ -169,10 +177,9 @@ impl<'a> WalSource<'a> {
         let mut source = match self.source.take().filter(|(_, next)| *next == at) {
             Some((source, _)) => source,
             None => {
-                // The safekeeper that feeds ingest is known to be up, and to have the newest WAL.
-                let feeds = self.safekeepers.iter().position(|address| Some(address.socket) == self.timeline.heard().safekeeper);
+                let feeds = self.safekeepers.iter().position(|address| Some(address.socket) == self.origin.feeder);
                 let index = (feeds.unwrap_or_default() + self.place) % self.safekeepers.len();
-                let opened = Source::open(&self.safekeepers[index], index, &self.timeline.hello(), at, self.until).await;
+                let opened = Source::open(&self.safekeepers[index], index, &self.origin.hello, at, self.until).await;
                 opened.map_err(|error| match &error {
                     FrameError::Remote { error: remote, .. } if remote.code == ErrorCode::NotFound => {
                         (Miss::Absent, error.to_string())
@@ -182,12 +189,13 @@ impl<'a> WalSource<'a> {
             }
         };
         match timeout(CHUNK_MAX, source.next()).await {
-            Ok(Event::Wal { begin, bytes, .. }) => {
-                let known = usize::try_from(at.since(begin)).unwrap_or(usize::MAX);
-                let new = bytes.get(known..).filter(|new| begin <= at && !new.is_empty());
-                let new = new.ok_or_else(|| failed(format!("{} sent WAL from {begin} on", source.address)))?.to_vec();
-                self.source = Some((source, at + new.len() as u64));
-                Ok(new)
+            Ok(Event::Wal { begin, mut bytes, .. }) => {
+                if begin > at || at.since(begin) >= bytes.len() as u64 {
+                    return Err(failed(format!("{} sent WAL from {begin} on", source.address)));
+                }
+                bytes.drain(..at.since(begin) as usize);
+                self.source = Some((source, at + bytes.len() as u64));
+                Ok(bytes)
             }
             Ok(Event::Idle { commit_lsn, .. }) => {
                 Err(failed(format!("{} knows it to be committed up to {commit_lsn}", source.address)))

@@ -46,7 +46,7 @@ impl Rebuilt {
     ) -> Result<Rebuilt, ReconstructError> {
         let mut rebuild = Rebuild::new(key, base, versions);
         while let Progress::Worker { page, base, records } = rebuild.advance()? {
-            rebuild.resume(&*worker.redo(page, base, records).await?);
+            rebuild.resume(&*Box::pin(worker.redo(page, base, records)).await?);
         }
         Ok(rebuild.rebuilt)
     }

@@ -4,7 +4,7 @@
 //! before commits that the pageserver or the bucket has, and the new primary would write other WAL in their place.
 
 use super::error::{Failure, refusal};
-use crate::receiver::ArchivedWal;
+use crate::receiver::{ArchivedWal, Origin};
 use crate::timeline::Timeline;
 use ironpage_io::time::timeout;
 use ironpage_layout::Lsn;
@@ -31,6 +31,8 @@ pub async fn check(timeline: &Timeline, start: Lsn) -> Result<(), Failure> {
 
 /// How far the bucket has the segment of `start`. Once a primary has started, all later uploads are this process's own.
 async fn archived_end(timeline: &Timeline, start: Lsn) -> Lsn {
-    let Some(mut archive) = ArchivedWal::of(timeline).filter(|_| !timeline.is_start_checked()) else { return Lsn::INVALID };
+    let Some(mut archive) = ArchivedWal::of(Origin::of(timeline).into()).filter(|_| !timeline.is_start_checked()) else {
+        return Lsn::INVALID;
+    };
     timeout(BUCKET_WAIT, archive.end_of_segment(start)).await.ok().and_then(Result::ok).unwrap_or(Lsn::INVALID)
 }

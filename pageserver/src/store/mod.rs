@@ -519,7 +519,8 @@ impl Inner {
     }
 
     fn context_with(&self, caches: Rc<LayerCaches>) -> Rc<LayerContext> {
-        let context = LayerContext::new(caches, self.timeline.clone(), self.layers_dir.clone());
+        let main = (self.core != CoreId::FIRST).then_some(self.id);
+        let context = LayerContext::new(caches, self.timeline.clone(), self.layers_dir.clone(), main);
         self.absent.take().iter().for_each(|layer| context.note_absence(layer));
         Rc::new(context)
     }

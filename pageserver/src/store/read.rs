@@ -224,7 +224,7 @@ impl Store {
             if !layers.is_empty() {
                 let query = Query { floor, ..query };
                 pieces.extend(match store.layer_pieces(query, &layers, access).await {
-                    Err(_) if store.is_part() => Box::pin(store.read_on_main(query, &layers, access)).await?,
+                    Err(error) if store.is_part() => Box::pin(store.read_on_main(query, &layers, access, error)).await?,
                     read => read?,
                 });
                 settle(query.key, &mut pieces);

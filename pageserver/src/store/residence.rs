@@ -1,12 +1,17 @@
 //! Which of a store's layers are on the disk, and which only in the bucket.
 
 use super::{Store, StoreError};
-use crate::layers::{bytes_of, verify};
+use crate::layers::{LayerContext, bytes_of, verify};
 use ironpage_io::fs;
 use ironpage_layout::bucket::LayerName;
 use ironpage_layout::layer::LayerRecord;
+use std::rc::Rc;
 
 impl Store {
+    pub(crate) fn layer_context(&self) -> &Rc<LayerContext> {
+        self.inner.context()
+    }
+
     /// Whether the disk has the layer's file. A file that somebody else has removed counts until a read misses it.
     pub fn is_local(&self, layer: &LayerRecord) -> bool {
         self.inner.context().is_local(layer)
@@ -56,7 +61,7 @@ impl Store {
         if !context.is_local(layer) {
             return Ok(());
         }
-        let checked = verify(&fs::read(&path).await?, LayerName::of(layer)).await;
+        let checked = verify(&fs::read(&path).await?.into(), LayerName::of(layer)).await;
         checked.inspect_err(|_| context.note_damage(layer)).map_err(|source| StoreError::Layer { path, source })
     }
 

@@ -5,11 +5,11 @@ use super::publish::Change;
 use crate::mirror::BucketConfig;
 use ironpage_io::fs::{File, Options};
 use ironpage_io::sched::Class;
-use ironpage_io::{IoBuf, IoError};
+use ironpage_io::{IoBuf, IoError, cores};
 use ironpage_layout::bucket::LayerName;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::layer::manifest::Manifest;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const READ_BYTES: u64 = 1 << 20;
 
@@ -45,16 +45,20 @@ impl Store {
 
 impl KeptFile {
     pub async fn read(&self) -> Result<Vec<u8>, IoError> {
-        let file =
-            File::open(&self.path, Options { read: true, direct: true, class: Class::Flush, ..Options::default() }).await?;
-        let mut bytes = Vec::with_capacity(self.length as usize);
-        for offset in (0..self.length).step_by(READ_BYTES as usize) {
-            let (result, part) = file.read_exact_at(IoBuf::zeroed(READ_BYTES.min(self.length - offset) as usize), offset).await;
-            result?;
-            bytes.extend_from_slice(&part);
-        }
-        Ok(bytes)
+        let (path, length) = (self.path.clone(), self.length);
+        cores::on_helper(async move || read_file(&path, length).await).await
     }
+}
+
+async fn read_file(path: &Path, length: u64) -> Result<Vec<u8>, IoError> {
+    let file = File::open(path, Options { read: true, direct: true, class: Class::Flush, ..Options::default() }).await?;
+    let mut bytes = Vec::with_capacity(length as usize);
+    for offset in (0..length).step_by(READ_BYTES as usize) {
+        let (result, part) = file.read_exact_at(IoBuf::zeroed(READ_BYTES.min(length - offset) as usize), offset).await;
+        result?;
+        bytes.extend_from_slice(&part);
+    }
+    Ok(bytes)
 }
 
 impl Drop for KeptFile {

@@ -325,7 +325,8 @@ impl Timeline {
     async fn point_at_head(&self, requested: Option<Lsn>) -> Result<BranchPoint, TimelineError> {
         self.wait_for(Lsn::INVALID, COMMITTED_WAIT).await?;
         // If the head is not loaded, nothing was ingested since the last mark, so the mark is at the last record.
-        if let Some(whole) = self.whole.get() {
+        let whole = *self.whole.borrow();
+        if let Some(whole) = whole {
             whole.put_mark(self.store());
         }
         let lsn = self.store().last_record_lsn();

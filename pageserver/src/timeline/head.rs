@@ -38,6 +38,18 @@ impl Whole {
         Ok(Whole { control: *head.control()?, history: *head.history() })
     }
 
+    /// Like [`Whole::of`], but with fewer copies, because ingest does this after each record.
+    pub fn update(whole: &mut Option<Whole>, head: &Head) -> Result<(), IngestError> {
+        match whole {
+            Some(whole) => {
+                whole.control = *head.control()?;
+                whole.history = *head.history();
+            }
+            None => *whole = Some(Whole::of(head)?),
+        }
+        Ok(())
+    }
+
     /// Stores a mark, from which a head can be loaded. pg_control changes with most records, so it is stored only at marks.
     pub fn put_mark(&self, store: &Store) {
         let mut sink = |key: Key, lsn: Lsn, value: Value<'_>| store.put(key, lsn, &value);
@@ -106,7 +118,7 @@ impl Timeline {
             self.bases_there().await?;
             let head = read_head(&self.store, self.store.last_record_lsn(), self.store.prev_record_lsn()).await?;
             self.learn_format(head.control()?);
-            self.whole.set(Some(Whole::of(&head)?));
+            self.whole.replace(Some(Whole::of(&head)?));
             *self.head.borrow_mut() = Some(head);
         }
         Ok(())
@@ -124,7 +136,7 @@ impl Timeline {
     pub(super) fn forget_head(&self) {
         self.logical_size_at_start.set(self.logical_size());
         *self.head.borrow_mut() = None;
-        self.whole.set(None);
+        self.whole.take();
     }
 
     /// Bytes of all relations at the head. `None` if the head was never needed.

@@ -97,7 +97,8 @@ struct Loan {
     values: Routed,
     totals: Totals,
     /// The last complete record, and the mark for its end.
-    last: Option<(Taken, Whole)>,
+    last: Option<Taken>,
+    whole: Option<Whole>,
 }
 
 impl Loan {
@@ -106,7 +107,8 @@ impl Loan {
         loop {
             match decode(&mut self.head, &mut self.stream, |key, lsn, value| self.values.put(key, lsn, value))? {
                 Decoded::Record(taken) => {
-                    self.last = Some((taken, Whole::of(&self.head)?));
+                    Whole::update(&mut self.whole, &self.head)?;
+                    self.last = Some(taken);
                     self.totals.count(taken);
                 }
                 Decoded::Copy(copy, taken) => return Ok(Turn::Copy(copy, taken)),
@@ -164,8 +166,14 @@ impl Timeline {
         let placement = self.store.placement();
         let (head, _lent) = self.lend_head().ok_or(IngestError::NoControl)?;
         let stream_now = std::mem::replace(stream, WalStream::new(stream.record_end(), Verify::Crc));
-        let mut loan =
-            Box::new(Loan { head, stream: stream_now, values: Routed::new(placement), totals: self.totals.get(), last: None });
+        let mut loan = Box::new(Loan {
+            head,
+            stream: stream_now,
+            values: Routed::new(placement),
+            totals: self.totals.get(),
+            last: None,
+            whole: None,
+        });
         let decode = async move || (loan.turn(bytes_max), loan);
         let (turn, loan) = cores::call(placement.home(), decode).await;
         (*self.head.borrow_mut(), *stream) = (Some(loan.head), loan.stream);
@@ -175,8 +183,8 @@ impl Timeline {
         }
         self.store.put_routed(loan.values);
         self.totals.set(loan.totals);
-        if let Some((record, whole)) = loan.last {
-            self.whole.set(Some(whole));
+        if let Some(record) = loan.last {
+            self.whole.replace(loan.whole);
             self.store.set_last_record(record.end, record.start);
         }
         turn
@@ -184,7 +192,10 @@ impl Timeline {
 
     /// Called once all values of the record are in the store.
     pub(super) fn end_record(&self, record: Taken) -> Result<(), IngestStop> {
-        self.whole.set(self.head.borrow().as_ref().map(Whole::of).transpose()?);
+        match &*self.head.borrow() {
+            Some(head) => Whole::update(&mut self.whole.borrow_mut(), head)?,
+            None => *self.whole.borrow_mut() = None,
+        }
         self.store.set_last_record(record.end, record.start);
         let mut totals = self.totals.get();
         totals.count(record);

@@ -60,7 +60,7 @@ pub struct Timeline {
     base: RefCell<Option<Rc<Timeline>>>,
     head: RefCell<Option<Head>>,
     /// Set while the head is loaded.
-    whole: Cell<Option<Whole>>,
+    whole: RefCell<Option<Whole>>,
     /// Whether a task is loading the head, or has lent it to another core.
     loading: Cell<bool>,
     /// The record that is being ingested, if it copies a database.
@@ -86,6 +86,8 @@ pub struct Timeline {
     connections: Cell<usize>,
     /// The highest LSN for which a task ever waited.
     awaited: Cell<Lsn>,
+    /// Notified when a task begins to wait for WAL.
+    newly_awaited: Notify,
     heard: Cell<Heard>,
     /// Whether the receiver is to read the bucket's WAL, and how far it has read that.
     wants_archive: Cell<bool>,
@@ -144,7 +146,7 @@ impl Timeline {
         let timeline = Rc::new(Timeline {
             format: inherited.map_or_else(OnceCell::new, OnceCell::from),
             head: RefCell::new(head),
-            whole: Cell::new(whole),
+            whole: RefCell::new(whole),
             loading: Cell::new(false),
             copying: RefCell::new(None),
             logical_size_at_start: Cell::new(None),
@@ -162,6 +164,7 @@ impl Timeline {
             is_parked: Cell::new(false),
             connections: Cell::new(0),
             awaited: Cell::new(Lsn::INVALID),
+            newly_awaited: Notify::new(),
             heard: Cell::default(),
             wants_archive: Cell::new(false),
             is_start_checked: Cell::new(false),
@@ -175,7 +178,7 @@ impl Timeline {
         let weak = Rc::downgrade(&timeline);
         timeline.store.set_freeze_hook(Rc::new(move |store| {
             // If the head is not loaded, nothing was ingested since the last mark, so the mark is at the last record.
-            if let Some(whole) = weak.upgrade().and_then(|timeline| timeline.whole.get()) {
+            if let Some(whole) = weak.upgrade().and_then(|timeline| *timeline.whole.borrow()) {
                 whole.put_mark(store);
             }
         }));
@@ -375,6 +378,7 @@ impl Timeline {
                 return Err(WaitError::Stopped(stopped));
             }
             self.awaited.set(self.awaited.get().max(lsn));
+            self.newly_awaited.notify_all();
             self.unpark();
             moved.await;
         }
@@ -383,6 +387,13 @@ impl Timeline {
     /// Whether a task has waited for WAL that has not come yet.
     pub fn is_awaited(&self) -> bool {
         self.awaited.get() > self.store.last_record_lsn()
+    }
+
+    /// Waits for `pause`, but not while a task waits for WAL.
+    pub async fn pause_unless_awaited(&self, pause: Duration) {
+        if !self.is_awaited() {
+            let _ = timeout(pause, self.newly_awaited.notified()).await;
+        }
     }
 
     /// A fork at `lsn`, which [`Timeline::page`] reads from.

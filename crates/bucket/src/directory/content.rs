@@ -6,13 +6,23 @@ use bytes::Bytes;
 use ironpage_io::buf::ALIGNMENT;
 use ironpage_io::fs::{File, Options};
 use ironpage_io::sched::Class;
-use ironpage_io::{IoBuf, IoError};
+use ironpage_io::{IoBuf, IoError, cores};
 use std::ops::Range;
 use std::path::Path;
 
 const PIECE_BYTES: usize = 512 << 10;
 
-pub async fn write(path: &Path, bytes: &[u8], how: Put) -> Result<(), IoError> {
+pub async fn write(path: &Path, bytes: Bytes, how: Put) -> Result<(), IoError> {
+    let path = path.to_path_buf();
+    cores::on_helper(async move || write_here(&path, &bytes, how).await).await
+}
+
+pub async fn read(path: &Path, range: Option<Range<u64>>) -> Result<Bytes, IoError> {
+    let path = path.to_path_buf();
+    cores::on_helper(async move || read_here(&path, range).await).await
+}
+
+async fn write_here(path: &Path, bytes: &[u8], how: Put) -> Result<(), IoError> {
     let direct = bytes.len() > PIECE_BYTES;
     let class = if direct { Class::Flush } else { Class::default() };
     let file = open(path, Options { write: true, create: true, direct, class, ..Options::default() }).await?;
@@ -32,7 +42,7 @@ pub async fn write(path: &Path, bytes: &[u8], how: Put) -> Result<(), IoError> {
     if how == Put::Fleeting { Ok(()) } else { file.sync_data().await }
 }
 
-pub async fn read(path: &Path, range: Option<Range<u64>>) -> Result<Bytes, IoError> {
+async fn read_here(path: &Path, range: Option<Range<u64>>) -> Result<Bytes, IoError> {
     let file = open(path, Options { read: true, direct: true, ..Options::default() }).await?;
     let size = file.size().await?;
     // Queries wait for ranges.

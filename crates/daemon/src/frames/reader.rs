@@ -7,7 +7,7 @@ use ironpage_layout::wire::{self, HEADER_SIZE, Header, Kind, MAX_PAYLOAD, Remote
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How many bytes to ask of the socket at once.
+/// How many bytes to ask of the socket at once, unless a frame lacks more.
 const READ_SIZE: usize = 64 << 10;
 /// Most bytes that are held for a client which has not said who it is. A token has about 600.
 const STRANGER_BYTES_MAX: usize = 4 << 10;
@@ -67,12 +67,14 @@ impl FrameReader {
                 break (header, self.taken + length);
             }
             if rest.is_empty() {
-                self.fill().await?;
+                self.fill(READ_SIZE).await?;
                 continue;
             }
+            let length = rest.first_chunk().and_then(|head| Header::decode(head).ok()).map_or(0, |header| header.length);
+            let missing = (HEADER_SIZE + length).saturating_sub(rest.len());
             // A peer that stops mid-frame would hold on to the frame's memory and a connection slot.
             let left = (*begun.get_or_insert_with(now) + FRAME_TIMEOUT).saturating_duration_since(now());
-            let filled = timeout(left, self.fill()).await;
+            let filled = timeout(left, self.fill(missing.max(READ_SIZE))).await;
             filled.unwrap_or_else(|_| {
                 let (peer, seconds) = (self.peer.to_string(), FRAME_TIMEOUT.as_secs());
                 Err(FrameError::Timeout { peer, what: "the rest of a frame", seconds })
@@ -81,6 +83,11 @@ impl FrameReader {
         let start = self.taken + HEADER_SIZE;
         self.taken = end;
         Ok(Frame { header, payload: self.buffer.get(start..end).unwrap_or_default() })
+    }
+
+    /// Whether [`next`](Self::next) would return without a read of the socket.
+    pub fn has_frame(&self) -> bool {
+        !matches!(wire::split_unchecked_frame(self.buffer.get(self.taken..).unwrap_or_default()), Ok(None))
     }
 
     /// Returns the next frame, and fails if it is not of one of `kinds`. An `Error` frame becomes [`FrameError::Remote`].
@@ -103,7 +110,7 @@ impl FrameReader {
         FrameError::Wire { peer: self.peer.to_string(), error }
     }
 
-    async fn fill(&mut self) -> Result<(), FrameError> {
+    async fn fill(&mut self, bytes_max: usize) -> Result<(), FrameError> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.drain(..self.taken);
         self.taken = 0;
@@ -116,7 +123,7 @@ impl FrameReader {
         if self.is_stranger && before >= STRANGER_BYTES_MAX {
             return Err(self.malformed(wire::WireError::BadPayload { what: "Hello", why: "it has more than 4 KiB" }));
         }
-        let (result, buffer) = self.socket.read(buffer, if self.is_stranger { STRANGER_BYTES_MAX } else { READ_SIZE }).await;
+        let (result, buffer) = self.socket.read(buffer, if self.is_stranger { STRANGER_BYTES_MAX } else { bytes_max }).await;
         self.buffer = buffer;
         match result? {
             0 if before == 0 => Err(FrameError::Closed { peer: self.peer.to_string(), within: "" }),

@@ -48,6 +48,7 @@ impl Incoming {
                 return (read.map_err(Into::into), bytes);
             };
             self.wire.clear();
+            self.wire.shrink_to(max.max(KEEP_BYTES));
             let read;
             (read, self.wire) = self.socket.read(std::mem::take(&mut self.wire), max).await;
             let Ok(1..) = read else { return (read.map_err(Into::into), bytes) };

@@ -187,6 +187,15 @@ impl WalStream {
         Ok(())
     }
 
+    /// Like [`WalStream::feed`], but usually without a copy.
+    pub fn feed_owned(&mut self, lsn: Lsn, bytes: Vec<u8>) -> Result<(), WalError> {
+        if lsn != self.position() || !self.available().is_empty() {
+            return self.feed(lsn, &bytes);
+        }
+        (self.buffer, self.head) = (bytes, 0);
+        Ok(())
+    }
+
     /// Returns the next whole record. After an error the stream does not move on.
     pub fn next_record(&mut self) -> Result<Next<'_>, WalError> {
         loop {

@@ -4,9 +4,14 @@ use super::super::read::{Place, Query, Reader};
 use super::super::{PageVersions, Read, Store, StoreError};
 use crate::layers::{Access, Piece, count};
 use ironpage_io::cores::CoreId;
+use ironpage_io::time::timeout;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::{Key, KeyKind, Lsn};
 use std::convert::Infallible;
+use std::time::Duration;
+
+/// If the bucket has failed a part, the first core may still have enough in its caches. But the read must not wait for the bucket twice.
+const WITHOUT_BUCKET_MAX: Duration = Duration::from_millis(500);
 
 impl Store {
     /// The core whose memory has the newest versions of `key`. A read there needs no other core.
@@ -52,17 +57,23 @@ impl Store {
         Ok((found, places))
     }
 
-    /// Repeats a part's failed read of layers on the first core, which has the bucket and reports damage. The caller must hold a
+    /// Repeats a part's failed read of layers on the first core, which reports damage. The caller must hold a
     /// set with these layers.
     pub(in crate::store) async fn read_on_main(
         &self,
         query: Query,
         layers: &[&LayerRecord],
         access: &Access,
+        failure: StoreError,
     ) -> Result<Vec<Piece>, StoreError> {
         let (class, layers) = (access.class, layers.iter().copied().copied().collect::<Vec<_>>());
         let read = async move |main: Store| {
-            main.layer_pieces(query, &layers.iter().collect::<Vec<_>>(), &Access { class, ..Access::default() }).await
+            let (layers, access) = (layers.iter().collect::<Vec<_>>(), Access { class, ..Access::default() });
+            let read = main.layer_pieces(query, &layers, &access);
+            match failure {
+                StoreError::Unreachable(_) => timeout(WITHOUT_BUCKET_MAX, read).await.unwrap_or(Err(failure)),
+                _ => read.await,
+            }
         };
         self.ask(CoreId::FIRST, read).await
     }

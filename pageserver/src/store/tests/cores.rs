@@ -1,11 +1,15 @@
 //! A store on several real cores.
 
 use super::*;
+use crate::mirror::BucketOptions;
 use crate::page::PageBuf;
 use ironpage_io::cores;
 use ironpage_io::metrics::snapshot_of_all;
 use ironpage_io::time::sleep;
+use ironpage_layout::ClusterId;
+use ironpage_layout::bucket::{Epoch, Item, Owner};
 use ironpage_layout::layer::SLOT_STRIPE_BLOCKS;
+use ironpage_s3::Location;
 use std::time::Duration;
 
 struct NoFold;
@@ -154,5 +158,42 @@ fn another_core_reports_a_damaged_file_through_the_first() {
         let key = (0..STRIPES).map(stripe).find(|key| !store.holds(*key)).unwrap();
         assert!(matches!(store.values(key, store.last_record_lsn(), Lsn::INVALID).await, Err(StoreError::Layer { .. })));
         assert_eq!((store.damaged_layers().len(), config.troubles.all().len()), (1, 1));
+    });
+}
+
+#[test]
+fn another_core_decodes_an_evicted_layer_itself_and_the_first_reports_its_damage() {
+    let (dir, bucket) = (TempDir::new(), TempDir::new());
+    on_ring(|| async {
+        cores::start(3).await.unwrap();
+        let location = Location { url: bucket.0.path().display().to_string(), ..Location::default() };
+        let owner = Owner { epoch: Epoch(1), cluster: ClusterId([1; 16]) };
+        let options = BucketOptions { location, owner, grace: None, safekeepers_share_disk: false };
+        let config =
+            StoreConfig { bytes_per_core: 0, bucket: Some(options.open(dir.0.path()).unwrap()), ..StoreConfig::default() };
+        let store = create(&dir, &SharedLimits::new(&config), &config, 1).await;
+        let image = write_all_stripes(&store, 1).await;
+        store.flush().await.unwrap();
+        let elsewhere: Vec<_> = (0..STRIPES).map(stripe).filter(|key| !store.holds(*key)).collect();
+        let (lsn, layers) = (store.last_record_lsn(), store.layers());
+        let damaged = *layers.of_key(elsewhere[0], Lsn::INVALID, lsn).next().unwrap();
+        for layer in layers.all() {
+            let mut bytes = std::fs::read(store.inner.context().path(layer)).unwrap();
+            if *layer == damaged {
+                bytes.fill(1);
+            }
+            let object = bucket.0.path().join(Item::layer(store.timeline().timeline, layer).key(store.timeline().tenant));
+            std::fs::create_dir_all(object.parent().unwrap()).unwrap();
+            std::fs::write(object, bytes).unwrap();
+            store.evict(layer).await.unwrap();
+        }
+        let counters = &store.inner.context().counters;
+        for key in elsewhere.iter().filter(|key| layers.of_key(**key, Lsn::INVALID, lsn).all(|layer| *layer != damaged)) {
+            assert!(store.values(*key, lsn, Lsn::INVALID).await.unwrap() == [version(lsn, &image)]);
+        }
+        assert!(counters.fetches.get() > 0);
+        assert_eq!(counters.image_reads.get(), 0, "the first core has decoded images");
+        assert!(matches!(store.values(elsewhere[0], lsn, Lsn::INVALID).await, Err(StoreError::LostLayer { .. })));
+        assert_eq!(store.lost_layers().len(), 1);
     });
 }
