@@ -61,7 +61,14 @@ fn all_rows_survive_kills_and_restarts_with_other_numbers_of_cores() {
 fn the_choice_is_remembered_and_takes_effect_at_a_restart() {
     let cluster = Cluster::prepare("cores-choice");
     assert!(!up(&cluster, "").contains("note:"));
-    let (automatic, settings) = (cores(&cluster), || std::fs::read_to_string(cluster.dir.join("cluster.json")).unwrap());
+    let settings = || {
+        let mut all: serde_json::Map<_, _> =
+            serde_json::from_slice(&std::fs::read(cluster.dir.join("cluster.json")).unwrap()).unwrap();
+        // These change with each write.
+        all.retain(|name, _| name != "revision" && name != "checksum");
+        all
+    };
+    let automatic = cores(&cluster);
     let (without_choice, passed) = (settings(), option(&cluster, "--cores").expect("an explicit number"));
 
     let said = up(&cluster, "--cores 3 --safekeeper-cores 5 --mib-per-core 64");
