@@ -53,10 +53,16 @@ fn a_recovery_without_a_complete_inventory_names_the_damage_of_earlier_ones() {
 
 #[test]
 fn a_journal_that_has_lost_a_branch_deletes_nothing_from_the_bucket() {
-    for (seed, fault) in [(6, "journals_removed_with_the_manifests"), (2, "older_journals_put_back")] {
+    // Any change of the schedule changes which seeds reach these faults.
+    let mut missing = vec!["journals_removed_with_the_manifests", "older_journals_put_back"];
+    for seed in 1..=40 {
         let tally = outcome(Scenario::Journal, seed).tally;
-        assert!(tally.of(fault) > 0 && tally.of("journals_found_outdated_by_a_claim") > 0, "{tally}");
+        missing.retain(|fault| tally.of(fault) == 0 || tally.of("journals_found_outdated_by_a_claim") == 0);
+        if missing.is_empty() {
+            return;
+        }
     }
+    panic!("no claim has found a journal outdated after {missing:?}");
 }
 
 #[test]
