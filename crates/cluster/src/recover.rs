@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
+use crate::restore::report::warn_of_slots;
 use crate::{catalogue, daemons, time};
 use ironpage_agent_wire::METADATA;
 use ironpage_endpoint::api::{Branch, Kind, Tenant};
@@ -68,6 +69,7 @@ pub fn tenant(cluster: &Cluster, name: &str, request: RecoverTenant) -> Result<O
         cluster.save()?;
     }
     let Recovery { damage, losses, restored, .. } = daemons::last_recovery(cluster).unwrap_or_default();
+    warn_of_slots(restored.get(before.restored.len()..).unwrap_or_default());
     let new = |all: Vec<String>, old: &[String]| all.into_iter().skip(old.len()).collect::<Vec<_>>();
     let rewind_commands = match tenant.as_ref().zip(cluster.settings.restored_to_us) {
         // A later recovery of the pageserver's disk adds nothing to `restored`.

@@ -139,4 +139,7 @@ pub struct Restored {
     /// The old cluster is known to have committed up to here. At least `lsn`.
     #[serde(with = "text")]
     pub known_lsn: Lsn,
+    /// The branch followed a server, which may still have the follower's replication slot.
+    #[serde(default)]
+    pub was_followed: bool,
 }

@@ -1,4 +1,4 @@
-//! What a reader of a timeline's WAL needs to know. It can move to another core before its first use.
+//! The settings of a reader of a timeline's WAL. They can move to another core before their first use.
 
 use crate::timeline::Timeline;
 use ironpage_bucket::Bucket;

@@ -125,7 +125,7 @@ impl Drop for Source {
     }
 }
 
-/// What the task that reads the socket needs on the core of its [`Source`].
+/// The task that reads the socket delivers to this state, which stays on the core of its [`Source`].
 struct Inbox {
     events: Sender<Event>,
     opened: Cell<Option<OneSender<Result<(), FrameError>>>>,

@@ -53,7 +53,8 @@ impl Rebuild<'_> {
             if known_lsn > lsn {
                 shortened.push(format!("branch '{}' ends at {lsn}, and loses its commits up to {known_lsn}", branch.name));
             }
-            report.restored.push(Restored { tenant, branch: branch.name.clone(), lsn, last_commit_us, known_lsn });
+            let was_followed = branch.kind == BranchKind::Follow;
+            report.restored.push(Restored { tenant, branch: branch.name.clone(), lsn, last_commit_us, known_lsn, was_followed });
             successors.insert(branch.timeline, successor);
         }
         if !self.findings.damage.is_empty() || !self.findings.has_inventory || !self.cut.is_empty() {

@@ -15,7 +15,7 @@ pub fn run(dir: &Path, args: &RestoreArgs) -> Result<()> {
     Ok(restore::restore(dir, &args.into(), |report| show(report).map_err(Error::into_cluster))?)
 }
 
-fn row(Restored { tenant, branch, lsn, last_commit_us, known_lsn }: &Restored, last_seen_us: Option<i64>) -> [String; 4] {
+fn row(Restored { tenant, branch, lsn, last_commit_us, known_lsn, .. }: &Restored, last_seen_us: Option<i64>) -> [String; 4] {
     let missing = match last_seen_us {
         _ if known_lsn > lsn => format!("{lsn} to {known_lsn} ({} bytes of WAL)", known_lsn.since(*lsn)),
         Some(_) => "nothing".into(),

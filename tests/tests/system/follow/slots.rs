@@ -228,3 +228,24 @@ fn a_follower_says_what_replaced_its_slot_and_continues_after_the_advised_repair
     cluster.must(&["follow", "--stop", tenant.name, "--drop-slot"]);
     assert_eq!(slots(&stock), "1", "the logical slot stays");
 }
+
+#[test]
+fn a_restore_warns_of_the_slot_that_the_old_follower_has_left() {
+    let (stock, cluster) = (source("slot-restore", &[]), Cluster::up("slot-restore"));
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    wait_level(&cluster, &stock, "prod");
+    cluster.must(&["--tenant", "prod", "branch", "create", "child"]);
+    cluster.must(&["down"]);
+
+    let new = Cluster::prepare("slot-restored");
+    let (bucket, port) = (format!("file://{}/bucket", cluster.dir.display()), new.port_base.to_string());
+    let output = new.ironpage(&["restore", "--bucket", &bucket, "--port-base", &port, "--no-restart", "--json"]);
+    assert!(output.status.success(), "{output:?}");
+    let said = String::from_utf8_lossy(&output.stderr);
+    let warnings: Vec<_> = said.lines().filter(|line| line.contains("pg_drop_replication_slot")).collect();
+    assert!(matches!(warnings[..], [only] if only.contains("'main' of tenant 'prod'")), "{said}");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let followed = report["restored"].as_array().unwrap().iter().filter(|branch| branch["was_followed"] == true);
+    assert_eq!(followed.map(|branch| &branch["tenant"]).collect::<Vec<_>>(), ["prod"]);
+    assert_eq!(stock.sql("select count(*) from pg_replication_slots where slot_name like 'ironpage\\_%'"), "1");
+}
