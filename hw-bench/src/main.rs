@@ -6,6 +6,7 @@ use ironpage_bench::report::compare;
 use ironpage_bench::{
     branches, connect, first_light, hw, ingest, interrupt, pageserver, postgres, proxy, redo, safekeeper, scheduler, tls,
 };
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -53,6 +54,12 @@ enum Command {
         #[arg(long, value_name = "PERCENT")]
         fail_above: Option<f64>,
     },
+    /// Prints one plot of a report (--save, --json) as an SVG image.
+    Plot {
+        report: PathBuf,
+        /// The plot's title, as the page of --html shows it.
+        title: String,
+    },
 }
 
 fn main() -> ExitCode {
@@ -71,6 +78,7 @@ fn main() -> ExitCode {
         Command::Redo(arguments) => redo::run(&arguments),
         Command::Tls(arguments) => tls::run(&arguments),
         Command::Proxy(arguments) => proxy::run(&arguments),
+        Command::Plot { report, title } => print_plot(&report, &title),
         Command::Compare { before, after, fail_above } => {
             return match compared(&before, &after, fail_above) {
                 Ok(code) => code,
@@ -94,11 +102,15 @@ fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
     }
 }
 
+fn print_plot(report: &Path, title: &str) -> anyhow::Result<()> {
+    let image = compare::read(report)?.image(title)?;
+    std::io::stdout().write_all(image.as_bytes()).context("writing the image")
+}
+
 fn compared(before: &Path, after: &Path, fail_above: Option<f64>) -> anyhow::Result<ExitCode> {
     let comparison = compare::compare(&compare::read(before)?, &compare::read(after)?);
     anyhow::ensure!(!comparison.changes.is_empty(), "the two reports have no figure in common");
     print!("{}", comparison.render());
-    use std::io::Write;
     std::io::stdout().flush().context("writing the result")?;
     let worse = fail_above.map_or(0, |percent| comparison.worse_by(percent).len());
     Ok(if worse > 0 { ExitCode::from(1) } else { ExitCode::SUCCESS })

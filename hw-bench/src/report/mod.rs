@@ -135,6 +135,17 @@ impl Report {
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }
+
+    /// The first plot with this title, as an SVG file.
+    pub fn image(&self, title: &str) -> anyhow::Result<String> {
+        let plots = || self.sections.iter().flat_map(|section| &section.plots);
+        let Some(plot) = plots().find(|plot| plot.title == title) else {
+            let titles: Vec<_> = plots().map(|plot| &plot.title).collect();
+            anyhow::ensure!(!titles.is_empty(), "the report has no plots");
+            anyhow::bail!("the report has no plot {title:?}: choose one of {titles:?}");
+        };
+        svg::image(plot).ok_or_else(|| anyhow::anyhow!("the plot {title:?} has no points"))
+    }
 }
 
 impl Section {

@@ -1,4 +1,4 @@
-//! Plots as inline SVG.
+//! Plots as SVG, inside a page or as an image file.
 
 use super::{Axis, Plot, Scale, show};
 use std::fmt::Write;
@@ -9,6 +9,10 @@ const LEFT: f64 = 64.0;
 const RIGHT: f64 = 14.0;
 const TOP: f64 = 14.0;
 const BOTTOM: f64 = 44.0;
+/// Height of an image's title, and of each row of its legend.
+const LINE: f64 = 18.0;
+/// An image gets no style from the page that shows it.
+const IMAGE_STYLE: &str = "text{font-family:sans-serif;font-size:12px;fill:#5c6775}.label{fill:#1c2430}.grid{stroke:#dfe4ea}.axis{fill:none;stroke:#5c6775}";
 /// Colours that people with colour blindness can distinguish, too (Okabe and Ito).
 const COLOURS: [&str; 8] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#555555", "#a8890b"];
 
@@ -116,15 +120,48 @@ pub fn escape(text: &str) -> String {
 
 /// The plot with its legend, as a `figure` element. Empty if there is nothing to show.
 pub fn figure(plot: &Plot) -> String {
+    let Some(drawing) = drawing(plot) else { return String::new() };
+    let title = escape(&plot.title);
+    let mut out = format!(
+        "<figure><figcaption>{title}</figcaption><svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{title}\">{drawing}</svg>"
+    );
+    if plot.lines.len() > 1 || plot.lines.iter().any(|line| !line.name.is_empty()) {
+        out.push_str("<ul class=\"legend\">");
+        for (line, colour) in plot.lines.iter().zip(COLOURS.iter().cycle()) {
+            let _ = write!(out, "<li><i style=\"background:{colour}\"></i>{}</li>", escape(&line.name));
+        }
+        out.push_str("</ul>");
+    }
+    out.push_str("</figure>\n");
+    out
+}
+
+/// The plot with its title and legend, as an image file. `None` if there is nothing to show.
+pub fn image(plot: &Plot) -> Option<String> {
+    let (drawing, title) = (drawing(plot)?, escape(&plot.title));
+    let height = HEIGHT + LINE * (plot.lines.len() + 2) as f64;
+    let mut out = format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\">\n\
+         <style>{IMAGE_STYLE}</style>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
+         <text class=\"label\" x=\"{LEFT}\" y=\"{LINE}\" font-weight=\"bold\">{title}</text>\n\
+         <g transform=\"translate(0 {LINE})\">{drawing}</g>\n"
+    );
+    for ((line, colour), row) in plot.lines.iter().zip(COLOURS.iter().cycle()).zip(2..) {
+        let y = HEIGHT + LINE * f64::from(row);
+        let _ = write!(out, "<path d=\"M{LEFT},{}h14\" stroke=\"{colour}\" stroke-width=\"3\"/>", y - 4.0);
+        let _ = writeln!(out, "<text class=\"label\" x=\"{}\" y=\"{y}\">{}</text>", LEFT + 20.0, escape(&line.name));
+    }
+    Some(out + "</svg>\n")
+}
+
+/// The grid and the lines. `None` if there is nothing to show.
+fn drawing(plot: &Plot) -> Option<String> {
     let points = || plot.lines.iter().flat_map(|line| line.points.iter());
-    let x = Range::of(&plot.x, points().map(|point| point.0), LEFT, WIDTH - RIGHT);
-    let y = Range::of(&plot.y, points().map(|point| point.1), HEIGHT - BOTTOM, TOP);
-    let (Some(x), Some(y)) = (x, y) else { return String::new() };
+    let x = Range::of(&plot.x, points().map(|point| point.0), LEFT, WIDTH - RIGHT)?;
+    let y = Range::of(&plot.y, points().map(|point| point.1), HEIGHT - BOTTOM, TOP)?;
     let mut out = String::new();
-    // Writing to a string cannot fail.
-    let _ = write!(out, "<figure><figcaption>{}</figcaption>", escape(&plot.title));
-    let _ = write!(out, "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}\">", escape(&plot.title));
     grid(&mut out, plot, &x, &y);
+    // Writing to a string cannot fail.
     for (line, colour) in plot.lines.iter().zip(COLOURS.iter().cycle()) {
         let shown: Vec<(f64, f64)> = line.points.iter().map(|point| (x.place(point.0), y.place(point.1))).collect();
         let path: Vec<String> = shown.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
@@ -141,16 +178,7 @@ pub fn figure(plot: &Plot) -> String {
             }
         }
     }
-    out.push_str("</svg>");
-    if plot.lines.len() > 1 || plot.lines.iter().any(|line| !line.name.is_empty()) {
-        out.push_str("<ul class=\"legend\">");
-        for (line, colour) in plot.lines.iter().zip(COLOURS.iter().cycle()) {
-            let _ = write!(out, "<li><i style=\"background:{colour}\"></i>{}</li>", escape(&line.name));
-        }
-        out.push_str("</ul>");
-    }
-    out.push_str("</figure>\n");
-    out
+    Some(out)
 }
 
 fn grid(out: &mut String, plot: &Plot, x: &Range, y: &Range) {
@@ -224,6 +252,14 @@ mod tests {
         assert!(svg.contains("x &amp; y") && svg.contains("a&lt;b") && !svg.contains("a<b"));
         assert_eq!(figure(&plot(Scale::Log, Scale::Log, &[(0.0, 0.0)])), "");
         assert_eq!(figure(&plot(Scale::Linear, Scale::Linear, &[])), "");
+    }
+
+    #[test]
+    fn an_image_has_its_own_style_and_an_escaped_legend() {
+        let svg = image(&plot(Scale::Linear, Scale::Linear, &[(1.0, 1.0), (2.0, 3.0)])).unwrap();
+        assert!(svg.starts_with("<svg xmlns=") && svg.contains("<style>") && svg.contains("<polyline"), "{svg}");
+        assert!(svg.ends_with(">x &amp; y</text>\n</svg>\n"), "{svg}");
+        assert_eq!(image(&plot(Scale::Linear, Scale::Linear, &[])), None);
     }
 
     #[test]

@@ -214,3 +214,22 @@ fn compare_reports_a_regression_in_its_exit_code() {
     assert_eq!(code(&["compare", text(&fast), "/nonexistent"]).0, Some(2));
     std::fs::remove_dir_all(&dir).unwrap();
 }
+
+#[test]
+fn plot_prints_the_named_plot_or_lists_the_titles() {
+    let path = fresh("plot");
+    let axis = serde_json::json!({"label": "n", "scale": "linear"});
+    let json = serde_json::json!({
+        "format": 1, "subcommand": "hw", "settings": {}, "took_seconds": 1.0, "load_after": "0", "notes": [],
+        "machine": {"date": "", "host": "", "cpu": "", "cpus": 2, "memory_gib": 1, "kernel": "", "load_before": "0", "commit": "", "build": ""},
+        "sections": [{"title": "reads", "note": "", "columns": [], "rows": [],
+            "plots": [{"title": "Reads", "x": axis, "y": axis, "lines": [{"name": "ours", "points": [[1, 2], [3, 4]]}]}]}]
+    });
+    std::fs::write(&path, json.to_string()).unwrap();
+    let found = output(&mut bench(&["plot", text(&path), "Reads"]));
+    assert!(found.status.success() && found.stdout.starts_with(b"<svg "), "{found:?}");
+    let missing = output(&mut bench(&["plot", text(&path), "Writes"]));
+    assert!(!missing.status.success() && missing.stdout.is_empty(), "{missing:?}");
+    assert!(String::from_utf8_lossy(&missing.stderr).contains(r#"choose one of ["Reads"]"#), "{missing:?}");
+    std::fs::remove_file(&path).unwrap();
+}
