@@ -126,8 +126,10 @@ pub async fn drive<C: Client + 'static>(clients: Vec<C>, pace: Pace, time: Durat
 async fn run_client<C: Client>(run: Rc<Run>, number: usize, mut client: C) -> anyhow::Result<C> {
     let mut uncounted = 0;
     for turn in 0u64.. {
+        // One look at the clock decides. With two, a closed loop could find that its run has ended between them.
+        let now = time::now();
         let due = match run.pace {
-            Pace::Closed => time::now(),
+            Pace::Closed => now,
             Pace::PerSecond(rate) => {
                 let nth = turn as f64 * run.clients as f64 + number as f64;
                 run.begun + Duration::from_secs_f64(nth / rate.max(1e-6))
@@ -137,7 +139,7 @@ async fn run_client<C: Client>(run: Rc<Run>, number: usize, mut client: C) -> an
             break;
         }
         interrupt::check()?;
-        if time::now() >= run.end {
+        if now >= run.end {
             // The operation was due but never started in time, so it has waited for at least this long.
             run.measured.borrow_mut().latencies.record(run.end - due);
             continue;
@@ -293,6 +295,27 @@ mod tests {
         assert!((90..=101).contains(&measured.operations()), "{}", measured.operations());
         // Half of the operations were due in the second half of the time, and most of them never started.
         assert!(measured.quantiles().p50 > 40_000.0, "{:?}", measured.quantiles());
+    }
+
+    #[test]
+    fn a_closed_loop_records_no_operation_that_never_started() {
+        /// Holds its thread between the decision to start and the operation, until the run is over.
+        struct Preempted;
+
+        impl Client for Preempted {
+            async fn operation(&mut self) -> anyhow::Result<()> {
+                Ok(())
+            }
+
+            fn is_done(&self) -> bool {
+                std::thread::sleep(Duration::from_millis(100));
+                false
+            }
+        }
+
+        let run = || async { Ok(drive(vec![Preempted], Pace::Closed, Duration::from_millis(50)).await?.0) };
+        let measured = on_ring(None, run).unwrap();
+        assert_eq!(measured.latencies.count(), measured.operations());
     }
 
     #[test]
