@@ -76,9 +76,9 @@ impl Report {
 pub(crate) fn warn_of_slots(restored: &[Restored]) {
     for Restored { tenant, branch, .. } in restored.iter().filter(|it| it.was_followed) {
         progress::line(&format!(
-            "warning: {} no longer follows its source. If the follower's replication slot still exists there, it keeps WAL until the \
-             source's disk is full. Find it in pg_replication_slots, where its name begins with ironpage_ unless you chose another, \
-             and drop it with pg_drop_replication_slot()",
+            "warning: {} does not follow its source here. If the follower's replication slot still exists there, it can fill the \
+             source's disk with WAL. Unless the old cluster goes on following, as in a drill, drop the slot with \
+             pg_drop_replication_slot(). Its name in pg_replication_slots begins with ironpage_, unless you chose another",
             branch_in_words(tenant, branch)
         ));
     }
