@@ -2,13 +2,12 @@
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
-use crate::restore::report::warn_of_slots;
 use crate::{catalogue, daemons, time};
 use ironpage_agent_wire::METADATA;
 use ironpage_endpoint::api::{Branch, Kind, Tenant};
-use ironpage_endpoint::names::MAIN;
+use ironpage_endpoint::names::{MAIN, branch_in_words};
 use ironpage_endpoint::progress;
-use ironpage_storage_api::bucket::{RecoverTenant, Recovery, Unrecovered};
+use ironpage_storage_api::bucket::{RecoverTenant, Recovery, Restored, Unrecovered};
 use serde::Serialize;
 
 /// What `tenant recover --json` prints.
@@ -83,6 +82,18 @@ pub fn tenant(cluster: &Cluster, name: &str, request: RecoverTenant) -> Result<O
         lagging.map(|it| format!("branch '{}' lacks the commits from {} to {}", it.branch, it.lsn, it.known_lsn)).collect();
     answer.losses.extend(lagging);
     Ok(Some(answer))
+}
+
+/// Only the old cluster's directory named the source and the slot, so the new cluster cannot drop it.
+pub(crate) fn warn_of_slots(restored: &[Restored]) {
+    for Restored { tenant, branch, .. } in restored.iter().filter(|it| it.was_followed) {
+        progress::line(&format!(
+            "warning: {} does not follow its source here. If the follower's replication slot still exists there, it can fill the \
+             source's disk with WAL. Unless the old cluster goes on following, as in a drill, drop the slot with \
+             pg_drop_replication_slot(). Its name in pg_replication_slots begins with ironpage_, unless you chose another",
+            branch_in_words(tenant, branch)
+        ));
+    }
 }
 
 /// The user runs these, because the tenant is served by now, and its branches may already have new commits.

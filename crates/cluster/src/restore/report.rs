@@ -42,7 +42,7 @@ impl Report {
             progress::line(&format!("the bucket lacks the WAL of {} from {lsn} to {known_lsn}", branch_in_words(tenant, branch)));
         }
         self.recovery.losses.iter().for_each(|loss| progress::line(loss));
-        warn_of_slots(&self.recovery.restored);
+        recover::warn_of_slots(&self.recovery.restored);
     }
 
     /// Fails if a tenant did not come back, if commits are known to be missing, or if a branch does not show the time that the user
@@ -69,17 +69,5 @@ impl Report {
                  `ironpage branch restore NAME --at TIME`"
             ))),
         }
-    }
-}
-
-/// Only the old cluster's directory named the source and the slot, so the new cluster cannot drop it.
-pub(crate) fn warn_of_slots(restored: &[Restored]) {
-    for Restored { tenant, branch, .. } in restored.iter().filter(|it| it.was_followed) {
-        progress::line(&format!(
-            "warning: {} does not follow its source here. If the follower's replication slot still exists there, it can fill the \
-             source's disk with WAL. Unless the old cluster goes on following, as in a drill, drop the slot with \
-             pg_drop_replication_slot(). Its name in pg_replication_slots begins with ironpage_, unless you chose another",
-            branch_in_words(tenant, branch)
-        ));
     }
 }
