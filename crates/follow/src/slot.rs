@@ -313,16 +313,16 @@ fn another_server(config: &Config) -> Error {
 
 fn not_ours(slot: &str) -> Error {
     Error::Refused(format!(
-        "the source already has a slot '{slot}', which somebody else made: choose another name with --slot, or drop that slot \
-         there with SELECT pg_drop_replication_slot('{slot}')"
+        "the source already has a slot '{slot}', which this follower did not make: choose another name with --slot, or leave \
+         --slot out. A standby or another follower may need that slot, even if pg_replication_slots shows it as inactive"
     ))
 }
 
 fn in_doubt(slot: &str) -> Error {
     Error::Refused(format!(
         "the source has a slot '{slot}' that may belong to somebody else: an attempt to make or drop our slot was interrupted, \
-         and another one may have been made with the same name since. It is left alone, and keeps WAL at the source. If nobody \
-         uses it (SELECT active FROM pg_replication_slots WHERE slot_name = '{slot}'), drop it there with SELECT \
-         pg_drop_replication_slot('{slot}') and try again"
+         and another one may have been made with the same name since. It is left alone, and keeps WAL at the source. If no standby \
+         or other follower uses it, drop it there with SELECT pg_drop_replication_slot('{slot}') and try again. The slot of a \
+         follower is in use even if pg_replication_slots shows it as inactive"
     ))
 }

@@ -224,6 +224,7 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
     if !fits {
         return Err(Error::Refused(format!("'{slot}' cannot be a slot name: use 1 to 63 lower-case letters, digits and '_'")));
     }
+    check_slot_is_free(cluster, source, &slot)?;
     let template = Template::of(&cluster.machine().import_context(), &Programs::find()?, &Owner::of_postgres()?)?;
     let icu_versions = collation_versions(&template.directory.dir)?.icu;
     let api = cluster.api();
@@ -251,6 +252,18 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
         environment: BTreeMap::new(),
         icu_versions,
     })
+}
+
+/// Refuses the slot of another follower of this cluster. The source would refuse it too, but cannot say whose it is.
+fn check_slot_is_free(cluster: &Cluster, source: &str, slot: &str) -> Result<()> {
+    let plain = conninfo::without_secrets(source);
+    let mut others = all(cluster).into_iter().filter_map(|follower| follower.settings().ok().flatten());
+    match others.find(|other| other.slot == slot && conninfo::without_secrets(&other.source) == plain) {
+        None => Ok(()),
+        Some(Settings { tenant, .. }) => Err(Error::Refused(format!(
+            "the follower of tenant '{tenant}' uses slot '{slot}' of this server: choose another name with --slot, or leave --slot out"
+        ))),
+    }
 }
 
 /// A slot name that nobody else chooses. A slot of this name is ours, even if the follower died while it made the slot.

@@ -249,3 +249,17 @@ fn a_restore_warns_of_the_slot_that_the_old_follower_has_left() {
     assert_eq!(followed.map(|branch| &branch["tenant"]).collect::<Vec<_>>(), ["prod"]);
     assert_eq!(stock.sql("select count(*) from pg_replication_slots where slot_name like 'ironpage\\_%'"), "1");
 }
+
+#[test]
+fn refuses_the_slot_of_another_follower_without_advising_to_drop_it() {
+    let (stock, cluster) = (source("slot-taken", &[]), Cluster::up("slot-taken"));
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod", "--slot", "mine"]);
+    // The cluster knows its own follower by the address. Under another address, only the source knows the slot.
+    let proxy = Proxy::before(&stock, "slot-taken-proxy");
+    for (url, reason) in [(stock.url(), "the follower of tenant 'prod' uses slot"), (proxy.url(), "already has a slot 'mine'")] {
+        let said = cluster.must_fail(1, &["follow", &url, "--tenant", "second", "--slot", "mine"]);
+        assert!(said.contains(reason) && !said.contains("pg_drop_replication_slot"), "{said}");
+    }
+    wait_level(&cluster, &stock, "prod");
+    assert_eq!(slots(&stock), "1");
+}
