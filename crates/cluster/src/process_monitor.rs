@@ -36,6 +36,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// After a process has run for this long, its restarts are counted from one again.
 const STEADY: Duration = Duration::from_secs(120);
+/// How long a command waits for the exit of the process monitor that it has dismissed.
+const EXIT_WAIT: Duration = Duration::from_secs(5);
 
 fn file(cluster: &Cluster) -> PathBuf {
     cluster.run().join("keeper.json")
@@ -60,7 +62,13 @@ pub(crate) fn dismiss(cluster: &Cluster) -> Result<()> {
     if cluster.has_units() {
         Unit::process_monitor().stop()?;
     }
-    Ok(files::remove_if_there(&file(cluster))?)
+    files::remove_if_there(&file(cluster))?;
+    // The process has its log open, so the disk could not be unmounted after `down`. Without the file, this finds only a process
+    // that `spawn` has started, and not an `ironpage up` in the foreground. One that is late exits when it gets the lock.
+    if let Some(monitor) = Process::running(&file(cluster))? {
+        monitor.end(libc::SIGTERM, EXIT_WAIT);
+    }
+    Ok(())
 }
 
 /// Leaves a process behind that keeps the cluster, unless another one does already. The caller holds the cluster's lock.

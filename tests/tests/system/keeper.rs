@@ -66,6 +66,18 @@ fn a_detached_cluster_starts_again_what_dies() {
 }
 
 #[test]
+fn down_returns_after_the_process_monitor_has_exited() {
+    let cluster = Cluster::prepare("keeper-exit");
+    cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
+    let keeper = std::fs::read_to_string(cluster.dir.join("run/keeper.json")).unwrap();
+    let keeper = serde_json::from_str::<serde_json::Value>(&keeper).unwrap()["pid"].as_i64().unwrap() as i32;
+    // A frozen process cannot exit by chance.
+    signal(keeper, libc::SIGSTOP);
+    cluster.must(&["down"]);
+    assert!(std::fs::read_link(format!("/proc/{keeper}/fd/2")).is_err(), "it still has its log open");
+}
+
+#[test]
 fn an_endpoint_that_is_stopped_after_it_died_stays_down() {
     let cluster = Cluster::prepare("keeper-stop");
     cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
