@@ -49,7 +49,9 @@ impl Range {
             Scale::Log | Scale::Doubling => (value.max(self.low) / self.low).ln() / (self.high / self.low).ln(),
             Scale::Percentile => (self.high / value.max(self.low)).ln() / (self.high / self.low).ln(),
         };
-        self.from + part.clamp(0.0, 1.0) * (self.to - self.from)
+        // The ratio of the ends overflows if one is extremely small.
+        let part = if part.is_nan() { 1.0 } else { part.clamp(0.0, 1.0) };
+        self.from + part * (self.to - self.from)
     }
 
     /// The values to mark, with their labels.
@@ -115,6 +117,9 @@ fn short(value: f64) -> String {
 }
 
 pub fn escape(text: &str) -> String {
+    // XML 1.0 (section 2.2) allows none of these, not even as a reference.
+    let is_forbidden = |it: char| matches!(it, '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}');
+    let text = text.replace(is_forbidden, "\u{fffd}");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
@@ -230,9 +235,13 @@ mod tests {
         let scales = [Scale::Linear, Scale::Log, Scale::Doubling, Scale::Percentile];
         for x in scales {
             for y in scales {
-                for points in
-                    [&[(1.0, 0.5)][..], &[(0.001, 1.0), (5e6, 1e-6)], &[(3.0, 0.0), (0.0, 3.0)], &[(7.0, 1.0), (7.0, 1.0)]]
-                {
+                for points in [
+                    &[(1.0, 0.5)][..],
+                    &[(0.001, 1.0), (5e6, 1e-6)],
+                    &[(3.0, 0.0), (0.0, 3.0)],
+                    &[(7.0, 1.0), (7.0, 1.0)],
+                    &[(5e-324, 1.0), (1.0, 5e-324)],
+                ] {
                     let svg = figure(&plot(x, y, points));
                     assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");
                     let line = svg.split("points=\"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
@@ -250,6 +259,7 @@ mod tests {
     fn names_are_escaped_and_nothing_is_drawn_of_nothing() {
         let svg = figure(&plot(Scale::Linear, Scale::Linear, &[(1.0, 1.0)]));
         assert!(svg.contains("x &amp; y") && svg.contains("a&lt;b") && !svg.contains("a<b"));
+        assert_eq!(escape("a\x01b\n"), "a\u{fffd}b\n");
         assert_eq!(figure(&plot(Scale::Log, Scale::Log, &[(0.0, 0.0)])), "");
         assert_eq!(figure(&plot(Scale::Linear, Scale::Linear, &[])), "");
     }
