@@ -270,6 +270,11 @@ impl Follower {
         self.pid_file.is_file()
     }
 
+    /// The follower writes this file before it asks the source for a slot (`State` of the crate `follow`).
+    pub(crate) fn has_asked_for_slot(&self) -> bool {
+        self.dir.join("state.json").is_file()
+    }
+
     /// Tells the user about the slot at the former address, after the follower was given another one.
     pub(crate) fn tell_of_former_slot(&self, former: &Settings) {
         progress::line(&format!(
@@ -281,8 +286,7 @@ impl Follower {
 
     /// Tells the user that the slot stays at the source when its tenant goes: the source's disk fills, and soon nobody knows why.
     pub(crate) fn tell_of_slot(&self, settings: &Settings) {
-        // Without this file, the follower has never asked for a slot (`State` of the crate `follow`).
-        if self.dir.join("state.json").is_file() {
+        if self.has_asked_for_slot() {
             let condition = match self.has_slot_of_original(settings) {
                 true => ". It belongs to the cluster that this one was copied from. Only if that is gone",
                 false => "",

@@ -84,10 +84,12 @@ pub fn follow(dir: &Path, request: Request<'_>) -> Result<()> {
     let (cluster, lock) = Cluster::locked(dir)?;
     let signals = interrupts::catch()?;
     let follower = Follower::of(&cluster, request.tenant);
-    let known = follower.settings()?;
+    let process = follower.process()?;
+    // A follower that was refused before it asked for a slot has nothing to continue, so another slot may be chosen.
+    let begins_again = request.source.is_some() && process.is_none() && !follower.has_asked_for_slot();
+    let known = follower.settings()?.filter(|_| !begins_again);
     let is_new = known.is_none();
     let former = former(known.as_ref(), request);
-    let process = follower.process()?;
     match (&process, &former) {
         (Some(process), None) => {
             let (tenant, pid) = (request.tenant, process.pid);
@@ -157,7 +159,7 @@ pub fn follow(dir: &Path, request: Request<'_>) -> Result<()> {
                 }
             }
             // Remove a new follower that never began, without a trace. Report the first failure, not one of the cleanup.
-            if is_new && !follower.dir.join("state.json").exists() {
+            if is_new && !follower.has_asked_for_slot() {
                 let _ = follower.stop();
                 let _ = files::remove_if_there(&follower.dir);
                 let _ = cluster.api().delete_tenant(request.tenant, Reach::Alone);
@@ -224,7 +226,7 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
     if !fits {
         return Err(Error::Refused(format!("'{slot}' cannot be a slot name: use 1 to 63 lower-case letters, digits and '_'")));
     }
-    check_slot_is_free(cluster, source, &slot)?;
+    check_slot_is_free(cluster, tenant, source, &slot)?;
     let template = Template::of(&cluster.machine().import_context(), &Programs::find()?, &Owner::of_postgres()?)?;
     let icu_versions = collation_versions(&template.directory.dir)?.icu;
     let api = cluster.api();
@@ -255,10 +257,10 @@ fn begin(cluster: &Cluster, request: Request<'_>) -> Result<Settings> {
 }
 
 /// Refuses the slot of another follower of this cluster. The source would refuse it too, but cannot say whose it is.
-fn check_slot_is_free(cluster: &Cluster, source: &str, slot: &str) -> Result<()> {
+fn check_slot_is_free(cluster: &Cluster, own: &str, source: &str, slot: &str) -> Result<()> {
     let plain = conninfo::without_secrets(source);
     let mut others = all(cluster).into_iter().filter_map(|follower| follower.settings().ok().flatten());
-    match others.find(|other| other.slot == slot && conninfo::without_secrets(&other.source) == plain) {
+    match others.find(|other| other.tenant != own && other.slot == slot && conninfo::without_secrets(&other.source) == plain) {
         None => Ok(()),
         Some(Settings { tenant, .. }) => Err(Error::Refused(format!(
             "the follower of tenant '{tenant}' uses slot '{slot}' of this server: choose another name with --slot, or leave --slot out"
@@ -310,6 +312,11 @@ pub fn stop(dir: &Path, tenant: &str, slot: Slot) -> Result<()> {
     })?;
     let was_refused = follower.is_refused();
     follower.stop()?;
+    if !follower.has_asked_for_slot() && (was_refused || slot != Slot::Keep) {
+        files::remove_if_there(&follower.dir)?;
+        progress::line(&format!("stopped for good; the follower had made no slot. Tenant '{tenant}' stays"));
+        return Ok(());
+    }
     if slot == Slot::Keep && was_refused {
         progress::line(&format!(
             "the follower had stopped already, because it cannot continue. Slot {} may still keep WAL at the source: `ironpage \

@@ -260,6 +260,12 @@ fn refuses_the_slot_of_another_follower_without_advising_to_drop_it() {
         let said = cluster.must_fail(1, &["follow", &url, "--tenant", "second", "--slot", "mine"]);
         assert!(said.contains(reason) && !said.contains("pg_drop_replication_slot"), "{said}");
     }
+    cluster.must_fail(1, &["follow", &proxy.url(), "--tenant", "second", "--slot", "mine", "--foreground"]);
+    let stopped = cluster.ironpage(&["follow", "--stop", "second", "--drop-slot"]);
+    assert_says(&String::from_utf8_lossy(&stopped.stderr), "had made no slot");
+    cluster.must_fail(1, &["follow", &proxy.url(), "--tenant", "second", "--slot", "mine", "--foreground"]);
+    cluster.must(&["follow", &proxy.url(), "--tenant", "second", "--slot", "other"]);
+    cluster.must(&["follow", "--stop", "second", "--drop-slot"]);
     wait_level(&cluster, &stock, "prod");
     assert_eq!(slots(&stock), "1");
 }
