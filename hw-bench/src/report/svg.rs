@@ -11,6 +11,8 @@ const TOP: f64 = 14.0;
 const BOTTOM: f64 = 44.0;
 /// Height of an image's title, and of each row of its legend.
 const LINE: f64 = 18.0;
+/// Larger values do not extend an axis, and neither do smaller ones than its inverse. So no computation overflows.
+const LARGEST: f64 = 1e30;
 /// An image gets no style from the page that shows it.
 const IMAGE_STYLE: &str = "text{font-family:sans-serif;font-size:12px;fill:#5c6775}.label{fill:#1c2430}.grid{stroke:#dfe4ea}.axis{fill:none;stroke:#5c6775}";
 /// Colours that people with colour blindness can distinguish, too (Okabe and Ito).
@@ -28,7 +30,7 @@ struct Range {
 impl Range {
     /// `None` if no value can be shown.
     fn of(axis: &Axis, values: impl Iterator<Item = f64>, from: f64, to: f64) -> Option<Range> {
-        let shown = values.filter(|value| value.is_finite() && (axis.scale == Scale::Linear || *value > 0.0));
+        let shown = values.filter(|value| value.abs() < LARGEST && (axis.scale == Scale::Linear || *value > 1.0 / LARGEST));
         let (low, high) = shown.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), value| (low.min(value), high.max(value)));
         if low > high {
             return None;
@@ -49,9 +51,7 @@ impl Range {
             Scale::Log | Scale::Doubling => (value.max(self.low) / self.low).ln() / (self.high / self.low).ln(),
             Scale::Percentile => (self.high / value.max(self.low)).ln() / (self.high / self.low).ln(),
         };
-        // The ratio of the ends overflows if one is extremely small.
-        let part = if part.is_nan() { 1.0 } else { part.clamp(0.0, 1.0) };
-        self.from + part * (self.to - self.from)
+        self.from + part.clamp(0.0, 1.0) * (self.to - self.from)
     }
 
     /// The values to mark, with their labels.
@@ -241,6 +241,7 @@ mod tests {
                     &[(3.0, 0.0), (0.0, 3.0)],
                     &[(7.0, 1.0), (7.0, 1.0)],
                     &[(5e-324, 1.0), (1.0, 5e-324)],
+                    &[(1e308, 1e308), (-1e308, -1e308), (1.0, 1.0)],
                 ] {
                     let svg = figure(&plot(x, y, points));
                     assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");
