@@ -31,4 +31,5 @@ mod scope;
 pub mod service;
 pub mod store;
 pub mod timeline;
+mod unanswered;
 pub mod worker;

@@ -1,6 +1,7 @@
 //! The safekeepers that a pageserver knows: a fixed list of addresses, or a roster that may change at any time.
 
 use crate::metadata::BranchRecord;
+use crate::unanswered::Unanswered;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::{info, warn};
 use ironpage_io::sync::{Notified, Notify};
@@ -27,6 +28,7 @@ struct Shared {
     addresses: RefCell<Rc<[Address]>>,
     roster: RefCell<Option<Rc<Roster>>>,
     changed: Notify,
+    unanswered: Unanswered,
 }
 
 /// Why the roster's file cannot be used.
@@ -93,6 +95,15 @@ impl Pool {
     /// All safekeepers, including those that are leaving.
     pub fn addresses(&self) -> Rc<[Address]> {
         self.shared.addresses.borrow().clone()
+    }
+
+    pub(crate) fn unanswered(&self) -> &Unanswered {
+        &self.shared.unanswered
+    }
+
+    /// Whether some safekeeper has not answered its last questions.
+    pub fn has_silent(&self) -> bool {
+        self.addresses().iter().any(|address| self.shared.unanswered.is_silent(address))
     }
 
     /// `None` without a roster, and for a safekeeper that is not in it.

@@ -15,6 +15,7 @@ use crate::wal_service::OF_ACCEPTED_TERM;
 use ironpage_consensus::Recovery;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{self, Frame, FrameError, FrameReader, FrameWriter};
+use ironpage_daemon::hedge::hedged;
 use ironpage_daemon::{info, warn};
 use ironpage_io::time::{sleep, timeout};
 use ironpage_io::yield_now;
@@ -40,7 +41,7 @@ pub async fn run(timeline: &Rc<Timeline>) {
             continue;
         }
         // The members may have changed since the last round.
-        let peers = timeline.peers();
+        let peers = quickest_first(timeline).await;
         complaints.retain(|socket, _| peers.iter().any(|peer| peer.socket == *socket));
         for peer in &peers {
             // The term may have changed, and the last peer may have sent a part of the WAL.
@@ -73,6 +74,17 @@ pub async fn run(timeline: &Rc<Timeline>) {
             sleep(RECOVERY_PAUSE).await;
         }
     }
+}
+
+/// The peers, beginning with one that answers. An election may wait for this WAL, so a silent peer must not come first.
+async fn quickest_first(timeline: &Timeline) -> Vec<Address> {
+    let (mut peers, hello) = (timeline.peers(), timeline.hello(Role::WalReader));
+    if peers.len() > 1
+        && let Ok((quickest, _)) = hedged(peers.len(), async |turn| frames::connect(&peers[turn], &hello).await).await
+    {
+        peers.rotate_left(quickest);
+    }
+    peers
 }
 
 /// Pulls WAL from one peer, and skips what it has trimmed. Returns once nothing of `wanted` is missing or needed any more.

@@ -5,6 +5,7 @@ pub mod cli;
 pub mod core;
 pub mod exit;
 pub mod frames;
+pub mod hedge;
 pub mod http;
 pub mod lock;
 pub mod log;

@@ -12,6 +12,7 @@ use ironpage_layout::wire::append::{TermHistory, VoteReply};
 use ironpage_layout::{Lsn, Term};
 use ironpage_storage_client::quorum::{Count, Event, Quorum, Timing};
 use ironpage_storage_client::{Contacts, Identity};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// How long an attempt may go without a quorum of votes. Then the supervisor begins another one.
@@ -37,6 +38,8 @@ pub struct Won {
     /// End of the WAL: nothing before it will ever change.
     pub start_lsn: Lsn,
     pub history: TermHistory,
+    /// The safekeepers that had the WAL up to there when the election ended.
+    pub holders: Vec<SocketAddr>,
 }
 
 /// The terms of this supervisor, so that it recognises those of others.
@@ -141,8 +144,8 @@ impl Election {
                 && proposer.commit_lsn_known() >= start_lsn
                 && (self.all_told(start_lsn) || known_at.get_or_insert_with(Instant::now).elapsed() > STRAGGLERS)
             {
-                let history = history.clone();
-                return Ok(Some(Won { term: record.won, start_lsn, history }));
+                let (history, holders) = (history.clone(), self.quorum.holders_of(start_lsn));
+                return Ok(Some(Won { term: record.won, start_lsn, history, holders }));
             }
             let patience = if proposer.leading().is_some() { RECOVERY } else { VOTES };
             self.note_progress();

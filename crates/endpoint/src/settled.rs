@@ -13,6 +13,7 @@ use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{Lsn, NodeId, Term};
 use ironpage_storage_client::{Client, Contacts, Identity, Peer};
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 /// How long a safekeeper may take to say where it stands.
@@ -32,11 +33,25 @@ struct AcceptorState {
 /// Returns `None` if they have trimmed this WAL, deleted the timeline, or left the cluster.
 pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -> Result<Option<Vec<u8>>> {
     let (mut asked, mut acceptors, mut missing, mut errors) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..ASKED_MAX {
-        let Some((node, peer)) = contacts.reachable().find(|(node, _)| !asked.contains(node)) else { break };
-        asked.push(node);
-        match greet(peer, identity) {
+    // All are asked at once, and the first that knows the WAL to be committed gives it. So a silent one delays nothing.
+    let (sender, greetings) = sync_channel(ASKED_MAX);
+    for answered in 0.. {
+        for (node, peer) in contacts.reachable() {
+            if !asked.contains(&node) && asked.len() < ASKED_MAX {
+                asked.push(node);
+                let sender = sender.clone();
+                std::thread::spawn(move || drop(sender.send((node, greet(peer, identity)))));
+            }
+        }
+        let Some((node, greeting)) = (answered < asked.len()).then(|| greetings.recv().ok()).flatten() else { break };
+        match greeting {
             Ok(acceptor) => {
+                if acceptor.state.commit_lsn >= until {
+                    match wal::read_committed(&acceptor.peer, identity, from, until) {
+                        Ok(bytes) => return Ok(Some(bytes)),
+                        Err(error) => errors.push(error),
+                    }
+                }
                 contacts.learn(acceptor.state.announcement.membership, &acceptor.state.announcement.addresses);
                 acceptors.push(acceptor);
             }
@@ -44,12 +59,6 @@ pub fn read(mut contacts: Contacts, identity: Identity, from: Lsn, until: Lsn) -
                 missing.extend(has_code(&error, ErrorCode::NotFound).then_some(node));
                 errors.push(error);
             }
-        }
-    }
-    for acceptor in acceptors.iter().filter(|acceptor| acceptor.state.commit_lsn >= until) {
-        match wal::read_committed(&acceptor.peer, identity, from, until) {
-            Ok(bytes) => return Ok(Some(bytes)),
-            Err(error) => errors.push(error),
         }
     }
     match donor(&contacts.expected, &acceptors).filter(|donor| donor.state.flush_lsn >= until) {

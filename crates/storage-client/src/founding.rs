@@ -3,15 +3,19 @@
 //! The caller repeats three steps: [`Founding::connect`], reading the branch's record, and [`Founding::create`] if the record
 //! names no safekeepers. crates/endpoint/src/creation.rs says why this order loses no commit.
 
-use crate::connection::{Client, Identity, Peer};
+use crate::connection::{Client, Identity, Peer, readable};
 use crate::error::{Error, Result};
 use crate::timeline::{self, Start};
 use ironpage_layout::NodeId;
 use ironpage_layout::members::Roster;
+use std::io;
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 /// How long a safekeeper may take to answer a hello. One that takes longer is left out, and the pageserver adds it later.
 const CONNECT: Duration = Duration::from_secs(5);
+/// The same, once a majority has answered.
+const STRAGGLERS: Duration = Duration::from_millis(500);
 
 /// One attempt to create a timeline on as many safekeepers as the roster asks for.
 pub struct Founding {
@@ -37,25 +41,42 @@ impl Founding {
 
     /// Connects to the next safekeepers. `None` if enough have the timeline, or if no other one answers.
     pub fn connect(&mut self) -> Option<Connected> {
-        let (mut clients, identity) = (Vec::new(), self.identity);
+        let mut clients = Vec::new();
         loop {
             let next: Vec<_> = self.untried.by_ref().take(self.copies - self.made.len() - clients.len()).collect();
             if next.is_empty() {
                 return (!clients.is_empty()).then_some(Connected(clients));
             }
-            clients.extend(self.each(next, |(node, peer)| match timeline::connect(&peer, identity, CONNECT)? {
-                client if client.node == node => Ok(client),
-                client => Err(Error::OtherNode { peer: peer.name, address: peer.address, node: client.node }),
-            }));
+            self.connect_to(next, &mut clients);
         }
+    }
+
+    /// Connects to all `safekeepers` at the same time, and notes the failures.
+    fn connect_to(&mut self, mut safekeepers: Vec<(NodeId, Peer)>, clients: &mut Vec<Client>) {
+        let ((sender, results), identity) = (sync_channel(safekeepers.len()), self.identity);
+        for (node, peer) in safekeepers.iter().cloned() {
+            let sender = sender.clone();
+            std::thread::spawn(move || drop(sender.send((node, connect(node, peer, identity)))));
+        }
+        drop(sender);
+        loop {
+            let has_majority = self.made.len() + clients.len() >= self.needed();
+            let Ok((node, result)) = results.recv_timeout(if has_majority { STRAGGLERS } else { Duration::MAX }) else { break };
+            safekeepers.retain(|(other, _)| *other != node);
+            clients.extend(result.map_err(|error| self.failures.push(error)));
+        }
+        self.failures.extend(safekeepers.iter().map(|(_, peer)| peer.unreachable(readable(io::ErrorKind::TimedOut.into()))));
     }
 
     /// Creates the timeline over these connections, see [`timeline::create`].
     pub fn create(&mut self, connected: Connected, name: &str, kind: u32, start: Start, wal: &[u8]) {
         let identity = self.identity;
         let create = |mut client: Client| timeline::create(&mut client, identity, name, kind, start, wal).map(|()| client.node);
-        let made = self.each(connected.0, create);
-        self.made.extend(made);
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = connected.0.into_iter().map(|client| scope.spawn(move || create(client))).collect();
+            let results = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|it| std::panic::resume_unwind(it)));
+            self.made.extend(results.filter_map(|result| result.map_err(|error| self.failures.push(error)).ok()));
+        });
         self.made.sort_unstable();
     }
 
@@ -67,15 +88,12 @@ impl Founding {
     pub fn failures_in_words(&self) -> String {
         self.failures.iter().map(Error::to_string).collect::<Vec<_>>().join("; ")
     }
+}
 
-    /// Does `what` with all `items` at the same time, and notes the failures.
-    fn each<I: Send, O: Send>(&mut self, items: Vec<I>, what: impl Fn(I) -> Result<O> + Sync) -> Vec<O> {
-        let what = &what;
-        std::thread::scope(|scope| {
-            let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(move || what(item))).collect();
-            let results = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|it| std::panic::resume_unwind(it)));
-            results.filter_map(|result| result.map_err(|error| self.failures.push(error)).ok()).collect()
-        })
+fn connect(node: NodeId, peer: Peer, identity: Identity) -> Result<Client> {
+    match timeline::connect(&peer, identity, CONNECT)? {
+        client if client.node == node => Ok(client),
+        client => Err(Error::OtherNode { peer: peer.name, address: peer.address, node: client.node }),
     }
 }
 
@@ -92,6 +110,7 @@ mod tests {
         Starting,
         DiskFull,
         OtherId,
+        Silent,
     }
 
     /// Returns the ranks of the safekeepers that get the timeline, and the failures. `health` is in the order of the ranks.
@@ -105,6 +124,7 @@ mod tests {
             safekeeper.address = scripted::serve(move |it: &mut Script| {
                 match health {
                     Health::Starting => return it.refuse(ErrorCode::Unavailable, "it is starting"),
+                    Health::Silent => return std::thread::sleep(2 * CONNECT),
                     Health::OtherId => it.hello(9),
                     Health::Good | Health::DiskFull => it.hello(id),
                 }
@@ -133,5 +153,14 @@ mod tests {
         let (ranks, failures) = found_on([OtherId, DiskFull, Good, Starting, Starting]);
         assert_eq!(ranks, [2]);
         assert!(["is safekeeper 9", "its disk is full", "it is starting"].iter().all(|it| failures.contains(it)), "{failures}");
+    }
+
+    #[test]
+    fn a_silent_safekeeper_is_left_out_long_before_its_timeout() {
+        use Health::{Good, Silent};
+        let begun = std::time::Instant::now();
+        let (ranks, failures) = found_on([Silent, Good, Good, Good, Good]);
+        assert!(ranks == [1, 2, 3] && failures.contains("no answer in time"), "{ranks:?}: {failures}");
+        assert!(begun.elapsed() < CONNECT, "{:?}", begun.elapsed());
     }
 }

@@ -22,6 +22,10 @@ impl Call<'_> {
         self.query.only(&["lsn"])?;
         let at = self.query.optional("lsn", "an LSN like 0/16B3748")?;
         let (timeline, lsn, _pin) = self.service.branches().pin(self.name(0), self.name(1), at).await?;
+        if at.is_none() {
+            // A login depends on this answer, and a former owner of the tenant may know the name for a timeline that was replaced.
+            self.service.branches().confirm_owner(timeline.tenant()).await?;
+        }
         let key = Key::rel_map(GLOBAL_TABLESPACE, 0);
         let map = newest_blob(timeline.store(), key, lsn).await?;
         let map = map.ok_or(ReconstructError::Corrupt { key, lsn, why: "it is missing" })?;

@@ -44,7 +44,8 @@ pub struct Change {
 impl Branches {
     /// Renames a branch, or sets when it expires. Setting that for a snapshot renews its lease.
     pub async fn change(&self, tenant: &str, branch: &str, change: Change) -> Result<Rc<BranchRecord>, BranchError> {
-        let expiry = change.expiry;
+        let (expiry, before) = (change.expiry, self.branch(tenant, branch)?);
+        self.before_change(before.tenant, before.kind).await?;
         let changed = self.rewrite(tenant, branch, |branch| {
             if let Some(name) = change.name {
                 branch.name = name;
@@ -59,6 +60,7 @@ impl Branches {
             self.shared.leases.renew(&branch);
             self.shared.dates.see(&branch);
         }
+        self.after_change(&branch).await?;
         Ok(branch)
     }
 

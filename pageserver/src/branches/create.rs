@@ -47,7 +47,7 @@ pub(super) struct Steps {
 }
 
 impl Branches {
-    /// Makes a branch. It is durable, and open for reads, when this returns.
+    /// Makes a branch. It is durable, at the safekeepers too, and open for reads when this returns.
     pub async fn create(&self, tenant: &str, request: CreateBranch) -> Result<Created, BranchError> {
         let state = self.state();
         let tenant = find_tenant(&state, tenant)?;
@@ -82,6 +82,7 @@ impl Branches {
         fault::point("branch-create-active");
         self.start_receiver(timeline);
         info!("branch '{}' ({}) comes off '{}' at {}", active.name, active.timeline, from.name, active.start_lsn);
+        self.after_change(&active).await?;
         Ok(Created { branch: Rc::new(active), point: made.point })
     }
 
@@ -96,6 +97,7 @@ impl Branches {
         steps: &Steps,
     ) -> Result<Made, BranchError> {
         let (from, point) = self.branch_point(from, at).await?;
+        self.before_change(from.tenant, kind).await?;
         self.make_at(&from, point, (name, kind), steps).await
     }
 

@@ -9,16 +9,17 @@ use super::retry::until_done;
 use super::{BranchError, Branches, find_branch, find_tenant, safekeepers};
 use crate::fault;
 use crate::metadata::{BranchKind, BranchRecord, BranchState, MetadataError, Record, State, TenantRecord, TenantState};
+use crate::unanswered::SILENCE;
 use ironpage_daemon::{info, warn};
 use ironpage_io::fs;
-use ironpage_io::futures::race;
-use ironpage_io::time::timeout;
+use ironpage_io::futures::{First, race};
+use ironpage_io::time::{sleep, timeout};
 use ironpage_layout::{Lsn, TenantId};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long a request waits for the removal, which then goes on in the background.
+/// How long a request waits for the removal, which then goes on in the background. It does not wait for a silent safekeeper.
 const REMOVAL_WAIT: Duration = Duration::from_secs(5);
 /// How long the deletion of a branch without WAL waits for a quorum of safekeepers.
 const QUORUM_WAIT: Duration = Duration::from_secs(2);
@@ -116,10 +117,13 @@ pub(crate) fn has_heir(state: &State, branch: &BranchRecord, counts: impl Fn(&Br
 impl Branches {
     /// Deletes a branch, and also everything below it if `children` allows that.
     pub async fn delete(&self, tenant: &str, branch: &str, children: Children) -> Result<Deletion, BranchError> {
-        if let Ok(all) = self.branch(tenant, branch).and_then(|top| subtree(&self.state(), &top, Going::Branch, children)) {
+        let top = self.branch(tenant, branch)?;
+        if let Ok(all) = subtree(&self.state(), &top, Going::Branch, children) {
+            self.before_change(top.tenant, top.kind).await?;
             self.meter_last_wal(&all).await;
         }
         let all = self.begin_delete(tenant, branch, children, |_| true).await?;
+        self.after_change(all.first().unwrap_or(&top)).await?;
         if all.first().is_some_and(|top| has_heir(&self.state(), top, |_| true)) {
             return Ok(Deletion::GoesOn);
         }
@@ -129,7 +133,7 @@ impl Branches {
     /// Begins a deletion, provided that `wanted` still returns true at the moment when the journal changes. When this returns,
     /// the branches are gone for their users, and the rest is removed in the background. Returns the branches that are being
     /// deleted.
-    pub(super) async fn begin_delete(
+    pub async fn begin_delete(
         &self,
         tenant: &str,
         branch: &str,
@@ -160,6 +164,7 @@ impl Branches {
     /// Deletes a tenant, and also its branches if `children` allows that.
     pub async fn delete_tenant(&self, tenant: &str, children: Children) -> Result<Deletion, BranchError> {
         if let Ok(tenant) = self.tenant(tenant) {
+            self.confirm_owner(tenant.id).await?;
             self.meter_last_wal(&self.state().branches_of(tenant.id).cloned().collect::<Vec<_>>()).await;
         }
         let make = |state: &State| {
@@ -179,14 +184,21 @@ impl Branches {
         let (_, id) = self.shared.journal.change(make).await?;
         fault::point("tenant-delete-journalled");
         self.forget_tenant(id).await?;
+        self.remove_deleting();
+        self.acknowledge(id).await?;
         Ok(self.wait_for_removal(|state| state.tenant(id).is_none()).await)
     }
 
     async fn wait_for_removal(&self, is_done: impl Fn(&State) -> bool) -> Deletion {
-        self.remove_deleting();
-        match timeout(REMOVAL_WAIT, self.wait_until(is_done)).await {
-            Ok(()) => Deletion::Done,
-            Err(_) => Deletion::GoesOn,
+        let is_held_up = async {
+            sleep(SILENCE).await;
+            while !self.pool().has_silent() {
+                sleep(SILENCE).await;
+            }
+        };
+        match timeout(REMOVAL_WAIT, race(self.wait_until(is_done), is_held_up)).await {
+            Ok(First::Left(())) => Deletion::Done,
+            _ => Deletion::GoesOn,
         }
     }
 

@@ -45,6 +45,12 @@ pub enum BranchError {
         "branch '{name}' cannot be written before the bucket has its first data, which only the pageserver's disk has: {why}"
     )]
     NotUploaded { name: String, why: String },
+    #[error("tenant '{name}' can be neither changed nor started here at present: {why}")]
+    Unconfirmed { name: String, why: String },
+    #[error(
+        "the change is made, but only the pageserver's disk has it so far: {why}. It is lost if another pageserver takes the tenant over before a majority of the safekeepers has it"
+    )]
+    Unacknowledged { why: String },
     #[error("{0}")]
     Unrecovered(Unrecovered),
     #[error("tenant '{name}' is not recovered yet: {why}")]
@@ -182,6 +188,8 @@ impl BranchError {
             BranchError::NotActive { .. }
             | BranchError::NotCopied { .. }
             | BranchError::NotUploaded { .. }
+            | BranchError::Unconfirmed { .. }
+            | BranchError::Unacknowledged { .. }
             | BranchError::RecoveryFailed { .. }
             | BranchError::NotStaying { .. }
             | BranchError::Unknowable { .. } => Refusal::Unavailable,

@@ -45,6 +45,7 @@ impl Branches {
     /// first, because the connection of that import may have broken before its client heard the result.
     pub async fn admit_import(&self, request: &ImportRequest) -> Result<Admission, BranchError> {
         let id = (request.tenant, request.timeline);
+        self.confirm_owner(request.tenant).await?;
         loop {
             let ended = self.shared.ended.notified();
             if !self.shared.ending.borrow().contains(&id) {

@@ -3,7 +3,7 @@
 //! The journal changes first. A branch is journalled as being created before any of its files exist, and as active once all of
 //! them are durable. It is journalled as being deleted before any of its files are removed. So after a crash, the next start
 //! knows of every unfinished change. It removes branches whose creation was not finished, because no client was told of them, and
-//! completes deletions.
+//! completes deletions. A client hears of a change only after a `majority` of the safekeepers has it too.
 
 mod aside;
 mod change;
@@ -16,6 +16,7 @@ mod expiry;
 mod history;
 mod import;
 mod lease;
+mod majority;
 mod metering;
 mod moves;
 mod notices;

@@ -76,6 +76,7 @@ impl Branches {
         self.start_receiver(made.timeline);
         self.remove_deleting();
         info!("branch '{}' is reset: it is {} from {} on", new.name, new.timeline, new.start_lsn);
+        self.after_change(&new).await?;
         Ok(new)
     }
 
@@ -104,6 +105,7 @@ impl Branches {
         fault::point("branch-restore-switched");
         self.start_receiver(made.timeline);
         info!("branch '{}' is restored to {}: it is {}, and was '{}'", new.name, new.start_lsn, new.timeline, backup.name);
+        self.after_change(&new).await?;
         Ok(Restored { branch: new, backup, point: made.point })
     }
 }

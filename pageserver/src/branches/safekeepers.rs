@@ -7,10 +7,12 @@ use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
 use ironpage_daemon::warn;
 use ironpage_io::backoff::Backoff;
+use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::Permits;
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::admin::{TimelineDelete, TimelineDeleted};
 use ironpage_layout::{NodeId, Term};
+use std::convert::Infallible;
 use std::time::Duration;
 
 /// How long a safekeeper may take to remove a branch's WAL.
@@ -34,11 +36,10 @@ pub async fn forget(branch: &BranchRecord, pool: &Pool, permits: &Permits) {
         let mut failure = None;
         let permit = permits.take().await;
         let (safekeepers, roster) = (pool.addresses(), pool.roster());
-        for address in safekeepers.iter() {
-            if asked.contains(address) {
-                continue;
-            }
-            match forget_at(branch, address).await {
+        let ask = async |address| Ok::<_, Infallible>((address, forget_at(branch, address).await));
+        let Ok(answers) = try_join_all(safekeepers.iter().filter(|address| !asked.contains(*address)).map(ask)).await;
+        for (address, answer) in answers {
+            match answer {
                 Ok(node) => {
                     members.retain(|member| *member != node);
                     asked.push(address.clone());

@@ -32,7 +32,7 @@ impl Branches {
         loop {
             let removed = self.shared.removed.notified();
             if let (_, Some(tenant)) = self.shared.journal.change(make).await? {
-                return Ok(tenant);
+                return self.acknowledge(id).await.map(|()| tenant);
             }
             // A tenant with this id was just deleted, and its directory still exists.
             removed.await;
@@ -41,6 +41,7 @@ impl Branches {
 
     /// Sets how long the past of a tenant's branches stays readable. A longer window does not bring back what is gone.
     pub async fn set_history(&self, tenant: &str, seconds: u32) -> Result<TenantRecord, BranchError> {
+        self.confirm_owner(self.tenant(tenant)?.id).await?;
         let make = |state: &State| {
             let old = find_tenant(state, tenant)?;
             let tenant = TenantRecord { history_seconds: Some(seconds), ..(*old).clone() };
@@ -54,6 +55,7 @@ impl Branches {
         };
         let (_, tenant) = self.shared.journal.change(make).await?;
         info!("tenant '{}' keeps {seconds} s of history", tenant.name);
+        self.acknowledge(tenant.id).await?;
         Ok(tenant)
     }
 }

@@ -31,7 +31,7 @@ impl Mirror {
         let (copied, novelty) = (self.attachment.get().copied, if found.is_none() { Novelty::New } else { Novelty::Old });
         let claiming =
             Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: copied.generation, copied: Some(copied) };
-        let permit = self.shared.questions.take().await;
+        let permit = self.turn_to_ask().await;
         let ownership = Rc::new(generation::claim(&self.registers, claiming).await?);
         drop(permit);
         self.confirm_journal(branches, &ownership).await?;
@@ -47,7 +47,7 @@ impl Mirror {
     /// also shows whether the journal has lost a branch's first start or a move, without which its WAL would not be found.
     async fn confirm_journal(&self, branches: &Branches, ownership: &GenerationOwnership) -> Result<(), MirrorError> {
         let (state, copied) = (branches.state(), self.attachment.get().copied);
-        let _permit = self.shared.questions.take().await;
+        let _permit = self.turn_to_ask().await;
         let copy = if state.tenant(self.tenant).is_none() {
             self.registers.fetch(ownership).await?
         } else if ownership.inherited() == copied && copied != Version::default() {
@@ -82,7 +82,7 @@ impl Mirror {
     }
 
     async fn copy(&self, branches: &Branches, ownership: &GenerationOwnership) -> Result<(), MirrorError> {
-        let _permit = self.shared.questions.take().await;
+        let _permit = self.turn_to_ask().await;
         let (value, metadata) = self.next_value(branches, ownership).await?;
         ownership.store(&self.registers, value).await?;
         self.copied.replace(metadata);
@@ -137,7 +137,7 @@ impl Mirror {
         if planted("generation-from-memory") && self.ownership().is_ok() {
             return Ok(());
         }
-        let _permit = self.shared.questions.take().await;
+        let _permit = self.turn_to_ask().await;
         Ok(self.ownership()?.confirm(&self.registers).await?)
     }
 

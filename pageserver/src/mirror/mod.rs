@@ -19,6 +19,7 @@ pub(crate) mod registers;
 mod status;
 mod tenant;
 mod trim;
+mod urgency;
 mod verified_wal;
 mod wal;
 
@@ -53,11 +54,11 @@ use tenant::Mirror;
 /// Number of whole layers that all tenants together have in memory, and the same for WAL segments and for pieces of them.
 const TRANSFERS_MAX: usize = 4;
 const PIECES_MAX: usize = 16;
-/// Number of tenants that ask the safekeepers' registers, or list their objects, at the same time.
+/// Number of tenants that ask the safekeepers' registers, or list their objects, at the same time. As many more may ask for a request.
 const QUESTIONS_MAX: usize = 32;
 /// Number of small requests that one task has under way.
 const REQUESTS_MAX: usize = 8;
-/// How long a branch's first start waits for the safekeepers to take the metadata, and for the upload of imported data.
+/// How long a request waits for the safekeepers to take the metadata, and a branch's first start for the upload of imported data.
 const METADATA_WAIT: Duration = Duration::from_secs(6);
 const BASE_WAIT: Duration = Duration::from_secs(3);
 /// How long a stop waits for the last uploads.
@@ -92,6 +93,7 @@ struct Shared {
     segments: Permits,
     pieces: Permits,
     questions: Permits,
+    urgent_questions: Permits,
     listings: Permits,
     repairs: Permits,
     /// Number of objects that the store had acknowledged, and then lost or damaged.
@@ -113,6 +115,7 @@ impl Mirrors {
             segments: Permits::new(TRANSFERS_MAX),
             pieces: Permits::new(PIECES_MAX),
             questions: Permits::new(QUESTIONS_MAX),
+            urgent_questions: Permits::new(QUESTIONS_MAX),
             listings: Permits::new(QUESTIONS_MAX),
             repairs: Permits::new(QUESTIONS_MAX),
             lost: Cell::new(0),
@@ -176,9 +179,16 @@ impl Mirrors {
 
     /// Waits until the tenant's present branches would survive the loss of this disk. The error says why that takes too long.
     pub async fn secure(&self, branches: &Branches, tenant: TenantId) -> Result<(), String> {
-        let Some(mirror) = self.wait_for_mirror(tenant).await else { return Ok(()) };
-        let copied = timeout(METADATA_WAIT, mirror.wait_until_copied(branches)).await;
-        copied.map_err(|_| mirror.problems.lasting().pop().unwrap_or_else(|| "they take too long".into()))
+        let Some(mirror) = self.started(branches, tenant) else { return Ok(()) };
+        let number = mirror.metadata(branches).number;
+        mirror.wait_urgently(|| mirror.copied.borrow().number >= number).await
+    }
+
+    /// Asks the safekeepers whether this pageserver still has the tenant's generation, once it has got one.
+    pub async fn confirm(&self, branches: &Branches, tenant: TenantId) -> Result<(), String> {
+        let Some(mirror) = self.started(branches, tenant) else { return Ok(()) };
+        mirror.wait_urgently(|| mirror.ownership().is_ok()).await?;
+        mirror.confirm_urgently().await.map_err(|error| error.to_string())
     }
 
     /// The registers of all tenants that have a mirror. That includes deleted ones, until the bucket has none of their data.
@@ -275,6 +285,14 @@ impl Mirrors {
 
     fn all(&self) -> Vec<Rc<Mirror>> {
         self.tenants.borrow().values().cloned().collect()
+    }
+
+    /// A new tenant gets its mirror now. `None` without a bucket, and once a deleted tenant is purged.
+    fn started(&self, branches: &Branches, tenant: TenantId) -> Option<Rc<Mirror>> {
+        if branches.state().tenant(tenant).is_some() {
+            self.start(branches, tenant);
+        }
+        self.get(tenant)
     }
 
     /// `None` without a bucket.

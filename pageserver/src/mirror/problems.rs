@@ -80,6 +80,11 @@ impl Problems {
         self.all.borrow().get(&task).map(|problem| problem.text.clone())
     }
 
+    /// The same without the subject.
+    pub fn cause(&self, task: Task) -> Option<String> {
+        Some(self.of_task(task)?.strip_prefix(&self.subject)?.strip_prefix(": ")?.into())
+    }
+
     pub fn lasting(&self) -> Vec<String> {
         let mut texts: Vec<_> =
             self.all.borrow().values().filter(|problem| problem.is_lasting).map(|problem| problem.text.clone()).collect();

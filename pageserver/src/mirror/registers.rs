@@ -3,11 +3,14 @@
 use super::MirrorError;
 use crate::pool::Pool;
 use crate::receiver::administer_node;
+use crate::unanswered::QUESTIONS_MAX;
 use ironpage_bucket::generation::{Answer, GenerationOwnership, Link, Question, Round};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
+use ironpage_daemon::hedge::HEAD_START;
 use ironpage_io::futures::{First, race};
 use ironpage_io::sync::channel;
+use ironpage_io::time::timeout;
 use ironpage_layout::bucket::{Inventory, Version};
 use ironpage_layout::members::Roster;
 use ironpage_layout::wire::Kind;
@@ -46,8 +49,10 @@ impl Registers {
 
     /// All tenants that have metadata at the safekeepers, and perhaps others.
     pub async fn tenants(pool: &Pool) -> Result<BTreeSet<TenantId>, MirrorError> {
-        // This waits for all answers, because one of a majority may have lost its disk.
-        let mut round = Registers::new(pool, TenantId::default()).ask(Question::of(Operation::List), |_| false).await;
+        // One of a majority may have lost its disk, so the others get a moment too. Lists that are all empty may end a recovery.
+        let is_enough = |round: &Round| round.lists_all_tenants() && round.bodies.values().any(|tenants| !tenants.is_empty());
+        let registers = Registers::new(pool, TenantId::default());
+        let mut round = registers.ask_and_linger(Question::of(Operation::List), is_enough, HEAD_START).await;
         if !round.lists_all_tenants() {
             round.failures.sort();
             return Err(MirrorError::Unlisted { why: round.failures.join("; ") });
@@ -57,8 +62,8 @@ impl Registers {
 
     /// Confirms a claim, and returns the newest metadata, if there is any.
     pub async fn fetch(&self, ownership: &GenerationOwnership) -> Result<Option<Inventory>, MirrorError> {
-        let (version, copies) = ownership.fetch(self).await?;
-        match copies.iter().find_map(|bytes| Inventory::decode(bytes).ok().filter(|copy| copy.tenant == self.tenant)) {
+        let (version, copy) = ownership.fetch(self, |bytes| self.decode(bytes)).await?;
+        match copy {
             None if version != Version::default() => Err(MirrorError::NoQuorum {
                 why: "the newest copy of the metadata is damaged; stop the safekeeper that has it".into(),
             }),
@@ -72,13 +77,17 @@ impl Registers {
             let holds =
                 |node| matches!(round.answers.get(node), Some(Answer::Holds(held)) if held.metadata == ownership.inherited());
             let mut copies = round.bodies.iter().filter(|(node, _)| holds(*node));
-            copies.find_map(|(_, bytes)| Inventory::decode(bytes).ok().filter(|copy| copy.tenant == self.tenant))
+            copies.find_map(|(_, bytes)| self.decode(bytes))
         };
         let copy = find(&self.ask(Question::of(Operation::Fetch), |round| find(round).is_some()).await);
         if copy.is_none() {
             ownership.confirm(self).await?;
         }
         Ok(copy)
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Option<Inventory> {
+        Inventory::decode(bytes).ok().filter(|copy| copy.tenant == self.tenant)
     }
 
     /// A place among the copies that are on their way to `address`. `None` if there is none left.
@@ -88,14 +97,9 @@ impl Registers {
         let token = copies.entry(address.text.clone()).or_default();
         (Rc::strong_count(token) <= COPIES_MAX).then(|| token.clone())
     }
-}
 
-impl Link for Registers {
-    fn roster(&self) -> Option<Rc<Roster>> {
-        self.pool.roster()
-    }
-
-    async fn ask(&self, question: Question, is_enough: impl Fn(&Round) -> bool) -> Round {
+    /// Like [`Link::ask`], but gives the other safekeepers `linger` more once the answers are enough.
+    async fn ask_and_linger(&self, question: Question, is_enough: impl Fn(&Round) -> bool, linger: Duration) -> Round {
         let (safekeepers, tenant, mut changed) = (self.pool.addresses(), self.tenant, self.pool.changed());
         let mut round = Round { roster: self.pool.roster(), asked: safekeepers.len(), ..Round::default() };
         let (sender, mut results) = channel(round.asked.max(1));
@@ -105,15 +109,20 @@ impl Link for Registers {
                 round.failures.push(format!("{} has not taken the last {COPIES_MAX} copies of the metadata yet", address.text));
                 continue;
             };
+            let Some(open) = self.pool.unanswered().begin(&address) else {
+                round.failures.push(format!("{} has not answered the last {QUESTIONS_MAX} questions yet", address.text));
+                continue;
+            };
             let (question, sender) = (question.clone(), sender.clone());
             drop(ironpage_io::spawn(async move {
-                let result = ask_one(&address, tenant, &question).await;
+                let result = ask_one(&address, tenant, &question).await.inspect(|_| open.answered());
                 drop(place);
                 sender.send(result).await.is_ok()
             }));
         }
         drop(sender);
-        while !is_enough(&round) {
+        // Returns false once no more answers come.
+        let mut receive = async |round: &mut Round| {
             let result = match self.ends_with_roster {
                 true => race(results.recv(), &mut changed).await,
                 false => First::Left(results.recv().await),
@@ -127,14 +136,29 @@ impl Link for Registers {
                     round.bodies.insert(node, body);
                 }
                 First::Left(Some(Err(error))) => round.failures.push(error.to_string()),
-                First::Left(None) => break,
+                First::Left(None) => return false,
                 First::Right(()) => {
                     round.failures.push("the safekeeper list has changed".into());
-                    break;
+                    return false;
                 }
             }
+            true
+        };
+        while !is_enough(&round) && receive(&mut round).await {}
+        if !linger.is_zero() && is_enough(&round) {
+            let _ = timeout(linger, async { while receive(&mut round).await {} }).await;
         }
         round
+    }
+}
+
+impl Link for Registers {
+    fn roster(&self) -> Option<Rc<Roster>> {
+        self.pool.roster()
+    }
+
+    async fn ask(&self, question: Question, is_enough: impl Fn(&Round) -> bool) -> Round {
+        self.ask_and_linger(question, is_enough, Duration::ZERO).await
     }
 }
 

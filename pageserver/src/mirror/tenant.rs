@@ -13,7 +13,7 @@ use ironpage_bucket::upload_tracker::UploadTracker;
 use ironpage_bucket::{Bucket, Bytes, Put};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::futures::race;
-use ironpage_io::sync::{Notify, Permits};
+use ironpage_io::sync::{Notify, Permits, Watch};
 use ironpage_io::time::{Instant, now, timeout};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::{Attachment, Claim, Inventory, Item, Version};
@@ -57,6 +57,8 @@ pub(super) struct Mirror {
     pub moved: Notify,
     /// Set once another pageserver is known to have claimed the tenant.
     pub is_fenced: Cell<bool>,
+    /// Number of requests that wait for the safekeepers' answers about this tenant.
+    pub requests: Watch<usize>,
 }
 
 /// A tenant's records, without branches that are being created.
@@ -119,6 +121,7 @@ impl Mirror {
             wake: Notify::new(),
             moved: Notify::new(),
             is_fenced: Cell::new(false),
+            requests: Watch::new(0),
             shared,
         });
         let running = mirror.clone();
@@ -166,16 +169,18 @@ impl Mirror {
         match &result {
             Ok(_) if self.is_fenced.get() => {}
             Ok(_) => self.problems.end(task),
-            Err(error) => {
-                self.problems.begin(task, error, begun);
-                if error.is_final() {
-                    self.is_fenced.set(true);
-                    self.ownership.take();
-                }
-            }
+            Err(error) => self.note_failure(task, error, begun),
         }
         self.moved.notify_all();
         result.ok()
+    }
+
+    pub fn note_failure(&self, task: Task, error: &MirrorError, begun: Instant) {
+        self.problems.begin(task, error, begun);
+        if error.is_final() {
+            self.is_fenced.set(true);
+            self.ownership.take();
+        }
     }
 
     pub async fn wait_until(&self, condition: impl Fn() -> bool) {

@@ -1,7 +1,8 @@
 //! Reads WAL from the safekeepers into a timeline.
 //!
 //! The pageserver reads committed WAL from one safekeeper. It changes to the next one if that safekeeper fails or falls silent,
-//! or if it gets no new WAL while another one has more.
+//! or if it gets no new WAL while another one has more. While a request waits for WAL, a silent safekeeper delays it only by
+//! [`HEAD_START`].
 //!
 //! No safekeeper knows a branch before the branch's first endpoint starts. That is not a failure. The receiver then asks less and
 //! less often, but asks at once when it is told that the branch was created at the safekeepers.
@@ -28,11 +29,12 @@ pub use wal_source::WalSource;
 use crate::timeline::{IngestStop, Timeline};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
+use ironpage_daemon::hedge::{HEAD_START, hedged};
 use ironpage_daemon::{debug, info, warn};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::futures::{First, race};
 use ironpage_io::sync::{OneReceiver, oneshot};
-use ironpage_io::time::{Instant, now, sleep, timeout};
+use ironpage_io::time::{Instant, now, sleep, sleep_until, timeout};
 use ironpage_layout::postgres::wal::WalStream;
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::{Lsn, TimelineId};
@@ -43,7 +45,7 @@ use std::time::Duration;
 /// A safekeeper sends something at least once a second; after this long without, it counts as gone.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// After this long without new WAL, the receiver asks another safekeeper whether it has more. If it has not, the next question
-/// comes after twice the time, up to the maximum. While a request waits for WAL, the time stays at its minimum.
+/// comes after twice the time, up to the maximum. While a request waits for WAL, the receiver asks after [`HEAD_START`].
 const STALL_MAX: Duration = Duration::from_secs(2);
 const IDLE_STALL_MAX: Duration = Duration::from_secs(30);
 /// After this long without new WAL, the receiver parks if no endpoint is connected.
@@ -97,7 +99,7 @@ async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
             Some(source) => Ok(source),
             None => {
                 receiver.move_to(present());
-                receiver.open(receiver.chosen).await
+                receiver.open().await
             }
         };
         let left = match opened {
@@ -178,12 +180,22 @@ impl Receiver {
         }
     }
 
-    async fn open(&self, index: usize) -> Result<Source, Left> {
-        let address = self.safekeepers.get(index).ok_or(Left::Absent)?;
-        Source::follow(address, index, &self.timeline, self.stream.position()).await.map_err(|error| match error {
+    /// Connects to the chosen safekeeper, or chooses one of the next if that is quicker.
+    async fn open(&mut self) -> Result<Source, Left> {
+        let count = self.safekeepers.len();
+        if count == 0 {
+            return Err(Left::Absent);
+        }
+        let follow = async |turn| {
+            let index = (self.chosen + turn) % count;
+            Source::follow(&self.safekeepers[index], index, &self.timeline, self.stream.position()).await
+        };
+        let (_, source) = hedged(count, follow).await.map_err(|error| match error {
             FrameError::Remote { error, .. } if error.code == ErrorCode::NotFound => Left::Absent,
             error => Left::Failed(error.to_string()),
-        })
+        })?;
+        self.chosen = source.index;
+        Ok(source)
     }
 
     /// Ingests WAL from `source` until there is a reason to change to another safekeeper. An error is a problem of the timeline,
@@ -191,13 +203,23 @@ impl Receiver {
     async fn follow(&mut self, mut source: Source, failures: &mut usize) -> Result<Left, IngestStop> {
         crate::planted::reconnected();
         let mut probe = Probe::new();
-        let (mut moved_at, mut used_at) = (now(), now());
+        let (mut moved_at, mut used_at, mut heard_at) = (now(), now(), now());
         let mut known_commit = Lsn::INVALID;
         info!("timeline {}: WAL from {} on comes from safekeeper {}", self.timeline.id(), self.stream.position(), source.address);
         loop {
-            let event = match race(timeout(SILENCE_MAX, source.next()), probe.wait()).await {
-                First::Right(Some(other)) => return Ok(Left::Behind(other)),
-                First::Right(None) => continue,
+            let may_probe = probe.answer.is_none() && self.safekeepers.len() > 1;
+            let stalled = self.wait_for_stall(moved_at, may_probe);
+            let next = timeout(SILENCE_MAX.saturating_sub(heard_at.elapsed()), source.next());
+            let event = match race(next, race(probe.wait(), stalled)).await {
+                First::Right(First::Left(Some(other))) => return Ok(Left::Behind(other)),
+                First::Right(First::Left(None)) => continue,
+                First::Right(First::Right(())) => {
+                    moved_at = now();
+                    // A safekeeper may fall silent after it has announced WAL.
+                    let promised = if heard_at.elapsed() < HEAD_START { known_commit } else { Lsn::INVALID };
+                    self.start_probe(&mut probe, promised);
+                    continue;
+                }
                 First::Left(Err(_)) => return Ok(Left::Failed(format!("{} is silent", source.address))),
                 First::Left(Ok(Event::Ended(why))) => return Ok(Left::Failed(why)),
                 First::Left(Ok(Event::Trimmed(why))) => return self.follow_archive(why).await,
@@ -228,18 +250,27 @@ impl Receiver {
                 }
                 Event::Trimmed(why) | Event::Ended(why) => return Ok(Left::Failed(why)),
             }
+            heard_at = now();
             if self.timeline.take_wish_for_archive() {
                 return self.follow_archive(ARCHIVE_WANTED.into()).await;
             }
             if used_at.elapsed() >= PARK_AFTER && self.timeline.may_park() {
                 return Ok(Left::Unused);
             }
-            let pause = if self.timeline.is_awaited() { STALL_MAX } else { probe.backoff.pause() };
-            if moved_at.elapsed() > pause && self.safekeepers.len() > 1 {
+            if moved_at.elapsed() > probe.backoff.pause() && self.safekeepers.len() > 1 {
                 moved_at = now();
                 self.start_probe(&mut probe, known_commit);
             }
         }
+    }
+
+    /// Returns once a request waits for WAL, and none has come for a moment. Never returns unless `may_probe`.
+    async fn wait_for_stall(&self, moved_at: Instant, may_probe: bool) {
+        if !may_probe {
+            return std::future::pending().await;
+        }
+        sleep_until(moved_at + HEAD_START).await;
+        self.timeline.wait_for_waiter(HEAD_START).await;
     }
 
     /// Ingests WAL from the bucket, because a safekeeper has deleted it. This happens only if the pageserver's files are older than

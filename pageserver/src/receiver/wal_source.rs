@@ -6,6 +6,7 @@ use super::source::{Event, Source};
 use crate::timeline::{Timeline, TimelineError};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::FrameError;
+use ironpage_daemon::hedge::hedged;
 use ironpage_io::time::{sleep, timeout};
 use ironpage_layout::Lsn;
 use ironpage_layout::wire::ErrorCode;
@@ -30,6 +31,8 @@ enum Miss {
     Absent,
     /// The reader has refused the bytes.
     Damaged,
+    /// Another safekeeper has answered first.
+    Slow,
     Failed,
 }
 
@@ -148,7 +151,7 @@ impl<'a> WalSource<'a> {
 
     /// Whether every place has answered, so that waiting does not help.
     fn is_gone(&self) -> bool {
-        self.misses.values().all(|(miss, _)| *miss != Miss::Failed)
+        self.misses.values().all(|(miss, _)| !matches!(miss, Miss::Slow | Miss::Failed))
     }
 
     fn places(&self) -> usize {
@@ -172,21 +175,31 @@ impl<'a> WalSource<'a> {
         read.ok_or_else(|| (Miss::Absent, "the bucket has no intact copy of it".into()))
     }
 
+    /// Connects to the present place, or moves on to one of the next if that is quicker. Each place is passed over only once.
+    async fn open(&mut self, at: Lsn) -> Result<Source, FrameError> {
+        let (safekeepers, first) = (self.safekeepers, self.place);
+        let feeds = safekeepers.iter().position(|address| Some(address.socket) == self.origin.feeder).unwrap_or_default();
+        let index_of = |turn| (feeds + first + turn) % safekeepers.len();
+        let untried = (first..safekeepers.len()).take_while(|place| !self.misses.contains_key(place)).count();
+        let open =
+            async |turn| Source::open(&safekeepers[index_of(turn)], index_of(turn), &self.origin.hello, at, self.until).await;
+        let (passed, source) = hedged(untried, open).await?;
+        for turn in 0..passed {
+            self.leave(Miss::Slow, format!("{} is slow to answer", safekeepers[index_of(turn)]));
+        }
+        Ok(source)
+    }
+
     async fn ask_safekeeper(&mut self, at: Lsn) -> Result<Vec<u8>, (Miss, String)> {
         let failed = |why| (Miss::Failed, why);
         let mut source = match self.source.take().filter(|(_, next)| *next == at) {
             Some((source, _)) => source,
-            None => {
-                let feeds = self.safekeepers.iter().position(|address| Some(address.socket) == self.origin.feeder);
-                let index = (feeds.unwrap_or_default() + self.place) % self.safekeepers.len();
-                let opened = Source::open(&self.safekeepers[index], index, &self.origin.hello, at, self.until).await;
-                opened.map_err(|error| match &error {
-                    FrameError::Remote { error: remote, .. } if remote.code == ErrorCode::NotFound => {
-                        (Miss::Absent, error.to_string())
-                    }
-                    _ => failed(error.to_string()),
-                })?
-            }
+            None => self.open(at).await.map_err(|error| match &error {
+                FrameError::Remote { error: remote, .. } if remote.code == ErrorCode::NotFound => {
+                    (Miss::Absent, error.to_string())
+                }
+                _ => failed(error.to_string()),
+            })?,
         };
         match timeout(CHUNK_MAX, source.next()).await {
             Ok(Event::Wal { begin, mut bytes, .. }) => {

@@ -16,7 +16,6 @@ use ironpage_layout::bucket::{Item, Name, WalPiece};
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::{Lsn, TimelineId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
@@ -156,19 +155,18 @@ impl<'a> Rebuild<'a> {
         if branch.safekeepers.is_empty() || !(is_doubtful || is_made || has_later) {
             return Ok(None);
         }
-        let ask = async |address: &Address| {
-            Ok::<_, Infallible>((address.clone(), trim(address, branch.tenant, id, Lsn::INVALID).await))
+        // One safekeeper that has all further WAL is enough, so its answer ends the other questions.
+        let ask = async |address: &Address| match trim(address, branch.tenant, id, Lsn::INVALID).await {
+            Ok(begin) if begin <= end => Err(()),
+            answer => Ok((address.clone(), answer)),
         };
-        let Ok(answers) = try_join_all(self.safekeepers.iter().map(ask)).await;
+        let Ok(answers) = try_join_all(self.safekeepers.iter().map(ask)).await else { return Ok(None) };
         let Some(begin) = answers.iter().filter_map(|(_, begin)| begin.as_ref().ok().copied()).min() else {
             let is_unknown =
                 |error: &FrameError| matches!(error, FrameError::Remote { error, .. } if error.code == ErrorCode::NotFound);
             let failure = answers.iter().filter_map(|(_, begin)| begin.as_ref().err()).find(|error| !is_unknown(error));
             return failure.map_or(Ok(None), |error| Err(TimelineError::Unavailable { timeline: id, why: error.to_string() }));
         };
-        if begin <= end {
-            return Ok(None);
-        }
         // A replay would wait for a dead safekeeper.
         self.safekeepers = answers.into_iter().filter_map(|(address, begin)| begin.ok().map(|_| address)).collect();
         let positions = positions(&self.safekeepers, self.safekeepers.len(), &timeline.hello()).await;

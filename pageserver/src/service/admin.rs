@@ -69,7 +69,7 @@ pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameErr
             },
             Kind::BaseBackup => match BaseBackup::decode(frame.payload) {
                 Ok(request) => match service.timeline_of(&hello) {
-                    Ok(timeline) => basebackup::send(&timeline, &writer, id, term, request).await,
+                    Ok(timeline) => basebackup::send(service.branches(), &timeline, &writer, id, term, request).await,
                     Err(failure) => Err(Refused::Request(failure)),
                 },
                 Err(error) => Err(Refused::Last(error.into())),

@@ -4,6 +4,7 @@ use super::admin::Refused;
 use super::error::{Failure, refusal};
 use super::forgotten;
 use super::reads::accept_term;
+use crate::branches::Branches;
 use crate::reconstruct::ReconstructError;
 use crate::store::StoreError;
 use crate::timeline::{Timeline, TimelineError};
@@ -31,7 +32,11 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Sends the state at exactly the requested LSN. This must be the newest one, because the counters in pg_control are only known
 /// for that.
+///
+/// A primary's backup is complete only after the safekeepers have confirmed that this pageserver still has the tenant. Otherwise the
+/// branch's name may belong to another timeline by now, and the primary's commits would go to one that was replaced.
 pub async fn send(
+    branches: &Branches,
     timeline: &Rc<Timeline>,
     writer: &FrameWriter,
     id: u64,
@@ -51,6 +56,8 @@ pub async fn send(
     if term != Term(0) {
         forgotten::check(timeline, lsn).await.map_err(Refused::Request)?;
     }
+    let (branches, tenant) = (branches.clone(), timeline.tenant());
+    let confirmed = (term != Term(0)).then(|| ironpage_io::spawn(async move { branches.confirm_owner(tenant).await }));
     let wait = Duration::from_millis(request.wait_ms_max.get().into()).min(WAIT_MAX);
     let there = async {
         timeline.wait_for(lsn, wait).await?;
@@ -91,6 +98,10 @@ pub async fn send(
     }
     for (rel, fork, blocks) in forks {
         sender.fork(timeline, rel, fork, blocks, lsn).await?;
+    }
+    if let Some(confirmed) = confirmed {
+        let confirmed = confirmed.await.map_err(|_| refusal(ErrorCode::Unavailable, "the pageserver is going down".into()));
+        confirmed.and_then(|confirmed| Ok(confirmed?)).map_err(Refused::Request)?;
     }
     let end = BaseBackupEnd { lsn: lsn.0.into(), prev_record_lsn: prev_record_lsn.0.into(), items: sender.items.into() };
     writer.send(Kind::BaseBackupEnd, id, timeline.term(), |out| end.encode(out)).await?;

@@ -63,6 +63,7 @@ pub async fn receive(
             return Err(Refused::Last(refusal(ErrorCode::Storage, text)));
         }
     }
+    branches.acknowledge(request.tenant).await.map_err(|error| Refused::Last(error.into()))?;
     let created = TimelineCreated { reserved: 0.into() };
     writer.send(Kind::TimelineCreated, id, Term(0), |out| created.encode(out)).await?;
     Ok(())

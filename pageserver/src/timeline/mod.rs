@@ -37,7 +37,7 @@ use ingest::Totals;
 use ironpage_io::cores::{self, CoreId};
 use ironpage_io::futures::try_join_all;
 use ironpage_io::sync::Notify;
-use ironpage_io::time::{Instant, timeout};
+use ironpage_io::time::{Instant, sleep, timeout};
 use ironpage_layout::Major;
 use ironpage_layout::postgres::checksum;
 use ironpage_layout::postgres::control::ControlFile;
@@ -88,6 +88,8 @@ pub struct Timeline {
     awaited: Cell<Lsn>,
     /// Notified when a task begins to wait for WAL.
     newly_awaited: Notify,
+    /// Every task that waits for WAL holds a clone.
+    waiters: Rc<()>,
     heard: Cell<Heard>,
     /// Whether the receiver is to read the bucket's WAL, and how far it has read that.
     wants_archive: Cell<bool>,
@@ -165,6 +167,7 @@ impl Timeline {
             connections: Cell::new(0),
             awaited: Cell::new(Lsn::INVALID),
             newly_awaited: Notify::new(),
+            waiters: Rc::default(),
             heard: Cell::default(),
             wants_archive: Cell::new(false),
             is_start_checked: Cell::new(false),
@@ -380,6 +383,7 @@ impl Timeline {
             self.awaited.set(self.awaited.get().max(lsn));
             self.newly_awaited.notify_all();
             self.unpark();
+            let _waiting = self.waiters.clone();
             moved.await;
         }
     }
@@ -387,6 +391,14 @@ impl Timeline {
     /// Whether a task has waited for WAL that has not come yet.
     pub fn is_awaited(&self) -> bool {
         self.awaited.get() > self.store.last_record_lsn()
+    }
+
+    /// Returns at once if a task waits for WAL. Otherwise returns when one still does `time` after a wait has begun.
+    pub async fn wait_for_waiter(&self, time: Duration) {
+        while Rc::strong_count(&self.waiters) == 1 {
+            self.newly_awaited.notified().await;
+            sleep(time).await;
+        }
     }
 
     /// Waits for `pause`, but not while a task waits for WAL.

@@ -66,6 +66,7 @@ mod bucket {
     use ironpage_sim::bucket::{Plan, Scenario, run};
 
     bugs! {
+        a_change_that_only_one_disk_has, "change-acknowledged-from-one-disk", 40;
         an_inventory_of_a_deposed_pageserver, "inventory-not-fenced", 40;
         a_generation_confirmed_from_memory, "generation-from-memory", 40;
         a_deletion_without_a_check, "deletion-not-fenced", 40;
@@ -79,7 +80,9 @@ mod bucket {
 
     fn find(bug: &'static str, seeds: u64) {
         let scenario = match bug {
-            "inventory-not-fenced" | "generation-from-memory" | "deletion-not-fenced" => Scenario::Rivals,
+            "change-acknowledged-from-one-disk" | "inventory-not-fenced" | "generation-from-memory" | "deletion-not-fenced" => {
+                Scenario::Rivals
+            }
             "owner-not-checked" => Scenario::Restore,
             "trim-before-confirmation" => Scenario::Trim,
             "incomplete-inventory-recovered" => Scenario::Wipe,

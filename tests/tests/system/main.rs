@@ -47,6 +47,7 @@ mod rolling_upgrade;
 mod safekeepers;
 mod secure;
 mod settings;
+mod silent_safekeeper;
 mod stopped_ingest;
 mod subscriptions;
 mod time_travel;

@@ -78,15 +78,19 @@ impl GenerationOwnership {
         Ok(())
     }
 
-    /// Confirms the claim. Returns the newest version of the metadata, and the copies that have it.
-    pub async fn fetch(&self, link: &impl Link) -> Result<(Version, Vec<Vec<u8>>), Refusal> {
-        let (counted, round) = (self.counted.get(), link.ask(Question::of(Operation::Fetch), |_| false).await);
-        let version = round.newest().metadata;
-        if !round.confirms(counted, self.claim, Version::default()) || version < self.inherited {
-            return Err(round.no_quorum(counted));
-        }
-        let copies = round.bodies.iter().filter(|(node, _)| round.register(**node).is_some_and(|held| held.metadata == version));
-        Ok((version, copies.map(|(_, body)| body.clone()).collect()))
+    /// Confirms the claim. Returns the newest version of the metadata, and a copy of it, unless `decode` refuses all of them.
+    pub async fn fetch<T>(&self, link: &impl Link, decode: impl Fn(&[u8]) -> Option<T>) -> Result<(Version, Option<T>), Refusal> {
+        let counted = self.counted.get();
+        let confirmed = |round: &Round| {
+            let version = round.newest().metadata;
+            let is_newest = |node: NodeId| round.register(node).is_some_and(|held| held.metadata == version);
+            let copy = || round.bodies.iter().filter(|(node, _)| is_newest(**node)).find_map(|(_, body)| decode(body));
+            (round.confirms(counted, self.claim, Version::default()) && version >= self.inherited).then(|| (version, copy()))
+        };
+        let is_enough =
+            |round: &Round| confirmed(round).is_some_and(|(version, copy)| copy.is_some() || version == Version::default());
+        let round = link.ask(Question::of(Operation::Fetch), is_enough).await;
+        confirmed(&round).ok_or_else(|| round.no_quorum(counted))
     }
 
     /// Moves the register to the staying safekeepers. A move that fails is rolled back, so a successor does not need the newcomers.

@@ -192,7 +192,12 @@ impl Supervisor {
         basebackup::create_tree(data_dir, self.programs.major)?;
         let fetch = || basebackup::fetch(&self.endpoint.pageserver, identity, won.term, lsn, data_dir);
         let mut segment = FirstSegment::create(data_dir, lsn, Vec::new())?;
-        let mut read = |members: &Contacts| segment.fill(&members.peers(), identity, won.term);
+        let mut read = |members: &Contacts| {
+            // A safekeeper that took no part in the election may be silent.
+            let mut peers = members.peers();
+            peers.sort_by_key(|peer| !won.holders.contains(&peer.address));
+            segment.fill(&peers, identity, won.term)
+        };
         let (received, filled) = beside(|| library::install_beside(&self.endpoint, &self.programs, fetch), || read(members));
         let received = received?;
         filled.or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;

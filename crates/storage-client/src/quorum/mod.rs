@@ -20,6 +20,7 @@ use ironpage_layout::{Lsn, NodeId, Term};
 pub use link::Writer;
 use link::{Dialer, Link, NO_ANSWER, Refusals};
 use std::io::Write;
+use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use zerocopy::little_endian::U64;
@@ -182,6 +183,12 @@ impl Quorum {
         });
         let is_next_worse = next.members > 0 && next.answering + members.needed < members.answering + next.needed;
         if is_next_worse { next } else { members }
+    }
+
+    /// The connected safekeepers that have flushed the WAL up to `lsn`.
+    pub fn holders_of(&self, lsn: Lsn) -> Vec<SocketAddr> {
+        let holds = |link: &&Link| link.reason.is_empty() && self.proposer.flush_lsn(link.origin.member) >= lsn;
+        self.links.iter().flatten().filter(holds).map(|link| link.peer.address).collect()
     }
 
     /// Whether every member has either answered or failed at least once.

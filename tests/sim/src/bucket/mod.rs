@@ -6,11 +6,11 @@
 //! whose last step is a restore from the bucket alone.
 //!
 //! - Every page is right. At the pageserver that owns the tenant, a read may only be late, or below a short window.
-//! - A pageserver that recovers has every acknowledged commit, and every branch that the safekeepers were said to know.
+//! - A pageserver that recovers has every acknowledged commit, and every acknowledged creation and deletion of a branch.
 //! - A restore reaches the reported `uploaded_lsn`. If the store has lost objects, it reaches the reported `confirmed_lsn`.
 //! - A recovery that would lose anything to old objects that have rotted names them, and deletes nothing before the `repair`.
 //! - After each deletion and each trim, a complete inventory would survive a power cut of the store (`durable`).
-//! - A deposed pageserver publishes no changes, and chooses no more deletions. A replaced cluster that starts again neither writes nor deletes.
+//! - A deposed pageserver acknowledges and publishes no changes, and chooses no more deletions. A replaced cluster that starts again neither writes nor deletes.
 //! - A pageserver whose `journal` has lost a started branch gets no generation, and neither writes nor deletes objects of the tenant.
 //! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
 //! - After changes of the `roster`, the register and all branches are where it wants them, and each member has all WAL.

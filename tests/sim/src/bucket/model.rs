@@ -26,6 +26,8 @@ pub struct Site {
     pub predecessor: Option<Rc<Site>>,
     /// The branches that must exist.
     pub branches: RefCell<Vec<Rc<Branch>>>,
+    /// The branches whose deletion was acknowledged.
+    pub deleted: RefCell<BTreeSet<TimelineId>>,
     /// The two places for pageservers.
     pub seats: RefCell<[Option<Rc<Seat>>; 2]>,
     /// The highest generation that a pageserver has reported, and that pageserver.
@@ -44,7 +46,7 @@ pub struct Site {
 
 impl Site {
     pub fn new(owner: Owner, safekeepers: Vec<Address>, predecessor: Option<Rc<Site>>) -> Site {
-        let (roster, branches, seats, serving, journal_copy) = Default::default();
+        let (roster, branches, deleted, seats, serving, journal_copy) = Default::default();
         let [is_replaced, has_lost_bucket, is_quiet, has_switched_segment, accepts_rot] = Default::default();
         Site {
             owner,
@@ -52,6 +54,7 @@ impl Site {
             roster,
             predecessor,
             branches,
+            deleted,
             seats,
             serving,
             is_replaced,
@@ -154,7 +157,7 @@ pub struct Branch {
     pub oracle: RefCell<Oracle>,
     /// The branch that has the WAL before this one's start.
     parent: Option<Rc<Branch>>,
-    /// Set once a pageserver has said that the safekeepers have its metadata.
+    /// Set once its creation was acknowledged, or a pageserver has said that the safekeepers have its metadata.
     pub is_secured: Cell<bool>,
     /// Set once computes may write to it.
     pub is_started: Cell<bool>,

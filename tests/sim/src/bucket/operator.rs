@@ -69,6 +69,7 @@ impl Process {
                 let lsn = created.point.lsn;
                 assert!(if at == At::Head { lsn >= committed } else { lsn == past }, "a branch at {at:?} comes off at {lsn}");
                 let branch = parent.child(name, created.branch.timeline, lsn);
+                branch.is_secured.set(true);
                 self.site.branches.borrow_mut().push(branch.clone());
                 if random.chance(600) {
                     self.start(&branch).await;
@@ -104,14 +105,17 @@ impl Process {
 
     async fn delete(&self, timeline: TimelineId) -> bool {
         let deleted = self.branches.delete(TENANT_NAME, &timeline.to_string(), Children::Keep).await;
+        self.site.deleted.borrow_mut().extend(deleted.is_ok().then_some(timeline));
         deleted.inspect_err(|error| info!("no deletion: {error}")).is_ok()
     }
 
-    /// Somebody still uses the deposed pageserver. The branch must stay whole at its successor.
+    /// Somebody still uses the deposed pageserver, and then the branch expires there. It must stay whole at the successor.
     async fn delete_too_late(&self, branch: &Branch) {
         if self.branches.branch(TENANT_NAME, &branch.name).is_ok() {
             self.seat.deleted_too_late.borrow_mut().insert(branch.timeline);
-            self.shared.events.count(Event::DeposedDeletion, self.delete(branch.timeline).await.into());
+            assert!(!self.delete(branch.timeline).await, "a deposed pageserver acknowledges the deletion of '{}'", branch.name);
+            let expired = self.branches.begin_delete(TENANT_NAME, &branch.name, Children::Keep, |_| true).await;
+            self.shared.events.count(Event::DeposedDeletion, expired.is_ok().into());
         }
     }
 }

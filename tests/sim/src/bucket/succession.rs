@@ -1,8 +1,8 @@
 //! Checks that a pageserver with a new generation has what its predecessors promised.
 
-use super::Event;
 use super::model::Site;
 use super::pageserver::Process;
+use super::{Event, Scenario};
 use crate::pageserver::TENANT_NAME;
 use ironpage_layout::Lsn;
 use ironpage_storage_api::bucket::Status;
@@ -48,6 +48,10 @@ impl Process {
     fn check_recovery(&self, status: &Status) {
         let losses = &status.recovery.as_ref().expect("a recovery leaves a report").losses;
         assert!(losses.is_empty(), "a recovery has lost something: {losses:?}");
+        // An older journal that lacks no started branch is accepted, and brings deleted branches back.
+        for timeline in self.site.deleted.borrow().iter().filter(|_| self.shared.plan.scenario != Scenario::Journal) {
+            assert!(!self.has(&timeline.to_string()), "deleted branch {timeline} is back after a recovery");
+        }
         for branch in self.site.branches() {
             if !self.has(&branch.name) {
                 assert!(!branch.is_secured.get(), "branch '{}' is gone after a recovery", branch.name);

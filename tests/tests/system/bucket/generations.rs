@@ -1,7 +1,7 @@
 //! Only the pageserver that a majority of the safekeepers confirms may change a tenant in the bucket.
 
 use super::writer::{Writer, check_rows};
-use super::{MINUTE, is_done, lose_and_restore, switch_wal, up_on, wait_for_problem, wait_uploaded};
+use super::{MINUTE, assert_says, is_done, lose_and_restore, switch_wal, up_on, wait_for_problem, wait_uploaded};
 use crate::branch_starts::start_again;
 use crate::collection::{Load, set_history};
 use ironpage_tests::s3::{Fault, Server, Verb};
@@ -9,7 +9,7 @@ use ironpage_tests::{Cluster, wait_until};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Starts a second pageserver with the settings of the cluster's own, but with another directory and other ports.
@@ -103,4 +103,47 @@ fn without_a_majority_of_safekeepers_a_restarted_pageserver_serves_reads_and_wri
 
     let _safekeeper = Load(start_again(&mut safekeeper_command, &safekeeper));
     wait_until("the pageserver uploads WAL", MINUTE, || store.count(|request| is_done(request, Verb::Put, "/wal/")) > 0);
+}
+
+#[test]
+fn without_a_majority_of_safekeepers_branches_do_not_change_but_the_past_can_be_read() {
+    let cluster = Cluster::up("bucket-no-changes");
+    let past = cluster.sql("select pg_current_wal_flush_lsn()");
+    cluster.must(&["branch", "create", "dev"]);
+    let names = || cluster.status().branches.into_iter().map(|branch| branch.name).collect::<Vec<_>>();
+    let before = names();
+    (0..2).for_each(|number| cluster.kill(&cluster.nth("safekeeper", number)));
+    for change in
+        [&["branch", "create", "new", "--at", &past][..], &["branch", "rename", "dev", "other"], &["branch", "delete", "dev"]]
+    {
+        assert_says(&cluster.must_fail(1, change), "no majority of the safekeepers");
+    }
+    assert_eq!(names(), before);
+    cluster.must(&["endpoint", "start", "reader", "--branch", "main", "--at", &past]);
+    assert_eq!(cluster.sql_on("reader", "select 1"), "1");
+}
+
+#[test]
+fn a_deposed_pageserver_changes_no_branch_and_starts_no_primary() {
+    let cluster = Cluster::up("bucket-deposed");
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "stop", "main"]);
+    let _rival = start_rival(&cluster, &cluster.dir.join("rival"));
+    // The first pageserver may not know yet.
+    let log = cluster.dir.join("logs/rival.log");
+    wait_until("the rival has the tenant", MINUTE, || fs::read_to_string(&log).is_ok_and(|log| log.contains("has generation")));
+    for (method, path, body) in [
+        ("GET", "/v1/tenants/main/branches/main/catalog", ""),
+        ("POST", "/v1/tenants/main/branches", r#"{"name": "new", "from": "main"}"#),
+        ("POST", "/v1/tenants/main/branches/dev/reset", ""),
+        ("PATCH", "/v1/tenants/main", r#"{"history_seconds": 1}"#),
+        ("DELETE", "/v1/tenants/main?recursive=true", ""),
+    ] {
+        let answer = cluster.http(method, path, body);
+        assert!(answer.status == 503 && answer.body.contains("another pageserver"), "{method} {path}: {}", answer.body);
+    }
+    let start = cluster.command(&["endpoint", "start", "main"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let (_start, log) = (Load(start), cluster.dir.join("logs/endpoint-main.log"));
+    wait_until("the start is refused", MINUTE, || fs::read_to_string(&log).unwrap().contains("neither changed nor started"));
+    assert!(cluster.try_sql("select 1").is_err());
 }

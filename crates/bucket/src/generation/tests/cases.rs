@@ -1,5 +1,6 @@
 //! The rules one by one. Messages arrive in the order in which they were sent.
 
+use super::as_it_is;
 use super::network::{Client, Network, SafekeeperState, roster};
 use crate::generation::{Answer, Claiming, GenerationOwnership, Link, Novelty, Question, Refusal, Round, Value, accept, claim};
 use ironpage_layout::NodeId;
@@ -179,7 +180,10 @@ fn a_register_moves_and_its_old_members_count_for_nothing() {
     cluster.stop(&[4, 5]);
     assert!(cluster.run(owner.confirm(&cluster.client)).is_err() && cluster.claim(Novelty::Old).is_err());
     cluster.stop(&[1, 2, 3, 4]);
-    assert_eq!(cluster.run(cluster.claim(Novelty::Old).unwrap().fetch(&cluster.client)).unwrap().1[0], b"branches");
+    assert_eq!(
+        cluster.run(cluster.claim(Novelty::Old).unwrap().fetch(&cluster.client, as_it_is)).unwrap().1.unwrap(),
+        b"branches"
+    );
     assert_eq!(cluster.run(owner.confirm(&cluster.client)), Err(Refusal::Superseded));
 }
 
@@ -297,7 +301,7 @@ fn a_single_survivor_goes_on_only_if_the_others_are_abandoned() {
         cluster.stop(&[]);
         if is_restarted {
             let recovery = cluster.claim(Novelty::Old).unwrap();
-            assert_eq!(cluster.run(recovery.fetch(&cluster.client)).unwrap().1, [b"branches"]);
+            assert_eq!(cluster.run(recovery.fetch(&cluster.client, as_it_is)).unwrap().1.unwrap(), b"branches");
             owner = cluster.attach(Novelty::Old).unwrap();
         }
         assert_eq!((cluster.follow(&owner), cluster.members(&owner)), (Ok(()), "3, 4, 5".into()));

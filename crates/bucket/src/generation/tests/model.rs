@@ -6,8 +6,8 @@
 //! - Every new owner has all entries that were secured, and all secured logs continue each other.
 //! - Once the faults end, one pageserver gets the register to the staying safekeepers. After a single loss it abandons nobody.
 
-use super::SKIPS_JOINT_STEP;
 use super::network::{Client, Network, SafekeeperState, roster};
+use super::{SKIPS_JOINT_STEP, as_it_is};
 use crate::generation::{Claiming, GenerationOwnership, Novelty, Refusal, Value, claim};
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::{Claim, Claimant, Epoch, Generation, Register, Version};
@@ -128,7 +128,7 @@ impl Pageserver {
         let disk = self.disk.borrow().clone();
         let log = match disk {
             Some(disk) => disk.log,
-            None => world.confirming(ownership.claim(), ownership.fetch(&self.client)).await?.1.pop().unwrap_or_default(),
+            None => world.confirming(ownership.claim(), ownership.fetch(&self.client, as_it_is)).await?.1.unwrap_or_default(),
         };
         world.require(log.starts_with(&secured), "a new owner lacks metadata that was secured");
         self.disk.replace(Some(Disk {
