@@ -47,6 +47,12 @@ pub async fn change<T: Send + 'static>(
     with_users_names(app, project_id, changed).await
 }
 
+/// A step that finds its change made by an earlier attempt does not know whether that change would survive the pageserver's disk.
+pub async fn secure(app: &App, project_id: &str) -> Result<()> {
+    let tenant = project_id.to_string();
+    with_users_names(app, project_id, call(app, CHANGE_TIME, move |api| api.secure_tenant(&tenant)).await).await
+}
+
 pub async fn branch(app: &App, branch: &rows::Branch) -> Result<Branch> {
     let name = branch.storage_name.clone();
     ask(app, &branch.project_id, move |api, tenant| api.branch(tenant, &name)).await

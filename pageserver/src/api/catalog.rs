@@ -3,6 +3,7 @@
 use super::Call;
 use super::error::ApiError;
 use crate::branches::to_unix_us;
+use crate::metadata::BranchKind;
 use crate::reconstruct::{ReconstructError, newest_blob};
 use crate::timeline::Timeline;
 use ironpage_daemon::http::Response;
@@ -22,7 +23,7 @@ impl Call<'_> {
         self.query.only(&["lsn"])?;
         let at = self.query.optional("lsn", "an LSN like 0/16B3748")?;
         let (timeline, lsn, _pin) = self.service.branches().pin(self.name(0), self.name(1), at).await?;
-        if at.is_none() {
+        if at.is_none() && self.service.branches().branch(self.name(0), self.name(1))?.kind != BranchKind::Snapshot {
             // A login depends on this answer, and a former owner of the tenant may know the name for a timeline that was replaced.
             self.service.branches().confirm_owner(timeline.tenant()).await?;
         }

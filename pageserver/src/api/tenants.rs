@@ -35,8 +35,11 @@ impl Call<'_> {
 
     pub(super) async fn patch_tenant(&self) -> Result<Response, ApiError> {
         self.query.none()?;
-        let PatchTenant { history_seconds: Some(seconds) } = input::body(self.body)? else { return self.tenant() };
         let branches = self.service.branches();
+        let PatchTenant { history_seconds: Some(seconds) } = input::body(self.body)? else {
+            branches.acknowledge(branches.tenant(self.name(0))?.id).await?;
+            return self.tenant();
+        };
         let tenant = branches.set_history(self.name(0), seconds).await?;
         Ok(Response::json(200, &shown::tenant(&tenant, &branches.state())))
     }

@@ -1,6 +1,8 @@
 //! Which branch an endpoint serves, which endpoint its start fences, and what its stop waits for.
 
-use ironpage_tests::{Cluster, Outcome, signal};
+use crate::branch_starts::log_of;
+use ironpage_tests::{Cluster, Outcome, signal, wait_until};
+use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -39,6 +41,29 @@ fn a_start_serves_the_branch_that_is_meant_and_displaces_nobody_by_accident() {
     assert!(said.contains("from endpoint third"), "{said}");
     let said = stderr(&cluster.ironpage(&["endpoint", "start", "main"]));
     assert!(!said.contains("took over"), "it serves the branch already: {said}");
+    assert_eq!(cluster.sql("select count(*) from t"), "1");
+}
+
+#[test]
+fn a_start_that_a_restore_overtakes_serves_the_restored_branch_and_not_its_backup() {
+    let cluster = Cluster::up("overtaken-start");
+    cluster.sql("create table t as select 1 i");
+    let past = cluster.sql("select pg_current_wal_flush_lsn()");
+    cluster.sql("insert into t values (2)");
+    cluster.must(&["endpoint", "stop", "main"]);
+    let safekeepers = [0, 1].map(|number| cluster.nth("safekeeper", number).pid.unwrap());
+    safekeepers.into_iter().for_each(|pid| signal(pid, libc::SIGSTOP));
+    let mut start = cluster.command(&["endpoint", "start", "main"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    wait_until("the election waits", Duration::from_secs(60), || log_of(&cluster, "main").contains("no quorum for an election"));
+    let state: Value = serde_json::from_slice(&std::fs::read(cluster.dir.join("run/endpoint-main.json")).unwrap()).unwrap();
+    let supervisor = state["supervisor"]["pid"].as_i64().unwrap() as i32;
+
+    signal(supervisor, libc::SIGSTOP);
+    safekeepers.into_iter().for_each(|pid| signal(pid, libc::SIGCONT));
+    let answer = cluster.http("POST", "/v1/tenants/main/branches/main/restore", &json!({ "at_lsn": past }).to_string());
+    signal(supervisor, libc::SIGCONT);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    assert!(start.wait().unwrap().success());
     assert_eq!(cluster.sql("select count(*) from t"), "1");
 }
 

@@ -21,7 +21,8 @@ fn a_silent_safekeeper_delays_no_start_no_change_of_branches_and_no_recovery() {
             let (name, mut steps) = (format!("b{count}"), Vec::new());
             let past = cluster.sql("insert into t values (0) returning pg_current_wal_insert_lsn()");
             let (rows, pageserver) = (cluster.sql("select count(*) + 1 from t"), cluster.nth("pageserver", 0));
-            let mut restart = cluster.command_of(&pageserver);
+            // `Cluster::sql` runs `status`, which waits for every process.
+            let (mut restart, mut session) = (cluster.command_of(&pageserver), cluster.session());
             signal(pid, libc::SIGSTOP);
             let mut step = |what: &'static str, run: &mut dyn FnMut()| {
                 let begun = Instant::now();
@@ -29,12 +30,13 @@ fn a_silent_safekeeper_delays_no_start_no_change_of_branches_and_no_recovery() {
                 steps.push((begun.elapsed(), what));
             };
             let must = |arguments: &[&str]| drop(cluster.must(arguments));
-            step("commit", &mut || drop(cluster.sql("insert into t values (1)")));
+            step("commit", &mut || drop(session.must("insert into t values (1)")));
             step("branch at the head", &mut || must(&["branch", "create", &name]));
             step("first start", &mut || must(&["endpoint", "start", &name]));
             assert_eq!(cluster.sql_on(&name, "select count(*) from t"), rows);
             step("stop", &mut || must(&["endpoint", "stop", &name]));
             step("start", &mut || must(&["endpoint", "start", &name]));
+            must(&["endpoint", "stop", &name]);
             must(&["endpoint", "delete", &name]);
             step("deletion", &mut || must(&["branch", "delete", &name]));
 

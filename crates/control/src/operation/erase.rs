@@ -23,9 +23,12 @@ pub async fn objects(app: &App, project_id: &str, ids: &[String]) -> Result<()> 
         for endpoint in endpoints {
             definitions::remove(app, &endpoint.id).await?;
         }
-        match ids.iter().any(|id| id == project_id) {
-            true => tenant(app, project_id).await?,
+        let has_storage = match ids.iter().any(|id| id == project_id) {
+            true => tenant(app, project_id).await.map(|()| true)?,
             false => branches(app, project_id, ids).await?,
+        };
+        if has_storage {
+            storage::secure(app, project_id).await?;
         }
         let db = app.db().await?.begin().await?;
         found(db.lock_project(project_id).await)?;
@@ -45,10 +48,11 @@ async fn tenant(app: &App, project_id: &str) -> Result<()> {
     delete.await
 }
 
-async fn branches(app: &App, project_id: &str, ids: &[String]) -> Result<()> {
+/// Returns whether any of the ids is a branch.
+async fn branches(app: &App, project_id: &str, ids: &[String]) -> Result<bool> {
     let query = "SELECT storage_name FROM branches WHERE id = ANY ($1) ORDER BY sequence DESC";
     let names: Vec<String> = app.db().await?.column(query, &[&ids]).await?;
-    for name in names {
+    for name in names.iter().cloned() {
         let delete = storage::change(app, project_id, move |api, tenant| {
             let Some(branch) = api.find_branch(tenant, &name)? else { return Ok(()) };
             // A killed read-only endpoint leaves its snapshot, which would prevent the deletion.
@@ -62,5 +66,5 @@ async fn branches(app: &App, project_id: &str, ids: &[String]) -> Result<()> {
         });
         delete.await?;
     }
-    Ok(())
+    Ok(!names.is_empty())
 }

@@ -23,7 +23,7 @@ pub async fn prepare(app: &App, operation: &Row, branch: &rows::Branch, at: Opti
 pub async fn reset(app: &App, operation: &Row, branch: &rows::Branch) -> Result<()> {
     let (old, now) = (noted(operation)?, present(app, branch).await?);
     if now.id.to_string() != old {
-        return Ok(());
+        return storage::secure(app, &branch.project_id).await;
     }
     check_losses(app, operation, &now).await?;
     let reset = storage::change(app, &branch.project_id, move |api, tenant| api.reset_branch(tenant, &old, Reach::Recursive));
@@ -33,7 +33,7 @@ pub async fn reset(app: &App, operation: &Row, branch: &rows::Branch) -> Result<
 pub async fn restore(app: &App, operation: &Row, branch: &rows::Branch, at: PointInTime) -> Result<()> {
     let old = noted(operation)?;
     if present(app, branch).await?.id.to_string() != old {
-        return Ok(());
+        return storage::secure(app, &branch.project_id).await;
     }
     let restore = storage::change(app, &branch.project_id, move |api, tenant| api.restore_branch(tenant, &old, at.into()));
     unless_done(app, operation, branch, restore.await.map(drop)).await
@@ -44,7 +44,7 @@ pub async fn adopt_backup(app: &App, operation: &Row, backup_id: &str) -> Result
     let (old, name, branch_id) = (noted(operation)?, backup_id.to_string(), operation.branch_id()?);
     let rename = storage::change(app, &operation.project_id, move |api, tenant| match api.find_branch(tenant, &old)? {
         Some(backup) if backup.name != name => api.rename_branch(tenant, &old, &name).map(drop),
-        _ => Ok(()),
+        _ => api.secure_tenant(tenant),
     });
     rename.await?;
     let db = app.db().await?.begin().await?;
@@ -65,7 +65,9 @@ async fn present(app: &App, branch: &rows::Branch) -> Result<ironpage_storage_ap
 /// The request of a killed attempt may have won the race against this one, which is then refused.
 async fn unless_done(app: &App, operation: &Row, branch: &rows::Branch, result: Result<()>) -> Result<()> {
     match result {
-        Err(_) if present(app, branch).await?.id.to_string() != noted(operation)? => Ok(()),
+        Err(_) if present(app, branch).await?.id.to_string() != noted(operation)? => {
+            storage::secure(app, &branch.project_id).await
+        }
         result => result,
     }
 }

@@ -292,7 +292,7 @@ async fn set_history(app: &App, project_id: &str) -> Result<()> {
 
 async fn create_branch(app: &App, branch: &rows::Branch, parent_id: &str, at: Option<PointInTime>) -> Result<()> {
     match found(storage::branch(app, branch).await)? {
-        Some(there) if there.state == BranchState::Active => return Ok(()),
+        Some(there) if there.state == BranchState::Active => return storage::secure(app, &branch.project_id).await,
         Some(_) => return Err(Error::unavailable("the storage is still creating the branch")),
         None => {}
     }

@@ -158,6 +158,12 @@ impl Api {
         self.ask(Method::Patch, &tenant_path(tenant), Some(to_json(&PatchTenant { history_seconds: Some(seconds) })?))
     }
 
+    /// Waits until a majority of the safekeepers has the tenant as it is now. A change whose request has failed may be visible before that.
+    pub fn secure_tenant(&self, tenant: &str) -> Result<()> {
+        let nothing = to_json(&PatchTenant { history_seconds: None })?;
+        found(self.tell(Method::Patch, &tenant_path(tenant), Some(nothing))).map(drop)
+    }
+
     pub fn delete_tenant(&self, tenant: &str, reach: Reach) -> Result<()> {
         self.tell(Method::Delete, &format!("{}{}", tenant_path(tenant), reach.query()), None)
     }

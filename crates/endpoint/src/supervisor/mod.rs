@@ -142,7 +142,12 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
 /// How a round ended; `ran` is how long Postgres accepted connections, if it ever did.
 enum End {
     Stopped,
-    Crashed { ran: Option<Duration>, how: String },
+    /// The branch got another timeline before Postgres was started.
+    Replaced,
+    Crashed {
+        ran: Option<Duration>,
+        how: String,
+    },
 }
 
 fn bar_further_starts(data_dir: &DataDir) {
@@ -195,7 +200,11 @@ impl Supervisor {
         let mut crashes = Crashes::default();
         loop {
             let log_length = fs::metadata(&self.endpoint.paths.log).map_or(0, |log| log.len());
-            let End::Crashed { ran, how } = self.round(rule)? else { return Ok(()) };
+            let (ran, how) = match self.round(rule)? {
+                End::Stopped => return Ok(()),
+                End::Replaced => continue,
+                End::Crashed { ran, how } => (ran, how),
+            };
             let is_last = crashes.failed_starts + 1 == FAILED_STARTS_MAX;
             if ran.is_none()
                 && let Some(blame) = self.blame_configuration(log_length).or_else(|| self.blame_kills(&how).filter(|_| is_last))

@@ -47,7 +47,10 @@ impl Supervisor {
         self.state.term = won.term.0;
         let data_dir = self.endpoint.paths.data_dir(won.term, &self.owner);
         self.clear_other_data_dirs(&data_dir);
-        let mut settings = self.fill_data_dir(&place, &won, &mut members, &data_dir)?;
+        let Some(mut settings) = self.fill_data_dir(&place, &won, &mut members, &data_dir)? else {
+            log::write(log::Level::Warn, &format!("branch '{}' was reset or restored during the start", place.branch.name));
+            return Ok(End::Replaced);
+        };
         self.remove_other_data_dirs(&data_dir);
         self.state.data_dir = Some(data_dir.path.clone());
         let backed_up = began.elapsed();
@@ -167,8 +170,14 @@ impl Supervisor {
         self.wait_out(error, attempts)
     }
 
-    /// Tries until the data directory is complete, and says what is missing.
-    fn fill_data_dir(&mut self, place: &Place, won: &Won, members: &mut Contacts, data_dir: &DataDir) -> Result<Settings> {
+    /// Tries until the data directory is complete, and says what is missing. `None` if the branch has another timeline by now.
+    fn fill_data_dir(
+        &mut self,
+        place: &Place,
+        won: &Won,
+        members: &mut Contacts,
+        data_dir: &DataDir,
+    ) -> Result<Option<Settings>> {
         let mut attempts = 0;
         loop {
             match self.try_fill_data_dir(place, won, members, data_dir) {
@@ -186,7 +195,13 @@ impl Supervisor {
         }
     }
 
-    fn try_fill_data_dir(&mut self, place: &Place, won: &Won, members: &mut Contacts, data_dir: &DataDir) -> Result<Settings> {
+    fn try_fill_data_dir(
+        &mut self,
+        place: &Place,
+        won: &Won,
+        members: &mut Contacts,
+        data_dir: &DataDir,
+    ) -> Result<Option<Settings>> {
         let (lsn, system_id, identity) = (won.start_lsn, place.branch.system_id, place.identity());
         data_dir.create()?;
         basebackup::create_tree(data_dir, self.programs.major)?;
@@ -200,6 +215,10 @@ impl Supervisor {
         };
         let (received, filled) = beside(|| library::install_beside(&self.endpoint, &self.programs, fetch), || read(members));
         let received = received?;
+        // The pageserver has just confirmed that it owns the tenant. It may have been out of date when the round began.
+        if self.place()?.branch.id != place.branch.id {
+            return Ok(None);
+        }
         filled.or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;
         control::write(data_dir, &received, lsn, system_id, segment)?;
         let files = self.write_files(place, won, data_dir, received.files.clone())?;
@@ -228,7 +247,7 @@ impl Supervisor {
         forks.write(data_dir)?;
         self.primary = Some(Primary { identity, start: lsn, took_over });
         data_dir.hand_over()?;
-        Ok(settings)
+        Ok(Some(settings))
     }
 
     pub(super) fn clean_stop<'a>(&'a self, data_dir: &'a DataDir, identity: Identity) -> clean_stop::Run<'a> {

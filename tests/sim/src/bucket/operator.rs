@@ -32,7 +32,7 @@ pub async fn run(process: Rc<Process>) {
         }
         let (branch, unstarted) = (random.pick(&known), known.iter().find(|branch| !branch.is_started.get()));
         if process.site.has_deposed(&process.seat) {
-            process.delete_too_late(&branch).await;
+            process.delete_too_late(&branch, &mut random).await;
         } else if process.is_serving() {
             match (random.below(10), unstarted, process.stray()) {
                 (0..6, Some(branch), _) => process.start(branch).await,
@@ -109,11 +109,13 @@ impl Process {
         deleted.inspect_err(|error| info!("no deletion: {error}")).is_ok()
     }
 
-    /// Somebody still uses the deposed pageserver, and then the branch expires there. It must stay whole at the successor.
-    async fn delete_too_late(&self, branch: &Branch) {
+    /// The branch expires on the deposed pageserver, where somebody may have tried to delete it. It must stay whole at the successor.
+    async fn delete_too_late(&self, branch: &Branch, random: &mut Random) {
         if self.branches.branch(TENANT_NAME, &branch.name).is_ok() {
             self.seat.deleted_too_late.borrow_mut().insert(branch.timeline);
-            assert!(!self.delete(branch.timeline).await, "a deposed pageserver acknowledges the deletion of '{}'", branch.name);
+            // A request makes the pageserver find out that it is deposed. An expiry does not.
+            let is_acknowledged = random.chance(500) && self.delete(branch.timeline).await;
+            assert!(!is_acknowledged, "a deposed pageserver acknowledges the deletion of '{}'", branch.name);
             let expired = self.branches.begin_delete(TENANT_NAME, &branch.name, Children::Keep, |_| true).await;
             self.shared.events.count(Event::DeposedDeletion, expired.is_ok().into());
         }

@@ -223,7 +223,7 @@ fn an_endpoint_is_known_by_what_it_writes_to() {
 
 /// The endpoint keeps trying until there is a quorum.
 #[test]
-fn a_restore_without_a_quorum_has_the_endpoint_start_again() {
+fn a_restore_without_a_quorum_is_refused_and_has_the_endpoint_start_again() {
     let cluster = Cluster::up("branch-restore-alone");
     cluster.sql("create table t as select 1 as i");
     let at = cluster.sql("select pg_current_wal_flush_lsn()");
@@ -235,8 +235,10 @@ fn a_restore_without_a_quorum_has_the_endpoint_start_again() {
     let mut restore = cluster.command(&["branch", "restore", "main", "--at", &at]).spawn().unwrap();
     wait_until("the endpoint starts again", Duration::from_secs(180), || cluster.process("postgres", "main").state == "starting");
     let again = Daemons(commands.iter_mut().map(|command| command.spawn().unwrap()).collect());
-    restore.wait().unwrap();
+    assert_eq!(restore.wait().unwrap().code(), Some(1));
     cluster.wait_ready(Duration::from_secs(60));
+    assert_eq!(cluster.sql("select count(*) from t"), "2");
+    cluster.must(&["branch", "restore", "main", "--at", &at]);
     assert_eq!(cluster.sql("select count(*) from t"), "1");
     cluster.must(&["endpoint", "stop", "main"]);
     drop(again);

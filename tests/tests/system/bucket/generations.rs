@@ -56,8 +56,9 @@ fn two_pageservers_with_one_tenant_damage_nothing_in_a_store_that_ignores_condit
 
     wait_for_problem(&cluster, "another pageserver has claimed the tenant");
     assert_eq!(cluster.json(&["status"])["bucket"]["is_replaced"], true);
+    // It serves the running primary, but would start no new one.
     let written = writer.stop();
-    written.check(&cluster);
+    check_rows(&cluster, "main");
 
     // The cluster goes on with the second pageserver's directory, and then with the bucket alone.
     let first = cluster.nth("pageserver", 0);
@@ -121,6 +122,14 @@ fn without_a_majority_of_safekeepers_branches_do_not_change_but_the_past_can_be_
     assert_eq!(names(), before);
     cluster.must(&["endpoint", "start", "reader", "--branch", "main", "--at", &past]);
     assert_eq!(cluster.sql_on("reader", "select 1"), "1");
+
+    // A new tenant has no generation to confirm. The control plane sends an empty change when it finds its own one made.
+    assert_says(&cluster.must_fail(1, &["tenant", "create", "late"]), "only the pageserver's disk has it");
+    let secure = || cluster.http("PATCH", "/v1/tenants/late", "{}").status;
+    assert_eq!(secure(), 503);
+    cluster.start();
+    wait_until("a majority has the tenant", MINUTE, || secure() == 200);
+    cluster.must(&["tenant", "create", "late"]);
 }
 
 #[test]
@@ -143,7 +152,7 @@ fn a_deposed_pageserver_changes_no_branch_and_starts_no_primary() {
         assert!(answer.status == 503 && answer.body.contains("another pageserver"), "{method} {path}: {}", answer.body);
     }
     let start = cluster.command(&["endpoint", "start", "main"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    let (_start, log) = (Load(start), cluster.dir.join("logs/endpoint-main.log"));
+    let (_start, log) = (Load(start), cluster.dir.join("logs/postgres-main.log"));
     wait_until("the start is refused", MINUTE, || fs::read_to_string(&log).unwrap().contains("neither changed nor started"));
     assert!(cluster.try_sql("select 1").is_err());
 }
