@@ -4,12 +4,15 @@
 //! checksum, and decides whether it still fits the WAL (decision 25).
 
 use crate::timeline::{Timeline, Timelines};
+use ironpage_bucket::bundle::Bundle;
 use ironpage_daemon::warn;
 use ironpage_io::fs::{self, File, Options};
 use ironpage_io::sched::Class;
 use ironpage_io::{IoBuf, IoError};
-use ironpage_layout::{TenantId, TimelineId};
+use ironpage_layout::bundle::BundleHead;
+use ironpage_layout::{TenantId, Term, TimelineId};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// The directory of the bundles. It is created with the first one.
@@ -23,6 +26,23 @@ pub struct Upload {
     length: u64,
 }
 
+/// A bundle that is open for reading. It stays the same even if it is replaced meanwhile.
+pub struct Stored {
+    file: File,
+    pub bundle: Bundle,
+}
+
+impl Stored {
+    pub async fn read(&self, range: Range<u64>) -> Result<IoBuf, IoError> {
+        read_range(&self.file, range).await
+    }
+}
+
+async fn read_range(file: &File, range: Range<u64>) -> Result<IoBuf, IoError> {
+    let (result, bytes) = file.read_exact_at(IoBuf::zeroed((range.end - range.start) as usize), range.start).await;
+    result.map(|()| bytes)
+}
+
 impl CleanStops {
     pub fn below(data_dir: &Path) -> CleanStops {
         CleanStops { dir: data_dir.join("clean-stops") }
@@ -32,20 +52,16 @@ impl CleanStops {
         self.dir.join(format!("{tenant}-{timeline}"))
     }
 
-    pub async fn begin(&self, timeline: &Timeline) -> Result<Upload, IoError> {
+    pub async fn begin(&self, tenant: TenantId, timeline: TimelineId) -> Result<Upload, IoError> {
         fs::create_dir_all(&self.dir).await?;
-        let path = self.path(timeline.tenant(), timeline.id()).with_extension(format!("{:016x}.tmp", ironpage_io::random()));
+        let path = self.path(tenant, timeline).with_extension(format!("{:016x}.tmp", ironpage_io::random()));
         let options = Options { write: true, create_new: true, class: Class::Flush, ..Options::default() };
         Ok(Upload { file: File::open(path, options).await?, length: 0 })
     }
 
     /// Durably replaces the timeline's bundle with an upload that has been flushed.
-    pub async fn put_in_place(&self, upload: &Upload, timeline: &Timeline) -> Result<(), IoError> {
-        fs::rename(upload.file.path(), self.path(timeline.tenant(), timeline.id())).await?;
-        // A deletion of the branch may have looked for the bundle before it was there.
-        if timeline.is_deleted() {
-            return self.remove(timeline.tenant(), timeline.id()).await;
-        }
+    pub async fn put_in_place(&self, upload: &Upload, tenant: TenantId, timeline: TimelineId) -> Result<(), IoError> {
+        fs::rename(upload.file.path(), self.path(tenant, timeline)).await?;
         fs::sync_dir(&self.dir).await?;
         // The directory itself may be new.
         fs::sync_dir(self.dir.parent().unwrap_or(&self.dir)).await
@@ -59,8 +75,35 @@ impl CleanStops {
         }
         let file = File::open(path, Options { read: true, ..Options::default() }).await?;
         let length = file.size().await?.saturating_sub(offset).min(length as u64);
-        let (result, bytes) = file.read_exact_at(IoBuf::zeroed(length as usize), offset).await;
-        result.map(|()| bytes)
+        read_range(&file, offset..offset + length).await
+    }
+
+    /// `None` if the timeline has no bundle, or one that is too short to be intact.
+    pub async fn open(&self, tenant: TenantId, timeline: TimelineId) -> Result<Option<Stored>, IoError> {
+        const CRC_BYTES: u64 = 4;
+        let options = Options { read: true, class: Class::Flush, ..Options::default() };
+        let file = match File::open(self.path(tenant, timeline), options).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            file => file?,
+        };
+        let (length, head_bytes) = (file.size().await?, size_of::<BundleHead>() as u64);
+        if length < head_bytes + CRC_BYTES {
+            return Ok(None);
+        }
+        let (head, tail) = (read_range(&file, 0..head_bytes).await?, read_range(&file, length - CRC_BYTES..length).await?);
+        let (Ok(head), Some(crc)) = (BundleHead::decode(&head), tail.first_chunk()) else { return Ok(None) };
+        let bundle = Bundle { timeline, term: Term(head.term.get()), length, crc: u32::from_le_bytes(*crc) };
+        Ok(Some(Stored { file, bundle }))
+    }
+
+    /// Durably removes the bundles of all of a tenant's timelines.
+    pub async fn remove_tenant(&self, tenant: TenantId) -> Result<(), IoError> {
+        let (names, prefix) =
+            (if fs::exists(&self.dir).await? { fs::read_dir(&self.dir).await? } else { Vec::new() }, format!("{tenant}-"));
+        for timeline in names.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok()) {
+            self.remove(tenant, timeline).await?;
+        }
+        Ok(())
     }
 
     /// Durably removes a timeline's bundle, if it has one.

@@ -3,6 +3,7 @@
 use crate::api;
 use crate::branches::{BranchError, Branches};
 use crate::mirror::BucketOptions;
+use crate::placement::{PlacementError, Placements};
 use crate::pool::{Pool, PoolError};
 use crate::service::Service;
 use crate::store::StoreConfig;
@@ -44,6 +45,8 @@ pub struct Config {
     /// With fewer free bytes on the disk, history is dropped early. `None` for the default.
     pub free_bytes_min: Option<u64>,
     pub bucket: Option<BucketOptions>,
+    /// The file of the cluster map. Without one, this pageserver has all tenants.
+    pub map: Option<PathBuf>,
     /// With more bytes of layer files, some are evicted.
     pub layer_bytes_max: Option<u64>,
     /// File that describes the disk's performance. If it is missing, a built-in model is used.
@@ -84,6 +87,8 @@ pub enum Error {
     #[error(transparent)]
     Pool(#[from] PoolError),
     #[error(transparent)]
+    Placement(#[from] PlacementError),
+    #[error(transparent)]
     Bucket(#[from] ironpage_s3::Error),
     #[error(transparent)]
     Model(#[from] ironpage_io::sched::model::ModelError),
@@ -122,12 +127,16 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
     ironpage_io::cores::start(config.cores).await?;
     let worker = Worker::new(worker);
     worker.check().await?;
+    let placements = match &config.map {
+        Some(path) => Some(Placements::watch(config.node, path).await?),
+        None => None,
+    };
     let store = StoreConfig {
         memory_bytes_max: config.memory_layer_bytes,
         bytes_per_core: config.bytes_per_core,
         free_bytes_min: config.free_bytes_min,
         layer_bytes_max: config.layer_bytes_max,
-        bucket: config.bucket.map(|options| options.open(&config.dir)).transpose()?,
+        bucket: config.bucket.map(|options| options.open(&config.dir, placements)).transpose()?,
         ..StoreConfig::default()
     };
     let timelines = TimelinesConfig { dir: config.dir.clone(), store };

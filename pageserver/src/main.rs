@@ -91,6 +91,9 @@ struct Arguments {
     /// Says that all safekeepers use the disk of --dir. Otherwise they keep all WAL if the bucket is on that disk.
     #[arg(long, requires = "bucket")]
     safekeepers_share_disk: bool,
+    /// A file that says which pageserver has each tenant. Whenever it changes, tenants are attached and detached to match it.
+    #[arg(long, value_name = "FILE", requires = "bucket", hide = true)]
+    map: Option<PathBuf>,
     /// With more layer files than this, the least recently used ones stay only in the bucket. They also do if the disk runs low.
     #[arg(long, value_name = "MIB", requires = "bucket")]
     max_layer_mib: Option<u32>,
@@ -189,6 +192,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         memory_layer_bytes: arguments.memory_layer_mib as usize * (1 << 20),
         free_bytes_min: arguments.min_free_mib.map(|mib| u64::from(mib) << 20),
         bucket,
+        map: arguments.map,
         layer_bytes_max: arguments.max_layer_mib.map(|mib| u64::from(mib) << 20),
         device_model: arguments.device_model,
     })

@@ -74,6 +74,8 @@ pub enum Refusal {
     Contested,
     /// The registers have newer metadata than the claimant.
     Outdated,
+    /// The registers have seen a generation that leaves the claimant no number.
+    Exceeded,
     /// The safekeepers of the roster cannot take the register over yet.
     NotMoved {
         why: String,

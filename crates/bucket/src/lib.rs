@@ -5,6 +5,7 @@
 //! an [`Executor`], which only carries out requests.
 
 pub mod archive;
+pub mod bundle;
 mod client;
 mod directory;
 mod executor;

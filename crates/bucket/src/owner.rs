@@ -4,9 +4,10 @@
 use crate::{Bucket, Bytes, Error, Listed, Put};
 use ironpage_layout::bucket::{Generation, Owner};
 use ironpage_layout::crc::crc32c;
-use ironpage_layout::{Lsn, TenantId, TimelineId};
+use ironpage_layout::{Lsn, NodeId, TenantId, TimelineId};
 use ironpage_storage_api::text;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A running cluster checks that it is the owner, and writes its heartbeat, this often.
@@ -45,6 +46,35 @@ pub struct Heartbeat {
     /// The newest complete inventory of each tenant, so that a restore misses it even if an earlier one is left.
     #[serde(default)]
     pub inventories: Vec<Published>,
+    /// The other pageservers that own tenants, so that a restore misses their heartbeats. From [`Bucket::heartbeat`], those whose
+    /// heartbeats are missing or damaged.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unheard: BTreeSet<u64>,
+}
+
+/// The pageserver whose heartbeat has the key of the whole cluster. So does that of a pageserver without a cluster map.
+pub const FIRST_PAGESERVER: NodeId = NodeId(1);
+
+fn heartbeat_key(owner: Owner, pageserver: NodeId) -> String {
+    if pageserver == FIRST_PAGESERVER { owner.heartbeat_key() } else { format!("{}-{pageserver}", owner.heartbeat_key()) }
+}
+
+impl Heartbeat {
+    /// What two pageservers say of their tenants together. Both may name a tenant that has moved, and then the later state counts.
+    fn merged(self, other: Heartbeat) -> Heartbeat {
+        let (mut heads, mut inventories) = ([self.heads, other.heads].concat(), [self.inventories, other.inventories].concat());
+        heads.sort_by_key(|head| (head.lsn, head.stored_lsn));
+        inventories.sort_by_key(|it| (it.generation, it.sequence));
+        let heads: BTreeMap<_, _> = heads.into_iter().map(|head| ((head.tenant, head.timeline), head)).collect();
+        let inventories: BTreeMap<_, _> = inventories.into_iter().map(|it| (it.tenant, it)).collect();
+        Heartbeat {
+            time_us: self.time_us.max(other.time_us),
+            heads: heads.into_values().collect(),
+            tenants: self.tenants.zip(other.tenants).map(|(one, other)| [one, other].concat()),
+            inventories: inventories.into_values().collect(),
+            ..self
+        }
+    }
 }
 
 /// An inventory. Its epoch is that of the heartbeat's owner.
@@ -97,9 +127,10 @@ impl Bucket {
         Ok(verdict(ours, &self.owners().await?))
     }
 
-    pub async fn put_heartbeat(&self, owner: Owner, heartbeat: &Heartbeat) -> Result<(), Error> {
+    pub async fn put_heartbeat(&self, owner: Owner, pageserver: NodeId, heartbeat: &Heartbeat) -> Result<(), Error> {
         let json = serde_json::to_string(heartbeat).expect("a heartbeat has only numbers and text");
-        self.put(&owner.heartbeat_key(), format!("{json}\n{:08x}\n", crc32c(json.as_bytes())).into(), Put::Fleeting).await
+        self.put(&heartbeat_key(owner, pageserver), format!("{json}\n{:08x}\n", crc32c(json.as_bytes())).into(), Put::Fleeting)
+            .await
     }
 
     /// Shows that a cluster is alive although the store refuses its heartbeat, for example because that has too many versions. Writes
@@ -128,12 +159,32 @@ impl Bucket {
         Ok(())
     }
 
-    /// `None` if there is none, or if it is damaged.
+    /// The heartbeats of all of a cluster's pageservers, as one. `None` if none is intact.
     pub async fn heartbeat(&self, owner: Owner) -> Result<Option<Heartbeat>, Error> {
+        let (listed, prefix) = (self.list(HEARTBEATS).await?, format!("{}-", owner.heartbeat_key()));
+        let others = listed.iter().filter_map(|object| object.key.strip_prefix(&prefix)?.parse().ok());
+        let (mut all, mut damaged) = (BTreeMap::new(), Vec::new());
+        for pageserver in std::iter::once(FIRST_PAGESERVER.0).chain(others).collect::<Vec<u64>>() {
+            let key = heartbeat_key(owner, NodeId(pageserver));
+            match self.heartbeat_at(&key).await? {
+                Some(heartbeat) => drop(all.insert(pageserver, heartbeat)),
+                None if listed.iter().any(|object| object.key == key) => damaged.push(pageserver),
+                None => {}
+            }
+        }
+        let Some(newest) = all.values().max_by_key(|heartbeat| heartbeat.time_us) else { return Ok(None) };
+        // A pageserver that died long ago owns no tenant any more.
+        let has_stopped = |owner| all.get(owner).is_some_and(|heartbeat| heartbeat.is_last);
+        let is_last = newest.is_last && newest.unheard.iter().all(has_stopped) && damaged.is_empty();
+        let unheard = newest.unheard.iter().copied().filter(|owner| !all.contains_key(owner)).chain(damaged).collect();
+        Ok(all.into_values().reduce(Heartbeat::merged).map(|merged| Heartbeat { is_last, unheard, ..merged }))
+    }
+
+    async fn heartbeat_at(&self, key: &str) -> Result<Option<Heartbeat>, Error> {
         let decode = |bytes: &[u8]| {
             let (json, crc) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
             serde_json::from_str(json).ok().filter(|_| u32::from_str_radix(crc.trim_end(), 16) == Ok(crc32c(json.as_bytes())))
         };
-        Ok(self.get_checked(&owner.heartbeat_key(), 0, async |bytes| decode(&bytes).ok_or(())).await?.and_then(Result::ok))
+        Ok(self.get_checked(key, 0, async |bytes| decode(&bytes).ok_or(())).await?.and_then(Result::ok))
     }
 }

@@ -44,6 +44,11 @@ impl ApiError {
         self.status_and_code().0 >= 500
     }
 
+    /// Whether it says that something does not exist.
+    pub fn is_absence(&self) -> bool {
+        self.status_and_code().1 == ApiCode::NotFound || matches!(self, ApiError::Page(ReconstructError::Deleted { .. }))
+    }
+
     fn status_and_code(&self) -> (u16, ApiCode) {
         match self {
             ApiError::Branch(error) => status_and_code(error.refusal()),

@@ -82,6 +82,14 @@ struct Call<'a> {
 
 impl Call<'_> {
     async fn run(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
+        let result = self.dispatch(endpoint).await;
+        if !self.names.is_empty() && result.as_ref().is_err_and(ApiError::is_absence) {
+            self.service.branches().refuse_unless_owner(self.name(0)).await?;
+        }
+        result
+    }
+
+    async fn dispatch(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
         if !self.names.is_empty() && endpoint != Endpoint::RecoverTenant {
             self.service.branches().refuse_unrecovered(self.name(0))?;
         }

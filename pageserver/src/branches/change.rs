@@ -45,6 +45,7 @@ impl Branches {
     /// Renames a branch, or sets when it expires. Setting that for a snapshot renews its lease.
     pub async fn change(&self, tenant: &str, branch: &str, change: Change) -> Result<Rc<BranchRecord>, BranchError> {
         let (expiry, before) = (change.expiry, self.branch(tenant, branch)?);
+        let _visit = self.visit(before.tenant)?;
         self.before_change(before.tenant, before.kind).await?;
         let changed = self.rewrite(tenant, branch, |branch| {
             if let Some(name) = change.name {
@@ -79,6 +80,7 @@ impl Branches {
         let first = first.transpose()?.map(mover::first);
         // A launcher does not ask again for members that are registered, so a refusal has to come before that.
         let before = self.branch(tenant, branch)?;
+        let _visit = self.visit(before.tenant)?;
         self.secure(&before).await?;
         let uploaded = self.mirrors().wait_for_base(self, &before).await;
         uploaded.map_err(|why| BranchError::NotUploaded { name: before.name.clone(), why })?;

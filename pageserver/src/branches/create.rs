@@ -51,6 +51,7 @@ impl Branches {
     pub async fn create(&self, tenant: &str, request: CreateBranch) -> Result<Created, BranchError> {
         let state = self.state();
         let tenant = find_tenant(&state, tenant)?;
+        let _visit = self.visit(tenant.id)?;
         let from = find_branch(&state, &tenant.name, &request.from)?;
         if !is_name(&request.name) {
             return Err(crate::metadata::Invalid::Name { name: super::shown(&request.name) }.into());
@@ -190,7 +191,7 @@ impl Branches {
     /// Removes an unfinished branch. If the disk is full, this returns after a while and the removal goes on in the background.
     pub(super) async fn unmake(&self, record: &BranchRecord) {
         let (branches, record) = (self.clone(), record.clone());
-        let unmaking = ironpage_io::spawn(async move {
+        let unmaking = ironpage_io::spawn(self.while_attached(record.tenant, async move {
             let what = format!("branch '{}' ({}), which was not made", record.name, record.timeline);
             until_done(&what, async || {
                 // The journal on disk may still call the branch active. As long as it does, a restart needs its files.
@@ -200,7 +201,7 @@ impl Branches {
                 Ok(())
             })
             .await;
-        });
+        }));
         let _ = timeout(UNMAKING_WAIT, unmaking).await;
     }
 }

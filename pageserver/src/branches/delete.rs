@@ -118,6 +118,7 @@ impl Branches {
     /// Deletes a branch, and also everything below it if `children` allows that.
     pub async fn delete(&self, tenant: &str, branch: &str, children: Children) -> Result<Deletion, BranchError> {
         let top = self.branch(tenant, branch)?;
+        let _visit = self.visit(top.tenant)?;
         if let Ok(all) = subtree(&self.state(), &top, Going::Branch, children) {
             self.before_change(top.tenant, top.kind).await?;
             self.meter_last_wal(&all).await;
@@ -142,7 +143,7 @@ impl Branches {
     ) -> Result<Vec<Rc<BranchRecord>>, BranchError> {
         let make = |state: &State| {
             let branch = find_branch(state, tenant, branch)?;
-            if !wanted(&branch) {
+            if !wanted(&branch) || self.is_in_transit(branch.tenant) {
                 return Ok((Vec::new(), Vec::new()));
             }
             if branch.state == BranchState::Deleting {
@@ -163,10 +164,10 @@ impl Branches {
 
     /// Deletes a tenant, and also its branches if `children` allows that.
     pub async fn delete_tenant(&self, tenant: &str, children: Children) -> Result<Deletion, BranchError> {
-        if let Ok(tenant) = self.tenant(tenant) {
-            self.confirm_owner(tenant.id).await?;
-            self.meter_last_wal(&self.state().branches_of(tenant.id).cloned().collect::<Vec<_>>()).await;
-        }
+        let found = self.tenant(tenant)?.id;
+        let _visit = self.visit(found)?;
+        self.confirm_owner(found).await?;
+        self.meter_last_wal(&self.state().branches_of(found).cloned().collect::<Vec<_>>()).await;
         let make = |state: &State| {
             let tenant = find_tenant(state, tenant)?;
             let all: Vec<_> =
@@ -220,7 +221,7 @@ impl Branches {
             if self.shared.removing.borrow_mut().insert((branch.tenant, branch.timeline)) {
                 let (branches, branch) = (self.clone(), branch.clone());
                 drop(ironpage_io::spawn(async move {
-                    branches.remove(&branch).await;
+                    branches.while_attached(branch.tenant, Box::pin(branches.remove(&branch))).await;
                     branches.shared.removing.borrow_mut().remove(&(branch.tenant, branch.timeline));
                     branches.shared.removed.notify_all();
                 }));
@@ -228,7 +229,7 @@ impl Branches {
         }
         for tenant in state.tenants().filter(|tenant| tenant.state == TenantState::Deleting) {
             let (branches, id) = (self.clone(), tenant.id);
-            drop(ironpage_io::spawn(async move { branches.forget_tenant_at_last(id).await }));
+            drop(ironpage_io::spawn(self.while_attached(id, async move { branches.forget_tenant_at_last(id).await })));
         }
     }
 

@@ -51,6 +51,8 @@ pub enum BranchError {
         "the change is made, but only the pageserver's disk has it so far: {why}. It is lost if another pageserver takes the tenant over before a majority of the safekeepers has it"
     )]
     Unacknowledged { why: String },
+    #[error("tenant '{name}' is not on this pageserver: {why}")]
+    NotHere { name: String, why: String },
     #[error("{0}")]
     Unrecovered(Unrecovered),
     #[error("tenant '{name}' is not recovered yet: {why}")]
@@ -188,6 +190,7 @@ impl BranchError {
             BranchError::NotActive { .. }
             | BranchError::NotCopied { .. }
             | BranchError::NotUploaded { .. }
+            | BranchError::NotHere { .. }
             | BranchError::Unconfirmed { .. }
             | BranchError::Unacknowledged { .. }
             | BranchError::RecoveryFailed { .. }

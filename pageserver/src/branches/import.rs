@@ -83,6 +83,10 @@ impl Branches {
             formers: Vec::new(),
         };
         let make = |state: &State| {
+            if self.is_leaving(branch.tenant) {
+                let why = "it is moving to another pageserver, which would miss the import".into();
+                return Err(BranchError::NotHere { name: branch.tenant.to_string(), why });
+            }
             if let Some(there) = state.branch(branch.tenant, branch.timeline) {
                 return match there.state {
                     BranchState::Active => Ok((Vec::new(), Admission::There)),

@@ -12,7 +12,8 @@ impl Branches {
     /// Succeeds only if no other pageserver had taken the tenant over before the call. So what the caller has read of the tenant
     /// before was not out of date. Called before a change, it keeps a pageserver from making one that it could not acknowledge.
     pub async fn confirm_owner(&self, tenant: TenantId) -> Result<(), BranchError> {
-        let Some(name) = self.state().tenant(tenant).map(|tenant| tenant.name.clone()) else { return Ok(()) };
+        let (_visit, _) = (self.visit(tenant)?, self.own_placement(tenant)?);
+        let name = self.state().tenant(tenant).map_or_else(|| tenant.to_string(), |tenant| tenant.name.clone());
         if planted("change-acknowledged-from-one-disk") {
             return Ok(());
         }
@@ -24,6 +25,7 @@ impl Branches {
         if planted("change-acknowledged-from-one-disk") {
             return Ok(());
         }
+        let _visit = self.visit(tenant)?;
         self.mirrors().secure(self, tenant).await.map_err(|why| BranchError::Unacknowledged { why })
     }
 

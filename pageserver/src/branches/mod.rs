@@ -21,13 +21,16 @@ mod metering;
 mod moves;
 mod notices;
 mod past;
+mod placing;
 mod replace;
 mod retention;
 mod retry;
 mod safekeepers;
 mod tenants;
+mod tenure;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transit;
 mod unrecovered;
 mod upkeep;
 
@@ -40,6 +43,7 @@ pub use history::{to_postgres_us, to_unix_us};
 pub use import::{Admission, Ending, ImportRequest};
 pub use replace::{Children, Restored};
 pub(crate) use retention::micros;
+pub use tenure::Visit;
 pub use unrecovered::Recovering;
 
 use crate::clean_stops::CleanStops;
@@ -63,11 +67,13 @@ use ironpage_io::time::wall_clock;
 use ironpage_layout::{TenantId, TimelineId};
 use lease::Leases;
 use moves::Moves;
+use placing::Placing;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::UNIX_EPOCH;
+use tenure::Tenures;
 use unrecovered::Waiting;
 
 /// The branches of a pageserver. This is a handle: clones refer to the same branches.
@@ -89,6 +95,8 @@ struct Shared {
     mirrors: Mirrors,
     room: Room,
     unrecovered: Waiting,
+    tenures: Tenures,
+    placing: Placing,
     /// The contents of [`damage::FILE_NAME`], if that file exists.
     listed_damage: RefCell<Option<String>>,
     pool: Pool,
@@ -123,6 +131,12 @@ impl Branches {
         Box::pin(recover(&config, &worker, &pool)).await.map_err(Box::new)?;
         let troubles = config.store.troubles.clone();
         let journal = Journal::open(&dir, troubles.clone()).await?;
+        let placements = config.store.bucket.as_ref().and_then(|bucket| bucket.placements.as_ref());
+        let in_transit = transit::unfinished(&dir, placements.is_some()).await.map_err(MetadataError::from)?;
+        for tenant in &in_transit {
+            transit::clear(&dir, *tenant, placements).await.map_err(MetadataError::from)?;
+            commit_at_start(&journal, &transit::departure(&journal.state(), *tenant)).await?;
+        }
         let state = journal.state();
         let unrecovered = Waiting::load(&dir, &state).await.map_err(MetadataError::from)?;
         let timelines = match open_timelines(&config, &worker, &state).await {
@@ -140,6 +154,8 @@ impl Branches {
             mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &pool),
             room: Room::default(),
             unrecovered,
+            tenures: Tenures::default(),
+            placing: Placing::default(),
             listed_damage: RefCell::default(),
             timelines,
             pool,
@@ -154,6 +170,11 @@ impl Branches {
             ended: Notify::new(),
         };
         let branches = Branches { shared: Rc::new(shared) };
+        for tenant in in_transit {
+            if let Err(error) = branches.detach(tenant).await {
+                warn!("tenant {tenant} was being attached or detached, which cannot be undone yet: {error}");
+            }
+        }
         branches.roll_back(&state).await?;
         branches.check_marks().await?;
         let names = ironpage_io::fs::read_dir(branches.dir()).await.map_err(MetadataError::from)?;
@@ -174,7 +195,7 @@ impl Branches {
             warn!("branch '{}' ({}) was being made when the process ended; it is undone", branch.name, branch.timeline);
         }
         let gone: Vec<_> = creating.iter().map(|branch| Record::BranchGone(branch.tenant, branch.timeline)).collect();
-        self.commit_at_start(&gone).await
+        commit_at_start(&self.shared.journal, &gone).await
     }
 
     /// Compares the marks in the journal with those that the stores have pinned, and adds those that earlier releases left out.
@@ -191,17 +212,7 @@ impl Branches {
                 }
             }
         }
-        self.commit_at_start(&completed).await
-    }
-
-    async fn commit_at_start(&self, records: &[Record]) -> Result<(), BranchError> {
-        match self.shared.journal.commit(records).await {
-            // On a full disk, existing branches can still be read. The journal gets this change with its next write, and if there
-            // is none, the next start makes it again.
-            Err(MetadataError::Refused { .. } | MetadataError::InDoubt { .. }) => self.shared.journal.pretend(records)?,
-            committed => drop(committed?),
-        }
-        Ok(())
+        commit_at_start(&self.shared.journal, &completed).await
     }
 
     /// Starts the WAL receivers of all branches, continues deletions, lets branches expire, and begins to collect, compact and
@@ -220,6 +231,7 @@ impl Branches {
         drop(ironpage_io::spawn(self.clone().leave_ancestors()));
         drop(ironpage_io::spawn(self.clone().grow()));
         drop(ironpage_io::spawn(self.clone().keep_moving()));
+        drop(ironpage_io::spawn(self.clone().keep_placing()));
         drop(ironpage_io::spawn(receiver::watch_parked(self.clone())));
         drop(ironpage_io::spawn(keep_room(self.clone())));
         drop(ironpage_io::spawn(refill(self.clone())));
@@ -322,6 +334,16 @@ impl Branches {
             follow: is_or_was_followed(branch),
         }
     }
+}
+
+async fn commit_at_start(journal: &Journal, records: &[Record]) -> Result<(), BranchError> {
+    match journal.commit(records).await {
+        // On a full disk, existing branches can still be read. The journal gets this change with its next write, and if there
+        // is none, the next start makes it again.
+        Err(MetadataError::Refused { .. } | MetadataError::InDoubt { .. }) => journal.pretend(records)?,
+        committed => drop(committed?),
+    }
+    Ok(())
 }
 
 /// A restore turns a followed branch into an archive. No other root is readable only from the end of a base backup.

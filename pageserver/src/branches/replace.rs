@@ -48,6 +48,7 @@ impl Branches {
     pub async fn reset(&self, tenant: &str, branch: &str, children: Children) -> Result<Rc<BranchRecord>, BranchError> {
         let state = self.state();
         let old = find_branch(&state, tenant, branch)?;
+        let _visit = self.visit(old.tenant)?;
         only_ordinary(&old, "reset")?;
         let parent = old.parent.and_then(|parent| state.branch(old.tenant, parent)).ok_or_else(|| BranchError::Conflict {
             why: format!(
@@ -83,6 +84,7 @@ impl Branches {
     /// Restores a branch: it continues from a moment of its own past, and its old timeline stays as a branch of kind `Backup`.
     pub async fn restore(&self, tenant: &str, branch: &str, at: At) -> Result<Restored, BranchError> {
         let old = self.branch(tenant, branch)?;
+        let _visit = self.visit(old.tenant)?;
         only_ordinary(&old, "restored")?;
         let steps =
             Steps { journalled: || fault::point("branch-restore-journalled"), made: || fault::point("branch-restore-made") };

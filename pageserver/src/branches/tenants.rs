@@ -13,6 +13,11 @@ impl Branches {
             None => TenantId(random_id()),
         };
         [name, &id.to_string()].into_iter().try_for_each(|name| self.refuse_unrecovered(name))?;
+        let _visit = self.visit(id)?;
+        // The map may have this name or id for a tenant of another pageserver.
+        for taken in [name, &id.to_string()].into_iter().filter(|taken| self.tenant(taken).is_err()) {
+            self.refuse_unless_owner(taken).await?;
+        }
         let tenant = TenantRecord {
             id,
             name: name.to_string(),
@@ -41,7 +46,9 @@ impl Branches {
 
     /// Sets how long the past of a tenant's branches stays readable. A longer window does not bring back what is gone.
     pub async fn set_history(&self, tenant: &str, seconds: u32) -> Result<TenantRecord, BranchError> {
-        self.confirm_owner(self.tenant(tenant)?.id).await?;
+        let id = self.tenant(tenant)?.id;
+        let _visit = self.visit(id)?;
+        self.confirm_owner(id).await?;
         let make = |state: &State| {
             let old = find_tenant(state, tenant)?;
             let tenant = TenantRecord { history_seconds: Some(seconds), ..(*old).clone() };

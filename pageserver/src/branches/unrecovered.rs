@@ -1,14 +1,14 @@
 //! Tenants that a recovery has left in the bucket, because they would not have come back whole. The journal does not have them, so
 //! nothing of them is served, uploaded or deleted. The operator has each recovered again while the pageserver runs.
 
+use super::transit::remove_aside;
 use super::{BranchError, Branches, known_to};
 use crate::metadata::{MetadataError, Record, State};
 use crate::recovery::{self, Loss, Recovered, unrecovered};
-use crate::room::refill;
 use ironpage_daemon::{info, warn};
 use ironpage_io::sync::Watch;
 use ironpage_io::time::timeout;
-use ironpage_io::{IoError, spawn};
+use ironpage_io::{IoError, fs, spawn};
 use ironpage_layout::TenantId;
 use ironpage_storage_api::bucket::Unrecovered;
 use std::cell::RefCell;
@@ -49,6 +49,20 @@ impl Waiting {
             }
         }
         Ok(Waiting { tenants: RefCell::new(tenants), attempts: RefCell::default() })
+    }
+
+    /// Its file must be there already.
+    pub fn insert(&self, tenant: Unrecovered) {
+        self.tenants.borrow_mut().insert(tenant.id, tenant);
+    }
+
+    /// Forgets a tenant that belongs to another pageserver now.
+    pub async fn remove(&self, dir: &Path, tenant: TenantId) -> Result<(), IoError> {
+        if fs::exists(dir.join(unrecovered::DIR_NAME).join(tenant.to_string())).await? {
+            unrecovered::remove(dir, tenant).await?;
+        }
+        self.tenants.borrow_mut().remove(&tenant);
+        Ok(())
     }
 }
 
@@ -101,7 +115,8 @@ impl Branches {
             return Err(error.into());
         }
         let (timelines, tenants) = (self.timelines(), &self.shared.unrecovered.tenants);
-        let outcome = recovery::recover_again(timelines.config(), timelines.worker(), self.pool(), tenant, loss).await;
+        let (_visit, placed) = (self.visit(tenant)?, (tenant, self.own_placement(tenant)?));
+        let outcome = recovery::recover_again(timelines.config(), timelines.worker(), self.pool(), placed, loss).await;
         let mut recovered = match outcome.map_err(Box::new)? {
             Ok(recovered) => recovered,
             Err(still) => {
@@ -123,17 +138,26 @@ impl Branches {
         }
         tenants.borrow_mut().remove(&tenant);
         info!("tenant {tenant} is recovered");
-        self.mirrors().start(self, tenant);
-        self.remove_deleting();
+        self.begin_to_serve(tenant).await;
         if let Err(error) = recovery::add_to_report(self.dir(), tenant, report).await {
             warn!("the report of the recovery lacks tenant {tenant}: {error}");
         }
-        drop(spawn(refill(self.clone())));
         Ok(())
     }
 
+    /// Starts the background work for a tenant that has come from the bucket.
+    pub(super) async fn begin_to_serve(&self, tenant: TenantId) {
+        self.mirrors().start(self, tenant);
+        self.remove_deleting();
+        self.shared.moves.attached.notify_all();
+        self.room().ask_for_refill();
+        if let Err(error) = remove_aside(self.dir(), tenant).await {
+            warn!("the outdated files of tenant {tenant} stay: {error}");
+        }
+    }
+
     /// The timelines are there before the records. Otherwise an upload or a deletion could take them for gone.
-    async fn take_in(&self, tenant: TenantId, records: &[Record]) -> Result<(), BranchError> {
+    pub(super) async fn take_in(&self, tenant: TenantId, records: &[Record]) -> Result<(), BranchError> {
         let opened = self.timelines().open_tenant(tenant, &known_to(&State::default().with(records)?)).await?;
         let add = |_: &State| {
             opened.iter().for_each(|timeline| self.timelines().add(timeline.clone()));

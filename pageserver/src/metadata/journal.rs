@@ -204,6 +204,11 @@ impl Journal {
         if self.is_stale() { self.renew().await } else { Ok(()) }
     }
 
+    /// Returns once the change that is being written, if any, is in the state or has failed.
+    pub async fn wait_for_turn(&self) {
+        drop(self.turn().await);
+    }
+
     /// Makes a change that does not depend on the present state.
     pub async fn commit(&self, records: &[Record]) -> Result<Rc<State>, MetadataError> {
         self.change(|_| Ok::<_, MetadataError>((records.to_vec(), ()))).await.map(|(state, ())| state)

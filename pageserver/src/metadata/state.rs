@@ -98,8 +98,10 @@ impl State {
         for record in records {
             self.leave_names(record);
         }
+        // A tenant that moves to another pageserver takes its active branches along.
+        let leaving = records.last().and_then(|last| if let Record::TenantGone(id) = last { Some(*id) } else { None });
         for record in records {
-            self.take(record)?;
+            self.take(record, leaving)?;
         }
         for record in records {
             self.check(record)?;
@@ -123,7 +125,7 @@ impl State {
         }
     }
 
-    fn take(&mut self, record: &Record) -> Result<(), Invalid> {
+    fn take(&mut self, record: &Record, leaving: Option<TenantId>) -> Result<(), Invalid> {
         match record {
             Record::Tenant(tenant) => self.take_tenant(tenant),
             Record::Branch(branch) => self.take_branch(branch),
@@ -132,7 +134,7 @@ impl State {
                 None => Err(Invalid::NoTenant { tenant: *id }),
             },
             Record::BranchGone(tenant, timeline) => match self.branches.remove(&(*tenant, *timeline)) {
-                Some(old) if old.state == BranchState::Active => {
+                Some(old) if old.state == BranchState::Active && leaving != Some(*tenant) => {
                     Err(Invalid::Fixed { timeline: *timeline, what: "an active branch, deleted without a trace," })
                 }
                 Some(old) => {

@@ -92,6 +92,7 @@ impl Mirror {
             && self.copied.borrow().number == metadata.number
             && tracker.is_idle()
             && self.wal.is_empty()
+            && self.bundles.is_empty()
     }
 
     fn errors(&self) -> u64 {
@@ -120,6 +121,7 @@ impl Mirror {
     }
 
     fn compare(&self, branches: &Branches, contents: &Contents<'_>, begun: Instant) {
+        self.bundles.listed(&contents.bundles);
         let lost_wal = self.compare_wal(branches, contents, begun);
         let lost = lost_wal + self.tracker.borrow_mut().listed(&contents.lengths, (begun, now()));
         if lost > 0 {

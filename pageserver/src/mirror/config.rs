@@ -1,5 +1,6 @@
 //! The bucket of a pageserver.
 
+use crate::placement::Placements;
 use ironpage_bucket::Bucket;
 use ironpage_layout::bucket::Owner;
 use ironpage_s3::Location;
@@ -22,6 +23,8 @@ pub struct BucketConfig {
     pub place: Place,
     /// Whether all safekeepers use the pageserver's disk.
     pub safekeepers_share_disk: bool,
+    /// `None` if this is the only pageserver, and so has all tenants of the bucket.
+    pub placements: Option<Placements>,
 }
 
 /// What the command line says about the bucket.
@@ -36,7 +39,7 @@ pub struct BucketOptions {
 
 impl BucketOptions {
     /// Makes no request, so the pageserver starts while the store is down.
-    pub fn open(&self, data_dir: &Path) -> Result<BucketConfig, ironpage_s3::Error> {
+    pub fn open(&self, data_dir: &Path, placements: Option<Placements>) -> Result<BucketConfig, ironpage_s3::Error> {
         let directory = self.location.directory();
         let place = match &directory {
             Some(dir) if device(dir) == device(data_dir) && self.safekeepers_share_disk => Place::ClusterDisk,
@@ -50,6 +53,7 @@ impl BucketOptions {
             grace,
             place,
             safekeepers_share_disk: self.safekeepers_share_disk,
+            placements,
         })
     }
 }

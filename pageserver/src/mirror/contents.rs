@@ -2,6 +2,7 @@
 
 use super::{MirrorError, REQUESTS_MAX, in_parallel};
 use ironpage_bucket::Bucket;
+use ironpage_bucket::bundle::{self, Part};
 use ironpage_io::yield_now;
 use ironpage_layout::bucket::{Entry, Inventory, InventoryError, Item, Name, Version, WalPiece};
 use ironpage_layout::layer::LayerRecord;
@@ -18,6 +19,7 @@ pub struct Contents<'a> {
     pub bucket: &'a Bucket,
     pub tenant: TenantId,
     pub lengths: BTreeMap<Item, u64>,
+    pub bundles: BTreeMap<Part, u64>,
 }
 
 /// An inventory with those of its manifests that are intact.
@@ -39,13 +41,15 @@ impl Loaded {
 
 impl<'a> Contents<'a> {
     pub async fn list(bucket: &'a Bucket, tenant: TenantId) -> Result<Contents<'a>, MirrorError> {
-        let mut lengths = BTreeMap::new();
+        let (mut lengths, mut bundles) = (BTreeMap::new(), BTreeMap::new());
         for some in bucket.list(&Name::prefix_of(tenant)).await?.chunks(NAMES_PER_TURN) {
             let named = some.iter().filter_map(|object| Some((Name::parse(&object.key)?, object.length)));
             lengths.extend(named.filter(|(name, _)| name.tenant == tenant).map(|(name, length)| (name.item, length)));
+            let parts = some.iter().filter(|object| object.key.contains(bundle::FOLDER));
+            bundles.extend(parts.filter_map(|object| Some((Part::parse(tenant, &object.key)?, object.length))));
             yield_now().await;
         }
-        Ok(Contents { bucket, tenant, lengths })
+        Ok(Contents { bucket, tenant, lengths, bundles })
     }
 
     pub fn newest_version(&self) -> Version {

@@ -4,7 +4,11 @@ use crate::timeline::TimelineError;
 use ironpage_bucket::generation::Refusal;
 use ironpage_layout::bucket::{InventoryError, Owner};
 use ironpage_layout::layer::LayerError;
+use ironpage_map::PlacementNumber;
 use std::path::PathBuf;
+
+/// The holder in [`MirrorError::Outdated`] if a claim has found that.
+pub(super) const SAFEKEEPERS_HAVE: &str = "the safekeepers have";
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -37,6 +41,8 @@ pub enum MirrorError {
         "another cluster ({owner}) has taken it over, so this one neither uploads nor deletes anything. If that cluster was restored from this one, stop this one"
     )]
     Taken { owner: Owner },
+    #[error("the safekeepers know a later placement than number {} of this pageserver's cluster map", .0.0)]
+    Reassigned(PlacementNumber),
     #[error("it is not known whether this cluster still owns the bucket")]
     OwnerUnknown,
     #[error("{key}: {error}")]
@@ -53,15 +59,24 @@ impl From<Refusal> for MirrorError {
             Refusal::NoQuorum { why } => MirrorError::NoQuorum { why },
             Refusal::Superseded => MirrorError::Superseded,
             Refusal::Contested => MirrorError::Contested,
-            Refusal::Outdated => MirrorError::Outdated { holder: "the safekeepers have" },
+            Refusal::Outdated => MirrorError::Outdated { holder: SAFEKEEPERS_HAVE },
+            Refusal::Exceeded => MirrorError::Reassigned(PlacementNumber(u16::MAX)),
             Refusal::NotMoved { why } => MirrorError::NotMoved { why },
         }
     }
 }
 
 impl MirrorError {
-    /// Whether this process must never write for the tenant again.
+    /// The error of a claim under this placement.
+    pub(crate) fn of_claim(refusal: Refusal, placement: Option<PlacementNumber>) -> MirrorError {
+        match (refusal, placement) {
+            (Refusal::Exceeded, Some(number)) => MirrorError::Reassigned(number),
+            (refusal, _) => refusal.into(),
+        }
+    }
+
+    /// Whether this mirror must never write for the tenant again.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, MirrorError::Superseded | MirrorError::Outdated { .. })
+        matches!(self, MirrorError::Superseded | MirrorError::Outdated { .. } | MirrorError::Reassigned(_))
     }
 }

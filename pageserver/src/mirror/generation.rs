@@ -2,15 +2,17 @@
 
 use super::problems::Task;
 use super::tenant::{Metadata, Mirror, RETRY_MAX, RETRY_MIN};
-use super::{MirrorError, RegisterPlace, attachment};
+use super::{MirrorError, PERIOD, RegisterPlace, attachment};
 use crate::branches::Branches;
 use crate::metadata::{BranchKind, BranchState, may_follow};
+use crate::placement::generations;
 use crate::planted::planted;
 use ironpage_bucket::generation::{self, Claiming, GenerationOwnership, Novelty, Refusal, Value};
 use ironpage_daemon::info;
 use ironpage_io::backoff::Backoff;
 use ironpage_io::time::timeout;
 use ironpage_layout::bucket::{Attachment, Claimant, Version};
+use ironpage_map::PlacementNumber;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,13 +28,17 @@ impl Mirror {
 
     /// Claims a generation.
     pub async fn attach(&self, branches: &Branches) -> Result<Rc<GenerationOwnership>, MirrorError> {
+        let placement = self.wait_for_placement(branches).await;
         let found = attachment::read(&self.shared.dir, self.tenant).await?;
         self.attachment.set(found.unwrap_or_default());
         let (copied, novelty) = (self.attachment.get().copied, if found.is_none() { Novelty::New } else { Novelty::Old });
-        let claiming =
-            Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: copied.generation, copied: Some(copied) };
+        // A tenant without a row stays in its last placement, because a map that this pageserver lacks may have moved it.
+        let placement = placement.or(branches.placements().map(|_| PlacementNumber::of(copied.generation)));
+        let ((above, at_most), claimant) = (generations(placement), Claimant(ironpage_io::random()));
+        let claiming = Claiming { claimant, novelty, above: above.max(copied.generation), at_most, copied: Some(copied) };
         let permit = self.turn_to_ask().await;
-        let ownership = Rc::new(generation::claim(&self.registers, claiming).await?);
+        let ownership = generation::claim(&self.registers, claiming).await;
+        let ownership = Rc::new(ownership.map_err(|refusal| MirrorError::of_claim(refusal, placement))?);
         drop(permit);
         self.confirm_journal(branches, &ownership).await?;
         self.copy(branches, &ownership).await?;
@@ -40,6 +46,16 @@ impl Mirror {
         self.ownership.replace(Some(ownership.clone()));
         self.shared.claimed.notify_all();
         Ok(ownership)
+    }
+
+    /// Waits until the tenant is attached, and the map names no other owner.
+    async fn wait_for_placement(&self, branches: &Branches) -> Option<PlacementNumber> {
+        loop {
+            match branches.own_placement(self.tenant) {
+                Ok(placement) if !branches.is_in_transit(self.tenant) => return placement,
+                _ => drop(timeout(PERIOD, self.wake.notified()).await),
+            }
+        }
     }
 
     /// A branch that the journal lacks is deleted from the bucket, but the journal may only have lost it. A branch with data leaves
@@ -77,6 +93,10 @@ impl Mirror {
             // A move of many branches changes their members many times a second. The regular inventories are enough for that.
             if !self.copied.borrow().differs_only_in_members(&before) {
                 self.wake.notify_all();
+                // A deleted branch needs no bundle.
+                if !self.bundles.is_empty() {
+                    self.bundles.note_change();
+                }
             }
         }
     }

@@ -3,9 +3,10 @@
 use super::problems::Task;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::{Branches, now_us};
+use crate::placement::Placements;
 use crate::planted::planted;
 use ironpage_bucket::Failure;
-use ironpage_bucket::owner::{HEARTBEAT_PERIOD, Heartbeat, Published, Tenant, Verdict};
+use ironpage_bucket::owner::{FIRST_PAGESERVER, HEARTBEAT_PERIOD, Heartbeat, Published, Tenant, Verdict};
 use ironpage_daemon::warn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::{Instant, now, sleep_until};
@@ -25,6 +26,7 @@ pub(super) struct Ownership {
     /// Stays set, even if the store forgets the other cluster.
     pub taken_by: Cell<Option<Owner>>,
     renewed: Notify,
+    had_generation: Cell<bool>,
     /// When a spare heartbeat was last tried, if the bucket may have one.
     spare: Cell<Option<Instant>>,
     /// When the heartbeat began that is under way.
@@ -52,7 +54,7 @@ impl Shared {
     pub(super) async fn beat(self: Rc<Shared>, branches: Branches) {
         let mut warned = None;
         while self.ownership.taken_by.get().is_none() {
-            while !has_generation(&branches) {
+            while !self.has_heartbeat(&branches) {
                 self.claimed.notified().await;
             }
             let begun = now();
@@ -96,7 +98,7 @@ impl Shared {
 
     pub(super) async fn last_heartbeat(&self, branches: &Branches) -> Result<(), MirrorError> {
         self.ownership.check()?;
-        if has_generation(branches) { self.put_heartbeat(branches).await } else { Ok(()) }
+        if self.has_heartbeat(branches) { self.put_heartbeat(branches).await } else { Ok(()) }
     }
 
     async fn put_heartbeat(&self, branches: &Branches) -> Result<(), MirrorError> {
@@ -109,9 +111,11 @@ impl Shared {
             Some(Published { tenant: mirror.tenant, generation, sequence })
         });
         let (inventories, is_last) = (inventories.collect(), self.is_stopping.get());
-        let heartbeat = Heartbeat { time_us: now_us(), is_last, heads, tenants: Some(tenants), inventories };
+        let placements = self.config.placements.as_ref();
+        let unheard = placements.iter().flat_map(|placements| placements.other_owners()).map(|node| node.0).collect();
+        let heartbeat = Heartbeat { time_us: now_us(), is_last, heads, tenants: Some(tenants), inventories, unheard };
         let (bucket, owner, spare) = (&self.config.bucket, self.config.owner, &self.ownership.spare);
-        let result = bucket.put_heartbeat(owner, &heartbeat).await;
+        let result = bucket.put_heartbeat(owner, placements.map_or(FIRST_PAGESERVER, Placements::node), &heartbeat).await;
         match result.as_ref().map_err(|error| &error.failure) {
             // Without any new object, a restore would take an idle cluster for a dead one.
             Err(Failure::Refused(_)) if spare.get().is_none_or(|last| last.elapsed() >= HEARTBEAT_PERIOD) => {
@@ -123,8 +127,12 @@ impl Shared {
         }
         Ok(result?)
     }
-}
 
-fn has_generation(branches: &Branches) -> bool {
-    branches.mirrors().tenants.borrow().values().any(|mirror| mirror.ownership().is_ok())
+    /// Without a map, a deposed pageserver would overwrite its successor's heartbeat. With one it has a key of its own, and goes on
+    /// after its last tenant has left, so that a restore does not read an old one.
+    fn has_heartbeat(&self, branches: &Branches) -> bool {
+        let has_generation = branches.mirrors().tenants.borrow().values().any(|mirror| mirror.ownership().is_ok());
+        self.ownership.had_generation.update(|had| has_generation || had && self.config.placements.is_some());
+        self.ownership.had_generation.get()
+    }
 }

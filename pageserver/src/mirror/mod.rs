@@ -3,15 +3,18 @@
 //! Each `tenant` has a mirror with a few tasks. `generation` claims the tenant at the safekeepers' `registers`, and gives them its
 //! metadata. `publish` uploads layers, manifests and inventories, and `wal` the WAL. `audit` finds out what the bucket really has,
 //! `deletion` removes what nobody needs there, and `trim` does so at the safekeepers. One `heartbeat` for all tenants checks that
-//! the cluster still owns the bucket. docs/internals/bucket-design.md explains the whole.
+//! the cluster still owns the bucket. `bundles` uploads what clean stops have kept, and `handover` ends the mirror of a tenant
+//! that moves. docs/internals/bucket-design.md explains the whole.
 
 pub(crate) mod attachment;
 mod audit;
+mod bundles;
 mod config;
 pub(crate) mod contents;
 mod deletion;
 mod error;
 mod generation;
+mod handover;
 mod heartbeat;
 mod problems;
 mod publish;
@@ -34,7 +37,7 @@ use crate::timeline::Timeline;
 use heartbeat::Ownership;
 use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_daemon::warn;
-use ironpage_io::futures::try_join_all;
+use ironpage_io::futures::{First, race, try_join_all};
 use ironpage_io::sync::{Notify, Permits};
 use ironpage_io::time::{sleep, timeout};
 use ironpage_io::{fs, spawn};
@@ -45,7 +48,7 @@ use ironpage_layout::{TenantId, TimelineId};
 use problems::Problems;
 use publish::Facts;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -69,6 +72,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 pub struct Mirrors {
     shared: Option<Rc<Shared>>,
     tenants: RefCell<BTreeMap<TenantId, Rc<Mirror>>>,
+    /// The deleted tenants whose mirrors have finished. The map may still have their rows.
+    purged: RefCell<BTreeSet<TenantId>>,
 }
 
 /// Which safekeepers keep a tenant's register.
@@ -122,7 +127,7 @@ impl Mirrors {
             is_stopping: Cell::new(false),
             claimed: Notify::new(),
         });
-        Mirrors { shared: shared.map(Rc::new), tenants: RefCell::default() }
+        Mirrors { shared: shared.map(Rc::new), tenants: RefCell::default(), purged: RefCell::default() }
     }
 
     /// Gives each tenant its mirror, for ever. A deleted tenant keeps it until the bucket has none of its data.
@@ -209,7 +214,9 @@ impl Mirrors {
         if state.branches_of(branch.tenant).filter(has_begun).any(|other| ancestors(other).last() == line.last()) {
             return Ok(());
         }
-        let Some(mirror) = self.get(branch.tenant) else { return Ok(()) };
+        let Some(mirror) = self.get(branch.tenant).filter(|_| !planted("commit-before-the-import-is-uploaded")) else {
+            return Ok(());
+        };
         let has_base = |facts: &Rc<Facts>| line.iter().any(|id| facts.timelines.contains_key(id));
         let is_there = || mirror.tracker.borrow().complete().into_iter().chain(&*mirror.inherited.borrow()).any(has_base);
         let _ = timeout(BASE_WAIT, mirror.wait_until(|| is_there() || mirror.is_failing())).await;
@@ -218,29 +225,29 @@ impl Mirrors {
 
     /// Gives a tenant its mirror, unless it has one. The mirror of a tenant without records deletes its objects.
     pub fn start(&self, branches: &Branches, tenant: TenantId) {
-        if let Some(shared) = &self.shared {
+        if let Some(shared) = self.shared.as_ref().filter(|_| !branches.is_in_transit(tenant)) {
             self.tenants.borrow_mut().entry(tenant).or_insert_with(|| Mirror::start(shared.clone(), branches.clone(), tenant));
         }
     }
 
     /// Waits until a confirmed inventory shows the tenant as it is now, or later.
     pub async fn wait_until_confirmed(&self, tenant: TenantId) {
-        if let Some(mirror) = self.wait_for_mirror(tenant).await {
-            let before = mirror.sequence.get();
-            mirror.wants_inventory.set(true);
-            mirror.wake.notify_all();
+        let wait = async |mirror: &Mirror| {
+            let before = mirror.ask_for_inventory();
             mirror.wait_until(|| mirror.tracker.borrow().confirmed().is_some_and(|facts| facts.sequence > before)).await;
-        }
+        };
+        self.wait_with_mirror(tenant, wait).await;
     }
 
     /// Waits until the safekeepers have the present metadata, and have confirmed the generation after that.
     pub async fn wait_until_owned(&self, branches: &Branches, tenant: TenantId) {
-        if let Some(mirror) = self.wait_for_mirror(tenant).await {
+        let wait = async |mirror: &Mirror| {
             mirror.wait_until_copied(branches).await;
             while mirror.confirm_generation().await.is_err() {
                 sleep(PERIOD).await;
             }
-        }
+        };
+        self.wait_with_mirror(tenant, wait).await;
     }
 
     /// Creates the file that only a complete [`Self::drain`] removes. So it also stays if the process is killed.
@@ -261,7 +268,9 @@ impl Mirrors {
             Ok::<_, MirrorError>(())
         };
         let drained = async {
-            in_parallel(self.all(), QUESTIONS_MAX, drain).await?;
+            // A tenant that has moved is its new owner's to upload.
+            let owned = self.all().into_iter().filter(|mirror| branches.own_placement(mirror.tenant).is_ok());
+            in_parallel(owned, QUESTIONS_MAX, drain).await?;
             shared.last_heartbeat(branches).await
         };
         if timeout(DRAIN_WAIT, drained).await.is_err() || !has_all.get() {
@@ -295,12 +304,16 @@ impl Mirrors {
         self.get(tenant)
     }
 
-    /// `None` without a bucket.
-    async fn wait_for_mirror(&self, tenant: TenantId) -> Option<Rc<Mirror>> {
-        while self.get(tenant).is_none() {
-            let _ = timeout(PERIOD, self.shared.as_ref()?.claimed.notified()).await;
+    /// Runs `wait` with the tenant's mirror, and begins again if that ends and is replaced. Returns at once without a bucket.
+    async fn wait_with_mirror(&self, tenant: TenantId, wait: impl AsyncFn(&Mirror)) {
+        while let Some(shared) = &self.shared {
+            if let Some(mirror) = self.get(tenant).filter(|mirror| !mirror.is_fenced())
+                && let First::Left(()) = race(wait(&mirror), mirror.wait_until(|| mirror.is_fenced())).await
+            {
+                return;
+            }
+            let _ = timeout(PERIOD, shared.claimed.notified()).await;
         }
-        self.get(tenant)
     }
 }
 

@@ -17,6 +17,7 @@ pub(super) enum Task {
     Wal(TimelineId),
     Publish,
     Metadata,
+    Bundles,
     Audit,
     Deletion,
     Trim,
@@ -66,12 +67,16 @@ impl Problems {
         }
     }
 
+    pub fn clear(&self) {
+        self.all.borrow_mut().clear();
+    }
+
     /// Whether uploads have failed for a while, or no quorum answers.
     pub fn stop_uploads(&self) -> bool {
         self.all.borrow().iter().any(|(task, problem)| match task {
             Task::Generation => true,
             Task::Heartbeat | Task::Wal(_) | Task::Publish => problem.is_lasting,
-            Task::Metadata | Task::Audit | Task::Deletion | Task::Trim | Task::Move | Task::Repair => false,
+            Task::Metadata | Task::Bundles | Task::Audit | Task::Deletion | Task::Trim | Task::Move | Task::Repair => false,
         })
     }
 

@@ -37,9 +37,10 @@ impl Mirrors {
         problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
         let unrecovered = branches.unrecovered();
         problems.extend(unrecovered.iter().map(ToString::to_string));
+        problems.extend(branches.placement_problems());
         problems.extend(shared.config.bucket.archive_problem());
         Some(Status {
-            is_replaced: mirrors.iter().any(|mirror| mirror.is_fenced.get()),
+            is_replaced: shared.config.placements.is_none() && mirrors.iter().any(|mirror| mirror.is_fenced()),
             unrecovered,
             url: shared.config.bucket.url().into(),
             place: shared.config.place,

@@ -1,5 +1,6 @@
 //! The mirror of one tenant: what its tasks share, and how they are run.
 
+use super::bundles::Bundles;
 use super::problems::{Problems, Task};
 use super::publish::Facts;
 use super::registers::Registers;
@@ -7,6 +8,7 @@ use super::wal::Wal;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::Branches;
 use crate::metadata::{BranchRecord, BranchState, Record, State};
+use crate::placement::step;
 use crate::planted::planted;
 use ironpage_bucket::generation::GenerationOwnership;
 use ironpage_bucket::upload_tracker::UploadTracker;
@@ -55,8 +57,14 @@ pub(super) struct Mirror {
     pub wake: Notify,
     /// Notified after each step of a task.
     pub moved: Notify,
-    /// Set once another pageserver is known to have claimed the tenant.
-    pub is_fenced: Cell<bool>,
+    pub bundles: Bundles,
+    /// Why this mirror has ended: mostly because another pageserver has claimed the tenant.
+    pub end: Cell<Option<step::Claim>>,
+    pub is_running: Watch<bool>,
+    /// Whether a safekeeper was seen to hold a higher claim.
+    pub is_contested: Cell<bool>,
+    /// Whether the bucket has all that the tenant's next owner needs.
+    pub is_handed_over: Cell<bool>,
     /// Number of requests that wait for the safekeepers' answers about this tenant.
     pub requests: Watch<usize>,
 }
@@ -120,16 +128,22 @@ impl Mirror {
             problems: Problems::of(subject),
             wake: Notify::new(),
             moved: Notify::new(),
-            is_fenced: Cell::new(false),
+            bundles: Bundles::default(),
+            end: Cell::new(None),
+            is_running: Watch::new(true),
+            is_contested: Cell::new(false),
+            is_handed_over: Cell::new(false),
             requests: Watch::new(0),
             shared,
         });
         let running = mirror.clone();
         drop(ironpage_io::spawn(async move {
-            race(running.wait_until(|| running.is_fenced.get()), running.run(&branches)).await;
+            race(running.wait_until(|| running.is_fenced()), running.run(&branches)).await;
+            running.is_running.set(false);
             // A fenced mirror stays, so that no new one claims the tenant.
-            if !running.is_fenced.get() {
+            if !running.is_fenced() {
                 branches.mirrors().tenants.borrow_mut().remove(&tenant);
+                branches.mirrors().purged.borrow_mut().extend(branches.placements().map(|_| tenant));
             }
         }));
         mirror
@@ -143,7 +157,7 @@ impl Mirror {
             let inherited = self.retry(Task::Audit, async || self.inherit(branches).await).await;
             let uploads = race(Box::pin(self.publish(branches, inherited)), Box::pin(self.archive(branches)));
             let upkeep = race(Box::pin(self.audit(branches)), Box::pin(self.trim(branches)));
-            race(uploads, upkeep).await
+            race(race(uploads, upkeep), Box::pin(self.keep_bundles(branches))).await
         };
         race(Box::pin(at_safekeepers), Box::pin(in_bucket)).await;
     }
@@ -167,7 +181,7 @@ impl Mirror {
     pub async fn attempt<T>(&self, task: Task, step: impl Future<Output = Result<T, MirrorError>>) -> Option<T> {
         let (begun, result) = (now(), step.await);
         match &result {
-            Ok(_) if self.is_fenced.get() => {}
+            Ok(_) if self.is_fenced() => {}
             Ok(_) => self.problems.end(task),
             Err(error) => self.note_failure(task, error, begun),
         }
@@ -177,10 +191,18 @@ impl Mirror {
 
     pub fn note_failure(&self, task: Task, error: &MirrorError, begun: Instant) {
         self.problems.begin(task, error, begun);
-        if error.is_final() {
-            self.is_fenced.set(true);
-            self.ownership.take();
-        }
+        self.note_fate(task, error);
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.end.get().is_some()
+    }
+
+    /// Asks for an inventory even if nothing has changed. Those that show the present state have a higher sequence than the result.
+    pub fn ask_for_inventory(&self) -> u64 {
+        self.wants_inventory.set(true);
+        self.wake.notify_all();
+        self.sequence.get()
     }
 
     pub async fn wait_until(&self, condition: impl Fn() -> bool) {
@@ -201,7 +223,7 @@ impl Mirror {
 
     /// Whether another pageserver or cluster has the tenant now, and may delete what this one has uploaded.
     pub fn is_deposed(&self) -> bool {
-        self.is_fenced.get() || self.shared.ownership.taken_by.get().is_some()
+        self.is_fenced() || self.shared.ownership.taken_by.get().is_some()
     }
 
     /// The present metadata. Its number changes only if its records do.

@@ -37,12 +37,13 @@ impl Mirror {
     /// Waits for something that the safekeepers' answers bring about. The error says why they do not.
     pub async fn wait_urgently(&self, condition: impl Fn() -> bool) -> Result<(), String> {
         let _waiting = Waiting::on(self);
-        let _ = timeout(METADATA_WAIT, self.wait_until(|| condition() || self.is_fenced.get())).await;
+        let _ = timeout(METADATA_WAIT, self.wait_until(|| condition() || self.is_fenced())).await;
         if condition() {
             return Ok(());
         }
         let cause = self.problems.cause(Task::Generation).or_else(|| self.problems.lasting().pop());
-        Err(cause.unwrap_or_else(|| "the safekeepers take too long".into()))
+        Err(cause
+            .unwrap_or_else(|| if self.is_fenced() { "the tenant has moved" } else { "the safekeepers take too long" }.into()))
     }
 
     pub async fn confirm_urgently(&self) -> Result<(), MirrorError> {

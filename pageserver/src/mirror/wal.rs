@@ -224,7 +224,7 @@ impl Mirror {
             self.look_at_heads(branches).await;
         }
         let has_all = || self.tracker.borrow().complete().is_some_and(|facts| facts.metadata.number >= number);
-        let is_drained = || has_all() && self.wal.lags().is_empty();
+        let is_drained = || has_all() && self.wal.lags().is_empty() && self.bundles.are_uploaded();
         self.wait_until(|| self.is_failing() || is_drained()).await;
         is_drained()
     }

@@ -4,7 +4,10 @@
 //! branches new timelines if the safekeepers are gone too. A tenant that would lose anything to damage stays `unrecovered`, until the
 //! operator has repaired the bucket or accepted the loss. The journal is written last. Until then a marker file says that the
 //! directory has nothing of value, and any error or restart begins again.
+//!
+//! A pageserver with a cluster map starts empty instead, and recovers each tenant that the map gives it while it runs.
 
+mod bundles;
 mod files;
 mod manifests;
 mod rebuild;
@@ -15,8 +18,10 @@ pub(crate) mod unrecovered;
 pub(crate) use manifests::replace_manifests;
 
 use crate::branches::now_us;
+use crate::clean_stops::CleanStops;
 use crate::metadata::{Invalid, Record, State, TenantState, Witness};
 use crate::meter::Meter;
+use crate::mirror::contents::Contents;
 use crate::mirror::registers::Registers;
 use crate::mirror::{BucketConfig, MirrorError, attachment};
 use crate::pool::Pool;
@@ -26,12 +31,14 @@ use ironpage_bucket::marker_files::{RECOVERING_FILE, RECOVERY_FILE, REFILLING_FI
 use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
 use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;
+use ironpage_io::futures::join;
 use ironpage_io::time::timeout;
 use ironpage_io::{IoError, fs};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::{Epoch, Name, Owner, Version};
 use ironpage_layout::metadata::{JOURNAL_FILE, encode_journal};
 use ironpage_layout::wire::admin::MAX_NAME;
+use ironpage_map::PlacementNumber;
 use ironpage_storage_api::bucket::{Recovery, Unrecovered};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -172,12 +179,12 @@ pub async fn recover(config: &TimelinesConfig, worker: &Worker, pool: &Pool) -> 
     Ok(())
 }
 
-/// Makes one attempt for an unrecovered tenant, while the pageserver runs. The caller writes its records.
+/// Makes one attempt for a single tenant, while the pageserver runs. The caller writes its records.
 pub(crate) async fn recover_again(
     config: &TimelinesConfig,
     worker: &Worker,
     pool: &Pool,
-    tenant: TenantId,
+    (tenant, placement): (TenantId, Option<PlacementNumber>),
     loss: Loss,
 ) -> Result<Outcome, RecoveryError> {
     // The replayed WAL was counted when it was written.
@@ -185,13 +192,17 @@ pub(crate) async fn recover_again(
     config.store.meter = Meter::default();
     let bucket = config.store.bucket.as_ref().ok_or(RecoveryError::NoBucket)?;
     let mut attempt = Attempt::new(&config, bucket, worker, pool);
-    let newest = attempt.survey().await?.remove(&tenant).unwrap_or_default();
-    attempt.recover_tenant(tenant, newest, loss).await
+    let newest = match placement {
+        Some(_) => attempt.survey_one(tenant).await?,
+        None => attempt.survey().await?.remove(&tenant).unwrap_or_default(),
+    };
+    attempt.recover_tenant((tenant, placement), newest, loss).await
 }
 
 /// Removes what an attempt has made for a tenant that the journal does not have.
 pub(crate) async fn remove_files(dir: &Path, tenant: TenantId) -> Result<(), IoError> {
     attachment::remove(dir, tenant).await?;
+    CleanStops::below(dir).remove_tenant(tenant).await?;
     if fs::exists(dir.join(tenant.to_string())).await? {
         fs::remove_dir_all(dir.join(tenant.to_string())).await?;
     }
@@ -236,7 +247,8 @@ impl<'a> Attempt<'a> {
 
     async fn run(mut self) -> Result<(), RecoveryError> {
         let dir = &self.config.dir;
-        let (tenants, mut all) = (self.survey_aloud().await?, Vec::new());
+        let tenants = if self.bucket.placements.is_some() { BTreeMap::new() } else { self.survey_aloud().await? };
+        let mut all = Vec::new();
         for name in tenant_dirs(dir).await?.iter().map(String::as_str).chain([attachment::DIR_NAME, unrecovered::DIR_NAME]) {
             if fs::exists(dir.join(name)).await? {
                 fs::remove_dir_all(dir.join(name)).await?;
@@ -260,7 +272,7 @@ impl<'a> Attempt<'a> {
             let text = format!("recovering tenant {number} of {} from {}", tenants.len(), self.bucket.bucket.url());
             info!("{text}");
             announce(dir, &text).await?;
-            match self.recover_tenant(*tenant, *newest, Loss::Refused).await? {
+            match self.recover_tenant((*tenant, None), *newest, Loss::Refused).await? {
                 Ok(recovered) => all.push(recovered),
                 Err(tenant) => {
                     unrecovered::write(dir, &tenant).await?;
@@ -301,6 +313,25 @@ impl<'a> Attempt<'a> {
         survey.await
     }
 
+    /// Finds the newest version of a tenant that the map knows. That says what the list of all tenants would, at a constant cost.
+    async fn survey_one(&mut self, tenant: TenantId) -> Result<Version, RecoveryError> {
+        let (bucket, ours, url) = (&self.bucket.bucket, self.bucket.owner, self.bucket.bucket.url().to_string());
+        let (owners, contents) =
+            join(async { Ok::<_, MirrorError>(bucket.owners().await?) }, Contents::list(bucket, tenant)).await?;
+        let newest = contents.newest_version();
+        if (Epoch(1)..ours.epoch).contains(&newest.epoch) {
+            // A restore needs the heartbeats, and new safekeepers may not know the tenant.
+            return Ok(self.survey().await?.remove(&tenant).unwrap_or_default());
+        }
+        match verdict(ours, &owners) {
+            Verdict::Taken(owner) => return Err(RecoveryError::Taken { url, owner }),
+            Verdict::Free if newest.epoch != ours.epoch => return Err(RecoveryError::OtherBucket { url }),
+            _ => {}
+        }
+        (self.registered, self.expected) = (BTreeSet::from([tenant]), Some(BTreeSet::from([tenant])));
+        Ok(newest)
+    }
+
     /// Finds all tenants, each with its newest version in the bucket. A new cluster has none.
     async fn survey(&mut self) -> Result<BTreeMap<TenantId, Version>, RecoveryError> {
         let (bucket, ours, url) = (&self.bucket.bucket, self.bucket.owner, self.bucket.bucket.url().to_string());
@@ -319,14 +350,17 @@ impl<'a> Attempt<'a> {
         }
         let has_written = |owner: &Owner| owner.epoch < ours.epoch && tenants.values().any(|newest| newest.epoch == owner.epoch);
         for owner in owners.iter().copied().filter(has_written) {
-            match bucket.heartbeat(owner).await? {
+            match bucket.heartbeat(owner).await?.filter(|heartbeat| heartbeat.unheard.is_empty()) {
                 Some(heartbeat) => drop(self.heartbeats.insert(owner.epoch, heartbeat)),
                 None => self.unheard.push(owner),
             }
         }
         for owner in owners.into_iter().rev() {
             if let Some(last) = bucket.heartbeat(owner).await? {
-                self.expected = last.tenants.map(|tenants| tenants.into_iter().map(|tenant| tenant.0).collect());
+                self.expected = last
+                    .tenants
+                    .filter(|_| last.unheard.is_empty())
+                    .map(|tenants| tenants.into_iter().map(|tenant| tenant.0).collect());
                 break;
             }
         }

@@ -2,17 +2,19 @@
 
 use super::files::{self, Suspicions};
 use super::rebuild::{Rebuild, folder_of};
-use super::{Attempt, Loss, Outcome, Recovered, RecoveryError, remove_files};
+use super::{Attempt, Loss, Outcome, Recovered, RecoveryError, bundles, remove_files};
 use crate::metadata::{Record, TenantRecord};
 use crate::mirror::contents::Contents;
 use crate::mirror::registers::Registers;
 use crate::mirror::{MirrorError, attachment};
+use crate::placement::generations;
 use crate::planted::planted;
 use crate::store::{StoreConfig, StoreError};
 use crate::timeline::{Known, TimelineError, Timelines, TimelinesConfig, WaitError};
 use ironpage_bucket::generation::{self, Claiming, Novelty};
 use ironpage_layout::bucket::{Attachment, Claimant, Generation, Inventory, Item, Version};
 use ironpage_layout::{TenantId, TimelineId};
+use ironpage_map::PlacementNumber;
 use ironpage_storage_api::bucket::{Recovery, Unrecovered};
 
 /// A list of damaged objects is cut after so many.
@@ -20,7 +22,7 @@ const NAMED_MAX: usize = 10;
 
 /// What a tenant's recovery starts from.
 struct Source<'a> {
-    contents: Contents<'a>,
+    contents: &'a Contents<'a>,
     metadata: Inventory,
     generation: Generation,
 }
@@ -36,15 +38,21 @@ struct Built {
 
 impl Attempt<'_> {
     /// Leaves no file of a tenant that it does not recover. Without an attachment, nobody touches that tenant's objects.
-    pub async fn recover_tenant(&self, tenant: TenantId, newest: Version, loss: Loss) -> Result<Outcome, RecoveryError> {
+    pub async fn recover_tenant(
+        &self,
+        (tenant, placement): (TenantId, Option<PlacementNumber>),
+        newest: Version,
+        loss: Loss,
+    ) -> Result<Outcome, RecoveryError> {
         let (registers, epoch) = (Registers::new(self.pool, tenant), self.bucket.owner.epoch);
         let novelty = match self.registered.contains(&tenant) {
             _ if newest.epoch >= epoch => Novelty::Old,
             true => Novelty::Listed,
             false => Novelty::New,
         };
-        let claiming = Claiming { claimant: Claimant(ironpage_io::random()), novelty, above: newest.generation, copied: None };
-        let ownership = match generation::claim(&registers, claiming).await.map_err(MirrorError::from) {
+        let ((above, at_most), claimant) = (generations(placement), Claimant(ironpage_io::random()));
+        let claiming = Claiming { claimant, novelty, above: above.max(newest.generation), at_most, copied: None };
+        let ownership = match generation::claim(&registers, claiming).await.map_err(|it| MirrorError::of_claim(it, placement)) {
             // The registers of a deleted tenant stay behind when safekeepers are replaced.
             Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Ok(Recovered::default())),
             ownership => ownership?,
@@ -58,7 +66,7 @@ impl Attempt<'_> {
         let (name, Built { mut recovered, losses, .. }) = match all.into_iter().flatten().max_by_key(|metadata| metadata.version)
         {
             Some(metadata) => {
-                let source = Source { contents, metadata, generation };
+                let source = Source { contents: &contents, metadata, generation };
                 match source.metadata.records.first() {
                     Some(Record::Tenant(record)) => (record.name.clone(), self.best_build(&source, record, loss).await?),
                     _ => (tenant.to_string(), Built::default()),
@@ -80,6 +88,7 @@ impl Attempt<'_> {
             return Ok(Err(Unrecovered { id: tenant, name, reasons: [std::mem::take(&mut report.damage), losses].concat() }));
         }
         report.losses.extend(losses);
+        report.damage.extend(bundles::fetch(&contents, &recovered.records, &self.config.dir).await?);
         for text in report.losses.iter_mut().chain(&mut report.damage) {
             *text = format!("tenant '{name}': {text}");
         }

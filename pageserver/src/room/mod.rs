@@ -15,6 +15,7 @@ pub use watch::keep_room;
 use crate::store::StoreConfig;
 use crate::timeline::Timeline;
 use ironpage_io::fs::Space;
+use ironpage_io::sync::Notify;
 use ironpage_layout::{TenantId, TimelineId};
 use ironpage_storage_api::bucket::Place;
 use std::cell::{Cell, RefCell};
@@ -29,6 +30,7 @@ const FREE_BYTES_ENOUGH: u64 = 5 << 30;
 pub struct Room {
     evictable_bytes: Cell<u64>,
     limit: RefCell<Option<Limit>>,
+    wants_refill: Notify,
 }
 
 /// How fast all endpoints together may write WAL.
@@ -45,6 +47,11 @@ impl Room {
     /// Bytes of the layer files that could leave the disk.
     pub fn evictable_bytes(&self) -> u64 {
         self.evictable_bytes.get()
+    }
+
+    /// Call this when a tenant has come whose layers are only in the bucket.
+    pub fn ask_for_refill(&self) {
+        self.wants_refill.notify_one();
     }
 
     /// The bytes of WAL per second that a timeline's endpoint may write, and the reason. `None` if there is no limit.

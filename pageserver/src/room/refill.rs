@@ -13,12 +13,23 @@ use std::convert::Infallible;
 /// The other downloads are for the layers that clients read.
 const DOWNLOADS_MAX: usize = 2;
 
-/// Does nothing unless a recovery has asked for it. A second copy on the same disk as the bucket would be of no use.
+/// Waits for recoveries, for ever. A second copy on the same disk as the bucket would be of no use.
 pub async fn refill(branches: Branches) {
-    let (config, mark) = (branches.timelines().store_config(), branches.dir().join(REFILLING_FILE));
-    if !evicts(config) || !fs::exists(&mark).await.unwrap_or(false) {
-        return;
+    let mark = branches.dir().join(REFILLING_FILE);
+    let mut is_due = fs::exists(&mark).await.unwrap_or(false);
+    while evicts(branches.timelines().store_config()) {
+        if !std::mem::take(&mut is_due) {
+            branches.room().wants_refill.notified().await;
+            // The file only lets the next process go on.
+            let _ = fs::File::open(&mark, fs::Options { write: true, create: true, ..fs::Options::default() }).await;
+        }
+        fetch_all(&branches).await;
+        let _ = fs::remove_file(&mark).await;
     }
+}
+
+async fn fetch_all(branches: &Branches) {
+    let config = branches.timelines().store_config();
     let is_done = Cell::new(false);
     while !is_done.replace(true) {
         // Eviction grants room in each round.
@@ -42,5 +53,4 @@ pub async fn refill(branches: Branches) {
         .await;
     }
     info!("the layers of the recovery are back on the disk, as far as there is free space");
-    let _ = fs::remove_file(&mark).await;
 }

@@ -89,6 +89,7 @@ pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameErr
             Err(Refused::Request(failure)) => (failure, true),
             Err(Refused::Last(failure)) => (failure, false),
         };
+        let failure = service.as_owner(hello.tenant, failure).await;
         warn!("{}: {}", writer.peer(), failure.message());
         writer.send_error(id, failure.term.unwrap_or(Term(0)), &failure.remote()).await?;
         if !goes_on {

@@ -27,7 +27,8 @@ impl Request<'_> {
     pub async fn serve(mut self, hello: &Hello, payload: IoBuf, reader: &mut FrameReader) -> Result<(), Refused> {
         let timeline = self.service.timeline_of(hello).map_err(Refused::Last)?;
         accept_term(&timeline, self.header.term).await.map_err(Refused::Last)?;
-        let bundles = self.service.branches().clean_stops();
+        let (branches, bundles) = (self.service.branches(), self.service.branches().clean_stops());
+        let _visit = branches.visit(timeline.tenant()).map_err(|error| Refused::Last(error.into()))?;
         match self.header.kind {
             Kind::CleanStopWrite => self.receive(&timeline, payload, reader).await?,
             Kind::CleanStopRemove => bundles.remove(timeline.tenant(), timeline.id()).await.map_err(storage)?,
@@ -37,12 +38,17 @@ impl Request<'_> {
                 return self.reply(&bundles.read(&timeline, read.offset.get(), length).await.map_err(storage)?).await;
             }
         }
+        branches.mirrors().note_bundle(timeline.tenant());
+        // The endpoint then keeps relying on its own copy. A bundle that came earlier is uploaded before the tenant moves.
+        if self.header.kind == Kind::CleanStopWrite && branches.is_leaving(timeline.tenant()) {
+            return Err(Refused::Last(refusal(ErrorCode::Unavailable, "the tenant is moving to another pageserver".into())));
+        }
         self.reply(&[]).await
     }
 
     async fn receive(&mut self, timeline: &Timeline, mut piece: IoBuf, reader: &mut FrameReader) -> Result<(), Refused> {
         let bundles = self.service.branches().clean_stops();
-        let mut upload = bundles.begin(timeline).await.map_err(storage)?;
+        let mut upload = bundles.begin(timeline.tenant(), timeline.id()).await.map_err(storage)?;
         let stored = async {
             while !piece.is_empty() {
                 upload.append(piece).await.map_err(storage)?;
@@ -55,7 +61,12 @@ impl Request<'_> {
             upload.flush().await.map_err(storage)?;
             // Another endpoint may have started meanwhile, which makes this bundle stale.
             accept_term(timeline, self.header.term).await.map_err(Refused::Last)?;
-            bundles.put_in_place(&upload, timeline).await.map_err(storage)
+            bundles.put_in_place(&upload, timeline.tenant(), timeline.id()).await.map_err(storage)?;
+            // A deletion of the branch may have looked for the bundle before it was there.
+            if timeline.is_deleted() {
+                bundles.remove(timeline.tenant(), timeline.id()).await.map_err(storage)?;
+            }
+            Ok(())
         };
         let stored = stored.await;
         if stored.is_err() {

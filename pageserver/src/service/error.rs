@@ -35,6 +35,11 @@ impl Failure {
         self.code
     }
 
+    /// Whether it says that data is gone or damaged.
+    pub fn is_lasting(&self) -> bool {
+        matches!(self.code, ErrorCode::NotFound | ErrorCode::Storage | ErrorCode::Corrupt)
+    }
+
     pub fn message(&self) -> &str {
         &self.message
     }

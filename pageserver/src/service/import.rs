@@ -38,6 +38,8 @@ pub async fn receive(
         return Err(Refused::Last(refusal(ErrorCode::Protocol, text)));
     }
     let branches = &service.shared.branches;
+    let visit = branches.visit(request.tenant).map_err(|error| Refused::Last(error.into()))?;
+    let moved = || Refused::Last(refusal(ErrorCode::Unavailable, "the tenant has moved to another pageserver".into()));
     let branch = match branches.admit_import(&request).await.map_err(|error| Refused::Last(error.into()))? {
         Admission::Begin(branch) => Some(*branch),
         Admission::There => None,
@@ -45,15 +47,17 @@ pub async fn receive(
     let begun = branches.timelines().import(record).await;
     match (begun.map_err(|error| Refused::Last(error.into())), branch) {
         // The timeline exists already. Read its items and ignore them, so that a client can repeat the whole import.
-        (Ok(None), None) => while next(reader).await?.is_some() {},
-        (Ok(Some(mut import)), Some(branch)) => match take_items(reader, &mut import).await {
-            // From here on, the import does not need its connection any more.
-            Ok(end) => finish(branches.clone(), branch, import, end).await.map_err(Refused::Last)?,
-            Err(error) => {
-                abandon(branches, &branch, import).await;
-                return Err(error);
+        (Ok(None), None) => while visit.run(next(reader)).await.ok_or_else(moved)??.is_some() {},
+        (Ok(Some(mut import)), Some(branch)) => {
+            match visit.run(take_items(reader, &mut import)).await.unwrap_or_else(|| Err(moved())) {
+                // From here on, the import does not need its connection any more.
+                Ok(end) => finish(branches.clone(), branch, import, end).await.map_err(Refused::Last)?,
+                Err(error) => {
+                    abandon(branches, &branch, import).await;
+                    return Err(error);
+                }
             }
-        },
+        }
         (begun, branch) => {
             if let Some(branch) = branch {
                 branches.abandon_import(&branch).await;

@@ -28,9 +28,9 @@ use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::{self, Kept};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::time::sleep;
-use ironpage_layout::NodeId;
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::{NodeId, TenantId};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl Service {
         match accepted.hello.role {
             Role::PageReader => match self.timeline_of(&accepted.hello) {
                 Ok(timeline) => self.serve_reader(timeline, accepted).await,
-                Err(failure) => accepted.refuse(&failure.remote()).await,
+                Err(failure) => accepted.refuse(&self.as_owner(accepted.hello.tenant, failure).await.remote()).await,
             },
             Role::Admin => {
                 accepted.welcome(self.shared.node).await?;
@@ -143,6 +143,15 @@ impl Service {
         let result = served.await;
         readers.borrow_mut()[core.index()] -= 1;
         result
+    }
+
+    /// A pageserver that has lost a tenant may lack its newer branches, and the objects that its successor has deleted. So only the
+    /// owner says that something is gone or damaged, and any other sends the client on.
+    async fn as_owner(&self, tenant: TenantId, failure: Failure) -> Failure {
+        if !failure.is_lasting() {
+            return failure;
+        }
+        self.branches().refuse_unless_owner(&tenant.to_string()).await.map_or_else(Failure::from, |()| failure)
     }
 
     /// The timeline that a hello names, if the client belongs to the same cluster and major version.

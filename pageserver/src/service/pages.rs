@@ -1,7 +1,7 @@
 //! Serves connections of endpoints: pages, and how far ingest is.
 
 use super::Service;
-use super::error::Failure;
+use super::error::{Failure, refusal};
 use super::lanes::Lanes;
 use super::observation::observe;
 use super::reads::{self, WAIT_MAX};
@@ -81,6 +81,10 @@ async fn take_requests<A: AsyncFn(Asked) + 'static>(
     loop {
         lanes.ready().await;
         let frame = reader.expect(&[Kind::GetPages, Kind::IngestStatus], "GetPages or IngestStatus").await?;
+        if timeline.is_detached() {
+            // The endpoint connects again, and then hears where the tenant is.
+            return Err(FrameError::Closed { peer: reader.peer().to_string(), within: "" });
+        }
         let request = match frame.header.kind {
             Kind::GetPages => Request::Pages(GetPages::decode(frame.payload)),
             _ => Request::Status(IngestStatus::decode(frame.payload)),
@@ -116,7 +120,9 @@ async fn answer(main: &Kept<Main>, timeline: &Rc<Timeline>, writer: &FrameWriter
             observe(timeline.id(), (id, &request), began.elapsed(), read.as_ref().err());
             match read {
                 Ok(pages) => writer.send_frame(|out| pages.encode(out, id, timeline.term())).await,
-                Err(failure) => send_failure(writer, id, timeline, &failure).await,
+                Err(failure) => {
+                    send_failure(writer, id, timeline, &Box::pin(main.call(async |main| main.explain(failure).await)).await).await
+                }
             }
         }
         Request::Status(Ok(request)) => {
@@ -139,6 +145,14 @@ async fn send_failure(writer: &FrameWriter, id: u64, timeline: &Timeline, failur
 }
 
 impl Main {
+    async fn explain(&self, failure: Failure) -> Failure {
+        match self.service.as_owner(self.timeline.tenant(), failure).await {
+            // The tenant may be back already, with other timelines than the connection's.
+            _ if self.timeline.is_detached() => refusal(ErrorCode::Unavailable, "the tenant has left this pageserver".into()),
+            failure => failure,
+        }
+    }
+
     async fn status_frame(&self, id: u64, term: Term, request: IngestStatus) -> Vec<u8> {
         let Main { service, timeline } = self;
         timeline.accept_term(term).await;

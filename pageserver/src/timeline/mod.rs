@@ -74,6 +74,8 @@ pub struct Timeline {
     /// Why ingest waits before the next record, and since when.
     waits: RefCell<Option<(Instant, Stopped)>>,
     deleted: Cell<bool>,
+    /// Set together with `deleted` if the timeline only leaves this pageserver.
+    detached: Cell<bool>,
     /// Notified when last_record_lsn moved, ingest stopped, the head was loaded, or the timeline is deleted.
     moved: Notify,
     totals: Cell<Totals>,
@@ -159,6 +161,7 @@ impl Timeline {
             stopped: RefCell::new(None),
             waits: RefCell::new(None),
             deleted: Cell::new(store.cutoff() == Lsn::MAX),
+            detached: Cell::new(false),
             moved: Notify::new(),
             totals: Cell::default(),
             parts: RefCell::default(),
@@ -278,6 +281,17 @@ impl Timeline {
         self.deleted.set(true);
         self.tell_parts(Timeline::set_deleted);
         self.moved.notify_all();
+    }
+
+    /// Whether its tenant has moved to another pageserver. Clients must not take that for a deletion.
+    pub fn is_detached(&self) -> bool {
+        self.detached.get()
+    }
+
+    fn set_detached(&self) {
+        self.detached.set(true);
+        self.tell_parts(|part| part.detached.set(true));
+        self.set_deleted();
     }
 
     fn check_not_deleted(&self) -> Result<(), WaitError> {

@@ -58,11 +58,13 @@ impl Timeline {
         self.parts.borrow_mut().push(core);
         self.store.add_part(core);
         let (id, worker, term, is_deleted) = (self.store.id(), self.worker.for_another_core(), self.term(), self.is_deleted());
+        let is_detached = self.is_detached();
         cores::post(core, 0, move || {
             let store = id.here().expect("the main timeline keeps its store");
             let part = Timeline::start(store, worker(), Above::default(), (None, None)).expect("only a head can be invalid");
             part.term.set(term);
             part.deleted.set(is_deleted);
+            part.detached.set(is_detached);
         });
     }
 

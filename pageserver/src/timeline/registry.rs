@@ -6,12 +6,14 @@ use crate::store::{Ancestor, MANIFEST_NAME, SharedLimits, Store, StoreConfig, St
 use crate::worker::Worker;
 use ironpage_daemon::{info, warn};
 use ironpage_io::fs;
+use ironpage_io::time::sleep;
 use ironpage_layout::{TenantId, TimelineId};
 use std::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// What all timelines share.
 #[derive(Clone)]
@@ -24,6 +26,8 @@ pub(super) type Name = (TenantId, TimelineId);
 
 /// The reason in the error if a shutdown interrupts an operation.
 pub(super) const GOING_DOWN: &str = "the pageserver is going down";
+/// Time between two looks whether a creation or a deletion has ended.
+const CLAIM_PAUSE: Duration = Duration::from_millis(10);
 
 /// The timelines that a start expects.
 #[derive(Clone, Debug)]
@@ -180,6 +184,25 @@ impl Timelines {
         timeline.store().close().await;
     }
 
+    /// Closes the timelines of a tenant that moves away. Their files stay, and nothing writes to them once this has returned.
+    pub(crate) async fn close_tenant(&self, tenant: TenantId) {
+        while self.shared.claimed.borrow().keys().any(|name| name.0 == tenant) {
+            sleep(CLAIM_PAUSE).await;
+        }
+        let timelines = self.of_tenant(tenant);
+        for timeline in &timelines {
+            self.shared.open.borrow_mut().remove(&(tenant, timeline.id()));
+            timeline.set_detached();
+        }
+        for timeline in &timelines {
+            timeline.store().close().await;
+        }
+        for timeline in &timelines {
+            timeline.store().release();
+            timeline.wait_for_parts().await;
+        }
+    }
+
     pub(super) fn shared(&self) -> &Shared {
         &self.shared
     }
@@ -215,6 +238,11 @@ impl Timelines {
 
     pub fn all(&self) -> Vec<Rc<Timeline>> {
         self.shared.open.borrow().values().cloned().collect()
+    }
+
+    pub fn of_tenant(&self, tenant: TenantId) -> Vec<Rc<Timeline>> {
+        let range = (tenant, TimelineId([0; 16]))..=(tenant, TimelineId([0xff; 16]));
+        self.shared.open.borrow().range(range).map(|(_, timeline)| timeline.clone()).collect()
     }
 
     pub fn worker(&self) -> &Worker {

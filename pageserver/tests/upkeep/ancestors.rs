@@ -108,9 +108,9 @@ fn a_deleted_branch_that_stays_shared_frees_its_unlogged_tables() {
             world.branch(name, "base", At::Head, Branch).await.unwrap();
         }
         let (base, stops) = (world.timeline("base"), world.branches.clean_stops());
-        let mut upload = stops.begin(&base).await.unwrap();
+        let mut upload = stops.begin(base.tenant(), base.id()).await.unwrap();
         upload.append(IoBuf::zeroed(TABLE_BYTES as usize)).await.unwrap();
-        stops.put_in_place(&upload, &base).await.unwrap();
+        stops.put_in_place(&upload, base.tenant(), base.id()).await.unwrap();
         world.branches.delete("main", "base", Children::Keep).await.unwrap();
         world.shrinks_to(1).await;
     });

@@ -66,6 +66,9 @@ mod bucket {
     use ironpage_sim::bucket::{Plan, Scenario, run};
 
     bugs! {
+        a_detach_that_looks_like_a_deletion, "detach-looks-like-deletion", 40;
+        an_empty_pageserver_that_claims_every_tenant, "empty-pageserver-claims-all", 40;
+        a_commit_before_the_upload_of_its_import, "commit-before-the-import-is-uploaded", 40;
         a_change_that_only_one_disk_has, "change-acknowledged-from-one-disk", 40;
         an_inventory_of_a_deposed_pageserver, "inventory-not-fenced", 40;
         a_generation_confirmed_from_memory, "generation-from-memory", 40;
@@ -80,6 +83,7 @@ mod bucket {
 
     fn find(bug: &'static str, seeds: u64) {
         let scenario = match bug {
+            "detach-looks-like-deletion" | "empty-pageserver-claims-all" => Scenario::Moves,
             "change-acknowledged-from-one-disk" | "inventory-not-fenced" | "generation-from-memory" | "deletion-not-fenced" => {
                 Scenario::Rivals
             }

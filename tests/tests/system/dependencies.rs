@@ -14,11 +14,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("safekeeper/consensus", &["layout"]),
     ("crates/s3", &["io", "bucket"]),
     ("crates/daemon", &["layout", "storage-api", "io", "telemetry", "auth"]),
+    ("crates/map", &["layout", "storage-api"]),
     ("crates/bucket", &["layout", "storage-api", "io"]),
     ("safekeeper", &["layout", "io", "daemon", "bucket", "consensus", "storage-api", "telemetry", "auth"]),
     (
         "pageserver",
-        &["layout", "storage-api", "pg-catalog", "io", "daemon", "bucket", "s3", "redo", "consensus", "telemetry", "auth"],
+        &["layout", "storage-api", "pg-catalog", "io", "daemon", "bucket", "map", "s3", "redo", "consensus", "telemetry", "auth"],
     ),
     ("pageserver/redo", &["layout"]),
     ("compute-ext", &["layout", "consensus", "branch-files", "auth"]),
@@ -75,7 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/follow", &["layout", "storage-api", "consensus", "storage-client", "telemetry"]),
     ("tests/fuzz", &["layout", "redo", "pageserver"]),
     ("hw-bench", &["layout", "storage-api", "io", "pageserver", "redo", "storage-client"]),
-    ("tests/sim", &["layout", "storage-api", "io", "daemon", "bucket", "consensus", "safekeeper", "pageserver"]),
+    ("tests/sim", &["layout", "storage-api", "io", "daemon", "bucket", "map", "consensus", "safekeeper", "pageserver"]),
     ("tests", &[]),
 ];
 

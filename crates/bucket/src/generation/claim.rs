@@ -13,7 +13,9 @@ use ironpage_layout::wire::register::Operation;
 pub struct Claiming {
     pub claimant: Claimant,
     pub novelty: Novelty,
+    /// The generation must be above the first, and at most the second.
     pub above: Generation,
+    pub at_most: Generation,
     /// The claimant is outdated if the safekeepers have newer metadata than this. `None` if it takes its state from them.
     pub copied: Option<Version>,
 }
@@ -34,11 +36,14 @@ pub async fn claim(link: &impl Link, claiming: Claiming) -> Result<GenerationOwn
         _ => Ok(()),
     };
     let read = look(link, claiming.novelty).await;
+    let highest = read.registers().map(|register| register.claim.generation).fold(claiming.above, Generation::max);
+    if highest >= claiming.at_most {
+        return Err(Refusal::Exceeded);
+    }
     // An outdated pageserver must not even depose the present one.
     check(&read)?;
-    let highest = read.registers().map(|register| register.claim.generation).fold(claiming.above, Generation::max);
     let has_quorum = read.newest_with_quorum(|_| true).is_some() || read.remains(read.newest().membership).is_some();
-    let number = highest.0.checked_add(1).filter(|_| has_quorum).ok_or_else(|| read.no_quorum(read.newest().membership))?;
+    let number = has_quorum.then_some(highest.0 + 1).ok_or_else(|| read.no_quorum(read.newest().membership))?;
     let claim = Claim { generation: Generation(number), claimant: claiming.claimant };
 
     let won = |round: &Round| round.newest_with_quorum(|held| held.claim == claim);

@@ -26,7 +26,7 @@ pub async fn copy(source: &Bucket, target: &Bucket, owner: Owner) -> Result<()> 
     for earlier in source.owners().await?.into_iter().filter(|earlier| earlier.epoch < owner.epoch) {
         copy.object(&earlier.key(), 0).await?;
         if let Some(heartbeat) = source.heartbeat(earlier).await? {
-            target.put_heartbeat(earlier, &heartbeat).await?;
+            target.put_heartbeat(earlier, ironpage_bucket::owner::FIRST_PAGESERVER, &heartbeat).await?;
         }
     }
     let tenants = contents::list(source, Name::PREFIX).await?;

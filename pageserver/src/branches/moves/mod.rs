@@ -48,11 +48,19 @@ pub(super) struct Moves {
     /// The safekeepers that do not answer, each with the reason. Rounds leave them out, so that a frozen one slows nothing down.
     away: RefCell<BTreeMap<NodeId, String>>,
     came_back: Notify,
+    /// Notified when a tenant has been attached.
+    pub attached: Notify,
 }
 
 impl Default for Moves {
     fn default() -> Moves {
-        Moves { moving: RefCell::default(), permits: Permits::new(MOVES_MAX), away: RefCell::default(), came_back: Notify::new() }
+        Moves {
+            moving: RefCell::default(),
+            permits: Permits::new(MOVES_MAX),
+            away: RefCell::default(),
+            came_back: Notify::new(),
+            attached: Notify::new(),
+        }
     }
 }
 
@@ -79,13 +87,17 @@ impl Branches {
     /// Gives each branch that must move a task, for ever.
     pub(super) async fn keep_moving(self) {
         loop {
-            let changed = race(self.changed(), self.pool().changed());
+            let changed = race(race(self.changed(), self.pool().changed()), self.shared.moves.attached.notified());
             if let Some(roster) = self.pool().roster() {
                 for branch in self.state().branches().filter(|branch| is_due(branch, &roster)) {
                     let id = (branch.tenant, branch.timeline);
                     if !self.shared.moves.moving.borrow().contains_key(&id) {
                         self.shared.moves.moving.borrow_mut().insert(id, None);
-                        drop(spawn(self.clone().move_branch(id)));
+                        let branches = self.clone();
+                        drop(spawn(async move {
+                            branches.while_attached(id.0, Box::pin(branches.move_branch(id))).await;
+                            branches.shared.moves.moving.borrow_mut().remove(&id);
+                        }));
                     }
                 }
             }
@@ -100,7 +112,7 @@ impl Branches {
         is_due(&branch, &roster).then_some((branch, roster))
     }
 
-    async fn move_branch(self, id: Id) {
+    async fn move_branch(&self, id: Id) {
         let (moves, mut backoff) = (&self.shared.moves, Backoff::new(RETRY_MIN, RETRY_MAX));
         while let Some((branch, _)) = self.due(id) {
             let permit = moves.permits.take().await;
@@ -116,7 +128,6 @@ impl Branches {
                 Err(_) => backoff.grow(),
             }
         }
-        moves.moving.borrow_mut().remove(&id);
     }
 
     /// Takes steps until the branch needs no more. The error says what is in the way.

@@ -170,7 +170,7 @@ fn another_core_decodes_an_evicted_layer_itself_and_the_first_reports_its_damage
         let owner = Owner { epoch: Epoch(1), cluster: ClusterId([1; 16]) };
         let options = BucketOptions { location, owner, grace: None, safekeepers_share_disk: false };
         let config =
-            StoreConfig { bytes_per_core: 0, bucket: Some(options.open(dir.0.path()).unwrap()), ..StoreConfig::default() };
+            StoreConfig { bytes_per_core: 0, bucket: Some(options.open(dir.0.path(), None).unwrap()), ..StoreConfig::default() };
         let store = create(&dir, &SharedLimits::new(&config), &config, 1).await;
         let image = write_all_stripes(&store, 1).await;
         store.flush().await.unwrap();

@@ -24,6 +24,13 @@ impl Objects {
         );
     }
 
+    /// Whether an inventory names the timeline, even if the store may still forget it.
+    pub fn has_inventory_with(&self, timeline: TimelineId) -> bool {
+        let inventories = self.present.iter().filter(|(key, _)| matches!(item_of(key), Some(Item::Inventory(_))));
+        let mut entries = inventories.filter_map(|(_, object)| Inventory::decode(&object.bytes).ok()).flat_map(|it| it.entries);
+        entries.any(|entry| entry.timeline == timeline)
+    }
+
     /// The manifests of each inventory that would be complete, newest first.
     fn safe_inventories(&self) -> impl Iterator<Item = Vec<Manifest>> {
         let keys = self.present.keys().rev().filter(|key| key.contains("/inventories/") && item_of(key).is_some());

@@ -16,6 +16,7 @@ impl World {
     pub fn end(&mut self) {
         info!("peace");
         self.heal();
+        self.expect("the tenant does not get where the map says", |world| world.is_placed());
         self.expect("no pageserver gets a generation", |world| world.follow_advice());
         self.site().is_quiet.set(true);
         if self.site().roster.borrow().is_some() {
@@ -43,13 +44,14 @@ impl World {
 
     /// Ends all faults. Of two pageservers, the one that did not win stays only if it can never win again.
     fn heal(&mut self) {
-        let (now, site, rival) = (self.cluster.now(), self.site(), 1 - self.owning_seat());
+        let (now, site, rival) = (self.cluster.now(), self.site(), usize::from(self.owning_seat() == 0));
+        site.seats.borrow().iter().flatten().for_each(|seat| seat.map_is_late_until.set(None));
         self.shared.store.borrow_mut().troubles.clear();
         for index in 0..self.rooms[self.rooms.len() - 1].nodes.len() {
             self.node(index).down_until = now;
             self.isolate(index, now);
         }
-        if site.seats.borrow()[rival].as_ref().is_some_and(|seat| !site.has_deposed(seat)) {
+        if !site.has_map && site.seats.borrow()[rival].as_ref().is_some_and(|seat| !site.has_deposed(seat)) {
             self.kill(FIRST_PAGESERVER + rival, NEVER);
         }
     }
@@ -61,7 +63,9 @@ impl World {
     /// Does what the status asks of an operator after a contest of two claims. Returns whether the pageserver has a generation.
     pub fn follow_advice(&mut self) -> bool {
         let (seat, had_rival) = (self.seat(), self.shared.plan.has_rival());
-        if seat.has_problem(OUTDATED) {
+        if self.site().has_map {
+            // These pageservers help themselves.
+        } else if seat.has_problem(OUTDATED) {
             assert!(had_rival, "the only pageserver is said to be outdated");
             self.wipe(seat.index);
         } else if seat.has_problem("unfinished claim") || had_rival && seat.has_problem("another pageserver has claimed") {

@@ -1,7 +1,8 @@
 //! Carries out the faults of a plan.
 
+use super::moves::PAGESERVERS;
 use super::plan::{Fault, Target, Trouble};
-use super::world::{CLIENT, FIRST_PAGESERVER, FIRST_SPARE, NEVER, World};
+use super::world::{CLIENT, FIRST_SPARE, NEVER, World, node_of};
 use super::{Event, computes, reads};
 use crate::world::{DIR, TENANT};
 use ironpage_io::fs;
@@ -43,7 +44,14 @@ impl World {
             Fault::LoseRegister { safekeeper } => self.lose_register(safekeeper),
             Fault::Roster(change) => self.change_roster(change),
             Fault::JointBegins => self.wait_for_joint(),
-            Fault::Wipe(target) => self.wipe(self.index_of(target) - FIRST_PAGESERVER),
+            Fault::Wipe(target) => self.wipe(self.seat_of(target)),
+            Fault::Move(how) => self.move_tenant(how),
+            Fault::MapLate { target, ms } => {
+                self.site().seats.borrow()[self.seat_of(target)]
+                    .iter()
+                    .for_each(|seat| seat.map_is_late_until.set(Some(after(ms))));
+                shared.events.note(Event::MapLate);
+            }
             Fault::CopyJournal => self.copy_journal(),
             Fault::LoseJournal(loss) => self.lose_journal(loss),
             Fault::Restore { takes_over } => {
@@ -76,9 +84,14 @@ impl World {
         match target {
             Target::Safekeeper(index) => index,
             Target::Spare(index) => FIRST_SPARE + index,
-            Target::Owner => FIRST_PAGESERVER + self.owning_seat(),
-            Target::Rival => FIRST_PAGESERVER + 1 - self.owning_seat(),
+            Target::Owner => node_of(self.owning_seat()),
+            Target::Rival => node_of(1 - self.owning_seat()),
+            Target::Destination => self.destination(),
         }
+    }
+
+    fn seat_of(&self, target: Target) -> usize {
+        (0..PAGESERVERS).find(|seat| node_of(*seat) == self.index_of(target)).expect("the target is a pageserver")
     }
 
     pub fn kill(&mut self, index: usize, until: Instant) {

@@ -14,6 +14,7 @@
 //! - A pageserver whose `journal` has lost a started branch gets no generation, and neither writes nor deletes objects of the tenant.
 //! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
 //! - After changes of the `roster`, the register and all branches are where it wants them, and each member has all WAL.
+//! - After `moves` of the tenant, only the pageserver that the map names has it, and none has claimed it without the map.
 
 mod computes;
 mod durable;
@@ -22,6 +23,7 @@ mod executor;
 mod faults;
 mod journal;
 mod model;
+mod moves;
 mod objects;
 mod operator;
 mod pageserver;
@@ -105,6 +107,10 @@ events! {
     CommitWhileJoint "commits_under_joint_memberships",
     FaultWhileJoint "faults_under_joint_memberships",
     RecoveryAfterMove "generations_of_new_disks_after_a_register_moved",
+    HandOver "tenants_handed_over",
+    MoveInterrupted "moves_overtaken_by_another",
+    Detach "tenants_detached",
+    MapLate "outages_of_the_map",
     BranchStarted "branches_started",
     BranchDeleted "branches_deleted",
     Commits "computes_that_committed",

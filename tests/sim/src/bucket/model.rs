@@ -1,13 +1,16 @@
 //! What the users of a cluster were told: its branches, their commits, and how much of them the bucket has.
 
+use super::moves::PAGESERVERS;
 use super::plan::JournalLoss;
 use crate::log::Beginning;
 use crate::oracle::Oracle;
 use ironpage_daemon::cli::Address;
 use ironpage_io::driver::simulator::Machine;
+use ironpage_io::time::Instant;
 use ironpage_layout::bucket::{Inventory, Owner};
 use ironpage_layout::members::{Members, Membership, Roster};
 use ironpage_layout::{Lsn, TimelineId};
+use ironpage_map::{Holding, Placement};
 use ironpage_pageserver::metadata::{BranchState, Record};
 use ironpage_storage_api::bucket::Status;
 use ironpage_storage_api::moves::Moves;
@@ -28,8 +31,11 @@ pub struct Site {
     pub branches: RefCell<Vec<Rc<Branch>>>,
     /// The branches whose deletion was acknowledged.
     pub deleted: RefCell<BTreeSet<TimelineId>>,
-    /// The two places for pageservers.
-    pub seats: RefCell<[Option<Rc<Seat>>; 2]>,
+    /// The places for pageservers. Only a cluster with a map uses more than two.
+    pub seats: RefCell<[Option<Rc<Seat>>; PAGESERVERS]>,
+    pub has_map: bool,
+    /// The tenant's row in each map so far.
+    pub placements: RefCell<Vec<Placement>>,
     /// The highest generation that a pageserver has reported, and that pageserver.
     pub serving: RefCell<Option<(u32, Rc<Seat>)>>,
     /// Set once a restore from its bucket has begun, and once the new cluster owns the bucket.
@@ -45,8 +51,8 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn new(owner: Owner, safekeepers: Vec<Address>, predecessor: Option<Rc<Site>>) -> Site {
-        let (roster, branches, deleted, seats, serving, journal_copy) = Default::default();
+    pub fn new(owner: Owner, safekeepers: Vec<Address>, predecessor: Option<Rc<Site>>, has_map: bool) -> Site {
+        let (roster, branches, deleted, placements, seats, serving, journal_copy) = Default::default();
         let [is_replaced, has_lost_bucket, is_quiet, has_switched_segment, accepts_rot] = Default::default();
         Site {
             owner,
@@ -56,6 +62,8 @@ impl Site {
             branches,
             deleted,
             seats,
+            has_map,
+            placements,
             serving,
             is_replaced,
             has_lost_bucket,
@@ -89,9 +97,9 @@ impl Site {
         !self.is_replaced.get() && !seat.is_wiped.get() && self.serving().is_some_and(|serving| Rc::ptr_eq(&serving, seat))
     }
 
-    /// Whether another pageserver has got a generation after this one, which can then never get one again.
+    /// Whether another pageserver has got a generation after this one, which can then never get one again. With a map it can.
     pub fn has_deposed(&self, seat: &Rc<Seat>) -> bool {
-        seat.has_served.get() && self.serving().is_some_and(|serving| !Rc::ptr_eq(&serving, seat))
+        !self.has_map && seat.has_served.get() && self.serving().is_some_and(|serving| !Rc::ptr_eq(&serving, seat))
     }
 }
 
@@ -114,12 +122,17 @@ pub struct Seat {
     /// What has happened to its journal, and whether that has lost a branch which computes may have written to.
     pub journal_loss: Cell<Option<JournalLoss>>,
     pub lacks_started_branch: Cell<bool>,
+    /// The row that it has last seen, and for how long it sees only old ones.
+    pub cached: Cell<Option<Placement>>,
+    pub map_is_late_until: Cell<Option<Instant>>,
+    /// Its last report of the tenant.
+    pub holding: Cell<Holding>,
 }
 
 impl Seat {
     pub fn new(index: usize, machine: Machine, address: Address) -> Seat {
         let (has_served, is_wiped, awaits_operator, status, moves, deleted_too_late) = Default::default();
-        let (is_metadata_copied, journal_loss, lacks_started_branch) = Default::default();
+        let (is_metadata_copied, journal_loss, lacks_started_branch, cached, map_is_late_until) = Default::default();
         Seat {
             index,
             machine,
@@ -133,6 +146,9 @@ impl Seat {
             is_metadata_copied,
             journal_loss,
             lacks_started_branch,
+            cached,
+            map_is_late_until,
+            holding: Cell::new(Holding::Nothing),
         }
     }
 

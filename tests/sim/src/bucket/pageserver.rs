@@ -60,6 +60,7 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
             grace: plan.grace(),
             place: Place::Elsewhere,
             safekeepers_share_disk,
+            placements: site.has_map.then(|| site.follow_map(&seat)),
         }),
         bytes_per_core,
         layer_bytes_max: plan.layer_bytes_max,
@@ -99,11 +100,16 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     if process.site.roster.borrow().is_some() {
         spawn(process.clone().watch_memberships());
     }
+    if process.site.has_map {
+        spawn(process.clone().report_holding());
+    }
     if plan.scenario == Scenario::Journal {
         spawn(process.clone().watch_metadata());
     }
     if let Some(main) = &imported {
         process.start(main).await;
+        let is_safe = !main.is_started.get() || shared.store.borrow().objects.has_inventory_with(main.timeline);
+        assert!(is_safe, "branch '{}' takes commits, but another pageserver would not find its imported data", main.name);
     }
     spawn(operator::run(process));
     Service::new(NodeId(9), branches).serve(listener).await;
@@ -179,7 +185,9 @@ impl Process {
             let counters = timeline.store().counters();
             for (name, event) in [("store_evictions", Event::Eviction), ("store_fetches", Event::Fetch)] {
                 let (_, count) = counters.iter().find(|(counter, _)| counter == name).expect("each store counts this");
-                self.shared.events.count(event, count - counted.insert((timeline.id(), name), *count).unwrap_or(0));
+                // A timeline that is attached again counts from zero.
+                let before = counted.insert((timeline.id(), name), *count).filter(|before| before <= count);
+                self.shared.events.count(event, count - before.unwrap_or(0));
             }
         }
     }

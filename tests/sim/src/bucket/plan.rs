@@ -1,5 +1,6 @@
 //! The plan of a run with a bucket: its settings, and which faults occur when.
 
+use super::moves::Move;
 use super::world::SPARES;
 use crate::plan::SAFEKEEPERS;
 use crate::random::Random;
@@ -37,6 +38,8 @@ pub enum Scenario {
     Rot,
     /// The pageserver starts with an older metadata journal, or without one. Later the operator moves its directory away.
     Journal,
+    /// A cluster map moves the tenant between three pageservers.
+    Moves,
 }
 
 impl fmt::Display for Scenario {
@@ -133,6 +136,8 @@ pub enum Target {
     Owner,
     /// The other pageserver.
     Rival,
+    /// The pageserver that the map names, or that the tenant is about to move to.
+    Destination,
 }
 
 /// What the operator does to the roster, if that is possible then.
@@ -195,6 +200,12 @@ pub enum Fault {
     },
     OldClusterStarts,
     Roster(Change),
+    Move(Move),
+    /// The pageserver gets no new map, and now and then an old one.
+    MapLate {
+        target: Target,
+        ms: u64,
+    },
     /// Not a fault: holds the next ones back until a branch has a joint membership.
     JointBegins,
     /// Not a fault: checks that commits and reads work, although the store has been down for an hour.
@@ -232,7 +243,8 @@ impl Plan {
             26..30 => Scenario::Journal,
             30..40 => Scenario::Rot,
             40..41 => Scenario::Hour,
-            41..65 => Scenario::Restore,
+            41..57 => Scenario::Restore,
+            57..65 => Scenario::Moves,
             65..80 => Scenario::Rivals,
             80..92 => Scenario::Members,
             _ => Scenario::Trim,
@@ -356,6 +368,7 @@ impl Plan {
             Scenario::Rivals => {
                 (0..random.between(1, 3)).for_each(|_| add_rival(faults, random.between(2000, end - 3000), random))
             }
+            Scenario::Moves => (0..random.between(3, 8)).for_each(|_| add_move(faults, random.below(end), random)),
             Scenario::Members => {
                 let wipes = random.chance(600);
                 (0..random.between(3, 6)).for_each(|_| add_change(faults, random.between(2000, end - 2000), wipes, random));
@@ -396,6 +409,28 @@ fn add_change(faults: &mut Vec<(u64, Fault)>, mut at: u64, wipes: bool, random: 
         7..9 if wipes => add_wipe(faults, at, random),
         9..11 if wipes => add_rival(faults, at, random),
         _ => {}
+    }
+}
+
+/// A move of the tenant, and often a fault or another move in the middle of it.
+fn add_move(faults: &mut Vec<(u64, Fault)>, at: u64, random: &mut Random) {
+    let kind =
+        |random: &mut Random| Fault::Move(random.pick(&[Move::Planned, Move::Planned, Move::TakeOver, Move::TakeOverAndDiscard]));
+    if random.chance(400) {
+        faults.push((at, Fault::MapLate { target: Target::Owner, ms: random.between(500, 8000) }));
+    }
+    faults.push((at, kind(random)));
+    for _ in 0..random.below(3) {
+        let (target, ms) = (random.pick(&[Target::Owner, Target::Destination]), random.pick(&[1, 500, 4000]));
+        let fault = match random.below(12) {
+            0..4 => Fault::PowerCut { target, down_ms: ms },
+            4 => Fault::Kill { target, down_ms: ms },
+            5..7 => Fault::Isolate { target, ms },
+            7 => Fault::Wipe(target),
+            8..10 => Fault::MapLate { target, ms },
+            _ => kind(random),
+        };
+        faults.push((at + random.below(1200), fault));
     }
 }
 

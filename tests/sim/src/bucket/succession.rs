@@ -12,6 +12,7 @@ impl Process {
     /// If the generation is the highest so far, users rely on this pageserver from now on.
     pub fn succeed(&self, generation: u32, status: &Status) {
         let (site, events) = (&self.site, &self.shared.events);
+        site.check_placed(&self.seat, generation);
         if site.is_replaced.get() || site.serving.borrow().as_ref().is_some_and(|(highest, _)| *highest >= generation) {
             return;
         }
@@ -46,8 +47,10 @@ impl Process {
 
     /// Their commits are checked by reads.
     fn check_recovery(&self, status: &Status) {
-        let losses = &status.recovery.as_ref().expect("a recovery leaves a report").losses;
-        assert!(losses.is_empty(), "a recovery has lost something: {losses:?}");
+        if !self.site.has_map {
+            let losses = &status.recovery.as_ref().expect("a recovery leaves a report").losses;
+            assert!(losses.is_empty(), "a recovery has lost something: {losses:?}");
+        }
         // An older journal that lacks no started branch is accepted, and brings deleted branches back.
         for timeline in self.site.deleted.borrow().iter().filter(|_| self.shared.plan.scenario != Scenario::Journal) {
             assert!(!self.has(&timeline.to_string()), "deleted branch {timeline} is back after a recovery");

@@ -31,6 +31,11 @@ const SUPERVISION: Duration = Duration::from_millis(50);
 /// Without faults, everything must be done within this time and four grace periods.
 const PATIENCE: Duration = Duration::from_secs(200);
 
+/// The machine of a pageserver's seat. The third takes a spare one.
+pub fn node_of(seat: usize) -> usize {
+    if seat < 2 { FIRST_PAGESERVER + seat } else { FIRST_SPARE }
+}
+
 pub struct Node {
     pub machine: Machine,
     pub disk: Disk,
@@ -90,6 +95,9 @@ impl World {
         site.is_quiet.set(true);
         self.expect("the import is not confirmed", |_| main.confirmed.get().is_valid());
         site.is_quiet.set(false);
+        if site.has_map {
+            self.add_pageservers();
+        }
     }
 
     /// Adds a cluster with empty disks. If there is one already, the new one restores from the bucket.
@@ -97,12 +105,13 @@ impl World {
         let (now, number) = (self.cluster.now(), self.rooms.len() as u8 + 1);
         let node =
             |disk: Disk| Node { machine: self.cluster.add_machine(disk.clone()), disk, down_until: now, isolated_until: None };
-        let spares = if self.shared.plan.scenario == Scenario::Members { SPARES } else { 0 };
+        let has_map = self.shared.plan.scenario == Scenario::Moves && self.rooms.is_empty();
+        let spares = if self.shared.plan.scenario == Scenario::Members { SPARES } else { usize::from(has_map) };
         let nodes: Vec<Node> = std::iter::repeat_with(Disk::new).take(FIRST_SPARE + spares).map(node).collect();
         let safekeepers = nodes[..SAFEKEEPERS].iter().map(|node| address_of(&self.cluster, node.machine)).collect();
         let owner = Owner { epoch: Epoch(number.into()), cluster: ClusterId([number; 16]) };
         let predecessor = self.rooms.last().map(|room| room.site.clone()).inspect(|site| site.is_replaced.set(true));
-        let site = Rc::new(Site::new(owner, safekeepers, predecessor));
+        let site = Rc::new(Site::new(owner, safekeepers, predecessor, has_map));
         site.roster.replace(self.shared.plan.begins_with_roster.then(|| site.roster()));
         self.rooms.push(Room { site: site.clone(), nodes });
         self.wipe(0);
@@ -126,10 +135,12 @@ impl World {
 
     /// Puts a pageserver with an empty disk on this seat.
     pub fn wipe(&mut self, index: usize) {
-        let machine = self.node(FIRST_PAGESERVER + index).machine;
+        let machine = self.node(node_of(index)).machine;
         self.cluster.kill(machine);
-        self.node(FIRST_PAGESERVER + index).disk.replace();
+        self.node(node_of(index)).disk.replace();
         let seat = Rc::new(Seat::new(index, machine, address_of(&self.cluster, machine)));
+        // An empty disk gets a map before its pageserver starts.
+        seat.cached.set(self.site().placement());
         if let Some(old) = self.site().seats.borrow_mut()[index].replace(seat) {
             old.is_wiped.set(true);
         }
@@ -191,6 +202,7 @@ impl World {
 
     fn supervise(&mut self) {
         self.dismiss_leavers();
+        self.coordinate();
         let now = self.cluster.now();
         for room in 0..self.rooms.len() {
             for index in 0..self.rooms[room].nodes.len() {
@@ -215,11 +227,13 @@ impl World {
                 let Some(own) = roster.safekeepers.iter().copied().find(|line| line.address == address) else { return };
                 self.cluster.start(machine, move || safekeeper::run_in(roster, own))
             }
-            FIRST_SPARE.. => return,
+            FIRST_SPARE.. if !site.has_map => return,
             0..SAFEKEEPERS => self.cluster.start(machine, || safekeeper::run(index, site.safekeepers.clone(), || false)),
             CLIENT => self.cluster.start(machine, || client(shared, site)),
             _ => {
-                let Some(seat) = site.seats.borrow()[index - FIRST_PAGESERVER].clone() else { return };
+                let Some(seat) = site.seats.borrow().iter().flatten().find(|it| node_of(it.index) == index).cloned() else {
+                    return;
+                };
                 seat.status.take();
                 self.cluster.start(machine, || pageserver::run(shared, site, seat))
             }

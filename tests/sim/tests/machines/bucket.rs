@@ -22,6 +22,7 @@ fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
         (Members, 8),
         (Rot, 24),
         (Journal, 11),
+        (Moves, 12),
     ] {
         (1..=seeds).for_each(|seed| tally.merge(&outcome(scenario, seed).tally));
     }
@@ -72,7 +73,7 @@ fn a_journal_that_has_lost_the_first_start_of_a_branch_does_not_stop_its_uploads
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for scenario in [Scenario::Restore, Scenario::Rivals, Scenario::Members] {
+    for scenario in [Scenario::Restore, Scenario::Rivals, Scenario::Members, Scenario::Moves] {
         let [first, again, other] = [1, 1, 2].map(|seed| outcome(scenario, seed));
         assert_eq!(first, again);
         assert_ne!(first.trace, other.trace);

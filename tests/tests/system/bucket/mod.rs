@@ -9,6 +9,7 @@ mod faults;
 mod generations;
 mod lifecycle;
 mod local_loss;
+mod placement;
 mod recovery;
 mod restore;
 mod room;

@@ -75,7 +75,13 @@ impl Cluster {
     }
 
     fn claim(&self, novelty: Novelty) -> Result<GenerationOwnership, Refusal> {
-        let claiming = Claiming { claimant: Claimant(self.number()), novelty, above: Generation(0), copied: None };
+        let claiming = Claiming {
+            claimant: Claimant(self.number()),
+            novelty,
+            above: Generation(0),
+            at_most: Generation(u32::MAX),
+            copied: None,
+        };
         self.run(claim(&self.client, claiming))
     }
 
@@ -163,7 +169,13 @@ fn a_claim_fails_if_its_first_round_counted_a_register_that_is_lost_since() {
     let (cluster, owner) = Cluster::owned();
     let before = cluster.safekeeper(2).clone();
     cluster.stop(&[3]);
-    let claiming = Claiming { claimant: Claimant(99), novelty: Novelty::Old, above: Generation(0), copied: None };
+    let claiming = Claiming {
+        claimant: Claimant(99),
+        novelty: Novelty::Old,
+        above: Generation(0),
+        at_most: Generation(u32::MAX),
+        copied: None,
+    };
     let mut rival = pin!(claim(&cluster.client, claiming));
     cluster.run_until(&mut rival, || cluster.safekeeper(2).register != before.register);
     *cluster.safekeeper(2) = before;
@@ -327,4 +339,13 @@ fn the_staying_safekeepers_begin_again_if_all_registers_are_abandoned() {
         let owner = if is_restarted { cluster.attach(Novelty::Old).unwrap() } else { owner };
         assert_eq!((cluster.follow(&owner), cluster.members(&owner)), (Ok(()), "3, 4, 5".into()));
     }
+}
+
+#[test]
+fn a_claimant_whose_numbers_are_used_up_deposes_nobody() {
+    let (cluster, owner) = Cluster::owned();
+    let (above, at_most) = (Generation(0), owner.claim().generation);
+    let claiming = Claiming { claimant: Claimant(99), novelty: Novelty::Old, above, at_most, copied: None };
+    assert_eq!(cluster.run(claim(&cluster.client, claiming)).err(), Some(Refusal::Exceeded));
+    assert_eq!(cluster.run(owner.confirm(&cluster.client)), Ok(()));
 }

@@ -109,6 +109,7 @@ impl Pageserver {
                 Refusal::Superseded => self.world.note("superseded owners"),
                 Refusal::Contested => self.world.note("contested owners"),
                 Refusal::NoQuorum { .. } | Refusal::NotMoved { .. } => {}
+                Refusal::Exceeded => panic!("these claims have no upper limit"),
             }
             self.world.pause(if matches!(refusal, Refusal::NoQuorum { .. }) { 60 } else { 400 }).await;
         }
@@ -120,7 +121,7 @@ impl Pageserver {
         let novelty = if secured.is_empty() { Novelty::New } else { Novelty::Old };
         let (claimant, above) = (Claimant(world.below(u64::MAX)), copied.unwrap_or_default().generation);
         self.claiming_since.set(Some(world.lost_registers.get()));
-        let ownership = claim(&self.client, Claiming { claimant, novelty, above, copied }).await;
+        let ownership = claim(&self.client, Claiming { claimant, novelty, above, at_most: Generation(u32::MAX), copied }).await;
         self.claiming_since.set(None);
         let ownership = ownership?;
         let rival = world.history.borrow_mut().owners.insert(ownership.claim().generation, claimant);

@@ -1,0 +1,88 @@
+//! Stops, replaces and drains the mirrors of single tenants, as the cluster map demands.
+
+use super::problems::Task;
+use super::tenant::Mirror;
+use super::{MirrorError, Mirrors};
+use crate::branches::Branches;
+use crate::placement::step::Claim;
+use ironpage_layout::TenantId;
+use ironpage_map::PlacementNumber;
+
+impl Mirrors {
+    /// `None` if the tenant has no mirror.
+    pub(crate) fn claim_of(&self, tenant: TenantId) -> Option<Claim> {
+        let mirror = self.get(tenant)?;
+        let won = mirror.ownership().ok().map(|ownership| Claim::Won {
+            number: PlacementNumber::of(ownership.claim().generation),
+            is_handed_over: mirror.is_handed_over.get(),
+        });
+        Some(mirror.end.get().or(mirror.is_contested.get().then_some(Claim::Lost)).or(won).unwrap_or(Claim::Pending))
+    }
+
+    /// Whether this process has deleted the last object of a deleted tenant.
+    pub(crate) fn has_purged(&self, tenant: TenantId) -> bool {
+        self.purged.borrow().contains(&tenant)
+    }
+
+    /// Ends the tasks of a tenant's mirror. The mirror stays, so that no new one claims the tenant.
+    pub(crate) async fn give_up(&self, tenant: TenantId) {
+        let Some(mirror) = self.get(tenant) else { return };
+        // A write that is dropped half-way could still create the attachment after a detach.
+        let turn = mirror.attaching.take().await;
+        mirror.end.set(Some(Claim::GivenUp));
+        mirror.ownership.take();
+        mirror.moved.notify_all();
+        mirror.is_running.wait_for(|is_running| !is_running).await;
+        mirror.problems.clear();
+        drop(turn);
+    }
+
+    /// Removes the mirror of a tenant that is detached.
+    pub(crate) fn forget(&self, tenant: TenantId) {
+        self.tenants.borrow_mut().remove(&tenant);
+        self.purged.borrow_mut().remove(&tenant);
+    }
+
+    /// Replaces a tenant's mirror by one that begins as after a start of the process.
+    pub(crate) async fn restart(&self, branches: &Branches, tenant: TenantId) {
+        self.give_up(tenant).await;
+        self.forget(tenant);
+        self.start(branches, tenant);
+    }
+
+    /// Waits until the bucket has the tenant's present layers and bundles. Returns false if the generation is lost first.
+    pub(crate) async fn hand_over(&self, tenant: TenantId) -> bool {
+        let Some(mirror) = self.get(tenant) else { return false };
+        let before = mirror.ask_for_inventory();
+        let has_inventory = || mirror.tracker.borrow().complete().is_some_and(|facts| facts.sequence > before);
+        mirror.wait_until(|| mirror.is_fenced() || has_inventory() && mirror.bundles.are_uploaded()).await;
+        mirror.is_handed_over.set(true);
+        !mirror.is_fenced()
+    }
+
+    /// Call this while no move of the tenant is planned.
+    pub(crate) fn take_back(&self, tenant: TenantId) {
+        self.get(tenant).inspect(|mirror| mirror.is_handed_over.set(false));
+    }
+
+    /// Call this after one of the tenant's bundles was written or removed.
+    pub fn note_bundle(&self, tenant: TenantId) {
+        self.get(tenant).inspect(|mirror| mirror.bundles.note_change());
+    }
+}
+
+impl Mirror {
+    /// Notes what an error says about the claim.
+    pub fn note_fate(&self, task: Task, error: &MirrorError) {
+        self.is_contested.update(|was| was || task != Task::Generation && matches!(error, MirrorError::Contested));
+        let end = match error {
+            MirrorError::Superseded => Claim::Lost,
+            MirrorError::Reassigned(number) => Claim::Reassigned(*number),
+            MirrorError::Outdated { holder: super::error::SAFEKEEPERS_HAVE } => Claim::Outdated,
+            MirrorError::Outdated { .. } => Claim::Stuck,
+            _ => return,
+        };
+        self.end.update(|before| before.or(Some(end)));
+        self.ownership.take();
+    }
+}
