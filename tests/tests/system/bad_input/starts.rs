@@ -116,9 +116,9 @@ fn the_pageserver_refuses_what_is_no_supported_postgres() {
     let mut postgres = fs::read(postgres::bindir().join("postgres")).unwrap();
     let name = format!("(PostgreSQL) {}.", postgres::major());
     let at = postgres.windows(name.len()).position(|bytes| bytes == name.as_bytes()).expect("it says what it is");
-    postgres[at + name.len() - 2] = b'6';
+    postgres[at + name.len() - 2] = b'4';
     fs::write(bindir.join("postgres"), postgres).unwrap();
-    assert_refused(&start(&bindir, &library), &["PostgreSQL 16.", "--postgres-bindir"]);
+    assert_refused(&start(&bindir, &library), &["PostgreSQL 14.", "--postgres-bindir"]);
     let missing = scratch.join("redo.so");
     assert_refused(&start(postgres::bindir(), &missing), &[missing.to_str().unwrap(), "--redo-library"]);
     fs::write(&missing, "no library").unwrap();
