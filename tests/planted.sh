@@ -6,7 +6,7 @@
 #   tests/planted.sh members  those of them in a change of members: a few seconds
 #   tests/planted.sh simulator  those that daemons and stores on simulated machines find: one build, a few minutes
 #   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
-#   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, a few minutes
+#   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, one or two minutes
 #   tests/planted.sh cores    those of them that the simulation with several cores finds: the same build, about a minute
 #   tests/planted.sh pool     those that the differential test of the pool finds: the build of ./dev test
 #   tests/planted.sh FEATURE  that one
