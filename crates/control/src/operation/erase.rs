@@ -52,7 +52,8 @@ async fn tenant(app: &App, project_id: &str) -> Result<()> {
 async fn branches(app: &App, project_id: &str, ids: &[String]) -> Result<bool> {
     let query = "SELECT storage_name FROM branches WHERE id = ANY ($1) ORDER BY sequence DESC";
     let names: Vec<String> = app.db().await?.column(query, &[&ids]).await?;
-    for name in names.iter().cloned() {
+    let has_any = !names.is_empty();
+    for name in names {
         let delete = storage::change(app, project_id, move |api, tenant| {
             let Some(branch) = api.find_branch(tenant, &name)? else { return Ok(()) };
             // A killed read-only endpoint leaves its snapshot, which would prevent the deletion.
@@ -66,5 +67,5 @@ async fn branches(app: &App, project_id: &str, ids: &[String]) -> Result<bool> {
         });
         delete.await?;
     }
-    Ok(!names.is_empty())
+    Ok(has_any)
 }
