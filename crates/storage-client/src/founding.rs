@@ -86,7 +86,10 @@ impl Founding {
     }
 
     pub fn failures_in_words(&self) -> String {
-        self.failures.iter().map(Error::to_string).collect::<Vec<_>>().join("; ")
+        // Sorted, so that the text stays the same from one attempt to the next, and is logged once.
+        let mut failures: Vec<_> = self.failures.iter().map(Error::to_string).collect();
+        failures.sort();
+        failures.join("; ")
     }
 }
 
