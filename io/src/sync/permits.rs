@@ -41,6 +41,7 @@ impl Permits {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.shared.free.set(self.shared.free.get() + 1);
-        self.shared.freed.notify_all();
+        // Waking all would cost quadratic time when thousands of tenants wait.
+        self.shared.freed.notify_one();
     }
 }
