@@ -3,6 +3,9 @@
  *
  * Each process has one connection, which it opens when it first needs a page. Waits can be cancelled. ../src/pages encodes
  * and decodes the bytes.
+ *
+ * A pageserver that does not have the tenant names the one that does. All processes then go there first, and ask
+ * ironpage.pageserver again only if that one fails.
  */
 #include "ahead.h"
 #include "connection.h"
@@ -26,6 +29,10 @@
 #define HELLO_BYTES_MAX		(8192 + 256)
 /* The daemon does not accept our token (ErrorCode::Denied). */
 #define ERROR_DENIED		12
+/* Another pageserver has the tenant (ErrorCode::Moved). The message begins with its address. */
+#define ERROR_MOVED			13
+/* Two pageservers name each other until both have the same map. After so many hops, the caller pauses. */
+#define REDIRECTS_MAX		3
 
 extern uint32 ironpage_rs_reply_bytes_max(void);
 extern int	ironpage_rs_encode_hello(const IronpageTunnel *tunnel, const uint8 *tenant, const uint8 *timeline, uint64 system_id,
@@ -46,6 +53,8 @@ static struct
 	uint32		length;
 	uint32		taken;			/* length of the last reply, which is removed before more is received */
 	char		trouble[640];	/* why the last exchange failed */
+	char		moved_to[IRONPAGE_ADDRESS_SIZE];	/* the address in use; empty for ironpage.pageserver */
+	bool		asks_anew;		/* the last hello failed, and was not for ironpage.pageserver */
 } server = {.fd = -1};
 
 static void
@@ -305,9 +314,9 @@ start_connecting(void)
 	struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
 	struct addrinfo *addresses;
 	char		host[256];
-	const char *colon = strrchr(ironpage_pageserver, ':');
-	size_t		length = colon ? (size_t) (colon - ironpage_pageserver) : 0;
-	const char *start = ironpage_pageserver;
+	const char *start = ironpage_connection_address();
+	const char *colon = strrchr(start, ':');
+	size_t		length = colon ? (size_t) (colon - start) : 0;
 	int			result;
 
 	/* An IPv6 address has brackets: [::1]:5000. */
@@ -346,11 +355,12 @@ static void
 heed_term(const IronpageReply *reply)
 {
 	if (!ironpage_ticket.read_only && reply->term > pg_atomic_read_u64(&ironpage_shared->term))
-		ironpage_fence(reply->term, psprintf("pageserver %s", ironpage_pageserver));
+		ironpage_fence(reply->term, psprintf("pageserver %s", ironpage_connection_address()));
 }
 
+/* Sets `is_redirected` if it has failed because the pageserver names another, which is the one in use then. */
 static bool
-say_hello(void)
+say_hello(bool *is_redirected)
 {
 	uint8		hello[HELLO_BYTES_MAX];
 	char		why[IRONPAGE_REASON_SIZE] = "";
@@ -379,12 +389,15 @@ say_hello(void)
 		if (reply.kind != REPLY_ERROR)
 			return trouble("it did not answer the hello as expected");
 		strlcpy(message, reply.message, sizeof(message));
+		*is_redirected = reply.code == ERROR_MOVED;
+		if (*is_redirected)
+			strlcpy(server.moved_to, message, Min(strcspn(message, " ") + 1, sizeof(server.moved_to)));
 		if (!reply.retryable)
 		{
 			disconnect();
 			ereport(ERROR,
 					(errcode(ERRCODE_CONNECTION_FAILURE),
-					 errmsg("the pageserver at %s refused this endpoint: %s", ironpage_pageserver, message)));
+					 errmsg("the pageserver at %s refused this endpoint: %s", ironpage_connection_address(), message)));
 		}
 		return trouble("%s", message);
 	}
@@ -392,6 +405,33 @@ say_hello(void)
 	server.welcome = true;
 	server.busy = false;
 	return true;
+}
+
+static bool
+connect_to_owner(void)
+{
+	bool		is_redirected = true;
+
+	SpinLockAcquire(&ironpage_shared->owner_lock);
+	memcpy(server.moved_to, ironpage_shared->owner_address, sizeof(server.moved_to));
+	SpinLockRelease(&ironpage_shared->owner_lock);
+	if (server.asks_anew)
+		server.moved_to[0] = '\0';
+	/* Attempts alternate between the two, because either may be down. */
+	server.asks_anew = server.moved_to[0] != '\0';
+	for (int hops = 0; is_redirected && hops <= REDIRECTS_MAX; hops++)
+	{
+		is_redirected = false;
+		if (say_hello(&is_redirected))
+		{
+			server.asks_anew = false;
+			SpinLockAcquire(&ironpage_shared->owner_lock);
+			memcpy(ironpage_shared->owner_address, server.moved_to, sizeof(server.moved_to));
+			SpinLockRelease(&ironpage_shared->owner_lock);
+			return true;
+		}
+	}
+	return false;
 }
 
 bool
@@ -405,7 +445,7 @@ ironpage_connection_send(const uint8 *request, int length, int timeout_ms)
 	if (server.busy || !server.welcome)
 	{
 		disconnect();
-		if (!say_hello())
+		if (!connect_to_owner())
 			return false;
 	}
 	server.busy = true;
@@ -487,6 +527,12 @@ const char *
 ironpage_connection_trouble(void)
 {
 	return server.trouble;
+}
+
+const char *
+ironpage_connection_address(void)
+{
+	return server.moved_to[0] != '\0' ? server.moved_to : ironpage_pageserver;
 }
 
 bool

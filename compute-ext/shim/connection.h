@@ -72,6 +72,9 @@ extern IronpageFetched ironpage_connection_pages(const IronpageReply *reply);
 
 extern const char *ironpage_connection_trouble(void);
 
+/* The pageserver that this process is connected to, or has last tried. */
+extern const char *ironpage_connection_address(void);
+
 /* Returns whether the last trouble was over a token or a certificate. */
 extern bool ironpage_connection_is_distrusted(void);
 

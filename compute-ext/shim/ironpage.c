@@ -187,6 +187,7 @@ shmem_startup(void)
 		ConditionVariableInit(&ironpage_shared->commit_moved);
 		pg_atomic_init_u64(&ironpage_shared->limit_bytes_per_s, IRONPAGE_NO_LIMIT);
 		SpinLockInit(&ironpage_shared->reason_lock);
+		SpinLockInit(&ironpage_shared->owner_lock);
 		SpinLockInit(&ironpage_shared->recent_lock);
 		ironpage_shared->lags_lock = &GetNamedLWLockTranche("ironpage_lags")->lock;
 		pg_atomic_init_u32(&ironpage_shared->prewarming, 1);

@@ -189,6 +189,10 @@ typedef struct IronpageShared
 
 	slock_t		reason_lock;	/* for both reasons */
 
+	/* Where the tenant was last found, if a pageserver has named another one (connection.c). */
+	slock_t		owner_lock;
+	char		owner_address[IRONPAGE_ADDRESS_SIZE];
+
 	/* Below: maintained by sessions (recent.c). */
 	slock_t		recent_lock;
 	Oid			recent_databases[IRONPAGE_RECENT_DATABASES];	/* the latest first */

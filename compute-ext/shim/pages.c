@@ -71,12 +71,12 @@ wait_for_better_times(Patience *patience, const IronpageKey *key, const char *tr
 	if (proc_exit_inprogress && CritSectionCount == 0 && TimestampDifferenceExceeds(patience->since, now, EXIT_PATIENCE_MS))
 		ereport(ERROR,
 				(errcode(ERRCODE_CONNECTION_FAILURE),
-				 errmsg("this session ends without the pageserver at %s: %s", ironpage_pageserver, trouble),
+				 errmsg("this session ends without the pageserver at %s: %s", ironpage_connection_address(), trouble),
 				 errdetail("Its temporary tables are dropped by autovacuum, or by the next session that uses their schema.")));
 	if (TimestampDifferenceExceeds(patience->complained, now, COMPLAIN_EVERY_MS))
 	{
 		ereport(LOG,
-				(errmsg("waiting for the pageserver at %s: %s", ironpage_pageserver, trouble),
+				(errmsg("waiting for the pageserver at %s: %s", ironpage_connection_address(), trouble),
 				 errdetail("It was asked for block %u of relation %u/%u/%u fork %u, %ld ms ago.%s", key->block, key->tablespace,
 						   key->database, key->relation, key->fork,
 						   TimestampDifferenceMilliseconds(patience->since, now), ironpage_statement_mention())));
@@ -162,7 +162,7 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 		ereport(ERROR,
 				(errcode(ERRCODE_IO_ERROR),
 				 errmsg("could not read block %u of relation %u/%u/%u fork %u from the pageserver at %s: %s", key->block,
-						key->tablespace, key->database, key->relation, key->fork, ironpage_pageserver,
+						key->tablespace, key->database, key->relation, key->fork, ironpage_connection_address(),
 						reply.kind == REPLY_ERROR ? reply.message :
 						reply.kind == REPLY_PAGES && reply.count == count ? "it sent an older state" :
 						"it sent an unexpected answer"),
@@ -185,7 +185,8 @@ complain_about_trust(void)
 		(complained != 0 && !TimestampDifferenceExceeds(complained, now, COMPLAIN_EVERY_MS)))
 		return;
 	complained = now;
-	ereport(LOG, (errmsg("could not connect to the pageserver at %s: %s", ironpage_pageserver, ironpage_connection_trouble())));
+	ereport(LOG, (errmsg("could not connect to the pageserver at %s: %s", ironpage_connection_address(),
+						 ironpage_connection_trouble())));
 }
 
 bool

@@ -312,3 +312,36 @@ tests:
         eval_time: 9m
         exp_samples: []
       - {expr: *IronpageClientsDenied, eval_time: 20m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
+
+  - name: IronpageClusterMapAway
+    interval: 1m
+    input_series:
+      - {series: 'ironpage_pageserver_map_problems{instance="bad"}', values: 1x90}
+      - {series: 'ironpage_pageserver_map_problems{instance="good"}', values: 1 1 0x90}
+    promql_expr_test:
+      - expr: &IronpageClusterMapAway 'count by (instance) (ALERTS{alertname="IronpageClusterMapAway", alertstate="firing"})'
+        eval_time: 1m
+        exp_samples: []
+      - {expr: *IronpageClusterMapAway, eval_time: 6m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
+
+  - name: IronpageTenantStuck
+    interval: 1m
+    input_series:
+      - {series: 'ironpage_pageserver_stuck_tenants{instance="bad"}', values: 2x90}
+      - {series: 'ironpage_pageserver_stuck_tenants{instance="good"}', values: 1 1 0x90}
+    promql_expr_test:
+      - expr: &IronpageTenantStuck 'count by (instance) (ALERTS{alertname="IronpageTenantStuck", alertstate="firing"})'
+        eval_time: 1m
+        exp_samples: []
+      - {expr: *IronpageTenantStuck, eval_time: 6m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
+
+  - name: IronpageTakeoverSlow
+    interval: 1m
+    input_series:
+      - {series: 'ironpage_pageserver_replay_bytes{instance="bad"}', values: 300000000x90}
+      - {series: 'ironpage_pageserver_replay_bytes{instance="good"}', values: 100000000x90}
+    promql_expr_test:
+      - expr: &IronpageTakeoverSlow 'count by (instance) (ALERTS{alertname="IronpageTakeoverSlow", alertstate="firing"})'
+        eval_time: 1m
+        exp_samples: []
+      - {expr: *IronpageTakeoverSlow, eval_time: 11m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}

@@ -215,3 +215,27 @@ groups:
           action: >-
             Its log has their addresses and the reason. Renew the credentials of your own clients, and block others with a
             firewall.
+
+      - alert: IronpageClusterMapAway
+        expr: ironpage_pageserver_map_problems > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The pageserver at {{ $labels.instance }} cannot use the cluster map, so no tenant can be created or moved."
+          action: "`ironpage status` says why. Start etcd. If it has lost its data, run `ironpage pageserver rebuild-map`."
+
+      - alert: IronpageTenantStuck
+        expr: ironpage_pageserver_stuck_tenants > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The pageserver at {{ $labels.instance }} cannot attach, hand over or download a tenant."
+          action: "`ironpage pageserver list` names the tenant and the reason, which is usually the bucket or a disk."
+
+      - alert: IronpageTakeoverSlow
+        expr: ironpage_pageserver_replay_bytes > 128 * 1024 * 1024
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "If the pageserver at {{ $labels.instance }} died now, its successors would replay more WAL than the budget."
+          action: "Its flushes or uploads do not keep up. Check its disk and the bucket, or move a busy tenant away."

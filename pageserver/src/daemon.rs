@@ -3,7 +3,7 @@
 use crate::api;
 use crate::branches::{BranchError, Branches};
 use crate::mirror::BucketOptions;
-use crate::placement::{PlacementError, Placements};
+use crate::placement::{MapOptions, PlacementError, refuse_map_in};
 use crate::pool::{Pool, PoolError};
 use crate::service::Service;
 use crate::store::StoreConfig;
@@ -45,8 +45,8 @@ pub struct Config {
     /// With fewer free bytes on the disk, history is dropped early. `None` for the default.
     pub free_bytes_min: Option<u64>,
     pub bucket: Option<BucketOptions>,
-    /// The file of the cluster map. Without one, this pageserver has all tenants.
-    pub map: Option<PathBuf>,
+    /// Without a cluster map, this pageserver has all tenants.
+    pub map: Option<MapOptions>,
     /// With more bytes of layer files, some are evicted.
     pub layer_bytes_max: Option<u64>,
     /// File that describes the disk's performance. If it is missing, a built-in model is used.
@@ -127,9 +127,9 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
     ironpage_io::cores::start(config.cores).await?;
     let worker = Worker::new(worker);
     worker.check().await?;
-    let placements = match &config.map {
-        Some(path) => Some(Placements::watch(config.node, path).await?),
-        None => None,
+    let placements = match config.map {
+        Some(options) => Some(options.open(&config.dir).await?),
+        None => refuse_map_in(&config.dir).await.map(|()| None)?,
     };
     let store = StoreConfig {
         memory_bytes_max: config.memory_layer_bytes,

@@ -5,7 +5,7 @@
 //! line. `reconstruct` builds pages from their versions in the store, natively or with the redo `worker`, a stock Postgres in a
 //! sandbox. `mirror` keeps a copy of everything in the bucket, from which `recovery` fills an empty directory. `room`
 //! evicts layers and limits writes, so that no disk fills up. `meter` records what each timeline stores and writes.
-//! `placement` says which tenants belong here, if a cluster has several pageservers.
+//! `placement` says which tenants belong here and moves them, if a cluster has several pageservers.
 //!
 //! The first core runs all of this. Other cores decode WAL, hold pages in memory, answer reads, flush and compact: see
 //! `store::parts` and `timeline::parts`. Cores only exchange messages, so nothing is locked.

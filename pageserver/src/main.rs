@@ -1,6 +1,7 @@
 //! Command line of the pageserver.
 
 use clap::Parser;
+use ironpage_auth::ForeignTrust;
 use ironpage_daemon::cli::{Address, parse_addresses, parse_cores, parse_node_id};
 use ironpage_daemon::exit;
 use ironpage_daemon::settings::{self, Common, Settings};
@@ -8,11 +9,15 @@ use ironpage_daemon::transport::check_listener;
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Owner;
 use ironpage_layout::members::Roster;
+use ironpage_map::Pageserver;
+use ironpage_map_store::etcd::Url;
 use ironpage_pageserver::daemon::{Config, Safekeepers, run};
 use ironpage_pageserver::mirror::BucketOptions;
+use ironpage_pageserver::placement::{MapOptions, StoreOptions};
 use ironpage_pageserver::worker::Places;
 use ironpage_s3::{Addressing, Location};
 use ironpage_telemetry::traces::{self, Collector};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -91,9 +96,24 @@ struct Arguments {
     /// Says that all safekeepers use the disk of --dir. Otherwise they keep all WAL if the bucket is on that disk.
     #[arg(long, requires = "bucket")]
     safekeepers_share_disk: bool,
-    /// A file that says which pageserver has each tenant. Whenever it changes, tenants are attached and detached to match it.
-    #[arg(long, value_name = "FILE", requires = "bucket", hide = true)]
+    /// The etcd members that keep the cluster map, which says which pageserver has each tenant. Without a map, this one has all.
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "bucket")]
+    etcd: Vec<Url>,
+    /// A PEM file with the CA of etcd's certificates.
+    #[arg(long, value_name = "FILE", requires = "etcd")]
+    etcd_ca: Option<PathBuf>,
+    /// A PEM file with the certificate that this pageserver shows to etcd.
+    #[arg(long, value_name = "FILE", requires = "etcd_ca")]
+    etcd_cert: Option<PathBuf>,
+    /// A PEM file with that certificate's key, unless the same file has it.
+    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
+    etcd_key: Option<PathBuf>,
+    /// A file that keeps the cluster map instead of etcd, if all pageservers are on this machine.
+    #[arg(long, value_name = "FILE", requires = "bucket", conflicts_with = "etcd")]
     map: Option<PathBuf>,
+    /// The IP address at which endpoints and other pageservers reach this one; that of --listen if not given.
+    #[arg(long, value_name = "IP")]
+    advertise: Option<IpAddr>,
     /// With more layer files than this, the least recently used ones stay only in the bucket. They also do if the disk runs low.
     #[arg(long, value_name = "MIB", requires = "bucket")]
     max_layer_mib: Option<u32>,
@@ -123,6 +143,7 @@ impl Settings for Arguments {
     fn check(&self) -> Result<(), String> {
         check_listener("listen", &self.listen)?;
         self.http_listen.iter().try_for_each(|address| check_listener("http_listen", address))?;
+        self.map()?;
         ironpage_daemon::core::check_device_model(self.device_model.as_deref())?;
         if let Safekeepers::Roster(path) = self.safekeepers()? {
             let text =
@@ -140,6 +161,44 @@ impl Settings for Arguments {
 }
 
 impl Arguments {
+    fn map(&self) -> Result<Option<MapOptions>, String> {
+        let store = match (&self.map, self.bucket_owner) {
+            (Some(path), _) => StoreOptions::File(path.clone()),
+            (None, Some(cluster)) if !self.etcd.is_empty() => {
+                StoreOptions::Etcd { urls: self.etcd.clone(), trust: self.etcd_trust()?, cluster }
+            }
+            _ => return Ok(None),
+        };
+        let http =
+            self.http_listen.as_ref().ok_or("pageservers that share a cluster map use each other's API: set http_listen")?;
+        let [address, http] =
+            [&self.listen, http].map(|it| SocketAddr::new(self.advertise.unwrap_or(it.socket.ip()), it.socket.port()));
+        if let Some(wrong) = [address, http].iter().find(|it| it.ip().is_unspecified() || it.port() == 0) {
+            return Err(format!("others cannot reach this pageserver at {wrong}: set advertise to this machine's IP address"));
+        }
+        // Each machine would have a directory of its own, so a tenant could not move.
+        if !address.ip().is_loopback() && self.bucket.as_ref().is_some_and(|url| !url.starts_with("s3://")) {
+            return Err(
+                "pageservers on several machines need a bucket in a store, like s3://NAME/PREFIX, and not a directory".into()
+            );
+        }
+        Ok(Some(MapOptions { store, own: Pageserver { id: self.id, address, http, is_draining: false } }))
+    }
+
+    fn etcd_trust(&self) -> Result<Option<ForeignTrust>, String> {
+        // Anybody who can write the map can send endpoints and their tokens elsewhere.
+        if let Some(url) = self.etcd.iter().find(|url| !url.is_tls && !url.address.socket.ip().is_loopback()) {
+            return Err(format!("etcd at {url} is on another machine, so it needs TLS: use https, with etcd_ca and etcd_cert"));
+        }
+        if self.etcd_ca.is_none() && self.etcd.iter().any(|url| url.is_tls) {
+            return Err("etcd with https needs etcd_ca, the CA of its certificates".into());
+        }
+        let identity = self.etcd_cert.clone().map(|cert| (cert.clone(), self.etcd_key.clone().unwrap_or(cert)));
+        let trust = self.etcd_ca.clone().map(|ca| ForeignTrust { ca, identity });
+        trust.iter().try_for_each(ForeignTrust::check).map_err(|error| error.to_string())?;
+        Ok(trust)
+    }
+
     fn safekeepers(&self) -> Result<Safekeepers, String> {
         match (&self.roster, parse_addresses(self.safekeepers.as_deref().unwrap_or_default())?) {
             (Some(path), _) => Ok(Safekeepers::Roster(path.clone())),
@@ -161,6 +220,7 @@ fn main() -> ExitCode {
 
 fn start(arguments: Arguments) -> anyhow::Result<()> {
     let safekeepers = arguments.safekeepers().map_err(anyhow::Error::msg)?;
+    let map = arguments.map().map_err(anyhow::Error::msg)?;
     let beside = std::env::current_exe().ok().and_then(|program| Some(program.parent()?.to_path_buf()));
     let bucket = arguments.bucket.zip(arguments.bucket_owner).map(|(url, owner)| BucketOptions {
         location: Location {
@@ -192,7 +252,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         memory_layer_bytes: arguments.memory_layer_mib as usize * (1 << 20),
         free_bytes_min: arguments.min_free_mib.map(|mib| u64::from(mib) << 20),
         bucket,
-        map: arguments.map,
+        map,
         layer_bytes_max: arguments.max_layer_mib.map(|mib| u64::from(mib) << 20),
         device_model: arguments.device_model,
     })

@@ -7,6 +7,7 @@
 
 pub mod browser;
 mod cluster;
+pub mod etcd;
 pub mod http;
 pub mod people;
 pub mod platform;

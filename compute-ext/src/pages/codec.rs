@@ -143,12 +143,12 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
     Ok(Some((header.request_id, header.term, reply, taken)))
 }
 
-// ERROR_DENIED in pages.c.
-const _: () = assert!(ErrorCode::Denied as u16 == 12);
+// ERROR_DENIED and ERROR_MOVED in connection.c.
+const _: () = assert!(ErrorCode::Denied as u16 == 12 && ErrorCode::Moved as u16 == 13);
 
 /// May the request that got this error be sent again, unchanged?
 pub fn retryable(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::Unavailable | ErrorCode::Denied)
+    matches!(code, ErrorCode::Unavailable | ErrorCode::Denied | ErrorCode::Moved)
 }
 
 #[cfg(test)]

@@ -138,8 +138,13 @@ impl Credentials {
     pub fn admit(&self, session: Option<&Session>, token: &[u8], now: SystemTime) -> Result<Rights, Denied> {
         match session.ok_or(Denied::Unencrypted)?.is_peer_daemon() {
             true => Ok(Rights::All),
-            false => self.verifier.verify(token, now).map(|scope| Rights::Token(Box::new(scope))),
+            false => self.rights_of(token, now),
         }
+    }
+
+    /// The rights that a token gives.
+    pub fn rights_of(&self, token: &[u8], now: SystemTime) -> Result<Rights, Denied> {
+        self.verifier.verify(token, now).map(|scope| Rights::Token(Box::new(scope)))
     }
 }
 

@@ -9,6 +9,7 @@ pub mod certificate;
 pub mod credentials;
 mod error;
 mod file;
+mod foreign;
 pub mod issuance;
 pub mod renewal;
 mod rights;
@@ -17,6 +18,7 @@ pub mod token;
 
 pub use credentials::{Credentials, Keyring};
 pub use error::{Denied, Error};
+pub use foreign::ForeignTrust;
 pub use rights::{Reach, Rights};
 pub use session::{Session, TlsError, is_tls};
 pub use token::{Claims, Scope};

@@ -10,6 +10,12 @@ use std::sync::Arc;
 #[error("TLS failed: {0}")]
 pub struct TlsError(String);
 
+impl TlsError {
+    pub(crate) fn of(error: impl ToString) -> TlsError {
+        TlsError(error.to_string())
+    }
+}
+
 /// Whether a connection that begins with this byte is TLS. 22 is the content type of a handshake (RFC 8446, 5.1).
 pub fn is_tls(first: u8) -> bool {
     first == 22
@@ -22,6 +28,11 @@ pub struct Session(Connection);
 impl Session {
     pub(crate) fn with_client_config(config: Arc<ClientConfig>) -> Result<Session, TlsError> {
         Ok(Session::new(ClientConnection::new(config, daemon_name()).map_err(explain)?.into()))
+    }
+
+    pub(crate) fn with_server_name(config: Arc<ClientConfig>, host: &str) -> Result<Session, TlsError> {
+        let name = host.to_string().try_into().map_err(TlsError::of)?;
+        Ok(Session::new(ClientConnection::new(config, name).map_err(TlsError::of)?.into()))
     }
 
     pub(crate) fn with_server_config(config: Option<Arc<ServerConfig>>) -> Result<Session, TlsError> {
@@ -103,7 +114,7 @@ fn explain(error: rustls::Error) -> TlsError {
             "this machine's clock is probably behind"
         }
         InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }) => {
-            "the other side is no daemon; check the address"
+            "the other side is not the expected server; check the address"
         }
         _ => return TlsError(error.to_string()),
     };

@@ -60,7 +60,7 @@ fn heartbeat_key(owner: Owner, pageserver: NodeId) -> String {
 }
 
 impl Heartbeat {
-    /// What two pageservers say of their tenants together. Both may name a tenant that has moved, and then the later state counts.
+    /// Combines the heartbeats of two pageservers. If both name a tenant because it has moved, the later state counts.
     fn merged(self, other: Heartbeat) -> Heartbeat {
         let (mut heads, mut inventories) = ([self.heads, other.heads].concat(), [self.inventories, other.inventories].concat());
         heads.sort_by_key(|head| (head.lsn, head.stored_lsn));
@@ -131,6 +131,11 @@ impl Bucket {
         let json = serde_json::to_string(heartbeat).expect("a heartbeat has only numbers and text");
         self.put(&heartbeat_key(owner, pageserver), format!("{json}\n{:08x}\n", crc32c(json.as_bytes())).into(), Put::Fleeting)
             .await
+    }
+
+    /// Call this for a pageserver that has left the cluster for good.
+    pub async fn delete_heartbeat(&self, owner: Owner, pageserver: NodeId) -> Result<(), Error> {
+        self.delete(&heartbeat_key(owner, pageserver)).await
     }
 
     /// Shows that a cluster is alive although the store refuses its heartbeat, for example because that has too many versions. Writes

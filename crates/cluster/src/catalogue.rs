@@ -1,6 +1,7 @@
-//! Lists all branches, as the pageserver says, or as its journal says if it does not answer.
+//! Lists all branches, as the pageservers say, or as their journals say if one does not answer.
 
 use crate::cluster::Cluster;
+use crate::daemons::{self, Daemon};
 use crate::error::{Error, Result};
 use ironpage_endpoint::Error as EndpointError;
 use ironpage_endpoint::api::{self, Api, Branch, BranchState, Kind};
@@ -9,6 +10,7 @@ use ironpage_endpoint::names::MAIN;
 use ironpage_layout::metadata::{self, BranchKind, BranchRecord, Catalogue};
 use ironpage_layout::{Lsn, TenantId};
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 /// How long the pageserver may take to answer. After that, its journal is read instead.
@@ -17,7 +19,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 /// All branches of all tenants: first those of tenant main, and each tenant's in the order in which they were made.
 pub fn branches(cluster: &Cluster) -> Result<Vec<Branch>> {
     let mut all = asked(&Api::with_patience(cluster.pageserver_http(), PATIENCE))
-        .or_else(|_| journal(cluster).map(|journal| present(&journal)))?;
+        .or_else(|_| journal(cluster).map(|journal| [present(&journal), of_other_machines(cluster)].concat()))?;
     all.sort_by(|a, b| order(a).cmp(&order(b)));
     Ok(all)
 }
@@ -37,9 +39,39 @@ fn asked(api: &Api) -> Result<Vec<Branch>> {
     Ok(all)
 }
 
-/// Reads the pageserver's journal, which it may be writing to. A batch that is only partly written does not count yet.
+/// The branches on the pageservers of other machines, as far as these answer.
+fn of_other_machines(cluster: &Cluster) -> Vec<Branch> {
+    let (map, mut all) = (cluster.map().unwrap_or_default(), Vec::new());
+    for daemon in daemons::pageservers(cluster).into_iter().filter(Daemon::is_elsewhere) {
+        let Some(api) = daemon.http.map(|http| Api::with_patience(http, PATIENCE)) else { continue };
+        let answers = map.tenants().filter(|it| it.placement().owner.0 == daemon.id).map(|tenant| api.branches(&tenant.name));
+        all.extend(answers.take_while(|answer| !matches!(answer, Err(EndpointError::ApiUnreachable { .. }))).flatten().flatten());
+    }
+    all
+}
+
+/// The journals of this machine's pageservers, as one. A tenant comes from its owner's, unless that does not have it yet.
 pub(crate) fn journal(cluster: &Cluster) -> Result<Catalogue> {
-    let path = cluster.pageserver_dir().join(metadata::JOURNAL_FILE);
+    let (map, local, mut all) = (cluster.map().unwrap_or_default(), daemons::local_pageservers(cluster), Catalogue::default());
+    for pageserver in &local {
+        let Catalogue { mut tenants, mut branches, .. } = journal_in(&pageserver.dir)?;
+        tenants.retain(|id, _| {
+            match map.tenant(*id).map(|row| row.placement().owner.0).filter(|owner| *owner != pageserver.id) {
+                Some(owner) => local.iter().any(|daemon| daemon.id == owner) && !all.tenants.contains_key(id),
+                None => true,
+            }
+        });
+        branches.retain(|(tenant, _), _| tenants.contains_key(tenant));
+        all.branches.retain(|(tenant, _), _| !tenants.contains_key(tenant));
+        all.tenants.extend(tenants);
+        all.branches.extend(branches);
+    }
+    Ok(all)
+}
+
+/// Reads a pageserver's journal, which it may be writing to. A batch that is only partly written does not count yet.
+fn journal_in(dir: &Path) -> Result<Catalogue> {
+    let path = dir.join(metadata::JOURNAL_FILE);
     let bytes = match fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Catalogue::default()),
         read => read.at("read", &path)?,

@@ -20,6 +20,14 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     let Err(Error::Copied { dir, from }) = Cluster::open(dir) else { return Ok(()) };
     let copy = Cluster::read(&dir)?;
     refuse_installed_copy(&copy, &from)?;
+    if copy.settings.pageservers.as_ref().is_some_and(|it| it.etcd.is_some() || it.added.iter().any(|it| it.outside.is_some())) {
+        return Err(Error::Refused(format!(
+            "{} is a copy of the cluster in {}, and would share its etcd or a pageserver's directory. In an empty directory, \
+             `ironpage restore --bucket URL --to URL` makes a copy from the bucket",
+            dir.display(),
+            from.display()
+        )));
+    }
     if let Some(link) = disk::shared_links(&copy, &from).first() {
         return Err(Error::Refused(format!(
             "{} is a copy of the cluster in {}, and its link {} leads to a safekeeper of the original. Copy the stopped \
@@ -77,6 +85,11 @@ pub fn make_independent(dir: &Path) -> Result<()> {
     // The original may have moved, so that its links are not recognised. Never delete what they lead to.
     cluster.settings.safekeepers.list.iter_mut().for_each(|entry| entry.outside = None);
     cluster.settings.safekeepers.paused = Default::default();
+    // Only `destroy` gets here with these. It must not delete what belongs to the original.
+    if let Some(pageservers) = &mut cluster.settings.pageservers {
+        pageservers.etcd = None;
+        pageservers.added.iter_mut().for_each(|entry| entry.outside = None);
+    }
     if bucket::url_if_outside(&cluster).is_some() {
         files::remove_if_there(&cluster.dir.join(BUCKET_DIR))?;
     }

@@ -2,11 +2,12 @@
 
 use crate::cluster::storage::{SETTINGS_FILE, SPARE_FILE};
 use crate::cluster::{CA_DIR, CREDENTIALS_LINK, Cluster, LOCK_FILE};
-use crate::daemons::Daemon;
+use crate::daemons::{self, Daemon};
 use crate::down::Uploads;
 use crate::error::Result;
 use crate::safekeeper::disk;
 use crate::settings::bucket::BUCKET_DIR;
+use crate::settings::pageservers::MAP_FILES;
 use crate::{bucket, down, follow};
 use ironpage_bucket::owner::{Verdict, verdict};
 use ironpage_endpoint::commands::Stop;
@@ -25,7 +26,16 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
         disk::remove(&Daemon::safekeeper(cluster, entry), entry)?;
     }
     files::remove_untrusted(&compute_dir.join("endpoints"))?;
-    let mut ours = vec![cluster.pageserver_dir()];
+    let mut ours: Vec<_> = daemons::local_pageservers(cluster).into_iter().map(|pageserver| pageserver.dir).collect();
+    ours.extend(cluster.settings.pageservers.iter().flat_map(|_| MAP_FILES.map(|name| cluster.dir.join(name))));
+    if let Some((urls, bucket)) =
+        cluster.settings.pageservers.as_ref().and_then(|it| it.etcd.as_ref()).zip(cluster.settings.bucket.as_ref())
+    {
+        progress::line(&format!(
+            "etcd is left alone: `etcdctl --endpoints {urls} del --prefix /ironpage/{}/` removes the map",
+            bucket.owner
+        ));
+    }
     ours.extend(["access", "servers", "template"].map(|name| compute_dir.join(name)));
     ours.extend([cluster.logs(), cluster.run(), cluster.dir.join("follow")]);
     ours.extend(cluster.settings.control.iter().flat_map(|_| [cluster.dir.join("control"), compute_dir.join("services")]));

@@ -26,10 +26,10 @@ pub(crate) enum Uploads {
 impl Uploads {
     /// Looks at a cluster before it is stopped. If the pageserver has ended before the writers, nothing uploads their last commits.
     pub(crate) fn of(cluster: &Cluster) -> Uploads {
-        let pageserver = daemons::pageserver(cluster);
         // The safekeepers of an installed cluster also run after `down`.
         let others_run = cluster.installed().is_none() && daemons::any_runs(cluster) || any_endpoint_runs(cluster);
-        let lacks_pageserver = pageserver.has_died() || others_run && matches!(pageserver.process(), Ok(None));
+        let has_ended = |pageserver: &Daemon| pageserver.has_died() || others_run && matches!(pageserver.process(), Ok(None));
+        let lacks_pageserver = daemons::local_pageservers(cluster).iter().any(has_ended);
         if lacks_pageserver || unfinished_file(cluster).exists() { Uploads::Unfinished } else { Uploads::Complete }
     }
 }
@@ -57,7 +57,7 @@ pub(crate) fn undo_start(cluster: &Cluster, before: Uploads) -> Result<()> {
     // Nothing was committed, so a pageserver that did not start has missed nothing.
     match stop_all(cluster, Stop::Fast, before)? {
         // Remove its pid file, from which later commands would conclude that it died with uploads to do.
-        Uploads::Complete => daemons::pageserver(cluster).kill(),
+        Uploads::Complete => daemons::local_pageservers(cluster).iter().try_for_each(Daemon::kill),
         Uploads::Unfinished => Ok(()),
     }
 }
@@ -127,12 +127,16 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
     if cluster.installed().is_some() {
         progress::line("the safekeepers keep running: `systemctl stop ironpage-safekeeper` stops one on its machine");
     }
+    if daemons::pageservers(cluster).iter().any(Daemon::is_elsewhere) {
+        progress::line("so do the other pageservers: `systemctl stop ironpage-pageserver` stops one");
+    }
     failure.map_or(Ok(uploads), Err)
 }
 
 /// Adds what the stopped pageserver reports, and saves the result for later commands.
 fn record_uploads(cluster: &Cluster, uploads: Uploads) -> Uploads {
-    let is_unfinished = uploads == Uploads::Unfinished || cluster.pageserver_dir().join(NOT_UPLOADED_FILE).exists();
+    let has_left_some = |pageserver: &Daemon| pageserver.dir.join(NOT_UPLOADED_FILE).exists();
+    let is_unfinished = uploads == Uploads::Unfinished || daemons::local_pageservers(cluster).iter().any(has_left_some);
     // A cluster takes no commits until its restore has finished.
     let (uploads, saved) = match is_unfinished && cluster.settings.restore.is_none() {
         true => (Uploads::Unfinished, files::replace(&unfinished_file(cluster), &[], 0o644, Lasting::Durable)),

@@ -99,6 +99,7 @@ pub fn read_installation(cluster: &mut Cluster, file: &Path) -> Result<()> {
     };
     let location = text("bucket").map(|url| StoreOptions::default().location(url)).transpose()?;
     let installation = Installation {
+        id: parsed(text("id")),
         listen: address("listen")?,
         http_listen: address("http_listen")?,
         dir: needed("dir")?.into(),

@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::manifest::read_manifest;
-use crate::{bucket, catalogue, daemon_kind, daemons, installed, recover};
+use crate::{bucket, catalogue, daemons, installed, recover};
 use ironpage_bucket::Bytes;
 use ironpage_endpoint::api::BranchState;
 use ironpage_endpoint::error::AtPath;
@@ -145,7 +145,15 @@ fn directory(cluster: &Cluster, tenant: &str, branch: &str) -> Result<PathBuf> {
         recover::refuse_if_unrecovered(cluster, tenant)?;
         return Err(Error::Refused(format!("there is no {named}: `ironpage status` lists the branches")));
     };
-    for pageserver in daemons::all(cluster).into_iter().filter(|daemon| daemon.kind == daemon_kind::Kind::Pageserver) {
+    let owner = cluster.map().and_then(|map| Some(map.find(tenant)?.placement().owner.0));
+    for pageserver in daemons::pageservers(cluster).into_iter().filter(|daemon| owner.is_none_or(|owner| owner == daemon.id)) {
+        if pageserver.is_elsewhere() {
+            return Err(Error::Refused(format!(
+                "the files of {named} are on {}, another machine: `ironpage tenant move {tenant} --to {}` brings them here",
+                pageserver.name(),
+                daemons::pageserver(cluster).id
+            )));
+        }
         let tenants = fs::read_dir(&pageserver.dir).at("list", &pageserver.dir)?.flatten();
         if let Some(dir) = tenants.map(|tenant| tenant.path().join(id.to_string())).find(|dir| dir.is_dir()) {
             return Ok(dir);

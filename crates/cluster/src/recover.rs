@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
-use crate::{catalogue, daemons, time};
+use crate::{catalogue, time};
 use ironpage_agent_wire::METADATA;
 use ironpage_endpoint::api::{Branch, Kind, Tenant};
 use ironpage_endpoint::names::{MAIN, branch_in_words};
@@ -56,7 +56,8 @@ pub fn tenant(cluster: &Cluster, name: &str, request: RecoverTenant) -> Result<O
     let api = cluster.api();
     let find = || Ok::<_, Error>(unrecovered(cluster)?.into_iter().find(|it| it.name == name || name.parse() == Ok(it.id)));
     let Some(Unrecovered { id, .. }) = find()? else { return Ok(None) };
-    let before = daemons::last_recovery(cluster).unwrap_or_default();
+    let report = || Ok::<_, Error>(api.bucket()?.and_then(|status| status.recovery).unwrap_or_default());
+    let before = report()?;
     progress::line(&format!("recovering tenant '{name}' from the bucket"));
     while unrecovered(cluster)?.iter().any(|tenant| tenant.id == id) {
         api.recover_tenant(&id.to_string(), request)?;
@@ -67,9 +68,15 @@ pub fn tenant(cluster: &Cluster, name: &str, request: RecoverTenant) -> Result<O
         (cluster.settings.tenant, cluster.settings.has_main) = (id, true);
         cluster.save()?;
     }
-    let Recovery { damage, losses, restored, .. } = daemons::last_recovery(cluster).unwrap_or_default();
+    let Recovery { damage, losses, restored, .. } = report()?;
     warn_of_slots(restored.get(before.restored.len()..).unwrap_or_default());
-    let new = |all: Vec<String>, old: &[String]| all.into_iter().skip(old.len()).collect::<Vec<_>>();
+    // The reports of several pageservers follow each other, so new lines need not be at the end.
+    let new = |mut all: Vec<String>, old: &[String]| {
+        for line in old {
+            all.iter().position(|other| other == line).map(|index| all.remove(index));
+        }
+        all
+    };
     let rewind_commands = match tenant.as_ref().zip(cluster.settings.restored_to_us) {
         // A later recovery of the pageserver's disk adds nothing to `restored`.
         Some((tenant, at_us)) if restored.len() > before.restored.len() => rewind_commands(cluster, &tenant.name, at_us)?,

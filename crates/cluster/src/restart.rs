@@ -90,7 +90,8 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals, cl
     }
     let pageserver = daemons::pageserver(cluster);
     let is_control_first = hosted::may_take_pageserver_port(&cluster.machine());
-    let restart_pageserver = || restart_daemon(cluster, &pageserver, programs, signals);
+    let restart_pageserver =
+        || daemons::local_pageservers(cluster).iter().try_for_each(|daemon| restart_daemon(cluster, daemon, programs, signals));
     if is_control_first {
         restart_control(cluster, programs, signals, client, restart_pageserver)?;
     } else {
@@ -149,9 +150,9 @@ fn restart_control(
         .and(stopped.map_err(Error::from))
 }
 
-fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signals: &Signals) -> Result<()> {
+pub(crate) fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signals: &Signals) -> Result<()> {
     daemon.stop()?;
-    daemon.wait_ready(cluster, &launch::spawn(daemon, cluster, programs)?, signals)?;
+    daemon.wait_ready(&launch::spawn(daemon, cluster, programs)?, signals)?;
     progress::line(&format!("{} restarted", daemon.name()));
     Ok(())
 }

@@ -6,6 +6,7 @@ use crate::follow;
 use ironpage_agent::machine::hosted;
 use ironpage_endpoint::api::{Branch, Kind, Reach, Tenant};
 use ironpage_endpoint::names::{MAIN, branch_in_words, check_name};
+use ironpage_endpoint::progress;
 use ironpage_endpoint::user::Owner;
 use ironpage_import::new_tenant;
 use ironpage_import::template::Template;
@@ -18,7 +19,11 @@ pub fn create(cluster: &Cluster, name: &str, postgres: Option<Major>) -> Result<
     let programs = new_tenant::programs_of_new(&machine.import_context(), postgres)?;
     let api = cluster.api();
     let tenant = match api.find_tenant(name)? {
-        None => api.create_tenant(name, None)?,
+        None => api.create_tenant(name, None).inspect_err(|_| {
+            if matches!(api.find_tenant(name), Ok(Some(tenant)) if !new_tenant::is_complete(&tenant)) {
+                progress::line(&format!("tenant '{name}' is there, but has no branch yet: the same command completes it"));
+            }
+        })?,
         // An earlier `tenant create` was interrupted: complete its tenant.
         Some(tenant) if !new_tenant::is_complete(&tenant) => tenant,
         Some(_) => return Err(Error::Refused(format!("there is a tenant '{name}' already; `ironpage tenant list` shows all"))),

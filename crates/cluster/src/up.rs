@@ -17,8 +17,9 @@ use crate::safekeeper::finish;
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::settings::cores::CoreOptions;
 use crate::settings::safekeepers;
-use crate::{catalogue, certs, connstr, control, copied, down, endpoint, follow, installed, recover};
+use crate::{catalogue, certs, connstr, control, copied, down, endpoint, follow, installed, pageserver, recover};
 use ironpage_agent::machine::units::LOGS;
+use ironpage_agent_wire::METADATA;
 use ironpage_endpoint::api::Branch;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::names::{MAIN, branch_in_words};
@@ -31,6 +32,7 @@ use ironpage_endpoint::{Error as EndpointError, interrupts, port, progress};
 use ironpage_import::new_tenant;
 use ironpage_import::template::Template;
 use ironpage_layout::Major;
+use ironpage_layout::bucket::Owner as BucketOwner;
 use ironpage_telemetry::log::Format;
 use ironpage_telemetry::traces::Collector;
 use std::fs::{self, DirBuilder};
@@ -63,6 +65,7 @@ pub struct UpOptions {
     pub config: Option<PathBuf>,
     pub postgres: Option<Major>,
     pub tls: bool,
+    pub etcd: Option<Etcd>,
     pub log_format: Option<Format>,
     pub otlp_endpoint: Option<Traces>,
     pub cores: CoreOptions,
@@ -72,6 +75,10 @@ pub struct UpOptions {
 
 #[derive(Clone)]
 pub struct Traces(pub Option<Collector>);
+
+/// The URLs of etcd's members, or `None` for a file.
+#[derive(Clone)]
+pub struct Etcd(pub Option<String>);
 
 /// What `up` needs from its caller.
 pub struct Hooks<'a> {
@@ -127,8 +134,9 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
             }
             Err(error)
         }
-        // The operator may start the failed endpoint by hand, and then has a complete cluster without another `up`.
-        (Mode::Detach, Err(error)) if !ran_before && on_death == OnDeath::Restart => {
+        // The operator may start the failed endpoint by hand, and then has a complete cluster without another `up`. A refused
+        // option changes nothing about a running cluster.
+        (Mode::Detach, Err(error)) if on_death == OnDeath::Restart && (!ran_before || matches!(error, Error::Endpoint(_))) => {
             if let Ok(cluster) = Cluster::open(dir)
                 && matches!(daemons::pageserver(&cluster).process(), Ok(Some(_)))
                 && let Err(error) = process_monitor::spawn(&cluster, &programs)
@@ -180,7 +188,7 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
     }
     if let Some(file) = options.config.clone().or_else(|| Some(cluster.installed()?.config.clone())) {
         let has_own = options.tls || options.log_format.is_some() || options.otlp_endpoint.is_some() || options.cores.are_given();
-        if has_own || options.bucket != BucketOptions::default() {
+        if has_own || options.etcd.is_some() || options.bucket != BucketOptions::default() {
             return Err(Error::Refused(format!("an installed cluster takes such settings from {}: edit that", file.display())));
         }
         installed::read_installation(&mut cluster, &file)?;
@@ -195,8 +203,23 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
     {
         return Err(Error::Refused(format!("cannot turn TLS on while {name} runs: run `ironpage down` first")));
     }
+    let etcd = cluster.settings.pageservers.as_ref().and_then(|pageservers| pageservers.etcd.clone());
+    let new_etcd = options.etcd.clone().map(|Etcd(urls)| urls).filter(|urls| *urls != etcd);
+    if new_etcd.is_some()
+        && let Some(name) = processes::first_running(&cluster)?
+    {
+        return Err(Error::Refused(format!(
+            "cannot change where the cluster map is kept while {name} runs: run `ironpage down` first"
+        )));
+    }
     options.control.apply(&mut cluster)?;
     choice::apply(&mut cluster, &options.bucket, signals)?;
+    if let Some(urls) = new_etcd {
+        if cluster.is_of_earlier_release() {
+            return Err(Error::Refused("the cluster is of an earlier release: start it once without --etcd".into()));
+        }
+        cluster.pageservers_mut().etcd = urls;
+    }
     let settings = &mut cluster.settings;
     settings.cores.apply(options.cores);
     settings.tls |= wants_tls;
@@ -208,6 +231,7 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
 /// Starts the cluster, whose lock the caller holds, and reports how to connect to it.
 fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals, hooks: &Hooks<'_>) -> Result<Cluster> {
     let owner = Owner::of_postgres()?;
+    let map_was_in = Cluster::open(dir).ok().and_then(|cluster| place_of_map(&cluster));
     let mut cluster = configure(dir, options, programs, signals).inspect_err(|_| remove_unused(dir))?;
     bucket::refuse_if_left(&cluster)?;
     // Write `cluster.json` first. Without it, no command knows that the other files in the directory are a cluster's.
@@ -235,6 +259,16 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
         progress::line("the pageserver's directory was empty, and was filled from the bucket");
         recovery.damage.iter().chain(&recovery.losses).for_each(|loss| progress::line(&format!("WARNING: {loss}")));
     }
+    if map_was_in.is_some() && map_was_in != place_of_map(&cluster) {
+        match pageserver::rebuild_map(&cluster) {
+            Ok(_) => progress::line("the cluster map is in its new place"),
+            Err(error) => progress::line(&format!("WARNING: {error}. Then run `ironpage pageserver rebuild-map`")),
+        }
+    }
+    if cluster.settings.pageservers.is_some() || cluster.installed().is_some() {
+        pageserver::wait_until_listed(&cluster, signals)?.inspect(|why| progress::line(&format!("WARNING: {why}")));
+        [MAIN, METADATA].into_iter().try_for_each(|tenant| pageserver::wait_until_attached(&cluster, tenant, signals))?;
+    }
     finish::if_moved(&mut cluster, programs)?;
     let (shortfall, unrecovered) = (tell_of_lost(&cluster)?, recover::unrecovered(&cluster)?);
     if !shortfall.as_ref().is_some_and(|shortfall| holds_up_main(&cluster, shortfall)) {
@@ -246,7 +280,7 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
         if has_main {
             start_main(&cluster, programs, signals, hooks.on_ready)?;
         }
-        if !recover::holds_up(&unrecovered, &cluster, ironpage_agent_wire::METADATA) {
+        if !recover::holds_up(&unrecovered, &cluster, METADATA) {
             control::start(&cluster, &options.control, programs, signals, hooks.control)?;
         }
     }
@@ -254,6 +288,12 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
         Some(shortfall) => Err(Error::MajorityLost(shortfall.in_words(&cluster))),
         None => recover::verdict(&unrecovered).map(|()| cluster),
     }
+}
+
+/// The etcd of a cluster that has a map, and the cluster's name there.
+fn place_of_map(cluster: &Cluster) -> Option<Option<(String, Option<BucketOwner>)>> {
+    let owner = cluster.settings.bucket.as_ref().map(|bucket| bucket.owner);
+    Some(cluster.settings.pageservers.as_ref()?.etcd.clone().map(|urls| (urls, owner)))
 }
 
 /// Warns of lost safekeepers, and returns what has no majority without them.
@@ -369,6 +409,14 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
                     process_monitor::dismiss(cluster)?;
                 }
                 cluster.prepare_for_daemons()?;
+                if cluster.added_pageservers().iter().any(|it| it.outside.as_ref() == Some(&daemon.dir)) && !daemon.dir.exists() {
+                    progress::line(&format!(
+                        "WARNING: {} is missing, so {} makes it anew and recovers its tenants from the bucket. If its disk is only not \
+                         mounted, run `ironpage down`, remove the new directory, and mount the disk",
+                        daemon.dir.display(),
+                        daemon.name()
+                    ));
+                }
                 match launch::spawn(&daemon, cluster, programs) {
                     Ok(process) => started.push((daemon, process)),
                     Err(error) => go_on_without(cluster, &daemon, error, &mut failed)?,
@@ -380,7 +428,7 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
         if daemon.kind == Kind::Pageserver {
             check_recoverable(cluster)?;
         }
-        if let Err(error) = daemon.wait_ready(cluster, process, signals) {
+        if let Err(error) = daemon.wait_ready(process, signals) {
             go_on_without(cluster, daemon, error, &mut failed)?;
             continue;
         }
@@ -403,6 +451,15 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
 /// Returns `error` unless a safekeeper has failed at its start, and every branch can do without it. `failed` counts those.
 fn go_on_without(cluster: &Cluster, daemon: &Daemon, error: Error, failed: &mut usize) -> Result<()> {
     let has_failed = matches!(error, Error::Endpoint(EndpointError::DiedAtStart { .. }) | Error::NotReady { .. });
+    if has_failed && cluster.added_pageservers().iter().any(|entry| daemon.kind == Kind::Pageserver && entry.id == daemon.id) {
+        progress::line(&format!("WARNING: {error}"));
+        progress::line(&format!(
+            "going on without {}. Its tenants wait for it, unless `ironpage pageserver drain {} --force` gives them to the others",
+            daemon.name(),
+            daemon.id
+        ));
+        return Ok(());
+    }
     if daemon.kind != Kind::Safekeeper || !has_failed {
         return Err(error);
     }

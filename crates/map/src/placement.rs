@@ -29,18 +29,26 @@ pub struct Placement {
     /// The one that may claim the tenant.
     #[serde(with = "node")]
     pub owner: NodeId,
+    /// This one keeps a copy of the tenant's layers.
+    #[serde(default, with = "node::option", skip_serializing_if = "Option::is_none")]
+    pub secondary: Option<NodeId>,
+    /// The tenant is to move to its secondary, once that has the layers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ordered: bool,
     /// The tenant is about to move there, so the owner uploads all that it has.
-    #[serde(default, with = "node::option")]
+    #[serde(default, with = "node::option", skip_serializing_if = "Option::is_none")]
     pub next: Option<NodeId>,
     /// This one keeps its files and serves pages, until the owner has the tenant.
-    #[serde(default, with = "node::option")]
+    #[serde(default, with = "node::option", skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
 }
 
-/// What a pageserver reports of a tenant.
+/// The state of a tenant on one pageserver, as its coordinator sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Holding {
     Nothing,
+    /// It is the secondary, and has downloaded the layers.
+    Warm,
     /// It has files of the tenant or is fetching them, but has no generation.
     Unclaimed,
     /// The bucket lacks something, so the tenant waits for the operator.
@@ -49,40 +57,59 @@ pub enum Holding {
     Owned(PlacementNumber),
     /// The same, and the bucket has all that a successor needs.
     HandedOver(PlacementNumber),
+    /// The tenant is deleted, and the safekeepers know that.
+    Deleted,
+    /// The safekeepers know a later placement than this one.
+    Refused(PlacementNumber),
+    /// Its disk has the tenant from this placement, which is later than the map's.
+    Ahead(PlacementNumber),
 }
 
 impl Placement {
-    /// The placement of a tenant that a pageserver has had without a row in the map.
-    pub fn adopted(owner: NodeId, generation: Generation) -> Placement {
-        Placement { number: PlacementNumber::of(generation), owner, next: None, former: None }
+    pub const fn new(owner: NodeId, number: PlacementNumber) -> Placement {
+        Placement { number, owner, secondary: None, is_ordered: false, next: None, former: None }
     }
 
     pub fn pageservers(self) -> impl Iterator<Item = NodeId> {
-        [Some(self.owner), self.next, self.former].into_iter().flatten()
+        [Some(self.owner), self.secondary, self.next, self.former].into_iter().flatten()
     }
 
-    /// Whether no move is under way.
+    /// Whether no move is ordered or under way.
     pub fn is_settled(self) -> bool {
-        self.next.is_none() && self.former.is_none()
+        !self.is_ordered && self.next.is_none() && self.former.is_none()
     }
 
-    /// Begins a move that waits for the owner's uploads. A move to the owner calls off the one that is under way.
-    pub fn moving_to(self, pageserver: NodeId) -> Placement {
-        Placement { next: Some(pageserver).filter(|next| *next != self.owner), ..self }
+    /// The pageserver that has the tenant once its moves are done.
+    pub fn destination(self) -> NodeId {
+        self.secondary.filter(|_| self.is_ordered).unwrap_or(self.owner)
+    }
+
+    /// Orders a move that waits for the downloads of `pageserver` and for the owner's uploads. An order for the owner calls that off.
+    pub fn ordered_to(self, pageserver: NodeId) -> Placement {
+        match pageserver == self.owner {
+            true => Placement { is_ordered: false, next: None, ..self },
+            false => {
+                let next = self.next.filter(|next| *next == pageserver);
+                Placement { secondary: Some(pageserver), is_ordered: true, next, ..self }
+            }
+        }
     }
 
     /// Gives the tenant to a pageserver at once. `None` if all placement numbers are used up.
     pub fn taken_over_by(self, owner: NodeId) -> Option<Placement> {
         // An owner that never got the tenant has no files that would be worth keeping.
         let former = Some(self.former.unwrap_or(self.owner)).filter(|former| *former != owner);
-        Some(Placement { number: PlacementNumber(self.number.0.checked_add(1)?), owner, next: None, former })
+        let secondary = self.secondary.filter(|secondary| *secondary != owner);
+        Some(Placement { former, secondary, ..Placement::new(owner, PlacementNumber(self.number.0.checked_add(1)?)) })
     }
 
     /// The next step of a move, given the owner's report. The report may be old.
     pub fn after(self, of_owner: Holding) -> Placement {
         let arrived = Placement { former: None, ..self };
         match (of_owner, self.next) {
-            (Holding::HandedOver(number), Some(next)) if number == self.number => arrived.taken_over_by(next).unwrap_or(arrived),
+            (Holding::HandedOver(number), Some(next)) if number == self.number => {
+                arrived.taken_over_by(next).unwrap_or(arrived.ordered_to(self.owner))
+            }
             (Holding::Owned(number) | Holding::HandedOver(number), _) if number == self.number => arrived,
             _ => self,
         }
@@ -93,7 +120,7 @@ impl Placement {
 mod tests {
     use super::*;
 
-    const FIRST: Placement = Placement { number: PlacementNumber(4), owner: NodeId(1), next: None, former: None };
+    const FIRST: Placement = Placement::new(NodeId(1), PlacementNumber(4));
 
     #[test]
     fn each_placement_has_generations_above_those_of_the_one_before() {
@@ -106,10 +133,10 @@ mod tests {
     #[test]
     fn a_move_waits_for_the_uploads_and_keeps_the_old_files_until_the_new_owner_serves() {
         let (old, new) = (PlacementNumber(4), PlacementNumber(5));
-        let moving = FIRST.moving_to(NodeId(2));
+        let moving = Placement { next: Some(NodeId(2)), ..FIRST.ordered_to(NodeId(2)) };
         assert_eq!(moving.after(Holding::Owned(old)), moving);
         let switched = moving.after(Holding::HandedOver(old));
-        assert_eq!(switched, Placement { number: new, owner: NodeId(2), next: None, former: Some(NodeId(1)) });
+        assert_eq!(switched, Placement { former: Some(NodeId(1)), ..Placement::new(NodeId(2), new) });
         for report in [Holding::Nothing, Holding::Unclaimed, Holding::Unrecovered, Holding::Owned(old)] {
             assert_eq!(switched.after(report), switched);
         }

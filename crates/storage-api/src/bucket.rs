@@ -19,6 +19,9 @@ pub struct Status {
     /// What keeps the pageserver from uploading, deleting or recovering, in whole sentences.
     pub problems: Vec<String>,
     pub tenants: Vec<Tenant>,
+    /// The pageservers that do not answer. Their tenants and their problems are missing here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_pageservers: Vec<u64>,
     #[serde(default)]
     pub unrecovered: Vec<Unrecovered>,
     /// How the pageserver's directory was filled from the bucket, if it was.

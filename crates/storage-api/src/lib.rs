@@ -10,6 +10,7 @@ pub mod catalog;
 mod failure;
 mod history;
 pub mod moves;
+pub mod pageservers;
 mod status;
 pub mod storage;
 mod tenant;

@@ -18,6 +18,9 @@ pub struct Tenant {
     /// The major versions of Postgres that its branches have, in ascending order. Only imports give a tenant more than one.
     #[serde(default)]
     pub postgres_versions: Vec<u32>,
+    /// The pageserver that has it. `None` from an earlier release.
+    #[serde(default)]
+    pub pageserver: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

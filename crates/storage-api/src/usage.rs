@@ -20,6 +20,9 @@ pub struct Reading {
     pub history_bytes: u64,
     /// The committed WAL since its start. After a crash this can be lower than before, until ingest has caught up.
     pub wal_bytes: u64,
+    /// Grows whenever the tenant moves. The sizes in a reading with a lower number than an earlier one are out of date.
+    #[serde(default)]
+    pub placement: u16,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -29,12 +32,15 @@ pub struct TakeReadings {
     pub after: Option<String>,
 }
 
-/// Consecutive readings from one segment of the meter's log.
+/// Consecutive readings from one segment of one pageserver's log.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Readings {
+    /// The pageserver whose log this is. `None` if the cluster has no map.
+    #[serde(default)]
+    pub pageserver: Option<u64>,
     pub segment: String,
     pub readings: Vec<Reading>,
-    /// Set in one page of each segment. A timeline that has no reading in the segment up to this page was gone at that time.
+    /// Set in one page of each segment. A timeline that has no reading in the segment up to this page had left that pageserver then.
     pub census_at: Option<i64>,
     /// `None` if nothing is written yet.
     pub cursor: Option<String>,

@@ -11,6 +11,9 @@ use std::time::Duration;
 
 /// How many bytes to read ahead, since a base backup consists of many small frames.
 const READ_AHEAD: usize = 256 << 10;
+/// Two pageservers name each other until both have the same map. So the pause before each further hop grows by this much.
+const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
+const REDIRECTS_MAX: u32 = 10;
 
 /// The daemon at the other end. Errors name it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,8 +61,20 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects and says hello. `timeout` limits the connect, and afterwards each read and each write.
+    /// Connects and says hello. `timeout` limits the connect, and afterwards each read and each write. If a pageserver names another
+    /// one for the tenant, it connects there.
     pub fn connect(peer: &Peer, role: Role, identity: Identity, timeout: Duration) -> Result<Client> {
+        let mut result = Client::connect_to(peer, role, identity, timeout);
+        for hops in 0..REDIRECTS_MAX {
+            let Err(Error::Remote { source, .. }) = &result else { break };
+            let Some(address) = source.moved_to() else { break };
+            std::thread::sleep(REDIRECT_PAUSE * hops);
+            result = Client::connect_to(&Peer { name: "the tenant's pageserver".into(), address }, role, identity, timeout);
+        }
+        result
+    }
+
+    fn connect_to(peer: &Peer, role: Role, identity: Identity, timeout: Duration) -> Result<Client> {
         let stream = TcpStream::connect_timeout(&peer.address, timeout).map_err(|error| peer.unreachable(error))?;
         let set = stream.set_nodelay(true).and_then(|()| stream.set_write_timeout(Some(timeout)));
         set.and_then(|()| stream.set_read_timeout(Some(timeout))).map_err(|error| peer.broken(error))?;

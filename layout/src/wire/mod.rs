@@ -27,6 +27,7 @@ pub mod witness;
 
 use crate::crc::{crc32c, crc32c_append};
 use crate::id::Term;
+use std::net::SocketAddr;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -330,6 +331,8 @@ pub enum ErrorCode {
     Refused = 11,
     /// The client has no valid token for this. That may pass, because tokens are renewed.
     Denied = 12,
+    /// Answers a hello: another pageserver has the tenant. The message begins with its address ([`RemoteError::moved`]).
+    Moved = 13,
 }
 
 impl ErrorCode {
@@ -348,6 +351,7 @@ impl ErrorCode {
             UnknownRecord,
             Refused,
             Denied,
+            Moved,
         ]
         .into_iter()
         .find(|code| *code as u16 == number)
@@ -363,6 +367,16 @@ pub struct RemoteError {
 }
 
 impl RemoteError {
+    /// Sends the client to the pageserver at `address`.
+    pub fn moved(address: SocketAddr) -> RemoteError {
+        RemoteError { code: ErrorCode::Moved, message: format!("{address} has the tenant now") }
+    }
+
+    /// The address to try instead, if the error names one.
+    pub fn moved_to(&self) -> Option<SocketAddr> {
+        self.message.split(' ').next().filter(|_| self.code == ErrorCode::Moved)?.parse().ok()
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.code as u16).to_le_bytes());
         out.extend_from_slice(cut(&self.message, 2000).as_bytes());

@@ -12,7 +12,10 @@ impl Call<'_> {
         let branches = self.service.branches();
         // An endpoint may learn that its tenant is gone.
         let Ok(found) = branches.tenant(self.name(0)) else {
-            let is_gone = branches.state().tenant(tenant).is_none();
+            let has_row = branches.placements().is_some_and(|placements| placements.of(tenant).is_some());
+            let is_own =
+                || branches.placements().and_then(|placements| placements.find(self.name(0))).is_some_and(|row| row.id == tenant);
+            let is_gone = branches.state().tenant(tenant).is_none() && (!has_row || is_own());
             return is_gone && matches!(endpoint, Endpoint::Tenant | Endpoint::Branch);
         };
         if found.id != tenant {

@@ -3,6 +3,7 @@
 use crate::branches::{BranchError, Refusal};
 use crate::reconstruct::ReconstructError;
 use ironpage_daemon::http::Response;
+use ironpage_map_store::ReplicaError;
 use ironpage_storage_api::ApiCode;
 
 /// Why a request was refused.
@@ -18,10 +19,27 @@ pub enum ApiError {
     CatalogTooLarge(&'static str),
     #[error("cannot read the meter's log: {0}")]
     Meter(ironpage_io::IoError),
+    #[error("{peer} does not answer: {why}")]
+    Silent { peer: String, why: String },
+    /// Another pageserver's error.
+    #[error("{peer} says: {message}")]
+    Peer { peer: String, status: u16, code: ApiCode, message: String },
+    #[error(
+        "this cluster has one pageserver, and no cluster map. `ironpage pageserver add` gives it a second one; for servers, see docs/operations/pageservers.md"
+    )]
+    NoMap,
+    #[error("there is no pageserver {0}: `ironpage pageserver list` shows all")]
+    NoPageserver(String),
     #[error("there is no {0} here: see /openapi.json")]
     NoRoute(String),
     #[error("this path does not support {method}, only {allow}")]
     Method { method: String, allow: String },
+}
+
+impl From<ReplicaError> for ApiError {
+    fn from(error: ReplicaError) -> ApiError {
+        ApiError::Branch(error.into())
+    }
 }
 
 /// HTTP status, and the API's error code, which is more specific.
@@ -57,7 +75,10 @@ impl ApiError {
             ApiError::Page(_) | ApiError::Meter(_) => status_and_code(Refusal::Internal),
             ApiError::BadRequest(_) => (400, ApiCode::BadRequest),
             ApiError::CatalogTooLarge(_) => status_and_code(Refusal::Conflict),
-            ApiError::NoRoute(_) => (404, ApiCode::NotFound),
+            ApiError::Silent { .. } => status_and_code(Refusal::Unavailable),
+            ApiError::Peer { status, code, .. } => (*status, *code),
+            ApiError::NoMap => status_and_code(Refusal::Conflict),
+            ApiError::NoRoute(_) | ApiError::NoPageserver(_) => (404, ApiCode::NotFound),
             ApiError::Method { .. } => (405, ApiCode::BadRequest),
         }
     }

@@ -2,8 +2,10 @@
 
 use super::Call;
 use crate::metadata::{BranchKind, BranchState};
+use crate::placement::{Placements, budget};
 use crate::service::Observed;
 use ironpage_daemon::metrics::{Shown, durations};
+use ironpage_map::Placement;
 use ironpage_telemetry::metrics::{Metric, Page};
 use std::cmp::Reverse;
 
@@ -45,6 +47,14 @@ const BUCKET_BYTES: Metric = Metric("bucket_lag_bytes", "Committed WAL that the 
 const BUCKET_PROBLEMS: Metric =
     Metric("bucket_problems", "What keeps the pageserver from uploading. `ironpage status` names it.");
 const MOVING: Metric = Metric("pageserver_moving_branches", "Branches that are not yet on their assigned safekeepers.");
+const TENANTS: Metric = Metric("pageserver_tenants", "Tenants that this pageserver owns.");
+const TENANT_MOVES: Metric = Metric("pageserver_moving_tenants", "Tenants that are on their way to this pageserver.");
+const MAP_PROBLEMS: Metric = Metric("pageserver_map_problems", "1 while the pageserver cannot read or change the cluster map.");
+const STUCK: Metric = Metric("pageserver_stuck_tenants", "Tenants whose attach, hand-over or download fails.");
+const COLD: Metric = Metric("pageserver_cold_secondaries", "Secondaries whose layers are not downloaded yet.");
+const SECONDARY_BYTES: Metric = Metric("pageserver_secondary_bytes", "Size of the layers that it keeps for other pageservers.");
+const REPLAY: Metric =
+    Metric("pageserver_replay_bytes", "WAL that successors would have to replay if it died now; 0 if it is the only pageserver.");
 const SPANS: Metric = Metric("dropped_spans_total", "Spans that did not reach the collector.");
 
 /// Only the branches with the most data of their own get series, so thousands of small ones cost Prometheus nothing.
@@ -61,6 +71,7 @@ impl Call<'_> {
         ["corrupt", "storage", "unavailable"].into_iter().for_each(|code| _ = observed.failures.entry(code.into()).or_default());
         observed.failures.iter().for_each(|(code, count)| page.set(FAILURES, &[("code", code)], *count as f64));
         self.add_branches(&mut page);
+        self.add_placements(&mut page);
         let branches = self.service.branches();
         page.set(MOVING, &[], branches.moves().branches.len() as f64);
         page.set(SPANS, &[], ironpage_telemetry::traces::dropped() as f64);
@@ -72,6 +83,22 @@ impl Call<'_> {
             page.set(BUCKET_PROBLEMS, &[], (bucket.problems.len() + usize::from(bucket.taken_by.is_some())) as f64);
         }
         page
+    }
+
+    /// A pageserver without a map has these series too, so that dashboards and alerts need not differ.
+    fn add_placements(&self, page: &mut Page) {
+        let (branches, own) = (self.service.branches(), self.service.node());
+        let (placements, state) = (branches.placements(), branches.state());
+        let map = placements.map(Placements::map).unwrap_or_default();
+        let count = |counts: &dyn Fn(Placement) -> bool| map.tenants().filter(|tenant| counts(tenant.placement())).count();
+        let (warm, bytes) = placements.map_or((0, 0), |it| (it.secondaries().warm_count(), it.secondaries().bytes()));
+        page.set(TENANTS, &[], state.tenants().filter(|tenant| !branches.is_elsewhere(tenant.id)).count() as f64);
+        page.set(TENANT_MOVES, &[], count(&|row| !row.is_settled() && row.destination() == own) as f64);
+        page.set(MAP_PROBLEMS, &[], placements.and_then(Placements::problem).iter().count() as f64);
+        page.set(STUCK, &[], branches.placement_obstacles().len() as f64);
+        page.set(COLD, &[], count(&|row| row.secondary == Some(own)).saturating_sub(warm) as f64);
+        page.set(SECONDARY_BYTES, &[], bytes as f64);
+        page.set(REPLAY, &[], budget::replay_bytes(branches).unwrap_or(0) as f64);
     }
 
     fn add_branches(&self, page: &mut Page) {

@@ -1,4 +1,7 @@
 //! The HTTP API: tenants, branches, their storage, and conversion between times and LSNs. docs/openapi.json describes it.
+//!
+//! In a cluster with a map, any pageserver answers any request. `forward` passes a request to its tenant's owner, and lists are
+//! merged from the answers of all `peers`.
 
 mod access;
 mod branches;
@@ -6,10 +9,14 @@ mod bucket;
 mod catalog;
 mod error;
 mod explain;
+mod forward;
 mod history;
 mod input;
 mod layers;
 mod metrics;
+mod orders;
+mod pageservers;
+mod peers;
 mod route;
 mod safekeepers;
 mod shown;
@@ -27,6 +34,7 @@ use error::ApiError;
 use ironpage_daemon::http::{Handler, Request, Response};
 use ironpage_daemon::metrics::Exporter;
 use ironpage_daemon::warn;
+use peers::Peers;
 use route::{Endpoint, Found};
 use std::path::Path;
 use std::rc::Rc;
@@ -38,11 +46,14 @@ struct Api {
     service: Service,
     exporter: Rc<Exporter>,
     page_port: Option<u16>,
+    /// `None` without a cluster map.
+    peers: Option<Peers>,
 }
 
 /// Answers the requests of the HTTP server, for a pageserver with its data in `dir` that serves pages at `page_port`.
 pub fn handler(service: Service, dir: &Path, page_port: Option<u16>) -> Handler {
-    let api = Rc::new(Api { service, exporter: Exporter::start("pageserver", dir), page_port });
+    let peers = service.branches().placements().cloned().map(Peers::new);
+    let api = Rc::new(Api { service, exporter: Exporter::start("pageserver", dir), page_port, peers });
     Rc::new(move |request| {
         let api = api.clone();
         Box::pin(async move { answer(&api, request).await })
@@ -54,9 +65,9 @@ async fn answer(api: &Api, request: Request) -> Response {
     let result = match parsed.and_then(|path| Ok((route::find(&request.method, &path)?, input::Query::parse(&request.query)?))) {
         Ok((Found { endpoint, names }, query)) => {
             let call = Call { api, service: &api.service, request: &request, names: &names, query: &query, body: &request.body };
-            match request.rights.check("this request", |scope| call.is_within(scope, endpoint)) {
-                Ok(()) => call.run(endpoint).await,
-                Err(why) => Ok(Response::denied(&request.peer, &why)),
+            match &api.peers {
+                Some(peers) => Box::pin(call.route(peers, endpoint)).await,
+                None => call.run(endpoint).await,
             }
         }
         Err(error) => Err(error),
@@ -82,29 +93,40 @@ struct Call<'a> {
 
 impl Call<'_> {
     async fn run(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
-        let result = self.dispatch(endpoint).await;
-        if !self.names.is_empty() && result.as_ref().is_err_and(ApiError::is_absence) {
+        if let Err(why) = self.request.rights.check("this request", |scope| self.is_within(scope, endpoint)) {
+            return Ok(Response::denied(&self.request.peer, &why));
+        }
+        let result = Box::pin(self.dispatch(endpoint)).await;
+        if endpoint.is_for_owner() && result.as_ref().is_err_and(ApiError::is_absence) {
             self.service.branches().refuse_unless_owner(self.name(0)).await?;
         }
         result
     }
 
     async fn dispatch(&self, endpoint: Endpoint) -> Result<Response, ApiError> {
-        if !self.names.is_empty() && endpoint != Endpoint::RecoverTenant {
+        if endpoint.is_for_owner() && endpoint != Endpoint::RecoverTenant {
             self.service.branches().refuse_unrecovered(self.name(0))?;
         }
         match endpoint {
             Endpoint::Status => self.status().await,
             Endpoint::Metrics => Ok(Exporter::answer(self.request, self.metrics()).await),
             Endpoint::Bucket => self.bucket().await,
-            Endpoint::Moves => self.moves(),
+            Endpoint::Moves => self.moves().await,
             Endpoint::Losses => self.losses().await,
             Endpoint::TakeReadings => self.take_readings().await,
             Endpoint::OpenApi => {
                 self.query.none()?;
                 Ok(Response::new(200, OPENAPI.into()))
             }
-            Endpoint::Tenants => self.tenants(),
+            Endpoint::Pageservers => self.pageservers().await,
+            Endpoint::Map => self.map(),
+            Endpoint::Rebalance => self.rebalance().await,
+            Endpoint::RebuildMap => self.rebuild_map().await,
+            Endpoint::Drain => self.drain().await,
+            Endpoint::Undrain => self.undrain().await,
+            Endpoint::RemovePageserver => self.remove_pageserver().await,
+            Endpoint::MoveTenant => self.move_tenant().await,
+            Endpoint::Tenants => self.tenants().await,
             Endpoint::CreateTenant => self.create_tenant().await,
             Endpoint::Tenant => self.tenant(),
             Endpoint::PatchTenant => self.patch_tenant().await,
@@ -125,6 +147,11 @@ impl Call<'_> {
             Endpoint::Catalog => self.catalog().await,
             Endpoint::AddSafekeepers => self.add_safekeepers().await,
         }
+    }
+
+    /// The pageservers whose answers belong to ours. `None` without a map, and if one of them is asking.
+    fn peers(&self) -> Option<&Peers> {
+        self.api.peers.as_ref().filter(|_| self.request.forwarded.is_none())
     }
 
     /// Value of a parameter in the path. Each route has as many parameters as its endpoint uses.

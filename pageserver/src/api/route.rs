@@ -13,6 +13,14 @@ pub enum Endpoint {
     Losses,
     TakeReadings,
     OpenApi,
+    Pageservers,
+    Map,
+    Rebalance,
+    RebuildMap,
+    Drain,
+    Undrain,
+    RemovePageserver,
+    MoveTenant,
     Tenants,
     CreateTenant,
     Tenant,
@@ -33,6 +41,13 @@ pub enum Endpoint {
     Layers,
     ExplainPage,
     Catalog,
+}
+
+impl Endpoint {
+    /// Whether the owner of the tenant that the path names has to answer.
+    pub fn is_for_owner(self) -> bool {
+        self != Endpoint::MoveTenant && ROUTES.iter().any(|route| route.endpoint == self && route.path.contains("{tenant}"))
+    }
 }
 
 /// A path with its method; parts in braces are parameters.
@@ -56,12 +71,20 @@ pub const ROUTES: &[Route] = &[
     route(Method::GET, "/v1/safekeepers", Endpoint::Moves),
     route(Method::GET, "/v1/safekeepers/losses", Endpoint::Losses),
     route(Method::POST, "/v1/usage", Endpoint::TakeReadings),
+    route(Method::GET, "/v1/pageservers", Endpoint::Pageservers),
+    route(Method::GET, "/v1/pageservers/map", Endpoint::Map),
+    route(Method::POST, "/v1/pageservers/rebalance", Endpoint::Rebalance),
+    route(Method::POST, "/v1/pageservers/rebuild-map", Endpoint::RebuildMap),
+    route(Method::POST, "/v1/pageservers/{pageserver}/drain", Endpoint::Drain),
+    route(Method::DELETE, "/v1/pageservers/{pageserver}/drain", Endpoint::Undrain),
+    route(Method::DELETE, "/v1/pageservers/{pageserver}", Endpoint::RemovePageserver),
     route(Method::GET, "/v1/tenants", Endpoint::Tenants),
     route(Method::POST, "/v1/tenants", Endpoint::CreateTenant),
     route(Method::GET, "/v1/tenants/{tenant}", Endpoint::Tenant),
     route(Method::PATCH, "/v1/tenants/{tenant}", Endpoint::PatchTenant),
     route(Method::DELETE, "/v1/tenants/{tenant}", Endpoint::DeleteTenant),
     route(Method::POST, "/v1/tenants/{tenant}/recover", Endpoint::RecoverTenant),
+    route(Method::POST, "/v1/tenants/{tenant}/move", Endpoint::MoveTenant),
     route(Method::GET, "/v1/tenants/{tenant}/branches", Endpoint::Branches),
     route(Method::POST, "/v1/tenants/{tenant}/branches", Endpoint::CreateBranch),
     route(Method::GET, "/v1/tenants/{tenant}/branches/{branch}", Endpoint::Branch),

@@ -2,14 +2,40 @@
 
 use super::Call;
 use super::error::ApiError;
+use super::peers::{LIST_WAIT, Question};
+use crate::branches::BranchError;
 use ironpage_daemon::http::Response;
 use ironpage_layout::NodeId;
 use ironpage_layout::members::{MEMBERS_MAX, Members};
+use ironpage_storage_api::moves::{Losses, Moves, MovingGenerationRecord};
 
 impl Call<'_> {
-    pub(super) fn moves(&self) -> Result<Response, ApiError> {
+    pub(super) async fn moves(&self) -> Result<Response, ApiError> {
         self.query.none()?;
-        Ok(Response::json(200, &self.service.branches().moves()))
+        self.refuse_old_map()?;
+        let mut moves = self.service.branches().moves();
+        let Some(peers) = self.peers() else { return Ok(Response::json(200, &moves)) };
+        let before = peers.placements.map();
+        peers.all::<Moves>("/v1/safekeepers").await?.into_iter().for_each(|other| add(&mut moves, other));
+        peers.placements.try_refresh().await;
+        // Each pageserver may have answered while the other one had such a tenant.
+        for tenant in peers.placements.map().tenants() {
+            if before.tenant(tenant.id).is_none_or(|it| it.placement().number != tenant.placement().number) {
+                moves.registers.push(MovingGenerationRecord { tenant: tenant.name.clone(), obstacle: None });
+            }
+        }
+        Ok(Response::json(200, &moves))
+    }
+
+    /// Safekeepers are deleted on the word of these answers, so they must leave out no tenant.
+    fn refuse_old_map(&self) -> Result<(), ApiError> {
+        let Some(placements) = self.service.branches().placements() else { return Ok(()) };
+        let theirs = self.request.forwarded.as_ref().and_then(|note| note.parse().ok());
+        if placements.has_map() && !theirs.is_some_and(|theirs| placements.map().version.is_behind(theirs)) {
+            return Ok(());
+        }
+        let why = placements.problem().unwrap_or("this pageserver does not have the newest cluster map yet".into());
+        Err(BranchError::Unknowable { why }.into())
     }
 
     pub(super) async fn losses(&self) -> Result<Response, ApiError> {
@@ -18,6 +44,30 @@ impl Call<'_> {
         let text: String = self.query.required("lost", &form)?;
         let ids: Option<Vec<NodeId>> = text.split(',').map(|id| id.parse().ok().map(NodeId)).collect();
         let lost = ids.and_then(Members::try_from_iter).ok_or_else(|| ApiError::BadRequest(format!("lost is {form}")))?;
-        Ok(Response::json(200, &self.service.branches().losses(lost).await?))
+        self.refuse_old_map()?;
+        let mut losses = self.service.branches().losses(lost).await?;
+        if let Some(peers) = self.peers() {
+            let target = format!("{}?{}", self.request.path, self.request.query);
+            // An abandonment is safe only if no pageserver with an old map can claim a tenant, so all must answer.
+            for (_, answer) in peers.each(async |node| peers.ask::<Losses>(node, Question::get(&target, LIST_WAIT)).await).await {
+                let new: Vec<_> =
+                    answer?.branches.into_iter().filter(|it| losses.branches.iter().all(|own| own.id != it.id)).collect();
+                losses.branches.extend(new);
+            }
+        }
+        Ok(Response::json(200, &losses))
+    }
+}
+
+/// The serial is the lowest, because each pageserver reads the safekeeper list by itself.
+fn add(moves: &mut Moves, other: Moves) {
+    (moves.serial, moves.written_branches) = (moves.serial.min(other.serial), moves.written_branches + other.written_branches);
+    moves.branches.extend(other.branches);
+    moves.registers.extend(other.registers);
+    for load in other.safekeepers {
+        match moves.safekeepers.iter_mut().find(|own| own.id == load.id) {
+            Some(own) => (own.branches, own.registers) = (own.branches + load.branches, own.registers + load.registers),
+            None => moves.safekeepers.push(load),
+        }
     }
 }

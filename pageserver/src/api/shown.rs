@@ -2,16 +2,17 @@
 
 use crate::metadata::{BranchKind, BranchRecord, BranchState, State, TenantRecord, TenantState};
 use crate::timeline::Timeline;
-use ironpage_layout::Lsn;
+use ironpage_layout::{Lsn, NodeId};
 use ironpage_storage_api::{Branch, Kind, Tenant};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-pub fn tenant(tenant: &TenantRecord, state: &State) -> Tenant {
+pub fn tenant(tenant: &TenantRecord, state: &State, pageserver: NodeId) -> Tenant {
     let is_counted = |branch: &&Rc<BranchRecord>| branch.state != BranchState::Deleting && branch.kind != BranchKind::Archive;
     let majors = state.branches_of(tenant.id).filter(is_counted).map(|branch| branch.postgres_version / 10_000);
     Tenant {
         postgres_versions: majors.collect::<BTreeSet<_>>().into_iter().collect(),
+        pageserver: Some(pageserver.0),
         id: tenant.id,
         name: tenant.name.clone(),
         state: match tenant.state {

@@ -4,6 +4,7 @@ use super::Call;
 use super::error::ApiError;
 use crate::branches::Branches;
 use crate::metadata::{BranchRecord, BranchState};
+use crate::placement::budget;
 use ironpage_daemon::http::Response;
 use ironpage_storage_api::storage::DeletedBranch;
 use ironpage_storage_api::{Report, Status};
@@ -15,6 +16,7 @@ impl Call<'_> {
         let counters = self.service.status().await.counters.into_iter().collect();
         let (branches, state) = (self.service.branches(), self.service.branches().state());
         let slowdowns = state.branches().filter_map(|branch| slowdown(branches, branch));
+        let others = [branches.room().notice(), budget::notice(branches)];
         let status = Status {
             node: self.service.node().0,
             version: env!("CARGO_PKG_VERSION").into(),
@@ -25,7 +27,7 @@ impl Call<'_> {
             page_port: self.api.page_port,
             safekeepers: branches.pool().addresses().iter().map(|address| address.socket.to_string()).collect(),
             report: Report {
-                notices: branches.notices().into_iter().chain(slowdowns).chain(branches.room().notice()).collect(),
+                notices: branches.notices().into_iter().chain(slowdowns).chain(others.into_iter().flatten()).collect(),
                 deleted_branches: deleted_branches(branches),
             },
         };

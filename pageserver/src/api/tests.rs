@@ -138,8 +138,8 @@ fn answers_have_the_fields_of_their_description() {
     let records: Vec<_> = std::iter::once(Record::Tenant(tenant.clone())).chain(branches).collect();
     let state = State::default().with(&records).unwrap();
     let shown = |number| shown::branch(&branch(number), &state, None);
-    fits(&shown::tenant(&tenant, &state), "Tenant");
-    fits(&Tenants { tenants: vec![shown::tenant(&tenant, &state)] }, "Tenants");
+    fits(&shown::tenant(&tenant, &state, NodeId(1)), "Tenant");
+    fits(&Tenants { tenants: vec![shown::tenant(&tenant, &state, NodeId(1))] }, "Tenants");
     fits(&shown(1), "Branch");
     fits(&shown(2), "Branch");
     let third = serde_json::to_value(shown(3)).unwrap();
@@ -193,9 +193,26 @@ fn answers_have_the_fields_of_their_description() {
 fn readings_have_the_fields_of_their_description() {
     use ironpage_storage_api::usage::{Reading, Readings, TakeReadings};
     let (tenant_id, timeline, tenant, branch) = (TenantId([1; 16]), TimelineId([2; 16]), "t".into(), "b".into());
-    let reading = Reading { time: 1, tenant_id, timeline, tenant, branch, data_bytes: 2, history_bytes: 3, wal_bytes: 4 };
+    let reading =
+        Reading { time: 1, tenant_id, timeline, tenant, branch, data_bytes: 2, history_bytes: 3, wal_bytes: 4, placement: 5 };
     fits(&Readings { readings: vec![reading], census_at: Some(1), ..Readings::default() }, "Readings");
     fits(&TakeReadings::default(), "TakeReadings");
+}
+
+#[test]
+fn pageservers_have_the_fields_of_their_description() {
+    use ironpage_storage_api::pageservers::*;
+    let (address, http, problems) = ("a".into(), "b".into(), vec!["c".into()]);
+    let load = Some(Load::default());
+    let pageserver = Pageserver { id: 1, address, http, is_draining: false, tenants: 2, secondaries: 3, load, problems };
+    let (id, name) = (TenantId([1; 16]), "t".into());
+    let moves = vec![TenantMove { id, name, from: 1, to: 2, step: MoveStep::Uploading, obstacle: None }];
+    fits(&Pageservers { map: None, pageservers: vec![pageserver], moves: moves.clone() }, "Pageservers");
+    fits(&Ordered { moves }, "Ordered");
+    fits(&Rebuilt::default(), "Rebuilt");
+    fits(&MoveTenant::default(), "MoveTenant");
+    fits(&Drain::default(), "Drain");
+    fits(&Rebalance::default(), "Rebalance");
 }
 
 #[test]

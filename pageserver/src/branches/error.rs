@@ -10,6 +10,7 @@ use crate::timeline::{HeadError, TimelineError, utc};
 use ironpage_layout::layer::LayerError;
 use ironpage_layout::metadata::MetadataError as FormatError;
 use ironpage_layout::{Lsn, NodeId};
+use ironpage_map_store::ReplicaError;
 use ironpage_storage_api::bucket::Unrecovered;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -53,6 +54,12 @@ pub enum BranchError {
     Unacknowledged { why: String },
     #[error("tenant '{name}' is not on this pageserver: {why}")]
     NotHere { name: String, why: String },
+    #[error(transparent)]
+    Map(#[from] ReplicaError),
+    #[error("cannot tell whether there is a tenant '{name}': {error}")]
+    Unlisted { name: String, error: ReplicaError },
+    #[error("cannot find out which tenants the cluster map needs: {why}")]
+    Unplaced { why: String },
     #[error("{0}")]
     Unrecovered(Unrecovered),
     #[error("tenant '{name}' is not recovered yet: {why}")]
@@ -99,7 +106,7 @@ pub enum BranchError {
     BadRequest { why: String },
     #[error("{why}")]
     Conflict { why: String },
-    #[error("the data of branch '{name}' is missing: there is no {}. Nothing was removed; put it back, or restore its directory from a copy", path.display())]
+    #[error("the data of branch '{name}' is missing: there is no {}. Nothing was removed", path.display())]
     Missing { name: String, path: PathBuf },
     #[error(
         "branch '{name}' came off its ancestor at {journal} according to the journal, but at {manifest} according to its manifest. One of the files is from another cluster; restore the right one"
@@ -133,7 +140,7 @@ impl BranchError {
         match self {
             BranchError::Metadata(MetadataError::Format { error, .. }) => !matches!(error, FormatError::BadVersion { .. }),
             BranchError::Metadata(MetadataError::Contradiction { .. } | MetadataError::Shortened { .. }) => true,
-            BranchError::Timeline(TimelineError::Unknown { .. }) => true,
+            BranchError::Timeline(TimelineError::Unknown { .. }) | BranchError::Missing { .. } => true,
             BranchError::Timeline(TimelineError::Store(error) | TimelineError::Head(HeadError::Store(error))) => {
                 matches!(error, StoreError::Layer { source, .. } if !matches!(source, LayerError::BadVersion { .. }))
             }
@@ -191,6 +198,9 @@ impl BranchError {
             | BranchError::NotCopied { .. }
             | BranchError::NotUploaded { .. }
             | BranchError::NotHere { .. }
+            | BranchError::Map(_)
+            | BranchError::Unlisted { .. }
+            | BranchError::Unplaced { .. }
             | BranchError::Unconfirmed { .. }
             | BranchError::Unacknowledged { .. }
             | BranchError::RecoveryFailed { .. }

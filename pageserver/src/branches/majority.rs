@@ -36,6 +36,8 @@ impl Branches {
 
     /// Call this before the client hears of the change.
     pub(super) async fn after_change(&self, branch: &BranchRecord) -> Result<(), BranchError> {
-        if branch.kind == BranchKind::Snapshot { Ok(()) } else { self.acknowledge(branch.tenant).await }
+        // The hand-over of a tenant may be over already, and its next owner would miss a snapshot on which an endpoint starts.
+        let is_exempt = branch.kind == BranchKind::Snapshot && !self.is_leaving(branch.tenant);
+        if is_exempt { Ok(()) } else { self.acknowledge(branch.tenant).await }
     }
 }

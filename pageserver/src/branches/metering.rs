@@ -108,12 +108,17 @@ impl Branches {
     }
 
     fn seen<'a>(&self, state: &'a State, branch: &'a BranchRecord) -> Option<(Seen<'a>, Rc<Timeline>)> {
-        let timeline = self.timelines().get(branch.tenant, branch.timeline)?;
+        // The owner of a tenant that has moved counts it.
+        let timeline = self.timelines().get(branch.tenant, branch.timeline).filter(|_| !self.is_elsewhere(branch.tenant))?;
+        let placement = self.placements().and_then(|placements| placements.of(branch.tenant)).map_or(0, |row| row.number.0);
+        // The former owner has counted the time before the move.
+        let since_us = if placement > 0 { self.meter().now_us() } else { branch.created_at_us };
         let seen = Seen {
+            placement,
             name: (branch.tenant, branch.timeline),
             tenant: &state.tenant(branch.tenant)?.name,
             branch: &branch.name,
-            created_at: (branch.state == BranchState::Active).then_some(branch.created_at_us / SECOND_US),
+            created_at: (branch.state == BranchState::Active).then_some(since_us / SECOND_US),
             wal_bytes: timeline.committed_lsn().0.saturating_sub(branch.start_lsn.0),
         };
         Some((seen, timeline))

@@ -20,6 +20,7 @@ mod majority;
 mod metering;
 mod moves;
 mod notices;
+mod open_changes;
 mod past;
 mod placing;
 mod replace;
@@ -67,6 +68,7 @@ use ironpage_io::time::wall_clock;
 use ironpage_layout::{TenantId, TimelineId};
 use lease::Leases;
 use moves::Moves;
+use open_changes::OpenChanges;
 use placing::Placing;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -97,6 +99,7 @@ struct Shared {
     unrecovered: Waiting,
     tenures: Tenures,
     placing: Placing,
+    changes: OpenChanges,
     /// The contents of [`damage::FILE_NAME`], if that file exists.
     listed_damage: RefCell<Option<String>>,
     pool: Pool,
@@ -156,6 +159,7 @@ impl Branches {
             unrecovered,
             tenures: Tenures::default(),
             placing: Placing::default(),
+            changes: OpenChanges::default(),
             listed_damage: RefCell::default(),
             timelines,
             pool,
@@ -283,6 +287,11 @@ impl Branches {
     /// Ready once tenants or branches have changed after this call.
     pub fn changed(&self) -> Notified {
         self.shared.journal.changed()
+    }
+
+    /// The same for one tenant and its branches.
+    pub fn tenant_changed(&self, tenant: TenantId) -> Notified {
+        self.shared.journal.tenant_changed(tenant)
     }
 
     pub fn clean_stops(&self) -> CleanStops {

@@ -1,5 +1,6 @@
 //! Brings this pageserver's tenants in line with the cluster map. `placement::step` decides, and each tenant goes at its own pace.
 
+use super::open_changes::OpenChange;
 use super::tenure::Visit;
 use super::{BranchError, Branches, shown};
 use crate::metadata::{BranchState, MetadataError};
@@ -11,12 +12,13 @@ use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::futures::{First, race};
 use ironpage_io::spawn;
-use ironpage_io::sync::{Permit, Permits, Watch};
-use ironpage_io::time::timeout;
+use ironpage_io::sync::{Notify, Permit, Permits, Watch};
+use ironpage_io::time::{sleep, timeout};
 use ironpage_layout::TenantId;
 use ironpage_map::{Holding, Placement, PlacementNumber};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use ironpage_storage_api::pageservers::ATTACHING;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,11 +32,16 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// How long a hand-over waits for the tenant's memory layers to be written.
 const FLUSH_WAIT: Duration = Duration::from_secs(30);
 
-/// What the tasks that attach and detach tenants share.
+/// Each look goes through all rows. With this pause for each, many changes of the map in a row share one look.
+const PAUSE_PER_TENANT: Duration = Duration::from_micros(20);
+
+/// The state that the tasks for attaches and detaches share.
 pub(super) struct Placing {
     tasks: RefCell<BTreeMap<TenantId, Rc<Task>>>,
     permits: Permits,
     urgent_permits: Permits,
+    /// Notified after each attach or detach, and after each failure of one.
+    pub stepped: Notify,
 }
 
 struct Task {
@@ -42,11 +49,14 @@ struct Task {
     is_wanted: Watch<bool>,
     /// Why the last step has failed.
     obstacle: RefCell<Option<String>>,
+    /// Set if the disk has the tenant from a later placement than the map's.
+    ahead: Cell<Option<PlacementNumber>>,
 }
 
 impl Default for Placing {
     fn default() -> Placing {
-        Placing { tasks: RefCell::default(), permits: Permits::new(STEPS_MAX), urgent_permits: Permits::new(STEPS_MAX) }
+        let (permits, urgent_permits) = (Permits::new(STEPS_MAX), Permits::new(STEPS_MAX));
+        Placing { tasks: RefCell::default(), permits, urgent_permits, stepped: Notify::new() }
     }
 }
 
@@ -77,15 +87,56 @@ impl Branches {
         }
     }
 
-    /// What this pageserver has of a tenant, for the coordinator.
+    /// Whether the map gives the tenant to another pageserver.
+    pub(crate) fn is_elsewhere(&self, tenant: TenantId) -> bool {
+        self.placements().is_some_and(|placements| placements.of(tenant).is_some_and(|row| row.owner != placements.node()))
+    }
+
+    /// Whether the map gives the tenant to this pageserver, which has not attached it yet.
+    pub(crate) fn is_arriving(&self, tenant: TenantId) -> bool {
+        self.placements().is_some_and(|placements| placements.of(tenant).is_some_and(|row| row.owner == placements.node()))
+            && matches!(self.local(tenant), Local::Nothing | Local::InTransit)
+    }
+
+    /// Waits while the tenant is arriving, unless that has failed before. Its attach then goes before those that nobody waits for.
+    pub(crate) async fn wait_for_arrival(&self, tenant: TenantId, wait_max: Duration) {
+        let wait = async {
+            while self.is_arriving(tenant) && self.want(tenant).is_none() {
+                let _ = timeout(RETRY_MIN, self.shared.placing.stepped.notified()).await;
+            }
+        };
+        let _ = timeout(wait_max, wait).await;
+    }
+
+    /// Reports the tenant's state on this pageserver to the coordinator.
     pub fn holding(&self, tenant: TenantId) -> Holding {
+        if let Some(number) = self.shared.placing.tasks.borrow().get(&tenant).and_then(|task| task.ahead.get()) {
+            return Holding::Ahead(number);
+        }
         match self.local(tenant) {
-            Local::Nothing | Local::Purged => Holding::Nothing,
+            Local::Nothing if self.placements().is_some_and(|it| it.secondaries().is_warm(tenant)) => Holding::Warm,
+            Local::Nothing => Holding::Nothing,
             Local::Unrecovered => Holding::Unrecovered,
-            Local::Held(Claim::Won { number, is_handed_over: false }) => Holding::Owned(number),
-            Local::Held(Claim::Won { number, is_handed_over: true }) => Holding::HandedOver(number),
+            Local::Purged => Holding::Deleted,
+            Local::Held(Claim::Won { .. }) if self.state().tenant(tenant).is_none() => Holding::Deleted,
+            // A change that is under way would not be acknowledged if the tenant moved now.
+            Local::Held(Claim::Won { number, is_handed_over: true }) if !self.shared.changes.any_of(tenant) => {
+                Holding::HandedOver(number)
+            }
+            Local::Held(Claim::Won { number, .. }) => Holding::Owned(number),
+            Local::Held(Claim::Reassigned(number)) => Holding::Refused(number),
             Local::InTransit | Local::Held(_) => Holding::Unclaimed,
         }
+    }
+
+    /// Whether the tenant only waits for the map to name its next owner.
+    pub(crate) fn is_handed_over(&self, tenant: TenantId) -> bool {
+        matches!(self.local(tenant), Local::Held(Claim::Won { is_handed_over: true, .. })) && self.is_leaving_by_plan(tenant)
+    }
+
+    /// Delays a planned move of the tenant until the result is dropped.
+    pub(crate) fn begin_change(&self, tenant: TenantId) -> OpenChange {
+        self.shared.changes.begin(tenant)
     }
 
     /// Keeps the tenant from being detached during a request.
@@ -116,48 +167,53 @@ impl Branches {
         self.placements().and_then(|placements| placements.of(tenant)?.next).is_some()
     }
 
-    /// Whether the tenant has no row, and another pageserver has had it since this one.
-    pub(super) fn is_abandoned(&self, tenant: TenantId) -> bool {
-        let has_row = self.placements().is_some_and(|placements| placements.of(tenant).is_some());
-        !has_row && matches!(self.local(tenant), Local::Held(Claim::Outdated | Claim::Reassigned(_)))
-    }
-
     /// Call this before a client hears that a tenant lacks something. Clients take that for a deletion, which only the tenant's owner
     /// can know of.
     pub async fn refuse_unless_owner(&self, name_or_id: &str) -> Result<(), BranchError> {
         let Some(placements) = self.placements() else { return Ok(()) };
-        let Some(tenant) = placements.find(name_or_id).map(|row| row.id).or_else(|| Some(self.tenant(name_or_id).ok()?.id))
-        else {
-            return Ok(());
-        };
+        let find = || placements.find(name_or_id).map(|row| row.id).or_else(|| Some(self.tenant(name_or_id).ok()?.id));
+        if find().is_none() {
+            placements.replica().refresh().await.map_err(|error| BranchError::Unlisted { name: shown(name_or_id), error })?;
+        }
+        let Some(tenant) = find() else { return Ok(()) };
         match self.local(tenant) {
             Local::Held(_) | Local::Purged if self.own_placement(tenant).is_ok() => self.confirm_owner(tenant).await,
             _ => Err(self.not_here(tenant)),
         }
     }
 
-    /// The error for a client of a tenant that is elsewhere or on its way. That tenant then goes before those that nobody waits for.
-    fn not_here(&self, tenant: TenantId) -> BranchError {
-        let task = self.shared.placing.tasks.borrow().get(&tenant).cloned();
-        let obstacle =
-            task.inspect(|task| _ = task.is_wanted.set_if_changed(true)).and_then(|task| task.obstacle.borrow().clone());
+    /// Lets the tenant's next step go before those that nobody waits for. Returns why its last one has failed.
+    fn want(&self, tenant: TenantId) -> Option<String> {
+        let task = self.shared.placing.tasks.borrow().get(&tenant).cloned()?;
+        task.is_wanted.set_if_changed(true);
+        task.obstacle.borrow().clone()
+    }
+
+    /// The error for a client of a tenant that is elsewhere or on its way.
+    pub(crate) fn not_here(&self, tenant: TenantId) -> BranchError {
+        let obstacle = self.want(tenant);
         let row = self.placements().and_then(|placements| Some((placements, placements.find(&tenant.to_string())?)));
         let why = match (&row, obstacle) {
             (Some((placements, row)), _) if row.placement().owner != placements.node() => {
                 format!("it is on {}", placements.in_words(row.placement().owner))
             }
             (_, Some(obstacle)) => format!("it cannot be attached yet: {obstacle}"),
-            (_, None) => "it is being attached; try again".into(),
+            (_, None) => ATTACHING.into(),
         };
         BranchError::NotHere { name: row.map_or_else(|| tenant.to_string(), |(_, row)| shown(&row.name)), why }
     }
 
-    /// Why tenants cannot be attached, detached or handed over at present.
-    pub(crate) fn placement_problems(&self) -> Vec<String> {
-        let tasks = self.shared.placing.tasks.borrow();
-        let in_words =
-            |(tenant, task): (&TenantId, &Rc<Task>)| Some(format!("tenant {tenant}: {}", task.obstacle.borrow().as_ref()?));
-        tasks.iter().filter_map(in_words).collect()
+    /// Why tenants cannot be attached, handed over or downloaded at present.
+    pub(crate) fn placement_obstacles(&self) -> Vec<(TenantId, String)> {
+        let Some(placements) = self.placements() else { return Vec::new() };
+        let (tasks, map) = (self.shared.placing.tasks.borrow(), placements.map());
+        let of_tasks = tasks.iter().filter_map(|(tenant, task)| Some((*tenant, task.obstacle.borrow().clone()?)));
+        let moving = map.tenants().filter(|tenant| !tenant.placement().is_settled() && !self.is_elsewhere(tenant.id));
+        let of_moves = moving.filter_map(|tenant| {
+            let unrecovered = self.refuse_unrecovered(&tenant.id.to_string()).err().map(|error| error.to_string());
+            Some((tenant.id, unrecovered.or_else(|| self.mirrors().holdup(tenant.id))?))
+        });
+        of_tasks.chain(of_moves).chain(placements.secondaries().obstacles()).collect()
     }
 
     fn local(&self, tenant: TenantId) -> Local {
@@ -178,28 +234,33 @@ impl Branches {
         }
         match placements.of(tenant) {
             Some(row) => step::next(placements.node(), row, local),
-            None => step::next_without_row(local),
+            None => step::next_without_row(local)
+                .filter(|step| placements.has_map() || local == Local::InTransit || *step != Step::Detach),
         }
     }
 
     /// Gives each tenant that needs a step a task, for ever.
     pub(super) async fn keep_placing(self) {
         let Some(placements) = self.placements() else { return };
+        placements.start(&self);
         loop {
             let changed = placements.changed();
-            let mut tenants = placements.tenants();
+            let mut tenants: BTreeSet<_> = placements.map().tenants().map(|tenant| tenant.id).collect();
             tenants.extend(self.state().tenants().map(|tenant| tenant.id).chain(self.shared.tenures.all_in_transit()));
+            let pause = PAUSE_PER_TENANT * tenants.len() as u32;
             for tenant in tenants {
                 // A move may be called off and begun again, and the bucket lacks what has come in between.
                 if !self.is_leaving_by_plan(tenant) {
                     self.mirrors().take_back(tenant);
                 }
                 if self.next_step(tenant).is_some() && !self.shared.placing.tasks.borrow().contains_key(&tenant) {
-                    let task = Rc::new(Task { is_wanted: Watch::new(false), obstacle: RefCell::default() });
+                    let task =
+                        Rc::new(Task { is_wanted: Watch::new(false), obstacle: RefCell::default(), ahead: Cell::new(None) });
                     self.shared.placing.tasks.borrow_mut().insert(tenant, task.clone());
                     drop(spawn(self.clone().place(tenant, task, placements.clone())));
                 }
             }
+            sleep(pause).await;
             let _ = timeout(LOOK_PERIOD, changed).await;
         }
     }
@@ -207,6 +268,7 @@ impl Branches {
     async fn place(self, tenant: TenantId, task: Rc<Task>, placements: Placements) {
         let (placing, mut backoff) = (&self.shared.placing, Backoff::new(RETRY_MIN, RETRY_MAX));
         while let Some(step) = self.next_step(tenant) {
+            task.ahead.take();
             let row = placements.of(tenant);
             let row_changes = async || {
                 while placements.of(tenant) == row {
@@ -217,7 +279,7 @@ impl Branches {
                 Step::Attach | Step::Detach => match race(row_changes(), placing.turn(&task)).await {
                     First::Right(_permit) if self.next_step(tenant) == Some(step) => match step {
                         Step::Attach => Box::pin(self.attach_unless_deleted(tenant)).await,
-                        _ => Box::pin(self.detach_unless_newer(tenant, row)).await,
+                        _ => Box::pin(self.detach_unless_newer(tenant, row, &task)).await,
                     },
                     _ => continue,
                 },
@@ -236,6 +298,7 @@ impl Branches {
                     continue;
                 }
             };
+            placing.stepped.notify_all();
             let Err(error) = result else { continue };
             if task.obstacle.replace(Some(error.to_string())).is_none() {
                 warn!("tenant {tenant} does not follow the cluster map yet: {error}");
@@ -258,11 +321,12 @@ impl Branches {
     }
 
     /// A map may be put back from a copy. This disk may then have the only copy of an import or a bundle.
-    async fn detach_unless_newer(&self, tenant: TenantId, row: Option<Placement>) -> Result<(), BranchError> {
+    async fn detach_unless_newer(&self, tenant: TenantId, row: Option<Placement>, task: &Task) -> Result<(), BranchError> {
         let was_held = !self.is_in_transit(tenant);
         let attachment = attachment::read(self.dir(), tenant).await.map_err(MetadataError::from)?;
         let held = attachment.map(|attachment| PlacementNumber::of(attachment.copied.generation));
         if let Some((held, row)) = held.zip(row).filter(|(held, row)| was_held && *held > row.number) {
+            task.ahead.set(Some(held));
             let why = format!("this pageserver has it under placement {}, but its map has only {}", held.0, row.number.0);
             return Err(BranchError::Conflict { why });
         }

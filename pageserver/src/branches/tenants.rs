@@ -1,7 +1,8 @@
 //! Tenants.
 
 use super::{BranchError, Branches, find_tenant, micros, now_us, random_id};
-use crate::metadata::{BranchKind, BranchRecord, Record, State, TenantRecord, TenantState};
+use crate::metadata::{BranchKind, BranchRecord, Invalid, Record, State, TenantRecord, TenantState};
+use crate::placement::coordinating;
 use ironpage_daemon::info;
 use ironpage_layout::TenantId;
 
@@ -14,10 +15,7 @@ impl Branches {
         };
         [name, &id.to_string()].into_iter().try_for_each(|name| self.refuse_unrecovered(name))?;
         let _visit = self.visit(id)?;
-        // The map may have this name or id for a tenant of another pageserver.
-        for taken in [name, &id.to_string()].into_iter().filter(|taken| self.tenant(taken).is_err()) {
-            self.refuse_unless_owner(taken).await?;
-        }
+        self.update_map(id, name).await?;
         let tenant = TenantRecord {
             id,
             name: name.to_string(),
@@ -37,10 +35,33 @@ impl Branches {
         loop {
             let removed = self.shared.removed.notified();
             if let (_, Some(tenant)) = self.shared.journal.change(make).await? {
-                return self.acknowledge(id).await.map(|()| tenant);
+                self.acknowledge(id).await?;
+                // The row comes last, so that a pageserver that follows it finds the tenant at the safekeepers.
+                return self.update_map(id, name).await.map(|()| tenant);
             }
             // A tenant with this id was just deleted, and its directory still exists.
             removed.await;
+        }
+    }
+
+    /// Brings the map up to date, and fails if it has this name or this id for another tenant.
+    async fn update_map(&self, id: TenantId, name: &str) -> Result<(), BranchError> {
+        let Some(placements) = self.placements() else { return Ok(()) };
+        coordinating::catch_up(self, placements).await?;
+        let map = placements.map();
+        match (map.tenant_named(name), map.tenant(id)) {
+            (Some(row), _) if row.id != id => {
+                coordinating::remove_namesakes(self, placements).await;
+                Err(Invalid::TenantExists { name: name.into() }.into())
+            }
+            (_, Some(row)) if row.name != name => {
+                Err(BranchError::Conflict { why: format!("tenant {id} is there already; its name is '{}'", row.name) })
+            }
+            (_, Some(_)) if self.is_elsewhere(id) || self.is_arriving(id) => Err(self.not_here(id)),
+            (_, None) if map.pageserver(placements.node()).is_none() => Err(BranchError::Conflict {
+                why: "this pageserver was removed from the cluster; restart it to add it again".into(),
+            }),
+            _ => Ok(()),
         }
     }
 

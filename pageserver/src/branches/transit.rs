@@ -5,7 +5,7 @@
 
 use super::{BranchError, Branches};
 use crate::metadata::{Invalid, MetadataError, Record, State};
-use crate::placement::Placements;
+use crate::placement::{Placements, secondary};
 use crate::planted::planted;
 use crate::recovery::{self, Loss, Recovered, unrecovered};
 use ironpage_daemon::{info, warn};
@@ -49,10 +49,16 @@ async fn unmark(data_dir: &Path, tenant: TenantId) -> Result<(), IoError> {
 }
 
 /// Takes a tenant's files out of its directory. If it is to be attached here again, its layers are set aside, unless older ones are.
+/// If this pageserver is its secondary now, they stay as that.
 pub(super) async fn clear(data_dir: &Path, tenant: TenantId, placements: Option<&Placements>) -> Result<(), IoError> {
     let (files, aside) = (data_dir.join(tenant.to_string()), data_dir.join(ASIDE_DIR_NAME).join(tenant.to_string()));
-    if placements.is_some_and(|placements| placements.of(tenant).is_some_and(|row| row.owner != placements.node())) {
+    let row = placements.filter(|placements| placements.has_map()).map(|placements| (placements.node(), placements.of(tenant)));
+    if let Some((own, row)) = row.filter(|(own, row)| row.is_none_or(|row| row.owner != *own)) {
         remove_aside(data_dir, tenant).await?;
+        if row.is_some_and(|row| row.secondary == Some(own)) {
+            // Without this, the files are removed below and downloaded again.
+            let _ = secondary::keep(data_dir, tenant).await;
+        }
     } else if fs::exists(&files).await? && !fs::exists(&aside).await? {
         fs::create_dir_all(data_dir.join(ASIDE_DIR_NAME)).await?;
         fs::rename(files, aside).await?;
@@ -89,12 +95,12 @@ impl Branches {
             }
         };
         if let Some(Record::Tenant(record)) = records.first() {
-            // A tenant that was deleted while this pageserver was away has no row any more, and its name may be in use again.
-            if let Some(other) = self.state().tenant_named(&record.name).map(|other| other.id) {
-                if !self.is_abandoned(other) {
-                    return Err(Invalid::TenantExists { name: record.name.clone() }.into());
-                }
-                self.detach(other).await?;
+            // A tenant of this name was deleted while this pageserver was away. It is detached as soon as its claim has failed.
+            if self.state().tenant_named(&record.name).is_some() {
+                return Err(Invalid::TenantExists { name: record.name.clone() }.into());
+            }
+            if let Err(error) = secondary::adopt(dir, tenant).await {
+                warn!("tenant {tenant} reads its layers from the bucket, although this disk has copies: {error}");
             }
             self.take_in(tenant, &records).await?;
         }

@@ -4,7 +4,7 @@
 //! After a failed write, the file may or may not hold the change. The journal ends this doubt by writing a new file with the
 //! present state. If the disk has no room for one, it cuts the change off the old file instead.
 
-use super::{MetadataError, Record, State, Witness};
+use super::{BranchRecord, MetadataError, Record, State, TenantRecord, Witness};
 use crate::fault;
 use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_daemon::{error, info, warn};
@@ -13,6 +13,7 @@ use ironpage_io::fs::{self, File, Options};
 use ironpage_io::sched::Class;
 use ironpage_io::sync::{Notified, Notify};
 use ironpage_io::{IoBuf, IoError};
+use ironpage_layout::TenantId;
 use ironpage_layout::metadata::{Batches, FileHead, JOURNAL_FILE, encode_batch, encode_journal};
 use std::cell::{Cell, Ref, RefCell};
 use std::path::{Path, PathBuf};
@@ -45,6 +46,8 @@ pub struct Journal {
     /// Notified when `failure` is set.
     failed: Notify,
     changed: Notify,
+    /// By the first byte of the tenant's id. So a change wakes only a few of the tasks that thousands of tenants have.
+    tenant_changed: Vec<Notify>,
     troubles: Problems,
     busy: Cell<bool>,
     freed: Notify,
@@ -128,6 +131,7 @@ impl Journal {
             failure: RefCell::new(None),
             failed: Notify::new(),
             changed: Notify::new(),
+            tenant_changed: (0..=u8::MAX).map(|_| Notify::new()).collect(),
             troubles,
             busy: Cell::new(false),
             freed: Notify::new(),
@@ -149,6 +153,11 @@ impl Journal {
     /// Ready once the state has changed after this call.
     pub fn changed(&self) -> Notified {
         self.changed.notified()
+    }
+
+    /// The same for the records of one tenant. It may also be ready after a change of another.
+    pub fn tenant_changed(&self, tenant: TenantId) -> Notified {
+        self.tenant_changed[usize::from(tenant.0[0])].notified()
     }
 
     /// Bytes of the file.
@@ -249,6 +258,13 @@ impl Journal {
         fault::point("metadata-written");
         *self.state.borrow_mut() = next.clone();
         self.changed.notify_all();
+        for record in &records {
+            let (Record::Tenant(TenantRecord { id: tenant, .. })
+            | Record::TenantGone(tenant)
+            | Record::Branch(BranchRecord { tenant, .. })
+            | Record::BranchGone(tenant, _)) = record;
+            self.tenant_changed[usize::from(tenant.0[0])].notify_all();
+        }
         self.is_well();
         // Otherwise it would take thousands of changes to reach the fault point.
         if self.end.get() > self.rewrite_at.get() || fault::is_wanted("metadata-rewritten") {

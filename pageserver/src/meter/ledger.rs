@@ -56,12 +56,14 @@ pub struct Seen<'a> {
     /// `None` if the branch is being deleted.
     pub created_at: Option<i64>,
     pub wal_bytes: u64,
+    pub placement: u16,
 }
 
 impl Seen<'_> {
     fn reading(&self, Sizes { data_bytes, history_bytes }: Sizes, time: i64) -> Reading {
         let ((tenant_id, timeline), tenant, branch) = (self.name, self.tenant.into(), self.branch.into());
-        Reading { time, tenant_id, timeline, tenant, branch, data_bytes, history_bytes, wal_bytes: self.wal_bytes }
+        let (wal_bytes, placement) = (self.wal_bytes, self.placement);
+        Reading { time, tenant_id, timeline, tenant, branch, data_bytes, history_bytes, wal_bytes, placement }
     }
 }
 
@@ -119,11 +121,12 @@ impl Ledger {
         ledger
     }
 
-    /// Records a new timeline, a new name, and more WAL.
+    /// Records a new timeline, a new name or placement, and more WAL.
     pub fn see(&mut self, seen: &Seen<'_>, sizes: impl FnOnce() -> Sizes, time: i64) {
         match (self.timelines.get(&seen.name), seen.created_at) {
             (Some(Entry { last, announced_at }), _) => {
-                if seen.wal_bytes > last.wal_bytes || (seen.tenant, seen.branch) != (&last.tenant, &last.branch) {
+                let is_same = (seen.tenant, seen.branch, seen.placement) == (&last.tenant, &last.branch, last.placement);
+                if seen.wal_bytes > last.wal_bytes || !is_same {
                     self.record(seen.reading(Sizes::in_reading(last), time), *announced_at);
                 }
             }
@@ -202,7 +205,7 @@ mod tests {
     const NAME: Name = (TenantId([1; 16]), TimelineId([2; 16]));
 
     fn seen(wal_bytes: u64) -> Seen<'static> {
-        Seen { name: NAME, tenant: "t", branch: "b", created_at: Some(10), wal_bytes }
+        Seen { name: NAME, tenant: "t", branch: "b", created_at: Some(10), wal_bytes, placement: 0 }
     }
 
     fn sizes(data_bytes: u64) -> Sizes {

@@ -142,7 +142,7 @@ impl Mirror {
         };
         let (sent, finding) = (now(), self.examine(item, length, is_intact).await?);
         if self.tracker.borrow_mut().read_back(item, finding, (sent, now())) {
-            self.report(item, finding);
+            self.report(item, finding).await;
         }
         Ok(())
     }
@@ -157,7 +157,12 @@ impl Mirror {
     }
 
     /// Tells of an object that was not intact when it was read back.
-    pub fn report(&self, item: Item, finding: Finding) {
+    pub async fn report(&self, item: Item, finding: Finding) {
+        // The tenant's next owner may have deleted it.
+        let may_have_moved = finding == Finding::Missing && self.shared.config.placements.is_some();
+        if may_have_moved && matches!(self.confirm_generation().await, Err(MirrorError::Superseded)) {
+            return;
+        }
         let what = if finding == Finding::Missing { "lost" } else { "damaged" };
         warn!(
             "the store had acknowledged {}, but has {what} it; it is uploaded again if it is still needed",

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// Time between two looks at all registers, while all are up to date.
 const REPAIR_PERIOD: Duration = Duration::from_secs(10);
+/// Each look opens connections, so the pauses grow in proportion once a pageserver has more tenants than this.
+const TENANTS_PER_PERIOD: f64 = 100.0;
 
 impl Mirror {
     pub fn register_place(&self) -> RegisterPlace {
@@ -86,7 +88,7 @@ impl Mirror {
         loop {
             let before = self.copied.borrow().clone();
             if self.metadata(branches).number == before.number {
-                branches.changed().await;
+                branches.tenant_changed(self.tenant).await;
                 continue;
             }
             self.retry(Task::Generation, async || self.copy(branches, ownership).await).await;
@@ -143,11 +145,12 @@ impl Mirror {
             let repair = async { Ok(ownership.repair(&registers).await?) };
             let are_fine = pool.roster() == roster && self.attempt(Task::Repair, repair).await == Some(true);
             drop(permit);
+            let stretch = (branches.mirrors().tenants.borrow().len() as f64 / TENANTS_PER_PERIOD).max(1.0);
             // A new safekeeper may be in the roster a moment before it listens.
             let pause = match (has_moved, are_fine) {
                 (false, _) => backoff.pause(),
-                (true, false) => RETRY_MAX,
-                (true, true) => REPAIR_PERIOD,
+                (true, false) => RETRY_MAX.mul_f64(stretch),
+                (true, true) => REPAIR_PERIOD.mul_f64(stretch),
             };
             if timeout(pause, changed).await.is_ok() || has_moved { backoff.reset() } else { backoff.grow() }
         }

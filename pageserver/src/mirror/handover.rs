@@ -1,12 +1,15 @@
 //! Stops, replaces and drains the mirrors of single tenants, as the cluster map demands.
 
 use super::problems::Task;
+use super::publish::Facts;
 use super::tenant::Mirror;
 use super::{MirrorError, Mirrors};
 use crate::branches::Branches;
 use crate::placement::step::Claim;
-use ironpage_layout::TenantId;
+use crate::timeline::Timeline;
+use ironpage_layout::{Lsn, TenantId};
 use ironpage_map::PlacementNumber;
+use std::rc::Rc;
 
 impl Mirrors {
     /// `None` if the tenant has no mirror.
@@ -58,6 +61,19 @@ impl Mirrors {
         mirror.wait_until(|| mirror.is_fenced() || has_inventory() && mirror.bundles.are_uploaded()).await;
         mirror.is_handed_over.set(true);
         !mirror.is_fenced()
+    }
+
+    /// How far the layers in the bucket reach. Before the tenant's first inventory, the local ones count.
+    pub(crate) fn uploaded_lsn(&self, timeline: &Timeline) -> Lsn {
+        let facts =
+            self.get(timeline.tenant()).and_then(|it| it.tracker.borrow().complete().cloned().or(it.inherited.borrow().clone()));
+        let flushed = |facts: Rc<Facts>| facts.timelines.get(&timeline.id()).map_or(timeline.record().start_lsn, |it| it.flushed);
+        facts.map_or(timeline.store().disk_consistent_lsn(), flushed)
+    }
+
+    /// Ends the pause before the tenant's next inventory.
+    pub(crate) fn upload_now(&self, tenant: TenantId) {
+        self.get(tenant).inspect(|mirror| mirror.wake.notify_all());
     }
 
     /// Call this while no move of the tenant is planned.

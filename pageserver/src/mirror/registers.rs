@@ -11,7 +11,7 @@ use ironpage_daemon::hedge::HEAD_START;
 use ironpage_io::futures::{First, race};
 use ironpage_io::sync::channel;
 use ironpage_io::time::timeout;
-use ironpage_layout::bucket::{Inventory, Version};
+use ironpage_layout::bucket::{Generation, Inventory, Version};
 use ironpage_layout::members::Roster;
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::register::{Operation, RegisterReply, RegisterRequest};
@@ -58,6 +58,20 @@ impl Registers {
             return Err(MirrorError::Unlisted { why: round.failures.join("; ") });
         }
         Ok(round.bodies.values().flat_map(|body| body.as_chunks().0).map(|id| TenantId(*id)).collect())
+    }
+
+    /// The highest generation and the newest metadata, without a claim. They may be out of date at once.
+    pub async fn peek(&self) -> Result<(Generation, Option<Inventory>), MirrorError> {
+        let mut round = self.ask_and_linger(Question::of(Operation::Fetch), Round::lists_all_tenants, HEAD_START).await;
+        if !round.lists_all_tenants() {
+            round.failures.sort();
+            return Err(MirrorError::Unlisted { why: round.failures.join("; ") });
+        }
+        let held =
+            round.answers.iter().filter_map(|(node, it)| if let Answer::Holds(held) = it { Some((node, held)) } else { None });
+        let copies = held.clone().filter_map(|(node, held)| Some((held.metadata, self.decode(round.bodies.get(node)?)?)));
+        let newest = copies.max_by_key(|(version, _)| *version).map(|(_, copy)| copy);
+        Ok((held.map(|(_, held)| held.claim.generation).max().unwrap_or_default(), newest))
     }
 
     /// Confirms a claim, and returns the newest metadata, if there is any.

@@ -24,7 +24,9 @@ impl Mirrors {
     pub async fn status(&self, branches: &Branches) -> Option<Status> {
         let shared = self.shared.as_ref()?;
         let recovery = fs::read(shared.dir.join(RECOVERY_FILE)).await.ok().and_then(|json| serde_json::from_slice(&json).ok());
-        let (mirrors, mut problems) = (self.all(), shared.problems.lasting());
+        let (mut mirrors, mut problems) = (self.all(), shared.problems.lasting());
+        // The new owner of a tenant that has moved reports on it.
+        mirrors.retain(|mirror| !branches.is_elsewhere(mirror.tenant));
         // If the whole bucket fails, each tenant would only repeat that.
         if problems.is_empty() {
             problems = mirrors.iter().flat_map(|mirror| mirror.problems.lasting().into_iter().chain(mirror.lateness())).collect();
@@ -37,7 +39,6 @@ impl Mirrors {
         problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
         let unrecovered = branches.unrecovered();
         problems.extend(unrecovered.iter().map(ToString::to_string));
-        problems.extend(branches.placement_problems());
         problems.extend(shared.config.bucket.archive_problem());
         Some(Status {
             is_replaced: shared.config.placements.is_none() && mirrors.iter().any(|mirror| mirror.is_fenced()),
@@ -48,6 +49,7 @@ impl Mirrors {
             taken_by: shared.ownership.taken_by.get().map(|owner| owner.to_string()),
             problems,
             tenants: mirrors.iter().filter_map(|mirror| mirror.status(branches)).collect(),
+            silent_pageservers: Vec::new(),
             recovery,
         })
     }

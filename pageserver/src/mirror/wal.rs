@@ -319,7 +319,7 @@ impl Mirror {
             self.examine(item, piece.length(), async |theirs| theirs.get(own.clone()) == ours.get(own.clone())).await?
         };
         if self.wal.with(id, |archive| archive.read_back(piece, finding, (sent, now()))) == Some(true) {
-            self.report(item, finding);
+            self.report(item, finding).await;
         }
         Ok(finding)
     }

@@ -1,127 +1,138 @@
-//! What the cluster map says about this pageserver's tenants. `step` decides what to do about it, and `branches::placing` does it.
+//! This pageserver's part in a cluster with several (docs/internals/map-design.md).
 //!
-//! The map may be out of date, because safety does not depend on it (docs/internals/map-design.md). A pageserver without a map has
-//! all tenants. One with a map also keeps the tenants that have no row, so it loses nothing if the map does.
+//! [`Placements`] says what the cluster map says. `step` decides what to do about a tenant's row, and `branches::placing` does it.
+//! `coordinating` changes the rows, and `rebuild` makes a whole map. For a quick takeover, `secondary` downloads the layers of other
+//! pageservers' tenants, and `budget` limits the WAL that a successor has to replay.
+//!
+//! The map may be out of date, because safety does not depend on it. A pageserver without a map has all tenants.
 
+pub(crate) mod budget;
+pub(crate) mod coordinating;
+mod options;
+pub mod rebuild;
+pub(crate) mod secondary;
 pub(crate) mod step;
 
-use ironpage_daemon::warn;
-use ironpage_io::sync::{Notified, Notify};
-use ironpage_io::time::sleep;
-use ironpage_io::{IoError, fs};
+pub use options::{MapOptions, PlacementError, StoreOptions, refuse_map_in};
+
+use crate::branches::Branches;
+use ironpage_io::spawn;
+use ironpage_io::sync::Notified;
+use ironpage_io::time::timeout;
 use ironpage_layout::bucket::Generation;
 use ironpage_layout::{NodeId, TenantId};
-use ironpage_map::{Map, MapError, Pageserver, Placement, PlacementNumber, Tenant};
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use ironpage_map::{Map, Pageserver, Placement, PlacementNumber, Tenant};
+use ironpage_map_store::{Replica, ReplicaError, Store};
+use secondary::Secondaries;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Time between two reads of the map's file.
-const READ_PERIOD: Duration = Duration::from_millis(250);
+/// How long a start, or a connection for an unknown tenant, waits for the newest map.
+const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 /// This is a handle: clones refer to the same map.
 #[derive(Clone)]
 pub struct Placements {
-    node: NodeId,
     shared: Rc<Shared>,
 }
 
-#[derive(Default)]
 struct Shared {
-    pageservers: RefCell<Vec<Pageserver>>,
-    tenants: RefCell<BTreeMap<TenantId, Tenant>>,
-    names: RefCell<BTreeMap<String, TenantId>>,
-    changed: Notify,
-}
-
-/// Why the map's file cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum PlacementError {
-    #[error("cannot read the cluster map: {0}")]
-    Io(#[from] IoError),
-    #[error("the cluster map {} is wrong: {error}", path.display())]
-    Wrong { path: PathBuf, error: MapError },
+    replica: Replica,
+    /// The epoch of the map in which this process has entered its addresses. It does not do so again, so a removal lasts.
+    registered_in: Cell<Option<u32>>,
+    /// Why the coordinator's last attempt has failed.
+    obstacle: RefCell<Option<String>>,
+    secondaries: Secondaries,
 }
 
 impl Placements {
-    /// An empty map, for the pageserver `node`.
-    pub fn new(node: NodeId) -> Placements {
-        Placements { node, shared: Rc::default() }
-    }
-
-    /// Reads the map in `path`, now and whenever it changes. If a later read fails, the last good map stays.
-    pub async fn watch(node: NodeId, path: &Path) -> Result<Placements, PlacementError> {
-        let (placements, path, mut last) = (Placements::new(node), path.to_path_buf(), None);
-        placements.read(&path, &mut last).await?;
-        let watched = placements.clone();
-        drop(ironpage_io::spawn(async move {
-            let mut said = String::new();
-            loop {
-                sleep(READ_PERIOD).await;
-                match watched.read(&path, &mut last).await {
-                    Ok(()) => said.clear(),
-                    Err(error) if std::mem::replace(&mut said, error.to_string()) != said => warn!("{error}; the last one stays"),
-                    Err(_) => {}
-                }
-            }
-        }));
+    /// Follows the map in `store`. It begins with the copy in `dir` if the store is away.
+    pub async fn open(store: Box<dyn Store>, own: Pageserver, dir: &Path) -> Result<Placements, PlacementError> {
+        ironpage_io::fs::create_durable_dir(dir).await?;
+        let (registered_in, obstacle, secondaries) = Default::default();
+        let replica = Replica::open(store, own, dir).await;
+        let placements = Placements { shared: Rc::new(Shared { replica, registered_in, obstacle, secondaries }) };
+        if let Ok(Err(error @ (ReplicaError::IdTaken(_) | ReplicaError::TooNew { .. }))) =
+            timeout(REFRESH_WAIT, placements.replica().refresh()).await
+        {
+            return Err(error.into());
+        }
+        let followed = placements.clone();
+        drop(spawn(async move { followed.replica().follow().await }));
         Ok(placements)
     }
 
-    /// `last` has the bytes of the present map.
-    async fn read(&self, path: &Path, last: &mut Option<Vec<u8>>) -> Result<(), PlacementError> {
-        let bytes = fs::read(path).await?;
-        if last.as_ref() != Some(&bytes) {
-            self.set(Map::decode(&bytes).map_err(|error| PlacementError::Wrong { path: path.into(), error })?);
-            *last = Some(bytes);
-        }
-        Ok(())
-    }
-
-    pub fn set(&self, Map { pageservers, tenants }: Map) {
-        self.shared.pageservers.replace(pageservers);
-        self.shared.names.replace(tenants.iter().map(|tenant| (tenant.name.clone(), tenant.id)).collect());
-        self.shared.tenants.replace(tenants.into_iter().map(|tenant| (tenant.id, tenant)).collect());
-        self.shared.changed.notify_all();
+    /// Starts the background work of a pageserver that has a map.
+    pub(crate) fn start(&self, branches: &Branches) {
+        drop(spawn(coordinating::run(branches.clone(), self.clone())));
+        drop(spawn(secondary::run(branches.clone(), self.clone())));
+        drop(spawn(budget::run(branches.clone(), self.clone())));
     }
 
     pub fn node(&self) -> NodeId {
-        self.node
+        self.replica().own().id
     }
 
-    /// Ready once the map has been replaced after this call.
+    pub fn replica(&self) -> &Replica {
+        &self.shared.replica
+    }
+
+    pub(crate) fn secondaries(&self) -> &Secondaries {
+        &self.shared.secondaries
+    }
+
+    /// It is empty if this pageserver has not seen a map yet.
+    pub fn map(&self) -> Rc<Map> {
+        self.replica().map().unwrap_or_default()
+    }
+
+    pub fn has_map(&self) -> bool {
+        self.replica().map().is_some()
+    }
+
+    /// Ready once the map has changed after this call.
     pub fn changed(&self) -> Notified {
-        self.shared.changed.notified()
+        self.replica().changed()
+    }
+
+    /// Reads the newest map, unless that is slow or has just failed.
+    pub(crate) async fn try_refresh(&self) {
+        if self.replica().failure().is_none() {
+            let _ = timeout(REFRESH_WAIT, self.replica().refresh()).await;
+        }
     }
 
     /// `None` if the tenant has no row.
     pub fn of(&self, tenant: TenantId) -> Option<Placement> {
-        self.shared.tenants.borrow().get(&tenant).map(Tenant::placement)
+        self.replica().map()?.tenant(tenant).map(Tenant::placement)
     }
 
     /// Finds a row by the tenant's name, or else by its id.
     pub fn find(&self, name_or_id: &str) -> Option<Tenant> {
-        let id = self.shared.names.borrow().get(name_or_id).copied().or_else(|| name_or_id.parse().ok())?;
-        self.shared.tenants.borrow().get(&id).cloned()
-    }
-
-    /// The tenants that have a row.
-    pub fn tenants(&self) -> BTreeSet<TenantId> {
-        self.shared.tenants.borrow().keys().copied().collect()
+        self.replica().map()?.find(name_or_id).cloned()
     }
 
     /// The other pageservers that own a tenant.
     pub fn other_owners(&self) -> BTreeSet<NodeId> {
-        self.shared.tenants.borrow().values().map(|tenant| tenant.placement().owner).filter(|owner| *owner != self.node).collect()
+        self.map().tenants().map(|tenant| tenant.placement().owner).filter(|owner| *owner != self.node()).collect()
     }
 
     /// The number and the address of a pageserver, for messages.
     pub fn in_words(&self, node: NodeId) -> String {
-        let address = self.shared.pageservers.borrow().iter().find(|it| it.id == node).map(|it| format!(" at {}", it.address));
+        let address = self.map().pageserver(node).map(|it| format!(" at {}", it.address));
         format!("pageserver {node}{}", address.unwrap_or_default())
+    }
+
+    /// Why this pageserver cannot read or change the map.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let of_store = self.replica().failure().filter(|it| self.has_map() || !matches!(it, ReplicaError::Lost { .. }));
+        let map = self.map();
+        let is_removed = self.shared.registered_in.get() == Some(map.version.epoch) && map.pageserver(self.node()).is_none();
+        let removed = || "this pageserver was removed from the cluster map. Stop it, or restart it to add it again".to_string();
+        of_store.map(|error| error.to_string()).or_else(|| self.shared.obstacle.borrow().clone()).or(is_removed.then(removed))
     }
 }
 

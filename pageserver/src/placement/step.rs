@@ -63,10 +63,12 @@ pub fn next(node: NodeId, row: Placement, local: Local) -> Option<Step> {
     }
 }
 
-/// The same for a tenant without a row, which stays where it is.
+/// The same for a tenant without a row. It is new, or being purged, or from before the map, and stays where it is.
 pub fn next_without_row(local: Local) -> Option<Step> {
     match local {
         Local::InTransit => Some(Step::Detach),
+        // Another pageserver has had it since, and has deleted it.
+        Local::Held(Claim::Outdated | Claim::Reassigned(_)) => Some(Step::Detach),
         Local::Held(Claim::Lost | Claim::GivenUp) => Some(Step::Reclaim),
         _ => None,
     }
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
 
     const NUMBER: PlacementNumber = PlacementNumber(5);
-    const ROW: Placement = Placement { number: NUMBER, owner: NodeId(1), next: None, former: Some(NodeId(2)) };
+    const ROW: Placement = Placement { former: Some(NodeId(2)), ..Placement::new(NodeId(1), NUMBER) };
 
     fn won(number: u16) -> Local {
         Local::Held(Claim::Won { number: PlacementNumber(number), is_handed_over: false })

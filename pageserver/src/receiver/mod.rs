@@ -22,7 +22,7 @@ pub use admin::{administer, administer_node, trim};
 pub use archived::ArchivedWal;
 pub use news::watch_parked;
 pub use origin::Origin;
-pub use position::{Position, acknowledged_at_most, positions};
+pub use position::{Position, acknowledged_at_most, positions, positions_or};
 pub use source::{Event, Source};
 pub use wal_source::WalSource;
 

@@ -2,6 +2,7 @@
 
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{FrameError, connect};
+use ironpage_daemon::hedge::HEAD_START;
 use ironpage_io::JoinHandle;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::timeout;
@@ -52,6 +53,16 @@ pub enum Position {
 /// Asks all safekeepers at once, and returns as soon as a majority that has the timeline has answered, because every majority has
 /// all acknowledged commits. Safekeepers with WAL that may or may not be committed then begin to find that out.
 pub async fn positions(safekeepers: &[Address], majority: usize, hello: &Hello) -> Vec<Position> {
+    positions_or(safekeepers, majority, hello, |_| false).await
+}
+
+/// Like [`positions`], but once `may_do` accepts the answers so far, the other safekeepers get only a moment more.
+pub async fn positions_or(
+    safekeepers: &[Address],
+    majority: usize,
+    hello: &Hello,
+    may_do: impl Fn(&[Position]) -> bool,
+) -> Vec<Position> {
     let answers = Rc::new((RefCell::new(Vec::with_capacity(safekeepers.len())), Notify::new()));
     let asked: Vec<_> = safekeepers
         .iter()
@@ -75,7 +86,11 @@ pub async fn positions(safekeepers: &[Address], majority: usize, hello: &Hello) 
         if known >= majority || answers.0.borrow().len() >= safekeepers.len() {
             break;
         }
-        answered.await;
+        if !may_do(&answers.0.borrow()) {
+            answered.await;
+        } else if timeout(HEAD_START, answered).await.is_err() {
+            break;
+        }
     }
     // The answers of slower safekeepers are not needed any more.
     asked.iter().for_each(JoinHandle::abort);

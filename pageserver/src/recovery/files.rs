@@ -5,6 +5,7 @@ use crate::layers::verify;
 use crate::metadata::Record;
 use crate::mirror::contents::{Contents, Loaded};
 use crate::mirror::in_parallel;
+use crate::placement::secondary;
 use crate::planted::planted;
 use ironpage_bucket::Bytes;
 use ironpage_io::fs;
@@ -218,6 +219,10 @@ impl Layers<'_> {
         if self.checked.borrow().contains_key(&item) {
             return Ok(());
         }
+        if self.link_copy(timeline, layer, &dir).await {
+            self.checked.borrow_mut().insert(item, true);
+            return Ok(());
+        }
         let check = async |bytes: Bytes| verify(&bytes, LayerName::of(layer)).await.map(|()| bytes);
         let read = self.contents.bucket.get_checked(&item.key(self.contents.tenant), layer.file_length, check).await?;
         self.checked.borrow_mut().insert(item, matches!(read, Some(Ok(_))));
@@ -229,5 +234,17 @@ impl Layers<'_> {
             fs::write_atomic(dir.join(layer.file_name()), &bytes).await?;
         }
         Ok(())
+    }
+
+    /// Takes the intact copy that this pageserver has as a secondary. The uploader repairs the object from it, if that is damaged.
+    async fn link_copy(&self, timeline: TimelineId, layer: &LayerRecord, dir: &Path) -> bool {
+        let Some(data_dir) = self.dir.parent() else { return false };
+        let copy = secondary::path_of(data_dir, (self.contents.tenant, timeline), layer);
+        let Ok(bytes) = fs::read(&copy).await else { return false };
+        if verify(&Bytes::from(bytes), LayerName::of(layer)).await.is_err() {
+            let _ = fs::remove_file(copy).await;
+            return false;
+        }
+        fs::create_dir_all(dir).await.is_ok() && fs::hard_link(copy, dir.join(layer.file_name())).await.is_ok()
     }
 }

@@ -103,10 +103,11 @@ impl Watch<'_> {
         // Writers never take half of the reserve. If other files have, only ingest has to wait, and the safekeepers keep the WAL.
         let own = (self.bucket.safekeepers_share_disk || free_bytes >= reserve / 2)
             .then(|| (limit::room(free_bytes.saturating_sub(memory_bytes), reserve, backlog), "the pageserver".to_string()));
-        let of_quorum = self
-            .safekeeper
-            .get()
-            .map(|(node, space)| (limit::room(space.free_bytes, default_reserve(space), backlog), format!("safekeeper {node}")));
+        // The writers of all pageservers fill the same safekeepers.
+        let owners = branches.placements().map_or(0, |placements| placements.other_owners().len()) as u64 + 1;
+        let of_quorum = self.safekeeper.get().map(|(node, space)| {
+            (limit::room(space.free_bytes, default_reserve(space), backlog) / owners, format!("safekeeper {node}"))
+        });
         let speeds = self.measure_speeds();
         self.set_limit(own.into_iter().chain(of_quorum).min().and_then(|(room, owner)| {
             let why = format!("the disk of {owner} has only {} MB left for data that waits for the bucket", room / 1_000_000);

@@ -28,10 +28,11 @@ use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::{self, Kept};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::time::sleep;
-use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::wire::hello::{Hello, Role};
+use ironpage_layout::wire::{ErrorCode, RemoteError};
 use ironpage_layout::{NodeId, TenantId};
 use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ use std::time::Duration;
 const CONNECTIONS_MAX: usize = 4096;
 /// Pause after the kernel could not accept a connection, because it is out of files or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long a hello waits for its tenant's attach. Clients wait 3 s or more for the answer.
+const ARRIVAL_WAIT: Duration = Duration::from_millis(1500);
 
 /// The state that all connections share.
 #[derive(Clone)]
@@ -87,6 +90,12 @@ impl Service {
             let Some(accepted) = slot.unless_evicted(accept(stream)).await.transpose()? else { return Ok(()) };
             drop(slot);
             let Hello { tenant, timeline, .. } = accepted.hello;
+            // Only the owner can check a token for a snapshot, so this comes first.
+            if accepted.rights.confined_to().is_none_or(|own| scope::home(own).is_some_and(|(own, _)| own == tenant))
+                && let Some(address) = Box::pin(self.elsewhere(&accepted.hello)).await
+            {
+                return accepted.refuse(&RemoteError::moved(address)).await;
+            }
             let record = self.shared.branches.state().branch(tenant, timeline).cloned();
             let owns = |own: &_| scope::owns(own, (tenant, timeline), record.as_deref());
             accepted.or_deny(accepted.rights.check(&format!("access to timeline {timeline}"), owns)).await?;
@@ -107,6 +116,24 @@ impl Service {
             Err(error) => debug!("{error}"),
             Ok(()) => {}
         }
+    }
+
+    /// The address of the pageserver that has the hello's tenant, if that is another. Waits for a tenant that is on its way here.
+    async fn elsewhere(&self, hello: &Hello) -> Option<SocketAddr> {
+        let (branches, tenant) = (self.branches(), hello.tenant);
+        let placements = branches.placements().filter(|_| tenant != TenantId::default())?;
+        if placements.of(tenant).is_none() && branches.state().tenant(tenant).is_none() {
+            placements.try_refresh().await;
+        }
+        branches.wait_for_arrival(tenant, ARRIVAL_WAIT).await;
+        let row = placements.of(tenant).filter(|row| row.owner != placements.node())?;
+        let serves_pages =
+            row.former == Some(placements.node()) && !branches.is_in_transit(tenant) && self.timeline_of(hello).is_ok();
+        placements
+            .map()
+            .pageserver(row.owner)
+            .filter(|_| hello.role != Role::PageReader || !serves_pages)
+            .map(|owner| owner.address)
     }
 
     async fn role(&self, accepted: Accepted) -> Result<(), FrameError> {

@@ -7,7 +7,7 @@
 use super::history::AtTime;
 use super::{Timeline, TimelineError, Timelines, WaitError};
 use crate::metadata::BranchRecord;
-use crate::receiver::{Position, WalSource, acknowledged_at_most, positions};
+use crate::receiver::{Position, WalSource, acknowledged_at_most, positions_or};
 use crate::store::Pin;
 use ironpage_daemon::cli::Address;
 use ironpage_io::time::{now, wall_clock};
@@ -141,22 +141,26 @@ impl Timelines {
     ) -> Result<Option<Acknowledged>, TimelineError> {
         let Keepers { majority, have_branch, .. } = *safekeepers;
         let Some(safekeepers) = &safekeepers.members else { return Ok(None) };
+        // A safekeeper that lost its disk does not know the timeline either. So such answers count only if no other safekeeper
+        // ever accepted a leader, if the metadata names none that was given the timeline, and if no WAL ever came from any. After
+        // a first start that found no quorum, some safekeepers know the timeline although nobody wrote to it.
+        let was_never_written = |answers: &[Position]| {
+            let is_at_start = timeline.store().last_record_lsn() == timeline.record().start_lsn;
+            let had_leader = answers.iter().any(|answer| matches!(answer, Position::At(at) if at.term != Term(0)));
+            let heard = answers.iter().filter(|answer| !matches!(answer, Position::Silent(_))).count();
+            !had_leader && !have_branch && is_at_start && heard >= majority
+        };
+        let answers = positions_or(safekeepers, majority, &timeline.hello(), was_never_written).await;
+        if was_never_written(&answers) {
+            return Ok(None);
+        }
         let (mut known, mut silent) = (Vec::new(), Vec::new());
-        for answer in positions(safekeepers, majority, &timeline.hello()).await {
+        for answer in answers {
             match answer {
                 Position::At(at) => known.push(at),
                 Position::Unknown => {}
                 Position::Silent(why) => silent.push(why),
             }
-        }
-        // A safekeeper that lost its disk does not know the timeline either. So such answers count only if no other safekeeper
-        // ever accepted a leader, if the metadata names none that was given the timeline, and if no WAL ever came from any. After
-        // a first start that found no quorum, some safekeepers know the timeline although nobody wrote to it.
-        let is_at_start = timeline.store().last_record_lsn() == timeline.record().start_lsn;
-        let had_no_leader = known.iter().all(|at| at.term == Term(0));
-        let never_written = had_no_leader && !have_branch && is_at_start && safekeepers.len() - silent.len() >= majority;
-        if never_written {
-            return Ok(None);
         }
         if known.len() < majority {
             let why = format!(

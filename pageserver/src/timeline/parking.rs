@@ -13,6 +13,10 @@ impl Timeline {
         Connected(self.clone())
     }
 
+    pub fn is_connected(&self) -> bool {
+        self.connections.get() > 0
+    }
+
     /// Whether no endpoint is connected, and all WAL that is known to be committed is ingested.
     pub fn may_park(&self) -> bool {
         self.connections.get() == 0 && self.store.last_record_lsn() >= self.committed_lsn()

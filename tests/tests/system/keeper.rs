@@ -261,6 +261,17 @@ fn status_reports_an_interrupted_restart_until_the_endpoint_is_started_or_stoppe
 }
 
 #[test]
+fn an_up_that_fails_at_an_endpoint_gives_running_daemons_a_process_monitor() {
+    let cluster = Cluster::up("keeper-failed-again");
+    cluster.sql("alter system set shared_preload_libraries = 'missing'");
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.must_fail(1, &["up", "--detach"]);
+    let pageserver = cluster.nth("pageserver", 0);
+    kill(&pageserver);
+    wait_for_successor(&cluster, &pageserver);
+}
+
+#[test]
 fn daemons_are_started_again_although_up_has_failed_at_an_endpoint() {
     let cluster = Cluster::up("keeper-failed-up");
     cluster.sql("alter system set shared_preload_libraries = 'missing'");

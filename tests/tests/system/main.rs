@@ -38,6 +38,7 @@ mod manual;
 mod monitoring;
 mod moving;
 mod other_users;
+mod pageservers;
 mod planted;
 mod quorum;
 mod regression;

@@ -5,8 +5,8 @@ use crate::collection::Load;
 use ironpage_tests::{Cluster, keeps_within, signal, wait_until};
 use std::time::{Duration, Instant};
 
-/// The shortest timeout for a safekeeper is 5 s.
-const BOUND: Duration = Duration::from_secs(3);
+/// The shortest timeout for a safekeeper is 3 s.
+const BOUND: Duration = Duration::from_millis(2900);
 
 #[test]
 fn a_silent_safekeeper_delays_no_start_no_change_of_branches_and_no_recovery() {
@@ -32,6 +32,8 @@ fn a_silent_safekeeper_delays_no_start_no_change_of_branches_and_no_recovery() {
             let must = |arguments: &[&str]| drop(cluster.must(arguments));
             step("commit", &mut || drop(session.must("insert into t values (1)")));
             step("branch at the head", &mut || must(&["branch", "create", &name]));
+            step("branch of an unwritten branch", &mut || must(&["branch", "create", "child", "--from", &name]));
+            must(&["branch", "delete", "child"]);
             step("first start", &mut || must(&["endpoint", "start", &name]));
             assert_eq!(cluster.sql_on(&name, "select count(*) from t"), rows);
             step("stop", &mut || must(&["endpoint", "stop", &name]));

@@ -192,7 +192,7 @@ pub(crate) fn read(source: &Path, name: &str) -> Result<Vec<u8>> {
 
 /// Whether the pageserver can be asked for scopes.
 pub fn is_answered(machine: &Machine) -> bool {
-    Api::with_patience(machine.pageserver_http.clone(), PATIENCE).tenants().is_ok()
+    Api::with_patience(machine.pageserver_http.clone(), PATIENCE).ping().is_ok()
 }
 
 /// The scope that the endpoint's token needs now. `None` if its branch is not found.

@@ -15,6 +15,7 @@ pub mod endpoint;
 mod endpoint_settings;
 pub mod explain;
 pub mod import;
+pub mod pageserver;
 pub mod postgres;
 pub mod project;
 pub mod restore;
@@ -154,6 +155,11 @@ pub enum Command {
         #[command(subcommand)]
         subcommand: safekeeper::Command,
     },
+    /// List, add, drain and remove pageservers, and even out their load
+    Pageserver {
+        #[command(subcommand)]
+        subcommand: pageserver::Command,
+    },
     /// Start, stop, delete and list endpoints: Postgres servers that run on a branch
     Endpoint {
         #[command(subcommand)]
@@ -194,7 +200,7 @@ pub enum Command {
         #[command(subcommand)]
         subcommand: branch::Command,
     },
-    /// Create, list and delete tenants, and set how much history they keep
+    /// Create, list, move and delete tenants, and set how much history they keep
     Tenant {
         #[command(subcommand)]
         subcommand: tenant::Command,
@@ -322,6 +328,9 @@ impl Command {
             }
             Self::Tenant { subcommand } => !matches!(subcommand, tenant::Command::List { .. }),
             Self::Safekeeper { subcommand } => !matches!(subcommand, safekeeper::Command::List { .. }),
+            Self::Pageserver { subcommand } => {
+                !matches!(subcommand, pageserver::Command::List { .. } | pageserver::Command::Rebalance { dry_run: true, .. })
+            }
             Self::Control { subcommand } => !matches!(subcommand, control::Command::Agent { .. }),
             Self::Tokens { subcommand } => matches!(subcommand, tokens::Command::Renew),
             Self::Project { subcommand } => {

@@ -130,7 +130,9 @@ impl From<&tenant::Command> for Command {
             tenant::Command::Delete { name, recursive, json } => {
                 Command::Delete { name: name.clone(), recursive: *recursive, json: *json }
             }
-            tenant::Command::Recover { .. } => unreachable!("this command is never sent to a control plane"),
+            tenant::Command::Recover { .. } | tenant::Command::Move { .. } => {
+                unreachable!("these are never sent to a control plane")
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The arguments of `ironpage tenant`.
 
+use super::pageserver::{MoveArgs, parse_id};
 use super::time;
 use clap::Subcommand;
 use ironpage_layout::Major;
@@ -34,6 +35,19 @@ pub enum Command {
         /// Print JSON
         #[arg(long)]
         json: bool,
+    },
+    /// Move a tenant to another pageserver, while its endpoints keep running
+    Move {
+        /// Name or id of the tenant
+        name: String,
+        /// Number of the pageserver; the one that it comes from calls a move off [default: chosen by free space and load]
+        #[arg(long, value_name = "PAGESERVER", value_parser = parse_id)]
+        to: Option<u64>,
+        /// Do not wait for the present pageserver, because it is down. No commit is lost, but unlogged tables may be
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        options: MoveArgs,
     },
     /// Try again to recover a tenant that damage in the bucket has kept from coming back
     Recover {

@@ -3,9 +3,10 @@
 use super::bucket::BucketArgs;
 use super::control::ControlArgs;
 use super::cores::CoreArgs;
-use ironpage_cluster::up::{Traces, UpOptions};
+use ironpage_cluster::up::{Etcd, Traces, UpOptions};
 use ironpage_layout::Major;
 use ironpage_telemetry::log::Format;
+use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 
 /// The settings that the user asks for.
@@ -24,6 +25,9 @@ pub struct UpArgs {
     /// Give the cluster a CA, and use TLS and tokens for all its connections; remembered
     #[arg(long)]
     pub tls: bool,
+    /// Keep the cluster map in an etcd on this machine, like http://127.0.0.1:2379; remembered [default: a file, once there is a map]
+    #[arg(long, value_name = "URL,...|none", value_parser = parse_etcd)]
+    pub etcd: Option<Etcd>,
     /// The form of all logs; remembered, and taken by each process at its next start [default: text]
     #[arg(long, value_name = "text|json")]
     pub log_format: Option<Format>,
@@ -45,6 +49,7 @@ impl From<&UpArgs> for UpOptions {
             config: args.config.clone(),
             postgres: args.postgres,
             tls: args.tls,
+            etcd: args.etcd.clone(),
             log_format: args.log_format,
             otlp_endpoint: args.otlp_endpoint.clone(),
             cores: (&args.cores).into(),
@@ -56,4 +61,18 @@ impl From<&UpArgs> for UpOptions {
 
 fn parse_collector(text: &str) -> std::result::Result<Traces, &'static str> {
     (text != "none").then(|| text.parse()).transpose().map(Traces)
+}
+
+fn parse_etcd(text: &str) -> std::result::Result<Etcd, &'static str> {
+    let is_local = |url: &str| {
+        let found = url.strip_prefix("http://").and_then(|address| address.trim_end_matches('/').to_socket_addrs().ok()?.next());
+        found.is_some_and(|address| address.ip().is_loopback())
+    };
+    match text {
+        "none" => Ok(Etcd(None)),
+        _ if text.split(',').all(is_local) => Ok(Etcd(Some(text.into()))),
+        _ => {
+            Err("write URLs like http://127.0.0.1:2379. An etcd on other machines needs TLS, which an installed cluster can set")
+        }
+    }
 }

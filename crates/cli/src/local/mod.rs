@@ -10,6 +10,7 @@ mod endpoint;
 mod explain;
 mod history;
 mod layers;
+mod pageserver;
 mod psql;
 mod remains;
 mod restore;
@@ -96,6 +97,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Doctor => return Ok(doctor::doctor(dir)?),
         Command::S3 { subcommand } => s3::run(subcommand)?,
         Command::Safekeeper { subcommand } => safekeeper::run(dir, subcommand)?,
+        Command::Pageserver { subcommand } => pageserver::run(dir, subcommand)?,
         Command::Import { into, .. } | Command::Follow { into, .. } if *into != Default::default() => {
             return Err(error::needs_project("--organisation, --role and --database").into());
         }

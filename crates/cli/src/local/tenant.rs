@@ -6,11 +6,13 @@ use crate::output::{self, Format};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::place::tenant_name;
 use ironpage_cluster::recover::{self, Recovered};
+use ironpage_cluster::settings::pageservers;
 use ironpage_cluster::{tenant, time};
 use ironpage_endpoint::api::{Branch, Reach, Tenant};
 use ironpage_endpoint::progress;
 use ironpage_layout::Major;
 use ironpage_storage_api::bucket::RecoverTenant;
+use ironpage_storage_api::pageservers::MoveTenant;
 use std::cmp::Ordering;
 
 fn recover(cluster: &Cluster, name: &str, request: RecoverTenant, format: Format) -> Result<()> {
@@ -44,6 +46,9 @@ pub fn run(dir: &std::path::Path, subcommand: &Command) -> Result<()> {
         }
         Command::List { json } => list(&Cluster::open(dir)?, Format::of(*json)),
         Command::Set { name, history, json } => set(&Cluster::open(dir)?, name, *history, Format::of(*json)),
+        Command::Move { name, to, force, options } => {
+            super::pageserver::move_tenant(&Cluster::open(dir)?, name, MoveTenant { to: *to, force: *force }, options)
+        }
         Command::Recover { name, accept_loss, json } => {
             recover(&Cluster::open(dir)?, name, RecoverTenant { accept_loss: *accept_loss }, Format::of(*json))
         }
@@ -61,10 +66,15 @@ fn list(cluster: &Cluster, format: Format) -> Result<()> {
     recover::unrecovered(cluster)?.iter().for_each(|tenant| progress::line(&format!("WARNING: {tenant}")));
     output::answer(format, &tenants, || {
         let mut text = format!("{:<20} {:<32} {:>8} {:<8} {:<8} POSTGRES", "NAME", "ID", "BRANCHES", "STATE", "HISTORY");
+        let names_pageservers = tenants.iter().any(|tenant| tenant.pageserver.is_some_and(|id| id != pageservers::FIRST));
+        text += if names_pageservers { " PAGESERVER" } else { "" };
         for tenant in &tenants {
             let (state, history) = (tenant.state.to_string(), tenant.history_seconds.map_or("all".into(), time::duration));
             let majors = tenant.postgres_versions.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
             text += &format!("\n{:<20} {} {:>8} {state:<8} {history:<8} {majors}", tenant.name, tenant.id, tenant.branches);
+            if let Some(id) = tenant.pageserver.filter(|_| names_pageservers) {
+                text += &format!("{:width$} {id}", "", width = "POSTGRES".len().saturating_sub(majors.len()));
+            }
         }
         text
     })

@@ -223,7 +223,7 @@ impl Kind {
     pub fn of(subcommand: &Command) -> Kind {
         match subcommand {
             Command::Endpoint { subcommand: endpoint::Command::Supervise { .. } } => Kind::Machine,
-            Command::Tenant { subcommand: tenant::Command::Recover { .. } } => Kind::Machine,
+            Command::Tenant { subcommand: tenant::Command::Recover { .. } | tenant::Command::Move { .. } } => Kind::Machine,
             Command::Branch { subcommand: branch::Command::Set { .. } } => Kind::ControlPlane,
             Command::Project { .. } | Command::Role(_) | Command::Database(_) | Command::Link(_) | Command::Checkout(_) => {
                 Kind::ControlPlane

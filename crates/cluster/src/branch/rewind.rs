@@ -71,7 +71,9 @@ pub fn restore(cluster: &mut Cluster, tenant: &str, name_or_id: &str, at: At) ->
 
 /// Does `work` while no endpoint writes to the branch. Then restarts the endpoints that ran, whether the work succeeded or not.
 fn while_stopped<T>(cluster: &mut Cluster, branch: &Branch, work: impl FnOnce() -> Result<T>) -> (Result<T>, Result<()>) {
-    let mut stopped = match Stopped::none() {
+    // Without a majority of the safekeepers, the work is refused, and the stop could not keep the unlogged tables.
+    let confirmed = cluster.api().confirm_branch(&branch.tenant, &branch.id.to_string());
+    let mut stopped = match confirmed.map_err(Error::from).and_then(|()| Stopped::none()) {
         Ok(stopped) => stopped,
         Err(error) => return (Err(error), Ok(())),
     };

@@ -1,6 +1,7 @@
 //! Brings evicted layers back to the stopped pageserver's disk, before the cluster gives up its bucket.
 
 use crate::cluster::Cluster;
+use crate::daemons;
 use crate::error::{Error, Result};
 use crate::manifest::read_manifest;
 use ironpage_bucket::Bytes;
@@ -52,7 +53,8 @@ pub async fn fetch_back(cluster: &Cluster, from: &Location) -> Result<Option<Str
 
 fn evicted(cluster: &Cluster) -> Result<Vec<Evicted>> {
     let below = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect::<Vec<_>>();
-    let timelines = below(&cluster.pageserver_dir()).into_iter().flat_map(|tenant| below(&tenant));
+    let tenants = daemons::local_pageservers(cluster).into_iter().flat_map(|pageserver| below(&pageserver.dir));
+    let timelines = tenants.flat_map(|tenant| below(&tenant));
     let mut evicted = Vec::new();
     for dir in timelines.filter(|dir| dir.join(MANIFEST_NAME).exists()) {
         let manifest = read_manifest(&dir)?;

@@ -7,8 +7,9 @@ mod tests;
 
 use crate::error::{Error, Result};
 use crate::settings::bucket::{self, BUCKET_DIR, BucketSettings};
-use crate::settings::file::{DirIdentity, FORMAT, FORMAT_WITHOUT_BUCKET, Settings};
+use crate::settings::file::{DirIdentity, FORMAT, FORMAT_WITH_MAP, FORMAT_WITHOUT_BUCKET, Settings};
 use crate::settings::installation::{CONFIG_DIR, Installation};
+use crate::settings::pageservers::{self, Pageservers};
 use crate::settings::safekeepers::Set;
 use crate::settings::telemetry::Telemetry;
 use crate::settings::{cores, restore};
@@ -26,6 +27,7 @@ use ironpage_endpoint::{Error as EndpointError, port, sys};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::Owner as BucketOwner;
 use ironpage_layout::members::Roster;
+use ironpage_map::Map;
 use ironpage_storage_client::Peer;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -79,8 +81,9 @@ impl Cluster {
         let dir = fs::canonicalize(dir).map_err(|_| missing())?;
         let path = dir.join(storage::SETTINGS_FILE);
         let mut settings = storage::read(&dir)?.ok_or_else(missing)?;
-        if !(FORMAT_WITHOUT_BUCKET..=FORMAT).contains(&settings.format) {
-            let why = format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} to {FORMAT}", settings.format);
+        if !(FORMAT_WITHOUT_BUCKET..=FORMAT_WITH_MAP).contains(&settings.format) {
+            let why =
+                format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} to {FORMAT_WITH_MAP}", settings.format);
             return Err(EndpointError::Damaged { path, why }.into());
         }
         if settings.format < FORMAT {
@@ -121,6 +124,7 @@ impl Cluster {
             has_main,
             endpoints,
             safekeepers: Set::founding(),
+            pageservers: None,
             cores: cores::Choice::default(),
             bucket: None,
             restore: None,
@@ -141,8 +145,24 @@ impl Cluster {
     }
 
     pub(crate) fn save_bucket(&mut self, bucket: BucketSettings) -> Result<()> {
-        (self.settings.format, self.settings.bucket) = (FORMAT, Some(bucket));
+        (self.settings.format, self.settings.bucket) = (FORMAT.max(self.settings.format), Some(bucket));
         self.save()
+    }
+
+    /// Gives the cluster a map, if it has none, and locks earlier releases out. The caller saves.
+    pub(crate) fn pageservers_mut(&mut self) -> &mut Pageservers {
+        self.settings.format = FORMAT_WITH_MAP;
+        self.settings.pageservers.get_or_insert_default()
+    }
+
+    /// The pageservers beside the first that the command line runs.
+    pub(crate) fn added_pageservers(&self) -> &[pageservers::Entry] {
+        self.settings.pageservers.as_ref().map_or(&[], |pageservers| &pageservers.added)
+    }
+
+    /// The first pageserver's copy of the cluster map. `None` if there is none, or it cannot be read.
+    pub(crate) fn map(&self) -> Option<Map> {
+        copy_of_map(&self.pageserver_dir())
     }
 
     pub(crate) fn save_restore_plan(&mut self, plan: &restore::Plan) -> Result<()> {
@@ -220,7 +240,15 @@ impl Cluster {
         let services = self.settings.control.iter().flat_map(|control| [control.api.port(), control.proxy.port()]);
         let chosen = self.settings.endpoints.iter().filter_map(|it| it.remote.as_ref()?.port).chain(services);
         let chosen = chosen.filter_map(|port| port.checked_sub(self.settings.port_base));
-        self.settings.endpoints.iter().map(|endpoint| endpoint.port_offset).chain(safekeepers).chain(chosen).collect()
+        let pageservers = self.added_pageservers().iter().flat_map(|entry| [entry.port_offset, entry.http_offset]);
+        self.settings
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.port_offset)
+            .chain(safekeepers)
+            .chain(pageservers)
+            .chain(chosen)
+            .collect()
     }
 
     /// Moves the endpoints of a renamed branch to its new name, and saves that.
@@ -357,6 +385,14 @@ impl Cluster {
         offsets.find(is_free).ok_or_else(|| Error::Refused(none.into()))
     }
 
+    /// The port offsets for a new pageserver.
+    pub(crate) fn free_pageserver_offsets(&self) -> Result<[u16; 2]> {
+        let (taken, offsets) = (self.taken_offsets(), (ENDPOINTS_OFFSET..ENDPOINTS_OFFSET + ENDPOINTS_MAX).rev());
+        let mut free = offsets.filter(|it| !taken.contains(it) && std::net::TcpListener::bind(self.address(*it)).is_ok());
+        let none = "the cluster has no two free ports for another pageserver: `ironpage endpoint delete NAME` frees one";
+        free.next().zip(free.next()).map(|(high, low)| [low, high]).ok_or_else(|| Error::Refused(none.into()))
+    }
+
     /// The flags that daemons and followers share.
     pub(crate) fn common_arguments(&self) -> Vec<OsString> {
         let credentials = self.credentials().map(|dir| ["--credentials".into(), dir.into()]);
@@ -464,4 +500,9 @@ fn outside(place: &DirIdentity) -> PathBuf {
         .iter()
         .fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3));
     Path::new("/var/lib/ironpage").join(format!("{hash:016x}"))
+}
+
+/// The cluster map in a pageserver's directory.
+pub(crate) fn copy_of_map(dir: &Path) -> Option<Map> {
+    Map::decode(&fs::read(dir.join(ironpage_map::FILE_NAME)).ok()?).ok()
 }

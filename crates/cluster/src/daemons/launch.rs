@@ -8,6 +8,7 @@ use crate::daemon_kind::Kind;
 use crate::daemons;
 use crate::error::{Error, Result};
 use crate::settings::bucket::BucketSettings;
+use crate::settings::pageservers::MAP_FILES;
 use crate::settings::safekeepers::Set;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_endpoint::error::AtPath;
@@ -22,6 +23,13 @@ use std::path::Path;
 use std::process::Command;
 
 const SHARE_DISK: &str = "--safekeepers-share-disk";
+const MAP: &str = "--map";
+const ETCD: &str = "--etcd";
+
+/// Whether a pageserver's process was started with a cluster map.
+pub fn has_map(process: &Process) -> bool {
+    daemons::has_option(process, MAP) || daemons::has_option(process, ETCD)
+}
 
 /// The directories of other versions of Postgres that the pageserver would not find by itself, as a list with commas.
 fn unusual_bindirs(programs: &Programs) -> Result<Option<String>> {
@@ -77,7 +85,12 @@ fn prepare(daemon: &Daemon, cluster: &Cluster, programs: &Programs) -> Result<Co
             command.args(daemon.has_known_disk.then_some("--known-disk"));
         }
         Kind::Pageserver => {
-            option("--http-listen", cluster.pageserver_http().address.to_string().into());
+            daemon.http.iter().for_each(|http| option("--http-listen", http.address.to_string().into()));
+            match cluster.settings.pageservers.as_ref().map(|pageservers| &pageservers.etcd) {
+                Some(Some(urls)) => option(ETCD, urls.into()),
+                Some(None) => option(MAP, cluster.dir.join(MAP_FILES[0]).into()),
+                None => {}
+            }
             // With a roster, the pageserver gives branches memberships, which would cut off processes of an earlier release.
             // While such processes run, the roster cannot have changed.
             if cluster.settings.safekeepers.serial == Set::founding().serial && Earlier::find(cluster)?.is_some() {
@@ -94,7 +107,7 @@ fn prepare(daemon: &Daemon, cluster: &Cluster, programs: &Programs) -> Result<Co
             if let Some(more) = unusual_bindirs(programs)? {
                 option("--more-postgres-bindirs", more.into());
             }
-            command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket_arguments(bucket, cluster)));
+            command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket_arguments(bucket, cluster, daemon)));
         }
     }
     command.args(cluster.settings.cores.arguments(daemon.kind)).args(cluster.common_arguments());
@@ -102,16 +115,16 @@ fn prepare(daemon: &Daemon, cluster: &Cluster, programs: &Programs) -> Result<Co
 }
 
 /// Whether all safekeepers that stay use the pageserver's disk. A link that leads nowhere stands for another disk.
-fn safekeepers_share_disk(cluster: &Cluster) -> bool {
-    let (disk, staying) = (file_system(&cluster.pageserver_dir()), cluster.settings.safekeepers.staying());
+fn safekeepers_share_disk(cluster: &Cluster, pageserver: &Daemon) -> bool {
+    let (disk, staying) = (file_system(&pageserver.dir), cluster.settings.safekeepers.staying());
     let shares = |dir: &Path| file_system(dir) == disk && (dir.exists() || !dir.is_symlink());
     daemons::safekeepers(cluster).iter().filter(|daemon| staying.contains(&daemon.id)).all(|daemon| shares(&daemon.dir))
 }
 
 /// A note for the user if the running pageserver was told otherwise about the safekeepers' disks than a restart would tell it.
 pub fn restart_note(cluster: &Cluster) -> Option<String> {
-    let process = daemons::pageserver(cluster).process().ok()??;
-    let is_shared = safekeepers_share_disk(cluster);
+    let pageserver = daemons::pageserver(cluster);
+    let (process, is_shared) = (pageserver.process().ok()??, safekeepers_share_disk(cluster, &pageserver));
     (cluster.settings.bucket.is_some() && daemons::has_option(&process, SHARE_DISK) != is_shared).then(|| {
         let (now, gain) = match is_shared {
             true => ("all safekeepers now use its disk", "they may keep more WAL than necessary"),
@@ -121,7 +134,7 @@ pub fn restart_note(cluster: &Cluster) -> Option<String> {
     })
 }
 
-fn bucket_arguments(settings: &BucketSettings, cluster: &Cluster) -> Vec<OsString> {
+fn bucket_arguments(settings: &BucketSettings, cluster: &Cluster, pageserver: &Daemon) -> Vec<OsString> {
     let Location { url, endpoint, region, credentials, ca, addressing } = settings.location(&cluster.dir);
     let number = |number: Option<u32>| number.map(|number| number.to_string().into());
     let options: [(&str, Option<OsString>); 9] = [
@@ -136,5 +149,5 @@ fn bucket_arguments(settings: &BucketSettings, cluster: &Cluster) -> Vec<OsStrin
         ("--max-layer-mib", number(settings.limits.max_layer_mib)),
     ];
     let given = options.into_iter().filter_map(|(name, value)| Some([name.into(), value?])).flatten();
-    given.chain(safekeepers_share_disk(cluster).then(|| SHARE_DISK.into())).collect()
+    given.chain(safekeepers_share_disk(cluster, pageserver).then(|| SHARE_DISK.into())).collect()
 }

@@ -1,4 +1,4 @@
-//! The safekeepers and the pageserver of a cluster: how each is started, found and stopped.
+//! The safekeepers and the pageservers of a cluster: how each is started, found and stopped.
 
 pub(crate) mod directory;
 pub(crate) mod earlier;
@@ -7,12 +7,13 @@ pub(crate) mod launch;
 use crate::cluster::Cluster;
 use crate::daemon_kind::Kind;
 use crate::error::{Error, Result};
+use crate::settings::pageservers;
 use crate::settings::safekeepers::{self, Entry};
 use directory::Fault;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::units::Unit;
 use ironpage_bucket::marker_files::{RECOVERING_FILE, RECOVERY_FILE};
-use ironpage_endpoint::api::Member;
+use ironpage_endpoint::api::{Api, Member};
 use ironpage_endpoint::error::log_tail;
 use ironpage_endpoint::process::Process;
 use ironpage_endpoint::sys::{Signals, Woken};
@@ -40,6 +41,8 @@ pub(crate) struct Daemon {
     pub kind: Kind,
     pub peer: Peer,
     pub id: Member,
+    /// Where a pageserver's API listens.
+    pub http: Option<Peer>,
     /// Whether this is a safekeeper that has been ready, so that its directory must have data.
     has_known_disk: bool,
     pub dir: PathBuf,
@@ -54,7 +57,7 @@ pub(crate) enum Runner {
         pid_file: PathBuf,
     },
     Systemd(Unit),
-    /// A safekeeper of an installed cluster. We can only ask it.
+    /// A daemon on another machine of an installed cluster. We can only ask it.
     Elsewhere,
 }
 
@@ -86,13 +89,13 @@ pub(crate) fn any_runs(cluster: &Cluster) -> bool {
 
 /// The daemons that should run, in the order they start.
 pub(crate) fn all(cluster: &Cluster) -> Vec<Daemon> {
-    safekeepers(cluster).into_iter().chain([pageserver(cluster)]).collect()
+    safekeepers(cluster).into_iter().chain(pageservers(cluster)).collect()
 }
 
 /// Also the safekeepers outside the roster, whose processes may still run.
 pub(crate) fn with_retired(cluster: &Cluster) -> Vec<Daemon> {
     let safekeepers = cluster.settings.safekeepers.list.iter().map(|entry| Daemon::safekeeper(cluster, entry));
-    safekeepers.chain([pageserver(cluster)]).collect()
+    safekeepers.chain(pageservers(cluster)).collect()
 }
 
 /// The safekeepers of the roster.
@@ -100,8 +103,26 @@ pub(crate) fn safekeepers(cluster: &Cluster) -> Vec<Daemon> {
     cluster.settings.safekeepers.in_roster().map(|entry| Daemon::safekeeper(cluster, entry)).collect()
 }
 
+/// All pageservers, beginning with the first. Only the map knows those on other machines.
+pub(crate) fn pageservers(cluster: &Cluster) -> Vec<Daemon> {
+    let (first, map) = (pageserver(cluster), cluster.installed().and_then(|_| cluster.map()).unwrap_or_default());
+    let added = cluster.added_pageservers().iter().map(|entry| Daemon::added_pageserver(cluster, entry));
+    let others = map.pageservers().filter(|row| row.id.0 != first.id);
+    let elsewhere = others.map(|row| Daemon::pageserver_at(cluster, row.id.0, [row.address, row.http]).elsewhere());
+    [first.clone()].into_iter().chain(added).chain(elsewhere).collect()
+}
+
+/// The pageservers on this machine.
+pub(crate) fn local_pageservers(cluster: &Cluster) -> Vec<Daemon> {
+    let added = cluster.added_pageservers().iter().map(|entry| Daemon::added_pageserver(cluster, entry));
+    [pageserver(cluster)].into_iter().chain(added).collect()
+}
+
+/// The first pageserver, or in an installed cluster the one on this machine.
 pub(crate) fn pageserver(cluster: &Cluster) -> Daemon {
-    let mut daemon = Daemon { dir: cluster.pageserver_dir(), ..Daemon::new(cluster, Kind::Pageserver, 1, cluster.pageserver()) };
+    let (id, http) = (cluster.installed().and_then(|it| it.id).unwrap_or(pageservers::FIRST), Some(cluster.pageserver_http()));
+    let mut daemon =
+        Daemon { dir: cluster.pageserver_dir(), http, ..Daemon::new(cluster, Kind::Pageserver, id, cluster.pageserver()) };
     if cluster.has_units() {
         (daemon.log, daemon.runner) = (Unit::pageserver().journal(), Runner::Systemd(Unit::pageserver()));
     }
@@ -132,6 +153,7 @@ impl Daemon {
         Daemon {
             kind,
             id,
+            http: None,
             has_known_disk: false,
             dir: cluster.dir.join(&peer.name),
             log: cluster.logs().join(format!("{}.log", peer.name)),
@@ -146,9 +168,25 @@ impl Daemon {
         if entry.address.is_none() {
             return Daemon { has_known_disk: entry.was_ready, ..daemon };
         }
+        daemon.elsewhere()
+    }
+
+    pub fn added_pageserver(cluster: &Cluster, entry: &pageservers::Entry) -> Daemon {
+        let daemon =
+            Daemon::pageserver_at(cluster, entry.id, [entry.port_offset, entry.http_offset].map(|it| cluster.address(it)));
+        Daemon { dir: entry.outside.clone().unwrap_or(daemon.dir), ..daemon }
+    }
+
+    fn pageserver_at(cluster: &Cluster, id: Member, addresses: [SocketAddr; 2]) -> Daemon {
+        let [peer, http] = addresses.map(|address| Peer { name: pageservers::name(id), address });
+        Daemon { http: Some(http), ..Daemon::new(cluster, Kind::Pageserver, id, peer) }
+    }
+
+    fn elsewhere(self) -> Daemon {
         // These two only appear in messages.
-        let (dir, log) = (format!("its directory on {}", address.ip()), format!("the journal on {}", address.ip()));
-        Daemon { dir: dir.into(), log: log.into(), runner: Runner::Elsewhere, ..daemon }
+        let ip = self.peer.address.ip();
+        let (dir, log) = (format!("its directory on {ip}"), format!("the journal on {ip}"));
+        Daemon { dir: dir.into(), log: log.into(), runner: Runner::Elsewhere, ..self }
     }
 
     pub fn is_elsewhere(&self) -> bool {
@@ -156,9 +194,9 @@ impl Daemon {
     }
 
     /// Where it serves `/metrics`. `None` if only the daemon knows, and `reply` does not tell.
-    pub fn metrics(&self, cluster: &Cluster, reply: Option<&StatusReply>) -> Option<SocketAddr> {
-        if self.kind == Kind::Pageserver {
-            return Some(cluster.pageserver_http().address);
+    pub fn metrics(&self, reply: Option<&StatusReply>) -> Option<SocketAddr> {
+        if let Some(http) = &self.http {
+            return Some(http.address);
         }
         if !self.is_elsewhere() {
             return Some(Machine::metrics_beside(self.peer.address));
@@ -183,7 +221,7 @@ impl Daemon {
 
     /// All ports that the daemon needs on 127.0.0.1.
     pub fn ports(&self, cluster: &Cluster) -> Vec<u16> {
-        let http = (self.kind == Kind::Pageserver).then(|| cluster.pageserver_http().address.port());
+        let http = self.http.as_ref().map(|http| http.address.port());
         [self.peer.address.port()].into_iter().chain(http).filter(|_| cluster.installed().is_none()).collect()
     }
 
@@ -214,7 +252,9 @@ impl Daemon {
     pub fn state(&self, timeout: Duration) -> Result<State> {
         if self.is_elsewhere() {
             return Ok(State::Elsewhere(match client::status(&self.peer, timeout) {
-                Ok(reply) if reply.node.0 != self.id => Err(format!("safekeeper {} answers at its address", reply.node)),
+                Ok(reply) if reply.node.0 != self.id => {
+                    Err(format!("{} {} answers at its address", self.kind.name(), reply.node))
+                }
                 answer => answer.map_err(|error| error.to_string()),
             }));
         }
@@ -235,7 +275,7 @@ impl Daemon {
     }
 
     /// Waits until the daemon answers. An error if it ends or takes too long. A recovery may take any time.
-    pub fn wait_ready(&self, cluster: &Cluster, process: &Process, signals: &Signals) -> Result<()> {
+    pub fn wait_ready(&self, process: &Process, signals: &Signals) -> Result<()> {
         let (mut since, mut said) = (Instant::now(), String::new());
         let log = || match &self.runner {
             Runner::Systemd(unit) if self.log == unit.journal() => (self.log.clone(), unit.journal_tail()),
@@ -243,10 +283,7 @@ impl Daemon {
         };
         loop {
             let status = client::status(&self.peer, Duration::from_secs(5)).map_err(Error::from);
-            let answer = status.and_then(|_| match self.kind {
-                Kind::Safekeeper => Ok(()),
-                Kind::Pageserver => Ok(cluster.api().ping()?),
-            });
+            let answer = status.and_then(|_| self.http.clone().map_or(Ok(()), |http| Ok(Api::new(http).ping()?)));
             let failure = match answer {
                 Ok(()) => return Ok(()),
                 Err(failure) => failure,

@@ -47,6 +47,13 @@ fn acquire(dir: &Path, file: &Path, request: &Request, signals: &Signals) -> Res
     cluster.log_in()?;
     installed::check_safekeepers(&cluster)?;
     let values = daemon_config::values(Kind::Pageserver, file)?;
+    if let Some(setting) = ["etcd", "map"].into_iter().find(|setting| values.contains_key(*setting)) {
+        return Err(Error::Refused(format!(
+            "a restore brings all tenants to one pageserver, which then makes a new cluster map: take {setting} out of {}, and put it \
+             back afterwards",
+            file.display()
+        )));
+    }
     let owner: Option<BucketOwner> = values.get("bucket_owner").and_then(|text| text.parse().ok());
     let (location, owner) = installed::bucket_location(&cluster)?
         .zip(owner)

@@ -170,7 +170,7 @@ impl Change {
             disk::create_outside(outside, &daemon.dir)?;
         }
         let process = launch::spawn(&daemon, &self.cluster, &self.programs)?;
-        daemon.wait_ready(&self.cluster, &process, &self.signals)?;
+        daemon.wait_ready(&process, &self.signals)?;
         progress::line(&format!("{} started on {}, pid {}", daemon.name(), daemon.peer.address, process.pid));
         Ok(entry.id)
     }

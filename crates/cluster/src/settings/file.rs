@@ -2,6 +2,7 @@
 
 use super::bucket::BucketSettings;
 use super::installation::Installation;
+use super::pageservers::Pageservers;
 use super::safekeepers::Set;
 use super::telemetry::Telemetry;
 use super::{cores, restore};
@@ -19,6 +20,8 @@ use std::path::{Path, PathBuf};
 /// Earlier releases must not start a cluster that this one has run: they know only safekeepers 1 to 3, and would give a lost one an
 /// empty directory. Format 4 added the bucket.
 pub const FORMAT: u32 = 5;
+/// Only for a cluster with a map. Earlier releases would start one pageserver, and miss the tenants of the others.
+pub const FORMAT_WITH_MAP: u32 = 6;
 pub const FORMAT_WITHOUT_BUCKET: u32 = 3;
 
 /// The content of `cluster.json`: ports, places and endpoints. The pageserver keeps the tenants and branches.
@@ -46,6 +49,9 @@ pub struct Settings {
     /// Earlier formats have safekeepers 1 to 3, whatever this says.
     #[serde(default)]
     pub safekeepers: Set,
+    /// `None` if the cluster has one pageserver and no map, or is installed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pageservers: Option<Pageservers>,
     /// Earlier releases ignore this, and run on one core.
     #[serde(default, skip_serializing_if = "cores::Choice::is_automatic")]
     pub cores: cores::Choice,

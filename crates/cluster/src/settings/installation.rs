@@ -17,6 +17,9 @@ pub const CONFIG_DIR: &str = "/etc/ironpage";
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Installation {
     pub config: PathBuf,
+    /// `None` from earlier releases.
+    #[serde(default)]
+    pub id: Option<u64>,
     pub listen: SocketAddr,
     pub http_listen: SocketAddr,
     pub dir: PathBuf,

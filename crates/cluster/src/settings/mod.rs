@@ -4,6 +4,7 @@ pub mod bucket;
 pub mod cores;
 pub(crate) mod file;
 pub mod installation;
+pub mod pageservers;
 pub(crate) mod restore;
 pub mod safekeepers;
 pub(crate) mod telemetry;

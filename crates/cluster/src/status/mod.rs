@@ -5,6 +5,7 @@ mod frozen;
 mod idle_copies;
 mod logins;
 pub mod model;
+mod pageservers;
 mod problems;
 mod projects;
 mod services;
@@ -66,7 +67,7 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         processes.push(process);
     }
     problems.extend(logins::problems(cluster));
-    let (mut safekeepers, mut pageserver) = (Vec::new(), None);
+    let (mut safekeepers, mut pageservers, mut of_daemons) = (Vec::new(), Vec::new(), Vec::new());
     for ((daemon, state), fault) in daemons.iter().zip(states).zip(faults).rev() {
         match &fault {
             Some(fault) => problems.push(problems::of_fault(cluster, daemon, fault, shortfall.as_ref())),
@@ -81,7 +82,7 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         let counters = reply.as_ref().map(|reply| counters(&known, reply)).unwrap_or_default();
         // Daemons of earlier releases do not have this counter.
         let cores = reply.is_some().then(|| counters.get("cores").copied().unwrap_or(1));
-        let metrics = daemon.metrics(cluster, reply.as_ref()).map(|address| cluster.metrics_url(address));
+        let metrics = daemon.metrics(reply.as_ref()).map(|address| cluster.metrics_url(address));
         let phase = match state {
             "dead" if daemon.is_elsewhere() => "unreachable",
             "dead" if !daemon.has_died() => "stopped",
@@ -93,9 +94,9 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
                 problems.extend(reply.as_ref().and_then(|reply| problems::of_stopped_copies(daemon, reply, &survey)));
                 safekeepers.extend(reply);
             }
-            daemon_kind::Kind::Pageserver => pageserver = reply,
+            daemon_kind::Kind::Pageserver => pageservers.extend(reply.map(|reply| (daemon, reply))),
         }
-        processes.push(ProcessStatus {
+        of_daemons.push(ProcessStatus {
             kind: daemon.kind.name(),
             name: daemon.name().to_string(),
             pid,
@@ -113,11 +114,12 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
             remark: String::new(),
         });
     }
-    // The order is: endpoints, the pageserver, safekeepers by number.
-    let first_daemon = processes.len() - daemons.len();
-    if let Some(safekeepers) = processes.get_mut(first_daemon + 1..) {
-        safekeepers.reverse();
-    }
+    // The order is: endpoints, pageservers by number, safekeepers by number.
+    of_daemons.reverse();
+    of_daemons.sort_by_key(|process| process.kind);
+    processes.extend(of_daemons);
+    pageservers.reverse();
+    let pageserver = pageservers::merged(&pageservers);
     let shown = known.iter().filter(|branch| branch.kind != Kind::Archive);
     let survey = (!daemons::are_stopped(cluster)).then_some(&survey);
     if let Some(problem) = survey.and_then(|survey| problems::of_quorum(survey, shortfall.as_ref())) {
@@ -141,10 +143,15 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     problems.extend(frozen::problems(cluster, &endpoints, &followers));
     problems.extend(problems::of_credentials(cluster));
     problems.extend(problems::of_roster(cluster));
-    let lost_objects = pageserver.as_ref().and_then(lost_objects_notice);
-    let api = pageserver.map(|_| Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT));
-    let mut report = api.as_ref().and_then(|api| api.report().ok()).unwrap_or_default();
-    report.notices.extend(lost_objects);
+    let api =
+        pageservers.first().and_then(|(daemon, _)| daemon.http.clone()).map(|http| Api::with_patience(http, ANSWER_TIMEOUT));
+    let mut report = pageservers::report(&pageservers);
+    report.notices.extend(pageservers.iter().filter_map(|(_, reply)| lost_objects_notice(reply)));
+    if let Some(listing) = api.as_ref().and_then(|api| api.pageservers().ok()?) {
+        problems.extend(pageservers::problems(&listing));
+        problems.extend(pageservers::mismatches(&listing, &daemons, &pageservers));
+        report.notices.extend(pageservers::notice(&listing));
+    }
     let set = &cluster.settings.safekeepers;
     let moves = api.as_ref().and_then(|_| moves::ask(cluster).ok()?);
     report.notices.extend(moves.and_then(|moves| Progress::of_change(set, &moves)).map(|progress| progress.note(set)));

@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::daemon_kind::Kind;
 use crate::daemons::directory::Fault;
-use crate::daemons::{Daemon, State as DaemonState};
+use crate::daemons::{self, Daemon, State as DaemonState};
 use crate::follow::status::FollowerStatus;
 use crate::safekeeper::disk::replace_command;
 use crate::safekeeper::shortfall::{self, Shortfall};
@@ -102,7 +102,7 @@ pub fn of_roster(cluster: &Cluster) -> Option<Problem> {
 /// The problems of a safekeeper or the pageserver. A stopped cluster has none.
 pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec<Problem> {
     let log = daemon.log.display();
-    let if_broken = if_broken(daemon);
+    let if_broken = if_broken(daemon) + &if_gone(cluster, daemon);
     match state {
         DaemonState::Dead if daemon.has_died() => {
             vec![Problem::new(
@@ -124,7 +124,8 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
             reply.troubles.iter().map(|trouble| of_reported(daemon, trouble)).collect()
         }
         DaemonState::Elsewhere(Err(why)) => {
-            let way_out = format!("Check the network, and `systemctl status ironpage-safekeeper` on its machine{if_broken}");
+            let way_out =
+                format!("Check the network, and `systemctl status ironpage-{}` on its machine{if_broken}", daemon.kind.name());
             vec![Problem::new(daemon.name(), format!("does not answer ({why})"), way_out)]
         }
     }
@@ -135,6 +136,14 @@ fn if_broken(daemon: &Daemon) -> String {
     match daemon.kind {
         Kind::Safekeeper => format!(". If its disk is broken, run {}", replace_command(daemon)),
         Kind::Pageserver => String::new(),
+    }
+}
+
+/// Further advice for a pageserver whose tenants the others could take.
+fn if_gone(cluster: &Cluster, daemon: &Daemon) -> String {
+    match daemon.kind == Kind::Pageserver && daemon.id != daemons::pageserver(cluster).id {
+        true => format!(". If it stays away, `ironpage pageserver drain {} --force` gives its tenants to the others", daemon.id),
+        false => String::new(),
     }
 }
 

@@ -2,7 +2,7 @@
 //! source deletes facts only afterwards. So a crash at any point neither loses nor repeats any.
 
 use super::calendar::now;
-use super::tally::{Counted, Tally, storage_name};
+use super::tally::{Counted, Origin, Tally, storage_name};
 use crate::app::App;
 use crate::error::{Error, Result};
 use crate::storage;
@@ -42,7 +42,7 @@ pub async fn readings(app: &App) -> Result<()> {
             add_readings(app.store.session().await?.begin().await?, after, &page).await?;
         }
         if !page.has_more {
-            let failed = |why| Error::unavailable(format!("the pageserver cannot write its meter's log: {why}"));
+            let failed = |why| Error::unavailable(format!("a pageserver cannot write or send its meter's log: {why}"));
             return page.failure.map(failed).map_or(Ok(()), Err);
         }
     }
@@ -67,15 +67,23 @@ async fn add_readings(db: Session, after: Option<String>, page: &Readings) -> Re
     let rows: Vec<Counted> = db.all(query, &[&ids, &page.census_at.is_some(), &page.segment]).await?;
     let mut timelines: BTreeMap<_, _> = rows.into_iter().map(|row| (row.id.clone(), row)).collect();
     let (mut tally, mut until) = (Tally::new(progress.readings_until, now()), progress.readings_until.min(now()));
+    let origin = Origin { pageserver: page.pageserver, placement: 0, segment: &page.segment };
     for (reading, branch_id) in owned {
         let wal_bytes = if progress.has_baseline { 0 } else { reading.wal_bytes.try_into().unwrap_or(0) };
         let counted = timelines.entry(id(reading)).or_insert(Counted { id: id(reading), wal_bytes, ..Counted::default() });
-        tally.add_reading(counted, reading, branch_id);
-        counted.segment.clone_from(&page.segment);
+        let origin = Origin { placement: reading.placement, ..origin };
+        // The new owner's readings have all WAL of the timeline too.
+        if !origin.is_superseded_by(Origin::parse(&counted.segment)) {
+            tally.add_reading(counted, reading, branch_id);
+            counted.segment = origin.text();
+        }
         until = until.max(tally.plausible(reading.time));
     }
     if let Some(time) = page.census_at {
-        timelines.values_mut().filter(|it| it.segment != page.segment).for_each(|gone| tally.end_timeline(gone, time));
+        timelines
+            .values_mut()
+            .filter(|it| origin.misses(Origin::parse(&it.segment)))
+            .for_each(|gone| tally.end_timeline(gone, time));
         let prune = "DELETE FROM usage_timelines WHERE data_bytes + history_bytes = 0 AND changed_at < $1";
         db.change(prune, &[&(until - REMEMBERED_SECONDS)]).await?;
     }

@@ -36,7 +36,38 @@ pub struct Counted {
     pub history_bytes: i64,
     pub wal_bytes: i64,
     pub changed_at: i64,
+    /// The [`Origin`] of its last reading.
     pub segment: String,
+}
+
+/// Where a reading comes from. As text it is `SEGMENT`, or `PAGESERVER/PLACEMENT/SEGMENT` in a cluster with a map.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Origin<'a> {
+    pub pageserver: Option<u64>,
+    pub placement: u16,
+    pub segment: &'a str,
+}
+
+impl<'a> Origin<'a> {
+    pub fn parse(text: &'a str) -> Origin<'a> {
+        let mut parts = text.rsplit('/');
+        let (segment, placement) = (parts.next().unwrap_or_default(), parts.next().and_then(|it| it.parse().ok()).unwrap_or(0));
+        Origin { pageserver: parts.next().and_then(|it| it.parse().ok()), placement, segment }
+    }
+
+    pub fn text(self) -> String {
+        self.pageserver.map_or(self.segment.into(), |pageserver| format!("{pageserver}/{}/{}", self.placement, self.segment))
+    }
+
+    /// Whether the tenant had moved on when the reading that is `counted` was taken.
+    pub fn is_superseded_by(self, counted: Origin<'_>) -> bool {
+        self.pageserver.is_some() && self.placement < counted.placement
+    }
+
+    /// Whether a census in this segment says that a timeline is gone. It says nothing of those on other pageservers.
+    pub fn misses(self, counted: Origin<'_>) -> bool {
+        self.segment != counted.segment && (self.pageserver.is_none() || self.pageserver == counted.pageserver)
+    }
 }
 
 pub struct Tally {
@@ -131,7 +162,7 @@ mod tests {
 
     fn reading(time: i64, data_bytes: u64, wal_bytes: u64) -> Reading {
         let (tenant_id, timeline, tenant, branch) = Default::default();
-        Reading { time, tenant_id, timeline, tenant, branch, data_bytes, history_bytes: 0, wal_bytes }
+        Reading { time, tenant_id, timeline, tenant, branch, data_bytes, history_bytes: 0, wal_bytes, placement: 0 }
     }
 
     fn run(started_at: i64, seconds: u64) -> Run {

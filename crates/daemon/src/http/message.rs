@@ -5,6 +5,20 @@ use ironpage_auth::{Denied, Rights};
 use ironpage_storage_api::{ApiCode, Failure, FailureBody};
 use serde::Serialize;
 
+/// A daemon sets this header when it asks another one. Other clients are refused if they set it.
+pub(super) const FORWARDED: &str = "ironpage-forwarded";
+
+/// The token that a client has shown. It is empty if the client has needed none.
+#[derive(Clone, Default)]
+pub struct Token(pub(super) Vec<u8>);
+
+/// Leaves the token out, because it is a secret.
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Token")
+    }
+}
+
 /// A request whose body has been read completely.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -18,6 +32,9 @@ pub struct Request {
     pub body: Vec<u8>,
     /// What the client may do. The handler must check it.
     pub rights: Rights,
+    pub token: Token,
+    /// Set if another daemon has sent the request, to the note that it has added.
+    pub forwarded: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

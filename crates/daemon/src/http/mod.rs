@@ -4,6 +4,7 @@
 //! many connections and requests there may be at once. A request that has begun goes on even if its client hangs up. So its
 //! change happens completely or not at all, and the client can repeat the request to find out which.
 
+pub mod client;
 mod message;
 mod server;
 mod socket;
@@ -11,5 +12,5 @@ mod socket;
 mod tests;
 
 pub use hyper::Method;
-pub use message::{Request, Response};
+pub use message::{Request, Response, Token};
 pub use server::{Handler, Limits, serve};

@@ -1,12 +1,13 @@
 //! Accepts HTTP connections, and enforces the limits of each.
 
-use super::message::{Request, Response};
+use super::message::{FORWARDED, Request, Response, Token};
 use super::socket::Socket;
 use crate::transport::{Channel, Gate};
 use crate::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated, UnauthenticatedSlot};
 use crate::{debug, warn};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use ironpage_auth::Rights;
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::{Listener, Stream};
 use ironpage_io::sync::Notify;
@@ -118,10 +119,13 @@ impl Server {
     async fn request(self: &Rc<Self>, request: hyper::Request<Incoming>, gate: &Gate, client: &Client) -> hyper::Response<Whole> {
         let Client { peer, phase, .. } = client;
         let header = request.headers().get(AUTHORIZATION).map_or(&[][..], HeaderValue::as_bytes);
-        let rights = match gate.rights(ironpage_auth::token::of_header(header)) {
+        let token = ironpage_auth::token::of_header(header);
+        let forwarded = request.headers().get(FORWARDED).map(|note| String::from_utf8_lossy(note.as_bytes()).into_owned());
+        let rights = match if forwarded.is_some() { gate.rights_on_behalf(token) } else { gate.rights(token) } {
             Ok(rights) => rights,
             Err(why) => return encode(Response::denied(peer, &why)),
         };
+        let token = if rights == Rights::All { Token::default() } else { Token(token.into()) };
         if self.connections.get() >= self.limits.connections {
             let text = format!("{} connections are open already; try again", self.limits.connections);
             return encode(Response::error(503, ApiCode::Unavailable, text));
@@ -144,7 +148,7 @@ impl Server {
         let response = match timeout(limits.body_time, collect(body, limits.body_bytes)).await {
             Ok(Ok(body)) => {
                 let (path, query) = (head.uri.path().to_string(), head.uri.query().unwrap_or_default().to_string());
-                let request = Request { peer: peer.clone(), method: head.method, path, query, body, rights };
+                let request = Request { peer: peer.clone(), method: head.method, path, query, body, rights, token, forwarded };
                 phase.ends_in(limits.answer_time + limits.send_time);
                 self.answer(request).await
             }
@@ -268,8 +272,8 @@ fn encode(response: Response) -> hyper::Response<Whole> {
     encoded
 }
 
-/// A response body in one piece.
-struct Whole(Option<Bytes>);
+/// A body in one piece.
+pub(super) struct Whole(pub Option<Bytes>);
 
 impl Body for Whole {
     type Data = Bytes;

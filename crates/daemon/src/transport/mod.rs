@@ -122,6 +122,11 @@ impl Channel {
         }
     }
 
+    /// Client side, to a server that is no daemon. The caller limits the time.
+    pub async fn connect_with(stream: Stream, session: Result<Session, TlsError>) -> Result<Channel, TransportError> {
+        Channel::shake_hands(stream, session, Vec::new()).await
+    }
+
     async fn shake_hands(
         mut stream: Stream,
         session: Result<Session, TlsError>,
@@ -170,5 +175,11 @@ impl Gate {
         let Some(keyring) = keyring() else { return Ok(Rights::All) };
         let session = self.0.as_ref().map(|session| session.borrow());
         keyring.current().admit(session.as_deref().map(Box::as_ref), token, wall_clock())
+    }
+
+    /// The rights of a request that a daemon passes on for a client with `token`. They are that client's, not the daemon's.
+    pub fn rights_on_behalf(&self, token: &[u8]) -> Result<Rights, Denied> {
+        let own = self.rights(&[])?;
+        keyring().filter(|_| !token.is_empty()).map_or(Ok(own), |keyring| keyring.current().rights_of(token, wall_clock()))
     }
 }

@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, TenantId, TimelineId};
 use ironpage_storage_api::catalog::Catalog;
 use ironpage_storage_api::moves::{Losses, Moves};
+use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, Pageservers, Rebalance, Rebuilt};
 use ironpage_storage_api::usage::Readings;
 use ironpage_storage_api::{
     AddSafekeepers, Branches, Failure, NewTenant, PatchBranch, PatchTenant, PointInTime, Reset, ResetBranch, Tenants, bucket,
@@ -125,6 +126,36 @@ impl Api {
         self.ask(Method::Get, &format!("/v1/safekeepers/losses?lost={}", lost.join(",")), None)
     }
 
+    /// `None` from an earlier release.
+    pub fn pageservers(&self) -> Result<Option<Pageservers>> {
+        found(self.ask(Method::Get, "/v1/pageservers", None))
+    }
+
+    /// This and the next two return once the moves are ordered.
+    pub fn move_tenant(&self, tenant: &str, request: MoveTenant) -> Result<Ordered> {
+        self.ask(Method::Post, &format!("{}/move", tenant_path(tenant)), Some(to_json(&request)?))
+    }
+
+    pub fn drain(&self, pageserver: u64, request: Drain) -> Result<Ordered> {
+        self.ask(Method::Post, &format!("/v1/pageservers/{pageserver}/drain"), Some(to_json(&request)?))
+    }
+
+    pub fn rebalance(&self, request: Rebalance) -> Result<Ordered> {
+        self.ask(Method::Post, "/v1/pageservers/rebalance", Some(to_json(&request)?))
+    }
+
+    pub fn cancel_drain(&self, pageserver: u64) -> Result<()> {
+        self.tell(Method::Delete, &format!("/v1/pageservers/{pageserver}/drain"), None)
+    }
+
+    pub fn remove_pageserver(&self, pageserver: u64) -> Result<()> {
+        self.tell(Method::Delete, &format!("/v1/pageservers/{pageserver}"), None)
+    }
+
+    pub fn rebuild_map(&self) -> Result<Rebuilt> {
+        self.ask(Method::Post, "/v1/pageservers/rebuild-map", None)
+    }
+
     /// The next page of the meter's readings. The pageserver may delete those before `after`.
     pub fn take_readings(&self, after: Option<&str>) -> Result<Readings> {
         self.ask(Method::Post, "/v1/usage", Some(serde_json::json!({ "after": after })))
@@ -207,6 +238,11 @@ impl Api {
             &branch_path(tenant, branch),
             Some(to_json(&PatchBranch { name: Some(name.into()), ttl_seconds: None })?),
         )
+    }
+
+    /// Fails unless the pageserver could acknowledge a change of the branch now. It changes nothing.
+    pub fn confirm_branch(&self, tenant: &str, branch: &str) -> Result<()> {
+        self.tell(Method::Patch, &branch_path(tenant, branch), Some(to_json(&PatchBranch { name: None, ttl_seconds: None })?))
     }
 
     /// Makes the branch expire after so many seconds, or never with `None`.

@@ -47,6 +47,12 @@ impl Branches {
                     moves.registers.push(MovingGenerationRecord { tenant: tenant_name(place.tenant), obstacle: place.obstacle });
                 }
             }
+            // Nobody reports on a tenant that is between two pageservers.
+            for tenant in self.placements().map(|placements| placements.map()).iter().flat_map(|map| map.tenants()) {
+                if self.is_arriving(tenant.id) {
+                    moves.registers.push(MovingGenerationRecord { tenant: tenant.name.clone(), obstacle: None });
+                }
+            }
             // Nothing of an unrecovered tenant moves, and a safekeeper that leaves may have its WAL.
             for tenant in self.unrecovered().into_iter().filter(|_| roster.safekeepers.len() > roster.staying().len()) {
                 moves.registers.push(MovingGenerationRecord { obstacle: Some(tenant.to_string()), tenant: tenant.name });

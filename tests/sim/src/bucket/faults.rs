@@ -52,6 +52,7 @@ impl World {
                     .for_each(|seat| seat.map_is_late_until.set(Some(after(ms))));
                 shared.events.note(Event::MapLate);
             }
+            Fault::MapLost => self.lose_map(),
             Fault::CopyJournal => self.copy_journal(),
             Fault::LoseJournal(loss) => self.lose_journal(loss),
             Fault::Restore { takes_over } => {

@@ -22,6 +22,7 @@ mod ending;
 mod executor;
 mod faults;
 mod journal;
+mod map_store;
 mod model;
 mod moves;
 mod objects;
@@ -110,7 +111,11 @@ events! {
     HandOver "tenants_handed_over",
     MoveInterrupted "moves_overtaken_by_another",
     Detach "tenants_detached",
+    WarmAttach "attaches_by_a_warm_secondary",
     MapLate "outages_of_the_map",
+    RivalChange "changes_of_the_map_after_a_rival",
+    LateChange "late_changes_of_the_map",
+    MapRebuilt "maps_rebuilt",
     BranchStarted "branches_started",
     BranchDeleted "branches_deleted",
     Commits "computes_that_committed",

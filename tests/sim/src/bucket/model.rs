@@ -1,5 +1,6 @@
 //! What the users of a cluster were told: its branches, their commits, and how much of them the bucket has.
 
+use super::map_store::MapStore;
 use super::moves::PAGESERVERS;
 use super::plan::JournalLoss;
 use crate::log::Beginning;
@@ -10,7 +11,7 @@ use ironpage_io::time::Instant;
 use ironpage_layout::bucket::{Inventory, Owner};
 use ironpage_layout::members::{Members, Membership, Roster};
 use ironpage_layout::{Lsn, TimelineId};
-use ironpage_map::{Holding, Placement};
+use ironpage_map::{Holding, Map};
 use ironpage_pageserver::metadata::{BranchState, Record};
 use ironpage_storage_api::bucket::Status;
 use ironpage_storage_api::moves::Moves;
@@ -34,8 +35,7 @@ pub struct Site {
     /// The places for pageservers. Only a cluster with a map uses more than two.
     pub seats: RefCell<[Option<Rc<Seat>>; PAGESERVERS]>,
     pub has_map: bool,
-    /// The tenant's row in each map so far.
-    pub placements: RefCell<Vec<Placement>>,
+    pub map_store: RefCell<MapStore>,
     /// The highest generation that a pageserver has reported, and that pageserver.
     pub serving: RefCell<Option<(u32, Rc<Seat>)>>,
     /// Set once a restore from its bucket has begun, and once the new cluster owns the bucket.
@@ -52,7 +52,7 @@ pub struct Site {
 
 impl Site {
     pub fn new(owner: Owner, safekeepers: Vec<Address>, predecessor: Option<Rc<Site>>, has_map: bool) -> Site {
-        let (roster, branches, deleted, placements, seats, serving, journal_copy) = Default::default();
+        let (roster, branches, deleted, map_store, seats, serving, journal_copy) = Default::default();
         let [is_replaced, has_lost_bucket, is_quiet, has_switched_segment, accepts_rot] = Default::default();
         Site {
             owner,
@@ -63,7 +63,7 @@ impl Site {
             deleted,
             seats,
             has_map,
-            placements,
+            map_store,
             serving,
             is_replaced,
             has_lost_bucket,
@@ -122,8 +122,8 @@ pub struct Seat {
     /// What has happened to its journal, and whether that has lost a branch which computes may have written to.
     pub journal_loss: Cell<Option<JournalLoss>>,
     pub lacks_started_branch: Cell<bool>,
-    /// The row that it has last seen, and for how long it sees only old ones.
-    pub cached: Cell<Option<Placement>>,
+    /// Its copy of the map, and until when it cannot reach the store.
+    pub map: RefCell<Option<Rc<Map>>>,
     pub map_is_late_until: Cell<Option<Instant>>,
     /// Its last report of the tenant.
     pub holding: Cell<Holding>,
@@ -132,7 +132,7 @@ pub struct Seat {
 impl Seat {
     pub fn new(index: usize, machine: Machine, address: Address) -> Seat {
         let (has_served, is_wiped, awaits_operator, status, moves, deleted_too_late) = Default::default();
-        let (is_metadata_copied, journal_loss, lacks_started_branch, cached, map_is_late_until) = Default::default();
+        let (is_metadata_copied, journal_loss, lacks_started_branch, map, map_is_late_until) = Default::default();
         Seat {
             index,
             machine,
@@ -146,7 +146,7 @@ impl Seat {
             is_metadata_copied,
             journal_loss,
             lacks_started_branch,
-            cached,
+            map,
             map_is_late_until,
             holding: Cell::new(Holding::Nothing),
         }

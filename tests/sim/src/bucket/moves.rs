@@ -1,20 +1,21 @@
-//! Moves the tenant between three pageservers by a cluster map, which each of them sees late, out of order, or not at all.
+//! Moves the tenant between three pageservers, whose coordinators change the cluster map in the `map_store`.
 //!
-//! The world takes the coordinator's part, with the steps of `ironpage_map`. Nobody restarts a pageserver or clears its disk to help.
+//! The world only gives orders, and has the map rebuilt when it is lost. Nobody restarts a pageserver or clears its disk to help.
 
-use super::Event;
+use super::map_store::Connection;
 use super::model::{Seat, Site};
 use super::pageserver::Process;
 use super::world::{World, node_of};
-use crate::pageserver::TENANT_NAME;
+use super::{Event, Shared};
 use crate::random::on_this_core;
-use crate::world::TENANT;
-use ironpage_daemon::info;
-use ironpage_io::time::{now, sleep};
+use crate::world::{DIR, TENANT};
+use ironpage_io::time::sleep;
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Generation;
-use ironpage_map::{Holding, Map, Pageserver, Placement, PlacementNumber, Tenant};
+use ironpage_map::{Holding, Map, Pageserver, Placement, PlacementNumber};
+use ironpage_map_store::ReplicaError;
 use ironpage_pageserver::placement::Placements;
+use ironpage_pageserver::placement::rebuild::rebuild;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -40,49 +41,28 @@ fn seat_of(id: NodeId) -> usize {
     id.0 as usize - 1
 }
 
+pub async fn follow_map(shared: &Rc<Shared>, site: &Rc<Site>, seat: &Rc<Seat>) -> Placements {
+    let own = Pageserver { id: id_of(seat.index), address: seat.address.socket, http: seat.address.socket, is_draining: false };
+    let store = Box::new(Connection { shared: shared.clone(), site: site.clone(), seat: seat.clone() });
+    Placements::open(store, own, DIR.as_ref()).await.unwrap_or_else(|error| panic!("{error}"))
+}
+
 impl Site {
+    /// The tenant's row in the store.
     pub fn placement(&self) -> Option<Placement> {
-        self.placements.borrow().last().copied()
-    }
-
-    fn map(&self, placement: Placement) -> Map {
-        let seats = self.seats.borrow();
-        let pageservers = seats.iter().flatten().map(|seat| Pageserver { id: id_of(seat.index), address: seat.address.socket });
-        Map {
-            pageservers: pageservers.collect(),
-            tenants: vec![Tenant { id: TENANT, name: TENANT_NAME.into(), ranges: [placement] }],
-        }
-    }
-
-    /// The map of a pageserver that starts. It is the one that it has cached, and changes for as long as the process runs.
-    pub fn follow_map(self: &Rc<Site>, seat: &Rc<Seat>) -> Placements {
-        let (placements, site, seat) = (Placements::new(id_of(seat.index)), self.clone(), seat.clone());
-        seat.cached.get().inspect(|cached| placements.set(site.map(*cached)));
-        let followed = placements.clone();
-        drop(ironpage_io::spawn(async move {
-            let mut random = on_this_core();
-            loop {
-                sleep(Duration::from_millis(random.between(10, 300))).await;
-                let all = site.placements.borrow().clone();
-                let seen = match seat.map_is_late_until.get().is_some_and(|until| now() < until) {
-                    true if !all.is_empty() && random.chance(100) => Some(random.pick(&all)),
-                    true => None,
-                    false => all.last().copied(),
-                };
-                if let Some(seen) = seen.filter(|seen| seat.cached.replace(Some(*seen)) != Some(*seen)) {
-                    followed.set(site.map(seen));
-                }
-            }
-        }));
-        placements
+        Some(self.map_store.borrow().map.as_ref()?.tenant(TENANT)?.placement())
     }
 
     /// Panics unless a map has given the tenant to this pageserver, with the number that the generation has.
     pub fn check_placed(&self, seat: &Seat, generation: u32) {
-        let (number, all) = (PlacementNumber::of(Generation(generation)), self.placements.borrow());
+        let (number, all) = (PlacementNumber::of(Generation(generation)), &self.map_store.borrow().placements);
         let is_placed = all.is_empty() || all.iter().any(|it| (it.number, it.owner) == (number, id_of(seat.index)));
         assert!(is_placed, "pageserver {} has claimed generation {generation:#x}, which no map has given it", id_of(seat.index));
     }
+}
+
+fn is_attached(holding: Holding) -> bool {
+    !matches!(holding, Holding::Nothing | Holding::Warm)
 }
 
 impl Process {
@@ -92,64 +72,88 @@ impl Process {
             let holding = self.branches.holding(TENANT);
             assert_ne!(holding, Holding::Unrecovered, "{:?}", self.branches.unrecovered());
             let (own, first) = (id_of(self.seat.index), self.seat.index == 0);
-            let was_named = first || self.site.placements.borrow().iter().any(|it| it.owner == own);
-            assert!(was_named || holding == Holding::Nothing, "pageserver {own} attaches a tenant that no map has given it");
+            let was_named = first || self.site.map_store.borrow().placements.iter().any(|it| it.owner == own);
+            assert!(was_named || !is_attached(holding), "pageserver {own} attaches a tenant that no map has given it");
             let before = self.seat.holding.replace(holding);
-            self.shared.events.count(Event::Detach, u64::from(before != Holding::Nothing && holding == Holding::Nothing));
+            self.shared.events.count(Event::Detach, u64::from(is_attached(before) && !is_attached(holding)));
+            self.shared.events.count(Event::WarmAttach, u64::from(before == Holding::Warm && is_attached(holding)));
+            self.seat.map.replace(self.branches.placements().map(Placements::map));
             sleep(LOOK_PERIOD).await;
+        }
+    }
+
+    /// Does what the status asks of an operator when the map is lost, for ever. Several pageservers may do so at once.
+    pub async fn rebuild_lost_map(self: Rc<Self>) {
+        let Some(placements) = self.branches.placements() else { return };
+        loop {
+            sleep(Duration::from_millis(on_this_core().between(200, 3000))).await;
+            if self.site.map_store.borrow().was_lost && matches!(placements.replica().failure(), Some(ReplicaError::Lost { .. }))
+            {
+                let seats = self.site.seats.borrow().clone();
+                let answering = seats.iter().flatten().filter(|_| on_this_core().chance(700));
+                let copies = answering.filter_map(|seat| seat.map.borrow().as_deref().cloned()).collect();
+                // The store or the safekeepers may be away.
+                let _ = rebuild(&self.branches, placements, copies).await;
+            }
         }
     }
 }
 
 impl World {
-    /// Gives a cluster that has its tenant a row for it, and then two more pageservers.
+    /// Gives a cluster that has its tenant two more pageservers.
     pub fn add_pageservers(&mut self) {
-        let site = self.site();
-        let generation = site.serving.borrow().as_ref().map_or(0, |(generation, _)| *generation);
-        site.placements.borrow_mut().push(Placement::adopted(id_of(0), Generation(generation)));
         (1..PAGESERVERS).for_each(|seat| self.wipe(seat));
+        let count = |world: &mut World| world.site().map_store.borrow().map.iter().flat_map(Map::pageservers).count();
+        self.expect("the pageservers do not join", |world| count(world) == PAGESERVERS);
     }
 
     pub fn move_tenant(&mut self, how: Move) {
-        let Some(present) = self.site().placement() else { return };
+        let (site, Some(present)) = (self.site(), self.site().placement()) else { return };
         let to = id_of((seat_of(present.owner) + self.random.between(1, PAGESERVERS as u64 - 1) as usize) % PAGESERVERS);
         let taken_over = present.taken_over_by(to).expect("a run has few moves");
-        self.shared.events.count(Event::MoveInterrupted, u64::from(!present.is_settled()));
-        self.place(match how {
-            Move::Planned => present.moving_to(to),
+        let placement = match how {
+            Move::Planned => present.ordered_to(to),
             Move::TakeOver => taken_over,
             Move::TakeOverAndDiscard => Placement { former: None, ..taken_over },
-        });
+        };
+        let store = &mut *site.map_store.borrow_mut();
+        let Some(map) = store.map.as_ref().filter(|map| map.pageserver(to).is_some()) else { return };
+        self.shared.events.count(Event::MoveInterrupted, u64::from(!present.is_settled()));
+        let change =
+            map.change(Vec::from_iter(map.tenant(TENANT).and_then(|it| it.placed(placement))), self.random.next() as u32);
+        store.swap(&change, &self.shared);
     }
 
-    /// Takes the next step of a move.
-    pub fn coordinate(&mut self) {
-        let Some(present) = self.site().placement() else { return };
-        let Some(owner) = self.site().seats.borrow()[seat_of(present.owner)].clone() else { return };
-        let next = present.after(owner.holding.get());
-        self.shared.events.count(Event::HandOver, u64::from(next.owner != present.owner));
-        self.place(next);
+    /// The store forgets its map, or is put back from a backup.
+    pub fn lose_map(&mut self) {
+        let site = self.site();
+        let store = &mut *site.map_store.borrow_mut();
+        let backup = self.random.below(2 * store.backups.len() as u64 + 1) as usize;
+        (store.map, store.was_lost) = (store.backups.get(backup).cloned(), true);
     }
 
-    fn place(&mut self, placement: Placement) {
-        if self.site().placement() != Some(placement) {
-            info!("map: {placement:?}");
-            self.site().placements.borrow_mut().push(placement);
+    /// Now and then, a change arrives whose sender has given up long ago.
+    pub fn deliver_late_changes(&mut self) {
+        let site = self.site();
+        let store = &mut *site.map_store.borrow_mut();
+        if !store.late.is_empty() && self.random.chance(150) {
+            let change = store.late.swap_remove(self.random.below(store.late.len() as u64) as usize);
+            self.shared.events.count(Event::LateChange, store.swap(&change, &self.shared).into());
         }
     }
 
     /// The machine of the pageserver that the map names, or that the tenant is about to move to.
     pub fn destination(&self) -> usize {
-        node_of(self.site().placement().map_or(0, |placement| seat_of(placement.next.unwrap_or(placement.owner))))
+        node_of(self.site().placement().map_or(0, |placement| seat_of(placement.destination())))
     }
 
     /// Whether the pageserver that the map names serves the tenant, and the others have nothing of it.
     pub fn is_placed(&self) -> bool {
         let site = self.site();
-        let Some(placement) = site.placement() else { return true };
+        let Some(placement) = site.placement() else { return !site.has_map };
         let is_right = |seat: &Rc<Seat>| match id_of(seat.index) == placement.owner {
             true => seat.holding.get() == Holding::Owned(placement.number) && site.is_served_by(seat),
-            false => seat.holding.get() == Holding::Nothing,
+            false => !is_attached(seat.holding.get()),
         };
         placement.is_settled() && site.seats.borrow().iter().flatten().all(is_right)
     }

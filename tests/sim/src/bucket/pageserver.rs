@@ -2,6 +2,7 @@
 
 use super::executor::Connection;
 use super::model::{Seat, Site};
+use super::moves::follow_map;
 use super::{Event, Scenario, Shared, operator, repair};
 use crate::pageserver::{TENANT_NAME, import, open, start_cores, store_config};
 use crate::random::on_this_core;
@@ -60,7 +61,7 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
             grace: plan.grace(),
             place: Place::Elsewhere,
             safekeepers_share_disk,
-            placements: site.has_map.then(|| site.follow_map(&seat)),
+            placements: if site.has_map { Some(follow_map(&shared, &site, &seat).await) } else { None },
         }),
         bytes_per_core,
         layer_bytes_max: plan.layer_bytes_max,
@@ -90,6 +91,9 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     repair::attend(&shared, &site, &seat, &branches).await;
     let imported = (site.predecessor.is_none() && site.serving().is_none()).then(|| site.branches()[0].clone());
     if let Some(main) = &imported {
+        while branches.placements().is_some_and(|placements| !placements.has_map()) {
+            sleep(FIRST_LOOK).await;
+        }
         let beginning = main.oracle.borrow().beginning().clone();
         import(&branches, &beginning).await.unwrap_or_else(|error| panic!("no import: {error}"));
         branches.set_history(TENANT_NAME, plan.window_seconds).await.unwrap_or_else(|error| panic!("{error}"));
@@ -102,6 +106,7 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     }
     if process.site.has_map {
         spawn(process.clone().report_holding());
+        spawn(process.clone().rebuild_lost_map());
     }
     if plan.scenario == Scenario::Journal {
         spawn(process.clone().watch_metadata());

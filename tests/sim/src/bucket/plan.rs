@@ -201,7 +201,8 @@ pub enum Fault {
     OldClusterStarts,
     Roster(Change),
     Move(Move),
-    /// The pageserver gets no new map, and now and then an old one.
+    MapLost,
+    /// The pageserver cannot reach the map's store.
     MapLate {
         target: Target,
         ms: u64,
@@ -422,12 +423,13 @@ fn add_move(faults: &mut Vec<(u64, Fault)>, at: u64, random: &mut Random) {
     faults.push((at, kind(random)));
     for _ in 0..random.below(3) {
         let (target, ms) = (random.pick(&[Target::Owner, Target::Destination]), random.pick(&[1, 500, 4000]));
-        let fault = match random.below(12) {
+        let fault = match random.below(14) {
             0..4 => Fault::PowerCut { target, down_ms: ms },
             4 => Fault::Kill { target, down_ms: ms },
             5..7 => Fault::Isolate { target, ms },
             7 => Fault::Wipe(target),
             8..10 => Fault::MapLate { target, ms },
+            10..12 => Fault::MapLost,
             _ => kind(random),
         };
         faults.push((at + random.below(1200), fault));

@@ -68,7 +68,8 @@ async fn read(shared: &Shared, site: &Site, seat: &Rc<Seat>, branch: &Branch, ls
         Ok(Ok(())) => return true,
         Ok(Err(FrameError::Remote { error, .. })) if was_serving && site.is_served_by(seat) && !branch.is_forgotten.get() => {
             let may_be_collected = shared.plan.window_seconds < LONG_WINDOW_SECONDS;
-            let is_excused = error.code == ErrorCode::Unavailable || error.code == ErrorCode::OutOfRange && may_be_collected;
+            let is_excused = matches!(error.code, ErrorCode::Unavailable | ErrorCode::Moved)
+                || error.code == ErrorCode::OutOfRange && may_be_collected;
             assert!(is_excused, "branch '{}' cannot be read at {lsn}: {}", branch.name, error.message);
         }
         Ok(Err(FrameError::Wire { peer, error })) => panic!("{peer} sent what does not decode: {error}"),

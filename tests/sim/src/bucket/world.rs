@@ -139,8 +139,6 @@ impl World {
         self.cluster.kill(machine);
         self.node(node_of(index)).disk.replace();
         let seat = Rc::new(Seat::new(index, machine, address_of(&self.cluster, machine)));
-        // An empty disk gets a map before its pageserver starts.
-        seat.cached.set(self.site().placement());
         if let Some(old) = self.site().seats.borrow_mut()[index].replace(seat) {
             old.is_wiped.set(true);
         }
@@ -202,7 +200,7 @@ impl World {
 
     fn supervise(&mut self) {
         self.dismiss_leavers();
-        self.coordinate();
+        self.deliver_late_changes();
         let now = self.cluster.now();
         for room in 0..self.rooms.len() {
             for index in 0..self.rooms[room].nodes.len() {

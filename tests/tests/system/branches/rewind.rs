@@ -223,7 +223,7 @@ fn an_endpoint_is_known_by_what_it_writes_to() {
 
 /// The endpoint keeps trying until there is a quorum.
 #[test]
-fn a_restore_without_a_quorum_is_refused_and_has_the_endpoint_start_again() {
+fn a_restore_without_a_quorum_is_refused_before_its_endpoint_stops() {
     let cluster = Cluster::up("branch-restore-alone");
     cluster.sql("create table t as select 1 as i");
     let at = cluster.sql("select pg_current_wal_flush_lsn()");
@@ -232,10 +232,10 @@ fn a_restore_without_a_quorum_is_refused_and_has_the_endpoint_start_again() {
     let two = [cluster.nth("safekeeper", 0), cluster.nth("safekeeper", 1)];
     let mut commands = two.each_ref().map(|safekeeper| cluster.command_of(safekeeper));
     two.iter().for_each(|safekeeper| cluster.kill(safekeeper));
-    let mut restore = cluster.command(&["branch", "restore", "main", "--at", &at]).spawn().unwrap();
-    wait_until("the endpoint starts again", Duration::from_secs(180), || cluster.process("postgres", "main").state == "starting");
+    let postmaster = cluster.process("postgres", "main").pid;
+    cluster.must_fail(1, &["branch", "restore", "main", "--at", &at]);
+    assert_eq!(cluster.process("postgres", "main").pid, postmaster);
     let again = Daemons(commands.iter_mut().map(|command| command.spawn().unwrap()).collect());
-    assert_eq!(restore.wait().unwrap().code(), Some(1));
     cluster.wait_ready(Duration::from_secs(60));
     assert_eq!(cluster.sql("select count(*) from t"), "2");
     cluster.must(&["branch", "restore", "main", "--at", &at]);

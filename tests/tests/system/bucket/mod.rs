@@ -9,7 +9,6 @@ mod faults;
 mod generations;
 mod lifecycle;
 mod local_loss;
-mod placement;
 mod recovery;
 mod restore;
 mod room;

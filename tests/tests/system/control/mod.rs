@@ -14,7 +14,7 @@ mod setup;
 mod size;
 mod sleep;
 mod status;
-mod usage;
+pub mod usage;
 
 use ironpage_tests::platform::text;
 use ironpage_tests::{Platform, Project};

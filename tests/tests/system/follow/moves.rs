@@ -1,7 +1,8 @@
-//! The follower's timeline moves to other safekeepers.
+//! The follower's timeline moves to other safekeepers, and its tenant to other pageservers.
 
 use super::{Load, branch, follower, source, wait_level, wait_state};
 use crate::moving::exchange;
+use crate::pageservers::{move_to, owner};
 use ironpage_tests::stock::dump;
 use ironpage_tests::{Cluster, signal};
 
@@ -43,6 +44,24 @@ fn a_follower_goes_on_across_replacements_of_its_safekeepers_whether_it_runs_or_
     cluster.start();
     wait_state(&cluster, "prod", "streaming");
     wait_level(&cluster, &stock, "prod");
+    branch(&cluster, "after", None);
+    assert_eq!(dump(cluster.client("pg_dumpall", "after")), dump(stock.client("pg_dumpall")));
+}
+
+#[test]
+fn a_follower_goes_on_while_its_tenant_moves_between_pageservers() {
+    let stock = source("follow-pageservers", &[]);
+    let cluster = Cluster::up("follow-pageservers");
+    cluster.must(&["pageserver", "add"]);
+    let load = Load::with(&stock, &["-c", "2", "-R", "50"]);
+    cluster.must(&["follow", &stock.url(), "--tenant", "prod"]);
+    let first = wait_state(&cluster, "prod", "streaming");
+    assert_eq!(owner(&cluster, "prod"), 2, "the first copy has gone to the other pageserver");
+    [1, 2].into_iter().for_each(|to| move_to(&cluster, "prod", to));
+    drop(load);
+    wait_level(&cluster, &stock, "prod");
+    assert_eq!(follower(&cluster, "prod").pid, first.pid);
+    cluster.must(&["--tenant", "prod", "verify"]);
     branch(&cluster, "after", None);
     assert_eq!(dump(cluster.client("pg_dumpall", "after")), dump(stock.client("pg_dumpall")));
 }

@@ -63,6 +63,20 @@ fn clusters_from_before_the_bucket_get_one_and_can_be_restored_from_it() {
 }
 
 #[test]
+fn a_cluster_of_the_last_release_gains_a_pageserver() {
+    let release = releases().into_iter().find(|release| release.ends_with("9a0ac03")).unwrap();
+    let cluster = Cluster::prepare("released-pageservers");
+    unpack(&release.join("cluster.tar.zst"), &cluster.dir);
+    cluster.start();
+    cluster.must(&["pageserver", "add"]);
+    cluster.must(&["pageserver", "drain", "1"]);
+    assert_eq!(crate::pageservers::owner(&cluster, "main"), 2);
+    assert_eq!(branches(&cluster), read(&release.join("branches.txt")));
+    start_endpoints(&cluster);
+    check(&cluster, &release);
+}
+
+#[test]
 fn buckets_of_earlier_releases_are_enough_for_a_restore() {
     let mut releases = releases();
     releases.retain(|release| !WITHOUT_BUCKET.iter().any(|name| release.ends_with(name)));

@@ -1,7 +1,7 @@
 //! Usage, quotas and statements (docs/guides/usage.md).
 
 mod day;
-mod processes;
+pub mod processes;
 mod quotas;
 
 use ironpage_tests::Platform;

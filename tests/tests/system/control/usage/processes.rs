@@ -10,7 +10,8 @@ use std::fs;
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime};
 
-const WRITE: &str = "create table if not exists t (v text); insert into t select md5(n::text) from generate_series(1, 5000) n";
+pub const WRITE: &str =
+    "create table if not exists t (v text); insert into t select md5(n::text) from generate_series(1, 5000) n";
 
 /// The first and the last second in which something can have happened. They are the same unless the machine is busy.
 #[derive(Clone, Copy)]
@@ -46,7 +47,7 @@ fn lsn(text: &str) -> u64 {
 }
 
 /// The sum of a figure for each branch. For a size, that of the last period.
-fn figure(platform: &Platform, name: &str) -> BTreeMap<String, u64> {
+pub fn figure(platform: &Platform, name: &str) -> BTreeMap<String, u64> {
     let mut sums = BTreeMap::new();
     for item in usage(platform, ORGANISATION, "step=month&from=2020-01-01T00:00:00Z") {
         let sum = sums.entry(text(&item["branch"]).into()).or_default();
@@ -59,7 +60,7 @@ fn figure(platform: &Platform, name: &str) -> BTreeMap<String, u64> {
 }
 
 /// The WAL of a branch's present timeline, whose endpoint must be suspended.
-fn wal(platform: &Platform, project: &Project, name: &str) -> u64 {
+pub fn wal(platform: &Platform, project: &Project, name: &str) -> u64 {
     let (cluster, tenant) = (&platform.cluster, project.path.rsplit('/').next().unwrap());
     let all = cluster.json(&["--tenant", tenant, "branch", "list"]);
     let stored = all.as_array().unwrap().iter().find(|branch| branch["name"] == name).unwrap();

@@ -1,0 +1,74 @@
+//! `ironpage pageserver`, and `ironpage tenant move`. `resize` adds and removes pageservers, and `moves` orders moves of tenants and
+//! waits for them. The pageservers do the work, so an interrupted command stops none of it.
+
+pub mod moves;
+pub mod resize;
+
+use crate::cluster::{Cluster, copy_of_map};
+use crate::daemons::{self, ANSWER_TIMEOUT, State};
+use crate::error::{Error, Result};
+use ironpage_endpoint::api::{Api, ApiCode};
+use ironpage_endpoint::sys::{Signals, Woken};
+use ironpage_endpoint::{Error as EndpointError, progress};
+use ironpage_storage_api::pageservers::{ATTACHING, Pageservers, Rebuilt};
+use std::time::{Duration, Instant};
+
+/// How long a pageserver that has started may take to appear in the map.
+const LISTED_WAIT: Duration = Duration::from_secs(15);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+pub fn list(cluster: &Cluster) -> Result<Pageservers> {
+    let old = || Error::Refused("the running pageserver is of an earlier release: run `ironpage restart` first".into());
+    let mut listing = cluster.api().pageservers()?.ok_or_else(old)?;
+    // Without a map, a pageserver does not know at which addresses it is reached.
+    for row in listing.pageservers.iter_mut().filter(|row| row.address.is_empty()) {
+        (row.address, row.http) = (cluster.pageserver().address.to_string(), cluster.pageserver_http().address.to_string());
+    }
+    Ok(listing)
+}
+
+/// Asks the running pageserver of this machine that has the newest copy of the map, because only a copy names the other pageservers.
+pub fn rebuild_map(cluster: &Cluster) -> Result<Rebuilt> {
+    let answers = |daemon: &daemons::Daemon| matches!(daemon.state(ANSWER_TIMEOUT), Ok(State::Running(..)));
+    let running = daemons::local_pageservers(cluster).into_iter().filter(answers);
+    let newest = running.rev().max_by_key(|daemon| copy_of_map(&daemon.dir).map(|map| map.version));
+    Ok(newest.and_then(|daemon| daemon.http).map_or_else(|| cluster.api(), Api::new).rebuild_map()?)
+}
+
+/// Waits until the map has the present addresses of this machine's running pageservers. Returns why it does not, if that lasts.
+pub(crate) fn wait_until_listed(cluster: &Cluster, signals: &Signals) -> Result<Option<String>> {
+    let (began, mut running) = (Instant::now(), daemons::local_pageservers(cluster));
+    running.retain(|daemon| matches!(daemon.process(), Ok(Some(_))));
+    loop {
+        let Some(listing) = cluster.api().pageservers()?.filter(|listing| listing.map.is_some()) else { return Ok(None) };
+        let (map, problem) =
+            (cluster.map().unwrap_or_default(), listing.pageservers.into_iter().flat_map(|it| it.problems).next());
+        let is_listed = |daemon: &daemons::Daemon| {
+            map.pageservers().any(|row| (row.id.0, row.address.port()) == (daemon.id, daemon.peer.address.port()))
+        };
+        if running.iter().all(is_listed) {
+            return Ok(None);
+        }
+        if began.elapsed() > LISTED_WAIT {
+            return Ok(Some(
+                problem.unwrap_or("a pageserver has not entered itself into the cluster map; its log says why".into()),
+            ));
+        }
+        if let Woken::Signal(_) = signals.wait(None, LOOK_EVERY) {
+            return Err(EndpointError::Interrupted.into());
+        }
+    }
+}
+
+/// A pageserver with a map recovers its tenants while it runs. This waits for one of them, and leaves errors to the next request.
+pub(crate) fn wait_until_attached(cluster: &Cluster, tenant: &str, signals: &Signals) -> Result<()> {
+    let is_attaching =
+        |error| matches!(error, EndpointError::Api { code: ApiCode::Unavailable, message, .. } if message.ends_with(ATTACHING));
+    while cluster.map().is_some() && cluster.api().tenant(tenant).is_err_and(is_attaching) {
+        progress::line(&format!("waiting for tenant '{tenant}', which its pageserver recovers from the bucket"));
+        if signals.take().is_some() {
+            return Err(EndpointError::Interrupted.into());
+        }
+    }
+    Ok(())
+}

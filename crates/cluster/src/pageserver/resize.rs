@@ -1,0 +1,99 @@
+//! Adds a pageserver to this machine, and removes a drained one from the cluster.
+
+use super::{list, wait_until_listed};
+use crate::cluster::Cluster;
+use crate::daemons::{self, Daemon, launch};
+use crate::error::{Error, Result};
+use crate::restart::restart_daemon;
+use crate::settings::pageservers::{self, Entry};
+use ironpage_endpoint::api::ApiCode;
+use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::programs::Programs;
+use ironpage_endpoint::{Error as EndpointError, files, interrupts, progress};
+use std::path::{Path, PathBuf};
+
+/// Returns the new pageserver's id. Its directory is below `data_dir`, or else in the cluster's.
+pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
+    let (mut cluster, _lock) = Cluster::locked_with_daemons(dir)?;
+    let instead =
+        "give the new machine's pageserver the setting `etcd`, and start it; docs/operations/pageservers.md has the steps";
+    if cluster.installed().is_some() {
+        return Err(Error::Refused(format!("`pageserver add` does not work on an installed cluster: {instead}")));
+    }
+    let (programs, signals, first) = (Programs::find()?, interrupts::catch()?, daemons::pageserver(&cluster));
+    let stopped = || Error::Refused(format!("{} does not run: run `ironpage up` first", first.name()));
+    let process = first.process()?.ok_or_else(stopped)?;
+    // Endpoints of an earlier release could not follow their tenant.
+    let problem =
+        list(&cluster)?.pageservers.into_iter().find(|row| row.id == first.id).and_then(|row| row.problems.into_iter().next());
+    if let Some(problem) = problem {
+        return Err(Error::Refused(format!("no pageserver was added: {problem}")));
+    }
+    if cluster.settings.bucket.is_none() {
+        return Err(Error::Refused(
+            "tenants move through the bucket, and the cluster has none yet: run `ironpage restart` first".into(),
+        ));
+    }
+    programs.check_daemons()?;
+    let id = cluster.pageservers_mut().highest_id + 1;
+    let outside = data_dir.map(|parent| new_directory(parent, id)).transpose()?;
+    let [port_offset, http_offset] = cluster.free_pageserver_offsets()?;
+    if !launch::has_map(&process) {
+        cluster.save()?;
+        progress::line(&format!("{} restarts with a cluster map; reads wait for it, and no session ends", first.name()));
+        restart_daemon(&cluster, &first, &programs, &signals)?;
+    }
+    if let Some(why) = wait_until_listed(&cluster, &signals)? {
+        return Err(Error::Refused(format!("no pageserver was added: {why}")));
+    }
+    let entry = Entry { id, port_offset, http_offset, outside };
+    let daemon = Daemon::added_pageserver(&cluster, &entry);
+    let pageservers = cluster.pageservers_mut();
+    pageservers.highest_id = id;
+    pageservers.added.push(entry);
+    cluster.save()?;
+    let started = launch::spawn(&daemon, &cluster, &programs).and_then(|process| daemon.wait_ready(&process, &signals));
+    started.and_then(|()| wait_until_listed(&cluster, &signals)?.map_or(Ok(id), |why| Err(Error::Refused(why)))).inspect_err(
+        |_| {
+            progress::line(&format!(
+                "{} is added, but is not ready. `ironpage pageserver remove {id}` takes it out again",
+                daemon.name()
+            ));
+        },
+    )
+}
+
+/// A removal deletes the directory, so it must be a new one.
+fn new_directory(parent: &Path, id: u64) -> Result<PathBuf> {
+    let dir = std::fs::canonicalize(parent).at("find", parent)?.join(pageservers::name(id));
+    if !dir.parent().is_some_and(Path::is_dir) || dir.symlink_metadata().is_ok() {
+        return Err(Error::Refused(format!("cannot make a new directory {}: give another --data-dir", dir.display())));
+    }
+    Ok(dir)
+}
+
+/// Takes a pageserver without tenants out of the map. If it runs on this machine, stops it and deletes its directory.
+pub fn remove(dir: &Path, id: u64) -> Result<()> {
+    let (mut cluster, _lock) = Cluster::locked_with_daemons(dir)?;
+    if id == daemons::pageserver(&cluster).id {
+        return Err(Error::Refused(format!(
+            "pageserver {id} cannot be removed, because commands and endpoints ask it where their tenants are. `ironpage pageserver \
+             drain {id}` leaves it without tenants"
+        )));
+    }
+    let local = daemons::local_pageservers(&cluster).into_iter().find(|daemon| daemon.id == id);
+    match cluster.api().remove_pageserver(id) {
+        // It has never started, or an earlier command was interrupted.
+        Err(EndpointError::Api { code: ApiCode::NotFound, .. }) if local.is_some() => {}
+        removed => removed?,
+    }
+    let Some(daemon) = local else {
+        progress::line("run `systemctl disable --now ironpage-pageserver` on its machine, or it joins again at its next start");
+        return Ok(());
+    };
+    daemon.kill()?;
+    files::remove_if_there(&daemon.dir)?;
+    daemon.remove_logs();
+    cluster.pageservers_mut().added.retain(|entry| entry.id != id);
+    cluster.save()
+}

@@ -1,0 +1,284 @@
+//! The requests that move tenants. Each only writes its orders into the map, and the coordinators carry them out.
+
+use super::error::ApiError;
+use super::pageservers::{Reports, Sizes, shown_move};
+use super::peers::Peers;
+use super::{Call, input};
+use crate::branches::BranchError;
+use ironpage_daemon::http::Response;
+use ironpage_daemon::{info, warn};
+use ironpage_io::time::timeout;
+use ironpage_layout::{NodeId, TenantId};
+use ironpage_map::balance::{Capacity, Demand, Plan};
+use ironpage_map::{Edit, Map, Pageserver, Placement, Tenant};
+use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, Rebalance};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long a removal waits for the bucket.
+const BUCKET_WAIT: Duration = Duration::from_secs(5);
+/// A pageserver with less free space gets no tenant, because it could not attach it.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+
+/// Whether a move waits for the tenant's owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manner {
+    Planned,
+    Forced,
+}
+
+impl Manner {
+    fn of(force: bool) -> Manner {
+        if force { Manner::Forced } else { Manner::Planned }
+    }
+
+    /// `None` if the tenant has used up its placement numbers.
+    fn apply(self, row: Placement, to: NodeId) -> Option<Placement> {
+        if row.owner == to {
+            return Some(row.ordered_to(to));
+        }
+        // The former owner still has all files, and the present one may be unable to attach the tenant.
+        let is_at_once = self == Manner::Forced || row.former == Some(to);
+        row.taken_over_by(to).map(|taken| if is_at_once { taken } else { row.ordered_to(to) })
+    }
+}
+
+/// The newest map, and the load of its pageservers.
+struct Survey {
+    map: Rc<Map>,
+    reports: Reports,
+    demands: BTreeMap<TenantId, Demand>,
+}
+
+impl Survey {
+    fn demand(&self, tenant: TenantId) -> Demand {
+        self.demands.get(&tenant).copied().unwrap_or_default()
+    }
+
+    /// The pageservers that can take tenants, with those that they have or will get.
+    fn plan(&self) -> Plan {
+        let mut plan = Plan::default();
+        for id in self.map.pageservers().filter(|it| !it.is_draining).map(|it| it.id) {
+            if let Some(load) = self.reports.get(&id).and_then(|report| report.as_ref().ok()).map(|report| report.load)
+                && !self.is_full(id)
+            {
+                plan.add_pageserver(
+                    id,
+                    Capacity { cores: load.cores, free_bytes: load.free_bytes, total_bytes: load.total_bytes },
+                );
+            }
+        }
+        self.map.tenants().for_each(|it| plan.add_tenant(it.placement().destination(), it.id, self.demand(it.id)));
+        plan
+    }
+
+    fn is_full(&self, node: NodeId) -> bool {
+        let load = self.reports.get(&node).and_then(|report| report.as_ref().ok()).map(|report| report.load);
+        load.is_some_and(|load| load.total_bytes > 0 && load.free_bytes < FREE_BYTES_MIN)
+    }
+
+    fn silence_of(&self, node: NodeId) -> Option<&ApiError> {
+        self.reports.get(&node)?.as_ref().err()
+    }
+
+    /// A planned move would wait for a silent owner for ever.
+    fn check_owner(&self, owner: NodeId, manner: Manner) -> Result<(), ApiError> {
+        match self.silence_of(owner).filter(|_| manner == Manner::Planned) {
+            Some(error) => {
+                Err(conflict(format!("{error}. Start it, or take its tenants away without it: add `--force` (over HTTP: force)")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn conflict(why: String) -> ApiError {
+    BranchError::Conflict { why }.into()
+}
+
+fn nowhere() -> ApiError {
+    conflict(
+        "no other pageserver can take tenants, because each is silent, draining or full: see `ironpage pageserver list`".into(),
+    )
+}
+
+impl Call<'_> {
+    /// The pageserver for a new tenant.
+    pub(super) async fn choose_pageserver(&self, peers: &Peers) -> Result<NodeId, ApiError> {
+        self.survey(peers, Sizes::OfAwake).await?.plan().place(Demand::default(), None).ok_or_else(nowhere)
+    }
+
+    pub(super) async fn move_tenant(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let MoveTenant { to, force } = input::body_or_default(self.body)?;
+        let (peers, manner) = (self.peers().ok_or(ApiError::NoMap)?, Manner::of(force));
+        let survey = self.survey(peers, Sizes::OfAll).await?;
+        let missing = || BranchError::NoTenant { name: self.name(0).chars().take(64).flat_map(char::escape_default).collect() };
+        let (id, row) = survey.map.find(self.name(0)).map(|tenant| (tenant.id, tenant.placement())).ok_or_else(missing)?;
+        let to = match to.map(NodeId) {
+            Some(to) if to == row.owner => to,
+            Some(to) => match (self.pageserver(&survey.map, &to.to_string())?.is_draining, survey.silence_of(to)) {
+                (true, _) => {
+                    return Err(conflict(format!(
+                        "pageserver {to} is draining: run `ironpage pageserver drain {to} --cancel` first"
+                    )));
+                }
+                (_, Some(error)) => return Err(conflict(format!("{error}. Start it, or choose another"))),
+                _ if survey.is_full(to) && row.former != Some(to) => {
+                    return Err(conflict(format!("the disk of pageserver {to} is full. Free some space, or choose another")));
+                }
+                _ => to,
+            },
+            // The same request again only repeats its order.
+            None if row.is_ordered && survey.silence_of(row.destination()).is_none() => row.destination(),
+            None => survey.plan().place_near(survey.demand(id), row.owner, row.secondary).ok_or_else(nowhere)?,
+        };
+        if to != row.owner && row.former != Some(to) {
+            survey.check_owner(row.owner, manner)?;
+        }
+        order(peers, [(id, to)].into(), manner).await
+    }
+
+    pub(super) async fn drain(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let Drain { force } = input::body_or_default(self.body)?;
+        let (peers, manner) = (self.peers().ok_or(ApiError::NoMap)?, Manner::of(force));
+        let mut survey = self.survey(peers, Sizes::OfAll).await?;
+        let node = self.pageserver(&survey.map, self.name(0))?.id;
+        survey.plan().place(Demand::default(), Some(node)).ok_or_else(nowhere)?;
+        if survey.map.tenants().any(|tenant| tenant.placement().owner == node) {
+            survey.check_owner(node, manner)?;
+        }
+        survey.map = set_draining(peers, node, Draining::Yes).await?;
+        let (mut plan, mut orders) = (survey.plan(), BTreeMap::new());
+        let mut leaving: Vec<_> =
+            survey.map.tenants().filter(|it| it.placement().pageservers().any(|other| other == node)).collect();
+        leaving.sort_by_key(|tenant| std::cmp::Reverse(survey.demand(tenant.id).bytes));
+        for (tenant, row) in leaving.into_iter().map(|tenant| (tenant.id, tenant.placement())) {
+            let is_active = |id| survey.map.pageserver(id).is_some_and(|it| !it.is_draining);
+            let can_take = |id| is_active(id) && survey.silence_of(id).is_none() && !survey.is_full(id);
+            let to = match row.destination() {
+                to if row.owner != node => Some(row.owner).filter(|_| to == node),
+                to if can_take(to) => Some(to),
+                _ => Some(plan.place_near(survey.demand(tenant), node, row.secondary).ok_or_else(nowhere)?),
+            };
+            orders.extend(to.map(|to| (tenant, to)));
+        }
+        order(peers, orders, manner).await
+    }
+
+    /// The tenants that have not left yet stay.
+    pub(super) async fn undrain(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let peers = self.peers().ok_or(ApiError::NoMap)?;
+        let row = self.pageserver(&*peers.placements.replica().refresh().await?, self.name(0))?;
+        let map = set_draining(peers, row.id, Draining::No).await?;
+        let staying = map.tenants().filter(|tenant| row.is_draining && tenant.placement().owner == row.id);
+        let change = |map: &Map| {
+            let rows = staying.clone().filter_map(|tenant| map.tenant(tenant.id)).filter(|it| it.placement().owner == row.id);
+            Ok::<_, ApiError>(rows.filter_map(|tenant| tenant.placed(tenant.placement().ordered_to(row.id))).collect())
+        };
+        peers.placements.replica().change(change).await?;
+        Ok(Response::new(204, Vec::new()))
+    }
+
+    pub(super) async fn rebalance(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let Rebalance { dry_run } = input::body_or_default(self.body)?;
+        let peers = self.peers().ok_or(ApiError::NoMap)?;
+        let survey = self.survey(peers, Sizes::OfAll).await?;
+        let orders: BTreeMap<_, _> = survey.plan().rebalance().into_iter().collect();
+        if !dry_run {
+            return order(peers, orders, Manner::Planned).await;
+        }
+        let ordered = |(id, to)| survey.map.tenant(id).map(|it| Tenant::new(id, &it.name, it.placement().ordered_to(to)));
+        Ok(Response::json(
+            200,
+            &Ordered { moves: orders.into_iter().filter_map(ordered).filter_map(|it| shown_move(&it)).collect() },
+        ))
+    }
+
+    pub(super) async fn remove_pageserver(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let peers = self.peers().ok_or(ApiError::NoMap)?;
+        let node = self.pageserver(&*peers.placements.replica().refresh().await?, self.name(0))?.id;
+        if node == self.service.node() {
+            return Err(conflict(format!("pageserver {node} answers this request, and cannot remove itself")));
+        }
+        let change = |map: &Map| {
+            let needs = |row: Placement| [Some(row.owner), row.former, Some(row.destination())].contains(&Some(node));
+            if let count @ 1.. = map.tenants().filter(|tenant| needs(tenant.placement())).count() {
+                return Err(conflict(format!(
+                    "pageserver {node} still has tenants ({count}): run `ironpage pageserver drain {node}` first"
+                )));
+            }
+            let Some(row) = map.pageserver(node) else { return Ok(Vec::new()) };
+            // The coordinators would give it new secondaries otherwise.
+            let drained = (!row.is_draining).then_some(Edit::Pageserver(Pageserver { is_draining: true, ..*row }));
+            let secondaries = map.tenants().filter(|tenant| tenant.placement().secondary == Some(node));
+            let released = secondaries.filter_map(|tenant| tenant.placed(Placement { secondary: None, ..tenant.placement() }));
+            Ok(drained.into_iter().chain(released).chain([Edit::PageserverGone(node)]).collect())
+        };
+        peers.placements.replica().change(change).await?;
+        info!("pageserver {node} is removed from the cluster map");
+        if let Some(config) = &self.service.branches().timelines().store_config().bucket
+            && !matches!(timeout(BUCKET_WAIT, config.bucket.delete_heartbeat(config.owner, node)).await, Ok(Ok(())))
+        {
+            warn!("the heartbeat of pageserver {node} stays in the bucket");
+        }
+        Ok(Response::new(204, Vec::new()))
+    }
+
+    async fn survey(&self, peers: &Peers, sizes: Sizes) -> Result<Survey, ApiError> {
+        let map = peers.placements.replica().refresh().await?;
+        let reports = self.reports(peers, sizes).await;
+        let tenants = reports.values().flatten().flat_map(|report| &report.tenants).filter(|it| it.bytes > 0);
+        Ok(Survey {
+            map,
+            demands: tenants.map(|it| (it.id, Demand { is_awake: peers.is_awake(it.id), bytes: it.bytes })).collect(),
+            reports,
+        })
+    }
+
+    fn pageserver(&self, map: &Map, id: &str) -> Result<Pageserver, ApiError> {
+        let found = id.parse().ok().and_then(|id| map.pageserver(NodeId(id))).copied();
+        found.ok_or_else(|| ApiError::NoPageserver(id.chars().take(64).flat_map(char::escape_default).collect()))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Draining {
+    Yes,
+    No,
+}
+
+async fn set_draining(peers: &Peers, node: NodeId, draining: Draining) -> Result<Rc<Map>, ApiError> {
+    let is_draining = draining == Draining::Yes;
+    let change = |map: &Map| {
+        let row = map.pageserver(node).filter(|row| row.is_draining != is_draining);
+        Ok(row.map(|row| Edit::Pageserver(Pageserver { is_draining, ..*row })).into_iter().collect())
+    };
+    peers.placements.replica().change(change).await
+}
+
+/// Writes each order once, even if a rival orders otherwise meanwhile.
+async fn order(peers: &Peers, orders: BTreeMap<TenantId, NodeId>, manner: Manner) -> Result<Response, ApiError> {
+    let (mut left, before) = (orders.clone(), peers.placements.map());
+    let change = |map: &Map| {
+        let mut edits = Vec::new();
+        for (id, to) in left.clone() {
+            let Some(tenant) = map.tenant(id) else { continue };
+            let used_up = || conflict(format!("tenant '{}' has moved as often as a tenant can", tenant.name));
+            match tenant.placed(manner.apply(tenant.placement(), to).ok_or_else(used_up)?) {
+                Some(edit) => edits.push(edit),
+                None => _ = left.remove(&id),
+            }
+        }
+        Ok::<_, ApiError>(edits)
+    };
+    peers.placements.replica().change(change).await?;
+    // The map may show the end of a quick move already.
+    let ordered = |(id, to)| before.tenant(id).and_then(|it| Some(Tenant::new(id, &it.name, manner.apply(it.placement(), to)?)));
+    Ok(Response::json(202, &Ordered { moves: orders.into_iter().filter_map(ordered).filter_map(|it| shown_move(&it)).collect() }))
+}

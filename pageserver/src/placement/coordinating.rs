@@ -1,0 +1,69 @@
+//! Runs this pageserver's coordinator: makes the changes of the map that `ironpage_map::coordinator` finds due.
+
+use super::{Placements, rebuild};
+use crate::branches::{BranchError, Branches, Children};
+use crate::metadata::TenantState;
+use ironpage_daemon::warn;
+use ironpage_io::time::{sleep, timeout};
+use ironpage_map::coordinator::{self, Local};
+use ironpage_map::{Edit, Map, Pageserver};
+use std::time::Duration;
+
+/// Time between two looks, unless the map changes or a move is under way.
+const LOOK_PERIOD: Duration = Duration::from_millis(500);
+/// During a move, the looks follow each other after this time, and some more for each row that a look goes through.
+const MOVING_PERIOD: Duration = Duration::from_millis(10);
+const PAUSE_PER_TENANT: Duration = Duration::from_micros(100);
+
+pub async fn run(branches: Branches, placements: Placements) {
+    loop {
+        let (changed, map) = (placements.changed(), placements.map());
+        let result = match placements.has_map() {
+            false => rebuild::found(&branches, &placements).await,
+            true if placements.shared.registered_in.get().is_some() && edits(&branches, &placements, &map).is_empty() => Ok(()),
+            true => catch_up(&branches, &placements).await,
+        };
+        remove_namesakes(&branches, &placements).await;
+        let obstacle = result.as_ref().err().map(BranchError::to_string);
+        // The replica logs the store's own failures.
+        if placements.shared.obstacle.replace(obstacle.clone()) != obstacle
+            && let Some(why) = obstacle.filter(|_| !matches!(result, Err(BranchError::Map(_))))
+        {
+            warn!("{why}");
+        }
+        let mut rows = map.tenants().map(|tenant| tenant.placement());
+        let is_moving = rows.any(|row| !row.is_settled() && [row.owner, row.destination()].contains(&placements.node()));
+        let _ = timeout(if is_moving && result.is_ok() { MOVING_PERIOD } else { LOOK_PERIOD }, changed).await;
+        sleep(PAUSE_PER_TENANT * map.tenants().count() as u32).await;
+    }
+}
+
+/// Makes all changes that are due. This pageserver's map is up to date afterwards.
+pub async fn catch_up(branches: &Branches, placements: &Placements) -> Result<(), BranchError> {
+    let map = placements.replica().change(|map| Ok::<_, BranchError>(edits(branches, placements, map))).await?;
+    placements.shared.registered_in.set(Some(map.version.epoch));
+    Ok(())
+}
+
+fn edits(branches: &Branches, placements: &Placements, map: &Map) -> Vec<Edit> {
+    let (own, registered_in) = (placements.replica().own(), &placements.shared.registered_in);
+    let known = map.pageserver(own.id).copied();
+    let own = Pageserver { is_draining: known.is_some_and(|known| known.is_draining), ..own };
+    if known != Some(own) && registered_in.get() != Some(map.version.epoch) {
+        return vec![Edit::Pageserver(own)];
+    }
+    let state = branches.state();
+    let active = state.tenants().filter(|tenant| tenant.state == TenantState::Active);
+    let journal: Vec<_> = active.map(|tenant| Local { id: tenant.id, name: &tenant.name }).collect();
+    coordinator::decide(map, own.id, &journal, |tenant| branches.holding(tenant))
+}
+
+/// Two pageservers may create tenants of one name at the same time. Only one gets the row, and no client has heard of the other.
+pub async fn remove_namesakes(branches: &Branches, placements: &Placements) {
+    let (state, map) = (branches.state(), placements.map());
+    let without_row = state.tenants().filter(|it| it.state == TenantState::Active && map.tenant(it.id).is_none());
+    for tenant in without_row.filter(|it| map.tenant_named(&it.name).is_some() && state.branches_of(it.id).next().is_none()) {
+        // The next look tries again.
+        let _ = Box::pin(branches.delete_tenant(&tenant.id.to_string(), Children::of(false))).await;
+    }
+}

@@ -1,0 +1,144 @@
+//! `ironpage pageserver`, and the other commands in a cluster with several.
+
+use super::{column, move_to, owner, up, wait_healthy};
+use crate::bucket::writer::Writer;
+use crate::bucket::{assert_says, items};
+use ironpage_tests::Cluster;
+use serde_json::json;
+
+#[test]
+fn pageservers_are_added_balanced_drained_and_removed() {
+    let cluster = Cluster::up("pageservers-commands");
+    let (must, refused) =
+        (|line: &str| cluster.must(&words(line)), |line: &str, why| assert_says(&cluster.must_fail(1, &words(line)), why));
+    let mut session = cluster.session();
+    session.must("create table t as select 1 g");
+    assert_says(&must("pageserver list"), "pageserver-1  active  1");
+    refused("tenant move main", "`ironpage pageserver add`");
+    ["a", "b", "c"].into_iter().for_each(|name| create(&cluster, name, 201));
+
+    assert_eq!(cluster.json(&words("pageserver add")), json!({ "id": 2 }));
+    assert_eq!(column(&cluster, "/tenants"), [4, 0]);
+    must("tenant create d");
+    assert_eq!(owner(&cluster, "d"), 2, "a new tenant goes to the pageserver with less load");
+    ["a", "d"].into_iter().for_each(|name| create(&cluster, name, 409));
+    assert_says(&must("pageserver rebalance --dry-run"), "would move from pageserver 1 to pageserver 2");
+    assert_eq!(column(&cluster, "/tenants"), [4, 1]);
+    must("pageserver rebalance");
+    // Tenant main is awake, and weighs more than all others.
+    let main = owner(&cluster, "main");
+    assert_eq!(column(&cluster, "/tenants")[main as usize - 1], 1);
+    assert_says(&must("pageserver rebalance"), "no move");
+
+    refused("tenant move nobody", "there is no tenant 'nobody'");
+    refused("tenant move main --to 7", "there is no pageserver 7");
+    refused("pageserver remove 2", "`ironpage pageserver drain 2`");
+    refused("pageserver remove 1", "cannot be removed");
+    assert_says(&must(&format!("tenant move main --to {main}")), "is on pageserver");
+    must("pageserver drain 1");
+    assert_says(&must("pageserver drain pageserver-1"), "has no tenants");
+    refused("tenant move main --to 1", "is draining");
+    refused("pageserver drain 2", "no other pageserver");
+
+    // The name of a deleted tenant is free at once, whichever pageserver had it.
+    must("tenant delete d --recursive");
+    must("tenant create d");
+    must("--tenant d endpoint start d");
+    assert_eq!(column(&cluster, "/tenants"), [0, 5]);
+    for line in ["branch create dev", "branch reset dev", "layers main --check", "status --check", "pageserver drain 1 --cancel"]
+    {
+        must(line);
+    }
+    must("pageserver drain 2");
+    must("pageserver remove 2");
+    refused("pageserver remove 2", "there is no pageserver 2");
+    assert!(!cluster.dir.join("pageserver-2").exists());
+    assert_eq!(session.must("select g from t"), "1");
+    assert_eq!(cluster.sql_on("d", "select 2"), "2");
+    assert_eq!(cluster.json(&words("pageserver add")), json!({ "id": 3 }));
+    wait_healthy(&cluster);
+    must("destroy --yes");
+    assert!(!cluster.dir.exists());
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn create(cluster: &Cluster, name: &str, status: u16) {
+    let answer = cluster.http("POST", "/v1/tenants", &json!({ "name": name }).to_string());
+    assert_eq!(answer.status, status, "{}", answer.body);
+}
+
+#[test]
+fn of_several_requests_for_one_name_exactly_one_creates_a_tenant() {
+    let cluster = Cluster::prepare("pageservers-names");
+    up(&cluster, 3, &[]);
+    let addresses = column(&cluster, "/http");
+    for round in 0..5 {
+        let create = |address: &serde_json::Value| {
+            let mut curl = std::process::Command::new("curl");
+            curl.args(["-s", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", "-H", "ironpage-forwarded: 0.0"]);
+            curl.args(["-d", &format!(r#"{{"name": "t{round}"}}"#), &format!("http://{}/v1/tenants", address.as_str().unwrap())]);
+            curl.stdout(std::process::Stdio::piped()).spawn().unwrap()
+        };
+        // The header keeps each pageserver from passing the request on, so all three try.
+        let clients: Vec<_> = addresses.iter().map(create).collect();
+        let statuses: Vec<_> =
+            clients.into_iter().map(|it| String::from_utf8(it.wait_with_output().unwrap().stdout).unwrap()).collect();
+        assert_eq!(statuses.iter().filter(|status| *status == "201").count(), 1, "{statuses:?}");
+    }
+    ironpage_tests::wait_until("the others are gone", super::MINUTE, || items(&cluster.json(&["tenant", "list"])).len() == 6);
+}
+
+#[test]
+fn a_safekeeper_is_replaced_only_once_the_branches_of_all_pageservers_have_left_it() {
+    let cluster = Cluster::prepare("pageservers-safekeeper");
+    up(&cluster, 2, &[]);
+    move_to(&cluster, "main", 2);
+    let writer = Writer::start(&cluster, "main");
+    let second = cluster.nth("pageserver", 1);
+    cluster.kill(&second);
+    assert_says(&cluster.must_fail(1, &["safekeeper", "replace", "1"]), "pageserver 2");
+    cluster.start();
+    cluster.must(&["safekeeper", "replace", "1"]);
+    // Now nothing is committed without the new safekeeper.
+    cluster.kill(&cluster.process("safekeeper", "safekeeper-2"));
+    move_to(&cluster, "main", 1);
+    writer.stop().check(&cluster);
+}
+
+#[test]
+fn a_forwarded_request_has_only_the_rights_of_its_client() {
+    let cluster = Cluster::prepare("pageservers-tokens");
+    up(&cluster, 2, &["--tls".into()]);
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["tenant", "create", "other"]);
+    ["main", "other"].into_iter().for_each(|tenant| move_to(&cluster, tenant, 2));
+    let token = cluster.must(&["tokens", "issue", "--branch", "main"]);
+    let status = |method: &str, path: &str, header: &str| {
+        let mut curl = std::process::Command::new("curl");
+        curl.args(["-s", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", "-X", method, "-H", header]);
+        curl.args(["-H", &format!("Authorization: Bearer {}", token.trim())])
+            .arg("--cacert")
+            .arg(cluster.dir.join("credentials/ca.crt"));
+        ironpage_tests::stock::must(curl.arg(format!("https://127.0.0.1:{}/v1/{path}", cluster.port_base + 5)))
+    };
+    assert_eq!(status("GET", "tenants/main/branches/main", "x: y"), "200");
+    assert_eq!(status("GET", "tenants/main/branches/main", "ironpage-forwarded: 0.0"), "401", "only daemons may forward");
+    for (method, path) in [
+        ("DELETE", "tenants/main/branches/dev"),
+        ("GET", "tenants/main/branches/dev"),
+        ("GET", "tenants/other"),
+        ("GET", "tenants/nobody"),
+        ("GET", "tenants"),
+        ("POST", "tenants/main/move"),
+        ("GET", "pageservers/map"),
+        ("POST", "pageservers/2/drain"),
+    ] {
+        assert_eq!(status(method, path, "x: y"), "403", "{method} {path}");
+    }
+    // Only the owner can check the token of a read-only endpoint.
+    cluster.must(&["endpoint", "start", "past", "--branch", "main", "--at", "now"]);
+    cluster.must(&["branch", "delete", "dev"]);
+}

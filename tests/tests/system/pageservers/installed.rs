@@ -1,0 +1,89 @@
+//! Pageservers that are started from configuration files, as on other machines, with an etcd that demands client certificates.
+
+use super::{MINUTE, column, move_to, wait_healthy};
+use crate::bucket::assert_says;
+use crate::bucket::writer::Writer;
+use crate::collection::Load;
+use ironpage_tests::etcd::Etcd;
+use ironpage_tests::s3::Server;
+use ironpage_tests::{Cluster, wait_until};
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+#[test]
+fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("pageservers-installed"));
+    let (etcd, certificate) = Etcd::secure(&cluster);
+    let (address, at) = (|offset: u16| format!("127.0.0.1:{}", cluster.port_base + offset), |name: &str| etcd.dir.join(name));
+    let daemon = |kind: &str, file: &PathBuf| {
+        let mut command = Command::new(Cluster::program(kind));
+        command.arg("--config").arg(file).stdin(Stdio::null());
+        command
+    };
+    let lines: String = (1..=3).map(|id| format!("safekeeper {id} {}\n", address(id))).collect();
+    fs::write(at("roster"), format!("serial 1\ncopies 3\n{lines}")).unwrap();
+    let _safekeepers = [1, 2, 3].map(|id| {
+        let file = at(&format!("safekeeper-{id}.toml"));
+        let peers: Vec<_> = (1..=3).filter(|other| *other != id).map(|other| format!("{other}={}", address(other))).collect();
+        let text =
+            format!("id = {id}\nlisten = {:?}\npeers = {:?}\ndir = 'safekeeper-{id}'\ncores = 1\n", address(id), peers.join(","));
+        fs::write(&file, text).unwrap();
+        Load(daemon("safekeeper", &file).stderr(Stdio::null()).spawn().unwrap())
+    });
+    let with_map = format!(
+        "etcd = [{:?}]\netcd_ca = {1:?}\netcd_cert = {1:?}\netcd_key = {2:?}\n",
+        etcd.url(),
+        certificate.file,
+        certificate.key
+    );
+    let configure = |name: &str, id: u16, offset: u16, more: &str| {
+        let text = format!(
+            "id = {id}\nlisten = {:?}\nhttp_listen = {:?}\ndir = '{name}'\nroster = 'roster'\ncores = 1\nbucket = {:?}\n\
+             bucket_owner = '1-{}'\ns3_endpoint = {:?}\ns3_credentials = {:?}\n{more}",
+            address(offset),
+            address(offset + 1),
+            store.url(),
+            "7".repeat(32),
+            store.endpoint(),
+            store.credentials()
+        );
+        fs::write(at(&format!("{name}.toml")), text).unwrap();
+        at(&format!("{name}.toml"))
+    };
+    let refusal = |file: &PathBuf| String::from_utf8(daemon("pageserver", file).output().unwrap().stderr).unwrap();
+    let (first, ports) = (configure("first", 1, 4, ""), cluster.port_base.to_string());
+    wait_until("the cluster starts", MINUTE, || {
+        cluster.ironpage(&["up", "--no-restart", "--config", first.to_str().unwrap(), "--port-base", &ports]).status.success()
+    });
+    let writer = Writer::start(&cluster, "main");
+    assert_says(&cluster.must_fail(1, &["pageserver", "add"]), "the setting `etcd`");
+    assert_says(&refusal(&configure("second", 2, 60, "etcd = ['http://192.0.2.1:2379']\n")), "needs TLS");
+
+    // The new one comes too early, and waits.
+    let second = Load(
+        daemon("pageserver", &configure("second", 2, 60, &with_map))
+            .stderr(fs::File::create(at("second.log")).unwrap())
+            .spawn()
+            .unwrap(),
+    );
+    wait_until("it waits for the map", MINUTE, || fs::read_to_string(at("second.log")).unwrap().contains("has no cluster map"));
+    let written = writer.stop();
+    configure("first", 1, 4, &with_map);
+    cluster.must(&["restart"]);
+    wait_until("it has joined", MINUTE, || column(&cluster, "/tenants") == [1, 0]);
+    assert_says(&refusal(&configure("twin", 2, 62, &with_map)), "give this one another id");
+    move_to(&cluster, "main", 2);
+    written.check(&cluster);
+    wait_healthy(&cluster);
+    assert_eq!(cluster.process("pageserver", "pageserver-2").state, "running");
+
+    drop(second);
+    assert_says(&refusal(&configure("second", 2, 60, "")), "has been part of a cluster with a map");
+    assert_says(&cluster.must(&["status"]), "`systemctl status ironpage-pageserver`");
+    cluster.must(&["pageserver", "drain", "2", "--force"]);
+    cluster.must(&["pageserver", "remove", "2"]);
+    written.check(&cluster);
+    wait_healthy(&cluster);
+    cluster.must(&["down"]);
+}

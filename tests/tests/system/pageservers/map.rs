@@ -1,0 +1,137 @@
+//! The cluster map's store goes away, or loses its data.
+
+use super::{MINUTE, move_to, owner, up, wait_healthy, with_etcd};
+use crate::bucket::assert_says;
+use crate::bucket::writer::Writer;
+use ironpage_tests::etcd::Etcd;
+use ironpage_tests::stock::must;
+use ironpage_tests::{Cluster, signal, wait_until};
+use std::fs;
+use std::process::Command;
+
+fn wait_for_problem(cluster: &Cluster, text: &str) {
+    wait_until(&format!("status says '{text}'"), MINUTE, || cluster.must(&["status"]).contains(text));
+    cluster.must_fail(1, &["status", "--check"]);
+}
+
+#[test]
+fn queries_starts_and_restarts_work_without_etcd_and_one_command_rebuilds_its_lost_map() {
+    let cluster = Cluster::prepare("map-etcd");
+    let mut etcd = Etcd::beside(&cluster);
+    up(&cluster, 2, &with_etcd(&etcd));
+    cluster.must(&["tenant", "create", "other"]);
+    move_to(&cluster, "other", 1);
+    move_to(&cluster, "main", 2);
+    let written = Writer::start(&cluster, "main").stop();
+
+    for step in ["frozen", "dead"] {
+        if step == "frozen" {
+            signal(etcd.pid(), libc::SIGSTOP)
+        } else {
+            etcd.kill()
+        }
+        written.check(&cluster);
+        cluster.must(&["branch", "create", step]);
+        cluster.must(&["endpoint", "start", step]);
+        cluster.must(&["down"]);
+        cluster.start();
+        written.check(&cluster);
+        assert_eq!(owner(&cluster, "main"), 2);
+        wait_for_problem(&cluster, "cannot be reached");
+    }
+    assert_says(&cluster.must_fail(1, &["tenant", "create", "third"]), "cannot be reached");
+    assert_says(&cluster.must_fail(1, &["tenant", "move", "main"]), "cannot be reached");
+    assert_says(&cluster.must_fail(1, &["pageserver", "rebuild-map"]), "cannot be reached");
+
+    let (data, backup) = (etcd.dir.join("data"), etcd.dir.join("backup"));
+    must(Command::new("cp").arg("-a").arg(&data).arg(&backup));
+    etcd.start();
+    wait_healthy(&cluster);
+    assert_says(&cluster.must(&["pageserver", "rebuild-map"]), "is intact");
+    cluster.must(&["tenant", "create", "third"]);
+    move_to(&cluster, "third", 2);
+    move_to(&cluster, "main", 1);
+
+    // First an old backup comes back, and then nothing.
+    for (from, to) in [(1, 2), (2, 1)] {
+        etcd.kill();
+        fs::remove_dir_all(&data).unwrap();
+        let _ = fs::rename(&backup, &data);
+        etcd.start();
+        wait_for_problem(&cluster, "`ironpage pageserver rebuild-map`");
+        assert_says(&cluster.must(&["pageserver", "rebuild-map"]), "is rebuilt. Pageservers: 2, tenants: 3");
+        wait_healthy(&cluster);
+        assert_eq!(["main", "other", "third"].map(|tenant| owner(&cluster, tenant)), [from, 1, 2]);
+        move_to(&cluster, "main", to);
+    }
+    written.check(&cluster);
+}
+
+#[test]
+fn a_damaged_map_file_is_rebuilt_even_if_only_the_safekeepers_know_the_tenants() {
+    let cluster = Cluster::prepare("map-file");
+    up(&cluster, 2, &[]);
+    cluster.must(&["tenant", "create", "other"]);
+    move_to(&cluster, "main", 2);
+    let (written, file) = (Writer::start(&cluster, "main").stop(), cluster.dir.join("map.json"));
+    fs::write(&file, &fs::read(&file).unwrap()[..200]).unwrap();
+    wait_for_problem(&cluster, "is lost");
+    cluster.must(&["pageserver", "rebuild-map"]);
+    wait_healthy(&cluster);
+    assert_eq!(owner(&cluster, "main"), 2);
+
+    cluster.must(&["down"]);
+    fs::remove_file(&file).unwrap();
+    ["pageserver-1", "pageserver-2"].into_iter().for_each(|name| fs::remove_dir_all(cluster.dir.join(name)).unwrap());
+    assert_says(&cluster.must_fail(1, &["up", "--detach", "--no-restart"]), "`ironpage pageserver rebuild-map`");
+    assert_says(&cluster.must(&["pageserver", "rebuild-map"]), "tenants: 2");
+    cluster.start();
+    written.check(&cluster);
+    move_to(&cluster, "other", 2);
+}
+
+#[test]
+fn a_rebuild_takes_the_copy_of_another_pageserver_if_the_first_has_lost_its_own() {
+    let cluster = Cluster::prepare("map-other-copy");
+    up(&cluster, 2, &[]);
+    move_to(&cluster, "main", 2);
+    let file = cluster.dir.join("map.json");
+    // The file is still valid JSON.
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(r#""owner":2"#, r#""owner":1"#)).unwrap();
+    wait_for_problem(&cluster, "its checksum is wrong");
+    cluster.must(&["pageserver", "rebuild-map"]);
+
+    let first = cluster.nth("pageserver", 0);
+    cluster.kill(&first);
+    fs::remove_dir_all(&first.data_dir).unwrap();
+    fs::remove_file(&file).unwrap();
+    assert_says(&cluster.must_fail(1, &["up", "--detach", "--no-restart"]), "`ironpage pageserver rebuild-map`");
+    assert_says(&cluster.must(&["pageserver", "rebuild-map"]), "Pageservers: 2, tenants: 1");
+    wait_healthy(&cluster);
+    assert_eq!(owner(&cluster, "main"), 2);
+}
+
+#[test]
+fn status_reports_a_pageserver_that_runs_although_the_map_lacks_it() {
+    let cluster = Cluster::prepare("map-removed");
+    up(&cluster, 2, &[]);
+    assert_eq!(cluster.http("DELETE", "/v1/pageservers/2", "").status, 204);
+    wait_for_problem(&cluster, "runs, but is not in the cluster map");
+    cluster.must(&["pageserver", "remove", "2"]);
+    wait_healthy(&cluster);
+}
+
+#[test]
+fn the_map_moves_from_its_file_to_etcd_and_back() {
+    let cluster = Cluster::prepare("map-moving");
+    let etcd = Etcd::beside(&cluster);
+    up(&cluster, 2, &[]);
+    assert_says(&cluster.must_fail(1, &["up", "--detach", "--etcd", &etcd.url()]), "run `ironpage down` first");
+    for (store, from, to) in [(etcd.url(), 1, 2), ("none".into(), 2, 1)] {
+        cluster.must(&["down"]);
+        up(&cluster, 1, &["--etcd".into(), store.clone()]);
+        assert_eq!(owner(&cluster, "main"), from);
+        move_to(&cluster, "main", to);
+        assert_says(&cluster.must(&["pageserver", "list"]), if store == "none" { "map.json" } else { &store });
+    }
+}

@@ -1,0 +1,211 @@
+//! Tenants move while clients work.
+
+use super::{MINUTE, column, move_to, on_store, owner, up, wait_healthy, with_etcd};
+use crate::bad_input::disk::Disk;
+use crate::bucket::writer::Writer;
+use crate::bucket::{assert_says, items, restore};
+use crate::collection::Load;
+use ironpage_tests::etcd::Etcd;
+use ironpage_tests::s3::Server;
+use ironpage_tests::{Cluster, Outcome, keeps_within, signal, wait_until};
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+const TINY_CACHE: [(&str, &str); 3] = [("shared_buffers", "2MB"), ("ironpage.cache_size", "8MB"), ("ironpage.prewarm_size", "0")];
+const BALANCED: &str = "select count(distinct sum) from (select sum(abalance) from pgbench_accounts union all \
+    select sum(bbalance) from pgbench_branches union all select sum(delta) from pgbench_history) sums";
+
+/// Runs `work` while `step` is repeated. Returns the longest step.
+fn beside(mut step: impl FnMut() + Send, work: impl FnOnce()) -> Duration {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let steps = scope.spawn(|| {
+            let mut longest = Duration::ZERO;
+            while !is_done.load(Relaxed) {
+                let began = Instant::now();
+                step();
+                longest = longest.max(began.elapsed());
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            longest
+        });
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+        is_done.store(true, Relaxed);
+        outcome.map_or_else(|panic| std::panic::resume_unwind(panic), |()| steps.join().unwrap())
+    })
+}
+
+#[test]
+fn ten_moves_under_pgbench_end_no_session_fail_no_transaction_and_pause_reads_for_under_a_second() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("moves-pgbench"));
+    let etcd = Etcd::beside(&cluster);
+    up(&cluster, 3, &[on_store(&store), with_etcd(&etcd)].concat());
+    cluster.pgbench(&["-i", "-q", "-s", "2"]);
+    cluster.sql("create unlogged table scratch as select generate_series(1, 1000) g");
+    cluster.set_and_restart(&TINY_CACHE);
+    let (postmaster, mut reader) = (cluster.process("postgres", "main").pid, cluster.session());
+    // pgbench ends at the first failed transaction or lost connection.
+    let mut pgbench = Load(cluster.pgbench_start(&["-n", "-c", "2", "-R", "100", "-T", "3600"]));
+    let (mut number, mut moves) = (0, 0);
+    keeps_within("the longest read during ten moves", Duration::from_secs(1), || {
+        let fetched = cluster.counter("fetched_pages");
+        let read = || {
+            number = (number + 7919) % 200_000;
+            assert_eq!(reader.must(&format!("select count(*) from pgbench_accounts where aid = {}", number + 1)), "1");
+        };
+        let longest = beside(read, || {
+            for _ in 0..10 {
+                moves += 1;
+                move_to(&cluster, "main", moves % 3 + 1);
+                assert!(pgbench.is_running(), "pgbench has ended at move {moves}");
+            }
+        });
+        let fetched = cluster.counter("fetched_pages") - fetched;
+        println!("the longest read took {longest:?}; the endpoint has fetched {fetched} pages");
+        assert!(fetched > 200, "the cache is too large for this test");
+        longest
+    });
+    drop(pgbench);
+    assert_eq!(reader.must(BALANCED), "1");
+    assert_eq!(reader.must("select count(*) from scratch"), "1000");
+    assert_eq!(cluster.process("postgres", "main").pid, postmaster);
+    wait_healthy(&cluster);
+}
+
+#[test]
+fn a_sleeping_tenant_moves_with_its_commits_and_its_unlogged_rows() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("moves-sleeping"));
+    up(&cluster, 2, &on_store(&store));
+    // The bundle has two parts.
+    cluster.sql("create unlogged table scratch as select g, repeat('x', 1000) filler from generate_series(1, 18000) g");
+    let written = Writer::start(&cluster, "main").stop();
+    cluster.must(&["endpoint", "stop", "main"]);
+    move_to(&cluster, "main", 2);
+    fs::remove_dir_all(cluster.dir.join("endpoints/main")).unwrap();
+    cluster.must(&["endpoint", "start", "main"]);
+    assert_eq!(cluster.sql("select count(*) from scratch"), "18000");
+    wait_until("the used bundle is deleted", MINUTE, || !store.objects().keys().any(|key| key.contains("/clean-stops/")));
+    written.check(&cluster);
+
+    // A restore brings back the tenants of all pageservers.
+    cluster.must(&["tenant", "create", "other"]);
+    assert_eq!(owner(&cluster, "other"), 1);
+    cluster.must(&["down"]);
+    let new = Cluster::prepare("moves-restored");
+    let report = restore(&new, &store.arguments(), &[]);
+    assert!(
+        report["had_stopped"] == true && items(&report["damage"]).is_empty() && items(&report["losses"]).is_empty(),
+        "{report}"
+    );
+    assert_eq!(items(&report["restored"]).len(), 2, "{report}");
+    written.check(&new);
+}
+
+#[test]
+fn requests_and_read_only_endpoints_do_not_notice_moves() {
+    let cluster = Cluster::prepare("moves-requests");
+    up(&cluster, 3, &[]);
+    cluster.sql("create table t as select generate_series(1, 200000) g");
+    cluster.set_and_restart(&TINY_CACHE);
+    cluster.must(&["endpoint", "start", "past", "--branch", "main", "--at", &cluster.sql("select pg_current_wal_flush_lsn()")]);
+    let (mut past, mut count) = (cluster.session_on("past"), 0);
+    let ask = |method: &str, path: &str, body: &str, statuses: &[u16]| {
+        let answer = cluster.http(method, &format!("/v1/tenants{path}"), body);
+        assert!(statuses.contains(&answer.status), "{method} {path}: {} {}", answer.status, answer.body);
+        answer.body
+    };
+    let requests = || {
+        count += 1;
+        ask("POST", "/main/branches", &format!(r#"{{"name": "b{count}", "from": "main"}}"#), &[201]);
+        ask("GET", &format!("/main/branches/b{count}"), "", &[200]);
+        assert_says(&ask("GET", "", "", &[200]), r#""name":"main""#);
+        ask("DELETE", &format!("/main/branches/b{count}"), "", &[202, 204]);
+        ask("GET", &format!("/main/branches/b{count}"), "", &[404]);
+        assert_eq!(past.must("select sum(g) from t"), "20000100000");
+    };
+    beside(requests, || [2, 3, 1, 3, 2, 1].into_iter().for_each(|to| move_to(&cluster, "main", to)));
+    assert!(count > 2, "only {count} rounds of requests");
+}
+
+#[test]
+fn a_tenant_that_cannot_be_attached_goes_back_without_force() {
+    let cluster = Cluster::prepare("moves-stuck");
+    up(&cluster, 2, &[]);
+    cluster.sql("create table t as select 1 g");
+    // An attach needs a directory of this name.
+    let marks = cluster.nth("pageserver", 1).data_dir.join("in-transit");
+    fs::remove_dir(&marks).and_then(|()| fs::write(&marks, "")).unwrap();
+    cluster.must(&["tenant", "move", "main", "--to", "2", "--no-wait"]);
+    wait_until("the list shows the obstacle", MINUTE, || {
+        cluster.must(&["pageserver", "list"]).contains("takes it over; it waits")
+    });
+    cluster.must_fail(1, &["status", "--check"]);
+    move_to(&cluster, "main", 1);
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    assert_eq!(cluster.sql_on("dev", "select g from t"), "1");
+}
+
+#[test]
+fn a_full_pageserver_gets_no_tenant_and_up_warns_of_a_disk_that_is_not_mounted() {
+    let cluster = Cluster::up("moves-full");
+    let dir = cluster.dir.join("disk");
+    fs::create_dir(&dir).unwrap();
+    let disk = Disk::under(&dir, 48);
+    cluster.must(&["pageserver", "add", "--data-dir", dir.to_str().unwrap()]);
+    // Without the right to mount, the disk has no size of its own.
+    if column(&cluster, "/load/free_bytes")[1].as_u64() < Some(48 << 20) {
+        assert_says(&cluster.must_fail(1, &["tenant", "move", "main", "--to", "2"]), "the disk of pageserver 2 is full");
+        assert_says(&cluster.must_fail(1, &["pageserver", "drain", "1"]), "silent, draining or full");
+    }
+    cluster.must(&["down"]);
+    fs::remove_dir_all(dir.join("pageserver-2")).unwrap();
+    let output = cluster.ironpage(&["up", "--detach", "--no-restart"]);
+    assert_says(&String::from_utf8_lossy(&output.stderr), "pageserver-2 is missing");
+    cluster.must(&["down"]);
+    drop(disk);
+}
+
+#[test]
+fn the_tenants_of_a_dead_or_frozen_pageserver_are_taken_away_without_a_loss() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("moves-forced"));
+    up(&cluster, 3, &on_store(&store));
+    cluster.sql("create table t as select generate_series(1, 500000) g");
+    cluster.set_and_restart(&TINY_CACHE);
+    move_to(&cluster, "main", 2);
+    let (writer, mut reader) = (Writer::start(&cluster, "main"), cluster.session());
+    cluster.must(&["branch", "create", "late"]);
+    cluster.kill(&cluster.nth("pageserver", 1));
+    reader.send("select count(*) from t");
+    cluster.must_fail(1, &["status", "--check"]);
+    assert_says(&cluster.must(&["status"]), "`ironpage pageserver drain 2 --force`");
+    assert_eq!(cluster.http("GET", "/v1/tenants", "").status, 503, "a list without the tenant would say that it is deleted");
+    assert_says(&cluster.must_fail(1, &["pageserver", "drain", "2"]), "add `--force`");
+    cluster.must(&["tenant", "move", "main", "--to", "3", "--force"]);
+    assert_eq!(reader.answer(MINUTE), Outcome::Success("500000".into()));
+
+    let frozen = cluster.nth("pageserver", 2).pid.unwrap();
+    signal(frozen, libc::SIGSTOP);
+    reader.send("select count(*) from t");
+    cluster.must(&["pageserver", "drain", "3", "--force"]);
+    assert_eq!(reader.answer(MINUTE), Outcome::Success("500000".into()));
+    signal(frozen, libc::SIGCONT);
+    cluster.start();
+    let written = writer.stop();
+    wait_healthy(&cluster);
+    assert_eq!(owner(&cluster, "main"), 1);
+    let status = cluster.must(&["status"]);
+    assert!(!status.contains("the store has lost"), "the former owner blames the store for its successor's deletions: {status}");
+    assert_eq!(cluster.branch("late").parent.as_deref(), Some("main"));
+
+    // An owner that has lost its disk recovers its own tenants, and takes no others.
+    cluster.must(&["tenant", "create", "other"]);
+    move_to(&cluster, "other", 2);
+    let first = cluster.nth("pageserver", 0);
+    cluster.kill(&first);
+    fs::remove_dir_all(&first.data_dir).unwrap();
+    cluster.start();
+    assert_eq!([owner(&cluster, "main"), owner(&cluster, "other")], [1, 2]);
+    written.check(&cluster);
+}

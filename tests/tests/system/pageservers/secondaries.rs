@@ -1,0 +1,65 @@
+//! What makes a takeover quick: warm secondaries, and the budget for the WAL to replay.
+
+use super::{MINUTE, column, move_to, on_store, up};
+use ironpage_tests::s3::{Fault, Server, Verb};
+use ironpage_tests::{Cluster, wait_until};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+const BUDGET: u64 = 128 << 20;
+
+/// The names of all layer files below a directory.
+fn layers(dir: &Path) -> BTreeSet<String> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let names = |entry: std::fs::DirEntry| layers(&entry.path()).into_iter().chain(entry.file_name().into_string());
+    entries.flat_map(names).filter(|name| name.ends_with(".layer")).collect()
+}
+
+/// Writes so many MiB of WAL that changes no page.
+fn write_wal(cluster: &Cluster, mib: u32) {
+    cluster.sql(&format!("select count(pg_logical_emit_message(true, '', repeat('x', 1 << 20))) from generate_series(1, {mib})"));
+}
+
+#[test]
+fn a_secondary_follows_the_owners_layers_and_a_takeover_downloads_none() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("secondaries-warm"));
+    up(&cluster, 2, &on_store(&store));
+    cluster.sql("create table t as select g, md5(g::text) from generate_series(1, 200000) g");
+    // This also writes the table into layers.
+    move_to(&cluster, "main", 2);
+    cluster.sql("insert into t select * from t");
+    write_wal(&cluster, 80);
+    let [first, second] = [0, 1].map(|number| cluster.nth("pageserver", number));
+    let of_owner = || {
+        let tenants = std::fs::read_dir(&second.data_dir).unwrap().flatten().filter(|entry| entry.file_name().len() == 32);
+        tenants.flat_map(|tenant| layers(&tenant.path())).collect::<BTreeSet<_>>()
+    };
+    wait_until("the secondary has the owner's layers", MINUTE, || {
+        column(&cluster, "/load/replay_bytes")[1].as_u64() < Some(BUDGET / 2)
+            && layers(&first.data_dir.join("secondary")) == of_owner()
+    });
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.kill(&second);
+    store.take_log();
+    cluster.must(&["pageserver", "drain", "2", "--force"]);
+    cluster.must(&["endpoint", "start", "main"]);
+    assert_eq!(cluster.sql("select count(*) from t"), "400000");
+    let counters = cluster.nth("pageserver", 0).counters;
+    assert_eq!([counters["store_fetches"], counters["store_evicted_bytes"]], [0, 0]);
+    assert!(layers(&first.data_dir.join("secondary")).is_empty());
+}
+
+#[test]
+fn the_wal_to_replay_stays_within_its_budget_and_status_says_when_uploads_lag() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("secondaries-budget"));
+    up(&cluster, 2, &on_store(&store));
+    let to_replay = || column(&cluster, "/load/replay_bytes")[0].as_u64().unwrap();
+    let is_noted = || cluster.must(&["status"]).contains("a takeover would have to replay");
+    write_wal(&cluster, 150);
+    wait_until("the WAL is in layers of the bucket", MINUTE, || to_replay() < BUDGET / 2 + BUDGET / 8);
+    store.inject(Fault::Busy.rule().on(Verb::Put));
+    write_wal(&cluster, 130);
+    wait_until("status says that the budget is exceeded", MINUTE, is_noted);
+    store.heal();
+    wait_until("the uploads catch up", MINUTE, || !is_noted());
+}
