@@ -5,6 +5,7 @@ mod clusters;
 mod control;
 pub mod faults;
 mod interfaces;
+mod pageservers;
 mod safekeepers;
 mod versions;
 
