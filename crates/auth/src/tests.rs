@@ -94,7 +94,7 @@ fn only_a_daemon_of_the_same_authority_needs_no_token() {
     assert_eq!(daemon.admit(Some(&converse(&postgres, &daemon).unwrap()), b"", now), Err(Denied::NoToken));
     assert_eq!(daemon.admit(None, b"", now), Err(Denied::Unencrypted));
     let refusal = |client, server| converse(client, server).map(drop).unwrap_err().to_string();
-    assert!(refusal(&daemon, &postgres).contains("no daemon"));
+    assert!(refusal(&daemon, &postgres).contains("not the expected server"));
     assert!(refusal(&World::new().credentials(Holder::Daemon), &daemon).contains("different CAs"));
     let plain = Session::client(&daemon).unwrap().receive(b"IRPG\x03\0\0\0", &mut Vec::new());
     assert!(plain.unwrap_err().to_string().contains("does not use TLS"));
@@ -110,7 +110,7 @@ fn a_daemon_keeps_its_credentials_until_the_new_ones_are_usable() {
     for (identity, why) in [
         (whole[..whole.len() - 40].to_string(), "its key"),
         (world.identity(Holder::Daemon, now - HOUR), "expired"),
-        (world.identity(Holder::Postgres, now + HOUR), "no daemon"),
+        (world.identity(Holder::Postgres, now + HOUR), "not the expected server"),
         (World::new().identity(Holder::Daemon, now + HOUR), "different CAs"),
     ] {
         fs::write(dir.join(IDENTITY), identity).unwrap();

@@ -709,9 +709,10 @@ fn a_branch_without_its_manifest_is_an_error_and_nothing_of_it_is_removed() {
         assert!(!before.is_empty());
         let (manifest, aside) = (dir_of(ROOT).join(MANIFEST_NAME), dir_of(ROOT).join("aside"));
         fs::rename(&manifest, &aside).await.unwrap();
-        let said = open().await.map(drop).unwrap_err().to_string();
+        let error = open().await.map(drop).unwrap_err();
         assert_eq!(fs::read_dir(&layers).await.expect("its layers are there"), before);
-        assert!(said.contains(&manifest.display().to_string()) && said.contains("put it back"), "{said}");
+        // The daemon adds the advice for local damage.
+        assert!(error.to_string().contains(&manifest.display().to_string()) && error.is_local_damage(), "{error}");
         fs::rename(&aside, &manifest).await.unwrap();
         open().await.unwrap().branch("main", "main").unwrap();
     });
