@@ -6,7 +6,6 @@ use crate::output::{self, Format};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::place::tenant_name;
 use ironpage_cluster::recover::{self, Recovered};
-use ironpage_cluster::settings::pageservers;
 use ironpage_cluster::{tenant, time};
 use ironpage_endpoint::api::{Branch, Reach, Tenant};
 use ironpage_endpoint::progress;
@@ -66,7 +65,7 @@ fn list(cluster: &Cluster, format: Format) -> Result<()> {
     recover::unrecovered(cluster)?.iter().for_each(|tenant| progress::line(&format!("WARNING: {tenant}")));
     output::answer(format, &tenants, || {
         let mut text = format!("{:<20} {:<32} {:>8} {:<8} {:<8} POSTGRES", "NAME", "ID", "BRANCHES", "STATE", "HISTORY");
-        let names_pageservers = tenants.iter().any(|tenant| tenant.pageserver.is_some_and(|id| id != pageservers::FIRST));
+        let names_pageservers = cluster.map().is_some();
         text += if names_pageservers { " PAGESERVER" } else { "" };
         for tenant in &tenants {
             let (state, history) = (tenant.state.to_string(), tenant.history_seconds.map_or("all".into(), time::duration));

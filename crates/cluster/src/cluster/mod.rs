@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// The first pageserver's copy of the cluster map. `None` if there is none, or it cannot be read.
-    pub(crate) fn map(&self) -> Option<Map> {
+    pub fn map(&self) -> Option<Map> {
         copy_of_map(&self.pageserver_dir())
     }
 

@@ -47,6 +47,10 @@ pub fn problems(listing: &Pageservers) -> Vec<Problem> {
 
 /// Finds pageservers that run although the map lacks them, and silent ones that only the map knows.
 pub fn mismatches(listing: &Pageservers, daemons: &[Daemon], answers: &[Answer<'_>]) -> Vec<Problem> {
+    // A pageserver that cannot read the map lists only itself, and reports that.
+    if listing.pageservers.iter().any(|row| row.load.is_some() && !row.problems.is_empty()) {
+        return Vec::new();
+    }
     let unlisted = answers.iter().map(|(daemon, _)| daemon.id).filter(|id| listing.pageservers.iter().all(|row| row.id != *id));
     let is_known = |id| daemons.iter().any(|daemon| daemon.kind == Kind::Pageserver && daemon.id == id);
     let unknown = listing.pageservers.iter().filter(|row| row.load.is_none() && !is_known(row.id)).map(|row| row.id);

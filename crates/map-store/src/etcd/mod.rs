@@ -15,11 +15,12 @@ use crate::{Found, Pending, Store, StoreError};
 use gateway::{Gateway, Transaction, encoded};
 use ironpage_auth::ForeignTrust;
 use ironpage_io::time::timeout;
-use ironpage_map::{Change, EDITS_MAX, Edit, Map, MapError, Version};
+use ironpage_map::{Change, EDITS_MAX, Edit, Map, MapError, Pageserver, Tenant, Version};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Number of changes that are kept. A reader that has missed more reads all rows.
@@ -59,6 +60,14 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("a map has only numbers and text")
 }
 
+/// The key of the row that an edit concerns.
+fn row_of(edit: &Edit) -> String {
+    match edit {
+        Edit::Pageserver(Pageserver { id, .. }) | Edit::PageserverGone(id) => format!("pageservers/{id}"),
+        Edit::Tenant(Tenant { id, .. }) | Edit::TenantGone(id) => format!("tenants/{id}"),
+    }
+}
+
 /// The values that the operation with this index has read.
 fn values(answer: &Transaction, index: usize) -> impl Iterator<Item = &[u8]> {
     answer.responses.get(index).into_iter().flat_map(|it| &it.response_range.kvs).map(|pair| pair.value.as_slice())
@@ -90,10 +99,9 @@ impl EtcdStore {
 
     fn operation_of(&self, edit: &Edit) -> Value {
         match edit {
-            Edit::Pageserver(row) => self.put(&format!("pageservers/{}", row.id), &to_json(row)),
-            Edit::Tenant(row) => self.put(&format!("tenants/{}", row.id), &to_json(row)),
-            Edit::PageserverGone(id) => json!({ "request_delete_range": self.key(&format!("pageservers/{id}")) }),
-            Edit::TenantGone(id) => json!({ "request_delete_range": self.key(&format!("tenants/{id}")) }),
+            Edit::Pageserver(row) => self.put(&row_of(edit), &to_json(row)),
+            Edit::Tenant(row) => self.put(&row_of(edit), &to_json(row)),
+            Edit::PageserverGone(_) | Edit::TenantGone(_) => json!({ "request_delete_range": self.key(&row_of(edit)) }),
         }
     }
 
@@ -150,8 +158,9 @@ impl Store for EtcdStore {
     }
 
     fn swap<'a>(&'a self, change: &'a Change) -> Pending<'a, bool> {
-        let (serial, mut operations) =
-            (change.version.serial, Vec::from_iter(change.edits.iter().map(|it| self.operation_of(it))));
+        // etcd refuses a transaction that changes a key twice, so only the last edit of each row is sent.
+        let last: BTreeMap<_, _> = change.edits.iter().map(|edit| (row_of(edit), edit)).collect();
+        let (serial, mut operations) = (change.version.serial, Vec::from_iter(last.values().map(|it| self.operation_of(it))));
         operations.push(self.put(&format!("changes/{serial:020}"), &to_json(change)));
         let oldest = serial.checked_sub(CHANGES_KEPT).map(|oldest| self.key(&format!("changes/{oldest:020}")));
         operations.extend(oldest.map(|key| json!({ "request_delete_range": key })));

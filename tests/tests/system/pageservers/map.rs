@@ -122,6 +122,17 @@ fn status_reports_a_pageserver_that_runs_although_the_map_lacks_it() {
 }
 
 #[test]
+fn an_empty_pageserver_is_removed_from_etcd_without_a_drain() {
+    let cluster = Cluster::prepare("map-etcd-remove");
+    let etcd = Etcd::beside(&cluster);
+    up(&cluster, 2, &with_etcd(&etcd));
+    assert_says(&cluster.must(&["tenant", "list"]), "PAGESERVER");
+    cluster.must(&["pageserver", "remove", "2"]);
+    assert_eq!(super::column(&cluster, "/id"), [1]);
+    wait_healthy(&cluster);
+}
+
+#[test]
 fn the_map_moves_from_its_file_to_etcd_and_back() {
     let cluster = Cluster::prepare("map-moving");
     let etcd = Etcd::beside(&cluster);
