@@ -36,7 +36,7 @@ pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
     }
     programs.check_daemons()?;
     let id = cluster.pageservers_mut().highest_id + 1;
-    let outside = data_dir.map(|parent| new_directory(parent, id)).transpose()?;
+    let outside = data_dir.map(|parent| new_directory(&cluster, parent, id)).transpose()?;
     let [port_offset, http_offset] = cluster.free_pageserver_offsets()?;
     if !launch::has_map(&process) {
         cluster.save()?;
@@ -64,12 +64,24 @@ pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
 }
 
 /// A removal deletes the directory, so it must be a new one.
-fn new_directory(parent: &Path, id: u64) -> Result<PathBuf> {
+fn new_directory(cluster: &Cluster, parent: &Path, id: u64) -> Result<PathBuf> {
     let dir = std::fs::canonicalize(parent).at("find", parent)?.join(pageservers::name(id));
+    if let Some(outer) = data_directories(cluster).find(|outer| dir.starts_with(outer)) {
+        return Err(Error::Refused(format!(
+            "{} has other data of this cluster: give a --data-dir outside of it",
+            outer.display()
+        )));
+    }
     if !dir.parent().is_some_and(Path::is_dir) || dir.symlink_metadata().is_ok() {
         return Err(Error::Refused(format!("cannot make a new directory {}: give another --data-dir", dir.display())));
     }
     Ok(dir)
+}
+
+/// The directories of the daemons and of the bucket, without links.
+fn data_directories(cluster: &Cluster) -> impl Iterator<Item = PathBuf> {
+    let bucket = cluster.settings.bucket.as_ref().and_then(|bucket| bucket.location(&cluster.dir).directory());
+    daemons::with_retired(cluster).into_iter().map(|daemon| daemon.dir).chain(bucket).flat_map(std::fs::canonicalize)
 }
 
 /// Takes a pageserver without tenants out of the map. If it runs on this machine, stops it and deletes its directory.
@@ -82,6 +94,11 @@ pub fn remove(dir: &Path, id: u64) -> Result<()> {
         )));
     }
     let local = daemons::local_pageservers(&cluster).into_iter().find(|daemon| daemon.id == id);
+    if let Some(dir) = local.as_ref().and_then(|daemon| daemon.dir.canonicalize().ok())
+        && let Some(inner) = data_directories(&cluster).find(|inner| *inner != dir && inner.starts_with(&dir))
+    {
+        return Err(Error::Refused(format!("the removal would also delete {}: move that data elsewhere first", inner.display())));
+    }
     match cluster.api().remove_pageserver(id) {
         // It has never started, or an earlier command was interrupted.
         Err(EndpointError::Api { code: ApiCode::NotFound, .. }) if local.is_some() => {}

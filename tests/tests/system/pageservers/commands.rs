@@ -61,6 +61,23 @@ fn pageservers_are_added_balanced_drained_and_removed() {
     assert!(!cluster.dir.exists());
 }
 
+#[test]
+fn a_pageserver_neither_lies_in_other_data_nor_takes_any_with_it() {
+    let cluster = Cluster::prepare("pageservers-nested");
+    up(&cluster, 2, &[]);
+    let at = |name: &str| cluster.dir.join(name).to_str().unwrap().to_string();
+    for outer in ["pageserver-2", "safekeeper-1", "bucket"] {
+        assert_says(&cluster.must_fail(1, &["pageserver", "add", "--data-dir", &at(outer)]), "has other data of this cluster");
+    }
+    let disk = cluster.dir.with_extension("disk");
+    std::fs::create_dir(&disk).unwrap();
+    cluster.must(&["pageserver", "add", "--data-dir", disk.to_str().unwrap()]);
+    cluster.must(&["safekeeper", "add", "--data-dir", disk.join("pageserver-3").to_str().unwrap()]);
+    assert_says(&cluster.must_fail(1, &["pageserver", "remove", "3"]), "would also delete");
+    cluster.must(&["destroy", "--yes"]);
+    std::fs::remove_dir_all(disk).unwrap();
+}
+
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
