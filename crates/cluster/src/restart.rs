@@ -85,13 +85,13 @@ fn served_timelines(cluster: &Cluster) -> Vec<TimelineId> {
 fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals, client: &dyn ControlClient) -> Result<()> {
     cluster.prepare_for_daemons()?;
     for daemon in daemons::safekeepers(cluster).iter().filter(|daemon| !daemon.is_elsewhere()) {
-        restart_daemon(cluster, daemon, programs, signals)?;
+        launch::restart(cluster, daemon, programs, signals)?;
         wait_until_caught_up(cluster, daemon, signals)?;
     }
     let pageserver = daemons::pageserver(cluster);
     let is_control_first = hosted::may_take_pageserver_port(&cluster.machine());
     let restart_pageserver =
-        || daemons::local_pageservers(cluster).iter().try_for_each(|daemon| restart_daemon(cluster, daemon, programs, signals));
+        || daemons::local_pageservers(cluster).iter().try_for_each(|daemon| launch::restart(cluster, daemon, programs, signals));
     if is_control_first {
         restart_control(cluster, programs, signals, client, restart_pageserver)?;
     } else {
@@ -126,7 +126,7 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals, cl
         cluster.make_directories()?;
     }
     if lacks_bucket || pageserver.process()?.is_some_and(|process| daemons::has_option(&process, "--safekeepers")) {
-        restart_daemon(cluster, &pageserver, programs, signals)?;
+        launch::restart(cluster, &pageserver, programs, signals)?;
     }
     Ok(())
 }
@@ -148,13 +148,6 @@ fn restart_control(
     meanwhile()
         .and(control::start(cluster, &ControlOptions::default(), programs, signals, client))
         .and(stopped.map_err(Error::from))
-}
-
-pub(crate) fn restart_daemon(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signals: &Signals) -> Result<()> {
-    daemon.stop()?;
-    daemon.wait_ready(&launch::spawn(daemon, cluster, programs)?, signals)?;
-    progress::line(&format!("{} restarted", daemon.name()));
-    Ok(())
 }
 
 /// Waits until the safekeeper has all that running endpoints have committed so far. Commits need it when the next one stops.

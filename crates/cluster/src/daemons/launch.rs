@@ -14,6 +14,8 @@ use ironpage_agent::machine::settings::Machine;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::process::{Process, spawn_with_pid_file};
 use ironpage_endpoint::programs::Programs;
+use ironpage_endpoint::progress;
+use ironpage_endpoint::sys::Signals;
 use ironpage_endpoint::{installed, port};
 use ironpage_s3::Location;
 use std::ffi::OsString;
@@ -25,6 +27,14 @@ use std::process::Command;
 const SHARE_DISK: &str = "--safekeepers-share-disk";
 const MAP: &str = "--map";
 const ETCD: &str = "--etcd";
+
+/// Returns once the new process is ready.
+pub fn restart(cluster: &Cluster, daemon: &Daemon, programs: &Programs, signals: &Signals) -> Result<()> {
+    daemon.stop()?;
+    daemon.wait_ready(&spawn(daemon, cluster, programs)?, signals)?;
+    progress::line(&format!("{} restarted", daemon.name()));
+    Ok(())
+}
 
 /// Whether a pageserver's process was started with a cluster map.
 pub fn has_map(process: &Process) -> bool {

@@ -4,7 +4,6 @@ use super::{list, wait_until_listed};
 use crate::cluster::Cluster;
 use crate::daemons::{self, Daemon, launch};
 use crate::error::{Error, Result};
-use crate::restart::restart_daemon;
 use crate::settings::pageservers::{self, Entry};
 use ironpage_endpoint::api::ApiCode;
 use ironpage_endpoint::error::AtPath;
@@ -41,7 +40,7 @@ pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
     if !launch::has_map(&process) {
         cluster.save()?;
         progress::line(&format!("{} restarts with a cluster map; reads wait for it, and no session ends", first.name()));
-        restart_daemon(&cluster, &first, &programs, &signals)?;
+        launch::restart(&cluster, &first, &programs, &signals)?;
     }
     if let Some(why) = wait_until_listed(&cluster, &signals)? {
         return Err(Error::Refused(format!("no pageserver was added: {why}")));
