@@ -60,7 +60,7 @@ impl Call<'_> {
     }
 }
 
-/// A cursor from before the map goes to all pageservers. Those that do not know it begin with their oldest readings.
+/// A cursor from before the map goes to all pageservers. One that does not know it sends its oldest readings.
 fn position_of(cursor: Option<&str>, node: NodeId) -> Option<String> {
     let (cursor, prefix) = (cursor?, format!("{node}="));
     if cursor.contains('=') { cursor.split(',').find_map(|part| part.strip_prefix(&prefix)) } else { Some(cursor) }

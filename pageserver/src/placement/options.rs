@@ -1,4 +1,4 @@
-//! What the command line says about the cluster map.
+//! The pageserver's options for the cluster map.
 
 use super::Placements;
 use ironpage_auth::ForeignTrust;

@@ -53,7 +53,7 @@ pub struct Secondaries {
 
 #[derive(Default)]
 struct Cached {
-    /// What the heartbeats said before the last complete download began.
+    /// The inventory that the heartbeats named before the last complete download began.
     warm_for: Cell<Option<Heard>>,
     heard: Cell<Heard>,
     is_urgent: Cell<bool>,

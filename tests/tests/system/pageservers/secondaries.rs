@@ -1,4 +1,4 @@
-//! What makes a takeover quick: warm secondaries, and the budget for the WAL to replay.
+//! Warm secondaries and the budget for the WAL to replay keep a takeover short.
 
 use super::{MINUTE, column, move_to, on_store, up};
 use ironpage_tests::s3::{Fault, Server, Verb};
