@@ -21,6 +21,11 @@ impl Context {
         Api::new(self.pageserver_http.clone())
     }
 
+    /// The directory of the cluster's own templates.
+    pub(crate) fn templates(&self) -> PathBuf {
+        self.compute_dir.join("template")
+    }
+
     /// Finds a branch by its name or id.
     pub fn find_branch(&self, tenant: &str, branch: &str) -> ironpage_endpoint::Result<Place> {
         Place::find(&self.api(), tenant, (tenant == MAIN).then_some(self.main_tenant), branch)

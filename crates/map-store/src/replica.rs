@@ -40,11 +40,15 @@ pub struct Replica {
 #[non_exhaustive]
 pub enum ReplicaError {
     #[error(
-        "the cluster map in {store} cannot be reached: {why}. Tenants keep running, but none can be created or moved until it is back"
+        "the cluster map in {store} cannot be reached: {why}. Pageservers go on with their copies, but no tenant can be created or moved until it is back"
     )]
     Unreachable { store: String, why: String },
     #[error(
-        "the cluster map in {store} is lost: {why}. Tenants keep running, but none can be created or moved. `ironpage pageserver rebuild-map` repairs it"
+        "the cluster map in {store} cannot be reached, and this pageserver has no copy of it: {why}. Tenants that its disk lacks are not served until the map is back"
+    )]
+    NoCopy { store: String, why: String },
+    #[error(
+        "the cluster map in {store} is lost: {why}. Pageservers go on with their copies, but no tenant can be created or moved. `ironpage pageserver rebuild-map` repairs it"
     )]
     Lost { store: String, why: String },
     #[error("a newer release of Ironpage has written the cluster map in {store}: {why}")]
@@ -181,6 +185,7 @@ impl Replica {
     fn explain(&self, error: StoreError) -> ReplicaError {
         let store = self.store.name();
         match error {
+            StoreError::Unreachable(why) if self.map().is_none() => ReplicaError::NoCopy { store, why },
             StoreError::Unreachable(why) => ReplicaError::Unreachable { store, why },
             StoreError::Damaged(why) => ReplicaError::Lost { store, why },
             StoreError::TooNew(why) => ReplicaError::TooNew { store, why },

@@ -3,6 +3,7 @@
 use crate::branches::{BranchError, Refusal};
 use crate::reconstruct::ReconstructError;
 use ironpage_daemon::http::Response;
+use ironpage_layout::NodeId;
 use ironpage_map_store::ReplicaError;
 use ironpage_storage_api::ApiCode;
 
@@ -21,6 +22,10 @@ pub enum ApiError {
     Meter(ironpage_io::IoError),
     #[error("{peer} does not answer: {why}")]
     Silent { peer: String, why: String },
+    #[error(
+        "{peer} has the tenant, and does not answer: {why}. Start it again, or move its tenants with `ironpage pageserver drain {owner} --force`"
+    )]
+    OwnerSilent { owner: NodeId, peer: String, why: String },
     /// Another pageserver's error.
     #[error("{peer} says: {message}")]
     Peer { peer: String, status: u16, code: ApiCode, message: String },
@@ -75,7 +80,7 @@ impl ApiError {
             ApiError::Page(_) | ApiError::Meter(_) => status_and_code(Refusal::Internal),
             ApiError::BadRequest(_) => (400, ApiCode::BadRequest),
             ApiError::CatalogTooLarge(_) => status_and_code(Refusal::Conflict),
-            ApiError::Silent { .. } => status_and_code(Refusal::Unavailable),
+            ApiError::Silent { .. } | ApiError::OwnerSilent { .. } => status_and_code(Refusal::Unavailable),
             ApiError::Peer { status, code, .. } => (*status, *code),
             ApiError::NoMap => status_and_code(Refusal::Conflict),
             ApiError::NoRoute(_) | ApiError::NoPageserver(_) => (404, ApiCode::NotFound),

@@ -47,10 +47,12 @@ impl Call<'_> {
         name: &str,
         here: impl AsyncFn() -> Result<Response, ApiError>,
     ) -> Result<Response, ApiError> {
-        let (placements, branches, began) = (&peers.placements, self.service.branches(), now());
+        let (placements, branches) = (&peers.placements, self.service.branches());
         if placements.find(name).is_none() && branches.tenant(name).is_err() {
             placements.try_refresh().await;
         }
+        // The time that a frozen owner has taken does not count against its successor.
+        let mut first_miss = None;
         loop {
             let changed = placements.changed();
             let Some((tenant, owner)) = placements.find(name).map(|row| (row.id, row.placement().owner)) else {
@@ -69,7 +71,7 @@ impl Call<'_> {
             };
             match answer {
                 Some(answer) => return answer,
-                None if began.elapsed() > MOVE_WAIT => return Err(branches.not_here(tenant).into()),
+                None if first_miss.get_or_insert_with(now).elapsed() > MOVE_WAIT => return Err(branches.not_here(tenant).into()),
                 None => _ = timeout(RETRY_PAUSE, changed).await,
             }
         }
@@ -118,6 +120,7 @@ impl Call<'_> {
         };
         match race(peers.forward(owner, self.request), is_taken_over).await {
             First::Left(Ok(Response { status: MISDIRECTED, .. })) | First::Right(()) => None,
+            First::Left(Err(ApiError::Silent { peer, why })) => Some(Err(ApiError::OwnerSilent { owner, peer, why })),
             First::Left(answer) => Some(answer),
         }
     }

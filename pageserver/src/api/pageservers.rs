@@ -148,7 +148,10 @@ fn shown(map: &Map, row: &ironpage_map::Pageserver, report: Option<&Result<Repor
     let count = |role: fn(Placement) -> Option<NodeId>| map.tenants().filter(|it| role(it.placement()) == Some(row.id)).count();
     let problems = match report {
         Some(Ok(report)) => {
-            let in_words = |it: &TenantReport| Some(format!("tenant '{}': {}", map.tenant(it.id)?.name, it.obstacle.as_ref()?));
+            let in_words = |it: &TenantReport| {
+                let (subject, why) = (format!("tenant '{}'", map.tenant(it.id)?.name), it.obstacle.as_ref()?);
+                Some(if why.starts_with(&subject) { why.clone() } else { format!("{subject}: {why}") })
+            };
             report.problem.iter().cloned().chain(report.tenants.iter().filter_map(in_words).take(NAMED_MAX)).collect()
         }
         Some(Err(error)) => vec![error.to_string()],

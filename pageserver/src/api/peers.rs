@@ -4,12 +4,13 @@ use super::error::ApiError;
 use crate::placement::Placements;
 use ironpage_daemon::http::client::{Call, ask_daemon};
 use ironpage_daemon::http::{Method, Request, Response, Token};
-use ironpage_io::futures::try_join_all;
-use ironpage_io::time::{Instant, now, timeout};
+use ironpage_io::futures::{First, race, try_join_all};
+use ironpage_io::sync::Permits;
+use ironpage_io::time::{Instant, now, sleep, timeout};
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_storage_api::Failure;
 use serde::de::DeserializeOwned;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -23,15 +24,27 @@ pub const REPORT_WAIT: Duration = Duration::from_millis(1200);
 pub const LIST_WAIT: Duration = Duration::from_secs(10);
 /// A little less than our own server waits for us.
 const FORWARD_WAIT: Duration = Duration::from_secs(115);
+/// A slow answer and a frozen pageserver look alike. So while a forwarded request waits, probes with this pause and this limit tell
+/// them apart.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+const PROBE_WAIT: Duration = Duration::from_secs(7);
 /// A running endpoint connects to its tenant's new owner within this time.
 const RECONNECT_MAX: Duration = Duration::from_secs(5);
 
 pub struct Peers {
     pub placements: Placements,
-    /// For each pageserver, a token of which every request on its way holds a clone.
-    open: RefCell<BTreeMap<NodeId, Rc<()>>>,
+    links: RefCell<BTreeMap<NodeId, Rc<Link>>>,
     /// When a report last said that the tenant is awake.
     awake: RefCell<BTreeMap<TenantId, Instant>>,
+}
+
+/// The state that the requests to one pageserver share.
+struct Link {
+    /// Every request on its way holds a clone.
+    open: Rc<()>,
+    probing: Permits,
+    /// When the last probe has ended, and whether it was answered.
+    probed: Cell<Option<(Instant, bool)>>,
 }
 
 /// A request of this pageserver's own.
@@ -51,7 +64,7 @@ impl<'a> Question<'a> {
 
 impl Peers {
     pub fn new(placements: Placements) -> Peers {
-        Peers { placements, open: RefCell::default(), awake: RefCell::default() }
+        Peers { placements, links: RefCell::default(), awake: RefCell::default() }
     }
 
     pub fn note_awake(&self, tenants: impl Iterator<Item = TenantId>) {
@@ -65,11 +78,39 @@ impl Peers {
         self.awake.borrow().contains_key(&tenant)
     }
 
-    /// Passes a client's request on, with the client's rights.
+    /// Passes a client's request on, with the client's rights. It waits for as long as the pageserver answers probes.
     pub async fn forward(&self, node: NodeId, request: &Request) -> Result<Response, ApiError> {
         let target = if request.query.is_empty() { request.path.clone() } else { format!("{}?{}", request.path, request.query) };
         let question = Question { method: &request.method, target: &target, body: &request.body, wait_max: FORWARD_WAIT };
-        self.send(node, question, &request.token).await
+        match race(self.send(node, question, &request.token), self.wait_for_silence(node)).await {
+            First::Left(answer) => answer,
+            First::Right(()) => {
+                let risk = if request.method == Method::GET { "" } else { ", and may still make this change" };
+                Err(self.silent(node, format!("it is frozen or cut off{risk}")))
+            }
+        }
+    }
+
+    /// Returns once a probe has had no answer. Requests that wait at the same time share their probes.
+    async fn wait_for_silence(&self, node: NodeId) {
+        let link = self.link(node);
+        loop {
+            let began = now();
+            sleep(PROBE_PAUSE).await;
+            let _turn = link.probing.take().await;
+            if link.probed.get().is_none_or(|(ended, _)| ended < began) {
+                let probe = self.call(node, Question::get("/v1/status", PROBE_WAIT), &Token::default()).await;
+                link.probed.set(Some((now(), probe.is_ok())));
+            }
+            if let Some((_, false)) = link.probed.get() {
+                return;
+            }
+        }
+    }
+
+    fn link(&self, node: NodeId) -> Rc<Link> {
+        let new = || Rc::new(Link { open: Rc::default(), probing: Permits::new(1), probed: Cell::new(None) });
+        self.links.borrow_mut().entry(node).or_insert_with(new).clone()
     }
 
     /// Returns the body of a success.
@@ -111,13 +152,18 @@ impl Peers {
         ApiError::Silent { peer: self.placements.in_words(node), why: why.to_string() }
     }
 
-    /// The note has the version of our map, so the other pageserver can catch up first.
     async fn send(&self, node: NodeId, question: Question<'_>, token: &Token) -> Result<Response, ApiError> {
-        let (map, open) = (self.placements.map(), self.open.borrow_mut().entry(node).or_default().clone());
-        let address = map.pageserver(node).ok_or_else(|| ApiError::NoPageserver(node.to_string()))?.http;
+        let open = self.link(node).open.clone();
         if Rc::strong_count(&open) > REQUESTS_MAX {
             return Err(self.silent(node, format!("{REQUESTS_MAX} requests are waiting for it already; try again")));
         }
+        self.call(node, question, token).await
+    }
+
+    /// The note has the version of our map, so the other pageserver can catch up first.
+    async fn call(&self, node: NodeId, question: Question<'_>, token: &Token) -> Result<Response, ApiError> {
+        let map = self.placements.map();
+        let address = map.pageserver(node).ok_or_else(|| ApiError::NoPageserver(node.to_string()))?.http;
         let Question { method, target, body, wait_max } = question;
         let call = Call { method: method.clone(), target, body, forwarded: Some((&map.version.to_string(), token)) };
         match timeout(wait_max, Box::pin(ask_daemon(address, &call))).await {

@@ -58,7 +58,7 @@ impl Template {
         let dir = match kept {
             Some(dir) => dir,
             // The cache that all clusters share cannot be used, or is full. Keep the template in this cluster.
-            None => Cache::at(&context.compute_dir.join("template"))?.get(&name, make)?,
+            None => Cache::at(&context.templates())?.get(&name, make)?,
         };
         Ok(Template { directory: DataDirectory::open(&dir)?, postgres_version })
     }

@@ -162,6 +162,6 @@ impl Gateway {
         let message = serde_json::from_slice::<Value>(&body).ok().and_then(|error| Some(error["message"].as_str()?.to_string()));
         let message = message.unwrap_or_else(|| String::from_utf8_lossy(&body).into());
         let shown: String = message.trim().chars().take(SHOWN_CHARS_MAX).flat_map(char::escape_debug).collect();
-        Err(format!("status {status}: {shown}").into())
+        Err(format!("it answers, but refuses the request with status {status}: {shown}").into())
     }
 }

@@ -3,8 +3,9 @@
 use super::{column, move_to, owner, up, wait_healthy};
 use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, items};
-use ironpage_tests::Cluster;
+use ironpage_tests::{Cluster, postgres, signal};
 use serde_json::json;
+use std::time::{Duration, Instant};
 
 #[test]
 fn pageservers_are_added_balanced_drained_and_removed() {
@@ -158,4 +159,38 @@ fn a_forwarded_request_has_only_the_rights_of_its_client() {
     // Only the owner can check the token of a read-only endpoint.
     cluster.must(&["endpoint", "start", "past", "--branch", "main", "--at", "now"]);
     cluster.must(&["branch", "delete", "dev"]);
+}
+
+#[test]
+fn a_frozen_pageserver_fails_the_commands_for_its_tenants_soon_and_holds_up_no_others() {
+    let cluster = Cluster::prepare("pageservers-frozen");
+    up(&cluster, 2, &[]);
+    cluster.must(&["branch", "create", "dev"]);
+    move_to(&cluster, "main", 2);
+    let frozen = cluster.nth("pageserver", 1).pid.unwrap();
+    signal(frozen, libc::SIGSTOP);
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        let start = scope.spawn(|| cluster.must_fail(1, &words("endpoint start dev")));
+        let change = cluster.http("POST", "/v1/tenants/main/branches", r#"{"name": "late", "from": "main"}"#);
+        assert_eq!(change.status, 503);
+        assert_says(&change.body, "may still make this change");
+        assert_says(&start.join().unwrap(), "`ironpage pageserver drain 2 --force`");
+    });
+    assert!(began.elapsed() < Duration::from_secs(30), "the refusals took {:?}", began.elapsed());
+    // Without PG_CONFIG, a new tenant gets the version of tenant main.
+    let created = crate::versions::ironpage(&cluster, "tenant create other --json");
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&created).unwrap()["postgres_versions"], json!([postgres::major()]));
+    cluster.must(&words("--tenant other endpoint start other"));
+
+    // A read goes on to the successor, if that is named before the probe of the frozen owner has failed.
+    std::thread::scope(|scope| {
+        let (began, read) = (Instant::now(), scope.spawn(|| cluster.http("GET", "/v1/tenants/main/branches/dev", "")));
+        cluster.must(&words("pageserver drain 2 --force --no-wait"));
+        let (is_in_time, read) = (began.elapsed() < Duration::from_secs(7), read.join().unwrap());
+        assert!(read.status == 200 || !is_in_time, "{}", read.body);
+    });
+    cluster.must(&words("endpoint start dev"));
+    signal(frozen, libc::SIGCONT);
+    wait_healthy(&cluster);
 }
