@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::parse();
     run(&arguments).unwrap_or_else(|error| {
-        log::progress(format_args!("ironpage-follow: {error:#}"));
+        log::progress(format_args!("ironpage-follow: {error}"));
         ExitCode::from(if arguments.instead.is_some() { CANNOT_TELL } else { 1 })
     })
 }

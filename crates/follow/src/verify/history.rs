@@ -7,7 +7,7 @@ use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::pages::{Class, GetPages, IngestStatus, IngestStatusReply, Pages};
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, Term};
-use ironpage_storage_client::{Client, Identity, Peer};
+use ironpage_storage_client::{Client, Error as DaemonError, Identity, Peer};
 use std::time::{Duration, Instant};
 
 /// How long the pageserver may take for an answer.
@@ -17,14 +17,24 @@ const STANDSTILL: Duration = Duration::from_secs(60);
 const WAIT_MS: u32 = 2_000;
 /// Without a history window, even the newest LSN can be collected before a request names it.
 const ATTEMPTS_MAX: u32 = 4;
+/// How long the pageserver may be away, because it restarts or the tenant moves.
+const AWAY_MAX: Duration = Duration::from_secs(30);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 pub struct History {
     /// The pageserver keeps the last LSN that a connection named. Runs of pages all name the source's checkpoint, so single pages
     /// at other LSNs have their own connection.
-    runs: Client,
-    singles: Client,
+    runs: Link,
+    singles: Link,
     /// The pageserver has ingested all WAL up to here.
     known: Lsn,
+}
+
+/// A connection that follows the tenant to its next pageserver.
+struct Link {
+    pageserver: Peer,
+    identity: Identity,
+    client: Client,
 }
 
 /// A run of pages as they were at an LSN.
@@ -55,7 +65,7 @@ struct Run {
 
 impl History {
     pub fn connect(pageserver: &Peer, identity: Identity) -> Result<History> {
-        let connect = || Client::connect(pageserver, Role::PageReader, identity, ANSWER);
+        let connect = || Link::connect(pageserver, identity);
         Ok(History { runs: connect()?, singles: connect()?, known: Lsn::INVALID })
     }
 
@@ -67,33 +77,69 @@ impl History {
     /// Waits until pages can be requested as of `at`.
     pub fn wait_for(&mut self, at: Lsn) -> Result<()> {
         let at = at.to_record_end();
-        let mut moved = Instant::now();
-        while self.known < at {
-            let last = ingested(&mut self.runs, at)?;
-            if last > self.known {
-                (self.known, moved) = (last, Instant::now());
-            }
-            if moved.elapsed() > STANDSTILL {
-                return Err(Error::Refused(format!(
-                    "the source's files are as of {at}, and its WAL has come no further than {last} here, for {} s: `ironpage status` \
-                     shows whether it is followed",
-                    STANDSTILL.as_secs()
-                )));
-            }
+        if self.known < at {
+            self.known = self.runs.ask(self.known, |client| wait_for_ingest(client, at))?;
         }
         Ok(())
     }
 
     /// Returns `count` pages as of `at`. Call [`History::wait_for`] before.
     pub fn pages(&mut self, rel: RelTag, fork: Fork, first: BlockNumber, count: u32, at: Lsn) -> Result<Redone> {
-        pages_or_newer(&mut self.runs, Run { rel, fork, first, count }, at)
+        self.runs.ask(self.known, |client| pages_or_newer(client, Run { rel, fork, first, count }, at))
     }
 
     pub fn page(&mut self, rel: RelTag, fork: Fork, block: BlockNumber, at: Lsn) -> Result<RedonePage> {
-        let redone = pages_or_newer(&mut self.singles, Run { rel, fork, first: block, count: 1 }, at)?;
+        let redone =
+            self.singles.ask(self.known, |client| pages_or_newer(client, Run { rel, fork, first: block, count: 1 }, at))?;
         let page = redone.pages.first().map_or_else(|| Box::new([0; PAGE_SIZE]), |page| Box::new(*page));
         Ok(RedonePage { page, exists: redone.blocks > block.0, is_newer: redone.is_newer })
     }
+}
+
+impl Link {
+    fn connect(pageserver: &Peer, identity: Identity) -> Result<Link> {
+        let client = Client::connect(pageserver, Role::PageReader, identity, ANSWER)?;
+        Ok(Link { pageserver: pageserver.clone(), identity, client })
+    }
+
+    /// Repeats `request` on a new connection if the pageserver has gone away. Its successor must first ingest the WAL up to `known`,
+    /// because it would answer with older pages before that.
+    fn ask<T>(&mut self, known: Lsn, request: impl Fn(&mut Client) -> Result<T>) -> Result<T> {
+        let (mut answer, mut first_failure) = (request(&mut self.client), None);
+        while answer.as_ref().is_err_and(is_away) && first_failure.get_or_insert_with(Instant::now).elapsed() < AWAY_MAX {
+            std::thread::sleep(RECONNECT_PAUSE);
+            answer = Link::connect(&self.pageserver, self.identity).and_then(|link| {
+                *self = link;
+                wait_for_ingest(&mut self.client, known)?;
+                request(&mut self.client)
+            });
+        }
+        answer
+    }
+}
+
+fn is_away(error: &Error) -> bool {
+    let Error::Daemon(error) = error else { return false };
+    matches!(error, DaemonError::Unreachable { .. } | DaemonError::Broken { .. })
+        || matches!(error.code(), Some(ErrorCode::Unavailable | ErrorCode::Moved))
+}
+
+/// Waits until the pageserver has ingested the WAL up to `at`, and returns how far it is.
+fn wait_for_ingest(client: &mut Client, at: Lsn) -> Result<Lsn> {
+    let (mut last, mut moved) = (Lsn::INVALID, Instant::now());
+    while last < at {
+        let before = std::mem::replace(&mut last, ingested(client, at)?);
+        if last > before {
+            moved = Instant::now();
+        } else if moved.elapsed() > STANDSTILL {
+            return Err(Error::Refused(format!(
+                "the source's files are as of {at}, and its WAL has come no further than {last} here, for {} s: `ironpage status` \
+                 shows whether it is followed",
+                STANDSTILL.as_secs()
+            )));
+        }
+    }
+    Ok(last)
 }
 
 /// How far the pageserver has ingested WAL, after a short wait for `at`.
@@ -109,8 +155,7 @@ fn pages_or_newer(client: &mut Client, run: Run, at: Lsn) -> Result<Redone> {
     let mut redone = pages_at(client, run, at);
     for _ in 1..ATTEMPTS_MAX {
         match &redone {
-            Err(Error::Daemon(ironpage_storage_client::Error::Remote { source, .. })) if source.code == ErrorCode::OutOfRange => {
-            }
+            Err(Error::Daemon(error)) if error.code() == Some(ErrorCode::OutOfRange) => {}
             _ => break,
         }
         let newest = ingested(client, Lsn::INVALID)?;

@@ -61,7 +61,13 @@ fn a_follower_goes_on_while_its_tenant_moves_between_pageservers() {
     drop(load);
     wait_level(&cluster, &stock, "prod");
     assert_eq!(follower(&cluster, "prod").pid, first.pid);
-    cluster.must(&["--tenant", "prod", "verify"]);
+    let mut verify = Load(cluster.command(&["--tenant", "prod", "verify", "--rate", "1000"]).spawn().unwrap());
+    let mut moves = 0;
+    while verify.0.try_wait().unwrap().is_none() {
+        move_to(&cluster, "prod", moves % 2 + 1);
+        moves += 1;
+    }
+    assert!(verify.0.wait().unwrap().success() && moves > 1, "`verify` has not followed {moves} moves");
     branch(&cluster, "after", None);
     assert_eq!(dump(cluster.client("pg_dumpall", "after")), dump(stock.client("pg_dumpall")));
 }
