@@ -6,7 +6,7 @@ use crate::metadata::TenantState;
 use ironpage_daemon::warn;
 use ironpage_io::time::{sleep, timeout};
 use ironpage_map::coordinator::{self, Local};
-use ironpage_map::{Edit, Map, Pageserver};
+use ironpage_map::{EDITS_MAX, Edit, Map, Pageserver};
 use std::time::Duration;
 
 /// Time between two looks, unless the map changes or a move is under way.
@@ -21,7 +21,7 @@ pub async fn run(branches: Branches, placements: Placements) {
         let result = match placements.has_map() {
             false => rebuild::found(&branches, &placements).await,
             true if placements.shared.registered_in.get().is_some() && edits(&branches, &placements, &map).is_empty() => Ok(()),
-            true => catch_up(&branches, &placements).await,
+            true => change(&branches, &placements, Reach::OneLook).await,
         };
         remove_namesakes(&branches, &placements).await;
         let obstacle = result.as_ref().err().map(BranchError::to_string);
@@ -40,7 +40,28 @@ pub async fn run(branches: Branches, placements: Placements) {
 
 /// Makes all changes that are due. This pageserver's map is up to date afterwards.
 pub async fn catch_up(branches: &Branches, placements: &Placements) -> Result<(), BranchError> {
-    let map = placements.replica().change(|map| Ok::<_, BranchError>(edits(branches, placements, map))).await?;
+    change(branches, placements, Reach::UntilDone).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    UntilDone,
+    /// Edits that become due meanwhile wait for the next look, unless they fill a change. Each change costs every pageserver time for
+    /// each row, so many small ones would make a drain quadratic.
+    OneLook,
+}
+
+async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> Result<(), BranchError> {
+    let mut tried = None::<Vec<Edit>>;
+    let decide = |map: &Map| {
+        let mut due = edits(branches, placements, map);
+        if let Some(tried) = tried.as_ref().filter(|_| reach == Reach::OneLook && due.len() < EDITS_MAX) {
+            due.retain(|edit| matches!(edit, Edit::Pageserver(_)) || tried.contains(edit));
+        }
+        tried = Some(due.clone());
+        Ok::<_, BranchError>(due)
+    };
+    let map = placements.replica().change(decide).await?;
     placements.shared.registered_in.set(Some(map.version.epoch));
     Ok(())
 }
