@@ -212,6 +212,7 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
             "cannot change where the cluster map is kept while {name} runs: run `ironpage down` first"
         )));
     }
+    new_etcd.iter().flatten().try_for_each(|urls| pageserver::check_etcd(urls))?;
     options.control.apply(&mut cluster)?;
     choice::apply(&mut cluster, &options.bucket, signals)?;
     if let Some(urls) = new_etcd {

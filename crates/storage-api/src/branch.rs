@@ -62,7 +62,7 @@ pub struct Branch {
     pub last_record_lsn: Lsn,
     #[serde(with = "text")]
     pub disk_consistent_lsn: Lsn,
-    /// Bytes of all relations at `last_record_lsn`.
+    /// Bytes of all relations at `last_record_lsn`. 0 until the pageserver has needed the branch.
     pub logical_size: u64,
     /// Bytes of its own files on the pageserver's disk.
     #[serde(default)]

@@ -11,6 +11,7 @@ use ironpage_endpoint::api::{Api, ApiCode};
 use ironpage_endpoint::sys::{Signals, Woken};
 use ironpage_endpoint::{Error as EndpointError, progress};
 use ironpage_storage_api::pageservers::{ATTACHING, Pageservers, Rebuilt};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 /// How long a pageserver that has started may take to appear in the map.
@@ -25,6 +26,15 @@ pub fn list(cluster: &Cluster) -> Result<Pageservers> {
         (row.address, row.http) = (cluster.pageserver().address.to_string(), cluster.pageserver_http().address.to_string());
     }
     Ok(listing)
+}
+
+/// Refuses a new place for the map at which no member of etcd listens.
+pub(crate) fn check_etcd(urls: &str) -> Result<()> {
+    let addresses = urls.split(',').flat_map(|url| url.trim_start_matches("http://").trim_end_matches('/').to_socket_addrs());
+    if addresses.flatten().any(|address| TcpStream::connect_timeout(&address, ANSWER_TIMEOUT).is_ok()) {
+        return Ok(());
+    }
+    Err(Error::Refused(format!("no etcd listens at {urls}, and nothing was changed: start it, or correct --etcd")))
 }
 
 /// Asks the running pageserver of this machine that has the newest copy of the map, because only a copy names the other pageservers.

@@ -3,6 +3,7 @@
 use super::list;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
+use ironpage_endpoint::api::ApiCode;
 use ironpage_endpoint::{Error as EndpointError, progress};
 use ironpage_storage_api::pageservers::{Drain, MoveStep, MoveTenant, Ordered, Pageservers, Rebalance, TenantMove};
 use std::collections::BTreeSet;
@@ -25,7 +26,11 @@ pub enum Wait {
 }
 
 pub fn move_tenant(cluster: &Cluster, tenant: &str, request: MoveTenant, wait: Wait) -> Result<Ordered> {
-    let ordered = cluster.api().move_tenant(tenant, request)?;
+    let ordered = cluster.api().move_tenant(tenant, request).inspect_err(|error| {
+        if cluster.settings.control.is_some() && matches!(error, EndpointError::Api { code: ApiCode::NotFound, .. }) {
+            progress::line("the tenant of a project has the project's id as its name: `ironpage project list` shows it");
+        }
+    })?;
     if let (Wait::UntilDone, Some(expected)) = (wait, ordered.moves.first()) {
         wait_for(cluster, &ordered)?;
         if let Some(owner) = cluster.api().tenant(&expected.id.to_string())?.pageserver.filter(|owner| *owner != expected.to) {

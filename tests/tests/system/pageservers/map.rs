@@ -43,6 +43,13 @@ fn queries_starts_and_restarts_work_without_etcd_and_one_command_rebuilds_its_lo
     assert_says(&cluster.must_fail(1, &["tenant", "move", "main"]), "cannot be reached");
     assert_says(&cluster.must_fail(1, &["pageserver", "rebuild-map"]), "cannot be reached");
 
+    let second = cluster.nth("pageserver", 1);
+    cluster.kill(&second);
+    fs::remove_dir_all(&second.data_dir).unwrap();
+    // Tenant main cannot start now, so `up` may fail.
+    cluster.ironpage(&["up", "--detach", "--no-restart"]);
+    wait_for_problem(&cluster, "Tenants that its disk lacks are not served");
+
     let (data, backup) = (etcd.dir.join("data"), etcd.dir.join("backup"));
     must(Command::new("cp").arg("-a").arg(&data).arg(&backup));
     etcd.start();
@@ -138,6 +145,9 @@ fn the_map_moves_from_its_file_to_etcd_and_back() {
     let etcd = Etcd::beside(&cluster);
     up(&cluster, 2, &[]);
     assert_says(&cluster.must_fail(1, &["up", "--detach", "--etcd", &etcd.url()]), "run `ironpage down` first");
+    cluster.must(&["down"]);
+    let unused = format!("http://127.0.0.1:{}", cluster.port_base);
+    assert_says(&cluster.must_fail(1, &["up", "--detach", "--etcd", &unused]), "no etcd listens");
     for (store, from, to) in [(etcd.url(), 1, 2), ("none".into(), 2, 1)] {
         cluster.must(&["down"]);
         up(&cluster, 1, &["--etcd".into(), store.clone()]);

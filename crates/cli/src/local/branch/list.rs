@@ -87,7 +87,7 @@ fn table<'a>(order: &[(String, &Branch)], all: &[Branch], shape: Shape, endpoint
             reads(&self::reads(branch, &existing)),
             branched_at(branch, all).map_or("-".into(), |lsn| lsn.to_string()),
             branch.last_record_lsn.to_string(),
-            branch.logical_size,
+            Some(branch.logical_size).filter(|bytes| *bytes > 0).map_or("-".into(), |bytes| bytes.to_string()),
             time::local(branch.created_at_us),
             branch.expires_at_us.map_or("-".into(), time::local),
             endpoint(branch).unwrap_or("-"),
