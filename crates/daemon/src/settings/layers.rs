@@ -8,7 +8,7 @@ use serde_json::json;
 use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 /// Flags that are no settings.
@@ -69,7 +69,8 @@ pub fn load<S: Settings>(inputs: &Inputs) -> Result<Loaded<S>, Failure> {
         let name = arg.get_id().as_str();
         let given = || {
             let source = if matches.value_source(name)? == ValueSource::DefaultValue { "default" } else { "flag" };
-            Some(Value { text: matches.get_raw(name)?.next()?.to_string_lossy().into(), source: source.into() })
+            let items: Vec<_> = matches.get_raw(name)?.map(OsStr::to_string_lossy).collect();
+            Some(Value { text: items.join(","), source: source.into() })
         };
         (name.to_string(), found.remove(name).or_else(given))
     });
@@ -79,10 +80,14 @@ pub fn load<S: Settings>(inputs: &Inputs) -> Result<Loaded<S>, Failure> {
 fn of_file(path: &Path, known: &[&Arg]) -> Result<BTreeMap<String, Value>, Failure> {
     let entries = file::read(path).map_err(Failure::Setting)?.into_iter().map(|file::Entry { key, mut value, line }| {
         let source = format!("{}, line {line}", path.display());
-        if find(&key, &source, known)?.get_value_parser().type_id() == TypeId::of::<PathBuf>() && !value.is_empty() {
+        let arg = find(&key, &source, known)?;
+        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() && !value.is_empty() {
             // The daemon's working directory means nothing to the author of the file.
-            let beside = path.parent().unwrap_or(path).join(&value);
-            value = std::path::absolute(&beside).unwrap_or(beside).to_string_lossy().into();
+            let absolute = |item: &str| {
+                let beside = path.parent().unwrap_or(path).join(item);
+                std::path::absolute(&beside).unwrap_or(beside).to_string_lossy().into_owned()
+            };
+            value = value.split(|c| Some(c) == arg.get_value_delimiter()).map(absolute).collect::<Vec<_>>().join(",");
         }
         Ok((key, Value { text: value, source }))
     });
@@ -118,8 +123,11 @@ fn as_flag(arg: &Arg, Value { text, source }: &Value) -> Result<Option<OsString>
     if !arg.get_action().takes_values() {
         return Ok(text.parse::<bool>().map_err(|_| wrong("write true or false"))?.then(|| format!("--{flag}").into()));
     }
-    let alone = Command::new("check").arg(Arg::new("value").long("value").value_parser(arg.get_value_parser().clone()));
-    match alone.try_get_matches_from(["check", &format!("--value={text}")]) {
+    let alone = Arg::new("value").long("value").value_parser(arg.get_value_parser().clone());
+    match Command::new("check")
+        .arg(alone.value_delimiter(arg.get_value_delimiter()))
+        .try_get_matches_from(["check", &format!("--value={text}")])
+    {
         Ok(_) => Ok(Some(format!("--{flag}={text}").into())),
         Err(error) => Err(wrong(&error.source().map_or("it is empty".into(), ToString::to_string))),
     }

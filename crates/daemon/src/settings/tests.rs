@@ -9,6 +9,10 @@ struct Example {
     peers: String,
     #[arg(long)]
     known_disk: bool,
+    #[arg(long, value_delimiter = ',')]
+    ports: Vec<u16>,
+    #[arg(long, value_delimiter = ',')]
+    dirs: Vec<PathBuf>,
     #[command(flatten)]
     common: Common,
 }
@@ -37,7 +41,7 @@ fn loaded(file: impl AsRef<[u8]>, environment: &[(&str, &str)], flags: &[&str]) 
 fn flags_override_the_environment_which_overrides_the_file() {
     let file = "id = 1\npeers = ['a', \"-b\"]\nknown_disk = true\nlog_level = 'warn'\nlog = 'x\"y.log'\n";
     let first = loaded(file, &[("ID", "2"), ("LOG_LEVEL", "debug")], &["--id", "3"]).unwrap();
-    let Example { id, peers, known_disk, common } = &first.settings;
+    let Example { id, peers, known_disk, common, .. } = &first.settings;
     assert_eq!((*id, peers.as_str(), *known_disk, common.log_level), (3, "a,-b", true, Level::Debug));
     assert_eq!(common.log, Some(std::env::temp_dir().join("x\"y.log")));
     let shown = first.toml();
@@ -80,4 +84,13 @@ fn a_mistake_is_named_with_its_place_and_its_fix() {
         assert!(error.contains(wanted) && !error.contains("hunter2"), "{error}");
     }
     assert!(loaded("id = 1", &[("PEER", "a")], &[]).map(drop).unwrap_err().contains("IRONPAGE_EXAMPLE_PEER: there is no"));
+}
+
+#[test]
+fn each_item_of_a_list_is_checked_resolved_and_shown() {
+    let from_file = loaded("id = 1\nports = [1, 2]\ndirs = ['a', 'b']\n", &[], &[]).unwrap().settings;
+    assert_eq!((from_file.ports, from_file.dirs), (vec![1, 2], ["a", "b"].map(|name| std::env::temp_dir().join(name)).into()));
+    let shown = loaded("id = 1\n", &[], &["--ports", "3,4"]).unwrap().toml();
+    assert_eq!(loaded(shown, &[], &[]).unwrap().settings.ports, [3, 4]);
+    assert!(loaded("id = 1\nports = [1, 'x']\n", &[], &[]).is_err_and(|error| error.contains("line 2: ports is not valid")));
 }
