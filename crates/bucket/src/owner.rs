@@ -164,6 +164,12 @@ impl Bucket {
         Ok(())
     }
 
+    /// The key of the heartbeat of a pageserver other than the first. Only a cluster with a map has one.
+    pub async fn further_heartbeat(&self, owner: Owner) -> Result<Option<String>, Error> {
+        let prefix = format!("{}-", owner.heartbeat_key());
+        Ok(self.list(HEARTBEATS).await?.into_iter().map(|object| object.key).find(|key| key.starts_with(&prefix)))
+    }
+
     /// The heartbeats of all of a cluster's pageservers, as one. `None` if none is intact.
     pub async fn heartbeat(&self, owner: Owner) -> Result<Option<Heartbeat>, Error> {
         let (listed, prefix) = (self.list(HEARTBEATS).await?, format!("{}-", owner.heartbeat_key()));

@@ -53,8 +53,13 @@ pub enum ReplicaError {
     Lost { store: String, why: String },
     #[error("a newer release of Ironpage has written the cluster map in {store}: {why}")]
     TooNew { store: String, why: String },
-    #[error("the cluster map has a pageserver {} at {} already: give this one another id", .0.id, .0.address)]
+    #[error(
+        "the cluster map has a pageserver {id} at {address} already: give this one another id. If that one is gone, run `ironpage pageserver drain {id} --force` and `ironpage pageserver remove {id}` afterwards",
+        id = .0.id, address = .0.address
+    )]
     IdTaken(Pageserver),
+    #[error("the cluster map has pageserver {} at this one's address {}: set advertise to this machine's address, or take that id", .0.id, .0.address)]
+    AddressTaken(Pageserver),
     #[error("the cluster map was not changed: {0}")]
     Refused(String),
 }
@@ -110,7 +115,7 @@ impl Replica {
             self.reads.update(|reads| reads + 1);
             let result = self.read().await;
             match (self.last_read.replace((self.reads.get(), result.clone())).1, &result) {
-                (Ok(()), Err(error)) if self.map().is_some() => warn!("{error}"),
+                (Ok(()), Err(error)) if self.map().is_some() || matches!(error, ReplicaError::NoCopy { .. }) => warn!("{error}"),
                 (Err(_), Ok(())) => info!("this pageserver follows the cluster map in {}", self.store.name()),
                 _ => {}
             }
@@ -164,11 +169,7 @@ impl Replica {
             (Found::Whole(map), Some(known)) if map.version.is_behind(known.version) => {
                 return Err(lost(format!("it has version {}, and this pageserver has seen {}", map.version, known.version)));
             }
-            // Two pageservers with one id would take the same tenants from each other for ever.
-            (Found::Whole(map), None) => match map.pageserver(self.own.id).filter(|other| other.address != self.own.address) {
-                Some(other) => return Err(ReplicaError::IdTaken(*other)),
-                None => map,
-            },
+            (Found::Whole(map), None) => self.check_first(&map).map(|()| map)?,
             (Found::Whole(map), Some(_)) => map,
         };
         // A restart without the store must find the map that this process has acted on. But a full disk must be able to give
@@ -180,6 +181,15 @@ impl Replica {
         self.map.replace(Some(Rc::new(map)));
         self.changed.notify_all();
         Ok(())
+    }
+
+    /// Two pageservers with one id would take the same tenants from each other for ever. Of two with one address, one gets no request.
+    fn check_first(&self, map: &Map) -> Result<(), ReplicaError> {
+        match (map.pageserver(self.own.id), map.pageservers().find(|other| other.address == self.own.address)) {
+            (Some(other), _) if other.address != self.own.address => Err(ReplicaError::IdTaken(*other)),
+            (None, Some(other)) => Err(ReplicaError::AddressTaken(*other)),
+            _ => Ok(()),
+        }
     }
 
     fn explain(&self, error: StoreError) -> ReplicaError {

@@ -3,6 +3,7 @@
 use super::{Placements, rebuild};
 use crate::branches::{BranchError, Branches, Children};
 use crate::metadata::TenantState;
+use crate::mirror::BucketConfig;
 use ironpage_daemon::warn;
 use ironpage_io::time::{sleep, timeout};
 use ironpage_map::coordinator::{self, Local};
@@ -52,6 +53,11 @@ enum Reach {
 }
 
 async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> Result<(), BranchError> {
+    let known = placements.map();
+    if known.pageserver(placements.node()).is_none() && known.tenants().next().is_some() && !placements.has_registered_in(&known)
+    {
+        check_bucket(branches).await?;
+    }
     let mut tried = None::<Vec<Edit>>;
     let decide = |map: &Map| {
         let mut due = edits(branches, placements, map);
@@ -66,11 +72,24 @@ async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> R
     Ok(())
 }
 
+/// A pageserver with another bucket, or with wrong keys, would get tenants that no other one can take over.
+async fn check_bucket(branches: &Branches) -> Result<(), BranchError> {
+    let BucketConfig { bucket, owner, .. } = branches.timelines().store_config().bucket.as_ref().ok_or(BranchError::NoBucket)?;
+    let why = match bucket.owners().await {
+        Ok(owners) if owners.contains(owner) => return Ok(()),
+        Ok(_) => format!("{} is not the cluster's bucket", bucket.url()),
+        Err(error) => error.to_string(),
+    };
+    let why =
+        format!("this pageserver does not join the cluster: {why}. Give it the bucket and the keys of the other pageservers");
+    Err(BranchError::Conflict { why })
+}
+
 fn edits(branches: &Branches, placements: &Placements, map: &Map) -> Vec<Edit> {
-    let (own, registered_in) = (placements.replica().own(), &placements.shared.registered_in);
+    let own = placements.replica().own();
     let known = map.pageserver(own.id).copied();
     let own = Pageserver { is_draining: known.is_some_and(|known| known.is_draining), ..own };
-    if known != Some(own) && registered_in.get() != Some(map.version.epoch) {
+    if known != Some(own) && !placements.has_registered_in(map) {
         return vec![Edit::Pageserver(own)];
     }
     let state = branches.state();

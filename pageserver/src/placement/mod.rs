@@ -55,7 +55,7 @@ impl Placements {
         let (registered_in, obstacle, secondaries) = Default::default();
         let replica = Replica::open(store, own, dir).await;
         let placements = Placements { shared: Rc::new(Shared { replica, registered_in, obstacle, secondaries }) };
-        if let Ok(Err(error @ (ReplicaError::IdTaken(_) | ReplicaError::TooNew { .. }))) =
+        if let Ok(Err(error @ (ReplicaError::IdTaken(_) | ReplicaError::AddressTaken(_) | ReplicaError::TooNew { .. }))) =
             timeout(REFRESH_WAIT, placements.replica().refresh()).await
         {
             return Err(error.into());
@@ -126,11 +126,15 @@ impl Placements {
         format!("pageserver {node}{}", address.unwrap_or_default())
     }
 
+    fn has_registered_in(&self, map: &Map) -> bool {
+        self.shared.registered_in.get() == Some(map.version.epoch)
+    }
+
     /// Why this pageserver cannot read or change the map.
     pub(crate) fn problem(&self) -> Option<String> {
         let of_store = self.replica().failure().filter(|it| self.has_map() || !matches!(it, ReplicaError::Lost { .. }));
         let map = self.map();
-        let is_removed = self.shared.registered_in.get() == Some(map.version.epoch) && map.pageserver(self.node()).is_none();
+        let is_removed = self.has_registered_in(&map) && map.pageserver(self.node()).is_none();
         let removed = || "this pageserver was removed from the cluster map. Stop it, or restart it to add it again".to_string();
         of_store.map(|error| error.to_string()).or_else(|| self.shared.obstacle.borrow().clone()).or(is_removed.then(removed))
     }

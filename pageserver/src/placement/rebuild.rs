@@ -25,8 +25,8 @@ pub async fn found(branches: &Branches, placements: &Placements) -> Result<(), B
     }
     let wait = || {
         let why = format!(
-            "{} has no cluster map, and this pageserver does not have the cluster's tenants. Give the same setting to the pageserver \
-             that has them. If the map is lost, run `ironpage pageserver rebuild-map`",
+            "{} has no cluster map, and this pageserver does not have the cluster's tenants. Check that bucket_owner is that of \
+             the pageserver that has them, and give that one the same setting for the map. If the map is lost, run `ironpage pageserver rebuild-map`",
             placements.replica().store_name()
         );
         Err(BranchError::Conflict { why })

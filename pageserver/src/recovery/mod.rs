@@ -76,6 +76,10 @@ pub enum RecoveryError {
         "it is empty, and the safekeepers know none of the tenants in the bucket. If their disks are lost too, run `ironpage restore --bucket {url}` with a new directory"
     )]
     NoSafekeepers { url: String },
+    #[error(
+        "it is empty, and would take the tenants of the cluster's other pageservers: give it their setting `etcd` or `map`. If they are gone for good, delete {url}/{key}"
+    )]
+    MapExpected { url: String, key: String },
     #[error("the pageserver was started without --bucket")]
     NoBucket,
     #[error("the metadata in the bucket contradicts itself: {0}")]
@@ -87,7 +91,12 @@ impl RecoveryError {
         use RecoveryError::*;
         !matches!(
             self,
-            Taken { .. } | OtherBucket { .. } | NoSafekeepers { .. } | Contradiction(_) | Mirror(MirrorError::Inventory { .. })
+            Taken { .. }
+                | OtherBucket { .. }
+                | NoSafekeepers { .. }
+                | MapExpected { .. }
+                | Contradiction(_)
+                | Mirror(MirrorError::Inventory { .. })
         )
     }
 }
@@ -212,7 +221,7 @@ pub(crate) async fn remove_files(dir: &Path, tenant: TenantId) -> Result<(), IoE
 /// Adds a tenant that was recovered later to the report of the directory's recovery.
 pub(crate) async fn add_to_report(dir: &Path, tenant: TenantId, of_tenant: Recovery) -> Result<(), IoError> {
     let json = fs::read(dir.join(RECOVERY_FILE)).await.unwrap_or_default();
-    let mut report: Recovery = serde_json::from_slice(&json).unwrap_or_default();
+    let mut report = serde_json::from_slice(&json).unwrap_or_else(|_| Recovery { time_us: now_us(), ..Recovery::default() });
     report.unrecovered.retain(|other| other.id != tenant);
     add(&mut report, of_tenant);
     write_report(dir, &report).await
@@ -347,6 +356,12 @@ impl<'a> Attempt<'a> {
             Verdict::Free if !has_ours && !tenants.is_empty() => return Err(RecoveryError::OtherBucket { url }),
             _ if has_ours && registered.is_empty() => return Err(RecoveryError::NoSafekeepers { url }),
             _ => {}
+        }
+        if has_ours
+            && self.bucket.placements.is_none()
+            && let Some(key) = bucket.further_heartbeat(ours).await?
+        {
+            return Err(RecoveryError::MapExpected { url: url.trim_end_matches('/').into(), key });
         }
         let has_written = |owner: &Owner| owner.epoch < ours.epoch && tenants.values().any(|newest| newest.epoch == owner.epoch);
         for owner in owners.iter().copied().filter(has_written) {

@@ -149,12 +149,17 @@ impl Gateway {
     async fn send(&self, url: &Url, target: &str, request: &Value) -> Result<Answer, Box<dyn Error>> {
         let stream = Stream::connect_tcp(url.address.socket, CONNECT_TIMEOUT).await?;
         let host = url.address.text.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
-        let channel = match self.trust.as_ref().filter(|_| url.is_tls) {
-            Some(trust) => Channel::connect_with(stream, trust.connect(host)).await?,
-            None => Channel::plain(stream),
-        };
         let call = Call { method: Method::POST, target, body: &serde_json::to_vec(request)?, forwarded: None };
-        let answer = client::send(channel, &url.address.text, &call).await?;
+        let exchange = async {
+            let channel = match self.trust.as_ref().filter(|_| url.is_tls) {
+                Some(trust) => Channel::connect_with(stream, trust.connect(host)).await?,
+                None => Channel::plain(stream),
+            };
+            Ok::<_, Box<dyn Error>>(client::send(channel, &url.address.text, &call).await?)
+        };
+        // With TLS 1.3, a client learns that its certificate is refused only when the connection ends.
+        let hint = if url.is_tls { " (if this lasts, check etcd_ca, etcd_cert and etcd_key)" } else { "" };
+        let answer = exchange.await.map_err(|error| format!("{error}{hint}"))?;
         if answer.status == 200 {
             return Ok(answer);
         }

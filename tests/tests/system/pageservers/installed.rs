@@ -32,7 +32,9 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
         Load(daemon("safekeeper", &file).stderr(Stdio::null()).spawn().unwrap())
     });
     let with_map = format!(
-        "etcd = [{:?}]\netcd_ca = {1:?}\netcd_cert = {1:?}\netcd_key = {2:?}\n",
+        "etcd = ['https://{}', {:?}]\netcd_ca = {2:?}\netcd_cert = {2:?}\netcd_key = {3:?}\n",
+        // This member is down.
+        address(64),
         etcd.url(),
         certificate.file,
         certificate.key
@@ -76,6 +78,27 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
     move_to(&cluster, "main", 2);
     written.check(&cluster);
     wait_healthy(&cluster);
+
+    // A new pageserver with a mistake in its file says so, and disturbs nothing.
+    wait_until("it has a heartbeat", MINUTE, || store.objects().keys().any(|key| key.ends_with("7-2")));
+    assert_says(&refusal(&configure("mapless", 3, 62, "")), "would take the tenants of the cluster's other pageservers");
+    assert_says(&refusal(&configure("copied", 3, 60, &with_map)), "has pageserver 2 at this one's address");
+    for (name, right, wrong, said) in [
+        ("prefix", store.url(), format!("{}-wrong", store.url()), "is not the cluster's bucket"),
+        (
+            "anonymous",
+            format!("etcd_cert = {:?}\netcd_key = {:?}", certificate.file, certificate.key),
+            String::new(),
+            "etcd_cert",
+        ),
+        ("owner", "1-7".into(), "1-8".into(), "bucket_owner"),
+    ] {
+        let (file, log) = (configure(name, 3, 62, &with_map), at(&format!("{name}.log")));
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(&right, &wrong)).unwrap();
+        let _third = Load(daemon("pageserver", &file).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
+        wait_until(&format!("its log says '{said}'"), MINUTE, || fs::read_to_string(&log).unwrap().contains(said));
+    }
+    assert_eq!(column(&cluster, "/tenants"), [0, 1]);
     assert_eq!(cluster.process("pageserver", "pageserver-2").state, "running");
 
     drop(second);
