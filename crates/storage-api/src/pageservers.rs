@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// How the refusal of a request ends if it only has to wait longer for its tenant's attach.
 pub const ATTACHING: &str = "it is being attached; try again";
+/// The end of the message with which the removal of a pageserver is put off.
+pub const PURGING: &str = "still removes deleted tenants from the bucket";
 
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pageservers {

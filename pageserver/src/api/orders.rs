@@ -1,8 +1,8 @@
 //! The requests that move tenants. Each only writes its orders into the map, and the coordinators carry them out.
 
 use super::error::ApiError;
-use super::pageservers::{Reports, Sizes, shown_move};
-use super::peers::Peers;
+use super::pageservers::{Report, Reports, Sizes, shown_move};
+use super::peers::{Peers, Question, REPORT_WAIT};
 use super::{Call, input};
 use crate::branches::BranchError;
 use ironpage_daemon::http::Response;
@@ -11,7 +11,7 @@ use ironpage_io::time::timeout;
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_map::balance::{Capacity, Demand, Plan};
 use ironpage_map::{Edit, Map, Pageserver, Placement, Tenant};
-use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, Rebalance};
+use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, PURGING, Rebalance};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -58,15 +58,16 @@ impl Survey {
 
     /// The pageservers that can take tenants, with those that they have or will get.
     fn plan(&self) -> Plan {
+        self.plan_of(|id| !self.is_full(id))
+    }
+
+    /// The same for the pageservers that `counts` chooses. A full one counts as having no free space, so it only gives tenants away.
+    fn plan_of(&self, counts: impl Fn(NodeId) -> bool) -> Plan {
         let mut plan = Plan::default();
-        for id in self.map.pageservers().filter(|it| !it.is_draining).map(|it| it.id) {
-            if let Some(load) = self.reports.get(&id).and_then(|report| report.as_ref().ok()).map(|report| report.load)
-                && !self.is_full(id)
-            {
-                plan.add_pageserver(
-                    id,
-                    Capacity { cores: load.cores, free_bytes: load.free_bytes, total_bytes: load.total_bytes },
-                );
+        for id in self.map.pageservers().filter(|it| !it.is_draining && counts(it.id)).map(|it| it.id) {
+            if let Some(Ok(Report { load, .. })) = self.reports.get(&id) {
+                let free_bytes = if self.is_full(id) { 0 } else { load.free_bytes };
+                plan.add_pageserver(id, Capacity { cores: load.cores, free_bytes, total_bytes: load.total_bytes });
             }
         }
         self.map.tenants().for_each(|it| plan.add_tenant(it.placement().destination(), it.id, self.demand(it.id)));
@@ -119,7 +120,8 @@ impl Call<'_> {
         let to = match to.map(NodeId) {
             Some(to) if to == row.owner => to,
             Some(to) => match (self.pageserver(&survey.map, &to.to_string())?.is_draining, survey.silence_of(to)) {
-                (true, _) => {
+                // A move that is stuck can always be called off.
+                (true, _) if row.former != Some(to) => {
                     return Err(conflict(format!(
                         "pageserver {to} is draining: run `ironpage pageserver drain {to} --cancel` first"
                     )));
@@ -150,7 +152,13 @@ impl Call<'_> {
         if survey.map.tenants().any(|tenant| tenant.placement().owner == node) {
             survey.check_owner(node, manner)?;
         }
+        let was_draining = self.pageserver(&survey.map, self.name(0))?.is_draining;
         survey.map = set_draining(peers, node, Draining::Yes).await?;
+        // Another drain may have taken the last destination meanwhile.
+        if !was_draining && survey.plan().place(Demand::default(), Some(node)).is_none() {
+            set_draining(peers, node, Draining::No).await?;
+            return Err(nowhere());
+        }
         let (mut plan, mut orders) = (survey.plan(), BTreeMap::new());
         let mut leaving: Vec<_> =
             survey.map.tenants().filter(|it| it.placement().pageservers().any(|other| other == node)).collect();
@@ -188,7 +196,7 @@ impl Call<'_> {
         let Rebalance { dry_run } = input::body_or_default(self.body)?;
         let peers = self.peers().ok_or(ApiError::NoMap)?;
         let survey = self.survey(peers, Sizes::OfAll).await?;
-        let orders: BTreeMap<_, _> = survey.plan().rebalance().into_iter().collect();
+        let orders: BTreeMap<_, _> = survey.plan_of(|_| true).rebalance().into_iter().collect();
         if !dry_run {
             return order(peers, orders, Manner::Planned).await;
         }
@@ -205,6 +213,10 @@ impl Call<'_> {
         let node = self.pageserver(&*peers.placements.replica().refresh().await?, self.name(0))?.id;
         if node == self.service.node() {
             return Err(conflict(format!("pageserver {node} answers this request, and cannot remove itself")));
+        }
+        // No other pageserver knows of the objects of its deleted tenants.
+        if peers.ask::<Report>(node, Question::get("/v1/pageservers", REPORT_WAIT)).await.is_ok_and(|report| report.is_purging) {
+            return Err(conflict(format!("pageserver {node} {PURGING}")));
         }
         let change = |map: &Map| {
             let needs = |row: Placement| [Some(row.owner), row.former, Some(row.destination())].contains(&Some(node));

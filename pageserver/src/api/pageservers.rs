@@ -22,6 +22,9 @@ const NAMED_MAX: usize = 3;
 pub(super) struct Report {
     pub load: Load,
     problem: Option<String>,
+    /// Whether the bucket still has objects of tenants that were deleted here.
+    #[serde(default)]
+    pub is_purging: bool,
     /// The tenants that are awake or have an obstacle. With `sizes=true`, all.
     pub tenants: Vec<TenantReport>,
 }
@@ -114,7 +117,8 @@ impl Call<'_> {
         }
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
-        Report { load, problem: placements.and_then(|placements| placements.problem()), tenants }
+        let is_purging = branches.mirrors().is_purging(branches);
+        Report { load, problem: placements.and_then(|placements| placements.problem()), is_purging, tenants }
     }
 
     pub(super) fn map(&self) -> Result<Response, ApiError> {

@@ -68,7 +68,18 @@ impl Waiting {
 
 impl Branches {
     pub fn unrecovered(&self) -> Vec<Unrecovered> {
-        self.shared.unrecovered.tenants.borrow().values().cloned().collect()
+        self.shared.unrecovered.tenants.borrow().values().cloned().map(|tenant| self.with_way_back(tenant)).collect()
+    }
+
+    /// A tenant that has failed to move still has its files at its former owner.
+    fn with_way_back(&self, mut tenant: Unrecovered) -> Unrecovered {
+        if let Some(former) = self.placements().and_then(|placements| placements.of(tenant.id)?.former) {
+            let name = &tenant.name;
+            tenant.reasons.push(format!(
+                "if pageserver {former} still has its disk, `ironpage tenant move {name} --to {former}` takes the tenant back without a loss"
+            ));
+        }
+        tenant
     }
 
     pub(crate) fn is_unrecovered(&self, tenant: TenantId) -> bool {
@@ -83,7 +94,7 @@ impl Branches {
     /// Clients must not hear that such a tenant does not exist, because they would take it for deleted.
     pub fn refuse_unrecovered(&self, name_or_id: &str) -> Result<(), BranchError> {
         let found = self.find_unrecovered(name_or_id).filter(|_| self.tenant(name_or_id).is_err());
-        found.map_or(Ok(()), |tenant| Err(BranchError::Unrecovered(tenant)))
+        found.map_or(Ok(()), |tenant| Err(BranchError::Unrecovered(self.with_way_back(tenant))))
     }
 
     /// Tries again, or waits for the attempt that runs already. It is no error if the tenant is served.

@@ -47,6 +47,10 @@ pub enum MirrorError {
     OwnerUnknown,
     #[error("{key}: {error}")]
     Inventory { key: String, error: InventoryError },
+    #[error(
+        "{key} is damaged in the bucket. Put it back from a copy, like the file {} below the directory of the tenant's pageserver", path.display()
+    )]
+    DamagedObject { path: PathBuf, key: String },
     #[error("{} is neither on the disk nor intact in the bucket ({key}). Put one of them back from a copy, or delete the branch", path.display())]
     LostLayer { path: PathBuf, key: String },
     #[error("{} cannot be uploaded, because it is damaged: {error}", path.display())]

@@ -27,6 +27,13 @@ impl Mirrors {
         self.purged.borrow().contains(&tenant)
     }
 
+    /// Whether the objects of a deleted tenant have yet to be deleted.
+    pub(crate) fn is_purging(&self, branches: &Branches) -> bool {
+        let state = branches.state();
+        let is_deleted = |id: TenantId| state.tenant(id).is_none() && !branches.is_elsewhere(id) && !branches.is_in_transit(id);
+        self.tenants.borrow().keys().any(|id| is_deleted(*id) && !self.has_purged(*id))
+    }
+
     /// Ends the tasks of a tenant's mirror. The mirror stays, so that no new one claims the tenant.
     pub(crate) async fn give_up(&self, tenant: TenantId) {
         let Some(mirror) = self.get(tenant) else { return };

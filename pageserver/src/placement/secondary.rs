@@ -30,6 +30,8 @@ use std::time::Duration;
 const DIR_NAME: &str = "secondary";
 /// Time between two reads of the heartbeats, and between two attempts for a tenant.
 const PERIOD: Duration = Duration::from_secs(5);
+/// Time between two downloads of a damaged layer, unless a move waits for it.
+const DAMAGE_PAUSE: Duration = Duration::from_secs(60);
 /// Time between two looks at the rows, and some more for each row.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_PER_TENANT: Duration = Duration::from_micros(50);
@@ -224,6 +226,11 @@ impl Keeper {
             copy.obstacle.replace(result.as_ref().err().map(|error| format!("its layers cannot be downloaded: {error}")));
             match result {
                 Ok(()) => copy.warm_for.set(Some(heard)),
+                // The owner may have the only intact copy, so no planned move may begin.
+                Err(MirrorError::DamagedObject { .. }) => {
+                    copy.warm_for.take();
+                    let _ = timeout(if copy.is_urgent.get() { PERIOD } else { DAMAGE_PAUSE }, copy.news.notified()).await;
+                }
                 Err(_) => sleep(PERIOD).await,
             }
         }
@@ -248,21 +255,30 @@ impl Keeper {
         copy.bytes.set(bytes);
         // History comes last.
         missing.sort_by_key(|(_, layer)| layer.tier().is_none());
+        let mut result = Ok(());
         for (timeline, layer) in missing {
             if !self.has_room(DOWNLOAD_RESERVES, layer.file_length).await {
                 break;
             }
             let check = async |bytes: Bytes| verify(&bytes, LayerName::of(layer)).await.map(|()| bytes);
             let key = Item::layer(timeline, layer).key(tenant);
-            // A compaction may have replaced the layer meanwhile. Damage is for the owner to find and repair.
-            if let Some(Ok(bytes)) = self.bucket.bucket.get_checked(&key, layer.file_length, check).await? {
-                let path = path_of(self.branches.dir(), (tenant, timeline), layer);
-                fs::create_dir_all(path.parent().expect("a layer is in a directory")).await?;
-                fs::write_atomic_as(Class::Flush, path, &bytes).await?;
-                copy.bytes.update(|bytes| bytes + layer.file_length);
+            match self.bucket.bucket.get_checked(&key, layer.file_length, check).await? {
+                Some(Ok(bytes)) => {
+                    let path = path_of(self.branches.dir(), (tenant, timeline), layer);
+                    fs::create_dir_all(path.parent().expect("a layer is in a directory")).await?;
+                    fs::write_atomic_as(Class::Flush, path, &bytes).await?;
+                    copy.bytes.update(|bytes| bytes + layer.file_length);
+                }
+                Some(Err(_)) => {
+                    let path = [&tenant.to_string(), &timeline.to_string(), LAYERS_NAME, &layer.file_name()].iter().collect();
+                    let key = format!("{}/{key}", self.bucket.bucket.url().trim_end_matches('/'));
+                    result = Err(MirrorError::DamagedObject { path, key });
+                }
+                // A compaction has replaced the layer meanwhile.
+                None => {}
             }
         }
-        Ok(())
+        result
     }
 
     /// Removes all but the layers of this inventory.

@@ -87,7 +87,7 @@ fn named(moves: &[TenantMove], line: impl Fn(&TenantMove) -> String) -> Vec<Stri
 
 fn in_words(listing: &Pageservers) -> String {
     let head = ["NAME", "STATE", "TENANTS", "AWAKE", "DATA", "FREE", "WARM SECONDARIES", "TO REPLAY", "LISTENS ON"];
-    let mut lines = vec![text::table(head, listing.pageservers.iter().map(cells))];
+    let mut lines = vec![text::table(head, listing.pageservers.iter().map(|row| cells(row, &listing.moves)))];
     lines.extend(listing.map.iter().map(|store| format!("the cluster map is in {store}")));
     for row in &listing.pageservers {
         lines.extend(row.problems.iter().map(|problem| format!("! {}: {}", name(row.id), printable(problem))));
@@ -100,12 +100,13 @@ fn in_words(listing: &Pageservers) -> String {
     lines.join("\n")
 }
 
-fn cells(row: &Pageserver) -> [String; 9] {
-    let state = match (row.load.is_some(), row.is_draining, row.tenants) {
+fn cells(row: &Pageserver, moves: &[TenantMove]) -> [String; 9] {
+    let is_needed = row.tenants > 0 || moves.iter().any(|moving| moving.from == row.id);
+    let state = match (row.load.is_some(), row.is_draining, is_needed) {
         (false, ..) => "silent",
         (true, false, _) => "active",
-        (true, true, 0) => "drained",
-        (true, true, _) => "draining",
+        (true, true, false) => "drained",
+        (true, true, true) => "draining",
     };
     let of_load = |cell: &dyn Fn(Load) -> String| row.load.map_or("-".into(), cell);
     [

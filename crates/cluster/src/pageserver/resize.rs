@@ -9,7 +9,12 @@ use ironpage_endpoint::api::ApiCode;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::{Error as EndpointError, files, interrupts, progress};
+use ironpage_storage_api::pageservers::PURGING;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Time between two attempts at a removal. Other commands get the cluster's lock meanwhile.
+const PURGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the new pageserver's id. Its directory is below `data_dir`, or else in the cluster's.
 pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
@@ -85,6 +90,21 @@ fn data_directories(cluster: &Cluster) -> impl Iterator<Item = PathBuf> {
 
 /// Takes a pageserver without tenants out of the map. If it runs on this machine, stops it and deletes its directory.
 pub fn remove(dir: &Path, id: u64) -> Result<()> {
+    let mut has_told = false;
+    loop {
+        match try_to_remove(dir, id) {
+            Err(Error::Endpoint(EndpointError::Api { message, .. })) if message.ends_with(PURGING) => {
+                if !std::mem::replace(&mut has_told, true) {
+                    progress::line(&format!("waiting, because {message}. That takes a few minutes, and needs the store"));
+                }
+                std::thread::sleep(PURGE_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
+
+fn try_to_remove(dir: &Path, id: u64) -> Result<()> {
     let (mut cluster, _lock) = Cluster::locked_with_daemons(dir)?;
     if id == daemons::pageserver(&cluster).id {
         return Err(Error::Refused(format!(

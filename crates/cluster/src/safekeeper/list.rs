@@ -56,6 +56,9 @@ pub fn wait(dir: &Path) -> Result<()> {
         let text = match moves.as_ref().map(Progress::of) {
             Some(progress) if progress.is_done() => return Ok(()),
             Some(progress) => progress.in_words(),
+            None if cluster.installed().is_some() && cluster.map().is_some() => {
+                format!("waiting for each pageserver to read its copy of {}", cluster.roster_file().display())
+            }
             None => format!("waiting for the pageserver to read {}", cluster.roster_file().display()),
         };
         if said_at.elapsed() > SAY_EVERY {

@@ -136,11 +136,12 @@ fn a_tenant_that_cannot_be_attached_goes_back_without_force() {
     // An attach needs a directory of this name.
     let marks = cluster.nth("pageserver", 1).data_dir.join("in-transit");
     fs::remove_dir(&marks).and_then(|()| fs::write(&marks, "")).unwrap();
-    cluster.must(&["tenant", "move", "main", "--to", "2", "--no-wait"]);
+    cluster.must(&["pageserver", "drain", "1", "--no-wait"]);
     wait_until("the list shows the obstacle", MINUTE, || {
         cluster.must(&["pageserver", "list"]).contains("takes it over; it waits")
     });
     cluster.must_fail(1, &["status", "--check"]);
+    assert_says(&cluster.must(&["pageserver", "list"]), "draining");
     move_to(&cluster, "main", 1);
     cluster.must(&["branch", "create", "dev"]);
     cluster.must(&["endpoint", "start", "dev"]);
@@ -165,6 +166,38 @@ fn a_full_pageserver_gets_no_tenant_and_up_warns_of_a_disk_that_is_not_mounted()
     assert_says(&String::from_utf8_lossy(&output.stderr), "pageserver-2 is missing");
     cluster.must(&["down"]);
     drop(disk);
+}
+
+#[test]
+fn a_rebalance_moves_tenants_off_a_full_disk() {
+    let cluster = Cluster::up("moves-filled");
+    let dir = cluster.dir.join("disk");
+    fs::create_dir(&dir).unwrap();
+    let disk = Disk::under(&dir, 160);
+    cluster.must(&["pageserver", "add", "--data-dir", dir.to_str().unwrap()]);
+    move_to(&cluster, "main", 2);
+    // Without the right to mount, the disk has no size of its own.
+    if let Some(free_bytes) = column(&cluster, "/load/free_bytes")[1].as_u64().filter(|bytes| *bytes < 160 << 20) {
+        fs::write(dir.join("filler"), vec![1; free_bytes as usize - (40 << 20)]).unwrap();
+        cluster.must(&["pageserver", "rebalance"]);
+        assert_eq!(owner(&cluster, "main"), 1);
+    }
+    cluster.must(&["down"]);
+    drop(disk);
+}
+
+#[test]
+fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("moves-purged"));
+    up(&cluster, 2, &on_store(&store));
+    let id = cluster.json(&["tenant", "create", "other"])["id"].as_str().unwrap().to_string();
+    assert_eq!(owner(&cluster, "other"), 2);
+    let layers = || store.objects().keys().filter(|key| key.contains(&id) && key.ends_with(".layer")).count();
+    wait_until("its layers are uploaded", MINUTE, || layers() > 0);
+    cluster.must(&["tenant", "delete", "other", "--recursive"]);
+    cluster.must(&["pageserver", "drain", "2"]);
+    cluster.must(&["pageserver", "remove", "2"]);
+    assert_eq!(layers(), 0);
 }
 
 #[test]

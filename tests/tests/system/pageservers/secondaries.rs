@@ -1,6 +1,6 @@
 //! Warm secondaries and the budget for the WAL to replay keep a takeover short.
 
-use super::{MINUTE, column, move_to, on_store, up};
+use super::{MINUTE, column, move_to, on_store, owner, up, wait_healthy};
 use ironpage_tests::s3::{Fault, Server, Verb};
 use ironpage_tests::{Cluster, wait_until};
 use std::collections::BTreeSet;
@@ -62,4 +62,32 @@ fn the_wal_to_replay_stays_within_its_budget_and_status_says_when_uploads_lag() 
     wait_until("status says that the budget is exceeded", MINUTE, is_noted);
     store.heal();
     wait_until("the uploads catch up", MINUTE, || !is_noted());
+}
+
+#[test]
+fn a_damaged_object_stops_a_planned_move_while_the_owner_still_serves_and_has_a_copy() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("secondaries-damage"));
+    up(&cluster, 1, &on_store(&store));
+    // The owner itself would repair an object that it has not read back yet.
+    let read_back =
+        || store.take_log().into_iter().filter(|it| it.verb == Verb::Get && it.key.ends_with(".layer")).map(|it| it.key);
+    let mut keys = Vec::new();
+    wait_until("a layer is read back", MINUTE, || {
+        keys.extend(read_back());
+        !keys.is_empty()
+    });
+    let intact = store.get(&keys[0]).unwrap();
+    store.damage(&keys[0]);
+    cluster.must(&["pageserver", "add"]);
+    cluster.must(&["tenant", "move", "main", "--to", "2", "--no-wait"]);
+    wait_until("status names the object", MINUTE, || cluster.must(&["status"]).contains("is damaged in the bucket"));
+    assert_eq!(owner(&cluster, "main"), 1);
+    cluster.must(&["branch", "list"]);
+
+    let status = cluster.must(&["status"]);
+    let file = status.split_once("like the file ").unwrap().1.split(' ').next().unwrap();
+    assert!(std::fs::read(cluster.nth("pageserver", 0).data_dir.join(file)).unwrap() == intact);
+    store.put(&keys[0], intact);
+    move_to(&cluster, "main", 2);
+    wait_healthy(&cluster);
 }
