@@ -47,7 +47,7 @@ fn remembered(context: &Context) -> Option<Major> {
 fn remember(context: &Context, major: Major) {
     let dir = context.templates();
     if remembered(context) != Some(major) && DirBuilder::new().recursive(true).mode(0o755).create(&dir).is_ok() {
-        let _ = files::replace(&dir.join(VERSION_OF_MAIN), format!("{major}\n").as_bytes(), 0o644, Lasting::Durable);
+        let _ = files::replace(&dir.join(VERSION_OF_MAIN), format!("{major}\n").as_bytes(), 0o600, Lasting::Durable);
     }
 }
 
