@@ -3,6 +3,7 @@
 //! A tenant has a weight. A pageserver's cost is the weight of its tenants for each core, divided by the free share of its disk.
 
 use ironpage_layout::{NodeId, TenantId};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// A tenant with a running endpoint weighs as much as so many that sleep.
@@ -58,6 +59,11 @@ impl Node {
         (self.weight + more_weight) as f64 / self.capacity.cores.max(1) as f64 / self.free_share(more_bytes)
     }
 
+    /// The order of the tenants during a rebalance. The small ones move first, and come last.
+    fn turn((_, demand): &(TenantId, Demand)) -> Reverse<u64> {
+        Reverse(demand.bytes)
+    }
+
     fn take(&mut self, demand: Demand) {
         self.weight += demand.weight();
         self.capacity.free_bytes = self.capacity.free_bytes.saturating_sub(demand.bytes);
@@ -94,14 +100,20 @@ impl Plan {
         Some(chosen)
     }
 
-    /// The moves that lower the highest cost by more than a tenth. Each tenant moves once at most.
+    /// The moves after which no other one lowers the highest cost by more than a tenth. Each tenant moves once at most.
     pub fn rebalance(mut self) -> Vec<(TenantId, NodeId)> {
-        // The small ones move first, and come last in the list.
-        self.nodes.values_mut().for_each(|node| node.tenants.sort_by_key(|(_, demand)| std::cmp::Reverse(demand.bytes)));
-        std::iter::from_fn(|| self.relieve_busiest()).collect()
+        self.nodes.values_mut().for_each(|node| node.tenants.sort_by_key(Node::turn));
+        let before = self.places();
+        // A later step may take a tenant further, or back. Each lowers the highest cost, so the steps end.
+        while self.relieve_busiest().is_some() {}
+        self.places().into_iter().filter(|(tenant, to)| before.get(tenant) != Some(to)).collect()
     }
 
-    fn relieve_busiest(&mut self) -> Option<(TenantId, NodeId)> {
+    fn places(&self) -> BTreeMap<TenantId, NodeId> {
+        self.nodes.iter().flat_map(|(id, node)| node.tenants.iter().map(|(tenant, _)| (*tenant, *id))).collect()
+    }
+
+    fn relieve_busiest(&mut self) -> Option<()> {
         let (&from, node) = self.nodes.iter().max_by(|(_, a), (_, b)| a.cost(0, 0).total_cmp(&b.cost(0, 0)))?;
         let candidate = |is_awake: bool| {
             let index = node.tenants.iter().rposition(|(_, demand)| demand.is_awake == is_awake)?;
@@ -114,8 +126,11 @@ impl Plan {
         let node = self.nodes.get_mut(&from)?;
         let (tenant, demand) = node.tenants.remove(index);
         (node.weight, node.capacity.free_bytes) = (node.weight - demand.weight(), node.capacity.free_bytes + demand.bytes);
-        self.nodes.get_mut(&to)?.take(demand);
-        Some((tenant, to))
+        let there = self.nodes.get_mut(&to)?;
+        there.take(demand);
+        let index = there.tenants.partition_point(|other| Node::turn(other) <= Node::turn(&(tenant, demand)));
+        there.tenants.insert(index, (tenant, demand));
+        Some(())
     }
 
     fn best(&self, demand: Demand, except: Option<NodeId>) -> Option<NodeId> {
@@ -177,5 +192,29 @@ mod tests {
         assert_eq!(moves(&[(1, AWAKE), (1, AWAKE), (2, ASLEEP)]), [0, 0, 1]);
         assert_eq!(moves(&[(1, ASLEEP), (1, ASLEEP), (2, ASLEEP), (3, ASLEEP)]), [0; 3]);
         assert_eq!(moves(&[(1, AWAKE)]), [0; 3]);
+    }
+
+    #[test]
+    fn a_second_rebalance_moves_nothing() {
+        // The digits of the case are the sizes of five tenants, which all begin on the largest disk.
+        for case in 0..6_u64.pow(5) {
+            let demand = |number| {
+                let digit = case / 6_u64.pow(number) % 6;
+                Demand { is_awake: digit >= 3, bytes: [10, 60, 200][digit as usize % 3] }
+            };
+            let mut places: BTreeMap<_, _> = (0..5).map(|number| (id(number as usize), (NodeId(1), demand(number)))).collect();
+            let mut rebalance = || {
+                let mut plan = Plan::default();
+                for (node, total_bytes) in [(NodeId(1), 4000), (NodeId(2), 400), (NodeId(3), 300)] {
+                    let used: u64 = places.values().filter(|(on, _)| *on == node).map(|(_, demand)| demand.bytes).sum();
+                    plan.add_pageserver(node, Capacity { cores: 2, free_bytes: total_bytes - used, total_bytes });
+                }
+                places.iter().for_each(|(tenant, (node, demand))| plan.add_tenant(*node, *tenant, *demand));
+                let moves = plan.rebalance();
+                moves.iter().for_each(|(tenant, to)| places.get_mut(tenant).unwrap().0 = *to);
+                moves.len()
+            };
+            assert!(rebalance() > 0 && rebalance() == 0, "case {case}");
+        }
     }
 }
