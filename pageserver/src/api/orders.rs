@@ -210,22 +210,21 @@ impl Call<'_> {
     pub(super) async fn remove_pageserver(&self) -> Result<Response, ApiError> {
         self.query.none()?;
         let peers = self.peers().ok_or(ApiError::NoMap)?;
-        let node = self.pageserver(&*peers.placements.replica().refresh().await?, self.name(0))?.id;
+        let map = peers.placements.replica().refresh().await?;
+        let node = self.pageserver(&map, self.name(0))?.id;
         if node == self.service.node() {
             return Err(conflict(format!("pageserver {node} answers this request, and cannot remove itself")));
         }
+        refuse_tenants_on(&map, node)?;
         // No other pageserver knows of the objects of its deleted tenants.
         if peers.ask::<Report>(node, Question::get("/v1/pageservers", REPORT_WAIT)).await.is_ok_and(|report| report.is_purging) {
+            // It would get new tenants during the wait.
+            set_draining(peers, node, Draining::Yes).await?;
             return Err(conflict(format!("pageserver {node} {PURGING}")));
         }
         let change = |map: &Map| {
-            let needs = |row: Placement| [Some(row.owner), row.former, Some(row.destination())].contains(&Some(node));
-            if let count @ 1.. = map.tenants().filter(|tenant| needs(tenant.placement())).count() {
-                return Err(conflict(format!(
-                    "pageserver {node} still has tenants ({count}): run `ironpage pageserver drain {node}` first"
-                )));
-            }
-            let Some(row) = map.pageserver(node) else { return Ok(Vec::new()) };
+            refuse_tenants_on(map, node)?;
+            let Some(row) = map.pageserver(node) else { return Ok::<_, ApiError>(Vec::new()) };
             // The coordinators would give it new secondaries otherwise.
             let drained = (!row.is_draining).then_some(Edit::Pageserver(Pageserver { is_draining: true, ..*row }));
             let secondaries = map.tenants().filter(|tenant| tenant.placement().secondary == Some(node));
@@ -256,6 +255,16 @@ impl Call<'_> {
     fn pageserver(&self, map: &Map, id: &str) -> Result<Pageserver, ApiError> {
         let found = id.parse().ok().and_then(|id| map.pageserver(NodeId(id))).copied();
         found.ok_or_else(|| ApiError::NoPageserver(id.chars().take(64).flat_map(char::escape_default).collect()))
+    }
+}
+
+fn refuse_tenants_on(map: &Map, node: NodeId) -> Result<(), ApiError> {
+    let needs = |row: Placement| [Some(row.owner), row.former, Some(row.destination())].contains(&Some(node));
+    match map.tenants().filter(|tenant| needs(tenant.placement())).count() {
+        0 => Ok(()),
+        count => {
+            Err(conflict(format!("pageserver {node} still has tenants ({count}): run `ironpage pageserver drain {node}` first")))
+        }
     }
 }
 

@@ -95,7 +95,11 @@ pub fn remove(dir: &Path, id: u64) -> Result<()> {
         match try_to_remove(dir, id) {
             Err(Error::Endpoint(EndpointError::Api { message, .. })) if message.ends_with(PURGING) => {
                 if !std::mem::replace(&mut has_told, true) {
-                    progress::line(&format!("waiting, because {message}. That takes a few minutes, and needs the store"));
+                    progress::line(&format!(
+                        "waiting, because {message}. That takes twice the bucket's grace period (12 minutes with a store's default), \
+                         and needs the store. It gets no new tenants meanwhile; `ironpage pageserver drain {id} --cancel` undoes that \
+                         if you interrupt this command"
+                    ));
                 }
                 std::thread::sleep(PURGE_PAUSE);
             }

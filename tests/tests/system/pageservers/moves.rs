@@ -194,8 +194,12 @@ fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() 
     assert_eq!(owner(&cluster, "other"), 2);
     let layers = || store.objects().keys().filter(|key| key.contains(&id) && key.ends_with(".layer")).count();
     wait_until("its layers are uploaded", MINUTE, || layers() > 0);
+    cluster.must(&["tenant", "create", "kept"]);
+    move_to(&cluster, "kept", 2);
     cluster.must(&["tenant", "delete", "other", "--recursive"]);
-    cluster.must(&["pageserver", "drain", "2"]);
+    let refusal = cluster.http("DELETE", "/v1/pageservers/2", "");
+    assert_says(&refusal.body, "still has tenants");
+    move_to(&cluster, "kept", 1);
     cluster.must(&["pageserver", "remove", "2"]);
     assert_eq!(layers(), 0);
 }
