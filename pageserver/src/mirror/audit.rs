@@ -9,7 +9,7 @@ use crate::branches::Branches;
 use crate::layers::verify;
 use ironpage_bucket::{Bytes, Finding};
 use ironpage_daemon::warn;
-use ironpage_io::time::{Instant, now, sleep};
+use ironpage_io::time::{Instant, now};
 use ironpage_layout::bucket::{Attachment, Inventory, Item};
 use ironpage_layout::layer::manifest::Manifest;
 use std::rc::Rc;
@@ -58,7 +58,7 @@ impl Mirror {
         let mut last = Listing { begun: now(), took: Duration::ZERO, errors: self.errors() };
         let mut empty_since = None;
         loop {
-            sleep(PERIOD).await;
+            self.pause(PERIOD).await;
             self.shared.ownership.wait().await;
             // The store may also forget deletions.
             empty_since = self.is_purged(branches).then(|| empty_since.unwrap_or_else(now));

@@ -38,6 +38,10 @@ pub enum MirrorError {
     )]
     Outdated { holder: &'static str },
     #[error(
+        "the safekeepers have newer metadata of it than this pageserver's directory, so the pageserver discards its copy, and follows the cluster map"
+    )]
+    Discarded,
+    #[error(
         "another cluster ({owner}) has taken it over, so this one neither uploads nor deletes anything. If that cluster was restored from this one, stop this one"
     )]
     Taken { owner: Owner },
@@ -81,6 +85,9 @@ impl MirrorError {
 
     /// Whether this mirror must never write for the tenant again.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, MirrorError::Superseded | MirrorError::Outdated { .. } | MirrorError::Reassigned(_))
+        matches!(
+            self,
+            MirrorError::Superseded | MirrorError::Outdated { .. } | MirrorError::Discarded | MirrorError::Reassigned(_)
+        )
     }
 }

@@ -105,7 +105,7 @@ impl Mirror {
             MirrorError::Outdated { .. } => Claim::Stuck,
             _ => return,
         };
-        self.end.update(|before| before.or(Some(end)));
+        self.end.set(self.end.get().or(Some(end)));
         self.ownership.take();
     }
 }

@@ -14,7 +14,7 @@ use crate::timeline::Timeline;
 use ironpage_bucket::archive::Needs;
 use ironpage_bucket::{Bytes, Put};
 use ironpage_io::futures::race;
-use ironpage_io::time::{now, sleep, timeout};
+use ironpage_io::time::{now, sleep_until};
 use ironpage_layout::bucket::{Entry, Inventory, Item, LayerName, Version};
 use ironpage_layout::layer::manifest::Manifest;
 use ironpage_layout::{Lsn, TimelineId};
@@ -93,8 +93,9 @@ impl Mirror {
                 self.retry(Task::Publish, async || publisher.step(branches).await).await;
                 self.publishing_since.set(None);
                 self.inherited.take();
-                sleep(PAUSE_MIN).await;
-                let _ = timeout(self.shared.config.grace.clamp(PERIOD, INVENTORY_PERIOD), woken).await;
+                let earliest = now() + PAUSE_MIN;
+                race(woken, self.pause(self.shared.config.grace.clamp(PERIOD, INVENTORY_PERIOD))).await;
+                sleep_until(earliest).await;
             }
         };
         race(inventories, self.publish_metadata(branches)).await;
@@ -104,7 +105,7 @@ impl Mirror {
     async fn publish_metadata(&self, branches: &Branches) {
         loop {
             let number = self.metadata(branches).number;
-            sleep(PERIOD).await;
+            self.pause(PERIOD).await;
             let upload = async || {
                 if self.metadata_in_bucket().number < number {
                     let (metadata, version) = (self.metadata(branches), self.next_version(self.may_write()?));

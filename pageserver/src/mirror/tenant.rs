@@ -1,6 +1,7 @@
 //! The mirror of one tenant: what its tasks share, and how they are run.
 
 use super::bundles::Bundles;
+use super::error::SAFEKEEPERS_HAVE;
 use super::problems::{Problems, Task};
 use super::publish::Facts;
 use super::registers::Registers;
@@ -8,7 +9,7 @@ use super::wal::Wal;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::Branches;
 use crate::metadata::{BranchRecord, BranchState, Record, State};
-use crate::placement::step;
+use crate::placement::{Placements, step};
 use crate::planted::planted;
 use ironpage_bucket::generation::GenerationOwnership;
 use ironpage_bucket::upload_tracker::UploadTracker;
@@ -16,7 +17,7 @@ use ironpage_bucket::{Bucket, Bytes, Put};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::futures::race;
 use ironpage_io::sync::{Notify, Permits, Watch};
-use ironpage_io::time::{Instant, now, timeout};
+use ironpage_io::time::{Instant, now, sleep_until, timeout};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::{Attachment, Claim, Inventory, Item, Version};
 use std::cell::{Cell, RefCell};
@@ -59,7 +60,7 @@ pub(super) struct Mirror {
     pub moved: Notify,
     pub bundles: Bundles,
     /// Why this mirror has ended: mostly because another pageserver has claimed the tenant.
-    pub end: Cell<Option<step::Claim>>,
+    pub end: Watch<Option<step::Claim>>,
     pub is_running: Watch<bool>,
     /// Whether a safekeeper was seen to hold a higher claim.
     pub is_contested: Cell<bool>,
@@ -129,7 +130,7 @@ impl Mirror {
             wake: Notify::new(),
             moved: Notify::new(),
             bundles: Bundles::default(),
-            end: Cell::new(None),
+            end: Watch::new(None),
             is_running: Watch::new(true),
             is_contested: Cell::new(false),
             is_handed_over: Cell::new(false),
@@ -138,7 +139,7 @@ impl Mirror {
         });
         let running = mirror.clone();
         drop(ironpage_io::spawn(async move {
-            race(running.wait_until(|| running.is_fenced()), running.run(&branches)).await;
+            race(running.end.wait_for(Option::is_some), running.run(&branches)).await;
             running.is_running.set(false);
             // A fenced mirror stays, so that no new one claims the tenant.
             if !running.is_fenced() {
@@ -190,7 +191,10 @@ impl Mirror {
     }
 
     pub fn note_failure(&self, task: Task, error: &MirrorError, begun: Instant) {
-        self.problems.begin(task, error, begun);
+        // With a map, the operator has nothing to do about an old copy.
+        let has_map = self.shared.config.placements.as_ref().is_some_and(Placements::has_map);
+        let is_discarded = has_map && matches!(error, MirrorError::Outdated { holder: SAFEKEEPERS_HAVE });
+        self.problems.begin(task, if is_discarded { &MirrorError::Discarded } else { error }, begun);
         self.note_fate(task, error);
     }
 
@@ -203,6 +207,13 @@ impl Mirror {
         self.wants_inventory.set(true);
         self.wake.notify_all();
         self.sequence.get()
+    }
+
+    /// Sleeps for about `period`, until a whole number of seconds after the mirror's start. Each wake-up polls all of the mirror's
+    /// tasks, so with common ones a sleeping tenant costs less CPU time.
+    pub async fn pause(&self, period: Duration) {
+        let end = self.started.elapsed() + period + Duration::from_millis(500);
+        sleep_until(self.started + Duration::from_secs(end.as_secs())).await;
     }
 
     pub async fn wait_until(&self, condition: impl Fn() -> bool) {

@@ -9,7 +9,6 @@ use crate::receiver;
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::debug;
 use ironpage_daemon::frames::FrameError;
-use ironpage_io::time::sleep;
 use ironpage_layout::wire::ErrorCode;
 use ironpage_layout::{Lsn, TimelineId};
 use ironpage_storage_api::bucket::Place;
@@ -30,7 +29,7 @@ impl Mirror {
         }
         let (mut begins, mut seen) = (Vec::new(), None);
         loop {
-            sleep(TRIM_PERIOD).await;
+            self.pause(TRIM_PERIOD).await;
             // A safekeeper that has got a timeline since it was last asked has copied WAL that it may delete.
             let present = Some((self.shared.pool.roster(), self.revisions(branches)));
             if std::mem::replace(&mut seen, present) != seen {
