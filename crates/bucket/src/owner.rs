@@ -50,6 +50,9 @@ pub struct Heartbeat {
     /// heartbeats are missing or damaged.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unheard: BTreeSet<u64>,
+    /// Whether the pageserver follows a cluster map. An empty one without a map must not take its tenants then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_map: bool,
 }
 
 /// The pageserver whose heartbeat has the key of the whole cluster. So does that of a pageserver without a cluster map.
@@ -69,6 +72,7 @@ impl Heartbeat {
         let inventories: BTreeMap<_, _> = inventories.into_iter().map(|it| (it.tenant, it)).collect();
         Heartbeat {
             time_us: self.time_us.max(other.time_us),
+            has_map: self.has_map || other.has_map,
             heads: heads.into_values().collect(),
             tenants: self.tenants.zip(other.tenants).map(|(one, other)| [one, other].concat()),
             inventories: inventories.into_values().collect(),

@@ -118,7 +118,7 @@ impl Call<'_> {
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
         let is_purging = branches.mirrors().is_purging(branches);
-        Report { load, problem: placements.and_then(|placements| placements.problem()), is_purging, tenants }
+        Report { load, problem: placements.and_then(|it| it.twin_problem().or_else(|| it.problem())), is_purging, tenants }
     }
 
     pub(super) fn map(&self) -> Result<Response, ApiError> {

@@ -45,6 +45,7 @@ impl Mirror {
         self.confirm_journal(branches, &ownership).await?;
         self.copy(branches, &ownership).await?;
         info!("tenant {}: this pageserver has generation {}", self.tenant, ownership.claim().generation.0);
+        branches.placements().inspect(|placements| placements.note_claim(self.tenant, ownership.claim().generation));
         self.ownership.replace(Some(ownership.clone()));
         self.shared.claimed.notify_all();
         Ok(ownership)

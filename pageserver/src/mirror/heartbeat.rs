@@ -113,7 +113,8 @@ impl Shared {
         let (inventories, is_last) = (inventories.collect(), self.is_stopping.get());
         let placements = self.config.placements.as_ref();
         let unheard = placements.iter().flat_map(|placements| placements.other_owners()).map(|node| node.0).collect();
-        let heartbeat = Heartbeat { time_us: now_us(), is_last, heads, tenants: Some(tenants), inventories, unheard };
+        let has_map = placements.is_some();
+        let heartbeat = Heartbeat { time_us: now_us(), is_last, heads, tenants: Some(tenants), inventories, unheard, has_map };
         let (bucket, owner, spare) = (&self.config.bucket, self.config.owner, &self.ownership.spare);
         let result = bucket.put_heartbeat(owner, placements.map_or(FIRST_PAGESERVER, Placements::node), &heartbeat).await;
         match result.as_ref().map_err(|error| &error.failure) {

@@ -2,7 +2,7 @@
 //!
 //! [`Placements`] says what the cluster map says. `step` decides what to do about a tenant's row, and `branches::placing` does it.
 //! `coordinating` changes the rows, and `rebuild` makes a whole map. For a quick takeover, `secondary` downloads the layers of other
-//! pageservers' tenants, and `budget` limits the WAL that a successor has to replay.
+//! pageservers' tenants, and `budget` limits the WAL that a successor has to replay. `twins` finds a second process with the same id.
 //!
 //! The map may be out of date, because safety does not depend on it. A pageserver without a map has all tenants.
 
@@ -12,13 +12,14 @@ mod options;
 pub mod rebuild;
 pub(crate) mod secondary;
 pub(crate) mod step;
+mod twins;
 
 pub use options::{MapOptions, PlacementError, StoreOptions, refuse_map_in};
 
 use crate::branches::Branches;
 use ironpage_io::spawn;
 use ironpage_io::sync::Notified;
-use ironpage_io::time::timeout;
+use ironpage_io::time::{now, timeout};
 use ironpage_layout::bucket::Generation;
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_map::{Map, Pageserver, Placement, PlacementNumber, Tenant};
@@ -46,15 +47,16 @@ struct Shared {
     /// Why the coordinator's last attempt has failed.
     obstacle: RefCell<Option<String>>,
     secondaries: Secondaries,
+    claims: twins::Claims,
 }
 
 impl Placements {
     /// Follows the map in `store`. It begins with the copy in `dir` if the store is away.
     pub async fn open(store: Box<dyn Store>, own: Pageserver, dir: &Path) -> Result<Placements, PlacementError> {
         ironpage_io::fs::create_durable_dir(dir).await?;
-        let (registered_in, obstacle, secondaries) = Default::default();
+        let (registered_in, obstacle, secondaries, claims) = Default::default();
         let replica = Replica::open(store, own, dir).await;
-        let placements = Placements { shared: Rc::new(Shared { replica, registered_in, obstacle, secondaries }) };
+        let placements = Placements { shared: Rc::new(Shared { replica, registered_in, obstacle, secondaries, claims }) };
         if let Ok(Err(error @ (ReplicaError::IdTaken(_) | ReplicaError::AddressTaken(_) | ReplicaError::TooNew { .. }))) =
             timeout(REFRESH_WAIT, placements.replica().refresh()).await
         {
@@ -128,6 +130,22 @@ impl Placements {
 
     fn has_registered_in(&self, map: &Map) -> bool {
         self.shared.registered_in.get() == Some(map.version.epoch)
+    }
+
+    /// Call this whenever this process has got a tenant's generation.
+    pub(crate) fn note_claim(&self, tenant: TenantId, generation: Generation) {
+        self.shared.claims.note(tenant, PlacementNumber::of(generation), now());
+    }
+
+    /// Set while another process keeps taking this pageserver's tenants.
+    pub(crate) fn twin_problem(&self) -> Option<String> {
+        self.shared.claims.show_a_twin(now()).then(|| {
+            format!(
+                "another process keeps taking this pageserver's tenants. Look for a second pageserver with id {}, or one without the \
+                 setting `etcd`. Stop that one and empty its directory, and leave this one's directory alone",
+                self.node()
+            )
+        })
     }
 
     /// Why this pageserver cannot read or change the map.

@@ -1,6 +1,6 @@
 //! The pageserver's options for the cluster map.
 
-use super::Placements;
+use super::{Placements, twins};
 use ironpage_auth::ForeignTrust;
 use ironpage_io::{IoError, fs};
 use ironpage_layout::bucket::Owner;
@@ -40,10 +40,16 @@ pub enum PlacementError {
         .0.display()
     )]
     MapExpected(PathBuf),
+    #[error(
+        "pageserver {} runs already, at {}: give this one another id, and set advertise to this machine's address",
+        .0.id, .0.address
+    )]
+    Twin(Pageserver),
 }
 
 impl MapOptions {
     pub async fn open(self, dir: &Path) -> Result<Placements, PlacementError> {
+        twins::refuse_running_twin(self.own).await?;
         let store: Box<dyn Store> = match self.store {
             StoreOptions::File(path) => Box::new(FileStore::new(path)),
             StoreOptions::Etcd { urls, trust, cluster } => Box::new(EtcdStore::new(urls, trust, &cluster.to_string())),

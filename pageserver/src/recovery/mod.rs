@@ -357,11 +357,13 @@ impl<'a> Attempt<'a> {
             _ if has_ours && registered.is_empty() => return Err(RecoveryError::NoSafekeepers { url }),
             _ => {}
         }
+        let lacks_map = self.bucket.placements.is_none();
+        let map_expected = |key| RecoveryError::MapExpected { url: url.trim_end_matches('/').into(), key };
         if has_ours
-            && self.bucket.placements.is_none()
+            && lacks_map
             && let Some(key) = bucket.further_heartbeat(ours).await?
         {
-            return Err(RecoveryError::MapExpected { url: url.trim_end_matches('/').into(), key });
+            return Err(map_expected(key));
         }
         let has_written = |owner: &Owner| owner.epoch < ours.epoch && tenants.values().any(|newest| newest.epoch == owner.epoch);
         for owner in owners.iter().copied().filter(has_written) {
@@ -372,6 +374,9 @@ impl<'a> Attempt<'a> {
         }
         for owner in owners.into_iter().rev() {
             if let Some(last) = bucket.heartbeat(owner).await? {
+                if owner == ours && last.has_map && lacks_map {
+                    return Err(map_expected(ours.heartbeat_key()));
+                }
                 self.expected = last
                     .tenants
                     .filter(|_| last.unheard.is_empty())

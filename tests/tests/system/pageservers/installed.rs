@@ -6,7 +6,7 @@ use crate::bucket::writer::Writer;
 use crate::collection::Load;
 use ironpage_tests::etcd::Etcd;
 use ironpage_tests::s3::Server;
-use ironpage_tests::{Cluster, wait_until};
+use ironpage_tests::{Cluster, signal, wait_until};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -75,6 +75,11 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
     cluster.must(&["restart"]);
     wait_until("it has joined", MINUTE, || column(&cluster, "/tenants") == [1, 0]);
     assert_says(&refusal(&configure("twin", 2, 62, &with_map)), "give this one another id");
+    assert_says(&refusal(&configure("unedited", 1, 4, &with_map)), "pageserver 1 runs already");
+    let has_map =
+        |key: &String| key.contains("heartbeats/") && String::from_utf8_lossy(&store.get(key).unwrap()).contains("has_map");
+    wait_until("the first heartbeat names the map", MINUTE, || store.objects().keys().any(has_map));
+    assert_says(&refusal(&configure("early", 3, 62, "")), "would take the tenants of the cluster's other pageservers");
     move_to(&cluster, "main", 2);
     written.check(&cluster);
     wait_healthy(&cluster);
@@ -101,7 +106,17 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
     assert_eq!(column(&cluster, "/tenants"), [0, 1]);
     assert_eq!(cluster.process("pageserver", "pageserver-2").state, "running");
 
-    drop(second);
+    // A copy that starts while the original is frozen cannot be refused, so `status` reports it.
+    let file = configure("late-twin", 2, 60, &format!("{with_map}advertise = '127.0.0.1'\n"));
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("listen = \"127.0.0.1", "listen = \"127.0.0.2")).unwrap();
+    signal(second.0.id() as _, libc::SIGSTOP);
+    let twin = Load(daemon("pageserver", &file).stderr(fs::File::create(at("late-twin.log")).unwrap()).spawn().unwrap());
+    wait_until("the copy has the tenant", MINUTE, || fs::read_to_string(at("late-twin.log")).unwrap().contains("has generation"));
+    signal(second.0.id() as _, libc::SIGCONT);
+    wait_until("status reports it", 3 * MINUTE, || cluster.must(&["status"]).contains("a second pageserver with id 2"));
+    cluster.must_fail(1, &["status", "--check"]);
+
+    drop((second, twin));
     assert_says(&refusal(&configure("second", 2, 60, "")), "has been part of a cluster with a map");
     assert_says(&cluster.must(&["status"]), "`systemctl status ironpage-pageserver`");
     cluster.must(&["pageserver", "drain", "2", "--force"]);
