@@ -132,7 +132,7 @@ impl Mirror {
         let look = async {
             loop {
                 self.look_at_heads(branches).await;
-                self.pause(WAL_PERIOD).await;
+                sleep(WAL_PERIOD).await;
             }
         };
         let lanes = [Lane::Segments; TRANSFERS_MAX].into_iter().chain([Lane::Pieces; REQUESTS_MAX]);
