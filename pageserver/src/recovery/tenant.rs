@@ -16,9 +16,11 @@ use ironpage_layout::bucket::{Attachment, Claimant, Generation, Inventory, Item,
 use ironpage_layout::{TenantId, TimelineId};
 use ironpage_map::PlacementNumber;
 use ironpage_storage_api::bucket::{Recovery, Unrecovered};
+use std::collections::BTreeMap;
 
-/// A list of damaged objects is cut after so many.
+/// So many damaged objects are named. The others are counted for each folder, so that the operator knows what to copy back.
 const NAMED_MAX: usize = 10;
+const FOLDERS_MAX: usize = 100;
 
 /// What a tenant's recovery starts from.
 struct Source<'a> {
@@ -195,7 +197,14 @@ fn inventories_of(contents: &Contents<'_>) -> String {
 fn named(contents: &Contents<'_>, items: impl IntoIterator<Item = Item>) -> Vec<String> {
     let mut items = items.into_iter();
     let mut named: Vec<String> = items.by_ref().take(NAMED_MAX).map(|item| fault_of(contents, item)).collect();
-    named.extend(Some(items.count()).filter(|more| *more > 0).map(|more| format!("so are {more} more objects")));
+    let mut folders = BTreeMap::<String, usize>::new();
+    for key in items.map(|item| item.key(contents.tenant)) {
+        *folders.entry(key.rsplit_once('/').map_or(key.as_str(), |(folder, _)| folder).into()).or_default() += 1;
+    }
+    let (url, mut folders) = (contents.bucket.url().trim_end_matches('/'), folders.into_iter());
+    let counted = |(folder, count)| format!("{url}/{folder}/ has more missing or damaged objects ({count})");
+    named.extend(folders.by_ref().take(FOLDERS_MAX).map(counted));
+    named.extend(Some(folders.len()).filter(|more| *more > 0).map(|more| format!("so have other folders ({more})")));
     named
 }
 

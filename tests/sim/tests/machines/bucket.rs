@@ -53,6 +53,11 @@ fn a_recovery_without_a_complete_inventory_names_the_damage_of_earlier_ones() {
 }
 
 #[test]
+fn a_long_list_of_lost_objects_names_the_folders_of_all() {
+    outcome(Scenario::Rot, 17);
+}
+
+#[test]
 fn a_journal_that_has_lost_a_branch_deletes_nothing_from_the_bucket() {
     // Any change of the schedule changes which seeds reach these faults.
     let mut missing = vec!["journals_removed_with_the_manifests", "older_journals_put_back"];
