@@ -6,7 +6,7 @@ use ironpage_daemon::http::client::{Call, ask_daemon};
 use ironpage_daemon::http::{Method, Request, Response, Token};
 use ironpage_io::futures::{First, race, try_join_all};
 use ironpage_io::sync::Permits;
-use ironpage_io::time::{Instant, now, sleep, timeout};
+use ironpage_io::time::{Instant, now, sleep, sleep_until, timeout};
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_storage_api::Failure;
 use serde::de::DeserializeOwned;
@@ -93,7 +93,7 @@ impl Peers {
 
     /// Returns once a probe has had no answer. Requests that wait at the same time share their probes.
     async fn wait_for_silence(&self, node: NodeId) {
-        let link = self.link(node);
+        let (link, earliest) = (self.link(node), now() + PROBE_PAUSE + PROBE_WAIT);
         loop {
             let began = now();
             sleep(PROBE_PAUSE).await;
@@ -103,9 +103,11 @@ impl Peers {
                 link.probed.set(Some((now(), probe.is_ok())));
             }
             if let Some((_, false)) = link.probed.get() {
-                return;
+                break;
             }
         }
+        // A shared probe may have begun long before this request, which then has had no time for an answer or a takeover.
+        sleep_until(earliest).await;
     }
 
     fn link(&self, node: NodeId) -> Rc<Link> {
