@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// How long a removal waits for the bucket.
 const BUCKET_WAIT: Duration = Duration::from_secs(5);
+/// How long it waits for the rows of tenants that were just deleted. Their owner removes them at its next look.
+const ROW_WAIT: Duration = Duration::from_secs(3);
 /// A pageserver with less free space gets no tenant, because it could not attach it.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
@@ -210,12 +212,17 @@ impl Call<'_> {
     pub(super) async fn remove_pageserver(&self) -> Result<Response, ApiError> {
         self.query.none()?;
         let peers = self.peers().ok_or(ApiError::NoMap)?;
-        let map = peers.placements.replica().refresh().await?;
-        let node = self.pageserver(&map, self.name(0))?.id;
+        let node = self.pageserver(&*peers.placements.replica().refresh().await?, self.name(0))?.id;
         if node == self.service.node() {
             return Err(conflict(format!("pageserver {node} answers this request, and cannot remove itself")));
         }
-        refuse_tenants_on(&map, node)?;
+        let is_empty = async {
+            while refuse_tenants_on(&peers.placements.map(), node).is_err() {
+                peers.placements.changed().await;
+            }
+        };
+        let _ = timeout(ROW_WAIT, is_empty).await;
+        refuse_tenants_on(&peers.placements.map(), node)?;
         // No other pageserver knows of the objects of its deleted tenants.
         if peers.ask::<Report>(node, Question::get("/v1/pageservers", REPORT_WAIT)).await.is_ok_and(|report| report.is_purging) {
             // It would get new tenants during the wait.

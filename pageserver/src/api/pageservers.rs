@@ -115,10 +115,17 @@ impl Call<'_> {
         for (tenant, why) in branches.placement_obstacles() {
             tenants.entry(tenant).or_default().obstacle.get_or_insert(why);
         }
+        let problem = placements.and_then(|it| {
+            let is_late = |id| branches.is_arriving(id) && tenants.get(&id).is_none_or(|tenant| tenant.obstacle.is_none());
+            // A move reports its own progress.
+            let late = it.map().tenants().filter(|tenant| tenant.placement().former.is_none() && is_late(tenant.id)).count();
+            let attaching = || format!("does not serve some of its tenants yet ({late}). It is fetching them from the bucket");
+            it.twin_problem().or_else(|| it.problem()).or_else(|| (late > 0).then(attaching))
+        });
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
         let is_purging = branches.mirrors().is_purging(branches);
-        Report { load, problem: placements.and_then(|it| it.twin_problem().or_else(|| it.problem())), is_purging, tenants }
+        Report { load, problem, is_purging, tenants }
     }
 
     pub(super) fn map(&self) -> Result<Response, ApiError> {

@@ -3,11 +3,15 @@
 use super::{Placements, twins};
 use ironpage_auth::ForeignTrust;
 use ironpage_io::{IoError, fs};
+use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Owner;
-use ironpage_map::{FILE_NAME, Pageserver};
+use ironpage_map::{FILE_NAME, Map, Pageserver};
 use ironpage_map_store::etcd::{EtcdStore, Url};
 use ironpage_map_store::{FileStore, ReplicaError, Store};
 use std::path::{Path, PathBuf};
+
+/// The file in the data directory that has the id of the pageserver that last ran there with a map.
+const ID_FILE: &str = "id";
 
 #[derive(Clone, Debug)]
 pub struct MapOptions {
@@ -45,17 +49,37 @@ pub enum PlacementError {
         .0.id, .0.address
     )]
     Twin(Pageserver),
+    #[error(
+        "this directory belongs to pageserver {id}, as {} says, and another one would discard its tenants: set `id` to {id} again, or give the new pageserver an empty directory",
+        path.display()
+    )]
+    OtherId { id: NodeId, path: PathBuf },
 }
 
 impl MapOptions {
     pub async fn open(self, dir: &Path) -> Result<Placements, PlacementError> {
         twins::refuse_running_twin(self.own).await?;
+        let (path, last_id) = (dir.join(ID_FILE), last_id(dir).await);
+        if let Some(id) = last_id.filter(|id| *id != self.own.id) {
+            return Err(PlacementError::OtherId { id, path });
+        }
         let store: Box<dyn Store> = match self.store {
             StoreOptions::File(path) => Box::new(FileStore::new(path)),
             StoreOptions::Etcd { urls, trust, cluster } => Box::new(EtcdStore::new(urls, trust, &cluster.to_string())),
         };
-        Placements::open(store, self.own, dir).await
+        let placements = Placements::open(store, self.own, dir).await?;
+        if last_id.is_none() {
+            // A pageserver must start on a full disk too.
+            let _ = fs::write_atomic(path, format!("{}\n", self.own.id).as_bytes()).await;
+        }
+        Ok(placements)
     }
+}
+
+/// `None` unless the directory's copy of the map lists that pageserver. So one that has never joined may still get another id.
+async fn last_id(dir: &Path) -> Option<NodeId> {
+    let id = NodeId(String::from_utf8(fs::read(dir.join(ID_FILE)).await.ok()?).ok()?.trim().parse().ok()?);
+    Some(Map::decode(&fs::read(dir.join(FILE_NAME)).await.ok()?).ok()?.pageserver(id)?.id)
 }
 
 /// Call this before a start without a map.

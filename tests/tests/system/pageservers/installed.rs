@@ -118,6 +118,7 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
 
     drop((second, twin));
     assert_says(&refusal(&configure("second", 2, 60, "")), "has been part of a cluster with a map");
+    assert_says(&refusal(&configure("second", 3, 60, &with_map)), "this directory belongs to pageserver 2");
     assert_says(&cluster.must(&["status"]), "`systemctl status ironpage-pageserver`");
     cluster.must(&["pageserver", "drain", "2", "--force"]);
     cluster.must(&["pageserver", "remove", "2"]);

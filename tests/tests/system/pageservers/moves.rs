@@ -6,7 +6,7 @@ use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, items, restore};
 use crate::collection::Load;
 use ironpage_tests::etcd::Etcd;
-use ironpage_tests::s3::Server;
+use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::{Cluster, Outcome, keeps_within, signal, wait_until};
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -199,9 +199,24 @@ fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() 
     cluster.must(&["tenant", "delete", "other", "--recursive"]);
     let refusal = cluster.http("DELETE", "/v1/pageservers/2", "");
     assert_says(&refusal.body, "still has tenants");
-    move_to(&cluster, "kept", 1);
+    cluster.must(&["tenant", "delete", "kept", "--recursive"]);
     cluster.must(&["pageserver", "remove", "2"]);
     assert_eq!(layers(), 0);
+}
+
+#[test]
+fn status_reports_tenants_that_an_emptied_pageserver_has_not_fetched_yet() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("moves-emptied"));
+    up(&cluster, 2, &on_store(&store));
+    let id = cluster.json(&["tenant", "create", "other"])["id"].as_str().unwrap().to_string();
+    assert_eq!(owner(&cluster, "other"), 2);
+    cluster.must(&["down"]);
+    fs::remove_dir_all(cluster.dir.join("pageserver-2")).unwrap();
+    store.inject(Fault::Slow(Duration::from_secs(8)).rule().keys_containing(&id));
+    cluster.start();
+    assert_says(&cluster.must(&["status"]), "does not serve some of its tenants yet (1)");
+    store.heal();
+    wait_healthy(&cluster);
 }
 
 #[test]
