@@ -85,6 +85,17 @@ impl Survey {
         self.reports.get(&node)?.as_ref().err()
     }
 
+    /// The error if no pageserver can take a tenant.
+    fn nowhere(&self) -> ApiError {
+        conflict(match self.map.pageservers().count() {
+            1 if self.map.pageservers().all(|it| !it.is_draining && !self.is_full(it.id)) => {
+                "no other pageserver can take tenants, because the cluster has only one: run `ironpage pageserver add`".into()
+            }
+            _ => "no other pageserver can take tenants, because each is silent, draining or full: see `ironpage pageserver list`"
+                .into(),
+        })
+    }
+
     /// A planned move would wait for a silent owner for ever.
     fn check_owner(&self, owner: NodeId, manner: Manner) -> Result<(), ApiError> {
         match self.silence_of(owner).filter(|_| manner == Manner::Planned) {
@@ -100,16 +111,11 @@ fn conflict(why: String) -> ApiError {
     BranchError::Conflict { why }.into()
 }
 
-fn nowhere() -> ApiError {
-    conflict(
-        "no other pageserver can take tenants, because each is silent, draining or full: see `ironpage pageserver list`".into(),
-    )
-}
-
 impl Call<'_> {
     /// The pageserver for a new tenant.
     pub(super) async fn choose_pageserver(&self, peers: &Peers) -> Result<NodeId, ApiError> {
-        self.survey(peers, Sizes::OfAwake).await?.plan().place(Demand::default(), None).ok_or_else(nowhere)
+        let survey = self.survey(peers, Sizes::OfAwake).await?;
+        survey.plan().place(Demand::default(), None).ok_or_else(|| survey.nowhere())
     }
 
     pub(super) async fn move_tenant(&self) -> Result<Response, ApiError> {
@@ -136,7 +142,7 @@ impl Call<'_> {
             },
             // The same request again only repeats its order.
             None if row.is_ordered && survey.silence_of(row.destination()).is_none() => row.destination(),
-            None => survey.plan().place_near(survey.demand(id), row.owner, row.secondary).ok_or_else(nowhere)?,
+            None => survey.plan().place_near(survey.demand(id), row.owner, row.secondary).ok_or_else(|| survey.nowhere())?,
         };
         if to != row.owner && row.former != Some(to) {
             survey.check_owner(row.owner, manner)?;
@@ -150,7 +156,7 @@ impl Call<'_> {
         let (peers, manner) = (self.peers().ok_or(ApiError::NoMap)?, Manner::of(force));
         let mut survey = self.survey(peers, Sizes::OfAll).await?;
         let node = self.pageserver(&survey.map, self.name(0))?.id;
-        survey.plan().place(Demand::default(), Some(node)).ok_or_else(nowhere)?;
+        survey.plan().place(Demand::default(), Some(node)).ok_or_else(|| survey.nowhere())?;
         if survey.map.tenants().any(|tenant| tenant.placement().owner == node) {
             survey.check_owner(node, manner)?;
         }
@@ -159,7 +165,7 @@ impl Call<'_> {
         // Another drain may have taken the last destination meanwhile.
         if !was_draining && survey.plan().place(Demand::default(), Some(node)).is_none() {
             set_draining(peers, node, Draining::No).await?;
-            return Err(nowhere());
+            return Err(survey.nowhere());
         }
         let (mut plan, mut orders) = (survey.plan(), BTreeMap::new());
         let mut leaving: Vec<_> =
@@ -171,7 +177,7 @@ impl Call<'_> {
             let to = match row.destination() {
                 to if row.owner != node => Some(row.owner).filter(|_| to == node),
                 to if can_take(to) => Some(to),
-                _ => Some(plan.place_near(survey.demand(tenant), node, row.secondary).ok_or_else(nowhere)?),
+                _ => Some(plan.place_near(survey.demand(tenant), node, row.secondary).ok_or_else(|| survey.nowhere())?),
             };
             orders.extend(to.map(|to| (tenant, to)));
         }

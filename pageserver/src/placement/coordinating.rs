@@ -3,7 +3,8 @@
 use super::{Placements, rebuild};
 use crate::branches::{BranchError, Branches, Children};
 use crate::metadata::TenantState;
-use crate::mirror::BucketConfig;
+use crate::mirror::registers::Registers;
+use crate::mirror::{BucketConfig, MirrorError};
 use ironpage_daemon::warn;
 use ironpage_io::time::{sleep, timeout};
 use ironpage_map::coordinator::{self, Local};
@@ -57,6 +58,7 @@ async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> R
     if known.pageserver(placements.node()).is_none() && known.tenants().next().is_some() && !placements.has_registered_in(&known)
     {
         check_bucket(branches).await?;
+        check_safekeepers(branches).await?;
     }
     let mut tried = None::<Vec<Edit>>;
     let decide = |map: &Map| {
@@ -80,9 +82,21 @@ async fn check_bucket(branches: &Branches) -> Result<(), BranchError> {
         Ok(_) => format!("{} is not the cluster's bucket", bucket.url()),
         Err(error) => error.to_string(),
     };
-    let why =
-        format!("this pageserver does not join the cluster: {why}. Give it the bucket and the keys of the other pageservers");
-    Err(BranchError::Conflict { why })
+    Err(not_joining(&why, "Give it the bucket and the keys of the other pageservers"))
+}
+
+/// A pageserver without a majority of the safekeepers would get tenants that it cannot serve.
+async fn check_safekeepers(branches: &Branches) -> Result<(), BranchError> {
+    let why = match Registers::tenants(branches.pool()).await {
+        Ok(_) => return Ok(()),
+        Err(MirrorError::Unlisted { why }) => format!("no majority of the safekeepers answers ({why})"),
+        Err(error) => error.to_string(),
+    };
+    Err(not_joining(&why, "Start the safekeepers, or give it the safekeeper list of the other pageservers"))
+}
+
+fn not_joining(why: &str, way_out: &str) -> BranchError {
+    BranchError::Conflict { why: format!("this pageserver does not join the cluster: {why}. {way_out}") }
 }
 
 fn edits(branches: &Branches, placements: &Placements, map: &Map) -> Vec<Edit> {

@@ -88,7 +88,9 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
     wait_until("it has a heartbeat", MINUTE, || store.objects().keys().any(|key| key.ends_with("7-2")));
     assert_says(&refusal(&configure("mapless", 3, 62, "")), "would take the tenants of the cluster's other pageservers");
     assert_says(&refusal(&configure("copied", 3, 60, &with_map)), "has pageserver 2 at this one's address");
+    fs::write(at("wrong-roster"), fs::read_to_string(at("roster")).unwrap().replacen("127.0.0.1", "127.0.0.2", 2)).unwrap();
     for (name, right, wrong, said) in [
+        ("minority", "'roster'".into(), "'wrong-roster'".into(), "does not join the cluster: no majority of the safekeepers"),
         ("prefix", store.url(), format!("{}-wrong", store.url()), "is not the cluster's bucket"),
         (
             "anonymous",
@@ -119,7 +121,10 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
     drop((second, twin));
     assert_says(&refusal(&configure("second", 2, 60, "")), "has been part of a cluster with a map");
     assert_says(&refusal(&configure("second", 3, 60, &with_map)), "this directory belongs to pageserver 2");
-    assert_says(&cluster.must(&["status"]), "`systemctl status ironpage-pageserver`");
+    let status = cluster.must(&["status"]);
+    ["`systemctl status ironpage-pageserver`", "127.0.0.1 is the right `advertise`"]
+        .iter()
+        .for_each(|it| assert_says(&status, it));
     cluster.must(&["pageserver", "drain", "2", "--force"]);
     cluster.must(&["pageserver", "remove", "2"]);
     written.check(&cluster);
