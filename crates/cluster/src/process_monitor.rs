@@ -249,7 +249,7 @@ impl ProcessMonitor {
     }
 
     fn restart_daemon(&mut self, cluster: &mut Cluster, daemon: &Daemon, programs: &Programs) {
-        let fault = daemon.fault().map(|fault| fault.in_words(&daemon.dir));
+        let fault = daemon.fault().or_else(|| daemon.missing_data_dir()).map(|fault| fault.in_words(&daemon.dir));
         if fault.is_none() {
             self.restart(daemon.name(), &daemon.log, || {
                 cluster.prepare_for_daemons()?;

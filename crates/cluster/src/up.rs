@@ -410,7 +410,7 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
                     process_monitor::dismiss(cluster)?;
                 }
                 cluster.prepare_for_daemons()?;
-                if cluster.added_pageservers().iter().any(|it| it.outside.as_ref() == Some(&daemon.dir)) && !daemon.dir.exists() {
+                if daemon.missing_data_dir().is_some() {
                     progress::line(&format!(
                         "WARNING: {} is missing, so {} makes it anew and recovers its tenants from the bucket. If its disk is only not \
                          mounted, run `ironpage down`, remove the new directory, and mount the disk",

@@ -45,6 +45,8 @@ pub(crate) struct Daemon {
     pub http: Option<Peer>,
     /// Whether this is a safekeeper that has been ready, so that its directory must have data.
     has_known_disk: bool,
+    /// Whether this is a pageserver that was given a `--data-dir`.
+    has_data_dir: bool,
     pub dir: PathBuf,
     pub log: PathBuf,
     runner: Runner,
@@ -155,6 +157,7 @@ impl Daemon {
             id,
             http: None,
             has_known_disk: false,
+            has_data_dir: false,
             dir: cluster.dir.join(&peer.name),
             log: cluster.logs().join(format!("{}.log", peer.name)),
             runner: Runner::Us { pid_file: cluster.run().join(format!("{}.pid", peer.name)) },
@@ -174,7 +177,7 @@ impl Daemon {
     pub fn added_pageserver(cluster: &Cluster, entry: &pageservers::Entry) -> Daemon {
         let daemon =
             Daemon::pageserver_at(cluster, entry.id, [entry.port_offset, entry.http_offset].map(|it| cluster.address(it)));
-        Daemon { dir: entry.outside.clone().unwrap_or(daemon.dir), ..daemon }
+        Daemon { dir: entry.outside.clone().unwrap_or(daemon.dir), has_data_dir: entry.outside.is_some(), ..daemon }
     }
 
     fn pageserver_at(cluster: &Cluster, id: Member, addresses: [SocketAddr; 2]) -> Daemon {
@@ -213,6 +216,12 @@ impl Daemon {
             Kind::Safekeeper => Fault::refusal(&self.dir, self.id),
             Kind::Pageserver => None,
         }
+    }
+
+    /// Set if a pageserver's `--data-dir` is missing. Only a command starts it then, because its disk may only be unmounted, and
+    /// its tenants would fill the one below.
+    pub fn missing_data_dir(&self) -> Option<Fault> {
+        (self.has_data_dir && !self.dir.exists()).then_some(Fault::Missing)
     }
 
     pub fn name(&self) -> &str {

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 /// How long a pageserver that has started may take to appear in the map.
 const LISTED_WAIT: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How long the pageserver that a waiting command asks may be away, for example during its restart.
+const AWAY_MAX: Duration = Duration::from_secs(30);
 
 pub fn list(cluster: &Cluster) -> Result<Pageservers> {
     let old = || Error::Refused("the running pageserver is of an earlier release: run `ironpage restart` first".into());

@@ -1,6 +1,6 @@
 //! Orders moves of tenants between pageservers, and shows their progress.
 
-use super::list;
+use super::{AWAY_MAX, list};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use ironpage_endpoint::api::ApiCode;
@@ -16,8 +16,6 @@ const PAUSE_PER_LOOK: u32 = 8;
 const PRINT_EVERY: Duration = Duration::from_secs(1);
 /// An obstacle is printed once it has lasted this long.
 const OBSTACLE_AGE: Duration = Duration::from_secs(2);
-/// How long the pageserver that is asked may be away, for example during its restart.
-const AWAY_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {

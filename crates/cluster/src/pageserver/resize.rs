@@ -1,6 +1,6 @@
 //! Adds a pageserver to this machine, and removes a drained one from the cluster.
 
-use super::{list, wait_until_listed};
+use super::{AWAY_MAX, list, wait_until_listed};
 use crate::cluster::Cluster;
 use crate::daemons::{self, Daemon, launch};
 use crate::error::{Error, Result};
@@ -11,10 +11,12 @@ use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::{Error as EndpointError, files, interrupts, progress};
 use ironpage_storage_api::pageservers::PURGING;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Time between two attempts at a removal. Other commands get the cluster's lock meanwhile.
 const PURGE_PAUSE: Duration = Duration::from_secs(1);
+/// Time between two lines that say that the wait goes on.
+const PRINT_EVERY: Duration = Duration::from_secs(60);
 
 /// Returns the new pageserver's id. Its directory is below `data_dir`, or else in the cluster's.
 pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
@@ -90,21 +92,30 @@ fn data_directories(cluster: &Cluster) -> impl Iterator<Item = PathBuf> {
 
 /// Takes a pageserver without tenants out of the map. If it runs on this machine, stops it and deletes its directory.
 pub fn remove(dir: &Path, id: u64) -> Result<()> {
-    let mut has_told = false;
+    // When the pageserver has last said that the removal must wait, and the time of the last line about that.
+    let (began, mut answered_at, mut said_at) = (Instant::now(), None::<Instant>, None::<Instant>);
     loop {
         match try_to_remove(dir, id) {
             Err(Error::Endpoint(EndpointError::Api { message, .. })) if message.ends_with(PURGING) => {
-                if !std::mem::replace(&mut has_told, true) {
+                answered_at = Some(Instant::now());
+                if said_at.is_none() {
                     progress::line(&format!(
                         "waiting, because {message}. That takes twice the bucket's grace period (12 minutes with a store's default), \
                          and needs the store. It gets no new tenants meanwhile; `ironpage pageserver drain {id} --cancel` undoes that \
                          if you interrupt this command"
                     ));
+                    said_at = answered_at;
+                } else if said_at.is_some_and(|at| at.elapsed() >= PRINT_EVERY) {
+                    progress::line(&format!("still waiting after {} min", began.elapsed().as_secs() / 60));
+                    said_at = answered_at;
                 }
-                std::thread::sleep(PURGE_PAUSE);
             }
+            Err(Error::Endpoint(
+                EndpointError::ApiUnreachable { .. } | EndpointError::Api { code: ApiCode::Unavailable, .. },
+            )) if answered_at.is_some_and(|at| at.elapsed() < AWAY_MAX) => {}
             result => return result,
         }
+        std::thread::sleep(PURGE_PAUSE);
     }
 }
 

@@ -104,6 +104,11 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
     let log = daemon.log.display();
     let if_broken = if_broken(daemon) + &if_gone(cluster, daemon);
     match state {
+        DaemonState::Dead if let Some(fault) = daemon.missing_data_dir().filter(|_| daemon.has_died()) => {
+            let way_out = "Put the disk back and run `ironpage up`. Without the disk, `up` makes the directory anew, and the \
+                           pageserver recovers its tenants from the bucket";
+            vec![Problem::new(daemon.name(), fault.in_words(&daemon.dir), format!("{way_out}{if_broken}"))]
+        }
         DaemonState::Dead if daemon.has_died() => {
             vec![Problem::new(
                 daemon.name(),
@@ -124,8 +129,14 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
             reply.troubles.iter().map(|trouble| of_reported(daemon, trouble)).collect()
         }
         DaemonState::Elsewhere(Err(why)) => {
-            let way_out =
-                format!("Check the network, and `systemctl status ironpage-{}` on its machine{if_broken}", daemon.kind.name());
+            let if_running = match daemon.kind {
+                Kind::Pageserver => format!(". If it runs, check that {} is the right `advertise`", daemon.peer.address.ip()),
+                Kind::Safekeeper => String::new(),
+            };
+            let way_out = format!(
+                "Check the network, and `systemctl status ironpage-{}` on its machine{if_running}{if_broken}",
+                daemon.kind.name()
+            );
             vec![Problem::new(daemon.name(), format!("does not answer ({why})"), way_out)]
         }
     }

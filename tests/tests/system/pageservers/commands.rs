@@ -54,6 +54,7 @@ fn pageservers_are_added_balanced_drained_and_removed() {
     must("pageserver remove 2");
     refused("pageserver remove 2", "there is no pageserver 2");
     assert!(!cluster.dir.join("pageserver-2").exists());
+    refused("tenant move main", "the cluster has only one");
     assert_eq!(session.must("select g from t"), "1");
     assert_eq!(cluster.sql_on("d", "select 2"), "2");
     assert_eq!(cluster.json(&words("pageserver add")), json!({ "id": 3 }));
@@ -75,6 +76,28 @@ fn a_pageserver_neither_lies_in_other_data_nor_takes_any_with_it() {
     cluster.must(&["pageserver", "add", "--data-dir", disk.to_str().unwrap()]);
     cluster.must(&["safekeeper", "add", "--data-dir", disk.join("pageserver-3").to_str().unwrap()]);
     assert_says(&cluster.must_fail(1, &["pageserver", "remove", "3"]), "would also delete");
+    cluster.must(&["destroy", "--yes"]);
+    std::fs::remove_dir_all(disk).unwrap();
+}
+
+#[test]
+fn the_process_monitor_starts_a_pageserver_only_once_its_disk_is_back() {
+    let cluster = Cluster::prepare("pageservers-unmounted");
+    cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
+    let (disk, away) = (cluster.dir.with_extension("disk"), cluster.dir.with_extension("away"));
+    std::fs::create_dir(&disk).unwrap();
+    cluster.must(&["pageserver", "add", "--data-dir", disk.to_str().unwrap()]);
+    move_to(&cluster, "main", 2);
+    let second = cluster.nth("pageserver", 1);
+    signal(second.pid.unwrap(), libc::SIGSTOP);
+    std::fs::rename(&disk, &away).unwrap();
+    cluster.kill(&second);
+    let log = || std::fs::read_to_string(cluster.dir.join("logs/keeper.log")).unwrap();
+    ironpage_tests::wait_until("the process monitor has seen it", super::MINUTE, || log().contains("It stays down"));
+    assert_says(&cluster.must(&["status"]), "has lost its disk");
+    assert!(!disk.exists());
+    std::fs::rename(&away, &disk).unwrap();
+    wait_healthy(&cluster);
     cluster.must(&["destroy", "--yes"]);
     std::fs::remove_dir_all(disk).unwrap();
 }

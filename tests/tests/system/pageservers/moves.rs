@@ -9,6 +9,9 @@ use ironpage_tests::etcd::Etcd;
 use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::{Cluster, Outcome, keeps_within, signal, wait_until};
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -192,6 +195,7 @@ fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() 
     up(&cluster, 2, &on_store(&store));
     let id = cluster.json(&["tenant", "create", "other"])["id"].as_str().unwrap().to_string();
     assert_eq!(owner(&cluster, "other"), 2);
+    cluster.must(&["endpoint", "stop", "main"]);
     let layers = || store.objects().keys().filter(|key| key.contains(&id) && key.ends_with(".layer")).count();
     wait_until("its layers are uploaded", MINUTE, || layers() > 0);
     cluster.must(&["tenant", "create", "kept"]);
@@ -200,7 +204,20 @@ fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() 
     let refusal = cluster.http("DELETE", "/v1/pageservers/2", "");
     assert_says(&refusal.body, "still has tenants");
     cluster.must(&["tenant", "delete", "kept", "--recursive"]);
-    cluster.must(&["pageserver", "remove", "2"]);
+
+    // The wait outlasts a restart of the pageserver that the command asks.
+    store.inject(Fault::Busy.rule().keys_containing("tenants/"));
+    let mut removal = Load(cluster.command(&["pageserver", "remove", "2"]).stderr(Stdio::piped()).spawn().unwrap());
+    let mut said = BufReader::new(removal.0.stderr.take().unwrap()).lines();
+    assert_says(&said.next().unwrap().unwrap(), "waiting, because");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    let stand_in = TcpListener::bind(("127.0.0.1", cluster.port_base + 5)).unwrap();
+    stand_in.set_nonblocking(true).unwrap();
+    wait_until("the command asks in vain", MINUTE, || stand_in.accept().is_ok());
+    drop(stand_in);
+    store.heal();
+    cluster.start();
+    assert!(removal.0.wait().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
     assert_eq!(layers(), 0);
 }
 
