@@ -146,14 +146,15 @@ fn directory(cluster: &Cluster, tenant: &str, branch: &str) -> Result<PathBuf> {
         return Err(Error::Refused(format!("there is no {named}: `ironpage status` lists the branches")));
     };
     let owner = cluster.map().and_then(|map| Some(map.find(tenant)?.placement().owner.0));
-    for pageserver in daemons::pageservers(cluster).into_iter().filter(|daemon| owner.is_none_or(|owner| owner == daemon.id)) {
-        if pageserver.is_elsewhere() {
-            return Err(Error::Refused(format!(
-                "the files of {named} are on {}, another machine: `ironpage tenant move {tenant} --to {}` brings them here",
-                pageserver.name(),
-                daemons::pageserver(cluster).id
-            )));
-        }
+    let local = daemons::local_pageservers(cluster);
+    if let Some(owner) = owner.filter(|owner| local.iter().all(|daemon| daemon.id != *owner)) {
+        return Err(Error::Refused(format!(
+            "the files of {named} are on pageserver-{owner}, whose directory this command does not know: `ironpage tenant move {tenant} \
+             --to {}` brings them here",
+            daemons::pageserver(cluster).id
+        )));
+    }
+    for pageserver in local.into_iter().filter(|daemon| owner.is_none_or(|owner| owner == daemon.id)) {
         let tenants = fs::read_dir(&pageserver.dir).at("list", &pageserver.dir)?.flatten();
         if let Some(dir) = tenants.map(|tenant| tenant.path().join(id.to_string())).find(|dir| dir.is_dir()) {
             return Ok(dir);

@@ -47,6 +47,12 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
             daemon.name()
         )));
     }
+    for daemon in daemons::local_pageservers(&cluster) {
+        if let Some(fault) = daemon.missing_data_dir() {
+            let (name, fault) = (daemon.name(), fault.in_words(&daemon.dir));
+            return Err(Error::Refused(format!("{name} {fault}. Repair that first; `ironpage status` says how")));
+        }
+    }
     check_versions(&cluster)?;
     bucket::refuse_if_left(&cluster)?;
     // The process monitor may be of an earlier release, and would start its own programs.

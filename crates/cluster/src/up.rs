@@ -410,12 +410,12 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
                     process_monitor::dismiss(cluster)?;
                 }
                 cluster.prepare_for_daemons()?;
-                if daemon.missing_data_dir().is_some() {
+                if let Some(fault) = daemon.missing_data_dir() {
                     progress::line(&format!(
-                        "WARNING: {} is missing, so {} makes it anew and recovers its tenants from the bucket. If its disk is only not \
-                         mounted, run `ironpage down`, remove the new directory, and mount the disk",
-                        daemon.dir.display(),
-                        daemon.name()
+                        "WARNING: {} {}, so it makes the directory anew and recovers its tenants from the bucket. If its disk is only \
+                         not mounted, run `ironpage down`, remove the new directory, and mount the disk",
+                        daemon.name(),
+                        fault.in_words(&daemon.dir)
                     ));
                 }
                 match launch::spawn(&daemon, cluster, programs) {

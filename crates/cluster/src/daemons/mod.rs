@@ -35,6 +35,9 @@ const KILL_SECONDS_MAX: u64 = 5;
 /// How long a daemon may take to answer before it counts as starting.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Each start of a daemon creates this file in its directory.
+const LOCK_FILE: &str = "lock";
+
 /// One daemon of the cluster, running or not.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Daemon {
@@ -221,7 +224,9 @@ impl Daemon {
     /// Set if a pageserver's `--data-dir` is missing. Only a command starts it then, because its disk may only be unmounted, and
     /// its tenants would fill the one below.
     pub fn missing_data_dir(&self) -> Option<Fault> {
-        (self.has_data_dir && !self.dir.exists()).then_some(Fault::Missing)
+        // Before it exits, a pageserver whose disk has vanished may make some of its directories again, but not its lock file.
+        let is_gone = self.has_data_dir && matches!(self.dir.join(LOCK_FILE).try_exists(), Ok(false));
+        is_gone.then(|| if self.dir.exists() { Fault::Emptied } else { Fault::Missing })
     }
 
     pub fn name(&self) -> &str {

@@ -2,7 +2,7 @@
 
 use super::{AWAY_MAX, list, wait_until_listed};
 use crate::cluster::Cluster;
-use crate::daemons::{self, Daemon, launch};
+use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State, launch};
 use crate::error::{Error, Result};
 use crate::settings::pageservers::{self, Entry};
 use ironpage_endpoint::api::ApiCode;
@@ -38,6 +38,13 @@ pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
     if cluster.settings.bucket.is_none() {
         return Err(Error::Refused(
             "tenants move through the bucket, and the cluster has none yet: run `ironpage restart` first".into(),
+        ));
+    }
+    // Neither the first map nor the new pageserver's row could be written.
+    let states = daemons::states(&daemons::safekeepers(&cluster), ANSWER_TIMEOUT)?;
+    if states.iter().filter_map(State::reply).count() <= states.len() / 2 {
+        return Err(Error::Refused(
+            "no pageserver was added, because no majority of the safekeepers answers: `ironpage status` says what to do".into(),
         ));
     }
     programs.check_daemons()?;

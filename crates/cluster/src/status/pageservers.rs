@@ -48,10 +48,9 @@ pub fn problems(listing: &Pageservers) -> Vec<Problem> {
 /// Finds pageservers that run although the map lacks them, and silent ones that only the map knows.
 pub fn mismatches(listing: &Pageservers, daemons: &[Daemon], answers: &[Answer<'_>]) -> Vec<Problem> {
     // A pageserver that cannot read the map lists only itself, and reports that.
-    if listing.pageservers.iter().any(|row| row.load.is_some() && !row.problems.is_empty()) {
-        return Vec::new();
-    }
-    let unlisted = answers.iter().map(|(daemon, _)| daemon.id).filter(|id| listing.pageservers.iter().all(|row| row.id != *id));
+    let is_complete = listing.pageservers.iter().all(|row| row.load.is_none() || row.problems.is_empty());
+    let is_unlisted = |id: &u64| is_complete && listing.pageservers.iter().all(|row| row.id != *id);
+    let unlisted = answers.iter().map(|(daemon, _)| daemon.id).filter(is_unlisted);
     let is_known = |id| daemons.iter().any(|daemon| daemon.kind == Kind::Pageserver && daemon.id == id);
     let unknown = listing.pageservers.iter().filter(|row| row.load.is_none() && !is_known(row.id)).map(|row| row.id);
     let problem = |id, what, way_out: String| Problem::new(pageservers::name(id), what, way_out);
@@ -66,4 +65,27 @@ pub fn mismatches(listing: &Pageservers, daemons: &[Daemon], answers: &[Answer<'
 pub fn notice(listing: &Pageservers) -> Option<String> {
     let count = Some(listing.moves.len()).filter(|count| *count > 0)?;
     Some(format!("tenants that are moving to another pageserver: {count}. `ironpage pageserver list` shows their steps"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ironpage_storage_api::pageservers::{Load, Pageserver};
+
+    #[test]
+    fn a_silent_pageserver_is_reported_beside_the_problem_of_another() {
+        let row = |id, load| Pageserver {
+            id,
+            address: String::new(),
+            http: String::new(),
+            is_draining: false,
+            tenants: 0,
+            secondaries: 0,
+            load,
+            problems: vec!["a problem".into()],
+        };
+        let listing = Pageservers { pageservers: vec![row(1, Some(Load::default())), row(2, None)], ..Pageservers::default() };
+        let subjects: Vec<_> = mismatches(&listing, &[], &[]).into_iter().map(|problem| problem.subject).collect();
+        assert_eq!(subjects, ["pageserver-2"]);
+    }
 }

@@ -96,10 +96,23 @@ fn the_process_monitor_starts_a_pageserver_only_once_its_disk_is_back() {
     ironpage_tests::wait_until("the process monitor has seen it", super::MINUTE, || log().contains("It stays down"));
     assert_says(&cluster.must(&["status"]), "has lost its disk");
     assert!(!disk.exists());
+    // The pageserver may have made this before it noticed the loss.
+    std::fs::create_dir_all(disk.join("pageserver-2/attachments")).unwrap();
+    ironpage_tests::wait_until("the process monitor has seen that", super::MINUTE, || log().contains("has none of its data"));
+    assert_says(&cluster.must_fail(1, &["restart"]), "pageserver-2 has lost its disk");
+    std::fs::remove_dir_all(&disk).unwrap();
     std::fs::rename(&away, &disk).unwrap();
     wait_healthy(&cluster);
     cluster.must(&["destroy", "--yes"]);
     std::fs::remove_dir_all(disk).unwrap();
+}
+
+#[test]
+fn no_pageserver_is_added_without_a_majority_of_the_safekeepers() {
+    let cluster = Cluster::up("pageservers-minority");
+    (0..2).for_each(|number| cluster.kill(&cluster.nth("safekeeper", number)));
+    assert_says(&cluster.must_fail(1, &["pageserver", "add"]), "no majority of the safekeepers answers");
+    assert_eq!(items(&cluster.json(&["tenant", "list"])).len(), 1);
 }
 
 fn words(line: &str) -> Vec<&str> {

@@ -89,7 +89,11 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
     assert_says(&refusal(&configure("mapless", 3, 62, "")), "would take the tenants of the cluster's other pageservers");
     assert_says(&refusal(&configure("copied", 3, 60, &with_map)), "has pageserver 2 at this one's address");
     fs::write(at("wrong-roster"), fs::read_to_string(at("roster")).unwrap().replacen("127.0.0.1", "127.0.0.2", 2)).unwrap();
+    let other = Cluster::up("pageservers-other");
+    let other_roster = format!("{:?}", other.dir.join("run/roster"));
     for (name, right, wrong, said) in [
+        ("short", "roster = 'roster'".into(), format!("safekeepers = [{:?}]", address(1)), "its list lacks safekeepers"),
+        ("foreign", "'roster'".into(), other_roster, "know none of the cluster's tenants"),
         ("minority", "'roster'".into(), "'wrong-roster'".into(), "does not join the cluster: no majority of the safekeepers"),
         ("prefix", store.url(), format!("{}-wrong", store.url()), "is not the cluster's bucket"),
         (
@@ -105,7 +109,9 @@ fn an_installed_cluster_gains_a_pageserver_by_its_configuration_file() {
         let _third = Load(daemon("pageserver", &file).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
         wait_until(&format!("its log says '{said}'"), MINUTE, || fs::read_to_string(&log).unwrap().contains(said));
     }
+    drop(other);
     assert_eq!(column(&cluster, "/tenants"), [0, 1]);
+    assert_says(&cluster.must_fail(1, &["layers", "main", "--check"]), "are on pageserver-2");
     assert_eq!(cluster.process("pageserver", "pageserver-2").state, "running");
 
     // A copy that starts while the original is frozen cannot be refused, so `status` reports it.
