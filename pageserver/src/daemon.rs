@@ -3,8 +3,8 @@
 use crate::api;
 use crate::branches::{BranchError, Branches};
 use crate::mirror::BucketOptions;
-use crate::placement::{MapOptions, PlacementError, refuse_map_in};
-use crate::pool::{Pool, PoolError};
+use crate::placement::{MapOptions, PlacementError, Placements, refuse_map_in};
+use crate::pool::{Pool, PoolError, watch_roster};
 use crate::service::Service;
 use crate::store::StoreConfig;
 use crate::timeline::TimelinesConfig;
@@ -58,6 +58,10 @@ pub enum Safekeepers {
     Fixed(Vec<Address>),
     /// The file of a roster.
     Roster(PathBuf),
+    /// The same, and all pageservers read this one file. So the cluster map needs no list.
+    SharedRoster(PathBuf),
+    /// Only the cluster map has the list.
+    FromMap,
 }
 
 /// Why the daemon did not start, or had to end.
@@ -114,15 +118,15 @@ pub fn run(config: Config) -> Result<(), Error> {
     let model = ironpage_daemon::core::device_model(config.device_model.as_deref())?;
     ironpage_daemon::core::report_huge_pages();
     let core = ironpage_io::Config {
-        pinned: Some(lock.file()),
+        data_dir: Some(lock.dir()),
         model,
         on_stall: Some(ironpage_daemon::core::report_stall),
         ..ironpage_io::Config::default()
     };
-    ironpage_io::run(core, || serve(config, WorkerConfig::of(programs), version))?
+    ironpage_io::run(core, || serve(config, &lock, WorkerConfig::of(programs), version))?
 }
 
-async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<(), Error> {
+async fn serve(config: Config, lock: &DirLock, worker: WorkerConfig, version: String) -> Result<(), Error> {
     let mut shutdown = std::pin::pin!(ironpage_io::signal::shutdown());
     ironpage_io::cores::start(config.cores).await?;
     let worker = Worker::new(worker);
@@ -130,6 +134,10 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
     let placements = match config.map {
         Some(options) => Some(options.open(&config.dir).await?),
         None => refuse_map_in(&config.dir).await.map(|()| None)?,
+    };
+    let pool = match race(open_pool(config.safekeepers, placements.clone()), &mut shutdown).await {
+        First::Left(pool) => pool?,
+        First::Right(signal) => return end_start(&worker, signal),
     };
     let store = StoreConfig {
         memory_bytes_max: config.memory_layer_bytes,
@@ -140,10 +148,6 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
         ..StoreConfig::default()
     };
     let timelines = TimelinesConfig { dir: config.dir.clone(), store };
-    let pool = match config.safekeepers {
-        Safekeepers::Fixed(addresses) => Pool::from(addresses),
-        Safekeepers::Roster(path) => Pool::watch(&path).await?,
-    };
     notice::send(Notice::Status, "opening the data directory, or filling it from the bucket; the log says more");
     let has_bucket = timelines.store.bucket.is_some();
     // A recovery may wait for the bucket for ever.
@@ -153,11 +157,7 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
             true => Error::DamagedWithoutBucket { dir: config.dir.clone(), error: Box::new(error) },
             false => Error::Timelines { dir: config.dir.clone(), error: Box::new(error) },
         })?,
-        First::Right(signal) => {
-            worker.stop();
-            info!("stopped by {:?} during the start", signal?);
-            return Ok(());
-        }
+        First::Right(signal) => return end_start(&worker, signal),
     };
     let listener = listen("--listen", &config.listen)?;
     let http = config.http_listen.as_ref().map(|address| listen("--http-listen", address)).transpose()?;
@@ -181,7 +181,7 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
     let serving = ironpage_io::spawn(async move { service.serve(listener).await });
     let troubles = branches.troubles().clone();
     let feeding = ironpage_io::spawn(watchdog::feed(async move || troubles.all()));
-    let signal = match race(shutdown, wait_until_vanished(&config.dir)).await {
+    let signal = match race(shutdown, wait_until_vanished(&config.dir, lock)).await {
         First::Left(signal) => signal?,
         First::Right(()) => {
             worker.stop();
@@ -200,10 +200,34 @@ async fn serve(config: Config, worker: WorkerConfig, version: String) -> Result<
     Ok(())
 }
 
-/// Returns once the directory was removed, emptied or moved. Open files would hide that, and later changes would leave a partial
-/// directory, which does not recover by itself. Errors of the disk prove nothing.
-async fn wait_until_vanished(dir: &Path) {
-    while !matches!(fs::exists(dir.join(JOURNAL_FILE)).await, Ok(false)) {
+fn end_start(worker: &Worker, signal: Result<impl std::fmt::Debug, IoError>) -> Result<(), Error> {
+    worker.stop();
+    info!("stopped by {:?} during the start", signal?);
+    Ok(())
+}
+
+/// A pageserver without a list of its own waits here for that of the cluster map.
+async fn open_pool(safekeepers: Safekeepers, placements: Option<Placements>) -> Result<Pool, Error> {
+    let (mut pool, placements) = (Pool::default(), placements.filter(|_| !matches!(safekeepers, Safekeepers::SharedRoster(_))));
+    match (safekeepers, placements.clone()) {
+        (Safekeepers::Fixed(addresses), _) => pool = Pool::from(addresses),
+        (Safekeepers::FromMap, _) => notice::send(Notice::Status, "reading the cluster map; the log says more"),
+        (Safekeepers::Roster(path), Some(placements)) => watch_roster(path, move |it| placements.set_own_roster(it)).await?,
+        (Safekeepers::Roster(path) | Safekeepers::SharedRoster(path), _) => {
+            let pool = pool.clone();
+            watch_roster(path, move |roster| pool.set(roster)).await?;
+        }
+    }
+    if let Some(placements) = placements {
+        placements.supply(&pool).await;
+    }
+    Ok(pool)
+}
+
+/// Returns once the directory was removed, emptied, moved or replaced. Open files would hide that, and later changes would leave a
+/// partial directory, which does not recover by itself. Errors of the disk prove nothing.
+async fn wait_until_vanished(dir: &Path, lock: &DirLock) {
+    while !lock.dir().has_vanished() && !matches!(fs::exists(dir.join(JOURNAL_FILE)).await, Ok(false)) {
         sleep(DIRECTORY_CHECK_PERIOD).await;
     }
 }

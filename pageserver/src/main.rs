@@ -41,9 +41,13 @@ struct Arguments {
     /// The safekeepers whose WAL is read, if they never change. Each keeps all timelines.
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with = "roster")]
     safekeepers: Option<String>,
-    /// A file that names the safekeepers. Whenever it changes, timelines and generation records move to match it.
-    #[arg(long, value_name = "FILE", required_unless_present = "safekeepers")]
+    /// A file that names the safekeepers. Whenever it changes, timelines and generation records move to match it. With a cluster
+    /// map, only the pageserver host needs it.
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["safekeepers", "etcd", "map"])]
     roster: Option<PathBuf>,
+    /// Says that all pageservers read this same --roster, so that the cluster map need not pass it on.
+    #[arg(long, requires = "roster")]
+    shared_roster: bool,
     /// Directory of PostgreSQL's programs: `pg_config --bindir` says which. The oldest installed version if not given.
     #[arg(long, value_name = "DIR")]
     postgres_bindir: Option<PathBuf>,
@@ -145,7 +149,7 @@ impl Settings for Arguments {
         self.http_listen.iter().try_for_each(|address| check_listener("http_listen", address))?;
         self.map()?;
         ironpage_daemon::core::check_device_model(self.device_model.as_deref())?;
-        if let Safekeepers::Roster(path) = self.safekeepers()? {
+        if let Safekeepers::Roster(path) | Safekeepers::SharedRoster(path) = self.safekeepers()? {
             let text =
                 std::fs::read(&path).map_err(|error| format!("cannot read the safekeeper list {}: {error}", path.display()))?;
             let roster = String::from_utf8_lossy(&text).parse::<Roster>();
@@ -201,7 +205,9 @@ impl Arguments {
 
     fn safekeepers(&self) -> Result<Safekeepers, String> {
         match (&self.roster, parse_addresses(self.safekeepers.as_deref().unwrap_or_default())?) {
+            (Some(path), _) if self.shared_roster => Ok(Safekeepers::SharedRoster(path.clone())),
             (Some(path), _) => Ok(Safekeepers::Roster(path.clone())),
+            (None, _) if self.safekeepers.is_none() && self.map()?.is_some() => Ok(Safekeepers::FromMap),
             (None, none) if none.is_empty() => Err("--safekeepers is empty: name at least one, like 127.0.0.1:5440".into()),
             (None, addresses) => Ok(Safekeepers::Fixed(addresses)),
         }

@@ -51,28 +51,6 @@ impl From<Vec<Address>> for Pool {
 }
 
 impl Pool {
-    /// Reads the roster in `path`, now and whenever it changes. If a later read fails, the last good roster stays.
-    pub async fn watch(path: &Path) -> Result<Pool, PoolError> {
-        let (pool, path) = (Pool::default(), path.to_path_buf());
-        pool.set(read(&path).await?);
-        let watched = pool.clone();
-        drop(ironpage_io::spawn(async move {
-            let mut said = String::new();
-            loop {
-                sleep(READ_PERIOD).await;
-                match read(&path).await {
-                    Ok(roster) => {
-                        said.clear();
-                        watched.set(roster);
-                    }
-                    Err(error) if std::mem::replace(&mut said, error.to_string()) != said => warn!("{error}; the last one stays"),
-                    Err(_) => {}
-                }
-            }
-        }));
-        Ok(pool)
-    }
-
     pub fn set(&self, roster: Roster) {
         if self.roster().is_some_and(|present| *present == roster) {
             return;
@@ -124,6 +102,26 @@ impl Pool {
         let is_known = self.roster().is_some() && !branch.safekeepers.is_empty();
         (if is_known { branch.safekeepers.len() } else { self.addresses().len() }) / 2 + 1
     }
+}
+
+/// Passes the roster in `path` to `take`, now and after each further read. If a later read fails, the last good roster stays.
+pub async fn watch_roster(path: PathBuf, take: impl Fn(Roster) + 'static) -> Result<(), PoolError> {
+    take(read(&path).await?);
+    drop(ironpage_io::spawn(async move {
+        let mut said = String::new();
+        loop {
+            sleep(READ_PERIOD).await;
+            match read(&path).await {
+                Ok(roster) => {
+                    said.clear();
+                    take(roster);
+                }
+                Err(error) if std::mem::replace(&mut said, error.to_string()) != said => warn!("{error}; the last one stays"),
+                Err(_) => {}
+            }
+        }
+    }));
+    Ok(())
 }
 
 async fn read(path: &Path) -> Result<Roster, PoolError> {

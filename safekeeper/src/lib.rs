@@ -79,7 +79,7 @@ pub fn run(config: Config) -> Result<()> {
     let model = ironpage_daemon::core::device_model(config.device_model.as_deref())?;
     ironpage_daemon::core::report_huge_pages();
     let core = ironpage_io::Config {
-        pinned: Some(lock.file()),
+        data_dir: Some(lock.dir()),
         model,
         on_stall: Some(ironpage_daemon::core::report_stall),
         ..ironpage_io::Config::default()

@@ -9,6 +9,7 @@ use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::names::MAIN;
 use ironpage_layout::metadata::{self, BranchKind, BranchRecord, Catalogue};
 use ironpage_layout::{Lsn, TenantId};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -22,6 +23,16 @@ pub fn branches(cluster: &Cluster) -> Result<Vec<Branch>> {
         .or_else(|_| journal(cluster).map(|journal| [present(&journal), of_other_machines(cluster)].concat()))?;
     all.sort_by(|a, b| order(a).cmp(&order(b)));
     Ok(all)
+}
+
+/// A note if `known` lacks the branches of tenants whose pageservers do not serve them.
+pub(crate) fn gaps(cluster: &Cluster, known: &[Branch]) -> Option<String> {
+    let (map, listed) = (cluster.map()?, BTreeSet::from_iter(known.iter().map(|branch| &branch.tenant)));
+    let api = Api::with_patience(cluster.pageserver_http(), PATIENCE);
+    // A tenant may also have no branch.
+    let unlisted =
+        map.tenants().map(|tenant| &tenant.name).find(|name| !listed.contains(name) && api.find_tenant(name).is_err())?;
+    Some(format!("the branches of tenants that no pageserver serves now are left out, such as those of tenant '{unlisted}'"))
 }
 
 fn order(branch: &Branch) -> (bool, &str, i64, &str) {

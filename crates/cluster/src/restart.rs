@@ -6,6 +6,7 @@ use crate::control::options::ControlOptions;
 use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State, launch};
 use crate::error::{Error, Result};
 use crate::follow::{self, follower};
+use crate::pageserver::share_roster_or_warn;
 use crate::settings::bucket::BucketSettings;
 use crate::{bucket, control, endpoint, installed, process_monitor, up};
 use ironpage_agent::machine::service::Service;
@@ -103,6 +104,7 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals, cl
     } else {
         restart_pageserver()?;
     }
+    share_roster_or_warn(cluster);
     for follower in follower::all(cluster) {
         if follower.process()?.is_some() {
             follower.pause()?;

@@ -267,6 +267,7 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
         }
     }
     if cluster.settings.pageservers.is_some() || cluster.installed().is_some() {
+        pageserver::share_roster_or_warn(&cluster);
         pageserver::wait_until_listed(&cluster, signals)?.inspect(|why| progress::line(&format!("WARNING: {why}")));
         [MAIN, METADATA].into_iter().try_for_each(|tenant| pageserver::wait_until_attached(&cluster, tenant, signals))?;
     }

@@ -3,7 +3,8 @@
 // The lock is taken before a core runs, so there is no ring yet that could do this I/O.
 #![allow(clippy::disallowed_methods)]
 
-use std::fs::{File, OpenOptions, TryLockError};
+use ironpage_io::fs::DataDir;
+use std::fs::{OpenOptions, TryLockError};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use std::time::{Duration, Instant};
 /// happen, and its ports are still taken.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Holds a data directory for this process. The kernel releases the lock when the process ends, for whatever reason. If the lock
-/// file is also passed to `ironpage_io::Config::pinned`, the kernel releases it only after the last write of the process has
+/// Holds a data directory for this process. The kernel releases the lock when the process ends, for whatever reason. If the
+/// directory is also passed to `ironpage_io::Config::data_dir`, the kernel releases it only after the last write of the process has
 /// ended.
 #[derive(Debug, Clone)]
 pub struct DirLock {
-    file: Arc<File>,
+    dir: Arc<DataDir>,
 }
 
 /// Why a directory cannot be used.
@@ -38,9 +39,9 @@ impl DirLock {
         DirLock::acquire_within(dir, PATIENCE)
     }
 
-    /// The lock file, to pass to `ironpage_io::Config::pinned`.
-    pub fn file(&self) -> Arc<File> {
-        self.file.clone()
+    /// The value for `ironpage_io::Config::data_dir`.
+    pub fn dir(&self) -> Arc<DataDir> {
+        self.dir.clone()
     }
 
     fn acquire_within(dir: &Path, patience: Duration) -> Result<DirLock, LockError> {
@@ -64,7 +65,7 @@ impl DirLock {
         }
         // The process id only tells people which process to look for. The file may stay empty on a full disk.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-        Ok(DirLock { file: Arc::new(file) })
+        Ok(DirLock { dir: Arc::new(DataDir::open(dir, file).map_err(unusable("cannot be opened"))?) })
     }
 }
 

@@ -43,7 +43,8 @@ pub enum Error {
     #[error(transparent)]
     Version(#[from] ironpage_layout::postgres::version::Unsupported),
     #[error(
-        "no quorum for an election of branch '{branch}': {answered} of {members} safekeepers answered, {needed} are needed. {reasons}"
+        "no quorum for an election of branch '{branch}': {answered} of {members} safekeepers answered, {}. {reasons}",
+        if answered < needed { format!("{needed} are needed") } else { format!("but fewer than {needed} are ready") }
     )]
     NoQuorum { branch: String, answered: usize, members: usize, needed: usize, reasons: String },
     #[error(

@@ -2,6 +2,7 @@
 
 use crate::node;
 use crate::placement::Placement;
+use crate::safekeepers::SafekeeperList;
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_storage_api::text;
@@ -10,7 +11,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::{fmt, str};
 
-const FORMAT: u32 = 1;
+/// Format 2 adds the safekeeper list. A map without one keeps format 1, so pageservers can be upgraded one at a time.
+const FORMAT: u32 = 2;
+const FORMAT_WITHOUT_LIST: u32 = 1;
 /// A pageserver keeps its copy of the map under this name in its directory.
 pub const FILE_NAME: &str = "map.json";
 /// Number of edits in one change. etcd takes 128 operations in a transaction by default (`--max-txn-ops`).
@@ -27,13 +30,14 @@ pub struct Version {
     pub stamp: u32,
 }
 
-/// The pageservers of a cluster, and their tenants.
+/// The pageservers of a cluster, their tenants, and their safekeepers.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Map {
     pub version: Version,
     pageservers: BTreeMap<NodeId, Pageserver>,
     tenants: BTreeMap<TenantId, Tenant>,
     names: BTreeMap<String, TenantId>,
+    safekeepers: Option<SafekeeperList>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -64,6 +68,7 @@ pub enum Edit {
     PageserverGone(#[serde(with = "node")] NodeId),
     Tenant(Tenant),
     TenantGone(#[serde(with = "text")] TenantId),
+    Safekeepers(SafekeeperList),
 }
 
 /// Takes the map from one version to the next, as a whole or not at all.
@@ -80,7 +85,7 @@ pub struct Change {
 pub enum MapError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("it has format {0}, and this release reads format {FORMAT}")]
+    #[error("it has format {0}, and this release reads formats up to {FORMAT}")]
     Format(u32),
     #[error("its checksum is wrong")]
     Checksum,
@@ -103,6 +108,8 @@ struct File<P, T> {
     version: Version,
     pageservers: Vec<P>,
     tenants: Vec<T>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    safekeepers: Option<SafekeeperList>,
 }
 
 impl Map {
@@ -122,9 +129,14 @@ impl Map {
         Ok(map)
     }
 
+    pub fn with_safekeepers(self, safekeepers: Option<SafekeeperList>) -> Map {
+        Map { safekeepers, ..self }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let (pageservers, tenants) = (self.pageservers().collect(), self.tenants().collect());
-        let file = File { format: FORMAT, version: self.version, pageservers, tenants };
+        let file =
+            File { format: self.format(), version: self.version, pageservers, tenants, safekeepers: self.safekeepers.clone() };
         sealed(&serde_json::to_vec(&file).expect("a map has only numbers and text"))
     }
 
@@ -135,15 +147,22 @@ impl Map {
             return Err(MapError::Checksum);
         }
         Map::check_format(serde_json::from_slice::<Head>(bytes)?.format)?;
-        let File { version, pageservers, tenants, .. } = serde_json::from_slice(bytes)?;
-        Map::new(version, pageservers, tenants)
+        let File { version, pageservers, tenants, safekeepers, .. } = serde_json::from_slice(bytes)?;
+        Ok(Map::new(version, pageservers, tenants)?.with_safekeepers(safekeepers))
     }
 
-    /// The format of the rows that this release writes.
-    pub const FORMAT: u32 = FORMAT;
+    /// The lowest format that can hold this map.
+    pub fn format(&self) -> u32 {
+        if self.safekeepers.is_some() { FORMAT } else { FORMAT_WITHOUT_LIST }
+    }
 
     pub fn check_format(format: u32) -> Result<(), MapError> {
-        if format == FORMAT { Ok(()) } else { Err(MapError::Format(format)) }
+        if (FORMAT_WITHOUT_LIST..=FORMAT).contains(&format) { Ok(()) } else { Err(MapError::Format(format)) }
+    }
+
+    /// `None` if each pageserver reads the list from a file.
+    pub fn safekeepers(&self) -> Option<&SafekeeperList> {
+        self.safekeepers.as_ref()
     }
 
     pub fn pageservers(&self) -> impl Iterator<Item = &Pageserver> + Clone {
@@ -213,6 +232,7 @@ impl Map {
                 self.tenants.insert(tenant.id, tenant.clone());
             }
             Edit::TenantGone(id) => self.remove(*id),
+            Edit::Safekeepers(list) => self.safekeepers = Some(list.clone()),
         }
         Ok(())
     }
@@ -232,6 +252,13 @@ fn sealed(object: &[u8]) -> Vec<u8> {
 
 fn end_of(covered: &[u8]) -> String {
     format!(r#","crc32c":"{:08x}"}}"#, crc32c(covered))
+}
+
+impl Change {
+    /// The format that a map of format `before` has after this change.
+    pub fn format_after(&self, before: u32) -> u32 {
+        if self.edits.iter().any(|edit| matches!(edit, Edit::Safekeepers(_))) { FORMAT } else { before }
+    }
 }
 
 impl Tenant {
@@ -316,7 +343,7 @@ pub(crate) mod tests {
     #[test]
     fn refuses_a_map_that_is_too_new_or_contradicts_itself() {
         for (old, new, why) in [
-            (r#""format":1"#, r#""format":2"#, "it has format 2"),
+            (r#""format":1"#, r#""format":3"#, "it has format 3"),
             (r#"{"id":2"#, r#"{"id":1"#, "pageserver 1 twice"),
             (r#""owner":2"#, r#""owner":7"#, "placed on pageserver 7"),
             (r#""number":3"#, r#""number":65536"#, "65536"),

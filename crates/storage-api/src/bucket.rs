@@ -13,7 +13,8 @@ pub struct Status {
     pub grace_seconds: u64,
     /// The cluster that has taken the bucket over, if one has.
     pub taken_by: Option<String>,
-    /// Whether another pageserver has claimed one of the tenants, or had it since this one's directory was written.
+    /// Whether another pageserver has claimed one of the tenants, or had it since this one's directory was written. With a cluster
+    /// map: whether that names another pageserver as the one on the pageserver host.
     #[serde(default)]
     pub is_replaced: bool,
     /// What keeps the pageserver from uploading, deleting or recovering, in whole sentences.

@@ -104,6 +104,9 @@ pub struct Rebalance {
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ordered {
     pub moves: Vec<TenantMove>,
+    /// The moves to a pageserver that its drain has called off.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub called_off: Vec<TenantMove>,
 }
 
 /// The answer to `POST /v1/pageservers/rebuild-map`.

@@ -3,15 +3,26 @@
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::{Handle, Names};
 use crate::error::Errno;
-use crate::fs::{Entry, Options, Space, Stat};
+use crate::fs::{DataDir, Entry, Options, Space, Stat};
 
 /// From linux/magic.h.
 const EXT4: u32 = 0xef53;
 
-pub(crate) struct Posix;
+#[derive(Default)]
+pub(crate) struct Posix {
+    pub data_dir: Option<Arc<DataDir>>,
+}
+
+impl Posix {
+    /// Returns the path, unless it is in a data directory that has vanished.
+    fn changeable<'a>(&self, path: &'a Path) -> Result<&'a Path, Errno> {
+        self.data_dir.as_ref().map_or(Ok(()), |dir| dir.check(path)).map(|()| path)
+    }
+}
 
 impl Names for Posix {
     fn open(&mut self, path: &Path, options: &Options) -> Result<Handle, Errno> {
@@ -32,7 +43,7 @@ impl Names for Posix {
                 flags |= flag;
             }
         }
-        open(path, flags)
+        open(if options.write { self.changeable(path)? } else { path }, flags)
     }
 
     fn open_dir(&mut self, path: &Path) -> Result<Handle, Errno> {
@@ -77,15 +88,15 @@ impl Names for Posix {
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> Result<(), Errno> {
-        Ok(std::fs::rename(from, to)?)
+        Ok(std::fs::rename(self.changeable(from)?, self.changeable(to)?)?)
     }
 
     fn remove_file(&mut self, path: &Path) -> Result<(), Errno> {
-        Ok(std::fs::remove_file(path)?)
+        Ok(std::fs::remove_file(self.changeable(path)?)?)
     }
 
     fn hard_link(&mut self, from: &Path, to: &Path) -> Result<(), Errno> {
-        Ok(std::fs::hard_link(from, to)?)
+        Ok(std::fs::hard_link(from, self.changeable(to)?)?)
     }
 
     fn entry(&mut self, path: &Path) -> Result<Entry, Errno> {
@@ -108,15 +119,15 @@ impl Names for Posix {
     }
 
     fn remove_dir(&mut self, path: &Path) -> Result<(), Errno> {
-        Ok(std::fs::remove_dir(path)?)
+        Ok(std::fs::remove_dir(self.changeable(path)?)?)
     }
 
     fn remove_dir_all(&mut self, path: &Path) -> Result<(), Errno> {
-        Ok(std::fs::remove_dir_all(path)?)
+        Ok(std::fs::remove_dir_all(self.changeable(path)?)?)
     }
 
     fn create_dir_all(&mut self, path: &Path) -> Result<(), Errno> {
-        Ok(std::fs::create_dir_all(path)?)
+        Ok(std::fs::create_dir_all(self.changeable(path)?)?)
     }
 
     fn read_dir(&mut self, path: &Path) -> Result<Vec<String>, Errno> {

@@ -1,6 +1,7 @@
 //! The driver of real machines: one io_uring per thread.
 
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
@@ -9,6 +10,7 @@ use super::posix::Posix;
 use super::random::SplitMix;
 use super::{Completion, Driver, Full, Names, Op, Sockets, Token, Wait};
 use crate::error::{Errno, Error};
+use crate::fs::DataDir;
 use crate::time::Instant;
 
 /// user_data of cancel requests, whose own completions are ignored. No token has this value, because `Token::slot` stays below
@@ -55,13 +57,14 @@ impl Ring {
         // A thread that waits with any request pending, even an accept, counts as iowait. Linux 6.15 has a flag against that.
         let mut events = EnterFlags::GETEVENTS;
         events.set(EnterFlags::NO_IOWAIT, ring.params().is_feature_no_iowait());
-        Ok(Self { entrance, ring, events, links: Links::default(), random: SplitMix(seed), names: Posix })
+        Ok(Self { entrance, ring, events, links: Links::default(), random: SplitMix(seed), names: Posix::default() })
     }
 
-    /// Keeps `file` open as long as the ring exists in the kernel; see `Config::pinned`.
-    pub fn pin(&self, file: &impl AsRawFd) -> Result<(), Error> {
-        let registered = self.ring.submitter().register_files(&[file.as_raw_fd()]);
-        registered.map_err(|error| Error::Ring { step: "registering the pinned file", errno: error.into() })
+    /// Guards the directory, and keeps its lock open as long as the ring exists in the kernel.
+    pub fn work_in(&mut self, dir: Arc<DataDir>) -> Result<(), Error> {
+        let registered = self.ring.submitter().register_files(&[dir.lock().as_raw_fd()]);
+        self.names.data_dir = Some(dir);
+        registered.map_err(|error| Error::Ring { step: "registering the lock file", errno: error.into() })
     }
 
     /// One io_uring_enter: hands over everything that was pushed, and waits for `want` completions.

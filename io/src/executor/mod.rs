@@ -14,7 +14,6 @@ mod stepped;
 mod task;
 mod timers;
 
-use std::fs::File;
 use std::future::Future;
 use std::panic::Location;
 use std::sync::Arc;
@@ -28,6 +27,7 @@ pub(crate) use timers::TimerKey;
 use crate::driver::Driver;
 use crate::driver::ring::Ring;
 use crate::error::Error;
+use crate::fs::DataDir;
 use crate::metrics::{Stall, TaskName};
 use crate::sched::DeviceModel;
 
@@ -39,10 +39,8 @@ pub struct Config {
     pub sq_entries: u32,
     /// Seed of [`random`]; `None` gets one from the kernel.
     pub seed: Option<u64>,
-    /// A file that stays open until the last operation of this core has ended, such as the lock of a data directory. That holds
-    /// even if the process is killed: the kernel takes a ring apart some time after its process is gone, and until then writes in
-    /// flight still happen.
-    pub pinned: Option<Arc<File>>,
+    /// The directory that this process has locked.
+    pub data_dir: Option<Arc<DataDir>>,
     /// The performance of the disk, for the scheduler.
     pub model: DeviceModel,
     /// Called for tasks that held the core for longer than [`STALL`](crate::metrics::STALL): once a minute with all of them since
@@ -52,7 +50,7 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        Self { sq_entries: 512, seed: None, pinned: None, model: DeviceModel::default(), on_stall: None }
+        Self { sq_entries: 512, seed: None, data_dir: None, model: DeviceModel::default(), on_stall: None }
     }
 }
 
@@ -66,9 +64,9 @@ pub fn run<F: Future>(config: Config, main: impl FnOnce() -> F) -> Result<F::Out
     // SAFETY: no handler is installed.
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
     raise_open_files();
-    let ring = Ring::new(config.sq_entries, config.seed)?;
-    if let Some(file) = &config.pinned {
-        ring.pin(file)?;
+    let mut ring = Ring::new(config.sq_entries, config.seed)?;
+    if let Some(dir) = &config.data_dir {
+        ring.work_in(dir.clone())?;
     }
     crate::buf::prepare();
     let core = Core::enter(Box::new(ring), config.model.clone(), config.on_stall)?;

@@ -5,6 +5,7 @@
 //! the ring too. All functions are `async`, so that any of them can move to the ring without changes above.
 
 mod class;
+mod data_dir;
 mod directories;
 mod durability;
 mod file;
@@ -15,6 +16,7 @@ mod poison;
 mod shared_flush;
 
 pub use class::SharedClass;
+pub use data_dir::DataDir;
 pub(crate) use directories::Directories;
 pub use durability::{Choice, Durability, Source, choose_durability};
 pub use file::{File, Options};

@@ -113,6 +113,7 @@ impl Call<'_> {
             Endpoint::Bucket => self.bucket().await,
             Endpoint::Moves => self.moves().await,
             Endpoint::Losses => self.losses().await,
+            Endpoint::BecomeSource => self.become_source().await,
             Endpoint::TakeReadings => self.take_readings().await,
             Endpoint::OpenApi => {
                 self.query.none()?;

@@ -11,7 +11,7 @@ use ironpage_io::time::timeout;
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_map::balance::{Capacity, Demand, Plan};
 use ironpage_map::{Edit, Map, Pageserver, Placement, Tenant};
-use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, PURGING, Rebalance};
+use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, PURGING, Rebalance, TenantMove};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -147,7 +147,7 @@ impl Call<'_> {
         if to != row.owner && row.former != Some(to) {
             survey.check_owner(row.owner, manner)?;
         }
-        order(peers, [(id, to)].into(), manner).await
+        Ok(answer(202, order(peers, [(id, to)].into(), manner).await?))
     }
 
     pub(super) async fn drain(&self) -> Result<Response, ApiError> {
@@ -167,21 +167,27 @@ impl Call<'_> {
             set_draining(peers, node, Draining::No).await?;
             return Err(survey.nowhere());
         }
-        let (mut plan, mut orders) = (survey.plan(), BTreeMap::new());
-        let mut leaving: Vec<_> =
-            survey.map.tenants().filter(|it| it.placement().pageservers().any(|other| other == node)).collect();
-        leaving.sort_by_key(|tenant| std::cmp::Reverse(survey.demand(tenant.id).bytes));
-        for (tenant, row) in leaving.into_iter().map(|tenant| (tenant.id, tenant.placement())) {
-            let is_active = |id| survey.map.pageserver(id).is_some_and(|it| !it.is_draining);
-            let can_take = |id| is_active(id) && survey.silence_of(id).is_none() && !survey.is_full(id);
+        let (mut plan, mut leaving, mut arriving, mut called_off) = (survey.plan(), BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut tenants: Vec<_> =
+            survey.map.tenants().filter(|it| [it.placement().owner, it.placement().destination()].contains(&node)).collect();
+        tenants.sort_by_key(|tenant| std::cmp::Reverse(survey.demand(tenant.id).bytes));
+        let is_active = |id| survey.map.pageserver(id).is_some_and(|it| !it.is_draining);
+        for (tenant, row) in tenants.into_iter().map(|tenant| (tenant, tenant.placement())) {
             let to = match row.destination() {
-                to if row.owner != node => Some(row.owner).filter(|_| to == node),
-                to if can_take(to) => Some(to),
-                _ => Some(plan.place_near(survey.demand(tenant), node, row.secondary).ok_or_else(|| survey.nowhere())?),
+                // If the owner drains too, its tenant needs another destination instead.
+                _ if is_active(row.owner) => {
+                    called_off.extend(shown_move(tenant));
+                    row.owner
+                }
+                to if is_active(to) && survey.silence_of(to).is_none() && !survey.is_full(to) => to,
+                _ => plan.place_near(survey.demand(tenant.id), node, row.secondary).ok_or_else(|| survey.nowhere())?,
             };
-            orders.extend(to.map(|to| (tenant, to)));
+            if row.owner == node { &mut leaving } else { &mut arriving }.insert(tenant.id, to);
         }
-        order(peers, orders, manner).await
+        // Force is only meant for the pageserver of this drain.
+        let redirected = order(peers, arriving, Manner::Planned).await?;
+        let moves = [order(peers, leaving, manner).await?, redirected].concat();
+        Ok(Response::json(202, &Ordered { moves, called_off }))
     }
 
     /// The tenants that have not left yet stay.
@@ -206,13 +212,10 @@ impl Call<'_> {
         let survey = self.survey(peers, Sizes::OfAll).await?;
         let orders: BTreeMap<_, _> = survey.plan_of(|_| true).rebalance().into_iter().collect();
         if !dry_run {
-            return order(peers, orders, Manner::Planned).await;
+            return Ok(answer(202, order(peers, orders, Manner::Planned).await?));
         }
         let ordered = |(id, to)| survey.map.tenant(id).map(|it| Tenant::new(id, &it.name, it.placement().ordered_to(to)));
-        Ok(Response::json(
-            200,
-            &Ordered { moves: orders.into_iter().filter_map(ordered).filter_map(|it| shown_move(&it)).collect() },
-        ))
+        Ok(answer(200, orders.into_iter().filter_map(ordered).filter_map(|it| shown_move(&it)).collect()))
     }
 
     pub(super) async fn remove_pageserver(&self) -> Result<Response, ApiError> {
@@ -297,7 +300,7 @@ async fn set_draining(peers: &Peers, node: NodeId, draining: Draining) -> Result
 }
 
 /// Writes each order once, even if a rival orders otherwise meanwhile.
-async fn order(peers: &Peers, orders: BTreeMap<TenantId, NodeId>, manner: Manner) -> Result<Response, ApiError> {
+async fn order(peers: &Peers, orders: BTreeMap<TenantId, NodeId>, manner: Manner) -> Result<Vec<TenantMove>, ApiError> {
     let (mut left, before) = (orders.clone(), peers.placements.map());
     let change = |map: &Map| {
         let mut edits = Vec::new();
@@ -314,5 +317,9 @@ async fn order(peers: &Peers, orders: BTreeMap<TenantId, NodeId>, manner: Manner
     peers.placements.replica().change(change).await?;
     // The map may show the end of a quick move already.
     let ordered = |(id, to)| before.tenant(id).and_then(|it| Some(Tenant::new(id, &it.name, manner.apply(it.placement(), to)?)));
-    Ok(Response::json(202, &Ordered { moves: orders.into_iter().filter_map(ordered).filter_map(|it| shown_move(&it)).collect() }))
+    Ok(orders.into_iter().filter_map(ordered).filter_map(|it| shown_move(&it)).collect())
+}
+
+fn answer(status: u16, moves: Vec<TenantMove>) -> Response {
+    Response::json(status, &Ordered { moves, called_off: Vec::new() })
 }

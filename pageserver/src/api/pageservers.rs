@@ -120,7 +120,7 @@ impl Call<'_> {
             // A move reports its own progress.
             let late = it.map().tenants().filter(|tenant| tenant.placement().former.is_none() && is_late(tenant.id)).count();
             let attaching = || format!("does not serve some of its tenants yet ({late}). It is fetching them from the bucket");
-            it.twin_problem().or_else(|| it.problem()).or_else(|| (late > 0).then(attaching))
+            it.twin_problem().or_else(|| it.problem()).or_else(|| (late > 0).then(attaching)).or_else(|| it.roster_problem())
         });
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
@@ -146,7 +146,12 @@ impl Call<'_> {
         for (_, answer) in peers.each(ask).await {
             answer.map_or_else(|error| warnings.push(error.to_string()), |copy| copies.push(copy));
         }
+        let had_copy = peers.placements.has_map();
         let was_lost = rebuild::rebuild(self.service.branches(), &peers.placements, copies).await?;
+        if was_lost && !had_copy {
+            let node = self.service.node();
+            warnings.push(format!("pageserver {node} had none, and knew no other pageserver to ask. So it takes all tenants"));
+        }
         let map = peers.placements.map();
         Ok(Response::json(
             200,

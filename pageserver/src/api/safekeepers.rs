@@ -8,6 +8,10 @@ use ironpage_daemon::http::Response;
 use ironpage_layout::NodeId;
 use ironpage_layout::members::{MEMBERS_MAX, Members};
 use ironpage_storage_api::moves::{Losses, Moves, MovingGenerationRecord};
+use std::time::Duration;
+
+/// A pageserver host that is silent for so long may be replaced.
+const HOST_WAIT: Duration = Duration::from_secs(5);
 
 impl Call<'_> {
     pub(super) async fn moves(&self) -> Result<Response, ApiError> {
@@ -25,6 +29,24 @@ impl Call<'_> {
             }
         }
         Ok(Response::json(200, &moves))
+    }
+
+    pub(super) async fn become_source(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let peers = self.peers().ok_or(ApiError::NoMap)?;
+        peers.placements.replica().refresh().await?;
+        // Two hosts would take the branches from each other.
+        if let Some(host) = peers.placements.other_host()
+            && peers.ask_bytes(host, Question::get("/v1/status", HOST_WAIT)).await.is_ok()
+        {
+            let why = format!(
+                "{} runs on the cluster's pageserver host, so run commands there. To make this machine the host, run `ironpage down` there first",
+                peers.placements.in_words(host)
+            );
+            return Err(BranchError::Conflict { why }.into());
+        }
+        peers.placements.become_source().await?;
+        Ok(Response::new(204, Vec::new()))
     }
 
     /// Safekeepers are deleted on the word of these answers, so they must leave out no tenant.
@@ -59,7 +81,7 @@ impl Call<'_> {
     }
 }
 
-/// The serial is the lowest, because each pageserver reads the safekeeper list by itself.
+/// The serial is the lowest, because each pageserver gets a new safekeeper list at its own time.
 fn add(moves: &mut Moves, other: Moves) {
     (moves.serial, moves.written_branches) = (moves.serial.min(other.serial), moves.written_branches + other.written_branches);
     moves.branches.extend(other.branches);

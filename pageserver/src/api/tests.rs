@@ -208,7 +208,7 @@ fn pageservers_have_the_fields_of_their_description() {
     let (id, name) = (TenantId([1; 16]), "t".into());
     let moves = vec![TenantMove { id, name, from: 1, to: 2, step: MoveStep::Uploading, obstacle: None }];
     fits(&Pageservers { map: None, pageservers: vec![pageserver], moves: moves.clone() }, "Pageservers");
-    fits(&Ordered { moves }, "Ordered");
+    fits(&Ordered { called_off: moves.clone(), moves }, "Ordered");
     fits(&Rebuilt::default(), "Rebuilt");
     fits(&MoveTenant::default(), "MoveTenant");
     fits(&Drain::default(), "Drain");

@@ -41,7 +41,10 @@ impl Mirrors {
         problems.extend(unrecovered.iter().map(ToString::to_string));
         problems.extend(shared.config.bucket.archive_problem());
         Some(Status {
-            is_replaced: shared.config.placements.is_none() && mirrors.iter().any(|mirror| mirror.is_fenced()),
+            is_replaced: match &shared.config.placements {
+                Some(placements) => placements.other_host().is_some(),
+                None => mirrors.iter().any(|mirror| mirror.is_fenced()),
+            },
             unrecovered,
             url: shared.config.bucket.url().into(),
             place: shared.config.place,

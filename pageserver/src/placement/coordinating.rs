@@ -2,7 +2,7 @@
 
 use super::{Placements, rebuild};
 use crate::branches::{BranchError, Branches, Children};
-use crate::metadata::{Record, TenantState};
+use crate::metadata::TenantState;
 use crate::mirror::registers::Registers;
 use crate::mirror::{BucketConfig, MirrorError};
 use crate::pool::Pool;
@@ -17,8 +17,6 @@ const LOOK_PERIOD: Duration = Duration::from_millis(500);
 /// During a move, the looks follow each other after this time, and some more for each row that a look goes through.
 const MOVING_PERIOD: Duration = Duration::from_millis(10);
 const PAUSE_PER_TENANT: Duration = Duration::from_micros(100);
-/// Number of tenants with whose branches a joining pageserver compares its safekeeper list.
-const COMPARED_MAX: usize = 8;
 
 pub async fn run(branches: Branches, placements: Placements) {
     loop {
@@ -61,7 +59,13 @@ async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> R
     if known.pageserver(placements.node()).is_none() && known.tenants().next().is_some() && !placements.has_registered_in(&known)
     {
         check_bucket(branches).await?;
-        check_safekeepers(branches.pool(), &known).await?;
+        if known.safekeepers().is_none() && placements.shared.own_roster.get().is_some() {
+            return Err(not_joining(
+                "the cluster map has no safekeeper list yet",
+                "Upgrade the pageserver host, and run `ironpage restart` there",
+            ));
+        }
+        check_safekeepers(branches.pool()).await?;
     }
     let mut tried = None::<Vec<Edit>>;
     let decide = |map: &Map| {
@@ -88,35 +92,14 @@ async fn check_bucket(branches: &Branches) -> Result<(), BranchError> {
     Err(not_joining(&why, "Give it the bucket and the keys of the other pageservers"))
 }
 
-/// A pageserver without a majority of the safekeepers would get tenants that it cannot serve. With another list, it would create
-/// tenants that no other pageserver can serve.
-async fn check_safekeepers(pool: &Pool, map: &Map) -> Result<(), BranchError> {
-    let why = match mistake_in_list(pool, map).await {
-        Ok(None) => return Ok(()),
-        Ok(Some(mistake)) => mistake.into(),
+/// A pageserver without a majority of the safekeepers would get tenants that it cannot serve.
+async fn check_safekeepers(pool: &Pool) -> Result<(), BranchError> {
+    let why = match Registers::tenants(pool).await {
+        Ok(_) => return Ok(()),
         Err(MirrorError::Unlisted { why }) => format!("no majority of the safekeepers answers ({why})"),
         Err(error) => error.to_string(),
     };
-    Err(not_joining(&why, "Start the safekeepers, or give it the safekeeper list of the other pageservers"))
-}
-
-/// One branch whose safekeepers are all in the list is enough, because others may still name an abandoned one.
-async fn mistake_in_list(pool: &Pool, map: &Map) -> Result<Option<&'static str>, MirrorError> {
-    let registered = Registers::tenants(pool).await?;
-    let known: Vec<_> = map.tenants().map(|tenant| tenant.id).filter(|id| registered.contains(id)).take(COMPARED_MAX).collect();
-    let mut mistake = known.is_empty().then_some("its safekeepers know none of the cluster's tenants");
-    for tenant in known {
-        let (_, copy) = Registers::new(pool, tenant).peek().await?;
-        for record in copy.iter().flat_map(|copy| &copy.records) {
-            match record {
-                Record::Branch(branch) if branch.safekeepers.is_empty() => {}
-                Record::Branch(branch) if pool.of(branch).len() >= branch.safekeepers.len() => return Ok(None),
-                Record::Branch(_) => mistake = Some("its list lacks safekeepers that keep the cluster's branches"),
-                _ => {}
-            }
-        }
-    }
-    Ok(mistake)
+    Err(not_joining(&why, "Start the safekeepers, and check that this machine reaches them"))
 }
 
 fn not_joining(why: &str, way_out: &str) -> BranchError {
@@ -129,6 +112,9 @@ fn edits(branches: &Branches, placements: &Placements, map: &Map) -> Vec<Edit> {
     let own = Pageserver { is_draining: known.is_some_and(|known| known.is_draining), ..own };
     if known != Some(own) && !placements.has_registered_in(map) {
         return vec![Edit::Pageserver(own)];
+    }
+    if let Some(list) = placements.publication(map) {
+        return vec![list];
     }
     let state = branches.state();
     let active = state.tenants().filter(|tenant| tenant.state == TenantState::Active);

@@ -3,6 +3,7 @@
 //! [`Placements`] says what the cluster map says. `step` decides what to do about a tenant's row, and `branches::placing` does it.
 //! `coordinating` changes the rows, and `rebuild` makes a whole map. For a quick takeover, `secondary` downloads the layers of other
 //! pageservers' tenants, and `budget` limits the WAL that a successor has to replay. `twins` finds a second process with the same id.
+//! `safekeepers` shares the safekeeper list.
 //!
 //! The map may be out of date, because safety does not depend on it. A pageserver without a map has all tenants.
 
@@ -10,6 +11,7 @@ pub(crate) mod budget;
 pub(crate) mod coordinating;
 mod options;
 pub mod rebuild;
+mod safekeepers;
 pub(crate) mod secondary;
 pub(crate) mod step;
 mod twins;
@@ -18,9 +20,10 @@ pub use options::{MapOptions, PlacementError, StoreOptions, refuse_map_in};
 
 use crate::branches::Branches;
 use ironpage_io::spawn;
-use ironpage_io::sync::Notified;
+use ironpage_io::sync::{Notified, Watch};
 use ironpage_io::time::{now, timeout};
 use ironpage_layout::bucket::Generation;
+use ironpage_layout::members::Roster;
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_map::{Map, Pageserver, Placement, PlacementNumber, Tenant};
 use ironpage_map_store::{Replica, ReplicaError, Store};
@@ -48,6 +51,8 @@ struct Shared {
     obstacle: RefCell<Option<String>>,
     secondaries: Secondaries,
     claims: twins::Claims,
+    /// The safekeeper list in this pageserver's file, unless all pageservers read that file.
+    own_roster: Watch<Option<Rc<Roster>>>,
 }
 
 impl Placements {
@@ -55,8 +60,9 @@ impl Placements {
     pub async fn open(store: Box<dyn Store>, own: Pageserver, dir: &Path) -> Result<Placements, PlacementError> {
         ironpage_io::fs::create_durable_dir(dir).await?;
         let (registered_in, obstacle, secondaries, claims) = Default::default();
-        let replica = Replica::open(store, own, dir).await;
-        let placements = Placements { shared: Rc::new(Shared { replica, registered_in, obstacle, secondaries, claims }) };
+        let (replica, own_roster) = (Replica::open(store, own, dir).await, Watch::new(None));
+        let placements =
+            Placements { shared: Rc::new(Shared { replica, registered_in, obstacle, secondaries, claims, own_roster }) };
         if let Ok(Err(error @ (ReplicaError::IdTaken(_) | ReplicaError::AddressTaken(_) | ReplicaError::TooNew { .. }))) =
             timeout(REFRESH_WAIT, placements.replica().refresh()).await
         {
@@ -126,6 +132,15 @@ impl Placements {
     pub fn in_words(&self, node: NodeId) -> String {
         let address = self.map().pageserver(node).map(|it| format!(" at {}", it.address));
         format!("pageserver {node}{}", address.unwrap_or_default())
+    }
+
+    /// The message of a pageserver that finds no map, and cannot make the first one.
+    fn no_map_in_words(&self) -> String {
+        format!(
+            "{} has no cluster map, and this pageserver does not have the cluster's tenants. Check that bucket_owner is that of \
+             the pageserver that has them, and give that one the same setting for the map. If the map is lost, run `ironpage pageserver rebuild-map`",
+            self.replica().store_name()
+        )
     }
 
     fn has_registered_in(&self, map: &Map) -> bool {

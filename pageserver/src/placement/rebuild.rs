@@ -23,14 +23,7 @@ pub async fn found(branches: &Branches, placements: &Placements) -> Result<(), B
         Err(ReplicaError::Lost { .. }) => {}
         other => return Ok(other.map(drop)?),
     }
-    let wait = || {
-        let why = format!(
-            "{} has no cluster map, and this pageserver does not have the cluster's tenants. Check that bucket_owner is that of \
-             the pageserver that has them, and give that one the same setting for the map. If the map is lost, run `ironpage pageserver rebuild-map`",
-            placements.replica().store_name()
-        );
-        Err(BranchError::Conflict { why })
-    };
+    let wait = || Err(BranchError::Conflict { why: placements.no_map_in_words() });
     if branches.state().tenants().next().is_none() && branches.unrecovered().is_empty() {
         let bucket = &branches.timelines().store_config().bucket.as_ref().ok_or(BranchError::NoBucket)?.bucket;
         if placements.node() != FIRST_PAGESERVER || !bucket.list(Name::PREFIX).await.map_err(failed)?.is_empty() {
@@ -76,6 +69,9 @@ async fn with_own_tenants(branches: &Branches, placements: &Placements, mut map:
     let own = placements.replica().own();
     if map.pageserver(own.id).is_none() {
         map.edit(&Edit::Pageserver(own)).expect("a pageserver contradicts no row");
+    }
+    if let Some(list) = placements.publication(&map) {
+        map.edit(&list).expect("a safekeeper list contradicts no row");
     }
     for tenant in branches.state().tenants() {
         if map.tenant(tenant.id).is_none() {

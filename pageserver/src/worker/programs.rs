@@ -111,6 +111,12 @@ impl Programs {
 
 impl Search {
     fn find(&self, major: Major) -> Result<Program, WorkerError> {
+        // A data directory that has vanished must not be made again.
+        std::fs::metadata(&self.copies).map_err(|it| WorkerError::File {
+            what: "find",
+            path: self.copies.clone(),
+            error: it.to_string(),
+        })?;
         let mut candidates = self.bindirs.iter().map(|dir| dir.join("postgres"));
         let postgres = candidates.find(|path| path.is_file() && version_of(path).is_ok_and(|(found, _)| found == major));
         self.pin(major, &postgres.ok_or(WorkerError::NotInstalled(major))?, &self.library_dir.join(major.library("redo")))

@@ -72,7 +72,8 @@ pub fn move_tenant(cluster: &Cluster, tenant: &str, request: MoveTenant, options
 fn print_moves(ordered: &Ordered, options: &MoveArgs, end: Option<String>) -> Result<()> {
     output::answer(Format::of(options.json), ordered, || {
         let lines = named(&ordered.moves, |moving| moved(moving, if options.no_wait { "is moving" } else { "has moved" }));
-        Vec::from_iter(lines.into_iter().chain(end)).join("\n")
+        let called_off = named(&ordered.called_off, |moving| moved(moving, "no longer moves"));
+        Vec::from_iter(lines.into_iter().chain(called_off).chain(end)).join("\n")
     })
 }
 

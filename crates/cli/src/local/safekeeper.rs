@@ -54,7 +54,8 @@ fn list(cluster: &Cluster, format: Format) -> Result<()> {
 fn in_words(listing: &Listing) -> String {
     let head = ["NAME", "STATE", "ROLE", "BRANCHES", "LISTENS ON", "DIRECTORY"];
     let mut lines = output::table(head, listing.safekeepers.iter().map(cells));
-    lines.push(format!("each written branch has {} copies", listing.copies));
+    let verb = if listing.changing { "is to have" } else { "has" };
+    lines.push(format!("each written branch {verb} {} copies", listing.copies));
     match &listing.progress {
         Some(progress) => lines.push(format!("a change is under way: {}", progress.in_words())),
         None if listing.changing => lines.push("a change is under way, and goes on while the pageserver runs".into()),

@@ -206,9 +206,14 @@ impl Cluster {
         self.settings.compute_dir != self.dir
     }
 
+    /// The id of the pageserver that commands and endpoints ask first.
+    pub(crate) fn pageserver_id(&self) -> u64 {
+        self.installed().and_then(|installation| installation.id).unwrap_or(pageservers::FIRST)
+    }
+
     pub(crate) fn pageserver(&self) -> Peer {
         Peer {
-            name: "pageserver-1".into(),
+            name: pageservers::name(self.pageserver_id()),
             address: self.installed().map_or(self.address(PAGESERVER_OFFSET), Installation::pages),
         }
     }
@@ -220,7 +225,7 @@ impl Cluster {
     /// Address of the same pageserver's HTTP API.
     pub(crate) fn pageserver_http(&self) -> Peer {
         Peer {
-            name: "pageserver-1".into(),
+            name: pageservers::name(self.pageserver_id()),
             address: self.installed().map_or(self.address(PAGESERVER_HTTP_OFFSET), Installation::http),
         }
     }

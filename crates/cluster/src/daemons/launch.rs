@@ -103,7 +103,8 @@ fn prepare(daemon: &Daemon, cluster: &Cluster, programs: &Programs) -> Result<Co
             }
             // With a roster, the pageserver gives branches memberships, which would cut off processes of an earlier release.
             // While such processes run, the roster cannot have changed.
-            if cluster.settings.safekeepers.serial == Set::founding().serial && Earlier::find(cluster)?.is_some() {
+            let is_fixed = cluster.settings.safekeepers.serial == Set::founding().serial && Earlier::find(cluster)?.is_some();
+            if is_fixed {
                 let addresses: Vec<_> = safekeepers(cluster).iter().map(|other| other.peer.address.to_string()).collect();
                 option("--safekeepers", addresses.join(",").into());
             } else {
@@ -117,6 +118,7 @@ fn prepare(daemon: &Daemon, cluster: &Cluster, programs: &Programs) -> Result<Co
             if let Some(more) = unusual_bindirs(programs)? {
                 option("--more-postgres-bindirs", more.into());
             }
+            command.args((!is_fixed && cluster.settings.pageservers.is_some()).then_some("--shared-roster"));
             command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket_arguments(bucket, cluster, daemon)));
         }
     }

@@ -125,9 +125,10 @@ pub(crate) fn local_pageservers(cluster: &Cluster) -> Vec<Daemon> {
 
 /// The first pageserver, or in an installed cluster the one on this machine.
 pub(crate) fn pageserver(cluster: &Cluster) -> Daemon {
-    let (id, http) = (cluster.installed().and_then(|it| it.id).unwrap_or(pageservers::FIRST), Some(cluster.pageserver_http()));
-    let mut daemon =
-        Daemon { dir: cluster.pageserver_dir(), http, ..Daemon::new(cluster, Kind::Pageserver, id, cluster.pageserver()) };
+    // Its log and its pid file keep their names if its id changes, so that a running process is still found.
+    let first = Peer { name: pageservers::name(pageservers::FIRST), ..cluster.pageserver() };
+    let (dir, peer, http) = (cluster.pageserver_dir(), cluster.pageserver(), Some(cluster.pageserver_http()));
+    let mut daemon = Daemon { dir, peer, http, ..Daemon::new(cluster, Kind::Pageserver, cluster.pageserver_id(), first) };
     if cluster.has_units() {
         (daemon.log, daemon.runner) = (Unit::pageserver().journal(), Runner::Systemd(Unit::pageserver()));
     }

@@ -47,6 +47,28 @@ pub fn rebuild_map(cluster: &Cluster) -> Result<Rebuilt> {
     Ok(newest.and_then(|daemon| daemon.http).map_or_else(|| cluster.api(), Api::new).rebuild_map()?)
 }
 
+/// Whether this is an installed cluster whose pageservers do not take their safekeeper list from this machine's file.
+pub(crate) fn ignores_own_roster(cluster: &Cluster) -> bool {
+    let map = cluster.installed().and_then(|_| cluster.map());
+    map.is_some_and(|map| map.safekeepers().is_none_or(|list| list.source.0 != cluster.pageserver_id()))
+}
+
+/// Makes all pageservers use the safekeeper list that this machine's endpoints use. That changes with the pageserver host.
+pub(crate) fn share_roster(cluster: &Cluster) -> Result<()> {
+    match ignores_own_roster(cluster).then(|| cluster.api().share_safekeeper_list()) {
+        // Pageservers of an earlier release each read their own file.
+        None | Some(Err(EndpointError::Api { code: ApiCode::NotFound, .. })) => Ok(()),
+        Some(result) => Ok(result?),
+    }
+}
+
+/// The same for a start, which must also work without the map's store.
+pub(crate) fn share_roster_or_warn(cluster: &Cluster) {
+    if let Err(error) = share_roster(cluster) {
+        progress::line(&format!("WARNING: {error}. Then repeat this command"));
+    }
+}
+
 /// Waits until the map has the present addresses of this machine's running pageservers. Returns why it does not, if that lasts.
 pub(crate) fn wait_until_listed(cluster: &Cluster, signals: &Signals) -> Result<Option<String>> {
     let (began, mut running) = (Instant::now(), daemons::local_pageservers(cluster));

@@ -47,7 +47,7 @@ pub fn drain(cluster: &Cluster, id: u64, request: Drain, wait: Wait) -> Result<O
         return Ok(all);
     }
     loop {
-        match wait_for(cluster, &all)?.pageservers.iter().find(|row| row.id == id && row.tenants > 0) {
+        match wait_for(cluster, &all)?.pageservers.iter().find(|row| row.id == id && (row.tenants > 0 || !row.is_draining)) {
             None => return Ok(all),
             Some(row) if !row.is_draining => {
                 return Err(Error::Refused(format!("another command has cancelled the drain of pageserver {id}")));

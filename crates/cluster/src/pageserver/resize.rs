@@ -108,8 +108,8 @@ pub fn remove(dir: &Path, id: u64) -> Result<()> {
                 if said_at.is_none() {
                     progress::line(&format!(
                         "waiting, because {message}. That takes twice the bucket's grace period (12 minutes with a store's default), \
-                         and needs the store. It gets no new tenants meanwhile; `ironpage pageserver drain {id} --cancel` undoes that \
-                         if you interrupt this command"
+                         and needs the store. It gets no new tenants meanwhile; `ironpage pageserver drain {id} --cancel` calls the \
+                         removal off"
                     ));
                     said_at = answered_at;
                 } else if said_at.is_some_and(|at| at.elapsed() >= PRINT_EVERY) {
@@ -123,6 +123,9 @@ pub fn remove(dir: &Path, id: u64) -> Result<()> {
             result => return result,
         }
         std::thread::sleep(PURGE_PAUSE);
+        if Cluster::open(dir)?.map().is_some_and(|map| map.pageservers().any(|row| row.id.0 == id && !row.is_draining)) {
+            return Err(Error::Refused(format!("pageserver {id} stays, because another command has cancelled its drain")));
+        }
     }
 }
 

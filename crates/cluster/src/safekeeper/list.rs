@@ -2,12 +2,12 @@
 
 use super::moves::{self, Progress};
 use super::survey::is_written;
-use crate::catalogue;
 use crate::cluster::Cluster;
 use crate::daemons::Daemon;
 use crate::error::Result;
 use crate::settings::installation::Installation;
 use crate::settings::safekeepers::{Entry, Role};
+use crate::{catalogue, pageserver};
 use ironpage_endpoint::api::{Branch, Member};
 use ironpage_endpoint::progress;
 use serde::Serialize;
@@ -53,11 +53,14 @@ pub fn wait(dir: &Path) -> Result<()> {
         let cluster = Cluster::open(dir)?;
         cluster.installed().map(Installation::read_roster).transpose()?;
         let moves = moves::ask(&cluster)?.filter(|moves| moves.serial == Some(cluster.settings.safekeepers.serial));
+        pageserver::share_roster(&cluster)?;
         let text = match moves.as_ref().map(Progress::of) {
             Some(progress) if progress.is_done() => return Ok(()),
             Some(progress) => progress.in_words(),
             None if cluster.installed().is_some() && cluster.map().is_some() => {
-                format!("waiting for each pageserver to read its copy of {}", cluster.roster_file().display())
+                let problem = pageserver::list(&cluster)?.pageservers.into_iter().flat_map(|row| row.problems).next();
+                let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+                format!("waiting for each pageserver to get {}{why}", cluster.roster_file().display())
             }
             None => format!("waiting for the pageserver to read {}", cluster.roster_file().display()),
         };
@@ -72,13 +75,15 @@ pub fn wait(dir: &Path) -> Result<()> {
 impl Listing {
     pub fn of(cluster: &Cluster) -> Result<Listing> {
         let (set, branches) = (&cluster.settings.safekeepers, catalogue::branches(cluster)?);
+        catalogue::gaps(cluster, &branches).inspect(|note| progress::line(&format!("note: {note}")));
         let moves = moves::ask(cluster).ok().flatten();
+        let is_unread = moves.as_ref().is_some_and(|moves| moves.serial != Some(set.serial));
         let progress = moves.filter(|moves| moves.serial == Some(set.serial)).and_then(|moves| Progress::of_change(set, &moves));
         let shown = set.list.iter().filter(|entry| entry.role != Role::Reserved);
         Ok(Listing {
             copies: set.copies,
             safekeepers: shown.map(|entry| Row::of(cluster, entry, &branches)).collect::<Result<_>>()?,
-            changing: !set.is_settled() || progress.is_some(),
+            changing: !set.is_settled() || progress.is_some() || is_unread,
             progress,
         })
     }

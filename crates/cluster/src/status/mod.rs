@@ -150,11 +150,16 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     if let Some(listing) = api.as_ref().and_then(|api| api.pageservers().ok()?) {
         problems.extend(pageservers::problems(&listing));
         problems.extend(pageservers::mismatches(&listing, &daemons, &pageservers));
-        report.notices.extend(pageservers::notice(&listing));
+        report.notices.extend(pageservers::notice(&listing).into_iter().chain(pageservers::stalled_drains(&listing)));
     }
+    report.notices.extend(catalogue::gaps(cluster, &known));
     let set = &cluster.settings.safekeepers;
     let moves = api.as_ref().and_then(|_| moves::ask(cluster).ok()?);
-    report.notices.extend(moves.and_then(|moves| Progress::of_change(set, &moves)).map(|progress| progress.note(set)));
+    report.notices.extend(moves.and_then(|moves| match moves.serial == Some(set.serial) {
+        true => Progress::of_change(set, &moves).map(|progress| progress.note(set)),
+        // Its branches are only where an earlier list wants them.
+        false => Some(format!("a pageserver does not use safekeeper list {} yet, so remove no safekeeper", set.serial)),
+    }));
     report.notices.extend(services::collect(cluster, client, &mut processes, &mut problems)?);
     let losses = api.as_ref().and(shortfall.as_ref()).and_then(|shortfall| losses::ask(cluster, &shortfall.lost).ok());
     let bucket = api.and_then(|api| api.bucket().ok()?).map(|status| BucketStatus::new(cluster, status, &known));

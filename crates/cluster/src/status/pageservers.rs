@@ -67,6 +67,15 @@ pub fn notice(listing: &Pageservers) -> Option<String> {
     Some(format!("tenants that are moving to another pageserver: {count}. `ironpage pageserver list` shows their steps"))
 }
 
+/// Names the draining pageservers that have tenants without a move.
+pub fn stalled_drains(listing: &Pageservers) -> impl Iterator<Item = String> {
+    let moves_of = |id| listing.moves.iter().filter(|moving| [moving.from, moving.to].contains(&id)).count();
+    listing.pageservers.iter().filter(move |row| row.is_draining && row.tenants > moves_of(row.id)).map(|row| {
+        let name = pageservers::name(row.id);
+        format!("{name} is draining, but keeps some tenants: run `ironpage pageserver drain {}` again, or cancel it", row.id)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@ use crate::safekeeper::disk::replace_command;
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::safekeeper::survey::{Survey, damaged_copies};
 use crate::settings::safekeepers;
-use crate::{connstr, process_monitor, processes, time};
+use crate::{connstr, pageserver, process_monitor, processes, time};
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_agent::machine::{access, pending_restart, probe, service_files};
 use ironpage_agent_wire::METADATA;
@@ -95,8 +95,13 @@ pub fn of_credentials(cluster: &Cluster) -> Vec<Problem> {
 }
 
 pub fn of_roster(cluster: &Cluster) -> Option<Problem> {
-    let error = cluster.installed()?.read_roster().err()?;
-    Some(Problem::new("roster", error.to_string(), "Correct the file; until then, the last good one counts"))
+    if let Err(error) = cluster.installed()?.read_roster() {
+        return Some(Problem::new("roster", error.to_string(), "Correct the file; until then, the last good one counts"));
+    }
+    let source = cluster.map()?.safekeepers().filter(|_| pageserver::ignores_own_roster(cluster))?.source;
+    let what =
+        format!("the pageservers use the safekeeper list of pageserver {source}, and not {}", cluster.roster_file().display());
+    Some(Problem::new("roster", what, "No endpoint starts here. If this machine is to be the pageserver host, run `ironpage up`"))
 }
 
 /// The problems of a safekeeper or the pageserver. A stopped cluster has none.
@@ -110,11 +115,9 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
             vec![Problem::new(daemon.name(), fault.in_words(&daemon.dir), format!("{way_out}{if_broken}"))]
         }
         DaemonState::Dead if daemon.has_died() => {
-            vec![Problem::new(
-                daemon.name(),
-                "died",
-                format!("`ironpage up` starts it again; {log} says why it ended{if_broken}"),
-            )]
+            let is_watched = !cluster.has_units() && matches!(process_monitor::running(cluster), Ok(Some(_)));
+            let starter = if is_watched { "The process monitor or `ironpage up`" } else { "`ironpage up`" };
+            vec![Problem::new(daemon.name(), "died", format!("{starter} starts it again; {log} says why it ended{if_broken}"))]
         }
         DaemonState::Dead if matches!(processes::first_running(cluster), Ok(Some(_))) => {
             vec![Problem::new(daemon.name(), "is stopped, while other processes run", "`ironpage up` starts it")]

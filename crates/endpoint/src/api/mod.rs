@@ -152,6 +152,11 @@ impl Api {
         self.tell(Method::Delete, &format!("/v1/pageservers/{pageserver}"), None)
     }
 
+    /// Makes all pageservers use the safekeeper list of this one.
+    pub fn share_safekeeper_list(&self) -> Result<()> {
+        self.tell(Method::Post, "/v1/safekeepers/source", None)
+    }
+
     pub fn rebuild_map(&self) -> Result<Rebuilt> {
         self.ask(Method::Post, "/v1/pageservers/rebuild-map", None)
     }

@@ -4,6 +4,7 @@
 //! PREFIX/head                  the format and the version; every change compares and replaces it
 //! PREFIX/pageservers/ID        one row each, so that a change costs the same in a large cluster
 //! PREFIX/tenants/ID
+//! PREFIX/safekeepers/list
 //! PREFIX/changes/SERIAL        the last changes, from which readers catch up
 //! ```
 
@@ -33,6 +34,8 @@ pub struct EtcdStore {
     prefix: String,
     /// etcd's revision at the last read.
     revision: Cell<u64>,
+    /// The format in the head at that read.
+    format: Cell<u32>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,15 +47,15 @@ struct Head {
 }
 
 impl Head {
-    fn encode(version: Version, is_complete: bool) -> Vec<u8> {
-        to_json(&Head { format: Map::FORMAT, version, is_complete })
+    fn encode(format: u32, version: Version, is_complete: bool) -> Vec<u8> {
+        to_json(&Head { format, version, is_complete })
     }
 
-    /// The version of a complete map.
-    fn decode(bytes: Option<&[u8]>) -> Result<Option<Version>, StoreError> {
+    /// `None` unless the map is complete.
+    fn decode(bytes: Option<&[u8]>) -> Result<Option<Head>, StoreError> {
         let Some(head) = bytes.map(serde_json::from_slice::<Head>).transpose().map_err(MapError::from)? else { return Ok(None) };
         Map::check_format(head.format)?;
-        Ok(head.is_complete.then_some(head.version))
+        Ok(head.is_complete.then_some(head))
     }
 }
 
@@ -65,6 +68,7 @@ fn row_of(edit: &Edit) -> String {
     match edit {
         Edit::Pageserver(Pageserver { id, .. }) | Edit::PageserverGone(id) => format!("pageservers/{id}"),
         Edit::Tenant(Tenant { id, .. }) | Edit::TenantGone(id) => format!("tenants/{id}"),
+        Edit::Safekeepers(_) => "safekeepers/list".into(),
     }
 }
 
@@ -80,7 +84,8 @@ fn parsed<T: DeserializeOwned>(answer: &Transaction, index: usize) -> Result<Vec
 impl EtcdStore {
     /// `cluster` tells this cluster from others that use the same etcd. URLs with TLS need `trust`.
     pub fn new(urls: Vec<Url>, trust: Option<ForeignTrust>, cluster: &str) -> EtcdStore {
-        EtcdStore { gateway: Gateway::new(urls, trust), prefix: format!("/ironpage/{cluster}"), revision: Cell::new(0) }
+        let (revision, format) = Default::default();
+        EtcdStore { gateway: Gateway::new(urls, trust), prefix: format!("/ironpage/{cluster}"), revision, format }
     }
 
     fn key(&self, name: &str) -> Value {
@@ -101,6 +106,7 @@ impl EtcdStore {
         match edit {
             Edit::Pageserver(row) => self.put(&row_of(edit), &to_json(row)),
             Edit::Tenant(row) => self.put(&row_of(edit), &to_json(row)),
+            Edit::Safekeepers(row) => self.put(&row_of(edit), &to_json(row)),
             Edit::PageserverGone(_) | Edit::TenantGone(_) => json!({ "request_delete_range": self.key(&row_of(edit)) }),
         }
     }
@@ -123,21 +129,25 @@ impl EtcdStore {
         Ok(self.gateway.transact(&[condition], &operations).await?.succeeded)
     }
 
+    /// Notes what the next watch and the next change need of a read, and returns the version of a complete map.
+    fn note(&self, answer: &Transaction) -> Result<Option<Version>, StoreError> {
+        self.revision.set(answer.header.revision);
+        Ok(Head::decode(values(answer, 0).next())?.inspect(|head| self.format.set(head.format)).map(|head| head.version))
+    }
+
     /// `None` if the changes that are kept do not lead from `known` to the head.
     async fn changes_since(&self, known: Version) -> Result<Option<Found>, StoreError> {
         let answer = self.get(&[self.range("changes", &format!("{:020}", known.serial + 1))]).await?;
-        self.revision.set(answer.header.revision);
-        let Some(head) = Head::decode(values(&answer, 0).next())? else { return Ok(Some(Found::Nothing)) };
+        let Some(head) = self.note(&answer)? else { return Ok(Some(Found::Nothing)) };
         let changes: Vec<Change> = parsed(&answer, 1).unwrap_or_default();
         let end = changes.iter().try_fold(known, |version, change| (change.base == version).then_some(change.version));
         Ok((end == Some(head)).then_some(Found::Changes(changes)))
     }
 
     async fn whole(&self) -> Result<Found, StoreError> {
-        let answer = self.get(&[self.range("pageservers", ""), self.range("tenants", "")]).await?;
-        self.revision.set(answer.header.revision);
-        let Some(version) = Head::decode(values(&answer, 0).next())? else { return Ok(Found::Nothing) };
-        Ok(Found::Whole(Map::new(version, parsed(&answer, 1)?, parsed(&answer, 2)?)?))
+        let answer = self.get(&["pageservers", "tenants", "safekeepers"].map(|folder| self.range(folder, ""))).await?;
+        let Some(version) = self.note(&answer)? else { return Ok(Found::Nothing) };
+        Ok(Found::Whole(Map::new(version, parsed(&answer, 1)?, parsed(&answer, 2)?)?.with_safekeepers(parsed(&answer, 3)?.pop())))
     }
 }
 
@@ -164,9 +174,9 @@ impl Store for EtcdStore {
         operations.push(self.put(&format!("changes/{serial:020}"), &to_json(change)));
         let oldest = serial.checked_sub(CHANGES_KEPT).map(|oldest| self.key(&format!("changes/{oldest:020}")));
         operations.extend(oldest.map(|key| json!({ "request_delete_range": key })));
-        Box::pin(async move {
-            self.set(Some(&Head::encode(change.base, true)), &Head::encode(change.version, true), operations).await
-        })
+        let before = Head::encode(self.format.get(), change.base, true);
+        let after = Head::encode(change.format_after(self.format.get()), change.version, true);
+        Box::pin(async move { self.set(Some(&before), &after, operations).await })
     }
 
     fn replace<'a>(&'a self, map: &'a Map) -> Pending<'a, bool> {
@@ -174,24 +184,25 @@ impl Store for EtcdStore {
             let found = self.get(&[]).await?;
             let before = values(&found, 0).next();
             match Head::decode(before) {
-                Ok(Some(there)) if there.epoch >= map.version.epoch => return Ok(false),
+                Ok(Some(there)) if there.version.epoch >= map.version.epoch => return Ok(false),
                 Ok(_) | Err(StoreError::Damaged(_)) => {}
                 Err(error) => return Err(error),
             }
             // The stamp in this head is ours, so each of the next transactions fails once a rival has begun.
-            let unfinished = Head::encode(map.version, false);
-            let clear =
-                ["pageservers", "tenants", "changes"].map(|folder| json!({ "request_delete_range": self.range(folder, "") }));
+            let unfinished = Head::encode(map.format(), map.version, false);
+            let clear = ["pageservers", "tenants", "safekeepers", "changes"]
+                .map(|folder| json!({ "request_delete_range": self.range(folder, "") }));
             if !self.set(before, &unfinished, clear.into()).await? {
                 return Ok(false);
             }
             let rows = map.pageservers().copied().map(Edit::Pageserver).chain(map.tenants().cloned().map(Edit::Tenant));
+            let rows = rows.chain(map.safekeepers().cloned().map(Edit::Safekeepers));
             for some in Vec::from_iter(rows.map(|row| self.operation_of(&row))).chunks(EDITS_MAX) {
                 if !self.set(Some(&unfinished), &unfinished, some.into()).await? {
                     return Ok(false);
                 }
             }
-            self.set(Some(&unfinished), &Head::encode(map.version, true), Vec::new()).await
+            self.set(Some(&unfinished), &Head::encode(map.format(), map.version, true), Vec::new()).await
         })
     }
 

@@ -1,8 +1,9 @@
 //! `ironpage pageserver`, and the other commands in a cluster with several.
 
-use super::{column, move_to, owner, up, wait_healthy};
+use super::{column, move_to, on_store, owner, up, wait_healthy};
 use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, items};
+use ironpage_tests::s3::{Fault, Server};
 use ironpage_tests::{Cluster, postgres, signal};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -96,7 +97,7 @@ fn the_process_monitor_starts_a_pageserver_only_once_its_disk_is_back() {
     ironpage_tests::wait_until("the process monitor has seen it", super::MINUTE, || log().contains("It stays down"));
     assert_says(&cluster.must(&["status"]), "has lost its disk");
     assert!(!disk.exists());
-    // The pageserver may have made this before it noticed the loss.
+    // A pageserver of an earlier release may have made this before it noticed the loss.
     std::fs::create_dir_all(disk.join("pageserver-2/attachments")).unwrap();
     ironpage_tests::wait_until("the process monitor has seen that", super::MINUTE, || log().contains("has none of its data"));
     assert_says(&cluster.must_fail(1, &["restart"]), "pageserver-2 has lost its disk");
@@ -105,6 +106,48 @@ fn the_process_monitor_starts_a_pageserver_only_once_its_disk_is_back() {
     wait_healthy(&cluster);
     cluster.must(&["destroy", "--yes"]);
     std::fs::remove_dir_all(disk).unwrap();
+}
+
+#[test]
+fn a_pageserver_whose_disk_vanishes_during_changes_serves_again_once_it_is_back() {
+    let cluster = Cluster::prepare("pageservers-vanished");
+    up(&cluster, 2, &[]);
+    move_to(&cluster, "main", 2);
+    let (dir, away) = (cluster.dir.join("pageserver-2"), cluster.dir.join("away"));
+    cluster.must(&["branch", "create", "dev"]);
+    std::fs::rename(&dir, &away).unwrap();
+    let mut seconds = 100_000..;
+    ironpage_tests::wait_until("the pageserver has ended", super::MINUTE, || {
+        cluster.http("PATCH", "/v1/tenants/main", &json!({ "history_seconds": seconds.next() }).to_string());
+        cluster.nth("pageserver", 1).pid.is_none()
+    });
+    assert!(!dir.exists(), "it has made its directory again");
+    std::fs::rename(&away, &dir).unwrap();
+    cluster.start();
+    cluster.must(&["endpoint", "start", "dev"]);
+    wait_healthy(&cluster);
+}
+
+#[test]
+fn a_drain_redirects_the_moves_of_another_drain_and_names_those_that_it_calls_off() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("pageservers-two-drains"));
+    up(&cluster, 3, &on_store(&store));
+    let must = |line: &str| cluster.must(&words(line));
+    // No move ends while this commit cannot be uploaded.
+    store.inject(Fault::Busy.rule().keys_containing("tenants/"));
+    cluster.sql("create table t as select 1 g");
+    must("tenant move main --to 2 --no-wait");
+    assert_says(&must("pageserver drain 2"), "tenant 'main' no longer moves from pageserver 1 to pageserver 2");
+    must("pageserver drain 2 --cancel");
+
+    must("pageserver drain 1 --no-wait");
+    must("tenant move main --to 1");
+    assert_says(&must("status"), "pageserver-1 is draining, but keeps some tenants");
+    must("tenant move main --to 2 --no-wait");
+    assert_says(&must("pageserver drain 2 --force --no-wait"), "tenant 'main' is moving from pageserver 1 to pageserver 3");
+    assert_eq!(owner(&cluster, "main"), 1, "the force was not meant for this pageserver");
+    store.heal();
+    ironpage_tests::wait_until("the first drain has ended", super::MINUTE, || column(&cluster, "/tenants") == [0, 0, 1]);
 }
 
 #[test]

@@ -1,18 +1,13 @@
 //! The cluster map's store goes away, or loses its data.
 
-use super::{MINUTE, move_to, owner, up, wait_healthy, with_etcd};
+use super::{move_to, owner, up, wait_for_problem, wait_healthy, with_etcd};
 use crate::bucket::assert_says;
 use crate::bucket::writer::Writer;
 use ironpage_tests::etcd::Etcd;
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, signal, wait_until};
+use ironpage_tests::{Cluster, signal};
 use std::fs;
 use std::process::Command;
-
-fn wait_for_problem(cluster: &Cluster, text: &str) {
-    wait_until(&format!("status says '{text}'"), MINUTE, || cluster.must(&["status"]).contains(text));
-    cluster.must_fail(1, &["status", "--check"]);
-}
 
 #[test]
 fn queries_starts_and_restarts_work_without_etcd_and_one_command_rebuilds_its_lost_map() {

@@ -5,7 +5,9 @@ mod installed;
 mod many;
 mod map;
 mod moves;
+mod safekeeper_list;
 mod secondaries;
+mod site;
 mod tiny;
 mod usage;
 
@@ -49,6 +51,11 @@ pub fn move_to(cluster: &Cluster, tenant: &str, pageserver: u64) {
 fn column(cluster: &Cluster, pointer: &str) -> Vec<Value> {
     let listing = cluster.json(&["pageserver", "list"]);
     items(&listing["pageservers"]).iter().map(|row| row.pointer(pointer).cloned().unwrap_or_default()).collect()
+}
+
+fn wait_for_problem(cluster: &Cluster, text: &str) {
+    wait_until(&format!("status says '{text}'"), MINUTE, || cluster.must(&["status"]).contains(text));
+    cluster.must_fail(1, &["status", "--check"]);
 }
 
 fn wait_healthy(cluster: &Cluster) {

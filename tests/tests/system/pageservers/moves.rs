@@ -205,11 +205,22 @@ fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() 
     assert_says(&refusal.body, "still has tenants");
     cluster.must(&["tenant", "delete", "kept", "--recursive"]);
 
-    // The wait outlasts a restart of the pageserver that the command asks.
     store.inject(Fault::Busy.rule().keys_containing("tenants/"));
-    let mut removal = Load(cluster.command(&["pageserver", "remove", "2"]).stderr(Stdio::piped()).spawn().unwrap());
-    let mut said = BufReader::new(removal.0.stderr.take().unwrap()).lines();
-    assert_says(&said.next().unwrap().unwrap(), "waiting, because");
+    let begin = || {
+        let mut removal = Load(cluster.command(&["pageserver", "remove", "2"]).stderr(Stdio::piped()).spawn().unwrap());
+        let mut said = BufReader::new(removal.0.stderr.take().unwrap()).lines();
+        assert_says(&said.next().unwrap().unwrap(), "waiting, because");
+        (removal, said)
+    };
+    // The signals keep the cancellation from falling into an attempt.
+    let (cancelled, mut said) = begin();
+    signal(cancelled.0.id() as _, libc::SIGSTOP);
+    cluster.must(&["pageserver", "drain", "2", "--cancel"]);
+    signal(cancelled.0.id() as _, libc::SIGCONT);
+    assert_says(&said.next().unwrap().unwrap(), "another command has cancelled its drain");
+
+    // The wait outlasts a restart of the pageserver that the command asks.
+    let (mut removal, said) = begin();
     cluster.kill(&cluster.nth("pageserver", 0));
     let stand_in = TcpListener::bind(("127.0.0.1", cluster.port_base + 5)).unwrap();
     stand_in.set_nonblocking(true).unwrap();
@@ -217,8 +228,26 @@ fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() 
     drop(stand_in);
     store.heal();
     cluster.start();
+    wait_until("the removal has ended", 2 * MINUTE, || removal.0.try_wait().unwrap().is_some());
     assert!(removal.0.wait().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
     assert_eq!(layers(), 0);
+}
+
+#[test]
+fn a_deleted_tenant_is_purged_although_its_metadata_has_overtaken_its_last_manifest() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("moves-overtaken"));
+    up(&cluster, 2, &on_store(&store));
+    let id = "5".repeat(32);
+    assert_eq!(cluster.http("POST", "/v1/tenants", &format!(r#"{{"name": "other", "id": "{id}"}}"#)).status, 201);
+    assert_eq!(owner(&cluster, "other"), 2);
+    let has = |kind: &str| store.objects().keys().any(|key| key.contains(&format!("{id}/{kind}")));
+    wait_until("it has a manifest", MINUTE, || has("inventor"));
+    store.inject(Fault::Slow(Duration::from_secs(4)).rule().keys_containing(&format!("{id}/inventor")));
+    cluster.must(&["tenant", "delete", "other"]);
+    wait_until("its metadata is uploaded alone", MINUTE, || has("metadata"));
+    store.heal();
+    wait_until("the pageserver can be removed", MINUTE, || cluster.http("DELETE", "/v1/pageservers/2", "").status == 204);
+    assert!(!has("metadata"));
 }
 
 #[test]
@@ -231,7 +260,10 @@ fn status_reports_tenants_that_an_emptied_pageserver_has_not_fetched_yet() {
     fs::remove_dir_all(cluster.dir.join("pageserver-2")).unwrap();
     store.inject(Fault::Slow(Duration::from_secs(8)).rule().keys_containing(&id));
     cluster.start();
-    assert_says(&cluster.must(&["status"]), "does not serve some of its tenants yet (1)");
+    let status = cluster.must(&["status"]);
+    ["does not serve some of its tenants yet (1)", "such as those of tenant 'other'"]
+        .iter()
+        .for_each(|it| assert_says(&status, it));
     store.heal();
     wait_healthy(&cluster);
 }
