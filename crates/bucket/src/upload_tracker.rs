@@ -140,6 +140,11 @@ impl<T> UploadTracker<T> {
         self.open().filter(is_garbage).map(|(item, _)| item).collect()
     }
 
+    /// Whether the bucket has metadata that has overtaken this inventory. Only a further inventory makes that object garbage.
+    pub fn is_overtaken(&self, inventory: Version) -> bool {
+        self.open().any(|(item, _)| matches!(item, Item::Metadata(version) if version > inventory))
+    }
+
     /// The needed objects that are not confirmed, in order.
     pub fn unconfirmed(&self) -> impl Iterator<Item = Item> {
         self.open().filter(|(_, entry)| entry.is_current()).map(|(item, _)| item)

@@ -246,7 +246,8 @@ impl Publisher<'_> {
         let (entries, is_wanted): (Vec<Entry>, _) = (entries.collect(), mirror.wants_inventory.take());
         if let Some((last, number, last_entries)) = &self.inventory {
             let is_complete = tracker.complete().is_some_and(|facts| facts.sequence == last.sequence);
-            if is_complete && !is_wanted && *number == metadata.number && *last_entries == entries {
+            if is_complete && !is_wanted && !tracker.is_overtaken(*last) && *number == metadata.number && *last_entries == entries
+            {
                 return None;
             }
             tracker.release(Item::Inventory(*last), version);
