@@ -3,7 +3,7 @@
 #
 #   tests/planted.sh          all of them; builds nearly everything once more, in target/planted
 #   tests/planted.sh sim      those that the simulation of consensus finds: about a minute
-#   tests/planted.sh members  those of them in a change of members: a few seconds
+#   tests/planted.sh members  those of them in a change of members and in the read lease: under a minute
 #   tests/planted.sh simulator  those that daemons and stores on simulated machines find: one build, a few minutes
 #   tests/planted.sh store    those of them that the model of the stores finds: the same build, a few seconds
 #   tests/planted.sh bucket   those of them that the simulation with a bucket finds: the same build, one or two minutes
@@ -73,7 +73,7 @@ simulator() {
     cargo test --locked --profile "$profile" --target-dir "$apart" -p ironpage-sim --features planted --test planted -- --nocapture "$@"
 }
 members() {
-    say "planted: in a change of members"
+    say "planted: in a change of members and in the read lease"
     cargo test --locked -q --profile "$profile" --target-dir "$target" -p ironpage-consensus --features planted --test simulation \
         -- --nocapture planted::
 }

@@ -185,6 +185,7 @@ shmem_startup(void)
 		/* Blocks that no vacuum needs are written as of generation 0, which is over once generation 2 is open. */
 		pg_atomic_init_u64(&ironpage_shared->vacuum_generation, 2);
 		ConditionVariableInit(&ironpage_shared->commit_moved);
+		ConditionVariableInit(&ironpage_shared->lease_renewed);
 		pg_atomic_init_u64(&ironpage_shared->limit_bytes_per_s, IRONPAGE_NO_LIMIT);
 		SpinLockInit(&ironpage_shared->reason_lock);
 		SpinLockInit(&ironpage_shared->owner_lock);

@@ -45,6 +45,7 @@ typedef struct IronpageTicket
 	bool		followed;		/* the pages are as a followed server's WAL left them (followed.c) */
 	char	   *history;
 	uint32		voters;			/* or IRONPAGE_VOTERS_UNKNOWN */
+	bool		needs_lease;	/* another machine may take the branch over (lease.c) */
 } IronpageTicket;
 
 /* Nothing commits until a safekeeper shows a membership. The addresses only serve to find the members. */
@@ -200,6 +201,8 @@ typedef struct IronpageShared
 	/* Below: maintained by the walproposer (walproposer.c). */
 	pg_atomic_uint64 quorum_contact_us; /* ironpage_now_us() when a quorum was last heard from */
 	ConditionVariable commit_moved; /* broadcast when commit_lsn grows */
+	pg_atomic_uint64 lease_until_us;	/* no other primary commits before this time */
+	ConditionVariable lease_renewed;
 	LWLock	   *lags_lock;
 	IronpageLags lags;			/* only for statistics */
 
@@ -268,7 +271,7 @@ extern void ironpage_walproposer_register(void);
 extern void ironpage_commit_init(void);
 extern void ironpage_utility_init(void);
 
-/* CLOCK_MONOTONIC, the same in all processes. */
+/* CLOCK_BOOTTIME, the same in all processes. It goes on while the machine is suspended, as the read lease must. */
 extern uint64 ironpage_now_us(void);
 
 /* throttle.c */
@@ -301,8 +304,14 @@ extern void ironpage_note_no_answer(void);
 /* Returns whether ingest is running, and the pageserver's last answer is too old to pace writers by. */
 extern bool ironpage_ingested_is_stale(void);
 
-/* Raises an error if no quorum has answered for ironpage.fence_after_ms: another start of the branch may have taken over. */
+/*
+ * lease.c: waits for the read lease, because another start of the branch may have taken over. Raises an error if no quorum
+ * has answered for ironpage.fence_after_ms.
+ */
 extern void ironpage_check_contact(void);
+
+/* lease.c: the walproposer's lease lasts until this time. An earlier one changes nothing. */
+extern void ironpage_lease_renew(uint64 until_ms);
 
 /*
  * Raises an error if the pageserver cannot process a record of this branch's WAL. Whatever is committed after that

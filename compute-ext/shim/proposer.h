@@ -26,10 +26,11 @@ typedef struct IronpageProposerStatus
 	uint64		commit_known;	/* a quorum knows that this is committed */
 	uint64		everywhere;		/* every safekeeper has the WAL before this */
 	uint64		quorum_heard_ms;	/* 0 if never */
+	uint64		lease_until_ms; /* 0 without a read lease */
 	uint64		deadline_ms;	/* when to tick at the latest */
 	uint64		fenced_term;	/* a term above ours, 0 if none was seen */
 	uint32		broken;			/* histories mixed: nothing may be served any more */
-	uint32		padding;
+	uint32		lease_returned; /* all connected safekeepers have heard of that */
 } IronpageProposerStatus;
 
 #define IPW_NOTHING 0
@@ -58,6 +59,7 @@ extern int	ironpage_rs_proposer_received(IronpageProposer *proposer, uint32 memb
 										  uint64 now_ms);
 extern int	ironpage_rs_proposer_wal(IronpageProposer *proposer, uint64 end, uint64 now_ms);
 extern int	ironpage_rs_proposer_tick(IronpageProposer *proposer, uint64 now_ms);
+extern int	ironpage_rs_proposer_return_lease(IronpageProposer *proposer, uint64 now_ms);
 extern int	ironpage_rs_proposer_next(IronpageProposer *proposer, IronpageProposerWork *work);
 extern int	ironpage_rs_proposer_supply(IronpageProposer *proposer, const uint8 *wal, size_t length);
 extern int	ironpage_rs_proposer_output(IronpageProposer *proposer, uint32 member, const uint8 **bytes, size_t *length);

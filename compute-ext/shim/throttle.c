@@ -179,26 +179,6 @@ ironpage_ingested_is_stale(void)
 }
 
 void
-ironpage_check_contact(void)
-{
-	uint64		contact_us,
-				now_us;
-
-	if (MyBackendType != B_BACKEND || ironpage_shared == NULL)
-		return;
-	contact_us = pg_atomic_read_u64(&ironpage_shared->quorum_contact_us);
-	now_us = ironpage_now_us();
-	if (contact_us <= 1 || now_us <= contact_us + (uint64) ironpage_fence_after_ms * 1000)
-		return;
-	ereport(ERROR,
-			(errcode(ERRCODE_CANNOT_CONNECT_NOW),
-			 errmsg("no quorum of safekeepers answered for " UINT64_FORMAT " ms", (now_us - contact_us) / 1000),
-			 errdetail("Another endpoint of the same branch may have taken over, so nothing is answered until a quorum is back."),
-			 errhint("\"ironpage status\" shows the endpoints of the branch and the safekeepers; \"ironpage up\" starts "
-					 "safekeepers that are down. ironpage.fence_after_ms sets this time.")));
-}
-
-void
 ironpage_note_ingest(const char *stopped)
 {
 	bool		was_stopped = pg_atomic_read_u32(&ironpage_shared->ingest_stopped) != 0;

@@ -181,6 +181,7 @@ ironpage_ticket_consume(void)
 		if (ironpage_ticket.history == NULL || ironpage_ticket.history[0] == '\0')
 			malformed("history");
 		ironpage_ticket.voters = voters_of(text, length);
+		ironpage_ticket.needs_lease = find_value(text, length, "lease") != NULL;
 	}
 	if ((ironpage_ticket.term == 0) != ironpage_ticket.read_only)
 		malformed("term");

@@ -16,6 +16,7 @@ static const char *const names[IPWAIT_COUNT] = {
 	[IPWAIT_THROTTLE_INGEST] = "IronpageThrottleIngest",
 	[IPWAIT_THROTTLE_BUCKET] = "IronpageThrottleBucket",
 	[IPWAIT_THROTTLE_CACHE] = "IronpageThrottleCache",
+	[IPWAIT_LEASE] = "IronpageLease",
 };
 
 uint32		ironpage_wait_events[IPWAIT_COUNT];

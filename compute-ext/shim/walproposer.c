@@ -65,7 +65,7 @@ ironpage_now_us(void)
 {
 	struct timespec now;
 
-	clock_gettime(CLOCK_MONOTONIC, &now);
+	clock_gettime(CLOCK_BOOTTIME, &now);
 	return (uint64) now.tv_sec * 1000000 + now.tv_nsec / 1000;
 }
 
@@ -368,13 +368,15 @@ publish(IronpageProposerStatus *status, uint64 now_us)
 	}
 	move_slot(known, status->everywhere);
 	watch_contact(status->quorum_heard_ms, now_us);
+	if (ironpage_ticket.needs_lease)
+		ironpage_lease_renew(status->lease_until_ms);
 	note_lags(known, now_us / 1000);
 }
 
 /*
  * Returns true when a quorum has all WAL, and the worker may end. Before that, it waits up to DRAIN_TELL_MS until the
  * safekeepers know what is committed, because they hand out nothing else. So the pageserver is up to date when the next
- * start asks for a base backup.
+ * start asks for a base backup. In the same time they should hear that the read lease is returned.
  */
 static bool
 drained(const IronpageProposerStatus *status, uint64 now_ms)
@@ -398,9 +400,11 @@ drained(const IronpageProposerStatus *status, uint64 now_ms)
 	}
 	if (last_lsn != InvalidXLogRecPtr && commit_lsn >= last_lsn)
 	{
+		bool		is_told = status->commit_known >= last_lsn && (status->lease_returned || !ironpage_ticket.needs_lease);
+
 		if (reached_ms == 0)
 			reached_ms = now_ms;
-		if (status->commit_known < last_lsn && now_ms - reached_ms < DRAIN_TELL_MS)
+		if (!is_told && now_ms - reached_ms < DRAIN_TELL_MS)
 			return false;
 		ereport(LOG, (errmsg("all WAL up to %X/%X is in a quorum of safekeepers", LSN_FORMAT_ARGS(last_lsn))));
 		ironpage_drain_note_end(last_lsn);
@@ -522,6 +526,9 @@ ironpage_walproposer_main(Datum arg)
 		flushed = GetFlushRecPtr(NULL);
 		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, last_lsn != InvalidXLogRecPtr ? last_lsn : flushed, now_ms));
 		ironpage_proposer_check(ironpage_rs_proposer_tick(proposer, now_ms));
+		/* All sessions have ended, and the postmaster starts no more. */
+		if (last_lsn != InvalidXLogRecPtr && ironpage_ticket.needs_lease)
+			ironpage_proposer_check(ironpage_rs_proposer_return_lease(proposer, now_ms));
 		do_work(now_ms);
 		ironpage_safekeepers_send(proposer, now_ms);
 		publish(&status, now_us);

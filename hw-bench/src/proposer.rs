@@ -69,7 +69,7 @@ impl Proposer {
         let (header, payload) = connection.receive(Kind::Greeting).await?;
         let (known, greeting) = (header.term, VoteReply::decode(payload)?);
         let term = Term(known.0 + 1).max(least);
-        connection.send(Kind::VoteRequest, term, |out| VoteRequest { reserved: U64::ZERO }.encode(out)).await?;
+        connection.send(Kind::VoteRequest, term, |out| VoteRequest { flags: U64::ZERO }.encode(out)).await?;
         let vote = VoteReply::decode(connection.receive(Kind::VoteReply).await?.1)?;
         ensure!(vote.granted, "the safekeeper did not vote for term {term}");
         let end = vote.record_end.max(vote.start_lsn);

@@ -5,6 +5,7 @@ use ironpage_consensus::ConnId;
 use ironpage_daemon::problems::Problems;
 use ironpage_io::fs::Durability;
 use ironpage_io::sync::Watch;
+use ironpage_io::time::{Instant, now};
 use ironpage_layout::NodeId;
 use std::cell::Cell;
 
@@ -22,6 +23,7 @@ pub struct Context {
     /// Where `/metrics` is served. Only the first core knows.
     pub http_port: Cell<Option<u16>>,
     last_conn: Cell<u64>,
+    started: Instant,
 }
 
 impl Context {
@@ -35,7 +37,13 @@ impl Context {
             admitted: Watch::new(true),
             http_port: Cell::new(None),
             last_conn: Cell::new(0),
+            started: now(),
         }
+    }
+
+    /// The clock of the acceptors.
+    pub fn uptime_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
     }
 
     /// A number that no earlier connection of this core had.

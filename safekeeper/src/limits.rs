@@ -43,6 +43,8 @@ pub const TICK: Duration = Duration::from_secs(5);
 /// A timeline that nobody has used for this many ticks is unloaded, and then needs no memory and no open file. It comes to rest
 /// first, so the next load reads no WAL.
 pub const UNLOAD_TICKS: u32 = REST_TICKS + 2;
+// An unloaded timeline forgets its promises of read leases.
+const _: () = assert!(TICK.as_millis() * (UNLOAD_TICKS as u128 - 1) > ironpage_consensus::lease::PROMISE_MS as u128);
 /// After this many ticks without a write, the control file says that the timeline rests, so that a restart need not read its WAL.
 pub const REST_TICKS: u32 = 6;
 /// Maximum number of new timelines whose prefix of WAL is in memory at the same time. Each prefix has up to a segment.

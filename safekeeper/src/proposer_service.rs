@@ -13,7 +13,7 @@ use ironpage_daemon::frames::{FrameReader, FrameWriter};
 use ironpage_io::spawn;
 use ironpage_io::sync::Notify;
 use ironpage_io::time::timeout;
-use ironpage_layout::wire::append::{Append, Configure, Elected, TermHistory, VoteRequest};
+use ironpage_layout::wire::append::{Append, Configure, Elected, LeaseStamp, TermHistory, VoteRequest};
 use ironpage_layout::wire::{Kind, MAX_WAL_CHUNK, RemoteError, WireError};
 use ironpage_layout::{Lsn, Term};
 use std::cell::{Cell, RefCell};
@@ -55,10 +55,11 @@ async fn take_messages(
         pass.check_write()?;
         replies.room().await?;
         timeline.ready().await?;
+        timeline.stamped(header.term, LeaseStamp::of_request_id(header.request_id));
         replies.request_id.set(header.request_id);
         match header.kind {
             Kind::VoteRequest => {
-                VoteRequest::decode(payload)?;
+                replies.wants_promise.set(VoteRequest::decode(payload)?.flags.get() & VoteRequest::WITH_PROMISE != 0);
                 timeline.vote_request(conn, header.term);
             }
             Kind::Elected => {
@@ -120,6 +121,8 @@ pub struct Replies {
     last: RefCell<Option<(Term, RemoteError)>>,
     ended: Cell<bool>,
     request_id: Cell<u64>,
+    /// See [`VoteRequest::WITH_PROMISE`].
+    wants_promise: Cell<bool>,
     changed: Notify,
 }
 
@@ -166,7 +169,8 @@ impl Replies {
         loop {
             let next = self.queue.borrow_mut().pop_front();
             let sent = match next {
-                Some((request_id, term, Reply::Vote(vote))) => {
+                Some((request_id, term, Reply::Vote(mut vote))) => {
+                    vote.promise_ms = vote.promise_ms.filter(|_| self.wants_promise.get());
                     writer.send(Kind::VoteReply, request_id, term, |out| vote.encode(out)).await
                 }
                 Some((request_id, term, Reply::Configured(state))) => {

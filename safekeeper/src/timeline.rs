@@ -30,7 +30,7 @@ use ironpage_daemon::problems::Ongoing;
 use ironpage_daemon::{error, info};
 use ironpage_io::sync::{Notified, Notify, Permits};
 use ironpage_io::{fs, spawn};
-use ironpage_layout::wire::append::{AppendReply, TermHistory, VoteReply};
+use ironpage_layout::wire::append::{AppendReply, LeaseStamp, TermHistory, VoteReply};
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::{Lsn, NodeId, Term};
 use room::Room;
@@ -200,6 +200,13 @@ impl Timeline {
             }
             self.moved.notified().await;
         }
+    }
+
+    /// See [`Acceptor::stamped`].
+    pub fn stamped(&self, term: Term, stamp: LeaseStamp) {
+        let mut acceptor = self.acceptor.borrow_mut();
+        acceptor.set_time(self.context.uptime_ms());
+        acceptor.stamped(term, stamp);
     }
 
     pub fn vote_request(self: &Rc<Timeline>, conn: ConnId, term: Term) {
@@ -509,6 +516,7 @@ impl Timeline {
         let mut actions = Vec::new();
         {
             let mut acceptor = self.acceptor.borrow_mut();
+            acceptor.set_time(self.context.uptime_ms());
             input(&mut acceptor, &mut actions);
             acceptor.persist_commit(COMMIT_PERSIST_BYTES, &mut actions);
         }

@@ -9,6 +9,7 @@ pub mod browser;
 mod cluster;
 pub mod etcd;
 pub mod http;
+pub mod network;
 pub mod people;
 pub mod platform;
 pub mod postgres;

@@ -34,10 +34,11 @@ pub struct CStatus {
     commit_known: u64,
     everywhere: u64,
     quorum_heard_ms: u64,
+    lease_until_ms: u64,
     deadline_ms: u64,
     fenced_term: u64,
     broken: u32,
-    padding: u32,
+    lease_returned: u32,
 }
 
 /// Mirrors IronpageProposerWork. `kind` is 0 for nothing, and then counts the kinds of [`Work`].
@@ -175,6 +176,19 @@ pub unsafe extern "C" fn ironpage_rs_proposer_tick(worker: *mut Worker, now_ms: 
     }
 }
 
+/// # Safety
+/// As for [`with`].
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_proposer_return_lease(worker: *mut Worker, now_ms: u64) -> i32 {
+    // SAFETY: the caller's promise.
+    unsafe {
+        with(worker, |worker| {
+            worker.return_lease(now_ms);
+            Ok(0)
+        })
+    }
+}
+
 /// Returns the next thing to do. If that is reading WAL, supply the WAL before you call anything else.
 ///
 /// # Safety
@@ -281,10 +295,11 @@ pub unsafe extern "C" fn ironpage_rs_proposer_status(worker: *mut Worker, status
                 commit_known: worker.proposer.commit_lsn_known().0,
                 everywhere: worker.proposer.everywhere().0,
                 quorum_heard_ms: worker.proposer.quorum_heard_at(),
+                lease_until_ms: worker.proposer.lease_until_ms(),
                 deadline_ms: worker.proposer.deadline_ms(),
                 fenced_term: worker.fenced.0,
                 broken: u32::from(worker.broken.is_some()),
-                padding: 0,
+                lease_returned: u32::from(worker.proposer.is_lease_returned()),
             };
             Ok(0)
         })

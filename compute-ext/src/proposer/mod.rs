@@ -9,11 +9,11 @@ mod session;
 
 use crate::tunnel::Tunnel;
 use ironpage_auth::TlsError;
-use ironpage_consensus::proposer::{Action, Config, Message, Voters};
+use ironpage_consensus::proposer::{Action, Config, Echo, Message, Voters};
 use ironpage_consensus::{Error as ConsensusError, Proposer};
 use ironpage_layout::id::{TenantId, Term, TimelineId};
 use ironpage_layout::members::Revision;
-use ironpage_layout::wire::append::{Append, AppendReply, Elected, TermHistory, VoteReply};
+use ironpage_layout::wire::append::{Append, AppendReply, Elected, LeaseStamp, TermHistory, VoteReply};
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
 use ironpage_layout::wire::{ErrorCode, Header, Kind, RemoteError, WireError, encode_frame};
 use ironpage_layout::{Lsn, NodeId};
@@ -105,6 +105,8 @@ pub struct Worker {
     /// Whether [`Worker::take_members`] has something new.
     members_changed: bool,
     ages: WalAges,
+    /// The time of the last tick. No frame leaves earlier than that, so it is the time of their stamps.
+    ticked_ms: u64,
 }
 
 impl Worker {
@@ -136,6 +138,7 @@ impl Worker {
             members: (Revision::NONE, String::new()),
             members_changed: false,
             ages: WalAges::default(),
+            ticked_ms: 0,
         })
     }
 
@@ -272,6 +275,8 @@ impl Worker {
             (Kind::AppendReply, Some(_)) => {
                 let reply = AppendReply::decode(payload)?;
                 self.proposer.append_reply(member, header.term, &reply, now_ms, out)?;
+                let stamp = LeaseStamp::of_request_id(header.request_id);
+                self.proposer.echo(member, Echo { term: header.term, revision: reply.revision, stamp }, now_ms);
                 self.complaints.get_mut(member).map(String::clear);
             }
             (Kind::VoteReply, Some(_)) => {}
@@ -325,7 +330,15 @@ impl Worker {
 
     pub fn tick(&mut self, now_ms: u64) {
         let mut out = Vec::new();
+        self.ticked_ms = now_ms;
         self.proposer.tick(now_ms, &mut out);
+        self.actions.extend(out);
+    }
+
+    /// See [`Proposer::return_lease`].
+    pub fn return_lease(&mut self, now_ms: u64) {
+        let mut out = Vec::new();
+        self.proposer.return_lease(now_ms, &mut out);
         self.actions.extend(out);
     }
 
@@ -341,6 +354,7 @@ impl Worker {
         if let Some(member) = self.disconnects.pop_front() {
             return Some(Work::Disconnect { member });
         }
+        let stamp = self.proposer.stamp(self.ticked_ms);
         while let Some(action) = self.actions.pop_front() {
             match action {
                 Action::Send { member, term, message } => {
@@ -350,13 +364,17 @@ impl Worker {
                     match message {
                         Message::VoteRequest => {}
                         Message::Configure(ours) => {
-                            encode_frame(&mut session.output.bytes, Kind::Configure, 0, term, |out| ours.encode(out))
+                            encode_frame(&mut session.output.bytes, Kind::Configure, stamp.request_id(), term, |out| {
+                                ours.encode(out)
+                            })
                         }
                         Message::Elected(history) => {
                             let elected = Elected { history };
-                            encode_frame(&mut session.output.bytes, Kind::Elected, 0, term, |out| elected.encode(out));
+                            encode_frame(&mut session.output.bytes, Kind::Elected, stamp.request_id(), term, |out| {
+                                elected.encode(out)
+                            });
                         }
-                        Message::Append { begin, length: 0, commit } => encode_append(session, term, begin, commit, &[]),
+                        Message::Append { begin, length: 0, commit } => encode_append(session, term, stamp, begin, commit, &[]),
                         Message::Append { begin, length, commit } => {
                             self.awaited = Some(AwaitedWal { member, term, begin, length, commit });
                             return Some(Work::ReadWal { member, begin, length });
@@ -382,14 +400,14 @@ impl Worker {
             return false;
         };
         if let Some(session) = self.sessions.get_mut(awaited.member).filter(|session| session.open) {
-            encode_append(session, awaited.term, awaited.begin, awaited.commit, wal);
+            encode_append(session, awaited.term, self.proposer.stamp(self.ticked_ms), awaited.begin, awaited.commit, wal);
         }
         true
     }
 }
 
-fn encode_append(session: &mut Session, term: Term, begin: Lsn, commit: Lsn, wal: &[u8]) {
-    encode_frame(&mut session.output.bytes, Kind::Append, 0, term, |out| {
+fn encode_append(session: &mut Session, term: Term, stamp: LeaseStamp, begin: Lsn, commit: Lsn, wal: &[u8]) {
+    encode_frame(&mut session.output.bytes, Kind::Append, stamp.request_id(), term, |out| {
         Append { begin_lsn: U64::new(begin.0), commit_lsn: U64::new(commit.0) }.encode(out);
         out.extend_from_slice(wal);
     });

@@ -20,6 +20,7 @@ fn state(kind: Kind, term: u64, flush: u64, announcement: Announcement) -> Vec<u
     let greeting = VoteReply {
         announcement,
         granted: false,
+        promise_ms: None,
         start_lsn: Lsn(16),
         flush_lsn: Lsn(flush),
         record_end: Lsn(flush),

@@ -40,6 +40,8 @@ pub struct Won {
     pub history: TermHistory,
     /// The safekeepers that had the WAL up to there when the election ended.
     pub holders: Vec<SocketAddr>,
+    /// Until then, an earlier primary may have a read lease.
+    pub leased_until: Instant,
 }
 
 /// The terms of this supervisor, so that it recognises those of others.
@@ -104,7 +106,7 @@ struct Election {
 impl Election {
     fn run(&mut self, branch: &str, rule: Rule, record: &mut Record, signals: &Signals) -> Result<Option<Won>> {
         let mut actions = Vec::new();
-        let mut known_at = None;
+        let (mut known_at, mut won_at) = (None, Instant::now());
         loop {
             if signals.take().is_some_and(|signal| signal != RELOAD) {
                 return Err(Error::Interrupted);
@@ -129,7 +131,7 @@ impl Election {
                         assert!(sent, "a launcher has no WAL to send");
                     }
                     Action::Disconnect { member, why } => self.quorum.disconnect(member, why.to_string()),
-                    Action::Won { term, .. } => record.won = record.won.max(term),
+                    Action::Won { term, .. } => (record.won, won_at) = (record.won.max(term), Instant::now()),
                     Action::Committed(_) | Action::Connect { .. } | Action::Retire { .. } => {}
                     Action::Lost { .. } if members_changed => return Ok(None),
                     Action::Lost { seen } | Action::Fenced { seen } => {
@@ -145,7 +147,8 @@ impl Election {
                 && (self.all_told(start_lsn) || known_at.get_or_insert_with(Instant::now).elapsed() > STRAGGLERS)
             {
                 let (history, holders) = (history.clone(), self.quorum.holders_of(start_lsn));
-                return Ok(Some(Won { term: record.won, start_lsn, history, holders }));
+                let leased_until = won_at + Duration::from_millis(proposer.wait_ms());
+                return Ok(Some(Won { term: record.won, start_lsn, history, holders, leased_until }));
             }
             let patience = if proposer.leading().is_some() { RECOVERY } else { VOTES };
             self.note_progress();
@@ -226,6 +229,7 @@ mod tests {
             let state = VoteReply {
                 announcement: Announcement::new(membership, &Addresses::new()),
                 granted: false,
+                promise_ms: None,
                 start_lsn: Lsn(8),
                 flush_lsn: Lsn(8),
                 record_end: Lsn(8),

@@ -119,6 +119,7 @@ mod tests {
             state: VoteReply {
                 announcement: Announcement::new(Membership { revision: Revision(revision), ..membership }, &Addresses::new()),
                 granted: false,
+                promise_ms: None,
                 start_lsn: Lsn(8),
                 flush_lsn: Lsn(end),
                 record_end: Lsn(end),

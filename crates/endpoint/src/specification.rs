@@ -97,6 +97,11 @@ impl Specification {
         }
     }
 
+    /// Whether a primary needs a read lease. No other machine can take a branch over if all safekeepers listen on loopback.
+    pub(crate) fn needs_lease(&self) -> bool {
+        self.roster.safekeepers.iter().any(|safekeeper| !safekeeper.address.ip().is_loopback())
+    }
+
     pub fn api(&self) -> Api {
         Api::new(self.pageserver_http.clone())
     }

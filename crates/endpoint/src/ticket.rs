@@ -16,7 +16,7 @@ const FILE: &str = "ironpage.launch";
 pub enum Mode {
     /// With a term that was won; the history ends with it. On a timeline without a membership, a majority of `voters` safekeepers
     /// commits, although the setting `ironpage.safekeepers` may have fewer addresses. With `None`, only a membership decides.
-    Primary { term: Term, history: TermHistory, voters: Option<usize> },
+    Primary { term: Term, history: TermHistory, voters: Option<usize>, needs_lease: bool },
     /// A hot standby that stays where it starts.
     ReadOnly,
 }
@@ -56,10 +56,11 @@ pub fn marker_text(timeline: TimelineId, copy: Option<u32>) -> String {
 impl Ticket {
     fn text(&self) -> String {
         let mode = match &self.mode {
-            Mode::Primary { term, history, voters } => {
+            Mode::Primary { term, history, voters, needs_lease } => {
                 let voters = voters.map_or("unknown".to_string(), |count| count.to_string());
                 let history: Vec<String> = history.0.iter().map(|(term, start)| format!("{term}:{start}")).collect();
-                format!("mode=primary\nterm={term}\nvoters={voters}\nhistory={}", history.join(","))
+                let lease = if *needs_lease { "lease=yes\n" } else { "" };
+                format!("mode=primary\nterm={term}\nvoters={voters}\n{lease}history={}", history.join(","))
             }
             Mode::ReadOnly => "mode=read-only\nterm=0".to_string(),
         };
@@ -91,7 +92,7 @@ mod tests {
     fn the_text_is_what_the_extension_reads() {
         let history = TermHistory(vec![(Term(1), Lsn(0x1953000)), (Term(7), Lsn(0x1_0000_0028))]);
         let ticket = Ticket {
-            mode: Mode::Primary { term: Term(7), history: history.clone(), voters: Some(3) },
+            mode: Mode::Primary { term: Term(7), history: history.clone(), voters: Some(3), needs_lease: false },
             start_lsn: Lsn(0x1_0000_0028),
             tenant: TenantId([0xab; 16]),
             timeline: TimelineId([1; 16]),
@@ -103,8 +104,8 @@ mod tests {
         let rest = "start_lsn=1/28\ntenant=abababababababababababababababab\n\
             timeline=01010101010101010101010101010101\nsystem_id=99\nsubscriptions=inherited\n";
         assert_eq!(ticket.text(), format!("mode=primary\nterm=7\nvoters=3\nhistory=1:0/1953000,7:1/28\n{rest}"));
-        let ticket = Ticket { mode: Mode::Primary { term: Term(7), history, voters: None }, ..ticket };
-        assert!(ticket.text().contains("\nvoters=unknown\n"));
+        let ticket = Ticket { mode: Mode::Primary { term: Term(7), history, voters: None, needs_lease: true }, ..ticket };
+        assert!(ticket.text().contains("\nvoters=unknown\nlease=yes\n"));
         let ticket = Ticket { mode: Mode::ReadOnly, ..ticket };
         assert_eq!(ticket.text(), format!("mode=read-only\nterm=0\n{rest}"));
         assert!(Ticket { followed: true, ..ticket }.text().ends_with(&format!("{rest}followed=yes\n")));

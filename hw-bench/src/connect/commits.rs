@@ -75,7 +75,7 @@ impl Wal {
     fn lead(&self, peer: &Peer) -> anyhow::Result<Client> {
         let mut client = Client::connect(peer, Role::Proposer, self.identity, ANSWER)?;
         client.expect(Kind::Greeting, "Greeting")?;
-        client.send(Kind::VoteRequest, 0, self.term, |out| VoteRequest { reserved: U64::ZERO }.encode(out))?;
+        client.send(Kind::VoteRequest, 0, self.term, |out| VoteRequest { flags: U64::ZERO }.encode(out))?;
         let vote = VoteReply::decode(&client.expect(Kind::VoteReply, "VoteReply")?.1)?;
         ensure!(vote.granted, "{} did not vote for term {}", peer.name, self.term);
         let TermHistory(mut history) = vote.history;

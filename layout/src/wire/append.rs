@@ -14,12 +14,14 @@
 //!
 //! On a `Proposer` connection, the safekeeper sends a `Greeting` right after `HelloReply`, without being asked. It is a
 //! `VoteReply` payload with `granted` 0, and tells a candidate which term it has to exceed.
+//!
+//! The request id of a leader's frames is a [`LeaseStamp`]. Each reply has the id of the newest frame that the safekeeper has got.
 
 use super::{WireError, payload};
 use crate::id::Term;
 use crate::lsn::Lsn;
 use crate::members::{Announcement, Revision};
-use zerocopy::little_endian::{U32, U64};
+use zerocopy::little_endian::{U16, U32, U64};
 
 /// Most entries that a term history may have. Each election adds one.
 pub const MAX_HISTORY: usize = 65_536;
@@ -57,12 +59,49 @@ impl TermHistory {
 
 payload! {
     /// Asks for leadership in the term of the frame's header. Nothing follows.
-    VoteRequest, 8 { reserved: U64 }
+    VoteRequest, 8 { flags: U64 }
+}
+
+impl VoteRequest {
+    /// Asks for [`VoteReply::promise_ms`]. A candidate of an earlier release would take such a vote for a refusal.
+    pub const WITH_PROMISE: u64 = 1;
+}
+
+/// What a leader's frame says about its read lease. Later stamps are greater.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum LeaseStamp {
+    /// The sender needs no lease.
+    #[default]
+    None,
+    /// Asks for a lease from this time on, in milliseconds of the sender's clock.
+    SentAt(u64),
+    /// The sender answers no query any more.
+    Returned,
+}
+
+impl LeaseStamp {
+    pub fn of_request_id(id: u64) -> LeaseStamp {
+        match id {
+            0 => LeaseStamp::None,
+            u64::MAX => LeaseStamp::Returned,
+            time_ms => LeaseStamp::SentAt(time_ms),
+        }
+    }
+
+    pub fn request_id(self) -> u64 {
+        match self {
+            LeaseStamp::None => 0,
+            LeaseStamp::SentAt(time_ms) => time_ms,
+            LeaseStamp::Returned => u64::MAX,
+        }
+    }
 }
 
 payload! {
     RawVoteReply, 48 {
-        granted: U32,
+        granted: U16,
+        /// One more than `promise_ms`, or 0.
+        promise: U16,
         history_entries: U32,
         start_lsn: U64,
         flush_lsn: U64,
@@ -77,6 +116,8 @@ payload! {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VoteReply {
     pub granted: bool,
+    /// With a granted vote: for so long, an earlier leader's read lease may rest on this safekeeper. Earlier releases do not say.
+    pub promise_ms: Option<u16>,
     /// First LSN this safekeeper keeps.
     pub start_lsn: Lsn,
     /// The safekeeper has flushed all WAL before this LSN to disk.
@@ -93,7 +134,8 @@ pub struct VoteReply {
 impl VoteReply {
     pub fn encode(&self, out: &mut Vec<u8>) {
         RawVoteReply {
-            granted: U32::new(u32::from(self.granted)),
+            granted: U16::new(u16::from(self.granted)),
+            promise: U16::new(self.promise_ms.map_or(0, |left| left.saturating_add(1))),
             history_entries: U32::new(self.history.0.len() as u32),
             start_lsn: U64::new(self.start_lsn.0),
             flush_lsn: U64::new(self.flush_lsn.0),
@@ -112,6 +154,7 @@ impl VoteReply {
         let (history, rest) = rest.split_at(rest.len().min(entries * 16));
         Ok(VoteReply {
             granted: raw.granted.get() == 1,
+            promise_ms: raw.promise.get().checked_sub(1),
             start_lsn: Lsn(raw.start_lsn.get()),
             flush_lsn: Lsn(raw.flush_lsn.get()),
             record_end: Lsn(raw.record_end.get()),
@@ -223,6 +266,7 @@ mod tests {
     fn votes_round_trip_and_histories_must_grow() {
         let mut reply = VoteReply {
             granted: true,
+            promise_ms: Some(0),
             start_lsn: Lsn(1),
             flush_lsn: Lsn(90),
             record_end: Lsn(88),

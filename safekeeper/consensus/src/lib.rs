@@ -12,11 +12,13 @@
 //!    bucket has it.
 //! 4. `commit_lsn` is always the end of a WAL record.
 //! 5. Where members of a quorum can talk to each other, they find out what is committed, with a leader or without.
-//! 6. All of this holds while the `mover` changes the members.
+//! 6. A leader that has its read `lease` misses no commit of a later leader.
+//! 7. All of this holds while the `mover` changes the members.
 
 pub mod acceptor;
 mod error;
 pub mod history;
+pub mod lease;
 pub mod mover;
 pub mod planted;
 pub mod proposer;

@@ -5,7 +5,7 @@
 //! On a failure it prints the seed and the fewest faults that still
 //! cause the same failure. `IRONPAGE_SIM_SEED` runs that seed alone again. With the feature `planted-ack-before-flush` or
 //! `planted-standing-of-any-term` the first test must fail, with `planted-vote-not-persisted` the second. The feature `planted` adds
-//! a test for each bug in a change of members.
+//! a test for each bug in a change of members and in the read lease.
 
 mod sim;
 
@@ -124,13 +124,25 @@ fn changes(seed: u64) -> Faults {
         change: 60,
         lost_disk: choose(7, [5, 20, 60]),
         driver_crash: 25,
+        pause: 0,
         duration_ms: 1500,
     }
 }
 
 #[test]
 fn members_change_under_all_faults_and_no_commit_is_lost() {
-    run("members_change_under_all_faults", |it| it != Situation::Settled, changes);
+    run("members_change_under_all_faults", |it| it != Situation::Settled && it < Situation::Frozen, changes);
+}
+
+/// Every run checks its reads, with clocks that drift. In these, processes are also frozen, and leaders stop cleanly.
+fn pauses(seed: u64) -> Faults {
+    Faults { pause: [5, 30][(seed % 2) as usize], ..changes(seed) }
+}
+
+#[test]
+fn no_read_misses_a_commit_that_was_acknowledged_before_it() {
+    let expected = [Situation::ReadAfterNextElection, Situation::Frozen, Situation::LeaseReturned, Situation::ChangeCompleted];
+    run("no_read_misses_a_commit", |it| expected.contains(&it), pauses);
 }
 
 #[test]
@@ -150,9 +162,16 @@ mod planted {
     use ironpage_consensus::planted::plant;
 
     fn find(bug: &'static str, seeds: u64) {
-        let plan = |seed| Plan { seed, faults: changes(seed), without: BTreeSet::new() };
+        search(bug, seeds, changes, |what| !what.starts_with(sim::STUCK) && !what.contains("has no copy"));
+    }
+
+    fn find_stale_read(bug: &'static str, seeds: u64) {
+        search(bug, seeds, pauses, |what| what.starts_with(sim::STALE));
+    }
+
+    fn search(bug: &'static str, seeds: u64, faults_of: fn(u64) -> Faults, is_unsafe: fn(&str) -> bool) {
+        let plan = |seed| Plan { seed, faults: faults_of(seed), without: BTreeSet::new() };
         plant(Some(bug));
-        let is_unsafe = |what: &str| !what.starts_with(sim::STUCK) && !what.contains("has no copy");
         let found = (1..=seeds).find_map(|seed| Some((seed, sim::run(plan(seed)).err().filter(|it| is_unsafe(&it.what))?)));
         plant(None);
         let (seed, failure) = found.unwrap_or_else(|| panic!("{seeds} seeds do not find {bug}"));
@@ -173,5 +192,20 @@ mod planted {
     #[test]
     fn a_forgotten_floor() {
         find("floor-forgotten", 5000);
+    }
+
+    #[test]
+    fn a_lease_that_counts_from_the_receipt_of_a_reply() {
+        find_stale_read("lease-counts-from-receipt", 200);
+    }
+
+    #[test]
+    fn a_restarted_voter_that_forgets_a_lease() {
+        find_stale_read("restart-forgets-lease", 20000);
+    }
+
+    #[test]
+    fn new_members_that_know_of_no_lease() {
+        find_stale_read("new-members-forget-lease", 20000);
     }
 }

@@ -101,7 +101,7 @@ async fn lead(id: Id, promised: &Promised, records: usize) -> std::result::Resul
     let known = reader.expect(&[Kind::Greeting], "Greeting").await?.header.term;
     assert!(known >= promised.term.get(), "a vote of timeline {} is forgotten", id.1);
     let term = Term(known.0 + 1);
-    writer.send(Kind::VoteRequest, 1, term, |out| VoteRequest { reserved: 0.into() }.encode(out)).await?;
+    writer.send(Kind::VoteRequest, 1, term, |out| VoteRequest { flags: 0.into() }.encode(out)).await?;
     let vote = VoteReply::decode(reader.expect(&[Kind::VoteReply], "VoteReply").await?.payload).unwrap();
     assert!(vote.granted && vote.record_end >= promised.end.get(), "timeline {} has lost WAL", id.1);
     promised.term.set(term);

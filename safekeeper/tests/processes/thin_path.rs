@@ -17,6 +17,7 @@ fn elect(daemon: &Daemon) -> Client {
     assert!(!greeting.granted);
     let (term, vote) = proposer.vote(1).unwrap();
     assert!(vote.granted && term == Term(1));
+    assert_eq!(vote.promise_ms, None, "a candidate of an earlier release would take this vote for a refusal");
     let (_, reply) = proposer.elected(1, &[(1, START)]).unwrap();
     assert_eq!(reply.flush_lsn.get(), START.0);
     proposer

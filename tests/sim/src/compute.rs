@@ -324,7 +324,7 @@ impl Leader {
             };
             let sent = match message {
                 Message::VoteRequest => {
-                    writer.send(Kind::VoteRequest, 1, term, |out| VoteRequest { reserved: U64::ZERO }.encode(out)).await
+                    writer.send(Kind::VoteRequest, 1, term, |out| VoteRequest { flags: U64::ZERO }.encode(out)).await
                 }
                 Message::Configure(announcement) => {
                     writer.send(Kind::Configure, 1, term, |out| Configure(announcement).encode(out)).await

@@ -32,6 +32,7 @@ mod follow;
 mod import_export;
 mod init_forks;
 mod keeper;
+mod lease;
 mod load;
 mod lone_daemon;
 mod manual;

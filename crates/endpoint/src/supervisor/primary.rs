@@ -231,8 +231,12 @@ impl Supervisor {
             files.add(SUBSCRIPTIONS_MARKER, &format!("{}\n", place.branch.id))?;
         }
         let is_own = marker.is_some_and(|id| id.trim() == marker_text(place.branch.id, copy)) || is_of_earlier_release;
+        let needs_lease = self.endpoint.needs_lease();
+        if needs_lease {
+            self.wait_for_end_of_lease(won)?;
+        }
         let ticket = Ticket {
-            mode: Mode::Primary { term: won.term, history: won.history.clone(), voters: members.voters() },
+            mode: Mode::Primary { term: won.term, history: won.history.clone(), voters: members.voters(), needs_lease },
             start_lsn: lsn,
             tenant: place.tenant,
             timeline: place.branch.id,
@@ -248,6 +252,16 @@ impl Supervisor {
         self.primary = Some(Primary { identity, start: lsn, took_over });
         data_dir.hand_over()?;
         Ok(Some(settings))
+    }
+
+    /// A primary that is cut off answers queries until its lease ends, and would miss the commits of this one.
+    fn wait_for_end_of_lease(&self, won: &Won) -> Result<()> {
+        let left = || won.leased_until.checked_duration_since(Instant::now());
+        if let Some(left) = left() {
+            let text = format!("waiting {} ms, because an earlier primary may still have its read lease", left.as_millis());
+            log::write(log::Level::Info, &text);
+        }
+        std::iter::from_fn(left).try_for_each(|left| self.pause(left))
     }
 
     pub(super) fn clean_stop<'a>(&'a self, data_dir: &'a DataDir, identity: Identity) -> clean_stop::Run<'a> {

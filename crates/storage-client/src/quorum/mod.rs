@@ -333,7 +333,8 @@ impl Quorum {
         let mut frame = Vec::new();
         match message {
             Message::VoteRequest => {
-                encode_frame(&mut frame, Kind::VoteRequest, 0, term, |out| VoteRequest { reserved: U64::ZERO }.encode(out));
+                let request = VoteRequest { flags: U64::new(VoteRequest::WITH_PROMISE) };
+                encode_frame(&mut frame, Kind::VoteRequest, 0, term, |out| request.encode(out));
             }
             Message::Configure(ours) => encode_frame(&mut frame, Kind::Configure, 0, term, |out| ours.encode(out)),
             Message::Elected(history) => encode_frame(&mut frame, Kind::Elected, 0, term, |out| Elected { history }.encode(out)),

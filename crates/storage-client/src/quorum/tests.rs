@@ -20,6 +20,7 @@ fn state(announcement: Announcement) -> VoteReply {
     VoteReply {
         announcement,
         granted: false,
+        promise_ms: None,
         start_lsn: lsn,
         flush_lsn: lsn,
         record_end: lsn,

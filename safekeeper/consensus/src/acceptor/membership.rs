@@ -61,6 +61,10 @@ impl Acceptor {
             return self.configured(conn, out);
         }
         self.state.membership = membership;
+        // A read lease may rest on earlier members alone. The first membership only names those that the timeline had before.
+        if membership.revision > Revision::NONE.next() && !planted("new-members-forget-lease") {
+            self.promises.assume_lease();
+        }
         self.addresses.retain(|node, _| membership.has(*node));
         // A copy that is no member yet must stay free to follow the log of an earlier term.
         if membership.has(self.node) && self.state.term < membership.floor {

@@ -29,10 +29,11 @@ pub use trimming::Jump;
 
 use crate::error::{Error, Result};
 use crate::history;
+use crate::lease::Promises;
 use crate::planted::planted;
 use crate::standing::{self, Standing};
 use ironpage_layout::members::{Addresses, Membership};
-use ironpage_layout::wire::append::{AppendReply, TermHistory, VoteReply};
+use ironpage_layout::wire::append::{AppendReply, LeaseStamp, TermHistory, VoteReply};
 use ironpage_layout::{Lsn, NodeId, Term};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -154,6 +155,7 @@ pub struct Acceptor {
     persists: VecDeque<Persist>,
     /// commit_lsn in the newest `Persist`.
     persisted_commit: Lsn,
+    promises: Promises,
 }
 
 impl Acceptor {
@@ -176,6 +178,7 @@ impl Acceptor {
             flushing: false,
             phase: Phase::Idle,
             persists: VecDeque::new(),
+            promises: Promises::after_start(),
         }
     }
 
@@ -252,6 +255,19 @@ impl Acceptor {
     /// The greeting for a new proposer, and the term for its frame.
     pub fn greeting(&self) -> (Term, VoteReply) {
         (self.state.term, self.vote_reply(false))
+    }
+
+    /// Call this before each message and completion. The time counts from the start of the process. So within one process, a new
+    /// acceptor for a timeline may only be made once the promises of the last one have ended.
+    pub fn set_time(&mut self, uptime_ms: u64) {
+        self.promises.set_time(uptime_ms);
+    }
+
+    /// Takes the stamp of a proposer's message, before any reply repeats it. A deposed leader gets no lease from that reply.
+    pub fn stamped(&mut self, term: Term, stamp: LeaseStamp) {
+        if term >= self.state.term || stamp == LeaseStamp::Returned {
+            self.promises.note(term, stamp);
+        }
     }
 
     /// A candidate asks for this acceptor's vote in `term`.
@@ -555,6 +571,7 @@ impl Acceptor {
     fn vote_reply(&self, granted: bool) -> VoteReply {
         VoteReply {
             granted,
+            promise_ms: granted.then(|| self.promises.left_ms()),
             start_lsn: self.state.start_lsn,
             flush_lsn: self.flush_lsn,
             record_end: self.record_end,

@@ -58,7 +58,7 @@ impl Proposer {
             return Ok(());
         }
         let (start, history) = self.choose_donor(ours)?;
-        self.wal_end = start;
+        (self.wal_end, self.wait_ms) = (start, self.longest_promise_ms());
         self.state = State::Leading { term: ours, start, history };
         out.push(Action::Won { term: ours, start });
         for index in 0..self.members.len() {

@@ -1,7 +1,7 @@
 //! What a proposer knows about one safekeeper.
 
 use ironpage_layout::members::Revision;
-use ironpage_layout::wire::append::VoteReply;
+use ironpage_layout::wire::append::{LeaseStamp, VoteReply};
 use ironpage_layout::{Lsn, NodeId, Term};
 use std::net::SocketAddr;
 
@@ -41,6 +41,8 @@ pub(super) struct Member {
     /// when the connection closes, unless the safekeeper comes back with less.
     pub acked: Lsn,
     pub commit_lsn: Lsn,
+    /// The newest stamp that the safekeeper has repeated in this term and under the proposer's membership.
+    pub echoed: LeaseStamp,
     /// End of the WAL that was sent on this connection.
     pub sent: Lsn,
     pub sent_commit: Lsn,
@@ -64,6 +66,7 @@ impl Member {
             flush_lsn: Lsn::INVALID,
             acked: Lsn::INVALID,
             commit_lsn: Lsn::INVALID,
+            echoed: LeaseStamp::None,
             sent: Lsn::INVALID,
             sent_commit: Lsn::INVALID,
             sent_at: 0,

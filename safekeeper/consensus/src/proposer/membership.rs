@@ -5,7 +5,7 @@ use super::member::{Member, Stage};
 use super::{Action, Message, Proposer, State};
 use crate::error::{Error, Result};
 use ironpage_layout::members::{Announcement, MEMBERS_MAX, Membership, Revision};
-use ironpage_layout::wire::append::VoteReply;
+use ironpage_layout::wire::append::{LeaseStamp, VoteReply};
 use ironpage_layout::{Lsn, NodeId, Term};
 
 /// Most connections that a proposer has beyond those that it began with: one for each safekeeper of a joint membership.
@@ -58,7 +58,7 @@ impl Proposer {
             self.membership = membership;
             for member in &mut self.members {
                 // Such WAL may have reached new members after old ones had voted for somebody else.
-                (member.acked, member.configure_sent_at) = (Lsn::INVALID, None);
+                (member.acked, member.echoed, member.configure_sent_at) = (Lsn::INVALID, LeaseStamp::None, None);
             }
             match self.state {
                 State::Voting { term } => self.end(Action::Lost { seen: term.max(membership.floor) }, out),

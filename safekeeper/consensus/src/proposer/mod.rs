@@ -10,6 +10,7 @@
 //! [`Action::Disconnect`]. When the members change, the proposer tells the driver which connections to open and to close.
 
 mod election;
+mod lease;
 mod member;
 mod membership;
 
@@ -19,6 +20,8 @@ use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::members::{Addresses, Announcement, Membership};
 use ironpage_layout::wire::append::{AppendReply, TermHistory, VoteReply};
 use ironpage_layout::{Lsn, NodeId, Term};
+pub use lease::Echo;
+use lease::Lease;
 use member::Member;
 pub use member::Stage;
 pub use membership::{MORE_CONNECTIONS_MAX, Voters};
@@ -142,6 +145,8 @@ pub struct Proposer {
     /// The proposer does not read local WAL before this position any more; 0 while all of it is there.
     kept: Lsn,
     commit_lsn: Lsn,
+    lease: Lease,
+    wait_ms: u64,
 }
 
 impl Proposer {
@@ -150,7 +155,8 @@ impl Proposer {
         let members = (0..config.members).map(|index| Member::new(config.addresses.get(index).copied().flatten())).collect();
         let (membership, addresses) = (Membership::default(), Addresses::new());
         let (wal_end, kept, commit_lsn) = (Lsn::INVALID, Lsn::INVALID, Lsn::INVALID);
-        Proposer { config, state: State::Gathering, members, membership, addresses, wal_end, kept, commit_lsn }
+        let (lease, wait_ms) = (Lease::UntilMs(0), 0);
+        Proposer { config, state: State::Gathering, members, membership, addresses, wal_end, kept, commit_lsn, lease, wait_ms }
     }
 
     /// Continues a term that was won before. The caller must be the only one to continue it. `history` ends with that term.

@@ -6,6 +6,7 @@ fn vote(term: u64, flush: u64, record_end: u64, commit: u64) -> VoteReply {
     let history = if term == 0 { vec![] } else { vec![(Term(term), Lsn(16))] };
     VoteReply {
         granted: true,
+        promise_ms: None,
         start_lsn: Lsn(16),
         flush_lsn: Lsn(flush),
         record_end: Lsn(record_end),
@@ -271,4 +272,17 @@ fn a_worker_that_starts_again_has_a_laggard_refilled_though_a_quorum_needs_it() 
     assert!(out.contains(&Action::Send { member: 1, term: Term(3), message }), "{out:?}");
     all_flushed(&mut it, 1..2, 104);
     assert_eq!(it.commit_lsn(), Lsn(104));
+}
+
+#[test]
+fn the_winner_waits_for_the_longest_promise_and_assumes_a_whole_one_for_an_earlier_release() {
+    let whole = u64::from(crate::lease::PROMISE_MS);
+    for (promises, wait_ms) in [([Some(0), Some(0)], 0), ([Some(700), Some(20)], 700), ([Some(0), None], whole)] {
+        let (mut it, mut out) = (Proposer::launch(Config::new(3, 7)), Vec::new());
+        (0..2).for_each(|index| it.greeting(index, NodeId(index as u64 + 1), Term(1), vote(1, 64, 64, 16), 1, &mut out).unwrap());
+        for (index, promise_ms) in promises.into_iter().enumerate() {
+            it.vote_reply(index, Term(2), VoteReply { promise_ms, ..vote(1, 64, 64, 16) }, 2, &mut out).unwrap();
+        }
+        assert_eq!((it.leading().is_some(), it.wait_ms()), (true, wait_ms));
+    }
 }

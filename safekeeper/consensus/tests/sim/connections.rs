@@ -2,6 +2,7 @@
 
 use super::leader::{Leader, Link, Start};
 use super::node::{FromNode, ToNode};
+use super::reads::Clock;
 use super::{Event, Place, Situation, World};
 use ironpage_consensus::ConnId;
 use ironpage_consensus::proposer::{Action, Message, Stage, Voters};
@@ -11,7 +12,7 @@ use ironpage_consensus::proposer::{Action, Message, Stage, Voters};
 pub struct Connection {
     pub leader: usize,
     member: usize,
-    node: usize,
+    pub node: usize,
     /// The node's count of deleted copies at that time. A deletion closes all connections.
     deletions: u64,
 }
@@ -35,7 +36,8 @@ impl World<'_> {
         } else {
             Start { addresses: self.founders.ids().map(|id| self.records[0].1[&id]).collect(), voters: Voters::Given }
         };
-        self.leaders.push(Leader::new(start, &mut self.random));
+        let clock = Clock::of(self.plan.seed, Place::Leader(self.leaders.len()));
+        self.leaders.push(Leader::new(start, clock, &mut self.random));
         self.after(1, Event::Step { leader: self.leaders.len() - 1 });
     }
 
@@ -117,9 +119,9 @@ impl World<'_> {
                             ToNode::Vote(term)
                         }
                         Message::Configure(announcement) => ToNode::Configure(Box::new(announcement)),
-                        Message::Elected(history) => ToNode::Elected(term, history),
+                        Message::Elected(history) => ToNode::Elected(term, leader.stamp(self.now), history),
                         Message::Append { begin, length, commit } => {
-                            ToNode::Append { term, begin, commit, wal: leader.read(begin, length) }
+                            ToNode::Append { term, stamp: leader.stamp(self.now), begin, commit, wal: leader.read(begin, length) }
                         }
                     };
                     self.send_to_member(id, member, message);
@@ -142,6 +144,7 @@ impl World<'_> {
                         format!("leader {id} wins term {term} from {start} on, under revision {}", membership.revision)
                     });
                     self.oracle.won(id, term, start, &membership);
+                    self.begin_wait(id, term);
                 }
                 Action::Committed(commit) => {
                     self.oracle.committed(leader.term(), commit, leader.wal.as_ref(), &self.nodes);

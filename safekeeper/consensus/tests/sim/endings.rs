@@ -15,6 +15,7 @@ impl World<'_> {
     fn stop_faults(&mut self) {
         self.faults = None;
         self.cut.clear();
+        self.frozen.clear();
         (0..self.nodes.len()).for_each(|node| self.after(1, Event::Restart { node }));
     }
 

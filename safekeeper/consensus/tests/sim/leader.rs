@@ -2,11 +2,12 @@
 
 use super::node::{FromNode, SYSTEM_ID};
 use super::random::Random;
+use super::reads::{Clock, Serving};
 use super::wal::Wal;
 use ironpage_consensus::acceptor::Reply;
-use ironpage_consensus::proposer::{Action, Config, Voters};
+use ironpage_consensus::proposer::{Action, Config, Echo, Voters};
 use ironpage_consensus::{ConnId, Error, Proposer};
-use ironpage_layout::wire::append::TermHistory;
+use ironpage_layout::wire::append::{LeaseStamp, TermHistory};
 use ironpage_layout::{Lsn, NodeId, Term};
 use std::net::SocketAddr;
 
@@ -43,6 +44,7 @@ pub struct Leader {
     /// Most WAL that is kept for a node that lacks it.
     laggard_bytes: u64,
     pub dead: bool,
+    pub serving: Serving,
     writes: bool,
     pub actions: Vec<Action>,
 }
@@ -63,7 +65,7 @@ fn config(start: &Start, random: &mut Random) -> Config {
 }
 
 impl Leader {
-    pub fn new(start: Start, random: &mut Random) -> Leader {
+    pub fn new(start: Start, clock: Clock, random: &mut Random) -> Leader {
         Leader {
             proposer: Proposer::launch(config(&start, random)),
             links: start.links(),
@@ -73,6 +75,7 @@ impl Leader {
             begin: Lsn::INVALID,
             laggard_bytes: random.between(100, 3000),
             dead: false,
+            serving: Serving { clock, ..Serving::default() },
             writes: true,
             actions: Vec::new(),
         }
@@ -148,6 +151,16 @@ impl Leader {
         }
     }
 
+    /// A launcher needs no lease.
+    pub fn stamp(&self, now: u64) -> LeaseStamp {
+        if self.wal.is_some() { self.proposer.stamp(self.serving.clock.after(now)) } else { LeaseStamp::None }
+    }
+
+    pub fn return_lease(&mut self, now: u64) {
+        self.serving.is_stopping = true;
+        self.proposer.return_lease(now, &mut self.actions);
+    }
+
     pub fn disconnect(&mut self, member: usize) {
         self.links[member].conn = None;
         self.proposer.disconnected(member);
@@ -156,9 +169,14 @@ impl Leader {
     pub fn receive(&mut self, member: usize, node: NodeId, message: FromNode, now: u64) -> Result<(), Error> {
         match message {
             FromNode::Greeting(term, greeting) => self.proposer.greeting(member, node, term, *greeting, now, &mut self.actions),
-            FromNode::Reply(term, reply) => match *reply {
+            FromNode::Reply(term, stamp, reply) => match *reply {
                 Reply::Vote(vote) => self.proposer.vote_reply(member, term, vote, now, &mut self.actions),
-                Reply::Append(reply) => self.proposer.append_reply(member, term, &reply, now, &mut self.actions),
+                Reply::Append(reply) => {
+                    self.proposer.append_reply(member, term, &reply, now, &mut self.actions)?;
+                    self.proposer.echo(member, Echo { term, revision: reply.revision, stamp }, self.serving.clock.after(now));
+                    self.serving.lease_until_ms = self.serving.lease_until_ms.max(self.proposer.lease_until_ms());
+                    Ok(())
+                }
                 Reply::Configured(reply) => self.proposer.configured(member, term, reply, now, &mut self.actions),
             },
             FromNode::Deleted => {

@@ -63,6 +63,9 @@ impl World<'_> {
         if faults.story == Story::Changes {
             self.mischief_with_members(&faults);
         }
+        if faults.pause > 0 {
+            self.mischief_with_leases(&faults, &alive);
+        }
         self.after(20, Event::Mischief);
     }
 

@@ -11,6 +11,7 @@ mod operator;
 mod oracle;
 mod peers;
 mod random;
+mod reads;
 mod seen;
 mod shrink;
 mod trimming;
@@ -31,6 +32,8 @@ use node::{FromNode, Node, ToNode};
 use operator::Roster;
 use oracle::Oracle;
 use random::Random;
+#[cfg(feature = "planted")]
+pub use reads::STALE;
 pub use seen::{Seen, Situation};
 pub use shrink::{run, shrink};
 use std::cell::RefCell;
@@ -71,6 +74,8 @@ pub struct Faults {
     pub change: u64,
     pub lost_disk: u64,
     pub driver_crash: u64,
+    /// A leader is frozen for a while. As often, one stops cleanly, and a quarter as often, a node is frozen.
+    pub pause: u64,
     /// Chance that a node trims, about every 50 ms. This goes on after the last fault.
     pub trim: u64,
     /// How long faults occur.
@@ -191,6 +196,12 @@ pub struct World<'a> {
     wants_leader: bool,
     conns: Vec<Connection>,
     cut: BTreeSet<(Place, Place)>,
+    /// Until when processes take no message.
+    frozen: BTreeMap<Place, u64>,
+    /// The leaders that have won, and may still answer reads.
+    winners: Vec<usize>,
+    /// The newest commit that a client has heard of.
+    acknowledged: (Term, Lsn),
     /// The safekeepers that were given the timeline at its creation.
     founders: Members,
     roster: Roster,
@@ -229,6 +240,9 @@ impl<'a> World<'a> {
             wants_leader: false,
             conns: Vec::new(),
             cut: BTreeSet::new(),
+            frozen: BTreeMap::new(),
+            winners: Vec::new(),
+            acknowledged: Default::default(),
             founders: Members::default(),
             roster: Roster::default(),
             records: Vec::new(),
@@ -285,11 +299,16 @@ impl<'a> World<'a> {
     fn go_on_until(&mut self, deadline: u64, done: impl Fn(&World<'a>) -> bool) {
         while self.now < deadline && !done(self) {
             let Some(event) = self.events[self.now as usize % DELAY_MAX_MS].pop_front() else {
+                self.read();
                 self.now += 1;
+                self.nodes.iter_mut().for_each(|node| node.uptime_ms += 1);
                 self.check_pause();
                 continue;
             };
-            self.happen(event);
+            match self.frozen_until(&event) {
+                Some(until) => self.after(until - self.now, event),
+                None => self.happen(event),
+            }
             self.happened += 1;
             if self.happened.is_multiple_of(64) {
                 self.oracle.check(&self.nodes);

@@ -2,6 +2,7 @@
 
 use super::driver::Ticket;
 use super::random::Random;
+use super::reads::Clock;
 use super::wal::{SEGMENT_BYTES, START, Wal};
 use super::{Seen, Situation};
 use ironpage_consensus::acceptor::{Action, Reply};
@@ -9,7 +10,7 @@ use ironpage_consensus::history::is_outrun;
 use ironpage_consensus::mover::Answer;
 use ironpage_consensus::{Acceptor, ConnId, Error, Identity, Jump, PersistentState, Standing};
 use ironpage_layout::members::{Addresses, Announcement, Membership, Revision};
-use ironpage_layout::wire::append::{TermHistory, VoteReply};
+use ironpage_layout::wire::append::{LeaseStamp, TermHistory, VoteReply};
 use ironpage_layout::wire::member::Order;
 use ironpage_layout::{Lsn, NodeId, Term};
 use std::collections::{BTreeMap, VecDeque};
@@ -21,8 +22,8 @@ pub const SYSTEM_ID: u64 = 77;
 pub enum ToNode {
     Hello,
     Vote(Term),
-    Elected(Term, TermHistory),
-    Append { term: Term, begin: Lsn, commit: Lsn, wal: Vec<u8> },
+    Elected(Term, LeaseStamp, TermHistory),
+    Append { term: Term, stamp: LeaseStamp, begin: Lsn, commit: Lsn, wal: Vec<u8> },
     Configure(Box<Announcement>),
     Order(Ticket, Order, Box<Announcement>),
     Gone,
@@ -31,7 +32,7 @@ pub enum ToNode {
 #[derive(Clone, Debug)]
 pub enum FromNode {
     Greeting(Term, Box<VoteReply>),
-    Reply(Term, Box<Reply>),
+    Reply(Term, LeaseStamp, Box<Reply>),
     /// The connection is closed, because the copy was deleted.
     Deleted,
     Closed(Error),
@@ -63,6 +64,11 @@ pub struct Node {
     /// None while it is down, or has no copy.
     pub acceptor: Option<Acceptor>,
     pub boot: u64,
+    /// Simulated time since the start of the process.
+    pub uptime_ms: u64,
+    clock: Clock,
+    /// The stamp of the newest message on each connection.
+    stamps: BTreeMap<ConnId, LeaseStamp>,
     /// The WAL as a read sees it, flushed or not. Trimmed WAL stays here for the oracle, but no peer gets it.
     pub wal: Wal,
     /// The log after the jump that is in progress.
@@ -89,7 +95,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(id: NodeId, address: SocketAddr) -> Node {
+    pub fn new(id: NodeId, address: SocketAddr, clock: Clock) -> Node {
         Node {
             id,
             address,
@@ -102,6 +108,9 @@ impl Node {
             forgotten: None,
             acceptor: None,
             boot: 0,
+            uptime_ms: 0,
+            clock,
+            stamps: BTreeMap::new(),
             wal: Wal::new(START),
             ahead: None,
             durable_end: START,
@@ -129,7 +138,9 @@ impl Node {
 
     /// `peers` are the addresses on its command line.
     pub fn start(&mut self, peers: &Addresses) {
-        self.is_up = true;
+        if !std::mem::replace(&mut self.is_up, true) {
+            self.uptime_ms = 0;
+        }
         if !self.has_copy {
             return;
         }
@@ -179,6 +190,7 @@ impl Node {
         self.boot += 1;
         self.work.clear();
         self.peers.clear();
+        self.stamps.clear();
     }
 
     pub fn receive(&mut self, conn: ConnId, message: ToNode) {
@@ -205,14 +217,18 @@ impl Node {
             let Some((conn, message)) = self.held.pop_front() else {
                 return;
             };
+            if let ToNode::Elected(term, stamp, _) | ToNode::Append { term, stamp, .. } = message {
+                self.stamps.insert(conn, stamp);
+                self.step(&[], |acceptor, _| acceptor.stamped(term, stamp));
+            }
             match message {
                 ToNode::Vote(term) => self.step(&[], |acceptor, out| acceptor.vote_request(conn, term, out)),
-                ToNode::Elected(term, history) => {
+                ToNode::Elected(term, _, history) => {
                     let is_outrun = |it: &Acceptor| it.flush_lsn() > it.commit_lsn() && is_outrun(it.history(), &history, START);
                     self.seen.count_if(Situation::HistoryOutrun, self.acceptor.as_ref().is_some_and(is_outrun));
                     self.step(&[], |acceptor, out| acceptor.elected(conn, term, &history, out))
                 }
-                ToNode::Append { term, begin, commit, wal } => {
+                ToNode::Append { term, begin, commit, wal, .. } => {
                     self.step(&wal, |acceptor, out| acceptor.append(conn, term, begin, commit, wal.len(), out))
                 }
                 ToNode::Configure(announcement) => self.configure(conn, &announcement),
@@ -291,6 +307,7 @@ impl Node {
     fn step(&mut self, bytes: &[u8], input: impl FnOnce(&mut Acceptor, &mut Vec<Action>)) {
         let mut out = Vec::new();
         if let Some(acceptor) = self.acceptor.as_mut() {
+            acceptor.set_time(self.clock.after(self.uptime_ms));
             input(acceptor, &mut out);
         }
         self.carry_out(out, bytes);
@@ -326,7 +343,10 @@ impl Node {
                 Action::FlushWal => self.add_work(Work::Flush(None)),
                 Action::Truncate { to } => self.add_work(Work::Truncate(to)),
                 Action::Persist(state) => self.add_work(Work::Persist(Box::new(state))),
-                Action::Send { conn, term, reply } => self.replies.push((conn, FromNode::Reply(term, Box::new(reply)))),
+                Action::Send { conn, term, reply } => {
+                    let stamp = self.stamps.get(&conn).copied().unwrap_or_default();
+                    self.replies.push((conn, FromNode::Reply(term, stamp, Box::new(reply))));
+                }
                 Action::Recover(_) => (self.recovered, self.wants_wal) = (false, true),
                 Action::Close { conn: ConnId::NOBODY, error } => panic!("a node refused a peer or a driver: {error}"),
                 Action::Close { conn, error } => self.replies.push((conn, FromNode::Closed(error))),
@@ -358,6 +378,7 @@ impl Node {
         };
         let mut out = Vec::new();
         let acceptor = self.acceptor.as_mut().expect("work of a node that is down is dropped");
+        acceptor.set_time(self.clock.after(self.uptime_ms));
         match work {
             Work::Flush(covers) => {
                 self.durable_end = covers.expect("begun");

@@ -1,7 +1,8 @@
 //! The operator, who adds, removes and replaces safekeepers, and does not wait for one change before the next.
 
 use super::node::Node;
-use super::{Event, Situation, World};
+use super::reads::Clock;
+use super::{Event, Place, Situation, World};
 use ironpage_consensus::planted::planted;
 use ironpage_layout::NodeId;
 use ironpage_layout::members::{Addresses, Members};
@@ -29,7 +30,7 @@ impl World<'_> {
     fn start_node(&mut self, id: NodeId, address: SocketAddr) {
         let node = self.nodes.len();
         self.roster.addresses.insert(id, address);
-        self.nodes.push(Node::new(id, address));
+        self.nodes.push(Node::new(id, address, Clock::of(self.plan.seed, Place::Node(node))));
         self.nodes[node].start(&self.roster.addresses);
         self.after(node as u64, Event::Ask { node });
     }

@@ -34,6 +34,8 @@ situations! {
     HistoryPassedOn,
     /// A node with WAL that it did not know to be committed got a history that had dropped all its terms.
     HistoryOutrun,
+    /// A leader answered a read although its successor was elected already.
+    ReadAfterNextElection,
     /// At the end of a run, the nodes agreed on one log by themselves. All later situations need a change of members.
     Settled,
     /// A timeline of an earlier release got its first membership while it had a leader.
@@ -73,6 +75,9 @@ situations! {
     IdleChangeAfterVote,
     /// A leader from the time of the faults committed under the last membership.
     LeaderSurvived,
+    /// This and the next one need the fault `pause`.
+    Frozen,
+    LeaseReturned,
 }
 
 #[derive(Clone, Copy)]

@@ -142,7 +142,7 @@ impl Client {
     }
 
     pub fn vote(&mut self, term: u64) -> Result<(Term, VoteReply), RemoteError> {
-        self.send(Kind::VoteRequest, Term(term), |out| VoteRequest { reserved: Default::default() }.encode(out));
+        self.send(Kind::VoteRequest, Term(term), |out| VoteRequest { flags: Default::default() }.encode(out));
         let frame = self.receive_kind(Kind::VoteReply)?;
         Ok((frame.header.term, VoteReply::decode(&frame.payload).unwrap()))
     }

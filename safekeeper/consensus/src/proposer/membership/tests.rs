@@ -22,6 +22,7 @@ fn state(announcement: &Announcement) -> VoteReply {
     let (lsn, history, announcement) = (Lsn(64), history(), announcement.clone());
     VoteReply {
         granted: true,
+        promise_ms: None,
         start_lsn: lsn,
         flush_lsn: lsn,
         record_end: lsn,

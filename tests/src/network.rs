@@ -1,0 +1,62 @@
+//! Network namespaces that stand for machines. They have no names, and end with their last process. They need root.
+
+use crate::stock::must;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::process::Command;
+
+const OWN: &str = "/proc/thread-self/ns/net";
+
+pub struct Network(File);
+
+impl Network {
+    /// Moves the calling thread into a new namespace, which has only loopback. Its later threads and processes begin there too.
+    pub fn enter_new() -> Network {
+        // SAFETY: a plain system call without pointers.
+        assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "unshare: {}", std::io::Error::last_os_error());
+        let network = Network(File::open(OWN).unwrap());
+        network.ip("link set lo up");
+        network
+    }
+
+    /// Runs `work` in this namespace.
+    pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+        let before = Network(File::open(OWN).unwrap());
+        self.enter();
+        let result = work();
+        before.enter();
+        result
+    }
+
+    /// Joins two namespaces with a link, and gives each end its address.
+    pub fn connect(&self, address: &str, other: &Network, other_address: &str) {
+        self.ip(&format!("link add wire type veth peer name wire netns /proc/{}/fd/{}", std::process::id(), other.0.as_raw_fd()));
+        for (network, address) in [(self, address), (other, other_address)] {
+            network.ip(&format!("address add {address}/24 dev wire"));
+            network.plug_in();
+        }
+    }
+
+    /// No packet gets through from now on, and no connection is closed.
+    pub fn unplug(&self) {
+        self.ip("link set wire down");
+    }
+
+    pub fn plug_in(&self) {
+        self.ip("link set wire up");
+    }
+
+    fn ip(&self, words: &str) {
+        self.run(|| must(Command::new("ip").args(words.split(' '))));
+    }
+
+    fn enter(&self) {
+        // SAFETY: a plain system call on an open descriptor.
+        assert_eq!(
+            unsafe { libc::setns(self.0.as_raw_fd(), libc::CLONE_NEWNET) },
+            0,
+            "setns: {}",
+            std::io::Error::last_os_error()
+        );
+    }
+}

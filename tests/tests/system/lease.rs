@@ -1,0 +1,186 @@
+//! The read lease, on two machines in network namespaces. The first has the primary, and the second all safekeepers.
+
+use crate::bucket::assert_says;
+use crate::collection::Load;
+use ironpage_tests::network::Network;
+use ironpage_tests::{Cluster, Outcome, Session, postgres, signal, skip_without_root, wait_until};
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const LEASE: Duration = Duration::from_secs(3);
+const ADDRESSES: [&str; 2] = ["192.0.2.1", "192.0.2.2"];
+const READ: &str = "select count(*) from t";
+const WAITS: &str = "an earlier primary may still have its read lease";
+
+struct Host {
+    cluster: Cluster,
+    network: Network,
+    config: PathBuf,
+}
+
+struct Machines {
+    hosts: [Host; 2],
+    safekeepers: [Load; 3],
+    _files: tempfile::TempDir,
+}
+
+impl Host {
+    fn up(&self) {
+        let ports = self.cluster.port_base.to_string();
+        self.must(&["up", "--no-restart", "--config", self.config.to_str().unwrap(), "--port-base", &ports]);
+    }
+
+    fn must(&self, arguments: &[&str]) -> String {
+        self.network.run(|| self.cluster.must(arguments))
+    }
+
+    /// A client on this machine, at the endpoint's unix socket.
+    fn session(&self) -> Session {
+        let mut psql = Command::new(postgres::program("psql"));
+        psql.arg("-h").arg(self.cluster.dir.join("endpoints/main/socket"));
+        psql.args(["-U", "postgres", "-p", &self.cluster.port_base.to_string()]);
+        let mut session = Session::start(psql);
+        session.must("select");
+        session
+    }
+
+    /// How many starts have waited for a lease.
+    fn waits(&self) -> usize {
+        fs::read_to_string(self.network.run(|| self.cluster.process("postgres", "main")).log).unwrap().matches(WAITS).count()
+    }
+}
+
+impl Machines {
+    /// Starts the primary on the first host, with one row in table `t`.
+    fn up(name: &str) -> Machines {
+        let files = tempfile::tempdir_in("/var/tmp").unwrap();
+        let at = |name: &str| files.path().join(name);
+        let hosts = [1, 2].map(|number| Host {
+            network: Network::enter_new(),
+            cluster: Cluster::prepare(&format!("{name}-{number}")),
+            config: at(&format!("pageserver-{number}.toml")),
+        });
+        let ([first, second], ca) = (&hosts, at("ca").display().to_string());
+        first.network.connect(ADDRESSES[0], &second.network, ADDRESSES[1]);
+        first.must(&["certs", "init", "--authority", &ca]);
+        let credentials = first.must(&["certs", "issue", "db", "--signer", "--address", ADDRESSES[1], "--authority", &ca]);
+        let common = format!("credentials = {:?}\ncores = 1\n", credentials.trim());
+        let address = |id| format!("{}:500{id}", ADDRESSES[1]);
+        let peers = [1, 2, 3].map(|id| format!("{id}={}", address(id)));
+        let safekeepers = [1, 2, 3].map(|id| {
+            let file = at(&format!("safekeeper-{id}.toml"));
+            fs::write(&file, format!("id = {id}\nlisten = '{}'\npeers = {peers:?}\ndir = 'wal-{id}'\n{common}", address(id)))
+                .unwrap();
+            let mut daemon = Command::new(Cluster::program("safekeeper"));
+            let daemon = Load(daemon.arg("--config").arg(file).stderr(Stdio::null()).spawn().unwrap());
+            wait_until("the safekeeper listens", MINUTE, || std::net::TcpStream::connect(address(id)).is_ok());
+            daemon
+        });
+        fs::write(at("roster"), [1, 2, 3].map(|id| format!("safekeeper {id} {}\n", address(id))).concat()).unwrap();
+        fs::create_dir(at("bucket")).unwrap();
+        for Host { config, .. } in &hosts {
+            let text = format!(
+                "id = 1\nlisten = '127.0.0.1:5004'\nhttp_listen = '127.0.0.1:5005'\ndir = {:?}\nroster = 'roster'\nbucket = {:?}\n\
+                 bucket_owner = '1-{}'\n{common}",
+                config.with_extension("data"),
+                at("bucket"),
+                "7".repeat(32)
+            );
+            fs::write(config, text).unwrap();
+        }
+        first.up();
+        first.session().must("create table t as select 1 g");
+        Machines { hosts, safekeepers, _files: files }
+    }
+}
+
+#[test]
+fn a_primary_that_is_cut_off_returns_no_stale_row_after_its_branch_has_started_elsewhere() {
+    if skip_without_root() {
+        return;
+    }
+    let machines = Machines::up("lease-cut");
+    let [old, new] = &machines.hosts;
+    let (mut reader, mut late) = (old.session(), old.session());
+    // Not even a superuser can make the lease longer.
+    reader.must("alter system set ironpage.fence_after_ms = 600000");
+    reader.must("select pg_reload_conf()");
+    assert_eq!([reader.must(READ), late.must(READ)], ["1", "1"]);
+    let is_committed = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let reading = scope.spawn(|| {
+            loop {
+                let is_stale = is_committed.load(SeqCst);
+                match reader.run(READ, 2 * MINUTE) {
+                    Outcome::Success(rows) => assert!(!is_stale, "it returns {rows} rows after the second one was committed"),
+                    end => return end,
+                }
+            }
+        });
+        old.network.unplug();
+        new.up();
+        new.session().must("insert into t values (2)");
+        is_committed.store(true, SeqCst);
+        assert_eq!(late.run(READ, Duration::from_secs(1)), Outcome::Waiting);
+        old.network.plug_in();
+        for end in [reading.join().unwrap(), late.answer(MINUTE)] {
+            assert!(matches!(end, Outcome::Failed(_)), "{end:?}");
+        }
+    });
+    assert_eq!(new.session().must(READ), "2");
+}
+
+#[test]
+fn a_successor_waits_for_the_lease_of_a_frozen_walproposer_and_not_after_a_clean_stop() {
+    if skip_without_root() {
+        return;
+    }
+    let machines = Machines::up("lease-waits");
+    let host = &machines.hosts[0];
+    assert_eq!(host.waits(), 0, "no primary comes before a branch's first one");
+
+    // Statements wait without a quorum, and go on with it. This also outlasts the promises that a safekeeper assumes at its start.
+    let tell_majority = |what| machines.safekeepers[..2].iter().for_each(|safekeeper| signal(safekeeper.0.id() as _, what));
+    let (mut reader, mut impatient) = (host.session(), host.session());
+    impatient.must("set statement_timeout = '1s'");
+    tell_majority(libc::SIGSTOP);
+    wait_until("a read waits", 3 * LEASE, || reader.run(READ, Duration::from_secs(1)) == Outcome::Waiting);
+    assert_says(&format!("{:?}", impatient.run(READ, MINUTE)), "statement timeout");
+    tell_majority(libc::SIGCONT);
+    assert_eq!(reader.answer(MINUTE), Outcome::Success("1".into()));
+    host.must(&["endpoint", "stop", "main"]);
+    host.must(&["endpoint", "start", "main"]);
+    assert_eq!(host.waits(), 0);
+
+    // This start would take far less time than a lease.
+    let mut reader = host.session();
+    let walproposer = reader.must("select active_pid from pg_replication_slots");
+    let frozen_at = Instant::now();
+    signal(walproposer.parse().unwrap(), libc::SIGSTOP);
+    host.must(&["endpoint", "start", "second", "--branch", "main", "--take-over"]);
+    assert!(frozen_at.elapsed() > LEASE - Duration::from_millis(500), "it has started after {:?}", frozen_at.elapsed());
+    let read = reader.run(READ, Duration::from_secs(1));
+    assert!(!matches!(read, Outcome::Success(_)), "{read:?}");
+}
+
+#[test]
+fn a_statement_that_waits_for_the_lease_fails_with_the_reason() {
+    if skip_without_root() {
+        return;
+    }
+    let machines = Machines::up("lease-fails");
+    let mut reader = machines.hosts[0].session();
+    reader.must("alter system set ironpage.fence_after_ms = 5000");
+    reader.must("select pg_reload_conf()");
+    machines.hosts[0].network.unplug();
+    let mut outcome = Outcome::Waiting;
+    wait_until("a read fails", MINUTE, || {
+        outcome = reader.run(READ, MINUTE);
+        !matches!(outcome, Outcome::Success(_))
+    });
+    assert_says(&format!("{outcome:?}"), "no quorum of safekeepers answered for");
+}
