@@ -1,0 +1,16 @@
+//! Maps that earlier releases have written. The archive `tests/released/pageservers-2027-01-01.tar.zst` has one of format 1.
+
+use ironpage_layout::NodeId;
+use ironpage_map::Map;
+
+/// The first pageserver's copy in an installed cluster, after safekeeper 4 has replaced safekeeper 2. etcd has the same rows.
+const FORMAT_2: &[u8] = include_bytes!("../../../tests/released/map-2027-01-01.json");
+
+#[test]
+fn a_map_of_format_2_keeps_its_placements_and_its_safekeeper_list() {
+    let map = Map::decode(FORMAT_2).unwrap();
+    assert_eq!(["main", "a", "b"].map(|name| map.find(name).unwrap().placement().owner.0), [1, 2, 2]);
+    let list = map.safekeepers().unwrap();
+    assert_eq!((list.source, list.roster.serial, list.roster.get(NodeId(4)).unwrap().seat), (NodeId(1), 2, 2));
+    assert_eq!(map.encode(), FORMAT_2);
+}
