@@ -2,7 +2,7 @@
  * lease.c: answers no statement that could miss the commits of another primary (docs/decisions/0054).
  *
  * A session looks at the lease after it has got its statement. If the lease holds then, no successor had committed when
- * the client sent it. So the statement may take as long as it likes. Each session reads the clock itself, because the
+ * the client sent it. So the lease need not last until the answer. Each session reads the clock itself, because the
  * walproposer may be frozen. No setting makes the lease longer.
  */
 #include "ironpage.h"
@@ -74,8 +74,20 @@ ironpage_check_contact(void)
 void
 ironpage_lease_renew(uint64 until_ms)
 {
-	if (until_ms * 1000 <= pg_atomic_read_u64(&ironpage_shared->lease_until_us))
-		return;
-	ironpage_raise(&ironpage_shared->lease_until_us, until_ms * 1000);
-	ConditionVariableBroadcast(&ironpage_shared->lease_renewed);
+	static bool had_ended;
+	uint64		known_us = pg_atomic_read_u64(&ironpage_shared->lease_until_us);
+	bool		has_ended;
+
+	if (until_ms * 1000 > known_us)
+	{
+		ironpage_raise(&ironpage_shared->lease_until_us, until_ms * 1000);
+		ConditionVariableBroadcast(&ironpage_shared->lease_renewed);
+	}
+	/* No query on pg_stat_activity can tell this, because it waits too. */
+	has_ended = known_us != 0 && !has_lease(ironpage_now_us());
+	if (has_ended && !had_ended)
+		ereport(LOG, (errmsg("the read lease has ended: statements wait until a quorum of safekeepers answers")));
+	else if (had_ended && !has_ended)
+		ereport(LOG, (errmsg("the read lease is renewed, and statements go on")));
+	had_ended = has_ended;
 }

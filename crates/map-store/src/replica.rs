@@ -170,7 +170,13 @@ impl Replica {
                 return Err(lost(format!("it has version {}, and this pageserver has seen {}", map.version, known.version)));
             }
             (Found::Whole(map), None) => self.check_first(&map).map(|()| map)?,
-            (Found::Whole(map), Some(_)) => map,
+            // A new pageserver host without a copy may have rebuilt the map with the list of an old backup.
+            (Found::Whole(map), Some(known)) => match map.safekeepers().zip(known.safekeepers()) {
+                Some((new, seen)) if new.roster.serial < seen.roster.serial => {
+                    return Err(lost(format!("its safekeeper list is older than this pageserver's ({})", seen.in_words())));
+                }
+                _ => map,
+            },
         };
         // A restart without the store must find the map that this process has acted on. But a full disk must be able to give
         // tenants away.

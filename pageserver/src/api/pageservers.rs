@@ -25,6 +25,9 @@ pub(super) struct Report {
     /// Whether the bucket still has objects of tenants that were deleted here.
     #[serde(default)]
     pub is_purging: bool,
+    /// Whether its release reads a map with a safekeeper list.
+    #[serde(default)]
+    pub reads_list: bool,
     /// The tenants that are awake or have an obstacle. With `sizes=true`, all.
     pub tenants: Vec<TenantReport>,
 }
@@ -125,7 +128,7 @@ impl Call<'_> {
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
         let is_purging = branches.mirrors().is_purging(branches);
-        Report { load, problem, is_purging, tenants }
+        Report { load, problem, is_purging, reads_list: true, tenants }
     }
 
     pub(super) fn map(&self) -> Result<Response, ApiError> {

@@ -2,6 +2,7 @@
 
 use super::Call;
 use super::error::ApiError;
+use super::pageservers::Sizes;
 use super::peers::{LIST_WAIT, Question};
 use crate::branches::BranchError;
 use ironpage_daemon::http::Response;
@@ -34,7 +35,16 @@ impl Call<'_> {
     pub(super) async fn become_source(&self) -> Result<Response, ApiError> {
         self.query.none()?;
         let peers = self.peers().ok_or(ApiError::NoMap)?;
-        peers.placements.replica().refresh().await?;
+        if peers.placements.replica().refresh().await?.safekeepers().is_none() {
+            let reports = self.reports(peers, Sizes::OfAwake).await;
+            if let Some((node, _)) = reports.iter().find(|(_, report)| report.as_ref().is_ok_and(|report| !report.reads_list)) {
+                let why = format!(
+                    "each pageserver still reads its own safekeeper list, because pageserver {node} is of an earlier release. Upgrade and \
+                     restart it"
+                );
+                return Err(BranchError::Conflict { why }.into());
+            }
+        }
         // Two hosts would take the branches from each other.
         if let Some(host) = peers.placements.other_host()
             && peers.ask_bytes(host, Question::get("/v1/status", HOST_WAIT)).await.is_ok()

@@ -53,7 +53,10 @@ pub fn wait(dir: &Path) -> Result<()> {
         let cluster = Cluster::open(dir)?;
         cluster.installed().map(Installation::read_roster).transpose()?;
         let moves = moves::ask(&cluster)?.filter(|moves| moves.serial == Some(cluster.settings.safekeepers.serial));
-        pageserver::share_roster(&cluster)?;
+        // Without a list in the map, each pageserver reads its own copy of the file.
+        if cluster.map().is_some_and(|map| map.safekeepers().is_some()) {
+            pageserver::share_roster(&cluster)?;
+        }
         let text = match moves.as_ref().map(Progress::of) {
             Some(progress) if progress.is_done() => return Ok(()),
             Some(progress) => progress.in_words(),

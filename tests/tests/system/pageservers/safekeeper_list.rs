@@ -114,4 +114,19 @@ fn an_edit_on_the_pageserver_host_reaches_all_pageservers_also_after_the_host_ha
     written.check(&host);
     site.cluster.must(&["down"]);
     host.must(&["down"]);
+
+    // A host that has lost everything rebuilds the map with an older list.
+    site.etcd.kill();
+    ["data", "third"].iter().for_each(|name| fs::remove_dir_all(site.at(name)).unwrap());
+    site.etcd.start();
+    edited(site.at("roster"), "serial 3", "serial 2");
+    let _third = start("pageserver", &file);
+    wait_until("the map is rebuilt", MINUTE, || host.ironpage(&["pageserver", "rebuild-map"]).status.success());
+    let said = || {
+        let mut curl = std::process::Command::new("curl");
+        ironpage_tests::stock::must(curl.args(["-s", "--noproxy", "*", &format!("http://{}/v1/pageservers", site.address(27))]))
+    };
+    wait_until("the other one keeps its list", MINUTE, || said().contains("is older than this pageserver's (serial 3;"));
+    edited(site.at("roster"), "serial 2", "serial 3");
+    wait_for_both(&host);
 }
