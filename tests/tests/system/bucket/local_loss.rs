@@ -88,6 +88,8 @@ fn the_bucket_replaces_the_lost_manifest_of_a_deleted_branch_that_others_read() 
     let cluster = Cluster::up("deleted-base");
     cluster.sql("create table t as select 1");
     let (old, dir) = (cluster.branch("main").id, cluster.nth("pageserver", 0).data_dir);
+    // A single reader would copy what it reads within seconds, and the directory would go.
+    cluster.must(&["branch", "create", "other"]);
     cluster.must(&["branch", "restore", "main", "--at", "now"]);
     cluster.must(&["branch", "delete", &old]);
     super::wait_confirmed(&cluster);
