@@ -21,9 +21,10 @@ const PAUSE_PER_TENANT: Duration = Duration::from_micros(100);
 pub async fn run(branches: Branches, placements: Placements) {
     loop {
         let (changed, map) = (placements.changed(), placements.map());
+        placements.shared.was_removed.set(placements.is_removed_from(&map));
         let result = match placements.has_map() {
             false => rebuild::found(&branches, &placements).await,
-            true if placements.shared.registered_in.get().is_some() && edits(&branches, &placements, &map).is_empty() => Ok(()),
+            true if placements.has_registered_in(&map) && edits(&branches, &placements, &map).is_empty() => Ok(()),
             true => change(&branches, &placements, Reach::OneLook).await,
         };
         remove_namesakes(&branches, &placements).await;

@@ -47,6 +47,8 @@ struct Shared {
     replica: Replica,
     /// The epoch of the map in which this process has entered its addresses. It does not do so again, so a removal lasts.
     registered_in: Cell<Option<u32>>,
+    /// Whether it has seen its removal. It then stays out of a rebuilt map too.
+    was_removed: Cell<bool>,
     /// Why the coordinator's last attempt has failed.
     obstacle: RefCell<Option<String>>,
     secondaries: Secondaries,
@@ -59,10 +61,11 @@ impl Placements {
     /// Follows the map in `store`. It begins with the copy in `dir` if the store is away.
     pub async fn open(store: Box<dyn Store>, own: Pageserver, dir: &Path) -> Result<Placements, PlacementError> {
         ironpage_io::fs::create_durable_dir(dir).await?;
-        let (registered_in, obstacle, secondaries, claims) = Default::default();
+        let (registered_in, was_removed, obstacle, secondaries, claims) = Default::default();
         let (replica, own_roster) = (Replica::open(store, own, dir).await, Watch::new(None));
-        let placements =
-            Placements { shared: Rc::new(Shared { replica, registered_in, obstacle, secondaries, claims, own_roster }) };
+        let placements = Placements {
+            shared: Rc::new(Shared { replica, registered_in, was_removed, obstacle, secondaries, claims, own_roster }),
+        };
         if let Ok(Err(error @ (ReplicaError::IdTaken(_) | ReplicaError::AddressTaken(_) | ReplicaError::TooNew { .. }))) =
             timeout(REFRESH_WAIT, placements.replica().refresh()).await
         {
@@ -144,7 +147,11 @@ impl Placements {
     }
 
     fn has_registered_in(&self, map: &Map) -> bool {
-        self.shared.registered_in.get() == Some(map.version.epoch)
+        self.shared.registered_in.get() == Some(map.version.epoch) || self.shared.was_removed.get()
+    }
+
+    fn is_removed_from(&self, map: &Map) -> bool {
+        self.has_registered_in(map) && map.pageserver(self.node()).is_none()
     }
 
     /// Call this whenever this process has got a tenant's generation.
@@ -166,8 +173,7 @@ impl Placements {
     /// Why this pageserver cannot read or change the map.
     pub(crate) fn problem(&self) -> Option<String> {
         let of_store = self.replica().failure().filter(|it| self.has_map() || !matches!(it, ReplicaError::Lost { .. }));
-        let map = self.map();
-        let is_removed = self.has_registered_in(&map) && map.pageserver(self.node()).is_none();
+        let is_removed = self.is_removed_from(&self.map());
         let removed = || "this pageserver was removed from the cluster map. Stop it, or restart it to add it again".to_string();
         of_store.map(|error| error.to_string()).or_else(|| self.shared.obstacle.borrow().clone()).or(is_removed.then(removed))
     }

@@ -124,6 +124,30 @@ fn status_reports_a_pageserver_that_runs_although_the_map_lacks_it() {
 }
 
 #[test]
+fn a_removed_pageserver_stays_out_if_the_map_is_rebuilt_before_or_after_that() {
+    let cluster = Cluster::prepare("map-removed-rebuilt");
+    up(&cluster, 2, &[]);
+    let url = format!("http://{}/v1/pageservers", super::column(&cluster, "/http")[1].as_str().unwrap());
+    let says = |text: &str| must(Command::new("curl").args(["-s", "--noproxy", "*", &url])).contains(text);
+    let rebuild = || {
+        fs::remove_file(cluster.dir.join("map.json")).unwrap();
+        ironpage_tests::wait_until("it misses the map", super::MINUTE, || says("is lost"));
+        assert_eq!(cluster.http("POST", "/v1/pageservers/rebuild-map", "").status, 200);
+        ironpage_tests::wait_until("it has the new map", super::MINUTE, || !says("is lost"));
+    };
+    let stays_out = || {
+        ironpage_tests::wait_until("it stays out", super::MINUTE, || says("was removed from the cluster map"));
+        assert_eq!(super::column(&cluster, "/id"), [1]);
+    };
+    rebuild();
+    wait_healthy(&cluster);
+    assert_eq!(cluster.http("DELETE", "/v1/pageservers/2", "").status, 204);
+    stays_out();
+    rebuild();
+    stays_out();
+}
+
+#[test]
 fn an_empty_pageserver_is_removed_from_etcd_without_a_drain() {
     let cluster = Cluster::prepare("map-etcd-remove");
     let etcd = Etcd::beside(&cluster);
