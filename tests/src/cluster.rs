@@ -351,7 +351,15 @@ impl Drop for Cluster {
         }
         if self.dir.exists() {
             let output = self.ironpage(&["destroy"]);
-            if !output.status.success() {
+            if String::from_utf8_lossy(&output.stderr).contains("does not work on an installed cluster") {
+                // Its safekeepers may be gone already, and a clean stop would wait for them.
+                for endpoint in std::fs::read_dir(self.dir.join("endpoints")).into_iter().flatten().flatten() {
+                    self.ironpage(&["endpoint", "stop", &endpoint.file_name().to_string_lossy(), "--immediate"]);
+                }
+                if self.ironpage(&["down"]).status.success() {
+                    let _ = std::fs::remove_dir_all(&self.dir);
+                }
+            } else if !output.status.success() {
                 eprintln!("ironpage destroy: {}", String::from_utf8_lossy(&output.stderr));
             }
         }
