@@ -310,7 +310,9 @@ fn an_operator_can_follow_a_statement_and_see_what_it_waits_for() {
     let of_lost = format!("{{endpoint=\"main\",safekeeper=\"{}\"", lost.listen[0]);
     let grown = |page: &str, name: &str| value(page, name).unwrap() - value(&before, name).unwrap();
     let after = page_with("the commits are counted, and the safekeeper lags", &|page| {
-        grown(page, "commits_total") >= 20.0 && value(page, &format!("safekeeper_lag_seconds{of_lost}")) > Some(0.2)
+        // Commits are counted at once, but lags are sampled, so they may lack the last commits.
+        let lag = |unit| value(page, &format!("safekeeper_lag_{unit}{of_lost}"));
+        grown(page, "commits_total") >= 20.0 && lag("seconds") > Some(0.2) && lag("bytes") > Some(2000.0)
     });
     assert_eq!(value(&after, "safekeeper_connected"), Some(2.0));
     for (name, at_least) in [
