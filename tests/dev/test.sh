@@ -14,7 +14,7 @@ run_tests() {
 
 prepare_tests() {
     prepare
-    need python3:python3 openssl:openssl systemd-analyze:systemd etcd:etcd-server ip:iproute2 "$@"
+    need python3:python3 openssl:openssl systemd-analyze:systemd etcd:etcd-server ip:iproute2 nft:nftables "$@"
     all_versions
     test_extensions
     mkdir -p target

@@ -46,6 +46,16 @@ impl Network {
         self.ip("link set wire up");
     }
 
+    /// Silently drops the outgoing packets that match an expression of nft(8).
+    pub fn drop_packets(&self, matching: &str) {
+        let rules = format!("table ip test {{ chain out {{ type filter hook output priority 0; {matching} drop; }}; }}");
+        self.run(|| must(Command::new("nft").arg(rules)));
+    }
+
+    pub fn pass_packets(&self) {
+        self.run(|| must(Command::new("nft").arg("delete table ip test")));
+    }
+
     fn ip(&self, words: &str) {
         self.run(|| must(Command::new("ip").args(words.split(' '))));
     }

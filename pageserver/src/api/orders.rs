@@ -60,7 +60,7 @@ impl Survey {
 
     /// The pageservers that can take tenants, with those that they have or will get.
     fn plan(&self) -> Plan {
-        self.plan_of(|id| !self.is_full(id))
+        self.plan_of(|id| !self.is_full(id) && self.cut_off(id).is_none())
     }
 
     /// The same for the pageservers that `counts` chooses. A full one counts as having no free space, so it only gives tenants away.
@@ -76,9 +76,21 @@ impl Survey {
         plan
     }
 
+    fn report(&self, node: NodeId) -> Option<&Report> {
+        self.reports.get(&node)?.as_ref().ok()
+    }
+
     fn is_full(&self, node: NodeId) -> bool {
-        let load = self.reports.get(&node).and_then(|report| report.as_ref().ok()).map(|report| report.load);
-        load.is_some_and(|load| load.total_bytes > 0 && load.free_bytes < FREE_BYTES_MIN)
+        self.report(node).is_some_and(|Report { load, .. }| load.total_bytes > 0 && load.free_bytes < FREE_BYTES_MIN)
+    }
+
+    fn cut_off(&self, node: NodeId) -> Option<&str> {
+        self.report(node)?.cut_off.as_deref()
+    }
+
+    /// Whether a move that has been ordered already can end there.
+    fn can_receive(&self, node: NodeId) -> bool {
+        self.silence_of(node).is_none() && self.cut_off(node).is_none() && !self.is_full(node)
     }
 
     fn silence_of(&self, node: NodeId) -> Option<&ApiError> {
@@ -91,7 +103,7 @@ impl Survey {
             1 if self.map.pageservers().all(|it| !it.is_draining && !self.is_full(it.id)) => {
                 "no other pageserver can take tenants, because the cluster has only one: run `ironpage pageserver add`".into()
             }
-            _ => "no other pageserver can take tenants, because each is silent, draining or full: see `ironpage pageserver list`"
+            _ => "no other pageserver can take tenants, because each is cut off, silent, draining or full: see `ironpage pageserver list`"
                 .into(),
         })
     }
@@ -115,7 +127,11 @@ impl Call<'_> {
     /// The pageserver for a new tenant.
     pub(super) async fn choose_pageserver(&self, peers: &Peers) -> Result<NodeId, ApiError> {
         let survey = self.survey(peers, Sizes::OfAwake).await?;
-        survey.plan().place(Demand::default(), None).ok_or_else(|| survey.nowhere())
+        let is_sound = |id| survey.can_receive(id) && survey.report(id).is_some_and(|report| !report.is_bucket_failing);
+        // If the store or the safekeepers are down for all, the creation itself gives the better error.
+        let plans =
+            [survey.plan_of(is_sound), survey.plan(), survey.plan_of(|id| id == self.service.node() && !survey.is_full(id))];
+        plans.into_iter().find_map(|mut plan| plan.place(Demand::default(), None)).ok_or_else(|| survey.nowhere())
     }
 
     pub(super) async fn move_tenant(&self) -> Result<Response, ApiError> {
@@ -138,10 +154,13 @@ impl Call<'_> {
                 _ if survey.is_full(to) && row.former != Some(to) => {
                     return Err(conflict(format!("the disk of pageserver {to} is full. Free some space, or choose another")));
                 }
-                _ => to,
+                _ => match survey.cut_off(to).filter(|_| row.former != Some(to)) {
+                    Some(why) => return Err(conflict(format!("pageserver {to} cannot take a tenant, because {why}"))),
+                    None => to,
+                },
             },
             // The same request again only repeats its order.
-            None if row.is_ordered && survey.silence_of(row.destination()).is_none() => row.destination(),
+            None if row.is_ordered && survey.can_receive(row.destination()) => row.destination(),
             None => survey.plan().place_near(survey.demand(id), row.owner, row.secondary).ok_or_else(|| survey.nowhere())?,
         };
         if to != row.owner && row.former != Some(to) {
@@ -179,7 +198,7 @@ impl Call<'_> {
                     called_off.extend(shown_move(tenant));
                     row.owner
                 }
-                to if is_active(to) && survey.silence_of(to).is_none() && !survey.is_full(to) => to,
+                to if is_active(to) && survey.can_receive(to) => to,
                 _ => plan.place_near(survey.demand(tenant.id), node, row.secondary).ok_or_else(|| survey.nowhere())?,
             };
             if row.owner == node { &mut leaving } else { &mut arriving }.insert(tenant.id, to);
@@ -210,7 +229,7 @@ impl Call<'_> {
         let Rebalance { dry_run } = input::body_or_default(self.body)?;
         let peers = self.peers().ok_or(ApiError::NoMap)?;
         let survey = self.survey(peers, Sizes::OfAll).await?;
-        let orders: BTreeMap<_, _> = survey.plan_of(|_| true).rebalance().into_iter().collect();
+        let orders: BTreeMap<_, _> = survey.plan_of(|id| survey.cut_off(id).is_none()).rebalance().into_iter().collect();
         if !dry_run {
             return Ok(answer(202, order(peers, orders, Manner::Planned).await?));
         }

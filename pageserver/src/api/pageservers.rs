@@ -6,6 +6,7 @@ use super::peers::{LIST_WAIT, Peers, Question, REPORT_WAIT};
 use crate::branches::BranchError;
 use crate::placement::{budget, rebuild};
 use ironpage_daemon::http::Response;
+use ironpage_io::futures::join;
 use ironpage_io::{cores, fs};
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_map::{Map, Placement, Tenant};
@@ -22,6 +23,11 @@ const NAMED_MAX: usize = 3;
 pub(super) struct Report {
     pub load: Load,
     problem: Option<String>,
+    /// Why it could not serve a tenant: it does not reach the safekeepers, or endpoints would not reach it.
+    #[serde(default)]
+    pub cut_off: Option<String>,
+    #[serde(default)]
+    pub is_bucket_failing: bool,
     /// Whether the bucket still has objects of tenants that were deleted here.
     #[serde(default)]
     pub is_purging: bool,
@@ -92,7 +98,12 @@ impl Call<'_> {
             Sizes::OfAll => Question::get("/v1/pageservers?sizes=true", REPORT_WAIT * 3),
             Sizes::OfAwake => Question::get("/v1/pageservers", REPORT_WAIT),
         };
-        let others = peers.each(async |node| peers.ask(node, question).await).await;
+        let ask = async |node| {
+            let probe = async { Ok(peers.page_port_problem(node).await) };
+            let (report, blocked) = join(peers.ask::<Report>(node, question), probe).await?;
+            Ok(Report { cut_off: blocked.or(report.cut_off), ..report })
+        };
+        let others = peers.each(ask).await;
         let reports: Reports = others.into_iter().chain([(self.service.node(), Ok(self.report(sizes).await))]).collect();
         peers.note_awake(reports.values().flatten().flat_map(|report| &report.tenants).filter(|it| it.is_awake).map(|it| it.id));
         reports
@@ -101,6 +112,10 @@ impl Call<'_> {
     pub(super) async fn report(&self, sizes: Sizes) -> Report {
         let (branches, mut tenants) = (self.service.branches(), BTreeMap::<TenantId, TenantReport>::new());
         let (space, placements) = (fs::space(branches.dir()).await.ok(), branches.placements());
+        let cut_off = match placements {
+            Some(placements) => placements.reach().safekeepers_problem(branches).await,
+            None => None,
+        };
         for timeline in branches.timelines().all().iter().filter(|timeline| !branches.is_elsewhere(timeline.tenant())) {
             let tenant = tenants.entry(timeline.tenant()).or_default();
             (tenant.is_awake, tenant.bytes) =
@@ -123,12 +138,14 @@ impl Call<'_> {
             // A move reports its own progress.
             let late = it.map().tenants().filter(|tenant| tenant.placement().former.is_none() && is_late(tenant.id)).count();
             let attaching = || format!("does not serve some of its tenants yet ({late}). It is fetching them from the bucket");
-            it.twin_problem().or_else(|| it.problem()).or_else(|| (late > 0).then(attaching)).or_else(|| it.roster_problem())
+            let own = it.twin_problem().or_else(|| it.problem()).or_else(|| (late > 0).then(attaching));
+            own.or_else(|| it.reach().bucket_problem()).or_else(|| it.roster_problem())
         });
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
         let is_purging = branches.mirrors().is_purging(branches);
-        Report { load, problem, is_purging, reads_list: true, tenants }
+        let is_bucket_failing = branches.mirrors().is_bucket_failing();
+        Report { load, problem, cut_off, is_bucket_failing, is_purging, reads_list: true, tenants }
     }
 
     pub(super) fn map(&self) -> Result<Response, ApiError> {
@@ -171,7 +188,13 @@ fn shown(map: &Map, row: &ironpage_map::Pageserver, report: Option<&Result<Repor
                 let (subject, why) = (format!("tenant '{}'", map.tenant(it.id)?.name), it.obstacle.as_ref()?);
                 Some(if why.starts_with(&subject) { why.clone() } else { format!("{subject}: {why}") })
             };
-            report.problem.iter().cloned().chain(report.tenants.iter().filter_map(in_words).take(NAMED_MAX)).collect()
+            report
+                .problem
+                .iter()
+                .chain(&report.cut_off)
+                .cloned()
+                .chain(report.tenants.iter().filter_map(in_words).take(NAMED_MAX))
+                .collect()
         }
         Some(Err(error)) => vec![error.to_string()],
         None => Vec::new(),
@@ -195,7 +218,9 @@ fn moves(map: &Map, reports: &Reports) -> Vec<TenantMove> {
     let obstacles: BTreeMap<_, _> = reports.iter().flat_map(of_tenants).collect();
     let explained = |tenant: &Tenant| {
         let at = |node: u64| match reports.get(&NodeId(node))? {
-            Ok(report) => obstacles.get(&(NodeId(node), tenant.id)).or(report.problem.as_ref()).cloned(),
+            Ok(report) => {
+                obstacles.get(&(NodeId(node), tenant.id)).or(report.cut_off.as_ref()).or(report.problem.as_ref()).cloned()
+            }
             Err(error) => Some(error.to_string()),
         };
         let shown = shown_move(tenant)?;

@@ -5,6 +5,7 @@ use crate::placement::Placements;
 use ironpage_daemon::http::client::{Call, ask_daemon};
 use ironpage_daemon::http::{Method, Request, Response, Token};
 use ironpage_io::futures::{First, race, try_join_all};
+use ironpage_io::net::Stream;
 use ironpage_io::sync::Permits;
 use ironpage_io::time::{Instant, now, sleep, sleep_until, timeout};
 use ironpage_layout::{NodeId, TenantId};
@@ -127,6 +128,15 @@ impl Peers {
 
     pub async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: Question<'_>) -> Result<T, ApiError> {
         serde_json::from_slice(&self.ask_bytes(node, question).await?).map_err(|error| self.silent(node, error))
+    }
+
+    /// Why endpoints on this machine could not read from a pageserver.
+    pub async fn page_port_problem(&self, node: NodeId) -> Option<String> {
+        let address = self.placements.map().pageserver(node)?.address;
+        let (error, own) = (Stream::connect_tcp(address, REPORT_WAIT).await.err()?, self.placements.node());
+        Some(format!(
+            "pageserver {own} cannot connect to its port for pages ({error}). Check the firewall, and its setting `listen`"
+        ))
     }
 
     /// Runs `ask` for all other pageservers at once.

@@ -111,11 +111,14 @@ struct Shared {
 impl Mirrors {
     pub fn new(config: Option<BucketConfig>, dir: &Path, pool: &Pool) -> Mirrors {
         let shared = config.map(|config| Shared {
+            problems: Problems::of(match &config.placements {
+                Some(placements) => format!("all tenants of pageserver {}", placements.node()),
+                None => "all tenants".into(),
+            }),
             config,
             dir: dir.into(),
             pool: pool.clone(),
             ownership: Ownership::default(),
-            problems: Problems::of("all tenants".into()),
             layers: Permits::new(TRANSFERS_MAX),
             segments: Permits::new(TRANSFERS_MAX),
             pieces: Permits::new(PIECES_MAX),
@@ -164,6 +167,11 @@ impl Mirrors {
     pub fn holdup(&self, tenant: TenantId) -> Option<String> {
         let mirror = self.get(tenant)?;
         mirror.shared.problems.lasting().into_iter().chain(mirror.problems.lasting()).next().or_else(|| mirror.lateness())
+    }
+
+    /// Whether the uploads of all tenants have failed for a while.
+    pub fn is_bucket_failing(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.problems.stop_uploads())
     }
 
     /// Bytes of the WAL that the safekeepers must keep, because the bucket has not confirmed it or the layers that cover it. Until a

@@ -60,6 +60,15 @@ impl Registers {
         Ok(round.bodies.values().flat_map(|body| body.as_chunks().0).map(|id| TenantId(*id)).collect())
     }
 
+    /// Fails with the reasons unless most safekeepers answer a question that costs them nothing.
+    pub async fn reach_majority(pool: &Pool) -> Result<(), String> {
+        // In a list of more than three, or during a change, half of them may be enough for every tenant.
+        let is_enough = |round: &Round| 2 * round.answers.len() >= round.asked;
+        let mut round = Registers::new(pool, TenantId::default()).ask(Question::of(Operation::Read), is_enough).await;
+        round.failures.sort();
+        if is_enough(&round) { Ok(()) } else { Err(round.failures.join("; ")) }
+    }
+
     /// The highest generation and the newest metadata, without a claim. They may be out of date at once.
     pub async fn peek(&self) -> Result<(Generation, Option<Inventory>), MirrorError> {
         let mut round = self.ask_and_linger(Question::of(Operation::Fetch), Round::lists_all_tenants, HEAD_START).await;

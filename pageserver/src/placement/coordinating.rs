@@ -1,15 +1,15 @@
 //! Runs this pageserver's coordinator: makes the changes of the map that `ironpage_map::coordinator` finds due.
 
-use super::{Placements, rebuild};
+use super::{Placements, reach, rebuild};
 use crate::branches::{BranchError, Branches, Children};
 use crate::metadata::TenantState;
+use crate::mirror::MirrorError;
 use crate::mirror::registers::Registers;
-use crate::mirror::{BucketConfig, MirrorError};
 use crate::pool::Pool;
 use ironpage_daemon::warn;
 use ironpage_io::time::{sleep, timeout};
 use ironpage_map::coordinator::{self, Local};
-use ironpage_map::{EDITS_MAX, Edit, Map, Pageserver};
+use ironpage_map::{EDITS_MAX, Edit, Holding, Map, Pageserver};
 use std::time::Duration;
 
 /// Time between two looks, unless the map changes or a move is under way.
@@ -25,7 +25,7 @@ pub async fn run(branches: Branches, placements: Placements) {
         let result = match placements.has_map() {
             false => rebuild::found(&branches, &placements).await,
             true if placements.has_registered_in(&map) && edits(&branches, &placements, &map).is_empty() => Ok(()),
-            true => change(&branches, &placements, Reach::OneLook).await,
+            true => change(&branches, &placements, Extent::OneLook).await,
         };
         remove_namesakes(&branches, &placements).await;
         let obstacle = result.as_ref().err().map(BranchError::to_string);
@@ -44,18 +44,18 @@ pub async fn run(branches: Branches, placements: Placements) {
 
 /// Makes all changes that are due. This pageserver's map is up to date afterwards.
 pub async fn catch_up(branches: &Branches, placements: &Placements) -> Result<(), BranchError> {
-    change(branches, placements, Reach::UntilDone).await
+    change(branches, placements, Extent::UntilDone).await
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reach {
+enum Extent {
     UntilDone,
     /// Edits that become due meanwhile wait for the next look, unless they fill a change. Each change costs every pageserver time for
     /// each row, so many small ones would make a drain quadratic.
     OneLook,
 }
 
-async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> Result<(), BranchError> {
+async fn change(branches: &Branches, placements: &Placements, extent: Extent) -> Result<(), BranchError> {
     let known = placements.map();
     if known.pageserver(placements.node()).is_none() && known.tenants().next().is_some() && !placements.has_registered_in(&known)
     {
@@ -71,7 +71,7 @@ async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> R
     let mut tried = None::<Vec<Edit>>;
     let decide = |map: &Map| {
         let mut due = edits(branches, placements, map);
-        if let Some(tried) = tried.as_ref().filter(|_| reach == Reach::OneLook && due.len() < EDITS_MAX) {
+        if let Some(tried) = tried.as_ref().filter(|_| extent == Extent::OneLook && due.len() < EDITS_MAX) {
             due.retain(|edit| matches!(edit, Edit::Pageserver(_)) || tried.contains(edit));
         }
         tried = Some(due.clone());
@@ -84,12 +84,7 @@ async fn change(branches: &Branches, placements: &Placements, reach: Reach) -> R
 
 /// A pageserver with another bucket, or with wrong keys, would get tenants that no other one can take over.
 async fn check_bucket(branches: &Branches) -> Result<(), BranchError> {
-    let BucketConfig { bucket, owner, .. } = branches.timelines().store_config().bucket.as_ref().ok_or(BranchError::NoBucket)?;
-    let why = match bucket.owners().await {
-        Ok(owners) if owners.contains(owner) => return Ok(()),
-        Ok(_) => format!("{} is not the cluster's bucket", bucket.url()),
-        Err(error) => error.to_string(),
-    };
+    let Some(why) = reach::bucket_failure(branches).await else { return Ok(()) };
     Err(not_joining(&why, "Give it the bucket and the keys of the other pageservers"))
 }
 
@@ -120,7 +115,10 @@ fn edits(branches: &Branches, placements: &Placements, map: &Map) -> Vec<Edit> {
     let state = branches.state();
     let active = state.tenants().filter(|tenant| tenant.state == TenantState::Active);
     let journal: Vec<_> = active.map(|tenant| Local { id: tenant.id, name: &tenant.name }).collect();
-    coordinator::decide(map, own.id, &journal, |tenant| branches.holding(tenant))
+    coordinator::decide(map, own.id, &journal, |tenant| match branches.holding(tenant) {
+        Holding::Warm if !placements.reach().is_confirmed() => Holding::Nothing,
+        holding => holding,
+    })
 }
 
 /// Two pageservers may create tenants of one name at the same time. Only one gets the row, and no client has heard of the other.

@@ -3,13 +3,14 @@
 //! [`Placements`] says what the cluster map says. `step` decides what to do about a tenant's row, and `branches::placing` does it.
 //! `coordinating` changes the rows, and `rebuild` makes a whole map. For a quick takeover, `secondary` downloads the layers of other
 //! pageservers' tenants, and `budget` limits the WAL that a successor has to replay. `twins` finds a second process with the same id.
-//! `safekeepers` shares the safekeeper list.
+//! `safekeepers` shares the safekeeper list, and `reach` checks that this pageserver could serve a tenant.
 //!
 //! The map may be out of date, because safety does not depend on it. A pageserver without a map has all tenants.
 
 pub(crate) mod budget;
 pub(crate) mod coordinating;
 mod options;
+mod reach;
 pub mod rebuild;
 mod safekeepers;
 pub(crate) mod secondary;
@@ -53,6 +54,7 @@ struct Shared {
     obstacle: RefCell<Option<String>>,
     secondaries: Secondaries,
     claims: twins::Claims,
+    reach: reach::Reach,
     /// The safekeeper list in this pageserver's file, unless all pageservers read that file.
     own_roster: Watch<Option<Rc<Roster>>>,
 }
@@ -61,10 +63,10 @@ impl Placements {
     /// Follows the map in `store`. It begins with the copy in `dir` if the store is away.
     pub async fn open(store: Box<dyn Store>, own: Pageserver, dir: &Path) -> Result<Placements, PlacementError> {
         ironpage_io::fs::create_durable_dir(dir).await?;
-        let (registered_in, was_removed, obstacle, secondaries, claims) = Default::default();
+        let (registered_in, was_removed, obstacle, secondaries, claims, reach) = Default::default();
         let (replica, own_roster) = (Replica::open(store, own, dir).await, Watch::new(None));
         let placements = Placements {
-            shared: Rc::new(Shared { replica, registered_in, was_removed, obstacle, secondaries, claims, own_roster }),
+            shared: Rc::new(Shared { replica, registered_in, was_removed, obstacle, secondaries, claims, reach, own_roster }),
         };
         if let Ok(Err(error @ (ReplicaError::IdTaken(_) | ReplicaError::AddressTaken(_) | ReplicaError::TooNew { .. }))) =
             timeout(REFRESH_WAIT, placements.replica().refresh()).await
@@ -80,6 +82,7 @@ impl Placements {
     pub(crate) fn start(&self, branches: &Branches) {
         drop(spawn(coordinating::run(branches.clone(), self.clone())));
         drop(spawn(secondary::run(branches.clone(), self.clone())));
+        drop(spawn(reach::run(branches.clone(), self.clone())));
         drop(spawn(budget::run(branches.clone(), self.clone())));
     }
 
@@ -93,6 +96,10 @@ impl Placements {
 
     pub(crate) fn secondaries(&self) -> &Secondaries {
         &self.shared.secondaries
+    }
+
+    pub(crate) fn reach(&self) -> &reach::Reach {
+        &self.shared.reach
     }
 
     /// It is empty if this pageserver has not seen a map yet.

@@ -85,10 +85,11 @@ impl Machines {
         for Host { config, .. } in &hosts {
             let text = format!(
                 "id = 1\nlisten = '127.0.0.1:5004'\nhttp_listen = '127.0.0.1:5005'\ndir = {:?}\nroster = 'roster'\nbucket = {:?}\n\
-                 bucket_owner = '1-{}'\n{common}",
+                 bucket_owner = '1-{}'\npostgres_bindir = {:?}\n{common}",
                 config.with_extension("data"),
                 at("bucket"),
-                "7".repeat(32)
+                "7".repeat(32),
+                postgres::bindir()
             );
             fs::write(config, text).unwrap();
         }

@@ -1,6 +1,7 @@
 //! Several pageservers, and tenants that move between them (docs/operations/pageservers.md).
 
 mod commands;
+mod cut_off;
 mod installed;
 mod many;
 mod map;

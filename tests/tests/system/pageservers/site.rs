@@ -4,7 +4,7 @@ use super::MINUTE;
 use crate::collection::Load;
 use ironpage_tests::etcd::Etcd;
 use ironpage_tests::s3::Server;
-use ironpage_tests::{Cluster, wait_until};
+use ironpage_tests::{Cluster, postgres, wait_until};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -55,13 +55,14 @@ impl Site {
     pub fn configure(&self, name: &str, id: u16, offset: u16, more: &str) -> PathBuf {
         let text = format!(
             "id = {id}\nlisten = {:?}\nhttp_listen = {:?}\ndir = '{name}'\nroster = 'roster'\ncores = 1\nbucket = {:?}\n\
-             bucket_owner = '1-{}'\ns3_endpoint = {:?}\ns3_credentials = {:?}\n{more}",
+             bucket_owner = '1-{}'\ns3_endpoint = {:?}\ns3_credentials = {:?}\npostgres_bindir = {:?}\n{more}",
             self.address(offset),
             self.address(offset + 1),
             self.store.url(),
             "7".repeat(32),
             self.store.endpoint(),
-            self.store.credentials()
+            self.store.credentials(),
+            postgres::bindir()
         );
         let file = self.at(&format!("{name}.toml"));
         fs::write(&file, text).unwrap();
@@ -81,7 +82,7 @@ impl Site {
     }
 }
 
-fn daemon(kind: &str, file: &Path) -> Command {
+pub fn daemon(kind: &str, file: &Path) -> Command {
     let mut command = Command::new(Cluster::program(kind));
     command.arg("--config").arg(file).stdin(Stdio::null());
     command
