@@ -60,7 +60,7 @@ impl Survey {
 
     /// The pageservers that can take tenants, with those that they have or will get.
     fn plan(&self) -> Plan {
-        self.plan_of(|id| !self.is_full(id) && self.cut_off(id).is_none())
+        self.plan_of(|id| self.can_receive(id))
     }
 
     /// The same for the pageservers that `counts` chooses. A full one counts as having no free space, so it only gives tenants away.
@@ -88,9 +88,14 @@ impl Survey {
         self.report(node)?.cut_off.as_deref()
     }
 
-    /// Whether a move that has been ordered already can end there.
+    /// If the store is down for all, moves are ordered and wait for it.
+    fn is_connected(&self, node: NodeId) -> bool {
+        let is_store_up = self.reports.values().flatten().any(|report| !report.is_bucket_failing);
+        self.report(node).is_some_and(|report| report.cut_off.is_none() && !(report.is_bucket_failing && is_store_up))
+    }
+
     fn can_receive(&self, node: NodeId) -> bool {
-        self.silence_of(node).is_none() && self.cut_off(node).is_none() && !self.is_full(node)
+        self.is_connected(node) && !self.is_full(node)
     }
 
     fn silence_of(&self, node: NodeId) -> Option<&ApiError> {
@@ -127,10 +132,8 @@ impl Call<'_> {
     /// The pageserver for a new tenant.
     pub(super) async fn choose_pageserver(&self, peers: &Peers) -> Result<NodeId, ApiError> {
         let survey = self.survey(peers, Sizes::OfAwake).await?;
-        let is_sound = |id| survey.can_receive(id) && survey.report(id).is_some_and(|report| !report.is_bucket_failing);
-        // If the store or the safekeepers are down for all, the creation itself gives the better error.
-        let plans =
-            [survey.plan_of(is_sound), survey.plan(), survey.plan_of(|id| id == self.service.node() && !survey.is_full(id))];
+        // If the safekeepers are down for all, the creation itself gives the better error.
+        let plans = [survey.plan(), survey.plan_of(|id| id == self.service.node() && !survey.is_full(id))];
         plans.into_iter().find_map(|mut plan| plan.place(Demand::default(), None)).ok_or_else(|| survey.nowhere())
     }
 
@@ -229,7 +232,7 @@ impl Call<'_> {
         let Rebalance { dry_run } = input::body_or_default(self.body)?;
         let peers = self.peers().ok_or(ApiError::NoMap)?;
         let survey = self.survey(peers, Sizes::OfAll).await?;
-        let orders: BTreeMap<_, _> = survey.plan_of(|id| survey.cut_off(id).is_none()).rebalance().into_iter().collect();
+        let orders: BTreeMap<_, _> = survey.plan_of(|id| survey.is_connected(id)).rebalance().into_iter().collect();
         if !dry_run {
             return Ok(answer(202, order(peers, orders, Manner::Planned).await?));
         }

@@ -144,7 +144,7 @@ impl Call<'_> {
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
         let is_purging = branches.mirrors().is_purging(branches);
-        let is_bucket_failing = branches.mirrors().is_bucket_failing();
+        let is_bucket_failing = placements.is_some_and(|it| it.reach().bucket_problem().is_some());
         Report { load, problem, cut_off, is_bucket_failing, is_purging, reads_list: true, tenants }
     }
 
@@ -219,7 +219,7 @@ fn moves(map: &Map, reports: &Reports) -> Vec<TenantMove> {
     let explained = |tenant: &Tenant| {
         let at = |node: u64| match reports.get(&NodeId(node))? {
             Ok(report) => {
-                obstacles.get(&(NodeId(node), tenant.id)).or(report.cut_off.as_ref()).or(report.problem.as_ref()).cloned()
+                report.cut_off.as_ref().or(obstacles.get(&(NodeId(node), tenant.id))).or(report.problem.as_ref()).cloned()
             }
             Err(error) => Some(error.to_string()),
         };

@@ -169,11 +169,6 @@ impl Mirrors {
         mirror.shared.problems.lasting().into_iter().chain(mirror.problems.lasting()).next().or_else(|| mirror.lateness())
     }
 
-    /// Whether the uploads of all tenants have failed for a while.
-    pub fn is_bucket_failing(&self) -> bool {
-        self.shared.as_ref().is_some_and(|shared| shared.problems.stop_uploads())
-    }
-
     /// Bytes of the WAL that the safekeepers must keep, because the bucket has not confirmed it or the layers that cover it. Until a
     /// timeline is in a confirmed inventory, its WAL counts from the pageserver's start.
     pub fn untrimmable_bytes(&self, branches: &Branches) -> u64 {

@@ -10,11 +10,12 @@ use ironpage_io::time::{Instant, now, sleep, timeout};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-/// Time between two checks, and the same while a move waits for this pageserver.
+/// Time between two checks, and the same after a failure or while a move waits for this pageserver.
 const PERIOD: Duration = Duration::from_secs(5);
-const MOVING_PERIOD: Duration = Duration::from_secs(1);
+const URGENT_PERIOD: Duration = Duration::from_secs(1);
 /// How long a good check lets moves begin.
 const VALID_FOR: Duration = Duration::from_secs(3);
+const BUCKET_WAIT: Duration = Duration::from_secs(10);
 /// How long a report waits to see whether a failure is over.
 const RECHECK_WAIT: Duration = Duration::from_millis(300);
 /// Pause for each row between two looks at the map.
@@ -23,7 +24,6 @@ const PAUSE_PER_TENANT: Duration = Duration::from_micros(50);
 #[derive(Default)]
 pub(crate) struct Reach {
     safekeepers_failure: RefCell<Option<String>>,
-    /// Only set while a move waits. The bucket's status reports other failures.
     bucket_failure: RefCell<Option<String>>,
     /// When both have last answered, if a move waited then.
     confirmed_at: Cell<Option<Instant>>,
@@ -48,7 +48,8 @@ impl Reach {
 
     async fn check_safekeepers(&self, branches: &Branches) -> bool {
         let failure = Registers::reach_majority(branches.pool()).await.err().map(|why| {
-            format!("no majority of the safekeepers answers it ({why}). Start the safekeepers, and check that its machine reaches them")
+            format!("no majority of the safekeepers answers it ({why}). Start the safekeepers, and check that its machine reaches them. \
+                 If it stays cut off, `ironpage pageserver drain ID --force` takes its tenants away")
         });
         match (self.safekeepers_failure.replace(failure.clone()), &failure) {
             (None, Some(why)) => warn!("this pageserver takes no tenants, because {why}"),
@@ -59,7 +60,10 @@ impl Reach {
     }
 
     async fn check_bucket(&self, branches: &Branches) -> bool {
-        let failure = bucket_failure(branches).await.map(|why| format!("it cannot use the bucket: {why}"));
+        let failure = timeout(BUCKET_WAIT, bucket_failure(branches)).await;
+        let failure = failure.unwrap_or_else(|_| Some(format!("the store has not answered for {} s", BUCKET_WAIT.as_secs())));
+        let failure =
+            failure.map(|why| format!("it cannot use the bucket ({why}). Check the store, and that its machine reaches it"));
         self.bucket_failure.replace(failure);
         self.bucket_failure.borrow().is_none()
     }
@@ -83,22 +87,16 @@ pub(super) async fn run(branches: Branches, placements: Placements) {
     };
     loop {
         let was_awaited = is_awaited();
-        if was_awaited {
-            let is_good = reach.check_safekeepers(&branches).await && reach.check_bucket(&branches).await;
-            reach.confirmed_at.set(is_good.then(now));
-        } else {
-            reach.confirmed_at.take();
-            reach.bucket_failure.take();
-            if placements.map().pageservers().count() > 1 {
-                reach.check_safekeepers(&branches).await;
-            }
-        }
+        let has_failed = reach.safekeepers_failure.borrow().is_some() || reach.bucket_problem().is_some();
+        let is_due = has_failed || placements.map().pageservers().count() > 1;
+        let is_good = !is_due || reach.check_safekeepers(&branches).await & reach.check_bucket(&branches).await;
+        reach.confirmed_at.set((was_awaited && is_good).then(now));
         let change = async {
             while is_awaited() == was_awaited {
                 placements.changed().await;
                 sleep(PAUSE_PER_TENANT * placements.map().tenants().count() as u32).await;
             }
         };
-        let _ = timeout(if was_awaited { MOVING_PERIOD } else { PERIOD }, change).await;
+        let _ = timeout(if was_awaited || !is_good { URGENT_PERIOD } else { PERIOD }, change).await;
     }
 }

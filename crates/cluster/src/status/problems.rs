@@ -289,7 +289,7 @@ pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&Endpoi
 }
 
 pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
-    let mut way_out = "What the bucket lacks is only on this machine, and fills its disks".to_string();
+    let mut way_out = "Data that the bucket lacks stays on the cluster's disks, and fills them".to_string();
     let branches = status.iter().flat_map(|status| &status.tenants).flat_map(|tenant| &tenant.branches);
     if let evicted_bytes @ 1.. = branches.map(|branch| branch.evicted_bytes).sum() {
         let evicted = progress::bytes(evicted_bytes);

@@ -44,10 +44,12 @@ fn a_pageserver_gets_no_tenant_without_safekeepers_bucket_or_its_port_for_pages(
     // This order comes before the pageserver knows of its loss.
     network.drop_packets(&format!("meta skgid {GROUP} tcp dport {}", site.store.endpoint().rsplit(':').next().unwrap()));
     cluster.must(&["tenant", "move", "main", "--to", "2", "--no-wait"]);
-    wait_for_problem(cluster, "all tenants of pageserver 2");
+    wait_for_problem(cluster, "it cannot use the bucket");
     assert_eq!(cluster.json(&["pageserver", "list"])["moves"][0]["step"], "downloading");
     cluster.must(&["branch", "create", "meanwhile"]);
+    move_to(cluster, "main", 1);
     cluster.must(&["tenant", "create", "bucket"]);
+    assert_eq!(cluster.json(&["pageserver", "rebalance", "--dry-run"])["moves"][0], serde_json::Value::Null);
     assert_eq!([owner(cluster, "main"), owner(cluster, "bucket")], [1, 1]);
     network.pass_packets();
     move_to(cluster, "main", 2);
