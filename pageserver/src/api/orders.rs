@@ -90,8 +90,8 @@ impl Survey {
 
     /// If the store is down for all, moves are ordered and wait for it.
     fn is_connected(&self, node: NodeId) -> bool {
-        let is_store_up = self.reports.values().flatten().any(|report| !report.is_bucket_failing);
-        self.report(node).is_some_and(|report| report.cut_off.is_none() && !(report.is_bucket_failing && is_store_up))
+        let is_store_up = self.reports.values().flatten().any(|report| !report.is_store_failing);
+        self.report(node).is_some_and(|report| report.cut_off.is_none() && !(report.is_store_failing && is_store_up))
     }
 
     fn can_receive(&self, node: NodeId) -> bool {
@@ -159,6 +159,12 @@ impl Call<'_> {
                 }
                 _ => match survey.cut_off(to).filter(|_| row.former != Some(to)) {
                     Some(why) => return Err(conflict(format!("pageserver {to} cannot take a tenant, because {why}"))),
+                    // A planned move waits in its first step, while the owner serves.
+                    None if manner == Manner::Forced && row.former != Some(to) && !survey.is_connected(to) => {
+                        return Err(conflict(format!(
+                            "pageserver {to} cannot use the bucket or etcd: see `ironpage pageserver list`"
+                        )));
+                    }
                     None => to,
                 },
             },

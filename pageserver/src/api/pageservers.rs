@@ -26,8 +26,9 @@ pub(super) struct Report {
     /// Why it could not serve a tenant: it does not reach the safekeepers, or endpoints would not reach it.
     #[serde(default)]
     pub cut_off: Option<String>,
+    /// Whether it cannot use the bucket, or the map's store.
     #[serde(default)]
-    pub is_bucket_failing: bool,
+    pub is_store_failing: bool,
     /// Whether the bucket still has objects of tenants that were deleted here.
     #[serde(default)]
     pub is_purging: bool,
@@ -144,8 +145,9 @@ impl Call<'_> {
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
         let is_purging = branches.mirrors().is_purging(branches);
-        let is_bucket_failing = placements.is_some_and(|it| it.reach().bucket_problem().is_some());
-        Report { load, problem, cut_off, is_bucket_failing, is_purging, reads_list: true, tenants }
+        let is_store_failing =
+            placements.is_some_and(|it| it.reach().bucket_problem().is_some() || it.replica().failure().is_some());
+        Report { load, problem, cut_off, is_store_failing, is_purging, reads_list: true, tenants }
     }
 
     pub(super) fn map(&self) -> Result<Response, ApiError> {

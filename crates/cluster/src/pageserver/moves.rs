@@ -60,6 +60,12 @@ pub fn drain(cluster: &Cluster, id: u64, request: Drain, wait: Wait) -> Result<O
 
 pub fn rebalance(cluster: &Cluster, request: Rebalance, wait: Wait) -> Result<Ordered> {
     let ordered = cluster.api().rebalance(request)?;
+    for row in list(cluster).into_iter().flat_map(|listing| listing.pageservers).filter(|row| !row.problems.is_empty()) {
+        progress::line(&format!(
+            "note: pageserver {} has a problem, and may be left out: see `ironpage pageserver list`",
+            row.id
+        ));
+    }
     if wait == Wait::UntilDone && !request.dry_run {
         wait_for(cluster, &ordered)?;
     }
@@ -75,8 +81,12 @@ pub fn step_in_words(moving: &TenantMove) -> String {
     }
 }
 
-fn obstacle_in_words(TenantMove { name, from, obstacle, .. }: &TenantMove) -> Option<String> {
-    Some(format!("tenant '{name}' waits: {}. `ironpage tenant move {name} --to {from}` calls its move off", obstacle.as_ref()?))
+fn obstacle_in_words(TenantMove { name, from, step, obstacle, .. }: &TenantMove) -> Option<String> {
+    let further = if *step == MoveStep::Attaching { ", and `--to ID --force` gives it to a third pageserver" } else { "" };
+    Some(format!(
+        "tenant '{name}' waits: {}. `ironpage tenant move {name} --to {from}` calls its move off{further}",
+        obstacle.as_ref()?
+    ))
 }
 
 /// Returns the first listing without any of these moves.

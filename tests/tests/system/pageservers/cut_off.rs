@@ -13,7 +13,7 @@ use std::process::Stdio;
 const GROUP: u32 = 4242;
 
 #[test]
-fn a_pageserver_gets_no_tenant_without_safekeepers_bucket_or_its_port_for_pages() {
+fn a_pageserver_gets_no_tenant_without_safekeepers_bucket_etcd_or_its_port_for_pages() {
     if skip_without_root() {
         return;
     }
@@ -51,6 +51,14 @@ fn a_pageserver_gets_no_tenant_without_safekeepers_bucket_or_its_port_for_pages(
     cluster.must(&["tenant", "create", "bucket"]);
     assert_eq!(cluster.json(&["pageserver", "rebalance", "--dry-run"])["moves"][0], serde_json::Value::Null);
     assert_eq!([owner(cluster, "main"), owner(cluster, "bucket")], [1, 1]);
+    assert_says(&cluster.must_fail(1, &["tenant", "move", "main", "--to", "2", "--force"]), "cannot use the bucket");
+    network.pass_packets();
+    wait_healthy(cluster);
+
+    network.drop_packets(&format!("meta skgid {GROUP} tcp dport {}", site.etcd.url().rsplit(':').next().unwrap()));
+    wait_for_problem(cluster, "the cluster map in etcd");
+    cluster.must(&["tenant", "create", "map"]);
+    assert_eq!(owner(cluster, "map"), 1);
     network.pass_packets();
     move_to(cluster, "main", 2);
     cluster.must(&["down"]);
