@@ -26,6 +26,7 @@ package() {
     machines packages
     machines scenario
     machines control
+    machines compute
 }
 
 # machines TEST [ARGS]

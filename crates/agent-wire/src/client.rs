@@ -1,22 +1,27 @@
 //! Asks the agent.
 
+use crate::machines::{Freshness, MachineReport};
+use crate::tunnel::Tunnels;
 use crate::{
-    Admission, Answer, Code, Counts, Definition, EndpointId, Following, PoolLimits, PoolState, ProxyCounts, Refusal, Report,
-    Request, Runs, Target,
+    Admission, Answer, Code, Connections, Counts, Definition, EndpointId, Following, PoolLimits, PoolState, Proxies, ProxyCounts,
+    Refusal, Report, Request, Runs, Target, link,
 };
 use ironpage_storage_api::catalog::Catalog;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
 /// The agent gives up on a start or a stop before this.
 const PATIENCE: Duration = Duration::from_secs(180);
+/// The scheduler learns within this time that another machine has suspended an endpoint.
+const SUSPENSION_NOTICE: Duration = Duration::from_secs(4);
 /// Enough for the reports of 65,000 endpoints.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
@@ -41,12 +46,13 @@ impl Error {
 pub struct Agent {
     socket: PathBuf,
     is_as_proxy: bool,
+    tunnels: Tunnels,
 }
 
 impl Agent {
     /// `dir` is the service's directory.
     pub fn new(dir: &Path) -> Agent {
-        Agent { socket: dir.join(crate::service::SOCKET), is_as_proxy: false }
+        Agent { socket: dir.join(crate::service::SOCKET), is_as_proxy: false, tunnels: Tunnels::default() }
     }
 
     /// Wraps every request in [`Request::AsProxy`].
@@ -62,12 +68,43 @@ impl Agent {
     }
 
     pub async fn connect(&self, id: &EndpointId, target: Target) -> Result<UnixStream, Error> {
-        match self.ask(Request::Connect { id: id.clone(), target }).await? {
-            (Answer::Connected, Some(socket)) => {
-                let socket = std::os::unix::net::UnixStream::from(socket);
-                socket.set_nonblocking(true)?;
-                Ok(UnixStream::from_std(socket)?)
-            }
+        let began = Instant::now();
+        loop {
+            let (relay, ticket) = match self.ask(Request::Connect { id: id.clone(), target }).await? {
+                (Answer::Connected, Some(socket)) => return Ok(socket),
+                (Answer::Elsewhere(relay, ticket), _) => (relay, ticket),
+                _ => return Err(strange()),
+            };
+            let why = match Box::pin(self.tunnels.open(self, &relay, ticket)).await {
+                Ok(socket) => return Ok(socket),
+                Err(link::Error::Refused(_)) if target == Target::Postgres && began.elapsed() < SUSPENSION_NOTICE => {
+                    tokio::time::sleep(SUSPENSION_NOTICE / 40).await;
+                    continue;
+                }
+                Err(link::Error::Refused(refusal)) => format!("{relay}: {refusal}"),
+                Err(silent) => silent.to_string(),
+            };
+            return Err(Refusal::new(Code::Unavailable, why).into());
+        }
+    }
+
+    pub(crate) async fn is_assigned(&self, id: &EndpointId, serial: u64) -> Result<bool, Error> {
+        match self.ask(Request::IsAssigned { id: id.clone(), serial }).await? {
+            (Answer::IsAssigned(is_assigned), _) => Ok(is_assigned),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn proxies(&self, own: BTreeMap<EndpointId, Connections>) -> Result<Proxies, Error> {
+        match self.ask(Request::Proxies(own)).await? {
+            (Answer::Proxies(proxies), _) => Ok(proxies),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn machines(&self, freshness: Freshness) -> Result<Vec<MachineReport>, Error> {
+        match self.ask(Request::Machines(freshness)).await? {
+            (Answer::Machines(machines), _) => Ok(machines),
             _ => Err(strange()),
         }
     }
@@ -157,18 +194,25 @@ impl Agent {
         self.ask(request).await.map(drop)
     }
 
-    async fn ask(&self, request: Request) -> Result<(Answer, Option<OwnedFd>), Error> {
+    async fn ask(&self, request: Request) -> Result<(Answer, Option<UnixStream>), Error> {
         let request = if self.is_as_proxy { Request::AsProxy(request.into()) } else { request };
-        let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-        match tokio::time::timeout(PATIENCE, self.exchange(request)).await.map_err(timed_out)?? {
-            (Answer::Refused(refusal), _) => Err(refusal.into()),
-            answered => Ok(answered),
+        let (line, socket) = self.exchange(&link::line_of(&request)?).await?;
+        match serde_json::from_slice(&line).map_err(io::Error::from)? {
+            Answer::Refused(refusal) => Err(refusal.into()),
+            answer => Ok((answer, socket)),
         }
     }
 
-    async fn exchange(&self, request: Request) -> io::Result<(Answer, Option<OwnedFd>)> {
+    /// Sends one line. Returns the line of the answer, and the socket that came with it.
+    pub async fn exchange(&self, request: &[u8]) -> io::Result<(Vec<u8>, Option<UnixStream>)> {
+        let (line, socket) = tokio::time::timeout(PATIENCE, self.converse(request)).await??;
+        let socket = socket.map(std::os::unix::net::UnixStream::from);
+        Ok((line, socket.map(|socket| socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket))).transpose()?))
+    }
+
+    async fn converse(&self, request: &[u8]) -> io::Result<(Vec<u8>, Option<OwnedFd>)> {
         let mut stream = UnixStream::connect(&self.socket).await?;
-        stream.write_all((serde_json::to_string(&request)? + "\n").as_bytes()).await?;
+        stream.write_all(request).await?;
         let (mut line, mut socket) = (Vec::new(), None);
         while !line.ends_with(b"\n") {
             if stream.async_io(Interest::READABLE, || receive(&stream, &mut line, &mut socket)).await? == 0 {
@@ -178,7 +222,7 @@ impl Agent {
                 return Err(io::ErrorKind::InvalidData.into());
             }
         }
-        Ok((serde_json::from_slice(&line)?, socket))
+        Ok((line, socket))
     }
 }
 

@@ -98,7 +98,12 @@ pub struct Adoption {
 
 impl Definition {
     pub fn pool_limits(&self) -> PoolLimits {
-        PoolLimits { pool: self.pool, connections_max: self.connections_max, suspend_after_seconds: self.suspend_after_seconds }
+        PoolLimits {
+            pool: self.pool,
+            connections_max: self.connections_max,
+            suspend_after_seconds: self.suspend_after_seconds,
+            is_moving: false,
+        }
     }
 
     /// The restrictions that apply at `now`, in seconds since 1970 UTC.

@@ -3,24 +3,28 @@
 //! Both are *services*: programs without privileges, each with a directory that the agent fills ([`service`]). They reach
 //! nothing else on the machine. For a connection to an endpoint they ask the agent, which passes them an open socket.
 //!
-//! A request is one line of JSON on a new connection to the agent's unix socket, and so is its answer.
+//! A request is one line of JSON on a new connection to the agent's unix socket, and so is its answer. [`machines`] has the messages
+//! between agents.
 
 // These programs are no storage daemons, and the simulator never runs them.
 #![allow(clippy::disallowed_methods)]
 
 mod client;
 mod definition;
+pub mod link;
+pub mod machines;
 mod message;
 pub mod service;
 pub mod tls;
+pub mod tunnel;
 
 pub use client::{Agent, Error};
 pub use definition::{
     Access, Adoption, Definition, EndpointId, Gate, Ownership, PointInTime, Pool, PoolMode, Range, Restriction, Size,
 };
 pub use message::{
-    Admission, Answer, Code, Counts, Following, Keeps, PinnedSession, PoolLimits, PoolState, ProxyCounts, Refusal, Report,
-    Request, Run, Runs, State, Target,
+    Admission, Answer, Code, Connections, Counts, Following, Keeps, PinnedSession, PoolLimits, PoolState, Proxies, ProxyCounts,
+    Refusal, Report, Request, Run, Runs, State, Target,
 };
 
 /// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.

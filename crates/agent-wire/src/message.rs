@@ -1,13 +1,14 @@
 //! Requests to the agent, and its answers. Every request can be repeated without harm.
 
+use crate::machines::{ClusterSettings, Freshness, MachineReport, Progress, Relay, Survey, Ticket};
 use crate::{Definition, EndpointId, Pool};
 use ironpage_storage_api::catalog::{Catalog, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// The proxy may send only the first five.
+/// The proxy may send only the first seven.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
@@ -21,6 +22,10 @@ pub enum Request {
     Pool { id: EndpointId, state: PoolState, idle_ms: u64 },
     /// Gives the proxy's counters, which also shows that it works.
     ProxyCounts(ProxyCounts),
+    /// Gives the proxy's connections, and asks about the other proxies.
+    Proxies(BTreeMap<EndpointId, Connections>),
+    /// Asks whether the endpoint still runs under the assignment of a ticket.
+    IsAssigned { id: EndpointId, serial: u64 },
 
     /// Asks with only the proxy's rights, for a user's SQL.
     AsProxy(Box<Request>),
@@ -48,6 +53,8 @@ pub enum Request {
     Outages { tenants: BTreeSet<String> },
     /// Asks about the follower of a tenant.
     Following { tenant: String },
+    /// Asks about the machines of the cluster.
+    Machines(Freshness),
 }
 
 /// After an upgrade, a proxy of an earlier release may still ask for its PgBouncer. It gets Postgres.
@@ -68,6 +75,8 @@ pub enum Answer {
     Done,
     /// The socket comes with the first byte of the answer.
     Connected,
+    /// The endpoint runs on another machine.
+    Elsewhere(Relay, Ticket),
     Admission(Admission),
     PoolLimits(PoolLimits),
     Reports(Vec<Report>),
@@ -76,7 +85,37 @@ pub enum Answer {
     Counts(Counts),
     Outages(Vec<String>),
     Following(Option<Following>),
+    Proxies(Proxies),
+    IsAssigned(bool),
+    Machines(Vec<MachineReport>),
     Refused(Refusal),
+
+    Joined(Box<ClusterSettings>),
+    Survey(Box<Survey>),
+    /// `None` if the machine does not have that assignment.
+    Progress(Option<Box<Progress>>),
+    Role(Option<Role>),
+    Transactions(u64),
+}
+
+/// The connections that count against an endpoint's limits.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Connections {
+    pub direct: u32,
+    pub pooled: u32,
+}
+
+/// The other proxies of the cluster.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Proxies {
+    pub addresses: Vec<SocketAddr>,
+    pub connections: BTreeMap<EndpointId, Connections>,
+    /// Whether load balancers should send their clients to those.
+    pub is_draining: bool,
+}
+
+impl Proxies {
+    pub const EVERY: Duration = Duration::from_secs(1);
 }
 
 /// A follower. It may have a replication slot at its source, whether it runs or not.
@@ -166,6 +205,9 @@ pub struct PoolLimits {
     /// Backends beyond the pool's size count against this limit.
     pub connections_max: u32,
     pub suspend_after_seconds: Option<u32>,
+    /// The endpoint waits for the end of its transactions, so each backend must close after its present one.
+    #[serde(default)]
+    pub is_moving: bool,
 }
 
 /// An endpoint's pool, as the proxy last described it.
@@ -212,6 +254,9 @@ pub struct Report {
     /// `None` while the pool has neither clients nor backends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<PoolState>,
+    /// The name of the machine on which it is awake. `None` in a cluster of one machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -248,6 +293,10 @@ pub enum Code {
     OverQuota,
     /// Ask again soon: the gate is held, or the storage does not answer.
     Unavailable,
+    /// The same from a relay, whose agent may have got the call or not.
+    NoAgent,
+    /// This machine has not reached the scheduler for a while, so a new client should try another proxy.
+    CutOff,
     /// Asking again will not help until somebody does what the message says.
     Failed,
 }

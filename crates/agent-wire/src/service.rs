@@ -4,6 +4,7 @@
 //! settings.json    its [`Settings`]
 //! agent.sock       the agent listens here
 //! server.pem       the certificate that clients see, and its key
+//! ca.crt           the relay only: the CA of its clients
 //! name.key         the proxy only: random bytes, from which it makes the salts of roles that do not exist
 //! key.sha256       the control plane only: the SHA-256 of the administrator's key, in hexadecimal
 //! link.sha256      the control plane only: the same of the one-time link for an administrator, and when that expires
@@ -24,6 +25,7 @@ use std::path::Path;
 pub const SETTINGS: &str = "settings.json";
 pub const SOCKET: &str = "agent.sock";
 pub const IDENTITY: &str = "server.pem";
+pub const AUTHORITY: &str = "ca.crt";
 pub const NAME_KEY: &str = "name.key";
 pub const KEY_HASH: &str = "key.sha256";
 pub const LINK_HASH: &str = "link.sha256";
@@ -51,6 +53,9 @@ pub struct Settings {
     pub is_isolated: bool,
     #[serde(with = "text")]
     pub log_format: Format,
+    /// Connections to the proxy from these networks begin with a header of the PROXY protocol.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub load_balancers: Vec<ipnet::IpNet>,
 }
 
 /// The first step of a service: reads its settings, listens, and gives up root. No other thread may exist yet, because Linux

@@ -20,6 +20,15 @@ pub const QUERY: &str = "select \
     from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() \
     and (usename = current_user and application_name in ('ironpage-metrics', 'ironpage vacuum')) is not true";
 
+/// Counts the clients' transactions that have begun at least `age` ago. A backend without a state is logging in.
+pub fn count_transactions(age: Duration) -> String {
+    format!(
+        "select count(*) from pg_stat_activity where backend_type = 'client backend' and usename is distinct from current_user \
+        and (state is null or coalesce(xact_start, case when state <> 'idle' then state_change end) <= now() - interval '{} ms')",
+        age.as_millis()
+    )
+}
+
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Activity {
     /// How long ago one of the present sessions last ran a query. `None` if there is no session.

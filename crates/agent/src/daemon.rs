@@ -13,7 +13,7 @@ use ironpage_telemetry::notice::{self, Notice};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How often the token and the certificate of the services are checked.
@@ -36,9 +36,14 @@ pub fn run(
     make_directories()?;
     // The token may have expired while the machine was off.
     service_files::refresh(&machine)?;
-    let listeners = vec![(Role::Proxy, listen(&machine, Service::Proxy)?), (Role::Control, listen(&machine, Service::Control)?)];
+    let services = [(Role::Proxy, Service::Proxy), (Role::Relay, Service::Relay)]
+        .into_iter()
+        .filter(|(_, it)| it.listen(&machine).is_some());
+    let dirs = services.map(|(role, service)| (role, service.dir(&machine))).chain([(Role::Control, dir_for_commands(&machine))]);
+    let listeners = dirs.map(|(role, dir)| Ok((role, listen(&dir)?))).collect::<Result<Vec<_>>>()?;
     let provisioner = Provisioner { source: source.clone(), followers, programs: Programs::with_postgres(postgres_bindir)? };
-    server::serve(provisioner, records, hosted::choose_cgroups(&machine)?, listeners)?;
+    let server = server::begin(provisioner, &machine, hosted::choose_cgroups(&machine)?)?;
+    listeners.into_iter().for_each(|(role, listener)| server::serve(&server, role, listener));
     notice::send(Notice::Ready, "serves");
     let mut complaint = None;
     loop {
@@ -54,9 +59,14 @@ pub fn run(
     }
 }
 
+/// The directory of the socket at which commands ask the agent.
+pub fn dir_for_commands(machine: &Machine) -> PathBuf {
+    if machine.member.is_some() { service_files::private(machine, "") } else { Service::Control.dir(machine) }
+}
+
 /// The directory keeps all others out.
-fn listen(machine: &Machine, service: Service) -> Result<UnixListener> {
-    let path = service.dir(machine).join(SOCKET);
+fn listen(dir: &Path) -> Result<UnixListener> {
+    let path = dir.join(SOCKET);
     files::remove_if_there(&path)?;
     let listener = UnixListener::bind(&path).at("listen at", &path)?;
     fs::set_permissions(&path, Permissions::from_mode(0o660)).at("change the mode of", &path)?;

@@ -1,13 +1,17 @@
 //! One endpoint, as the threads that answer requests see it. They say what they want and wait; only its worker starts and stops it.
 
 use crate::cgroups::Cgroup;
+use crate::fleet::Fleet;
+use crate::machine::secrets;
 use crate::mutex::lock;
+use crate::pools::Pools;
 use crate::provisioner::Provisioner;
 use crate::record::{Record, Records};
 use crate::scaling::Share;
 use crate::sql::{Lender, Session};
-use crate::{quota, roles, socket};
-use ironpage_agent_wire::{Code, Counts, Definition, Gate, PoolState, Refusal, Report, State};
+use crate::{activity, quota, roles, socket, sql};
+use ironpage_agent_wire::machines::{Assignment, Ending, MachineId, Message, Resources, Secret};
+use ironpage_agent_wire::{Answer as Reply, Code, Counts, Definition, EndpointId, Gate, PoolLimits, Refusal, Report, State};
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::process::Process;
 use ironpage_endpoint::{Specification, lease};
@@ -19,8 +23,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The worker's stop takes less than this.
 const SUSPEND_PATIENCE: Duration = Duration::from_secs(150);
-/// The proxy describes each pool more often than this, unless it has ended.
-const POOL_STATE_TIME: Duration = Duration::from_secs(15);
 const PAGESERVER_PATIENCE: Duration = Duration::from_secs(15);
 
 pub type Answer<T> = Result<T, Refusal>;
@@ -35,6 +37,10 @@ pub struct Context {
     pub children: Mutex<Vec<Pid>>,
     /// Without those of the proxy.
     pub counts: Mutex<Counts>,
+    /// Whether this machine has joined a cluster. Otherwise this agent is the scheduler.
+    pub is_member: bool,
+    /// Never lock an endpoint while its view is locked.
+    pub fleet: Fleet,
 }
 
 impl Context {
@@ -54,6 +60,8 @@ pub struct Endpoint {
     /// Signalled at each change of the state, and of what is wanted.
     changed: Condvar,
     session: Lender,
+    /// Held while a joined machine applies an order of the scheduler.
+    pub ordering: Mutex<()>,
 }
 
 pub struct Life {
@@ -66,18 +74,20 @@ pub struct Life {
     pub stop_warning: Option<String>,
     pub share: Option<Share>,
     pub last_used: Option<Instant>,
+    /// The same, as the machine that runs it has seen it.
+    pub last_used_elsewhere: Option<Instant>,
     /// Whether an operation has woken it behind its held gate, and no client has connected since.
     pub is_unvisited: bool,
-    /// The proxy's last description of the pool, and when it came.
-    pub pool: Option<(PoolState, Instant)>,
+    pub pools: Pools,
+    /// Set while a drain moves it. New connections wait meanwhile.
+    pub moving_since: Option<Instant>,
     /// The requests that wait for it to run.
     pub waiting: u32,
     pub must_suspend: bool,
     /// The number of workers that have ended.
     pub ends: u64,
     pub ended_at: Option<Instant>,
-    /// Whether the last failure may pass by itself.
-    pub may_pass: bool,
+    pub ending: Ending,
     pub is_removed: bool,
 }
 
@@ -93,6 +103,10 @@ impl Life {
             self.state == State::Running && !self.must_suspend && self.record.access != quota::access(&self.record.definition);
         self.must_suspend |= is_outdated;
         is_outdated
+    }
+
+    pub fn pool_limits(&self, proxy: MachineId) -> PoolLimits {
+        PoolLimits { is_moving: self.moving_since.is_some(), ..self.pools.share_of(proxy, self.record.definition.pool_limits()) }
     }
 
     /// Notes that a query ran `ago`.
@@ -116,16 +130,18 @@ impl Endpoint {
             share: None,
             last_used: None,
             is_unvisited: false,
-            pool: None,
+            pools: Pools::default(),
+            moving_since: None,
+            last_used_elsewhere: None,
             waiting: 0,
             must_suspend: false,
             ends: 0,
             ended_at: None,
-            may_pass: false,
+            ending: Ending::default(),
             is_removed: false,
         };
-        let (changed, session) = Default::default();
-        Arc::new(Endpoint { context, life: Mutex::new(life), changed, session })
+        let (changed, session, ordering) = Default::default();
+        Arc::new(Endpoint { context, life: Mutex::new(life), changed, session, ordering })
     }
 
     pub fn life(&self) -> MutexGuard<'_, Life> {
@@ -159,14 +175,40 @@ impl Endpoint {
 
     /// Changes the record, on disk first.
     pub fn save(&self, change: impl FnOnce(&mut Record)) -> ironpage_endpoint::Result<()> {
-        let mut life = self.life();
+        self.save_in(&mut self.life(), change)
+    }
+
+    fn save_in(&self, life: &mut Life, change: impl FnOnce(&mut Record)) -> ironpage_endpoint::Result<()> {
         let mut record = life.record.clone();
         change(&mut record);
         if record != life.record && !life.is_removed {
             self.context.records.write(&record)?;
-            life.record = record;
         }
+        life.record = record;
         Ok(())
+    }
+
+    /// Stores a new assignment. Its machine hears of it only afterwards, so the next agent knows where the endpoint may run.
+    pub fn assign(&self, machine: MachineId) -> ironpage_endpoint::Result<()> {
+        let assignment = new_assignment(machine)?;
+        self.save(|record| record.assignment = Some(assignment))
+    }
+
+    /// An endpoint that runs on the pageserver host without an assignment gets one.
+    pub fn assignment_if_running(&self) -> ironpage_endpoint::Result<Option<Assignment>> {
+        let mut life = self.life();
+        if life.state == State::Running && life.record.assignment.is_none() {
+            let assignment = new_assignment(MachineId::HOST)?;
+            self.save_in(&mut life, |record| record.assignment = Some(assignment))?;
+        }
+        Ok(life.record.assignment.clone())
+    }
+
+    /// Makes the snapshot of a read-only endpoint last while it sleeps. Only the scheduler has the right.
+    pub fn keep_snapshot(&self, specification: &Specification) {
+        if !self.context.is_member {
+            lease::keep(specification);
+        }
     }
 
     /// Writes the record again if its file is missing or damaged. The supervisor reads that file.
@@ -189,33 +231,43 @@ impl Endpoint {
         if (&old.tenant, &old.branch, old.at) != (&new.tenant, &new.branch, new.at) {
             return Err(Refusal::new(Code::Failed, format!("endpoint {} exists, and stays on its branch", old.id)));
         }
-        let has_new_ownership = old.ownership != new.ownership;
+        let (has_new_ownership, need) = (old.ownership != new.ownership, Resources::minimum_of(new.size));
         self.save(|record| record.definition = new).map_err(refusal)?;
         if has_new_ownership {
             self.context.provisioner.write_allowed_extensions(&self.record()).map_err(refusal)?;
         }
         self.change(Life::suspend_if_outdated);
+        self.context.fleet.view().resize(&old.id, need);
         Ok(())
     }
 
     pub fn report(&self) -> Report {
         let life = self.life();
-        let used_at =
-            life.last_used.and_then(|at| (SystemTime::now() - at.elapsed()).duration_since(SystemTime::UNIX_EPOCH).ok());
+        let used_at = life
+            .last_used
+            .max(life.last_used_elsewhere)
+            .and_then(|at| (SystemTime::now() - at.elapsed()).duration_since(SystemTime::UNIX_EPOCH).ok());
+        let view = self.context.fleet.view();
+        let promise = view.promises.get(life.record.id()).filter(|_| view.registry.is_some());
+        let cramped = promise.filter(|(_, promised)| !Resources::minimum_of(life.record.definition.size).fits(*promised));
         Report {
+            machine: promise.and_then(|(machine, _)| view.name(*machine)).map(String::from),
             definition: life.record.definition.clone(),
             state: life.state,
             message: life.message.clone(),
             warnings: [
                 quota::warnings(&life.record.definition),
                 life.warnings.clone(),
+                Vec::from_iter(
+                    cramped.map(|_| "its machine has no room for its new minimum; it gets another at its next start".into()),
+                ),
                 Vec::from_iter(life.stop_warning.clone()),
             ]
             .concat(),
             millicpus: life.share.map(|share| share.millicpus),
             memory_mib: life.share.map(|share| share.memory_mib),
             last_used_at_us: used_at.and_then(|time| time.as_micros().try_into().ok()),
-            pool: life.pool.as_ref().filter(|(_, at)| at.elapsed() < POOL_STATE_TIME).map(|(pool, _)| pool.clone()),
+            pool: life.pools.sum(),
         }
     }
 
@@ -223,13 +275,21 @@ impl Endpoint {
     pub fn suspend(&self) -> Answer<()> {
         // A restore holds the gate. Its endpoint starts again afterwards, because scheduled jobs must not wait for a client.
         self.save(|record| record.stays_awake &= record.definition.gate == Gate::Held).map_err(refusal)?;
+        self.stop()
+    }
+
+    /// The same for an endpoint that starts again.
+    pub fn stop(&self) -> Answer<()> {
         let (ends, had_worker) = self.change(|life| {
             life.must_suspend = life.has_worker();
             (life.ends, life.has_worker())
         });
         let life = self.wait_while(self.life(), SUSPEND_PATIENCE, |life| had_worker && life.ends == ends);
         match had_worker && life.ends == ends {
-            true => Err(Refusal::new(Code::Unavailable, format!("endpoint {} does not stop", life.record.id()))),
+            true => {
+                let why = life.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+                Err(Refusal::new(Code::Unavailable, format!("endpoint {} does not stop{why}", life.record.id())))
+            }
             false => Ok(()),
         }
     }
@@ -239,7 +299,11 @@ impl Endpoint {
         self.change(|life| life.is_removed = true);
         self.suspend()?;
         let (record, specification) = (self.record(), self.specification()?);
-        specification.at.map_or(Ok(()), |_| lease::release(&specification)).map_err(refusal)?;
+        specification
+            .at
+            .filter(|_| !self.context.is_member)
+            .map_or(Ok(()), |_| lease::release(&specification))
+            .map_err(refusal)?;
         self.context.provisioner.remove_files(&record).and_then(|()| self.context.records.remove(record.id())).map_err(refusal)
     }
 
@@ -259,16 +323,46 @@ impl Endpoint {
 
     pub fn role(&self, name: &str) -> Answer<Option<Role>> {
         let stored = || Ok(self.stored_catalog()?.roles.into_iter().find(|role| role.name == name));
-        self.ask_if_running(|session| roles::find(session, name)).map_or_else(stored, Ok)
+        self.live_role(name).map_or_else(stored, Ok)
     }
 
     pub fn catalog(&self) -> Answer<Catalog> {
-        self.ask_if_running(roles::catalog).map_or_else(|| self.stored_catalog(), Ok)
+        self.live_catalog().map_or_else(|| self.stored_catalog(), Ok)
     }
 
-    fn ask_if_running<T>(&self, work: impl Fn(&mut Session) -> io::Result<T>) -> Option<T> {
-        let is_running = self.life().state == State::Running;
-        is_running.then(|| self.in_session(work).ok())?
+    /// These three ask Postgres, on whichever machine it runs. `None` if it does not answer.
+    pub fn live_role(&self, name: &str) -> Option<Option<Role>> {
+        let answer =
+            self.ask_if_running(|id| Message::Role { id, name: name.into() }, |it| roles::find(it, name).map(Reply::Role));
+        if let Reply::Role(role) = answer? { Some(role) } else { None }
+    }
+
+    pub fn live_catalog(&self) -> Option<Catalog> {
+        let answer = self.ask_if_running(|id| Message::Catalog { id }, |session| roles::catalog(session).map(Reply::Catalog));
+        if let Reply::Catalog(catalog) = answer? { Some(catalog) } else { None }
+    }
+
+    pub fn transactions(&self, age: Duration) -> Option<u64> {
+        let count = |session: &mut Session| {
+            let rows = session.query(&activity::count_transactions(age))?;
+            rows.first().and_then(|row| row.first()?.as_ref()?.parse().ok()).map(Reply::Transactions).ok_or_else(sql::strange)
+        };
+        let answer = self.ask_if_running(|id| Message::Transactions { id, age_ms: age.as_millis() as u64 }, count);
+        if let Reply::Transactions(count) = answer? { Some(count) } else { None }
+    }
+
+    fn ask_if_running(
+        &self,
+        elsewhere: impl FnOnce(EndpointId) -> Message,
+        here: impl Fn(&mut Session) -> io::Result<Reply>,
+    ) -> Option<Reply> {
+        let life = Some(self.life()).filter(|life| life.state == State::Running)?;
+        let (id, machine) = (life.record.id().clone(), life.record.elsewhere().map(|assignment| assignment.machine));
+        drop(life);
+        match machine.filter(|_| !self.context.is_member) {
+            Some(machine) => self.context.fleet.call(machine, elsewhere(id)).ok(),
+            None => self.in_session(here).ok(),
+        }
     }
 
     /// The catalog in the branch's pages, after all acknowledged commits.
@@ -278,4 +372,12 @@ impl Endpoint {
         let present = || api.catalog(tenant, &specification.branch, None);
         specification.at.map_or_else(present, |point| lease::catalog(&api, tenant, &specification.name, point)).map_err(refusal)
     }
+}
+
+/// The serial comes from the clock, so it also grows if the record was lost.
+fn new_assignment(machine: MachineId) -> ironpage_endpoint::Result<Assignment> {
+    static LAST: Mutex<u64> = Mutex::new(0);
+    let (now, mut last) = (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(), lock(&LAST));
+    *last = (*last + 1).max(now.as_micros() as u64);
+    Ok(Assignment { machine, serial: *last, key: Secret(secrets::hex(&secrets::random_bytes()?)) })
 }

@@ -5,6 +5,9 @@
 //! sleeps has only its `record`. `activity` and `scaling` decide without I/O. The agent may be killed at any time: endpoints run
 //! on, and the next agent adopts them.
 //!
+//! With several machines, the agent of the pageserver host is their scheduler: `fleet` knows them, `dispatch` chooses one for each
+//! wake-up, a `delegate` follows the endpoint there, and `drain` moves it.
+//!
 //! `daemon` is its process. It knows its cluster only through the settings of its `machine`, which it asks for anew each time.
 
 // This crate blocks, and no simulator runs it: it is not part of a daemon.
@@ -13,11 +16,16 @@
 mod activity;
 mod cgroups;
 pub mod daemon;
+mod delegate;
+mod dispatch;
+mod drain;
 mod endpoint;
+mod fleet;
 pub mod machine;
 mod mutex;
 mod outages;
 mod pgbouncer;
+mod pools;
 mod provisioner;
 mod quota;
 mod record;
@@ -29,6 +37,7 @@ mod server;
 mod settings;
 mod socket;
 mod sql;
+mod ticket;
 mod vacuum;
 mod wakeup;
 mod worker;

@@ -33,7 +33,7 @@ fn of_proxy(machine: &Machine) -> Option<String> {
     Some(format!("the SQL proxy accepts no connections ({error})"))
 }
 
-fn of_postgres(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
+pub fn of_postgres(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
     let runs = |endpoint: &Endpoint| matches!(endpoint.life().state, State::Starting | State::Running);
     let running: Vec<_> = endpoints.iter().filter(|endpoint| runs(endpoint)).collect();
     let frozen = process::all_frozen();

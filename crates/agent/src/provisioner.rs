@@ -6,12 +6,14 @@ use crate::machine::settings::Machine;
 use crate::machine::{access, shutdown};
 use crate::record::Record;
 use ironpage_agent_wire::Following;
+use ironpage_agent_wire::machines::Secret;
+use ironpage_auth::credentials::TOKEN;
 use ironpage_endpoint::commands::{self, Launch};
 use ironpage_endpoint::process::Process;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::supervisor::Begin;
 use ironpage_endpoint::user::Owner;
-use ironpage_endpoint::{Result, Specification, files, log};
+use ironpage_endpoint::{Error, Result, Specification, files, log};
 use ironpage_import::context::Context;
 use ironpage_import::new_tenant;
 use ironpage_import::template::Template;
@@ -52,6 +54,24 @@ impl Provisioner {
     /// Renews the token of a running endpoint if that is due.
     pub fn renew(&self, record: &Record) -> Result<()> {
         self.with(record, |machine, endpoint| access::refresh(machine, endpoint, access::Renew::IfDue))
+    }
+
+    /// A valid token for an endpoint on another machine.
+    pub fn token(&self, record: &Record) -> Result<Secret> {
+        self.with(record, |machine, endpoint| {
+            access::prepare(machine, endpoint)?;
+            let token = std::fs::read_to_string(machine.access_dir(endpoint).join(TOKEN));
+            token.map(Secret).map_err(|_| Error::BranchGone(endpoint.branch.clone()))
+        })
+    }
+
+    pub fn refuse_if_replaced(&self) -> Result<()> {
+        launch::refuse_if_replaced(&(self.source)()?)
+    }
+
+    /// Stores the token that the scheduler has sent.
+    pub fn put_token(&self, record: &Record, token: &Secret) -> Result<()> {
+        self.with(record, |machine, endpoint| access::Access::open(machine, endpoint)?.put(TOKEN, token.0.as_bytes()).map(drop))
     }
 
     pub fn write_allowed_extensions(&self, record: &Record) -> Result<()> {

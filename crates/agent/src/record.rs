@@ -1,5 +1,6 @@
 //! The agent's durable record of each endpoint: one JSON file, which is replaced as a whole.
 
+use ironpage_agent_wire::machines::{Assignment, MachineId};
 use ironpage_agent_wire::{Access, Definition, EndpointId};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
@@ -25,12 +26,39 @@ pub struct Record {
     /// The access that its quotas allowed at its last start.
     #[serde(default)]
     pub access: Access,
+    /// With several machines: where it is awake. A joined machine keeps its last one, so that it starts none twice.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assignment: Option<Assignment>,
+    /// The upper half of its terms.
+    #[serde(default)]
+    pub placement: u32,
+    /// The machine that has the only copy of its unlogged tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_on: Option<MachineId>,
 }
 
 impl Record {
     pub fn new(definition: Definition, number: u16) -> Record {
         assert!(number < NUMBERS, "the caller has checked the number");
-        Record { format: FORMAT, definition, number, stays_awake: false, access: Access::Full }
+        Record {
+            format: FORMAT,
+            definition,
+            number,
+            stays_awake: false,
+            access: Access::Full,
+            assignment: None,
+            placement: 0,
+            kept_on: None,
+        }
+    }
+
+    /// Its assignment, if that is not to the pageserver host.
+    pub fn elsewhere(&self) -> Option<&Assignment> {
+        self.assignment.as_ref().filter(|assignment| assignment.machine != MachineId::HOST)
+    }
+
+    pub fn end_assignment(&mut self, has_only_copy: bool) {
+        self.kept_on = self.assignment.take().filter(|_| has_only_copy).map(|assignment| assignment.machine);
     }
 
     pub fn id(&self) -> &EndpointId {

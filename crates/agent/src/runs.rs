@@ -28,3 +28,8 @@ pub fn list(runs: &Runs) -> Result<wire::Runs> {
     }
     Ok(answer)
 }
+
+/// Ignores the runs of other machines.
+pub fn forget(runs: &Runs, ids: &[String]) -> Result<()> {
+    if runs.0.exists() { runs.remove(ids) } else { Ok(()) }
+}

@@ -1,9 +1,8 @@
 //! Wakes a suspended endpoint: starts its worker, and waits until Postgres runs.
 
 use crate::endpoint::{Answer, Endpoint, Life};
-use crate::socket;
-use crate::worker::Worker;
-use ironpage_agent_wire::{Code, Definition, Gate, Refusal, State, Target};
+use crate::{dispatch, socket};
+use ironpage_agent_wire::{Code, Definition, Gate, Refusal, State};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ const WAKE_PATIENCE: Duration = Duration::from_secs(20);
 pub fn begin(endpoint: &Arc<Endpoint>, life: &mut Life) -> Answer<()> {
     assert!(!life.has_worker(), "an endpoint has one worker");
     let endpoint = endpoint.clone();
-    let thread = std::thread::Builder::new().name(life.record.id().to_string()).spawn(move || Worker::run(&endpoint));
+    let thread = std::thread::Builder::new().name(life.record.id().to_string()).spawn(move || dispatch::run(&endpoint));
     thread.map_err(|error| Refusal::new(Code::Unavailable, format!("the agent cannot start a thread: {error}")))?;
     (life.state, life.message, life.must_suspend) = (State::Starting, None, false);
     life.is_unvisited = life.record.definition.gate == Gate::Held;
@@ -38,21 +37,23 @@ pub fn wake(endpoint: &Arc<Endpoint>, allows: &dyn Fn(&Definition) -> Answer<()>
         }
         match life.state {
             _ if life.is_removed => break Err(Refusal::new(Code::NoEndpoint, format!("endpoint {id} was deleted"))),
-            State::Running if !life.must_suspend => break Ok(()),
+            State::Running if !life.must_suspend && life.moving_since.is_none() => break Ok(()),
             State::Failed if life.ends > ends => {
-                let code = if life.may_pass { Code::Unavailable } else { Code::Failed };
+                let code = if life.ending.may_pass { Code::Unavailable } else { Code::Failed };
                 break Err(Refusal::new(code, format!("endpoint {id} does not start: {why}")));
             }
             _ if Instant::now() >= deadline => break Err(Refusal::new(Code::Unavailable, format!("endpoint {id}: {why}"))),
-            State::Suspended | State::Failed => {
+            State::Suspended | State::Failed if life.moving_since.is_none() => {
                 if let Err(refusal) = begin(endpoint, &mut life) {
                     break Err(refusal);
                 }
             }
             _ => {}
         }
-        let seen = (life.state, life.ends);
-        life = endpoint.wait_while(life, deadline.saturating_duration_since(Instant::now()), |now| (now.state, now.ends) == seen);
+        let seen = (life.state, life.ends, life.moving_since);
+        life = endpoint.wait_while(life, deadline.saturating_duration_since(Instant::now()), |now| {
+            (now.state, now.ends, now.moving_since) == seen
+        });
     };
     life.waiting -= 1;
     life.is_unvisited &= life.record.definition.gate == Gate::Held;
@@ -60,10 +61,8 @@ pub fn wake(endpoint: &Arc<Endpoint>, allows: &dyn Fn(&Definition) -> Answer<()>
     outcome
 }
 
-pub fn connect(endpoint: &Arc<Endpoint>, target: Target, allows: &dyn Fn(&Definition) -> Answer<()>) -> Answer<UnixStream> {
-    if target == Target::Postgres {
-        wake(endpoint, allows)?;
-    }
+/// Connects to an endpoint on this machine. This does not wake it.
+pub fn connect(endpoint: &Endpoint) -> Answer<UnixStream> {
     let specification = endpoint.specification()?;
     socket::connect(&specification)
         .map_err(|error| Refusal::new(Code::Unavailable, format!("endpoint {}: {error}", specification.name)))

@@ -1,4 +1,4 @@
-//! The thread of an endpoint that is awake. It starts the supervisor, watches the load, and in the end leaves no process behind.
+//! Runs an endpoint on this machine: starts the supervisor, watches the load, and in the end leaves no process behind.
 
 use crate::activity::{self, Activity};
 use crate::cgroups::{Cgroup, Usage};
@@ -7,13 +7,14 @@ use crate::mutex::lock;
 use crate::scaling::{Load, Scaler, Share};
 use crate::vacuum::{Round, Vacuums};
 use crate::{pgbouncer, quota, sql};
+use ironpage_agent_wire::machines::Ending;
 use ironpage_agent_wire::{Access, Range, Size, State};
 use ironpage_endpoint::commands::{self, Stop};
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::process::Process;
 use ironpage_endpoint::state::{Phase, State as Supervised};
 use ironpage_endpoint::supervisor::Begin;
-use ironpage_endpoint::{Error, Result, Specification, files, lease};
+use ironpage_endpoint::{Error, Result, Specification, files};
 use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -22,7 +23,7 @@ const LOOK_EVERY_AT_START: Duration = Duration::from_millis(2);
 const LOOK_EVERY_WHILE_STUCK: Duration = Duration::from_millis(25);
 /// The idle limit of an endpoint that was only woken to get its passwords. A first client that comes at once still finds it running.
 const UNVISITED_IDLE: Duration = Duration::from_secs(15);
-const RENEW_EVERY: Duration = Duration::from_secs(20);
+pub const RENEW_EVERY: Duration = Duration::from_secs(20);
 /// How long Postgres may take to bring its WAL to a quorum and send what a clean stop keeps.
 const FAST_STOP: Duration = Duration::from_secs(60);
 const IMMEDIATE_STOP: Duration = Duration::from_secs(30);
@@ -75,8 +76,7 @@ impl Sizing {
 }
 
 impl Worker<'_> {
-    pub fn run(endpoint: &Endpoint) {
-        let id = endpoint.record().id().clone();
+    pub fn run(endpoint: &Endpoint) -> Ending {
         let outcome = endpoint.context.provisioner.specification(&endpoint.record()).and_then(|specification| {
             let (looked, renewed) = (Instant::now(), Instant::now());
             let mut worker = Worker {
@@ -95,26 +95,12 @@ impl Worker<'_> {
             endpoint.change(|life| life.state = State::Suspending);
             let stopped = commands::watch_stop(&worker.specification, || worker.stop());
             stopped.iter().flatten().for_each(|warning| worker.say(Level::Warn, warning));
-            served.and(stopped)
+            let (warning, has_only_copy) = (served.and(stopped)?, ironpage_endpoint::has_only_copy(&worker.specification.paths));
+            Ok(Ending { warning, has_only_copy, ..Ending::default() })
         });
-        let may_pass = outcome.as_ref().is_err_and(Error::may_pass);
-        let stopped = outcome.as_ref().ok().cloned();
-        let failure = outcome.err().map(|error| error.to_string());
-        lock(&endpoint.context.counts).failures += u64::from(failure.is_some());
-        match &failure {
-            Some(why) => log::write(Level::Error, &format!("endpoint {id}: {why}")),
-            None => log::write(Level::Info, &format!("endpoint {id} is suspended")),
-        }
         endpoint.close_session();
         endpoint.context.reap();
-        endpoint.change(|life| {
-            life.state = if failure.is_some() { State::Failed } else { State::Suspended };
-            (life.message, life.warnings, life.share, life.ends) = (failure, Vec::new(), None, life.ends + 1);
-            if let Some(warning) = stopped {
-                life.stop_warning = warning.map(|warning| format!("at its last suspension, {warning}"));
-            }
-            (life.ended_at, life.may_pass) = (Some(Instant::now()), may_pass);
-        });
+        outcome.unwrap_or_else(failed)
     }
 
     /// Returns when the endpoint shall be suspended, or somebody else has stopped it.
@@ -141,6 +127,7 @@ impl Worker<'_> {
                     if since.elapsed() < LOOK_EVERY { LOOK_EVERY_AT_START } else { LOOK_EVERY_WHILE_STUCK }
                 }
                 Some(Supervised { phase: Phase::Stopped | Phase::Stopping, .. }) => return Ok(()),
+                Some(Supervised { later_placement: Some(later), .. }) => return Err(Error::LaterPlacement(later)),
                 Some(Supervised { phase: Phase::Failed | Phase::Fenced, message, .. }) => return Err(Error::Endpoint(message)),
                 Some(state) if state.phase == Phase::Running => {
                     self.say(Level::Warn, "its supervisor was killed, and is started again");
@@ -328,7 +315,7 @@ impl Worker<'_> {
         self.clear()?;
         // An agent that was killed may have left a supervisor of which this one did not know.
         commands::stop(&self.specification, Stop::Immediate, IMMEDIATE_STOP)?;
-        lease::keep(&self.specification);
+        self.endpoint.keep_snapshot(&self.specification);
         let caches = self.specification.paths.data_dirs().into_iter().flat_map(|dir| CACHES.map(|name| dir.join(name)));
         // The next start removes whatever stays.
         caches.for_each(|cache| _ = files::remove_untrusted(&cache));
@@ -344,6 +331,11 @@ impl Worker<'_> {
     fn say(&self, level: Level, message: &str) {
         log::write(level, &format!("endpoint {}: {message}", self.specification.name));
     }
+}
+
+pub fn failed(error: Error) -> Ending {
+    let later_placement = if let Error::LaterPlacement(later) = error { Some(later) } else { None };
+    Ending { failure: Some(error.to_string()), may_pass: error.may_pass(), later_placement, ..Ending::default() }
 }
 
 /// How long the endpoint may run no query; for ever if `None`.

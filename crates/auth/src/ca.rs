@@ -68,6 +68,40 @@ impl Ca {
         let key = new_key().map_err(failed)?;
         Ok(params.signed_by(&key, &self.0).map_err(failed)?.pem() + &key.serialize_pem())
     }
+
+    /// Makes a certificate for a key that stays on its machine. `names` say which machine that is, and its roles. Daemons give it no rights.
+    pub fn certify(&self, public_key: &[u8], name: &str, names: Vec<String>, valid: Range<SystemTime>) -> Result<String, Error> {
+        assert!(names.iter().all(|name| name != DAEMON_NAME), "a machine is no daemon");
+        let own = Some(name.to_string()).filter(|name| !is_reserved(name));
+        let mut params =
+            named(CertificateParams::new(Vec::from_iter(own.into_iter().chain(names))).map_err(failed)?, name, valid);
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        Ok(params.signed_by(&PublicKey(public_key), &self.0).map_err(failed)?.pem())
+    }
+}
+
+/// A new private key, in PEM format.
+pub fn generate_key() -> Result<String, Error> {
+    Ok(new_key().map_err(failed)?.serialize_pem())
+}
+
+/// The public half of such a key, for [`Ca::certify`]. `None` if the text has no key.
+pub fn public_key(pem: &str) -> Option<Vec<u8>> {
+    Some(KeyPair::from_pem(pem).ok()?.public_key_raw().to_vec())
+}
+
+struct PublicKey<'a>(&'a [u8]);
+
+impl rcgen::PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        &rcgen::PKCS_ECDSA_P256_SHA256
+    }
 }
 
 /// Whether a certificate with this name would pass for a daemon's. That includes a wildcard.

@@ -4,7 +4,10 @@ use clap::Command;
 
 /// Each heading ends with "commands", which tests/released/make.sh looks for.
 const GROUPS: [(&str, &[&str]); 9] = [
-    ("Cluster commands", &["up", "status", "restart", "down", "destroy", "restore", "safekeeper", "pageserver", "control"]),
+    (
+        "Cluster commands",
+        &["up", "status", "restart", "down", "destroy", "restore", "safekeeper", "pageserver", "machine", "join", "control"],
+    ),
     ("Database commands", &["branch", "endpoint", "tenant", "psql", "connstr", "lsn", "timestamp"]),
     ("Import and export commands", &["import", "export", "follow", "verify"]),
     ("Project commands", &["login", "logout", "project", "link", "checkout", "role", "database", "setting", "extension"]),

@@ -97,7 +97,10 @@ pub fn make_independent(dir: &Path) -> Result<()> {
         (bucket.outside, bucket.next_owner) = (None, None);
     }
     cluster.settings.control.iter_mut().try_for_each(ControlSettings::choose_users)?;
-    if cluster.settings.control.is_some() {
+    if let Some(control) = &mut cluster.settings.control {
+        // The joined machines stay with the original.
+        (control.relay, control.ca_dir) = (None, None);
+        files::remove_if_there(&ironpage_agent::machine::registry::Registry::path(&cluster.machine()))?;
         // These directories belong to the original's users, and a start would keep them.
         let hosted = hosted::all(&cluster.machine()).into_iter().map(|it| cluster.dir.join("endpoints").join(it.name));
         hosted.map(|dir| dir.join("socket")).try_for_each(|dir| files::remove_if_there(&dir))?;

@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::follow::follower;
 use crate::process_monitor;
 use ironpage_agent::machine::service::Service;
-use ironpage_agent::machine::{hosted, pending_restart, shutdown};
+use ironpage_agent::machine::{hosted, pending_restart, scheduler, shutdown};
 use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::files::{self, Lasting};
@@ -81,7 +81,7 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
             None => service.stop(&machine)?,
         }
     }
-    if let Err(error) = hosted::stop_all(&machine, how) {
+    if let Err(error) = hosted::stop_all(&machine, how).and(scheduler::stop_all(&machine)) {
         note("the endpoints of the control plane", Err(error.into()));
     }
     for endpoint in &cluster.settings.endpoints {

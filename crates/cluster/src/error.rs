@@ -23,6 +23,10 @@ pub enum Error {
     #[error("there is no cluster in {0}: `ironpage up` makes one, `--dir DIR` names another place")]
     NoCluster(PathBuf),
     #[error(
+        "this machine has only joined a cluster: run this command on the pageserver host. For projects, `ironpage login URL` works too"
+    )]
+    Joined,
+    #[error(
         "{dir} is a copy of the cluster in {from}: `ironpage --dir {dir} up` makes it a cluster of its own, with other ports (`--port-base N`) if both are to run"
     )]
     Copied { dir: PathBuf, from: PathBuf },

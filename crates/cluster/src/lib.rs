@@ -1,7 +1,7 @@
 //! The cluster manager: creates, starts, changes and inspects a cluster from this machine.
 //!
 //! `settings` is the content of `cluster.json`, and `cluster` opens, locks and saves it. `daemons`, `follow`, `endpoint` and
-//! `control` each run one kind of process. `branch`, `tenant`, `safekeeper`, `pageserver` and `bucket` change a cluster. `up`, `down`,
+//! `control` each run one kind of process. `branch`, `tenant`, `safekeeper`, `pageserver`, `machines` and `bucket` change a cluster. `up`, `down`,
 //! `restart`, `restore`, `status` and `process_monitor` work on all of it.
 
 // This crate blocks, and no simulator runs it: it is not part of a daemon.
@@ -28,6 +28,7 @@ pub mod error;
 pub mod follow;
 mod installed;
 pub mod layer_check;
+pub mod machines;
 mod manifest;
 pub mod pageserver;
 pub mod place;

@@ -38,6 +38,8 @@ pub struct ConnectionChoice {
     pub database: Option<String>,
     /// The id of one of the branch's endpoints. Default: its read-write endpoint.
     pub endpoint: Option<String>,
+    /// Lists all proxies in the URIs, for drivers that try several hosts. Only without a domain.
+    pub all_proxies: Option<bool>,
 }
 
 /// Exactly one of the two.

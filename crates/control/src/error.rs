@@ -84,7 +84,9 @@ impl From<wire::Error> for Error {
     fn from(error: wire::Error) -> Error {
         match error.code() {
             // Reconciliation defines an endpoint that the agent lacks.
-            wire::Code::Unavailable | wire::Code::NoEndpoint => Error::unavailable(error.to_string()),
+            wire::Code::Unavailable | wire::Code::NoEndpoint | wire::Code::NoAgent | wire::Code::CutOff => {
+                Error::unavailable(error.to_string())
+            }
             wire::Code::Denied | wire::Code::OverQuota | wire::Code::Failed => Error::internal(error.to_string()),
         }
     }

@@ -301,6 +301,7 @@ mod tests {
             message: String::new(),
             warning: None,
             follows_members: true,
+            later_placement: None,
             unconnected: Vec::new(),
             metrics: None,
         }

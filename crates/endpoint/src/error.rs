@@ -53,6 +53,8 @@ pub enum Error {
     BranchGone(String),
     #[error("fenced: {0}")]
     Fenced(String),
+    #[error("the branch has been given to another machine since, under placement number {0}")]
+    LaterPlacement(u32),
     #[error("{0}")]
     Endpoint(String),
     #[error("{what} is missing: {way_out}")]

@@ -28,6 +28,8 @@ const TIMING: Timing = Timing {
     // An attempt does not last long.
     reconnect_refused: Duration::from_millis(50),
 };
+/// The upper half of a term is its placement number.
+const PLACEMENT_SHIFT: u32 = 32;
 /// Longest turn of the loop.
 const TURN: Duration = Duration::from_millis(5);
 
@@ -51,12 +53,23 @@ pub struct Record {
     asked: Term,
     /// Highest term won.
     pub won: Term,
+    placement: Option<u32>,
 }
 
 impl Record {
+    pub fn new(placement: Option<u32>) -> Record {
+        Record { placement, ..Record::default() }
+    }
+
     /// The record of a supervisor that ran its Postgres in this term.
-    pub fn of_term(term: Term) -> Record {
-        Record { asked: term, won: term }
+    pub fn after_term(self, term: Term) -> Record {
+        Record { asked: term, won: term, ..self }
+    }
+
+    /// Fails if the term belongs to a later placement. Asking for it would end the primary that the scheduler has started since.
+    fn check_placement(&self, term: Term) -> Result<()> {
+        let seen = (term.0 >> PLACEMENT_SHIFT) as u32;
+        if self.placement.is_some_and(|own| own < seen) { Err(Error::LaterPlacement(seen)) } else { Ok(()) }
     }
 
     /// The term of another endpoint, if a safekeeper with this `term` and `state` shows one: it knows a term that this supervisor
@@ -86,9 +99,10 @@ pub fn elect(
     identity: Identity,
     rule: Rule,
     record: &mut Record,
-    signals: &Signals,
+    signals: Option<&Signals>,
 ) -> Result<Option<Won>> {
-    let config = Config { commit_delay_ms: 0, ..contacts.config(identity.system_id) };
+    let term_floor = Term(u64::from(record.placement.unwrap_or(0)) << PLACEMENT_SHIFT);
+    let config = Config { commit_delay_ms: 0, term_floor, ..contacts.config(identity.system_id) };
     let quorum = Quorum::connect(contacts, identity, config, TIMING);
     let mut election = Election { quorum, moved: Instant::now(), reached: 0 };
     let outcome = election.run(branch, rule, record, signals);
@@ -104,11 +118,11 @@ struct Election {
 }
 
 impl Election {
-    fn run(&mut self, branch: &str, rule: Rule, record: &mut Record, signals: &Signals) -> Result<Option<Won>> {
+    fn run(&mut self, branch: &str, rule: Rule, record: &mut Record, signals: Option<&Signals>) -> Result<Option<Won>> {
         let mut actions = Vec::new();
         let (mut known_at, mut won_at) = (None, Instant::now());
         loop {
-            if signals.take().is_some_and(|signal| signal != RELOAD) {
+            if signals.and_then(Signals::take).is_some_and(|signal| signal != RELOAD) {
                 return Err(Error::Interrupted);
             }
             let before = self.quorum.proposer.announcement().membership;
@@ -126,6 +140,7 @@ impl Election {
             for action in actions.drain(..) {
                 match action {
                     Action::Send { member, term, message } => {
+                        record.check_placement(term)?;
                         record.asked = record.asked.max(term);
                         let sent = self.quorum.send(member, term, message, |_, _| None);
                         assert!(sent, "a launcher has no WAL to send");
@@ -223,7 +238,7 @@ mod tests {
     #[test]
     fn only_a_floor_above_the_own_terms_shows_another_endpoint() {
         // The supervisor ran in term 4, and lost the vote for term 5 when the members changed.
-        let record = Record { asked: Term(5), won: Term(4) };
+        let record = Record { asked: Term(5), won: Term(4), placement: None };
         let foreign = |term, floor, written| {
             let membership = Membership { floor: Term(floor), ..Membership::first([NodeId(1)].into_iter().collect()) };
             let state = VoteReply {

@@ -26,6 +26,7 @@ mod creation;
 pub mod error;
 pub mod escape;
 mod failure;
+pub mod fence;
 pub mod files;
 mod forks;
 pub mod installed;
@@ -59,6 +60,7 @@ mod ticket;
 pub mod user;
 mod wal;
 
+pub use clean_stop::has_only_copy;
 pub use error::{Error, Result};
 pub use specification::{Confinement, Point, Remote, Source, Specification};
 pub use ticket::SUBSCRIPTIONS_MARKER;

@@ -46,6 +46,8 @@ pub struct Confinement {
     pub metrics_credentials: Option<PathBuf>,
     /// Where the supervisor records for how long Postgres ran. `None` if nobody pays for it.
     pub runs: Option<crate::runs::Runs>,
+    /// The upper half of its terms. It grows when the endpoint is taken from a machine that does not answer. `None` on a single machine.
+    pub placement: Option<u32>,
 }
 
 /// Everything that a supervisor must know to run an endpoint.
@@ -97,9 +99,13 @@ impl Specification {
         }
     }
 
-    /// Whether a primary needs a read lease. No other machine can take a branch over if all safekeepers listen on loopback.
+    pub(crate) fn placement(&self) -> Option<u32> {
+        self.confinement.as_ref()?.placement
+    }
+
+    /// Whether a primary needs a read lease, because another machine or agent could take its branch over.
     pub(crate) fn needs_lease(&self) -> bool {
-        self.roster.safekeepers.iter().any(|safekeeper| !safekeeper.address.ip().is_loopback())
+        self.placement().is_some() || self.roster.safekeepers.iter().any(|safekeeper| !safekeeper.address.ip().is_loopback())
     }
 
     pub fn api(&self) -> Api {

@@ -59,6 +59,9 @@ pub struct State {
     /// Where the supervisor serves metrics, or keeps trying to. `None` if the supervisor is of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<SocketAddr>,
+    /// The placement number that has made the supervisor give up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_placement: Option<u32>,
 }
 
 impl State {

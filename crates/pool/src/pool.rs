@@ -7,6 +7,7 @@ use crate::memory::Memory;
 use crate::pins::Pins;
 use crate::schedule::{Grant, Login, Permit, Phase, Schedule, Slot, Status, Ticket, Turn};
 use crate::session::Stamp;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot, watch};
@@ -62,6 +63,8 @@ pub struct Pool {
     state: Mutex<State>,
     /// Notified when a client begins to wait.
     has_work: Notify,
+    /// While this is set, each backend closes after its transaction, so that Postgres can stop without ending a session.
+    pub is_winding_down: AtomicBool,
     pub(crate) mode: watch::Sender<Mode>,
     pub(crate) definitions: Arc<Definitions>,
     pub(crate) waiting_requests: Arc<Memory>,
@@ -83,6 +86,7 @@ impl Pool {
         Arc::new(Pool {
             state,
             has_work: Notify::new(),
+            is_winding_down: AtomicBool::new(false),
             mode: watch::Sender::new(limits.mode),
             definitions: Definitions::new(memory),
             waiting_requests: Memory::new(WAITING_REQUESTS_BYTES_MAX),
@@ -120,7 +124,8 @@ impl Pool {
     pub async fn maintain(self: &Arc<Self>) -> std::convert::Infallible {
         loop {
             let (expired, is_empty) = self.change(|State { schedule, idle_time, .. }, now| {
-                let expired = schedule.take_expired(*idle_time, now, |backend| backend.is_silent());
+                let expired =
+                    schedule.take_expired(*idle_time, now, |backend| backend.is_silent() && !self.is_winding_down.load(Relaxed));
                 schedule.tick(now);
                 (expired, schedule.backends() + schedule.waiters() == 0)
             });
@@ -247,7 +252,7 @@ impl Lease {
 
     /// The backend must be outside a transaction, and hold nothing that the pool has not stored.
     pub fn give_back(mut self, backend: Box<Backend>) {
-        if !backend.can_serve_again(Instant::now()) {
+        if !backend.can_serve_again(Instant::now()) || self.pool.is_winding_down.load(Relaxed) {
             return drop(tokio::spawn(self.close(backend)));
         }
         self.change(|state, slot, now| {

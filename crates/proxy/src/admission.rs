@@ -1,6 +1,6 @@
 //! Decides whether a client gets in. Nothing here wakes an endpoint.
 
-use crate::backend::persist;
+use crate::backend::{Setback, persist};
 use crate::failure::{Failure, state};
 use crate::greeting::{Method, Visitor};
 use crate::limits::{Attempt, LoginThrottle, STEP_TIME};
@@ -8,7 +8,7 @@ use crate::scram::server::{Exchange, Opening, mechanisms};
 use crate::scram::{self, Credentials, Verifier};
 use crate::stream::{self, Client};
 use crate::{Proxy, message};
-use ironpage_agent_wire::{ADMINISTRATOR, Admission, EndpointId};
+use ironpage_agent_wire::{ADMINISTRATOR, Admission, Code, EndpointId};
 use ironpage_storage_api::catalog::Role;
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -25,9 +25,16 @@ pub struct Claim<'a> {
     pub address: IpAddr,
 }
 
+/// A new client can try another proxy. One that is logged in would lose its session.
+#[derive(Clone, Copy)]
+enum Standing {
+    New,
+    LoggedIn,
+}
+
 /// Ends with AuthenticationOk, if the client has proved its password and the role may log in.
 pub async fn admit(proxy: &'static Proxy, visitor: &mut Visitor, claim: Claim<'_>) -> Result<(Admission, Credentials), Failure> {
-    let (admission, verifier) = stream::while_present(&mut visitor.client, look_up(proxy, claim)).await?;
+    let (admission, verifier) = stream::while_present(&mut visitor.client, look_up(proxy, claim, Standing::New)).await?;
     let late = |_| Failure::violation(format!("the client has not sent its password within {} s", STEP_TIME.as_secs()));
     let (credentials, last) = match visitor.method.clone() {
         Method::Scram { binding } => {
@@ -56,7 +63,7 @@ pub async fn admit_request(
     password: &[u8],
 ) -> Result<(Admission, Credentials), Failure> {
     require(password)?;
-    let (admission, verifier) = look_up(proxy, claim).await?;
+    let (admission, verifier) = look_up(proxy, claim, Standing::New).await?;
     let credentials = check_password(proxy, claim, &admission, verifier, password).await?;
     Ok((admission, credentials))
 }
@@ -64,20 +71,31 @@ pub async fn admit_request(
 /// For a client that has logged in earlier, and needs a new backend. So a change of the password, the role or the allow list keeps
 /// it from waking the endpoint.
 pub async fn check_again(proxy: &Proxy, claim: Claim<'_>, credentials: &Credentials) -> Result<(), Failure> {
-    let (admission, verifier) = look_up(proxy, claim).await?;
+    let (admission, verifier) = look_up(proxy, claim, Standing::LoggedIn).await?;
     let text = || format!("the password of role {:?} was changed after this client had proved it; connect again", claim.role);
     let role = admission.role.filter(|_| credentials.fit(&verifier));
     check_role(&role.ok_or_else(|| Failure::new(state::INVALID_PASSWORD, text()))?)
 }
 
 /// Asks the agent, which also checks the client's address. A missing role gets a verifier that no password fits.
-async fn look_up(proxy: &Proxy, Claim { id, role: name, address }: Claim<'_>) -> Result<(Admission, Verifier), Failure> {
+async fn look_up(
+    proxy: &Proxy,
+    Claim { id, role: name, address }: Claim<'_>,
+    standing: Standing,
+) -> Result<(Admission, Verifier), Failure> {
     if name == ADMINISTRATOR {
         let text =
             format!("the role {name:?} belongs to Ironpage; connect as another role, such as the one that came with the project");
         return Err(Failure::new(state::NOT_AUTHORIZED, text));
     }
-    let admission = persist(id, || async { Ok(proxy.agent.admit(id, name, address).await?) }).await?;
+    let attempt = || async {
+        proxy.agent.admit(id, name, address).await.map_err(|error| match (error.code(), standing) {
+            // After this SQLSTATE, libpq tries its next host (PQconnectPoll, fe-connect.c).
+            (Code::CutOff, Standing::New) => Setback::Lasting(Failure::new(state::CANNOT_CONNECT_NOW, error.to_string())),
+            _ => error.into(),
+        })
+    };
+    let admission = persist(id, attempt).await?;
     let stored = admission.role.as_ref().and_then(|role| role.verifier.as_ref()).map(|verifier| &verifier.0[..]);
     if stored.is_some_and(|verifier| verifier.starts_with("md5")) {
         let fix = "set the password again: through the API, or with SET password_encryption = 'scram-sha-256'; ALTER ROLE ... PASSWORD '...'";

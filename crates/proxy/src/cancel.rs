@@ -6,7 +6,13 @@ use ironpage_pool::{CancelKey, Canceller};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Mutex;
+use std::time::Duration;
 use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+const PEER_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Keys(Mutex<BTreeMap<CancelKey, (EndpointId, Destination)>>);
@@ -46,11 +52,26 @@ impl Drop for Registration<'_> {
 
 /// Like Postgres, this tells the client nothing about the outcome.
 pub async fn deliver(proxy: &Proxy, key: CancelKey) {
-    let Some((id, destination)) = lock(&proxy.cancels.0).get(&key).cloned() else { return };
+    if deliver_here(proxy, key).await {
+        return;
+    }
+    // A load balancer may have given the session to another proxy, which closes the connection once it has delivered the request.
+    let pass_on = |peer| async move {
+        let mut socket = timeout(PEER_TIME, TcpStream::connect(peer)).await??;
+        stream::send(&mut socket, &startup::peer_cancel_request(&key)).await?;
+        socket.read(&mut [0]).await
+    };
+    JoinSet::from_iter(proxy.peers.addresses().into_iter().map(pass_on)).join_all().await;
+}
+
+/// Returns whether the key is one of this proxy.
+pub async fn deliver_here(proxy: &Proxy, key: CancelKey) -> bool {
+    let Some((id, destination)) = lock(&proxy.cancels.0).get(&key).cloned() else { return false };
     match destination {
         Destination::Backend(key) => drop(send(proxy, &id, key).await),
         Destination::Pooled(canceller) => canceller.cancel(|key| send(proxy, &id, key)).await,
     }
+    true
 }
 
 /// Returns whether Postgres has closed the connection, which it does after it has signalled the backend.

@@ -3,7 +3,7 @@
 use crate::failure::{Failure, state};
 use crate::startup::{self, Packet, Startup};
 use crate::stream::{self, Client};
-use crate::{Proxy, http, scram};
+use crate::{Proxy, balancer, cancel, http, scram};
 use ironpage_pool::CancelKey;
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncWrite};
@@ -19,6 +19,8 @@ pub enum Greeting {
     /// The connection must stay open until the request is delivered: the client waits for its end before the next query.
     Cancel(CancelKey, Box<dyn AsyncWrite + Send + Unpin>),
     Http(Client),
+    /// It was a health check, or a request of another proxy.
+    Answered,
 }
 
 pub struct Visitor {
@@ -43,13 +45,22 @@ enum Opening {
     DirectTls,
     PlainHttp,
     Cancel(CancelKey),
+    PeerCancel(CancelKey),
 }
 
 /// Tells the client about a failure, if it can.
 pub async fn greet(proxy: &Proxy, mut socket: TcpStream) -> Result<Greeting, Failure> {
     let opening = match open(&mut socket).await {
         Ok(Opening::Cancel(key)) => return Ok(Greeting::Cancel(key, Box::new(socket))),
+        Ok(Opening::PeerCancel(key)) => {
+            cancel::deliver_here(proxy, key).await;
+            return Ok(Greeting::Answered);
+        }
         Ok(Opening::PlainHttp) => {
+            if let Some(response) = balancer::answer_health_check(proxy, &mut socket).await {
+                stream::end_with(&mut socket, &response).await;
+                return Ok(Greeting::Answered);
+            }
             let failure = Failure::new(state::NOT_AUTHORIZED, "this server requires TLS; use https:// or wss://");
             stream::end_with(&mut socket, &http::refusal_without_tls(&failure)).await;
             return Err(failure);
@@ -89,7 +100,7 @@ pub async fn greet(proxy: &Proxy, mut socket: TcpStream) -> Result<Greeting, Fai
 pub async fn read_startup(mut client: Client, host: Option<String>, method: Method) -> Result<Greeting, Failure> {
     let failure = match stream::receive_untagged(&mut client, startup::BYTES_MAX).await.and_then(|body| startup::parse(&body)) {
         Ok(Packet::Startup(startup)) => return Ok(Greeting::Login(Box::new(Visitor { client, startup, host, method }))),
-        Ok(Packet::Cancel(key)) => return Ok(Greeting::Cancel(key, Box::new(client))),
+        Ok(Packet::Cancel(key) | Packet::PeerCancel(key)) => return Ok(Greeting::Cancel(key, Box::new(client))),
         Ok(Packet::Tls | Packet::Gss) => Failure::violation("the connection is encrypted already"),
         Err(failure) => failure,
     };
@@ -110,6 +121,7 @@ async fn open(socket: &mut TcpStream) -> Result<Opening, Failure> {
     loop {
         match startup::parse(&stream::receive_untagged(socket, startup::BYTES_MAX).await?)? {
             Packet::Cancel(key) => return Ok(Opening::Cancel(key)),
+            Packet::PeerCancel(key) => return Ok(Opening::PeerCancel(key)),
             Packet::Tls if socket.try_read(&mut [0]).is_ok_and(|bytes| bytes > 0) => {
                 return Err(Failure::violation("received unencrypted data after the SSL request"));
             }

@@ -11,6 +11,7 @@
 
 mod admission;
 mod backend;
+mod balancer;
 mod cancel;
 mod counters;
 mod frames;
@@ -19,6 +20,7 @@ mod hasher;
 mod http;
 mod journal;
 mod limits;
+mod peers;
 mod pools;
 mod relay;
 mod route;
@@ -66,6 +68,7 @@ struct Proxy {
     memory: limits::Memory,
     pools: pools::Pools,
     cancels: cancel::Keys,
+    peers: peers::Peers,
     journal: journal::Journal,
     counters: counters::Counters,
 }
@@ -98,6 +101,7 @@ fn run(dir: &Path) -> anyhow::Result<()> {
         memory: Default::default(),
         pools: pools::Pools::new(),
         cancels: Default::default(),
+        peers: Default::default(),
         journal: Default::default(),
         counters: Default::default(),
     };
@@ -112,6 +116,7 @@ async fn serve(proxy: &'static Proxy, listener: std::net::TcpListener) -> anyhow
     log::write(Level::Info, &status);
     notice::send(Notice::Ready, &status);
     tokio::spawn(counters::report(proxy));
+    tokio::spawn(peers::follow(proxy));
     tokio::select! {
         _ = tokio::spawn(accept(proxy, listener)) => anyhow::bail!("the task that accepts connections has failed"),
         _ = terminate.recv() => {}

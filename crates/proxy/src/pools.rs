@@ -104,6 +104,7 @@ async fn report(proxy: &Proxy, id: &EndpointId, own: &Arc<EndpointPool>) {
             && let Ok(Ok(limits)) = timeout(AGENT_TIME, proxy.agent.pool(id, state, census.used_at.elapsed())).await
         {
             own.set_limits(limits);
+            own.pool.is_winding_down.store(limits.is_moving, Relaxed);
         }
         (last, period) = (now, if census.backends > 0 { BUSY_PERIOD } else { QUIET_PERIOD });
         let mut all = lock(&proxy.pools.by_endpoint);

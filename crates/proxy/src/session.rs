@@ -7,7 +7,7 @@ use crate::greeting::{self, Greeting, Visitor};
 use crate::limits::STEP_TIME;
 use crate::route::{self, Kind};
 use crate::stream::{self, Client};
-use crate::{Proxy, admission, cancel, http, relay};
+use crate::{Proxy, admission, balancer, cancel, http, relay};
 use rustix::net::sockopt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,12 +21,28 @@ enum Arrival {
     Http(Client),
 }
 
-pub async fn run(proxy: &'static Proxy, socket: TcpStream, address: IpAddr) {
+pub async fn run(proxy: &'static Proxy, mut socket: TcpStream, peer: IpAddr) {
     let _open = proxy.counters.accept();
     if tune(&socket).is_ok()
+        && let Some(address) = Box::pin(client_address(proxy, &mut socket, peer)).await
         && let Some(client) = attend(proxy, Box::pin(greeting::greet(proxy, socket)), address).await
     {
         Box::pin(http::serve(proxy, client, address)).await;
+    }
+}
+
+/// `None` if a load balancer does not name its client.
+async fn client_address(proxy: &Proxy, socket: &mut TcpStream, peer: IpAddr) -> Option<IpAddr> {
+    if !proxy.settings.load_balancers.iter().any(|network| network.contains(&peer)) {
+        return Some(peer);
+    }
+    match while_unauthenticated(proxy, peer, timeout(STEP_TIME, balancer::client_of(socket))).await?.ok()? {
+        Ok(client) => Some(client.unwrap_or(peer)),
+        Err(failure) => {
+            proxy.journal.refused(&format!("a connection from {peer}"), &failure);
+            stream::refuse(socket, &failure).await;
+            None
+        }
     }
 }
 
@@ -78,6 +94,7 @@ async fn receive(
     let mut visitor = match timeout(STEP_TIME, greeting).await.ok()? {
         Ok(Greeting::Login(visitor)) => visitor,
         Ok(Greeting::Http(client)) => return Some(Arrival::Http(client)),
+        Ok(Greeting::Answered) => return None,
         Ok(Greeting::Cancel(key, mut connection)) => {
             let _ = timeout(STEP_TIME, cancel::deliver(proxy, key)).await;
             stream::close(&mut connection).await;

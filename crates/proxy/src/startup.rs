@@ -12,12 +12,15 @@ const VERSION_3_0: u32 = 3 << 16;
 const CANCEL: u32 = 1234 << 16 | 5678;
 const TLS: u32 = 1234 << 16 | 5679;
 const GSS: u32 = 1234 << 16 | 5680;
+/// Our own code, for a cancel request that another proxy passes on.
+const PEER_CANCEL: u32 = 1234 << 16 | 25_678;
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum Packet {
     Tls,
     Gss,
     Cancel(CancelKey),
+    PeerCancel(CancelKey),
     Startup(Startup),
 }
 
@@ -36,6 +39,7 @@ pub fn parse(body: &[u8]) -> Result<Packet, Failure> {
         (TLS, []) => Ok(Packet::Tls),
         (GSS, []) => Ok(Packet::Gss),
         (CANCEL, key) => key.try_into().map(Packet::Cancel).map_err(|_| malformed()),
+        (PEER_CANCEL, key) => key.try_into().map(Packet::PeerCancel).map_err(|_| malformed()),
         (version, parameters) if version >> 16 == 3 => Startup::parse(version, parameters).map(Packet::Startup),
         (version, _) => {
             let text = format!("unsupported frontend protocol {}.{}: the server supports 3.0", version >> 16, version & 0xffff);
@@ -46,6 +50,10 @@ pub fn parse(body: &[u8]) -> Result<Packet, Failure> {
 
 pub fn cancel_request(key: &CancelKey) -> Vec<u8> {
     message::untagged(&[&CANCEL.to_be_bytes(), key])
+}
+
+pub fn peer_cancel_request(key: &CancelKey) -> Vec<u8> {
+    message::untagged(&[&PEER_CANCEL.to_be_bytes(), key])
 }
 
 impl Startup {

@@ -2,8 +2,9 @@
 
 use crate::bucket::assert_says;
 use crate::collection::Load;
+use crate::control::machines::{Joined, host, machine, machine_of};
 use ironpage_tests::network::Network;
-use ironpage_tests::{Cluster, Outcome, Session, postgres, signal, skip_without_root, wait_until};
+use ironpage_tests::{Cluster, Outcome, Platform, Session, postgres, signal, skip_without_root, wait_until};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -25,7 +26,7 @@ struct Host {
 struct Machines {
     hosts: [Host; 2],
     safekeepers: [Load; 3],
-    _files: tempfile::TempDir,
+    files: tempfile::TempDir,
 }
 
 impl Host {
@@ -57,6 +58,14 @@ impl Host {
 impl Machines {
     /// Starts the primary on the first host, with one row in table `t`.
     fn up(name: &str) -> Machines {
+        let machines = Machines::prepare(name);
+        machines.hosts[0].up();
+        machines.hosts[0].session().must("create table t as select 1 g");
+        machines
+    }
+
+    /// Starts only the safekeepers. The calling thread stays on the second machine.
+    fn prepare(name: &str) -> Machines {
         let files = tempfile::tempdir_in("/var/tmp").unwrap();
         let at = |name: &str| files.path().join(name);
         let hosts = [1, 2].map(|number| Host {
@@ -84,7 +93,7 @@ impl Machines {
         fs::create_dir(at("bucket")).unwrap();
         for Host { config, .. } in &hosts {
             let text = format!(
-                "id = 1\nlisten = '127.0.0.1:5004'\nhttp_listen = '127.0.0.1:5005'\ndir = {:?}\nroster = 'roster'\nbucket = {:?}\n\
+                "id = 1\nlisten = '0.0.0.0:5004'\nhttp_listen = '0.0.0.0:5005'\ndir = {:?}\nroster = 'roster'\nbucket = {:?}\n\
                  bucket_owner = '1-{}'\npostgres_bindir = {:?}\n{common}",
                 config.with_extension("data"),
                 at("bucket"),
@@ -93,9 +102,7 @@ impl Machines {
             );
             fs::write(config, text).unwrap();
         }
-        first.up();
-        first.session().must("create table t as select 1 g");
-        Machines { hosts, safekeepers, _files: files }
+        Machines { hosts, safekeepers, files }
     }
 }
 
@@ -184,4 +191,63 @@ fn a_statement_that_waits_for_the_lease_fails_with_the_reason() {
         !matches!(outcome, Outcome::Success(_))
     });
     assert_says(&format!("{outcome:?}"), "no quorum of safekeepers answered for");
+}
+
+#[test]
+fn an_endpoint_on_a_compute_machine_that_is_cut_off_returns_no_stale_row_after_a_reset() {
+    if skip_without_root() {
+        return;
+    }
+    let Machines { hosts: [far, near], safekeepers: _safekeepers, files } = Machines::prepare("lease-m");
+    let [ca, token] = ["ca", "token"].map(|name| files.path().join(name).display().to_string());
+    near.up();
+    let platform = Platform::on(near.cluster, &[]);
+    std::os::unix::fs::symlink(&ca, platform.cluster.dir.join("credentials")).unwrap();
+    fs::write(&token, platform.cluster.must(&["machine", "invite", "--authority", &ca])).unwrap();
+    let address = format!("{}:{}", ADDRESSES[1], platform.cluster.port_base + 7);
+    far.must(&["join", &address, "--token-file", &token, "--roles", "compute", "--name", "far"]);
+    let (joined, host) = (Joined { name: "far".into(), cluster: far.cluster }, host(&platform));
+    machine(&platform, &format!("drain {host}"));
+    let main = platform.project("shop");
+    platform.sql(&main.uri, "create table t as select 1 g");
+    let dev = platform.branch(&main, &serde_json::json!({ "name": "dev" }));
+    platform.sql(&dev.uri, "delete from t");
+    assert_eq!([&main, &dev].map(|it| machine_of(&platform, it)), ["far"; 2]);
+    machine(&platform, &format!("drain {host} --cancel"));
+
+    let readers = [&main, &dev].map(|project| {
+        let mut psql = Command::new(postgres::program("psql"));
+        psql.args(["-U", "postgres", "-d", "app", "-h"])
+            .arg(joined.cluster.dir.join(format!("endpoints/{}/socket", project.endpoint)));
+        let mut session = Session::start(psql);
+        session.must(READ);
+        session
+    });
+    let has_changed = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for mut reader in readers {
+            scope.spawn(move || {
+                while let (is_stale, Outcome::Success(rows)) = (has_changed.load(SeqCst), reader.run(READ, 2 * MINUTE)) {
+                    assert!(!is_stale, "it returns {rows} rows after the change");
+                }
+            });
+        }
+        // The old primaries still reach the safekeepers at first, so their leases go on.
+        near.network.drop_packets("tcp dport 25439");
+        let reset = scope.spawn(|| platform.must("POST", &format!("{}/reset", dev.branch_path), &serde_json::Value::Null));
+        crate::pageservers::wait_for_problem(&platform.cluster, "machine drain far --force");
+        assert!(!reset.is_finished(), "the reset waits for the old primary");
+        far.network.unplug();
+        machine(&platform, "drain far --force");
+        reset.join().unwrap();
+        platform.sql(&main.uri, "insert into t values (2)");
+        has_changed.store(true, SeqCst);
+        near.network.pass_packets();
+        far.network.plug_in();
+    });
+    let mut session = platform.session(&main.uri);
+    assert_eq!([session.must(READ), platform.sql(&dev.uri, READ)], ["2", "1"]);
+    wait_until("the old primary is gone", MINUTE, || far.network.run(|| joined.pid(&main.endpoint)).is_none());
+    crate::pageservers::wait_healthy(&platform.cluster);
+    session.must("insert into t values (3)");
 }

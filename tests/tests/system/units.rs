@@ -195,7 +195,7 @@ fn the_units_are_valid_and_confine_whatever_listens() {
             confined += 1;
         }
     }
-    assert_eq!(confined, 5, "{names:?}");
+    assert_eq!(confined, 6, "{names:?}");
     fs::remove_dir_all(root).unwrap();
 }
 

@@ -150,6 +150,10 @@ pub fn refresh(machine: &Machine, endpoint: &Endpoint, renew: Renew) -> Result<(
     for public in [AUTHORITIES, TOKEN_KEYS] {
         access.put(public, &read(&source, public)?)?;
     }
+    // The scheduler sends the token.
+    if machine.member.is_some() {
+        return Ok(());
+    }
     let had_identity = access.dir.join(IDENTITY).exists();
     // With this key, the superuser of a hosted endpoint could pass for the machine.
     if endpoint.hosted.is_none() && access.put(IDENTITY, &read(&source, POSTGRES_IDENTITY)?)? && had_identity {

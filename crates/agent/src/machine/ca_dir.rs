@@ -5,9 +5,11 @@
 //! token.key, token-keys.pub   the key that signs tokens; the public keys of that one and of the one before
 //! issued/NAME.json            what was asked for, so that a renewal can repeat it
 //! issued/NAME/                the credentials of one machine, to be copied there
+//! machines.json               the machines that have joined (`registry`)
 //! ```
 
-use ironpage_auth::ca::{Ca, Holder};
+use ironpage_agent_wire::machines::{MachineId, Role};
+use ironpage_auth::ca::{self, Ca, Holder};
 use ironpage_auth::certificate;
 use ironpage_auth::credentials::{AUTHORITIES, IDENTITY, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN_KEYS};
 use ironpage_auth::issuance::{self, CERTIFICATE_DAYS, CertificateRequest};
@@ -15,12 +17,28 @@ use ironpage_auth::token::{Signer, in_words};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::{Error, Result, progress};
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub const CA_KEY: &str = "ca.key";
+/// The agent issues a new certificate this long before the old one ends.
+const RENEW_BEFORE: Duration = Duration::from_secs(30 * 86_400);
+
+/// Whether the text has a certificate that needs no renewal yet.
+pub(crate) fn lasts(pem: &[u8]) -> bool {
+    certificate::expiry(pem).is_some_and(|end| end > SystemTime::now() + RENEW_BEFORE)
+}
+
+/// The CA's certificate, in PEM format.
+pub fn authority(dir: &Path) -> Result<String> {
+    let path = dir.join(AUTHORITIES);
+    let pem = fs::read_to_string(&path).at("read", &path)?;
+    let damaged = || Error::Refused(format!("{} has no certificate: put it back from a copy", path.display()));
+    certificate::expiry(pem.as_bytes()).ok_or_else(damaged).map(|_| pem)
+}
 
 /// A certificate and key that only prove these names to clients. `None` if the CA is not on this machine.
 pub(crate) fn issue_for_clients(dir: &Path, names: &[String]) -> Result<Option<String>> {
@@ -83,6 +101,18 @@ impl CaDir {
         })?;
         let damaged = || Error::Refused(format!("{} has no key: put it back from a copy", path.display()));
         Ok(CaDir { dir: dir.into(), ca: Ca::with_key(&key).ok_or_else(damaged)?, _lock: lock(dir)? })
+    }
+
+    /// A certificate that names a machine and its roles.
+    pub(crate) fn certify(&self, id: MachineId, name: &str, roles: &BTreeSet<Role>, public_key: &[u8]) -> Result<String> {
+        let names = roles.iter().map(|role| role.in_certificate()).chain([id.in_certificate()]).collect();
+        Ok(self.ca.certify(public_key, name, names, issuance::validity(SystemTime::now(), CERTIFICATE_DAYS))?)
+    }
+
+    /// The same for the pageserver host, with a new key.
+    pub(crate) fn identity_of_host(&self, roles: &BTreeSet<Role>) -> Result<String> {
+        let key = ca::generate_key()?;
+        Ok(self.certify(MachineId::HOST, "Ironpage", roles, &ca::public_key(&key).expect("the key was just made"))? + &key)
     }
 
     /// The stored certificate requests for these machines, or for all.

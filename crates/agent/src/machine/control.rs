@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Offsets from the cluster's port base.
+pub const RELAY_OFFSET: u16 = 7;
 pub const API_OFFSET: u16 = 8;
 pub const PROXY_OFFSET: u16 = 9;
 /// systemd leaves the ids from here to 0x7FFD_FFFF unused (its UIDS-GIDS.md). Each cluster takes a block of 65,536 by chance.
@@ -25,6 +26,15 @@ pub struct ControlSettings {
     pub domain: Option<String>,
     /// The first of the ids that its services and endpoints run as.
     pub first_user: u32,
+    /// The networks whose connections to a proxy begin with a header of the PROXY protocol.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub load_balancers: Vec<ipnet::IpNet>,
+    /// Where other machines reach this one. `None` before the first invitation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<SocketAddr>,
+    /// The CA's directory, if it is not in its usual place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_dir: Option<std::path::PathBuf>,
 }
 
 impl ControlSettings {
@@ -50,9 +60,11 @@ impl ControlSettings {
     }
 
     pub fn choose_users(&mut self) -> Result<()> {
-        let mut bytes = [0; 4];
-        random(&mut bytes)?;
-        self.first_user = USERS_START + ((u32::from_le_bytes(bytes) % USER_BLOCKS) << 16);
-        Ok(())
+        random_first_user().map(|first| self.first_user = first)
     }
+}
+
+pub fn random_first_user() -> Result<u32> {
+    let mut bytes = [0; 4];
+    random(&mut bytes).map(|()| USERS_START + ((u32::from_le_bytes(bytes) % USER_BLOCKS) << 16))
 }

@@ -74,7 +74,9 @@ pub fn stop_all(machine: &Machine, how: Stop) -> Result<()> {
                 })
             };
             if how == Stop::Fast { shutdown::warn_if_unclean(machine, endpoint, stop_or_kill) } else { stop_or_kill() }?;
-            lease::keep(&machine.specification(endpoint));
+            if machine.member.is_none() {
+                lease::keep(&machine.specification(endpoint));
+            }
             progress::line(&format!("endpoint {} stopped", endpoint.name));
         }
         if has_agent { Ok(()) } else { crate::pgbouncer::stop(&machine.paths(endpoint)) }

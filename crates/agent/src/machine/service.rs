@@ -1,4 +1,4 @@
-//! The three processes of a control plane.
+//! The processes of a control plane, and of a machine that has joined it.
 
 use super::settings::Machine;
 use super::units::Unit;
@@ -21,12 +21,14 @@ pub enum Service {
     Agent,
     Proxy,
     Control,
+    Relay,
 }
 
 impl Service {
     /// In the order of their start. None if the cluster has no control plane.
     pub fn all(machine: &Machine) -> Vec<Service> {
-        machine.control.iter().flat_map(|_| [Service::Agent, Service::Proxy, Service::Control]).collect()
+        let listeners = [Service::Relay, Service::Proxy, Service::Control].into_iter().filter(|it| it.listen(machine).is_some());
+        machine.control.iter().map(|_| Service::Agent).chain(listeners).collect()
     }
 
     pub fn name(self) -> &'static str {
@@ -34,6 +36,7 @@ impl Service {
             Service::Agent => "agent",
             Service::Proxy => "proxy",
             Service::Control => "control",
+            Service::Relay => "relay",
         }
     }
 
@@ -41,8 +44,9 @@ impl Service {
         let control = machine.control.as_ref()?;
         match self {
             Service::Agent => None,
-            Service::Proxy => Some(control.proxy),
-            Service::Control => Some(control.api),
+            Service::Proxy => machine.member.as_ref().map_or(Some(control.proxy), |member| member.own.proxy),
+            Service::Relay => control.relay,
+            Service::Control => machine.member.is_none().then_some(control.api),
         }
     }
 
@@ -51,7 +55,7 @@ impl Service {
         if self == Service::Agent { machine.records().0 } else { dir(machine, self) }
     }
 
-    /// The user of the proxy or the control plane.
+    /// The user of a service other than the agent.
     pub(super) fn user(self, machine: &Machine) -> Result<Owner> {
         let name = format!("ironpage-{}", self.name());
         match machine.has_units {
@@ -91,6 +95,8 @@ impl Service {
         let mut command = Command::new(&programs.ironpage);
         if self == Service::Agent {
             command.arg("--dir").arg(&machine.dir).args(["control", "agent"]).arg(&programs.postgres_bindir);
+        } else if self == Service::Relay {
+            command.env_clear().arg("--dir").arg(self.dir(machine)).args(["control", "relay"]);
         } else {
             let name = format!("ironpage-{}", self.name());
             let program = programs.ironpage.with_file_name(&name);

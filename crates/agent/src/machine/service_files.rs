@@ -1,26 +1,28 @@
-//! Fills the directories of the proxy and the control plane. `ironpage_agent_wire::service` lists their files.
+//! Fills the directories of the proxy, the control plane and the relay. `ironpage_agent_wire::service` lists their files.
 
 use super::access::{self, Access};
+use super::ca_dir::CaDir;
+use super::member::Member;
+use super::secrets::{RANDOM_BYTES, hash, hex, random_bytes};
 use super::service::{Service, dir};
 use super::settings::Machine;
 use super::{ca_dir, control, host};
 use ironpage_agent_wire::service::{
-    CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, NAME_KEY, SETTINGS, Settings,
+    AUTHORITY, CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, NAME_KEY, SETTINGS, Settings,
 };
 use ironpage_auth::credentials::{AUTHORITIES, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN_KEYS};
 use ironpage_auth::token::Signer;
 use ironpage_auth::{Claims, Scope, certificate};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
-use ironpage_endpoint::random::random;
-use ironpage_endpoint::{Result, sys};
+use ironpage_endpoint::{Error, Result, sys};
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
+use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-/// The cluster's CA issues a new certificate this long before the old one ends.
-const RENEW_BEFORE: Duration = Duration::from_secs(30 * 86_400);
 /// Long enough for a command that waits for an operation.
 const LOGIN_LIFE: Duration = Duration::from_secs(3600);
 const LINK_LIFE: Duration = Duration::from_secs(7 * 86_400);
@@ -53,14 +55,33 @@ pub fn client_ca(machine: &Machine) -> Option<PathBuf> {
     machine.credentials.clone().filter(|_| !private(machine, "own.pem").exists()).map(|dir| dir.join(AUTHORITIES))
 }
 
-/// Brings both directories up to date. Returns the services that must restart to see the change.
+/// Commands and the agent both write these files.
+fn lock(machine: &Machine) -> Result<fs::File> {
+    let dir = private(machine, "");
+    fs::File::open(&dir).and_then(|dir| dir.lock().map(|()| dir)).at("lock", &dir)
+}
+
+/// Brings the directories up to date. Returns the services that must restart to see the change.
 pub fn refresh(machine: &Machine) -> Result<Vec<Service>> {
+    let _lock = lock(machine)?;
+    match machine.member {
+        // The scheduler may have sent newer settings meanwhile.
+        Some(_) => fill(&Member::open(&machine.dir)?.machine()),
+        None => fill(machine),
+    }
+}
+
+/// The same for a joined machine that has got new settings.
+pub fn replace_settings(machine: &Machine) -> Result<Vec<Service>> {
+    let _lock = lock(machine)?;
+    fill(machine)
+}
+
+fn fill(machine: &Machine) -> Result<Vec<Service>> {
     let (control, source) = (machine.control()?, machine.credentials.clone().unwrap_or_default());
-    // `up` and the agent both call this.
-    let private_dir = private(machine, "");
-    let _lock = fs::File::open(&private_dir).and_then(|dir| dir.lock().map(|()| dir)).at("lock", &private_dir)?;
-    let (identity, mut outdated) = (identity(machine)?, Vec::new());
-    for (service, listen) in [(Service::Proxy, control.proxy), (Service::Control, control.api)] {
+    machine.member.iter().try_for_each(|member| member.save())?;
+    let mut outdated = Vec::new();
+    for (service, listen) in Service::all(machine).into_iter().filter_map(|it| Some((it, it.listen(machine)?))) {
         let settings = Settings {
             listen,
             user: service.user(machine)?.ids(),
@@ -71,10 +92,24 @@ pub fn refresh(machine: &Machine) -> Result<Vec<Service>> {
             pageserver_http: machine.pageserver_http.address,
             is_isolated: sys::is_root(),
             log_format: machine.log_format,
+            load_balancers: if service == Service::Proxy { control.load_balancers.clone() } else { Vec::new() },
         };
         let access = open(machine, service)?;
-        access.put(IDENTITY, &identity)?;
-        outdated.extend(access.put(SETTINGS, serde_json::json!(settings).to_string().as_bytes())?.then_some(service));
+        let has_changed = access.put(SETTINGS, serde_json::json!(settings).to_string().as_bytes())?;
+        if service == Service::Relay {
+            // It uses only its address, which a command changes. A restart would end the connections of all proxies.
+            access.put(AUTHORITY, &access::read(&source, AUTHORITIES)?)?;
+            access.put(IDENTITY, &identity_of_relay(machine)?)?;
+            continue;
+        }
+        outdated.extend(has_changed.then_some(service));
+        match machine.member.as_ref().and_then(|member| member.cluster.proxy.as_ref()) {
+            Some(proxy) => access.put(NAME_KEY, &proxy.name_key).and(access.put(IDENTITY, proxy.identity.0.as_bytes()))?,
+            None => access.put(IDENTITY, &identity(machine)?)?,
+        };
+    }
+    if machine.member.is_some() {
+        return Ok(outdated);
     }
     // Nothing stored depends on this key, so a damaged one is replaced.
     if !fs::metadata(dir(machine, Service::Proxy).join(NAME_KEY)).is_ok_and(|key| key.len() == RANDOM_BYTES as u64) {
@@ -105,20 +140,47 @@ fn identity(machine: &Machine) -> Result<Vec<u8>> {
     names.extend(control.domain.iter().map(|domain| format!("*.{domain}")));
     let listening = [control.api.ip(), control.proxy.ip(), [127, 0, 0, 1].into()];
     names.extend(listening.iter().filter(|ip| !ip.is_unspecified()).map(ToString::to_string));
+    match issued(machine, "issued.pem", &names, || ca_dir::issue_for_clients(&machine.ca_dir, &names))? {
+        Some(pem) => Ok(pem),
+        None => access::read(&machine.credentials.clone().unwrap_or_default(), POSTGRES_IDENTITY),
+    }
+}
+
+/// The same for the proxy of a joined machine.
+pub(crate) fn identity_of_proxy(machine: &Machine, name: &str, address: IpAddr) -> Result<Vec<u8>> {
+    if let Ok(own) = fs::read(private(machine, "own.pem")) {
+        return Ok(own);
+    }
+    let (_lock, mut names) = (lock(machine)?, vec![name.to_string(), address.to_string()]);
+    names.extend(machine.control()?.domain.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]));
+    let pem = issued(machine, &format!("issued-{name}.pem"), &names, || ca_dir::issue_for_clients(&machine.ca_dir, &names))?;
+    pem.ok_or_else(|| Error::Refused(format!("there is no CA in {}", machine.ca_dir.display())))
+}
+
+fn identity_of_relay(machine: &Machine) -> Result<Vec<u8>> {
+    if let Some(member) = &machine.member {
+        return member.identity();
+    }
+    let issue = || CaDir::open(&machine.ca_dir)?.identity_of_host(&BTreeSet::new()).map(Some);
+    Ok(issued(machine, "relay.pem", &["the relay".into()], issue)?.unwrap_or_default())
+}
+
+/// The certificate and key in a private file. They are issued anew if they are old or damaged, or for other names.
+fn issued(
+    machine: &Machine,
+    file: &str,
+    names: &[String],
+    issue: impl FnOnce() -> Result<Option<String>>,
+) -> Result<Option<Vec<u8>>> {
     let authority = access::read(&machine.credentials.clone().unwrap_or_default(), AUTHORITIES)?;
     // Readers of PEM skip this line.
-    let head = format!("For {}, by authority {}\n", names.join(" "), &hash(&authority)[..16]);
-    let path = private(machine, "issued.pem");
-    let lasts = |pem: &Vec<u8>| certificate::expiry(pem).is_some_and(|end| end > SystemTime::now() + RENEW_BEFORE);
-    if let Some(pem) = fs::read(&path).ok().filter(|pem| pem.starts_with(head.as_bytes()) && lasts(pem)) {
-        return Ok(pem);
+    let (head, path) = (format!("For {}, by authority {}\n", names.join(" "), &hash(&authority)[..16]), private(machine, file));
+    let is_good = |pem: &Vec<u8>| pem.starts_with(head.as_bytes()) && ca_dir::lasts(pem) && certificate::check_pair(pem).is_ok();
+    if let Some(pem) = fs::read(&path).ok().filter(is_good) {
+        return Ok(Some(pem));
     }
-    let Some(pem) = ca_dir::issue_for_clients(&machine.ca_dir, &names)? else {
-        return access::read(&machine.credentials.clone().unwrap_or_default(), POSTGRES_IDENTITY);
-    };
-    let pem = (head + &pem).into_bytes();
-    files::replace(&path, &pem, 0o600, Lasting::Durable)?;
-    Ok(pem)
+    let Some(pem) = issue()?.map(|pem| (head + &pem).into_bytes()) else { return Ok(None) };
+    files::replace(&path, &pem, 0o600, Lasting::Durable).map(|()| Some(pem))
 }
 
 pub fn has_key(machine: &Machine) -> bool {
@@ -142,21 +204,6 @@ pub fn new_link(machine: &Machine) -> Result<String> {
     let expiry = (SystemTime::now() + LINK_LIFE).duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
     open(machine, Service::Control)?.put(LINK_HASH, format!("{} {expiry}\n", hash(secret.as_bytes())).as_bytes())?;
     Ok(format!("{}{LINK_PATH}{secret}", machine.control()?.url()))
-}
-
-const RANDOM_BYTES: usize = 32;
-
-fn random_bytes() -> Result<[u8; RANDOM_BYTES]> {
-    let mut bytes = [0; RANDOM_BYTES];
-    random(&mut bytes).map(|()| bytes)
-}
-
-fn hash(bytes: &[u8]) -> String {
-    hex(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// How the cluster's owner reaches the control plane. Whoever can sign tokens has all rights anyway, and needs no key.

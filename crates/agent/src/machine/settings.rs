@@ -2,6 +2,7 @@
 
 use super::control::ControlSettings;
 use super::endpoint::{Endpoint, HBA_FILE, SERVER_FILE};
+use super::member::Member;
 use super::ports::{ENDPOINTS_MAX, ENDPOINTS_OFFSET, PAGESERVER_OFFSET};
 use super::units::{self, Unit};
 use crate::cgroups::Cgroup;
@@ -50,6 +51,8 @@ pub struct Machine {
     pub log_format: Format,
     pub collector: Option<Collector>,
     pub control: Option<ControlSettings>,
+    /// `None` on the pageserver host.
+    pub member: Option<Box<Member>>,
 }
 
 /// Where an installed pageserver listens.
@@ -91,6 +94,11 @@ impl Machine {
         self.control.as_ref().ok_or_else(none)
     }
 
+    /// Where its relay listens. `None` in a cluster that has invited no machine.
+    pub fn relay(&self) -> Option<SocketAddr> {
+        self.control.as_ref()?.relay
+    }
+
     /// The unit that runs the endpoint, if there is one. The agent starts hosted endpoints itself.
     pub(crate) fn unit_of(&self, endpoint: &Endpoint) -> Option<Unit> {
         (self.has_units && endpoint.hosted.is_none()).then(|| Unit::endpoint(&endpoint.name))
@@ -127,7 +135,8 @@ impl Machine {
     pub fn endpoint_metrics(&self, endpoint: &Endpoint) -> SocketAddr {
         let above = |offset| self.address(offset).port().saturating_add(ENDPOINTS_OFFSET + ENDPOINTS_MAX);
         if let Some([high, low]) = endpoint.hosted.as_ref().map(|record| record.number.to_be_bytes()) {
-            let offset = PAGESERVER_OFFSET;
+            // A joined machine owns only the port of its relay, which listens at one address.
+            let offset = if self.member.is_some() { 0 } else { PAGESERVER_OFFSET };
             let port = if self.pageserver_takes_its_port_everywhere() { above(offset) } else { self.address(offset).port() };
             return ([127, 1, high, low], port).into();
         }
@@ -217,5 +226,6 @@ fn confinement(machine: &Machine, record: &Record) -> Confinement {
         settings: crate::settings::of(record),
         metrics_credentials: machine.credentials.clone(),
         runs: (record.definition.tenant != ironpage_agent_wire::METADATA).then(|| machine.records().runs()),
+        placement: machine.relay().filter(|_| record.assignment.is_some()).map(|_| record.placement),
     }
 }

@@ -101,5 +101,5 @@ fn stop_unit(machine: &Machine, endpoint: &Endpoint, how: Stop, patience: Durati
 
 /// Keeps systemd from starting the endpoint at the next boot.
 fn disable(machine: &Machine, endpoint: &Endpoint) -> Result<()> {
-    machine.unit_of(endpoint).map_or(Ok(()), |unit| unit.systemctl(&["disable"]).map(drop))
+    machine.unit_of(endpoint).map_or(Ok(()), |unit| unit.disable())
 }

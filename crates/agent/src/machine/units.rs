@@ -77,7 +77,7 @@ impl Unit {
         Unit("ironpage-keeper.service".into())
     }
 
-    /// The agent, the proxy or the control plane.
+    /// The agent, the relay, the proxy or the control plane.
     pub fn service(name: &str) -> Unit {
         Unit(format!("ironpage-{name}.service"))
     }
@@ -89,6 +89,11 @@ impl Unit {
 
     pub(crate) fn systemctl(&self, arguments: &[&str]) -> Result<String> {
         run("systemctl", &[&["--no-ask-password"], arguments, &[&self.0]].concat())
+    }
+
+    /// Keeps systemd from starting it at the next boot.
+    pub fn disable(&self) -> Result<()> {
+        self.systemctl(&["disable"]).map(drop)
     }
 
     fn property(&self, name: &str) -> Result<String> {

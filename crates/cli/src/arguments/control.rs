@@ -17,6 +17,9 @@ pub enum Command {
     /// Run the endpoints of the control plane, with scale to zero and autoscaling
     #[command(hide = true)]
     Agent { postgres_bindir: Option<std::path::PathBuf> },
+    /// Let other machines reach the agent; --dir is the directory of this service
+    #[command(hide = true)]
+    Relay,
 }
 
 #[derive(clap::Args)]
@@ -35,6 +38,9 @@ pub struct ControlArgs {
     /// Domain that leads to this machine, with all names below it; each endpoint gets the host name ID.DOMAIN
     #[arg(long, value_name = "DOMAIN|none", value_parser = parse_domain)]
     pub domain: Option<String>,
+    /// Addresses or networks of load balancers, with commas; their connections to a proxy must use the PROXY protocol
+    #[arg(long, value_name = "NETWORKS|none", value_parser = parse_networks)]
+    pub proxy_protocol_from: Option<Networks>,
     /// Certificate of the API and the proxy, in PEM format; the file is copied [default: one from the cluster's CA]
     #[arg(long, value_name = "FILE|none")]
     pub tls_cert: Option<PathBuf>,
@@ -53,11 +59,21 @@ impl From<&ControlArgs> for ControlOptions {
             control_listen: args.control_listen,
             proxy_listen: args.proxy_listen,
             domain: args.domain.clone(),
+            load_balancers: args.proxy_protocol_from.clone(),
             tls_cert: args.tls_cert.clone(),
             tls_key: args.tls_key.clone(),
             control_database: args.control_database.clone(),
         }
     }
+}
+
+/// clap takes a `Vec` for a repeated option, but not behind an alias.
+type Networks = Vec<ipnet::IpNet>;
+
+fn parse_networks(text: &str) -> Result<Networks, &'static str> {
+    let parse = |text: &str| text.parse().ok().or(text.parse::<IpAddr>().ok().map(Into::into));
+    let networks: Option<_> = text.split(',').filter(|_| text != "none").map(|part| parse(part.trim())).collect();
+    networks.ok_or("write addresses or networks, like 10.0.0.9,10.0.1.0/28, or none")
 }
 
 fn parse_domain(text: &str) -> std::result::Result<String, String> {

@@ -15,6 +15,7 @@ pub mod endpoint;
 mod endpoint_settings;
 pub mod explain;
 pub mod import;
+pub mod machine;
 pub mod pageserver;
 pub mod postgres;
 pub mod project;
@@ -160,6 +161,13 @@ pub enum Command {
         #[command(subcommand)]
         subcommand: pageserver::Command,
     },
+    /// Invite, list, drain and remove the machines that run endpoints and proxies
+    Machine {
+        #[command(subcommand)]
+        subcommand: machine::Command,
+    },
+    /// Make this machine part of a cluster, with a token from `ironpage machine invite`
+    Join(machine::JoinRequest),
     /// Start, stop, delete and list endpoints: Postgres servers that run on a branch
     Endpoint {
         #[command(subcommand)]
@@ -294,6 +302,9 @@ pub enum Command {
     Connstr {
         /// Branch to connect to [default: the checked-out one, or else main]
         branch: Option<String>,
+        /// For a project: list all proxies in it, for drivers that try several hosts
+        #[arg(long)]
+        all_proxies: bool,
         /// Print the one for other machines, after `endpoint set --listen`
         #[arg(long)]
         remote: bool,
@@ -307,6 +318,7 @@ impl Arguments {
         let (here, installed) = (Path::new("./.ironpage"), Path::new(INSTALLED_DIR));
         let is_installed = match &self.subcommand {
             Command::Up { options, .. } if options.config.is_some() => true,
+            Command::Join(_) => true,
             Command::Restore { request } => request.config.is_some(),
             _ => !here.exists() && Cluster::is_installed_in(installed),
         };
@@ -331,7 +343,8 @@ impl Command {
             Self::Pageserver { subcommand } => {
                 !matches!(subcommand, pageserver::Command::List { .. } | pageserver::Command::Rebalance { dry_run: true, .. })
             }
-            Self::Control { subcommand } => !matches!(subcommand, control::Command::Agent { .. }),
+            Self::Control { subcommand } => !matches!(subcommand, control::Command::Agent { .. } | control::Command::Relay),
+            Self::Machine { subcommand } => !matches!(subcommand, machine::Command::List { .. }),
             Self::Tokens { subcommand } => matches!(subcommand, tokens::Command::Renew),
             Self::Project { subcommand } => {
                 !matches!(subcommand, project::Command::List { .. } | project::Command::Members { .. })
@@ -348,6 +361,7 @@ impl Command {
             Self::Metering(Quota(request)) => request.subcommand.is_some(),
             Self::Metering(Prices(request)) => request.subcommand.is_some(),
             // These write only to places that their arguments or their output name.
+            Self::Join(_) => false,
             Self::Login { .. } | Self::Logout | Self::Link(_) | Self::Certs(_) | Self::Export { .. } | Self::S3 { .. } => false,
             Self::Accounts(Audit(_)) | Self::Metering(Usage(_) | Statement(_)) => false,
             Self::Status { .. } | Self::Doctor | Self::Config { .. } | Self::Layers { .. } | Self::Explain { .. } => false,

@@ -1,21 +1,28 @@
 //! `ironpage control` for a cluster on this machine.
 
 use crate::arguments::control::Command;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::output;
-use ironpage_agent::machine::{hosted, service_files};
+use ironpage_agent::machine::{hosted, scheduler, service_files};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::control::agent;
 use ironpage_endpoint::commands::Stop;
 use std::path::Path;
 
 pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
-    let cluster = Cluster::open(dir)?;
-    cluster.machine().control()?;
+    let open = || -> Result<Cluster> {
+        let cluster = Cluster::open(dir)?;
+        cluster.machine().control()?;
+        Ok(cluster)
+    };
     match subcommand {
-        Command::NewKey => output::line(&service_files::new_key(&cluster.machine())?),
-        Command::NewLink => output::line(&service_files::new_link(&cluster.machine())?),
-        Command::Suspend => Ok(hosted::stop_all(&cluster.machine(), Stop::Fast)?),
-        Command::Agent { postgres_bindir } => Ok(agent::run_agent(&cluster, postgres_bindir.as_deref())?),
+        Command::NewKey => output::line(&service_files::new_key(&open()?.machine())?),
+        Command::NewLink => output::line(&service_files::new_link(&open()?.machine())?),
+        Command::Suspend => {
+            let machine = open()?.machine();
+            Ok(hosted::stop_all(&machine, Stop::Fast).and(scheduler::stop_all(&machine))?)
+        }
+        Command::Agent { postgres_bindir } => Ok(agent::run_agent(&open()?, postgres_bindir.as_deref())?),
+        Command::Relay => ironpage_relay::run(dir).map_err(|error| Error::Refused(error.to_string())),
     }
 }

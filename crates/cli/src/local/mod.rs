@@ -10,6 +10,8 @@ mod endpoint;
 mod explain;
 mod history;
 mod layers;
+mod machine;
+mod member;
 mod pageserver;
 mod psql;
 mod remains;
@@ -28,6 +30,7 @@ use crate::output::health::Health;
 use crate::output::{self, Format};
 use crate::remote::health::HttpsClient;
 use clap::CommandFactory;
+use ironpage_agent::machine::member::Member;
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::up::{Mode, OnDeath};
 use ironpage_cluster::{connstr, copied, down, follow, place, process_monitor, restart};
@@ -38,6 +41,11 @@ use std::process::ExitCode;
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let dir = arguments.dir();
+    if Member::is_in(dir)
+        && let Some(code) = member::run(dir, &arguments.subcommand)?
+    {
+        return Ok(code);
+    }
     if let Some(cluster) = Cluster::open(dir).ok().filter(|_| arguments.subcommand.logs_in()) {
         cluster.log_in()?;
     }
@@ -98,6 +106,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::S3 { subcommand } => s3::run(subcommand)?,
         Command::Safekeeper { subcommand } => safekeeper::run(dir, subcommand)?,
         Command::Pageserver { subcommand } => pageserver::run(dir, subcommand)?,
+        Command::Machine { subcommand } => machine::run(dir, subcommand)?,
+        Command::Join(request) => machine::join(dir, request)?,
         Command::Import { into, .. } | Command::Follow { into, .. } if *into != Default::default() => {
             return Err(error::needs_project("--organisation, --role and --database").into());
         }
@@ -163,6 +173,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Psql { branch, arguments, .. } => {
             psql::psql(&Cluster::open(dir)?, tenant, branch.as_deref().unwrap_or(MAIN), arguments)?
         }
+        Command::Connstr { all_proxies: true, .. } => return Err(error::needs_project("--all-proxies").into()),
         Command::Connstr { branch, remote, .. } => {
             let cluster = Cluster::open(dir)?;
             let endpoint = connstr::endpoint_of(&cluster, tenant, branch.as_deref().unwrap_or(MAIN))?;

@@ -71,6 +71,12 @@ pub enum Route {
     Pooled,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Proxies {
+    One,
+    All,
+}
+
 /// The result has no byte that means something within the quotes of a shell or a `.env` file.
 fn completed(uri: &str, authority: Option<&PathBuf>) -> String {
     let uri = percent_encode(uri.as_bytes(), b"-._~:/?[]@&=%+,");
@@ -83,7 +89,22 @@ fn completed(uri: &str, authority: Option<&PathBuf>) -> String {
 
 /// The connection to this endpoint of the branch, or else to its read-write endpoint.
 pub fn connection(scope: &Scope<'_>, branch: &Branch, account: &Account, endpoint: Option<&str>) -> Result<Connection> {
-    let parameters = [("role", account.role.as_deref()), ("database", account.database.as_deref()), ("endpoint", endpoint)];
+    through(scope, branch, account, (endpoint, Proxies::One))
+}
+
+fn through(
+    scope: &Scope<'_>,
+    branch: &Branch,
+    account: &Account,
+    (endpoint, proxies): (Option<&str>, Proxies),
+) -> Result<Connection> {
+    let all = (proxies == Proxies::All).then_some("true");
+    let parameters = [
+        ("role", account.role.as_deref()),
+        ("database", account.database.as_deref()),
+        ("endpoint", endpoint),
+        ("all_proxies", all),
+    ];
     let asked = scope.client().get(&with_query(&scope.branch_path(branch, "connection"), parameters));
     // A branch that follows a server cannot get an endpoint, and the server's error says so.
     let found = if branch.origin == Some(api::Origin::Follow) { Some(asked?) } else { unless(Code::NoEndpoint, asked)? };
@@ -93,17 +114,17 @@ pub fn connection(scope: &Scope<'_>, branch: &Branch, account: &Account, endpoin
 }
 
 /// An endpoint's id may stand for the branch, because that is the only way to name a read-only endpoint.
-fn chosen(scope: &Scope<'_>, name: Option<&str>, choice: &Choice) -> Result<Connection> {
+fn chosen(scope: &Scope<'_>, name: Option<&str>, choice: &Choice, proxies: Proxies) -> Result<Connection> {
     let connection = match name.filter(|name| endpoint_name::is_id(name)) {
-        Some(id) => connection(scope, &scope.branch(&endpoint_name::find(scope, id)?.branch_id)?, &choice.account, name)?,
-        None => connection(scope, &scope.branch_or_current(name)?, &choice.account, None)?,
+        Some(id) => through(scope, &scope.branch(&endpoint_name::find(scope, id)?.branch_id)?, &choice.account, (name, proxies))?,
+        None => through(scope, &scope.branch_or_current(name)?, &choice.account, (None, proxies))?,
     };
     connection.warn_without_password();
     Ok(connection)
 }
 
-pub fn connstr(scope: &Scope<'_>, branch: Option<&str>, choice: &Choice) -> Result<()> {
-    let connection = chosen(scope, branch, choice)?.api;
+pub fn connstr(scope: &Scope<'_>, branch: Option<&str>, choice: &Choice, proxies: Proxies) -> Result<()> {
+    let connection = chosen(scope, branch, choice, proxies)?.api;
     output::line(if choice.pooled { &connection.pooled_uri } else { &connection.uri })
 }
 
@@ -111,7 +132,7 @@ pub fn connstr(scope: &Scope<'_>, branch: Option<&str>, choice: &Choice) -> Resu
 pub fn psql(scope: &Scope<'_>, branch: Option<&str>, choice: &Choice, arguments: &[OsString]) -> Result<()> {
     let program = postgres_client::find("psql");
     let mut command = Command::new(&program);
-    chosen(scope, branch, choice)?.apply(&mut command, if choice.pooled { Route::Pooled } else { Route::Direct });
+    chosen(scope, branch, choice, Proxies::One)?.apply(&mut command, if choice.pooled { Route::Pooled } else { Route::Direct });
     let source = command.args(arguments).exec();
     Err(EndpointError::Program { program, source }.into())
 }

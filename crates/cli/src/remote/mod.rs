@@ -86,7 +86,10 @@ fn run_at(mut target: Target, arguments: &Arguments) -> Result<ExitCode> {
         Command::Link(request) => checkout::link(&target, request)?,
         Command::Checkout(request) => checkout::checkout(&target, request)?,
         Command::Psql { branch, choice, arguments } => connect::psql(&scope()?, branch.as_deref(), choice, arguments)?,
-        Command::Connstr { branch, choice, .. } => connect::connstr(&scope()?, branch.as_deref(), choice)?,
+        Command::Connstr { branch, choice, all_proxies, .. } => {
+            let proxies = if *all_proxies { connect::Proxies::All } else { connect::Proxies::One };
+            connect::connstr(&scope()?, branch.as_deref(), choice, proxies)?
+        }
         Command::Lsn { branch, timestamp, json } => history::lsn(&scope()?, branch, *timestamp, Format::of(*json))?,
         Command::Timestamp { branch, lsn, json } => history::timestamp(&scope()?, branch, *lsn, Format::of(*json))?,
         _ => {

@@ -14,6 +14,7 @@ use crate::settings::safekeepers::Set;
 use crate::settings::telemetry::Telemetry;
 use crate::settings::{cores, restore};
 use ironpage_agent::machine::endpoint::Endpoint;
+use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::ports::{ENDPOINTS_MAX, ENDPOINTS_OFFSET, PAGESERVER_HTTP_OFFSET, PAGESERVER_OFFSET};
 use ironpage_agent::machine::settings::{Listeners, Machine};
 use ironpage_agent::machine::{hosted, shutdown, units};
@@ -77,7 +78,7 @@ impl Cluster {
     }
 
     pub fn read(dir: &Path) -> Result<Cluster> {
-        let missing = || Error::NoCluster(dir.to_path_buf());
+        let missing = || if Member::is_in(dir) { Error::Joined } else { Error::NoCluster(dir.to_path_buf()) };
         let dir = fs::canonicalize(dir).map_err(|_| missing())?;
         let path = dir.join(storage::SETTINGS_FILE);
         let mut settings = storage::read(&dir)?.ok_or_else(missing)?;
@@ -242,7 +243,8 @@ impl Cluster {
     /// Retired safekeepers count too, because their processes may still run.
     pub(crate) fn taken_offsets(&self) -> Vec<u16> {
         let safekeepers = self.settings.safekeepers.list.iter().map(|entry| entry.port_offset);
-        let services = self.settings.control.iter().flat_map(|control| [control.api.port(), control.proxy.port()]);
+        let services =
+            self.settings.control.iter().flat_map(|it| [it.api, it.proxy].into_iter().chain(it.relay)).map(|it| it.port());
         let chosen = self.settings.endpoints.iter().filter_map(|it| it.remote.as_ref()?.port).chain(services);
         let chosen = chosen.filter_map(|port| port.checked_sub(self.settings.port_base));
         let pageservers = self.added_pageservers().iter().flat_map(|entry| [entry.port_offset, entry.http_offset]);
@@ -419,7 +421,8 @@ impl Cluster {
 
     /// Also true if the cluster cannot be opened, so that the command says why.
     pub fn is_installed_in(dir: &Path) -> bool {
-        Cluster::open(dir).map_or_else(|_| dir.join("cluster.json").exists(), |cluster| cluster.installed().is_some())
+        Cluster::open(dir)
+            .map_or_else(|_| dir.join("cluster.json").exists() || Member::is_in(dir), |cluster| cluster.installed().is_some())
     }
 
     pub(crate) fn has_units(&self) -> bool {
@@ -458,7 +461,8 @@ impl Cluster {
 
     /// The CA's directory. The CA need not be on this machine.
     pub fn ca_dir(&self) -> PathBuf {
-        if self.settings.tls { &self.dir } else { Path::new(CONFIG_DIR) }.join(CA_DIR)
+        let usual = || if self.settings.tls { &self.dir } else { Path::new(CONFIG_DIR) }.join(CA_DIR);
+        self.settings.control.as_ref().and_then(|control| control.ca_dir.clone()).unwrap_or_else(usual)
     }
 
     /// The settings with which this machine runs endpoints and services. Reads no file.
@@ -481,6 +485,7 @@ impl Cluster {
             log_format: self.settings.telemetry.log_format.unwrap_or_default(),
             collector: self.settings.telemetry.otlp_endpoint.clone(),
             control: self.settings.control.clone(),
+            member: None,
         }
     }
 }

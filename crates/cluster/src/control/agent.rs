@@ -4,7 +4,8 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::follow::follower::Follower;
 use ironpage_agent::daemon;
-use ironpage_agent::machine::service::{self, Service};
+use ironpage_agent::machine::settings::Machine;
+use ironpage_agent_wire::machines::{Freshness, MachineReport};
 use ironpage_agent_wire::{Agent, Following, Report, State};
 use ironpage_endpoint::names::check_name;
 use std::path::Path;
@@ -16,12 +17,12 @@ const REPORT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Asks the agent as the control plane does.
 pub(crate) fn ask<T>(
-    cluster: &Cluster,
+    machine: &Machine,
     request: impl AsyncFnOnce(&Agent) -> std::result::Result<T, ironpage_agent_wire::Error>,
 ) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::Refused(format!("cannot ask the agent: {error}")))?;
-    runtime.block_on(request(&Agent::new(&service::dir(&cluster.machine(), Service::Control)))).map_err(|error| match error {
+    runtime.block_on(request(&Agent::new(&daemon::dir_for_commands(machine)))).map_err(|error| match error {
         // The usual advice is to run `ironpage status`, which may be the caller.
         ironpage_agent_wire::Error::Unreachable(why) => Error::Refused(format!("the agent does not answer ({why})")),
         error => Error::Refused(error.to_string()),
@@ -29,10 +30,17 @@ pub(crate) fn ask<T>(
 }
 
 /// What the agent says about its endpoints.
-pub(crate) fn reports(cluster: &Cluster) -> Result<Vec<Report>> {
-    ask(cluster, async |agent| {
+pub(crate) fn reports(machine: &Machine) -> Result<Vec<Report>> {
+    ask(machine, async |agent| {
         let answered = tokio::time::timeout(REPORT_PATIENCE, agent.report(None)).await;
         answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))?
+    })
+}
+
+/// The agent asks each machine, and waits some seconds for a silent one.
+pub(crate) fn machines(machine: &Machine) -> Result<Vec<MachineReport>> {
+    ask(machine, async |agent| {
+        tokio::time::timeout(10 * REPORT_PATIENCE, agent.machines(Freshness::Now)).await.map_err(std::io::Error::from)?
     })
 }
 

@@ -1,12 +1,12 @@
 //! Checks whether the agent, the proxy and the control plane work.
 
 use super::agent;
-use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use ironpage_agent::machine::control::reachable;
 use ironpage_agent::machine::probe;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::service_files::{self, LocalLogin};
+use ironpage_agent::machine::settings::Machine;
 use ironpage_endpoint::Error as EndpointError;
 use ironpage_endpoint::error::log_tail;
 use ironpage_endpoint::process::Process;
@@ -18,19 +18,19 @@ const READY_PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Returns why the service cannot work, if it cannot.
-pub(crate) fn check(service: Service, cluster: &Cluster, client: &dyn ControlClient) -> Result<()> {
-    match (service, service.listen(&cluster.machine()).map(reachable)) {
+pub(crate) fn check(service: Service, machine: &Machine, client: &dyn ControlClient) -> Result<()> {
+    match (service, service.listen(machine).map(reachable)) {
         (Service::Control, Some(_)) => {
-            service_files::local_login(&cluster.machine())?.map_or(Ok(()), |local| client.check_health(&local, ANSWER_PATIENCE))
+            service_files::local_login(machine)?.map_or(Ok(()), |local| client.check_health(&local, ANSWER_PATIENCE))
         }
         (_, Some(address)) => probe::tcp(address, ANSWER_PATIENCE).map_err(|error| Error::Refused(format!("{address}: {error}"))),
-        (_, None) => agent::reports(cluster).map(drop),
+        (_, None) => agent::reports(machine).map(drop),
     }
 }
 
 pub(crate) fn wait_ready(
     service: Service,
-    cluster: &Cluster,
+    machine: &Machine,
     process: &Process,
     signals: &Signals,
     client: &dyn ControlClient,
@@ -41,8 +41,8 @@ pub(crate) fn wait_ready(
         if let Woken::Signal(_) = signals.wait(process.hold().as_ref(), Duration::from_millis(25)) {
             return Err(EndpointError::Interrupted.into());
         }
-        let (checked, name, log) = (check(service, cluster, client), service.name().to_string(), service.log(&cluster.machine()));
-        let tail = || service.unit(&cluster.machine()).map_or_else(|| log_tail(&log), |unit| unit.journal_tail());
+        let (checked, name, log) = (check(service, machine, client), service.name().to_string(), service.log(machine));
+        let tail = || service.unit(machine).map_or_else(|| log_tail(&log), |unit| unit.journal_tail());
         match checked {
             _ if !process.is_alive() => {
                 return Err(EndpointError::DiedAtStart { name, status: "before it was ready".into(), tail: tail(), log }.into());

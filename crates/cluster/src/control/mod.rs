@@ -47,10 +47,10 @@ pub(crate) fn start(
             Some(process) => (process, "runs"),
             None => (service.spawn(&machine, programs)?, "started"),
         };
-        health::wait_ready(service, cluster, &process, signals, client)?;
+        health::wait_ready(service, &machine, &process, signals, client)?;
         if service == Service::Agent && !service_files::has_outside_database(&machine) {
-            ask(cluster, async |agent| agent.create_tenant(METADATA, None).await)?;
-            ask(cluster, async |agent| agent.define(&metadata_endpoint()).await)?;
+            ask(&machine, async |agent| agent.create_tenant(METADATA, None).await)?;
+            ask(&machine, async |agent| agent.define(&metadata_endpoint()).await)?;
         }
         processes::report(
             service.name(),

@@ -18,12 +18,13 @@ use std::time::SystemTime;
 const NONE: &str = "none";
 
 /// The options of `ironpage up` for the control plane. `None` keeps a setting.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub struct ControlOptions {
     pub control: bool,
     pub control_listen: Option<(IpAddr, Option<u16>)>,
     pub proxy_listen: Option<(IpAddr, Option<u16>)>,
     pub domain: Option<String>,
+    pub load_balancers: Option<Vec<ipnet::IpNet>>,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
     pub control_database: Option<PathBuf>,
@@ -32,7 +33,10 @@ pub struct ControlOptions {
 impl ControlOptions {
     /// Checks the flags and their files, and notes them in the cluster's settings. The caller saves.
     pub fn apply(&self, cluster: &mut Cluster) -> Result<()> {
-        let has_details = self.control_listen.is_some() || self.proxy_listen.is_some() || self.domain.is_some();
+        let has_details = self.control_listen.is_some()
+            || self.proxy_listen.is_some()
+            || self.domain.is_some()
+            || self.load_balancers.is_some();
         let mut settings = match cluster.settings.control.take() {
             Some(settings) => settings,
             None if self.control => first_settings(cluster)?,
@@ -58,6 +62,7 @@ impl ControlOptions {
             *address = given.map_or(*address, |(ip, port)| SocketAddr::new(ip, port.unwrap_or(address.port())));
         }
         settings.domain = self.domain.clone().or(settings.domain).filter(|domain| domain != NONE);
+        settings.load_balancers = self.load_balancers.clone().unwrap_or(settings.load_balancers);
         check_ports(cluster, &settings, ports_before)?;
         cluster.settings.control = Some(settings);
         Ok(())
@@ -106,7 +111,15 @@ fn first_settings(cluster: &Cluster) -> Result<ControlSettings> {
         )));
     }
     let local = |offset| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), cluster.settings.port_base + offset);
-    let mut settings = ControlSettings { api: local(API_OFFSET), proxy: local(PROXY_OFFSET), domain: None, first_user: 0 };
+    let mut settings = ControlSettings {
+        api: local(API_OFFSET),
+        proxy: local(PROXY_OFFSET),
+        domain: None,
+        first_user: 0,
+        load_balancers: Vec::new(),
+        relay: None,
+        ca_dir: None,
+    };
     settings.choose_users()?;
     Ok(settings)
 }

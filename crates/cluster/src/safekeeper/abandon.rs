@@ -171,6 +171,7 @@ fn pause_writers(cluster: &mut Cluster, accounts: &[BranchLoss]) -> Result<()> {
         shutdown::stop_endpoint(&cluster.machine(), endpoint, Stop::Immediate)?;
         progress::line(&format!("endpoint {} stopped", endpoint.name));
     }
+    ironpage_agent::machine::scheduler::stop_all(&cluster.machine())?;
     for follower in &followers {
         follower.stop()?;
         progress::line(&format!("follower of tenant {} stopped", follower.tenant));

@@ -8,8 +8,9 @@ use crate::control::health::{self, ControlClient};
 use crate::error::Result;
 use crate::processes;
 use ironpage_agent::machine::service::Service;
-use ironpage_agent_wire::State;
+use ironpage_agent::machine::settings::Machine;
 use ironpage_agent_wire::service::SOCKET;
+use ironpage_agent_wire::{Report, State};
 use std::os::unix::net::UnixStream;
 
 /// Adds the services and what is wrong with them. Returns notes.
@@ -23,7 +24,7 @@ pub fn collect(
     let (mut notes, mut has_agent) = (Vec::new(), false);
     for service in Service::all(&machine) {
         let (process, name, log) = (service.process(&machine)?, service.name(), service.log(&machine));
-        let (state, phase) = match process.as_ref().map(|process| (process.pid, health::check(service, cluster, client))) {
+        let (state, phase) = match process.as_ref().map(|process| (process.pid, health::check(service, &machine, client))) {
             Some((_, Ok(()))) => ("running", "running"),
             Some((pid, Err(why))) => {
                 let way_out = format!("Its log is {}. If a signal has stopped it, run `kill -CONT {pid}`", log.display());
@@ -38,14 +39,17 @@ pub fn collect(
         };
         if service == Service::Agent && state == "running" {
             has_agent = true;
-            let reports = agent::reports(cluster).unwrap_or_default();
+            let reports = agent::reports(&machine).unwrap_or_default();
             problems.extend(reports.iter().filter(|report| report.state == State::Failed).map(|report| {
                 let what = format!("does not start: {}", report.message.as_deref().unwrap_or_default());
                 Problem::new(format!("endpoint {}", report.definition.id), what, "Its next connection tries again")
             }));
             notes = agent::notes(&reports);
+            if machine.relay().is_some() {
+                notes.extend(of_machines(&machine, &reports, problems));
+            }
         }
-        if service == Service::Proxy && has_agent {
+        if matches!(service, Service::Proxy | Service::Relay) && has_agent {
             let socket = service.dir(&machine).join(SOCKET);
             problems.extend(UnixStream::connect(&socket).err().map(|error| {
                 let what = format!("cannot reach the agent at {} ({error}), so logins wait", socket.display());
@@ -72,4 +76,30 @@ pub fn collect(
         });
     }
     Ok(notes)
+}
+
+/// Adds the problems of the other machines, and of the endpoints there. Returns notes.
+fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Problem>) -> Vec<String> {
+    let (mut notes, way_out) = (Vec::new(), "`ironpage machine list` shows more");
+    let all = agent::machines(machine).unwrap_or_else(|error| {
+        problems.push(Problem::new("machines", format!("cannot be listed: {error}"), "Run `ironpage restart`"));
+        Vec::new()
+    });
+    for (index, report) in all.iter().enumerate() {
+        let subject = format!("machine {}", report.name);
+        let texts = report.problems.iter().map(|text| text.split_once(". ").unwrap_or((text, way_out)));
+        problems.extend(texts.map(|(what, way_out)| Problem::new(&subject, what, way_out)));
+        notes.extend(report.is_draining.then(|| format!("{subject} gets no endpoints until its drain is cancelled")));
+        if index == 0 {
+            continue;
+        }
+        notes.extend(
+            (!report.endpoints.is_empty()).then(|| format!("endpoints that are awake on {subject}: {}", report.endpoints.len())),
+        );
+        let there = endpoints.iter().filter(|it| it.machine.as_ref() == Some(&report.name) && report.load.is_some());
+        problems.extend(there.filter(|it| it.state == State::Starting).filter_map(|it| {
+            Some(Problem::new(format!("endpoint {}", it.definition.id), it.message.as_ref()?, format!("Its log is on {subject}")))
+        }));
+    }
+    notes
 }

@@ -62,6 +62,7 @@ pub fn router(api: Router) -> Router {
         .route("/server", with_forms(server::users))
         .route("/server/prices", with_forms(server::prices))
         .route("/server/settings", with_forms(server::settings))
+        .route("/server/machines", get(server::machines))
         .route("/server/audit", get(audit::of_server))
         .route_layer(axum::middleware::from_fn_with_state(api.clone(), around))
         .fallback(elsewhere)

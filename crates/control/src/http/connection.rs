@@ -1,12 +1,13 @@
 //! Connection strings.
 
 use super::call::Call;
-use super::{branches, databases, roles};
+use super::{branches, databases, machines, roles};
 use crate::error::{Error, Result, quoted};
 use crate::store::rows;
 use crate::{names, passwords, storage};
 use axum::Json;
 use ironpage_agent_wire::POOLED_SUFFIX;
+use ironpage_agent_wire::machines::Freshness;
 use ironpage_agent_wire::service::Settings;
 use ironpage_control_api::{BranchState, Code, Connection, ConnectionChoice, MemberRole};
 
@@ -23,7 +24,25 @@ pub async fn get_connection(call: Call) -> Result<Json<Connection>> {
     if endpoint.branch_id != branch.id {
         return Err(Error::not_found(format!("endpoint {id} belongs to branch {}", quoted(&endpoint.branch))));
     }
-    of(&call, &project, &branch, &endpoint, &choice).await.map(Json)
+    let mut connection = of(&call, &project, &branch, &endpoint, &choice).await?;
+    if choice.all_proxies == Some(true) {
+        add_proxies(&call, &mut connection).await?;
+    }
+    Ok(Json(connection))
+}
+
+/// Puts the proxies of joined machines before that of the pageserver host.
+async fn add_proxies(call: &Call, connection: &mut Connection) -> Result<()> {
+    if call.app.settings.has_domain {
+        return Err(Error::conflict("this server has a domain, so DNS lists its proxies: give the domain the address of each"));
+    }
+    let reports = machines::reports(&call.app, Freshness::LastKnown).await?;
+    let others: String = reports.iter().skip(1).filter_map(|report| report.proxy).map(|address| format!("{address},")).collect();
+    for uri in [&mut connection.uri, &mut connection.pooled_uri] {
+        // Role and password are escaped. Without a timeout, a dead machine would hold the client for minutes.
+        *uri = uri.replacen('@', &format!("@{others}"), 1) + "&connect_timeout=5";
+    }
+    Ok(())
 }
 
 /// The connection string in the answer to a creation. `None` if no role or no database suggests itself.

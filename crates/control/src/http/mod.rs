@@ -14,6 +14,7 @@ mod endpoints;
 mod history;
 mod imports;
 mod keys;
+mod machines;
 mod me;
 mod members;
 mod operations;
@@ -57,6 +58,7 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(server::get_openapi))
         .routes(routes!(server::get_server))
         .routes(routes!(server::find_outages))
+        .routes(routes!(machines::list_machines))
         .routes(routes!(server::check))
         .routes(routes!(server::get_metrics))
         .routes(routes!(projects::list_projects))

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
+use ironpage_agent_wire::machines::Freshness;
 use ironpage_agent_wire::service::CLIENT_AUTHORITY;
 use ironpage_agent_wire::{Counts, Report, State as EndpointState};
 use ironpage_control_api::{Check, Health, OutageFilter, Outages, Server};
@@ -123,7 +124,9 @@ pub async fn get_metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     page.set(RETRIES, &[], count(&counters.retries));
     app.metering.add_metrics(&mut page);
     let counts = tokio::time::timeout(super::endpoints::REPORT_TIME, app.agent.counts());
-    let (reports, counts) = tokio::join!(super::endpoints::reports(&app, None), counts);
+    let machines = super::machines::reports(&app, Freshness::LastKnown);
+    let (reports, counts, machines) = tokio::join!(super::endpoints::reports(&app, None), counts, machines);
+    super::machines::add_metrics(&mut page, &machines.unwrap_or_default());
     add_services(&mut page, &reports, counts.ok().and_then(|counts| counts.ok()));
     reports.iter().for_each(|report| add_pool(&mut page, report));
     if let Ok(db) = app.db().await {

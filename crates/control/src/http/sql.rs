@@ -20,7 +20,8 @@ pub async fn run_sql(call: Call) -> Result<Json<ScriptResult>> {
     let endpoint = call.app.db().await?.endpoint(&project, branch.writer()?).await?;
     // While a branch is being made, its catalog is not checked, and the administrator needs no password.
     role.as_deref().map(crate::names::check_role).transpose()?;
-    let known = connection::of(&call, &project, &branch, &endpoint, &ConnectionChoice { role, database, endpoint: None }).await?;
+    let known =
+        connection::of(&call, &project, &branch, &endpoint, &ConnectionChoice { role, database, ..Default::default() }).await?;
     let missing =
         || Error::invalid(format!("the server has no password of role {} for you. Give it as `password`", quoted(&known.role)));
     let password = password.or(known.password.clone()).ok_or_else(missing)?;

@@ -111,6 +111,11 @@ pub fn has_kept(paths: &Paths) -> bool {
     paths.kept().join(NOTE).exists()
 }
 
+/// Whether the endpoint's last clean stop has kept files that the pageserver has not got.
+pub fn has_only_copy(paths: &Paths) -> bool {
+    files::read_json::<Stored>(&paths.kept().join(NOTE)).is_ok_and(|stored| stored.is_some_and(|stored| !stored.note.is_sent))
+}
+
 /// The directory of the kept files, which is laid out like a data directory.
 pub fn files_dir(paths: &Paths) -> PathBuf {
     paths.kept().join(FILES)

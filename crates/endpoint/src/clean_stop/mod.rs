@@ -11,7 +11,7 @@ mod local;
 mod remote;
 mod sums;
 
-pub use local::has_kept;
+pub use local::{has_kept, has_only_copy};
 
 use crate::beside::beside;
 use crate::commands::RELOAD;

@@ -78,6 +78,7 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         follows_members: true,
         unconnected: Vec::new(),
         metrics: Some(endpoint.metrics),
+        later_placement: None,
     };
     let installed = Programs::with_postgres(postgres_bindir)?;
     let mut supervisor = Supervisor {
@@ -86,11 +87,11 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         installed,
         source,
         monitor: Monitor::start(&endpoint),
+        record: Record::new(endpoint.placement()),
         endpoint,
         signals,
         lock,
         state,
-        record: Record::default(),
         untold: false,
         unkept: None,
         reset: if let Begin::Start { reset } = &begin { reset.clone() } else { Vec::new() },
@@ -106,7 +107,7 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         (supervisor.state.timeline, supervisor.state.term) = (previous.timeline, previous.term);
         // That directory may say how far the last Postgres had acknowledged commits.
         supervisor.state.data_dir.clone_from(&previous.data_dir);
-        supervisor.record = Record::of_term(Term(previous.term));
+        supervisor.record = supervisor.record.after_term(Term(previous.term));
     }
     supervisor.say(Phase::Starting, "");
     if let Some(postmaster) = previous.and_then(|previous| previous.postmaster).filter(Process::is_alive) {
@@ -129,6 +130,9 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
             supervisor.say(Phase::Fenced, &message);
         }
         Err(error) => {
+            if let Error::LaterPlacement(number) = error {
+                supervisor.state.later_placement = Some(*number);
+            }
             log::write(log::Level::Error, &error.to_string());
             supervisor.say(Phase::Failed, &error.to_string());
         }

@@ -6,7 +6,7 @@ use crate::beside::beside;
 use crate::branch_files::{self, BranchFiles};
 use crate::branch_watcher::BranchWatcher;
 use crate::error::{Error, Result};
-use crate::launcher::{self, Record, Rule, Won};
+use crate::launcher::{self, Rule, Won};
 use crate::paths::DataDir;
 use crate::place::Place;
 use crate::specification::Specification;
@@ -35,7 +35,7 @@ impl Supervisor {
         self.choose_server(&place)?;
         if self.state.timeline.replace(place.branch.id) != Some(place.branch.id) {
             // Terms of one timeline say nothing about those of another.
-            self.record = Record::default();
+            self.record = self.record.after_term(Term(0));
             self.tell();
         }
         let (won, mut members) = self.elect(&place, rule)?;
@@ -140,7 +140,7 @@ impl Supervisor {
             }
             None => known.insert(creation::members(&self.endpoint, place)?),
         };
-        let won = launcher::elect(&place.branch.name, members, place.identity(), rule, &mut self.record, &self.signals)?;
+        let won = launcher::elect(&place.branch.name, members, place.identity(), rule, &mut self.record, Some(&self.signals))?;
         Ok(won.map(|won| (won, members.clone())))
     }
 

@@ -4,7 +4,7 @@ mod login;
 mod retry;
 
 pub use login::Backend;
-pub use retry::persist;
+pub use retry::{Setback, persist};
 
 use crate::admission::{self, Claim};
 use crate::cancel::{Destination, Registration};
@@ -18,7 +18,6 @@ use crate::stream::Transport;
 use crate::{Proxy, message};
 use ironpage_agent_wire::{Admission, EndpointId, PoolLimits, Target};
 use ironpage_pool::{Connect, Connection, Login};
-use retry::Setback;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -42,7 +42,7 @@ where
 impl From<ironpage_agent_wire::Error> for Setback {
     fn from(error: ironpage_agent_wire::Error) -> Setback {
         let state = match error.code() {
-            Code::Unavailable => return Setback::Passing(error.to_string()),
+            Code::Unavailable | Code::NoAgent | Code::CutOff => return Setback::Passing(error.to_string()),
             Code::NoEndpoint => state::REJECTED,
             Code::Denied => state::NOT_AUTHORIZED,
             Code::OverQuota => state::OVER_QUOTA,

@@ -11,7 +11,7 @@ impl Proposer {
     pub(super) fn gather(&mut self) {
         if self.reached(|_, member| self.is_current(member).then_some(())).is_some() {
             let terms = self.members.iter().filter(|member| member.stage != Stage::Absent).map(|member| member.term);
-            let highest = terms.fold(self.membership.floor, Term::max);
+            let highest = terms.fold(self.membership.floor.max(self.config.term_floor), Term::max);
             self.state = State::Voting { term: Term(highest.0.saturating_add(1)) };
         }
     }

@@ -49,6 +49,8 @@ pub struct Config {
     pub reply_timeout_ms: u64,
     /// A new leader shortens the term history to this length.
     pub history_entries_max: usize,
+    /// A candidate stands for a term above this one, even if the safekeepers know only lower ones.
+    pub term_floor: Term,
 }
 
 impl Config {
@@ -64,6 +66,7 @@ impl Config {
             commit_delay_ms: 5,
             reply_timeout_ms: 10_000,
             history_entries_max: 1024,
+            term_floor: Term(0),
         }
     }
 }

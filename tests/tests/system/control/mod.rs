@@ -7,6 +7,7 @@ mod clients;
 mod console;
 mod crashes;
 mod isolation;
+pub mod machines;
 mod owner;
 mod proxy;
 mod resting;

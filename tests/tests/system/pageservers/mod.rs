@@ -54,12 +54,12 @@ fn column(cluster: &Cluster, pointer: &str) -> Vec<Value> {
     items(&listing["pageservers"]).iter().map(|row| row.pointer(pointer).cloned().unwrap_or_default()).collect()
 }
 
-fn wait_for_problem(cluster: &Cluster, text: &str) {
+pub fn wait_for_problem(cluster: &Cluster, text: &str) {
     wait_until(&format!("status says '{text}'"), MINUTE, || cluster.must(&["status"]).contains(text));
     cluster.must_fail(1, &["status", "--check"]);
 }
 
-fn wait_healthy(cluster: &Cluster) {
+pub fn wait_healthy(cluster: &Cluster) {
     let began = std::time::Instant::now();
     wait_until("the cluster is healthy", 2 * MINUTE, || {
         let output = cluster.ironpage(&["status", "--check"]);

@@ -8,7 +8,8 @@ use crate::console::visit::Visit;
 use ironpage_control_api::{Branch, MemberRole, Organisation, Origin, Project, Quotas};
 
 pub async fn server(visit: &Visit) -> Result<Frame, Refusal> {
-    let tabs = [("Users", ""), ("Audit log", "/audit"), ("Prices", "/prices"), ("Settings", "/settings")];
+    let tabs =
+        [("Users", ""), ("Machines", "/machines"), ("Audit log", "/audit"), ("Prices", "/prices"), ("Settings", "/settings")];
     Ok(Frame { tabs: below("/server", tabs), role: MemberRole::Owner, ..visit.frame("Server").await? })
 }
 

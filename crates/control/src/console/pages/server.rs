@@ -7,7 +7,9 @@ use crate::console::visit::Fields;
 use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Join, MemberRole, Organisation, PasswordLink, PriceList, PriceLists, Provider, ServerSettings, User};
+use ironpage_control_api::{
+    Join, Machine, Machines, MemberRole, Organisation, PasswordLink, PriceList, PriceLists, Provider, ServerSettings, User,
+};
 use serde_json::{Value, json};
 
 pub async fn users(visit: Visit) -> Page {
@@ -40,6 +42,27 @@ pub async fn users(visit: Visit) -> Page {
     };
     visit.act(&mut f, work).await?;
     f.show(Shown { f: &f, users: api.list("/users", "users").await? })
+}
+
+pub async fn machines(visit: Visit) -> Page {
+    #[derive(Template)]
+    #[template(path = "machines.html")]
+    struct Shown<'a> {
+        f: &'a Frame,
+        machines: Vec<Machine>,
+    }
+    impl Shown<'_> {
+        fn load(machine: &Machine) -> Option<String> {
+            let (promised, capacity, idle) = (machine.promised, machine.capacity?, machine.idle?);
+            let [promised_memory, memory, idle_memory] = [promised, capacity, idle].map(|it| text::bytes(it.memory_mib << 20));
+            Some(format!(
+                "Promised: {} of {} CPUs, and {promised_memory} of {memory}. Idle: {:.1} CPUs and {idle_memory}.",
+                promised.cpu, capacity.cpu, idle.cpu
+            ))
+        }
+    }
+    let f = places::server(&visit).await?;
+    f.show(Shown { f: &f, machines: visit.api.get::<Machines>("/machines").await?.machines })
 }
 
 pub async fn prices(visit: Visit) -> Page {

@@ -26,6 +26,7 @@ fn walk(platform: &Platform, browser: &mut Browser, name: &str) {
 /// This needs a server of its own, like the provider.
 fn bill(platform: &Platform, browser: &mut Browser) {
     browser.go("Server");
+    browser.go("Machines");
     browser.go("Prices");
     browser
         .fill("Prices in TOML", "currency = 'CHF'\ncompute_hour = 3600\ndata_gib_month = 0\nhistory_gib_month = 0\nwal_gib = 0");

@@ -1,16 +1,23 @@
-//! Answers the requests of the proxy and the control plane, each in a thread of its own.
+//! Answers the requests of the proxy, the control plane and the relay, each in a thread of its own.
+
+mod member;
+mod scheduling;
 
 use crate::cgroups::Cgroup;
 use crate::endpoint::{Answer as Answered, Context, Endpoint, refusal};
+use crate::machine::settings::Machine;
 use crate::mutex::lock;
 use crate::provisioner::Provisioner;
-use crate::record::{NUMBERS, Record, Records};
-use crate::{outages, pgbouncer, quota, runs, wakeup};
+use crate::record::{NUMBERS, Record};
+use crate::{pgbouncer, quota, runs, ticket, wakeup};
+use ironpage_agent_wire::link::LINE_BYTES_MAX;
+use ironpage_agent_wire::machines::{Freshness, MachineId, Message, Resources, Ticket};
 use ironpage_agent_wire::{
-    Admission, Answer, Code, Counts, Definition, EndpointId, Gate, Keeps, ProxyCounts, Range, Refusal, Request, Size,
+    Admission, Answer, Code, Counts, Definition, EndpointId, Gate, Keeps, ProxyCounts, Range, Refusal, Request, Size, State,
+    Target,
 };
+use ironpage_endpoint::commands;
 use ironpage_endpoint::log::{self, Level};
-use ironpage_endpoint::{commands, lease};
 use ironpage_layout::Major;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +34,7 @@ const REQUESTS_MAX: usize = 2048;
 /// Requests for one endpoint, so that an endpoint that hangs cannot block the others.
 const REQUESTS_PER_ENDPOINT_MAX: usize = 128;
 const WAKE_AGAIN_AFTER: Duration = Duration::from_secs(30);
+const SURVEY_EVERY: Duration = Duration::from_secs(1);
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 /// How long a service may take to send its request, and to read the answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -38,9 +46,13 @@ const CONNECTIONS_MAX: u32 = 100_000;
 pub enum Role {
     Proxy,
     Control,
+    Relay,
 }
 
-struct Server {
+/// An answer, and the socket that goes with it.
+type Reply = (Answer, Option<UnixStream>);
+
+pub struct Server {
     context: Arc<Context>,
     endpoints: Mutex<BTreeMap<EndpointId, Arc<Endpoint>>>,
     /// The number for the next endpoint, unless it is taken. Held while one is added.
@@ -48,16 +60,16 @@ struct Server {
     creating_tenant: Mutex<()>,
     /// The proxy's last counters, and when they came.
     proxy_counts: Mutex<Option<(ProxyCounts, Instant)>>,
+    contact: Mutex<member::Contact>,
 }
 
-/// Serves the listeners in other threads, until this process ends.
-pub fn serve(
-    provisioner: Provisioner,
-    records: Records,
-    groups: Option<Cgroup>,
-    listeners: Vec<(Role, UnixListener)>,
-) -> ironpage_endpoint::Result<()> {
-    let context = Arc::new(Context { provisioner, records, groups, children: Mutex::default(), counts: Mutex::default() });
+/// Finds the endpoints of earlier agents, and looks after them in other threads until this process ends.
+pub fn begin(provisioner: Provisioner, machine: &Machine, groups: Option<Cgroup>) -> ironpage_endpoint::Result<Arc<Server>> {
+    let ((children, counts, fleet), is_member) = (Default::default(), machine.member.is_some());
+    let context = Arc::new(Context { provisioner, records: machine.records(), groups, children, counts, is_member, fleet });
+    if !is_member {
+        context.fleet.reload(machine);
+    }
     let (mut endpoints, next_number) = (BTreeMap::new(), context.records.next_number());
     for id in context.records.ids()? {
         match context.records.read(&id) {
@@ -73,23 +85,46 @@ pub fn serve(
         }
     }
     let (endpoints, next_number) = (Mutex::new(endpoints), Mutex::new(next_number));
-    let server =
-        Arc::new(Server { context, endpoints, next_number, creating_tenant: Mutex::default(), proxy_counts: Mutex::default() });
-    for (role, listener) in listeners {
+    let (creating_tenant, proxy_counts, contact) = Default::default();
+    let server = Arc::new(Server { context, endpoints, next_number, creating_tenant, proxy_counts, contact });
+    for task in [keep_awake, watch_machines] {
         let server = server.clone();
-        std::thread::spawn(move || accept(&server, role, &listener));
+        std::thread::spawn(move || task(&server));
     }
-    std::thread::spawn(move || keep_awake(&server));
-    Ok(())
+    Ok(server)
+}
+
+/// Serves a listener in another thread.
+pub fn serve(server: &Arc<Server>, role: Role, listener: UnixListener) {
+    let server = server.clone();
+    std::thread::spawn(move || accept(&server, role, &listener));
+}
+
+fn watch_machines(server: &Server) {
+    let mut kept = None;
+    loop {
+        if let Some(machine) = server.machine().ok().filter(|machine| machine.relay().is_some()) {
+            server.context.fleet.gauge.sample(&machine);
+            if !server.context.is_member {
+                server.tend_machines(&machine, &mut kept);
+            }
+        }
+        std::thread::sleep(SURVEY_EVERY);
+    }
 }
 
 /// Takes over an endpoint that an earlier agent left running, or cleans up after it.
 fn adopt(endpoint: &Arc<Endpoint>) -> Answered<()> {
-    let specification = endpoint.specification()?;
-    if commands::runs(&specification.paths) {
+    let (specification, record, context) = (endpoint.specification()?, endpoint.record(), &endpoint.context);
+    let elsewhere = record.elsewhere().filter(|_| !context.is_member).map(|assignment| assignment.machine);
+    if let Some(machine) = elsewhere.or(commands::runs(&specification.paths).then_some(MachineId::HOST)) {
+        context.fleet.view().promises.insert(record.id().clone(), (machine, Resources::minimum_of(record.definition.size)));
         return wakeup::begin(endpoint, &mut endpoint.life());
     }
-    lease::keep(&specification);
+    if record.assignment.is_some() && !context.is_member {
+        endpoint.save(|record| record.end_assignment(ironpage_endpoint::has_only_copy(&specification.paths))).map_err(refusal)?;
+    }
+    endpoint.keep_snapshot(&specification);
     pgbouncer::stop(&specification.paths).and_then(|()| endpoint.group().map_or(Ok(()), |group| group.remove())).map_err(refusal)
 }
 
@@ -100,7 +135,7 @@ fn keep_awake(server: &Server) {
             let mut life = endpoint.life();
             let is_due = life.ended_at.is_none_or(|at| at.elapsed() >= WAKE_AGAIN_AFTER) && !life.has_worker();
             let is_open = life.record.definition.gate == Gate::Open && quota::check_open(&life.record.definition).is_ok();
-            if is_due && life.record.stays_awake && is_open && !life.is_removed {
+            if is_due && life.record.stays_awake && is_open && !life.is_removed && !server.context.is_member {
                 // The next round tries again.
                 let _ = wakeup::begin(&endpoint, &mut life);
             }
@@ -132,17 +167,26 @@ impl Server {
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.set_write_timeout(Some(PATIENCE))?;
         let mut line = Vec::new();
-        BufReader::new((&stream).take(REQUEST_BYTES_MAX)).read_until(b'\n', &mut line)?;
+        let bytes_max = if role == Role::Relay { LINE_BYTES_MAX } else { REQUEST_BYTES_MAX };
+        BufReader::new((&stream).take(bytes_max)).read_until(b'\n', &mut line)?;
         let unknown =
             |error| Refusal::new(Code::Failed, format!("the agent does not know this request ({error}): run `ironpage restart`"));
-        let answered = serde_json::from_slice(&line).map_err(unknown).and_then(|request| self.answer(role, request));
+        let (call, request) =
+            (|| serde_json::from_slice(&line).map_err(unknown), || serde_json::from_slice(&line).map_err(unknown));
+        let answered = match (role, self.context.is_member) {
+            (Role::Relay, true) => call().and_then(|call| self.answer_scheduler(call)),
+            (Role::Relay, false) => call().and_then(|call| self.answer_machine(call)),
+            (_, true) => request().and_then(|request| self.answer_locally(role, request)).map(|answer| (answer, None)),
+            (_, false) => request().and_then(|request| self.answer(role, MachineId::HOST, request)),
+        };
         let (answer, socket) = answered.unwrap_or_else(|refusal| (Answer::Refused(refusal), None));
         let line = serde_json::to_string(&answer)? + "\n";
         let sent = socket.map_or(Ok(0), |socket| send_socket(&stream, line.as_bytes(), &socket))?;
         stream.write_all(&line.as_bytes()[sent..])
     }
 
-    fn answer(&self, role: Role, request: Request) -> Answered<(Answer, Option<UnixStream>)> {
+    /// `from` is the machine of the service.
+    fn answer(&self, role: Role, from: MachineId, request: Request) -> Answered<Reply> {
         let gate = |definition: &Definition| match (role, definition.gate) {
             (Role::Proxy, Gate::Held) => {
                 Err(Refusal::new(Code::Unavailable, format!("the control plane is changing endpoint {}", definition.id)))
@@ -159,13 +203,18 @@ impl Server {
                 // A reset or a deletion may have begun meanwhile.
                 let role = endpoint.role(&name).or_else(|refusal| gate(&endpoint.record().definition).and(Err(refusal)))?;
                 let (connections_max, pooled_connections_max) = (definition.connections_max, definition.pool.clients_max);
-                let (pool, pool_keeps, warnings) = (Some(definition.pool_limits()), Keeps::Session, quota::warnings(&definition));
+                let (pool, pool_keeps, warnings) =
+                    (Some(endpoint.life().pool_limits(from)), Keeps::Session, quota::warnings(&definition));
                 Answer::Admission(Admission { role, connections_max, pooled_connections_max, pool, pool_keeps, warnings })
             }
             Request::Connect { id, target } => {
                 // A client hears of quotas only here, after it has proved its password.
                 let allows = |it: &Definition| gate(it).and(if role == Role::Proxy { quota::check_open(it) } else { Ok(()) });
-                return Ok((Answer::Connected, Some(wakeup::connect(&self.find_unless_busy(role, &id)?, target, &allows)?)));
+                let endpoint = self.find_unless_busy(role, &id)?;
+                if target == Target::Postgres {
+                    wakeup::wake(&endpoint, &allows)?;
+                }
+                return self.connect(&endpoint, from, target);
             }
             Request::Used { id, idle_ms } => {
                 self.find(role, &id)?.life().note_use(Duration::from_millis(idle_ms));
@@ -175,15 +224,19 @@ impl Server {
                 let endpoint = self.find(role, &id)?;
                 let mut life = endpoint.life();
                 life.note_use(Duration::from_millis(idle_ms));
-                life.pool = (state.clients > 0 || state.backends > 0).then(|| (state, Instant::now()));
-                Answer::PoolLimits(life.record.definition.pool_limits())
+                life.pools.note(from, state);
+                Answer::PoolLimits(life.pool_limits(from))
             }
             Request::ProxyCounts(counts) => {
-                *lock(&self.proxy_counts) = Some((counts, Instant::now()));
+                if from == MachineId::HOST {
+                    *lock(&self.proxy_counts) = Some((counts, Instant::now()));
+                }
                 Answer::Done
             }
+            Request::Proxies(own) => Answer::Proxies(self.context.fleet.other_proxies(&self.machine()?, from, own)),
+            Request::IsAssigned { id, serial } => Answer::IsAssigned(self.is_assigned(&id, serial)),
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
-            Request::AsProxy(request) => return self.answer(Role::Proxy, *request),
+            Request::AsProxy(request) => return self.answer(Role::Proxy, from, *request),
             Request::Define(definition) => self.define(definition).map(done)?,
             Request::Remove { id } => self.remove(&id).map(done)?,
             Request::Wake { id } => wakeup::wake(&self.find(role, &id)?, &gate).map(done)?,
@@ -195,14 +248,23 @@ impl Server {
                 let proxy = lock(&self.proxy_counts).filter(|(_, came)| came.elapsed() < 3 * ProxyCounts::EVERY);
                 Answer::Counts(Counts { proxy: proxy.map(|(counts, _)| counts), ..*lock(&self.context.counts) })
             }
-            Request::Outages { tenants } => {
-                let mut endpoints = self.all();
-                endpoints.retain(|endpoint| tenants.contains(&endpoint.life().record.definition.tenant));
-                Answer::Outages(outages::find(&(self.context.provisioner.source)().map_err(refusal)?, &endpoints))
+            Request::Machines(Freshness::LastKnown) => Answer::Machines(self.context.fleet.reports(&self.machine()?)),
+            Request::Machines(Freshness::Now) => {
+                let machine = self.machine()?;
+                if machine.relay().is_none() {
+                    self.context.fleet.gauge.sample(&machine);
+                }
+                self.context.fleet.survey(&machine);
+                Answer::Machines(self.context.fleet.reports(&machine))
             }
+            Request::Outages { tenants } => Answer::Outages(self.outages_of_all(tenants)?),
             Request::Following { tenant } => Answer::Following((self.context.provisioner.followers)(&tenant).map_err(refusal)?),
-            Request::Runs => Answer::Runs(runs::list(&self.context.records.runs()).map_err(refusal)?),
-            Request::ForgetRuns { ids } => self.context.records.runs().remove(&ids).map(done).map_err(refusal)?,
+            Request::Runs => Answer::Runs(self.runs_of_all()?),
+            Request::ForgetRuns { ids } => {
+                // A machine that misses this shows its runs again, and the control plane knows them.
+                self.context.fleet.call_all(&Message::ForgetRuns { ids: ids.clone() });
+                runs::forget(&self.context.records.runs(), &ids).map(done).map_err(refusal)?
+            }
             Request::CreateTenant { name, postgres } => {
                 let postgres = postgres.map(|number| number.to_string().parse::<Major>()).transpose();
                 let postgres = postgres.map_err(|error| refusal(error.into()))?;
@@ -217,6 +279,31 @@ impl Server {
             }
         };
         Ok((answer, None))
+    }
+
+    /// Connects the holder of a ticket to an endpoint on this machine. `holders` are the machines of the cluster.
+    fn attach(&self, ticket: &Ticket, holders: &BTreeSet<MachineId>) -> Answered<Reply> {
+        // Anybody may send a ticket, so all refusals are alike.
+        let refused = || Refusal::new(Code::Unavailable, "the endpoint does not run here, or the ticket is no longer valid");
+        let endpoint = self.find(Role::Control, &ticket.id).map_err(|_| refused())?;
+        let mut life = endpoint.life();
+        let fits = holders.contains(&ticket.holder) && life.record.assignment.as_ref().is_some_and(|it| ticket::fits(ticket, it));
+        if !fits || ticket.is_use && (life.state != State::Running || life.must_suspend) {
+            return Err(refused());
+        }
+        if ticket.is_use {
+            life.note_use(Duration::ZERO);
+        }
+        drop(life);
+        Ok((Answer::Connected, Some(wakeup::connect(&endpoint)?)))
+    }
+
+    fn machine(&self) -> Answered<Machine> {
+        (self.context.provisioner.source)().map_err(refusal)
+    }
+
+    fn of_tenants(&self, tenants: &BTreeSet<String>) -> Vec<Arc<Endpoint>> {
+        self.all().into_iter().filter(|endpoint| tenants.contains(&endpoint.life().record.definition.tenant)).collect()
     }
 
     fn all(&self) -> Vec<Arc<Endpoint>> {
@@ -261,7 +348,7 @@ impl Server {
         let endpoint = Endpoint::new(self.context.clone(), record);
         lock(&self.endpoints).insert(definition_id, endpoint.clone());
         drop(next_number);
-        lease::keep(&endpoint.specification()?);
+        endpoint.keep_snapshot(&endpoint.specification()?);
         Ok(())
     }
 

@@ -1,0 +1,181 @@
+//! Runs an endpoint on another machine: repeats its order there, and shows that machine's answers as the endpoint's state.
+//!
+//! An assignment ends only when its machine says so, or after the safekeepers have fenced it. So a suspension, and with it a reset, never
+//! succeeds while an old primary could answer.
+
+use crate::endpoint::Endpoint;
+use crate::machine::registry::Drain;
+use crate::mutex::lock;
+use crate::quota;
+use crate::record::Record;
+use crate::scaling::Share;
+use crate::worker::{self, RENEW_EVERY};
+use ironpage_agent_wire::machines::{self, Ending, MachineId, Message, Progress, Secret};
+use ironpage_agent_wire::{Answer, State, link};
+use ironpage_endpoint::log::{self, Level};
+use ironpage_endpoint::{Error, Result, fence};
+use std::time::{Duration, Instant};
+
+const ASK_EVERY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// Whether the machine may know of the assignment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    New,
+    Sent,
+}
+
+struct Delegate<'a> {
+    endpoint: &'a Endpoint,
+    machine: MachineId,
+    name: String,
+    token: Option<(Instant, Secret)>,
+    /// When the wake-up began, until Postgres is up.
+    waking: Option<Instant>,
+}
+
+/// Returns `None` if the endpoint needs another machine.
+pub fn run(endpoint: &Endpoint, machine: MachineId, order: Order) -> Option<Ending> {
+    let name = endpoint.context.fleet.view().name(machine).unwrap_or("that has left").to_string();
+    let mut delegate = Delegate { endpoint, machine, name, token: None, waking: (order == Order::New).then(Instant::now) };
+    if order == Order::New
+        && let Err(error) = delegate.prepare()
+    {
+        return Some(worker::failed(error));
+    }
+    delegate.say(Level::Info, &format!("{} on machine {}", if order == Order::New { "wakes" } else { "runs" }, delegate.name));
+    let ending = delegate.follow(order);
+    endpoint.change(|life| life.state = State::Suspending);
+    endpoint.specification().iter().for_each(|specification| endpoint.keep_snapshot(specification));
+    ending
+}
+
+impl Delegate<'_> {
+    fn prepare(&mut self) -> Result<()> {
+        self.endpoint.save(|record| record.access = quota::access(&record.definition))?;
+        self.endpoint.context.provisioner.refuse_if_replaced()?;
+        self.token = Some((Instant::now(), self.endpoint.context.provisioner.token(&self.endpoint.record())?));
+        Ok(())
+    }
+
+    fn follow(&mut self, mut order: Order) -> Option<Ending> {
+        let fleet = &self.endpoint.context.fleet;
+        loop {
+            let record = self.endpoint.record();
+            let why = match self.message(&record).map(|message| fleet.call(self.machine, message)) {
+                Ok(Ok(Answer::Progress(None))) => return Some(Ending::default()),
+                Ok(Ok(Answer::Progress(Some(progress)))) => {
+                    order = Order::Sent;
+                    if matches!(progress.report.state, State::Suspended | State::Failed) {
+                        let located = |text: Option<String>| text.map(|text| format!("on machine {}, {text}", self.name));
+                        let ending = progress.ending;
+                        return Some(Ending { failure: located(ending.failure), warning: located(ending.warning), ..ending });
+                    }
+                    self.show(*progress);
+                    // In the other states, the machine waits for a change before it answers.
+                    drop(self.endpoint.wait_while(self.endpoint.life(), ASK_EVERY, |life| {
+                        life.state == State::Running && !life.must_suspend && life.record.definition == record.definition
+                    }));
+                    continue;
+                }
+                Ok(Ok(_)) => format!("machine {} gives a wrong answer", self.name),
+                Ok(Err(link::Error::Refused(refusal))) => {
+                    fleet.view().surveys.insert(self.machine, Err(format!("says: {refusal}")));
+                    format!("machine {} says: {refusal}", self.name)
+                }
+                Ok(Err(silent)) => silent.to_string(),
+                Err(error) => error.to_string(),
+            };
+            self.wait_for(why);
+            // No client has used a new assignment, so nothing is gained by waiting for its machine.
+            if (order == Order::New || self.is_given_up())
+                && self.take_away().map_err(|error| self.wait_for(error.to_string())).is_ok()
+            {
+                return None;
+            }
+            std::thread::sleep(RETRY_AFTER);
+        }
+    }
+
+    fn message(&mut self, record: &Record) -> Result<Message> {
+        let assignment = record.assignment.clone().expect("the assignment ends after its delegate");
+        if self.endpoint.life().must_suspend {
+            return Ok(Message::Stop { id: record.id().clone(), serial: assignment.serial });
+        }
+        let token = match self.token.as_ref().filter(|(at, _)| at.elapsed() < RENEW_EVERY) {
+            Some((_, token)) => token.clone(),
+            None => self.token.insert((Instant::now(), self.endpoint.context.provisioner.token(record)?)).1.clone(),
+        };
+        let life = self.endpoint.life();
+        let idle = life.last_used.filter(|_| life.waiting == 0).map(|at| at.elapsed()).unwrap_or_default();
+        Ok(Message::Run(Box::new(machines::Order {
+            definition: record.definition.clone(),
+            assignment,
+            placement: record.placement,
+            token,
+            stays_awake: record.stays_awake,
+            is_unvisited: life.is_unvisited,
+            idle_ms: idle.as_millis() as u64,
+        })))
+    }
+
+    fn show(&mut self, Progress { report, idle_ms, stays_awake, .. }: Progress) {
+        if let Some(began) = self.waking.take_if(|_| report.state == State::Running) {
+            let mut counts = lock(&self.endpoint.context.counts);
+            (counts.wakes, counts.wake_us) = (counts.wakes + 1, counts.wake_us + began.elapsed().as_micros() as u64);
+        }
+        let must_suspend = self.endpoint.change(|life| {
+            let of_quotas = quota::warnings(&report.definition);
+            life.warnings = report.warnings.into_iter().filter(|warning| !of_quotas.contains(warning)).collect();
+            (life.state, life.message) = (report.state, report.message);
+            life.share = report.millicpus.zip(report.memory_mib).map(|(millicpus, memory_mib)| Share { millicpus, memory_mib });
+            // This does not go back into the order, where each round would add its delay.
+            life.last_used_elsewhere = idle_ms.and_then(|idle| Instant::now().checked_sub(Duration::from_millis(idle)));
+            life.must_suspend
+        });
+        if !must_suspend && let Err(error) = self.endpoint.save(|record| record.stays_awake = stays_awake) {
+            self.endpoint.life().warnings.push(error.to_string());
+        }
+    }
+
+    /// New clients wait, and hear the reason in the end.
+    fn wait_for(&self, why: String) {
+        if self.endpoint.life().message.is_none() {
+            self.say(Level::Warn, &why);
+        }
+        self.endpoint.change(|life| (life.state, life.message) = (State::Starting, Some(why)));
+    }
+
+    fn is_given_up(&self) -> bool {
+        let policy = self.endpoint.context.fleet.view().registry.as_ref().map(|registry| registry.policy(self.machine));
+        match policy {
+            Some(policy) => policy.is_none_or(|policy| policy.drain == Some(Drain::Forced)),
+            // A copy of a cluster has none of the original's machines.
+            None => (self.endpoint.context.provisioner.source)().is_ok_and(|machine| machine.relay().is_none()),
+        }
+    }
+
+    fn take_away(&self) -> Result<()> {
+        if self.endpoint.record().definition.at.is_none() {
+            let provisioner = &self.endpoint.context.provisioner;
+            provisioner.refuse_if_replaced()?;
+            // The stored number rises only afterwards, so that no order takes it to the old machine.
+            let mut next = self.endpoint.record();
+            loop {
+                next.placement = next.placement.saturating_add(1);
+                match fence::earlier_placements(&provisioner.specification(&next)?) {
+                    Err(Error::LaterPlacement(later)) => next.placement = later,
+                    fenced => break fenced?,
+                }
+            }
+            self.endpoint.save(|record| (record.placement, record.assignment) = (next.placement, None))?;
+        }
+        self.say(Level::Warn, &format!("it is taken away from machine {}", self.name));
+        Ok(())
+    }
+
+    fn say(&self, level: Level, message: &str) {
+        log::write(level, &format!("endpoint {}: {message}", self.endpoint.record().id()));
+    }
+}

@@ -1,0 +1,99 @@
+//! The thread of an endpoint that is awake. It chooses a machine, and then is the endpoint's `worker` or its `delegate`.
+
+use crate::delegate::{self, Order};
+use crate::endpoint::Endpoint;
+use crate::mutex::lock;
+use crate::worker::{self, Worker};
+use ironpage_agent_wire::machines::{Ending, MachineId, Resources};
+use ironpage_agent_wire::{EndpointId, State};
+use ironpage_endpoint::log::{self, Level};
+use ironpage_endpoint::{Error, Result};
+use std::time::{Duration, Instant};
+
+/// How many machines or placement numbers one wake-up tries.
+const ATTEMPTS_MAX: usize = 5;
+/// How long a wake-up waits for a machine that is out of service, if no other one has room.
+const ROOM_PATIENCE: Duration = Duration::from_secs(60);
+const ROOM_PAUSE: Duration = Duration::from_millis(100);
+
+pub fn run(endpoint: &Endpoint) {
+    let (id, context) = (endpoint.record().id().clone(), &endpoint.context);
+    let ending = if context.is_member { Worker::run(endpoint) } else { place_and_run(endpoint).unwrap_or_else(worker::failed) };
+    context.fleet.view().promises.remove(&id);
+    lock(&context.counts).failures += u64::from(ending.failure.is_some());
+    match &ending.failure {
+        Some(why) => log::write(Level::Error, &format!("endpoint {id}: {why}")),
+        None => log::write(Level::Info, &format!("endpoint {id} is suspended")),
+    }
+    endpoint.change(|life| {
+        life.state = if ending.failure.is_some() { State::Failed } else { State::Suspended };
+        (life.message, life.warnings, life.share, life.ends) = (ending.failure.clone(), Vec::new(), None, life.ends + 1);
+        if ending.failure.is_none() && !context.is_member {
+            life.stop_warning = ending.warning.as_ref().map(|warning| format!("at its last suspension, {warning}"));
+        }
+        (life.ended_at, life.ending) = (Some(Instant::now()), ending);
+    });
+}
+
+fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
+    for _ in 0..ATTEMPTS_MAX {
+        let Some((machine, order)) = place(endpoint)? else { return Ok(Ending::default()) };
+        let ending =
+            if machine == MachineId::HOST { Some(Worker::run(endpoint)) } else { delegate::run(endpoint, machine, order) };
+        let later = ending.as_ref().and_then(|ending| ending.later_placement);
+        endpoint.save(|record| {
+            record.end_assignment(ending.as_ref().is_some_and(|ending| ending.has_only_copy));
+            // This record was lost, or another endpoint has had the branch.
+            record.placement = later.map_or(record.placement, |later| later.saturating_add(1));
+        })?;
+        match ending {
+            Some(ending) if later.is_none() => return Ok(ending),
+            _ if endpoint.life().must_suspend => return Ok(Ending::default()),
+            _ => endpoint.change(|life| life.state = State::Starting),
+        }
+        let id = endpoint.record().id().clone();
+        endpoint.context.fleet.view().promises.remove(&id);
+    }
+    Err(Error::Endpoint(format!("{ATTEMPTS_MAX} attempts to give it to a machine have failed; the agent's log says why")))
+}
+
+/// Promises the endpoint its minimum on a machine. `None` if it is suspended first.
+fn place(endpoint: &Endpoint) -> Result<Option<(MachineId, Order)>> {
+    let (began, context) = (Instant::now(), &endpoint.context);
+    loop {
+        let record = endpoint.record();
+        let (id, need, mut view) = (record.id(), Resources::minimum_of(record.definition.size), context.fleet.view());
+        // An earlier agent has placed it.
+        if let Some(machine) = record.elsewhere().map(|it| it.machine).or(view.promises.get(id).map(|(machine, _)| *machine)) {
+            view.promises.insert(id.clone(), (machine, need));
+            return Ok(Some((machine, Order::Sent)));
+        }
+        let reserved = view.reservations.remove(id).map(|(machine, _)| machine);
+        // The control plane runs on this machine, so its tables would gain nothing on another.
+        let chosen =
+            if *id == EndpointId::of_metadata() { Ok(MachineId::HOST) } else { view.choose(need, reserved.or(record.kept_on)) };
+        view.promises.extend(chosen.as_ref().ok().map(|machine| (id.clone(), (*machine, need))));
+        let has_machines = view.registry.is_some();
+        drop(view);
+        match chosen {
+            Ok(machine) => {
+                if record.kept_on.is_some_and(|other| other != machine) {
+                    let warning = "its unlogged tables are empty, because their only copy is on a machine that could not run it";
+                    log::write(Level::Warn, &format!("endpoint {id}: {warning}"));
+                    endpoint.life().stop_warning = Some(warning.into());
+                }
+                if has_machines {
+                    endpoint.assign(machine)?;
+                }
+                return Ok(Some((machine, Order::New)));
+            }
+            Err(shortage) if shortage.may_pass && began.elapsed() < ROOM_PATIENCE => {
+                endpoint.life().message = Some(shortage.message)
+            }
+            Err(shortage) => return Err(Error::Refused(shortage.message)),
+        }
+        if endpoint.wait_while(endpoint.life(), ROOM_PAUSE, |life| !life.must_suspend).must_suspend {
+            return Ok(None);
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The scheduler's side of a cluster with several machines (docs/internals/machines-design.md).
+//!
+//! [`Fleet`] asks each machine for its state, and sends it its `settings`. The `view` has the answers, and makes the `choice` of a machine.
+//! `joining` admits new machines, and `proxies` adds up the connections of all proxies.
+
+mod choice;
+pub mod joining;
+mod proxies;
+mod settings;
+mod view;
+
+use crate::machine::gauge::Gauge;
+use crate::machine::registry::{Entry, Registry};
+use crate::machine::scheduler::{PATIENCE, Scheduler};
+use crate::machine::settings::Machine;
+use crate::machine::{host, launch, member, probe};
+use crate::mutex::lock;
+use ironpage_agent_wire::link;
+use ironpage_agent_wire::machines::{MachineId, MachineReport, Message, Relay, Survey};
+use ironpage_agent_wire::{Answer, Connections, EndpointId, Proxies};
+use ironpage_endpoint::log::{self, Level};
+use ironpage_endpoint::{Error, Result};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use view::View;
+
+const SURVEY_PATIENCE: Duration = Duration::from_secs(3);
+/// The scheduler's own certificate is made anew after this time.
+const CERTIFICATE_AGE: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub struct Fleet {
+    view: Mutex<View>,
+    scheduler: Mutex<Option<Arc<Scheduler>>>,
+    /// Why the registry or the CA cannot be used.
+    failure: Mutex<Option<String>>,
+    /// Why the drain of a machine does not go on.
+    pub holdups: Mutex<BTreeMap<MachineId, String>>,
+    proxies: Mutex<proxies::Proxies>,
+    pub gauge: Gauge,
+}
+
+impl Fleet {
+    pub fn view(&self) -> MutexGuard<'_, View> {
+        lock(&self.view)
+    }
+
+    /// Reads the registry. After a failure, the last one stays.
+    pub fn reload(&self, machine: &Machine) {
+        // This lock also keeps an older registry from replacing a newer one.
+        let mut failure = lock(&self.failure);
+        self.view().host_name = host::host_name();
+        let load = || {
+            let renewed = settings::renew_certificates(machine);
+            let registry = Registry::read(machine)?;
+            self.view().registry = Some(registry);
+            if lock(&self.scheduler).as_ref().is_none_or(|it| it.made_at.elapsed() >= CERTIFICATE_AGE) {
+                let new = Scheduler::new(machine)?;
+                *lock(&self.scheduler) = Some(new.into());
+            }
+            renewed
+        };
+        let now = machine.relay().and_then(|_| load().err()).map(|error| error.to_string());
+        now.iter().filter(|_| now != *failure).for_each(|why| log::write(Level::Error, why));
+        *failure = now;
+    }
+
+    /// Asks all machines for their state. Each answer counts as soon as it is there.
+    pub fn survey(&self, machine: &Machine) {
+        let own = self.gauge.survey(machine);
+        self.view().surveys.insert(MachineId::HOST, Ok(own));
+        self.reload(machine);
+        let (Some(registry), Some(scheduler)) = ({ self.view().registry.clone() }, self.scheduler()) else { return };
+        probe::each(&registry.machines, |entry| {
+            self.note(entry, survey_of(machine, &registry, &scheduler, entry));
+            None::<()>
+        });
+    }
+
+    fn scheduler(&self) -> Option<Arc<Scheduler>> {
+        lock(&self.scheduler).clone()
+    }
+
+    fn note(&self, entry: &Entry, survey: std::result::Result<Survey, String>) {
+        let problem = survey.as_ref().err().cloned();
+        let before = self.view().surveys.insert(entry.id, survey);
+        match (before, problem) {
+            (None | Some(Ok(_)), Some(why)) => log::write(Level::Warn, &format!("machine {} {why}", entry.name)),
+            (Some(Err(_)), None) => log::write(Level::Info, &format!("machine {} answers", entry.name)),
+            _ => {}
+        }
+    }
+
+    fn find(&self, id: MachineId) -> std::result::Result<(Arc<Scheduler>, Entry), link::Error> {
+        let entry = self.view().registry.as_ref().and_then(|registry| registry.entry(id).cloned());
+        let why = || std::io::Error::other("the scheduler does not know it; see `ironpage status` on the server");
+        self.scheduler().zip(entry).ok_or_else(|| link::Error::Silent { relay: "its machine".into(), why: why() })
+    }
+
+    /// A machine that does not answer gets no endpoint until the next survey.
+    pub fn call(&self, id: MachineId, message: Message) -> std::result::Result<Answer, link::Error> {
+        let (scheduler, entry) = self.find(id)?;
+        scheduler.call(&entry, message, PATIENCE).inspect_err(|error| {
+            if matches!(error, link::Error::Silent { .. }) {
+                self.note(&entry, Err(problem(&entry, error)));
+            }
+        })
+    }
+
+    /// Calls all joined compute machines, without waiting for those that are known to be silent.
+    pub fn call_all(&self, message: &Message) -> Vec<(String, Option<Answer>)> {
+        let view = self.view();
+        let others = view.ids().into_iter().filter(|id| *id != MachineId::HOST && view.computes(*id));
+        let others: Vec<_> =
+            others.map(|id| (id, view.name(id).unwrap_or_default().to_string(), view.survey(id).is_some())).collect();
+        drop(view);
+        probe::each(&others, |(id, name, answers)| {
+            Some((name.clone(), answers.then(|| self.call(*id, message.clone()).ok()).flatten()))
+        })
+    }
+
+    /// The relay of machine `to`, as machine `from` reaches it.
+    pub fn relay(&self, machine: &Machine, from: MachineId, to: MachineId) -> Result<Relay> {
+        let unknown = |error: link::Error| Error::Refused(error.to_string());
+        let (scheduler, entry) = self.find(if to == MachineId::HOST { from } else { to }).map_err(unknown)?;
+        match machine.relay().filter(|_| to == MachineId::HOST) {
+            Some(own) => Ok(member::scheduler_at(host::seen_from(entry.relay, own)?, &scheduler.authority)),
+            None => Ok(scheduler.relay(&entry)),
+        }
+    }
+
+    /// Notes the connections of one proxy, and tells it about the others.
+    pub fn other_proxies(&self, machine: &Machine, from: MachineId, own: BTreeMap<EndpointId, Connections>) -> Proxies {
+        let (view, mut proxies) = (self.view(), lock(&self.proxies));
+        let joined = view.registry.iter().flat_map(|registry| &registry.machines);
+        let of_host = joined.clone().find(|it| it.id == from).and_then(|it| {
+            let address = host::seen_from(it.relay, machine.control.as_ref()?.proxy).ok()?;
+            (!address.ip().is_loopback() || it.relay.ip().is_loopback()).then_some(address)
+        });
+        let addresses: Vec<SocketAddr> =
+            joined.filter(|it| it.id != from && proxies.is_heard(it.id)).filter_map(|it| it.proxy).chain(of_host).collect();
+        // A load balancer needs one proxy.
+        let has_other = view.ids().into_iter().any(|id| id != from && proxies.is_heard(id) && !view.is_draining(id));
+        Proxies { addresses, connections: proxies.note(from, own), is_draining: view.is_draining(from) && has_other }
+    }
+
+    pub fn reports(&self, machine: &Machine) -> Vec<MachineReport> {
+        let (failure, holdups) = (lock(&self.failure).clone(), lock(&self.holdups).clone());
+        let (view, proxies) = (self.view(), lock(&self.proxies));
+        let report = |id| {
+            let mut report = view.report(id);
+            if id == MachineId::HOST {
+                (report.relay, report.proxy) = (machine.relay(), machine.control.as_ref().map(|control| control.proxy));
+                report.problems.extend(failure.clone());
+            } else if report.proxy.is_some() && report.load.is_some() && !proxies.is_heard(id) {
+                let port = machine.relay().map_or(0, |relay| relay.port());
+                report.problems.push(format!(
+                    "has a proxy that is down, or does not reach port {port} of the pageserver host. Run `ironpage status` there"
+                ));
+            }
+            report.problems.extend(holdups.get(&id).filter(|_| report.is_draining).cloned());
+            report
+        };
+        view.ids().into_iter().map(report).collect()
+    }
+}
+
+/// Also brings the machine's settings up to date.
+fn survey_of(
+    machine: &Machine,
+    registry: &Registry,
+    scheduler: &Scheduler,
+    entry: &Entry,
+) -> std::result::Result<Survey, String> {
+    let call = |message, patience| scheduler.call(entry, message, patience).map_err(|error| problem(entry, &error));
+    let Answer::Survey(survey) = call(Message::Survey, SURVEY_PATIENCE)? else { return Err("gives a wrong answer".into()) };
+    let outdated = |error| format!("gets no settings: {error}");
+    let settings = settings::of(machine, registry, entry).map_err(outdated)?;
+    if survey.settings != member::hash_of(&settings) {
+        launch::refuse_if_replaced(machine).map_err(outdated)?;
+        call(Message::Configure(settings.into()), PATIENCE)?;
+    }
+    Ok(*survey)
+}
+
+fn problem(Entry { name, relay, .. }: &Entry, error: &link::Error) -> String {
+    match error {
+        link::Error::Silent { why, .. } => format!(
+            "does not answer at {relay}: {why}. Run `ironpage up` there. If it is gone, `ironpage machine drain {name} --force` starts its \
+             endpoints elsewhere"
+        ),
+        link::Error::Refused(refusal) => format!("says: {refusal}"),
+    }
+}

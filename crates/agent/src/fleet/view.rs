@@ -1,0 +1,150 @@
+//! The scheduler's knowledge of the machines, and its promises to endpoints. This does no I/O.
+
+use super::choice::{self, Candidate};
+use crate::machine::registry::Registry;
+use crate::machine::software;
+use ironpage_agent_wire::EndpointId;
+use ironpage_agent_wire::machines::{MachineId, MachineLoad, MachineReport, Resources, Role, Survey};
+use std::collections::BTreeMap;
+
+/// The rest is for the system and the storage daemons, as in ironpage-postgres.slice.
+const MEMORY_PERCENT: u64 = 70;
+
+#[derive(Default)]
+pub struct View {
+    /// The last one that could be read. `None` before the first invitation.
+    pub registry: Option<Registry>,
+    pub host_name: String,
+    /// The last answer of each machine, or its problem.
+    pub surveys: BTreeMap<MachineId, Result<Survey, String>>,
+    /// For each endpoint that is awake, its machine and its minimum size.
+    pub promises: BTreeMap<EndpointId, (MachineId, Resources)>,
+    /// The same for the next wake-up of an endpoint that is moving.
+    pub reservations: BTreeMap<EndpointId, (MachineId, Resources)>,
+}
+
+/// Why no machine takes an endpoint.
+pub struct Shortage {
+    pub message: String,
+    /// Whether a machine is out of service, and may have room when it is back.
+    pub may_pass: bool,
+}
+
+impl View {
+    /// The pageserver host comes first.
+    pub fn ids(&self) -> Vec<MachineId> {
+        [MachineId::HOST].into_iter().chain(self.registry.iter().flat_map(|it| &it.machines).map(|it| it.id)).collect()
+    }
+
+    pub fn computes(&self, id: MachineId) -> bool {
+        id == MachineId::HOST
+            || self.registry.as_ref().and_then(|it| it.entry(id)).is_some_and(|it| it.roles.contains(&Role::Compute))
+    }
+
+    /// A single compute machine takes every endpoint, because there is nothing to choose.
+    fn has_choice(&self) -> bool {
+        self.ids().into_iter().filter(|id| self.computes(*id)).count() > 1
+    }
+
+    pub fn is_draining(&self, id: MachineId) -> bool {
+        self.registry.as_ref().and_then(|it| it.policy(id)).is_some_and(|policy| policy.drain.is_some())
+    }
+
+    pub fn name(&self, id: MachineId) -> Option<&str> {
+        let registry = self.registry.as_ref()?;
+        Some(if id == MachineId::HOST { &self.host_name } else { &registry.entry(id)?.name })
+    }
+
+    pub fn survey(&self, id: MachineId) -> Option<&Survey> {
+        self.surveys.get(&id)?.as_ref().ok()
+    }
+
+    fn promised(&self, id: MachineId) -> Resources {
+        let all = self.promises.values().chain(self.reservations.values());
+        all.filter(|(machine, _)| *machine == id).fold(Resources::default(), |sum, (_, need)| sum.plus(*need))
+    }
+
+    fn capacity(&self, id: MachineId) -> Option<Resources> {
+        let (total, policy) = (self.survey(id)?.total, self.registry.as_ref().and_then(|it| it.policy(id)).unwrap_or_default());
+        let memory_mib = policy.memory_mib.unwrap_or(total.memory_mib * MEMORY_PERCENT / 100);
+        Some(if self.computes(id) {
+            Resources { millicpus: policy.millicpus.unwrap_or(total.millicpus), memory_mib }
+        } else {
+            Resources::default()
+        })
+    }
+
+    /// Why a machine gets no endpoints.
+    fn obstacle(&self, id: MachineId) -> Option<String> {
+        let survey = match self.surveys.get(&id) {
+            Some(Ok(survey)) => survey,
+            Some(Err(why)) => return Some(why.clone()),
+            None => return Some("has not answered yet".into()),
+        };
+        let host = self.survey(MachineId::HOST).filter(|_| self.computes(id))?;
+        if host.is_isolated && !survey.is_isolated {
+            return Some("cannot keep endpoints apart, because its agent is not root. Let it join as root".into());
+        }
+        software::conflict(&survey.software, &host.software).or(survey.problem.clone())
+    }
+
+    fn shortfall(&self, id: MachineId) -> Option<String> {
+        software::shortfall(&self.survey(id).filter(|_| self.computes(id))?.software, &self.survey(MachineId::HOST)?.software)
+    }
+
+    /// The caller notes the promise under the same lock.
+    pub fn choose(&self, need: Resources, preferred: Option<MachineId>) -> Result<MachineId, Shortage> {
+        if !self.has_choice() {
+            return Ok(MachineId::HOST);
+        }
+        let mut open = self.ids();
+        open.retain(|id| self.computes(*id) && !self.is_draining(*id));
+        let candidate = |id: &MachineId| {
+            let (id, Survey { total, idle, .. }) = (*id, self.survey(*id).filter(|_| self.obstacle(*id).is_none())?);
+            let (capacity, promised, is_complete) = (self.capacity(id)?, self.promised(id), self.shortfall(id).is_none());
+            Some(Candidate { id, capacity, promised, total: *total, idle: *idle, is_complete })
+        };
+        let candidates: Vec<_> = open.iter().filter_map(candidate).collect();
+        choice::best(&candidates, need, preferred).ok_or_else(|| {
+            let may_pass = candidates.len() < open.len();
+            let advice = match may_pass {
+                true => ", and a machine is out of service. `ironpage machine list` on the server shows why",
+                false => {
+                    ". Suspend other endpoints, lower the minimum, or add capacity: see `ironpage machine list` on the server"
+                }
+            };
+            Shortage { message: format!("no machine has room for its minimum of {need}{advice}"), may_pass }
+        })
+    }
+
+    /// Changes the promise to a running endpoint, if its machine has room for that.
+    pub fn resize(&mut self, id: &EndpointId, need: Resources) {
+        let Some((machine, old)) = self.promises.get(id).copied().filter(|(_, old)| *old != need) else { return };
+        let has_room = self.capacity(machine).is_some_and(|all| self.promised(machine).minus(old).plus(need).fits(all));
+        if has_room || need.fits(old) || !self.has_choice() {
+            self.promises.insert(id.clone(), (machine, need));
+        }
+    }
+
+    /// The caller adds the addresses of the pageserver host.
+    pub fn report(&self, id: MachineId) -> MachineReport {
+        let entry = self.registry.as_ref().and_then(|it| it.entry(id));
+        MachineReport {
+            name: self.name(id).unwrap_or(&self.host_name).into(),
+            roles: entry.map_or([Role::Scheduler, Role::Compute, Role::Proxy].into(), |entry| entry.roles.clone()),
+            relay: entry.map(|entry| entry.relay),
+            proxy: entry.and_then(|entry| entry.proxy),
+            is_draining: self.is_draining(id),
+            load: self.survey(id).zip(self.capacity(id)).map(|(survey, capacity)| MachineLoad {
+                capacity,
+                idle: survey.idle,
+                ironpage: survey.software.ironpage.clone(),
+                postgres: survey.software.postgres.values().map(|it| it.version).collect(),
+                uncounted_runs: survey.runs,
+            }),
+            promised: self.promised(id),
+            endpoints: self.promises.iter().filter(|(_, (machine, _))| *machine == id).map(|(id, _)| id.clone()).collect(),
+            problems: self.obstacle(id).into_iter().chain(self.shortfall(id)).collect(),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Measures this machine for the scheduler.
+
+use super::settings::Machine;
+use super::{disk, member, probe, software};
+use crate::mutex::lock;
+use ironpage_agent_wire::machines::{Resources, Role, Software, Survey};
+use ironpage_endpoint::sys;
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+const SOFTWARE_EVERY: Duration = Duration::from_secs(30);
+const STORAGE_EVERY: Duration = Duration::from_secs(5);
+const CONNECT_TIME: Duration = Duration::from_secs(2);
+
+/// The figures that take time, or need an earlier sample.
+#[derive(Default)]
+pub(crate) struct Gauge {
+    software: Mutex<Option<(Instant, Software)>>,
+    storage: Mutex<Option<(Instant, Option<String>)>>,
+    /// All ticks of all CPUs, the idle ones, and the idle thousandths since the sample before.
+    ticks: Mutex<(u64, u64, u64)>,
+}
+
+impl Gauge {
+    /// Call this once a second. It may block for seconds.
+    pub fn sample(&self, machine: &Machine) {
+        if let Some((all, idle)) = ticks() {
+            let mut last = lock(&self.ticks);
+            *last = (all, idle, (idle.saturating_sub(last.1) * 1000).checked_div(all.saturating_sub(last.0)).unwrap_or(last.2));
+        }
+        if lock(&self.software).as_ref().is_some_and(|(at, _)| at.elapsed() >= SOFTWARE_EVERY) {
+            let found = software::find();
+            *lock(&self.software) = Some((Instant::now(), found));
+        }
+        let computes = machine.member.as_ref().is_some_and(|member| member.own.roles.contains(&Role::Compute));
+        if computes && lock(&self.storage).as_ref().is_none_or(|(at, problem)| problem.is_some() || at.elapsed() >= STORAGE_EVERY)
+        {
+            let problem = storage_problem(machine);
+            *lock(&self.storage) = Some((Instant::now(), problem));
+        }
+    }
+
+    /// The caller adds the endpoints.
+    pub fn survey(&self, machine: &Machine) -> Survey {
+        let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        let mib = |name| {
+            meminfo.lines().find_map(|it| it.strip_prefix(name)?.split_whitespace().next()?.parse().ok()).unwrap_or(0) >> 10
+        };
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+        let closing = machine.member.as_ref().filter(|member| member.closing_file().exists());
+        let full = || disk::find_full(machine, &[]).map(|dir| format!("has no free space in {}. Free some", dir.display()));
+        let problem = closing.map(|_| "is stopping. `ironpage up` there starts it again".to_string()).or_else(full);
+        Survey {
+            settings: machine.member.as_ref().map(|member| member::hash_of(&member.cluster)).unwrap_or_default(),
+            software: lock(&self.software).get_or_insert_with(|| (Instant::now(), software::find())).1.clone(),
+            total: Resources { millicpus: cpus * 1000, memory_mib: mib("MemTotal:") },
+            idle: Resources { millicpus: cpus * lock(&self.ticks).2, memory_mib: mib("MemAvailable:") },
+            is_isolated: sys::is_root(),
+            problem: problem.or_else(|| lock(&self.storage).as_ref()?.1.clone()),
+            awake: BTreeMap::new(),
+            runs: machine.records().runs().ids().map_or(0, |ids| ids.len()),
+        }
+    }
+}
+
+/// The fourth and fifth of the eight times are idle ones (proc_stat(5)).
+fn ticks() -> Option<(u64, u64)> {
+    let stat = std::fs::read_to_string("/proc/stat").ok()?;
+    let times: Vec<u64> = stat.split_whitespace().skip(1).take(8).map(|time| time.parse().ok()).collect::<Option<_>>()?;
+    Some((times.iter().sum(), times.get(3..5)?.iter().sum()))
+}
+
+/// Why an endpoint on this machine would not reach its storage.
+pub fn storage_problem(machine: &Machine) -> Option<String> {
+    let (pageserver, safekeepers) = ([machine.pageserver.address, machine.pageserver_http.address], &machine.roster.safekeepers);
+    let all = Vec::from_iter(pageserver.into_iter().chain(safekeepers.iter().map(|it| it.address)));
+    let failures = probe::each(&all, |address| Some((*address, TcpStream::connect_timeout(address, CONNECT_TIME).err()?)));
+    let (address, error) = failures.first()?;
+    let what = match pageserver.contains(address) {
+        true => "the pageserver",
+        false => (2 * failures.len() > safekeepers.len()).then_some("most safekeepers, such as the one")?,
+    };
+    Some(format!("cannot connect to {what} at {address}: {error}. Check that it runs, and the firewall"))
+}

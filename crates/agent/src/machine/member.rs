@@ -1,0 +1,183 @@
+//! The files of a machine that has joined a cluster.
+//!
+//! ```text
+//! DIR/machine.json            its own settings; written last by a join
+//! DIR/control/machine.key     its key, which never leaves the machine
+//! DIR/control/settings.json   the cluster's settings, as the scheduler last sent them
+//! DIR/control/credentials/    made from those two
+//! ```
+
+use super::control::ControlSettings;
+use super::secrets;
+use super::settings::Machine;
+use ironpage_agent_wire::link::Caller;
+use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Relay, Role};
+use ironpage_auth::ca;
+use ironpage_auth::credentials::{AUTHORITIES, IDENTITY, TOKEN_KEYS};
+use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::files::{self, Lasting};
+use ironpage_endpoint::{Error, Result};
+use ironpage_storage_client::Peer;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+pub const FORMAT: u32 = 1;
+pub const OWN_FILE: &str = "machine.json";
+const PRIVATE_DIR: &str = "control";
+const KEY_FILE: &str = "control/machine.key";
+const CLUSTER_FILE: &str = "control/settings.json";
+const CREDENTIALS_DIR: &str = "control/credentials";
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OwnSettings {
+    pub format: u32,
+    pub name: String,
+    pub roles: BTreeSet<Role>,
+    pub relay: SocketAddr,
+    pub proxy: Option<SocketAddr>,
+    pub compute_dir: PathBuf,
+    pub first_user: u32,
+    pub has_units: bool,
+}
+
+#[derive(Clone)]
+pub struct Member {
+    pub dir: PathBuf,
+    pub own: OwnSettings,
+    pub cluster: ClusterSettings,
+}
+
+impl Member {
+    pub fn is_in(dir: &Path) -> bool {
+        dir.join(OWN_FILE).exists() && !dir.join("cluster.json").exists()
+    }
+
+    pub fn open(dir: &Path) -> Result<Member> {
+        let dir = fs::canonicalize(dir).at("find", dir)?;
+        let own: OwnSettings = read(&dir, OWN_FILE)?;
+        if own.format != FORMAT {
+            let path = dir.join(OWN_FILE);
+            return Err(Error::Refused(format!("{} has format {}, and this release reads {FORMAT}", path.display(), own.format)));
+        }
+        Ok(Member { cluster: read(&dir, CLUSTER_FILE)?, own, dir })
+    }
+
+    /// Makes the machine's key, unless an earlier attempt has left one. Returns its public half.
+    pub fn prepare_key(dir: &Path) -> Result<Vec<u8>> {
+        if let Some(public) = fs::read_to_string(dir.join(KEY_FILE)).ok().and_then(|pem| ca::public_key(&pem)) {
+            return Ok(public);
+        }
+        let (private, key) = (dir.join(PRIVATE_DIR), ca::generate_key()?);
+        DirBuilder::new().recursive(true).mode(0o700).create(&private).at("create directory", &private)?;
+        files::replace(&dir.join(KEY_FILE), key.as_bytes(), 0o600, Lasting::Durable)?;
+        Ok(ca::public_key(&key).expect("the key was just made"))
+    }
+
+    /// Writes the files that differ.
+    pub fn save(&self) -> Result<()> {
+        let (credentials, cluster) = (self.dir.join(CREDENTIALS_DIR), &self.cluster);
+        fs::create_dir_all(&credentials).at("create directory", &credentials)?;
+        let files = [
+            (credentials.join(AUTHORITIES), cluster.authority.clone().into_bytes()),
+            (credentials.join(TOKEN_KEYS), cluster.token_keys.clone().into()),
+            (credentials.join(IDENTITY), self.identity()?),
+            (self.dir.join(CLUSTER_FILE), format!("{:#}\n", serde_json::json!(cluster)).into()),
+            (self.dir.join(OWN_FILE), format!("{:#}\n", serde_json::json!(self.own)).into()),
+        ];
+        let mut outdated = files.iter().filter(|(path, bytes)| !fs::read(path).is_ok_and(|there| there == *bytes));
+        outdated.try_for_each(|(path, bytes)| files::replace(path, bytes, 0o600, Lasting::Durable))
+    }
+
+    /// Its certificate and key.
+    pub(crate) fn identity(&self) -> Result<Vec<u8>> {
+        let path = self.dir.join(KEY_FILE);
+        let pem = [self.cluster.certificate.as_bytes(), &fs::read(&path).map_err(|error| unusable(&path, error))?].concat();
+        ironpage_auth::certificate::check_pair(&pem).map_err(|why| unusable(&path, why)).map(|()| pem)
+    }
+
+    pub(crate) fn as_proxy(&self) -> Result<Caller> {
+        Ok(Caller { machine: self.cluster.id, role: Role::Proxy, identity: self.identity()? })
+    }
+
+    pub(crate) fn scheduler(&self) -> Relay {
+        scheduler_at(self.cluster.scheduler, &self.cluster.authority)
+    }
+
+    /// The machine starts no endpoint while this file exists.
+    pub fn closing_file(&self) -> PathBuf {
+        self.dir.join("run").join("closing")
+    }
+
+    pub fn machine(&self) -> Machine {
+        let Member { dir, own, cluster } = self;
+        let pageserver = |address| Peer { name: cluster.pageserver_name.clone(), address };
+        let control = ControlSettings {
+            api: cluster.scheduler,
+            proxy: own.proxy.unwrap_or(own.relay),
+            domain: cluster.proxy.as_ref().and_then(|proxy| proxy.domain.clone()),
+            first_user: own.first_user,
+            load_balancers: cluster.proxy.iter().flat_map(|proxy| proxy.load_balancers.clone()).collect(),
+            relay: Some(own.relay),
+            ca_dir: None,
+        };
+        Machine {
+            dir: dir.clone(),
+            compute_dir: own.compute_dir.clone(),
+            logs: dir.join("logs"),
+            run: dir.join("run"),
+            port_base: own.relay.port(),
+            main_tenant: cluster.main_tenant,
+            copy: cluster.copy,
+            roster: cluster.roster.clone(),
+            pageserver: pageserver(cluster.pageserver),
+            pageserver_http: pageserver(cluster.pageserver_http),
+            credentials: Some(dir.join(CREDENTIALS_DIR)),
+            ca_dir: dir.join(CREDENTIALS_DIR),
+            installation: None,
+            has_units: own.has_units,
+            log_format: cluster.log_format,
+            collector: cluster.collector.clone(),
+            control: Some(control),
+            member: Some(Box::new(self.clone())),
+        }
+    }
+}
+
+pub fn scheduler_at(address: SocketAddr, authority: &str) -> Relay {
+    Relay { machine: MachineId::HOST, name: String::new(), address, authority: authority.into() }
+}
+
+pub(crate) fn hash_of(settings: &ClusterSettings) -> String {
+    secrets::hash(serde_json::json!(settings).to_string().as_bytes())
+}
+
+fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<T> {
+    match files::read_json(&dir.join(name)) {
+        Err(Error::Damaged { path, why }) => Err(unusable(&path, why)),
+        read => read?.ok_or_else(|| unusable(&dir.join(name), "it is missing")),
+    }
+}
+
+fn unusable(path: &Path, why: impl std::fmt::Display) -> Error {
+    Error::Refused(format!(
+        "cannot use {}: {why}. This machine has no data of its own: run `ironpage machine remove NAME --force` on the pageserver host, \
+         and `ironpage join` here again",
+        path.display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_first_format() {
+        let member = Member::open(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/machines-1").as_ref()).unwrap();
+        assert_eq!((member.machine().roster.safekeepers.len(), member.cluster.machines.len()), (3, 2));
+    }
+}

@@ -1,0 +1,87 @@
+//! Calls the joined machines as their scheduler. The agent of the pageserver host does so, and commands there that stop endpoints.
+
+use super::ca_dir::{self, CaDir};
+use super::registry::{Entry, Registry};
+use super::settings::Machine;
+use super::{hosted, probe};
+use crate::record::Record;
+use ironpage_agent_wire::link::{self, Caller};
+use ironpage_agent_wire::machines::{MachineId, Message, Relay, Role};
+use ironpage_agent_wire::{Answer, Code, State};
+use ironpage_endpoint::{Error, Result, lease, progress};
+use std::time::{Duration, Instant};
+
+/// Agents answer most calls at once. They wait up to a second for a start or a stop.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+/// An agent ends an endpoint by force before this.
+const STOP_PATIENCE: Duration = Duration::from_secs(150);
+
+pub(crate) struct Scheduler {
+    /// Its key is only in memory.
+    caller: Caller,
+    pub authority: String,
+    pub made_at: Instant,
+}
+
+impl Scheduler {
+    pub fn new(machine: &Machine) -> Result<Scheduler> {
+        let identity = CaDir::open(&machine.ca_dir)?.identity_of_host(&[Role::Scheduler].into())?.into_bytes();
+        let caller = Caller { machine: MachineId::HOST, role: Role::Scheduler, identity };
+        Ok(Scheduler { caller, authority: ca_dir::authority(&machine.ca_dir)?, made_at: Instant::now() })
+    }
+
+    pub fn relay(&self, entry: &Entry) -> Relay {
+        Relay { machine: entry.id, name: entry.name.clone(), address: entry.relay, authority: self.authority.clone() }
+    }
+
+    pub fn call(&self, entry: &Entry, message: Message, patience: Duration) -> std::result::Result<Answer, link::Error> {
+        let relay = self.relay(entry);
+        link::call(&relay, Some(&self.caller), message, patience).map_err(|error| match error {
+            link::Error::Refused(refusal) if refusal.code == Code::NoAgent => link::Error::Silent {
+                relay: relay.to_string(),
+                why: std::io::Error::other("its relay runs, but its agent does not"),
+            },
+            other => other,
+        })
+    }
+}
+
+/// Stops the endpoints that run on other machines. One on a machine that does not answer gets a warning, and stays assigned there.
+pub fn stop_all(machine: &Machine) -> Result<()> {
+    let mut endpoints = hosted::all(machine);
+    endpoints.retain(|endpoint| endpoint.hosted.as_ref().is_some_and(|record| record.elsewhere().is_some()));
+    if endpoints.is_empty() || machine.member.is_some() || machine.relay().is_none() {
+        return Ok(());
+    }
+    let (registry, scheduler) = (Registry::read(machine)?, Scheduler::new(machine)?);
+    let has_agent = super::service::Service::Agent.process(machine)?.is_some();
+    let stopped = probe::each(&endpoints, |endpoint| {
+        let record = endpoint.hosted.as_ref()?;
+        let entry = registry.entry(record.elsewhere()?.machine)?;
+        let warn = |error| progress::line(&format!("warning: endpoint {} may still run: {error}", endpoint.name));
+        let has_only_copy = stop(&scheduler, entry, record).map_err(warn).ok()?;
+        lease::keep(&machine.specification(endpoint));
+        progress::line(&format!("endpoint {} stopped on machine {}", endpoint.name, entry.name));
+        // The next agent would otherwise need that machine to learn of the stop.
+        let mut record = record.clone();
+        record.end_assignment(has_only_copy);
+        (!has_agent).then(|| machine.records().write(&record))
+    });
+    stopped.into_iter().collect()
+}
+
+/// Returns whether only that machine has the unlogged tables.
+fn stop(scheduler: &Scheduler, entry: &Entry, record: &Record) -> Result<bool> {
+    let (began, id, serial) = (Instant::now(), record.id(), record.assignment.as_ref().map_or(0, |it| it.serial));
+    while began.elapsed() < STOP_PATIENCE {
+        let answer = scheduler.call(entry, Message::Stop { id: id.clone(), serial }, PATIENCE);
+        let Answer::Progress(Some(progress)) = answer.map_err(|error| Error::Refused(error.to_string()))? else {
+            return Ok(false);
+        };
+        if matches!(progress.report.state, State::Suspended | State::Failed) {
+            progress.ending.warning.iter().for_each(|warning| progress::line(&format!("warning: endpoint {id}: {warning}")));
+            return Ok(progress.ending.has_only_copy);
+        }
+    }
+    Err(Error::Refused(format!("it does not stop on machine {}", entry.name)))
+}

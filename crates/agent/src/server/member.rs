@@ -1,0 +1,226 @@
+//! The answers of a joined machine's agent. It starts an endpoint only on the scheduler's order, and once for each assignment.
+
+use super::{Reply, Role, Server};
+use crate::endpoint::{Answer as Answered, Endpoint, refusal};
+use crate::machine::member::Member;
+use crate::machine::service_files;
+use crate::mutex::lock;
+use crate::{outages, runs, wakeup};
+use ironpage_agent_wire::machines::{self, Call, ClusterSettings, Ending, Message, Order, Progress, Survey};
+use ironpage_agent_wire::{Answer, Code, EndpointId, Refusal, Request, State, link};
+use ironpage_endpoint::log::{self, Level};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The answer to an order waits this long for the end of a start or a stop.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(1);
+/// A new assignment waits this long for the end of an earlier one.
+const STRAY_PATIENCE: Duration = Duration::from_secs(5);
+/// Longer than the scheduler waits for a wake-up, or for the pageserver.
+const FORWARD_PATIENCE: Duration = Duration::from_secs(40);
+/// After this time without contact, the machine counts as cut off.
+const SILENCE: Duration = Duration::from_secs(5);
+
+/// When the scheduler has last asked, and when it has last answered.
+#[derive(Default)]
+pub(super) struct Contact {
+    asked_at: Option<Instant>,
+    answered_at: Option<Instant>,
+}
+
+fn is_recent(time: Option<Instant>) -> bool {
+    time.is_some_and(|time| time.elapsed() < SILENCE)
+}
+
+impl Server {
+    fn member(&self) -> Answered<Member> {
+        self.machine()?
+            .member
+            .map(|member| *member)
+            .ok_or_else(|| Refusal::new(Code::Failed, "this machine has not joined a cluster"))
+    }
+
+    /// Passes the proxy's requests on to the scheduler. Commands on this machine ask for its endpoints, and whether it is cut off.
+    pub(super) fn answer_locally(&self, role: Role, request: Request) -> Answered<Answer> {
+        let member = self.member()?;
+        match (role, &request) {
+            (Role::Control, Request::Machines(_)) => return self.check_contact(&member).map(|()| Answer::Machines(Vec::new())),
+            (Role::Control, _) => return Ok(Answer::Reports(self.all().iter().map(|endpoint| endpoint.report()).collect())),
+            _ => {}
+        }
+        let caller = member.as_proxy().map_err(|error| Refusal::new(Code::CutOff, error))?;
+        let was_cut_off = !is_recent(lock(&self.contact).answered_at);
+        // The proxy's report of each second finds out when the scheduler is back.
+        let called = match request {
+            Request::Admit { .. } if was_cut_off => {
+                Err(Refusal::new(Code::NoAgent, "it has been silent for some seconds").into())
+            }
+            request => link::call(&member.scheduler(), Some(&caller), Message::Forward(request.into()), FORWARD_PATIENCE),
+        };
+        let why = match called {
+            Err(link::Error::Silent { why, .. }) => why.to_string(),
+            Err(link::Error::Refused(refusal)) if refusal.code == Code::NoAgent => refusal.message,
+            Err(link::Error::Refused(refusal)) => return self.note_answer(Err(refusal)),
+            Ok(answer) => return self.note_answer(Ok(answer)),
+        };
+        let code = if was_cut_off { Code::CutOff } else { Code::Unavailable };
+        Err(Refusal::new(code, format!("the proxy on machine {} does not reach the pageserver host: {why}", member.own.name)))
+    }
+
+    fn check_contact(&self, member: &Member) -> Answered<()> {
+        let (contact, host) = (lock(&self.contact), member.cluster.scheduler);
+        let why = match (is_recent(contact.asked_at), is_recent(contact.answered_at) || member.own.proxy.is_none()) {
+            (false, _) => format!("the pageserver host has not called at {} lately", member.own.relay),
+            (_, false) => format!("its proxy does not reach the pageserver host at {host}"),
+            (true, true) => return Ok(()),
+        };
+        Err(Refusal::new(Code::CutOff, why))
+    }
+
+    fn note_answer(&self, answer: Answered<Answer>) -> Answered<Answer> {
+        lock(&self.contact).answered_at = Some(Instant::now());
+        answer
+    }
+
+    /// Answers a call that this machine's relay has passed on.
+    pub(super) fn answer_scheduler(&self, Call { caller, message }: Call) -> Answered<Reply> {
+        let (runs, done) = (self.context.records.runs(), |()| Answer::Done);
+        let asleep = || Refusal::new(Code::Unavailable, "the endpoint does not answer");
+        let answer = match message {
+            Message::Attach(ticket) => return self.attach(&ticket, &self.member()?.cluster.machines),
+            Message::Join(_) | Message::Forward(_) => return Err(Refusal::new(Code::Denied, "this is not the pageserver host")),
+            _ if !matches!(caller, Some((_, machines::Role::Scheduler))) => {
+                return Err(Refusal::new(Code::Denied, "only the scheduler may ask this"));
+            }
+            Message::Survey => Answer::Survey(self.survey()?.into()),
+            Message::Configure(settings) => self.configure(*settings).map(done)?,
+            Message::Run(order) => Answer::Progress(Some(progress(&*self.run(*order)?)?.into())),
+            Message::Stop { id, serial } => {
+                let endpoint = self.find(Role::Control, &id).ok().filter(|endpoint| begin_stop(endpoint, serial));
+                Answer::Progress(endpoint.map(|endpoint| progress(&endpoint).map(Box::new)).transpose()?)
+            }
+            Message::Keep(ids) => self.keep(&ids).map(done)?,
+            Message::Role { id, name } => Answer::Role(self.find(Role::Control, &id)?.live_role(&name).ok_or_else(asleep)?),
+            Message::Catalog { id } => Answer::Catalog(self.find(Role::Control, &id)?.live_catalog().ok_or_else(asleep)?),
+            Message::Transactions { id, age_ms } => Answer::Transactions(
+                self.find(Role::Control, &id)?.transactions(Duration::from_millis(age_ms)).ok_or_else(asleep)?,
+            ),
+            Message::Outages { tenants } => Answer::Outages(outages::of_postgres(&self.machine()?, &self.of_tenants(&tenants))),
+            Message::Runs => Answer::Runs(runs::list(&runs).map_err(refusal)?),
+            Message::ForgetRuns { ids } => runs::forget(&runs, &ids).map(done).map_err(refusal)?,
+        };
+        Ok((answer, None))
+    }
+
+    fn survey(&self) -> Answered<Survey> {
+        let assigned = |endpoint: &Arc<Endpoint>| {
+            let life = endpoint.life();
+            Some((
+                life.record.id().clone(),
+                life.record.assignment.as_ref().filter(|_| life.has_worker() && !life.must_suspend)?.serial,
+            ))
+        };
+        let survey = self.context.fleet.gauge.survey(&self.machine()?);
+        lock(&self.contact).asked_at = Some(Instant::now());
+        Ok(Survey { awake: self.all().iter().filter_map(assigned).collect(), ..survey })
+    }
+
+    fn configure(&self, cluster: ClusterSettings) -> Answered<()> {
+        let machine = Member { cluster, ..self.member()? }.machine();
+        for service in service_files::replace_settings(&machine).map_err(refusal)? {
+            log::write(Level::Info, &format!("the {} restarts, because its settings have changed", service.name()));
+            if service.process(&machine).map_err(refusal)?.is_some() {
+                service.stop(&machine).map_err(refusal)?;
+                self.context.adopt(&service.spawn(&machine, &self.context.provisioner.programs).map_err(refusal)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn run(&self, order: Order) -> Answered<Arc<Endpoint>> {
+        let Order { definition, assignment, placement, token, stays_awake, is_unvisited, idle_ms } = order;
+        let id = definition.id.clone();
+        let endpoint = self
+            .find(Role::Control, &id)
+            .or_else(|_| self.define(definition.clone()).and_then(|()| self.find(Role::Control, &id)))?;
+        let one_at_a_time = lock(&endpoint.ordering);
+        if endpoint.life().is_removed {
+            return Err(Refusal::new(Code::Unavailable, format!("it is removing the files of endpoint {id}")));
+        }
+        let present = endpoint.record().assignment;
+        if present.as_ref().is_some_and(|present| present.serial > assignment.serial) {
+            return Err(Refusal::new(
+                Code::Failed,
+                format!("it has a later order for endpoint {id}. Check the clock of the pageserver host"),
+            ));
+        }
+        let is_new = present.as_ref() != Some(&assignment);
+        if is_new {
+            present.iter().for_each(|stray| _ = begin_stop(&endpoint, stray.serial));
+            if endpoint.wait_while(endpoint.life(), STRAY_PATIENCE, |life| life.has_worker()).has_worker()
+                || self.member()?.closing_file().exists()
+            {
+                return Err(Refusal::new(Code::Unavailable, "it is stopping endpoints"));
+            }
+        }
+        let updated = self
+            .define(definition)
+            .and_then(|()| self.context.provisioner.put_token(&endpoint.record(), &token).map_err(refusal));
+        match updated {
+            Err(refusal) if is_new => return Err(refusal),
+            // A full disk must not hide an endpoint that runs.
+            Err(refusal) => log::write(Level::Warn, &format!("endpoint {id}: {refusal}")),
+            Ok(()) => {}
+        }
+        if is_new {
+            let saved =
+                endpoint.save(|it| (it.assignment, it.placement, it.stays_awake) = (Some(assignment), placement, stays_awake));
+            saved.map_err(refusal).and_then(|()| wakeup::begin(&endpoint, &mut endpoint.life()))?;
+        }
+        endpoint.change(|life| {
+            life.is_unvisited = is_unvisited;
+            life.note_use(Duration::from_millis(idle_ms));
+        });
+        drop(one_at_a_time);
+        Ok(endpoint)
+    }
+
+    fn keep(&self, ids: &BTreeSet<EndpointId>) -> Answered<()> {
+        let mut is_done = true;
+        for endpoint in self.all() {
+            let (_no_order, id) = (lock(&endpoint.ordering), endpoint.record().id().clone());
+            let has_worker = endpoint.life().has_worker();
+            match ids.contains(&id) {
+                false if has_worker => is_done = false,
+                false => self.remove(&id)?,
+                true => {}
+            }
+        }
+        is_done.then_some(()).ok_or(Refusal::new(Code::Unavailable, "other endpoints still run"))
+    }
+}
+
+/// Returns whether the endpoint has this assignment.
+fn begin_stop(endpoint: &Endpoint, serial: u64) -> bool {
+    endpoint.change(|life| {
+        let is_meant = life.record.assignment.as_ref().is_some_and(|it| it.serial == serial);
+        life.must_suspend |= is_meant && life.has_worker();
+        is_meant
+    })
+}
+
+fn progress(endpoint: &Endpoint) -> Answered<Progress> {
+    let paths = endpoint.specification()?.paths;
+    drop(endpoint.wait_while(endpoint.life(), CHANGE_PATIENCE, |life| {
+        life.has_worker() && (life.must_suspend || life.state != State::Running)
+    }));
+    let (report, life) = (endpoint.report(), endpoint.life());
+    let ending = Ending { has_only_copy: !life.has_worker() && ironpage_endpoint::has_only_copy(&paths), ..life.ending.clone() };
+    Ok(Progress {
+        report,
+        idle_ms: life.last_used.map(|at| at.elapsed().as_millis() as u64),
+        stays_awake: life.record.stays_awake,
+        ending,
+    })
+}

@@ -1,0 +1,125 @@
+//! The scheduler's answers that involve other machines, and its periodic work for them.
+
+use super::{Reply, Role, Server};
+use crate::endpoint::{Answer as Answered, Endpoint, refusal};
+use crate::fleet::joining;
+use crate::machine::settings::Machine;
+use crate::{drain, outages, runs, ticket, wakeup};
+use ironpage_agent_wire::machines::{self, Call, MachineId, Message, Resources, Ticket};
+use ironpage_agent_wire::{Answer, Code, EndpointId, Refusal, Runs, Target};
+use ironpage_endpoint::log::{self, Level};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Server {
+    /// Answers a call that the pageserver host's relay has passed on.
+    pub(super) fn answer_machine(&self, Call { caller, message }: Call) -> Answered<Reply> {
+        let fleet = &self.context.fleet;
+        match (caller, message) {
+            (_, Message::Join(application)) => {
+                let machine = self.machine()?;
+                let settings = joining::admit(&machine, &application).map_err(refusal)?;
+                fleet.reload(&machine);
+                Ok((Answer::Joined(settings.into()), None))
+            }
+            (_, Message::Attach(ticket)) => {
+                let holders = BTreeSet::from_iter(fleet.view().ids());
+                self.attach(&ticket, &holders)
+            }
+            (Some((from, machines::Role::Proxy)), Message::Forward(request)) => {
+                if !fleet.view().ids().contains(&from) {
+                    return Err(Refusal::new(Code::CutOff, "the machine of this proxy has been removed from the cluster"));
+                }
+                self.answer(Role::Proxy, from, *request)
+            }
+            _ => Err(Refusal::new(Code::Denied, "the pageserver host does not take this call")),
+        }
+    }
+
+    /// Connects a service of machine `from` to an endpoint, or says where it can connect.
+    pub(super) fn connect(&self, endpoint: &Arc<Endpoint>, from: MachineId, target: Target) -> Answered<Reply> {
+        let record = endpoint.record();
+        if from == MachineId::HOST && record.elsewhere().is_none() {
+            return Ok((Answer::Connected, Some(wakeup::connect(endpoint)?)));
+        }
+        // It has no assignment if it woke before the first invitation.
+        let assignment = endpoint.assignment_if_running().map_err(refusal)?;
+        let assignment =
+            assignment.ok_or_else(|| Refusal::new(Code::Unavailable, format!("endpoint {} does not run", record.id())))?;
+        let relay = self.context.fleet.relay(&self.machine()?, from, assignment.machine);
+        let ticket = Ticket { is_use: target == Target::Postgres, ..ticket::sign(record.id(), &assignment, from) };
+        Ok((Answer::Elsewhere(relay.map_err(|error| Refusal::new(Code::Unavailable, error))?, ticket), None))
+    }
+
+    pub(super) fn runs_of_all(&self) -> Answered<Runs> {
+        let mut all = runs::list(&self.context.records.runs()).map_err(refusal)?;
+        for (name, answer) in self.context.fleet.call_all(&Message::Runs) {
+            let Some(Answer::Runs(Runs { runs, has_more, failure })) = answer else {
+                all.failure = Some(format!("machine {name} does not answer"));
+                continue;
+            };
+            all.runs.extend(runs);
+            (all.has_more, all.failure) = (all.has_more || has_more, all.failure.or(failure));
+        }
+        Ok(all)
+    }
+
+    pub(super) fn outages_of_all(&self, tenants: BTreeSet<String>) -> Answered<Vec<String>> {
+        let (endpoints, machine) = (self.of_tenants(&tenants), self.machine()?);
+        let (mut all, answers) = std::thread::scope(|scope| {
+            let elsewhere = scope.spawn(|| self.context.fleet.call_all(&Message::Outages { tenants }));
+            (outages::find(&machine, &endpoints), elsewhere.join().unwrap_or_default())
+        });
+        for (name, answer) in answers {
+            let there =
+                endpoints.iter().map(|endpoint| endpoint.report()).filter(|report| report.machine.as_ref() == Some(&name));
+            match answer {
+                Some(Answer::Outages(outages)) => all.extend(outages),
+                _ => all.extend(there.map(|report| format!("endpoint {}: its machine does not answer", report.definition.id))),
+            }
+        }
+        Ok(all)
+    }
+
+    /// One round of the scheduler. `kept` has the endpoints that all machines have last heard of.
+    pub(super) fn tend_machines(&self, machine: &Machine, kept: &mut Option<BTreeSet<EndpointId>>) {
+        let fleet = &self.context.fleet;
+        fleet.survey(machine);
+        let (endpoints, mut ids) = (self.all(), BTreeSet::new());
+        for endpoint in &endpoints {
+            let life = endpoint.life();
+            let (id, need) = (life.record.id().clone(), Resources::minimum_of(life.record.definition.size));
+            drop(life);
+            fleet.view().resize(&id, need);
+            ids.insert(id);
+        }
+        drain::step(&self.context, machine, &endpoints);
+        self.stop_strays();
+        let has_removals = kept.as_ref().is_none_or(|kept| !kept.is_subset(&ids));
+        if !has_removals || fleet.call_all(&Message::Keep(ids.clone())).iter().all(|(_, answer)| answer.is_some()) {
+            *kept = Some(ids);
+        }
+    }
+
+    /// A machine that comes back may still run endpoints that were taken away from it.
+    fn stop_strays(&self) {
+        let view = self.context.fleet.view();
+        let awake: Vec<_> =
+            view.ids().into_iter().filter_map(|machine| Some((machine, view.survey(machine)?.awake.clone()))).collect();
+        drop(view);
+        for (machine, (id, serial)) in
+            awake.into_iter().flat_map(|(machine, awake)| awake.into_iter().map(move |it| (machine, it)))
+        {
+            if !self.is_assigned(&id, serial) && self.context.provisioner.refuse_if_replaced().is_ok() {
+                log::write(Level::Debug, &format!("endpoint {id}: stopping an earlier assignment"));
+                // The next round tries again.
+                let _ = self.context.fleet.call(machine, Message::Stop { id, serial });
+            }
+        }
+    }
+
+    pub(super) fn is_assigned(&self, id: &EndpointId, serial: u64) -> bool {
+        let found = self.find(Role::Control, id);
+        found.is_ok_and(|endpoint| endpoint.life().record.assignment.as_ref().is_some_and(|it| it.serial == serial))
+    }
+}

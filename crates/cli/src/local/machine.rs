@@ -1,0 +1,93 @@
+//! `ironpage machine` and `ironpage join`.
+
+use crate::arguments::machine::{Command, JoinRequest};
+use crate::error::Result;
+use crate::output::{self, Format, text};
+use crate::remote::health::HttpsClient;
+use ironpage_agent::machine::registry::Drain;
+use ironpage_cluster::cluster::Cluster;
+use ironpage_cluster::machines::{self, Invite, MachineLoad, MachineReport, Role, join};
+use ironpage_endpoint::escape::printable;
+use ironpage_endpoint::progress::{self, bytes};
+use ironpage_layout::postgres::version::release_in_words;
+use std::path::Path;
+use std::time::Duration;
+
+/// Number of endpoints that the text names for each machine. JSON has all.
+const NAMED_MAX: usize = 8;
+
+pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
+    let (cluster, how) = (Cluster::open(dir)?, |force: &bool| if *force { Drain::Forced } else { Drain::Planned });
+    match subcommand {
+        Command::Invite { ttl, listen, authority } => {
+            let request = Invite { life: Duration::from_secs(*ttl), listen: *listen, authority: authority.as_deref() };
+            let (token, address) = machines::invite(dir, &request, &HttpsClient)?;
+            progress::line(&format!(
+                "the token works once. On the new machine, run `ironpage join {address} --token-file FILE --roles compute,proxy`"
+            ));
+            output::line(&token)
+        }
+        Command::List { json } => {
+            let all = machines::list(&cluster)?;
+            output::answer(Format::of(*json), &all, || in_words(&all))
+        }
+        Command::Set { name, cpus, memory, json } => {
+            let report = machines::change_policy(&cluster, name, |policy| {
+                policy.millicpus = cpus.map_or(policy.millicpus, |given| given.0);
+                policy.memory_mib = memory.map_or(policy.memory_mib, |given| given.0);
+            })?;
+            output::answer(Format::of(*json), &report, || in_words(std::slice::from_ref(&report)))
+        }
+        Command::Drain { name, cancel: true, json, .. } => {
+            let report = machines::change_policy(&cluster, name, |policy| policy.drain = None)?;
+            output::answer(Format::of(*json), &report, || format!("machine {name} is in service again"))
+        }
+        Command::Drain { name, force, no_wait, json, .. } => {
+            let begun = machines::begin_drain(&cluster, name, how(force))?;
+            let report = if *no_wait { begun } else { machines::wait_for_drain(&cluster, name)? };
+            let state = if report.movable() == 0 { "drained" } else { "draining" };
+            output::answer(Format::of(*json), &report, || {
+                format!("machine {name} is {state}, and gets no endpoints until `ironpage machine drain {name} --cancel`")
+            })
+        }
+        Command::Remove { name, force, json } => {
+            machines::remove(&cluster, name, how(force))?;
+            output::deleted(Format::of(*json), name, || {
+                format!("machine {name} is removed. `ironpage destroy` there deletes its key and caches")
+            })
+        }
+    }
+}
+
+pub fn join(dir: &Path, JoinRequest { address, token_file, roles, name, listen, proxy_listen }: &JoinRequest) -> Result<()> {
+    let (roles, name, listen, proxy_listen) = (roles.iter().copied().collect(), name.as_deref(), *listen, *proxy_listen);
+    let member = join::join(dir, &join::Request { address, token_file, roles, name, listen, proxy_listen }, &HttpsClient)?;
+    output::line(&format!("machine {} has joined as {}", member.own.name, Role::list(&member.own.roles)))
+}
+
+fn in_words(all: &[MachineReport]) -> String {
+    let head = ["NAME", "STATE", "ROLES", "ENDPOINTS", "CPUS PROMISED", "MEMORY PROMISED", "IDLE", "POSTGRES", "PROXY"];
+    let mut lines = vec![text::table(head, all.iter().map(cells))];
+    for MachineReport { name, endpoints, .. } in all.iter().filter(|it| !it.endpoints.is_empty()) {
+        let named = Vec::from_iter(endpoints.iter().take(NAMED_MAX).map(|id| id.as_str())).join(", ");
+        lines.push(format!("awake on {name}: {named}{}", if endpoints.len() > NAMED_MAX { ", ..." } else { "" }));
+    }
+    lines.extend(all.iter().flat_map(|it| it.problems.iter().map(|problem| format!("! {}: {}", it.name, printable(problem)))));
+    lines.join("\n")
+}
+
+fn cells(report: &MachineReport) -> [String; 9] {
+    let (cpus, memory) = (|millicpus: u64| millicpus as f64 / 1000.0, |mib: u64| bytes(mib << 20));
+    let of_load = |cell: &dyn Fn(&MachineLoad) -> String| report.load.as_ref().map_or("-".into(), cell);
+    [
+        report.name.clone(),
+        report.state().into(),
+        Role::list(&report.roles),
+        report.endpoints.len().to_string(),
+        of_load(&|load| format!("{} of {}", cpus(report.promised.millicpus), cpus(load.capacity.millicpus))),
+        of_load(&|load| format!("{} of {}", memory(report.promised.memory_mib), memory(load.capacity.memory_mib))),
+        of_load(&|load| format!("{:.1} CPUs, {}", cpus(load.idle.millicpus), memory(load.idle.memory_mib))),
+        of_load(&|load| Vec::from_iter(load.postgres.iter().map(|version| release_in_words(*version))).join(",")),
+        report.proxy.map_or("-".into(), |address| address.to_string()),
+    ]
+}

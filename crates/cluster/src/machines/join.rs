@@ -1,0 +1,174 @@
+//! `ironpage join`: makes this machine's key, gets its certificate and settings from the pageserver host, and starts its services.
+
+use super::member as commands;
+use crate::cluster::{Cluster, DEFAULT_PORT_BASE, compute_dir};
+use crate::control::health::ControlClient;
+use crate::error::{Error, Result};
+use crate::settings::installation::INSTALLED_DIR;
+use ironpage_agent::machine::control::{self, PROXY_OFFSET, RELAY_OFFSET};
+use ironpage_agent::machine::invitation::Invitation;
+use ironpage_agent::machine::member::{self, Member, OwnSettings};
+use ironpage_agent::machine::{host, software, units};
+use ironpage_agent_wire::machines::{Application, Message, Role};
+use ironpage_agent_wire::{Answer, link};
+use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::programs::{self, Programs};
+use ironpage_endpoint::user::Owner;
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
+use std::io::Read;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::Duration;
+
+const RELAY_PORT: u16 = DEFAULT_PORT_BASE + RELAY_OFFSET;
+const CONNECT_TIME: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(30);
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
+
+type Listen = Option<(IpAddr, Option<u16>)>;
+
+pub struct Request<'a> {
+    /// Of the pageserver host, with or without a port.
+    pub address: &'a str,
+    /// `-` is standard input.
+    pub token_file: &'a Path,
+    pub roles: BTreeSet<Role>,
+    pub name: Option<&'a str>,
+    pub listen: Listen,
+    pub proxy_listen: Listen,
+}
+
+/// A join that was interrupted can be repeated with the same token.
+pub fn join(dir: &Path, request: &Request<'_>, client: &dyn ControlClient) -> Result<Member> {
+    let (invitation, has_proxy) = (read_token(request.token_file)?, request.roles.contains(&Role::Proxy));
+    if request.proxy_listen.is_some() && !has_proxy {
+        return Err(Error::Refused("--proxy-listen needs the role proxy: add it to --roles".into()));
+    }
+    let (scheduler, own_ip) = find_host(request.address)?;
+    let address =
+        |given: Listen, default: IpAddr, port| given.map_or((default, port), |(ip, own)| (ip, own.unwrap_or(port))).into();
+    let relay = host::seen_from(scheduler, address(request.listen, own_ip, RELAY_PORT))?;
+    let everywhere = if own_ip.is_loopback() || own_ip.is_ipv6() { relay.ip() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let proxy: Option<SocketAddr> =
+        has_proxy.then(|| address(request.proxy_listen, everywhere, DEFAULT_PORT_BASE + PROXY_OFFSET));
+    if relay.ip().is_loopback() && !scheduler.ip().is_loopback() {
+        return Err(Error::Refused(format!("other machines cannot reach this one at {relay}: give another --listen")));
+    }
+    let dir = &prepare_dir(dir)?;
+    let has_units = fs::canonicalize(INSTALLED_DIR).is_ok_and(|installed| installed == *dir) && units::is_running();
+    let program = Programs::find()?.ironpage.with_file_name("ironpage-proxy");
+    // Its package also has the units.
+    if (has_proxy || has_units) && !program.is_file() {
+        return Err(programs::missing("ironpage-proxy", program.parent().unwrap_or(&program)).into());
+    }
+    let _lock = Cluster::lock(dir)?;
+    let own = OwnSettings {
+        format: member::FORMAT,
+        name: request.name.map_or_else(host::host_name, String::from),
+        roles: request.roles.clone(),
+        relay,
+        proxy,
+        compute_dir: compute_dir(dir, &Owner::of_postgres()?)?,
+        first_user: Member::open(dir).map_or_else(|_| control::random_first_user(), |earlier| Ok(earlier.own.first_user))?,
+        has_units,
+    };
+    // The services of an earlier join may have these ports, and stop only once the cluster has agreed.
+    let is_again = Member::is_in(dir);
+    if !is_again {
+        check_ports(&own)?;
+    }
+    let member = apply(dir, own, scheduler, invitation)?;
+    member.save()?;
+    if is_again {
+        commands::clear(&member)?;
+    }
+    commands::start(&member, client).and_then(|()| commands::wait_for_contact(&member)).map_err(|error| {
+        Error::Refused(format!("this machine has joined, but does not work yet: {error}. Then run `ironpage up` here"))
+    })?;
+    Ok(member)
+}
+
+fn apply(dir: &Path, own: OwnSettings, scheduler: SocketAddr, invitation: Invitation) -> Result<Member> {
+    let reached =
+        |proxy: SocketAddr| if proxy.ip().is_unspecified() { SocketAddr::new(own.relay.ip(), proxy.port()) } else { proxy };
+    let application = Application {
+        token: invitation.secret,
+        name: own.name.clone(),
+        roles: own.roles.clone(),
+        relay: own.relay,
+        proxy: own.proxy.map(reached),
+        public_key: Member::prepare_key(dir)?,
+        software: software::find(),
+    };
+    match link::call(&member::scheduler_at(scheduler, &invitation.authority), None, Message::Join(application.into()), PATIENCE) {
+        Ok(Answer::Joined(cluster)) => Ok(Member { dir: dir.into(), own, cluster: *cluster }),
+        Ok(_) => Err(Error::Refused(format!("{scheduler} gives a wrong answer: install the same release on both machines"))),
+        Err(link::Error::Refused(refusal)) => Err(Error::Refused(format!("the pageserver host refuses: {refusal}"))),
+        Err(link::Error::Silent { why, .. }) => Err(Error::Refused(format!(
+            "{scheduler} does not answer as the token's pageserver host ({why}): use the address that `ironpage machine invite` has printed, \
+             and check the clocks"
+        ))),
+    }
+}
+
+fn read_token(path: &Path) -> Result<Invitation> {
+    if path.to_string_lossy().starts_with("ipj_") {
+        return Err(Error::Refused(
+            "--token-file takes a file with the token, or -, because every user can read arguments".into(),
+        ));
+    }
+    let source: Box<dyn Read> =
+        if path == "-" { Box::new(std::io::stdin()) } else { Box::new(File::open(path).at("read", path)?) };
+    let mut bytes = Vec::new();
+    source.take(TOKEN_BYTES_MAX).read_to_end(&mut bytes).at("read", path)?;
+    let wrong = || {
+        format!(
+            "{} has no complete token: it needs the one line from `ironpage machine invite` that begins with ipj_",
+            path.display()
+        )
+    };
+    Invitation::parse(&bytes).ok_or_else(|| Error::Refused(wrong()))
+}
+
+/// The first address of the name that takes a connection, and this machine's address on the way there.
+fn find_host(text: &str) -> Result<(SocketAddr, IpAddr)> {
+    let found = text.to_socket_addrs().or_else(|_| (text, RELAY_PORT).to_socket_addrs());
+    let mut failure = format!("'{}' leads to no address", ironpage_endpoint::escape::printable(text));
+    for address in found.into_iter().flatten() {
+        match TcpStream::connect_timeout(&address, CONNECT_TIME).and_then(|socket| socket.local_addr()) {
+            Ok(own) => return Ok((address, own.ip())),
+            Err(error) => failure = format!("cannot connect to {address}: {error}"),
+        }
+    }
+    Err(Error::Refused(format!("{failure}. Use the address that `ironpage machine invite` has printed, and check the firewall")))
+}
+
+fn prepare_dir(dir: &Path) -> Result<std::path::PathBuf> {
+    DirBuilder::new().recursive(true).mode(0o755).create(dir).at("create directory", dir)?;
+    let mut names = fs::read_dir(dir).at("list", dir)?.flatten().map(|entry| entry.file_name());
+    let is_ours = |name: &str| name == "lost+found" || commands::FILES.iter().any(|ours| name.starts_with(ours));
+    // Those names are only ours beside our key.
+    let is_leftover =
+        |name: &str| is_ours(name) && (["lost+found", "cluster.lock"].contains(&name) || dir.join("control").is_dir());
+    match names.find(|name| !name.to_str().is_some_and(is_leftover)) {
+        _ if dir.join("cluster.json").exists() => {
+            Err(Error::Refused(format!("{} has a cluster of its own: run `ironpage join` on another machine", dir.display())))
+        }
+        Some(name) if !Member::is_in(dir) => Err(Error::Refused(format!(
+            "{} has other files, such as {name:?}: choose an empty directory with --dir",
+            dir.display()
+        ))),
+        _ => Ok(fs::canonicalize(dir).at("find", dir)?),
+    }
+}
+
+fn check_ports(own: &OwnSettings) -> Result<()> {
+    let addresses = [("--listen", own.relay)].into_iter().chain(own.proxy.map(|proxy| ("--proxy-listen", proxy)));
+    let bind = |(flag, address)| {
+        TcpListener::bind(address)
+            .map_err(|error| Error::Refused(format!("cannot listen at {address}: {error}; give another {flag}")))
+    };
+    addresses.map(bind).collect::<Result<Vec<_>>>().map(drop)
+}

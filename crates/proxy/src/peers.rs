@@ -1,0 +1,49 @@
+//! Learns from the agent where the other proxies are, and how many connections they have.
+
+use crate::{Proxy, lock};
+use ironpage_agent_wire::{Code, Proxies};
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+const AGENT_TIME: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub struct Peers {
+    addresses: Mutex<Vec<SocketAddr>>,
+    /// When the agent was last asked, and whether this proxy could take logins then.
+    last: tokio::sync::Mutex<Option<(Instant, bool)>>,
+}
+
+impl Peers {
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        lock(&self.addresses).clone()
+    }
+}
+
+pub async fn follow(proxy: &Proxy) {
+    loop {
+        takes_logins(proxy).await;
+        sleep(Proxies::EVERY).await;
+    }
+}
+
+/// Asks the agent, unless that has just been done.
+pub async fn takes_logins(proxy: &Proxy) -> bool {
+    let mut last = proxy.peers.last.lock().await;
+    if let Some((_, takes_logins)) = last.filter(|(at, _)| at.elapsed() < Proxies::EVERY / 2) {
+        return takes_logins;
+    }
+    let takes_logins = match timeout(AGENT_TIME, proxy.agent.proxies(proxy.connections.own())).await {
+        Ok(Ok(Proxies { addresses, connections, is_draining })) => {
+            *lock(&proxy.peers.addresses) = addresses;
+            proxy.connections.set_others(connections);
+            !is_draining
+        }
+        // An agent of an earlier release does not know the request.
+        Ok(Err(error)) => error.code() == Code::Failed,
+        Err(_) => false,
+    };
+    last.insert((Instant::now(), takes_logins)).1
+}
