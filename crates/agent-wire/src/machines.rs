@@ -24,6 +24,8 @@ pub struct MachineId(pub u64);
 impl MachineId {
     /// Whichever machine is the pageserver host.
     pub const HOST: MachineId = MachineId(0);
+    /// Stands for the machine of an endpoint whose record was lost. No machine gets this id.
+    pub const UNKNOWN: MachineId = MachineId(1);
 
     /// The CA puts no name under `.ironpage.internal` into any other certificate.
     pub fn in_certificate(self) -> String {
@@ -179,6 +181,8 @@ pub struct Application {
     pub relay: SocketAddr,
     pub proxy: Option<SocketAddr>,
     pub public_key: Vec<u8>,
+    /// A hash of its private key. Only the same machine can repeat a join, because every handshake shows the public key.
+    pub receipt: Secret,
     pub software: Software,
 }
 
@@ -281,6 +285,9 @@ pub struct Ending {
     pub later_placement: Option<u32>,
     /// Only this machine has its unlogged tables, because the pageserver has not taken them.
     pub has_only_copy: bool,
+    /// The scheduler sets this if the start has failed, because another machine may do better.
+    #[serde(skip)]
+    pub was_never_ready: bool,
 }
 
 /// How to reach a machine's relay.

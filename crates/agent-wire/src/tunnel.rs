@@ -81,7 +81,8 @@ async fn attach(relay: &Relay, ticket: Ticket) -> io::Result<(Answer, impl Async
     Ok((serde_json::from_slice(&line)?, stream))
 }
 
-/// The session of a machine that has vanished would keep its locks. The kernel gives it up after 30 s of silence.
+/// The session of a machine that has vanished would keep its locks. The kernel gives it up after 30 s of silence, unless an answer
+/// is on its way. TCP_USER_TIMEOUT would cover that, but would also end clients that pause while they read a result.
 pub fn tune(socket: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, Duration::from_secs(10))?;

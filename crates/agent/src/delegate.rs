@@ -30,15 +30,15 @@ struct Delegate<'a> {
     endpoint: &'a Endpoint,
     machine: MachineId,
     name: String,
-    token: Option<(Instant, Secret)>,
+    renewed_at: Option<Instant>,
     /// When the wake-up began, until Postgres is up.
     waking: Option<Instant>,
 }
 
 /// Returns `None` if the endpoint needs another machine.
 pub fn run(endpoint: &Endpoint, machine: MachineId, order: Order) -> Option<Ending> {
-    let name = endpoint.context.fleet.view().name(machine).unwrap_or("that has left").to_string();
-    let mut delegate = Delegate { endpoint, machine, name, token: None, waking: (order == Order::New).then(Instant::now) };
+    let name = endpoint.context.fleet.view().name(machine).unwrap_or("(unknown)").to_string();
+    let mut delegate = Delegate { endpoint, machine, name, renewed_at: None, waking: (order == Order::New).then(Instant::now) };
     if order == Order::New
         && let Err(error) = delegate.prepare()
     {
@@ -55,8 +55,17 @@ impl Delegate<'_> {
     fn prepare(&mut self) -> Result<()> {
         self.endpoint.save(|record| record.access = quota::access(&record.definition))?;
         self.endpoint.context.provisioner.refuse_if_replaced()?;
-        self.token = Some((Instant::now(), self.endpoint.context.provisioner.token(&self.endpoint.record())?));
-        Ok(())
+        self.token(&self.endpoint.record()).map(drop)
+    }
+
+    /// Reads the file each time, because `ironpage tokens renew` writes it too.
+    fn token(&mut self, record: &Record) -> Result<Secret> {
+        let provisioner = &self.endpoint.context.provisioner;
+        if self.renewed_at.is_none_or(|at| at.elapsed() >= RENEW_EVERY) {
+            provisioner.prepare_token(record)?;
+            self.renewed_at = Some(Instant::now());
+        }
+        provisioner.token(record).inspect_err(|_| self.renewed_at = None)
     }
 
     fn follow(&mut self, mut order: Order) -> Option<Ending> {
@@ -64,12 +73,19 @@ impl Delegate<'_> {
         loop {
             let record = self.endpoint.record();
             let why = match self.message(&record).map(|message| fleet.call(self.machine, message)) {
-                Ok(Ok(Answer::Progress(None))) => return Some(Ending::default()),
+                // The order may still be on its way there.
+                Ok(Ok(Answer::Progress(None))) => {
+                    order = Order::New;
+                    format!("machine {} has not got its order", self.name)
+                }
                 Ok(Ok(Answer::Progress(Some(progress)))) => {
                     order = Order::Sent;
                     if matches!(progress.report.state, State::Suspended | State::Failed) {
                         let located = |text: Option<String>| text.map(|text| format!("on machine {}, {text}", self.name));
-                        let ending = progress.ending;
+                        let ending = Ending {
+                            was_never_ready: self.waking.is_some() && progress.ending.failure.is_some(),
+                            ..progress.ending
+                        };
                         return Some(Ending { failure: located(ending.failure), warning: located(ending.warning), ..ending });
                     }
                     self.show(*progress);
@@ -103,10 +119,7 @@ impl Delegate<'_> {
         if self.endpoint.life().must_suspend {
             return Ok(Message::Stop { id: record.id().clone(), serial: assignment.serial });
         }
-        let token = match self.token.as_ref().filter(|(at, _)| at.elapsed() < RENEW_EVERY) {
-            Some((_, token)) => token.clone(),
-            None => self.token.insert((Instant::now(), self.endpoint.context.provisioner.token(record)?)).1.clone(),
-        };
+        let token = self.token(record)?;
         let life = self.endpoint.life();
         let idle = life.last_used.filter(|_| life.waiting == 0).map(|at| at.elapsed()).unwrap_or_default();
         Ok(Message::Run(Box::new(machines::Order {
@@ -170,6 +183,8 @@ impl Delegate<'_> {
                 }
             }
             self.endpoint.save(|record| (record.placement, record.assignment) = (next.placement, None))?;
+        } else {
+            self.endpoint.save(|record| record.placement = record.placement.saturating_add(1))?;
         }
         self.say(Level::Warn, &format!("it is taken away from machine {}", self.name));
         Ok(())

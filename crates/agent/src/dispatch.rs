@@ -2,6 +2,7 @@
 
 use crate::delegate::{self, Order};
 use crate::endpoint::Endpoint;
+use crate::fleet::Wishes;
 use crate::mutex::lock;
 use crate::worker::{self, Worker};
 use ironpage_agent_wire::machines::{Ending, MachineId, Resources};
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// How many machines or placement numbers one wake-up tries.
 const ATTEMPTS_MAX: usize = 5;
-/// How long a wake-up waits for a machine that is out of service, if no other one has room.
+/// How long a wake-up waits for a machine that is out of service, if no other one has room or its unlogged tables.
 const ROOM_PATIENCE: Duration = Duration::from_secs(60);
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
 
@@ -36,21 +37,40 @@ pub fn run(endpoint: &Endpoint) {
 }
 
 fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
+    let mut first_failure = None::<(MachineId, Ending)>;
     for _ in 0..ATTEMPTS_MAX {
-        let Some((machine, order)) = place(endpoint)? else { return Ok(Ending::default()) };
+        let (machine, order) = match place(endpoint, first_failure.as_ref().map(|(machine, _)| *machine)) {
+            Ok(Some(placed)) => placed,
+            Ok(None) => return Ok(Ending::default()),
+            Err(error) => return first_failure.map(|(_, ending)| ending).ok_or(error),
+        };
         let ending =
             if machine == MachineId::HOST { Some(Worker::run(endpoint)) } else { delegate::run(endpoint, machine, order) };
         let later = ending.as_ref().and_then(|ending| ending.later_placement);
         endpoint.save(|record| {
-            record.end_assignment(ending.as_ref().is_some_and(|ending| ending.has_only_copy));
+            match ending.as_ref().filter(|ending| ending.failure.is_none() || ending.has_only_copy) {
+                Some(ending) => record.end_assignment(ending.has_only_copy),
+                // The files of its last clean stop may be untouched.
+                None => record.assignment = None,
+            }
             // This record was lost, or another endpoint has had the branch.
             record.placement = later.map_or(record.placement, |later| later.saturating_add(1));
         })?;
         match ending {
+            Some(ending) if later.is_none() && ending.was_never_ready && !ending.has_only_copy && first_failure.is_none() => {
+                log::write(
+                    Level::Warn,
+                    &format!("endpoint {}: {}", endpoint.record().id(), ending.failure.as_deref().unwrap_or_default()),
+                );
+                first_failure = Some((machine, ending));
+            }
             Some(ending) if later.is_none() => return Ok(ending),
-            _ if endpoint.life().must_suspend => return Ok(Ending::default()),
-            _ => endpoint.change(|life| life.state = State::Starting),
+            _ => {}
         }
+        if endpoint.life().must_suspend {
+            return Ok(Ending::default());
+        }
+        endpoint.change(|life| life.state = State::Starting);
         let id = endpoint.record().id().clone();
         endpoint.context.fleet.view().promises.remove(&id);
     }
@@ -58,7 +78,7 @@ fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
 }
 
 /// Promises the endpoint its minimum on a machine. `None` if it is suspended first.
-fn place(endpoint: &Endpoint) -> Result<Option<(MachineId, Order)>> {
+fn place(endpoint: &Endpoint, failed_on: Option<MachineId>) -> Result<Option<(MachineId, Order)>> {
     let (began, context) = (Instant::now(), &endpoint.context);
     loop {
         let record = endpoint.record();
@@ -69,9 +89,10 @@ fn place(endpoint: &Endpoint) -> Result<Option<(MachineId, Order)>> {
             return Ok(Some((machine, Order::Sent)));
         }
         let reserved = view.reservations.remove(id).map(|(machine, _)| machine);
+        let can_wait = failed_on.is_none() && began.elapsed() < ROOM_PATIENCE;
+        let wishes = Wishes { kept_on: record.kept_on, reserved, failed_on, can_wait };
         // The control plane runs on this machine, so its tables would gain nothing on another.
-        let chosen =
-            if *id == EndpointId::of_metadata() { Ok(MachineId::HOST) } else { view.choose(need, reserved.or(record.kept_on)) };
+        let chosen = if *id == EndpointId::of_metadata() { Ok(MachineId::HOST) } else { view.choose(need, wishes) };
         view.promises.extend(chosen.as_ref().ok().map(|machine| (id.clone(), (*machine, need))));
         let has_machines = view.registry.is_some();
         drop(view);
@@ -81,15 +102,14 @@ fn place(endpoint: &Endpoint) -> Result<Option<(MachineId, Order)>> {
                     let warning = "its unlogged tables are empty, because their only copy is on a machine that could not run it";
                     log::write(Level::Warn, &format!("endpoint {id}: {warning}"));
                     endpoint.life().stop_warning = Some(warning.into());
+                    endpoint.save(|record| record.kept_on = None)?;
                 }
                 if has_machines {
                     endpoint.assign(machine)?;
                 }
                 return Ok(Some((machine, Order::New)));
             }
-            Err(shortage) if shortage.may_pass && began.elapsed() < ROOM_PATIENCE => {
-                endpoint.life().message = Some(shortage.message)
-            }
+            Err(shortage) if shortage.may_pass => endpoint.life().message = Some(shortage.message),
             Err(shortage) => return Err(Error::Refused(shortage.message)),
         }
         if endpoint.wait_while(endpoint.life(), ROOM_PAUSE, |life| !life.must_suspend).must_suspend {

@@ -1,7 +1,9 @@
 //! Moves the endpoints off draining machines. Pooled clients only wait: each pool lets its transactions end first, and begins no new one.
 
 use crate::endpoint::{Context, Endpoint};
+use crate::fleet::Wishes;
 use crate::machine::access;
+use crate::machine::registry::Drain;
 use crate::machine::settings::Machine;
 use crate::mutex::lock;
 use crate::{quota, wakeup};
@@ -32,9 +34,16 @@ pub fn step(context: &Context, machine: &Machine, endpoints: &[Arc<Endpoint>]) {
         }
         let (id, need) = (life.record.id().clone(), Resources::minimum_of(life.record.definition.size));
         drop(life);
-        let Some(from) = draining_machine_of(context, &id).filter(|_| moving < MOVES_MAX) else { continue };
+        let from = draining_machine_of(context, &id);
+        let is_planned = from.is_some_and(|from| context.fleet.view().drain(from) == Some(Drain::Planned));
+        endpoint.life().is_held_back &= is_planned;
+        let Some(from) = from.filter(|_| moving < MOVES_MAX) else { continue };
         // Its unlogged tables travel through the pageserver.
         let reserved = match has_pageserver.get_or_insert_with(|| access::is_answered(machine)) {
+            _ if endpoint.life().is_held_back => Err(
+                "the pageserver has not taken its unlogged tables. Cancel the drain and try again, or give them up with --force"
+                    .into(),
+            ),
             true => reserve(context, &id, need, from),
             false => Err("the pageserver does not answer".into()),
         };
@@ -61,7 +70,7 @@ fn draining_machine_of(context: &Context, id: &EndpointId) -> Option<MachineId> 
 
 fn reserve(context: &Context, id: &EndpointId, need: Resources, from: MachineId) -> Result<(), String> {
     let mut view = context.fleet.view();
-    let to = view.choose(need, None).map_err(|shortage| shortage.message)?;
+    let to = view.choose(need, Wishes::default()).map_err(|shortage| shortage.message)?;
     if to == from {
         return Err("no other machine has the role compute. Let one join, or cancel the drain".into());
     }
@@ -76,7 +85,7 @@ fn relocate(endpoint: &Arc<Endpoint>) {
     // It may have been suspended meanwhile, or the drain cancelled.
     let is_wanted = !endpoint.life().must_suspend;
     let stopped = (is_wanted && draining_machine_of(&endpoint.context, &id).is_some()).then(|| endpoint.stop());
-    endpoint.change(|life| life.moving_since = None);
+    endpoint.change(|life| (life.moving_since, life.is_held_back) = (None, stopped.is_some() && life.record.kept_on.is_some()));
     let allows = |definition: &Definition| match definition.gate {
         Gate::Open => quota::check_open(definition),
         Gate::Held => Err(Refusal::new(Code::Unavailable, "the control plane is changing it")),

@@ -81,6 +81,8 @@ pub struct Life {
     pub pools: Pools,
     /// Set while a drain moves it. New connections wait meanwhile.
     pub moving_since: Option<Instant>,
+    /// A move has failed, because the pageserver has not taken its unlogged tables.
+    pub is_held_back: bool,
     /// The requests that wait for it to run.
     pub waiting: u32,
     pub must_suspend: bool,
@@ -132,6 +134,7 @@ impl Endpoint {
             is_unvisited: false,
             pools: Pools::default(),
             moving_since: None,
+            is_held_back: false,
             last_used_elsewhere: None,
             waiting: 0,
             must_suspend: false,

@@ -56,10 +56,13 @@ impl Provisioner {
         self.with(record, |machine, endpoint| access::refresh(machine, endpoint, access::Renew::IfDue))
     }
 
-    /// A valid token for an endpoint on another machine.
+    /// Makes sure that an endpoint on another machine has a valid token.
+    pub fn prepare_token(&self, record: &Record) -> Result<()> {
+        self.with(record, access::prepare)
+    }
+
     pub fn token(&self, record: &Record) -> Result<Secret> {
         self.with(record, |machine, endpoint| {
-            access::prepare(machine, endpoint)?;
             let token = std::fs::read_to_string(machine.access_dir(endpoint).join(TOKEN));
             token.map(Secret).map_err(|_| Error::BranchGone(endpoint.branch.clone()))
         })

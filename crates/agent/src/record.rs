@@ -58,7 +58,7 @@ impl Record {
     }
 
     pub fn end_assignment(&mut self, has_only_copy: bool) {
-        self.kept_on = self.assignment.take().filter(|_| has_only_copy).map(|assignment| assignment.machine);
+        self.kept_on = Some(self.assignment.take().map_or(MachineId::HOST, |it| it.machine)).filter(|_| has_only_copy);
     }
 
     pub fn id(&self) -> &EndpointId {

@@ -160,7 +160,10 @@ fn restart_control(
 
 /// Waits until the safekeeper has all that running endpoints have committed so far. Commits need it when the next one stops.
 fn wait_until_caught_up(cluster: &Cluster, daemon: &Daemon, signals: &Signals) -> Result<()> {
-    let written = served_timelines(cluster);
+    let mut written = served_timelines(cluster);
+    written.extend(
+        hosted::elsewhere(&cluster.machine()).iter().filter_map(|it| Some(cluster.api().branch(&it.tenant, &it.branch).ok()?.id)),
+    );
     let states = daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT)?;
     let all = states.iter().filter_map(State::reply).flat_map(|reply| &reply.timelines);
     let goals: Vec<_> = all.filter(|timeline| written.contains(&timeline.timeline)).collect();

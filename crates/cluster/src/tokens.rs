@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::settings::installation::CONFIG_DIR;
 use crate::{certs, place};
 use ironpage_agent::machine::access::{self, Renew};
+use ironpage_agent::machine::hosted;
 use ironpage_auth::credentials::{AUTHORITIES, SIGNING_KEY, TOKEN};
 use ironpage_auth::renewal::TTL_SECONDS_MAX;
 use ironpage_auth::token::{Signer, in_words};
@@ -70,7 +71,7 @@ fn without_tls() -> Error {
 pub fn renew(dir: &Path, show: impl Fn(&str, Option<SystemTime>) -> Result<()>) -> Result<()> {
     let (cluster, _lock) = Cluster::locked(dir)?;
     cluster.credentials().ok_or_else(without_tls)?;
-    let endpoints = cluster.all_endpoints();
+    let endpoints = [cluster.all_endpoints(), hosted::elsewhere(&cluster.machine())].concat();
     let renewed = endpoints.iter().map(|endpoint| {
         access::refresh(&cluster.machine(), endpoint, Renew::Now)?;
         show(&endpoint.name, access::claims(&cluster.machine(), endpoint).map(|claims| claims.expires))

@@ -15,9 +15,14 @@ const MACHINES_MAX: usize = 256;
 pub fn admit(machine: &Machine, application: &Application) -> Result<ClusterSettings> {
     let invitation = secrets::hash(application.token.0.as_bytes());
     let settings = Registry::change(machine, |registry| {
-        let is_repeated = |entry: &mut Entry| entry.invitation == invitation && entry.public_key == application.public_key;
-        let earlier = registry.machines.extract_if(.., is_repeated).next();
-        if earlier.is_none() && registry.invitations.remove(&invitation).is_none_or(|expiry| expiry < invitation::now()) {
+        let Application { name, roles, relay, proxy, public_key, receipt, .. } = application.clone();
+        let receipt = secrets::hash(format!("{invitation} {}", receipt.0).as_bytes());
+        let is_repeated =
+            |it: &&Entry| (&it.invitation, &it.name, &it.roles, it.relay, it.proxy) == (&receipt, &name, &roles, relay, proxy);
+        if let Some(earlier) = registry.machines.iter().find(is_repeated) {
+            return settings::of(machine, registry, earlier);
+        }
+        if registry.invitations.remove(&invitation).is_none_or(|expiry| expiry < invitation::now()) {
             return Err(Error::Refused(
                 "the token has been used, or has expired: `ironpage machine invite` makes a new one".into(),
             ));
@@ -25,12 +30,11 @@ pub fn admit(machine: &Machine, application: &Application) -> Result<ClusterSett
         if let Some(why) = objection(registry, application) {
             return Err(Error::Refused(why));
         }
-        let Application { name, roles, relay, proxy, public_key, .. } = application.clone();
         // JSON readers keep 53 bits.
         let random = secrets::random_bytes()?.iter().take(6).fold(1, |id, byte| id << 8 | u64::from(*byte));
-        let (id, policy) = earlier.map_or((MachineId(random), Policy::default()), |earlier| (earlier.id, earlier.policy));
+        let (id, policy) = (MachineId(random), Policy::default());
         let certificate = CaDir::open(&machine.ca_dir)?.certify(id, &name, &roles, &public_key)?;
-        let entry = Entry { id, name, roles, relay, proxy, policy, invitation, public_key, certificate };
+        let entry = Entry { id, name, roles, relay, proxy, policy, invitation: receipt, public_key, certificate };
         registry.machines.push(entry.clone());
         settings::of(machine, registry, &entry)
     })?;

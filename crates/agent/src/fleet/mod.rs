@@ -25,6 +25,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use view::View;
+pub use view::Wishes;
 
 const SURVEY_PATIENCE: Duration = Duration::from_secs(3);
 /// The scheduler's own certificate is made anew after this time.

@@ -1,7 +1,7 @@
 //! The scheduler's knowledge of the machines, and its promises to endpoints. This does no I/O.
 
 use super::choice::{self, Candidate};
-use crate::machine::registry::Registry;
+use crate::machine::registry::{Drain, Registry};
 use crate::machine::software;
 use ironpage_agent_wire::EndpointId;
 use ironpage_agent_wire::machines::{MachineId, MachineLoad, MachineReport, Resources, Role, Survey};
@@ -21,6 +21,16 @@ pub struct View {
     pub promises: BTreeMap<EndpointId, (MachineId, Resources)>,
     /// The same for the next wake-up of an endpoint that is moving.
     pub reservations: BTreeMap<EndpointId, (MachineId, Resources)>,
+}
+
+/// The circumstances of one wake-up.
+#[derive(Clone, Copy, Default)]
+pub struct Wishes {
+    /// The machine with the only copy of its unlogged tables. It takes the endpoint even during a planned drain.
+    pub kept_on: Option<MachineId>,
+    pub reserved: Option<MachineId>,
+    pub failed_on: Option<MachineId>,
+    pub can_wait: bool,
 }
 
 /// Why no machine takes an endpoint.
@@ -47,7 +57,11 @@ impl View {
     }
 
     pub fn is_draining(&self, id: MachineId) -> bool {
-        self.registry.as_ref().and_then(|it| it.policy(id)).is_some_and(|policy| policy.drain.is_some())
+        self.drain(id).is_some()
+    }
+
+    pub fn drain(&self, id: MachineId) -> Option<Drain> {
+        self.registry.as_ref()?.policy(id)?.drain
     }
 
     pub fn name(&self, id: MachineId) -> Option<&str> {
@@ -57,6 +71,12 @@ impl View {
 
     pub fn survey(&self, id: MachineId) -> Option<&Survey> {
         self.surveys.get(&id)?.as_ref().ok()
+    }
+
+    /// Whether a joined machine runs this endpoint, or does not say.
+    pub fn may_run(&self, endpoint: &EndpointId) -> bool {
+        let mut others = self.ids().into_iter().filter(|id| *id != MachineId::HOST && self.computes(*id));
+        others.any(|id| self.survey(id).is_none_or(|survey| survey.awake.contains_key(endpoint)))
     }
 
     fn promised(&self, id: MachineId) -> Resources {
@@ -93,21 +113,28 @@ impl View {
     }
 
     /// The caller notes the promise under the same lock.
-    pub fn choose(&self, need: Resources, preferred: Option<MachineId>) -> Result<MachineId, Shortage> {
+    pub fn choose(&self, need: Resources, wishes: Wishes) -> Result<MachineId, Shortage> {
         if !self.has_choice() {
             return Ok(MachineId::HOST);
         }
         let mut open = self.ids();
-        open.retain(|id| self.computes(*id) && !self.is_draining(*id));
+        let is_open = |id| self.drain(id).is_none_or(|drain| drain == Drain::Planned && wishes.kept_on == Some(id));
+        open.retain(|id| self.computes(*id) && is_open(*id) && wishes.failed_on != Some(*id));
+        if wishes.can_wait && wishes.kept_on.is_some_and(|id| open.contains(&id) && self.obstacle(id).is_some()) {
+            return Err(Shortage {
+                message: "it waits for the machine that has the only copy of its unlogged tables".into(),
+                may_pass: true,
+            });
+        }
         let candidate = |id: &MachineId| {
             let (id, Survey { total, idle, .. }) = (*id, self.survey(*id).filter(|_| self.obstacle(*id).is_none())?);
             let (capacity, promised, is_complete) = (self.capacity(id)?, self.promised(id), self.shortfall(id).is_none());
             Some(Candidate { id, capacity, promised, total: *total, idle: *idle, is_complete })
         };
         let candidates: Vec<_> = open.iter().filter_map(candidate).collect();
-        choice::best(&candidates, need, preferred).ok_or_else(|| {
-            let may_pass = candidates.len() < open.len();
-            let advice = match may_pass {
+        choice::best(&candidates, need, wishes.kept_on.or(wishes.reserved)).ok_or_else(|| {
+            let may_pass = wishes.can_wait && candidates.len() < open.len();
+            let advice = match candidates.len() < open.len() {
                 true => ", and a machine is out of service. `ironpage machine list` on the server shows why",
                 false => {
                     ". Suspend other endpoints, lower the minimum, or add capacity: see `ironpage machine list` on the server"

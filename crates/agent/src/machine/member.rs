@@ -11,7 +11,7 @@ use super::control::ControlSettings;
 use super::secrets;
 use super::settings::Machine;
 use ironpage_agent_wire::link::Caller;
-use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Relay, Role};
+use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Relay, Role, Secret};
 use ironpage_auth::ca;
 use ironpage_auth::credentials::{AUTHORITIES, IDENTITY, TOKEN_KEYS};
 use ironpage_endpoint::error::AtPath;
@@ -67,15 +67,21 @@ impl Member {
         Ok(Member { cluster: read(&dir, CLUSTER_FILE)?, own, dir })
     }
 
-    /// Makes the machine's key, unless an earlier attempt has left one. Returns its public half.
-    pub fn prepare_key(dir: &Path) -> Result<Vec<u8>> {
-        if let Some(public) = fs::read_to_string(dir.join(KEY_FILE)).ok().and_then(|pem| ca::public_key(&pem)) {
-            return Ok(public);
+    /// Whether a join has begun in this directory.
+    pub fn has_key_in(dir: &Path) -> bool {
+        dir.join(KEY_FILE).exists() || dir.join(CLUSTER_FILE).exists() && Member::is_in(dir)
+    }
+
+    /// Makes the machine's key, unless an earlier attempt has left one. Returns its public half, and the receipt for a join.
+    pub fn prepare_key(dir: &Path) -> Result<(Vec<u8>, Secret)> {
+        let of = |pem: &str| Some((ca::public_key(pem)?, Secret(secrets::hash(pem.as_bytes()))));
+        if let Some(earlier) = fs::read_to_string(dir.join(KEY_FILE)).ok().and_then(|pem| of(&pem)) {
+            return Ok(earlier);
         }
         let (private, key) = (dir.join(PRIVATE_DIR), ca::generate_key()?);
         DirBuilder::new().recursive(true).mode(0o700).create(&private).at("create directory", &private)?;
         files::replace(&dir.join(KEY_FILE), key.as_bytes(), 0o600, Lasting::Durable)?;
-        Ok(ca::public_key(&key).expect("the key was just made"))
+        Ok(of(&key).expect("the key was just made"))
     }
 
     /// Writes the files that differ.

@@ -30,7 +30,7 @@ pub struct Entry {
     pub relay: SocketAddr,
     pub proxy: Option<SocketAddr>,
     pub policy: Policy,
-    /// The hash of its token. A join whose answer was lost can be repeated with the same key.
+    /// The hash of its token and its receipt, with which it can repeat a join whose answer was lost.
     pub invitation: String,
     pub public_key: Vec<u8>,
     pub certificate: String,

@@ -48,8 +48,7 @@ impl Scheduler {
 
 /// Stops the endpoints that run on other machines. One on a machine that does not answer gets a warning, and stays assigned there.
 pub fn stop_all(machine: &Machine) -> Result<()> {
-    let mut endpoints = hosted::all(machine);
-    endpoints.retain(|endpoint| endpoint.hosted.as_ref().is_some_and(|record| record.elsewhere().is_some()));
+    let endpoints = hosted::elsewhere(machine);
     if endpoints.is_empty() || machine.member.is_some() || machine.relay().is_none() {
         return Ok(());
     }
@@ -76,7 +75,7 @@ fn stop(scheduler: &Scheduler, entry: &Entry, record: &Record) -> Result<bool> {
     while began.elapsed() < STOP_PATIENCE {
         let answer = scheduler.call(entry, Message::Stop { id: id.clone(), serial }, PATIENCE);
         let Answer::Progress(Some(progress)) = answer.map_err(|error| Error::Refused(error.to_string()))? else {
-            return Ok(false);
+            return Err(Error::Refused(format!("its order has not reached machine {} yet", entry.name)));
         };
         if matches!(progress.report.state, State::Suspended | State::Failed) {
             progress.ending.warning.iter().for_each(|warning| progress::line(&format!("warning: endpoint {id}: {warning}")));

@@ -17,7 +17,11 @@ pub fn find() -> Software {
     Software {
         ironpage: env!("CARGO_PKG_VERSION").into(),
         architecture: std::env::consts::ARCH.into(),
-        glibc: sys::libc_version(),
+        // This process may still have the library from before an upgrade.
+        glibc: output(Command::new("getconf").arg("GNU_LIBC_VERSION"))
+            .split_whitespace()
+            .nth(1)
+            .map_or_else(sys::libc_version, String::from),
         locales: output(Command::new("locale").arg("-a")).lines().map(String::from).collect(),
         postgres: servers.filter_map(|server| Some((server.major.number(), postgres(&server)?))).collect(),
     }

@@ -97,7 +97,10 @@ impl Server {
             Message::Configure(settings) => self.configure(*settings).map(done)?,
             Message::Run(order) => Answer::Progress(Some(progress(&*self.run(*order)?)?.into())),
             Message::Stop { id, serial } => {
-                let endpoint = self.find(Role::Control, &id).ok().filter(|endpoint| begin_stop(endpoint, serial));
+                let endpoint = self.find(Role::Control, &id).ok().filter(|endpoint| {
+                    let _no_order = lock(&endpoint.ordering);
+                    begin_stop(endpoint, serial)
+                });
                 Answer::Progress(endpoint.map(|endpoint| progress(&endpoint).map(Box::new)).transpose()?)
             }
             Message::Keep(ids) => self.keep(&ids).map(done)?,

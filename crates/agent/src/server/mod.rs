@@ -35,6 +35,8 @@ const REQUESTS_MAX: usize = 2048;
 const REQUESTS_PER_ENDPOINT_MAX: usize = 128;
 const WAKE_AGAIN_AFTER: Duration = Duration::from_secs(30);
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
+/// A machine that has missed a deletion hears of it after this time. By then, the control plane has defined lost records again.
+const SWEEP_EVERY: Duration = Duration::from_secs(600);
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 /// How long a service may take to send its request, and to read the answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -87,7 +89,7 @@ pub fn begin(provisioner: Provisioner, machine: &Machine, groups: Option<Cgroup>
     let (endpoints, next_number) = (Mutex::new(endpoints), Mutex::new(next_number));
     let (creating_tenant, proxy_counts, contact) = Default::default();
     let server = Arc::new(Server { context, endpoints, next_number, creating_tenant, proxy_counts, contact });
-    for task in [keep_awake, watch_machines] {
+    for task in [keep_awake, watch_machines, Server::keep_snapshots] {
         let server = server.clone();
         std::thread::spawn(move || task(&server));
     }
@@ -101,8 +103,11 @@ pub fn serve(server: &Arc<Server>, role: Role, listener: UnixListener) {
 }
 
 fn watch_machines(server: &Server) {
-    let mut kept = None;
+    let (mut kept, mut swept_at) = (Some(BTreeSet::new()), Instant::now());
     loop {
+        if swept_at.elapsed() >= SWEEP_EVERY {
+            (kept, swept_at) = (None, Instant::now());
+        }
         if let Some(machine) = server.machine().ok().filter(|machine| machine.relay().is_some()) {
             server.context.fleet.gauge.sample(&machine);
             if !server.context.is_member {
@@ -346,6 +351,7 @@ impl Server {
         let records = &self.context.records;
         records.write_next_number(*next_number).and_then(|()| records.write(&record)).map_err(refusal)?;
         let endpoint = Endpoint::new(self.context.clone(), record);
+        self.fence_if_lost(&endpoint)?;
         lock(&self.endpoints).insert(definition_id, endpoint.clone());
         drop(next_number);
         endpoint.keep_snapshot(&endpoint.specification()?);

@@ -3,13 +3,18 @@
 use super::{Reply, Role, Server};
 use crate::endpoint::{Answer as Answered, Endpoint, refusal};
 use crate::fleet::joining;
+use crate::machine::registry::Registry;
 use crate::machine::settings::Machine;
 use crate::{drain, outages, runs, ticket, wakeup};
 use ironpage_agent_wire::machines::{self, Call, MachineId, Message, Resources, Ticket};
-use ironpage_agent_wire::{Answer, Code, EndpointId, Refusal, Runs, Target};
+use ironpage_agent_wire::{Answer, Code, EndpointId, Gate, Refusal, Runs, Target};
 use ironpage_endpoint::log::{self, Level};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A supervisor gives its snapshot five minutes.
+const SNAPSHOTS_EVERY: Duration = Duration::from_secs(60);
 
 impl Server {
     /// Answers a call that the pageserver host's relay has passed on.
@@ -81,7 +86,7 @@ impl Server {
         Ok(all)
     }
 
-    /// One round of the scheduler. `kept` has the endpoints that all machines have last heard of.
+    /// One round of the scheduler. `kept` has the endpoints of the last round, and is `None` for a sweep.
     pub(super) fn tend_machines(&self, machine: &Machine, kept: &mut Option<BTreeSet<EndpointId>>) {
         let fleet = &self.context.fleet;
         fleet.survey(machine);
@@ -95,9 +100,45 @@ impl Server {
         }
         drain::step(&self.context, machine, &endpoints);
         self.stop_strays();
-        let has_removals = kept.as_ref().is_none_or(|kept| !kept.is_subset(&ids));
-        if !has_removals || fleet.call_all(&Message::Keep(ids.clone())).iter().all(|(_, answer)| answer.is_some()) {
-            *kept = Some(ids);
+        // A damaged record is no deletion.
+        if kept.as_ref().is_none_or(|kept| !kept.is_subset(&ids))
+            && let Ok(stored) = self.context.records.ids()
+        {
+            fleet.call_all(&Message::Keep(ids.iter().cloned().chain(stored).collect()));
+        }
+        *kept = Some(ids);
+    }
+
+    /// An open endpoint without a record has existed before, and may still run on a machine that nobody knows any more.
+    pub(super) fn fence_if_lost(&self, endpoint: &Arc<Endpoint>) -> Answered<()> {
+        let (definition, machine) = (endpoint.record().definition, self.machine()?);
+        let may_run = if machine.relay().is_some() {
+            self.context.fleet.view().may_run(&definition.id)
+        } else {
+            Registry::path(&machine).exists()
+        };
+        if may_run && definition.gate == Gate::Open && definition.id != EndpointId::of_metadata() {
+            endpoint.assign(MachineId::UNKNOWN).map_err(refusal)?;
+            let mut life = endpoint.life();
+            wakeup::begin(endpoint, &mut life)?;
+            life.must_suspend = true;
+        }
+        Ok(())
+    }
+
+    /// A read-only endpoint that was taken away may run on, and give its snapshot an expiry again.
+    pub(super) fn keep_snapshots(&self) {
+        loop {
+            std::thread::sleep(SNAPSHOTS_EVERY);
+            for endpoint in self.all() {
+                let life = endpoint.life();
+                let is_due =
+                    life.record.definition.at.is_some() && life.record.placement > 0 && !life.has_worker() && !life.is_removed;
+                drop(life);
+                if is_due && let Ok(specification) = endpoint.specification() {
+                    endpoint.keep_snapshot(&specification);
+                }
+            }
         }
     }
 

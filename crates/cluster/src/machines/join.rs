@@ -1,7 +1,7 @@
 //! `ironpage join`: makes this machine's key, gets its certificate and settings from the pageserver host, and starts its services.
 
 use super::member as commands;
-use crate::cluster::{Cluster, DEFAULT_PORT_BASE, compute_dir};
+use crate::cluster::{Cluster, DEFAULT_PORT_BASE, LOCK_FILE, compute_dir};
 use crate::control::health::ControlClient;
 use crate::error::{Error, Result};
 use crate::settings::installation::INSTALLED_DIR;
@@ -12,6 +12,7 @@ use ironpage_agent::machine::{host, software, units};
 use ironpage_agent_wire::machines::{Application, Message, Role};
 use ironpage_agent_wire::{Answer, link};
 use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::paths::Paths;
 use ironpage_endpoint::programs::{self, Programs};
 use ironpage_endpoint::user::Owner;
 use std::collections::BTreeSet;
@@ -74,14 +75,21 @@ pub fn join(dir: &Path, request: &Request<'_>, client: &dyn ControlClient) -> Re
         first_user: Member::open(dir).map_or_else(|_| control::random_first_user(), |earlier| Ok(earlier.own.first_user))?,
         has_units,
     };
+    if own.roles.contains(&Role::Compute) && Paths::new("ep-0123456789", &own.compute_dir, dir, dir).socket_dir().is_none() {
+        return Err(Error::Refused(format!(
+            "{} is too long for the unix sockets of endpoints: choose a shorter --dir",
+            dir.display()
+        )));
+    }
     // The services of an earlier join may have these ports, and stop only once the cluster has agreed.
     let is_again = Member::is_in(dir);
     if !is_again {
         check_ports(&own)?;
     }
     let member = apply(dir, own, scheduler, invitation)?;
+    let is_repeated = Member::open(dir).is_ok_and(|earlier| earlier.cluster.id == member.cluster.id);
     member.save()?;
-    if is_again {
+    if is_again && !is_repeated {
         commands::clear(&member)?;
     }
     commands::start(&member, client).and_then(|()| commands::wait_for_contact(&member)).map_err(|error| {
@@ -93,13 +101,15 @@ pub fn join(dir: &Path, request: &Request<'_>, client: &dyn ControlClient) -> Re
 fn apply(dir: &Path, own: OwnSettings, scheduler: SocketAddr, invitation: Invitation) -> Result<Member> {
     let reached =
         |proxy: SocketAddr| if proxy.ip().is_unspecified() { SocketAddr::new(own.relay.ip(), proxy.port()) } else { proxy };
+    let (public_key, receipt) = Member::prepare_key(dir)?;
     let application = Application {
         token: invitation.secret,
         name: own.name.clone(),
         roles: own.roles.clone(),
         relay: own.relay,
         proxy: own.proxy.map(reached),
-        public_key: Member::prepare_key(dir)?,
+        public_key,
+        receipt,
         software: software::find(),
     };
     match link::call(&member::scheduler_at(scheduler, &invitation.authority), None, Message::Join(application.into()), PATIENCE) {
@@ -148,15 +158,13 @@ fn find_host(text: &str) -> Result<(SocketAddr, IpAddr)> {
 fn prepare_dir(dir: &Path) -> Result<std::path::PathBuf> {
     DirBuilder::new().recursive(true).mode(0o755).create(dir).at("create directory", dir)?;
     let mut names = fs::read_dir(dir).at("list", dir)?.flatten().map(|entry| entry.file_name());
-    let is_ours = |name: &str| name == "lost+found" || commands::FILES.iter().any(|ours| name.starts_with(ours));
-    // Those names are only ours beside our key.
-    let is_leftover =
-        |name: &str| is_ours(name) && (["lost+found", "cluster.lock"].contains(&name) || dir.join("control").is_dir());
-    match names.find(|name| !name.to_str().is_some_and(is_leftover)) {
+    // `destroy` deletes by name, so other files could be lost. An interrupted join may have left an empty directory.
+    let is_empty = |name| fs::read_dir(dir.join(name)).is_ok_and(|mut entries| entries.next().is_none());
+    match names.find(|name| name != "lost+found" && name != LOCK_FILE && !is_empty(name.clone())) {
         _ if dir.join("cluster.json").exists() => {
             Err(Error::Refused(format!("{} has a cluster of its own: run `ironpage join` on another machine", dir.display())))
         }
-        Some(name) if !Member::is_in(dir) => Err(Error::Refused(format!(
+        Some(name) if !Member::has_key_in(dir) => Err(Error::Refused(format!(
             "{} has other files, such as {name:?}: choose an empty directory with --dir",
             dir.display()
         ))),

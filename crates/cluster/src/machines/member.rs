@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// All that a joined machine makes in its directory. The settings come last, so that an interrupted `destroy` can be repeated.
-pub(super) const FILES: [&str; 9] = ["endpoints", "access", "servers", "services", "logs", "run", "control", OWN_FILE, LOCK_FILE];
+const FILES: [&str; 9] = ["endpoints", "access", "servers", "services", "logs", "run", "control", OWN_FILE, LOCK_FILE];
 const CONTACT_PATIENCE: Duration = Duration::from_secs(15);
 /// The scheduler asks for each endpoint once a second.
 const NOTICE_TIME: Duration = Duration::from_secs(3);

@@ -36,7 +36,7 @@ pub struct Invite<'a> {
 }
 
 /// Returns the token, and the address for `ironpage join`. The first invitation starts the relay.
-pub fn invite(dir: &Path, request: &Invite<'_>, client: &dyn ControlClient) -> Result<(String, String)> {
+pub fn invite(dir: &Path, request: &Invite<'_>, client: &dyn ControlClient) -> Result<(String, SocketAddr)> {
     let (mut cluster, _lock) = Cluster::locked_with_daemons(dir)?;
     let before = cluster.machine().control()?.clone();
     if Service::Agent.process(&cluster.machine())?.is_none() {
@@ -60,7 +60,8 @@ pub fn invite(dir: &Path, request: &Invite<'_>, client: &dyn ControlClient) -> R
         let process = service.process(&machine)?.map_or_else(|| service.spawn(&machine, &programs), Ok)?;
         health::wait_ready(service, &machine, &process, &signals, client)?;
     }
-    let address = if relay.ip().is_unspecified() { format!("{}:{}", host::host_name(), relay.port()) } else { relay.to_string() };
+    // New machines must reach the safekeepers too, so the address towards those is the best guess.
+    let address = machine.roster.safekeepers.last().and_then(|it| host::seen_from(it.address, relay).ok()).unwrap_or(relay);
     Ok((Invitation::issue(&machine, request.life)?.token(), address))
 }
 

@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 use crate::follow::follower;
 use crate::settings::safekeepers::{Entry, Paused, Role, joined, name, names};
 use ironpage_agent::machine::endpoint::Endpoint;
+use ironpage_agent::machine::hosted;
 use ironpage_agent::machine::quorum::spare;
 use ironpage_agent::machine::shutdown;
 use ironpage_endpoint::api::Member;
@@ -63,6 +64,13 @@ pub fn abandon(
     let shown: Option<BTreeSet<_>> = shown.map(|shown| shown.iter().map(|account| account.id).collect());
     if !shown.is_some_and(|shown| accounts.iter().all(|account| shown.contains(&account.id))) {
         return Err(Error::Refused("more branches have lost their majority meanwhile: run the command again to see them".into()));
+    }
+    let is_affected = |it: &Endpoint| accounts.iter().any(|loss| loss.tenant == it.tenant && loss.name == it.branch);
+    if let Some(endpoint) = hosted::elsewhere(&change.cluster.machine()).into_iter().find(is_affected) {
+        return Err(Error::Refused(format!(
+            "endpoint {} runs on another machine, and may have seen WAL that would be given up: run `ironpage down` there first",
+            endpoint.name
+        )));
     }
     let predecessors: Vec<_> = lost.iter().filter(|entry| entry.role.stays()).cloned().map(Some).collect();
     outcome.added = change.start_safekeepers(&predecessors, disks)?;
@@ -171,7 +179,6 @@ fn pause_writers(cluster: &mut Cluster, accounts: &[BranchLoss]) -> Result<()> {
         shutdown::stop_endpoint(&cluster.machine(), endpoint, Stop::Immediate)?;
         progress::line(&format!("endpoint {} stopped", endpoint.name));
     }
-    ironpage_agent::machine::scheduler::stop_all(&cluster.machine())?;
     for follower in &followers {
         follower.stop()?;
         progress::line(&format!("follower of tenant {} stopped", follower.tenant));

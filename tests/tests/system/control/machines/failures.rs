@@ -99,3 +99,41 @@ fn a_forced_removal_ends_the_sessions_that_hang_on_a_frozen_machine() {
     assert_eq!(idle.must("table t"), "1");
     wait_healthy(&platform.cluster);
 }
+
+#[test]
+fn a_scheduler_that_has_lost_a_record_fences_the_primary_on_a_silent_machine() {
+    let (platform, a) = with_compute("m-lost");
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    platform.sql(&project.uri, "create table t as select 1");
+    machine(&platform, &format!("drain {} --cancel", host(&platform)));
+    let postmaster = a.pid(&project.endpoint).unwrap();
+    a.kill("relay");
+    ["control", "agent"].iter().for_each(|kind| cluster.kill(&cluster.nth(kind, 0)));
+    fs::write(cluster.dir.join(format!("control/endpoints/{}.json", project.endpoint)), "").unwrap();
+    platform.start();
+    wait_until("the old primary has ended", MINUTE, || !alive(postmaster));
+    assert_eq!(platform.sql(&project.uri, "table t"), "1");
+}
+
+#[test]
+fn a_wake_up_waits_for_the_only_copy_of_its_unlogged_tables_and_leaves_a_machine_that_cannot_start_it() {
+    let (platform, a) = with_compute("m-kept");
+    let (cluster, project, host) = (&platform.cluster, platform.project("shop"), host(&platform));
+    platform.sql(&project.uri, "create unlogged table u as select 1; checkpoint");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    a.cluster.must(&["down"]);
+    platform.start();
+    machine(&platform, &format!("drain {host} --cancel"));
+    let mut session = platform.session(&project.uri);
+    session.send("table u");
+    wait_until("it waits", MINUTE, || platform.get(&project.endpoint_path()).to_string().contains("the only copy"));
+    a.cluster.must(&["up"]);
+    assert_eq!(session.answer(MINUTE), Outcome::Success("1".into()));
+
+    platform.suspend(&project);
+    machine(&platform, "set a --cpus 1000 --memory 1000G");
+    machine(&platform, &format!("set {host} --cpus 1"));
+    let log = a.cluster.dir.join(format!("logs/postgres-{}.log", project.endpoint));
+    fs::remove_file(&log).and_then(|()| fs::create_dir(&log)).unwrap();
+    assert_eq!([platform.sql(&project.uri, "table u"), machine_of(&platform, &project)], ["1", &host]);
+}

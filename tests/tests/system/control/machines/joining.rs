@@ -40,7 +40,14 @@ fn a_token_works_once_and_a_certificate_only_for_its_roles_until_its_machine_is_
     let [a, mut b] = ["a", "b"].map(|name| Joined::prepare(&platform, name));
     assert_says(&refusal(a.try_join(&platform, &token[..300], "compute")), "no complete token");
     assert!(a.try_join(&platform, &token, "compute").status.success());
+    let agent = a.pid("agent");
     assert!(a.try_join(&platform, &token, "compute").status.success(), "the same machine may repeat its join");
+    assert_eq!(a.pid("agent"), agent, "a repetition stops nothing");
+    assert_says(&refusal(a.try_join(&platform, &token, "compute,proxy")), "has been used");
+    fs::create_dir_all(b.cluster.dir.join("control")).unwrap();
+    fs::write(b.cluster.dir.join("machine.json"), "a file of the user").unwrap();
+    assert_says(&refusal(b.try_join(&platform, &token, "proxy")), "has other files");
+    fs::remove_dir_all(&b.cluster.dir).unwrap();
     std::thread::sleep(std::time::Duration::from_secs(2));
     for token in [token, expired] {
         assert_says(&refusal(b.try_join(&platform, &token, "proxy")), "has been used, or has expired");
