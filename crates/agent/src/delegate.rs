@@ -89,6 +89,11 @@ impl Delegate<'_> {
                         return Some(Ending { failure: located(ending.failure), warning: located(ending.warning), ..ending });
                     }
                     self.show(*progress);
+                    // Without its storage, a clean stop would only run out of time.
+                    let has_problem = fleet.view().survey(self.machine).is_some_and(|survey| survey.problem.is_some());
+                    if has_problem && self.is_given_up() && self.take_away().is_ok() {
+                        return None;
+                    }
                     // In the other states, the machine waits for a change before it answers.
                     drop(self.endpoint.wait_while(self.endpoint.life(), ASK_EVERY, |life| {
                         life.state == State::Running && !life.must_suspend && life.record.definition == record.definition
@@ -183,6 +188,9 @@ impl Delegate<'_> {
                 }
             }
             self.endpoint.save(|record| (record.placement, record.assignment) = (next.placement, None))?;
+            if self.waking.is_none() && self.machine != MachineId::UNKNOWN {
+                self.endpoint.life().stop_warning = Some(format!("its unlogged tables were lost with machine {}", self.name));
+            }
         } else {
             self.endpoint.save(|record| record.placement = record.placement.saturating_add(1))?;
         }

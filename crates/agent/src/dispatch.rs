@@ -37,7 +37,7 @@ pub fn run(endpoint: &Endpoint) {
 }
 
 fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
-    let mut first_failure = None::<(MachineId, Ending)>;
+    let (mut first_failure, warning) = (None::<(MachineId, Ending)>, endpoint.life().stop_warning.clone());
     for _ in 0..ATTEMPTS_MAX {
         let (machine, order) = match place(endpoint, first_failure.as_ref().map(|(machine, _)| *machine)) {
             Ok(Some(placed)) => placed,
@@ -68,7 +68,10 @@ fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
             _ => {}
         }
         if endpoint.life().must_suspend {
-            return Ok(Ending::default());
+            return Ok(Ending {
+                warning: endpoint.life().stop_warning.clone().filter(|new| Some(new) != warning.as_ref()),
+                ..Ending::default()
+            });
         }
         endpoint.change(|life| life.state = State::Starting);
         let id = endpoint.record().id().clone();

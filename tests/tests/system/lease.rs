@@ -250,4 +250,17 @@ fn an_endpoint_on_a_compute_machine_that_is_cut_off_returns_no_stale_row_after_a
     wait_until("the old primary is gone", MINUTE, || far.network.run(|| joined.pid(&main.endpoint)).is_none());
     crate::pageservers::wait_healthy(&platform.cluster);
     session.must("insert into t values (3)");
+
+    // Now the machine answers, but does not reach the safekeepers.
+    machine(&platform, "drain far --cancel");
+    machine(&platform, &format!("drain {host}"));
+    platform.sql(&main.uri, "insert into t values (4)");
+    far.network.drop_packets("tcp dport 5001-5002");
+    wait_until("its project hears of it", MINUTE, || {
+        platform.get("/v1/outages").to_string().contains("cut off from the storage")
+    });
+    machine(&platform, &format!("drain {host} --cancel"));
+    machine(&platform, "drain far --force");
+    assert_eq!(platform.sql(&main.uri, READ), "4");
+    assert_says(&platform.get(&main.endpoint_path()).to_string(), "lost with machine far");
 }

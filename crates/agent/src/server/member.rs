@@ -109,7 +109,15 @@ impl Server {
             Message::Transactions { id, age_ms } => Answer::Transactions(
                 self.find(Role::Control, &id)?.transactions(Duration::from_millis(age_ms)).ok_or_else(asleep)?,
             ),
-            Message::Outages { tenants } => Answer::Outages(outages::of_postgres(&self.machine()?, &self.of_tenants(&tenants))),
+            Message::Outages { tenants } => {
+                let (machine, endpoints) = (self.machine()?, self.of_tenants(&tenants));
+                let has_problem = self.context.fleet.gauge.survey(&machine).problem.is_some();
+                let awake = endpoints.iter().filter(|endpoint| has_problem && endpoint.life().has_worker());
+                let stalled = awake.map(|it| {
+                    format!("endpoint {}: its machine is full, stopping, or cut off from the storage", it.record().id())
+                });
+                Answer::Outages(stalled.chain(outages::of_postgres(&machine, &endpoints)).collect())
+            }
             Message::Runs => Answer::Runs(runs::list(&runs).map_err(refusal)?),
             Message::ForgetRuns { ids } => runs::forget(&runs, &ids).map(done).map_err(refusal)?,
         };

@@ -9,14 +9,15 @@ use ironpage_agent::daemon;
 use ironpage_agent::machine::member::{Member, OWN_FILE};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
-use ironpage_agent::machine::{disk, gauge, hosted, service_files};
+use ironpage_agent::machine::{disk, gauge, hosted, probe, service_files};
 use ironpage_agent_wire::machines::Role;
+use ironpage_agent_wire::service::SOCKET;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::supervisor::{self, Begin};
-use ironpage_endpoint::{interrupts, progress};
+use ironpage_endpoint::{interrupts, process, progress};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -170,7 +171,11 @@ fn problems_of_contact(member: &Member) -> Vec<Problem> {
     // The scheduler may have sent other addresses meanwhile.
     let machine = Member::open(&member.dir).as_ref().unwrap_or(member).machine();
     let way_out = "Check the firewall, and that `ironpage machine list` on the pageserver host has this machine";
-    let of_scheduler = agent::machines(&machine).err().map(|error| format!("is cut off: {error}. {way_out}"));
+    let mut sockets = Service::all(&machine).into_iter().skip(1).map(|service| service.dir(&machine).join(SOCKET));
+    let of_scheduler = match sockets.find(|socket| !socket.exists()) {
+        Some(socket) => Some(format!("has lost {}. `ironpage restart` makes the socket again", socket.display())),
+        None => agent::machines(&machine).err().map(|error| format!("is cut off: {error}. {way_out}")),
+    };
     let of_storage = member.own.roles.contains(&Role::Compute).then(|| gauge::storage_problem(&machine)).flatten();
     let problem = |text: String| {
         let (what, way_out) = text.split_once(". ").unwrap_or((&text, ""));
@@ -199,12 +204,24 @@ pub fn status(member: &Member, client: &dyn ControlClient) -> Result<Status> {
     if problems.is_empty() {
         problems = problems_of_contact(member);
     }
+    let frozen = process::all_frozen();
     for endpoint in hosted::all(&machine).into_iter().filter(|endpoint| machine.runs(endpoint)) {
         let (paths, metrics) =
             (machine.paths(&endpoint), Some(format!("https://{}/metrics", machine.endpoint_metrics(&endpoint))));
         let found = ironpage_endpoint::state::State::read(&paths)?;
         let state = if found.as_ref().is_some_and(|state| state.is_up()) { "running" } else { "starting" };
+        let supervisor = found.as_ref().map(|state| state.supervisor.pid);
         let pid = found.and_then(|state| state.postmaster).map(|postmaster| postmaster.pid);
+        let stopped = frozen.iter().find(|it| [supervisor, pid].contains(&Some(it.pid)) || Some(it.parent) == pid);
+        let problem = match stopped {
+            Some(process) => {
+                Some(("a signal has stopped one of its processes".into(), format!("Run `kill -CONT {}`", process.pid)))
+            }
+            None => probe::silent_postgres(&machine, &endpoint).map(|(_, why)| {
+                (format!("its Postgres accepts no connections ({why})"), format!("Its log is {}", paths.log.display()))
+            }),
+        };
+        problems.extend(problem.map(|(what, way_out)| Problem { subject: format!("endpoint {}", endpoint.name), what, way_out }));
         processes.push(ProcessStatus {
             kind: "postgres",
             name: endpoint.name,

@@ -133,16 +133,25 @@ pub fn begin_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineR
 }
 
 pub fn wait_for_drain(cluster: &Cluster, name: &str) -> Result<MachineReport> {
-    let mut said = Vec::new();
+    let (mut said, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
     loop {
         let report = find(cluster, name).inspect_err(|_| progress::line("the drain goes on without this command"))?;
         if !report.is_draining {
             return Err(Error::Refused(format!("another command has cancelled the drain of machine {name}")));
         }
-        let count @ 1.. = report.movable() else { return Ok(report) };
+        seen.extend(report.endpoints.iter().cloned());
+        let reports = agent::reports(&cluster.machine()).unwrap_or_default();
+        let count @ 1.. = report.movable() else {
+            for moved in reports.iter().filter(|it| seen.contains(&it.definition.id)) {
+                moved
+                    .warnings
+                    .iter()
+                    .for_each(|text| progress::line(&format!("warning: endpoint {}: {}", moved.definition.id, printable(text))));
+            }
+            return Ok(report);
+        };
         let mut lines = vec![format!("endpoints that are still awake on machine {name}: {count}")];
         lines.extend(report.problems.iter().filter(|_| report.load.is_some()).map(|why| format!("machine {name} {why}")));
-        let reports = agent::reports(&cluster.machine()).unwrap_or_default();
         let mut there = reports.iter().filter(|it| it.machine.as_deref() == Some(name));
         lines.extend(there.find_map(|it| Some(format!("endpoint {}: {}", it.definition.id, it.message.as_ref()?))));
         for line in lines.into_iter().filter(|line| !said.contains(line)).collect::<Vec<_>>() {

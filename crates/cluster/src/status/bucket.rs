@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::daemons::directory::file_system;
+use crate::settings::pageservers;
 use crate::{daemon_kind, daemons};
 use ironpage_endpoint::api::{self, Kind};
 use ironpage_endpoint::names::branch_label;
@@ -34,7 +35,15 @@ impl BucketStatus {
         let evicted_bytes = branches(&status).map(|(_, branch)| branch.evicted_bytes).sum();
         status.tenants.iter_mut().for_each(|tenant| tenant.branches.retain(|branch| !archives.contains(&branch.id)));
         let copies = cluster.settings.safekeepers.copies;
-        let risks = disks(cluster).into_iter().map(|of| Risk { cost: cost(&status, evicted_bytes, copies, &of), of }).collect();
+        let map = cluster.map().unwrap_or_default();
+        let risk = |of: Vec<String>| {
+            let is_there = |tenant| map.tenant(tenant).is_none_or(|row| of.contains(&pageservers::name(row.placement().owner.0)));
+            let mut exposed = status.clone();
+            // The loss of a pageserver only concerns its own tenants.
+            exposed.tenants.retain(|tenant| is_quorum(&of, copies) || is_there(tenant.id));
+            Risk { cost: cost(&exposed, evicted_bytes, copies, &of), of }
+        };
+        let risks = disks(cluster).into_iter().map(risk).collect();
         BucketStatus { status, risks }
     }
 }
@@ -62,11 +71,14 @@ fn disks(cluster: &Cluster) -> Vec<Vec<String>> {
     disks.into_values().rev().chain(elsewhere).chain((of_daemons.len() > 1).then_some(machine)).collect()
 }
 
+fn is_quorum(lost: &[String], copies: usize) -> bool {
+    lost.iter().filter(|name| name.starts_with(daemon_kind::Kind::Safekeeper.name())).count() > copies / 2
+}
+
 fn cost(status: &Status, evicted_bytes: u64, copies: usize, lost: &[String]) -> String {
     let count = |kind: &str| lost.iter().filter(|name| name.starts_with(kind)).count();
     let pageserver = count(daemon_kind::Kind::Pageserver.name()) > 0;
-    let quorum = count(daemon_kind::Kind::Safekeeper.name()) > copies / 2;
-    match (count(BUCKET) > 0, pageserver, quorum) {
+    match (count(BUCKET) > 0, pageserver, is_quorum(lost, copies)) {
         (true, true, _) => "all data. `ironpage up --bucket URL` moves the bucket of a stopped cluster elsewhere".into(),
         (true, false, true) => "all WAL, so no endpoint could write again; only the pageserver's layers would be left".into(),
         (true, ..) if evicted_bytes > 0 => {

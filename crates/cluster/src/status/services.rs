@@ -7,6 +7,7 @@ use crate::control::agent;
 use crate::control::health::{self, ControlClient};
 use crate::error::Result;
 use crate::processes;
+use ironpage_agent::machine::hosted;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent_wire::service::SOCKET;
@@ -85,6 +86,8 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
         problems.push(Problem::new("machines", format!("cannot be listed: {error}"), "Run `ironpage restart`"));
         Vec::new()
     });
+    let tenants: Vec<_> = hosted::elsewhere(machine).into_iter().map(|endpoint| endpoint.tenant).collect();
+    let outages = (!tenants.is_empty()).then(|| agent::ask(machine, async |agent| agent.outages(tenants).await).ok()).flatten();
     for (index, report) in all.iter().enumerate() {
         let subject = format!("machine {}", report.name);
         let texts = report.problems.iter().map(|text| text.split_once(". ").unwrap_or((text, way_out)));
@@ -96,6 +99,11 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
         notes.extend(
             (!report.endpoints.is_empty()).then(|| format!("endpoints that are awake on {subject}: {}", report.endpoints.len())),
         );
+        for (endpoint, what) in outages.iter().flatten().filter_map(|text| text.split_once(": ")) {
+            if report.problems.is_empty() && report.endpoints.iter().any(|id| endpoint.ends_with(id.as_str())) {
+                problems.push(Problem::new(endpoint, what, format!("Run `ironpage status` on {subject}")));
+            }
+        }
         let there = endpoints.iter().filter(|it| it.machine.as_ref() == Some(&report.name) && report.load.is_some());
         problems.extend(there.filter(|it| it.state == State::Starting).filter_map(|it| {
             Some(Problem::new(format!("endpoint {}", it.definition.id), it.message.as_ref()?, format!("Its log is on {subject}")))

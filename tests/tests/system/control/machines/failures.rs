@@ -11,6 +11,15 @@ use std::os::unix::net::UnixStream;
 
 const STARTED: &str = "select pg_postmaster_start_time()";
 
+/// On a busy machine, other threads run on until one of them has taken the signal.
+fn freeze(pid: i32) {
+    signal(pid, libc::SIGSTOP);
+    wait_until("all its threads have stopped", MINUTE, || {
+        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+        threads.all(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") T ")))
+    });
+}
+
 #[test]
 fn an_endpoint_runs_on_while_either_agent_restarts_and_wakes_elsewhere_after_down() {
     let (platform, a) = with_compute("m-agents");
@@ -51,14 +60,14 @@ fn a_start_that_was_frozen_does_not_take_the_branch_back_from_a_later_placement(
     let majority = [0, 1].map(|number| cluster.nth("safekeeper", number).pid.unwrap());
     let (agent, state) = (a.pid("agent").unwrap(), a.cluster.dir.join(format!("run/endpoint-{}.json", project.endpoint)));
     let read = || serde_json::from_slice::<Value>(&fs::read(&state).unwrap()).unwrap();
-    majority.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    majority.into_iter().for_each(freeze);
     // The control plane and a login would need the safekeepers too.
     let mut socket = UnixStream::connect(cluster.dir.join("services/control/agent.sock")).unwrap();
     writeln!(socket, "{}", serde_json::json!({ "wake": { "id": project.endpoint } })).unwrap();
     let waiting =
         eventually("it waits for a quorum", MINUTE, || Some(read()).filter(|it| it["message"].to_string().contains("quorum")));
     let supervisor = waiting["supervisor"]["pid"].as_i64().unwrap() as i32;
-    [agent, supervisor].iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    [agent, supervisor].into_iter().for_each(freeze);
     majority.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
 
     machine(&platform, &format!("drain {} --cancel", host(&platform)));
@@ -90,7 +99,11 @@ fn a_forced_removal_ends_the_sessions_that_hang_on_a_frozen_machine() {
     idle.must("select");
     machine(&platform, &format!("drain {} --cancel", host(&platform)));
     let [relay, postmaster] = ["relay", &project.endpoint].map(|name| a.pid(name).unwrap());
-    signal(relay, libc::SIGSTOP);
+    freeze(postmaster);
+    wait_for_problem(&platform.cluster, "Run `ironpage status` on machine a");
+    wait_for_problem(&a.cluster, &format!("kill -CONT {postmaster}"));
+    signal(postmaster, libc::SIGCONT);
+    freeze(relay);
     direct.send("insert into t values (2)");
     machine(&platform, "remove a --force");
     assert!(matches!(direct.answer(MINUTE), Outcome::Failed(_)));
@@ -119,7 +132,7 @@ fn a_scheduler_that_has_lost_a_record_fences_the_primary_on_a_silent_machine() {
 fn a_wake_up_waits_for_the_only_copy_of_its_unlogged_tables_and_leaves_a_machine_that_cannot_start_it() {
     let (platform, a) = with_compute("m-kept");
     let (cluster, project, host) = (&platform.cluster, platform.project("shop"), host(&platform));
-    platform.sql(&project.uri, "create unlogged table u as select 1; checkpoint");
+    platform.sql(&project.uri, "create unlogged table u as select 1");
     cluster.kill(&cluster.nth("pageserver", 0));
     a.cluster.must(&["down"]);
     platform.start();

@@ -124,8 +124,9 @@ fn certificates_renew_by_themselves_and_damaged_files_stop_no_endpoint() {
     fs::write(&path, registry.to_string()).unwrap();
     wait_until("the machine has a new certificate", MINUTE, || shown() != before);
     assert!(!shown().starts_with(ending.trim().as_bytes()));
-    a.kill("relay");
-    a.cluster.must(&["up"]);
+    fs::remove_file(a.cluster.dir.join("services/relay/agent.sock")).unwrap();
+    wait_for_problem(&a.cluster, "`ironpage restart` makes the socket again");
+    a.cluster.must(&["restart"]);
     wait_healthy(&platform.cluster);
     assert_eq!([platform.sql(&project.uri, "select 1"), machine_of(&platform, &project)], ["1", "a"]);
 }
