@@ -220,6 +220,9 @@ pub struct ProxySettings {
     pub identity: Secret,
     /// All proxies must make the same salt for a role that does not exist, or a stranger could tell.
     pub name_key: Vec<u8>,
+    /// The relays of the joined compute machines.
+    #[serde(default)]
+    pub relays: Vec<SocketAddr>,
 }
 
 /// A machine's state.
@@ -235,6 +238,9 @@ pub struct Survey {
     pub is_isolated: bool,
     /// Why it can start no endpoint.
     pub problem: Option<String>,
+    /// The relays to which its proxy cannot connect.
+    #[serde(default)]
+    pub unreached: Vec<SocketAddr>,
     /// The serials of the assignments that it runs.
     pub awake: BTreeMap<EndpointId, u64>,
     /// The number of runs that the control plane has not finished counting.

@@ -41,7 +41,7 @@ pub fn step(context: &Context, machine: &Machine, endpoints: &[Arc<Endpoint>]) {
         // Its unlogged tables travel through the pageserver.
         let reserved = match has_pageserver.get_or_insert_with(|| access::is_answered(machine)) {
             _ if endpoint.life().is_held_back => Err(
-                "the pageserver has not taken its unlogged tables. Cancel the drain and try again, or give them up with --force"
+                "the pageserver has not taken its unlogged tables. Cancel the drain and repeat it later, or give them up with --force"
                     .into(),
             ),
             true => reserve(context, &id, need, from),
@@ -55,7 +55,7 @@ pub fn step(context: &Context, machine: &Machine, endpoints: &[Arc<Endpoint>]) {
         let moved = endpoint.clone();
         if std::thread::Builder::new().spawn(move || relocate(&moved)).is_err() {
             endpoint.change(|life| life.moving_since = None);
-            context.fleet.view().reservations.remove(&id);
+            context.fleet.view().end_move(&id);
         }
     }
     *lock(&context.fleet.holdups) = holdups;
@@ -75,6 +75,7 @@ fn reserve(context: &Context, id: &EndpointId, need: Resources, from: MachineId)
         return Err("no other machine has the role compute. Let one join, or cancel the drain".into());
     }
     view.reservations.insert(id.clone(), (to, need));
+    view.leaving.insert(id.clone(), from);
     Ok(())
 }
 
@@ -93,7 +94,7 @@ fn relocate(endpoint: &Arc<Endpoint>) {
     if let Some(Err(refusal)) = stopped.map(|stopped| stopped.and_then(|()| wakeup::wake(endpoint, &allows))) {
         log::write(Level::Warn, &format!("endpoint {id} does not run after its move: {refusal}"));
     }
-    endpoint.context.fleet.view().reservations.remove(&id);
+    endpoint.context.fleet.view().end_move(&id);
 }
 
 /// Direct clients go on beginning transactions, so only those count that began before the pools had stopped.

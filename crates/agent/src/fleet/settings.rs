@@ -21,6 +21,7 @@ pub fn of(machine: &Machine, registry: &Registry, entry: &Entry) -> Result<Clust
             domain: control.domain.clone(),
             load_balancers: control.load_balancers.clone(),
             identity: Secret(text(service_files::identity_of_proxy(machine, &entry.name, address.ip())?)),
+            relays: registry.machines.iter().filter(|it| it.roles.contains(&Role::Compute)).map(|it| it.relay).collect(),
             name_key: access::read(&Service::Proxy.dir(machine), NAME_KEY)?,
         })
     });

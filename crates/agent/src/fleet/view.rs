@@ -21,6 +21,8 @@ pub struct View {
     pub promises: BTreeMap<EndpointId, (MachineId, Resources)>,
     /// The same for the next wake-up of an endpoint that is moving.
     pub reservations: BTreeMap<EndpointId, (MachineId, Resources)>,
+    /// The machine that each moving endpoint comes from. It may have to start there again.
+    pub leaving: BTreeMap<EndpointId, MachineId>,
 }
 
 /// The circumstances of one wake-up.
@@ -112,6 +114,18 @@ impl View {
         software::shortfall(&self.survey(id).filter(|_| self.computes(id))?.software, &self.survey(MachineId::HOST)?.software)
     }
 
+    /// Set if a machine's proxy does not reach a compute machine that the scheduler does reach.
+    pub fn broken_link(&self, id: MachineId) -> Option<String> {
+        let (unreached, mut all) = (&self.survey(id)?.unreached, self.registry.as_ref()?.machines.iter());
+        let other = all.find(|it| unreached.contains(&it.relay) && self.survey(it.id).is_some())?;
+        Some(format!("has a proxy that cannot connect to machine {} at {}. Check the firewall", other.name, other.relay))
+    }
+
+    pub fn end_move(&mut self, id: &EndpointId) {
+        self.reservations.remove(id);
+        self.leaving.remove(id);
+    }
+
     /// The caller notes the promise under the same lock.
     pub fn choose(&self, need: Resources, wishes: Wishes) -> Result<MachineId, Shortage> {
         if !self.has_choice() {
@@ -156,6 +170,8 @@ impl View {
     /// The caller adds the addresses of the pageserver host.
     pub fn report(&self, id: MachineId) -> MachineReport {
         let entry = self.registry.as_ref().and_then(|it| it.entry(id));
+        let awake = self.promises.iter().map(|(endpoint, (machine, _))| (endpoint, machine));
+        let between = self.leaving.iter().filter(|(endpoint, _)| !self.promises.contains_key(*endpoint));
         MachineReport {
             name: self.name(id).unwrap_or(&self.host_name).into(),
             roles: entry.map_or([Role::Scheduler, Role::Compute, Role::Proxy].into(), |entry| entry.roles.clone()),
@@ -170,8 +186,8 @@ impl View {
                 uncounted_runs: survey.runs,
             }),
             promised: self.promised(id),
-            endpoints: self.promises.iter().filter(|(_, (machine, _))| *machine == id).map(|(id, _)| id.clone()).collect(),
-            problems: self.obstacle(id).into_iter().chain(self.shortfall(id)).collect(),
+            endpoints: awake.chain(between).filter(|(_, machine)| **machine == id).map(|(id, _)| id.clone()).collect(),
+            problems: self.obstacle(id).into_iter().chain(self.shortfall(id)).chain(self.broken_link(id)).collect(),
         }
     }
 }

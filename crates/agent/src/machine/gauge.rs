@@ -6,7 +6,7 @@ use crate::mutex::lock;
 use ironpage_agent_wire::machines::{Resources, Role, Software, Survey};
 use ironpage_endpoint::sys;
 use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ const CONNECT_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct Gauge {
     software: Mutex<Option<(Instant, Software)>>,
     storage: Mutex<Option<(Instant, Option<String>)>>,
+    unreached: Mutex<Vec<SocketAddr>>,
     /// All ticks of all CPUs, the idle ones, and the idle thousandths since the sample before.
     ticks: Mutex<(u64, u64, u64)>,
 }
@@ -34,6 +35,10 @@ impl Gauge {
             let found = software::find();
             *lock(&self.software) = Some((Instant::now(), found));
         }
+        let relays =
+            machine.member.as_ref().and_then(|member| member.cluster.proxy.as_ref()).map_or(&[][..], |proxy| &proxy.relays);
+        let unreached = probe::each(relays, |relay| TcpStream::connect_timeout(relay, CONNECT_TIME).err().map(|_| *relay));
+        *lock(&self.unreached) = unreached;
         let computes = machine.member.as_ref().is_some_and(|member| member.own.roles.contains(&Role::Compute));
         if computes && lock(&self.storage).as_ref().is_none_or(|(at, problem)| problem.is_some() || at.elapsed() >= STORAGE_EVERY)
         {
@@ -59,6 +64,7 @@ impl Gauge {
             idle: Resources { millicpus: cpus * lock(&self.ticks).2, memory_mib: mib("MemAvailable:") },
             is_isolated: sys::is_root(),
             problem: problem.or_else(|| lock(&self.storage).as_ref()?.1.clone()),
+            unreached: lock(&self.unreached).clone(),
             awake: BTreeMap::new(),
             runs: machine.records().runs().ids().map_or(0, |ids| ids.len()),
         }

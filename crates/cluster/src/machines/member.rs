@@ -255,7 +255,12 @@ pub fn run_agent(member: &Member, postgres_bindir: Option<&Path>) -> Result<()> 
         Ok(last.machine())
     });
     make_directories(&member.machine())?;
-    Ok(daemon::run(source, Box::new(|_| Ok(None)), postgres_bindir, || Ok(()))?)
+    let ended = daemon::run(source, Box::new(|_| Ok(None)), postgres_bindir, || Ok(()));
+    // No command could stop them any more, and they would keep their ports from the next join.
+    if !Member::has_key_in(&member.dir) {
+        [Service::Proxy, Service::Relay].iter().try_for_each(|service| service.stop(&member.machine()))?;
+    }
+    Ok(ended?)
 }
 
 pub fn supervise(member: &Member, name: &str, postgres_bindir: Option<&Path>, begin: Begin) -> Result<()> {

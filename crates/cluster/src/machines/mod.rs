@@ -129,7 +129,11 @@ pub fn begin_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineR
             "no endpoint could wake without machine {name}. Let another compute machine join, or cancel the drain of one"
         )));
     }
-    change_policy(cluster, name, |policy| policy.drain = Some(how))
+    let begun = change_policy(cluster, name, |policy| policy.drain = Some(how))?;
+    if begun.load.is_none() && report.movable() > 0 {
+        progress::line(&format!("warning: the endpoints that were awake on machine {name} lose their unlogged tables"));
+    }
+    Ok(begun)
 }
 
 pub fn wait_for_drain(cluster: &Cluster, name: &str) -> Result<MachineReport> {
@@ -142,7 +146,9 @@ pub fn wait_for_drain(cluster: &Cluster, name: &str) -> Result<MachineReport> {
         seen.extend(report.endpoints.iter().cloned());
         let reports = agent::reports(&cluster.machine()).unwrap_or_default();
         let count @ 1.. = report.movable() else {
-            for moved in reports.iter().filter(|it| seen.contains(&it.definition.id)) {
+            for moved in
+                reports.iter().filter(|it| seen.contains(&it.definition.id) && !report.endpoints.contains(&it.definition.id))
+            {
                 moved
                     .warnings
                     .iter()

@@ -81,3 +81,22 @@ fn a_drain_waits_for_room_and_for_an_open_transaction() {
     assert_eq!(other.answer(MINUTE), Outcome::Success("2".into()));
     assert_eq!([slow.must("table t"), machine_of(&platform, &project)], ["1", &host]);
 }
+
+#[test]
+fn an_endpoint_stays_if_its_pageserver_does_not_take_its_unlogged_tables() {
+    let (platform, _a) = with_compute("m-stays");
+    let (cluster, project, host) = (&platform.cluster, platform.project("shop"), host(&platform));
+    cluster.must(&["pageserver", "add"]);
+    crate::pageservers::move_to(cluster, project.path.rsplit('/').next().unwrap(), 2);
+    platform.sql(&project.uri, "create unlogged table u as select 1");
+    machine(&platform, &format!("drain {host} --cancel"));
+    cluster.kill(&cluster.nth("pageserver", 1));
+    machine(&platform, "drain a --no-wait");
+    wait_until("the drain is held up", 3 * MINUTE, || {
+        assert_eq!(machine_of(&platform, &project), "a");
+        cluster.must(&["machine", "list"]).contains("has not taken its unlogged tables")
+    });
+    machine(&platform, "drain a --cancel");
+    platform.start();
+    assert_eq!(platform.sql(&project.uri, "table u"), "1");
+}

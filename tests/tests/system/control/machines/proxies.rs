@@ -2,10 +2,12 @@
 
 use super::{Joined, MINUTE, host, machine};
 use crate::bucket::assert_says;
+use ironpage_tests::network::Network;
 use ironpage_tests::{Platform, signal, wait_until};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
 
 /// Passes one connection to each port, after that header. Returns its own port.
 fn balancer(turns: Vec<(u16, &'static str)>) -> u16 {
@@ -88,4 +90,26 @@ fn proxies_share_the_limits_and_one_that_is_cut_off_sends_clients_to_the_next() 
     assert_says(&both, &format!("@127.0.0.1:{},127.0.0.1:{}/", b.proxy_port(), platform.proxy_port()));
     let output = platform.client("psql").env_remove("PGHOSTADDR").args(["-XAtc", "select 1", &both]).output().unwrap();
     assert_eq!(output.stdout, b"1\n", "{output:?}");
+}
+
+#[test]
+fn reports_a_proxy_that_does_not_reach_a_compute_machine_and_stops_it_when_its_directory_is_deleted() {
+    if ironpage_tests::skip_without_root() {
+        return;
+    }
+    let network = Network::enter_new();
+    let (platform, a) = super::with_compute("m-link");
+    let b = Joined::new(&platform, "b", "proxy");
+    // The firewall knows the sockets of that machine's agent by this group.
+    b.kill("agent");
+    ironpage_tests::stock::must(b.cluster.command(&["up"]).gid(4242));
+    network.drop_packets(&format!("meta skgid 4242 tcp dport {}", a.cluster.port_base));
+    crate::pageservers::wait_for_problem(&platform.cluster, "cannot connect to machine a");
+    wait_for_health(b.proxy_port(), "503");
+    network.pass_packets();
+    wait_for_health(b.proxy_port(), "200");
+
+    let pids = ["agent", "relay", "proxy"].map(|name| b.pid(name).unwrap());
+    wait_until("the directory is gone", MINUTE, || std::fs::remove_dir_all(&b.cluster.dir).is_ok());
+    wait_until("its processes end", MINUTE, || !pids.into_iter().any(ironpage_tests::alive));
 }
