@@ -142,10 +142,10 @@ impl Fleet {
         });
         let addresses: Vec<SocketAddr> =
             joined.filter(|it| it.id != from && proxies.is_heard(it.id)).filter_map(|it| it.proxy).chain(of_host).collect();
-        let should_rest = |id| view.is_draining(id) || view.broken_link(id).is_some();
-        // A load balancer needs one proxy.
-        let has_other = view.ids().into_iter().any(|id| id != from && proxies.is_heard(id) && !should_rest(id));
-        Proxies { addresses, connections: proxies.note(from, own), is_draining: should_rest(from) && has_other }
+        // A load balancer needs one proxy, so only a better one takes this one's clients.
+        let handicap = |id| (view.broken_link(id).is_some(), view.is_draining(id));
+        let is_draining = view.ids().into_iter().any(|id| proxies.is_heard(id) && handicap(id) < handicap(from));
+        Proxies { addresses, connections: proxies.note(from, own), is_draining }
     }
 
     pub fn reports(&self, machine: &Machine) -> Vec<MachineReport> {
