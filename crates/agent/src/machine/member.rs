@@ -183,7 +183,13 @@ mod tests {
 
     #[test]
     fn reads_the_first_format() {
-        let member = Member::open(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/machines-1").as_ref()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        Member::prepare_key(dir.path()).unwrap();
+        for (part, name) in [("own", OWN_FILE), ("cluster", CLUSTER_FILE)] {
+            let fixture = format!("{}/../../tests/released/machines-2027-01-02-{part}.json", env!("CARGO_MANIFEST_DIR"));
+            fs::copy(fixture, dir.path().join(name)).unwrap();
+        }
+        let member = Member::open(dir.path()).unwrap();
         assert_eq!((member.machine().roster.safekeepers.len(), member.cluster.machines.len()), (3, 2));
     }
 }

@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn reads_the_first_format() {
         let registry: Registry =
-            serde_json::from_str(include_str!("../../../../tests/released/machines-1/machines.json")).unwrap();
+            serde_json::from_str(include_str!("../../../../tests/released/machines-2027-01-02-registry.json")).unwrap();
         assert_eq!((registry.format, Role::list(&registry.machines[0].roles)), (FORMAT, "compute".into()));
     }
 }
