@@ -66,8 +66,10 @@ pub fn log_of(cluster: &Cluster, endpoint: &str) -> String {
 
 /// Starts one safekeeper, and waits until it listens.
 pub fn start_again(command: &mut Command, safekeeper: &Process) -> Child {
-    let child = command.spawn().expect("starting the safekeeper");
     let address = safekeeper.listen.first().unwrap_or_else(|| panic!("{safekeeper:?} listens nowhere"));
+    // The kernel frees the ring of a killed process later, and its listener takes connections until then.
+    wait_until("the old listener is gone", MINUTE, || TcpStream::connect(address).is_err());
+    let child = command.spawn().expect("starting the safekeeper");
     wait_until("the safekeeper listens", MINUTE, || TcpStream::connect(address).is_ok());
     child
 }
