@@ -20,7 +20,7 @@ pub fn all(machine: &Machine) -> Vec<Endpoint> {
     records.ids().unwrap_or_default().iter().filter_map(|id| records.read(id).ok()?).map(Endpoint::hosted).collect()
 }
 
-/// Those that the scheduler has assigned to other machines.
+/// The endpoints that the scheduler has assigned to other machines.
 pub fn elsewhere(machine: &Machine) -> Vec<Endpoint> {
     all(machine).into_iter().filter(|it| it.hosted.as_ref().is_some_and(|record| record.elsewhere().is_some())).collect()
 }

@@ -14,7 +14,7 @@ use ironpage_endpoint::supervisor::Begin;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// `None` if the command is the same on every machine. Those that need the cluster then say where to run them.
+/// `None` if the command is the same on every machine. A command that needs the cluster then names the pageserver host.
 pub fn run(dir: &Path, command: &Command) -> Result<Option<ExitCode>> {
     let open = || Member::open(dir);
     match command {
