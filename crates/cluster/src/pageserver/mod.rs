@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use ironpage_endpoint::api::{Api, ApiCode};
 use ironpage_endpoint::sys::{Signals, Woken};
 use ironpage_endpoint::{Error as EndpointError, progress};
+use ironpage_map::Map;
 use ironpage_storage_api::pageservers::{ATTACHING, Pageservers, Rebuilt};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
@@ -76,11 +77,8 @@ pub(crate) fn wait_until_listed(cluster: &Cluster, signals: &Signals) -> Result<
     loop {
         let Some(listing) = cluster.api().pageservers()?.filter(|listing| listing.map.is_some()) else { return Ok(None) };
         let (map, problem) =
-            (cluster.map().unwrap_or_default(), listing.pageservers.into_iter().flat_map(|it| it.problems).next());
-        let is_listed = |daemon: &daemons::Daemon| {
-            map.pageservers().any(|row| (row.id.0, row.address.port()) == (daemon.id, daemon.peer.address.port()))
-        };
-        if running.iter().all(is_listed) {
+            (cluster.map().unwrap_or_default(), listing.pageservers.iter().flat_map(|it| &it.problems).next().cloned());
+        if running.iter().all(|daemon| is_listed(daemon.id, daemon.peer.address.port(), &map, &listing)) {
             return Ok(None);
         }
         if began.elapsed() > LISTED_WAIT {
@@ -94,6 +92,12 @@ pub(crate) fn wait_until_listed(cluster: &Cluster, signals: &Signals) -> Result<
     }
 }
 
+/// Both must have it: a pageserver writes its copy of a new map before it answers with that, and always lists itself.
+fn is_listed(id: u64, port: u16, copy: &Map, listing: &Pageservers) -> bool {
+    copy.pageservers().any(|row| (row.id.0, row.address.port()) == (id, port))
+        && listing.pageservers.iter().any(|row| row.id == id && row.address.ends_with(&format!(":{port}")))
+}
+
 /// A pageserver with a map recovers its tenants while it runs. This waits for one of them, and leaves errors to the next request.
 pub(crate) fn wait_until_attached(cluster: &Cluster, tenant: &str, signals: &Signals) -> Result<()> {
     let is_attaching =
@@ -105,4 +109,18 @@ pub(crate) fn wait_until_attached(cluster: &Cluster, tenant: &str, signals: &Sig
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_pageserver_counts_as_listed_only_once_the_api_shows_it() {
+        let row = r#"[{"id":2,"address":"127.0.0.1:7","http":"127.0.0.1:8","is_draining":false,"tenants":0,"secondaries":0,"problems":[]}]"#;
+        let copy = Map::new(Default::default(), serde_json::from_str(row).unwrap(), Vec::new()).unwrap();
+        let listing = Pageservers { pageservers: serde_json::from_str(row).unwrap(), ..Pageservers::default() };
+        assert!(is_listed(2, 7, &copy, &listing));
+        assert!(!is_listed(2, 7, &copy, &Pageservers::default()) && !is_listed(2, 7, &Map::default(), &listing));
+    }
 }
