@@ -35,6 +35,7 @@ const SENDING_MAX: Duration = Duration::from_secs(40);
 /// How often a start without a local copy tries to get the bundle. The pageserver may be restarting.
 const FETCH_ATTEMPTS: u32 = 3;
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
+const MOVE_PAUSE: Duration = Duration::from_millis(200);
 
 /// One run of a primary, from its start to its stop.
 pub struct Run<'a> {
@@ -61,7 +62,7 @@ impl Run<'_> {
         };
         match local::keep(self.data_dir, self.paths, self.identity.timeline, self.term, unready_at) {
             Ok(None) => log::write(log::Level::Warn, &format!("{WHAT} are discarded: Postgres did not shut down cleanly")),
-            Ok(Some(note)) => match self.send(&note, &give_up) {
+            Ok(Some(note)) => match outlast_move(&give_up, || self.send(&note, &give_up)) {
                 Ok(()) => {
                     log::write(log::Level::Info, &format!("the pageserver has {WHAT} for the branch's next start"));
                     if let Err(error) = (Note { is_sent: true, ..note }).write(self.paths) {
@@ -128,7 +129,7 @@ impl Run<'_> {
         let signalled = Cell::new(false);
         let give_up = || self.signals.take().inspect(|_| signalled.set(true)).map(|_| "interrupted");
         for attempt in 1..=FETCH_ATTEMPTS {
-            let Err(error) = self.fetch(&mut note, start, term_min, &give_up) else { break };
+            let Err(error) = outlast_move(&give_up, || self.fetch(&mut note, start, term_min, &give_up)) else { break };
             if signalled.get() {
                 return Err(Error::Interrupted);
             }
@@ -176,6 +177,19 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Repeats a transfer until the tenant has arrived at its new pageserver. Otherwise a start on another machine would lack the files.
+fn outlast_move(give_up: remote::GiveUp, mut transfer: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    let began = Instant::now();
+    loop {
+        match transfer() {
+            Err(error) if error.kind() == remote::MOVING && began.elapsed() < SENDING_MAX && give_up().is_none() => {
+                std::thread::sleep(MOVE_PAUSE)
+            }
+            done => return done,
+        }
     }
 }
 

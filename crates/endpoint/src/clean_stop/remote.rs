@@ -2,9 +2,9 @@
 
 use super::Run;
 use ironpage_layout::Term;
-use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::clean_stop::{CleanStopRead, PIECE_BYTES_MAX};
 use ironpage_layout::wire::hello::Role;
+use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_storage_client::{Client, Error};
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -15,6 +15,8 @@ const HELLO_WAIT: Duration = Duration::from_secs(3);
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// The kind of error if the pageserver is down or silent.
 pub const NO_ANSWER: io::ErrorKind = io::ErrorKind::NotConnected;
+/// The kind of error while the tenant is between two pageservers.
+pub const MOVING: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
 /// Called before each request. Returns a reason to end the transfer, if there is one.
 pub type GiveUp<'a> = &'a dyn Fn() -> Option<&'static str>;
@@ -76,6 +78,7 @@ impl Write for Remote<'_> {
 fn to_io(error: Error) -> io::Error {
     match error {
         Error::Unreachable { .. } | Error::Broken { .. } => io::Error::new(NO_ANSWER, error),
+        _ if error.code() == Some(ErrorCode::Unavailable) => io::Error::new(MOVING, error),
         _ => io::Error::other(error),
     }
 }

@@ -106,6 +106,26 @@ fn a_sleeping_tenant_moves_with_its_commits_and_its_unlogged_rows() {
 }
 
 #[test]
+fn an_endpoint_that_stops_during_a_move_leaves_its_unlogged_rows_with_the_new_pageserver() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("moves-stopping"));
+    up(&cluster, 2, &on_store(&store));
+    cluster.sql("create unlogged table scratch as select 7");
+    store.inject(Fault::Slow(Duration::from_secs(3)).rule().keys_containing("/inventor"));
+    cluster.must(&["tenant", "move", "main", "--to", "2", "--no-wait"]);
+    wait_until("the owner uploads", MINUTE, || cluster.json(&["pageserver", "list"])["moves"][0]["step"] != "downloading");
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.must(&["endpoint", "stop", "main"]));
+        std::thread::sleep(Duration::from_secs(2));
+        store.heal();
+    });
+    let log = fs::read_to_string(cluster.dir.join("logs/postgres-main.log")).unwrap();
+    assert!(!log.contains("stay on this machine"), "{log}");
+    fs::remove_dir_all(cluster.dir.join("endpoints/main")).unwrap();
+    cluster.must(&["endpoint", "start", "main"]);
+    assert_eq!(cluster.sql("table scratch"), "7");
+}
+
+#[test]
 fn requests_and_read_only_endpoints_do_not_notice_moves() {
     let cluster = Cluster::prepare("moves-requests");
     up(&cluster, 3, &[]);
