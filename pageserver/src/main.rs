@@ -8,9 +8,9 @@ use ironpage_daemon::settings::{self, Common, Settings};
 use ironpage_daemon::transport::check_listener;
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Owner;
-use ironpage_layout::members::Roster;
+use ironpage_layout::members::{Roster, Zone};
 use ironpage_map::Pageserver;
-use ironpage_map_store::etcd::Url;
+use ironpage_map_store::etcd::{Url, Urls};
 use ironpage_pageserver::daemon::{Config, Safekeepers, run};
 use ironpage_pageserver::mirror::BucketOptions;
 use ironpage_pageserver::placement::{MapOptions, StoreOptions};
@@ -20,7 +20,11 @@ use ironpage_telemetry::traces::{self, Collector};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
+
+/// Follows the setting `etcd`.
+static ETCD: LazyLock<Urls> = LazyLock::new(Urls::default);
 
 /// Serves any page at any LSN, out of the WAL that safekeepers keep.
 #[derive(Parser)]
@@ -118,6 +122,9 @@ struct Arguments {
     /// The IP address at which endpoints and other pageservers reach this one; that of --listen if not given.
     #[arg(long, value_name = "IP")]
     advertise: Option<IpAddr>,
+    /// The rack or room of this machine. Its tenants get their secondaries in another zone.
+    #[arg(long, value_name = "NAME")]
+    zone: Option<Zone>,
     /// With more layer files than this, the least recently used ones stay only in the bucket. They also do if the disk runs low.
     #[arg(long, value_name = "MIB", requires = "bucket")]
     max_layer_mib: Option<u32>,
@@ -136,7 +143,7 @@ struct Arguments {
 
 impl Settings for Arguments {
     const DAEMON: &str = "pageserver";
-    const RELOADABLE: &[&str] = &["slow_read_ms", "otlp_endpoint"];
+    const RELOADABLE: &[&str] = &["slow_read_ms", "otlp_endpoint", "etcd"];
 
     fn common(&self) -> &Common {
         &self.common
@@ -159,6 +166,7 @@ impl Settings for Arguments {
     }
 
     fn apply(&self) {
+        ETCD.set(&self.etcd);
         ironpage_pageserver::service::log_reads_from(Duration::from_millis(self.slow_read_ms.into()));
         traces::export_to(self.otlp_endpoint.as_ref(), "ironpage-pageserver");
     }
@@ -169,7 +177,7 @@ impl Arguments {
         let store = match (&self.map, self.bucket_owner) {
             (Some(path), _) => StoreOptions::File(path.clone()),
             (None, Some(cluster)) if !self.etcd.is_empty() => {
-                StoreOptions::Etcd { urls: self.etcd.clone(), trust: self.etcd_trust()?, cluster }
+                StoreOptions::Etcd { urls: ETCD.clone(), trust: self.etcd_trust()?, cluster }
             }
             _ => return Ok(None),
         };
@@ -186,7 +194,7 @@ impl Arguments {
                 "pageservers on several machines need a bucket in a store, like s3://NAME/PREFIX, and not a directory".into()
             );
         }
-        Ok(Some(MapOptions { store, own: Pageserver { id: self.id, address, http, is_draining: false } }))
+        Ok(Some(MapOptions { store, own: Pageserver { id: self.id, address, http, is_draining: false, zone: self.zone } }))
     }
 
     fn etcd_trust(&self) -> Result<Option<ForeignTrust>, String> {

@@ -57,9 +57,9 @@ pub enum ReplicaError {
         "the cluster map has a pageserver {id} at {address} already: give this one another id. If that one is gone, run `ironpage pageserver drain {id} --force` and `ironpage pageserver remove {id}` afterwards",
         id = .0.id, address = .0.address
     )]
-    IdTaken(Pageserver),
+    IdTaken(Box<Pageserver>),
     #[error("the cluster map has pageserver {} at this one's address {}: set advertise to this machine's address, or take that id", .0.id, .0.address)]
-    AddressTaken(Pageserver),
+    AddressTaken(Box<Pageserver>),
     #[error("the cluster map was not changed: {0}")]
     Refused(String),
 }
@@ -192,8 +192,8 @@ impl Replica {
     /// Two pageservers with one id would take the same tenants from each other for ever. Of two with one address, one gets no request.
     fn check_first(&self, map: &Map) -> Result<(), ReplicaError> {
         match (map.pageserver(self.own.id), map.pageservers().find(|other| other.address == self.own.address)) {
-            (Some(other), _) if other.address != self.own.address => Err(ReplicaError::IdTaken(*other)),
-            (None, Some(other)) => Err(ReplicaError::AddressTaken(*other)),
+            (Some(other), _) if other.address != self.own.address => Err(ReplicaError::IdTaken(Box::new(*other))),
+            (None, Some(other)) => Err(ReplicaError::AddressTaken(Box::new(*other))),
             _ => Ok(()),
         }
     }

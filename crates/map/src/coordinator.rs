@@ -2,7 +2,7 @@
 //!
 //! Coordinators need no election: a change counts only if it is based on the newest map, so rivals take turns.
 
-use crate::{EDITS_MAX, Edit, Holding, Map, Placement, Tenant};
+use crate::{EDITS_MAX, Edit, Holding, Map, Pageserver, Placement, Tenant};
 use ironpage_layout::{NodeId, TenantId};
 use std::collections::BTreeMap;
 
@@ -47,7 +47,10 @@ struct Round {
 
 impl Round {
     fn new(map: &Map, own: NodeId) -> Round {
+        let zone = map.pageserver(own).and_then(|it| it.zone);
         let others = map.pageservers().filter(|it| it.id != own && !it.is_draining);
+        let (near, apart): (Vec<&Pageserver>, _) = others.partition(|it| zone.is_some() && it.zone == zone);
+        let others = if apart.is_empty() { near } else { apart }.into_iter();
         let moves_max = MOVES_MAX.max(map.tenants().count() / ROWS_PER_MOVE);
         let mut round = Round { own, moves_max, secondaries: others.map(|it| (it.id, 0)).collect(), arriving: BTreeMap::new() };
         for row in map.tenants().map(Tenant::placement) {
@@ -96,8 +99,8 @@ impl Round {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::PlacementNumber;
     use crate::map::tests::{id, map_of};
-    use crate::{Pageserver, PlacementNumber};
 
     /// Makes one change for a pageserver that says `holding` of all tenants. Returns the number of its edits.
     fn turn(map: &mut Map, own: u64, holding: Holding) -> usize {
@@ -143,6 +146,19 @@ mod tests {
         assert_eq!([turn(&mut map, 1, owned), turn(&mut map, 1, owned), on(&map, 2)], [EDITS_MAX, 50, 75]);
         map.edit(&Edit::Pageserver(Pageserver { is_draining: true, ..*map.pageserver(NodeId(2)).unwrap() })).unwrap();
         assert_eq!([turn(&mut map, 1, owned), on(&map, 3)], [75, 150]);
+    }
+
+    #[test]
+    fn secondaries_are_in_another_zone_if_there_is_one() {
+        let mut map = map_of([1; 10]);
+        for (zones, on_third) in [(["a", "a", "a"], 5), (["a", "a", "b"], 10), (["b", "a", "b"], 0)] {
+            for (id, zone) in (1..).zip(zones) {
+                map.edit(&Edit::Pageserver(Pageserver { zone: zone.parse().ok(), ..*map.pageserver(NodeId(id)).unwrap() }))
+                    .unwrap();
+            }
+            turn(&mut map, 1, Holding::Owned(PlacementNumber(0)));
+            assert_eq!(map.tenants().filter(|it| it.placement().secondary == Some(NodeId(3))).count(), on_third);
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::node;
 use crate::placement::Placement;
 use crate::safekeepers::SafekeeperList;
 use ironpage_layout::crc::crc32c;
+use ironpage_layout::members::Zone;
 use ironpage_layout::{NodeId, TenantId};
 use ironpage_storage_api::text;
 use serde::{Deserialize, Serialize};
@@ -11,8 +12,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::{fmt, str};
 
-/// Format 2 adds the safekeeper list. A map without one keeps format 1, so pageservers can be upgraded one at a time.
-const FORMAT: u32 = 2;
+/// Format 2 adds the safekeeper list, and format 3 zones in that list. A map keeps the lowest format that can hold it, so pageservers can
+/// be upgraded one at a time.
+const FORMAT: u32 = 3;
+const FORMAT_WITHOUT_ZONES: u32 = 2;
 const FORMAT_WITHOUT_LIST: u32 = 1;
 /// A pageserver keeps its copy of the map under this name in its directory.
 pub const FILE_NAME: &str = "map.json";
@@ -49,6 +52,8 @@ pub struct Pageserver {
     pub http: SocketAddr,
     /// It gets no tenants and no secondaries.
     pub is_draining: bool,
+    #[serde(default, with = "text::option", skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Zone>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -153,7 +158,7 @@ impl Map {
 
     /// The lowest format that can hold this map.
     pub fn format(&self) -> u32 {
-        if self.safekeepers.is_some() { FORMAT } else { FORMAT_WITHOUT_LIST }
+        self.safekeepers.as_ref().map_or(FORMAT_WITHOUT_LIST, format_with)
     }
 
     pub fn check_format(format: u32) -> Result<(), MapError> {
@@ -257,8 +262,12 @@ fn end_of(covered: &[u8]) -> String {
 impl Change {
     /// The format that a map of format `before` has after this change.
     pub fn format_after(&self, before: u32) -> u32 {
-        if self.edits.iter().any(|edit| matches!(edit, Edit::Safekeepers(_))) { FORMAT } else { before }
+        self.edits.iter().fold(before, |format, edit| if let Edit::Safekeepers(list) = edit { format_with(list) } else { format })
     }
+}
+
+fn format_with(list: &SafekeeperList) -> u32 {
+    if list.roster.has_zones() { FORMAT } else { FORMAT_WITHOUT_ZONES }
 }
 
 impl Tenant {
@@ -316,7 +325,7 @@ pub(crate) mod tests {
     /// Three pageservers, and tenants `t0`, `t1`, ... with these owners.
     pub fn map_of(owners: impl IntoIterator<Item = u64>) -> Map {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let pageservers = (1..=3).map(|id| Pageserver { id: NodeId(id), address, http: address, is_draining: false });
+        let pageservers = (1..=3).map(|id| Pageserver { id: NodeId(id), address, http: address, is_draining: false, zone: None });
         let tenant =
             |(number, owner)| Tenant::new(id(number), &format!("t{number}"), Placement::new(NodeId(owner), PlacementNumber(0)));
         Map::new(Version::default(), pageservers.collect(), owners.into_iter().enumerate().map(tenant).collect()).unwrap()
@@ -343,7 +352,7 @@ pub(crate) mod tests {
     #[test]
     fn refuses_a_map_that_is_too_new_or_contradicts_itself() {
         for (old, new, why) in [
-            (r#""format":1"#, r#""format":3"#, "it has format 3"),
+            (r#""format":1"#, r#""format":4"#, "it has format 4"),
             (r#"{"id":2"#, r#"{"id":1"#, "pageserver 1 twice"),
             (r#""owner":2"#, r#""owner":7"#, "placed on pageserver 7"),
             (r#""number":3"#, r#""number":65536"#, "65536"),

@@ -9,8 +9,10 @@
 mod roster;
 #[cfg(test)]
 mod tests;
+mod zone;
 
 pub use roster::{COPIES_DEFAULT, Roster, RosterError, Safekeeper};
+pub use zone::Zone;
 
 use crate::id::{NodeId, Term};
 use std::collections::BTreeMap;

@@ -5,13 +5,13 @@
 //! copies 3
 //! safekeeper 1 127.0.0.1:25433
 //! safekeeper 3 127.0.0.1:25435 leaving
-//! safekeeper 4 127.0.0.1:25438 seat 3
+//! safekeeper 4 127.0.0.1:25438 seat 3 zone rack-2
 //! abandoned 2
 //! ```
 //!
 //! `#` begins a comment. A safekeeper whose disk is lost has no line.
 
-use super::{Addresses, MEMBERS_MAX, Members};
+use super::{Addresses, MEMBERS_MAX, Members, Zone};
 use crate::id::{NodeId, TimelineId};
 use std::fmt;
 use std::net::SocketAddr;
@@ -38,6 +38,8 @@ pub struct Safekeeper {
     pub address: SocketAddr,
     /// Decides which timelines it gets. A replacement takes the seat of its predecessor, so no other timeline moves.
     pub seat: u64,
+    /// A safekeeper without a zone counts as a zone of its own.
+    pub zone: Option<Zone>,
     /// It still answers, but is to keep nothing.
     pub is_leaving: bool,
 }
@@ -47,8 +49,8 @@ pub struct Safekeeper {
 #[non_exhaustive]
 pub enum RosterError {
     #[error(
-        "line {number} is '{line}'; write `serial N`, `copies 3`, `copies 5`, `safekeeper ID IP:PORT [seat N] [leaving]` or \
-         `abandoned ID...`"
+        "line {number} is '{line}'; write `serial N`, `copies 3`, `copies 5`, `safekeeper ID IP:PORT [seat N] [zone NAME] \
+         [leaving]` or `abandoned ID...`"
     )]
     Line { number: usize, line: String },
     #[error("safekeeper {id} has the id or the address of another line")]
@@ -61,7 +63,7 @@ pub enum RosterError {
 
 impl Safekeeper {
     pub fn new(id: NodeId, address: SocketAddr) -> Safekeeper {
-        Safekeeper { id, address, seat: id.0, is_leaving: false }
+        Safekeeper { id, address, seat: id.0, zone: None, is_leaving: false }
     }
 }
 
@@ -80,6 +82,10 @@ impl Roster {
         self.safekeepers.iter().map(|safekeeper| (safekeeper.id, safekeeper.address)).collect()
     }
 
+    pub fn has_zones(&self) -> bool {
+        self.safekeepers.iter().any(|safekeeper| safekeeper.zone.is_some())
+    }
+
     /// All that are not leaving. These keep the tenants' registers.
     pub fn staying(&self) -> Members {
         self.safekeepers.iter().filter(|safekeeper| !safekeeper.is_leaving).map(|safekeeper| safekeeper.id).collect()
@@ -87,6 +93,8 @@ impl Roster {
 
     /// The staying safekeepers, in the order in which a timeline prefers them. This is rendezvous hashing: a new safekeeper takes
     /// its share from each of the others, and nothing moves among those. Changing the hash would move every cluster's timelines.
+    ///
+    /// No zone gets a further copy while another one has fewer copies, and a safekeeper to spare.
     pub fn ranked(&self, timeline: TimelineId) -> Vec<Safekeeper> {
         let mix = |hash: u64, word: u64| {
             // SplitMix64's finaliser.
@@ -98,6 +106,10 @@ impl Roster {
         let seed = timeline.0.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word)).fold(0, mix);
         let mut ranked: Vec<_> = self.safekeepers.iter().filter(|safekeeper| !safekeeper.is_leaving).copied().collect();
         ranked.sort_by_key(|safekeeper| (mix(seed, safekeeper.seat), safekeeper.id));
+        let by_hash = ranked.clone();
+        ranked.sort_by_key(|own| {
+            by_hash.iter().take_while(|it| it.id != own.id).filter(|it| it.zone.is_some() && it.zone == own.zone).count()
+        });
         ranked
     }
 
@@ -116,13 +128,12 @@ impl Roster {
             ["abandoned", ids @ ..] => self.abandoned = Members::try_from_iter(ids.iter().map(id).collect::<Option<Vec<_>>>()?)?,
             ["safekeeper", node, address, rest @ ..] => {
                 let plain = Safekeeper::new(id(node)?, address.parse().ok()?);
-                let (rest, is_leaving) = rest.strip_suffix(&["leaving"]).map_or((rest, false), |rest| (rest, true));
-                let seat = match rest {
-                    [] => plain.seat,
-                    ["seat", seat] => seat.parse().ok()?,
-                    _ => return None,
-                };
-                self.safekeepers.push(Safekeeper { seat, is_leaving, ..plain });
+                let (seat, rest) =
+                    if let ["seat", seat, rest @ ..] = rest { (seat.parse().ok()?, rest) } else { (plain.seat, rest) };
+                let (zone, rest) =
+                    if let ["zone", zone, rest @ ..] = rest { (Some(zone.parse().ok()?), rest) } else { (None, rest) };
+                let is_leaving = matches!(rest, [] | ["leaving"]).then_some(!rest.is_empty())?;
+                self.safekeepers.push(Safekeeper { seat, zone, is_leaving, ..plain });
             }
             _ => return None,
         }
@@ -163,9 +174,10 @@ impl FromStr for Roster {
 impl fmt::Display for Roster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "serial {}\ncopies {}", self.serial, self.copies)?;
-        for Safekeeper { id, address, seat, is_leaving } in &self.safekeepers {
+        for Safekeeper { id, address, seat, zone, is_leaving } in &self.safekeepers {
             let seat = if *seat == id.0 { String::new() } else { format!(" seat {seat}") };
-            writeln!(f, "safekeeper {id} {address}{seat}{}", if *is_leaving { " leaving" } else { "" })?;
+            let zone = zone.map(|zone| format!(" zone {zone}")).unwrap_or_default();
+            writeln!(f, "safekeeper {id} {address}{seat}{zone}{}", if *is_leaving { " leaving" } else { "" })?;
         }
         if !self.abandoned.is_empty() {
             writeln!(f, "abandoned {}", self.abandoned.to_string().replace(',', ""))?;

@@ -73,3 +73,20 @@ fn a_replacement_gets_exactly_the_timelines_of_its_predecessor() {
     let renamed = |node| if node == NodeId(2) { NodeId(9) } else { node };
     assert!(timelines().all(|id| after.wanted(id) == before.wanted(id).ids().map(renamed).collect()));
 }
+
+#[test]
+fn copies_are_spread_over_zones_and_evenly_within_each() {
+    let mut seven = roster(7);
+    for (safekeeper, zone) in seven.safekeepers.iter_mut().zip(["a", "A", "a", "leaving", "leaving", "c", "c"]) {
+        safekeeper.zone = zone.parse().ok();
+    }
+    assert_eq!(seven.to_string().parse(), Ok(seven.clone()));
+    for (copies, most) in [(3, 1), (5, 2)] {
+        let roster = Roster { copies, ..seven.clone() };
+        for zone in [set(&[1, 2, 3]), set(&[4, 5]), set(&[6, 7])] {
+            assert!(timelines().all(|id| roster.wanted(id).ids().filter(|node| zone.has(*node)).count() <= most));
+        }
+    }
+    assert!((900..1100).contains(&timelines().filter(|id| seven.wanted(*id).has(NodeId(2))).count()));
+    assert!(["", "a b", "a#", "\u{e4}", &"a".repeat(33)].iter().all(|wrong| wrong.parse::<Zone>().is_err()));
+}

@@ -6,7 +6,7 @@ use ironpage_io::{IoError, fs};
 use ironpage_layout::NodeId;
 use ironpage_layout::bucket::Owner;
 use ironpage_map::{FILE_NAME, Map, Pageserver};
-use ironpage_map_store::etcd::{EtcdStore, Url};
+use ironpage_map_store::etcd::{EtcdStore, Urls};
 use ironpage_map_store::{FileStore, ReplicaError, Store};
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,7 @@ pub enum StoreOptions {
     File(PathBuf),
     /// The cluster's name in the bucket is also its name in etcd.
     Etcd {
-        urls: Vec<Url>,
+        urls: Urls,
         trust: Option<ForeignTrust>,
         cluster: Owner,
     },

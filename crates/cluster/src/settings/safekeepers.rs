@@ -4,7 +4,8 @@ use crate::error::{Error, Result};
 use ironpage_endpoint::api::Member;
 use ironpage_endpoint::port;
 use ironpage_layout::NodeId;
-use ironpage_layout::members::{COPIES_DEFAULT, MEMBERS_MAX, Members, Roster, Safekeeper};
+use ironpage_layout::members::{COPIES_DEFAULT, MEMBERS_MAX, Members, Roster, Safekeeper, Zone};
+use ironpage_storage_api::text;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -41,6 +42,8 @@ pub struct Entry {
     /// Only in an installed cluster, where `port_offset` means nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<SocketAddr>,
+    #[serde(default, with = "text::option", skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Zone>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -96,7 +99,16 @@ impl Set {
     pub(crate) fn founding() -> Set {
         let entry = |offset: u16| {
             let id = Member::from(offset);
-            Entry { id, port_offset: offset, seat: id, role: Role::Staying, was_ready: false, outside: None, address: None }
+            Entry {
+                id,
+                port_offset: offset,
+                seat: id,
+                role: Role::Staying,
+                was_ready: false,
+                outside: None,
+                address: None,
+                zone: None,
+            }
         };
         Set { serial: 1, copies: COPIES_DEFAULT, next_id: 4, list: (1..=3).map(entry).collect(), ..Set::default() }
     }
@@ -105,7 +117,16 @@ impl Set {
     pub(crate) fn of_roster(roster: &Roster) -> Set {
         let entry = |it: &Safekeeper| {
             let role = if it.is_leaving { Role::Leaving } else { Role::Staying };
-            Entry { id: it.id.0, port_offset: 0, seat: it.seat, role, was_ready: true, outside: None, address: Some(it.address) }
+            Entry {
+                id: it.id.0,
+                port_offset: 0,
+                seat: it.seat,
+                role,
+                was_ready: true,
+                outside: None,
+                address: Some(it.address),
+                zone: it.zone,
+            }
         };
         let mut list: Vec<_> = roster.safekeepers.iter().map(entry).collect();
         list.sort_by_key(|entry| entry.id);
@@ -139,6 +160,7 @@ impl Set {
             id: NodeId(entry.id),
             address: entry.address.unwrap_or_else(|| address(entry.port_offset)),
             seat: entry.seat,
+            zone: entry.zone,
             is_leaving: entry.role == Role::Leaving,
         };
         let abandoned: Members = self.abandoned.iter().copied().map(NodeId).collect();
@@ -191,8 +213,16 @@ impl Set {
     /// Takes the next id for a new safekeeper. Without a `seat`, it gets one that no other has had.
     pub(crate) fn reserve(&mut self, port_offset: u16, seat: Option<u64>, outside: Option<PathBuf>) -> Entry {
         let id = self.next_id;
-        let entry =
-            Entry { id, port_offset, seat: seat.unwrap_or(id), role: Role::Reserved, was_ready: false, outside, address: None };
+        let entry = Entry {
+            id,
+            port_offset,
+            seat: seat.unwrap_or(id),
+            role: Role::Reserved,
+            was_ready: false,
+            outside,
+            address: None,
+            zone: None,
+        };
         self.next_id = id.saturating_add(1);
         self.list.push(entry.clone());
         entry

@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::error::Error;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// How long one member may take to answer. etcd needs about a second to elect a leader.
@@ -47,8 +48,25 @@ impl std::fmt::Display for Url {
     }
 }
 
+/// The URLs of all members. Clones share the list, so a reload of the settings reaches a store that is in use.
+#[derive(Clone, Default, Debug)]
+pub struct Urls(Arc<Mutex<Vec<Url>>>);
+
+impl Urls {
+    /// Ignores an empty list, because a pageserver cannot give up its map while it runs.
+    pub fn set(&self, urls: &[Url]) {
+        if !urls.is_empty() {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = urls.to_vec();
+        }
+    }
+
+    pub fn get(&self) -> Vec<Url> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
 pub struct Gateway {
-    pub urls: Vec<Url>,
+    pub urls: Urls,
     trust: Option<ForeignTrust>,
     /// The index of the member that is asked first.
     preferred: Cell<usize>,
@@ -100,17 +118,18 @@ pub fn encoded(bytes: impl AsRef<[u8]>) -> String {
 }
 
 impl Gateway {
-    pub fn new(urls: Vec<Url>, trust: Option<ForeignTrust>) -> Gateway {
-        assert!(!urls.is_empty(), "the settings are checked before");
+    pub fn new(urls: Urls, trust: Option<ForeignTrust>) -> Gateway {
+        assert!(!urls.get().is_empty(), "the settings are checked before");
         Gateway { urls, trust, preferred: Cell::new(0) }
     }
 
     /// Tries each member in turn. A transaction that writes must have a condition that keeps it from taking effect twice.
     pub async fn transact(&self, conditions: &[Value], operations: &[Value]) -> Result<Transaction, StoreError> {
         let (request, mut failures) = (json!({ "compare": conditions, "success": operations }), Vec::new());
-        let first = self.preferred.get();
-        for index in (first..self.urls.len()).chain(0..first) {
-            let url = &self.urls[index];
+        let urls = self.urls.get();
+        let first = self.preferred.get() % urls.len();
+        for index in (first..urls.len()).chain(0..first) {
+            let url = &urls[index];
             let ask = async {
                 Ok::<Transaction, Box<dyn Error>>(serde_json::from_slice(
                     &self.send(url, "/v3/kv/txn", &request).await?.whole().await?,
@@ -131,7 +150,8 @@ impl Gateway {
 
     /// Returns when the key changes after `revision`, or when the watch ends for any other reason. The caller limits the time.
     pub async fn watch(&self, key: &str, revision: u64) -> Result<(), StoreError> {
-        let url = &self.urls[self.preferred.get()];
+        let urls = self.urls.get();
+        let url = &urls[self.preferred.get() % urls.len()];
         let request = json!({ "create_request": { "key": encoded(key), "start_revision": (revision + 1).to_string() } });
         let watch = async {
             let (mut answer, mut lines) = (self.send(url, "/v3/watch", &request).await?, Vec::new());
@@ -153,6 +173,7 @@ impl Gateway {
         let exchange = async {
             let channel = match self.trust.as_ref().filter(|_| url.is_tls) {
                 Some(trust) => Channel::connect_with(stream, trust.connect(host)).await?,
+                None if url.is_tls => return Err("restart the pageserver, so that it uses etcd_ca".into()),
                 None => Channel::plain(stream),
             };
             Ok::<_, Box<dyn Error>>(client::send(channel, &url.address.text, &call).await?)

@@ -10,7 +10,7 @@
 
 mod gateway;
 
-pub use gateway::Url;
+pub use gateway::{Url, Urls};
 
 use crate::{Found, Pending, Store, StoreError};
 use gateway::{Gateway, Transaction, encoded};
@@ -83,7 +83,7 @@ fn parsed<T: DeserializeOwned>(answer: &Transaction, index: usize) -> Result<Vec
 
 impl EtcdStore {
     /// `cluster` tells this cluster from others that use the same etcd. URLs with TLS need `trust`.
-    pub fn new(urls: Vec<Url>, trust: Option<ForeignTrust>, cluster: &str) -> EtcdStore {
+    pub fn new(urls: Urls, trust: Option<ForeignTrust>, cluster: &str) -> EtcdStore {
         let (revision, format) = Default::default();
         EtcdStore { gateway: Gateway::new(urls, trust), prefix: format!("/ironpage/{cluster}"), revision, format }
     }
@@ -153,7 +153,7 @@ impl EtcdStore {
 
 impl Store for EtcdStore {
     fn name(&self) -> String {
-        format!("etcd at {}", self.gateway.urls.iter().map(Url::to_string).collect::<Vec<_>>().join(","))
+        format!("etcd at {}", self.gateway.urls.get().iter().map(Url::to_string).collect::<Vec<_>>().join(","))
     }
 
     fn read(&self, known: Option<Version>) -> Pending<'_, Found> {

@@ -42,7 +42,13 @@ fn seat_of(id: NodeId) -> usize {
 }
 
 pub async fn follow_map(shared: &Rc<Shared>, site: &Rc<Site>, seat: &Rc<Seat>) -> Placements {
-    let own = Pageserver { id: id_of(seat.index), address: seat.address.socket, http: seat.address.socket, is_draining: false };
+    let own = Pageserver {
+        id: id_of(seat.index),
+        address: seat.address.socket,
+        http: seat.address.socket,
+        is_draining: false,
+        zone: None,
+    };
     let store = Box::new(Connection { shared: shared.clone(), site: site.clone(), seat: seat.clone() });
     Placements::open(store, own, DIR.as_ref()).await.unwrap_or_else(|error| panic!("{error}"))
 }
