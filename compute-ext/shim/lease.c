@@ -7,9 +7,11 @@
  */
 #include "ironpage.h"
 
+#include "access/parallel.h"
 #include "miscadmin.h"
 #include "monitor.h"
 #include "storage/latch.h"
+#include "tcop/pquery.h"
 
 #define LOOK_EVERY_MS 100
 
@@ -58,12 +60,19 @@ wait_for_lease(uint64 began_us)
 	ConditionVariableCancelSleep();
 }
 
+/* A job of pg_cron is a background worker with a portal. A parallel worker belongs to a statement that was checked. */
+static bool
+runs_statements(void)
+{
+	return MyBackendType == B_BACKEND || (MyBackendType == B_BG_WORKER && ActivePortal != NULL && !IsParallelWorker());
+}
+
 void
 ironpage_check_contact(void)
 {
 	uint64		now_us;
 
-	if (MyBackendType != B_BACKEND || ironpage_shared == NULL)
+	if (!runs_statements() || ironpage_shared == NULL)
 		return;
 	now_us = ironpage_now_us();
 	refuse_after_silence(now_us, now_us);
