@@ -19,7 +19,7 @@ die() { echo "package: $*" >&2; exit 1; }
 units_of() {
     case $1 in
         ironpage) echo 'ironpage-keeper.service ironpage-postgres@*.service' ;;
-        ironpage-control) echo 'ironpage-control.service ironpage-proxy.service ironpage-relay.service ironpage-agent.service' ;;
+        ironpage-control) echo 'ironpage-control.service ironpage-proxy.service ironpage-relay.service ironpage-agent.service ironpage-etcd.service' ;;
         ironpage-*) echo "$1.service" ;;
     esac
 }

@@ -55,7 +55,7 @@ case $package in
     ironpage-control)
         program ironpage-control
         program ironpage-proxy
-        files usr/lib/systemd/system systemd/ironpage-{agent,relay,proxy,control}.service
+        files usr/lib/systemd/system systemd/ironpage-{agent,relay,proxy,control,etcd}.service
         ;;
     postgresql-*-ironpage)
         major=${package//[^0-9]/}

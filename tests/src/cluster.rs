@@ -123,7 +123,8 @@ impl Cluster {
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(Cluster::program("ironpage"));
         command.arg("--dir").arg(&self.dir).args(arguments).stdin(std::process::Stdio::null());
-        if let (["up" | "restore", ..], Some(count)) = (arguments, forced_cores()) {
+        if let (["up" | "restore", ..], Some(count)) = (arguments, forced_cores().filter(|_| !self.dir.join("storage").exists()))
+        {
             let options = [["--cores", &count], ["--safekeeper-cores", &count], ["--mib-per-core", "0"]];
             command.args(options.into_iter().filter(|[name, _]| !arguments.contains(name)).flatten());
         }

@@ -81,7 +81,8 @@ impl Platform {
     }
 
     pub fn authority(&self) -> PathBuf {
-        self.cluster.dir.join("credentials").join("ca.crt")
+        let of_init = self.cluster.dir.join("storage");
+        if of_init.exists() { &of_init } else { &self.cluster.dir }.join("credentials").join("ca.crt")
     }
 
     /// Sends only these headers, so no key. The status is 0 if there is no answer.

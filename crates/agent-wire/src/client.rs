@@ -3,8 +3,8 @@
 use crate::machines::{Freshness, MachineReport};
 use crate::tunnel::Tunnels;
 use crate::{
-    Admission, Answer, Code, Connections, Counts, Definition, EndpointId, Following, PoolLimits, PoolState, Proxies, ProxyCounts,
-    Refusal, Report, Request, Runs, Target, link,
+    Admission, Answer, Code, Connections, Counts, Definition, EndpointId, Following, Number, PoolLimits, PoolState, Proxies,
+    ProxyCounts, Refusal, Report, Request, Runs, Target, link,
 };
 use ironpage_storage_api::catalog::Catalog;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -145,8 +145,28 @@ impl Agent {
         }
     }
 
-    pub async fn define(&self, definition: &Definition) -> Result<(), Error> {
-        self.tell(Request::Define(definition.clone())).await
+    /// `None` from an agent of an earlier release.
+    pub async fn number(&self) -> Result<Option<Number>, Error> {
+        match self.ask(Request::Number).await {
+            Ok((Answer::Number(number), _)) => Ok(Some(number)),
+            Err(error) if error.code() == Code::Failed => Ok(None),
+            other => other.and(Err(strange())),
+        }
+    }
+
+    pub async fn define(&self, number: Option<Number>, definition: Definition) -> Result<(), Error> {
+        match number {
+            Some(number) => self.tell(Request::DefineNumbered(number, definition)).await,
+            None => self.tell(Request::Define(definition)).await,
+        }
+    }
+
+    /// `None` after some minutes without a client.
+    pub async fn accept_client(&self) -> Result<Option<(IpAddr, UnixStream)>, Error> {
+        match self.ask(Request::AcceptClient).await? {
+            (Answer::Client(client), Some(socket)) => Ok(Some((client, socket))),
+            _ => Ok(None),
+        }
     }
 
     pub async fn remove(&self, id: &EndpointId) -> Result<(), Error> {

@@ -5,17 +5,21 @@
 //!
 //! Machines are upgraded one at a time, so a new field needs a default.
 
+use crate::storage::{StorageApplication, StorageSettings, StorageState};
 use crate::{Definition, EndpointId, Report, Request, Size};
 use ipnet::IpNet;
 use ironpage_layout::TenantId;
-use ironpage_layout::members::Roster;
+use ironpage_layout::members::{Roster, Zone};
 use ironpage_storage_api::text;
 use ironpage_telemetry::log::Format;
 use ironpage_telemetry::traces::Collector;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+
+/// The scheduler's answer to each call of such a machine.
+pub const REMOVED: &str = "this machine has been removed from the cluster";
 
 /// A machine that joins gets a new random id, so its earlier certificates do not count again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -37,14 +41,27 @@ impl MachineId {
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     Scheduler,
+    Safekeeper,
+    Pageserver,
     Compute,
     Proxy,
+    Api,
 }
 
 impl Role {
+    pub const OF_JOINED: [Role; 5] = [Role::Safekeeper, Role::Pageserver, Role::Compute, Role::Proxy, Role::Api];
+
+    /// Only the certificate of a machine's daemons has these roles.
+    pub fn is_storage(self) -> bool {
+        matches!(self, Role::Safekeeper | Role::Pageserver)
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Role::Scheduler => "scheduler",
+            Role::Safekeeper => "safekeeper",
+            Role::Pageserver => "pageserver",
+            Role::Api => "api",
             Role::Compute => "compute",
             Role::Proxy => "proxy",
         }
@@ -76,7 +93,7 @@ pub struct Call<M = Message> {
     pub message: M,
 }
 
-/// The first two need no certificate, the third is for proxies, and all others are for the scheduler.
+/// The first two need no certificate, the next four come from joined machines, and all others from the scheduler.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
@@ -85,9 +102,21 @@ pub enum Message {
     Attach(Ticket),
     /// Passes a request of another machine's proxy on to the scheduler.
     Forward(Box<Request>),
+    /// After the answer, the connection leads to the control plane.
+    Api {
+        client: IpAddr,
+    },
+    /// After the answer, the connection leads to the host's command line. A caller without storage needs an administrator's token.
+    Administer {
+        token: Option<Secret>,
+    },
+    /// Asks for the scheduler's report on the caller.
+    Report,
 
     Survey,
     Configure(Box<ClusterSettings>),
+    /// Asks for the settings that the machine has.
+    Settings,
     /// Starts an assignment once. A repetition updates it.
     Run(Box<Order>),
     Stop {
@@ -184,9 +213,13 @@ pub struct Application {
     /// A hash of its private key. Only the same machine can repeat a join, because every handshake shows the public key.
     pub receipt: Secret,
     pub software: Software,
+    pub api: Option<SocketAddr>,
+    #[serde(default, with = "text::option")]
+    pub zone: Option<Zone>,
+    pub storage: Option<StorageApplication>,
 }
 
-/// All that a joined machine knows of its cluster. It has no key that signs, and no key of the bucket.
+/// All that a joined machine knows of its cluster. It has no key that signs. Only a pageserver gets the keys of the bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterSettings {
     pub id: MachineId,
@@ -210,6 +243,25 @@ pub struct ClusterSettings {
     pub collector: Option<Collector>,
     /// Only for a machine with a proxy.
     pub proxy: Option<ProxySettings>,
+    /// Only for an API server: the certificate that clients see, with its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<Secret>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<StorageSettings>,
+    /// Whether the cluster still waits for its first `ironpage up`.
+    #[serde(default)]
+    pub is_new: bool,
+    /// `None` before `ironpage init`.
+    pub edition: Option<Edition>,
+    /// Only for a machine with storage: the scheduler's registry without its secrets, for the next host.
+    pub registry: Option<serde_json::Value>,
+}
+
+/// Orders the states of the scheduler's registry. A machine takes no settings that were made from an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Edition {
+    pub host_since: u64,
+    pub serial: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -245,6 +297,9 @@ pub struct Survey {
     pub awake: BTreeMap<EndpointId, u64>,
     /// The number of runs that the control plane has not finished counting.
     pub runs: usize,
+    /// `None` without storage daemons, and until its agent has looked at them.
+    pub storage: Option<StorageState>,
+    pub api_problem: Option<String>,
 }
 
 /// One wake-up of an endpoint, until its suspension.
@@ -333,6 +388,12 @@ pub struct MachineReport {
     pub roles: BTreeSet<Role>,
     pub relay: Option<SocketAddr>,
     pub proxy: Option<SocketAddr>,
+    pub api: Option<SocketAddr>,
+    #[serde(default, with = "text::option")]
+    pub zone: Option<Zone>,
+    /// Like `safekeeper-2`, `pageserver-2` and `etcd`.
+    #[serde(default)]
+    pub daemons: Vec<String>,
     pub is_draining: bool,
     /// `None` while it does not answer.
     pub load: Option<MachineLoad>,

@@ -31,6 +31,12 @@ pub enum Request {
     AsProxy(Box<Request>),
     /// Creates or changes an endpoint, durably. This does not start it.
     Define(Definition),
+    /// Asks for the number of a definition whose row is about to be read.
+    Number,
+    /// Defines an endpoint, unless it has got a definition with a later number, or has been removed since.
+    DefineNumbered(Number, Definition),
+    /// Waits for a connection that the API server of another machine passes on.
+    AcceptClient,
     /// Stops an endpoint, and removes all its files.
     Remove { id: EndpointId },
     /// Returns when the endpoint accepts connections.
@@ -88,6 +94,9 @@ pub enum Answer {
     Proxies(Proxies),
     IsAssigned(bool),
     Machines(Vec<MachineReport>),
+    Number(Number),
+    /// The socket comes as for `Connected`.
+    Client(IpAddr),
     Refused(Refusal),
 
     Joined(Box<ClusterSettings>),
@@ -96,6 +105,13 @@ pub enum Answer {
     Progress(Option<Box<Progress>>),
     Role(Option<Role>),
     Transactions(u64),
+}
+
+/// Each start of the agent begins another series.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Number {
+    pub series: u64,
+    pub value: u64,
 }
 
 /// The connections that count against an endpoint's limits.
@@ -222,6 +238,9 @@ pub struct PoolState {
     pub pinned_by_reason: BTreeMap<String, u32>,
     /// Those that are pinned longest, up to [`PoolState::LISTED_MAX`].
     pub pinned: Vec<PinnedSession>,
+    /// Confirms [`PoolLimits::is_moving`].
+    #[serde(default)]
+    pub is_moving: bool,
 }
 
 impl PoolState {

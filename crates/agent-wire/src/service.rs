@@ -5,6 +5,7 @@
 //! agent.sock       the agent listens here
 //! server.pem       the certificate that clients see, and its key
 //! ca.crt           the relay only: the CA of its clients
+//! machine.pem      a joined machine's API server only: the certificate and key with which it calls the pageserver host
 //! name.key         the proxy only: random bytes, from which it makes the salts of roles that do not exist
 //! key.sha256       the control plane only: the SHA-256 of the administrator's key, in hexadecimal
 //! link.sha256      the control plane only: the same of the one-time link for an administrator, and when that expires
@@ -13,6 +14,7 @@
 //! ca.crt, token-keys.pub, token     the control plane only: its credentials for the pageserver
 //! ```
 
+use crate::machines::{MachineId, Relay};
 use ironpage_storage_api::text;
 use ironpage_telemetry::log::Format;
 use rustix::process::{Gid, Resource, Rlimit, Uid, geteuid, getrlimit, setrlimit};
@@ -26,6 +28,7 @@ pub const SETTINGS: &str = "settings.json";
 pub const SOCKET: &str = "agent.sock";
 pub const IDENTITY: &str = "server.pem";
 pub const AUTHORITY: &str = "ca.crt";
+pub const MACHINE_IDENTITY: &str = "machine.pem";
 pub const NAME_KEY: &str = "name.key";
 pub const KEY_HASH: &str = "key.sha256";
 pub const LINK_HASH: &str = "link.sha256";
@@ -56,6 +59,15 @@ pub struct Settings {
     /// Connections to the proxy from these networks begin with a header of the PROXY protocol.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub load_balancers: Vec<ipnet::IpNet>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<Upstream>,
+}
+
+/// Where the API server of a joined machine sends its clients, and that machine's id.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Upstream {
+    pub relay: Relay,
+    pub machine: MachineId,
 }
 
 /// The first step of a service: reads its settings, listens, and gives up root. No other thread may exist yet, because Linux

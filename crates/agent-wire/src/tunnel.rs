@@ -1,6 +1,6 @@
 //! Carries a connection to an endpoint on another machine. Its user gets a unix socket, as for an endpoint on this one.
 
-use crate::link::{self, CONNECT_TIME, line_of};
+use crate::link::{self, CONNECT_TIME, Caller, line_of};
 use crate::machines::{Call, Message, Relay, Ticket};
 use crate::{Agent, Answer, EndpointId};
 use rustix::net::sockopt;
@@ -13,6 +13,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// The most that one TLS record holds.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -30,12 +31,7 @@ type Ends = BTreeMap<(EndpointId, u64), watch::Sender<()>>;
 impl Tunnels {
     pub async fn open(&self, agent: &Agent, relay: &Relay, ticket: Ticket) -> Result<UnixStream, link::Error> {
         let (assignment, silent) = ((ticket.id.clone(), ticket.serial), |error| link::silent(relay, error));
-        let attached = timeout(2 * CONNECT_TIME, attach(relay, ticket)).await.unwrap_or_else(|late| Err(late.into()));
-        let stream = match attached.map_err(silent)? {
-            (Answer::Connected, stream) => stream,
-            (Answer::Refused(refusal), _) => return Err(refusal.into()),
-            _ => return Err(silent(io::ErrorKind::InvalidData.into())),
-        };
+        let stream = call(relay, None, Message::Attach(ticket)).await?;
         let ((ours, theirs), mut end) = (UnixStream::pair().map_err(silent)?, self.watch(agent, assignment));
         tokio::spawn(async move {
             tokio::select! {
@@ -68,11 +64,21 @@ impl Tunnels {
     }
 }
 
-async fn attach(relay: &Relay, ticket: Ticket) -> io::Result<(Answer, impl AsyncRead + AsyncWrite + Send + use<>)> {
-    let ((config, name), socket) = (link::client_config(relay, None)?, TcpStream::connect(relay.address).await?);
+/// Sends a message after whose answer the connection leads elsewhere.
+pub async fn call(relay: &Relay, caller: Option<&Caller>, message: Message) -> Result<TlsStream<TcpStream>, link::Error> {
+    match timeout(2 * CONNECT_TIME, exchange(relay, caller, message)).await.unwrap_or_else(|late| Err(late.into())) {
+        Ok((Answer::Connected, stream)) => Ok(stream),
+        Ok((Answer::Refused(refusal), _)) => Err(refusal.into()),
+        other => Err(link::silent(relay, other.err().unwrap_or(io::ErrorKind::InvalidData.into()))),
+    }
+}
+
+async fn exchange(relay: &Relay, caller: Option<&Caller>, message: Message) -> io::Result<(Answer, TlsStream<TcpStream>)> {
+    let ((config, name), socket) =
+        (link::client_config(relay, caller.map(|it| &it.identity[..]))?, TcpStream::connect(relay.address).await?);
     tune(&socket)?;
     let mut stream = TlsConnector::from(config).connect(name, socket).await?;
-    stream.write_all(&line_of(&Call { caller: None, message: Message::Attach(ticket) })?).await?;
+    stream.write_all(&line_of(&Call { caller: caller.map(|it| (it.machine, it.role)), message })?).await?;
     stream.flush().await?;
     let mut line = Vec::new();
     while !line.ends_with(b"\n") && line.len() < BUFFER_BYTES {

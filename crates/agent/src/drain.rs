@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const MOVES_MAX: usize = 4;
 /// A new pool reports within this time, and a pool that was told has closed its idle backends.
 const POOL_DELAY: Duration = Duration::from_millis(400);
-/// How long a move waits for the pools to ask, and then for open transactions.
+/// How long a move waits for the pools to confirm it, and then for open transactions.
 const POOL_PATIENCE: Duration = Duration::from_secs(5);
 const TRANSACTION_PATIENCE: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -101,7 +101,7 @@ fn relocate(endpoint: &Arc<Endpoint>) {
 fn wait_for_transactions(endpoint: &Endpoint) {
     let began = Instant::now();
     std::thread::sleep(POOL_DELAY);
-    while !endpoint.life().pools.have_reported_since(began) && began.elapsed() < POOL_PATIENCE {
+    while !endpoint.life().pools.have_stopped_since(began) && began.elapsed() < POOL_PATIENCE {
         std::thread::sleep(LOOK_EVERY);
     }
     std::thread::sleep(POOL_DELAY);

@@ -22,8 +22,9 @@ impl Pools {
         self.0.iter().filter(|(_, (_, at))| at.elapsed() < STATE_TIME)
     }
 
-    pub fn have_reported_since(&self, time: Instant) -> bool {
-        self.live().all(|(_, (_, at))| *at > time)
+    /// Whether all have confirmed a move that began at this time. A pool without backends needs the agent for its next transaction.
+    pub fn have_stopped_since(&self, time: Instant) -> bool {
+        self.live().all(|(_, (state, at))| *at > time && (state.is_moving || state.backends == 0))
     }
 
     /// The proxies share the pool's size, because Postgres has only that many connections for them.

@@ -69,9 +69,9 @@ impl Ca {
         Ok(params.signed_by(&key, &self.0).map_err(failed)?.pem() + &key.serialize_pem())
     }
 
-    /// Makes a certificate for a key that stays on its machine. `names` say which machine that is, and its roles. Daemons give it no rights.
+    /// Makes a certificate for a key that stays on its machine. `names` say which machine that is, and its roles. It has the
+    /// rights of a daemon only if they include [`DAEMON_NAME`].
     pub fn certify(&self, public_key: &[u8], name: &str, names: Vec<String>, valid: Range<SystemTime>) -> Result<String, Error> {
-        assert!(names.iter().all(|name| name != DAEMON_NAME), "a machine is no daemon");
         let own = Some(name.to_string()).filter(|name| !is_reserved(name));
         let mut params =
             named(CertificateParams::new(Vec::from_iter(own.into_iter().chain(names))).map_err(failed)?, name, valid);

@@ -30,10 +30,22 @@ pub(crate) fn daemon_name() -> ServerName<'static> {
     ServerName::try_from(DAEMON_NAME).expect("this is a valid name")
 }
 
-/// This only reads the name. It does not check the signature.
+/// The name that the certificates of a joined machine have.
+pub fn machine_name(id: u64) -> String {
+    format!("m{id}.machine.ironpage.internal")
+}
+
 pub(crate) fn is_of_daemon(certificate: &CertificateDer<'_>) -> bool {
+    has_any_name(certificate, [daemon_name()].iter())
+}
+
+/// This only reads the names. It does not check the signature.
+pub(crate) fn has_any_name<'a>(
+    certificate: &CertificateDer<'_>,
+    mut names: impl Iterator<Item = &'a ServerName<'static>>,
+) -> bool {
     ParsedCertificate::try_from(certificate)
-        .is_ok_and(|parsed| rustls::client::verify_server_name(&parsed, &daemon_name()).is_ok())
+        .is_ok_and(|parsed| names.any(|name| rustls::client::verify_server_name(&parsed, name).is_ok()))
 }
 
 /// When the first certificate in a PEM file expires. `None` if it has none.

@@ -5,6 +5,7 @@
 //! identity.pem     certificate and key of a server; one file, so that nobody reads half of a new pair
 //! token-keys.pub   the public keys with which a server checks tokens
 //! token            the token that a client presents, unless its identity is a daemon's
+//! removed-machines the ids of the machines whose certificates and tokens a server refuses, one on each line
 //! ```
 
 use crate::certificate;
@@ -15,9 +16,10 @@ use crate::session::{Session, TlsError};
 use crate::token::{Claims, Verifier};
 use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -26,6 +28,7 @@ pub const AUTHORITIES: &str = "ca.crt";
 pub const IDENTITY: &str = "identity.pem";
 pub const TOKEN_KEYS: &str = "token-keys.pub";
 pub const TOKEN: &str = "token";
+pub const REMOVED_MACHINES: &str = "removed-machines";
 /// Only on a machine that runs endpoints: the key that signs their tokens, and the identity that they show their clients.
 pub const SIGNING_KEY: &str = "token.key";
 pub const POSTGRES_IDENTITY: &str = "postgres.pem";
@@ -36,6 +39,8 @@ pub struct Credentials {
     server: Option<Arc<ServerConfig>>,
     verifier: Verifier,
     is_daemon: bool,
+    /// The ids of the removed machines, with their names in certificates.
+    removed: BTreeMap<u64, ServerName<'static>>,
     files: Files,
 }
 
@@ -45,6 +50,7 @@ struct Files {
     identity: Option<Vec<u8>>,
     token_keys: Option<Vec<u8>>,
     token: Vec<u8>,
+    removed: Vec<u8>,
 }
 
 impl Files {
@@ -54,6 +60,7 @@ impl Files {
             identity: read(&dir.join(IDENTITY))?,
             token_keys: read(&dir.join(TOKEN_KEYS))?,
             token: text(&read(&dir.join(TOKEN))?.unwrap_or_default()).trim().into(),
+            removed: read(&dir.join(REMOVED_MACHINES))?.unwrap_or_default(),
         })
     }
 }
@@ -97,7 +104,13 @@ impl Credentials {
         let server = server.transpose().map_err(of_identity)?;
         let no_keys = || unusable(TOKEN_KEYS, &"each of its lines must be a key that begins with k4.public");
         let verifier = files.token_keys.as_deref().map(|keys| Verifier::parse(text(keys)).ok_or_else(no_keys)).transpose()?;
-        Ok(Credentials { client: Arc::new(client), server, verifier: verifier.unwrap_or_default(), is_daemon, files })
+        let named = |id| Some((id, certificate::machine_name(id).try_into().ok()?));
+        let removed: Option<_> =
+            String::from_utf8_lossy(&files.removed).split_whitespace().map(|id| named(id.parse().ok()?)).collect();
+        let removed = removed.ok_or_else(|| {
+            unusable(REMOVED_MACHINES, &"each of its lines must be a number; remove it, and the agent writes it again")
+        })?;
+        Ok(Credentials { client: Arc::new(client), server, verifier: verifier.unwrap_or_default(), is_daemon, removed, files })
     }
 
     /// Checks that other daemons would accept these credentials, by a handshake with ourselves.
@@ -136,15 +149,19 @@ impl Credentials {
 
     /// The rights of a client that has shown `token` in `session`, which is `None` if it does not use TLS.
     pub fn admit(&self, session: Option<&Session>, token: &[u8], now: SystemTime) -> Result<Rights, Denied> {
-        match session.ok_or(Denied::Unencrypted)?.is_peer_daemon() {
-            true => Ok(Rights::All),
-            false => self.rights_of(token, now),
+        match session.ok_or(Denied::Unencrypted)?.peer_certificate() {
+            Some(peer) if certificate::has_any_name(peer, self.removed.values()) => Err(Denied::Removed),
+            Some(peer) if certificate::is_of_daemon(peer) => Ok(Rights::All),
+            _ => self.rights_of(token, now),
         }
     }
 
     /// The rights that a token gives.
     pub fn rights_of(&self, token: &[u8], now: SystemTime) -> Result<Rights, Denied> {
-        self.verifier.verify(token, now).map(|scope| Rights::Token(Box::new(scope)))
+        match self.verifier.verify(token, now)? {
+            Claims { machine: Some(id), .. } if self.removed.contains_key(&id) => Err(Denied::Removed),
+            Claims { scope, .. } => Ok(Rights::Token(Box::new(scope))),
+        }
     }
 }
 

@@ -31,6 +31,8 @@ pub enum Denied {
         "the token expired at {at}: `ironpage tokens renew` renews those of endpoints, and `ironpage tokens issue` makes others"
     )]
     Expired { at: String },
+    #[error("the client's machine has been removed from the cluster: run `ironpage destroy` or `ironpage join` there")]
+    Removed,
     #[error("the token is for {scope}, and does not allow {what}")]
     Beyond { scope: String, what: String },
 }

@@ -1,6 +1,7 @@
 //! One TLS 1.3 connection, as a state machine.
 
-use crate::certificate::{self, daemon_name};
+use crate::certificate::daemon_name;
+use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 use std::io::{BufRead, Write};
 use std::sync::Arc;
@@ -50,9 +51,9 @@ impl Session {
         self.0.is_handshaking()
     }
 
-    /// Whether the other side has proved that it is a daemon of this cluster.
-    pub fn is_peer_daemon(&self) -> bool {
-        !self.is_handshaking() && self.0.peer_certificates().and_then(<[_]>::first).is_some_and(certificate::is_of_daemon)
+    /// The certificate that the other side has proved.
+    pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.0.peer_certificates().filter(|_| !self.is_handshaking())?.first()
     }
 
     /// Takes bytes from the socket, and appends what they decrypt to. After an error, [`Session::flush`] gives the alert.

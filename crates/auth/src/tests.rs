@@ -1,8 +1,9 @@
 //! Tests credentials in real directories, with sessions that talk through memory.
 #![allow(clippy::disallowed_methods)]
 
-use crate::ca::{Ca, Holder};
-use crate::credentials::{AUTHORITIES, Credentials, IDENTITY, Keyring, TOKEN_KEYS};
+use crate::ca::{self, Ca, Holder};
+use crate::certificate::{DAEMON_NAME, machine_name};
+use crate::credentials::{AUTHORITIES, Credentials, IDENTITY, Keyring, REMOVED_MACHINES, TOKEN_KEYS};
 use crate::error::Denied;
 use crate::rights::{Reach, Rights};
 use crate::session::{Session, TlsError};
@@ -101,6 +102,22 @@ fn only_a_daemon_of_the_same_authority_needs_no_token() {
 }
 
 #[test]
+fn rejects_the_certificate_and_the_tokens_of_a_removed_machine() {
+    let (world, now, key) = (World::new(), SystemTime::now(), ca::generate_key().unwrap());
+    let (dir, names) = (world.directory(Holder::Daemon), vec![DAEMON_NAME.into(), machine_name(7)]);
+    let certificate = world.authority.certify(&ca::public_key(&key).unwrap(), "db2", names, now..now + HOUR).unwrap();
+    fs::write(dir.join(IDENTITY), certificate + &key).unwrap();
+    let token = world.signer.sign(&Claims { scope: branch(), expires: now + HOUR, machine: Some(7) }).unwrap();
+    let keyring = Keyring::of_daemon(&dir).unwrap();
+    for (removed, refusal) in [("70\n", None), ("70\r\n7\r\n", Some(Denied::Removed)), ("damaged", Some(Denied::Removed))] {
+        fs::write(dir.join(REMOVED_MACHINES), removed).unwrap();
+        let daemon = keyring.fresh();
+        assert_eq!(daemon.admit(Some(&converse(&daemon, &daemon).unwrap()), b"", now).err(), refusal);
+        assert_eq!(daemon.rights_of(token.as_bytes(), now).err(), refusal);
+    }
+}
+
+#[test]
 fn a_daemon_keeps_its_credentials_until_the_new_ones_are_usable() {
     let world = World::new();
     let dir = world.directory(Holder::Daemon);
@@ -126,10 +143,10 @@ fn a_daemon_keeps_its_credentials_until_the_new_ones_are_usable() {
 #[test]
 fn rejects_tokens_that_are_expired_changed_or_of_another_key() {
     let (signer, other, now) = (Signer::generate().unwrap(), Signer::generate().unwrap(), SystemTime::now());
-    let token = signer.sign(&Claims { scope: branch(), expires: now + HOUR }).unwrap().into_bytes();
+    let token = signer.sign(&Claims { scope: branch(), expires: now + HOUR, machine: None }).unwrap().into_bytes();
     let verifier = Verifier::parse(&(other.public_line() + &signer.public_line())).unwrap();
     assert!(token.starts_with(b"v4.public."));
-    assert_eq!(verifier.verify(&token, now), Ok(branch()));
+    assert_eq!(verifier.verify(&token, now).map(|claims| claims.scope), Ok(branch()));
     assert!(matches!(verifier.verify(&token, now + HOUR), Err(Denied::Expired { .. })));
     assert_eq!(Verifier::parse(&other.public_line()).unwrap().verify(&token, now), Err(Denied::Forged));
     for at in (0..token.len() - 1).step_by(23) {

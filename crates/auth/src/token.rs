@@ -76,12 +76,16 @@ impl fmt::Display for Scope {
 pub struct Claims {
     pub scope: Scope,
     pub expires: SystemTime,
+    /// The joined machine that holds the token. The token ends with that machine's removal.
+    pub machine: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Payload {
     exp: String,
     scope: Scope,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    machine: Option<u64>,
 }
 
 /// A time as in RFC 3339, in whole seconds.
@@ -128,7 +132,8 @@ impl Signer {
 
     pub fn sign(&self, claims: &Claims) -> Result<String, Error> {
         let failed = |why: String| Error::Make { what: "a token", why };
-        let payload = serde_json::to_vec(&Payload { exp: in_words(claims.expires), scope: claims.scope.clone() });
+        let payload =
+            serde_json::to_vec(&Payload { exp: in_words(claims.expires), scope: claims.scope.clone(), machine: claims.machine });
         let payload = payload.map_err(|error| failed(error.to_string()))?;
         PublicToken::sign(&self.0, &payload, None, Some(AUDIENCE)).map_err(|error| failed(format!("{error:?}")))
     }
@@ -153,16 +158,16 @@ impl Verifier {
         let open = || {
             let token = UntrustedToken::<Public, V4>::try_from(std::str::from_utf8(token).ok()?).ok()?;
             let trusted = self.0.iter().find_map(|key| PublicToken::verify(key, &token, None, Some(AUDIENCE)).ok())?;
-            let Payload { exp, scope } = serde_json::from_str(trusted.payload()).ok()?;
-            Some(Claims { scope, expires: OffsetDateTime::parse(&exp, &Rfc3339).ok()?.into() })
+            let Payload { exp, scope, machine } = serde_json::from_str(trusted.payload()).ok()?;
+            Some(Claims { scope, machine, expires: OffsetDateTime::parse(&exp, &Rfc3339).ok()?.into() })
         };
         open().ok_or(Denied::Forged)
     }
 
-    pub fn verify(&self, token: &[u8], now: SystemTime) -> Result<Scope, Denied> {
+    pub fn verify(&self, token: &[u8], now: SystemTime) -> Result<Claims, Denied> {
         match self.open(token)? {
             Claims { expires, .. } if expires <= now => Err(Denied::Expired { at: in_words(expires) }),
-            Claims { scope, .. } => Ok(scope),
+            claims => Ok(claims),
         }
     }
 }

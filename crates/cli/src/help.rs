@@ -6,7 +6,20 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Cluster commands",
-        &["up", "status", "restart", "down", "destroy", "restore", "safekeeper", "pageserver", "machine", "join", "control"],
+        &[
+            "up",
+            "status",
+            "restart",
+            "down",
+            "destroy",
+            "restore",
+            "safekeeper",
+            "pageserver",
+            "init",
+            "machine",
+            "join",
+            "control",
+        ],
     ),
     ("Database commands", &["branch", "endpoint", "tenant", "psql", "connstr", "lsn", "timestamp"]),
     ("Import and export commands", &["import", "export", "follow", "verify"]),

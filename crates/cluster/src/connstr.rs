@@ -58,13 +58,14 @@ pub const USER: &str = "postgres";
 /// Sets the environment of one of Postgres's programs, so that it connects to the endpoint without further options.
 pub fn connect(command: &mut Command, cluster: &Cluster, endpoint: &Endpoint, user: &str) {
     let address = cluster.machine().endpoint_address(endpoint);
+    connect_at(command, &socket_dir(cluster, endpoint).unwrap_or(address.ip().to_string().into()), address.port(), user);
+    command.envs(peer(cluster, endpoint).map(|user| ("PGREQUIREPEER", user)));
+}
+
+pub(crate) fn connect_at(command: &mut Command, host: &Path, port: u16, user: &str) {
     // Both variables would override the address.
     command.env_remove("PGSERVICE").env_remove("PGHOSTADDR");
-    command
-        .env("PGHOST", socket_dir(cluster, endpoint).unwrap_or(address.ip().to_string().into()))
-        .env("PGPORT", address.port().to_string());
-    command.env("PGUSER", user).env("PGDATABASE", "postgres");
-    command.envs(peer(cluster, endpoint).map(|user| ("PGREQUIREPEER", user)));
+    command.env("PGHOST", host).env("PGPORT", port.to_string()).env("PGUSER", user).env("PGDATABASE", "postgres");
 }
 
 /// The endpoint to connect to for a branch: the one that writes to it, running or not. A read-only one shows the past, so it only

@@ -5,7 +5,7 @@ use crate::daemon_kind::Kind;
 use crate::daemons::{self, Daemon};
 use crate::error::{Error, Result};
 use crate::follow::follower;
-use crate::process_monitor;
+use crate::{managed, process_monitor};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::{hosted, pending_restart, scheduler, shutdown};
 use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
@@ -123,6 +123,11 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
             "warning: the last uploads did not finish, so the bucket may lack commits. The next `ironpage up` uploads them from \
              the safekeepers, unless another cluster has taken the bucket over",
         );
+    }
+    if machine.manages_storage() {
+        let stopped = managed::stop(&machine);
+        progress::line("the other machines keep running: `ironpage down` there stops one");
+        return failure.map_or(stopped.map(|()| uploads), Err);
     }
     if cluster.installed().is_some() {
         progress::line("the safekeepers keep running: `systemctl stop ironpage-safekeeper` stops one on its machine");

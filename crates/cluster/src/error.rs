@@ -23,7 +23,7 @@ pub enum Error {
     #[error("there is no cluster in {0}: `ironpage up` makes one, `--dir DIR` names another place")]
     NoCluster(PathBuf),
     #[error(
-        "this machine has only joined a cluster: run this command on the pageserver host. For projects, `ironpage login URL` works too"
+        "this command needs files or processes of the pageserver host, and this machine has only joined the cluster: run it there"
     )]
     Joined,
     #[error(

@@ -29,6 +29,7 @@ pub mod follow;
 mod installed;
 pub mod layer_check;
 pub mod machines;
+mod managed;
 mod manifest;
 pub mod pageserver;
 pub mod place;

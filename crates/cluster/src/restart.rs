@@ -8,8 +8,9 @@ use crate::error::{Error, Result};
 use crate::follow::{self, follower};
 use crate::pageserver::share_roster_or_warn;
 use crate::settings::bucket::BucketSettings;
-use crate::{bucket, control, endpoint, installed, process_monitor, up};
+use crate::{bucket, control, endpoint, installed, managed, process_monitor, up};
 use ironpage_agent::machine::service::Service;
+use ironpage_agent::machine::storage::daemons::Daemons;
 use ironpage_agent::machine::{hosted, shutdown};
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::programs::Programs;
@@ -55,6 +56,7 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
         }
     }
     check_versions(&cluster)?;
+    Daemons::of(&cluster.machine())?;
     bucket::refuse_if_left(&cluster)?;
     // The process monitor may be of an earlier release, and would start its own programs.
     let had_monitor = process_monitor::running(&cluster)?.is_some() || process_monitor::has_died(&cluster);
@@ -93,6 +95,12 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals, cl
     cluster.prepare_for_daemons()?;
     for daemon in daemons::safekeepers(cluster).iter().filter(|daemon| !daemon.is_elsewhere()) {
         launch::restart(cluster, daemon, programs, signals)?;
+        wait_until_caught_up(cluster, daemon, signals)?;
+    }
+    let machine = cluster.machine();
+    managed::stop(&machine).and_then(|()| managed::start(&machine, programs, signals))?;
+    let own = managed::plan(&machine).ok().flatten().and_then(|plan| plan.sites.first()?.safekeeper);
+    for daemon in daemons::safekeepers(cluster).iter().filter(|daemon| own.is_some_and(|own| own.id == daemon.id)) {
         wait_until_caught_up(cluster, daemon, signals)?;
     }
     let pageserver = daemons::pageserver(cluster);

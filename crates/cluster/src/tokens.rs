@@ -40,7 +40,7 @@ pub fn issue(dir: &Path, grant: Grant<'_>, ttl_seconds: u64, out: Option<&Path>)
         Grant::Admin => Scope::Admin,
         Grant::Metrics => Scope::Metrics,
     };
-    let claims = Claims { scope, expires: SystemTime::now() + Duration::from_secs(ttl_seconds) };
+    let claims = Claims { scope, expires: SystemTime::now() + Duration::from_secs(ttl_seconds), machine: None };
     let token = Signer::read(&keys.join(SIGNING_KEY))?.sign(&claims)?;
     progress::line(&format!("the token is for {}, and valid until {}", claims.scope, in_words(claims.expires)));
     let Some(out) = out else { return Ok(token) };

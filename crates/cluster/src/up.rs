@@ -17,7 +17,7 @@ use crate::safekeeper::finish;
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::settings::cores::CoreOptions;
 use crate::settings::safekeepers;
-use crate::{catalogue, certs, connstr, control, copied, down, endpoint, follow, installed, pageserver, recover};
+use crate::{catalogue, certs, connstr, control, copied, down, endpoint, follow, installed, managed, pageserver, recover};
 use ironpage_agent::machine::units::LOGS;
 use ironpage_agent_wire::METADATA;
 use ironpage_endpoint::api::Branch;
@@ -232,6 +232,23 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
 /// Starts the cluster, whose lock the caller holds, and reports how to connect to it.
 fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals, hooks: &Hooks<'_>) -> Result<Cluster> {
     let owner = Owner::of_postgres()?;
+    let host = Cluster::open(dir).ok().filter(|cluster| cluster.machine().manages_storage());
+    let is_first = host.as_ref().is_some_and(|cluster| cluster.machine().is_new);
+    if let Some(cluster) = host {
+        managed::start_host(&cluster, programs, signals, hooks.control)?;
+        if is_first {
+            managed::check_machines(&cluster.machine())?;
+            if let Some(file) = managed::plan(&cluster.machine())?.filter(|plan| plan.awaits_restore).and(cluster.installed()) {
+                return Err(Error::Refused(format!(
+                    "these machines are prepared for a restore: run `ironpage restore --config {}`",
+                    file.config.display()
+                )));
+            }
+            managed::wait_for_plan(&cluster.machine(), Some(signals), "too few safekeepers have started", |plan| {
+                plan.has_roster
+            })?;
+        }
+    }
     let map_was_in = Cluster::open(dir).ok().and_then(|cluster| place_of_map(&cluster));
     let mut cluster = configure(dir, options, programs, signals).inspect_err(|_| remove_unused(dir))?;
     bucket::refuse_if_left(&cluster)?;
@@ -266,9 +283,13 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
             Err(error) => progress::line(&format!("WARNING: {error}. Then run `ironpage pageserver rebuild-map`")),
         }
     }
+    if is_first {
+        managed::wait_for_etcd(&cluster.machine(), Some(signals))?;
+    }
     if cluster.settings.pageservers.is_some() || cluster.installed().is_some() {
         pageserver::share_roster_or_warn(&cluster);
         pageserver::wait_until_listed(&cluster, signals)?.inspect(|why| progress::line(&format!("WARNING: {why}")));
+        pageserver::succeed_earlier_hosts(&cluster, signals)?;
         [MAIN, METADATA].into_iter().try_for_each(|tenant| pageserver::wait_until_attached(&cluster, tenant, signals))?;
     }
     finish::if_moved(&mut cluster, programs)?;
@@ -285,6 +306,9 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
         if !recover::holds_up(&unrecovered, &cluster, METADATA) {
             control::start(&cluster, &options.control, programs, signals, hooks.control)?;
         }
+    }
+    if is_first {
+        managed::wait_for_machines(&cluster.machine(), signals)?;
     }
     match shortfall {
         Some(shortfall) => Err(Error::MajorityLost(shortfall.in_words(&cluster))),
@@ -373,6 +397,9 @@ fn check_ports(cluster: &Cluster) -> Result<()> {
 /// Moves the cluster to another range of ports if the user asks for one. Refuses that while anything runs.
 pub(crate) fn moved(mut cluster: Cluster, port_base: Option<u16>) -> Result<Cluster> {
     let Some(base) = port_base.filter(|base| *base != cluster.settings.port_base) else { return Ok(cluster) };
+    if cluster.machine().manages_storage() {
+        return Err(Error::Refused("a cluster that `ironpage init` has set up keeps its ports".into()));
+    }
     if let Some(name) = processes::first_running(&cluster)? {
         let old = cluster.settings.port_base;
         return Err(Error::Refused(format!(

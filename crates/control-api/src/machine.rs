@@ -14,10 +14,15 @@ pub struct Machine {
     pub name: String,
     /// `active`, `draining`, `drained`, or `silent` if it does not answer.
     pub state: String,
-    /// `scheduler`, `compute` and `proxy`.
+    /// `scheduler`, `safekeeper`, `pageserver`, `compute`, `proxy` and `api`.
     pub roles: Vec<String>,
     /// The address of its SQL proxy.
     pub proxy: Option<String>,
+    /// The address at which it serves this API.
+    pub api: Option<String>,
+    pub zone: Option<String>,
+    /// Its storage daemons, like `safekeeper-2`, `pageserver-2` and `etcd`.
+    pub daemons: Vec<String>,
     /// The sum of the minimums of its endpoints.
     pub promised: MachineResources,
     /// The most that it promises. Null while it is silent.

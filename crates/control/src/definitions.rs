@@ -1,7 +1,8 @@
 //! Keeps the agent's definitions of endpoints equal to the tables.
 //!
 //! A definition is only ever sent under the endpoint's lock, from a row that was read under it. So a slow request or
-//! reconciliation cannot overwrite a newer definition, or bring a deleted endpoint back.
+//! reconciliation cannot overwrite a newer definition, or bring a deleted endpoint back. Its number gives the same order
+//! between two processes.
 
 use crate::app::App;
 use crate::error::{Error, Result, found};
@@ -18,8 +19,9 @@ pub async fn send(app: &Arc<App>, id: &str) -> Result<()> {
     // A task of its own keeps the lock until the agent has answered, even if the caller's client disconnects.
     let task = tokio::spawn(async move {
         let _lock = app.endpoint_locks.lock(&id).await;
+        let number = app.agent.number().await?;
         let Some(row) = found(app.store.session().await?.endpoint_by_id(&id).await)? else { return Ok(()) };
-        Ok(fault::around("a definition", app.agent.define(&of(&app, &row)?)).await?)
+        Ok(fault::around("a definition", app.agent.define(number, of(&app, &row)?)).await?)
     });
     task.await?
 }
@@ -38,7 +40,12 @@ pub async fn remove(app: &App, id: &str) -> Result<()> {
     let _lock = app.endpoint_locks.lock(id).await;
     match fault::around("the removal of an endpoint", app.agent.remove(&agent_id(id)?)).await {
         Err(error) if error.code() != wire::Code::NoEndpoint => Err(error.into()),
-        _ => app.db().await?.change("DELETE FROM endpoints WHERE id = $1", &[&id]).await.map(drop),
+        _ => {
+            app.db().await?.change("DELETE FROM endpoints WHERE id = $1", &[&id]).await?;
+            // Another process may have read the row meanwhile. If this fails, the checker finds its definition.
+            let _ = app.agent.remove(&agent_id(id)?).await;
+            Ok(())
+        }
     }
 }
 

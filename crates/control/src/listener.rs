@@ -1,25 +1,27 @@
 //! Accepts HTTPS connections, with limits on their number and on the time that a client may take.
 
+use crate::forwarding;
 use axum::Router;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use ironpage_agent_wire::service::Upstream;
 use ironpage_agent_wire::tls::IdentityFile;
 use ironpage_telemetry::log::{self, Level};
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 
 /// Further connections wait in the kernel's queue.
-const CONNECTIONS_MAX: usize = 1024;
+pub const CONNECTIONS_MAX: usize = 1024;
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// Also the time for which an idle connection stays open.
 const HEADER_TIME: Duration = Duration::from_secs(15);
@@ -28,21 +30,29 @@ const HEADER_BYTES_MAX: usize = 32 << 10;
 /// reads its answers cannot keep its slot.
 const CONNECTION_TIME: Duration = Duration::from_secs(300);
 const LAST_ANSWER_TIME: Duration = Duration::from_secs(120);
+pub const LONGEST_TIME: Duration = CONNECTION_TIME.saturating_add(LAST_ANSWER_TIME);
 const CLOSING_TIME: Duration = Duration::from_secs(2);
 
 /// The client's address. Every request has it among its extensions.
 #[derive(Clone, Copy)]
 pub struct Peer(pub std::net::IpAddr);
 
-pub async fn serve(listener: TcpListener, identity: IdentityFile, router: Router) -> Infallible {
+#[derive(Clone)]
+pub enum Destination {
+    Here(Router),
+    /// With the service's directory.
+    Host(PathBuf, Upstream),
+}
+
+pub async fn serve(listener: TcpListener, identity: IdentityFile, destination: Destination) -> Infallible {
     let (slots, identity) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(identity));
     loop {
         let slot = slots.clone().acquire_owned().await;
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let (identity, router) = (identity.clone(), router.clone());
+                let (identity, destination) = (identity.clone(), destination.clone());
                 tokio::spawn(async move {
-                    converse(stream, &identity, router, Peer(peer.ip().to_canonical())).await;
+                    converse(stream, &identity, destination, Peer(peer.ip().to_canonical())).await;
                     drop(slot);
                 });
             }
@@ -55,7 +65,7 @@ pub async fn serve(listener: TcpListener, identity: IdentityFile, router: Router
 }
 
 /// Failures of a single connection are the client's business, and are not logged.
-async fn converse(mut stream: TcpStream, identity: &IdentityFile, router: Router, peer: Peer) {
+async fn converse(mut stream: TcpStream, identity: &IdentityFile, destination: Destination, peer: Peer) {
     let handshake = async {
         stream.set_nodelay(true)?;
         let mut first = [0];
@@ -66,11 +76,14 @@ async fn converse(mut stream: TcpStream, identity: &IdentityFile, router: Router
         TlsAcceptor::from(identity.current().config).accept(stream).await
     };
     let Ok(Ok(mut stream)) = timeout(HANDSHAKE_TIME, handshake).await else { return };
-    answer_requests(&mut stream, router, peer).await;
+    match destination {
+        Destination::Here(router) => answer_requests(&mut stream, router, peer).await,
+        Destination::Host(dir, upstream) => Box::pin(forwarding::pass_on(&mut stream, &dir, &upstream, peer)).await,
+    }
     let _ = close(stream.get_mut().0).await;
 }
 
-async fn answer_requests(stream: &mut TlsStream<TcpStream>, router: Router, peer: Peer) {
+pub async fn answer_requests(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, peer: Peer) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(peer);

@@ -15,6 +15,7 @@ mod console;
 mod definitions;
 mod error;
 mod fault;
+mod forwarding;
 mod http;
 mod imports;
 mod listener;
@@ -37,6 +38,7 @@ use ironpage_agent_wire::service;
 use ironpage_agent_wire::tls::IdentityFile;
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
+use listener::Destination;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -73,10 +75,17 @@ fn main() -> ExitCode {
 
 fn run(dir: PathBuf) -> anyhow::Result<()> {
     let (settings, listener) = service::begin(&dir)?;
-    ironpage_storage_client::transport::use_credentials(Some(&dir)).context("cannot read the credentials for the pageserver")?;
     let identity = IdentityFile::open(&dir, b"http/1.1")?;
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(2).max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
+    if let Some(upstream) = settings.upstream.clone() {
+        log::write(Level::Info, &format!("the API server listens at {}, for {}", settings.listen, upstream.relay));
+        notice::send(Notice::Ready, "listening");
+        return runtime.block_on(async {
+            match listener::serve(tokio::net::TcpListener::from_std(listener)?, identity, Destination::Host(dir, upstream)).await {}
+        });
+    }
+    ironpage_storage_client::transport::use_credentials(Some(&dir)).context("cannot read the credentials for the pageserver")?;
     let app = Arc::new(app::App::new(dir, settings));
     let served = runtime.block_on(async {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -85,7 +94,8 @@ fn run(dir: PathBuf) -> anyhow::Result<()> {
         log::write(Level::Info, &format!("the control plane listens at {}", app.settings.listen));
         notice::send(Notice::Ready, "listening");
         tokio::select! {
-            never = listener::serve(listener, identity, router) => match never {},
+            never = listener::serve(listener, identity, Destination::Here(router.clone())) => match never {},
+            never = forwarding::take(&app.agent, router) => match never {},
             never = maintenance::run(&app) => match never {},
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}

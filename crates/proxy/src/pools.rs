@@ -96,7 +96,8 @@ async fn report(proxy: &Proxy, id: &EndpointId, own: &Arc<EndpointPool>) {
     loop {
         sleep(period).await;
         let census = own.pool.census();
-        let (state, is_empty) = (state_of(&census), census.clients + census.backends == 0);
+        let (state, is_empty) =
+            (state_of(&census, own.pool.is_winding_down.load(Relaxed)), census.clients + census.backends == 0);
         let now = Some((state.clone(), census.used_at));
         unchanged_for = if now == last { (unchanged_for + 1) % REPEAT_AFTER } else { 0 };
         // An agent that is down counts anew at its start, and the old limits stay until then.
@@ -116,7 +117,7 @@ async fn report(proxy: &Proxy, id: &EndpointId, own: &Arc<EndpointPool>) {
     }
 }
 
-fn state_of(census: &Census) -> PoolState {
+fn state_of(census: &Census, is_moving: bool) -> PoolState {
     let (count, now) = (|number: usize| number.try_into().unwrap_or(u32::MAX), Instant::now());
     let mut pinned_by_reason = BTreeMap::new();
     for reason in census.pinned.iter().flat_map(|pinned| pinned.reasons.names()) {
@@ -137,5 +138,6 @@ fn state_of(census: &Census) -> PoolState {
         pinned_sessions: count(census.pinned.len()),
         pinned_by_reason,
         pinned: listed.collect(),
+        is_moving,
     }
 }

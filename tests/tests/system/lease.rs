@@ -2,6 +2,7 @@
 
 use crate::bucket::assert_says;
 use crate::collection::Load;
+use crate::control::machines::proxies::balancer;
 use crate::control::machines::{Joined, host, machine, machine_of};
 use ironpage_tests::network::Network;
 use ironpage_tests::{Cluster, Outcome, Platform, Session, postgres, signal, skip_without_root, wait_until};
@@ -263,4 +264,56 @@ fn an_endpoint_on_a_compute_machine_that_is_cut_off_returns_no_stale_row_after_a
     machine(&platform, "drain far --force");
     assert_eq!(platform.sql(&main.uri, READ), "4");
     assert_says(&platform.get(&main.endpoint_path()).to_string(), "lost with machine far");
+}
+
+#[test]
+fn a_job_of_pg_cron_reads_nothing_without_the_lease() {
+    if skip_without_root() {
+        return;
+    }
+    let machines = Machines::up("lease-cron");
+    let (host, mut session) = (&machines.hosts[0], machines.hosts[0].session());
+    let restart = || ["stop", "start"].map(|verb| host.must(&["endpoint", verb, "main"]));
+    session.must("alter system set shared_preload_libraries = pg_cron");
+    restart();
+    let mut session = host.session();
+    session.must("alter system set cron.use_background_workers = on");
+    let job = format!("do $$ begin loop raise log ''job has read %'', ({READ}); perform pg_sleep(0.1); end loop; end $$");
+    session.must(&format!("create extension pg_cron; select cron.schedule('@reboot', '{job}')"));
+    restart();
+    let log = || fs::read_to_string(host.cluster.dir.join("logs/postgres-main.log")).unwrap();
+    wait_until("the job reads", MINUTE, || log().contains("job has read 1"));
+    host.network.unplug();
+    wait_until("the lease ends", MINUTE, || log().contains("the read lease has ended"));
+    std::thread::sleep(Duration::from_secs(2));
+    assert!(log().rsplit("the read lease has ended").next().unwrap().matches("job has read 1").count() <= 1, "{}", log());
+}
+
+#[test]
+fn a_cancel_crosses_to_the_proxy_of_another_machine_whose_token_works_only_once() {
+    if skip_without_root() {
+        return;
+    }
+    let Machines { hosts: [far, near], safekeepers: _safekeepers, files } = Machines::prepare("lease-p");
+    let [ca, token] = ["ca", "token"].map(|name| files.path().join(name).display().to_string());
+    near.up();
+    let platform = Platform::on(near.cluster, &["--proxy-listen", "0.0.0.0"]);
+    std::os::unix::fs::symlink(&ca, platform.cluster.dir.join("credentials")).unwrap();
+    fs::write(&token, platform.cluster.must(&["machine", "invite", "--authority", &ca])).unwrap();
+    let address = format!("{}:{}", ADDRESSES[1], platform.cluster.port_base + 7);
+    let join = |name| ["join", &address, "--token-file", &token, "--roles", "proxy", "--name", name];
+    far.must(&join("far"));
+    let [_far, other] = [far.cluster, Cluster::prepare("lease-p-3")].map(|cluster| Joined { name: String::new(), cluster });
+    let port = format!("{}:5100", ADDRESSES[1]);
+    assert_says(&other.cluster.must_fail(1, &[&join("other")[..], &["--listen", &port]].concat()), "has been used");
+
+    let (project, own) = (platform.project("shop"), (ADDRESSES[1], platform.proxy_port()));
+    let front = format!(":{}/", balancer(vec![(own, ""), ((ADDRESSES[0], 25441), "")]));
+    let mut session = platform.session(&project.pooled_uri.replace(&format!(":{}/", own.1), &front));
+    session.send("select pg_sleep(600)");
+    wait_until("the query runs", MINUTE, || {
+        platform.sql(&project.uri, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == "1"
+    });
+    signal(session.client_pid(), libc::SIGINT);
+    assert_says(&format!("{:?}", session.answer(MINUTE)), "canceling statement due to user request");
 }

@@ -1,19 +1,20 @@
 //! The scheduler's side of a cluster with several machines (docs/internals/machines-design.md).
 //!
 //! [`Fleet`] asks each machine for its state, and sends it its `settings`. The `view` has the answers, and makes the `choice` of a machine.
-//! `joining` admits new machines, and `proxies` adds up the connections of all proxies.
+//! `joining` admits new machines, `storage` takes their daemons in, and `proxies` adds up the connections of all proxies.
 
 mod choice;
 pub mod joining;
 mod proxies;
 mod settings;
+mod storage;
 mod view;
 
 use crate::machine::gauge::Gauge;
 use crate::machine::registry::{Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{host, launch, member, probe};
+use crate::machine::{host, launch, member, probe, service_files};
 use crate::mutex::lock;
 use ironpage_agent_wire::link;
 use ironpage_agent_wire::machines::{MachineId, MachineReport, Message, Relay, Survey};
@@ -37,6 +38,8 @@ pub struct Fleet {
     scheduler: Mutex<Option<Arc<Scheduler>>>,
     /// Why the registry or the CA cannot be used.
     failure: Mutex<Option<String>>,
+    /// Why the plan of the storage daemons does not go on.
+    storage_failure: Mutex<Option<String>>,
     /// Why the drain of a machine does not go on.
     pub holdups: Mutex<BTreeMap<MachineId, String>>,
     proxies: Mutex<proxies::Proxies>,
@@ -56,9 +59,10 @@ impl Fleet {
         let load = || {
             let renewed = settings::renew_certificates(machine);
             let registry = Registry::read(machine)?;
+            let renewed = renewed.and(service_files::put_removed(machine, &registry.removed_in_lines()));
             self.view().registry = Some(registry);
             if lock(&self.scheduler).as_ref().is_none_or(|it| it.made_at.elapsed() >= CERTIFICATE_AGE) {
-                let new = Scheduler::new(machine)?;
+                let new = Scheduler::new(&machine.ca_dir)?;
                 *lock(&self.scheduler) = Some(new.into());
             }
             renewed
@@ -78,6 +82,14 @@ impl Fleet {
             self.note(entry, survey_of(machine, &registry, &scheduler, entry));
             None::<()>
         });
+    }
+
+    pub fn tend_storage(&self, machine: &Machine) {
+        let view = self.view();
+        let prepared = Vec::from_iter(view.ids().into_iter().filter_map(|id| view.survey(id)?.storage.as_ref()?.safekeeper));
+        drop(view);
+        let failure = storage::step(machine, &prepared).err().map(|error| error.to_string());
+        *lock(&self.storage_failure) = failure;
     }
 
     fn scheduler(&self) -> Option<Arc<Scheduler>> {
@@ -153,13 +165,15 @@ impl Fleet {
         let (view, proxies) = (self.view(), lock(&self.proxies));
         let report = |id| {
             let mut report = view.report(id);
+            report.problems.extend(view.storage_problems(id, machine));
             if id == MachineId::HOST {
                 (report.relay, report.proxy) = (machine.relay(), machine.control.as_ref().map(|control| control.proxy));
-                report.problems.extend(failure.clone());
+                report.api = machine.control.as_ref().map(|control| control.api);
+                report.problems.extend(failure.clone().or(lock(&self.storage_failure).clone()));
             } else if report.proxy.is_some() && report.load.is_some() && !proxies.is_heard(id) {
                 let port = machine.relay().map_or(0, |relay| relay.port());
                 report.problems.push(format!(
-                    "has a proxy that is down, or does not reach port {port} of the pageserver host. Run `ironpage status` there"
+                    "has a proxy that is down, or does not reach port {port} of the pageserver host. Run `ironpage status --local` there"
                 ));
             }
             report.problems.extend(holdups.get(&id).filter(|_| report.is_draining).cloned());
@@ -182,7 +196,9 @@ fn survey_of(
     let settings = settings::of(machine, registry, entry).map_err(outdated)?;
     if survey.settings != member::hash_of(&settings) {
         launch::refuse_if_replaced(machine).map_err(outdated)?;
-        call(Message::Configure(settings.into()), PATIENCE)?;
+        // Another survey may have sent later settings meanwhile.
+        let is_overtaken = || Registry::read(machine).is_ok_and(|now| now.edition() > registry.edition());
+        call(Message::Configure(settings.into()), PATIENCE).err().filter(|_| !is_overtaken()).map_or(Ok(()), Err)?;
     }
     Ok(*survey)
 }

@@ -5,6 +5,7 @@ use crate::machine::host::seen_from;
 use crate::machine::registry::{Entry, Registry};
 use crate::machine::service::Service;
 use crate::machine::settings::Machine;
+use crate::machine::storage::orders;
 use crate::machine::{access, service_files};
 use ironpage_agent_wire::machines::{ClusterSettings, MachineId, ProxySettings, Role, Secret};
 use ironpage_agent_wire::service::NAME_KEY;
@@ -16,11 +17,13 @@ pub fn of(machine: &Machine, registry: &Registry, entry: &Entry) -> Result<Clust
     let (control, text) = (machine.control()?, |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned());
     let local = [machine.pageserver.address, machine.pageserver_http.address];
     let [pageserver, pageserver_http] = machine.installation.map_or(local, |it| [it.listen, it.http_listen]);
-    let proxy = entry.proxy.map(|address| {
+    let addresses = entry.proxy.iter().chain(&entry.api).map(SocketAddr::ip).collect();
+    let identity = || service_files::identity_for_clients(machine, &entry.name, &addresses).map(|pem| Secret(text(pem)));
+    let proxy = entry.proxy.map(|_| {
         Ok::<_, Error>(ProxySettings {
             domain: control.domain.clone(),
             load_balancers: control.load_balancers.clone(),
-            identity: Secret(text(service_files::identity_of_proxy(machine, &entry.name, address.ip())?)),
+            identity: identity()?,
             relays: registry.machines.iter().filter(|it| it.roles.contains(&Role::Compute)).map(|it| it.relay).collect(),
             name_key: access::read(&Service::Proxy.dir(machine), NAME_KEY)?,
         })
@@ -41,11 +44,16 @@ pub fn of(machine: &Machine, registry: &Registry, entry: &Entry) -> Result<Clust
         log_format: machine.log_format,
         collector: machine.collector.clone(),
         proxy: proxy.transpose()?,
+        api: entry.api.map(|_| identity()).transpose()?,
+        storage: orders::of(machine, registry, entry.id)?,
+        is_new: machine.is_new,
+        edition: registry.edition(),
+        registry: entry.roles.iter().any(|role| role.is_storage()).then(|| registry.without_secrets()),
     };
     let mut storage =
         settings.roster.safekeepers.iter().map(|it| it.address).chain([settings.pageserver, settings.pageserver_http]);
     let is_out_of_reach = |address: &SocketAddr| address.ip().is_loopback() && !entry.relay.ip().is_loopback();
-    match storage.find(is_out_of_reach).filter(|_| entry.roles.contains(&Role::Compute)) {
+    match storage.find(is_out_of_reach).filter(|_| entry.roles.contains(&Role::Compute) && !machine.is_new) {
         Some(address) => Err(Error::Refused(format!(
             "endpoints on machine {} could not reach the storage, which listens at {address}. See docs/operations/servers.md",
             entry.name

@@ -2,9 +2,12 @@
 
 use super::choice::{self, Candidate};
 use crate::machine::registry::{Drain, Registry};
+use crate::machine::settings::Machine;
 use crate::machine::software;
+use crate::machine::storage::plan::{Plan, Stage};
 use ironpage_agent_wire::EndpointId;
 use ironpage_agent_wire::machines::{MachineId, MachineLoad, MachineReport, Resources, Role, Survey};
+use ironpage_layout::NodeId;
 use std::collections::BTreeMap;
 
 /// The rest is for the system and the storage daemons, as in ironpage-postgres.slice.
@@ -111,7 +114,38 @@ impl View {
     }
 
     fn shortfall(&self, id: MachineId) -> Option<String> {
-        software::shortfall(&self.survey(id).filter(|_| self.computes(id))?.software, &self.survey(MachineId::HOST)?.software)
+        let (theirs, roles) = (&self.survey(id)?.software, &self.registry.as_ref()?.entry(id)?.roles);
+        software::shortfall(theirs, &software::needed(&self.survey(MachineId::HOST)?.software, theirs, roles))
+    }
+
+    pub fn plan(&self) -> Option<&Plan> {
+        self.registry.as_ref()?.storage.as_ref()
+    }
+
+    pub fn storage_problems(&self, id: MachineId, host: &Machine) -> Vec<String> {
+        let Some(((plan, site), survey)) = self.plan().and_then(|plan| Some((plan, plan.site(id)?))).zip(self.survey(id)) else {
+            return Vec::new();
+        };
+        let mut problems =
+            survey.storage.as_ref().map_or(vec!["has not started its storage daemons yet".into()], |it| it.problems.clone());
+        let has_enough =
+            plan.has_roster || plan.sites.iter().filter(|site| site.safekeeper.is_some()).count() >= host.roster.copies;
+        for (role, duty) in site.duties() {
+            let (name, id, address) = (role.name(), duty.id, duty.address);
+            let is_due = if role == Role::Safekeeper { has_enough } else { !host.is_new };
+            match duty.stage {
+                Stage::Starting { .. } if is_due && problems.is_empty() => problems.push(format!("has a {name} that is not part of the cluster yet. If this lasts, read its log, and check the firewall for {address}")),
+                Stage::Listed if role == Role::Safekeeper && host.roster.get(NodeId(id)).is_none() => problems.push(format!("runs safekeeper {id}, which the safekeeper list lacks. Put its line back, or run `ironpage safekeeper remove {id}`")),
+                _ => {}
+            }
+        }
+        if problems.is_empty()
+            && plan.has_map
+            && plan.etcd.as_ref().is_some_and(|etcd| !etcd.is_filled && etcd.members.contains(&id))
+        {
+            problems.push("has a new etcd, which does not have the cluster map yet. That takes some seconds".into());
+        }
+        problems
     }
 
     /// Set if a machine's proxy does not reach a compute machine that the scheduler does reach.
@@ -172,9 +206,18 @@ impl View {
         let entry = self.registry.as_ref().and_then(|it| it.entry(id));
         let awake = self.promises.iter().map(|(endpoint, (machine, _))| (endpoint, machine));
         let between = self.leaving.iter().filter(|(endpoint, _)| !self.promises.contains_key(*endpoint));
+        let duties = Vec::from_iter(
+            self.plan().and_then(|plan| plan.site(id)).iter().flat_map(|site| site.duties()).filter(|(_, it)| it.is_active()),
+        );
+        let etcd = self.plan().and_then(|plan| plan.etcd.as_ref()?.members.get(&id)).map(|_| "etcd".into());
+        let joined_as =
+            entry.map_or([Role::Scheduler, Role::Compute, Role::Proxy, Role::Api].into(), |entry| entry.roles.clone());
         MachineReport {
+            api: entry.and_then(|entry| entry.api),
+            zone: self.registry.as_ref().and_then(|it| it.policy(id)?.zone),
+            daemons: duties.iter().map(|(role, duty)| format!("{}-{}", role.name(), duty.id)).chain(etcd).collect(),
             name: self.name(id).unwrap_or(&self.host_name).into(),
-            roles: entry.map_or([Role::Scheduler, Role::Compute, Role::Proxy].into(), |entry| entry.roles.clone()),
+            roles: joined_as.into_iter().filter(|role| !role.is_storage()).chain(duties.iter().map(|(role, _)| *role)).collect(),
             relay: entry.map(|entry| entry.relay),
             proxy: entry.and_then(|entry| entry.proxy),
             is_draining: self.is_draining(id),
@@ -187,7 +230,13 @@ impl View {
             }),
             promised: self.promised(id),
             endpoints: awake.chain(between).filter(|(_, machine)| **machine == id).map(|(id, _)| id.clone()).collect(),
-            problems: self.obstacle(id).into_iter().chain(self.shortfall(id)).chain(self.broken_link(id)).collect(),
+            problems: self
+                .obstacle(id)
+                .into_iter()
+                .chain(self.shortfall(id))
+                .chain(self.broken_link(id))
+                .chain(self.survey(id).and_then(|it| it.api_problem.clone()))
+                .collect(),
         }
     }
 }

@@ -65,6 +65,11 @@ impl Access {
         Ok(Access { dir, mode })
     }
 
+    /// A directory whose owner and mode stay as they are. Its files get `mode`.
+    pub(crate) fn in_place(dir: PathBuf, mode: u32) -> Access {
+        Access { dir, mode }
+    }
+
     /// Returns whether the file has changed.
     pub fn put(&self, name: &str, bytes: &[u8]) -> Result<bool> {
         let path = self.dir.join(name);
@@ -85,13 +90,13 @@ impl Access {
         self.put(HBA_FILE, hba::complete(machine, &rules.unwrap_or_default()).as_bytes()).map(drop)
     }
 
-    /// Signs a new token with the key in `source`, unless the present one is fresh and has this scope.
-    pub(crate) fn renew_token(&self, source: &Path, scope: Scope, renew: Renew) -> Result<()> {
+    /// Signs a new token with the key in `source`, unless the present one is fresh and has this scope and this machine.
+    pub(crate) fn renew_token(&self, source: &Path, scope: Scope, machine: Option<u64>, renew: Renew) -> Result<()> {
         let now = SystemTime::now();
-        let is_current = |claims: Claims| renewal::is_fresh(&claims, &scope, now);
+        let is_current = |claims: Claims| renewal::is_fresh(&claims, &scope, now) && claims.machine == machine;
         if renew == Renew::Now || !claims_in(&self.dir).is_some_and(is_current) {
             read(source, SIGNING_KEY)?;
-            let token = Signer::read(&source.join(SIGNING_KEY))?.sign(&Claims { scope, expires: now + LIFE })?;
+            let token = Signer::read(&source.join(SIGNING_KEY))?.sign(&Claims { scope, expires: now + LIFE, machine })?;
             self.put(TOKEN, format!("{token}\n").as_bytes())?;
         }
         Ok(())
@@ -126,7 +131,11 @@ fn claims_in(dir: &Path) -> Option<Claims> {
 /// Prepares a start. Without the signer, a token that is still valid will do.
 pub(crate) fn prepare(machine: &Machine, endpoint: &Endpoint) -> Result<()> {
     match refresh(machine, endpoint, Renew::IfDue) {
-        Err(error) if claims(machine, endpoint).is_some_and(|claims| claims.expires > SystemTime::now()) => {
+        Err(error)
+            if claims(machine, endpoint).is_some_and(|claims| {
+                claims.expires > SystemTime::now() && claims.machine.is_none_or(|id| holder(endpoint) == Some(id))
+            }) =>
+        {
             progress::line(&format!("warning: endpoint {} starts with the token that it has: {error}", endpoint.name));
             Ok(())
         }
@@ -167,7 +176,12 @@ pub fn refresh(machine: &Machine, endpoint: &Endpoint, renew: Renew) -> Result<(
         (Ok(None), None) => return Ok(()),
         (Err(error), None) => return Err(error),
     };
-    access.renew_token(&source, scope, renew)
+    access.renew_token(&source, scope, holder(endpoint), renew)
+}
+
+/// The joined machine that runs the endpoint.
+fn holder(endpoint: &Endpoint) -> Option<u64> {
+    Some(endpoint.hosted.as_ref()?.elsewhere()?.machine.0)
 }
 
 /// Writes the list from the stored record, so that a start with an older record in hand does not bring an old list back.

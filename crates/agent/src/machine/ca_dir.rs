@@ -8,6 +8,8 @@
 //! machines.json               the machines that have joined (`registry`)
 //! ```
 
+use super::registry::Registry;
+use super::storage::plan::Site;
 use ironpage_agent_wire::machines::{MachineId, Role};
 use ironpage_auth::ca::{self, Ca, Holder};
 use ironpage_auth::certificate;
@@ -19,6 +21,7 @@ use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::{Error, Result, progress};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
+use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -51,6 +54,12 @@ pub(crate) fn issue_for_clients(dir: &Path, names: &[String]) -> Result<Option<S
         names,
         issuance::validity(SystemTime::now(), CERTIFICATE_DAYS),
     )?))
+}
+
+/// A machine's address, and those that `ironpage certs issue` was given for it.
+pub(crate) fn addresses_of(dir: &Path, name: &str, ip: IpAddr) -> Vec<String> {
+    let order = files::read_json::<CertificateRequest>(&dir.join("issued").join(format!("{name}.json"))).ok().flatten();
+    BTreeSet::from_iter(order.into_iter().flat_map(|order| order.addresses).chain([ip.to_string()])).into_iter().collect()
 }
 
 fn put(dir: &Path, name: &str, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
@@ -103,13 +112,26 @@ impl CaDir {
         Ok(CaDir { dir: dir.into(), ca: Ca::with_key(&key).ok_or_else(damaged)?, _lock: lock(dir)? })
     }
 
-    /// A certificate that names a machine and its roles.
+    /// A certificate that names a machine and its roles, other than those of storage.
     pub(crate) fn certify(&self, id: MachineId, name: &str, roles: &BTreeSet<Role>, public_key: &[u8]) -> Result<String> {
-        let names = roles.iter().map(|role| role.in_certificate()).chain([id.in_certificate()]).collect();
+        let names = roles
+            .iter()
+            .filter(|role| !role.is_storage())
+            .map(|role| role.in_certificate())
+            .chain([id.in_certificate()])
+            .collect();
         Ok(self.ca.certify(public_key, name, names, issuance::validity(SystemTime::now(), CERTIFICATE_DAYS))?)
     }
 
-    /// The same for the pageserver host, with a new key.
+    /// The same with the roles of storage, and the rights of a daemon.
+    pub(crate) fn certify_daemons(&self, name: &str, site: &Site) -> Result<String> {
+        let mut names = addresses_of(&self.dir, name, site.base.ip());
+        names.extend(site.duties().map(|(role, _)| role.in_certificate()));
+        names.extend([certificate::DAEMON_NAME.into(), certificate::machine_name(site.certified_as.0)]);
+        Ok(self.ca.certify(&site.public_key, name, names, issuance::validity(SystemTime::now(), CERTIFICATE_DAYS))?)
+    }
+
+    /// A certificate for the pageserver host, with a new key.
     pub(crate) fn identity_of_host(&self, roles: &BTreeSet<Role>) -> Result<String> {
         let key = ca::generate_key()?;
         Ok(self.certify(MachineId::HOST, "Ironpage", roles, &ca::public_key(&key).expect("the key was just made"))? + &key)
@@ -124,7 +146,8 @@ impl CaDir {
             }
         }
         let unknown = names.iter().find(|name| !all.iter().any(|(known, _)| known == *name));
-        if let Some(name) = unknown.map(String::as_str).or(all.is_empty().then_some("NAME")) {
+        let is_unused = all.is_empty() && !Registry::path_in(&self.dir).exists();
+        if let Some(name) = unknown.map(String::as_str).or(is_unused.then_some("NAME")) {
             return Err(Error::Refused(format!("nothing was issued for {name} yet: run `ironpage certs issue {name}`")));
         }
         all.retain(|(name, _)| names.is_empty() || names.contains(name));

@@ -35,6 +35,9 @@ pub struct ControlSettings {
     /// The CA's directory, if it is not in its usual place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_dir: Option<std::path::PathBuf>,
+    /// Whether `ironpage init` has put the agent in charge of the storage daemons.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub manages_storage: bool,
 }
 
 impl ControlSettings {

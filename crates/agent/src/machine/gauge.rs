@@ -1,9 +1,10 @@
 //! Measures this machine for the scheduler.
 
 use super::settings::Machine;
-use super::{disk, member, probe, software};
+use super::{control, disk, member, probe, software};
 use crate::mutex::lock;
 use ironpage_agent_wire::machines::{Resources, Role, Software, Survey};
+use ironpage_agent_wire::storage::StorageState;
 use ironpage_endpoint::sys;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
@@ -20,6 +21,8 @@ pub(crate) struct Gauge {
     software: Mutex<Option<(Instant, Software)>>,
     storage: Mutex<Option<(Instant, Option<String>)>>,
     unreached: Mutex<Vec<SocketAddr>>,
+    api_problem: Mutex<Option<String>>,
+    pub daemons: Mutex<Option<StorageState>>,
     /// All ticks of all CPUs, the idle ones, and the idle thousandths since the sample before.
     ticks: Mutex<(u64, u64, u64)>,
 }
@@ -39,6 +42,10 @@ impl Gauge {
             machine.member.as_ref().and_then(|member| member.cluster.proxy.as_ref()).map_or(&[][..], |proxy| &proxy.relays);
         let unreached = probe::each(relays, |relay| TcpStream::connect_timeout(relay, CONNECT_TIME).err().map(|_| *relay));
         *lock(&self.unreached) = unreached;
+        let failure =
+            machine.member.as_ref().and_then(|member| probe::tcp(control::reachable(member.own.api?), CONNECT_TIME).err());
+        *lock(&self.api_problem) =
+            failure.map(|why| format!("has an API server that does not answer: {why}. Run `ironpage up` there"));
         let computes = machine.member.as_ref().is_some_and(|member| member.own.roles.contains(&Role::Compute));
         if computes && lock(&self.storage).as_ref().is_none_or(|(at, problem)| problem.is_some() || at.elapsed() >= STORAGE_EVERY)
         {
@@ -65,6 +72,8 @@ impl Gauge {
             is_isolated: sys::is_root(),
             problem: problem.or_else(|| lock(&self.storage).as_ref()?.1.clone()),
             unreached: lock(&self.unreached).clone(),
+            storage: lock(&self.daemons).clone(),
+            api_problem: lock(&self.api_problem).clone(),
             awake: BTreeMap::new(),
             runs: machine.records().runs().ids().map_or(0, |ids| ids.len()),
         }
@@ -80,6 +89,9 @@ fn ticks() -> Option<(u64, u64)> {
 
 /// Why an endpoint on this machine would not reach its storage.
 pub fn storage_problem(machine: &Machine) -> Option<String> {
+    if machine.is_new {
+        return None;
+    }
     let (pageserver, safekeepers) = ([machine.pageserver.address, machine.pageserver_http.address], &machine.roster.safekeepers);
     let all = Vec::from_iter(pageserver.into_iter().chain(safekeepers.iter().map(|it| it.address)));
     let failures = probe::each(&all, |address| Some((*address, TcpStream::connect_timeout(address, CONNECT_TIME).err()?)));

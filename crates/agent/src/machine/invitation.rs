@@ -3,13 +3,14 @@
 use super::registry::Registry;
 use super::settings::Machine;
 use super::{ca_dir, secrets};
-use ironpage_agent_wire::machines::Secret;
+use ironpage_agent_wire::machines::{Role, Secret};
 use ironpage_auth::certificate;
 use ironpage_endpoint::Result;
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 const PREFIX: &str = "ipj_";
-const PEM: [&str; 2] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
+pub(super) const PEM: [&str; 2] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
 /// Hexadecimal digits of a hash at the token's end, which reveal a mistake in its copy.
 const CHECK_DIGITS: usize = 8;
 
@@ -20,9 +21,10 @@ pub struct Invitation {
 }
 
 impl Invitation {
-    /// Only the hash of the secret is kept.
-    pub fn issue(machine: &Machine, life: Duration) -> Result<Invitation> {
-        let (secret, authority) = (secrets::hex(&secrets::random_bytes()?), ca_dir::authority(&machine.ca_dir)?);
+    /// Only the hash of the secret is kept. The secret ends with the roles that it allows, so the hash covers those too.
+    pub fn issue(machine: &Machine, life: Duration, roles: &BTreeSet<Role>) -> Result<Invitation> {
+        let (secret, authority) =
+            (format!("{}.{}", secrets::hex(&secrets::random_bytes()?), Role::list(roles)), ca_dir::authority(&machine.ca_dir)?);
         Registry::change(machine, |registry| {
             registry.invitations.retain(|_, expiry| *expiry > now());
             registry.invitations.insert(secrets::hash(secret.as_bytes()), now() + life.as_secs());
@@ -47,8 +49,12 @@ impl Invitation {
     }
 }
 
+pub(crate) fn allows(secret: &Secret, role: Role) -> bool {
+    secret.0.split(['.', ',']).any(|name| name == role.name())
+}
+
 /// In seconds since 1970 UTC.
-pub(crate) fn now() -> u64 {
+pub fn now() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 

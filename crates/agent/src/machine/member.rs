@@ -10,6 +10,7 @@
 use super::control::ControlSettings;
 use super::secrets;
 use super::settings::Machine;
+use super::storage::{Places, daemons};
 use ironpage_agent_wire::link::Caller;
 use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Relay, Role, Secret};
 use ironpage_auth::ca;
@@ -40,6 +41,7 @@ pub struct OwnSettings {
     pub roles: BTreeSet<Role>,
     pub relay: SocketAddr,
     pub proxy: Option<SocketAddr>,
+    pub api: Option<SocketAddr>,
     pub compute_dir: PathBuf,
     pub first_user: u32,
     pub has_units: bool,
@@ -74,14 +76,10 @@ impl Member {
 
     /// Makes the machine's key, unless an earlier attempt has left one. Returns its public half, and the receipt for a join.
     pub fn prepare_key(dir: &Path) -> Result<(Vec<u8>, Secret)> {
-        let of = |pem: &str| Some((ca::public_key(pem)?, Secret(secrets::hash(pem.as_bytes()))));
-        if let Some(earlier) = fs::read_to_string(dir.join(KEY_FILE)).ok().and_then(|pem| of(&pem)) {
-            return Ok(earlier);
-        }
-        let (private, key) = (dir.join(PRIVATE_DIR), ca::generate_key()?);
+        let private = dir.join(PRIVATE_DIR);
         DirBuilder::new().recursive(true).mode(0o700).create(&private).at("create directory", &private)?;
-        files::replace(&dir.join(KEY_FILE), key.as_bytes(), 0o600, Lasting::Durable)?;
-        Ok(of(&key).expect("the key was just made"))
+        let key = key_in(&dir.join(KEY_FILE))?;
+        Ok((ca::public_key(&key).expect("the key was checked"), Secret(secrets::hash(key.as_bytes()))))
     }
 
     /// Writes the files that differ.
@@ -110,7 +108,17 @@ impl Member {
         Ok(Caller { machine: self.cluster.id, role: Role::Proxy, identity: self.identity()? })
     }
 
-    pub(crate) fn scheduler(&self) -> Relay {
+    /// Calls with the most rights that the machine has.
+    pub fn as_caller(&self) -> Result<Caller> {
+        let identity = match &self.cluster.storage {
+            Some(storage) => daemons::identity(&Places::new(&self.dir, self.own.has_units), storage)?,
+            None => self.identity()?,
+        };
+        // The roles of storage come first.
+        Ok(Caller { machine: self.cluster.id, role: self.own.roles.first().copied().unwrap_or(Role::Compute), identity })
+    }
+
+    pub fn scheduler(&self) -> Relay {
         scheduler_at(self.cluster.scheduler, &self.cluster.authority)
     }
 
@@ -130,6 +138,7 @@ impl Member {
             load_balancers: cluster.proxy.iter().flat_map(|proxy| proxy.load_balancers.clone()).collect(),
             relay: Some(own.relay),
             ca_dir: None,
+            manages_storage: false,
         };
         Machine {
             dir: dir.clone(),
@@ -138,6 +147,7 @@ impl Member {
             run: dir.join("run"),
             port_base: own.relay.port(),
             main_tenant: cluster.main_tenant,
+            is_new: cluster.is_new,
             copy: cluster.copy,
             roster: cluster.roster.clone(),
             pageserver: pageserver(cluster.pageserver),
@@ -152,6 +162,15 @@ impl Member {
             member: Some(Box::new(self.clone())),
         }
     }
+}
+
+/// The private key in a file. A missing or damaged one is made anew.
+pub(super) fn key_in(path: &Path) -> Result<String> {
+    if let Some(earlier) = fs::read_to_string(path).ok().filter(|pem| ca::public_key(pem).is_some()) {
+        return Ok(earlier);
+    }
+    let key = ca::generate_key()?;
+    files::replace(path, key.as_bytes(), 0o600, Lasting::Durable).map(|()| key)
 }
 
 pub fn scheduler_at(address: SocketAddr, authority: &str) -> Relay {
@@ -171,7 +190,7 @@ fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<T> {
 
 fn unusable(path: &Path, why: impl std::fmt::Display) -> Error {
     Error::Refused(format!(
-        "cannot use {}: {why}. This machine has no data of its own: run `ironpage machine remove NAME --force` on the pageserver host, \
+        "cannot use {}: {why}. No data is lost: run `ironpage machine remove NAME --force` on the pageserver host, \
          and `ironpage join` here again",
         path.display()
     ))

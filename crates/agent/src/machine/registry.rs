@@ -1,25 +1,37 @@
 //! The machines that have joined, and the open invitations. The file is in the CA's directory, so the backup of that has it.
 
 use super::settings::Machine;
-use ironpage_agent_wire::machines::{MachineId, Role};
+use super::storage::plan::{Plan, Zones};
+use super::{host, secrets};
+use ironpage_agent_wire::machines::{Edition, MachineId, Role};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::{Error, Result};
+use ironpage_layout::members::Zone;
+use ironpage_storage_api::text;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const FORMAT: u32 = 1;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Registry {
     format: u32,
+    /// Grows with each change.
+    #[serde(default)]
+    serial: u64,
     pub host: Policy,
     pub machines: Vec<Entry>,
     /// For the hash of each unused token, when it expires in seconds since 1970 UTC.
     pub invitations: BTreeMap<String, u64>,
+    /// The daemons refuse the certificates and tokens of these.
+    #[serde(default)]
+    pub removed: BTreeSet<MachineId>,
+    /// `None` until `ironpage init`.
+    pub storage: Option<Plan>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -29,6 +41,7 @@ pub struct Entry {
     pub roles: BTreeSet<Role>,
     pub relay: SocketAddr,
     pub proxy: Option<SocketAddr>,
+    pub api: Option<SocketAddr>,
     pub policy: Policy,
     /// The hash of its token and its receipt, with which it can repeat a join whose answer was lost.
     pub invitation: String,
@@ -43,6 +56,8 @@ pub struct Policy {
     /// These replace the capacity that follows from its hardware.
     pub millicpus: Option<u64>,
     pub memory_mib: Option<u64>,
+    #[serde(default, with = "text::option")]
+    pub zone: Option<Zone>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -55,14 +70,31 @@ pub enum Drain {
 
 impl Registry {
     pub fn path(machine: &Machine) -> PathBuf {
-        machine.ca_dir.join("machines.json")
+        Registry::path_in(&machine.ca_dir)
+    }
+
+    pub fn path_in(ca_dir: &Path) -> PathBuf {
+        ca_dir.join("machines.json")
     }
 
     /// Writes an empty registry, unless there is one.
     pub fn create(machine: &Machine) -> Result<()> {
-        let (_lock, path) = (lock(machine)?, Registry::path(machine));
-        let empty = Registry { format: FORMAT, host: Policy::default(), machines: Vec::new(), invitations: BTreeMap::new() };
-        if path.exists() { Ok(()) } else { files::write_json(&path, &empty, Lasting::Durable) }
+        let (_lock, path) = (lock(&machine.ca_dir)?, Registry::path(machine));
+        let empty = Registry {
+            format: FORMAT,
+            serial: 0,
+            host: Policy::default(),
+            machines: Vec::new(),
+            invitations: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            storage: None,
+        };
+        if path.exists() { Ok(()) } else { empty.write(&machine.ca_dir) }
+    }
+
+    /// The file has the key of etcd.
+    fn write(&self, ca_dir: &Path) -> Result<()> {
+        files::replace(&Registry::path_in(ca_dir), format!("{:#}\n", serde_json::json!(self)).as_bytes(), 0o600, Lasting::Durable)
     }
 
     pub fn read(machine: &Machine) -> Result<Registry> {
@@ -75,17 +107,56 @@ impl Registry {
             Err(error) => return Err(error),
         };
         Err(Error::Refused(format!(
-            "cannot use {}: {why}. Put it back from a copy. Or remove it, run `ironpage machine invite`, and let all machines join again",
-            path.display()
+            "cannot use {}: {why}. Put it back from a copy. Or remove it, run `ironpage {}`, and let all machines join again",
+            path.display(),
+            if machine.manages_storage() { "init" } else { "machine invite" }
         )))
     }
 
     /// Commands and the agent both change the file.
     pub fn change<T>(machine: &Machine, change: impl FnOnce(&mut Registry) -> Result<T>) -> Result<T> {
-        let _lock = lock(machine)?;
+        let _lock = lock(&machine.ca_dir)?;
         let mut registry = Registry::read(machine)?;
-        let done = change(&mut registry)?;
-        files::write_json(&Registry::path(machine), &registry, Lasting::Durable).map(|()| done)
+        let (before, done) = (registry.clone(), change(&mut registry)?);
+        if registry == before {
+            Ok(done)
+        } else {
+            Registry { serial: before.serial + 1, ..registry }.write(&machine.ca_dir).map(|()| done)
+        }
+    }
+
+    pub fn edition(&self) -> Option<Edition> {
+        Some(Edition { host_since: self.storage.as_ref()?.host_since, serial: self.serial })
+    }
+
+    /// A host that continues from this starts a new etcd.
+    pub(crate) fn without_secrets(&self) -> serde_json::Value {
+        let mut copy = Registry { invitations: BTreeMap::new(), ..self.clone() };
+        copy.storage.iter_mut().flat_map(|plan| &mut plan.etcd).for_each(|etcd| etcd.identity.0.clear());
+        serde_json::json!(copy)
+    }
+
+    /// Writes this registry, unless the file has one that is as new.
+    pub fn put_back(&self, ca_dir: &Path) -> Result<()> {
+        let (_lock, there) = (lock(ca_dir)?, files::read_json::<Registry>(&Registry::path_in(ca_dir)).ok().flatten());
+        if there.is_some_and(|there| there.edition() >= self.edition()) { Ok(()) } else { self.write(ca_dir) }
+    }
+
+    pub fn zones(&self) -> Zones {
+        let all = self.machines.iter().map(|entry| (entry.id, entry.policy)).chain([(MachineId::HOST, self.host)]);
+        all.filter_map(|(id, policy)| Some((id, policy.zone?))).collect()
+    }
+
+    pub(crate) fn removed_in_lines(&self) -> String {
+        self.removed.iter().map(|id| format!("{}\n", id.0)).collect()
+    }
+
+    pub fn id_of(&self, name: &str) -> Option<MachineId> {
+        self.machines
+            .iter()
+            .find(|entry| entry.name == name)
+            .map(|entry| entry.id)
+            .or((name == host::host_name()).then_some(MachineId::HOST))
     }
 
     pub fn entry(&self, id: MachineId) -> Option<&Entry> {
@@ -98,8 +169,13 @@ impl Registry {
     }
 }
 
-fn lock(machine: &Machine) -> Result<File> {
-    let path = Registry::path(machine).with_extension("lock");
+/// JSON readers keep 53 bits.
+pub fn new_id() -> Result<MachineId> {
+    Ok(MachineId(secrets::random_bytes()?.iter().take(6).fold(1, |id, byte| id << 8 | u64::from(*byte))))
+}
+
+fn lock(ca_dir: &Path) -> Result<File> {
+    let path = Registry::path_in(ca_dir).with_extension("lock");
     File::create(&path).and_then(|file| file.lock().map(|()| file)).at("lock", &path)
 }
 

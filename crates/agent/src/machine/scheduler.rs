@@ -6,9 +6,10 @@ use super::settings::Machine;
 use super::{hosted, probe};
 use crate::record::Record;
 use ironpage_agent_wire::link::{self, Caller};
-use ironpage_agent_wire::machines::{MachineId, Message, Relay, Role};
+use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Message, Relay, Role};
 use ironpage_agent_wire::{Answer, Code, State};
 use ironpage_endpoint::{Error, Result, lease, progress};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Agents answer most calls at once. They wait up to a second for a start or a stop.
@@ -24,10 +25,10 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    pub fn new(machine: &Machine) -> Result<Scheduler> {
-        let identity = CaDir::open(&machine.ca_dir)?.identity_of_host(&[Role::Scheduler].into())?.into_bytes();
+    pub fn new(ca_dir: &Path) -> Result<Scheduler> {
+        let identity = CaDir::open(ca_dir)?.identity_of_host(&[Role::Scheduler].into())?.into_bytes();
         let caller = Caller { machine: MachineId::HOST, role: Role::Scheduler, identity };
-        Ok(Scheduler { caller, authority: ca_dir::authority(&machine.ca_dir)?, made_at: Instant::now() })
+        Ok(Scheduler { caller, authority: ca_dir::authority(ca_dir)?, made_at: Instant::now() })
     }
 
     pub fn relay(&self, entry: &Entry) -> Relay {
@@ -46,13 +47,22 @@ impl Scheduler {
     }
 }
 
+/// The settings of those machines of a registry that answer.
+pub fn settings_of_all(ca_dir: &Path, registry: &Registry) -> Result<Vec<ClusterSettings>> {
+    let scheduler = Scheduler::new(ca_dir)?;
+    Ok(probe::each(&registry.machines, |entry| match scheduler.call(entry, Message::Settings, PATIENCE) {
+        Ok(Answer::Joined(settings)) => Some(*settings),
+        _ => None,
+    }))
+}
+
 /// Stops the endpoints that run on other machines. One on a machine that does not answer gets a warning, and stays assigned there.
 pub fn stop_all(machine: &Machine) -> Result<()> {
     let endpoints = hosted::elsewhere(machine);
     if endpoints.is_empty() || machine.member.is_some() || machine.relay().is_none() {
         return Ok(());
     }
-    let (registry, scheduler) = (Registry::read(machine)?, Scheduler::new(machine)?);
+    let (registry, scheduler) = (Registry::read(machine)?, Scheduler::new(&machine.ca_dir)?);
     let has_agent = super::service::Service::Agent.process(machine)?.is_some();
     let stopped = probe::each(&endpoints, |endpoint| {
         let record = endpoint.hosted.as_ref()?;

@@ -1,11 +1,12 @@
 //! The processes of a control plane, and of a machine that has joined it.
 
+use super::runner::Runner;
 use super::settings::Machine;
 use super::units::Unit;
-use ironpage_endpoint::process::{Process, spawn_with_pid_file};
+use ironpage_endpoint::process::Process;
 use ironpage_endpoint::programs::{self, Programs};
 use ironpage_endpoint::user::Owner;
-use ironpage_endpoint::{Error, Result, files, sys};
+use ironpage_endpoint::{Error, Result, sys};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
@@ -46,7 +47,7 @@ impl Service {
             Service::Agent => None,
             Service::Proxy => machine.member.as_ref().map_or(Some(control.proxy), |member| member.own.proxy),
             Service::Relay => control.relay,
-            Service::Control => machine.member.is_none().then_some(control.api),
+            Service::Control => machine.member.as_ref().map_or(Some(control.api), |member| member.own.api),
         }
     }
 
@@ -67,31 +68,29 @@ impl Service {
         }
     }
 
-    pub fn unit(self, machine: &Machine) -> Option<Unit> {
-        machine.has_units.then(|| Unit::service(self.name()))
+    fn runner(self, machine: &Machine) -> Runner {
+        Runner::new(machine, self.name())
     }
 
-    fn pid_file(self, machine: &Machine) -> PathBuf {
-        machine.run.join(format!("{}.pid", self.name()))
+    pub fn unit(self, machine: &Machine) -> Option<Unit> {
+        self.runner(machine).unit
     }
 
     pub fn log(self, machine: &Machine) -> PathBuf {
-        self.unit(machine).map_or_else(|| machine.logs.join(format!("{}.log", self.name())), |unit| unit.journal())
+        self.runner(machine).log
     }
 
     /// Its process, if that is alive.
     pub fn process(self, machine: &Machine) -> Result<Option<Process>> {
-        match self.unit(machine) {
-            Some(unit) => unit.process(),
-            None => Ok(Process::running(&self.pid_file(machine))?),
-        }
+        self.runner(machine).process()
     }
 
     /// It may not answer yet when this returns.
     pub fn spawn(self, machine: &Machine, programs: &Programs) -> Result<Process> {
-        if let Some(unit) = self.unit(machine) {
-            return unit.enable_and_start();
-        }
+        self.runner(machine).spawn(|| self.command(machine, programs))
+    }
+
+    fn command(self, machine: &Machine, programs: &Programs) -> Result<Command> {
         let mut command = Command::new(&programs.ironpage);
         if self == Service::Agent {
             command.arg("--dir").arg(&machine.dir).args(["control", "agent"]).arg(&programs.postgres_bindir);
@@ -110,22 +109,12 @@ impl Service {
                 |name: &std::ffi::OsStr| ["SSL_CERT_FILE", "SSL_CERT_DIR", "TZ"].iter().chain(network).any(|it| name == *it);
             command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_needed(name))).arg("--dir").arg(self.dir(machine));
         }
-        spawn_with_pid_file(command.current_dir("/"), &self.log(machine), &self.pid_file(machine))
+        Ok(command)
     }
 
     /// Succeeds if it is down already. The agent's endpoints run on.
     pub fn stop(self, machine: &Machine) -> Result<()> {
-        if let Some(unit) = self.unit(machine) {
-            return unit.stop();
-        }
-        if let Some(process) = self.process(machine)?
-            && !process.end(libc::SIGTERM, STOP_PATIENCE)
-            && !process.end(libc::SIGKILL, STOP_PATIENCE)
-        {
-            let (name, log) = (self.name().into(), self.log(machine));
-            return Err(Error::DoesNotEnd { name, pid: process.pid, seconds: STOP_PATIENCE.as_secs(), log });
-        }
-        files::remove_if_there(&self.pid_file(machine))
+        self.runner(machine).stop(STOP_PATIENCE)
     }
 }
 

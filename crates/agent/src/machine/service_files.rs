@@ -2,20 +2,24 @@
 
 use super::access::{self, Access};
 use super::ca_dir::CaDir;
+use super::invitation::PEM;
 use super::member::Member;
+use super::registry::Entry;
 use super::secrets::{RANDOM_BYTES, hash, hex, random_bytes};
 use super::service::{Service, dir};
 use super::settings::Machine;
 use super::{ca_dir, control, host};
 use ironpage_agent_wire::service::{
-    AUTHORITY, CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, NAME_KEY, SETTINGS, Settings,
+    AUTHORITY, CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, MACHINE_IDENTITY, NAME_KEY, SETTINGS,
+    Settings, Upstream,
 };
-use ironpage_auth::credentials::{AUTHORITIES, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN_KEYS};
+use ironpage_auth::credentials::{AUTHORITIES, POSTGRES_IDENTITY, REMOVED_MACHINES, SIGNING_KEY, TOKEN_KEYS};
 use ironpage_auth::token::Signer;
 use ironpage_auth::{Claims, Scope, certificate};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::{Error, Result, sys};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::net::IpAddr;
@@ -82,7 +86,9 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
     machine.member.iter().try_for_each(|member| member.save())?;
     let mut outdated = Vec::new();
     for (service, listen) in Service::all(machine).into_iter().filter_map(|it| Some((it, it.listen(machine)?))) {
+        let of_api = machine.member.as_ref().filter(|_| service == Service::Control);
         let settings = Settings {
+            upstream: of_api.map(|member| Upstream { relay: member.scheduler(), machine: member.cluster.id }),
             listen,
             user: service.user(machine)?.ids(),
             url: control.url(),
@@ -103,6 +109,11 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
             continue;
         }
         outdated.extend(has_changed.then_some(service));
+        if let Some((member, identity)) = of_api.and_then(|member| Some((member, member.cluster.api.as_ref()?))) {
+            access.put(MACHINE_IDENTITY, &member.identity()?)?;
+            access.put(IDENTITY, identity.0.as_bytes())?;
+            continue;
+        }
         match machine.member.as_ref().and_then(|member| member.cluster.proxy.as_ref()) {
             Some(proxy) => access.put(NAME_KEY, &proxy.name_key).and(access.put(IDENTITY, proxy.identity.0.as_bytes()))?,
             None => access.put(IDENTITY, &identity(machine)?)?,
@@ -119,7 +130,7 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
     for public in [AUTHORITIES, TOKEN_KEYS] {
         access.put(public, &access::read(&source, public)?)?;
     }
-    access.renew_token(&source, Scope::Admin, access::Renew::IfDue)?;
+    access.renew_token(&source, Scope::Admin, None, access::Renew::IfDue)?;
     match client_ca(machine) {
         Some(_) => _ = access.put(CLIENT_AUTHORITY, &access::read(&source, AUTHORITIES)?)?,
         None => files::remove_if_there(&dir(machine, Service::Control).join(CLIENT_AUTHORITY))?,
@@ -146,14 +157,34 @@ fn identity(machine: &Machine) -> Result<Vec<u8>> {
     }
 }
 
-/// The same for the proxy of a joined machine.
-pub(crate) fn identity_of_proxy(machine: &Machine, name: &str, address: IpAddr) -> Result<Vec<u8>> {
+/// Tells this machine's daemons and the control plane which machines they must refuse.
+pub(crate) fn put_removed(machine: &Machine, lines: &str) -> Result<()> {
+    let (_lock, mut dirs) = (lock(machine)?, vec![dir(machine, Service::Control)]);
+    // The agent writes all credentials of managed daemons together.
+    dirs.extend(machine.credentials.clone().filter(|_| !machine.manages_storage()));
+    dirs.into_iter().try_for_each(|dir| Access::in_place(dir, 0o644).put(REMOVED_MACHINES, lines.as_bytes()).map(drop))
+}
+
+/// The certificate and key of the host's endpoints with ports.
+pub(crate) fn identity_of_postgres(machine: &Machine, address: IpAddr) -> Result<String> {
+    let (_lock, name) = (lock(machine)?, host::host_name());
+    let names = [ca_dir::addresses_of(&machine.ca_dir, &name, address), vec![name]].concat();
+    Ok(String::from_utf8_lossy(&issued_by_ca(machine, POSTGRES_IDENTITY, &names)?).into())
+}
+
+/// The certificate and key of a joined machine's proxy and API server.
+pub(crate) fn identity_for_clients(machine: &Machine, name: &str, addresses: &BTreeSet<IpAddr>) -> Result<Vec<u8>> {
     if let Ok(own) = fs::read(private(machine, "own.pem")) {
         return Ok(own);
     }
-    let (_lock, mut names) = (lock(machine)?, vec![name.to_string(), address.to_string()]);
+    let (_lock, mut names) = (lock(machine)?, vec![name.to_string()]);
+    names.extend(addresses.iter().map(IpAddr::to_string));
     names.extend(machine.control()?.domain.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]));
-    let pem = issued(machine, &format!("issued-{name}.pem"), &names, || ca_dir::issue_for_clients(&machine.ca_dir, &names))?;
+    issued_by_ca(machine, &format!("issued-{name}.pem"), &names)
+}
+
+fn issued_by_ca(machine: &Machine, file: &str, names: &[String]) -> Result<Vec<u8>> {
+    let pem = issued(machine, file, names, || ca_dir::issue_for_clients(&machine.ca_dir, names))?;
     pem.ok_or_else(|| Error::Refused(format!("there is no CA in {}", machine.ca_dir.display())))
 }
 
@@ -172,7 +203,8 @@ fn issued(
     names: &[String],
     issue: impl FnOnce() -> Result<Option<String>>,
 ) -> Result<Option<Vec<u8>>> {
-    let authority = access::read(&machine.credentials.clone().unwrap_or_default(), AUTHORITIES)?;
+    let source = machine.credentials.as_ref().filter(|_| !machine.manages_storage()).unwrap_or(&machine.ca_dir);
+    let authority = access::read(source, AUTHORITIES)?;
     // Readers of PEM skip this line.
     let (head, path) = (format!("For {}, by authority {}\n", names.join(" "), &hash(&authority)[..16]), private(machine, file));
     let is_good = |pem: &Vec<u8>| pem.starts_with(head.as_bytes()) && ca_dir::lasts(pem) && certificate::check_pair(pem).is_ok();
@@ -207,6 +239,7 @@ pub fn new_link(machine: &Machine) -> Result<String> {
 }
 
 /// How the cluster's owner reaches the control plane. Whoever can sign tokens has all rights anyway, and needs no key.
+#[derive(Serialize, Deserialize)]
 pub struct LocalLogin {
     /// It has an IP address, so it works without DNS.
     pub url: String,
@@ -219,13 +252,27 @@ pub struct LocalLogin {
 
 /// `None` if the cluster has no control plane.
 pub fn local_login(machine: &Machine) -> Result<Option<LocalLogin>> {
+    login_for(machine, None)
+}
+
+/// The same for a joined machine. The login ends with that machine's removal.
+pub fn login_for(machine: &Machine, holder: Option<&Entry>) -> Result<Option<LocalLogin>> {
     let (Some(control), Some(source)) = (&machine.control, machine.credentials.clone()) else { return Ok(None) };
     let identity = dir(machine, Service::Control).join(IDENTITY);
-    let claims = Claims { scope: Scope::Admin, expires: SystemTime::now() + LOGIN_LIFE };
+    let claims = Claims { scope: Scope::Admin, expires: SystemTime::now() + LOGIN_LIFE, machine: holder.map(|it| it.id.0) };
+    let address = holder.map_or(Ok(control::reachable(control.api)), |it| host::seen_from(it.relay, control.api))?;
+    if address.ip().is_loopback() && holder.is_some_and(|it| !it.relay.ip().is_loopback()) {
+        return Err(Error::Refused(
+            "the control plane listens only on loopback: run `ironpage up --control-listen IP` on the pageserver host".into(),
+        ));
+    }
+    // The file also has the key.
+    let pem = String::from_utf8_lossy(&fs::read(&identity).at("read", &identity)?).into_owned();
+    let certificate = pem.find(PEM[0]).zip(pem.find(PEM[1])).and_then(|(begin, end)| pem.get(begin..end)).unwrap_or_default();
     Ok(Some(LocalLogin {
-        url: format!("https://{}", control::reachable(control.api)),
+        url: format!("https://{address}"),
         authority: client_ca(machine),
-        identity: fs::read(&identity).at("read", &identity)?,
+        identity: format!("{certificate}{}\n", PEM[1]).into(),
         token: Signer::read(&source.join(SIGNING_KEY))?.sign(&claims)?,
     }))
 }

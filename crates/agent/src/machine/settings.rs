@@ -4,6 +4,7 @@ use super::control::ControlSettings;
 use super::endpoint::{Endpoint, HBA_FILE, SERVER_FILE};
 use super::member::Member;
 use super::ports::{ENDPOINTS_MAX, ENDPOINTS_OFFSET, PAGESERVER_OFFSET};
+use super::storage::Places;
 use super::units::{self, Unit};
 use crate::cgroups::Cgroup;
 use crate::record::{Record, Records};
@@ -19,6 +20,7 @@ use ironpage_storage_client::Peer;
 use ironpage_telemetry::log::Format;
 use ironpage_telemetry::traces::Collector;
 use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 /// The ids before this one, counted from the cluster's first, are for its services.
@@ -35,6 +37,8 @@ pub struct Machine {
     pub run: PathBuf,
     pub port_base: u16,
     pub main_tenant: TenantId,
+    /// Whether the cluster waits for its first `ironpage up` after `ironpage init`. The roster may mean nothing until then.
+    pub is_new: bool,
     /// See [`Specification::copy`].
     pub copy: Option<u32>,
     pub roster: Roster,
@@ -99,6 +103,15 @@ impl Machine {
         self.control.as_ref()?.relay
     }
 
+    /// Whether this is a pageserver host on which `ironpage init` has run.
+    pub fn manages_storage(&self) -> bool {
+        self.control.as_ref().is_some_and(|control| control.manages_storage)
+    }
+
+    pub fn places(&self) -> Places {
+        Places::new(&self.dir, self.has_units)
+    }
+
     /// The unit that runs the endpoint, if there is one. The agent starts hosted endpoints itself.
     pub(crate) fn unit_of(&self, endpoint: &Endpoint) -> Option<Unit> {
         (self.has_units && endpoint.hosted.is_none()).then(|| Unit::endpoint(&endpoint.name))
@@ -119,6 +132,19 @@ impl Machine {
             return port::address(crate::socket::POSTGRES_PORT);
         }
         endpoint.remote.as_ref().and_then(|remote| remote.port).map_or(self.address(endpoint.port_offset), port::address)
+    }
+
+    /// Connects to the unix socket of an endpoint, which asks for no password.
+    pub fn connect(&self, endpoint: &Endpoint) -> Result<UnixStream> {
+        let (user, name) = (self.owner_of(endpoint)?.ids().map_or_else(sys::user, |(user, _)| user), &endpoint.name);
+        let path = self
+            .paths(endpoint)
+            .socket_dir()
+            .unwrap_or_default()
+            .join(format!(".s.PGSQL.{}", self.endpoint_address(endpoint).port()));
+        crate::sql::connect(&path, user).map_err(|error| {
+            Error::Refused(format!("cannot connect to endpoint {name} ({error}): `ironpage endpoint start {name}` starts it"))
+        })
     }
 
     /// All addresses of the endpoint.

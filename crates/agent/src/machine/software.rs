@@ -1,6 +1,6 @@
 //! Finds this machine's versions of Postgres and its libraries, and compares them with another machine's.
 
-use ironpage_agent_wire::machines::{Postgres, Software};
+use ironpage_agent_wire::machines::{Postgres, Role, Software};
 use ironpage_endpoint::installed::{self, Server};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::sys;
@@ -43,6 +43,16 @@ fn postgres(Server { bindir, .. }: &Server) -> Option<Postgres> {
 
 fn output(command: &mut Command) -> String {
     command.output().map(|output| String::from_utf8_lossy(&output.stdout).into()).unwrap_or_default()
+}
+
+/// The host's software, as far as a machine with these roles must match it. A pageserver applies WAL, and sorts no text.
+pub fn needed(host: &Software, theirs: &Software, roles: &BTreeSet<Role>) -> Software {
+    let mut needed = if roles.contains(&Role::Compute) { host.clone() } else { theirs.clone() };
+    if roles.contains(&Role::Pageserver) {
+        needed.architecture.clone_from(&host.architecture);
+        host.postgres.keys().for_each(|major| _ = needed.postgres.entry(*major).or_default());
+    }
+    needed
 }
 
 /// A difference with which text may sort in another order. An index would then miss rows, and take duplicates.

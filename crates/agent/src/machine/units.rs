@@ -77,7 +77,7 @@ impl Unit {
         Unit("ironpage-keeper.service".into())
     }
 
-    /// The agent, the relay, the proxy or the control plane.
+    /// A service of the control plane, or a storage daemon.
     pub fn service(name: &str) -> Unit {
         Unit(format!("ironpage-{name}.service"))
     }
@@ -113,9 +113,13 @@ impl Unit {
         Ok(matches!(self.property("ActiveState")?.as_str(), "inactive" | "failed"))
     }
 
+    pub fn is_enabled(&self) -> bool {
+        self.property("UnitFileState").is_ok_and(|state| state == "enabled")
+    }
+
     /// Starts the unit now and at every boot. Returns its process, which may not be ready yet.
     pub fn enable_and_start(&self) -> Result<Process> {
-        if self.property("UnitFileState")? != "enabled" {
+        if !self.is_enabled() {
             self.systemctl(&["enable"])?;
         }
         // This ends the pause before a restart, and resets the limit of starts. It fails if the unit is not loaded.

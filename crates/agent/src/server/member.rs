@@ -89,12 +89,15 @@ impl Server {
         let asleep = || Refusal::new(Code::Unavailable, "the endpoint does not answer");
         let answer = match message {
             Message::Attach(ticket) => return self.attach(&ticket, &self.member()?.cluster.machines),
-            Message::Join(_) | Message::Forward(_) => return Err(Refusal::new(Code::Denied, "this is not the pageserver host")),
+            Message::Join(_) | Message::Forward(_) | Message::Api { .. } | Message::Administer { .. } | Message::Report => {
+                return Err(Refusal::new(Code::Denied, "this is not the pageserver host"));
+            }
             _ if !matches!(caller, Some((_, machines::Role::Scheduler))) => {
                 return Err(Refusal::new(Code::Denied, "only the scheduler may ask this"));
             }
             Message::Survey => Answer::Survey(self.survey()?.into()),
             Message::Configure(settings) => self.configure(*settings).map(done)?,
+            Message::Settings => Answer::Joined(self.member()?.cluster.into()),
             Message::Run(order) => Answer::Progress(Some(progress(&*self.run(*order)?)?.into())),
             Message::Stop { id, serial } => {
                 let endpoint = self.find(Role::Control, &id).ok().filter(|endpoint| {
@@ -137,7 +140,21 @@ impl Server {
         Ok(Survey { awake: self.all().iter().filter_map(assigned).collect(), ..survey })
     }
 
-    fn configure(&self, cluster: ClusterSettings) -> Answered<()> {
+    fn configure(&self, mut cluster: ClusterSettings) -> Answered<()> {
+        let (_one_at_a_time, present) = (lock(&self.configuring), self.member()?.cluster);
+        if cluster.edition < present.edition {
+            return Err(Refusal::new(
+                Code::Denied,
+                match cluster.scheduler == present.scheduler {
+                    true => "the pageserver host has an old list of machines. `ironpage init` there gets the present one".into(),
+                    false => format!("a later pageserver host, at {}, has taken this one's place", present.scheduler),
+                },
+            ));
+        }
+        // The host may have lost its file.
+        if cluster.edition.is_some() && cluster.roster.serial < present.roster.serial {
+            cluster.roster = present.roster;
+        }
         let machine = Member { cluster, ..self.member()? }.machine();
         for service in service_files::replace_settings(&machine).map_err(refusal)? {
             log::write(Level::Info, &format!("the {} restarts, because its settings have changed", service.name()));

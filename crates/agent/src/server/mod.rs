@@ -1,7 +1,10 @@
 //! Answers the requests of the proxy, the control plane and the relay, each in a thread of its own.
 
+mod access;
 mod member;
+mod numbers;
 mod scheduling;
+mod storage;
 
 use crate::cgroups::Cgroup;
 use crate::endpoint::{Answer as Answered, Context, Endpoint, refusal};
@@ -63,6 +66,9 @@ pub struct Server {
     /// The proxy's last counters, and when they came.
     proxy_counts: Mutex<Option<(ProxyCounts, Instant)>>,
     contact: Mutex<member::Contact>,
+    configuring: Mutex<()>,
+    numbers: numbers::Numbers,
+    acceptor: access::Acceptor,
 }
 
 /// Finds the endpoints of earlier agents, and looks after them in other threads until this process ends.
@@ -87,9 +93,19 @@ pub fn begin(provisioner: Provisioner, machine: &Machine, groups: Option<Cgroup>
         }
     }
     let (endpoints, next_number) = (Mutex::new(endpoints), Mutex::new(next_number));
-    let (creating_tenant, proxy_counts, contact) = Default::default();
-    let server = Arc::new(Server { context, endpoints, next_number, creating_tenant, proxy_counts, contact });
-    for task in [keep_awake, watch_machines, Server::keep_snapshots] {
+    let (creating_tenant, proxy_counts, contact, configuring, numbers, acceptor) = Default::default();
+    let server = Arc::new(Server {
+        context,
+        endpoints,
+        next_number,
+        creating_tenant,
+        proxy_counts,
+        contact,
+        configuring,
+        numbers,
+        acceptor,
+    });
+    for task in [keep_awake, watch_machines, Server::keep_snapshots, Server::keep_daemons, Server::keep_plan] {
         let server = server.clone();
         std::thread::spawn(move || task(&server));
     }
@@ -243,7 +259,12 @@ impl Server {
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
             Request::AsProxy(request) => return self.answer(Role::Proxy, from, *request),
             Request::Define(definition) => self.define(definition).map(done)?,
-            Request::Remove { id } => self.remove(&id).map(done)?,
+            Request::Number => Answer::Number(self.numbers.next()),
+            Request::DefineNumbered(number, it) => self.numbers.apply(&it.id.clone(), number, || self.define(it)).map(done)?,
+            Request::AcceptClient => return Ok(self.acceptor.accept()),
+            Request::Remove { id } => {
+                self.numbers.apply(&id, self.numbers.next(), || Ok(())).and_then(|()| self.remove(&id)).map(done)?
+            }
             Request::Wake { id } => wakeup::wake(&self.find(role, &id)?, &gate).map(done)?,
             Request::Suspend { id } => self.find(role, &id)?.suspend().map(done)?,
             Request::Report { id: Some(id) } => Answer::Reports(vec![self.find(role, &id)?.report()]),

@@ -31,11 +31,21 @@ impl Server {
                 let holders = BTreeSet::from_iter(fleet.view().ids());
                 self.attach(&ticket, &holders)
             }
-            (Some((from, machines::Role::Proxy)), Message::Forward(request)) => {
-                if !fleet.view().ids().contains(&from) {
-                    return Err(Refusal::new(Code::CutOff, "the machine of this proxy has been removed from the cluster"));
-                }
-                self.answer(Role::Proxy, from, *request)
+            (Some((from, _)), _) if from == MachineId::HOST || !fleet.view().ids().contains(&from) => {
+                let why = if fleet.view().registry.is_some() {
+                    machines::REMOVED
+                } else {
+                    "the pageserver host cannot read its list of machines"
+                };
+                Err(Refusal::new(Code::CutOff, why))
+            }
+            (Some((from, machines::Role::Proxy)), Message::Forward(request)) => self.answer(Role::Proxy, from, *request),
+            (Some((_, machines::Role::Api)), Message::Api { client }) => self.acceptor.connect(client),
+            (Some(caller), Message::Administer { token }) => self.administer(caller, token),
+            (Some((from, _)), Message::Report) => {
+                let name = fleet.view().name(from).map(String::from);
+                let own = fleet.reports(&self.machine()?).into_iter().filter(|report| Some(&report.name) == name.as_ref());
+                Ok((Answer::Machines(own.collect()), None))
             }
             _ => Err(Refusal::new(Code::Denied, "the pageserver host does not take this call")),
         }

@@ -20,6 +20,9 @@ pub enum Command {
     /// Let other machines reach the agent; --dir is the directory of this service
     #[command(hide = true)]
     Relay,
+    /// Serve the command line of a joined machine, whose connection is the standard input
+    #[command(hide = true)]
+    Serve { machine: u64 },
 }
 
 #[derive(clap::Args)]

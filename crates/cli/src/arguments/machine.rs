@@ -1,9 +1,12 @@
-//! The arguments of `ironpage machine` and `ironpage join`.
+//! The arguments of `ironpage init`, `ironpage machine` and `ironpage join`.
 
 use super::address::parse_listen;
+use super::bucket::StoreArgs;
 use super::{size, time};
 use ironpage_agent::machine::host::parse_host;
 use ironpage_cluster::machines::Role;
+use ironpage_layout::members::Zone;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -14,6 +17,9 @@ pub enum Command {
         /// How long the token is valid
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = time::parse_ttl)]
         ttl: u64,
+        /// The roles that the token allows
+        #[arg(long, value_name = "ROLES", default_value = "all", value_parser = parse_roles)]
+        roles: BTreeSet<Role>,
         /// Where other machines reach this one; remembered [default: the pageserver's address, and the port base plus 7]
         #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen)]
         listen: Option<(IpAddr, Option<u16>)>,
@@ -27,7 +33,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Set how much CPU and memory a machine may promise to endpoints
+    /// Set the zone of a machine, and how much CPU and memory it may promise to endpoints
     #[command(group(clap::ArgGroup::new("capacity").required(true).multiple(true)))]
     Set {
         /// Name of the machine
@@ -38,11 +44,14 @@ pub enum Command {
         /// Size like 48G, or `auto` for 70 % of its memory
         #[arg(long, value_name = "SIZE|auto", group = "capacity", value_parser = parse_memory)]
         memory: Option<Amount>,
+        /// Its rack or room; copies are spread over zones
+        #[arg(long, value_name = "NAME|none", value_parser = parse_zone, group = "capacity")]
+        zone: Option<ZoneChoice>,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Move all endpoints off a machine, and give it no new ones
+    /// Move all endpoints and tenants off a machine, and give it no new ones
     Drain {
         /// Name of the machine
         name: String,
@@ -80,9 +89,12 @@ pub struct JoinRequest {
     /// File with the token from that command, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: PathBuf,
-    /// compute, proxy, or both with a comma
-    #[arg(long, value_name = "ROLES", required = true, value_delimiter = ',', value_parser = parse_role)]
-    pub roles: Vec<Role>,
+    /// all, or some of safekeeper, pageserver, compute, proxy and api with commas
+    #[arg(long, value_name = "ROLES", value_parser = parse_roles)]
+    pub roles: BTreeSet<Role>,
+    /// Its rack or room; copies are spread over zones
+    #[arg(long, value_name = "NAME|none", value_parser = parse_zone)]
+    pub zone: Option<ZoneChoice>,
     /// Name of this machine in the cluster [default: its host name]
     #[arg(long, value_parser = parse_host)]
     pub name: Option<String>,
@@ -92,6 +104,28 @@ pub struct JoinRequest {
     /// Address of its SQL proxy [default: 0.0.0.0:25441]
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen)]
     pub proxy_listen: Option<(IpAddr, Option<u16>)>,
+    /// Address of its API server [default: that of --listen, and port 25440]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen)]
+    pub control_listen: Option<(IpAddr, Option<u16>)>,
+}
+
+#[derive(clap::Args)]
+#[command(mut_group("StoreArgs", |group| group.requires("bucket")))]
+pub struct InitRequest {
+    /// Permanent home of a new cluster's data
+    #[arg(long, value_name = "s3://NAME/PREFIX")]
+    pub bucket: Option<String>,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    /// Where other machines reach this one [default: its address towards the store, and port 25439]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen)]
+    pub listen: Option<(IpAddr, Option<u16>)>,
+    /// Its rack or room; copies are spread over zones
+    #[arg(long, value_name = "NAME|none", value_parser = parse_zone)]
+    pub zone: Option<ZoneChoice>,
+    /// Prepare the machines for `ironpage restore`, because the bucket has a cluster that is lost
+    #[arg(long, requires = "bucket")]
+    pub for_restore: bool,
 }
 
 /// Thousandths of a CPU, or MiB. `None` lets the hardware decide.
@@ -109,7 +143,16 @@ fn parse_memory(text: &str) -> Result<Amount, &'static str> {
     (text != AUTO).then(|| size::parse_mib(text).map(u64::from)).transpose().map(Amount)
 }
 
-fn parse_role(text: &str) -> Result<Role, &'static str> {
-    let found = [Role::Compute, Role::Proxy].into_iter().find(|role| role.name() == text.trim());
-    found.ok_or("the roles are compute and proxy; docs/operations/servers.md says how to add safekeepers and pageservers")
+/// `None` takes a machine out of its zone.
+#[derive(Clone, Copy)]
+pub struct ZoneChoice(pub Option<Zone>);
+
+fn parse_zone(text: &str) -> Result<ZoneChoice, &'static str> {
+    (text != "none").then(|| text.parse()).transpose().map(ZoneChoice)
+}
+
+fn parse_roles(text: &str) -> Result<BTreeSet<Role>, &'static str> {
+    let find = |name: &str| Role::OF_JOINED.into_iter().find(|role| role.name() == name.trim());
+    let roles = if text == "all" { Some(Role::OF_JOINED.into()) } else { text.split(',').map(find).collect() };
+    roles.ok_or("write all, or some of safekeeper, pageserver, compute, proxy and api with commas")
 }

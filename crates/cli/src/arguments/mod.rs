@@ -24,7 +24,7 @@ pub mod s3;
 pub mod safekeeper;
 mod size;
 pub mod tenant;
-mod time;
+pub mod time;
 pub mod tokens;
 pub mod up;
 pub mod usage;
@@ -90,6 +90,9 @@ pub enum Command {
         /// Exit with 1 if anything is wrong
         #[arg(long)]
         check: bool,
+        /// On a joined machine: show only its own processes
+        #[arg(long)]
+        local: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -161,7 +164,9 @@ pub enum Command {
         #[command(subcommand)]
         subcommand: pageserver::Command,
     },
-    /// Invite, list, drain and remove the machines that run endpoints and proxies
+    /// Make this server the first machine of a cluster that others can join, or convert one that was installed by hand
+    Init(machine::InitRequest),
+    /// Invite, list, drain and remove the machines of a cluster
     Machine {
         #[command(subcommand)]
         subcommand: machine::Command,
@@ -318,7 +323,7 @@ impl Arguments {
         let (here, installed) = (Path::new("./.ironpage"), Path::new(INSTALLED_DIR));
         let is_installed = match &self.subcommand {
             Command::Up { options, .. } if options.config.is_some() => true,
-            Command::Join(_) => true,
+            Command::Init(_) | Command::Join(_) => true,
             Command::Restore { request } => request.config.is_some(),
             _ => !here.exists() && Cluster::is_installed_in(installed),
         };
@@ -343,7 +348,9 @@ impl Command {
             Self::Pageserver { subcommand } => {
                 !matches!(subcommand, pageserver::Command::List { .. } | pageserver::Command::Rebalance { dry_run: true, .. })
             }
-            Self::Control { subcommand } => !matches!(subcommand, control::Command::Agent { .. } | control::Command::Relay),
+            Self::Control { subcommand } => {
+                !matches!(subcommand, control::Command::Agent { .. } | control::Command::Relay | control::Command::Serve { .. })
+            }
             Self::Machine { subcommand } => !matches!(subcommand, machine::Command::List { .. }),
             Self::Tokens { subcommand } => matches!(subcommand, tokens::Command::Renew),
             Self::Project { subcommand } => {
@@ -361,7 +368,7 @@ impl Command {
             Self::Metering(Quota(request)) => request.subcommand.is_some(),
             Self::Metering(Prices(request)) => request.subcommand.is_some(),
             // These write only to places that their arguments or their output name.
-            Self::Join(_) => false,
+            Self::Init(_) | Self::Join(_) => false,
             Self::Login { .. } | Self::Logout | Self::Link(_) | Self::Certs(_) | Self::Export { .. } | Self::S3 { .. } => false,
             Self::Accounts(Audit(_)) | Self::Metering(Usage(_) | Statement(_)) => false,
             Self::Status { .. } | Self::Doctor | Self::Config { .. } | Self::Layers { .. } | Self::Explain { .. } => false,
@@ -375,7 +382,9 @@ impl Command {
         let is_supervisor = matches!(self, Command::Endpoint { subcommand: endpoint::Command::Supervise { .. } });
         let is_apart =
             matches!(self, Command::Config { .. } | Command::Certs(_) | Command::Completions { .. } | Command::S3 { .. });
-        !is_supervisor && !is_apart && !matches!(self, Command::Up { .. } | Command::Down | Command::Destroy { .. })
+        !is_supervisor
+            && !is_apart
+            && !matches!(self, Command::Up { .. } | Command::Init(_) | Command::Down | Command::Destroy { .. })
     }
 }
 

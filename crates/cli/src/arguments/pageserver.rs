@@ -54,6 +54,9 @@ pub enum Command {
     },
     /// Write the cluster map anew after etcd or its file has lost it, from the pageservers' copies and the safekeepers
     RebuildMap {
+        /// First replace the etcd that `ironpage init` has started, because a member has lost its data
+        #[arg(long)]
+        new_etcd: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -18,6 +18,9 @@ pub enum Command {
     },
     /// Add a safekeeper, and spread the branches over all
     Add {
+        /// After `ironpage init`: the machine of the new safekeeper
+        #[arg(long, value_name = "MACHINE", conflicts_with = "data_dir")]
+        on: Option<String>,
         /// Keep each branch on this many safekeepers from now on, and add as many as that needs
         #[arg(long, value_name = "3|5", value_parser = parse_copies)]
         copies: Option<usize>,
@@ -39,6 +42,9 @@ pub enum Command {
     },
     /// Put a new safekeeper in the place of one that runs, is down, or has lost its disk
     Replace {
+        /// After `ironpage init`: the machine of the new safekeeper [default: that of the old one]
+        #[arg(long, value_name = "MACHINE", conflicts_with = "data_dir")]
+        on: Option<String>,
         /// Number or name of the safekeeper, like 2 or safekeeper-2
         #[arg(value_name = "N", value_parser = parse_id)]
         id: Member,

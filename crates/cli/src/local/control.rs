@@ -23,6 +23,7 @@ pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
             Ok(hosted::stop_all(&machine, Stop::Fast).and(scheduler::stop_all(&machine))?)
         }
         Command::Agent { postgres_bindir } => Ok(agent::run_agent(&open()?, postgres_bindir.as_deref())?),
+        Command::Serve { machine } => super::forwarding::serve(&open()?, *machine),
         Command::Relay => ironpage_relay::run(dir).map_err(|error| Error::Refused(error.to_string())),
     }
 }

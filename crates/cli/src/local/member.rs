@@ -1,23 +1,27 @@
-//! The commands on a machine that has joined a cluster. They concern only its own processes.
+//! The commands on a machine that has joined a cluster. Some concern its own processes, and the pageserver host runs most others.
 
-use crate::arguments::{Command, control, endpoint};
+use super::forwarding;
+use crate::arguments::{Arguments, Command, control, endpoint};
 use crate::error::{Error, Result};
 use crate::output::{self, Format, text};
+use crate::postgres_client;
 use crate::remote::health::HttpsClient;
 use ironpage_agent::machine::hosted;
 use ironpage_agent::machine::member::Member;
 use ironpage_cluster::control::options::ControlOptions;
 use ironpage_cluster::machines::Role;
 use ironpage_cluster::machines::member::{self, Status};
+use ironpage_cluster::machines::session::{self, Session};
+use ironpage_cluster::status::Problem;
 use ironpage_endpoint::commands::Stop;
+use ironpage_endpoint::names::MAIN;
 use ironpage_endpoint::supervisor::Begin;
-use std::path::Path;
 use std::process::ExitCode;
 
-/// `None` if the command is the same on every machine. A command that needs the cluster then names the pageserver host.
-pub fn run(dir: &Path, command: &Command) -> Result<Option<ExitCode>> {
-    let open = || Member::open(dir);
-    match command {
+/// `None` if the command is the same on every machine.
+pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
+    let open = || Member::open(arguments.dir());
+    match &arguments.subcommand {
         Command::Up { options, .. }
             if options.config.is_some() || ControlOptions::from(&options.control) != ControlOptions::default() =>
         {
@@ -29,10 +33,18 @@ pub fn run(dir: &Path, command: &Command) -> Result<Option<ExitCode>> {
         }
         Command::Up { .. } => member::up(&open()?, &HttpsClient)?,
         Command::Down => member::down(&open()?)?,
-        Command::Restart => member::down(&open()?).and_then(|()| member::up(&open()?, &HttpsClient))?,
-        Command::Destroy { .. } => member::destroy(&open()?)?,
-        Command::Status { check, json } => {
-            let status = member::status(&open()?, &HttpsClient)?;
+        Command::Restart => member::restart(&open()?, &HttpsClient)?,
+        Command::Destroy { yes } => member::destroy(&open()?, *yes)?,
+        Command::Status { check, local, json } => {
+            let member = open()?;
+            let failure = match (!local && session::may_administer(&member)).then(|| Session::open(&member)) {
+                Some(Ok(session)) => return forwarding::forward(session).map(Some),
+                other => other.and_then(|opened| opened.err()),
+            };
+            let mut status = member::status(&member, &HttpsClient)?;
+            status
+                .problems
+                .extend(failure.map(|error| Problem::new("the cluster", error.to_string(), "Only this machine is shown")));
             output::answer(Format::of(*json), &status, || in_words(&status))?;
             return Ok(Some(ExitCode::from(u8::from(*check && !status.problems.is_empty()))));
         }
@@ -44,6 +56,24 @@ pub fn run(dir: &Path, command: &Command) -> Result<Option<ExitCode>> {
             let begin = if *resume { Begin::Resume } else { Begin::Start { reset: Vec::new() } };
             member::supervise(&open()?, name, postgres_bindir.as_deref(), begin)?;
         }
+        Command::Psql { branch, arguments: words, choice } if *choice == Default::default() => {
+            let [tenant, branch] = [&arguments.tenant, branch].map(|name| name.as_deref().unwrap_or(MAIN));
+            let status = session::run_client(
+                &open()?,
+                tenant,
+                branch,
+                std::process::Command::new(postgres_client::find("psql")).args(words),
+            )?;
+            return Ok(Some(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))));
+        }
+        Command::Connstr { remote: false, .. } => {
+            return Err(Error::Refused(
+                "only the pageserver host can use that connection string: add --project NAME or --remote, or run `ironpage psql`"
+                    .into(),
+            ));
+        }
+        command if forwarding::is_forwarded(command) => return forwarding::forward(Session::open(&open()?)?).map(Some),
+        Command::Tokens { .. } => return Err(ironpage_cluster::error::Error::Joined.into()),
         _ => return Ok(None),
     }
     Ok(Some(ExitCode::SUCCESS))

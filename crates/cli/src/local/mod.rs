@@ -8,6 +8,7 @@ mod destroy;
 mod doctor;
 mod endpoint;
 mod explain;
+mod forwarding;
 mod history;
 mod layers;
 mod machine;
@@ -32,9 +33,12 @@ use crate::remote::health::HttpsClient;
 use clap::CommandFactory;
 use ironpage_agent::machine::member::Member;
 use ironpage_cluster::cluster::Cluster;
+use ironpage_cluster::machines::session;
 use ironpage_cluster::up::{Mode, OnDeath};
 use ironpage_cluster::{connstr, copied, down, follow, place, process_monitor, restart};
+use ironpage_endpoint::api::Kind;
 use ironpage_endpoint::names::MAIN;
+use ironpage_endpoint::progress;
 use ironpage_import::{export, import};
 use ironpage_layout::TenantId;
 use std::process::ExitCode;
@@ -42,7 +46,7 @@ use std::process::ExitCode;
 pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let dir = arguments.dir();
     if Member::is_in(dir)
-        && let Some(code) = member::run(dir, &arguments.subcommand)?
+        && let Some(code) = member::run(arguments)?
     {
         return Ok(code);
     }
@@ -51,8 +55,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     let named = arguments.tenant.as_deref().unwrap_or(MAIN);
     let tenant: &str = match named.parse::<TenantId>() {
-        Ok(_) => &place::tenant_name(&Cluster::open(dir)?, named)?,
-        Err(_) => named,
+        Ok(_) if !Member::is_in(dir) => &place::tenant_name(&Cluster::open(dir)?, named)?,
+        _ => named,
     };
     match &arguments.subcommand {
         Command::Up { detach, no_restart, options } => {
@@ -96,7 +100,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let (cluster, _lock) = Cluster::locked_with_daemons(dir)?;
             ironpage_cluster::destroy::destroy(&cluster)?;
         }
-        Command::Status { check, json } => {
+        Command::Status { check, json, .. } => {
             let health = status::status(&Cluster::open(dir)?, Format::of(*json))?;
             if *check && health == Health::Bad {
                 return Ok(ExitCode::from(1));
@@ -107,13 +111,14 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Safekeeper { subcommand } => safekeeper::run(dir, subcommand)?,
         Command::Pageserver { subcommand } => pageserver::run(dir, subcommand)?,
         Command::Machine { subcommand } => machine::run(dir, subcommand)?,
+        Command::Init(request) => machine::init(dir, request)?,
         Command::Join(request) => machine::join(dir, request)?,
         Command::Import { into, .. } | Command::Follow { into, .. } if *into != Default::default() => {
             return Err(error::needs_project("--organisation, --role and --database").into());
         }
         Command::Follow { branch: Some(_), .. } => return Err(error::needs_project("--branch").into()),
         Command::Import { source, tenant, branch, scratch, config, .. } => {
-            let context = Cluster::open(dir)?.machine().import_context();
+            let context = session::machine_in(dir)?.import_context();
             let tenant = &tenant.clone().map_or_else(|| import::tenant_for(&context, source), Ok)?;
             import::import(
                 &context,
@@ -128,11 +133,15 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             )?;
         }
         Command::Export { branch, out, at } => {
-            let cluster = Cluster::open(dir)?;
-            if at.is_none() {
-                follow::warn_if_behind(&cluster, tenant, branch);
+            let context = session::machine_in(dir)?.import_context();
+            match at.is_none().then(|| Cluster::open(dir)) {
+                Some(Ok(cluster)) => follow::warn_if_behind(&cluster, tenant, branch),
+                Some(Err(_)) if context.api().branch(tenant, branch).is_ok_and(|it| it.kind == Kind::Follow) => {
+                    progress::line("warning: the followed server may have later commits: `ironpage status` shows its follower");
+                }
+                _ => {}
             }
-            let path = export::export(&cluster.machine().import_context(), export::Request { tenant, branch, at: *at, out })?;
+            let path = export::export(&context, export::Request { tenant, branch, at: *at, out })?;
             output::line(&path.display().to_string())?;
         }
         Command::Endpoint { subcommand } => endpoint::run(dir, arguments.tenant.is_some().then_some(tenant), subcommand)?,

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::output::{self, Format, text};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::pageserver::moves::{self, step_in_words};
-use ironpage_cluster::pageserver::{list, rebuild_map, resize};
+use ironpage_cluster::pageserver::{list, rebuild_map, replace_etcd, resize};
 use ironpage_cluster::settings::pageservers::name;
 use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress::{self, bytes};
@@ -51,8 +51,8 @@ pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
             resize::remove(dir, *id)?;
             output::deleted(Format::of(*json), name(*id), || format!("{} is removed", name(*id)))
         }
-        Command::RebuildMap { json } => {
-            let rebuilt = rebuild_map(&cluster)?;
+        Command::RebuildMap { new_etcd, json } => {
+            let rebuilt = if *new_etcd { replace_etcd(&cluster)? } else { rebuild_map(&cluster)? };
             rebuilt.warnings.iter().for_each(|why| progress::line(&format!("warning: one copy of the map was not read: {why}")));
             output::answer(Format::of(*json), &rebuilt, || {
                 let state = if rebuilt.was_lost { "is rebuilt" } else { "is intact, and was not changed" };

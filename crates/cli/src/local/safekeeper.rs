@@ -6,7 +6,7 @@ use crate::output::{self, Format, confirm};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::safekeeper::change::Changed;
 use ironpage_cluster::safekeeper::list::{self, Listing, Row};
-use ironpage_cluster::safekeeper::{abandon, replace, resize};
+use ironpage_cluster::safekeeper::{abandon, on_machines, replace, resize};
 use ironpage_cluster::settings::safekeepers::names;
 use ironpage_endpoint::api::Member;
 use std::collections::BTreeSet;
@@ -14,18 +14,38 @@ use std::io::{IsTerminal, stdin};
 use std::path::Path;
 
 pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
+    let is_managed = Cluster::open(dir)?.machine().manages_storage();
     match subcommand {
+        Command::Add { on: Some(_), .. } | Command::Replace { on: Some(_), .. } if !is_managed => {
+            Err(Error::Refused("--on needs a cluster that `ironpage init` has set up or converted".into()))
+        }
+        Command::Add { disks, .. } | Command::Replace { disks, .. } | Command::Abandon { disks, .. }
+            if is_managed && !disks.data_dir.is_empty() =>
+        {
+            Err(Error::Refused(
+                "--data-dir is for a cluster on one machine: mount the disk at /var/lib/ironpage/safekeeper instead".into(),
+            ))
+        }
+        Command::Add { on, copies, options, .. } if is_managed => {
+            print_change(on_machines::add(dir, on.as_deref(), *copies, options.wait())?, options)
+        }
+        Command::Remove { id, copies, options } if is_managed => {
+            print_change(on_machines::remove(dir, *id, *copies, options.wait())?, options)
+        }
+        Command::Replace { id, on, options, .. } if is_managed => {
+            print_change(on_machines::replace(dir, *id, on.as_deref(), options.wait())?, options)
+        }
         Command::List { wait, json } => {
             if *wait {
                 list::wait(dir)?;
             }
             list(&Cluster::open(dir)?, Format::of(*json))
         }
-        Command::Add { copies, disks, options } => {
+        Command::Add { copies, disks, options, .. } => {
             print_change(resize::add(dir, *copies, &disks.data_dir, options.wait())?, options)
         }
         Command::Remove { id, copies, options } => print_change(resize::remove(dir, *id, *copies, options.wait())?, options),
-        Command::Replace { id, disks, options } => {
+        Command::Replace { id, disks, options, .. } => {
             print_change(replace::replace(dir, *id, &disks.data_dir, options.wait())?, options)
         }
         Command::Abandon { ids, yes, disks, options } => {

@@ -5,25 +5,24 @@ use crate::arguments::import::IntoProject;
 use crate::arguments::{Arguments, Command};
 use crate::error::{Error, Result, unless};
 use crate::output::{self, text::quoted};
+use ironpage_agent::machine::settings::Machine;
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::error::Error as ClusterError;
 use ironpage_cluster::follow::follower::Follower;
 use ironpage_cluster::follow::{self, Destination};
+use ironpage_cluster::machines::session::{self, Session};
 use ironpage_control_api::{
     Branch, BranchState, Code, Connection, Import, NewImport, Operation, OperationKind, Operations, Origin, Project, ProjectState,
 };
 use ironpage_control_client::login::variable;
 use ironpage_control_client::{Method, member, with_query};
 use ironpage_endpoint::api::{Api, Reach};
-use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::names::MAIN;
 use ironpage_endpoint::progress;
 use ironpage_import::{conninfo, import};
-use ironpage_layout::crc::crc32c;
 use ironpage_storage_api::BranchState as StoredState;
-use std::fs::File;
-use std::path::PathBuf;
+use std::any::Any;
 use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -46,14 +45,14 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             let (tenant, shown) = (&waiting.scope.project.id, waiting.scope.in_words(&waiting.branch));
             let (branch, scratch, config) = (&waiting.storage_name, scratch.as_deref(), config.as_deref());
             let request = import::Request { source, tenant, branch, shown_as: Some(&shown), scratch, config };
-            waiting.undo_if_failed(import::import(&server.cluster.machine().import_context(), request))?;
+            waiting.undo_if_failed(import::import(&server.machine.import_context(), request))?;
             server.finish(&waiting, into)?;
         }
         (Command::Follow { source, slot, foreground, branch, into, .. }, Some(project)) => {
             let (server, source, slot, foreground) = (Server::of(arguments)?, source.as_deref(), slot.as_deref(), *foreground);
             let start = |scope: &Scope<'_>, branch: &str| {
                 let (tenant, destination) = (&scope.project.id, Destination::Project { branch });
-                follow::follow(&server.cluster.dir, follow::Request { source, tenant, slot, foreground, destination })
+                follow::follow(&server.machine.dir, follow::Request { source, tenant, slot, foreground, destination })
             };
             server.follow(project, branch.as_deref(), into, source, start)?;
         }
@@ -91,7 +90,7 @@ fn new_import(project: &str, branch: &str, origin: Origin, source: &str, into: &
 
 /// The cluster on this machine, and its control plane.
 struct Server {
-    cluster: Cluster,
+    machine: Machine,
     target: Target,
 }
 
@@ -101,24 +100,13 @@ struct Waiting<'t> {
     branch: Branch,
     storage_name: String,
     api: Api,
-    _lock: Lock,
-}
-
-/// Keeps a second command away from a branch.
-struct Lock {
-    _file: File,
-    path: PathBuf,
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
-    }
+    /// Keeps a second command away from the branch.
+    _lock: Box<dyn Any>,
 }
 
 impl Server {
     fn of(arguments: &Arguments) -> Result<Server> {
-        let cluster = Cluster::open(arguments.dir()).map_err(|error| match error {
+        let machine = session::machine_in(arguments.dir()).map_err(|error| match error {
             ClusterError::NoCluster(_) => Error::Refused(format!(
                 "{} has no cluster. This command sends pages to the storage, so it only runs on the server. From another machine, \
                  load a dump as the project's owner",
@@ -129,8 +117,7 @@ impl Server {
         if arguments.dir.is_none() && super::is_configured() {
             output::target::local_cluster(arguments.dir());
         }
-        cluster.log_in()?;
-        Ok(Server { target: Target::of_cluster(arguments.dir())?, cluster })
+        Ok(Server { target: Target::of_cluster(arguments.dir())?, machine })
     }
 
     fn project(&self, name: &str, organisation: Option<String>) -> Result<Option<Project>> {
@@ -146,16 +133,17 @@ impl Server {
 
     fn begin(&self, new: NewImport) -> Result<Waiting<'_>> {
         let (project, name) = (quoted(&new.project), quoted(&new.branch));
-        let lock_path = self.cluster.run().join(format!("import-{:08x}.lock", crc32c(format!("{project} {name}").as_bytes())));
-        let lock = File::create(&lock_path).at("create", &lock_path)?;
-        lock.try_lock().map_err(|_| Error::Refused(format!("another command is filling branch {name} of project {project}")))?;
-        let lock = Lock { _file: lock, path: lock_path };
+        let what = format!("branch {name} of project {project}");
+        let lock: Box<dyn Any> = match &self.machine.member {
+            Some(member) => Box::new(Session::open(member)?.lock_import(&what)?),
+            None => Box::new(Cluster::open(&self.machine.dir)?.lock_import(&what)?),
+        };
         let taken =
             || Error::Refused(format!("project {project} has a branch {name} already: choose another name with --branch"));
         let asked = self.target.client.send(Method::POST, "/v1/imports", &new);
         let Import { project, branch, storage_name } = unless(Code::BranchExists, asked)?.ok_or_else(taken)?;
         // The storage may still be completing or removing what a killed command has sent.
-        let (api, begun) = (self.cluster.api(), Instant::now());
+        let (api, begun) = (self.machine.import_context().api(), Instant::now());
         while let Some(stored) = api.find_branch(&project.id, &storage_name)? {
             if stored.state == StoredState::Active || begun.elapsed() > SETTLE_MAX {
                 return Err(taken());
@@ -213,7 +201,7 @@ impl Server {
         if let Some(wanted) = into.database.as_ref().filter(|wanted| **wanted != database) {
             progress::line(&format!("warning: the source has no database {}", quoted(wanted)));
         }
-        let roles = self.cluster.api().catalog(&scope.project.id, storage_name, None)?.roles;
+        let roles = self.machine.import_context().api().catalog(&scope.project.id, storage_name, None)?.roles;
         let with_md5 = roles.iter().filter(|role| role.verifier.as_ref().is_some_and(|verifier| verifier.0.starts_with("md5")));
         let with_md5 = with_md5.map(|role| quoted(&role.name)).collect::<Vec<_>>().join(", ");
         if !with_md5.is_empty() {
@@ -243,7 +231,8 @@ impl Server {
         start: impl Fn(&Scope<'_>, &str) -> std::result::Result<(), ClusterError>,
     ) -> Result<()> {
         let project = self.project(name, organisation(into))?;
-        let known = project.as_ref().map(|project| Follower::of(&self.cluster, &project.id).settings()).transpose()?.flatten();
+        let cluster = Cluster::open(&self.machine.dir)?;
+        let known = project.as_ref().map(|project| Follower::of(&cluster, &project.id).settings()).transpose()?.flatten();
         if let Some((project, known)) = project.zip(known) {
             let scope = Scope { target: &self.target, project };
             let is_followed = |it: &Branch| it.origin == Some(Origin::Follow) && (it.id == known.branch || known.branch == MAIN);

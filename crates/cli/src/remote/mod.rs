@@ -28,6 +28,7 @@ use crate::arguments::{Arguments, Command};
 use crate::error::{Error, Result};
 use crate::output::health::Health;
 use crate::output::{self, Format};
+use ironpage_agent::machine::member::Member;
 use ironpage_control_client::link::Link;
 use ironpage_control_client::login::Login;
 use std::process::ExitCode;
@@ -37,6 +38,9 @@ use target::{Kind, Target};
 pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
     if arguments.project.is_some() && arguments.tenant.is_some() {
         return Err(Error::Refused("give --project or --tenant, not both".into()));
+    }
+    if matches!(arguments.subcommand, Command::Follow { .. }) && Member::is_in(arguments.dir()) {
+        return Ok(None);
     }
     if import::run(arguments)? {
         return Ok(Some(ExitCode::SUCCESS));
@@ -70,7 +74,7 @@ fn run_at(mut target: Target, arguments: &Arguments) -> Result<ExitCode> {
     let scope = || target.scope(None);
     match subcommand {
         Command::Branch { subcommand } => return branch::run(&scope()?, subcommand),
-        Command::Status { check, json } => {
+        Command::Status { check, json, .. } => {
             let health = status::status(&target, Format::of(*json))?;
             return Ok(ExitCode::from(u8::from(*check && health == Health::Bad)));
         }

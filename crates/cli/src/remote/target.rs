@@ -3,10 +3,12 @@
 use crate::arguments::{Arguments, Command, branch, endpoint, tenant};
 use crate::error::{Error, Result, unless};
 use crate::output::text::quoted;
+use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::service_files::{LocalLogin, local_login};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::error::Error as ClusterError;
+use ironpage_cluster::machines::session;
 use ironpage_cluster::{daemons, recover};
 use ironpage_control_api::{Branch, Code, Me, Organisation, Project};
 use ironpage_control_client::https::{ANSWER, Https, Trust, Url};
@@ -69,6 +71,7 @@ impl Target {
         };
         let cluster = match Cluster::open(dir) {
             Err(ClusterError::NoCluster(_)) => return Err(none("no cluster")),
+            Err(ClusterError::Joined) => return Target::of_login(dir, session::login(&Member::open(dir)?)?),
             cluster => cluster?,
         };
         let local = local_login(&cluster.machine()).transpose().ok_or_else(|| none("a cluster without a control plane"))?;
@@ -82,6 +85,10 @@ impl Target {
             true => Error::Refused(format!("the control plane has not started ({error}): run `ironpage up` first")),
             false => error.into(),
         })?;
+        Target::of_login(dir, local)
+    }
+
+    fn of_login(dir: &Path, local: LocalLogin) -> Result<Target> {
         let url = Url::parse(&local.url)?;
         let https = Https::new(&url, Trust::Certificate(&local.identity), ANSWER)?;
         Ok(Target {
@@ -222,7 +229,9 @@ pub enum Kind {
 impl Kind {
     pub fn of(subcommand: &Command) -> Kind {
         match subcommand {
-            Command::Endpoint { subcommand: endpoint::Command::Supervise { .. } } => Kind::Machine,
+            Command::Endpoint { subcommand: endpoint::Command::Supervise { .. } } | Command::Status { local: true, .. } => {
+                Kind::Machine
+            }
             Command::Tenant { subcommand: tenant::Command::Recover { .. } | tenant::Command::Move { .. } } => Kind::Machine,
             Command::Branch { subcommand: branch::Command::Set { .. } } => Kind::ControlPlane,
             Command::Project { .. } | Command::Role(_) | Command::Database(_) | Command::Link(_) | Command::Checkout(_) => {

@@ -1,5 +1,6 @@
 //! A cluster: its directory, and `cluster.json`, which has its ports, places and endpoints.
 
+pub mod import_lock;
 pub(crate) mod lock;
 pub(crate) mod storage;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::ports::{ENDPOINTS_MAX, ENDPOINTS_OFFSET, PAGESERVER_HTTP_OFFSET, PAGESERVER_OFFSET};
 use ironpage_agent::machine::settings::{Listeners, Machine};
+use ironpage_agent::machine::storage::Places;
 use ironpage_agent::machine::{hosted, shutdown, units};
 use ironpage_endpoint::api::Api;
 use ironpage_endpoint::error::AtPath;
@@ -107,8 +109,13 @@ impl Cluster {
         let dir = fs::canonicalize(dir).at("find", dir)?;
         // The default bucket may be all that is left of a cluster.
         let is_bucket = |entry: &fs::DirEntry| entry.file_name() == BUCKET_DIR && entry.path().join(BucketOwner::PREFIX).is_dir();
+        let is_storage = |entry: &fs::DirEntry| {
+            entry.path() == Places::new(&dir, false).config && Places::new(&dir, false).credentials().is_dir()
+        };
         let mut entries = fs::read_dir(&dir).at("list", &dir)?.flatten().filter(|entry| !is_bucket(entry));
-        if entries.any(|entry| ![LOCK_FILE, DEVICE_MODEL].iter().any(|ours| entry.file_name() == *ours)) {
+        if entries.any(|entry| {
+            ![LOCK_FILE, DEVICE_MODEL, "lost+found"].iter().any(|ours| entry.file_name() == *ours) && !is_storage(&entry)
+        }) {
             return Err(Error::ForeignDirectory(dir));
         }
         let mut tenant = TenantId::default();
@@ -474,6 +481,7 @@ impl Cluster {
             run: self.run(),
             port_base: self.settings.port_base,
             main_tenant: self.settings.tenant,
+            is_new: !self.settings.has_main && self.settings.control.as_ref().is_some_and(|control| control.manages_storage),
             copy: self.settings.copy,
             roster: self.roster(),
             pageserver: self.pageserver(),

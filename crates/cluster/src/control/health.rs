@@ -20,7 +20,7 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 /// Returns why the service cannot work, if it cannot.
 pub(crate) fn check(service: Service, machine: &Machine, client: &dyn ControlClient) -> Result<()> {
     match (service, service.listen(machine).map(reachable)) {
-        (Service::Control, Some(_)) => {
+        (Service::Control, Some(_)) if machine.member.is_none() => {
             service_files::local_login(machine)?.map_or(Ok(()), |local| client.check_health(&local, ANSWER_PATIENCE))
         }
         (_, Some(address)) => probe::tcp(address, ANSWER_PATIENCE).map_err(|error| Error::Refused(format!("{address}: {error}"))),

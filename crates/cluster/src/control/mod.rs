@@ -20,6 +20,7 @@ use agent::ask;
 use health::ControlClient;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::service_files;
+use ironpage_agent::machine::settings::Machine;
 use ironpage_agent_wire::{Definition, EndpointId, Gate, METADATA, Pool, Range, Size};
 use ironpage_endpoint::names::MAIN;
 use ironpage_endpoint::programs::Programs;
@@ -50,7 +51,7 @@ pub(crate) fn start(
         health::wait_ready(service, &machine, &process, signals, client)?;
         if service == Service::Agent && !service_files::has_outside_database(&machine) {
             ask(&machine, async |agent| agent.create_tenant(METADATA, None).await)?;
-            ask(&machine, async |agent| agent.define(&metadata_endpoint()).await)?;
+            ask(&machine, async |agent| agent.define(None, metadata_endpoint()).await)?;
         }
         processes::report(
             service.name(),
@@ -76,6 +77,16 @@ pub(crate) fn start(
         true => format!("the console is at {}", settings.url()),
         false => format!("sign up as the console's administrator at this one-time link: {}", service_files::new_link(&machine)?),
     });
+    Ok(())
+}
+
+/// Starts the two services through which machines join, as far as they are down.
+pub(crate) fn start_relay(machine: &Machine, programs: &Programs, signals: &Signals, client: &dyn ControlClient) -> Result<()> {
+    service_files::refresh(machine)?;
+    for service in [Service::Agent, Service::Relay] {
+        let process = service.process(machine)?.map_or_else(|| service.spawn(machine, programs), Ok)?;
+        health::wait_ready(service, machine, &process, signals, client)?;
+    }
     Ok(())
 }
 

@@ -119,6 +119,7 @@ fn first_settings(cluster: &Cluster) -> Result<ControlSettings> {
         load_balancers: Vec::new(),
         relay: None,
         ca_dir: None,
+        manages_storage: false,
     };
     settings.choose_users()?;
     Ok(settings)

@@ -50,6 +50,8 @@ pub(crate) struct Daemon {
     has_known_disk: bool,
     /// Whether this is a pageserver that was given a `--data-dir`.
     has_data_dir: bool,
+    /// Whether `ironpage init` has set up its cluster.
+    pub is_managed: bool,
     pub dir: PathBuf,
     pub log: PathBuf,
     runner: Runner,
@@ -162,6 +164,7 @@ impl Daemon {
             http: None,
             has_known_disk: false,
             has_data_dir: false,
+            is_managed: cluster.settings.control.as_ref().is_some_and(|control| control.manages_storage),
             dir: cluster.dir.join(&peer.name),
             log: cluster.logs().join(format!("{}.log", peer.name)),
             runner: Runner::Us { pid_file: cluster.run().join(format!("{}.pid", peer.name)) },

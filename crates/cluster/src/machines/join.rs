@@ -1,25 +1,25 @@
 //! `ironpage join`: makes this machine's key, gets its certificate and settings from the pageserver host, and starts its services.
 
-use super::member as commands;
+use super::{checks, member as commands};
 use crate::cluster::{Cluster, DEFAULT_PORT_BASE, LOCK_FILE, compute_dir};
 use crate::control::health::ControlClient;
 use crate::error::{Error, Result};
-use crate::settings::installation::INSTALLED_DIR;
-use ironpage_agent::machine::control::{self, PROXY_OFFSET, RELAY_OFFSET};
+use ironpage_agent::machine::control::{self, API_OFFSET, PROXY_OFFSET, RELAY_OFFSET};
 use ironpage_agent::machine::invitation::Invitation;
 use ironpage_agent::machine::member::{self, Member, OwnSettings};
-use ironpage_agent::machine::{host, software, units};
+use ironpage_agent::machine::storage::{OWN_DIR, Places, daemons};
+use ironpage_agent::machine::{host, software};
 use ironpage_agent_wire::machines::{Application, Message, Role};
 use ironpage_agent_wire::{Answer, link};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::paths::Paths;
-use ironpage_endpoint::programs::{self, Programs};
+use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::user::Owner;
+use ironpage_layout::members::Zone;
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::Read;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
-use std::os::unix::fs::DirBuilderExt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
@@ -39,31 +39,38 @@ pub struct Request<'a> {
     pub name: Option<&'a str>,
     pub listen: Listen,
     pub proxy_listen: Listen,
+    pub control_listen: Listen,
+    pub zone: Option<Zone>,
 }
 
 /// A join that was interrupted can be repeated with the same token.
 pub fn join(dir: &Path, request: &Request<'_>, client: &dyn ControlClient) -> Result<Member> {
     let (invitation, has_proxy) = (read_token(request.token_file)?, request.roles.contains(&Role::Proxy));
-    if request.proxy_listen.is_some() && !has_proxy {
-        return Err(Error::Refused("--proxy-listen needs the role proxy: add it to --roles".into()));
+    for (flag, given, role) in
+        [("--proxy-listen", request.proxy_listen, Role::Proxy), ("--control-listen", request.control_listen, Role::Api)]
+    {
+        if given.is_some() && !request.roles.contains(&role) {
+            return Err(Error::Refused(format!("{flag} needs the role {}: add it to --roles", role.name())));
+        }
     }
     let (scheduler, own_ip) = find_host(request.address)?;
     let address =
         |given: Listen, default: IpAddr, port| given.map_or((default, port), |(ip, own)| (ip, own.unwrap_or(port))).into();
     let relay = host::seen_from(scheduler, address(request.listen, own_ip, RELAY_PORT))?;
     let everywhere = if own_ip.is_loopback() || own_ip.is_ipv6() { relay.ip() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let base = SocketAddr::new(relay.ip(), relay.port().saturating_sub(RELAY_OFFSET));
+    let api = request
+        .roles
+        .contains(&Role::Api)
+        .then(|| address(request.control_listen, relay.ip(), base.port().saturating_add(API_OFFSET)));
     let proxy: Option<SocketAddr> =
-        has_proxy.then(|| address(request.proxy_listen, everywhere, DEFAULT_PORT_BASE + PROXY_OFFSET));
+        has_proxy.then(|| address(request.proxy_listen, everywhere, base.port().saturating_add(PROXY_OFFSET)));
     if relay.ip().is_loopback() && !scheduler.ip().is_loopback() {
         return Err(Error::Refused(format!("other machines cannot reach this one at {relay}: give another --listen")));
     }
     let dir = &prepare_dir(dir)?;
-    let has_units = fs::canonicalize(INSTALLED_DIR).is_ok_and(|installed| installed == *dir) && units::is_running();
-    let program = Programs::find()?.ironpage.with_file_name("ironpage-proxy");
-    // Its package also has the units.
-    if (has_proxy || has_units) && !program.is_file() {
-        return Err(programs::missing("ironpage-proxy", program.parent().unwrap_or(&program)).into());
-    }
+    let has_units = checks::has_units(dir);
+    checks::programs(&Programs::find()?, &request.roles, has_units)?;
     let _lock = Cluster::lock(dir)?;
     let own = OwnSettings {
         format: member::FORMAT,
@@ -71,6 +78,7 @@ pub fn join(dir: &Path, request: &Request<'_>, client: &dyn ControlClient) -> Re
         roles: request.roles.clone(),
         relay,
         proxy,
+        api,
         compute_dir: compute_dir(dir, &Owner::of_postgres()?)?,
         first_user: Member::open(dir).map_or_else(|_| control::random_first_user(), |earlier| Ok(earlier.own.first_user))?,
         has_units,
@@ -83,22 +91,30 @@ pub fn join(dir: &Path, request: &Request<'_>, client: &dyn ControlClient) -> Re
     }
     // The services of an earlier join may have these ports, and stop only once the cluster has agreed.
     let is_again = Member::is_in(dir);
+    let (places, mut held) = (Places::new(dir, has_units), Vec::new());
+    if own.roles.iter().any(|role| role.is_storage()) {
+        checks::same_authority(&places, &invitation.authority)?;
+        held = checks::storage_ports(&places, base, &own.roles)?;
+    } else if places.key().exists() && is_again {
+        return Err(Error::Refused("this machine has storage daemons: keep their roles, or run `ironpage destroy` first".into()));
+    }
     if !is_again {
         check_ports(&own)?;
     }
-    let member = apply(dir, own, scheduler, invitation)?;
+    drop(held);
+    let member = apply(dir, own, scheduler, invitation, request.zone)?;
     let is_repeated = Member::open(dir).is_ok_and(|earlier| earlier.cluster.id == member.cluster.id);
     member.save()?;
     if is_again && !is_repeated {
         commands::clear(&member)?;
     }
-    commands::start(&member, client).and_then(|()| commands::wait_for_contact(&member)).map_err(|error| {
-        Error::Refused(format!("this machine has joined, but does not work yet: {error}. Then run `ironpage up` here"))
-    })?;
+    commands::start(&member, client).and_then(|()| commands::wait_for_contact(&member, crate::managed::PATIENCE)).map_err(
+        |error| Error::Refused(format!("this machine has joined, but does not work yet: {error}. Then run `ironpage up` here")),
+    )?;
     Ok(member)
 }
 
-fn apply(dir: &Path, own: OwnSettings, scheduler: SocketAddr, invitation: Invitation) -> Result<Member> {
+fn apply(dir: &Path, own: OwnSettings, scheduler: SocketAddr, invitation: Invitation, zone: Option<Zone>) -> Result<Member> {
     let reached =
         |proxy: SocketAddr| if proxy.ip().is_unspecified() { SocketAddr::new(own.relay.ip(), proxy.port()) } else { proxy };
     let (public_key, receipt) = Member::prepare_key(dir)?;
@@ -111,6 +127,14 @@ fn apply(dir: &Path, own: OwnSettings, scheduler: SocketAddr, invitation: Invita
         public_key,
         receipt,
         software: software::find(),
+        api: own.api.map(reached),
+        zone,
+        storage: own
+            .roles
+            .iter()
+            .any(|role| role.is_storage())
+            .then(|| daemons::application(&Places::new(dir, own.has_units)))
+            .transpose()?,
     };
     match link::call(&member::scheduler_at(scheduler, &invitation.authority), None, Message::Join(application.into()), PATIENCE) {
         Ok(Answer::Joined(cluster)) => Ok(Member { dir: dir.into(), own, cluster: *cluster }),
@@ -156,11 +180,11 @@ fn find_host(text: &str) -> Result<(SocketAddr, IpAddr)> {
 }
 
 fn prepare_dir(dir: &Path) -> Result<std::path::PathBuf> {
-    DirBuilder::new().recursive(true).mode(0o755).create(dir).at("create directory", dir)?;
+    let real = checks::make_dir(dir)?;
     let mut names = fs::read_dir(dir).at("list", dir)?.flatten().map(|entry| entry.file_name());
     // `destroy` deletes by name, so other files could be lost. An interrupted join may have left an empty directory.
     let is_empty = |name| fs::read_dir(dir.join(name)).is_ok_and(|mut entries| entries.next().is_none());
-    match names.find(|name| name != "lost+found" && name != LOCK_FILE && !is_empty(name.clone())) {
+    match names.find(|name| name != "lost+found" && name != LOCK_FILE && name != OWN_DIR && !is_empty(name.clone())) {
         _ if dir.join("cluster.json").exists() => {
             Err(Error::Refused(format!("{} has a cluster of its own: run `ironpage join` on another machine", dir.display())))
         }
@@ -168,15 +192,11 @@ fn prepare_dir(dir: &Path) -> Result<std::path::PathBuf> {
             "{} has other files, such as {name:?}: choose an empty directory with --dir",
             dir.display()
         ))),
-        _ => Ok(fs::canonicalize(dir).at("find", dir)?),
+        _ => Ok(real),
     }
 }
 
 fn check_ports(own: &OwnSettings) -> Result<()> {
-    let addresses = [("--listen", own.relay)].into_iter().chain(own.proxy.map(|proxy| ("--proxy-listen", proxy)));
-    let bind = |(flag, address)| {
-        TcpListener::bind(address)
-            .map_err(|error| Error::Refused(format!("cannot listen at {address}: {error}; give another {flag}")))
-    };
-    addresses.map(bind).collect::<Result<Vec<_>>>().map(drop)
+    let addresses = [("--listen", Some(own.relay)), ("--proxy-listen", own.proxy), ("--control-listen", own.api)];
+    addresses.into_iter().filter_map(|(flag, address)| Some(checks::free(flag, address?))).collect::<Result<Vec<_>>>().map(drop)
 }

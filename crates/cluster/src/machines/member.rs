@@ -1,23 +1,31 @@
 //! `up`, `down`, `restart`, `status` and `destroy` on a machine that has joined a cluster.
 
+use super::session;
 use crate::cluster::{Cluster, LOCK_FILE};
 use crate::control::agent;
 use crate::control::health::{self, ControlClient};
+use crate::daemons::ANSWER_TIMEOUT;
 use crate::error::{Error, Result};
-use crate::processes;
+use crate::status::Problem;
+use crate::{managed, processes};
 use ironpage_agent::daemon;
 use ironpage_agent::machine::member::{Member, OWN_FILE};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
+use ironpage_agent::machine::storage::daemons::{self, Daemons};
 use ironpage_agent::machine::{disk, gauge, hosted, probe, service_files};
-use ironpage_agent_wire::machines::Role;
+use ironpage_agent_wire::machines::{Message, REMOVED, Role};
 use ironpage_agent_wire::service::SOCKET;
+use ironpage_agent_wire::{Answer, link};
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::supervisor::{self, Begin};
 use ironpage_endpoint::{interrupts, process, progress};
+use ironpage_layout::NodeId;
+use ironpage_layout::members::Safekeeper;
+use ironpage_storage_client::{self as client, Peer};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -27,12 +35,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// All that a joined machine makes in its directory. The settings come last, so that an interrupted `destroy` can be repeated.
-const FILES: [&str; 9] = ["endpoints", "access", "servers", "services", "logs", "run", "control", OWN_FILE, LOCK_FILE];
+const FILES: [&str; 8] = ["endpoints", "access", "servers", "services", "logs", "run", "control", OWN_FILE];
 const CONTACT_PATIENCE: Duration = Duration::from_secs(15);
 /// The scheduler asks for each endpoint once a second.
 const NOTICE_TIME: Duration = Duration::from_secs(3);
 
-/// The output of `status --json` on a joined machine. Scripts rely on it.
+/// The output of `status --local --json` on a joined machine. Scripts rely on it.
 #[derive(Serialize)]
 pub struct Status {
     pub machine: String,
@@ -42,7 +50,7 @@ pub struct Status {
     pub problems: Vec<Problem>,
 }
 
-/// These two have the fields of a cluster's status that apply here.
+/// This has the fields of a cluster's status that apply here.
 #[derive(Serialize)]
 pub struct ProcessStatus {
     pub kind: &'static str,
@@ -54,18 +62,11 @@ pub struct ProcessStatus {
     pub log: PathBuf,
 }
 
-#[derive(Serialize)]
-pub struct Problem {
-    pub subject: String,
-    pub what: String,
-    pub way_out: String,
-}
-
 pub fn up(member: &Member, client: &dyn ControlClient) -> Result<()> {
     let _lock = Cluster::lock(&member.dir)?;
     start(member, client)?;
     // Machines may start in any order.
-    wait_for_contact(member).unwrap_or_else(|error| progress::line(&format!("warning: {error}")));
+    wait_for_contact(member, CONTACT_PATIENCE).unwrap_or_else(|error| progress::line(&format!("warning: {error}")));
     Ok(())
 }
 
@@ -74,32 +75,80 @@ pub fn down(member: &Member) -> Result<()> {
     stop(member, Stop::Fast)
 }
 
-pub fn destroy(member: &Member) -> Result<()> {
-    let (_lock, machine) = (Cluster::lock(&member.dir)?, member.machine());
+/// Refuses to stop a safekeeper that the majority may need. Fails unless the machine works again, so a script stops before the next one.
+pub fn restart(member: &Member, client: &dyn ControlClient) -> Result<()> {
+    let (_lock, own) =
+        (Cluster::lock(&member.dir)?, member.cluster.storage.as_ref().and_then(|it| Some(it.safekeeper.as_ref()?.id)));
+    if let Some(own) = own.map(NodeId).filter(|own| !member.cluster.is_new && member.cluster.roster.get(*own).is_some()) {
+        session::log_in(member)?;
+        let ask =
+            |it: &Safekeeper| client::status(&Peer::safekeeper(it.id, it.address), ANSWER_TIMEOUT).err().map(|why| (it.id, why));
+        let silent = probe::each(&member.cluster.roster.safekeepers, ask);
+        if let Some((_, why)) = silent.first().filter(|_| silent.iter().all(|(id, _)| *id != own)) {
+            return Err(Error::Refused(format!(
+                "{why}, so a restart could stop all commits: repair that first; `ironpage status` says how"
+            )));
+        }
+    }
+    stop(member, Stop::Fast)?;
+    let member = &Member::open(&member.dir)?;
+    start(member, client)?;
+    wait_for_contact(member, managed::PATIENCE)
+}
+
+/// The data of storage daemons stays, because it may be the last copy of a commit.
+pub fn destroy(member: &Member, is_confirmed: bool) -> Result<()> {
+    let (_lock, machine, name) = (Cluster::lock(&member.dir)?, member.machine(), &member.own.name);
+    let refusal = |what| {
+        Error::Refused(format!("this machine runs {what}: run `ironpage machine remove {name}` on the pageserver host first"))
+    };
     if agent::machines(&machine).is_ok() && hosted::all(&machine).iter().any(|endpoint| machine.runs(endpoint)) {
-        let name = &member.own.name;
-        return Err(Error::Refused(format!(
-            "this machine runs endpoints: run `ironpage machine remove {name}` on the pageserver host first"
-        )));
+        return Err(refusal("endpoints"));
+    }
+    let daemons = Daemons::of(&machine)?;
+    match daemons.as_ref().map(|_| report(member)) {
+        Some(Ok(_)) => return Err(refusal("storage daemons")),
+        Some(Err(why)) if !why.to_string().ends_with(REMOVED) && !is_confirmed => {
+            return Err(Error::Refused(format!(
+                "the cluster may still need this machine's storage daemons, because {why}. --yes goes on"
+            )));
+        }
+        _ => {}
     }
     clear(member)?;
-    if machine.compute_dir != machine.dir {
-        files::remove_if_there(&machine.compute_dir)?;
+    for dir in daemons.map(|daemons| daemons.remove()).transpose()?.into_iter().flatten() {
+        progress::line(&format!(
+            "the data in {} stays: delete it once the cluster is healthy, unless this machine has joined again",
+            dir.display()
+        ));
     }
-    FILES.iter().try_for_each(|name| files::remove_if_there(&machine.dir.join(name)))?;
+    remove_files(member)?;
+    files::remove_if_there(&machine.dir.join(LOCK_FILE))?;
     // It may be a mount point, or have files of the user's.
     let _ = fs::remove_dir(&machine.dir);
-    progress::line(&format!(
-        "this machine's key and caches are gone. If `ironpage machine list` still has {}, remove it",
-        member.own.name
-    ));
+    progress::line(&format!("this machine's key and caches are gone. If `ironpage machine list` still has {name}, remove it"));
     Ok(())
+}
+
+pub(super) fn remove_files(member: &Member) -> Result<()> {
+    if member.own.compute_dir != member.dir {
+        files::remove_if_there(&member.own.compute_dir)?;
+    }
+    Ok(FILES.iter().try_for_each(|name| files::remove_if_there(&member.dir.join(name)))?)
+}
+
+/// The problems that the scheduler sees at this machine.
+fn report(member: &Member) -> Result<Vec<String>> {
+    match link::call(&member.scheduler(), Some(&member.as_caller()?), Message::Report, CONTACT_PATIENCE) {
+        Ok(Answer::Machines(own)) => Ok(own.into_iter().flat_map(|report| report.problems).collect()),
+        other => Err(Error::Refused(other.err().map_or("the pageserver host gives a wrong answer".into(), |it| it.to_string()))),
+    }
 }
 
 /// Stops everything for good, and removes the endpoints' files. The services of all roles stop, because the roles may have changed.
 pub(super) fn clear(member: &Member) -> Result<()> {
     let machine = member.machine();
-    for service in [Service::Proxy, Service::Relay, Service::Agent] {
+    for service in [Service::Control, Service::Proxy, Service::Relay, Service::Agent] {
         service.stop(&machine)?;
         service.unit(&machine).iter().try_for_each(|unit| unit.disable())?;
     }
@@ -122,6 +171,7 @@ pub(super) fn start(member: &Member, client: &dyn ControlClient) -> Result<()> {
     let (machine, programs, signals) = (member.machine(), Programs::find()?, interrupts::catch()?);
     make_directories(&machine)?;
     files::remove_if_there(&member.closing_file())?;
+    managed::start(&machine, &programs, &signals)?;
     service_files::refresh(&machine)?;
     for service in Service::all(&machine) {
         let (process, what) = match service.process(&machine)? {
@@ -153,13 +203,14 @@ fn stop(member: &Member, how: Stop) -> Result<()> {
         progress::line(&format!("{} stopped", service.name()));
     }
     hosted::stop_all(&machine, how)?;
+    managed::stop(&machine)?;
     Ok(files::remove_if_there(&member.closing_file())?)
 }
 
-pub(super) fn wait_for_contact(member: &Member) -> Result<()> {
+pub(super) fn wait_for_contact(member: &Member, patience: Duration) -> Result<()> {
     let began = Instant::now();
-    while let Some(Problem { subject, what, way_out }) = problems_of_contact(member).into_iter().next() {
-        if began.elapsed() > CONTACT_PATIENCE {
+    while let Some(Problem { subject, what, way_out, .. }) = problems_of_contact(member).into_iter().next() {
+        if began.elapsed() > patience {
             return Err(Error::Refused(format!("{subject} {what}. {way_out}")));
         }
         std::thread::sleep(Duration::from_millis(100));
@@ -171,17 +222,24 @@ fn problems_of_contact(member: &Member) -> Vec<Problem> {
     // The scheduler may have sent other addresses meanwhile.
     let machine = Member::open(&member.dir).as_ref().unwrap_or(member).machine();
     let way_out = "Check the firewall, and that `ironpage machine list` on the pageserver host has this machine";
-    let mut sockets = Service::all(&machine).into_iter().skip(1).map(|service| service.dir(&machine).join(SOCKET));
+    let mut sockets = Service::all(&machine)
+        .into_iter()
+        .filter(|it| matches!(it, Service::Relay | Service::Proxy))
+        .map(|service| service.dir(&machine).join(SOCKET));
     let of_scheduler = match sockets.find(|socket| !socket.exists()) {
         Some(socket) => Some(format!("has lost {}. `ironpage restart` makes the socket again", socket.display())),
         None => agent::machines(&machine).err().map(|error| format!("is cut off: {error}. {way_out}")),
     };
     let of_storage = member.own.roles.contains(&Role::Compute).then(|| gauge::storage_problem(&machine)).flatten();
     let problem = |text: String| {
-        let (what, way_out) = text.split_once(". ").unwrap_or((&text, ""));
-        Problem { subject: format!("machine {}", member.own.name), what: what.into(), way_out: way_out.into() }
+        let (what, way_out) = text.split_once(". ").unwrap_or((&text, "`ironpage machine list` shows more"));
+        Problem::new(format!("machine {}", member.own.name), what, way_out)
     };
-    of_scheduler.into_iter().chain(of_storage).map(problem).collect()
+    let mut texts = Vec::from_iter(of_scheduler.into_iter().chain(of_storage));
+    if texts.is_empty() && (member.cluster.storage.is_some() || member.own.api.is_some()) {
+        texts = report(member).unwrap_or_else(|error| vec![format!("is cut off: {error}. {way_out}")]);
+    }
+    texts.into_iter().map(problem).collect()
 }
 
 pub fn status(member: &Member, client: &dyn ControlClient) -> Result<Status> {
@@ -193,12 +251,18 @@ pub fn status(member: &Member, client: &dyn ControlClient) -> Result<Status> {
             Some(Err(why)) => ("starting", Some((format!("is not ready: {why}"), "`ironpage restart` starts it again"))),
             None => ("dead", Some(("is down".into(), "`ironpage up` starts it"))),
         };
-        problems.extend(problem.map(|(what, fix)| Problem {
-            subject: kind.into(),
-            what,
-            way_out: format!("{fix}; its log is {}", log.display()),
-        }));
+        problems.extend(problem.map(|(what, fix)| Problem::new(kind, what, format!("{fix}; its log is {}", log.display()))));
         let listen = service.listen(&machine).iter().map(ToString::to_string).collect();
+        processes.push(ProcessStatus { kind, name: kind.into(), pid, state, listen, metrics: None, log });
+    }
+    for (kind, address) in Daemons::of(&machine)?.iter().flat_map(Daemons::wanted) {
+        let runner = daemons::runner(&machine, kind);
+        let (kind, pid, log) = (kind.name(), runner.process()?.map(|process| process.pid), runner.log);
+        problems.extend(
+            pid.is_none()
+                .then(|| Problem::new(kind, "is down", format!("`ironpage up` starts it; its log is {}", log.display()))),
+        );
+        let (state, listen) = (pid.map_or("dead", |_| "running"), vec![address.to_string()]);
         processes.push(ProcessStatus { kind, name: kind.into(), pid, state, listen, metrics: None, log });
     }
     if problems.is_empty() {
@@ -221,7 +285,7 @@ pub fn status(member: &Member, client: &dyn ControlClient) -> Result<Status> {
                 (format!("its Postgres accepts no connections ({why})"), format!("Its log is {}", paths.log.display()))
             }),
         };
-        problems.extend(problem.map(|(what, way_out)| Problem { subject: format!("endpoint {}", endpoint.name), what, way_out }));
+        problems.extend(problem.map(|(what, way_out)| Problem::new(format!("endpoint {}", endpoint.name), what, way_out)));
         processes.push(ProcessStatus {
             kind: "postgres",
             name: endpoint.name,
@@ -233,7 +297,7 @@ pub fn status(member: &Member, client: &dyn ControlClient) -> Result<Status> {
         });
     }
     let full = disk::find_full(&machine, &[]).map(|dir| format!("the disk of {}", dir.display()));
-    problems.extend(full.map(|subject| Problem { subject, what: disk::FULL.into(), way_out: "Free some space".into() }));
+    problems.extend(full.map(|subject| Problem::new(subject, disk::FULL, "Free some space")));
     Ok(Status {
         machine: member.own.name.clone(),
         roles: member.own.roles.clone(),
@@ -258,7 +322,7 @@ pub fn run_agent(member: &Member, postgres_bindir: Option<&Path>) -> Result<()> 
     let ended = daemon::run(source, Box::new(|_| Ok(None)), postgres_bindir, || Ok(()));
     // No command could stop them any more, and they would keep their ports from the next join.
     if !Member::has_key_in(&member.dir) {
-        [Service::Proxy, Service::Relay].iter().try_for_each(|service| service.stop(&member.machine()))?;
+        [Service::Control, Service::Proxy, Service::Relay].iter().try_for_each(|service| service.stop(&member.machine()))?;
     }
     Ok(ended?)
 }

@@ -1,26 +1,34 @@
 //! `ironpage machine` on the pageserver host. Its commands change the registry of machines, and the agent does the rest.
 //!
-//! `join` and `member` have the commands for the other machines.
+//! `init` sets up the host. `join` and `member` have the commands for the other machines, and a `session` brings their other commands here.
 
+mod checks;
+pub mod init;
 pub mod join;
 pub mod member;
+pub mod session;
+mod storage;
+mod succession;
 
 use crate::cluster::Cluster;
 use crate::control::agent;
-use crate::control::health::{self, ControlClient};
+use crate::control::health::ControlClient;
 use crate::error::{Error, Result};
+use crate::pageserver::moves::Wait;
 use ironpage_agent::machine::ca_dir::{self, CaDir};
 use ironpage_agent::machine::control::RELAY_OFFSET;
 use ironpage_agent::machine::invitation::Invitation;
 use ironpage_agent::machine::registry::{Drain, Policy, Registry};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
+use ironpage_agent::machine::storage::orders;
 use ironpage_agent::machine::{host, service_files};
 pub use ironpage_agent_wire::machines::{MachineLoad, MachineReport, Resources, Role};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::{files, interrupts, progress};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -31,6 +39,8 @@ const USAGE_PATIENCE: Duration = Duration::from_secs(30);
 
 pub struct Invite<'a> {
     pub life: Duration,
+    /// The roles that the token allows.
+    pub roles: BTreeSet<Role>,
     pub listen: Option<(IpAddr, Option<u16>)>,
     pub authority: Option<&'a Path>,
 }
@@ -54,15 +64,10 @@ pub fn invite(dir: &Path, request: &Invite<'_>, client: &dyn ControlClient) -> R
         [Service::Relay, Service::Agent].iter().try_for_each(|service| service.stop(&machine))?;
         cluster.save()?;
     }
-    service_files::refresh(&machine)?;
-    let (programs, signals) = (Programs::find()?, interrupts::catch()?);
-    for service in [Service::Agent, Service::Relay] {
-        let process = service.process(&machine)?.map_or_else(|| service.spawn(&machine, &programs), Ok)?;
-        health::wait_ready(service, &machine, &process, &signals, client)?;
-    }
+    crate::control::start_relay(&machine, &Programs::find()?, &interrupts::catch()?, client)?;
     // New machines must reach the safekeepers too, so the address towards those is the best guess.
     let address = machine.roster.safekeepers.last().and_then(|it| host::seen_from(it.address, relay).ok()).unwrap_or(relay);
-    Ok((Invitation::issue(&machine, request.life)?.token(), address))
+    Ok((Invitation::issue(&machine, request.life, &request.roles)?.token(), address))
 }
 
 fn relay_address(cluster: &Cluster, given: Option<(IpAddr, Option<u16>)>) -> Result<SocketAddr> {
@@ -129,6 +134,7 @@ pub fn begin_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineR
             "no endpoint could wake without machine {name}. Let another compute machine join, or cancel the drain of one"
         )));
     }
+    storage::site(cluster, name)?.iter().try_for_each(|site| storage::drain(cluster, site, how, Wait::No))?;
     let begun = change_policy(cluster, name, |policy| policy.drain = Some(how))?;
     if begun.load.is_none() && report.movable() > 0 {
         progress::line(&format!("warning: the endpoints that were awake on machine {name} lose their unlogged tables"));
@@ -136,8 +142,14 @@ pub fn begin_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineR
     Ok(begun)
 }
 
-pub fn wait_for_drain(cluster: &Cluster, name: &str) -> Result<MachineReport> {
-    let (mut said, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
+pub fn cancel_drain(cluster: &Cluster, name: &str) -> Result<MachineReport> {
+    let report = change_policy(cluster, name, |policy| policy.drain = None)?;
+    storage::site(cluster, name)?.iter().try_for_each(|site| storage::cancel_drain(cluster, site)).map(|()| report)
+}
+
+pub fn wait_for_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineReport> {
+    storage::site(cluster, name)?.iter().try_for_each(|site| storage::drain(cluster, site, how, Wait::UntilDone))?;
+    let (mut said, mut seen) = (Vec::new(), BTreeSet::new());
     loop {
         let report = find(cluster, name).inspect_err(|_| progress::line("the drain goes on without this command"))?;
         if !report.is_draining {
@@ -181,18 +193,44 @@ pub fn remove(cluster: &Cluster, name: &str, how: Drain) -> Result<()> {
             "machine {name} does not answer. Run `ironpage up` there, or if it is gone, add --force"
         )));
     }
-    begin_drain(cluster, name, how)?;
-    let (mut report, began) = (wait_for_drain(cluster, name)?, Instant::now());
-    while how == Drain::Planned && report.load.is_none_or(|load| load.uncounted_runs > 0) {
+    let site = storage::site(cluster, name)?;
+    if how == Drain::Planned && site.as_ref().is_some_and(|site| storage::is_needed(cluster, site)) {
+        return Err(Error::Refused(format!(
+            "the cluster has too few safekeepers without machine {name}: first let another one join with the role safekeeper"
+        )));
+    }
+    match (how, &site) {
+        (Drain::Planned, _) => {
+            begin_drain(cluster, name, how)?;
+            wait_until_counted(cluster, name)?;
+            site.iter().try_for_each(|site| storage::vacate(cluster, site))?;
+        }
+        (Drain::Forced, None) => begin_drain(cluster, name, how).and_then(|_| wait_for_drain(cluster, name, how)).map(drop)?,
+        // Its endpoints may wait for its pageserver. The scheduler takes them away from a machine that has left.
+        (Drain::Forced, Some(site)) => storage::check_majority(cluster, site)?,
+    }
+    Registry::change(&cluster.machine(), |registry| {
+        let Some(entry) = registry.machines.extract_if(.., |entry| entry.name == name).next() else { return Ok(()) };
+        registry.removed.insert(entry.id);
+        // The machine may have the key of the present etcd.
+        let has_key = registry.storage.as_mut().is_some_and(|plan| plan.remove_site(entry.id).is_some() && plan.etcd.is_some());
+        if has_key { orders::new_etcd(registry) } else { Ok(()) }
+    })?;
+    // The agent and the other machines refuse it after this.
+    list(cluster)?;
+    files::remove_if_there(&service_files::private(&cluster.machine(), &format!("issued-{name}.pem")))?;
+    site.map_or(Ok(()), |site| storage::after_removal(&Cluster::open(&cluster.dir)?, &site))
+}
+
+fn wait_until_counted(cluster: &Cluster, name: &str) -> Result<()> {
+    let (mut report, began) = (wait_for_drain(cluster, name, Drain::Planned)?, Instant::now());
+    while report.load.is_none_or(|load| load.uncounted_runs > 0) {
         if began.elapsed() > USAGE_PATIENCE {
             let why = "the control plane has not counted its compute time yet. See `ironpage status`, or add --force";
             return Err(Error::Refused(format!("machine {name} is drained, but stays, because {why}")));
         }
         std::thread::sleep(LOOK_EVERY);
-        report = wait_for_drain(cluster, name)?;
+        report = wait_for_drain(cluster, name, Drain::Planned)?;
     }
-    Registry::change(&cluster.machine(), |registry| Ok(registry.machines.extract_if(.., |entry| entry.name == name).count()))?;
-    // The agent and the other machines refuse it after this.
-    list(cluster)?;
-    Ok(files::remove_if_there(&service_files::private(&cluster.machine(), &format!("issued-{name}.pem")))?)
+    Ok(())
 }

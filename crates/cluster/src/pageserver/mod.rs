@@ -7,11 +7,14 @@ pub mod resize;
 use crate::cluster::{Cluster, copy_of_map};
 use crate::daemons::{self, ANSWER_TIMEOUT, State};
 use crate::error::{Error, Result};
+use crate::managed;
+use ironpage_agent::machine::registry::Registry;
+use ironpage_agent::machine::storage::orders;
 use ironpage_endpoint::api::{Api, ApiCode};
 use ironpage_endpoint::sys::{Signals, Woken};
 use ironpage_endpoint::{Error as EndpointError, progress};
 use ironpage_map::Map;
-use ironpage_storage_api::pageservers::{ATTACHING, Pageservers, Rebuilt};
+use ironpage_storage_api::pageservers::{ATTACHING, Drain, Pageservers, Rebuilt};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
@@ -46,6 +49,37 @@ pub fn rebuild_map(cluster: &Cluster) -> Result<Rebuilt> {
     let running = daemons::local_pageservers(cluster).into_iter().filter(answers);
     let newest = running.rev().max_by_key(|daemon| copy_of_map(&daemon.dir).map(|map| map.version));
     Ok(newest.and_then(|daemon| daemon.http).map_or_else(|| cluster.api(), Api::new).rebuild_map()?)
+}
+
+/// Has the agents start a new etcd, and waits until that has the map.
+pub fn replace_etcd(cluster: &Cluster) -> Result<Rebuilt> {
+    let machine = cluster.machine();
+    if managed::plan(&machine)?.is_none_or(|plan| plan.etcd.is_none()) {
+        return Err(Error::Refused("--new-etcd only replaces an etcd that `ironpage init` has started".into()));
+    }
+    Registry::change(&machine, orders::new_etcd)?;
+    managed::wait_for_etcd(&machine, None)?;
+    Ok(Rebuilt { was_lost: true, ..rebuild_map(cluster)? })
+}
+
+/// Gives the tenants of an earlier host's pageserver to the others, and takes it out of the map.
+pub(crate) fn succeed_earlier_hosts(cluster: &Cluster, signals: &Signals) -> Result<()> {
+    let machine = cluster.machine();
+    for id in managed::plan(&machine).ok().flatten().map(|plan| plan.lost_pageservers).unwrap_or_default() {
+        if list(cluster)?.pageservers.iter().any(|row| row.id == id) {
+            progress::line(&format!("the other pageservers take the tenants of pageserver {id}, which was on the earlier host"));
+            cluster.api().drain(id, Drain { force: true })?;
+            if !managed::wait(Some(signals), || Ok(list(cluster)?.moves.iter().all(|moving| moving.from != id)))? {
+                progress::line(
+                    "WARNING: some tenants have not arrived yet: see `ironpage pageserver list`, and then repeat this command",
+                );
+                continue;
+            }
+            cluster.api().remove_pageserver(id)?;
+        }
+        Registry::change(&machine, |registry| Ok(registry.storage.as_mut().map(|plan| plan.lost_pageservers.remove(&id))))?;
+    }
+    Ok(())
 }
 
 /// Whether this is an installed cluster whose pageservers do not take their safekeeper list from this machine's file.

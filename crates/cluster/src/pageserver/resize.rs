@@ -5,6 +5,8 @@ use crate::cluster::Cluster;
 use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State, launch};
 use crate::error::{Error, Result};
 use crate::settings::pageservers::{self, Entry};
+use ironpage_agent::machine::registry::Registry;
+use ironpage_agent_wire::machines::Role;
 use ironpage_endpoint::api::ApiCode;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::programs::Programs;
@@ -21,8 +23,12 @@ const PRINT_EVERY: Duration = Duration::from_secs(60);
 /// Returns the new pageserver's id. Its directory is below `data_dir`, or else in the cluster's.
 pub fn add(dir: &Path, data_dir: Option<&Path>) -> Result<u64> {
     let (mut cluster, _lock) = Cluster::locked_with_daemons(dir)?;
-    let instead =
-        "give the new machine's pageserver the setting `etcd`, and start it; docs/operations/pageservers.md has the steps";
+    let instead = match cluster.machine().manages_storage() {
+        true => "let a machine join with the role pageserver",
+        false => {
+            "give the new machine's pageserver the setting `etcd`, and start it; docs/operations/pageservers.md has the steps"
+        }
+    };
     if cluster.installed().is_some() {
         return Err(Error::Refused(format!("`pageserver add` does not work on an installed cluster: {instead}")));
     }
@@ -149,6 +155,11 @@ fn try_to_remove(dir: &Path, id: u64) -> Result<()> {
         removed => removed?,
     }
     let Some(daemon) = local else {
+        let machine = cluster.machine();
+        if machine.manages_storage() {
+            let retire = |registry: &mut Registry| Ok(registry.storage.as_mut().map(|plan| plan.retire(Role::Pageserver, id)));
+            return Ok(Registry::change(&machine, retire).map(drop)?);
+        }
         progress::line("run `systemctl disable --now ironpage-pageserver` on its machine, or it joins again at its next start");
         return Ok(());
     };

@@ -4,8 +4,8 @@
 use super::change::{Change, Changed, Outcome, Wait, check_running, refuse_if_installed};
 use super::disk::replace_command;
 use super::losses::{self, BranchLoss};
-use super::moves;
 use super::shortfall::Shortfall;
+use super::{moves, on_machines};
 use crate::catalogue;
 use crate::cluster::Cluster;
 use crate::daemons::Daemon;
@@ -68,12 +68,14 @@ pub fn abandon(
     let is_affected = |it: &Endpoint| accounts.iter().any(|loss| loss.tenant == it.tenant && loss.name == it.branch);
     if let Some(endpoint) = hosted::elsewhere(&change.cluster.machine()).into_iter().find(is_affected) {
         return Err(Error::Refused(format!(
-            "endpoint {} runs on another machine, and may have seen WAL that would be given up: run `ironpage down` there first",
+            "endpoint {} runs on another machine, and may have seen WAL that would be given up: run `ironpage control suspend` first",
             endpoint.name
         )));
     }
     let predecessors: Vec<_> = lost.iter().filter(|entry| entry.role.stays()).cloned().map(Some).collect();
-    outcome.added = change.start_safekeepers(&predecessors, disks)?;
+    let is_managed = change.cluster.machine().manages_storage();
+    outcome.added =
+        if is_managed { on_machines::start_successors(&change, ids)? } else { change.start_safekeepers(&predecessors, disks)? };
     let all: BTreeSet<_> = ids.union(&change.set().abandoned).copied().collect();
     let may_shrink = accounts.iter().any(BranchLoss::may_shrink);
     if may_shrink {
@@ -84,6 +86,16 @@ pub fn abandon(
     if accounts.iter_mut().fold(may_shrink, |is_news, account| account.update(&later) || is_news) {
         progress::line("The final report, now that the endpoints have stopped:");
         losses::in_words(&accounts).iter().for_each(|line| progress::line(&format!("  {line}")));
+    }
+    if is_managed {
+        on_machines::mark_abandoned(&change, &all)?;
+        let Paused { endpoints, followers } = std::mem::take(&mut change.cluster.settings.safekeepers.paused);
+        let commands =
+            endpoints.iter().filter(|name| change.cluster.endpoint(name).is_ok()).map(|name| format!("endpoint start {name}"));
+        commands
+            .chain(followers.iter().map(|tenant| format!("follow --tenant {tenant}")))
+            .for_each(|it| progress::line(&format!("afterwards, run `ironpage {it}`")));
+        return change.conclude(Outcome { losses: accounts, ..outcome }, wait);
     }
     change.commit((&outcome.added, Role::Staying), &lost, |set| set.abandoned.extend(ids))?;
     let cluster = &change.cluster;
@@ -99,7 +111,11 @@ fn examine(cluster: &Cluster, ids: &BTreeSet<Member>, moves: &Moves) -> Result<O
     let entries = ids.iter().map(|id| set.find(*id)).collect::<Result<Vec<_>>>()?;
     let new: Vec<_> = entries.into_iter().flatten().filter(|entry| !set.abandoned.contains(&entry.id)).collect();
     let is_needed = |entry: &Entry| entry.role.is_in_roster() || moves::need(moves, entry.id);
-    if !new.iter().any(is_needed) {
+    // On servers, a successor at the same address takes its predecessor off the list.
+    let is_member = |id: &Member| {
+        !set.abandoned.contains(id) && moves.safekeepers.iter().any(|load| load.id == *id && load.branches + load.registers > 0)
+    };
+    if !new.iter().any(is_needed) && !ids.iter().any(is_member) {
         return Ok(None);
     }
     new.iter().filter(|entry| entry.role.is_in_roster()).try_for_each(|entry| check_lost(cluster, entry))?;
@@ -131,6 +147,9 @@ fn examine(cluster: &Cluster, ids: &BTreeSet<Member>, moves: &Moves) -> Result<O
 
 fn check_lost(cluster: &Cluster, entry: &Entry) -> Result<()> {
     let daemon = Daemon::safekeeper(cluster, entry);
+    if daemon.is_managed {
+        return on_machines::check_lost(cluster, entry);
+    }
     if daemon.fault().is_some() {
         return Ok(());
     }

@@ -29,7 +29,7 @@ pub(crate) struct Change {
     pub survey: Survey,
     pub moves: Moves,
     programs: Programs,
-    signals: Signals,
+    pub signals: Signals,
     lock: ClusterLock,
 }
 
@@ -62,9 +62,13 @@ pub struct Changed {
     pub ready: Result<()>,
 }
 
-/// The operator changes the safekeepers of an installed cluster.
+/// The operator changes the safekeepers of a cluster that was configured by hand.
 pub(crate) fn refuse_if_installed(cluster: &Cluster) -> Result<()> {
-    let instead = format!("start the new safekeeper on its machine, and edit {}", cluster.roster_file().display());
+    if cluster.machine().manages_storage() {
+        return Ok(());
+    }
+    let instead = format!("start the new safekeeper on its machine, and edit {}", cluster.roster_file().display())
+        + ", as docs/operations/by-hand.md says";
     cluster.refuse_if_installed("this command", &instead)
 }
 
@@ -78,6 +82,9 @@ pub(crate) fn check_running(cluster: &Cluster) -> Result<Moves> {
             Some(text) => Error::Refused(format!(
                 "the pageserver moves the branches, and is not ready: {text}. If a majority of safekeepers is lost too, {}",
                 restore_in_words(cluster)
+            )),
+            None if cluster.machine().manages_storage() && daemons::pageserver(cluster).answers() => Error::Refused(format!(
+                "all pageservers must move their branches, and {error}. If its machine is gone, run `ironpage machine remove NAME --force` first"
             )),
             None => error,
         }

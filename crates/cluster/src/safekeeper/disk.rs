@@ -27,8 +27,8 @@ pub fn is_apart(dir: &Path) -> bool {
 
 /// The command that replaces a safekeeper, in backticks.
 pub fn replace_command(daemon: &Daemon) -> String {
-    if daemon.is_elsewhere() {
-        return "the procedure \"Replace a safekeeper\" of docs/operations/servers.md".into();
+    if daemon.is_elsewhere() && !daemon.is_managed {
+        return "the procedure \"Replace a safekeeper\" of docs/operations/by-hand.md".into();
     }
     format!("`ironpage safekeeper replace {}{}`", daemon.id, if is_apart(&daemon.dir) { " --data-dir DIR" } else { "" })
 }

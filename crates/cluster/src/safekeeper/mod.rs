@@ -15,6 +15,7 @@ pub(crate) mod finish;
 pub mod list;
 pub mod losses;
 pub(crate) mod moves;
+pub mod on_machines;
 pub mod replace;
 pub mod resize;
 pub(crate) mod shortfall;

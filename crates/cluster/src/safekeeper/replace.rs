@@ -53,5 +53,7 @@ pub(crate) fn check_majorities(change: &Change, leaver: &Entry) -> Result<()> {
     let Some(short) = short.or(registers) else { return Ok(()) };
     let down = change.set().in_roster().filter(|entry| !survey.answers(entry.id) && !change.is_lost(entry));
     let down = names(down.map(|entry| &entry.id));
-    refused(format!("no majority of the safekeepers answers for {short}. First start {down} with `ironpage up`"))
+    let otherwise =
+        if cluster.machine().manages_storage() { " there. If their data is lost, see `ironpage safekeeper abandon`" } else { "" };
+    refused(format!("no majority of the safekeepers answers for {short}. First start {down} with `ironpage up`{otherwise}"))
 }

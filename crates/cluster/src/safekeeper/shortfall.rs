@@ -51,9 +51,9 @@ impl Shortfall {
     }
 
     pub fn way_out(&self, cluster: &Cluster) -> String {
-        if cluster.installed().is_some() {
+        if cluster.installed().is_some() && !cluster.machine().manages_storage() {
             return "Put them back in the safekeeper list, \
-                    or follow \"Lose a majority of safekeepers\" in docs/operations/servers.md"
+                    or follow \"Lose a majority of safekeepers\" in docs/operations/by-hand.md"
                 .into();
         }
         let abandon = format!("`ironpage safekeeper abandon {}`", joined(&self.lost, " "));

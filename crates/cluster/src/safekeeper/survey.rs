@@ -16,7 +16,7 @@ const LISTED_TIMELINES_MAX: usize = 4096;
 /// How long a busy safekeeper may take to answer before a change counts it as down.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Survey {
     /// The branches that safekeepers keep.
     pub branches: Vec<Branch>,

@@ -3,15 +3,15 @@
 
 use crate::error::{Error, Result};
 use ironpage_agent::machine::control;
+pub use ironpage_agent::machine::storage::CONFIG_DIR;
 use ironpage_endpoint::error::AtPath;
 use ironpage_layout::members::Roster;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The directories that the units name.
+/// The directory that the units name.
 pub const INSTALLED_DIR: &str = "/var/lib/ironpage/cluster";
-pub const CONFIG_DIR: &str = "/etc/ironpage";
 
 /// What the pageserver's configuration said at the last `up` or `restart`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

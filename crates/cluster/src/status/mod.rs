@@ -21,7 +21,7 @@ use crate::safekeeper::losses;
 use crate::safekeeper::moves::{self, Progress};
 use crate::safekeeper::shortfall::Shortfall;
 use crate::safekeeper::survey::Survey;
-use crate::{catalogue, connstr, daemon_kind, time};
+use crate::{catalogue, connstr, daemon_kind, managed, time};
 use bucket::BucketStatus;
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_endpoint::api::{Api, Branch, Kind};
@@ -31,10 +31,11 @@ use ironpage_endpoint::{Error as EndpointError, commands};
 use ironpage_layout::Lsn;
 use ironpage_layout::wire::admin::{StatusReply, TimelineStatus};
 use model::{BranchStatus, ProcessStatus, Status, find};
-use problems::Problem;
+pub use problems::Problem;
 use std::collections::BTreeMap;
 
 pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> {
+    managed::check_machines(&cluster.machine())?;
     let daemons = daemons::all(cluster);
     let (known, remark) = match catalogue::branches(cluster) {
         Ok(known) => (known, String::new()),

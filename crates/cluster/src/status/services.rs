@@ -12,6 +12,7 @@ use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent_wire::service::SOCKET;
 use ironpage_agent_wire::{Report, State};
+use ironpage_layout::members::{Roster, Zone};
 use std::os::unix::net::UnixStream;
 
 /// Adds the services and what is wrong with them. Returns notes.
@@ -86,6 +87,7 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
         problems.push(Problem::new("machines", format!("cannot be listed: {error}"), "Run `ironpage restart`"));
         Vec::new()
     });
+    notes.extend(crowded_zone(&machine.roster).map(|zone| format!("zone {zone} has so many safekeepers that its loss would stop commits or starts. That needs three zones of about the same size")));
     let tenants: Vec<_> = hosted::elsewhere(machine).into_iter().map(|endpoint| endpoint.tenant).collect();
     let outages = (!tenants.is_empty()).then(|| agent::ask(machine, async |agent| agent.outages(tenants).await).ok()).flatten();
     for (index, report) in all.iter().enumerate() {
@@ -101,7 +103,7 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
         );
         for (endpoint, what) in outages.iter().flatten().filter_map(|text| text.split_once(": ")) {
             if report.problems.is_empty() && report.endpoints.iter().any(|id| endpoint.ends_with(id.as_str())) {
-                problems.push(Problem::new(endpoint, what, format!("Run `ironpage status` on {subject}")));
+                problems.push(Problem::new(endpoint, what, format!("Run `ironpage status --local` on {subject}")));
             }
         }
         let there = endpoints.iter().filter(|it| it.machine.as_ref() == Some(&report.name) && report.load.is_some());
@@ -110,4 +112,10 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
         }));
     }
     notes
+}
+
+/// A zone with half of all safekeepers. The tenants' generation records need a majority of all, and so may a branch.
+fn crowded_zone(roster: &Roster) -> Option<Zone> {
+    let zones = Vec::from_iter(roster.safekeepers.iter().filter(|line| !line.is_leaving).map(|line| line.zone));
+    zones.iter().flatten().copied().find(|zone| 2 * zones.iter().filter(|other| **other == Some(*zone)).count() >= zones.len())
 }

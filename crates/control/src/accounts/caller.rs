@@ -5,9 +5,9 @@ use crate::app::App;
 use crate::error::{Error, Result, quoted};
 use crate::store::{Session, rows};
 use ironpage_agent_wire::service::KEY_HASH;
-use ironpage_auth::token::Verifier;
-use ironpage_auth::{Denied, Scope, credentials};
+use ironpage_auth::{Denied, Scope};
 use ironpage_control_api::{Code, MemberRole};
+use ironpage_storage_client::transport;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -152,9 +152,10 @@ fn of_cluster(app: &App, given: &[u8]) -> Result<Caller> {
     if secrets::are_equal(&secrets::sha256(given), read(KEY_HASH).trim()) {
         return Ok(administrator);
     }
-    match Verifier::parse(&read(credentials::TOKEN_KEYS)).unwrap_or_default().verify(given, SystemTime::now()) {
-        Ok(Scope::Admin) => Ok(administrator),
-        Ok(Scope::Metrics) => Ok(Caller::new(Credential::Monitor, "monitor", "monitor")),
+    let rights = transport::credentials().map_or(Err(Denied::Forged), |it| it.rights_of(given, SystemTime::now()));
+    match rights.as_ref().map(|rights| rights.confined_to()) {
+        Ok(None) => Ok(administrator),
+        Ok(Some(Scope::Metrics)) => Ok(Caller::new(Credential::Monitor, "monitor", "monitor")),
         Ok(_) => Err(Error::new(Code::Forbidden, "the token of an endpoint does not open this API")),
         Err(Denied::Expired { at }) => Err(refused(&format!("the token has expired at {at}"))),
         Err(_) => Err(refused("the key is not valid on this server")),

@@ -16,7 +16,7 @@ impl Drop for Stop<'_> {
 }
 
 /// Runs each step while one session for each URI commits. Fails if a statement fails, a setting is lost, or a row is missing.
-fn under_load(platform: &Platform, uris: &[&str], steps: &[&dyn Fn()]) {
+pub fn under_load(platform: &Platform, uris: &[&str], steps: &[&dyn Fn()]) {
     platform.sql(uris[0], "create table t(n int8 primary key); create unlogged table u(n int8)");
     let (is_done, commits) = (AtomicBool::new(false), AtomicU64::new(0));
     let write = |uri| {

@@ -59,7 +59,6 @@ fn a_token_works_once_and_a_certificate_only_for_its_roles_until_its_machine_is_
     b.name = "b".into();
     assert!(b.try_join(&platform, &token, "proxy").status.success());
     assert_eq!(platform.sql(&b.through(&platform, &project.uri), "select 1"), "1");
-    assert_says(&a.cluster.must_fail(1, &["branch", "list"]), "run this command on the pageserver host");
 
     let (host, relay) = ((cluster.port_base + 7, &json!(0)), (a.cluster.port_base, &id_of(&a)));
     let connect = json!({ "forward": { "connect": { "id": project.endpoint, "target": "postgres" } } });

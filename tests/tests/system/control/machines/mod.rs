@@ -1,10 +1,13 @@
 //! Endpoints and proxies on several machines (docs/operations/machines.md). Here a machine is a directory with ports of its own.
 
+mod commands;
 mod drains;
 mod failures;
 mod joining;
 mod placement;
-mod proxies;
+pub mod proxies;
+mod servers;
+mod storage;
 
 use super::MINUTE;
 use crate::bucket::items;
@@ -20,7 +23,11 @@ pub struct Joined {
 
 impl Joined {
     fn prepare(platform: &Platform, name: &str) -> Joined {
-        let test = platform.cluster.dir.file_name().unwrap().to_str().unwrap();
+        Joined::beside(&platform.cluster, name)
+    }
+
+    fn beside(host: &Cluster, name: &str) -> Joined {
+        let test = host.dir.file_name().unwrap().to_str().unwrap();
         Joined { name: name.into(), cluster: Cluster::prepare(&format!("{name}-{}", test.rsplit_once('-').unwrap().0)) }
     }
 
@@ -65,7 +72,7 @@ impl Joined {
 
     /// Of a service, or of an endpoint's postmaster.
     pub fn pid(&self, name: &str) -> Option<i32> {
-        let status = self.cluster.json(&["status"]);
+        let status = self.cluster.json(&["status", "--local"]);
         items(&status["processes"]).iter().find(|it| it["name"] == name)?["pid"].as_i64().map(|pid| pid as i32)
     }
 
@@ -81,7 +88,14 @@ impl Drop for Joined {
     fn drop(&mut self) {
         let agent =
             std::fs::read(self.cluster.dir.join("run/agent.pid")).ok().and_then(|it| serde_json::from_slice::<Value>(&it).ok());
-        if self.cluster.dir.join("machine.json").exists() {
+        if self.cluster.dir.join("storage").exists() {
+            if std::thread::panicking() {
+                eprintln!("{}", self.cluster.log_ends());
+            }
+            servers::power_off(&self.cluster);
+            self.cluster.ironpage(&["down"]);
+            let _ = std::fs::remove_dir_all(&self.cluster.dir);
+        } else if self.cluster.dir.join("machine.json").exists() {
             agent.and_then(|it| it["pid"].as_i64()).into_iter().for_each(|pid| signal(pid as i32, libc::SIGKILL));
         } else {
             let _ = std::fs::remove_dir_all(&self.cluster.dir);

@@ -9,16 +9,16 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 
-/// Passes one connection to each port, after that header. Returns its own port.
-fn balancer(turns: Vec<(u16, &'static str)>) -> u16 {
+/// Passes one connection to each address, after that header. Returns its own port.
+pub fn balancer(turns: Vec<((&'static str, u16), &'static str)>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let copy = |mut from: TcpStream, mut to: TcpStream| {
         std::thread::spawn(move || std::io::copy(&mut from, &mut to).map(drop).and(to.shutdown(Shutdown::Write)))
     };
     std::thread::spawn(move || {
-        for (port, header) in turns {
-            let (client, mut server) = (listener.accept().unwrap().0, TcpStream::connect(("127.0.0.1", port)).unwrap());
+        for (address, header) in turns {
+            let (client, mut server) = (listener.accept().unwrap().0, TcpStream::connect(address).unwrap());
             server.write_all(header.as_bytes()).unwrap();
             copy(client.try_clone().unwrap(), server.try_clone().unwrap());
             copy(server, client);
@@ -44,7 +44,10 @@ fn a_cancel_works_through_another_proxy_and_a_load_balancer_names_the_client() {
     let b = Joined::new(&platform, "b", "compute,proxy");
     let project = platform.project_from(&json!({ "name": "shop", "endpoint_defaults": { "allowed_ips": ["192.0.2.7"] } }));
     let (ports, allowed) = ([platform.proxy_port(), b.proxy_port()], "PROXY TCP4 192.0.2.7 192.0.2.1 1 2\r\n");
-    let behind = |uri: &str, turns| uri.replace(&format!(":{}/", ports[0]), &format!(":{}/", balancer(turns)));
+    let on_loopback = |(port, header)| (("127.0.0.1", port), header);
+    let behind = |uri: &str, turns: Vec<_>| {
+        uri.replace(&format!(":{}/", ports[0]), &format!(":{}/", balancer(turns.into_iter().map(on_loopback).collect())))
+    };
     for port in ports {
         wait_for_health(port, "200");
         let stranger = behind(&project.uri, vec![(port, "PROXY TCP4 192.0.2.8 192.0.2.1 1 2\r\n")]);

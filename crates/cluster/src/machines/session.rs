@@ -1,0 +1,271 @@
+//! A connection from the command line of a joined machine to that of the pageserver host. It carries one [`Request`] and its
+//! [`Reply`]s, each a line of JSON. The host's agent has checked the caller.
+
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
+use crate::{connstr, place};
+use ironpage_agent::machine::member::Member;
+use ironpage_agent::machine::registry::Registry;
+use ironpage_agent::machine::service_files::{self, LocalLogin};
+use ironpage_agent::machine::settings::Machine;
+use ironpage_agent_wire::machines::{MachineId, Message, Secret};
+use ironpage_agent_wire::{link, tunnel};
+use ironpage_auth::credentials::{AUTHORITIES, TOKEN};
+use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::process::Process;
+use ironpage_endpoint::sys::Signals;
+use ironpage_layout::TenantId;
+use ironpage_storage_client::transport;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// Has an administrator's token, on a machine whose own certificate gives no such rights.
+pub const TOKEN_VARIABLE: &str = "IRONPAGE_TOKEN";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Request {
+    /// Runs `ironpage` with these arguments. The end of the connection interrupts it.
+    Run(Vec<String>),
+    Login,
+    /// Holds the lock of an import until the connection ends.
+    LockImport(String),
+    /// After the reply, the connection leads to the branch's endpoint.
+    Connect {
+        tenant: String,
+        branch: String,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Reply {
+    Output(String),
+    Progress(String),
+    Exit(u8),
+    Login(LocalLogin),
+    Done,
+    Refused(String),
+}
+
+pub struct Session(BufReader<UnixStream>);
+
+fn broken(error: io::Error) -> Error {
+    Error::Refused(format!("the connection to the pageserver host has ended ({error}). A change may have been made or not"))
+}
+
+fn token() -> Option<String> {
+    std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty())
+}
+
+pub fn may_administer(member: &Member) -> bool {
+    member.cluster.storage.is_some() || token().is_some()
+}
+
+fn check_rights(member: &Member) -> Result<()> {
+    may_administer(member).then_some(()).ok_or_else(|| Error::Refused(format!(
+        "a machine without storage needs an administrator's token for this: set {TOKEN_VARIABLE} to one from `ironpage tokens issue --admin` on the pageserver host. For projects, `ironpage login URL` works too"
+    )))
+}
+
+fn send(mut socket: &UnixStream, value: &impl Serialize) -> Result<()> {
+    link::line_of(value).and_then(|line| socket.write_all(&line)).map_err(broken)
+}
+
+impl Session {
+    pub fn open(member: &Member) -> Result<Session> {
+        check_rights(member)?;
+        let (relay, caller, (sender, opened)) = (member.scheduler(), member.as_caller()?, mpsc::sync_channel(1));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(broken)?;
+        let (ours, theirs) = UnixStream::pair().map_err(broken)?;
+        let far = runtime
+            .block_on(async { theirs.set_nonblocking(true).and_then(|()| tokio::net::UnixStream::from_std(theirs)) })
+            .map_err(broken)?;
+        std::thread::spawn(move || {
+            runtime.block_on(async {
+                match tunnel::call(&relay, Some(&caller), Message::Administer { token: token().map(Secret) }).await {
+                    Ok(stream) => {
+                        drop(sender);
+                        tunnel::forward(far, stream).await;
+                    }
+                    Err(error) => _ = sender.send(error),
+                }
+            });
+        });
+        match opened.recv() {
+            Ok(link::Error::Refused(refusal)) => Err(Error::Refused(format!("the pageserver host refuses: {refusal}"))),
+            Ok(silent) => Err(Error::Refused(format!("{silent}. Run `ironpage status` there"))),
+            Err(_) => Ok(Session(BufReader::new(ours))),
+        }
+    }
+
+    fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
+        let mut line = Vec::new();
+        (&mut self.0).take(link::LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(broken)?;
+        if !line.ends_with(b"\n") {
+            return Err(broken(io::ErrorKind::UnexpectedEof.into()));
+        }
+        serde_json::from_slice(&line).map_err(|_| strange())
+    }
+
+    fn ask(&mut self, request: &Request) -> Result<Reply> {
+        send(self.0.get_ref(), request)?;
+        self.receive().and_then(|reply| if let Reply::Refused(why) = reply { Err(Error::Refused(why)) } else { Ok(reply) })
+    }
+
+    /// Returns the command's exit code.
+    pub fn run(mut self, arguments: Vec<String>, print: impl Fn(&str) -> Result<()>) -> Result<u8> {
+        let mut reply = self.ask(&Request::Run(arguments))?;
+        loop {
+            match reply {
+                Reply::Output(text) => print(&text)?,
+                Reply::Progress(text) => ironpage_endpoint::progress::line(text.trim_end_matches('\n')),
+                Reply::Refused(why) => return Err(Error::Refused(why)),
+                Reply::Exit(code) => return Ok(code),
+                _ => return Err(strange()),
+            }
+            reply = self.receive()?;
+        }
+    }
+
+    /// The lock lasts as long as the session.
+    pub fn lock_import(mut self, branch: &str) -> Result<Session> {
+        self.ask(&Request::LockImport(branch.into())).map(|_| self)
+    }
+}
+
+fn strange() -> Error {
+    Error::Refused("the two machines do not understand each other: install the same release on both".into())
+}
+
+pub fn login(member: &Member) -> Result<LocalLogin> {
+    let Reply::Login(login) = Session::open(member)?.ask(&Request::Login)? else { return Err(strange()) };
+    Ok(LocalLogin { authority: login.authority.and(service_files::client_ca(&member.machine())), ..login })
+}
+
+fn private_dir() -> Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    Ok(builder.tempdir().at("create a directory in", &std::env::temp_dir())?)
+}
+
+/// The settings of the pageserver host or of a joined machine, for a command that talks to the daemons itself.
+pub fn machine_in(dir: &Path) -> Result<Machine> {
+    match Cluster::open(dir) {
+        Err(Error::Joined) => {
+            Member::open(dir).map_err(Error::from).and_then(|member| log_in(&member).map(|()| member.machine()))
+        }
+        cluster => cluster.and_then(|cluster| cluster.log_in().map(|()| cluster.machine())),
+    }
+}
+
+/// From now on, this process connects to the daemons as an administrator.
+pub(super) fn log_in(member: &Member) -> Result<()> {
+    check_rights(member)?;
+    let Some(token) = token().filter(|_| member.cluster.storage.is_none()) else {
+        return Ok(transport::use_credentials(Some(&member.machine().places().credentials()))?);
+    };
+    // The process keeps its credentials when their files are gone.
+    let dir = private_dir()?;
+    for (name, text) in [(AUTHORITIES, &member.cluster.authority), (TOKEN, &token)] {
+        std::fs::write(dir.path().join(name), text).at("write to", dir.path())?;
+    }
+    Ok(transport::use_credentials(Some(dir.path()))?)
+}
+
+/// Runs a client of Postgres with a unix socket that leads to an endpoint on the pageserver host.
+pub fn run_client(member: &Member, tenant: &str, branch: &str, command: &mut Command) -> Result<ExitStatus> {
+    check_rights(member)?;
+    let (member, request) = (member.clone(), Request::Connect { tenant: tenant.into(), branch: branch.into() });
+    let connect = move || Session::open(&member).and_then(|mut session| session.ask(&request).map(|_| session.0.into_inner()));
+    let dir = private_dir()?;
+    let listener = UnixListener::bind(dir.path().join(".s.PGSQL.5432")).at("listen in", dir.path())?;
+    connstr::connect_at(command, dir.path(), 5432, connstr::USER);
+    let mut child = command.spawn().at("run", command.get_program().as_ref())?;
+    // Ctrl-C is for the client, which then opens another connection to cancel its statement.
+    let _signals = Signals::catch(&[libc::SIGINT]);
+    std::thread::spawn(move || {
+        for client in listener.incoming().map_while(io::Result::ok) {
+            match connect() {
+                Ok(server) => drop(std::thread::spawn(move || splice(&client, &server))),
+                Err(error) => ironpage_endpoint::progress::line(&error.to_string()),
+            }
+        }
+    });
+    Ok(child.wait().at("run", command.get_program().as_ref())?)
+}
+
+fn splice(one: &UnixStream, other: &UnixStream) {
+    let copy = |mut from: &UnixStream, mut to: &UnixStream| {
+        // Either end sees a failure as the end of its connection.
+        let _ = io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Write);
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| copy(one, other));
+        copy(other, one);
+    });
+}
+
+/// The host's side, whose input is the connection. `check` refuses the commands that another machine may not run.
+pub fn serve(cluster: &Cluster, caller: u64, check: impl FnOnce(&[String]) -> Result<()>) -> Result<()> {
+    let mut session = Session(BufReader::new(io::stdin().as_fd().try_clone_to_owned().map_err(broken)?.into()));
+    let (request, machine, mut socket) = (session.receive(), cluster.machine(), session.0.get_ref());
+    let served = request.and_then(|request| match request {
+        Request::Run(arguments) => check(&arguments).and_then(|()| run_here(cluster, &arguments, socket)),
+        Request::Login => {
+            let registry = Registry::read(&machine)?;
+            let entry =
+                registry.entry(MachineId(caller)).ok_or_else(|| Error::Refused("this machine has been removed".into()))?;
+            send(socket, &Reply::Login(service_files::login_for(&machine, Some(entry))?.ok_or_else(strange)?))
+        }
+        Request::LockImport(branch) => {
+            let _lock = cluster.lock_import(&branch)?;
+            send(socket, &Reply::Done).map(|()| _ = socket.read(&mut [0]))
+        }
+        Request::Connect { tenant, branch } => {
+            let tenant = if tenant.parse::<TenantId>().is_ok() { place::tenant_name(cluster, &tenant)? } else { tenant };
+            let server = machine.connect(connstr::endpoint_of(cluster, &tenant, &branch)?)?;
+            server.set_write_timeout(None).map_err(broken)?;
+            send(socket, &Reply::Done).map(|()| splice(socket, &server))
+        }
+    });
+    // The caller may be gone.
+    served.unwrap_or_else(|error| _ = send(socket, &Reply::Refused(error.to_string())));
+    Ok(())
+}
+
+fn run_here(cluster: &Cluster, arguments: &[String], socket: &UnixStream) -> Result<()> {
+    let mut command = Command::new(std::env::current_exe().map_err(broken)?);
+    command.arg("--dir").arg(&cluster.dir).args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let (mut child, mut caller) =
+        (command.spawn().at("run", command.get_program().as_ref())?, socket.try_clone().map_err(broken)?);
+    let process = Process::of(child.id().cast_signed());
+    // A daemon may have inherited that SIGINT is ignored.
+    std::thread::spawn(move || {
+        caller.read_exact(&mut [0]).is_err() && process.is_some_and(|it| it.end(libc::SIGTERM, Duration::ZERO))
+    });
+    let socket = Mutex::new(socket);
+    let reply = |reply: Reply| send(&socket.lock().unwrap_or_else(PoisonError::into_inner), &reply);
+    let pass_on = |pipe: &mut dyn Read, wrap: fn(String) -> Reply| {
+        let lines = BufReader::new(pipe).split(b'\n').map_while(io::Result::ok);
+        lines.for_each(|line| _ = reply(wrap(String::from_utf8_lossy(&line).into_owned() + "\n")));
+    };
+    let (mut output, mut progress) = child.stdout.take().zip(child.stderr.take()).expect("both are pipes");
+    std::thread::scope(|scope| {
+        scope.spawn(|| pass_on(&mut progress, Reply::Progress));
+        pass_on(&mut output, Reply::Output);
+    });
+    let status = child.wait().map_err(broken)?;
+    let code = status.code().and_then(|code| code.try_into().ok());
+    reply(code.map_or_else(|| Reply::Refused(format!("the command has ended on the pageserver host ({status})")), Reply::Exit))
+}

@@ -1,0 +1,203 @@
+//! Machines with safekeepers, pageservers and etcd.
+
+use super::drains::under_load;
+use super::servers::{Servers, daemons, init_line, join, join_line, power_off, refusal, relay, run};
+use super::{Joined, MINUTE, host, machine_of};
+use crate::bucket::{assert_says, items};
+use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
+use ironpage_tests::stock::must;
+use ironpage_tests::{Cluster, Platform, Project, wait_until};
+use std::fs;
+use std::process::Command;
+
+fn tenant(project: &Project) -> &str {
+    project.path.rsplit('/').next().unwrap()
+}
+
+fn has_text(cluster: &Cluster, text: &str) -> bool {
+    Command::new("grep").args(["-rqF", "-D", "skip", text]).arg(&cluster.dir).status().unwrap().success()
+}
+
+#[test]
+fn a_machine_with_all_roles_is_replaced_under_load_and_is_refused_afterwards() {
+    let Servers { platform, b, c, .. } = &Servers::up("s-new");
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    assert_eq!(daemons(platform), [1, 2, 3].map(|id| format!("safekeeper-{id} pageserver-{id} etcd")));
+    move_to(cluster, tenant(&project), 3);
+    assert_says(&refusal(cluster, "machine remove c"), "too few safekeepers");
+    assert_says(&refusal(&c.cluster, "destroy --yes"), "ironpage machine remove c");
+    let ask = || {
+        let (mut curl, dir) = (Command::new("curl"), c.cluster.dir.join("storage/credentials"));
+        curl.args(["-sS", "--noproxy", "*", "--cacert"]).arg(dir.join("ca.crt")).arg("--cert").arg(dir.join("identity.pem"));
+        must(curl.arg(format!("https://127.0.0.1:{}/v1/tenants", b.cluster.port_base + 5)))
+    };
+    assert_says(&ask(), tenant(&project));
+    let d = Joined::beside(cluster, "d");
+    let steps: [&dyn Fn(); 3] =
+        [&|| drop(run(&d.cluster, &join_line(cluster, &d, "safekeeper"))), &|| drop(run(&b.cluster, "machine remove c")), &|| {}];
+    under_load(platform, &[&b.through(platform, &project.pooled_uri)], &steps);
+    assert_eq!(daemons(platform)[2..], ["safekeeper-4 etcd"]);
+    wait_until("the daemons refuse it", MINUTE, || ask().contains("has been removed"));
+    assert_says(&refusal(&c.cluster, "branch list"), "has been removed");
+    run(&c.cluster, "destroy");
+    assert!(c.cluster.dir.join("storage/safekeeper/3/identity").exists() && !has_text(&c.cluster, "PRIVATE KEY"));
+    assert!(has_text(&b.cluster, "aws_secret") && !has_text(&d.cluster, "aws_secret") && !has_text(&b.cluster, "k4.secret"));
+    platform.project("later");
+    wait_healthy(cluster);
+}
+
+#[test]
+fn no_commit_is_lost_with_a_disk_or_with_a_whole_machine() {
+    let Servers { platform, b, c, .. } = &Servers::up("s-lost");
+    let cluster = &platform.cluster;
+    [host(platform).as_str(), "b"].iter().for_each(|name| drop(run(cluster, &format!("machine set {name} --cpus 0"))));
+    let project = platform.project("shop");
+    move_to(cluster, tenant(&project), 3);
+    platform.sql(&project.uri, "create table t as select 1");
+    power_off(&b.cluster);
+    assert_says(&refusal(cluster, "machine remove c --force"), "would then lack a majority");
+    assert_says(&refusal(cluster, "safekeeper replace 2"), "is gone, run `ironpage machine remove");
+    assert_says(&refusal(&c.cluster, "restart"), "could stop all commits");
+    ["safekeeper", "pageserver", "etcd"]
+        .iter()
+        .for_each(|name| fs::remove_dir_all(b.cluster.dir.join("storage").join(name)).unwrap());
+    fs::remove_file(b.cluster.dir.join("storage/safekeeper.toml")).unwrap();
+    run(&b.cluster, "up");
+    assert_says(&refusal(cluster, "safekeeper replace 3"), "would then lack a majority");
+    for repair in ["safekeeper replace 2", "pageserver rebuild-map --new-etcd"] {
+        wait_for_problem(cluster, repair);
+        run(&b.cluster, repair);
+    }
+    wait_healthy(cluster);
+
+    platform.sql(&project.uri, "insert into t values (2)");
+    assert_eq!(machine_of(platform, &project), "c");
+    run(cluster, "machine set b --cpus auto");
+    power_off(&c.cluster);
+    run(cluster, "machine remove c --force");
+    platform.sql(&project.uri, "insert into t values (3)");
+    let _d = join(cluster, "d", "all");
+    wait_healthy(cluster);
+    assert_eq!(daemons(platform)[1..], ["safekeeper-4 pageserver-2 etcd", "safekeeper-5 pageserver-4 etcd"]);
+    run(&c.cluster, "up");
+    assert_eq!(platform.sql(&project.uri, "table t"), "1\n2\n3");
+    wait_healthy(cluster);
+}
+
+#[test]
+fn a_safekeeper_moves_to_another_machine_and_copies_stay_in_three_zones() {
+    let Servers { platform, .. } = &Servers::up("s-zones");
+    let cluster = &platform.cluster;
+    (0..4).for_each(|number| drop(platform.project(&format!("p{number}"))));
+    let d = join(cluster, "d", "pageserver");
+    run(cluster, "machine set d --zone c");
+    assert_says(&refusal(cluster, "safekeeper remove 3"), "3 copies need 3 safekeepers");
+    run(cluster, "safekeeper replace 3 --on d");
+    assert_eq!(daemons(platform)[2..], ["pageserver-3 etcd", "safekeeper-4 pageserver-4"]);
+    let listing = cluster.json(&["safekeeper", "add", "--on", "c"]);
+    let counts = Vec::from_iter(items(&listing["safekeepers"]).iter().map(|row| row["branches"].as_u64().unwrap()));
+    assert_eq!([counts[0], counts[1], counts[2] + counts[3]], [6; 3], "{listing}");
+    assert_says(&run(cluster, "status"), "zone c has so many safekeepers");
+    run(cluster, "pageserver remove 4");
+    wait_until("its pageserver is retired", MINUTE, || !d.cluster.dir.join("run/pageserver.pid").exists());
+    wait_healthy(cluster);
+}
+
+#[test]
+fn pooled_clients_only_wait_while_machines_with_storage_are_upgraded_in_turn() {
+    let Servers { platform, b, c, .. } = &Servers::up("s-turns");
+    let (cluster, project, front) = (&platform.cluster, platform.project("shop"), Joined::new(platform, "front", "proxy"));
+    let upgrade = |name: &str, machine: &Cluster| {
+        run(machine, &format!("machine drain {name}"));
+        run(machine, "restart");
+        run(machine, &format!("machine drain {name} --cancel"));
+        wait_healthy(cluster);
+    };
+    let uri = front.through(platform, &project.pooled_uri);
+    under_load(
+        platform,
+        &[&uri, &uri],
+        &[&|| upgrade("c", &c.cluster), &|| upgrade("b", &b.cluster), &|| upgrade(&host(platform), cluster), &|| {}],
+    );
+}
+
+#[test]
+fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturbs_nothing() {
+    let Servers { platform, b, c, .. } = &Servers::up("s-host");
+    let (old, new, project) = (&platform.cluster, &b.cluster, platform.project("shop"));
+    move_to(old, tenant(&project), 3);
+    platform.sql(&project.uri, "create table t as select 1");
+    must(Command::new("cp").arg("-a").arg(old.dir.join("storage/authority")).arg(new.dir.join("storage")));
+    run(old, "safekeeper replace 2");
+    assert_says(&refusal(new, "init"), "host answers at");
+    power_off(old);
+    run(new, "init");
+    run(new, "up");
+    let mut session = platform.session(&c.through(platform, &project.uri));
+    session.must("insert into t values (2)");
+    assert_says(&refusal(old, "up"), "has been removed");
+    assert_says(&refusal(old, "init"), "has taken this one's place");
+    let _d = join(new, "d", "safekeeper");
+    wait_healthy(new);
+    assert_eq!(session.must("table t"), "1\n2");
+    power_off(old);
+}
+
+#[test]
+fn a_lost_cluster_is_restored_on_new_machines() {
+    let Servers { platform, b, c, store } = &Servers::up("s-old");
+    platform.project("shop");
+    let sql = |cluster: &Cluster, sql| cluster.must(&["psql", "--project", "shop", "--", "-Atc", sql]);
+    sql(&b.cluster, "create table t as select 7");
+    ["b", "c"].iter().for_each(|name| drop(run(&platform.cluster, &format!("machine drain {name}"))));
+    [&platform.cluster, &b.cluster, &c.cluster].iter().for_each(|cluster| drop(run(cluster, "down")));
+    let new = Cluster::prepare("s-restored");
+    assert_says(&refusal(&new, &init_line(&new, store)), "--for-restore");
+    run(&new, &(init_line(&new, store) + " --for-restore"));
+    let (others, file) = (["b", "c"].map(|name| join(&new, name, "all")), new.dir.join("storage/pageserver.toml"));
+    assert_says(&refusal(&new, "up"), "prepared for a restore");
+    run(&new, &format!("restore --config {} --take-over", file.display()));
+    run(&new, &format!("init --listen {}", relay(&new)));
+    run(&new, "restart");
+    wait_healthy(&new);
+    assert_eq!(sql(&others[0].cluster, "table t").trim(), "7");
+    assert_eq!(daemons(&Platform { cluster: new, key: String::new() })[2], "safekeeper-3 pageserver-3 etcd");
+}
+
+#[test]
+fn damaged_lists_on_the_host_stop_no_daemon_and_init_gets_them_back() {
+    let Servers { platform, b, .. } = &Servers::up("s-lists");
+    let (cluster, dir) = (&platform.cluster, platform.cluster.dir.join("storage"));
+    let old = fs::read(dir.join("authority/machines.json")).unwrap();
+    run(cluster, "safekeeper replace 3");
+    let roster = fs::read(dir.join("roster")).unwrap();
+    wait_healthy(cluster);
+    fs::write(dir.join("roster"), "serial").unwrap();
+    wait_for_problem(cluster, "`ironpage init` gets the list back");
+    run(&b.cluster, "restart");
+    assert!(b.pid("safekeeper").is_some());
+    fs::write(dir.join("authority/machines.json"), old).unwrap();
+    wait_for_problem(cluster, "has an old list of machines");
+    run(cluster, "init");
+    wait_healthy(cluster);
+    assert_eq!((fs::read(dir.join("roster")).unwrap(), &*daemons(platform)[2]), (roster, "safekeeper-4 pageserver-3 etcd"));
+}
+
+#[test]
+fn two_lost_disks_are_abandoned_with_all_commits_of_the_survivor() {
+    let Servers { platform, b, c, .. } = &Servers::up("s-abandon");
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    platform.sql(&project.uri, "create table t as select 1");
+    platform.suspend(&project);
+    b.cluster.must(&["psql", "--", "-c", "create table t as select 2"]);
+    assert_says(&refusal(cluster, "safekeeper abandon 2 3 --yes"), "still runs");
+    for (machine, id) in [(b, 2), (c, 3)] {
+        fs::rename(machine.cluster.dir.join("storage/safekeeper"), machine.cluster.dir.join("storage/gone")).unwrap();
+        wait_for_problem(cluster, &format!("safekeeper/{id} is missing"));
+    }
+    run(&b.cluster, "safekeeper abandon 2 3 --yes");
+    run(cluster, "endpoint start main");
+    wait_healthy(cluster);
+    assert_eq!(platform.sql(&project.uri, "insert into t values (3); table t"), "1\n3");
+    assert_eq!(cluster.must(&["psql", "--", "-Atc", "table t"]).trim(), "2");
+}
