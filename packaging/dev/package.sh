@@ -26,7 +26,7 @@ package() {
     machines packages
     machines scenario
     machines control
-    machines compute
+    machines cluster
 }
 
 # machines TEST [ARGS]

@@ -11,7 +11,7 @@ is_healthy() { on db1 ironpage status --check >/dev/null 2>&1; }
 boot db1 db2 db3
 boot_store YOUR-KEY YOUR-SECRET
 for name in db1 db2 db3; do put $name "$repository"/target/debian/*.deb; done
-open_manual "$repository/docs/operations/servers.md"
+open_manual "$repository/docs/operations/by-hand.md"
 for heading in Packages Certificates Safekeepers Pageserver; do follow $heading; done
 open_manual "$repository/docs/operations/control-plane.md"
 follow "With systemd"

@@ -3,6 +3,8 @@
 #
 #   boot NAME...             starts db1 to db4 (10.0.0.1 to 10.0.0.4), and waits until they are up
 #   boot_store [ID SECRET]   starts store (10.0.0.9), with the empty bucket s3://ironpage at http://store:9000
+#   boot_minio ID SECRET     the same with MinIO
+#   new_machines NAME...     boots empty machines, with the packages in /root and those of an upgrade in /root/new
 #   on NAME [COMMAND...]     runs COMMAND as root in /root, with the caller's input and output; without COMMAND, runs the input in bash
 #   put NAME FILE...         copies files to /root
 #   cut_off NAME             drops all packets from and to the machine, silently
@@ -49,6 +51,26 @@ boot_store() {
     on store mkdir -p /srv/store/ironpage
     on store systemd-run --quiet --unit store /root/rclone serve s3 --config "" --addr 10.0.0.9:9000 --auth-key "$id,$secret" /srv/store
     eventually 60 on store curl -s -o /dev/null http://store:9000
+}
+
+boot_minio() {
+    "$repository/tests/stores.sh" install minio
+    boot store
+    put store "$repository/target/stores/minio/minio"
+    on store systemd-run --quiet --unit store -E HOME=/root -E "MINIO_ROOT_USER=$1" -E "MINIO_ROOT_PASSWORD=$2" -E MINIO_UPDATE=off \
+        -E MINIO_BROWSER=off sh -c 'mkdir -p /srv/store/ironpage && exec /root/minio server --quiet --address 10.0.0.9:9000 /srv/store'
+    eventually 60 on store curl -sf -o /dev/null http://store:9000/minio/health/cluster
+}
+
+new_machines() {
+    local name
+    for name; do lose "$name"; done
+    boot "$@"
+    for name; do
+        put "$name" "$repository"/target/debian/*.deb
+        on "$name" mkdir new
+        tar -C "$repository/target/debian/upgrade" -c . | on "$name" tar -C new -x --no-same-owner
+    done
 }
 
 on() {

@@ -3,7 +3,7 @@
 # The first run makes it with debootstrap, from the mirror that this machine's apt uses. Delete it to get newer packages.
 set -euo pipefail
 
-packages=(systemd systemd-sysv dbus iproute2 procps sudo curl ca-certificates openssh-server openssh-client man-db bash-completion)
+packages=(systemd systemd-sysv dbus iproute2 procps sudo curl ca-certificates openssh-server openssh-client man-db bash-completion etcd-server)
 # The extension is built for one minor release of Postgres, so the root gets the release that this machine builds for. If the mirror no
 # longer has it, or with IRONPAGE_ROOT_POSTGRES=newest, the root gets the newest one and the tools that rebuild the extension.
 postgres=${IRONPAGE_ROOT_POSTGRES:-$(dpkg-query -W -f '${Version}' postgresql-server-dev-15 2>/dev/null || echo newest)}
@@ -44,8 +44,8 @@ make_root() {
     # The machines have no route to a mirror. Without sources, apt works with local files and says at once if a package is missing.
     : >"$new/etc/apt/sources.list"
     inside apt-get update -q
-    # These timers would only take CPU time from the tests.
-    inside systemctl mask apt-daily.timer apt-daily-upgrade.timer man-db.timer fstrim.timer e2scrub_all.timer e2scrub_reap.service
+    # These would only take CPU time from the tests.
+    inside systemctl mask apt-daily.timer apt-daily-upgrade.timer man-db.timer fstrim.timer e2scrub_all.timer e2scrub_reap.service etcd.service
     # The kernel is not the machine's own, so nothing may load modules or binary formats, or set the clock.
     inside systemctl mask modprobe@.service systemd-modules-load.service systemd-binfmt.service proc-sys-fs-binfmt_misc.automount \
         systemd-timesyncd.service systemd-pstore.service sys-kernel-config.mount sys-kernel-debug.mount sys-kernel-tracing.mount \

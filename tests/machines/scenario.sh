@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/operations/servers.md on simulated machines while a client writes, and cuts off and loses each machine in turn.
+# Follows docs/operations/by-hand.md on simulated machines while a client writes, and cuts off and loses each machine in turn.
 # It needs the packages in target/debian and target/debian/upgrade, which `./dev package --test` builds.
 source "$(dirname "$0")/machines.sh"
 source "$machines_source/manual.sh"
@@ -7,17 +7,6 @@ source "$machines_source/ledger.sh"
 
 # The longest pause of commits that the loss of one safekeeper's machine may cause, in seconds.
 pause_max=1
-
-new_machines() {
-    local name
-    for name; do lose "$name"; done
-    boot "$@"
-    for name; do
-        put "$name" "$repository"/target/debian/*.deb
-        on "$name" mkdir new
-        tar -C "$repository/target/debian/upgrade" -c . | on "$name" tar -C new -x --no-same-owner
-    done
-}
 
 # follow_with SED_SCRIPT HEADING [N...]: follows the manual with other machines or numbers, as a reader would.
 follow_with() (
@@ -28,6 +17,7 @@ follow_with() (
     follow "${@:2}"
 )
 
+follow_shared() { manual_file=$repository/docs/operations/servers.md follow_with "" "$@"; }
 packages_on() { follow_with "s/^# on db1, db2 and db3/# on $1/" Packages 1; }
 is_healthy() { on "$1" ironpage status --check >"$machines/status" 2>&1; }
 wait_until_healthy() { (eventually 90 is_healthy "$1") || { cat "$machines/status" >&2; exit 1; }; }
@@ -48,7 +38,7 @@ install_cluster() {
     boot_store YOUR-KEY YOUR-SECRET
     configure
     follow Pageserver 2
-    follow Applications
+    follow_shared Applications
     open_ledger db1
 }
 
@@ -181,14 +171,14 @@ lose_head() {
 
 is_uploaded() { on db1 ironpage status --json | grep -Eq '"committed_lsn":("[^"]*"),"uploaded_lsn":\1'; }
 
-open_manual "$repository/docs/operations/servers.md"
-if [ "${1:-all}" != disasters ]; then
+open_manual "$repository/docs/operations/by-hand.md"
+if [[ ${1:-all} = @(all|failures) ]]; then
     install_cluster
-    follow Prometheus
-    follow Branches
+    follow_shared Prometheus
+    follow_shared Branches
     check_isolation
     check_commands
-    without_pause "a reload" follow "Change a setting"
+    without_pause "a reload" follow_shared "Change a setting"
     without_pause "new certificates" follow "Renew certificates"
     check_forgotten_key
     check_restarts
@@ -200,7 +190,21 @@ if [ "${1:-all}" != disasters ]; then
     lose_head
 fi
 
-if [ "${1:-all}" != failures ]; then
+if [[ ${1:-all} = @(all|convert) ]]; then
+    install_cluster
+    follow Convert
+    wait_for_commits
+    wait_until_healthy db3
+    [[ $(on db3 ironpage machine list) = *safekeeper-1,pageserver-1,etcd*safekeeper-2,pageserver-2,etcd*safekeeper-3,etcd* ]] ||
+        fail "the daemons have not kept their ids"
+    on db3 ironpage safekeeper replace 3
+    on db2 ironpage tenant move main --to 2
+    wait_for_commits
+    wait_until_healthy db1
+    check_ledger db1
+fi
+
+if [[ ${1:-all} = @(all|disasters) ]]; then
     install_cluster
     say "two safekeepers are lost"
     lose db2
