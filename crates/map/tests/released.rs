@@ -14,3 +14,11 @@ fn a_map_of_format_2_keeps_its_placements_and_its_safekeeper_list() {
     assert_eq!((list.source, list.roster.serial, list.roster.get(NodeId(4)).unwrap().seat), (NodeId(1), 2, 2));
     assert_eq!(map.encode(), FORMAT_2);
 }
+
+#[test]
+fn a_map_of_format_3_keeps_its_zones() {
+    let bytes = include_bytes!("../../../tests/released/map-2027-01-02.json");
+    let map = Map::decode(bytes).unwrap();
+    assert_eq!(map.safekeepers().unwrap().roster.get(NodeId(10)).unwrap().zone.unwrap().to_string(), "a");
+    assert_eq!(map.encode(), bytes);
+}
