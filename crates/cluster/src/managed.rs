@@ -7,11 +7,11 @@ use crate::error::{Error, Result};
 use crate::processes;
 use ironpage_agent::machine::registry::Registry;
 use ironpage_agent::machine::service::Service;
-use ironpage_agent::machine::service_files;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::Kind;
 use ironpage_agent::machine::storage::daemons::{self, Daemons};
 use ironpage_agent::machine::storage::plan::Plan;
+use ironpage_agent::machine::{deposed, service_files};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::sys::{Signals, Woken};
 use ironpage_endpoint::{Error as EndpointError, progress};
@@ -102,6 +102,7 @@ pub(crate) fn stop(machine: &Machine) -> Result<()> {
 /// Starts what the host needs before its pageserver. In a new cluster, that includes the services through which machines join.
 pub(crate) fn start_host(cluster: &Cluster, programs: &Programs, signals: &Signals, client: &dyn ControlClient) -> Result<()> {
     let machine = cluster.machine();
+    deposed::check(&machine)?;
     cluster.make_directories()?;
     service_files::create_private_dirs(&machine)?;
     start(&machine, programs, signals)?;

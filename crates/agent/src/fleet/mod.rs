@@ -11,10 +11,10 @@ mod storage;
 mod view;
 
 use crate::machine::gauge::Gauge;
-use crate::machine::registry::{Entry, Registry};
+use crate::machine::registry::{Drain, Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{host, launch, member, probe, service_files};
+use crate::machine::{deposed, host, launch, member, probe, service_files};
 use crate::mutex::lock;
 use ironpage_agent_wire::link;
 use ironpage_agent_wire::machines::{MachineId, MachineReport, Message, Relay, Survey};
@@ -56,6 +56,7 @@ impl Fleet {
         // This lock also keeps an older registry from replacing a newer one.
         let mut failure = lock(&self.failure);
         self.view().host_name = host::host_name();
+        self.view().is_deposed = deposed::check(machine).is_err();
         let load = || {
             let renewed = settings::renew_certificates(machine);
             let registry = Registry::read(machine)?;
@@ -198,15 +199,21 @@ fn survey_of(
         launch::refuse_if_replaced(machine).map_err(outdated)?;
         // Another survey may have sent later settings meanwhile.
         let is_overtaken = || Registry::read(machine).is_ok_and(|now| now.edition() > registry.edition());
-        call(Message::Configure(settings.into()), PATIENCE).err().filter(|_| !is_overtaken()).map_or(Ok(()), Err)?;
+        if let Some(why) = call(Message::Configure(settings.into()), PATIENCE).err().filter(|_| !is_overtaken()) {
+            why.ends_with(deposed::ANSWER).then(|| deposed::note(machine)).transpose().map_err(outdated)?;
+            return Err(why);
+        }
     }
     Ok(*survey)
 }
 
-fn problem(Entry { name, relay, .. }: &Entry, error: &link::Error) -> String {
+fn problem(Entry { name, relay, policy, .. }: &Entry, error: &link::Error) -> String {
     match error {
+        link::Error::Silent { why, .. } if policy.drain == Some(Drain::Forced) => format!(
+            "does not answer at {relay}: {why}. Run `ironpage up` there. If it is gone for good, run `ironpage machine remove {name} --force`"
+        ),
         link::Error::Silent { why, .. } => format!(
-            "does not answer at {relay}: {why}. Run `ironpage up` there. If it is gone, `ironpage machine drain {name} --force` starts its \
+            "does not answer at {relay}: {why}. Run `ironpage up` there, or `ironpage restart` if it hangs. If it is gone, `ironpage machine drain {name} --force` starts its \
              endpoints elsewhere"
         ),
         link::Error::Refused(refusal) => format!("says: {refusal}"),

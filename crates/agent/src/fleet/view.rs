@@ -18,6 +18,7 @@ pub struct View {
     /// The last one that could be read. `None` before the first invitation.
     pub registry: Option<Registry>,
     pub host_name: String,
+    pub is_deposed: bool,
     /// The last answer of each machine, or its problem.
     pub surveys: BTreeMap<MachineId, Result<Survey, String>>,
     /// For each endpoint that is awake, its machine and its minimum size.

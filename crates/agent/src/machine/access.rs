@@ -6,7 +6,7 @@
 use super::endpoint::{Endpoint, HBA_FILE, RULES_FILE};
 use super::hba::{self, HOSTED};
 use super::settings::Machine;
-use super::signal;
+use super::{registry, signal};
 use crate::mutex::lock;
 use ironpage_auth::credentials::{AUTHORITIES, IDENTITY, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN, TOKEN_KEYS};
 use ironpage_auth::renewal::{self, LIFE};
@@ -133,7 +133,7 @@ pub(crate) fn prepare(machine: &Machine, endpoint: &Endpoint) -> Result<()> {
     match refresh(machine, endpoint, Renew::IfDue) {
         Err(error)
             if claims(machine, endpoint).is_some_and(|claims| {
-                claims.expires > SystemTime::now() && claims.machine.is_none_or(|id| holder(endpoint) == Some(id))
+                claims.expires > SystemTime::now() && claims.machine.is_none_or(|id| holder(machine, endpoint) == Some(id))
             }) =>
         {
             progress::line(&format!("warning: endpoint {} starts with the token that it has: {error}", endpoint.name));
@@ -176,12 +176,13 @@ pub fn refresh(machine: &Machine, endpoint: &Endpoint, renew: Renew) -> Result<(
         (Ok(None), None) => return Ok(()),
         (Err(error), None) => return Err(error),
     };
-    access.renew_token(&source, scope, holder(endpoint), renew)
+    access.renew_token(&source, scope, holder(machine, endpoint), renew)
 }
 
-/// The joined machine that runs the endpoint.
-fn holder(endpoint: &Endpoint) -> Option<u64> {
-    Some(endpoint.hosted.as_ref()?.elsewhere()?.machine.0)
+/// The machine that runs the endpoint.
+fn holder(machine: &Machine, endpoint: &Endpoint) -> Option<u64> {
+    let elsewhere = endpoint.hosted.as_ref().and_then(|record| record.elsewhere());
+    elsewhere.map(|assignment| assignment.machine.0).or_else(|| registry::id_of_host(machine))
 }
 
 /// Writes the list from the stored record, so that a start with an older record in hand does not bring an old list back.

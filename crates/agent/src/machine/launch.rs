@@ -4,6 +4,7 @@
 //! back from another endpoint. So a command leaves an [`Order`], and only a supervisor that finds a new one takes over.
 
 use super::access::{self, Access};
+use super::deposed;
 use super::endpoint::Endpoint;
 use super::settings::Machine;
 use super::signal::signal;
@@ -98,6 +99,7 @@ pub fn begin_in_unit(machine: &Machine, endpoint: &Endpoint) -> Result<Begin> {
 
 /// A pageserver host that another one has replaced must not take the branches back from it.
 pub fn refuse_if_replaced(machine: &Machine) -> Result<()> {
+    deposed::check(machine)?;
     let status =
         machine.installation.and_then(|_| Api::with_patience(machine.pageserver_http.clone(), STATUS_PATIENCE).bucket().ok()?);
     match status.is_some_and(|status| status.is_replaced) {

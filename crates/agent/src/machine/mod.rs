@@ -5,6 +5,7 @@
 pub mod access;
 pub mod ca_dir;
 pub mod control;
+pub mod deposed;
 pub mod disk;
 pub mod endpoint;
 pub mod gauge;

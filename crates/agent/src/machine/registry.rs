@@ -2,7 +2,7 @@
 
 use super::settings::Machine;
 use super::storage::plan::{Plan, Zones};
-use super::{host, secrets};
+use super::{host, secrets, service_files};
 use ironpage_agent_wire::machines::{Edition, MachineId, Role};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 const FORMAT: u32 = 1;
+const FILE: &str = "machines.json";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Registry {
@@ -74,7 +75,7 @@ impl Registry {
     }
 
     pub fn path_in(ca_dir: &Path) -> PathBuf {
-        ca_dir.join("machines.json")
+        ca_dir.join(FILE)
     }
 
     /// Writes an empty registry, unless there is one.
@@ -89,28 +90,38 @@ impl Registry {
             removed: BTreeSet::new(),
             storage: None,
         };
-        if path.exists() { Ok(()) } else { empty.write(&machine.ca_dir) }
+        if path.exists() { Ok(()) } else { empty.write(&path) }
     }
 
     /// The file has the key of etcd.
-    fn write(&self, ca_dir: &Path) -> Result<()> {
-        files::replace(&Registry::path_in(ca_dir), format!("{:#}\n", serde_json::json!(self)).as_bytes(), 0o600, Lasting::Durable)
+    fn write(&self, path: &Path) -> Result<()> {
+        files::replace(path, format!("{:#}\n", serde_json::json!(self)).as_bytes(), 0o600, Lasting::Durable)
+    }
+
+    /// A second copy outside of the CA's directory. It shows when an old backup has been unpacked there.
+    pub fn spare(machine: &Machine) -> Option<Registry> {
+        machine.manages_storage().then(|| files::read_json(&service_files::private(machine, FILE)).ok()?)?
     }
 
     pub fn read(machine: &Machine) -> Result<Registry> {
-        let path = Registry::path(machine);
+        // A change writes the spare copy last, so this reads it first.
+        let (path, latest) = (Registry::path(machine), Registry::spare(machine).and_then(|spare| spare.edition()));
         let why = match files::read_json::<Registry>(&path) {
+            Ok(Some(registry)) if registry.edition() < latest => "it has an old list of machines".into(),
             Ok(Some(registry)) if registry.format == FORMAT => return Ok(registry),
             Ok(Some(Registry { format, .. })) => format!("it has format {format}, and this release reads {FORMAT}"),
             Ok(None) => "it is missing".into(),
             Err(Error::Damaged { why, .. }) => why,
             Err(error) => return Err(error),
         };
-        Err(Error::Refused(format!(
-            "cannot use {}: {why}. Put it back from a copy. Or remove it, run `ironpage {}`, and let all machines join again",
-            path.display(),
-            if machine.manages_storage() { "init" } else { "machine invite" }
-        )))
+        let repair = match (latest, machine.manages_storage()) {
+            (Some(_), _) => "`ironpage init` gets the present one back",
+            (None, true) => "Put it back from the backup, and run `ironpage init`",
+            (None, false) => {
+                "Put it back from a copy. Or remove it, run `ironpage machine invite`, and let all machines join again"
+            }
+        };
+        Err(Error::Refused(format!("cannot use {}: {why}. {repair}", path.display())))
     }
 
     /// Commands and the agent both change the file.
@@ -118,11 +129,15 @@ impl Registry {
         let _lock = lock(&machine.ca_dir)?;
         let mut registry = Registry::read(machine)?;
         let (before, done) = (registry.clone(), change(&mut registry)?);
-        if registry == before {
-            Ok(done)
-        } else {
-            Registry { serial: before.serial + 1, ..registry }.write(&machine.ca_dir).map(|()| done)
+        if registry != before {
+            registry.serial = before.serial + 1;
+            registry.write(&Registry::path(machine))?;
         }
+        if machine.manages_storage() && Registry::spare(machine).as_ref() != Some(&registry) {
+            // The change has happened, and the other machines get copies too.
+            let _ = registry.write(&service_files::private(machine, FILE));
+        }
+        Ok(done)
     }
 
     pub fn edition(&self) -> Option<Edition> {
@@ -139,7 +154,7 @@ impl Registry {
     /// Writes this registry, unless the file has one that is as new.
     pub fn put_back(&self, ca_dir: &Path) -> Result<()> {
         let (_lock, there) = (lock(ca_dir)?, files::read_json::<Registry>(&Registry::path_in(ca_dir)).ok().flatten());
-        if there.is_some_and(|there| there.edition() >= self.edition()) { Ok(()) } else { self.write(ca_dir) }
+        if there.is_some_and(|there| there.edition() >= self.edition()) { Ok(()) } else { self.write(&Registry::path_in(ca_dir)) }
     }
 
     pub fn zones(&self) -> Zones {
@@ -169,6 +184,12 @@ impl Registry {
     }
 }
 
+/// The id in the tokens of a host from `ironpage init`. The daemons refuse it once another machine is the host.
+pub(crate) fn id_of_host(machine: &Machine) -> Option<u64> {
+    let registry = machine.manages_storage().then(|| Registry::read(machine).ok().or_else(|| Registry::spare(machine)))??;
+    Some(registry.storage?.site(MachineId::HOST)?.certified_as.0)
+}
+
 /// JSON readers keep 53 bits.
 pub fn new_id() -> Result<MachineId> {
     Ok(MachineId(secrets::random_bytes()?.iter().take(6).fold(1, |id, byte| id << 8 | u64::from(*byte))))
@@ -188,5 +209,13 @@ mod tests {
         let registry: Registry =
             serde_json::from_str(include_str!("../../../../tests/released/machines-2027-01-02-registry.json")).unwrap();
         assert_eq!((registry.format, Role::list(&registry.machines[0].roles)), (FORMAT, "compute".into()));
+    }
+
+    #[test]
+    fn reads_the_first_plan_of_storage_daemons() {
+        let text = include_str!("../../../../tests/released/storage-2027-01-02-registry.json");
+        let registry: Registry = serde_json::from_str(text).unwrap();
+        assert!(registry.storage.as_ref().unwrap().site(MachineId::HOST).unwrap().pageserver.unwrap().is_active());
+        assert_eq!(registry.without_secrets(), serde_json::from_str::<serde_json::Value>(text).unwrap());
     }
 }

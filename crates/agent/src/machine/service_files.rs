@@ -130,7 +130,7 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
     for public in [AUTHORITIES, TOKEN_KEYS] {
         access.put(public, &access::read(&source, public)?)?;
     }
-    access.renew_token(&source, Scope::Admin, None, access::Renew::IfDue)?;
+    access.renew_token(&source, Scope::Admin, super::registry::id_of_host(machine), access::Renew::IfDue)?;
     match client_ca(machine) {
         Some(_) => _ = access.put(CLIENT_AUTHORITY, &access::read(&source, AUTHORITIES)?)?,
         None => files::remove_if_there(&dir(machine, Service::Control).join(CLIENT_AUTHORITY))?,

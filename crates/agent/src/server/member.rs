@@ -2,6 +2,7 @@
 
 use super::{Reply, Role, Server};
 use crate::endpoint::{Answer as Answered, Endpoint, refusal};
+use crate::machine::deposed;
 use crate::machine::member::Member;
 use crate::machine::service_files;
 use crate::mutex::lock;
@@ -147,7 +148,7 @@ impl Server {
                 Code::Denied,
                 match cluster.scheduler == present.scheduler {
                     true => "the pageserver host has an old list of machines. `ironpage init` there gets the present one".into(),
-                    false => format!("a later pageserver host, at {}, has taken this one's place", present.scheduler),
+                    false => format!("a later pageserver host, at {}, {}", present.scheduler, deposed::ANSWER),
                 },
             ));
         }

@@ -14,7 +14,7 @@ use crate::provisioner::Provisioner;
 use crate::record::{NUMBERS, Record};
 use crate::{pgbouncer, quota, runs, ticket, wakeup};
 use ironpage_agent_wire::link::LINE_BYTES_MAX;
-use ironpage_agent_wire::machines::{Freshness, MachineId, Message, Resources, Ticket};
+use ironpage_agent_wire::machines::{self, Freshness, MachineId, Message, Resources, Ticket};
 use ironpage_agent_wire::{
     Admission, Answer, Code, Counts, Definition, EndpointId, Gate, Keeps, ProxyCounts, Range, Refusal, Request, Size, State,
     Target,
@@ -216,6 +216,9 @@ impl Server {
         };
         let done = |()| Answer::Done;
         let answer = match request {
+            _ if role == Role::Proxy && self.context.fleet.view().is_deposed => {
+                return Err(Refusal::new(Code::CutOff, machines::REMOVED));
+            }
             Request::Admit { id, role: name, client } => {
                 let endpoint = self.find_unless_busy(role, &id)?;
                 let definition = endpoint.record().definition;
@@ -342,8 +345,17 @@ impl Server {
             true => {
                 Refusal::new(Code::Unavailable, format!("endpoint {id} has a damaged record, which the control plane repairs"))
             }
+            false if role == Role::Proxy && self.awaits_definitions() => {
+                Refusal::new(Code::CutOff, format!("there is no endpoint {id} yet; a new pageserver host needs `ironpage up`"))
+            }
             false => Refusal::new(Code::NoEndpoint, format!("there is no endpoint {id}")),
         })
+    }
+
+    /// Whether this may be a new host whose control plane has not defined the endpoints yet.
+    fn awaits_definitions(&self) -> bool {
+        let is_empty = lock(&self.endpoints).keys().all(|id| *id == EndpointId::of_metadata());
+        is_empty && self.context.fleet.view().registry.as_ref().is_some_and(|it| it.storage.is_some() && !it.removed.is_empty())
     }
 
     /// Each request holds a reference to its endpoint.

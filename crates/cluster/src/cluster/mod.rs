@@ -43,6 +43,8 @@ const SAFEKEEPER_OFFSETS: [u16; 7] = [1, 2, 3, 6, 7, 8, 9];
 
 /// In the directory of a cluster with `--tls`: its CA, and a link to what that has issued for the cluster.
 pub(crate) const CA_DIR: &str = "authority";
+/// Marks the logs of a joined machine, which stay when it becomes the pageserver host.
+pub(crate) const RELAY_LOG: &str = "logs/relay.log";
 pub(crate) const CREDENTIALS_LINK: &str = "credentials";
 
 /// Commands that change the cluster lock this file.
@@ -112,7 +114,8 @@ impl Cluster {
         let is_storage = |entry: &fs::DirEntry| {
             entry.path() == Places::new(&dir, false).config && Places::new(&dir, false).credentials().is_dir()
         };
-        let mut entries = fs::read_dir(&dir).at("list", &dir)?.flatten().filter(|entry| !is_bucket(entry));
+        let is_of_member = |entry: &fs::DirEntry| entry.file_name() == "logs" && dir.join(RELAY_LOG).exists();
+        let mut entries = fs::read_dir(&dir).at("list", &dir)?.flatten().filter(|it| !is_bucket(it) && !is_of_member(it));
         if entries.any(|entry| {
             ![LOCK_FILE, DEVICE_MODEL, "lost+found"].iter().any(|ours| entry.file_name() == *ours) && !is_storage(&entry)
         }) {

@@ -24,7 +24,7 @@ use ironpage_agent::machine::storage::config::Config;
 use ironpage_agent::machine::storage::daemons::{self, Daemons};
 use ironpage_agent::machine::storage::plan::{self, Site, Stage};
 use ironpage_agent::machine::storage::{Kind, Places, etcd, orders};
-use ironpage_agent::machine::{host, invitation, service_files};
+use ironpage_agent::machine::{deposed, host, invitation, service_files};
 use ironpage_agent_wire::machines::{MachineId, Role};
 use ironpage_agent_wire::storage::{StorageApplication, Value};
 use ironpage_auth::issuance::CA_DAYS;
@@ -79,6 +79,10 @@ fn configure(dir: &Path, request: &Request<'_>, programs: &Programs) -> Result<(
     if (needs_etcd || has_our_etcd) && etcd::program().is_none() {
         return Err(Error::Refused("the cluster map needs the program etcd: install the package etcd-server".into()));
     }
+    if let Some(machine) = existing.as_ref().map(Cluster::machine).filter(Machine::manages_storage) {
+        Registry::spare(&machine).iter().try_for_each(|spare| spare.put_back(&machine.ca_dir))?;
+        Registry::read(&machine)?;
+    }
     let base = base_address(request, existing.as_ref(), joined.as_ref(), &config)?;
     let is_first = existing.is_none();
     if request.bucket.zip(config.text("bucket")).is_some_and(|(given, known)| given.trim_end_matches('/') != known)
@@ -91,7 +95,9 @@ fn configure(dir: &Path, request: &Request<'_>, programs: &Programs) -> Result<(
     }
     match &existing {
         Some(cluster) if cluster.machine().manages_storage() => {
-            catch_up(&cluster.ca_dir(), &cluster.roster_file(), base, Standing::Host)?
+            let machine = cluster.machine();
+            catch_up(&machine.ca_dir, &cluster.roster_file(), base, Standing::Host)?;
+            deposed::forget(&machine)?;
         }
         // Processes of an earlier release cannot read a list with zones.
         Some(_) if request.zone.is_some() => {
@@ -114,6 +120,14 @@ fn configure(dir: &Path, request: &Request<'_>, programs: &Programs) -> Result<(
     Registry::create(&machine)?;
     Registry::change(&machine, |registry| {
         let earlier = if is_first { succeed(registry, &found, base) } else { None };
+        if earlier.is_some() {
+            progress::line("warning: the endpoints that were awake when the earlier host stopped lose their unlogged tables");
+        }
+        // A repeated `init` must not put a deposed host ahead of its successor.
+        if !was_managed {
+            let plan = registry.storage.get_or_insert_default();
+            plan.host_since = invitation::now().max(plan.host_since + 1);
+        }
         take_charge(
             &machine,
             registry,
@@ -200,6 +214,9 @@ fn prepare_files(
     joined: Option<&Member>,
 ) -> Result<()> {
     let authority = places.config.join(CA_DIR);
+    if Registry::path_in(&authority).exists() {
+        config.relocate();
+    }
     let (is_new, roster) =
         (config.get("bucket").or(config.get("id")).is_none(), config.path("roster").unwrap_or(places.config.join("roster")));
     let is_incomplete =
@@ -307,7 +324,6 @@ fn take_charge(
     let (plan, refusal) = (registry.storage.get_or_insert_default(), |why| {
         EndpointError::Refused(format!("this machine cannot be the host: {why}"))
     });
-    plan.host_since = invitation::now().max(plan.host_since + 1);
     let roster = orders::roster(machine, plan)?;
     plan.has_roster = roster.is_some();
     if plan.site(MachineId::HOST).is_none() {

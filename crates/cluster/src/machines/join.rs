@@ -185,9 +185,10 @@ fn prepare_dir(dir: &Path) -> Result<std::path::PathBuf> {
     // `destroy` deletes by name, so other files could be lost. An interrupted join may have left an empty directory.
     let is_empty = |name| fs::read_dir(dir.join(name)).is_ok_and(|mut entries| entries.next().is_none());
     match names.find(|name| name != "lost+found" && name != LOCK_FILE && name != OWN_DIR && !is_empty(name.clone())) {
-        _ if dir.join("cluster.json").exists() => {
-            Err(Error::Refused(format!("{} has a cluster of its own: run `ironpage join` on another machine", dir.display())))
-        }
+        _ if dir.join("cluster.json").exists() => Err(Error::Refused(format!(
+            "{} has a cluster of its own: run `ironpage join` on another machine, or see \"Empty a machine\" in docs/operations/servers.md",
+            dir.display()
+        ))),
         Some(name) if !Member::has_key_in(dir) => Err(Error::Refused(format!(
             "{} has other files, such as {name:?}: choose an empty directory with --dir",
             dir.display()

@@ -1,7 +1,7 @@
 //! `up`, `down`, `restart`, `status` and `destroy` on a machine that has joined a cluster.
 
 use super::session;
-use crate::cluster::{Cluster, LOCK_FILE};
+use crate::cluster::{Cluster, LOCK_FILE, RELAY_LOG};
 use crate::control::agent;
 use crate::control::health::{self, ControlClient};
 use crate::daemons::ANSWER_TIMEOUT;
@@ -34,8 +34,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// All that a joined machine makes in its directory. The settings come last, so that an interrupted `destroy` can be repeated.
-const FILES: [&str; 8] = ["endpoints", "access", "servers", "services", "logs", "run", "control", OWN_FILE];
+/// All that a joined machine makes in its directory, except logs. The settings come last, so that an interrupted `destroy` can be repeated.
+const FILES: [&str; 7] = ["endpoints", "access", "servers", "services", "run", "control", OWN_FILE];
 const CONTACT_PATIENCE: Duration = Duration::from_secs(15);
 /// The scheduler asks for each endpoint once a second.
 const NOTICE_TIME: Duration = Duration::from_secs(3);
@@ -122,6 +122,7 @@ pub fn destroy(member: &Member, is_confirmed: bool) -> Result<()> {
             dir.display()
         ));
     }
+    files::remove_if_there(&member.dir.join(RELAY_LOG))?;
     remove_files(member)?;
     files::remove_if_there(&machine.dir.join(LOCK_FILE))?;
     // It may be a mount point, or have files of the user's.
@@ -133,6 +134,9 @@ pub fn destroy(member: &Member, is_confirmed: bool) -> Result<()> {
 pub(super) fn remove_files(member: &Member) -> Result<()> {
     if member.own.compute_dir != member.dir {
         files::remove_if_there(&member.own.compute_dir)?;
+    }
+    if !member.dir.join(RELAY_LOG).exists() {
+        files::remove_if_there(&member.dir.join("logs"))?;
     }
     Ok(FILES.iter().try_for_each(|name| files::remove_if_there(&member.dir.join(name)))?)
 }

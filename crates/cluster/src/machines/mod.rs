@@ -22,7 +22,7 @@ use ironpage_agent::machine::registry::{Drain, Policy, Registry};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::orders;
-use ironpage_agent::machine::{host, service_files};
+use ironpage_agent::machine::{deposed, host, service_files};
 pub use ironpage_agent_wire::machines::{MachineLoad, MachineReport, Resources, Role};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::escape::printable;
@@ -57,8 +57,11 @@ pub fn invite(dir: &Path, request: &Invite<'_>, client: &dyn ControlClient) -> R
     control.ca_dir = request.authority.map(|dir| dir.canonicalize().at("find", dir)).transpose()?.or(control.ca_dir);
     let has_changed = *cluster.settings.control.insert(control) != before;
     let machine = cluster.machine();
+    deposed::check(&machine)?;
     check_ca(&machine)?;
-    Registry::create(&machine)?;
+    if !machine.manages_storage() {
+        Registry::create(&machine)?;
+    }
     if has_changed {
         // The agent opens the relay's socket at its start. Its endpoints run on.
         [Service::Relay, Service::Agent].iter().try_for_each(|service| service.stop(&machine))?;

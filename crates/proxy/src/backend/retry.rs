@@ -2,7 +2,7 @@
 
 use crate::failure::{Failure, state};
 use crate::limits::PATIENCE;
-use ironpage_agent_wire::{Code, EndpointId};
+use ironpage_agent_wire::{Code, EndpointId, machines};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -42,6 +42,7 @@ where
 impl From<ironpage_agent_wire::Error> for Setback {
     fn from(error: ironpage_agent_wire::Error) -> Setback {
         let state = match error.code() {
+            Code::CutOff if error.to_string().ends_with(machines::REMOVED) => state::CANNOT_CONNECT_NOW,
             Code::Unavailable | Code::NoAgent | Code::CutOff => return Setback::Passing(error.to_string()),
             Code::NoEndpoint => state::REJECTED,
             Code::Denied => state::NOT_AUTHORIZED,

@@ -1,5 +1,6 @@
 //! A daemon's configuration file. The cluster decides some of its settings, and the operator keeps the other lines.
 
+use super::orders::SHARED_FILES;
 use super::{Kind, Places};
 use ironpage_agent_wire::storage::{DaemonSettings, Value};
 use ironpage_endpoint::error::AtPath;
@@ -85,6 +86,18 @@ impl<'p> Config<'p> {
         self.set(name, Some(Value::Text(path.display().to_string())));
     }
 
+    /// Corrects the paths in a file from the backup of a machine that had it in another directory.
+    pub fn relocate(&mut self) {
+        let Some(earlier) = self.path("credentials").map(|it| it.with_file_name("")).filter(|it| *it != self.places.config)
+        else {
+            return;
+        };
+        for name in ["dir", "roster", "credentials"].into_iter().chain(SHARED_FILES.map(|(setting, _)| setting)) {
+            let moved = self.path(name).and_then(|path| Some(self.places.config.join(path.strip_prefix(&earlier).ok()?)));
+            moved.iter().for_each(|path| self.set_path(name, path));
+        }
+    }
+
     pub fn take(&mut self, settings: &DaemonSettings) {
         if self.id() != Some(settings.id) {
             self.set_path("dir", &self.dir_for(settings));
@@ -136,6 +149,18 @@ impl<'p> Config<'p> {
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn a_backup_from_another_directory_uses_none_of_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let places = Places::new(dir.path(), false);
+        fs::create_dir_all(&places.config).unwrap();
+        fs::write(places.file(Kind::Pageserver), "credentials = '/old/credentials'\nroster = '/old/roster'\ndir = '/disk'")
+            .unwrap();
+        let mut config = Config::read(&places, Kind::Pageserver).unwrap();
+        config.relocate();
+        assert_eq!(["roster", "dir"].map(|name| config.path(name).unwrap()), [places.config.join("roster"), "/disk".into()]);
+    }
 
     #[test]
     fn a_new_safekeeper_keeps_the_operators_lines_and_never_gets_a_used_directory() {

@@ -194,7 +194,7 @@ impl<'m> Daemons<'m> {
                 Kind::Pageserver => String::new(),
             };
             Some(format!(
-                "has a problem with its {}: {why}. `ironpage up` there starts it, and its log is {}.{repair}",
+                "has a problem with its {}: {why}. `ironpage up` there starts it, or `ironpage restart` if it hangs. Its log is {}.{repair}",
                 kind.name(),
                 log.display()
             ))

@@ -69,16 +69,19 @@ pub fn daemons(platform: &Platform) -> Vec<String> {
 
 /// Kills the processes that have this machine's directory in an argument or in their pid file's path.
 pub fn power_off(cluster: &Cluster) {
+    wait_until("the machine is off", MINUTE, || signal_all(cluster, libc::SIGKILL) == 0);
+}
+
+/// Returns the number of the machine's processes.
+pub fn signal_all(cluster: &Cluster, number: i32) -> usize {
     let marks = ["/", "\0"].map(|end| format!("{}{end}", cluster.dir.display()));
     let is_own = |pid: &i32| {
         let mut texts = ["cmdline", "environ"].into_iter().flat_map(|name| fs::read_to_string(format!("/proc/{pid}/{name}")));
         let is_ours = fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name != "psql\n");
         is_ours && alive(*pid) && texts.any(|text| marks.iter().any(|mark| text.contains(mark)))
     };
-    wait_until("the machine is off", MINUTE, || {
-        let pids = fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let own = Vec::from_iter(pids.filter(is_own));
-        own.iter().for_each(|pid| signal(*pid, libc::SIGKILL));
-        own.is_empty()
-    });
+    let pids = fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let own = Vec::from_iter(pids.filter(is_own));
+    own.iter().for_each(|pid| signal(*pid, number));
+    own.len()
 }

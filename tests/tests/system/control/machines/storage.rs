@@ -1,7 +1,7 @@
 //! Machines with safekeepers, pageservers and etcd.
 
 use super::drains::under_load;
-use super::servers::{Servers, daemons, init_line, join, join_line, power_off, refusal, relay, run};
+use super::servers::{Servers, daemons, init_line, join, join_line, power_off, refusal, relay, run, signal_all};
 use super::{Joined, MINUTE, host, machine_of};
 use crate::bucket::{assert_says, items};
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
@@ -144,6 +144,31 @@ fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturb
 }
 
 #[test]
+fn a_host_that_was_only_cut_off_takes_no_branch_back() {
+    let Servers { platform, b, c, .. } = &Servers::up("s-deposed");
+    let (old, new, project) = (&platform.cluster, &b.cluster, platform.project("shop"));
+    let (token, uri) = (fs::read_to_string(old.dir.join("access/main/token")).unwrap(), c.through(platform, &project.uri));
+    must(Command::new("cp").arg("-a").arg(old.dir.join("storage/authority")).arg(new.dir.join("storage")));
+    let relay = old.process("relay", "relay");
+    signal_all(old, libc::SIGSTOP);
+    old.kill(&relay);
+    run(new, "init");
+    assert!(new.dir.join("logs/safekeeper.log").exists());
+    wait_until("logins hear why", MINUTE, || platform.try_sql(&uri, "select").unwrap_err().contains("needs `ironpage up`"));
+    run(new, "up");
+    signal_all(old, libc::SIGCONT);
+    let mut curl = Command::new("curl");
+    curl.args(["-sS", "--noproxy", "*", "--oauth2-bearer", token.trim(), "--cacert"]).arg(platform.authority());
+    assert_says(&must(curl.arg(format!("https://127.0.0.1:{}/v1/tenants", c.cluster.port_base + 5))), "has been removed");
+    wait_for_problem(old, "is no longer the pageserver host");
+    ["up", "machine invite"].iter().for_each(|line| assert_says(&refusal(old, line), "Empty a machine"));
+    wait_until("its proxy refuses", MINUTE, || platform.try_sql(&project.uri, "select").is_err_and(|it| it.contains("removed")));
+    new.must(&["psql", "--", "-c", "create table t ()"]);
+    assert_eq!(platform.sql(&uri, "select 1"), "1");
+    power_off(old);
+}
+
+#[test]
 fn a_lost_cluster_is_restored_on_new_machines() {
     let Servers { platform, b, c, store } = &Servers::up("s-old");
     platform.project("shop");
@@ -178,6 +203,9 @@ fn damaged_lists_on_the_host_stop_no_daemon_and_init_gets_them_back() {
     assert!(b.pid("safekeeper").is_some());
     fs::write(dir.join("authority/machines.json"), old).unwrap();
     wait_for_problem(cluster, "has an old list of machines");
+    assert_eq!(daemons(platform)[2], "safekeeper-4 pageserver-3 etcd");
+    fs::remove_file(dir.join("authority/machines.json")).unwrap();
+    assert_says(&refusal(cluster, "machine invite"), "`ironpage init` gets the present one");
     run(cluster, "init");
     wait_healthy(cluster);
     assert_eq!((fs::read(dir.join("roster")).unwrap(), &*daemons(platform)[2]), (roster, "safekeeper-4 pageserver-3 etcd"));
