@@ -161,7 +161,9 @@ fn installed_units() -> (PathBuf, Vec<String>) {
     fs::write(units.join("sysinit.target"), "[Unit]\n").unwrap();
     let ours = ["ironpage", "safekeeper", "pageserver", "ironpage-proxy", "ironpage-control"];
     let ours = ours.into_iter().filter(|name| Cluster::program(name).exists());
-    for program in ours.map(|name| root.join("usr/lib/ironpage").join(name)).chain([root.join("bin/sh")]) {
+    for program in
+        ours.map(|name| root.join("usr/lib/ironpage").join(name)).chain(["bin/sh", "usr/bin/etcd"].map(|path| root.join(path)))
+    {
         fs::create_dir_all(program.parent().unwrap()).unwrap();
         fs::write(&program, "").unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -195,18 +197,21 @@ fn the_units_are_valid_and_confine_whatever_listens() {
             confined += 1;
         }
     }
-    assert_eq!(confined, 6, "{names:?}");
+    assert_eq!(confined, 7, "{names:?}");
     fs::remove_dir_all(root).unwrap();
 }
 
-/// The packages do not depend on procps, which has /bin/kill.
+/// The packages do not depend on procps, which has /bin/kill. Only a machine that has etcd enables the unit for that.
 #[test]
-fn units_run_only_our_programs_and_the_shell() {
+fn units_run_only_our_programs_etcd_and_the_shell() {
     let mut commands = 0;
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../systemd")).unwrap() {
         let text = std::fs::read_to_string(entry.unwrap().path()).unwrap_or_default();
         for (_, command) in text.lines().filter(|line| line.starts_with("Exec")).filter_map(|line| line.split_once('=')) {
-            assert!(command.starts_with("/usr/lib/ironpage/") || command.starts_with("/bin/sh -c "), "{command}");
+            assert!(
+                command.starts_with("/usr/lib/ironpage/") || command.starts_with("/bin/sh -c ") || command == "etcd",
+                "{command}"
+            );
             commands += 1;
         }
     }
