@@ -18,7 +18,7 @@ use std::path::PathBuf;
 
 /// Removes everything that `up` and its processes made, and the directory too if nothing else is in it.
 pub fn destroy(cluster: &Cluster) -> Result<()> {
-    cluster.refuse_if_installed("`destroy`", "see \"Empty a machine\" in docs/operations/servers.md")?;
+    cluster.refuse_if_installed("`destroy`", "follow \"Empty a machine\"")?;
     let uploads = down::stop_all(cluster, Stop::Immediate, Uploads::of(cluster))?;
     follow::tell_of_slots(cluster);
     let compute_dir = &cluster.settings.compute_dir;

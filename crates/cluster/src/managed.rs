@@ -27,6 +27,15 @@ pub(crate) fn plan(machine: &Machine) -> Result<Option<Plan>> {
     Ok(machine.manages_storage().then(|| Registry::read(machine)).transpose()?.and_then(|registry| registry.storage))
 }
 
+pub(crate) const OLD_ROSTER: &str = "is an old copy, and the pageservers use a later one";
+pub(crate) const GET_ROSTER: &str = "`ironpage init` gets the list back from the other machines";
+
+/// Whether an old backup has replaced the safekeeper list. A change reaches the file before the map, so this reads the map first.
+pub(crate) fn has_old_roster(cluster: &Cluster) -> bool {
+    let in_use = cluster.machine().manages_storage().then(|| Some(cluster.map()?.safekeepers()?.roster.serial)).flatten();
+    in_use.is_some_and(|serial| cluster.installed().is_some_and(|it| it.read_roster().is_ok_and(|own| own.serial < serial)))
+}
+
 /// Returns whether `is_done` has held in time.
 pub(crate) fn wait(signals: Option<&Signals>, mut is_done: impl FnMut() -> Result<bool>) -> Result<bool> {
     let began = Instant::now();

@@ -113,8 +113,14 @@ impl Survey {
         })
     }
 
-    /// A planned move would wait for a silent owner for ever.
+    /// A planned move would wait for a silent owner for ever. A forced one without the bucket would stop a tenant that works.
     fn check_owner(&self, owner: NodeId, manner: Manner) -> Result<(), ApiError> {
+        let is_bucket_down = self.reports.values().flatten().all(|report| report.is_bucket_failing);
+        if manner == Manner::Forced && is_bucket_down && self.report(owner).is_some() {
+            return Err(conflict(format!(
+                "no pageserver can use the bucket, so only pageserver {owner} can serve its tenants: repair the store first"
+            )));
+        }
         match self.silence_of(owner).filter(|_| manner == Manner::Planned) {
             Some(error) => {
                 Err(conflict(format!("{error}. Start it, or take its tenants away without it: add `--force` (over HTTP: force)")))

@@ -29,6 +29,9 @@ pub(super) struct Report {
     /// Whether it cannot use the bucket, or the map's store.
     #[serde(default)]
     pub is_store_failing: bool,
+    /// The same for the bucket alone.
+    #[serde(default)]
+    pub is_bucket_failing: bool,
     /// Whether the bucket still has objects of tenants that were deleted here.
     #[serde(default)]
     pub is_purging: bool,
@@ -145,9 +148,9 @@ impl Call<'_> {
         tenants.retain(|_, tenant| sizes == Sizes::OfAll || tenant.is_awake || tenant.obstacle.is_some());
         let tenants = tenants.into_iter().map(|(id, tenant)| TenantReport { id, ..tenant }).collect();
         let is_purging = branches.mirrors().is_purging(branches);
-        let is_store_failing =
-            placements.is_some_and(|it| it.reach().bucket_problem().is_some() || it.replica().failure().is_some());
-        Report { load, problem, cut_off, is_store_failing, is_purging, reads_list: true, tenants }
+        let is_bucket_failing = placements.is_some_and(|it| it.reach().bucket_problem().is_some());
+        let is_store_failing = is_bucket_failing || placements.is_some_and(|it| it.replica().failure().is_some());
+        Report { load, problem, cut_off, is_store_failing, is_bucket_failing, is_purging, reads_list: true, tenants }
     }
 
     pub(super) fn map(&self) -> Result<Response, ApiError> {

@@ -121,7 +121,9 @@ fn configure(dir: &Path, request: &Request<'_>, programs: &Programs) -> Result<(
     Registry::change(&machine, |registry| {
         let earlier = if is_first { succeed(registry, &found, base) } else { None };
         if earlier.is_some() {
-            progress::line("warning: the endpoints that were awake when the earlier host stopped lose their unlogged tables");
+            progress::line(
+                "warning: unless `ironpage down` has stopped the earlier host, the endpoints that were awake lose their unlogged tables",
+            );
         }
         // A repeated `init` must not put a deposed host ahead of its successor.
         if !was_managed {

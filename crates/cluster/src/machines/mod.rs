@@ -22,7 +22,8 @@ use ironpage_agent::machine::registry::{Drain, Policy, Registry};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::orders;
-use ironpage_agent::machine::{deposed, host, service_files};
+use ironpage_agent::machine::{deposed, host, hosted, service_files};
+use ironpage_agent_wire::EndpointId;
 pub use ironpage_agent_wire::machines::{MachineLoad, MachineReport, Resources, Role};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::escape::printable;
@@ -152,7 +153,7 @@ pub fn cancel_drain(cluster: &Cluster, name: &str) -> Result<MachineReport> {
 
 pub fn wait_for_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineReport> {
     storage::site(cluster, name)?.iter().try_for_each(|site| storage::drain(cluster, site, how, Wait::UntilDone))?;
-    let (mut said, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut said, mut seen, mut woken) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     loop {
         let report = find(cluster, name).inspect_err(|_| progress::line("the drain goes on without this command"))?;
         if !report.is_draining {
@@ -161,6 +162,9 @@ pub fn wait_for_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<Machi
         seen.extend(report.endpoints.iter().cloned());
         let reports = agent::reports(&cluster.machine()).unwrap_or_default();
         let count @ 1.. = report.movable() else {
+            if how == Drain::Planned && wake_only_copy(&cluster.machine(), &report, &mut woken)? {
+                continue;
+            }
             for moved in
                 reports.iter().filter(|it| seen.contains(&it.definition.id) && !report.endpoints.contains(&it.definition.id))
             {
@@ -181,6 +185,27 @@ pub fn wait_for_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<Machi
         }
         std::thread::sleep(LOOK_EVERY);
     }
+}
+
+/// Wakes one endpoint whose unlogged tables only this machine has, so that the drain moves them. Returns whether there was one.
+fn wake_only_copy(machine: &Machine, report: &MachineReport, woken: &mut BTreeSet<EndpointId>) -> Result<bool> {
+    let (name, holder) = (&report.name, Registry::read(machine)?.id_of(&report.name));
+    let kept =
+        hosted::all(machine).into_iter().filter_map(|it| it.hosted).filter(|it| it.kept_on.is_some() && it.kept_on == holder);
+    let mut needs = kept.map(|record| (record.id().clone(), Resources::minimum_of(record.definition.size)));
+    let Some((id, need)) = needs.find(|(id, _)| *id != EndpointId::of_metadata()) else { return Ok(false) };
+    let what = format!("machine {name} has the only copy of the unlogged tables of endpoint {id}");
+    let refusal =
+        |why: &str| Error::Refused(format!("{what}, and {why}. Repeat the command later, or give them up with --force"));
+    // The scheduler would wake the endpoint on another machine.
+    if report.load.as_ref().is_none_or(|load| !report.promised.plus(need).fits(load.capacity)) || !report.problems.is_empty() {
+        return Err(refusal("it has a problem, or no room: see `ironpage machine list`"));
+    }
+    if !woken.insert(id.clone()) {
+        return Err(refusal("the pageserver has not taken them"));
+    }
+    progress::line(&format!("{what}, so that wakes up and moves"));
+    agent::ask(machine, async |agent| agent.wake(&id).await).map(|()| true).map_err(|error| refusal(&error.to_string()))
 }
 
 /// Drains the machine first.

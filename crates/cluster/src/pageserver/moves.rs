@@ -25,7 +25,10 @@ pub enum Wait {
 
 pub fn move_tenant(cluster: &Cluster, tenant: &str, request: MoveTenant, wait: Wait) -> Result<Ordered> {
     let ordered = cluster.api().move_tenant(tenant, request).inspect_err(|error| {
-        if cluster.settings.control.is_some() && matches!(error, EndpointError::Api { code: ApiCode::NotFound, .. }) {
+        if cluster.settings.control.is_some()
+            && matches!(error, EndpointError::Api { code: ApiCode::NotFound, .. })
+            && error.to_string().contains("tenant")
+        {
             progress::line("the tenant of a project has the project's id as its name: `ironpage project list` shows it");
         }
     })?;

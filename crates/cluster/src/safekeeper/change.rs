@@ -13,6 +13,7 @@ use crate::daemons::earlier::{self, Earlier};
 use crate::daemons::{self, Daemon, launch};
 use crate::endpoint;
 use crate::error::{Error, Result};
+use crate::managed;
 use crate::settings::safekeepers::{Entry, Role, Set, name};
 use ironpage_endpoint::api::Member;
 use ironpage_endpoint::programs::Programs;
@@ -64,6 +65,14 @@ pub struct Changed {
 
 /// The operator changes the safekeepers of a cluster that was configured by hand.
 pub(crate) fn refuse_if_installed(cluster: &Cluster) -> Result<()> {
+    if managed::has_old_roster(cluster) {
+        return Err(Error::Refused(format!(
+            "{} {}. {}",
+            cluster.roster_file().display(),
+            managed::OLD_ROSTER,
+            managed::GET_ROSTER
+        )));
+    }
     if cluster.machine().manages_storage() {
         return Ok(());
     }

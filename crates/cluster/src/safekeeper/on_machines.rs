@@ -37,6 +37,10 @@ pub fn add(dir: &Path, on: Option<&str>, copies: Option<usize>, wait: Wait) -> R
         if let Some(duty) = site.safekeeper.filter(|duty| duty.stage == Stage::Listed) {
             return Err(Error::Refused(format!("machine {on} has {} already", name(duty.id))));
         }
+        // The new one would take its address.
+        if let Some(duty) = site.safekeeper.filter(|duty| change.set().get(duty.id).is_some()) {
+            check_others(&change.cluster, &change.survey, duty.id)?;
+        }
         added.push(start(&change, &site, None)?);
     }
     if let Some(copies) = copies {
@@ -51,6 +55,12 @@ pub fn remove(dir: &Path, id: Member, copies: Option<usize>, wait: Wait) -> Resu
         check_majorities(&change, entry)?;
         resize(&change, Some(id), copies.unwrap_or(change.set().copies))?;
     } else {
+        if moves::need(&change.moves, id) || change.moves.serial != Some(change.set().serial) {
+            return Err(Error::Refused(format!(
+                "the safekeeper list lacks {}, but branches may still need it: put its line back, or see `ironpage safekeeper list`",
+                name(id)
+            )));
+        }
         has_left(&change, id)?;
         edit(&change, |plan, _| {
             plan.retire(Role::Safekeeper, id);

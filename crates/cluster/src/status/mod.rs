@@ -23,7 +23,6 @@ use crate::safekeeper::shortfall::Shortfall;
 use crate::safekeeper::survey::Survey;
 use crate::{catalogue, connstr, daemon_kind, managed, time};
 use bucket::BucketStatus;
-use ironpage_agent::machine::deposed;
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_endpoint::api::{Api, Branch, Kind};
 use ironpage_endpoint::names::{branch_in_words, branch_label};
@@ -168,8 +167,8 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
     // This comes last, because the text goes on with the losses.
     problems.extend(shortfall.map(|shortfall| problems::of_shortfall(cluster, &shortfall)));
-    if deposed::check(&cluster.machine()).is_err() {
-        problems = vec![Problem::new("this machine", deposed::WHAT, deposed::WAY_OUT)];
+    if let Some(cause) = problems::sole_cause(cluster, &problems) {
+        problems = vec![cause];
     }
     let mut status =
         Status { processes, branches, followers, problems, losses: losses.unwrap_or_default(), bucket, report, remark };

@@ -5,14 +5,17 @@ use crate::daemon_kind::Kind;
 use crate::daemons::directory::Fault;
 use crate::daemons::{self, Daemon, State as DaemonState};
 use crate::follow::status::FollowerStatus;
+use crate::managed;
 use crate::safekeeper::disk::replace_command;
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::safekeeper::survey::{Survey, damaged_copies};
 use crate::settings::safekeepers;
 use crate::{connstr, pageserver, process_monitor, processes, time};
+use ironpage_agent::machine::deposed;
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_agent::machine::{access, pending_restart, probe, service_files};
 use ironpage_agent_wire::METADATA;
+use ironpage_auth::Denied;
 use ironpage_auth::renewal::NOTICE;
 use ironpage_auth::token;
 use ironpage_endpoint::api::Member;
@@ -143,6 +146,17 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
             vec![Problem::new(daemon.name(), format!("does not answer ({why})"), way_out)]
         }
     }
+}
+
+/// A state in which the host has a wrong picture of the cluster, so that the advice of all other problems could do harm.
+pub fn sole_cause(cluster: &Cluster, others: &[Problem]) -> Option<Problem> {
+    let (machine, refusal) = (cluster.machine(), format!("says: {})", Denied::Removed));
+    let is_refused = others.iter().any(|it| it.subject.starts_with(Kind::Safekeeper.name()) && it.what.ends_with(&refusal));
+    if deposed::check(&machine).is_err() || machine.manages_storage() && is_refused {
+        return Some(Problem::new("this machine", deposed::WHAT, deposed::WAY_OUT));
+    }
+    let file = cluster.roster_file().display().to_string();
+    managed::has_old_roster(cluster).then(|| Problem::new(file, managed::OLD_ROSTER, managed::GET_ROSTER))
 }
 
 /// Further advice for a safekeeper.

@@ -87,7 +87,7 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
         problems.push(Problem::new("machines", format!("cannot be listed: {error}"), "Run `ironpage restart`"));
         Vec::new()
     });
-    notes.extend(crowded_zone(&machine.roster).map(|zone| format!("zone {zone} has so many safekeepers that its loss would stop commits or starts. That needs three zones of about the same size")));
+    notes.extend(crowded_zone(&machine.roster).map(|zone| format!("zone {zone} has so many safekeepers that its loss would stop commits or starts. Give the cluster three zones of about the same size")));
     let tenants: Vec<_> = hosted::elsewhere(machine).into_iter().map(|endpoint| endpoint.tenant).collect();
     let outages = (!tenants.is_empty()).then(|| agent::ask(machine, async |agent| agent.outages(tenants).await).ok()).flatten();
     for (index, report) in all.iter().enumerate() {

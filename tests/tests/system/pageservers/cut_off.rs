@@ -52,6 +52,11 @@ fn a_pageserver_gets_no_tenant_without_safekeepers_bucket_etcd_or_its_port_for_p
     assert_eq!(cluster.json(&["pageserver", "rebalance", "--dry-run"])["moves"][0], serde_json::Value::Null);
     assert_eq!([owner(cluster, "main"), owner(cluster, "bucket")], [1, 1]);
     assert_says(&cluster.must_fail(1, &["tenant", "move", "main", "--to", "2", "--force"]), "cannot use the bucket");
+    network.drop_packets(&format!("tcp dport {}", site.store.endpoint().rsplit(':').next().unwrap()));
+    wait_until("both know of it", MINUTE, || {
+        cluster.json(&["pageserver", "list"])["pageservers"].to_string().matches("it cannot use the bucket").count() == 2
+    });
+    assert_says(&cluster.must_fail(1, &["pageserver", "drain", "1", "--force"]), "repair the store first");
     network.pass_packets();
     wait_healthy(cluster);
 

@@ -100,3 +100,19 @@ fn an_endpoint_stays_if_its_pageserver_does_not_take_its_unlogged_tables() {
     platform.start();
     assert_eq!(platform.sql(&project.uri, "table u"), "1");
 }
+
+#[test]
+fn a_removal_first_moves_the_unlogged_tables_that_a_sleeping_endpoint_has_left_there() {
+    let (platform, a) = with_compute("m-left");
+    let (cluster, project, host) = (&platform.cluster, platform.project("shop"), host(&platform));
+    platform.sql(&project.uri, "create unlogged table u as select 1");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    a.cluster.must(&["down"]);
+    platform.start();
+    machine(&platform, &format!("drain {host} --cancel"));
+    assert_says(&cluster.must_fail(1, &["machine", "drain", "a"]), "has the only copy");
+    a.cluster.must(&["up"]);
+    wait_healthy(cluster);
+    machine(&platform, "remove a");
+    assert_eq!(platform.sql(&project.uri, "table u"), "1");
+}

@@ -136,6 +136,7 @@ fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturb
     let mut session = platform.session(&c.through(platform, &project.uri));
     session.must("insert into t values (2)");
     assert_says(&refusal(old, "up"), "has been removed");
+    wait_for_problem(old, "is no longer the pageserver host");
     assert_says(&refusal(old, "init"), "has taken this one's place");
     let _d = join(new, "d", "safekeeper");
     wait_healthy(new);
@@ -193,10 +194,15 @@ fn a_lost_cluster_is_restored_on_new_machines() {
 fn damaged_lists_on_the_host_stop_no_daemon_and_init_gets_them_back() {
     let Servers { platform, b, .. } = &Servers::up("s-lists");
     let (cluster, dir) = (&platform.cluster, platform.cluster.dir.join("storage"));
-    let old = fs::read(dir.join("authority/machines.json")).unwrap();
+    let [old, old_roster] = ["authority/machines.json", "roster"].map(|name| fs::read(dir.join(name)).unwrap());
     run(cluster, "safekeeper replace 3");
     let roster = fs::read(dir.join("roster")).unwrap();
     wait_healthy(cluster);
+    fs::write(dir.join("roster"), old_roster).unwrap();
+    assert_eq!(items(&cluster.json(&["status"])["problems"]).len(), 1);
+    for change in ["abandon 4 --yes", "remove 4", "replace 3"] {
+        assert_says(&refusal(cluster, &format!("safekeeper {change}")), "is an old copy");
+    }
     fs::write(dir.join("roster"), "serial").unwrap();
     wait_for_problem(cluster, "`ironpage init` gets the list back");
     run(&b.cluster, "restart");
