@@ -117,6 +117,8 @@ pub enum Message {
     Configure(Box<ClusterSettings>),
     /// Asks for the settings that the machine has.
     Settings,
+    /// Asks for the assignments that the machine runs.
+    Awake,
     /// Starts an assignment once. A repetition updates it.
     Run(Box<Order>),
     Stop {
@@ -312,6 +314,14 @@ pub struct Assignment {
     pub key: Secret,
 }
 
+/// An assignment that a machine runs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Awake {
+    pub id: EndpointId,
+    pub assignment: Assignment,
+    pub placement: u32,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Order {
     pub definition: Definition,
@@ -344,6 +354,8 @@ pub struct Ending {
     pub warning: Option<String>,
     /// The start was given up, because the safekeepers know this placement number.
     pub later_placement: Option<u32>,
+    /// The machine has had a later assignment, with this serial. So the scheduler has an old record, or its clock has gone back.
+    pub later_serial: Option<u64>,
     /// Only this machine has its unlogged tables, because the pageserver has not taken them.
     pub has_only_copy: bool,
     /// The scheduler sets this if the start has failed, because another machine may do better.

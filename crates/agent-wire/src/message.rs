@@ -1,6 +1,6 @@
 //! Requests to the agent, and its answers. Every request can be repeated without harm.
 
-use crate::machines::{ClusterSettings, Freshness, MachineReport, Progress, Relay, Survey, Ticket};
+use crate::machines::{Awake, ClusterSettings, Freshness, MachineReport, Progress, Relay, Survey, Ticket};
 use crate::{Definition, EndpointId, Pool};
 use ironpage_storage_api::catalog::{Catalog, Role};
 use serde::{Deserialize, Serialize};
@@ -101,6 +101,7 @@ pub enum Answer {
 
     Joined(Box<ClusterSettings>),
     Survey(Box<Survey>),
+    Awake(Vec<Awake>),
     /// `None` if the machine does not have that assignment.
     Progress(Option<Box<Progress>>),
     Role(Option<Role>),

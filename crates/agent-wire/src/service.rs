@@ -61,6 +61,9 @@ pub struct Settings {
     pub load_balancers: Vec<ipnet::IpNet>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Upstream>,
+    /// The control plane only: the id of tenant main, which marks its tables. Without it, the control plane asks the pageserver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
 }
 
 /// Where the API server of a joined machine sends its clients, and that machine's id.

@@ -1,7 +1,7 @@
 //! The thread of an endpoint that is awake. It chooses a machine, and then is the endpoint's `worker` or its `delegate`.
 
 use crate::delegate::{self, Order};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, note_serial};
 use crate::fleet::Wishes;
 use crate::mutex::lock;
 use crate::worker::{self, Worker};
@@ -57,6 +57,7 @@ fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
             record.placement = later.map_or(record.placement, |later| later.saturating_add(1));
         })?;
         match ending {
+            Some(Ending { later_serial: Some(serial), .. }) => note_serial(serial),
             Some(ending) if later.is_none() && ending.was_never_ready && !ending.has_only_copy && first_failure.is_none() => {
                 log::write(
                     Level::Warn,

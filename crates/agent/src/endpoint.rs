@@ -377,10 +377,17 @@ impl Endpoint {
     }
 }
 
+static LAST_SERIAL: Mutex<u64> = Mutex::new(0);
+
+/// Makes the next assignments later ones than this.
+pub fn note_serial(serial: u64) {
+    let mut last = lock(&LAST_SERIAL);
+    *last = serial.max(*last);
+}
+
 /// The serial comes from the clock, so it also grows if the record was lost.
 fn new_assignment(machine: MachineId) -> ironpage_endpoint::Result<Assignment> {
-    static LAST: Mutex<u64> = Mutex::new(0);
-    let (now, mut last) = (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(), lock(&LAST));
-    *last = (*last + 1).max(now.as_micros() as u64);
+    let (now, mut last) = (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(), lock(&LAST_SERIAL));
+    *last = last.saturating_add(1).max(now.as_micros() as u64);
     Ok(Assignment { machine, serial: *last, key: Secret(secrets::hex(&secrets::random_bytes()?)) })
 }

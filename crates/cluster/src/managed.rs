@@ -27,6 +27,14 @@ pub(crate) fn plan(machine: &Machine) -> Result<Option<Plan>> {
     Ok(machine.manages_storage().then(|| Registry::read(machine)).transpose()?.and_then(|registry| registry.storage))
 }
 
+pub(crate) const GET_SUCCESSOR: &str = "Let another machine join with the role safekeeper, which then takes its place";
+
+/// The safekeepers of removed machines that have no successor yet.
+pub(crate) fn lost_safekeepers(machine: &Machine) -> impl Iterator<Item = u64> {
+    let lost = plan(machine).ok().flatten().map(|plan| plan.lost).unwrap_or_default();
+    machine.roster.safekeepers.iter().filter(move |line| !line.is_leaving && lost.contains(&line.id.0)).map(|line| line.id.0)
+}
+
 pub(crate) const OLD_ROSTER: &str = "is an old copy, and the pageservers use a later one";
 pub(crate) const GET_ROSTER: &str = "`ironpage init` gets the list back from the other machines";
 

@@ -310,6 +310,8 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
     if is_first {
         managed::wait_for_machines(&cluster.machine(), signals)?;
     }
+    // Without its list of machines, the host has not started its safekeeper, and reaches no other machine.
+    managed::plan(&cluster.machine())?;
     match shortfall {
         Some(shortfall) => Err(Error::MajorityLost(shortfall.in_words(&cluster))),
         None => recover::verdict(&unrecovered).map(|()| cluster),

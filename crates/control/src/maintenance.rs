@@ -24,7 +24,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(3600);
 const PASSWORDS_MAX: i64 = 1000;
 
 pub async fn run(app: &Arc<App>) -> Infallible {
-    let (mut cluster, mut pause) = (None, CLAIM_PAUSE_FIRST);
+    let (mut cluster, mut pause) = (app.settings.cluster.clone(), CLAIM_PAUSE_FIRST);
     loop {
         let error = match claim(app, &mut cluster).await {
             Err(error) => error,

@@ -94,6 +94,11 @@ impl Survey {
         self.report(node).is_some_and(|report| report.cut_off.is_none() && !(report.is_store_failing && is_store_up))
     }
 
+    fn lacks_only_store(&self, node: NodeId) -> bool {
+        let is_open = self.map.pageserver(node).is_some_and(|row| !row.is_draining) && !self.is_full(node);
+        is_open && !self.is_connected(node) && self.report(node).is_some_and(|report| report.cut_off.is_none())
+    }
+
     fn can_receive(&self, node: NodeId) -> bool {
         self.is_connected(node) && !self.is_full(node)
     }
@@ -108,6 +113,10 @@ impl Survey {
             1 if self.map.pageservers().all(|it| !it.is_draining && !self.is_full(it.id)) => {
                 "no other pageserver can take tenants, because the cluster has only one: run `ironpage pageserver add`".into()
             }
+            _ if let Some(id) = self.reports.keys().find(|id| self.lacks_only_store(**id)) => format!(
+                "no other pageserver can take tenants now, because pageserver {id} cannot use the bucket or etcd: repeat the command \
+                 once `ironpage pageserver list` shows no problem. Moves that are ordered go on"
+            ),
             _ => "no other pageserver can take tenants, because each is cut off, silent, draining or full: see `ironpage pageserver list`"
                 .into(),
         })

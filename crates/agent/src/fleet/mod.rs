@@ -17,7 +17,7 @@ use crate::machine::settings::Machine;
 use crate::machine::{deposed, host, launch, member, probe, service_files};
 use crate::mutex::lock;
 use ironpage_agent_wire::link;
-use ironpage_agent_wire::machines::{MachineId, MachineReport, Message, Relay, Survey};
+use ironpage_agent_wire::machines::{Awake, MachineId, MachineReport, Message, Relay, Survey};
 use ironpage_agent_wire::{Answer, Connections, EndpointId, Proxies};
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::{Error, Result};
@@ -83,6 +83,16 @@ impl Fleet {
             self.note(entry, survey_of(machine, &registry, &scheduler, entry));
             None::<()>
         });
+    }
+
+    /// The assignments that run on the joined machines that answer.
+    pub fn awake(&self) -> Vec<Awake> {
+        let (Some(registry), Some(scheduler)) = ({ self.view().registry.clone() }, self.scheduler()) else { return Vec::new() };
+        let ask = |entry: &Entry| match scheduler.call(entry, Message::Awake, SURVEY_PATIENCE) {
+            Ok(Answer::Awake(all)) => Some(Vec::from_iter(all.into_iter().filter(|it| it.assignment.machine == entry.id))),
+            _ => None,
+        };
+        probe::each(&registry.machines, ask).concat()
     }
 
     pub fn tend_storage(&self, machine: &Machine) {

@@ -4,7 +4,6 @@ use crate::machine::registry::Registry;
 use crate::machine::settings::Machine;
 use crate::machine::storage::orders;
 use crate::machine::storage::plan::{Duty, Plan, Stage};
-use ironpage_agent_wire::machines::MachineId;
 use ironpage_endpoint::api::Api;
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::{Error, Result};
@@ -95,8 +94,7 @@ fn tend_map(machine: &Machine, plan: &Plan) -> Result<()> {
 
 /// A pageserver without a copy of the map would take all tenants, so a new host lets another one do this.
 fn fill(machine: &Machine, plan: &Plan, has_copy: bool) -> Result<()> {
-    let others = plan.sites.iter().filter(|site| site.machine != MachineId::HOST).filter_map(|site| site.pageserver);
-    let others = Vec::from_iter(others.filter(|duty| duty.stage == Stage::Listed));
+    let others = plan.joined_pageservers();
     if has_copy || others.is_empty() {
         // Until its pageserver has the new CA, it would find the map intact in the earlier etcd.
         let in_use = orders::read(&orders::path_of(machine, "etcd_ca")?)?;
@@ -105,10 +103,7 @@ fn fill(machine: &Machine, plan: &Plan, has_copy: bool) -> Result<()> {
         }
         return api(machine).rebuild_map().map(drop);
     }
-    let rebuilds = |duty: &Duty| {
-        let address = SocketAddr::new(duty.address.ip(), duty.address.port().saturating_add(1));
-        Api::with_patience(Peer { name: format!("pageserver-{}", duty.id), address }, API_PATIENCE).rebuild_map().is_ok()
-    };
+    let rebuilds = |peer: &Peer| Api::with_patience(peer.clone(), API_PATIENCE).rebuild_map().is_ok();
     Err(Error::Refused(match others.iter().any(rebuilds) {
         true => "this machine's pageserver has not read it. `ironpage up` starts that one".into(),
         false => "no pageserver with a copy can write it. If they are all lost, run `ironpage pageserver rebuild-map`".into(),

@@ -89,6 +89,8 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
         let of_api = machine.member.as_ref().filter(|_| service == Service::Control);
         let settings = Settings {
             upstream: of_api.map(|member| Upstream { relay: member.scheduler(), machine: member.cluster.id }),
+            cluster: (service == Service::Control && of_api.is_none() && !machine.is_new)
+                .then(|| machine.main_tenant.to_string()),
             listen,
             user: service.user(machine)?.ids(),
             url: control.url(),

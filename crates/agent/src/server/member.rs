@@ -7,7 +7,7 @@ use crate::machine::member::Member;
 use crate::machine::service_files;
 use crate::mutex::lock;
 use crate::{outages, runs, wakeup};
-use ironpage_agent_wire::machines::{self, Call, ClusterSettings, Ending, Message, Order, Progress, Survey};
+use ironpage_agent_wire::machines::{self, Awake, Call, ClusterSettings, Ending, Message, Order, Progress, Survey};
 use ironpage_agent_wire::{Answer, Code, EndpointId, Refusal, Request, State, link};
 use ironpage_endpoint::log::{self, Level};
 use std::collections::BTreeSet;
@@ -99,6 +99,9 @@ impl Server {
             Message::Survey => Answer::Survey(self.survey()?.into()),
             Message::Configure(settings) => self.configure(*settings).map(done)?,
             Message::Settings => Answer::Joined(self.member()?.cluster.into()),
+            Message::Awake => Answer::Awake(self.all().iter().filter_map(|endpoint| awake(endpoint)).collect()),
+            Message::Run(order) if let Some(ended) = self.overtaken(&order.definition.id, order.assignment.serial)? => ended,
+            Message::Stop { id, serial } if let Some(ended) = self.overtaken(&id, serial)? => ended,
             Message::Run(order) => Answer::Progress(Some(progress(&*self.run(*order)?)?.into())),
             Message::Stop { id, serial } => {
                 let endpoint = self.find(Role::Control, &id).ok().filter(|endpoint| {
@@ -141,6 +144,18 @@ impl Server {
         Ok(Survey { awake: self.all().iter().filter_map(assigned).collect(), ..survey })
     }
 
+    /// The answer about an assignment after which this machine has had another. It counts as ended once that one has.
+    fn overtaken(&self, id: &EndpointId, serial: u64) -> Answered<Option<Answer>> {
+        let Ok(endpoint) = self.find(Role::Control, id) else { return Ok(None) };
+        let Some(later) = endpoint.record().assignment.filter(|it| it.serial > serial) else { return Ok(None) };
+        let runs = endpoint.wait_while(endpoint.life(), CHANGE_PATIENCE, |life| life.has_worker()).has_worker();
+        let mut progress = progress(&endpoint)?;
+        progress.report.state = if runs { State::Suspending } else { State::Suspended };
+        progress.ending =
+            Ending { later_serial: Some(later.serial), has_only_copy: progress.ending.has_only_copy, ..Ending::default() };
+        Ok(Some(Answer::Progress(Some(progress.into()))))
+    }
+
     fn configure(&self, mut cluster: ClusterSettings) -> Answered<()> {
         let (_one_at_a_time, present) = (lock(&self.configuring), self.member()?.cluster);
         if cluster.edition < present.edition {
@@ -179,10 +194,7 @@ impl Server {
         }
         let present = endpoint.record().assignment;
         if present.as_ref().is_some_and(|present| present.serial > assignment.serial) {
-            return Err(Refusal::new(
-                Code::Failed,
-                format!("it has a later order for endpoint {id}. Check the clock of the pageserver host"),
-            ));
+            return Err(Refusal::new(Code::Unavailable, format!("it has a later order for endpoint {id}")));
         }
         let is_new = present.as_ref() != Some(&assignment);
         if is_new {
@@ -228,6 +240,11 @@ impl Server {
         }
         is_done.then_some(()).ok_or(Refusal::new(Code::Unavailable, "other endpoints still run"))
     }
+}
+
+fn awake(endpoint: &Endpoint) -> Option<Awake> {
+    let life = Some(endpoint.life()).filter(|life| life.has_worker())?;
+    Some(Awake { id: life.record.id().clone(), assignment: life.record.assignment.clone()?, placement: life.record.placement })
 }
 
 /// Returns whether the endpoint has this assignment.

@@ -1,6 +1,7 @@
 //! Answers the requests of the proxy, the control plane and the relay, each in a thread of its own.
 
 mod access;
+mod adoption;
 mod member;
 mod numbers;
 mod scheduling;
@@ -12,14 +13,13 @@ use crate::machine::settings::Machine;
 use crate::mutex::lock;
 use crate::provisioner::Provisioner;
 use crate::record::{NUMBERS, Record};
-use crate::{pgbouncer, quota, runs, ticket, wakeup};
+use crate::{quota, runs, ticket, wakeup};
 use ironpage_agent_wire::link::LINE_BYTES_MAX;
-use ironpage_agent_wire::machines::{self, Freshness, MachineId, Message, Resources, Ticket};
+use ironpage_agent_wire::machines::{self, Freshness, MachineId, Message, Ticket};
 use ironpage_agent_wire::{
     Admission, Answer, Code, Counts, Definition, EndpointId, Gate, Keeps, ProxyCounts, Range, Refusal, Request, Size, State,
     Target,
 };
-use ironpage_endpoint::commands;
 use ironpage_endpoint::log::{self, Level};
 use ironpage_layout::Major;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -87,11 +87,7 @@ pub fn begin(provisioner: Provisioner, machine: &Machine, groups: Option<Cgroup>
             }
         }
     }
-    for (id, endpoint) in &endpoints {
-        if let Err(error) = adopt(endpoint) {
-            log::write(Level::Error, &format!("endpoint {id}: {error}"));
-        }
-    }
+    adoption::adopt_all(&context, &endpoints);
     let (endpoints, next_number) = (Mutex::new(endpoints), Mutex::new(next_number));
     let (creating_tenant, proxy_counts, contact, configuring, numbers, acceptor) = Default::default();
     let server = Arc::new(Server {
@@ -132,21 +128,6 @@ fn watch_machines(server: &Server) {
         }
         std::thread::sleep(SURVEY_EVERY);
     }
-}
-
-/// Takes over an endpoint that an earlier agent left running, or cleans up after it.
-fn adopt(endpoint: &Arc<Endpoint>) -> Answered<()> {
-    let (specification, record, context) = (endpoint.specification()?, endpoint.record(), &endpoint.context);
-    let elsewhere = record.elsewhere().filter(|_| !context.is_member).map(|assignment| assignment.machine);
-    if let Some(machine) = elsewhere.or(commands::runs(&specification.paths).then_some(MachineId::HOST)) {
-        context.fleet.view().promises.insert(record.id().clone(), (machine, Resources::minimum_of(record.definition.size)));
-        return wakeup::begin(endpoint, &mut endpoint.life());
-    }
-    if record.assignment.is_some() && !context.is_member {
-        endpoint.save(|record| record.end_assignment(ironpage_endpoint::has_only_copy(&specification.paths))).map_err(refusal)?;
-    }
-    endpoint.keep_snapshot(&specification);
-    pgbouncer::stop(&specification.paths).and_then(|()| endpoint.group().map_or(Ok(()), |group| group.remove())).map_err(refusal)
 }
 
 /// Starts the endpoints that have work of their own: at once, and again some time after each failure.

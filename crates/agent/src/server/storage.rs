@@ -61,8 +61,10 @@ impl Server {
         }
         // On a full disk, a log stays as it is.
         let _ = log::keep_short(&daemons::runner(machine, Kind::Etcd).log);
-        if applied.as_ref().and_then(|it| it.pageserver.as_ref()) != all.settings.pageserver.as_ref() {
-            all.reload_pageserver()?;
+        if applied.as_ref().and_then(|it| it.pageserver.as_ref()) != all.settings.pageserver.as_ref()
+            && !all.reload_pageserver()?
+        {
+            return done;
         }
         done.map(|()| *applied = Some(all.settings.clone()))
     }

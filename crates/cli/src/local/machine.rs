@@ -55,7 +55,9 @@ pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
             output::answer(Format::of(*json), &report, || format!("machine {name} is in service again"))
         }
         Command::Drain { name, force, no_wait, json, .. } => {
+            progress::line("checking the machines first; until the drain is ordered, Ctrl-C may leave it undone");
             let begun = machines::begin_drain(&cluster, name, how(force))?;
+            progress::line("the drain is ordered, and goes on without this command");
             let report = if *no_wait { begun } else { machines::wait_for_drain(&cluster, name, how(force))? };
             let state = if report.movable() == 0 { "drained" } else { "draining" };
             output::answer(Format::of(*json), &report, || {

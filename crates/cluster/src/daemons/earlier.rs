@@ -18,7 +18,7 @@ impl Earlier {
     /// The first such safekeeper, writing endpoint or follower.
     pub fn find(cluster: &Cluster) -> Result<Option<Earlier>> {
         let found = |what: String| Ok(Some(Earlier { what, remedy: RESTART_ALL.into() }));
-        // Those releases could not run on several machines.
+        // Releases without memberships could not run on several machines.
         for daemon in daemons::safekeepers(cluster).into_iter().filter(|daemon| !daemon.is_elsewhere()) {
             // A new safekeeper may run for a moment before it has written the file, but it does not answer until then.
             if daemon.fault().is_none()

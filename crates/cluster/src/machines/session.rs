@@ -12,8 +12,9 @@ use ironpage_agent_wire::machines::{MachineId, Message, Secret};
 use ironpage_agent_wire::{link, tunnel};
 use ironpage_auth::credentials::{AUTHORITIES, TOKEN};
 use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::interrupts;
 use ironpage_endpoint::process::Process;
-use ironpage_endpoint::sys::Signals;
+use ironpage_endpoint::sys::Woken;
 use ironpage_layout::TenantId;
 use ironpage_storage_client::transport;
 use serde::de::DeserializeOwned;
@@ -192,7 +193,7 @@ pub fn run_client(member: &Member, tenant: &str, branch: &str, command: &mut Com
     connstr::connect_at(command, dir.path(), 5432, connstr::USER);
     let mut child = command.spawn().at("run", command.get_program().as_ref())?;
     // Ctrl-C is for the client, which then opens another connection to cancel its statement.
-    let _signals = Signals::catch(&[libc::SIGINT]);
+    let signals = interrupts::catch()?;
     std::thread::spawn(move || {
         for client in listener.incoming().map_while(io::Result::ok) {
             match connect() {
@@ -201,6 +202,16 @@ pub fn run_client(member: &Member, tenant: &str, branch: &str, command: &mut Com
             }
         }
     });
+    if let Some(client) = Process::of(child.id().cast_signed()).and_then(|process| process.hold()) {
+        loop {
+            match signals.wait(Some(&client), Duration::from_secs(3600)) {
+                Woken::ProcessEnded => break,
+                Woken::Signal(libc::SIGINT) | Woken::Timeout => {}
+                // It can only fail because the client has ended.
+                Woken::Signal(other) => _ = client.signal(other),
+            }
+        }
+    }
     Ok(child.wait().at("run", command.get_program().as_ref())?)
 }
 

@@ -44,7 +44,13 @@ pub(crate) fn check_etcd(urls: &str) -> Result<()> {
 }
 
 /// Asks the running pageserver of this machine that has the newest copy of the map, because only a copy names the other pageservers.
+/// A pageserver without a copy would take all tenants, so such a host asks a joined machine's.
 pub fn rebuild_map(cluster: &Cluster) -> Result<Rebuilt> {
+    let plan = cluster.map().is_none().then(|| managed::plan(&cluster.machine())).transpose()?.flatten();
+    let mut joined = plan.map(|plan| plan.joined_pageservers()).unwrap_or_default().into_iter();
+    if let Some(peer) = joined.find(|peer| Api::with_patience(peer.clone(), ANSWER_TIMEOUT).check_map().is_ok()) {
+        return Ok(Api::new(peer).rebuild_map()?);
+    }
     let answers = |daemon: &daemons::Daemon| matches!(daemon.state(ANSWER_TIMEOUT), Ok(State::Running(..)));
     let running = daemons::local_pageservers(cluster).into_iter().filter(answers);
     let newest = running.rev().max_by_key(|daemon| copy_of_map(&daemon.dir).map(|map| map.version));

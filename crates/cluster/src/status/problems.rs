@@ -134,6 +134,15 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
         DaemonState::Running(_, reply) | DaemonState::Elsewhere(Ok(reply)) => {
             reply.troubles.iter().map(|trouble| of_reported(daemon, trouble)).collect()
         }
+        DaemonState::Elsewhere(Err(why)) if cluster.machine().manages_storage() => {
+            let way_out = match daemon.kind == Kind::Safekeeper
+                && managed::lost_safekeepers(&cluster.machine()).any(|id| id == daemon.id)
+            {
+                true => managed::GET_SUCCESSOR.into(),
+                false => format!("Check the network, and run `ironpage status --local` on its machine{if_broken}"),
+            };
+            vec![Problem::new(daemon.name(), format!("does not answer ({why})"), way_out)]
+        }
         DaemonState::Elsewhere(Err(why)) => {
             let if_running = match daemon.kind {
                 Kind::Pageserver => format!(". If it runs, check that {} is the right `advertise`", daemon.peer.address.ip()),

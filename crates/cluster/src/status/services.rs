@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::control::agent;
 use crate::control::health::{self, ControlClient};
 use crate::error::Result;
-use crate::processes;
+use crate::{managed, processes};
 use ironpage_agent::machine::hosted;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
@@ -88,6 +88,10 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
         Vec::new()
     });
     notes.extend(crowded_zone(&machine.roster).map(|zone| format!("zone {zone} has so many safekeepers that its loss would stop commits or starts. Give the cluster three zones of about the same size")));
+    notes.extend(
+        managed::lost_safekeepers(machine)
+            .map(|id| format!("safekeeper-{id} is on a removed machine. {}", managed::GET_SUCCESSOR)),
+    );
     let tenants: Vec<_> = hosted::elsewhere(machine).into_iter().map(|endpoint| endpoint.tenant).collect();
     let outages = (!tenants.is_empty()).then(|| agent::ask(machine, async |agent| agent.outages(tenants).await).ok()).flatten();
     for (index, report) in all.iter().enumerate() {

@@ -57,7 +57,8 @@ const GAUGES: [(Metric, &str); 5] = [
 #[utoipa::path(get, path = "/v1/health", tag = "server", responses((status = 200, description = "It is ready.", body = Health)))]
 pub async fn get_health(State(app): State<Arc<App>>) -> Result<Json<Health>> {
     app.db().await?.script("SELECT").await?;
-    crate::storage::ask_cluster(&app, |api| api.tenant(crate::storage::MAIN)).await?;
+    // Any other tenant may be on a pageserver that the control plane does not need.
+    crate::storage::ask_cluster(&app, |api| api.find_tenant(ironpage_agent_wire::METADATA)).await?;
     Ok(Json(Health { status: "ready".into() }))
 }
 

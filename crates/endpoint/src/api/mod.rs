@@ -157,6 +157,11 @@ impl Api {
         self.tell(Method::Post, "/v1/safekeepers/source", None)
     }
 
+    /// Fails unless the pageserver has a copy of the cluster map.
+    pub fn check_map(&self) -> Result<()> {
+        self.tell(Method::Get, "/v1/pageservers/map", None)
+    }
+
     pub fn rebuild_map(&self) -> Result<Rebuilt> {
         self.ask(Method::Post, "/v1/pageservers/rebuild-map", None)
     }

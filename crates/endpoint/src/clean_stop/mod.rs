@@ -182,10 +182,13 @@ impl Run<'_> {
 
 /// Repeats a transfer until the tenant has arrived at its new pageserver. Otherwise a start on another machine would lack the files.
 fn outlast_move(give_up: remote::GiveUp, mut transfer: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-    let began = Instant::now();
+    let (began, mut has_said) = (Instant::now(), false);
     loop {
         match transfer() {
             Err(error) if error.kind() == remote::MOVING && began.elapsed() < SENDING_MAX && give_up().is_none() => {
+                if !std::mem::replace(&mut has_said, true) {
+                    log::write(log::Level::Info, &format!("{WHAT} wait for the tenant's move"));
+                }
                 std::thread::sleep(MOVE_PAUSE)
             }
             done => return done,

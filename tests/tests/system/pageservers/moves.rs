@@ -113,12 +113,13 @@ fn an_endpoint_that_stops_during_a_move_leaves_its_unlogged_rows_with_the_new_pa
     store.inject(Fault::Slow(Duration::from_secs(3)).rule().keys_containing("/inventor"));
     cluster.must(&["tenant", "move", "main", "--to", "2", "--no-wait"]);
     wait_until("the owner uploads", MINUTE, || cluster.json(&["pageserver", "list"])["moves"][0]["step"] != "downloading");
+    let read_log = || fs::read_to_string(cluster.dir.join("logs/postgres-main.log")).unwrap();
     std::thread::scope(|scope| {
-        scope.spawn(|| cluster.must(&["endpoint", "stop", "main"]));
-        std::thread::sleep(Duration::from_secs(2));
+        let stop = scope.spawn(|| cluster.must(&["endpoint", "stop", "main"]));
+        wait_until("the stop meets the move", MINUTE, || read_log().contains("wait for the tenant's move") || stop.is_finished());
         store.heal();
     });
-    let log = fs::read_to_string(cluster.dir.join("logs/postgres-main.log")).unwrap();
+    let log = read_log();
     assert!(!log.contains("stay on this machine"), "{log}");
     fs::remove_dir_all(cluster.dir.join("endpoints/main")).unwrap();
     cluster.must(&["endpoint", "start", "main"]);

@@ -25,8 +25,6 @@ use std::time::Duration;
 /// The end of the reason why a safekeeper does not work.
 pub const LOST: &str = "is missing, empty or an outdated copy";
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
-/// SIGHUP ends a process that has not installed its handler yet.
-const HANGUP_AGE: Duration = Duration::from_secs(1);
 
 pub struct Daemons<'m> {
     machine: &'m Machine,
@@ -163,14 +161,12 @@ impl<'m> Daemons<'m> {
         Ok((runner.spawn(command)?, true))
     }
 
-    /// Has the pageserver read the addresses of etcd again.
-    pub fn reload_pageserver(&self) -> Result<()> {
-        if let Some(process) = runner(self.machine, Kind::Pageserver).process()? {
-            std::thread::sleep(HANGUP_AGE.saturating_sub(process.age().unwrap_or_default()));
-            // It can only fail because the process has ended.
-            process.hold().iter().for_each(|held| _ = held.signal(libc::SIGHUP));
-        }
-        Ok(())
+    /// Has the pageserver read the addresses of etcd again. Returns false if it is too young for that.
+    pub fn reload_pageserver(&self) -> Result<bool> {
+        let Some(process) = runner(self.machine, Kind::Pageserver).process()? else { return Ok(true) };
+        // SIGHUP ends a process that does not block it yet. A daemon does that before it starts a thread (io/src/signal.rs).
+        let is_ready = fs::read_dir(format!("/proc/{}/task", process.pid)).is_ok_and(|threads| threads.count() > 1);
+        Ok(is_ready && process.hold().is_some_and(|held| held.signal(libc::SIGHUP).is_ok()))
     }
 
     /// Why a daemon does not work.

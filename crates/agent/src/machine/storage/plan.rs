@@ -4,6 +4,7 @@ use crate::machine::ports::{ETCD_CLIENT_OFFSET, ETCD_PEER_OFFSET, PAGESERVER_OFF
 use ironpage_agent_wire::machines::{MachineId, Role, Secret};
 use ironpage_layout::NodeId;
 use ironpage_layout::members::{MEMBERS_MAX, Roster, Safekeeper, Zone};
+use ironpage_storage_client::Peer;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -118,6 +119,16 @@ impl Plan {
 
     pub fn site_of(&self, role: Role, id: u64) -> Option<&Site> {
         self.sites.iter().find(|site| site.duties().any(|(has, duty)| (has, duty.id) == (role, id)))
+    }
+
+    /// The HTTP APIs of the joined machines' pageservers that the cluster map has.
+    pub fn joined_pageservers(&self) -> Vec<Peer> {
+        let all = self.sites.iter().filter(|site| site.machine != MachineId::HOST).filter_map(|site| site.pageserver);
+        let api = |Duty { id, address, .. }| Peer {
+            name: format!("pageserver-{id}"),
+            address: SocketAddr::new(address.ip(), address.port().saturating_add(1)),
+        };
+        all.filter(|duty| duty.stage == Stage::Listed).map(api).collect()
     }
 
     /// Gives a site the daemon with the id `found`, if the cluster has that at its address, and otherwise a new one. `listed` are the

@@ -100,7 +100,7 @@ fn a_forced_removal_ends_the_sessions_that_hang_on_a_frozen_machine() {
     machine(&platform, &format!("drain {} --cancel", host(&platform)));
     let [relay, postmaster] = ["relay", &project.endpoint].map(|name| a.pid(name).unwrap());
     freeze(postmaster);
-    wait_for_problem(&platform.cluster, "Run `ironpage status` on machine a");
+    wait_for_problem(&platform.cluster, "Run `ironpage status --local` on machine a");
     wait_for_problem(&a.cluster, &format!("kill -CONT {postmaster}"));
     signal(postmaster, libc::SIGCONT);
     freeze(relay);
@@ -149,4 +149,30 @@ fn a_wake_up_waits_for_the_only_copy_of_its_unlogged_tables_and_leaves_a_machine
     let log = a.cluster.dir.join(format!("logs/postgres-{}.log", project.endpoint));
     fs::remove_file(&log).and_then(|()| fs::create_dir(&log)).unwrap();
     assert_eq!([platform.sql(&project.uri, "table u"), machine_of(&platform, &project)], ["1", &host]);
+}
+
+#[test]
+fn an_old_copy_of_a_record_ends_no_session_and_blocks_no_login() {
+    let (platform, _a) = with_compute("m-old");
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    let record = cluster.dir.join(format!("control/endpoints/{}.json", project.endpoint));
+    platform.sql(&project.uri, "create unlogged table u as select 1");
+    let awake = fs::read(&record).unwrap();
+    platform.suspend(&project);
+    let asleep = fs::read(&record).unwrap();
+    let put_back = |old: &[u8]| {
+        cluster.kill(&cluster.nth("agent", 0));
+        fs::write(&record, old).unwrap();
+        platform.start();
+    };
+    let mut session = platform.session(&project.uri);
+    let started = session.must(STARTED);
+    for old in [&awake, &asleep] {
+        put_back(old);
+        assert_eq!([platform.sql(&project.uri, STARTED), session.must(STARTED)], [&*started; 2]);
+    }
+    platform.suspend(&project);
+    put_back(&awake);
+    assert_eq!(platform.sql(&project.uri, "table u"), "1");
+    wait_healthy(cluster);
 }

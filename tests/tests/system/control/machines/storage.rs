@@ -6,7 +6,7 @@ use super::{Joined, MINUTE, host, machine_of};
 use crate::bucket::{assert_says, items};
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, Platform, Project, wait_until};
+use ironpage_tests::{Cluster, Platform, Project, signal, wait_until};
 use std::fs;
 use std::process::Command;
 
@@ -76,6 +76,8 @@ fn no_commit_is_lost_with_a_disk_or_with_a_whole_machine() {
     power_off(&c.cluster);
     run(cluster, "machine remove c --force");
     platform.sql(&project.uri, "insert into t values (3)");
+    wait_for_problem(cluster, "Let another machine join");
+    assert_says(&cluster.json(&["status"]).to_string(), "safekeeper-3 is on a removed machine");
     let _d = join(cluster, "d", "all");
     wait_healthy(cluster);
     assert_eq!(daemons(platform)[1..], ["safekeeper-4 pageserver-2 etcd", "safekeeper-5 pageserver-4 etcd"]);
@@ -211,7 +213,7 @@ fn damaged_lists_on_the_host_stop_no_daemon_and_init_gets_them_back() {
     wait_for_problem(cluster, "has an old list of machines");
     assert_eq!(daemons(platform)[2], "safekeeper-4 pageserver-3 etcd");
     fs::remove_file(dir.join("authority/machines.json")).unwrap();
-    assert_says(&refusal(cluster, "machine invite"), "`ironpage init` gets the present one");
+    ["machine invite", "up"].iter().for_each(|line| assert_says(&refusal(cluster, line), "`ironpage init` gets the present one"));
     run(cluster, "init");
     wait_healthy(cluster);
     assert_eq!((fs::read(dir.join("roster")).unwrap(), &*daemons(platform)[2]), (roster, "safekeeper-4 pageserver-3 etcd"));
@@ -234,4 +236,28 @@ fn two_lost_disks_are_abandoned_with_all_commits_of_the_survivor() {
     wait_healthy(cluster);
     assert_eq!(platform.sql(&project.uri, "insert into t values (3); table t"), "1\n3");
     assert_eq!(cluster.must(&["psql", "--", "-Atc", "table t"]).trim(), "2");
+}
+
+#[test]
+fn the_api_needs_no_tenant_but_its_own_and_an_empty_host_takes_none_at_a_rebuild() {
+    let Servers { platform, b, c, .. } = &Servers::up("s-others");
+    let cluster = &platform.cluster;
+    [("main", 3), ("control", 2)].into_iter().for_each(|(tenant, to)| move_to(cluster, tenant, to));
+    let pageserver = c.pid("pageserver").unwrap();
+    signal(pageserver, libc::SIGSTOP);
+    assert_eq!(platform.request("GET", "/v1/health", &[], "").status, 200);
+    signal(pageserver, libc::SIGCONT);
+
+    for machine in [cluster, &b.cluster, &c.cluster] {
+        run(machine, "down");
+        fs::remove_dir_all(machine.dir.join("storage/etcd")).unwrap();
+    }
+    fs::remove_dir_all(cluster.dir.join("storage/pageserver")).unwrap();
+    [b, c].iter().for_each(|machine| drop(machine.cluster.ironpage(&["up"])));
+    cluster.ironpage(&["up"]);
+    let rebuilt = cluster.json(&["pageserver", "rebuild-map"]);
+    assert_eq!(rebuilt["pageservers"], 3, "{rebuilt}");
+    platform.start();
+    let listing = cluster.json(&["pageserver", "list"]);
+    assert_eq!(Vec::from_iter(items(&listing["pageservers"]).iter().map(|row| &row["tenants"])), [0, 1, 1], "{listing}");
 }
