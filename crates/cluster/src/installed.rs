@@ -32,8 +32,10 @@ pub fn check_safekeepers(cluster: &Cluster) -> Result<()> {
     if answering > all / 2 {
         return Ok(());
     }
+    let step =
+        if cluster.machine().manages_storage() { "run `ironpage up`" } else { "check `systemctl status ironpage-safekeeper`" };
     Err(Error::Refused(format!(
-        "{answering} of the {all} safekeepers in {} answer, and a majority is needed: check `systemctl status ironpage-safekeeper` on \
+        "{answering} of the {all} safekeepers in {} answer, and a majority is needed: {step} on \
          their machines",
         cluster.roster_file().display()
     )))

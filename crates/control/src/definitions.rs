@@ -7,7 +7,7 @@
 use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::store::rows;
-use crate::{fault, settings};
+use crate::{fault, settings, storage};
 use ironpage_agent_wire::{self as wire, Adoption, Definition, EndpointId, Gate, Ownership, Pool, Range, Size};
 use ironpage_control_api::PoolMode;
 use std::collections::BTreeMap;
@@ -63,6 +63,19 @@ pub async fn reconcile(app: &Arc<App>) -> Result<usize> {
         }
     }
     failure.map_or(Ok(sent), Err)
+}
+
+/// Removes the agent's endpoints that have neither a row nor a branch. An old copy of its records brings such ones back.
+pub async fn remove_deleted(app: &Arc<App>) -> Result<()> {
+    let mut unknown = defined(app).await?;
+    let known: Vec<String> = app.store.session().await?.column("SELECT id FROM endpoints", &[]).await?;
+    known.iter().map(String::as_str).chain([wire::METADATA]).for_each(|id| _ = unknown.remove(id));
+    for Definition { id, tenant, branch, .. } in unknown.into_values() {
+        if storage::ask_cluster(app, move |api| api.find_branch(&tenant, &branch)).await?.is_none() {
+            app.agent.remove(&id).await?;
+        }
+    }
+    Ok(())
 }
 
 /// What the agent has, by id.

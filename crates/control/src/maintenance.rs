@@ -104,8 +104,19 @@ async fn delete_expired(app: &App, seen: &rows::Branch) -> Result<()> {
 }
 
 async fn keep_reconciled(app: &Arc<App>, mut is_reconciled: bool) -> Infallible {
+    let series = async || app.agent.number().await.ok().flatten().map(|number| number.series);
+    let mut known = series().await;
     loop {
-        sleep(if is_reconciled { RECONCILE_EVERY } else { 5 * TICK }).await;
+        if is_reconciled && let Err(error) = definitions::remove_deleted(app).await {
+            log::write(Level::Warn, &format!("cannot remove deleted endpoints from the agent: {error}"));
+        }
+        // An agent that has restarted may have found old or damaged records.
+        let restart = async {
+            while series().await.is_none_or(|now| known.replace(now) == Some(now)) {
+                sleep(TICK).await;
+            }
+        };
+        let _ = tokio::time::timeout(if is_reconciled { RECONCILE_EVERY } else { 5 * TICK }, restart).await;
         is_reconciled = reconcile(app).await;
     }
 }

@@ -140,7 +140,7 @@ pub fn begin_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineR
     }
     storage::site(cluster, name)?.iter().try_for_each(|site| storage::drain(cluster, site, how, Wait::No))?;
     let begun = change_policy(cluster, name, |policy| policy.drain = Some(how))?;
-    if begun.load.is_none() && report.movable() > 0 {
+    if how == Drain::Forced && begun.load.is_none() && report.movable() > 0 {
         progress::line(&format!("warning: the endpoints that were awake on machine {name} lose their unlogged tables"));
     }
     Ok(begun)
