@@ -25,6 +25,8 @@
 #include "utils/wait_event.h"
 
 #define CONNECT_TIMEOUT_MS	5000
+/* After each such silence, a process looks whether its pageserver has failed. */
+#define DETOUR_AFTER_MS		400
 /* Room for a hello with the longest token. */
 #define HELLO_BYTES_MAX		(8192 + 256)
 /* The daemon does not accept our token (ErrorCode::Denied). */
@@ -148,6 +150,14 @@ remaining_ms(TimestampTz deadline)
 	return TimestampDifferenceMilliseconds(GetCurrentTimestamp(), deadline);
 }
 
+/* Returns false if there is no point in waiting any longer. */
+static bool
+wait_for_server(int events, TimestampTz deadline)
+{
+	return wait_for(events, Min(remaining_ms(deadline), DETOUR_AFTER_MS)) ||
+		(remaining_ms(deadline) > 0 && !ironpage_detour_has_failed(ironpage_connection_address()));
+}
+
 static bool
 send_bytes(const uint8 *bytes, uint32 length, TimestampTz deadline)
 {
@@ -165,7 +175,7 @@ send_bytes(const uint8 *bytes, uint32 length, TimestampTz deadline)
 			continue;
 		if (errno != EAGAIN && errno != EWOULDBLOCK)
 			return trouble("could not send: %s", strerror(errno));
-		if (!wait_for(WL_SOCKET_WRITEABLE, remaining_ms(deadline)) && remaining_ms(deadline) <= 0)
+		if (!wait_for_server(WL_SOCKET_WRITEABLE, deadline))
 			return trouble("it accepts no request");
 	}
 	return true;
@@ -212,7 +222,7 @@ receive_bytes(uint8 *bytes, uint32 room, TimestampTz deadline)
 			/* The postmaster waits for the janitor, and nobody needs what the janitor asks for any more. */
 			if (ShutdownRequestPending && MyLatch == ironpage_shared->janitor_latch)
 				return trouble("this process is ending");
-			if (!wait_for(WL_SOCKET_READABLE, remaining_ms(deadline)) && remaining_ms(deadline) <= 0)
+			if (!wait_for_server(WL_SOCKET_READABLE, deadline))
 				return trouble("it gave no answer in time");
 		}
 		else if (errno != EINTR)
@@ -419,6 +429,8 @@ connect_to_owner(void)
 		server.moved_to[0] = '\0';
 	/* Attempts alternate between the two, because either may be down. */
 	server.asks_anew = server.moved_to[0] != '\0';
+	if (!server.asks_anew)
+		ironpage_detour_substitute(server.moved_to);
 	for (int hops = 0; is_redirected && hops <= REDIRECTS_MAX; hops++)
 	{
 		is_redirected = false;

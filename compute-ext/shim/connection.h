@@ -81,6 +81,12 @@ extern bool ironpage_connection_is_distrusted(void);
 /* Waits for up to this time, or not at all if it is 0. Then it handles the interrupts that a read may handle. */
 extern void ironpage_connection_pause(long pause_ms);
 
+/* detour.c: returns whether the machine of this pageserver has failed. */
+extern bool ironpage_detour_has_failed(const char *address);
+
+/* detour.c: gives the pageserver that takes the place of ironpage.pageserver at present, or an empty string. */
+extern void ironpage_detour_substitute(char address[IRONPAGE_ADDRESS_SIZE]);
+
 /* pages.c: returns the length of the request, or a negative number if it cannot be encoded. */
 extern int	ironpage_encode_request(uint64 id, const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since, uint8 *request);
 

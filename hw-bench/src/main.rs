@@ -4,7 +4,8 @@ use anyhow::Context;
 use clap::Parser;
 use ironpage_bench::report::compare;
 use ironpage_bench::{
-    branches, connect, first_light, hw, ingest, interrupt, pageserver, postgres, proxy, redo, safekeeper, scheduler, tls,
+    branches, connect, failover, first_light, hw, ingest, interrupt, pageserver, postgres, proxy, redo, safekeeper, scheduler,
+    tls,
 };
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -46,6 +47,8 @@ enum Command {
     /// The SQL proxy: a wake-up beside `ironpage endpoint start`, connections and queries beside a plain TLS forwarder, and
     /// its pool beside PgBouncer.
     Proxy(proxy::Arguments),
+    /// The time from the loss of a machine to the first commit, beside Patroni if that is installed. Needs root, etcd and MinIO.
+    Failover(failover::Arguments),
     /// What changed between two reports (--save, --json) beyond noise. Exits with 2 if they cannot be compared.
     Compare {
         before: PathBuf,
@@ -78,6 +81,7 @@ fn main() -> ExitCode {
         Command::Redo(arguments) => redo::run(&arguments),
         Command::Tls(arguments) => tls::run(&arguments),
         Command::Proxy(arguments) => proxy::run(&arguments),
+        Command::Failover(arguments) => failover::run(&arguments),
         Command::Plot { report, title } => print_plot(&report, &title),
         Command::Compare { before, after, fail_above } => {
             return match compared(&before, &after, fail_above) {

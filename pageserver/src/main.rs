@@ -194,7 +194,10 @@ impl Arguments {
                 "pageservers on several machines need a bucket in a store, like s3://NAME/PREFIX, and not a directory".into()
             );
         }
-        Ok(Some(MapOptions { store, own: Pageserver { id: self.id, address, http, is_draining: false, zone: self.zone } }))
+        Ok(Some(MapOptions {
+            store,
+            own: Pageserver { id: self.id, address, http, is_draining: false, has_failed: false, zone: self.zone },
+        }))
     }
 
     fn etcd_trust(&self) -> Result<Option<ForeignTrust>, String> {

@@ -3,6 +3,7 @@
 use crate::stock::must;
 use std::fs::File;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 const OWN: &str = "/proc/thread-self/ns/net";
@@ -35,6 +36,41 @@ impl Network {
             network.ip(&format!("address add {address}/24 dev wire"));
             network.plug_in();
         }
+    }
+
+    /// Makes this namespace a switch, which has an address itself.
+    pub fn add_bridge(&self, address: &str) {
+        // A bridge would otherwise take the hardware address of a port, and lose it with that port.
+        self.ip("link add switch address 02:00:00:00:00:01 up type bridge");
+        self.ip(&format!("address add {address}/24 dev switch"));
+    }
+
+    pub fn add_port(&self, port: usize, other: &Network, address: &str) {
+        self.ip(&format!(
+            "link add port{port} up type veth peer name wire netns /proc/{}/fd/{}",
+            std::process::id(),
+            other.0.as_raw_fd()
+        ));
+        other.ip(&format!("address add {address}/24 dev wire"));
+        other.plug_in();
+        self.connect_port(port);
+    }
+
+    pub fn connect_port(&self, port: usize) {
+        self.ip(&format!("link set port{port} master switch"));
+    }
+
+    /// The machine keeps its carrier, so it notices nothing but silence.
+    pub fn disconnect_port(&self, port: usize) {
+        self.ip(&format!("link set port{port} nomaster"));
+    }
+
+    /// The processes that were started in this namespace.
+    pub fn processes(&self) -> Vec<i32> {
+        let (own, us) = (self.0.metadata().unwrap().ino(), std::process::id() as i32);
+        let pids = std::fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        pids.filter(|pid| *pid != us && std::fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|it| it.ino() == own))
+            .collect()
     }
 
     /// No packet gets through from now on, and no connection is closed.

@@ -1,5 +1,6 @@
 //! Asks the agent.
 
+use crate::failover::{Absence, Event};
 use crate::machines::{Freshness, MachineReport};
 use crate::tunnel::Tunnels;
 use crate::{
@@ -107,6 +108,24 @@ impl Agent {
             (Answer::Machines(machines), _) => Ok(machines),
             _ => Err(strange()),
         }
+    }
+
+    pub async fn events(&self) -> Result<Vec<Event>, Error> {
+        match self.ask(Request::Events).await? {
+            (Answer::Events(events), _) => Ok(events),
+            _ => Err(strange()),
+        }
+    }
+
+    pub async fn announce(&self, absence: Absence) -> Result<(), Error> {
+        self.tell(Request::Announce(absence)).await
+    }
+
+    /// An agent of an earlier release does not need this.
+    pub async fn reconciled(&self, number: Number) -> Result<(), Error> {
+        self.tell(Request::Reconciled(number))
+            .await
+            .or_else(|error| if error.code() == Code::Failed { Ok(()) } else { Err(error) })
     }
 
     pub async fn used(&self, id: &EndpointId, idle: Duration) -> Result<(), Error> {

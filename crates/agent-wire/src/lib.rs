@@ -11,6 +11,7 @@
 
 mod client;
 mod definition;
+pub mod failover;
 pub mod link;
 pub mod machines;
 mod message;

@@ -2,10 +2,11 @@
 
 use crate::machines::{Call, MachineId, Message, Relay, Role};
 use crate::{Answer, Refusal};
+use serde::de::DeserializeOwned;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -14,6 +15,9 @@ use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, 
 
 /// How long a connect and a handshake may each take.
 pub(crate) const CONNECT_TIME: Duration = Duration::from_secs(2);
+/// The kernel would repeat a lost SYN only after a second.
+const CONNECT_ATTEMPT: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Enough for the ids of 65,000 endpoints, or for a catalog.
 pub const LINE_BYTES_MAX: u64 = 16 << 20;
 
@@ -34,31 +38,95 @@ pub struct Caller {
 
 /// Sends the message once. `patience` is for the answer.
 pub fn call(relay: &Relay, caller: Option<&Caller>, message: Message, patience: Duration) -> Result<Answer, Error> {
-    let exchange = || {
-        let (config, name) = client_config(relay, caller.map(|caller| &caller.identity[..]))?;
-        let socket = TcpStream::connect_timeout(&relay.address, CONNECT_TIME)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(CONNECT_TIME))?;
-        socket.set_write_timeout(Some(patience))?;
-        let mut stream = StreamOwned::new(ClientConnection::new(config, name).map_err(io::Error::other)?, socket);
-        stream.write_all(&line_of(&Call { caller: caller.map(|caller| (caller.machine, caller.role)), message })?)?;
-        stream.flush()?;
-        stream.sock.set_read_timeout(Some(patience))?;
-        let mut line = Vec::new();
-        match BufReader::new(stream.take(LINE_BYTES_MAX)).read_until(b'\n', &mut line)? {
-            0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
-            _ => Ok(serde_json::from_slice(&line)?),
+    Link::open(relay, caller, message, patience, &|| false).map(|(answer, _)| answer)
+}
+
+/// A connection to a relay, with a line of JSON for each message.
+pub struct Link<'a>(BufReader<StreamOwned<ClientConnection, Socket<'a>>>);
+
+/// A dead machine closes no connection, so each wait also ends once `is_futile` says so.
+struct Socket<'a> {
+    stream: TcpStream,
+    patience: Duration,
+    is_futile: &'a dyn Fn() -> bool,
+}
+
+impl<'a> Link<'a> {
+    /// Returns the answer to the first message too.
+    pub fn open(
+        relay: &Relay,
+        caller: Option<&Caller>,
+        message: Message,
+        patience: Duration,
+        is_futile: &'a dyn Fn() -> bool,
+    ) -> Result<(Answer, Link<'a>), Error> {
+        let open = || {
+            let (config, name) = client_config(relay, caller.map(|caller| &caller.identity[..]))?;
+            let stream = persist(CONNECT_TIME, is_futile, || TcpStream::connect_timeout(&relay.address, CONNECT_ATTEMPT))?;
+            stream.set_nodelay(true)?;
+            stream.set_read_timeout(Some(LOOK_EVERY))?;
+            stream.set_write_timeout(Some(LOOK_EVERY))?;
+            let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
+            let mut socket = Socket { stream, patience: CONNECT_TIME, is_futile };
+            session.complete_io(&mut socket)?;
+            let mut link = Link(BufReader::new(StreamOwned::new(session, Socket { patience, ..socket })));
+            Ok((link.exchange(&Call { caller: caller.map(|caller| (caller.machine, caller.role)), message })?, link))
+        };
+        match open().map_err(|error| silent(relay, error))? {
+            (Answer::Refused(refusal), _) => Err(refusal.into()),
+            opened => Ok(opened),
         }
-    };
-    match exchange().map_err(|error| silent(relay, error))? {
-        Answer::Refused(refusal) => Err(refusal.into()),
-        answer => Ok(answer),
+    }
+
+    pub fn exchange<T: DeserializeOwned>(&mut self, message: &impl serde::Serialize) -> io::Result<T> {
+        self.0.get_mut().write_all(&line_of(message)?)?;
+        self.0.get_mut().flush()?;
+        read_line(&mut self.0)
+    }
+}
+
+pub fn read_line<T: DeserializeOwned>(stream: &mut impl BufRead) -> io::Result<T> {
+    let mut line = Vec::new();
+    match stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(serde_json::from_slice(&line)?),
+    }
+}
+
+/// Repeats an attempt that has a short timeout.
+fn persist<T>(patience: Duration, is_futile: &dyn Fn() -> bool, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let began = Instant::now();
+    while began.elapsed() < patience {
+        if is_futile() {
+            return Err(io::Error::other("it sends no heartbeats"));
+        }
+        match attempt() {
+            Err(error)
+                if [io::ErrorKind::WouldBlock, io::ErrorKind::TimedOut, io::ErrorKind::Interrupted].contains(&error.kind()) => {}
+            done => return done,
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
+}
+
+impl Read for Socket<'_> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        persist(self.patience, self.is_futile, || self.stream.read(bytes))
+    }
+}
+
+impl Write for Socket<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        persist(self.patience, self.is_futile, || self.stream.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
 pub(crate) fn silent(relay: &Relay, error: io::Error) -> Error {
     let why = match error.kind() {
-        io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
         io::ErrorKind::UnexpectedEof => io::Error::other("it has closed the connection"),
         _ => error,
     };

@@ -5,9 +5,11 @@
 //!
 //! Machines are upgraded one at a time, so a new field needs a default.
 
+use crate::failover::{Event, FailoverSettings, Outlook, Readiness};
 use crate::storage::{StorageApplication, StorageSettings, StorageState};
 use crate::{Definition, EndpointId, Report, Request, Size};
 use ipnet::IpNet;
+pub use ironpage_failover::MachineId;
 use ironpage_layout::TenantId;
 use ironpage_layout::members::{Roster, Zone};
 use ironpage_storage_api::text;
@@ -20,22 +22,6 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The scheduler's answer to each call of such a machine.
 pub const REMOVED: &str = "this machine has been removed from the cluster";
-
-/// A machine that joins gets a new random id, so its earlier certificates do not count again.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct MachineId(pub u64);
-
-impl MachineId {
-    /// Whichever machine is the pageserver host.
-    pub const HOST: MachineId = MachineId(0);
-    /// Stands for the machine of an endpoint whose record was lost. No machine gets this id.
-    pub const UNKNOWN: MachineId = MachineId(1);
-
-    /// The CA puts no name under `.ironpage.internal` into any other certificate.
-    pub fn in_certificate(self) -> String {
-        format!("m{}.machine.ironpage.internal", self.0)
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -93,7 +79,7 @@ pub struct Call<M = Message> {
     pub message: M,
 }
 
-/// The first two need no certificate, the next four come from joined machines, and all others from the scheduler.
+/// The first two need no certificate, the next six come from joined machines, and all others from the scheduler.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
@@ -112,6 +98,15 @@ pub enum Message {
     },
     /// Asks for the scheduler's report on the caller.
     Report,
+    /// Asks a deputy for what its command line would otherwise get from the host. The token is as for `Administer`.
+    Deputy {
+        question: Question,
+        token: Option<Secret>,
+    },
+    /// After the answer, the caller sends a line for each beat, and gets one for each reply. The host calls too.
+    Heartbeats {
+        host_since: u64,
+    },
 
     Survey,
     Configure(Box<ClusterSettings>),
@@ -142,10 +137,19 @@ pub enum Message {
     Outages {
         tenants: BTreeSet<String>,
     },
+    /// Gives the scheduler's events, and asks for the machine's.
+    Events(Vec<Event>),
     Runs,
     ForgetRuns {
         ids: Vec<String>,
     },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Question {
+    Login,
+    Machines,
 }
 
 /// An amount of CPU and memory.
@@ -257,6 +261,9 @@ pub struct ClusterSettings {
     pub edition: Option<Edition>,
     /// Only for a machine with storage: the scheduler's registry without its secrets, for the next host.
     pub registry: Option<serde_json::Value>,
+    /// `None` unless the machine takes part in failover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<FailoverSettings>,
 }
 
 /// Orders the states of the scheduler's registry. A machine takes no settings that were made from an earlier one.
@@ -302,6 +309,10 @@ pub struct Survey {
     /// `None` without storage daemons, and until its agent has looked at them.
     pub storage: Option<StorageState>,
     pub api_problem: Option<String>,
+    /// `None` from a release without failover.
+    pub readiness: Option<Readiness>,
+    /// A hash of its events.
+    pub events: Option<String>,
 }
 
 /// One wake-up of an endpoint, until its suspension.
@@ -317,7 +328,7 @@ pub struct Assignment {
 /// An assignment that a machine runs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Awake {
-    pub id: EndpointId,
+    pub definition: Definition,
     pub assignment: Assignment,
     pub placement: u32,
 }
@@ -415,6 +426,8 @@ pub struct MachineReport {
     pub endpoints: Vec<EndpointId>,
     /// The first sentence of each names the problem, and the rest the fix.
     pub problems: Vec<String>,
+    #[serde(default)]
+    pub failover: Outlook,
 }
 
 impl MachineReport {

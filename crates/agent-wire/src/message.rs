@@ -1,5 +1,6 @@
 //! Requests to the agent, and its answers. Every request can be repeated without harm.
 
+use crate::failover::{Absence, Event};
 use crate::machines::{Awake, ClusterSettings, Freshness, MachineReport, Progress, Relay, Survey, Ticket};
 use crate::{Definition, EndpointId, Pool};
 use ironpage_storage_api::catalog::{Catalog, Role};
@@ -13,19 +14,36 @@ use std::time::Duration;
 #[serde(rename_all = "snake_case")]
 pub enum Request {
     /// Asks what the proxy needs to check a client. This wakes nothing.
-    Admit { id: EndpointId, role: String, client: IpAddr },
+    Admit {
+        id: EndpointId,
+        role: String,
+        client: IpAddr,
+    },
     /// Asks for a connection, on which nothing has been sent yet.
-    Connect { id: EndpointId, target: Target },
+    Connect {
+        id: EndpointId,
+        target: Target,
+    },
     /// Says that a connection has ended, and how long ago its client sent the last query.
-    Used { id: EndpointId, idle_ms: u64 },
+    Used {
+        id: EndpointId,
+        idle_ms: u64,
+    },
     /// Describes the endpoint's pool, says how long ago it last ran a query, and asks for its present limits.
-    Pool { id: EndpointId, state: PoolState, idle_ms: u64 },
+    Pool {
+        id: EndpointId,
+        state: PoolState,
+        idle_ms: u64,
+    },
     /// Gives the proxy's counters, which also shows that it works.
     ProxyCounts(ProxyCounts),
     /// Gives the proxy's connections, and asks about the other proxies.
     Proxies(BTreeMap<EndpointId, Connections>),
     /// Asks whether the endpoint still runs under the assignment of a ticket.
-    IsAssigned { id: EndpointId, serial: u64 },
+    IsAssigned {
+        id: EndpointId,
+        serial: u64,
+    },
 
     /// Asks with only the proxy's rights, for a user's SQL.
     AsProxy(Box<Request>),
@@ -38,29 +56,53 @@ pub enum Request {
     /// Waits for a connection that the API server of another machine passes on.
     AcceptClient,
     /// Stops an endpoint, and removes all its files.
-    Remove { id: EndpointId },
+    Remove {
+        id: EndpointId,
+    },
     /// Returns when the endpoint accepts connections.
-    Wake { id: EndpointId },
+    Wake {
+        id: EndpointId,
+    },
     /// Returns when no process of the endpoint is left.
-    Suspend { id: EndpointId },
+    Suspend {
+        id: EndpointId,
+    },
     /// Asks about one endpoint, or about all.
-    Report { id: Option<EndpointId> },
+    Report {
+        id: Option<EndpointId>,
+    },
     /// Asks for the roles and databases of an endpoint. This wakes nothing.
-    Catalog { id: EndpointId },
+    Catalog {
+        id: EndpointId,
+    },
     /// Creates a tenant with a branch `main`, which has what initdb makes. `postgres` is a major version.
-    CreateTenant { name: String, postgres: Option<u32> },
+    CreateTenant {
+        name: String,
+        postgres: Option<u32>,
+    },
     /// Asks for how long the endpoints have run.
     Runs,
     /// Deletes runs that have ended and are counted, durably.
-    ForgetRuns { ids: Vec<String> },
+    ForgetRuns {
+        ids: Vec<String>,
+    },
     /// Asks for the counters of the agent and the proxy.
     Counts,
     /// Asks what makes logins or commits hang at the endpoints of these tenants. This wakes nothing, and may take seconds.
-    Outages { tenants: BTreeSet<String> },
+    Outages {
+        tenants: BTreeSet<String>,
+    },
     /// Asks about the follower of a tenant.
-    Following { tenant: String },
+    Following {
+        tenant: String,
+    },
     /// Asks about the machines of the cluster.
     Machines(Freshness),
+    /// Says that the agent has got the definitions of all rows that were read after this number.
+    Reconciled(Number),
+    /// Tells the other machines that this one is about to be silent.
+    Announce(Absence),
+    Events,
 }
 
 /// After an upgrade, a proxy of an earlier release may still ask for its PgBouncer. It gets Postgres.
@@ -95,6 +137,7 @@ pub enum Answer {
     IsAssigned(bool),
     Machines(Vec<MachineReport>),
     Number(Number),
+    Events(Vec<Event>),
     /// The socket comes as for `Connected`.
     Client(IpAddr),
     Refused(Refusal),
@@ -106,6 +149,7 @@ pub enum Answer {
     Progress(Option<Box<Progress>>),
     Role(Option<Role>),
     Transactions(u64),
+    Login(serde_json::Value),
 }
 
 /// Each start of the agent begins another series.

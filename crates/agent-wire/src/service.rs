@@ -5,6 +5,7 @@
 //! agent.sock       the agent listens here
 //! server.pem       the certificate that clients see, and its key
 //! ca.crt           the relay only: the CA of its clients
+//! failed.json      the relay only: the machines whose connections to endpoints it must close
 //! machine.pem      a joined machine's API server only: the certificate and key with which it calls the pageserver host
 //! name.key         the proxy only: random bytes, from which it makes the salts of roles that do not exist
 //! key.sha256       the control plane only: the SHA-256 of the administrator's key, in hexadecimal
@@ -29,6 +30,7 @@ pub const SOCKET: &str = "agent.sock";
 pub const IDENTITY: &str = "server.pem";
 pub const AUTHORITY: &str = "ca.crt";
 pub const MACHINE_IDENTITY: &str = "machine.pem";
+pub const FAILED: &str = "failed.json";
 pub const NAME_KEY: &str = "name.key";
 pub const KEY_HASH: &str = "key.sha256";
 pub const LINK_HASH: &str = "link.sha256";

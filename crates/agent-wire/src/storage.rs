@@ -2,7 +2,7 @@
 
 use crate::machines::Secret;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// The part of a request to join that only a machine with storage sends.
@@ -65,4 +65,7 @@ pub struct StorageState {
     /// The id of its safekeeper, once that would refuse an empty disk.
     pub safekeeper: Option<u64>,
     pub problems: Vec<String>,
+    /// The kinds of its daemons that do not work, like `etcd`.
+    #[serde(default)]
+    pub down: BTreeSet<String>,
 }

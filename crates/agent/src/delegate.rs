@@ -12,8 +12,8 @@ use crate::scaling::Share;
 use crate::worker::{self, RENEW_EVERY};
 use ironpage_agent_wire::machines::{self, Ending, MachineId, Message, Progress, Secret};
 use ironpage_agent_wire::{Answer, State, link};
+use ironpage_endpoint::Result;
 use ironpage_endpoint::log::{self, Level};
-use ironpage_endpoint::{Error, Result, fence};
 use std::time::{Duration, Instant};
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ struct Delegate<'a> {
 
 /// Returns `None` if the endpoint needs another machine.
 pub fn run(endpoint: &Endpoint, machine: MachineId, order: Order) -> Option<Ending> {
-    let name = endpoint.context.fleet.view().name(machine).unwrap_or("(unknown)").to_string();
+    let name = endpoint.context.fleet.name(machine);
     let mut delegate = Delegate { endpoint, machine, name, renewed_at: None, waking: (order == Order::New).then(Instant::now) };
     if order == Order::New
         && let Err(error) = delegate.prepare()
@@ -71,6 +71,20 @@ impl Delegate<'_> {
     fn follow(&mut self, mut order: Order) -> Option<Ending> {
         let fleet = &self.endpoint.context.fleet;
         loop {
+            if self.endpoint.context.office.enter().is_err() {
+                std::thread::sleep(RETRY_AFTER);
+                continue;
+            }
+            if fleet.watch.has_failed(self.machine) {
+                self.endpoint.life().evicted.get_or_insert_with(|| (self.name.clone(), Instant::now()));
+                self.wait_for(format!("machine {} has failed", self.name));
+                match self.take_away() {
+                    Ok(()) => return None,
+                    Err(error) => self.wait_for(format!("machine {} has failed, and {error}", self.name)),
+                }
+                std::thread::sleep(RETRY_AFTER);
+                continue;
+            }
             let record = self.endpoint.record();
             let why = match self.message(&record).map(|message| fleet.call(self.machine, message)) {
                 // The order may still be on its way there.
@@ -115,7 +129,9 @@ impl Delegate<'_> {
             {
                 return None;
             }
-            std::thread::sleep(RETRY_AFTER);
+            if !fleet.watch.has_failed(self.machine) {
+                std::thread::sleep(RETRY_AFTER);
+            }
         }
     }
 
@@ -140,8 +156,7 @@ impl Delegate<'_> {
 
     fn show(&mut self, Progress { report, idle_ms, stays_awake, .. }: Progress) {
         if let Some(began) = self.waking.take_if(|_| report.state == State::Running) {
-            let mut counts = lock(&self.endpoint.context.counts);
-            (counts.wakes, counts.wake_us) = (counts.wakes + 1, counts.wake_us + began.elapsed().as_micros() as u64);
+            self.endpoint.note_wake(began, self.machine);
         }
         let must_suspend = self.endpoint.change(|life| {
             let of_quotas = quota::warnings(&report.definition);
@@ -176,18 +191,8 @@ impl Delegate<'_> {
 
     fn take_away(&self) -> Result<()> {
         if self.endpoint.record().definition.at.is_none() {
-            let provisioner = &self.endpoint.context.provisioner;
-            provisioner.refuse_if_replaced()?;
-            // The stored number rises only afterwards, so that no order takes it to the old machine.
-            let mut next = self.endpoint.record();
-            loop {
-                next.placement = next.placement.saturating_add(1);
-                match fence::earlier_placements(&provisioner.specification(&next)?) {
-                    Err(Error::LaterPlacement(later)) => next.placement = later,
-                    fenced => break fenced?,
-                }
-            }
-            self.endpoint.save(|record| (record.placement, record.assignment) = (next.placement, None))?;
+            let _one_at_a_time = lock(&self.endpoint.ordering);
+            self.endpoint.fence()?;
             if self.waking.is_none() && self.machine != MachineId::UNKNOWN {
                 self.endpoint.life().stop_warning = Some(format!("its unlogged tables were lost with machine {}", self.name));
             }

@@ -6,7 +6,7 @@ use crate::fleet::Wishes;
 use crate::mutex::lock;
 use crate::worker::{self, Worker};
 use ironpage_agent_wire::machines::{Ending, MachineId, Resources};
-use ironpage_agent_wire::{EndpointId, State};
+use ironpage_agent_wire::{EndpointId, Gate, State};
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::{Error, Result};
 use std::time::{Duration, Instant};
@@ -25,6 +25,14 @@ pub fn run(endpoint: &Endpoint) {
     match &ending.failure {
         Some(why) => log::write(Level::Error, &format!("endpoint {id}: {why}")),
         None => log::write(Level::Info, &format!("endpoint {id} is suspended")),
+    }
+    let evicted = endpoint.life().evicted.take();
+    if let Some(((from, _), why)) = evicted.zip(ending.failure.as_ref()) {
+        context.fleet.watch.events.record(
+            "endpoint_failed",
+            &from,
+            format!("endpoint {id} of machine {from} does not start elsewhere: {why}"),
+        );
     }
     endpoint.change(|life| {
         life.state = if ending.failure.is_some() { State::Failed } else { State::Suspended };
@@ -68,7 +76,7 @@ fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
             Some(ending) if later.is_none() => return Ok(ending),
             _ => {}
         }
-        if endpoint.life().must_suspend {
+        if endpoint.life().must_suspend || is_operated_on(endpoint) {
             return Ok(Ending {
                 warning: endpoint.life().stop_warning.clone().filter(|new| Some(new) != warning.as_ref()),
                 ..Ending::default()
@@ -79,6 +87,12 @@ fn place_and_run(endpoint: &Endpoint) -> Result<Ending> {
         endpoint.context.fleet.view().promises.remove(&id);
     }
     Err(Error::Endpoint(format!("{ATTEMPTS_MAX} attempts to give it to a machine have failed; the agent's log says why")))
+}
+
+/// Whether an operation may have suspended the endpoint under another scheduler. It wakes the endpoint itself if it needs that.
+fn is_operated_on(endpoint: &Endpoint) -> bool {
+    let life = endpoint.life();
+    !life.is_confirmed || life.record.definition.gate == Gate::Held && life.waiting == 0
 }
 
 /// Promises the endpoint its minimum on a machine. `None` if it is suspended first.
@@ -92,11 +106,21 @@ fn place(endpoint: &Endpoint, failed_on: Option<MachineId>) -> Result<Option<(Ma
             view.promises.insert(id.clone(), (machine, need));
             return Ok(Some((machine, Order::Sent)));
         }
+        drop(view);
+        let is_held = context.office.enter().map_err(|refusal| Error::Refused(refusal.message));
+        if let Err(error) = is_held.and_then(|()| endpoint.fence_predecessors()) {
+            endpoint.life().message = Some(error.to_string());
+            match endpoint.wait_while(endpoint.life(), ROOM_PAUSE, |life| !life.must_suspend).must_suspend {
+                true => return Ok(None),
+                false if began.elapsed() < ROOM_PATIENCE => continue,
+                false => return Err(error),
+            }
+        }
+        let mut view = context.fleet.view();
         let reserved = view.reservations.remove(id).map(|(machine, _)| machine);
         let can_wait = failed_on.is_none() && began.elapsed() < ROOM_PATIENCE;
         let wishes = Wishes { kept_on: record.kept_on, reserved, failed_on, can_wait };
-        // The control plane runs on this machine, so its tables would gain nothing on another.
-        let chosen = if *id == EndpointId::of_metadata() { Ok(MachineId::HOST) } else { view.choose(need, wishes) };
+        let chosen = if *id == EndpointId::of_metadata() { view.choose_for_metadata() } else { view.choose(need, wishes) };
         view.promises.extend(chosen.as_ref().ok().map(|machine| (id.clone(), (*machine, need))));
         let has_machines = view.registry.is_some();
         drop(view);

@@ -4,6 +4,7 @@ use crate::cgroups::Cgroup;
 use crate::fleet::Fleet;
 use crate::machine::secrets;
 use crate::mutex::lock;
+use crate::office::Office;
 use crate::pools::Pools;
 use crate::provisioner::Provisioner;
 use crate::record::{Record, Records};
@@ -14,7 +15,7 @@ use ironpage_agent_wire::machines::{Assignment, Ending, MachineId, Message, Reso
 use ironpage_agent_wire::{Answer as Reply, Code, Counts, Definition, EndpointId, Gate, PoolLimits, Refusal, Report, State};
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::process::Process;
-use ironpage_endpoint::{Specification, lease};
+use ironpage_endpoint::{Error, Specification, fence, lease};
 use ironpage_storage_api::catalog::{Catalog, Role};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::io;
@@ -41,6 +42,7 @@ pub struct Context {
     pub is_member: bool,
     /// Never lock an endpoint while its view is locked.
     pub fleet: Fleet,
+    pub office: Office,
 }
 
 impl Context {
@@ -60,7 +62,7 @@ pub struct Endpoint {
     /// Signalled at each change of the state, and of what is wanted.
     changed: Condvar,
     session: Lender,
-    /// Held while a joined machine applies an order of the scheduler.
+    /// Held while a joined machine applies an order of the scheduler, and while the scheduler fences it.
     pub ordering: Mutex<()>,
 }
 
@@ -91,6 +93,10 @@ pub struct Life {
     pub ended_at: Option<Instant>,
     pub ending: Ending,
     pub is_removed: bool,
+    /// Whether its definition is known to be the present one. Nothing starts or logs in otherwise.
+    pub is_confirmed: bool,
+    /// The failed machine from which it was taken, and when, until it runs again.
+    pub evicted: Option<(String, Instant)>,
 }
 
 impl Life {
@@ -142,6 +148,8 @@ impl Endpoint {
             ended_at: None,
             ending: Ending::default(),
             is_removed: false,
+            is_confirmed: true,
+            evicted: None,
         };
         let (changed, session, ordering) = Default::default();
         Arc::new(Endpoint { context, life: Mutex::new(life), changed, session, ordering })
@@ -239,6 +247,7 @@ impl Endpoint {
         if has_new_ownership {
             self.context.provisioner.write_allowed_extensions(&self.record()).map_err(refusal)?;
         }
+        self.life().is_confirmed = true;
         self.change(Life::suspend_if_outdated);
         self.context.fleet.view().resize(&old.id, need);
         Ok(())
@@ -278,7 +287,47 @@ impl Endpoint {
     pub fn suspend(&self) -> Answer<()> {
         // A restore holds the gate. Its endpoint starts again afterwards, because scheduled jobs must not wait for a client.
         self.save(|record| record.stays_awake &= record.definition.gate == Gate::Held).map_err(refusal)?;
-        self.stop()
+        self.stop()?;
+        self.fence_predecessors().map_err(|error| Refusal::new(Code::Unavailable, error))
+    }
+
+    /// Ends the primaries that earlier schedulers may have started.
+    pub fn fence_predecessors(&self) -> ironpage_endpoint::Result<()> {
+        if self.context.is_member {
+            return Ok(());
+        }
+        let _one_at_a_time = lock(&self.ordering);
+        if self.context.office.must_fence(&self.record()) { self.fence() } else { Ok(()) }
+    }
+
+    /// Wins a term under a new placement number, which ends the assignment wherever it runs.
+    pub fn fence(&self) -> ironpage_endpoint::Result<()> {
+        let Context { provisioner, office, .. } = &*self.context;
+        provisioner.refuse_if_replaced()?;
+        // The stored number rises only afterwards, so that no order takes it to the old machine.
+        let mut next = self.record();
+        next.assignment = Some(new_assignment(MachineId::UNKNOWN)?);
+        loop {
+            // A later placement may be that of a successor.
+            office.enter().map_err(|refusal| Error::Refused(refusal.message))?;
+            next.placement = next.placement.saturating_add(1).max(office.tenure().first_placement());
+            match fence::earlier_placements(&provisioner.specification(&next)?) {
+                Err(Error::LaterPlacement(later)) => next.placement = later,
+                fenced => break fenced?,
+            }
+        }
+        self.save(|record| (record.placement, record.assignment, record.fenced_in) = (next.placement, None, office.tenure()))
+    }
+
+    /// Counts a wake-up that has succeeded.
+    pub fn note_wake(&self, began: Instant, machine: MachineId) {
+        let mut counts = lock(&self.context.counts);
+        (counts.wakes, counts.wake_us) = (counts.wakes + 1, counts.wake_us + began.elapsed().as_micros() as u64);
+        drop(counts);
+        let Some((from, at)) = self.life().evicted.take() else { return };
+        let (id, to, seconds) = (self.record().definition.id, self.context.fleet.name(machine), at.elapsed().as_secs_f32());
+        let message = format!("endpoint {id} runs on machine {to}, {seconds:.1} s after the verdict on machine {from}");
+        self.context.fleet.watch.events.record("endpoint_moved", &from, message);
     }
 
     /// The same for an endpoint that starts again.

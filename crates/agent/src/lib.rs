@@ -6,7 +6,8 @@
 //! on, and the next agent adopts them.
 //!
 //! With several machines, the agent of the pageserver host is their scheduler: `fleet` knows them, `dispatch` chooses one for each
-//! wake-up, a `delegate` follows the endpoint there, and `drain` moves it.
+//! wake-up, a `delegate` follows the endpoint there, and `drain` moves it. The `watch` finds failed machines, and gives the `office` of the
+//! scheduler to a deputy while the host is away.
 //!
 //! `daemon` is its process. It knows its cluster only through the settings of its `machine`, which it asks for anew each time.
 
@@ -23,6 +24,7 @@ mod endpoint;
 mod fleet;
 pub mod machine;
 mod mutex;
+mod office;
 mod outages;
 mod pgbouncer;
 mod pools;
@@ -40,4 +42,5 @@ mod sql;
 mod ticket;
 mod vacuum;
 mod wakeup;
+mod watch;
 mod worker;

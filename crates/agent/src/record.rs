@@ -6,6 +6,7 @@ use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::runs::Runs;
 use ironpage_endpoint::{Error, Result};
+use ironpage_failover::Term;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::PathBuf;
@@ -35,6 +36,9 @@ pub struct Record {
     /// The machine that has the only copy of its unlogged tables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_on: Option<MachineId>,
+    /// The last tenure in which the scheduler has ended the primaries of its predecessors.
+    #[serde(default)]
+    pub fenced_in: Term,
 }
 
 impl Record {
@@ -49,6 +53,7 @@ impl Record {
             assignment: None,
             placement: 0,
             kept_on: None,
+            fenced_in: Term::default(),
         }
     }
 
@@ -68,7 +73,7 @@ impl Record {
 
 /// The directory of all records. Only the agent writes to it.
 #[derive(Clone, Debug)]
-pub struct Records(pub PathBuf);
+pub struct Records(pub PathBuf, pub Lasting);
 
 impl Records {
     fn path(&self, id: &EndpointId) -> PathBuf {
@@ -110,11 +115,11 @@ impl Records {
     }
 
     pub(crate) fn write_next_number(&self, number: u16) -> Result<()> {
-        files::write_json(&self.0.join(NEXT_NUMBER), &number, Lasting::Durable)
+        files::write_json(&self.0.join(NEXT_NUMBER), &number, self.1)
     }
 
     pub(crate) fn write(&self, record: &Record) -> Result<()> {
-        files::write_json(&self.path(record.id()), record, Lasting::Durable)
+        files::write_json(&self.path(record.id()), record, self.1)
     }
 
     pub(crate) fn remove(&self, id: &EndpointId) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Wakes a suspended endpoint: starts its worker, and waits until Postgres runs.
 
 use crate::endpoint::{Answer, Endpoint, Life};
-use crate::{dispatch, socket};
+use crate::{dispatch, office, socket};
 use ironpage_agent_wire::{Code, Definition, Gate, Refusal, State};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -37,6 +37,7 @@ pub fn wake(endpoint: &Arc<Endpoint>, allows: &dyn Fn(&Definition) -> Answer<()>
         }
         match life.state {
             _ if life.is_removed => break Err(Refusal::new(Code::NoEndpoint, format!("endpoint {id} was deleted"))),
+            _ if !life.is_confirmed => break Err(office::unconfirmed()),
             State::Running if !life.must_suspend && life.moving_since.is_none() => break Ok(()),
             State::Failed if life.ends > ends => {
                 let code = if life.ending.may_pass { Code::Unavailable } else { Code::Failed };

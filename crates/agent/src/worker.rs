@@ -3,11 +3,10 @@
 use crate::activity::{self, Activity};
 use crate::cgroups::{Cgroup, Usage};
 use crate::endpoint::{Endpoint, Life};
-use crate::mutex::lock;
 use crate::scaling::{Load, Scaler, Share};
 use crate::vacuum::{Round, Vacuums};
 use crate::{pgbouncer, quota, sql};
-use ironpage_agent_wire::machines::Ending;
+use ironpage_agent_wire::machines::{Ending, MachineId};
 use ironpage_agent_wire::{Access, Range, Size, State};
 use ironpage_endpoint::commands::{self, Stop};
 use ironpage_endpoint::log::{self, Level};
@@ -187,8 +186,7 @@ impl Worker<'_> {
 
     fn look_after_running(&mut self, of_supervisor: Option<String>) {
         if let Some(began) = self.waking.take() {
-            let mut counts = lock(&self.endpoint.context.counts);
-            (counts.wakes, counts.wake_us) = (counts.wakes + 1, counts.wake_us + began.elapsed().as_micros() as u64);
+            self.endpoint.note_wake(began, MachineId::HOST);
         }
         let has_started = self.endpoint.change(|life| {
             let was = std::mem::replace(&mut life.state, State::Running);

@@ -17,6 +17,8 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "pageserver",
             "init",
             "machine",
+            "failover",
+            "events",
             "join",
             "control",
         ],

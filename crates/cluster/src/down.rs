@@ -1,13 +1,15 @@
 //! `ironpage down`: stops everything. Endpoints come first, so that their WAL still reaches a quorum of safekeepers.
 
 use crate::cluster::Cluster;
+use crate::control::agent;
 use crate::daemon_kind::Kind;
 use crate::daemons::{self, Daemon};
 use crate::error::{Error, Result};
 use crate::follow::follower;
 use crate::{managed, process_monitor};
 use ironpage_agent::machine::service::Service;
-use ironpage_agent::machine::{hosted, pending_restart, scheduler, shutdown};
+use ironpage_agent::machine::{deposed, hosted, pending_restart, scheduler, shutdown};
+use ironpage_agent_wire::failover::Absence;
 use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::files::{self, Lasting};
@@ -65,6 +67,9 @@ pub(crate) fn undo_start(cluster: &Cluster, before: Uploads) -> Result<()> {
 /// Takes the state of the uploads before the stop, and returns that after it.
 pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Result<Uploads> {
     let machine = cluster.machine();
+    // The daemons refuse a deposed host, so a clean stop would only run out of time. The other machines' endpoints are not its own any more.
+    let is_deposed = deposed::check(&machine).is_err();
+    let how = if is_deposed { Stop::Immediate } else { how };
     process_monitor::dismiss(cluster)?;
     let mut failure = None;
     let mut note = |name: &str, outcome: Result<()>| match outcome {
@@ -74,6 +79,7 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
             failure.get_or_insert(error);
         }
     };
+    agent::announce(&machine, Absence::UntilBack);
     // These go first, because they would wake endpoints again.
     for service in Service::all(&machine).into_iter().rev() {
         match service.process(&machine)? {
@@ -81,7 +87,7 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
             None => service.stop(&machine)?,
         }
     }
-    if let Err(error) = hosted::stop_all(&machine, how).and(scheduler::stop_all(&machine)) {
+    if let Err(error) = hosted::stop_all(&machine, how).and(if is_deposed { Ok(()) } else { scheduler::stop_all(&machine) }) {
         note("the endpoints of the control plane", Err(error.into()));
     }
     for endpoint in &cluster.settings.endpoints {
@@ -126,7 +132,9 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
     }
     if machine.manages_storage() {
         let stopped = managed::stop(&machine);
-        progress::line("the other machines keep running: `ironpage down` there stops one");
+        progress::line(
+            "the other machines keep running, but none takes over from a host that was stopped: `ironpage down` there stops one",
+        );
         return failure.map_or(stopped.map(|()| uploads), Err);
     }
     if cluster.installed().is_some() {

@@ -12,6 +12,7 @@ use crate::{bucket, control, endpoint, installed, managed, process_monitor, up};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::storage::daemons::Daemons;
 use ironpage_agent::machine::{hosted, shutdown};
+use ironpage_agent_wire::failover::Absence;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::state::State as EndpointState;
@@ -156,6 +157,7 @@ fn restart_control(
     meanwhile: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     let machine = cluster.machine();
+    control::agent::announce(&machine, Absence::Restart);
     for service in Service::all(&machine).into_iter().rev() {
         service.stop(&machine)?;
     }

@@ -32,6 +32,26 @@ pub struct Machine {
     /// The endpoints of projects that are awake there.
     pub endpoints: Vec<PlacedEndpoint>,
     pub problems: Vec<String>,
+    /// Why SQL would not come back by itself if this machine failed now. Empty if it would.
+    #[serde(default)]
+    pub failover_obstacles: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ClusterEvents {
+    /// The newest comes first.
+    pub events: Vec<ClusterEvent>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ClusterEvent {
+    /// In RFC 3339.
+    pub at: String,
+    /// Like `machine_dead` or `endpoint_moved`.
+    pub kind: String,
+    /// The name of the machine that it concerns.
+    pub machine: String,
+    pub message: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize, ToSchema)]

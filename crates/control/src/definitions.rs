@@ -51,7 +51,7 @@ pub async fn remove(app: &App, id: &str) -> Result<()> {
 
 /// Sends every definition that the agent lacks or has in another form, and returns their number.
 pub async fn reconcile(app: &Arc<App>) -> Result<usize> {
-    let defined = defined(app).await?;
+    let (number, defined) = (app.agent.number().await?, defined(app).await?);
     let rows: Vec<rows::Endpoint> = app.store.session().await?.all(rows::ENDPOINTS, &[]).await?;
     let (mut sent, mut failure) = (0, None);
     for row in rows {
@@ -62,7 +62,11 @@ pub async fn reconcile(app: &Arc<App>) -> Result<usize> {
             }
         }
     }
-    failure.map_or(Ok(sent), Err)
+    failure.map_or(Ok(()), Err)?;
+    if let Some(number) = number {
+        app.agent.reconciled(number).await?;
+    }
+    Ok(sent)
 }
 
 /// Removes the agent's endpoints that have neither a row nor a branch. An old copy of its records brings such ones back.

@@ -1,6 +1,6 @@
 //! Ends the primary of a branch without reaching its machine.
 
-use crate::api::ApiCode;
+use crate::api::{ApiCode, Kind};
 use crate::creation;
 use crate::error::{Error, Result};
 use crate::launcher::{self, Record, Rule};
@@ -13,6 +13,8 @@ use std::time::Instant;
 pub fn earlier_placements(endpoint: &Specification) -> Result<()> {
     let place = match Place::find(&endpoint.api(), &endpoint.tenant, endpoint.tenant_id, &endpoint.branch) {
         Err(Error::Api { code: ApiCode::NotFound, .. }) => return Ok(()),
+        // Its writer is a follower.
+        Ok(place) if place.branch.kind == Kind::Follow => return Ok(()),
         place => place?,
     };
     let (mut members, mut record) = (creation::members(endpoint, &place)?, Record::new(endpoint.placement()));

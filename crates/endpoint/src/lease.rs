@@ -161,14 +161,13 @@ impl Renewal {
     pub fn start(endpoint: &Specification, snapshot: &Branch) -> Renewal {
         let (running, stopped) = channel::<()>();
         let gone = Arc::new(AtomicBool::new(false));
-        let api = endpoint.api_with_patience(RENEW_PATIENCE);
-        let (tenant, snapshot, told) = (endpoint.tenant.clone(), snapshot.clone(), Arc::clone(&gone));
+        let (endpoint, snapshot, told) = (endpoint.clone(), snapshot.clone(), Arc::clone(&gone));
         std::thread::spawn(move || {
             let id = snapshot.id.to_string();
             let mut troubled = false;
             let every = Duration::from_secs(ttl_seconds()) / RENEWALS;
             while stopped.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
-                match api.set_ttl(&tenant, &id, Some(ttl_seconds())) {
+                match endpoint.api_with_patience(RENEW_PATIENCE).set_ttl(&endpoint.tenant, &id, Some(ttl_seconds())) {
                     Ok(_) => troubled = false,
                     Err(Error::Api { code: ApiCode::NotFound, .. }) => {
                         told.store(true, Ordering::Relaxed);

@@ -23,6 +23,7 @@ pub mod commands;
 pub mod confine;
 mod control;
 mod creation;
+pub mod detour;
 pub mod error;
 pub mod escape;
 mod failure;

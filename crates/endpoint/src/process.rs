@@ -109,6 +109,12 @@ pub fn all_frozen() -> Vec<Frozen> {
     all_pids().filter_map(frozen).collect()
 }
 
+/// The children of this process, also those that have ended. Field 4 of /proc/PID/stat has the parent, proc(5).
+pub fn children() -> impl Iterator<Item = i32> {
+    let parent = |pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok();
+    all_pids().filter(move |pid| parent(*pid) == Some(std::process::id()))
+}
+
 fn all_pids() -> impl Iterator<Item = i32> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }

@@ -46,7 +46,7 @@ pub fn prepare(
     let (lsn, system_id) = (place.branch.start_lsn, place.branch.system_id);
     data_dir.create()?;
     basebackup::create_tree(data_dir, programs.major)?;
-    let fetch = || basebackup::fetch(&specification.pageserver, place.identity(), Term(0), lsn, data_dir);
+    let fetch = || basebackup::fetch(&specification.present_pageserver(), place.identity(), Term(0), lsn, data_dir);
     let received = library::install_beside(specification, programs, fetch)?;
     let (received, prepared_max) = without_requirements(received)?;
     let segment = FirstSegment::create(data_dir, lsn, blank_page(programs.major, lsn, system_id))?;

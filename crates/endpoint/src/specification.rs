@@ -108,12 +108,25 @@ impl Specification {
         self.placement().is_some() || self.roster.safekeepers.iter().any(|safekeeper| !safekeeper.address.ip().is_loopback())
     }
 
+    fn substitute(&self) -> Option<[Peer; 2]> {
+        crate::detour::substitute(self.credentials.as_ref()?.parent()?)
+    }
+
+    /// The pageserver to ask first. That changes while the pageserver host is away, so ask for it before each request.
+    pub(crate) fn present_pageserver(&self) -> Peer {
+        self.substitute().map_or_else(|| self.pageserver.clone(), |[pages, _]| pages)
+    }
+
+    fn present_api(&self) -> Peer {
+        self.substitute().map_or_else(|| self.pageserver_http.clone(), |[_, api]| api)
+    }
+
     pub fn api(&self) -> Api {
-        Api::new(self.pageserver_http.clone())
+        Api::new(self.present_api())
     }
 
     pub fn api_with_patience(&self, answer: Duration) -> Api {
-        Api::with_patience(self.pageserver_http.clone(), answer)
+        Api::with_patience(self.present_api(), answer)
     }
 }
 

@@ -48,7 +48,7 @@ struct Round {
 impl Round {
     fn new(map: &Map, own: NodeId) -> Round {
         let zone = map.pageserver(own).and_then(|it| it.zone);
-        let others = map.pageservers().filter(|it| it.id != own && !it.is_draining);
+        let others = map.pageservers().filter(|it| it.id != own && it.takes_tenants());
         let (near, apart): (Vec<&Pageserver>, _) = others.partition(|it| zone.is_some() && it.zone == zone);
         let others = if apart.is_empty() { near } else { apart }.into_iter();
         let moves_max = MOVES_MAX.max(map.tenants().count() / ROWS_PER_MOVE);
@@ -146,6 +146,15 @@ mod tests {
         assert_eq!([turn(&mut map, 1, owned), turn(&mut map, 1, owned), on(&map, 2)], [EDITS_MAX, 50, 75]);
         map.edit(&Edit::Pageserver(Pageserver { is_draining: true, ..*map.pageserver(NodeId(2)).unwrap() })).unwrap();
         assert_eq!([turn(&mut map, 1, owned), on(&map, 3)], [75, 150]);
+    }
+
+    #[test]
+    fn secondaries_leave_a_failed_pageserver_and_do_not_move_back() {
+        let (mut map, owned) = (map_of([1; 10]), Holding::Owned(PlacementNumber(0)));
+        for (has_failed, edits) in [(false, 10), (true, 5), (false, 0)] {
+            map.edit(&Edit::Pageserver(Pageserver { has_failed, ..*map.pageserver(NodeId(2)).unwrap() })).unwrap();
+            assert_eq!(turn(&mut map, 1, owned), edits);
+        }
     }
 
     #[test]

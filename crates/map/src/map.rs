@@ -52,8 +52,17 @@ pub struct Pageserver {
     pub http: SocketAddr,
     /// It gets no tenants and no secondaries.
     pub is_draining: bool,
+    /// The same on the scheduler's word. An earlier release ignores this, and only chooses worse secondaries.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     #[serde(default, with = "text::option", skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
+}
+
+impl Pageserver {
+    pub fn takes_tenants(&self) -> bool {
+        !self.is_draining && !self.has_failed
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -325,7 +334,14 @@ pub(crate) mod tests {
     /// Three pageservers, and tenants `t0`, `t1`, ... with these owners.
     pub fn map_of(owners: impl IntoIterator<Item = u64>) -> Map {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let pageservers = (1..=3).map(|id| Pageserver { id: NodeId(id), address, http: address, is_draining: false, zone: None });
+        let pageservers = (1..=3).map(|id| Pageserver {
+            id: NodeId(id),
+            address,
+            http: address,
+            is_draining: false,
+            has_failed: false,
+            zone: None,
+        });
         let tenant =
             |(number, owner)| Tenant::new(id(number), &format!("t{number}"), Placement::new(NodeId(owner), PlacementNumber(0)));
         Map::new(Version::default(), pageservers.collect(), owners.into_iter().enumerate().map(tenant).collect()).unwrap()

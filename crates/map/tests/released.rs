@@ -22,3 +22,11 @@ fn a_map_of_format_3_keeps_its_zones() {
     assert_eq!(map.safekeepers().unwrap().roster.get(NodeId(10)).unwrap().zone.unwrap().to_string(), "a");
     assert_eq!(map.encode(), bytes);
 }
+
+#[test]
+fn a_map_keeps_the_mark_of_a_failed_pageserver() {
+    let bytes = include_bytes!("../../../tests/released/failover-2027-01-02-map.json");
+    let map = Map::decode(bytes).unwrap();
+    assert_eq!(Vec::from_iter(map.pageservers().map(|row| row.has_failed)), [true, false, false]);
+    assert_eq!(map.encode(), bytes);
+}

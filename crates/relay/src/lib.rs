@@ -7,7 +7,7 @@
 #![allow(clippy::disallowed_methods)]
 
 use ironpage_agent_wire::link::{self, LINE_BYTES_MAX};
-use ironpage_agent_wire::machines::Call;
+use ironpage_agent_wire::machines::{Call, MachineId, Message};
 use ironpage_agent_wire::{Agent, Answer, Code, Refusal, service, tunnel};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -32,6 +32,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The longest call without a certificate. A request to join lists the machine's locales and libraries.
 const ANONYMOUS_BYTES_MAX: u64 = 128 << 10;
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
+const FAILURES_EVERY: Duration = Duration::from_millis(250);
+
+type Failed = watch::Receiver<Vec<MachineId>>;
 
 /// Runs until a signal ends the process. No other thread may exist yet.
 pub fn run(dir: &Path) -> io::Result<()> {
@@ -42,7 +45,11 @@ pub fn run(dir: &Path) -> io::Result<()> {
         let (listener, status) = (TcpListener::from_std(listener)?, format!("listening at {}", settings.listen));
         log::write(Level::Info, &status);
         notice::send(Notice::Ready, &status);
-        match accept(dir, &listener, config).await {}
+        let (sender, failed) = watch::channel(Vec::new());
+        tokio::select! {
+            never = accept(dir, &listener, config, failed) => match never {},
+            never = read_failures(dir, sender) => match never {},
+        }
     })
 }
 
@@ -50,7 +57,15 @@ fn load(dir: &Path) -> io::Result<Arc<ServerConfig>> {
     link::server_config(&std::fs::read(dir.join(service::AUTHORITY))?, &std::fs::read(dir.join(service::IDENTITY))?)
 }
 
-async fn accept(dir: &Path, listener: &TcpListener, mut config: Arc<ServerConfig>) -> std::convert::Infallible {
+async fn read_failures(dir: &Path, sender: watch::Sender<Vec<MachineId>>) -> std::convert::Infallible {
+    loop {
+        let read = std::fs::read(dir.join(service::FAILED)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        sender.send_if_modified(|failed| std::mem::replace(failed, read.unwrap_or_default()) != *failed);
+        sleep(FAILURES_EVERY).await;
+    }
+}
+
+async fn accept(dir: &Path, listener: &TcpListener, mut config: Arc<ServerConfig>, failed: Failed) -> std::convert::Infallible {
     let (agent, mut loaded_at, mut unauthenticated) = (Agent::new(dir), Instant::now(), VecDeque::<oneshot::Sender<()>>::new());
     loop {
         let socket = match listener.accept().await {
@@ -70,11 +85,17 @@ async fn accept(dir: &Path, listener: &TcpListener, mut config: Arc<ServerConfig
         unauthenticated.push_front(place);
         unauthenticated.truncate(UNAUTHENTICATED_MAX);
         // The client reports a failure. Logging it here would let strangers fill the log.
-        tokio::spawn(serve(agent.clone(), config.clone(), socket, evicted));
+        tokio::spawn(serve(agent.clone(), config.clone(), socket, evicted, failed.clone()));
     }
 }
 
-async fn serve(agent: Agent, config: Arc<ServerConfig>, socket: TcpStream, evicted: oneshot::Receiver<()>) -> io::Result<()> {
+async fn serve(
+    agent: Agent,
+    config: Arc<ServerConfig>,
+    socket: TcpStream,
+    evicted: oneshot::Receiver<()>,
+    mut failed: Failed,
+) -> io::Result<()> {
     let (mut stream, call) = tokio::select! {
         received = timeout(PATIENCE, receive(config, socket)) => received??,
         _ = evicted => return Ok(()),
@@ -90,9 +111,17 @@ async fn serve(agent: Agent, config: Arc<ServerConfig>, socket: TcpStream, evict
         }
     };
     timeout(PATIENCE, async { stream.write_all(&answer).await.and(stream.flush().await) }).await??;
+    let holder = socket.as_ref().and_then(|_| match serde_json::from_slice::<Call>(&call).ok()?.message {
+        Message::Attach(ticket) => Some(ticket.holder),
+        _ => None,
+    });
     drop((call, answer));
     match socket {
-        Some(socket) => tunnel::forward(stream, socket).await,
+        // The sessions of a dead proxy would keep their locks.
+        Some(socket) => tokio::select! {
+            () = tunnel::forward(stream, socket) => {}
+            _ = failed.wait_for(|failed| holder.is_some_and(|holder| failed.contains(&holder))) => {}
+        },
         None => timeout(PATIENCE, stream.shutdown()).await??,
     }
     Ok(())

@@ -125,6 +125,8 @@ impl Call<'_> {
             Endpoint::RebuildMap => self.rebuild_map().await,
             Endpoint::Drain => self.drain().await,
             Endpoint::Undrain => self.undrain().await,
+            Endpoint::FailOver => self.fail_over().await,
+            Endpoint::EndFailure => self.end_failure().await,
             Endpoint::RemovePageserver => self.remove_pageserver().await,
             Endpoint::MoveTenant => self.move_tenant().await,
             Endpoint::Tenants => self.tenants().await,

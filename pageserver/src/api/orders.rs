@@ -66,7 +66,7 @@ impl Survey {
     /// The same for the pageservers that `counts` chooses. A full one counts as having no free space, so it only gives tenants away.
     fn plan_of(&self, counts: impl Fn(NodeId) -> bool) -> Plan {
         let mut plan = Plan::default();
-        for id in self.map.pageservers().filter(|it| !it.is_draining && counts(it.id)).map(|it| it.id) {
+        for id in self.map.pageservers().filter(|it| it.takes_tenants() && counts(it.id)).map(|it| it.id) {
             if let Some(Ok(Report { load, .. })) = self.reports.get(&id) {
                 let free_bytes = if self.is_full(id) { 0 } else { load.free_bytes };
                 plan.add_pageserver(id, Capacity { cores: load.cores, free_bytes, total_bytes: load.total_bytes });
@@ -169,6 +169,9 @@ impl Call<'_> {
                     )));
                 }
                 (_, Some(error)) => return Err(conflict(format!("{error}. Start it, or choose another"))),
+                _ if survey.map.pageserver(to).is_some_and(|row| row.has_failed) => {
+                    return Err(conflict(format!("the machine of pageserver {to} is out of service: see `ironpage status`")));
+                }
                 _ if survey.is_full(to) && row.former != Some(to) => {
                     return Err(conflict(format!("the disk of pageserver {to} is full. Free some space, or choose another")));
                 }
@@ -246,6 +249,45 @@ impl Call<'_> {
         };
         peers.placements.replica().change(change).await?;
         Ok(Response::new(204, Vec::new()))
+    }
+
+    /// Gives the tenants of a failed pageserver to their secondaries, and calls off the moves to it.
+    pub(super) async fn fail_over(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let peers = self.peers().ok_or(ApiError::NoMap)?;
+        let node = self.pageserver(&peers.placements.map(), self.name(0))?.id;
+        if node == self.service.node() {
+            return Err(conflict(format!("pageserver {node} answers this request, so it has not failed")));
+        }
+        let is_concerned = |tenant: &&Tenant| [tenant.placement().owner, tenant.placement().destination()].contains(&node);
+        if !change_row(peers, node, |row| Pageserver { has_failed: true, ..row }).await?.tenants().any(|it| is_concerned(&it)) {
+            return Ok(answer(202, Vec::new()));
+        }
+        let survey = self.survey(peers, Sizes::OfAwake).await?;
+        // Without the bucket, no successor could attach a tenant. A failure of etcd may be as old as its election.
+        let is_fit = |id| {
+            let works = survey.report(id).is_some_and(|report| report.cut_off.is_none() && !report.is_bucket_failing);
+            works && !survey.is_full(id) && survey.map.pageserver(id).is_some_and(Pageserver::takes_tenants)
+        };
+        let (mut plan, mut leaving, mut staying) = (survey.plan_of(is_fit), BTreeMap::new(), BTreeMap::new());
+        for (id, row) in survey.map.tenants().filter(is_concerned).map(|tenant| (tenant.id, tenant.placement())) {
+            if row.owner != node {
+                staying.insert(id, row.owner);
+                continue;
+            }
+            let warm = [row.former, row.secondary].into_iter().flatten().find(|other| is_fit(*other));
+            leaving.insert(id, warm.or_else(|| plan.place(survey.demand(id), Some(node))).ok_or_else(|| survey.nowhere())?);
+        }
+        let moves = order(peers, leaving, Manner::Forced).await?;
+        order(peers, staying, Manner::Planned).await.map(|_| answer(202, moves))
+    }
+
+    /// No tenant moves back.
+    pub(super) async fn end_failure(&self) -> Result<Response, ApiError> {
+        self.query.none()?;
+        let peers = self.peers().ok_or(ApiError::NoMap)?;
+        let node = self.pageserver(&peers.placements.map(), self.name(0))?.id;
+        change_row(peers, node, |row| Pageserver { has_failed: false, ..row }).await.map(|_| Response::new(204, Vec::new()))
     }
 
     pub(super) async fn rebalance(&self) -> Result<Response, ApiError> {
@@ -334,10 +376,13 @@ enum Draining {
 }
 
 async fn set_draining(peers: &Peers, node: NodeId, draining: Draining) -> Result<Rc<Map>, ApiError> {
-    let is_draining = draining == Draining::Yes;
+    change_row(peers, node, |row| Pageserver { is_draining: draining == Draining::Yes, ..row }).await
+}
+
+async fn change_row(peers: &Peers, node: NodeId, changed: impl Fn(Pageserver) -> Pageserver) -> Result<Rc<Map>, ApiError> {
     let change = |map: &Map| {
-        let row = map.pageserver(node).filter(|row| row.is_draining != is_draining);
-        Ok(row.map(|row| Edit::Pageserver(Pageserver { is_draining, ..*row })).into_iter().collect())
+        let row = map.pageserver(node).copied().filter(|row| changed(*row) != *row);
+        Ok(row.map(|row| Edit::Pageserver(changed(row))).into_iter().collect())
     };
     peers.placements.replica().change(change).await
 }

@@ -23,6 +23,8 @@ const REQUESTS_MAX: usize = 48;
 pub const REPORT_WAIT: Duration = Duration::from_millis(1200);
 /// The same for an answer that is of no use without all pageservers.
 pub const LIST_WAIT: Duration = Duration::from_secs(10);
+/// The same for any answer of a pageserver whose machine has failed.
+const FAILED_WAIT: Duration = Duration::from_millis(150);
 /// A little less than our own server waits for us.
 const FORWARD_WAIT: Duration = Duration::from_secs(115);
 /// A slow answer and a frozen pageserver look alike. So while a forwarded request waits, probes with this pause and this limit tell
@@ -118,6 +120,8 @@ impl Peers {
 
     /// Returns the body of a success.
     pub async fn ask_bytes(&self, node: NodeId, question: Question<'_>) -> Result<Vec<u8>, ApiError> {
+        let has_failed = self.placements.map().pageserver(node).is_some_and(|row| row.has_failed);
+        let question = Question { wait_max: if has_failed { FAILED_WAIT } else { question.wait_max }, ..question };
         let Response { status, body, .. } = self.send(node, question, &Token::default()).await?;
         if (200..300).contains(&status) {
             return Ok(body);
@@ -132,7 +136,7 @@ impl Peers {
 
     /// Why endpoints on this machine could not read from a pageserver.
     pub async fn page_port_problem(&self, node: NodeId) -> Option<String> {
-        let address = self.placements.map().pageserver(node)?.address;
+        let address = self.placements.map().pageserver(node).filter(|row| !row.has_failed)?.address;
         let (error, own) = (Stream::connect_tcp(address, REPORT_WAIT).await.err()?, self.placements.node());
         Some(format!(
             "pageserver {own} cannot connect to its port for pages ({error}). Check the firewall, and its setting `listen`"
@@ -180,7 +184,7 @@ impl Peers {
         let call = Call { method: method.clone(), target, body, forwarded: Some((&map.version.to_string(), token)) };
         match timeout(wait_max, Box::pin(ask_daemon(address, &call))).await {
             Ok(answer) => answer.map_err(|error| self.silent(node, error)),
-            Err(_) => Err(self.silent(node, format!("it took more than {:.0} s", wait_max.as_secs_f32()))),
+            Err(_) => Err(self.silent(node, format!("it took more than {} s", wait_max.as_secs_f32()))),
         }
     }
 }

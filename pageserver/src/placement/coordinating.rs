@@ -105,7 +105,7 @@ fn not_joining(why: &str, way_out: &str) -> BranchError {
 fn edits(branches: &Branches, placements: &Placements, map: &Map) -> Vec<Edit> {
     let own = placements.replica().own();
     let known = map.pageserver(own.id).copied();
-    let own = Pageserver { is_draining: known.is_some_and(|known| known.is_draining), ..own };
+    let own = known.map_or(own, |Pageserver { is_draining, has_failed, .. }| Pageserver { is_draining, has_failed, ..own });
     if known != Some(own) && !placements.has_registered_in(map) {
         return vec![Edit::Pageserver(own)];
     }

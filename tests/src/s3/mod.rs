@@ -81,7 +81,12 @@ pub struct Server {
 
 impl Server {
     pub fn start() -> Server {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Server::start_at("127.0.0.1")
+    }
+
+    /// For a test with a network of its own.
+    pub fn start_at(ip: &str) -> Server {
+        let listener = TcpListener::bind((ip, 0)).unwrap();
         let credentials_dir = TempDir::with_prefix("ironpage-s3-").unwrap();
         let server = Server { address: listener.local_addr().unwrap(), state: Shared::default(), credentials_dir };
         server.change_secret(SECRET_KEY);

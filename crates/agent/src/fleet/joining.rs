@@ -38,7 +38,8 @@ pub fn admit(machine: &Machine, application: &Application) -> Result<ClusterSett
         }
         let (id, policy) = (registry::new_id()?, Policy { zone: application.zone, ..Policy::default() });
         let certificate = CaDir::open(&machine.ca_dir)?.certify(id, &name, &roles, &public_key)?;
-        let entry = Entry { id, name, roles, relay, proxy, api, policy, invitation: receipt, public_key, certificate };
+        let entry =
+            Entry { id, name, roles, relay, proxy, api, policy, invitation: receipt, public_key, certificate, readiness: None };
         registry.machines.push(entry.clone());
         application.storage.iter().try_for_each(|found| add_site(machine, registry, &entry, found))?;
         settings::of(machine, registry, &entry)

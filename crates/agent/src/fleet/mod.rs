@@ -1,30 +1,38 @@
 //! The scheduler's side of a cluster with several machines (docs/internals/machines-design.md).
 //!
 //! [`Fleet`] asks each machine for its state, and sends it its `settings`. The `view` has the answers, and makes the `choice` of a machine.
-//! `joining` admits new machines, `storage` takes their daemons in, and `proxies` adds up the connections of all proxies.
+//! `joining` admits new machines, `storage` takes their daemons in, and `proxies` adds up the connections of all proxies. `outlook` says
+//! which losses the cluster would survive, and `repair` replaces the safekeepers of dead machines.
 
 mod choice;
 pub mod joining;
+pub mod outlook;
 mod proxies;
+mod repair;
 mod settings;
 mod storage;
+mod survey;
 mod view;
 
 use crate::machine::gauge::Gauge;
 use crate::machine::registry::{Drain, Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{deposed, host, launch, member, probe, service_files};
+use crate::machine::{deposed, host, member, probe, service_files};
 use crate::mutex::lock;
+use crate::watch::{TICK, Watch};
+use ironpage_agent_wire::failover::Contact;
 use ironpage_agent_wire::link;
 use ironpage_agent_wire::machines::{Awake, MachineId, MachineReport, Message, Relay, Survey};
 use ironpage_agent_wire::{Answer, Connections, EndpointId, Proxies};
+use ironpage_endpoint::api::Api;
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::{Error, Result};
-use std::collections::BTreeMap;
+pub use repair::Absences;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use view::View;
 pub use view::Wishes;
 
@@ -32,8 +40,10 @@ const SURVEY_PATIENCE: Duration = Duration::from_secs(3);
 /// The scheduler's own certificate is made anew after this time.
 const CERTIFICATE_AGE: Duration = Duration::from_secs(3600);
 
-#[derive(Default)]
 pub struct Fleet {
+    pub watch: Arc<Watch>,
+    /// The endpoints that a deputy would have to start without a client.
+    pub stays_awake: Mutex<BTreeSet<EndpointId>>,
     view: Mutex<View>,
     scheduler: Mutex<Option<Arc<Scheduler>>>,
     /// Why the registry or the CA cannot be used.
@@ -47,23 +57,38 @@ pub struct Fleet {
 }
 
 impl Fleet {
+    pub fn new(watch: Arc<Watch>) -> Fleet {
+        let view = Mutex::new(View { deputy: Some(watch.own).filter(|own| *own != MachineId::HOST), ..View::default() });
+        let (stays_awake, scheduler, failure, storage_failure, holdups, proxies, gauge) = Default::default();
+        Fleet { watch, stays_awake, view, scheduler, failure, storage_failure, holdups, proxies, gauge }
+    }
+
     pub fn view(&self) -> MutexGuard<'_, View> {
-        lock(&self.view)
+        let mut view = lock(&self.view);
+        view.verdicts = self.watch.verdicts();
+        view
+    }
+
+    pub fn name(&self, id: MachineId) -> String {
+        self.view().name(id).unwrap_or("(unknown)").into()
     }
 
     /// Reads the registry. After a failure, the last one stays.
     pub fn reload(&self, machine: &Machine) {
         // This lock also keeps an older registry from replacing a newer one.
-        let mut failure = lock(&self.failure);
-        self.view().host_name = host::host_name();
+        let (mut failure, is_host) = (lock(&self.failure), machine.deputy.is_none());
+        self.view().host_name = self.host().map_or_else(host::host_name, |host| host.name);
         self.view().is_deposed = deposed::check(machine).is_err();
         let load = || {
-            let renewed = settings::renew_certificates(machine);
+            let mut renewed = if is_host { settings::renew_certificates(machine) } else { Ok(()) };
             let registry = Registry::read(machine)?;
-            let renewed = renewed.and(service_files::put_removed(machine, &registry.removed_in_lines()));
+            if is_host {
+                renewed = renewed.and(service_files::put_removed(machine, &registry.removed_in_lines()));
+                self.watch.refresh(machine);
+            }
             self.view().registry = Some(registry);
             if lock(&self.scheduler).as_ref().is_none_or(|it| it.made_at.elapsed() >= CERTIFICATE_AGE) {
-                let new = Scheduler::new(&machine.ca_dir)?;
+                let new = Scheduler::of(machine)?;
                 *lock(&self.scheduler) = Some(new.into());
             }
             renewed
@@ -73,33 +98,58 @@ impl Fleet {
         *failure = now;
     }
 
+    /// The pageserver host, if that is another machine.
+    fn host(&self) -> Option<Contact> {
+        self.watch.settings().contacts.remove(&MachineId::HOST).filter(|_| self.watch.own != MachineId::HOST)
+    }
+
     /// Asks all machines for their state. Each answer counts as soon as it is there.
     pub fn survey(&self, machine: &Machine) {
-        let own = self.gauge.survey(machine);
-        self.view().surveys.insert(MachineId::HOST, Ok(own));
+        let absent =
+            "has not taken the scheduler back. That needs its pageserver and its control plane: run `ironpage status` there";
+        let of_host = if machine.deputy.is_none() { Ok(self.gauge.survey(machine)) } else { Err(absent.into()) };
+        self.view().surveys.insert(MachineId::HOST, of_host);
         self.reload(machine);
         let (Some(registry), Some(scheduler)) = ({ self.view().registry.clone() }, self.scheduler()) else { return };
         probe::each(&registry.machines, |entry| {
-            self.note(entry, survey_of(machine, &registry, &scheduler, entry));
+            self.note(entry, self.survey_of(machine, &registry, &scheduler, entry));
             None::<()>
         });
+    }
+
+    /// For the outlook.
+    pub fn survey_pageservers(&self, machine: &Machine) {
+        if self.watch.settings().group.voters.len() > 1 {
+            let listing = Api::with_patience(machine.pageserver_http.clone(), SURVEY_PATIENCE).pageservers();
+            self.view().pageservers = listing.ok().flatten().unwrap_or_default().pageservers;
+        }
     }
 
     /// The assignments that run on the joined machines that answer.
     pub fn awake(&self) -> Vec<Awake> {
         let (Some(registry), Some(scheduler)) = ({ self.view().registry.clone() }, self.scheduler()) else { return Vec::new() };
-        let ask = |entry: &Entry| match scheduler.call(entry, Message::Awake, SURVEY_PATIENCE) {
-            Ok(Answer::Awake(all)) => Some(Vec::from_iter(all.into_iter().filter(|it| it.assignment.machine == entry.id))),
-            _ => None,
+        let (began, watched) = (Instant::now(), self.watch.settings().group.machines);
+        let ask = |entry: &Entry| loop {
+            let is_gone = || self.watch.is_gone(entry.id);
+            match scheduler.call_unless(entry, Message::Awake, SURVEY_PATIENCE, &is_gone) {
+                Ok(Answer::Awake(all)) => break Vec::from_iter(all.into_iter().filter(|it| it.assignment.machine == entry.id)),
+                // The agent of the last scheduler restarts at this moment.
+                _ if watched.contains(&entry.id) && !is_gone() && began.elapsed() < SURVEY_PATIENCE => std::thread::sleep(TICK),
+                _ => break Vec::new(),
+            }
         };
-        probe::each(&registry.machines, ask).concat()
+        probe::each(&registry.machines, ask)
     }
 
-    pub fn tend_storage(&self, machine: &Machine) {
+    pub fn tend_storage(&self, machine: &Machine, absences: &mut Absences) {
         let view = self.view();
         let prepared = Vec::from_iter(view.ids().into_iter().filter_map(|id| view.survey(id)?.storage.as_ref()?.safekeeper));
         drop(view);
-        let failure = storage::step(machine, &prepared).err().map(|error| error.to_string());
+        let failure = self
+            .replace_safekeepers(machine, absences)
+            .and(storage::step(machine, &prepared))
+            .err()
+            .map(|error| error.to_string());
         *lock(&self.storage_failure) = failure;
     }
 
@@ -126,7 +176,7 @@ impl Fleet {
     /// A machine that does not answer gets no endpoint until the next survey.
     pub fn call(&self, id: MachineId, message: Message) -> std::result::Result<Answer, link::Error> {
         let (scheduler, entry) = self.find(id)?;
-        scheduler.call(&entry, message, PATIENCE).inspect_err(|error| {
+        scheduler.call_unless(&entry, message, PATIENCE, &|| self.watch.is_gone(id)).inspect_err(|error| {
             if matches!(error, link::Error::Silent { .. }) {
                 self.note(&entry, Err(problem(&entry, error)));
             }
@@ -159,7 +209,7 @@ impl Fleet {
     pub fn other_proxies(&self, machine: &Machine, from: MachineId, own: BTreeMap<EndpointId, Connections>) -> Proxies {
         let (view, mut proxies) = (self.view(), lock(&self.proxies));
         let joined = view.registry.iter().flat_map(|registry| &registry.machines);
-        let of_host = joined.clone().find(|it| it.id == from).and_then(|it| {
+        let of_host = joined.clone().find(|it| it.id == from && view.deputy.is_none()).and_then(|it| {
             let address = host::seen_from(it.relay, machine.control.as_ref()?.proxy).ok()?;
             (!address.ip().is_loopback() || it.relay.ip().is_loopback()).then_some(address)
         });
@@ -174,14 +224,27 @@ impl Fleet {
     pub fn reports(&self, machine: &Machine) -> Vec<MachineReport> {
         let (failure, holdups) = (lock(&self.failure).clone(), lock(&self.holdups).clone());
         let (view, proxies) = (self.view(), lock(&self.proxies));
+        let situation = outlook::Situation {
+            view: &view,
+            group: &self.watch.settings().group,
+            roster: &machine.roster,
+            scheduler: self.watch.lease().map(|_| self.watch.own).or(self.watch.scheduler().filter(|id| *id != self.watch.own)),
+            able: self.watch.able_candidates(),
+            proxies: view.ids().into_iter().filter(|id| proxies.is_heard(*id)).collect(),
+        };
         let report = |id| {
-            let mut report = view.report(id);
+            let mut report = MachineReport { failover: situation.outlook(id), ..view.report(id) };
+            let is_served = situation.scheduler == Some(self.watch.own) && report.failover.verdict.is_none();
             report.problems.extend(view.storage_problems(id, machine));
-            if id == MachineId::HOST {
+            if id == MachineId::HOST
+                && let Some(host) = self.host()
+            {
+                (report.relay, report.proxy) = (Some(host.relay), host.proxy);
+            } else if id == MachineId::HOST {
                 (report.relay, report.proxy) = (machine.relay(), machine.control.as_ref().map(|control| control.proxy));
                 report.api = machine.control.as_ref().map(|control| control.api);
                 report.problems.extend(failure.clone().or(lock(&self.storage_failure).clone()));
-            } else if report.proxy.is_some() && report.load.is_some() && !proxies.is_heard(id) {
+            } else if is_served && report.proxy.is_some() && report.load.is_some() && !proxies.is_heard(id) {
                 let port = machine.relay().map_or(0, |relay| relay.port());
                 report.problems.push(format!(
                     "has a proxy that is down, or does not reach port {port} of the pageserver host. Run `ironpage status --local` there"
@@ -192,29 +255,6 @@ impl Fleet {
         };
         view.ids().into_iter().map(report).collect()
     }
-}
-
-/// Also brings the machine's settings up to date.
-fn survey_of(
-    machine: &Machine,
-    registry: &Registry,
-    scheduler: &Scheduler,
-    entry: &Entry,
-) -> std::result::Result<Survey, String> {
-    let call = |message, patience| scheduler.call(entry, message, patience).map_err(|error| problem(entry, &error));
-    let Answer::Survey(survey) = call(Message::Survey, SURVEY_PATIENCE)? else { return Err("gives a wrong answer".into()) };
-    let outdated = |error| format!("gets no settings: {error}");
-    let settings = settings::of(machine, registry, entry).map_err(outdated)?;
-    if survey.settings != member::hash_of(&settings) {
-        launch::refuse_if_replaced(machine).map_err(outdated)?;
-        // Another survey may have sent later settings meanwhile.
-        let is_overtaken = || Registry::read(machine).is_ok_and(|now| now.edition() > registry.edition());
-        if let Some(why) = call(Message::Configure(settings.into()), PATIENCE).err().filter(|_| !is_overtaken()) {
-            why.ends_with(deposed::ANSWER).then(|| deposed::note(machine)).transpose().map_err(outdated)?;
-            return Err(why);
-        }
-    }
-    Ok(*survey)
 }
 
 fn problem(Entry { name, relay, policy, .. }: &Entry, error: &link::Error) -> String {

@@ -46,6 +46,7 @@ pub fn of(machine: &Machine, registry: &Registry, entry: &Entry) -> Result<Clust
         proxy: proxy.transpose()?,
         api: entry.api.map(|_| identity()).transpose()?,
         storage: orders::of(machine, registry, entry.id)?,
+        failover: None,
         is_new: machine.is_new,
         edition: registry.edition(),
         registry: entry.roles.iter().any(|role| role.is_storage()).then(|| registry.without_secrets()),

@@ -7,18 +7,25 @@ use crate::machine::software;
 use crate::machine::storage::plan::{Plan, Stage};
 use ironpage_agent_wire::EndpointId;
 use ironpage_agent_wire::machines::{MachineId, MachineLoad, MachineReport, Resources, Role, Survey};
+use ironpage_failover::{Cause, Verdict};
 use ironpage_layout::NodeId;
+use ironpage_storage_api::pageservers::Pageserver;
 use std::collections::BTreeMap;
 
 /// The rest is for the system and the storage daemons, as in ironpage-postgres.slice.
 const MEMORY_PERCENT: u64 = 70;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct View {
     /// The last one that could be read. `None` before the first invitation.
     pub registry: Option<Registry>,
     pub host_name: String,
     pub is_deposed: bool,
+    /// This machine, unless it is the pageserver host. A deputy cannot run endpoints on the host.
+    pub deputy: Option<MachineId>,
+    pub verdicts: BTreeMap<MachineId, Verdict>,
+    /// As they were at the last report that was asked for.
+    pub pageservers: Vec<Pageserver>,
     /// The last answer of each machine, or its problem.
     pub surveys: BTreeMap<MachineId, Result<Survey, String>>,
     /// For each endpoint that is awake, its machine and its minimum size.
@@ -59,7 +66,7 @@ impl View {
 
     /// A single compute machine takes every endpoint, because there is nothing to choose.
     fn has_choice(&self) -> bool {
-        self.ids().into_iter().filter(|id| self.computes(*id)).count() > 1
+        self.deputy.is_some() || self.ids().into_iter().filter(|id| self.computes(*id)).count() > 1
     }
 
     pub fn is_draining(&self, id: MachineId) -> bool {
@@ -102,16 +109,46 @@ impl View {
 
     /// Why a machine gets no endpoints.
     fn obstacle(&self, id: MachineId) -> Option<String> {
+        if let Some(verdict) = self.verdicts.get(&id) {
+            let (what, name) = (super::outlook::in_words(self, verdict), self.name(id).unwrap_or_default());
+            return Some(match (&verdict.cause, self.survey(id)) {
+                (Cause::CutOffFrom(_), _) => format!("{what}. Check the network and the firewalls of both"),
+                (Cause::Dead(_), Some(_)) => {
+                    "answers again after a failure. It gets work once its heartbeats have been steady for 5 to 40 s".into()
+                }
+                _ if id == MachineId::HOST => format!(
+                    "{what}. Check the network, and run `ironpage up` there. If it is gone for good, follow \"Move the pageserver host\" in docs/operations/servers.md"
+                ),
+                _ => format!(
+                    "{what}. Check the network, and run `ironpage up` there. If it is gone for good, run `ironpage machine remove {name} --force`"
+                ),
+            });
+        }
         let survey = match self.surveys.get(&id) {
             Some(Ok(survey)) => survey,
             Some(Err(why)) => return Some(why.clone()),
             None => return Some("has not answered yet".into()),
         };
-        let host = self.survey(MachineId::HOST).filter(|_| self.computes(id))?;
+        let Some(host) =
+            self.survey(self.deputy.filter(|own| self.computes(*own)).unwrap_or(MachineId::HOST)).filter(|_| self.computes(id))
+        else {
+            return survey.problem.clone().filter(|_| self.computes(id));
+        };
         if host.is_isolated && !survey.is_isolated {
             return Some("cannot keep endpoints apart, because its agent is not root. Let it join as root".into());
         }
         software::conflict(&survey.software, &host.software).or(survey.problem.clone())
+    }
+
+    pub fn can_run(&self, id: MachineId) -> bool {
+        self.computes(id) && self.obstacle(id).is_none()
+    }
+
+    /// The control plane runs beside the scheduler, so its tables would gain nothing on another machine. They get room even on a full one.
+    pub fn choose_for_metadata(&self) -> Result<MachineId, Shortage> {
+        let Some(own) = self.deputy else { return Ok(MachineId::HOST) };
+        let found = [own].into_iter().chain(self.ids()).find(|id| self.can_run(*id));
+        found.ok_or_else(|| Shortage { message: "no compute machine works".into(), may_pass: true })
     }
 
     fn shortfall(&self, id: MachineId) -> Option<String> {
@@ -202,7 +239,7 @@ impl View {
         }
     }
 
-    /// The caller adds the addresses of the pageserver host.
+    /// The caller adds the outlook, and the addresses of the pageserver host.
     pub fn report(&self, id: MachineId) -> MachineReport {
         let entry = self.registry.as_ref().and_then(|it| it.entry(id));
         let awake = self.promises.iter().map(|(endpoint, (machine, _))| (endpoint, machine));
@@ -214,6 +251,7 @@ impl View {
         let joined_as =
             entry.map_or([Role::Scheduler, Role::Compute, Role::Proxy, Role::Api].into(), |entry| entry.roles.clone());
         MachineReport {
+            failover: Default::default(),
             api: entry.and_then(|entry| entry.api),
             zone: self.registry.as_ref().and_then(|it| it.policy(id)?.zone),
             daemons: duties.iter().map(|(role, duty)| format!("{}-{}", role.name(), duty.id)).chain(etcd).collect(),

@@ -146,7 +146,7 @@ pub(crate) fn prepare(machine: &Machine, endpoint: &Endpoint) -> Result<()> {
 /// Brings the files up to date.
 pub fn refresh(machine: &Machine, endpoint: &Endpoint, renew: Renew) -> Result<()> {
     let Some(source) = machine.credentials.clone() else { return Ok(()) };
-    if machine.paths(endpoint).socket_dir().is_none() {
+    if machine.deputy.is_none() && machine.paths(endpoint).socket_dir().is_none() {
         return Err(Error::Refused(format!(
             "with TLS, only its unix socket lets you into endpoint '{}' without a password, and the path of that would be too \
              long: choose a shorter name, or a shorter --dir",

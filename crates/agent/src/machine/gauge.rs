@@ -5,7 +5,7 @@ use super::{control, disk, member, probe, software};
 use crate::mutex::lock;
 use ironpage_agent_wire::machines::{Resources, Role, Software, Survey};
 use ironpage_agent_wire::storage::StorageState;
-use ironpage_endpoint::sys;
+use ironpage_endpoint::{detour, sys};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Mutex;
@@ -19,7 +19,8 @@ const CONNECT_TIME: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Gauge {
     software: Mutex<Option<(Instant, Software)>>,
-    storage: Mutex<Option<(Instant, Option<String>)>>,
+    /// The problem only counts while endpoints would ask the same pageserver.
+    storage: Mutex<Option<(Instant, Option<String>, SocketAddr)>>,
     unreached: Mutex<Vec<SocketAddr>>,
     api_problem: Mutex<Option<String>>,
     pub daemons: Mutex<Option<StorageState>>,
@@ -47,14 +48,15 @@ impl Gauge {
         *lock(&self.api_problem) =
             failure.map(|why| format!("has an API server that does not answer: {why}. Run `ironpage up` there"));
         let computes = machine.member.as_ref().is_some_and(|member| member.own.roles.contains(&Role::Compute));
-        if computes && lock(&self.storage).as_ref().is_none_or(|(at, problem)| problem.is_some() || at.elapsed() >= STORAGE_EVERY)
+        if computes
+            && lock(&self.storage).as_ref().is_none_or(|(at, problem, _)| problem.is_some() || at.elapsed() >= STORAGE_EVERY)
         {
-            let problem = storage_problem(machine);
-            *lock(&self.storage) = Some((Instant::now(), problem));
+            let ([pageserver, _], problem) = (pageserver(machine), storage_problem(machine));
+            *lock(&self.storage) = Some((Instant::now(), problem, pageserver));
         }
     }
 
-    /// The caller adds the endpoints.
+    /// The caller adds the endpoints and the events.
     pub fn survey(&self, machine: &Machine) -> Survey {
         let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let mib = |name| {
@@ -70,11 +72,13 @@ impl Gauge {
             total: Resources { millicpus: cpus * 1000, memory_mib: mib("MemTotal:") },
             idle: Resources { millicpus: cpus * lock(&self.ticks).2, memory_mib: mib("MemAvailable:") },
             is_isolated: sys::is_root(),
-            problem: problem.or_else(|| lock(&self.storage).as_ref()?.1.clone()),
+            problem: problem.or_else(|| lock(&self.storage).as_ref().filter(|it| it.2 == pageserver(machine)[0])?.1.clone()),
             unreached: lock(&self.unreached).clone(),
             storage: lock(&self.daemons).clone(),
             api_problem: lock(&self.api_problem).clone(),
             awake: BTreeMap::new(),
+            events: None,
+            readiness: machine.member.as_ref().map(|member| member.readiness()),
             runs: machine.records().runs().ids().map_or(0, |ids| ids.len()),
         }
     }
@@ -87,12 +91,17 @@ fn ticks() -> Option<(u64, u64)> {
     Some((times.iter().sum(), times.get(3..5)?.iter().sum()))
 }
 
+fn pageserver(machine: &Machine) -> [SocketAddr; 2] {
+    let of_host = [machine.pageserver.address, machine.pageserver_http.address];
+    detour::substitute(&machine.access_root()).map_or(of_host, |peers| peers.map(|peer| peer.address))
+}
+
 /// Why an endpoint on this machine would not reach its storage.
 pub fn storage_problem(machine: &Machine) -> Option<String> {
     if machine.is_new {
         return None;
     }
-    let (pageserver, safekeepers) = ([machine.pageserver.address, machine.pageserver_http.address], &machine.roster.safekeepers);
+    let (pageserver, safekeepers) = (pageserver(machine), &machine.roster.safekeepers);
     let all = Vec::from_iter(pageserver.into_iter().chain(safekeepers.iter().map(|it| it.address)));
     let failures = probe::each(&all, |address| Some((*address, TcpStream::connect_timeout(address, CONNECT_TIME).err()?)));
     let (address, error) = failures.first()?;

@@ -94,7 +94,8 @@ impl Member {
             (self.dir.join(OWN_FILE), format!("{:#}\n", serde_json::json!(self.own)).into()),
         ];
         let mut outdated = files.iter().filter(|(path, bytes)| !fs::read(path).is_ok_and(|there| there == *bytes));
-        outdated.try_for_each(|(path, bytes)| files::replace(path, bytes, 0o600, Lasting::Durable))
+        outdated.try_for_each(|(path, bytes)| files::replace(path, bytes, 0o600, Lasting::Durable))?;
+        self.renew_signer()
     }
 
     /// Its certificate and key.
@@ -118,8 +119,8 @@ impl Member {
         Ok(Caller { machine: self.cluster.id, role: self.own.roles.first().copied().unwrap_or(Role::Compute), identity })
     }
 
-    pub fn scheduler(&self) -> Relay {
-        scheduler_at(self.cluster.scheduler, &self.cluster.authority)
+    pub(super) fn credentials(&self) -> PathBuf {
+        self.dir.join(CREDENTIALS_DIR)
     }
 
     /// The machine starts no endpoint while this file exists.
@@ -160,6 +161,7 @@ impl Member {
             collector: cluster.collector.clone(),
             control: Some(control),
             member: Some(Box::new(self.clone())),
+            deputy: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::settings::Machine;
 use super::storage::plan::{Plan, Zones};
 use super::{host, secrets, service_files};
+use ironpage_agent_wire::failover::Readiness;
 use ironpage_agent_wire::machines::{Edition, MachineId, Role};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
@@ -33,6 +34,28 @@ pub struct Registry {
     pub removed: BTreeSet<MachineId>,
     /// `None` until `ironpage init`.
     pub storage: Option<Plan>,
+    #[serde(default, skip_serializing_if = "FailoverPolicy::is_default")]
+    pub failover: FailoverPolicy,
+}
+
+/// The operator's choices for failover. `ironpage failover --json` prints them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailoverPolicy {
+    pub is_paused: bool,
+    /// For how long a machine must be dead before its safekeeper is replaced. `None` is never.
+    pub replace_after_seconds: Option<u64>,
+}
+
+impl Default for FailoverPolicy {
+    fn default() -> FailoverPolicy {
+        FailoverPolicy { is_paused: false, replace_after_seconds: Some(900) }
+    }
+}
+
+impl FailoverPolicy {
+    fn is_default(&self) -> bool {
+        *self == FailoverPolicy::default()
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,6 +71,9 @@ pub struct Entry {
     pub invitation: String,
     pub public_key: Vec<u8>,
     pub certificate: String,
+    /// `None` until the machine has said that its release has failover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Readiness>,
 }
 
 /// The operator's choices for a machine.
@@ -89,6 +115,7 @@ impl Registry {
             invitations: BTreeMap::new(),
             removed: BTreeSet::new(),
             storage: None,
+            failover: FailoverPolicy::default(),
         };
         if path.exists() { Ok(()) } else { empty.write(&path) }
     }
@@ -104,6 +131,11 @@ impl Registry {
     }
 
     pub fn read(machine: &Machine) -> Result<Registry> {
+        if let Some(member) = &machine.deputy {
+            let copy = serde_json::from_value(member.cluster.registry.clone().unwrap_or_default());
+            return copy
+                .map_err(|error| Error::Refused(format!("cannot use this machine's copy of the list of machines: {error}")));
+        }
         // A change writes the spare copy last, so this reads it first.
         let (path, latest) = (Registry::path(machine), Registry::spare(machine).and_then(|spare| spare.edition()));
         let why = match files::read_json::<Registry>(&path) {

@@ -5,7 +5,7 @@ use super::registry::{Entry, Registry};
 use super::settings::Machine;
 use super::{hosted, probe};
 use crate::record::Record;
-use ironpage_agent_wire::link::{self, Caller};
+use ironpage_agent_wire::link::{self, Caller, Link};
 use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Message, Relay, Role};
 use ironpage_agent_wire::{Answer, Code, State};
 use ironpage_endpoint::{Error, Result, lease, progress};
@@ -18,8 +18,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 const STOP_PATIENCE: Duration = Duration::from_secs(150);
 
 pub(crate) struct Scheduler {
-    /// Its key is only in memory.
-    caller: Caller,
+    /// On the host, its key is only in memory.
+    pub caller: Caller,
     pub authority: String,
     pub made_at: Instant,
 }
@@ -31,19 +31,37 @@ impl Scheduler {
         Ok(Scheduler { caller, authority: ca_dir::authority(ca_dir)?, made_at: Instant::now() })
     }
 
+    /// A joined machine calls with its own certificate.
+    pub fn of(machine: &Machine) -> Result<Scheduler> {
+        let Some(member) = machine.member.as_ref().or(machine.deputy.as_ref()) else { return Scheduler::new(&machine.ca_dir) };
+        Ok(Scheduler { caller: member.as_caller()?, authority: member.cluster.authority.clone(), made_at: Instant::now() })
+    }
+
     pub fn relay(&self, entry: &Entry) -> Relay {
         Relay { machine: entry.id, name: entry.name.clone(), address: entry.relay, authority: self.authority.clone() }
     }
 
     pub fn call(&self, entry: &Entry, message: Message, patience: Duration) -> std::result::Result<Answer, link::Error> {
+        self.call_unless(entry, message, patience, &|| false)
+    }
+
+    pub fn call_unless(
+        &self,
+        entry: &Entry,
+        message: Message,
+        patience: Duration,
+        is_futile: &dyn Fn() -> bool,
+    ) -> std::result::Result<Answer, link::Error> {
         let relay = self.relay(entry);
-        link::call(&relay, Some(&self.caller), message, patience).map_err(|error| match error {
-            link::Error::Refused(refusal) if refusal.code == Code::NoAgent => link::Error::Silent {
-                relay: relay.to_string(),
-                why: std::io::Error::other("its relay runs, but its agent does not"),
+        Link::open(&relay, Some(&self.caller), message, patience, is_futile).map(|(answer, _)| answer).map_err(
+            |error| match error {
+                link::Error::Refused(refusal) if refusal.code == Code::NoAgent => link::Error::Silent {
+                    relay: relay.to_string(),
+                    why: std::io::Error::other("its relay runs, but its agent does not"),
+                },
+                other => other,
             },
-            other => other,
-        })
+        )
     }
 }
 

@@ -8,12 +8,12 @@ use super::registry::Entry;
 use super::secrets::{RANDOM_BYTES, hash, hex, random_bytes};
 use super::service::{Service, dir};
 use super::settings::Machine;
-use super::{ca_dir, control, host};
+use super::{ca_dir, control, failover, host};
 use ironpage_agent_wire::service::{
     AUTHORITY, CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, MACHINE_IDENTITY, NAME_KEY, SETTINGS,
     Settings, Upstream,
 };
-use ironpage_auth::credentials::{AUTHORITIES, POSTGRES_IDENTITY, REMOVED_MACHINES, SIGNING_KEY, TOKEN_KEYS};
+use ironpage_auth::credentials::{AUTHORITIES, POSTGRES_IDENTITY, REMOVED_MACHINES, SIGNING_KEY, TOKEN, TOKEN_KEYS};
 use ironpage_auth::token::Signer;
 use ironpage_auth::{Claims, Scope, certificate};
 use ironpage_endpoint::error::AtPath;
@@ -82,14 +82,18 @@ pub fn replace_settings(machine: &Machine) -> Result<Vec<Service>> {
 }
 
 fn fill(machine: &Machine) -> Result<Vec<Service>> {
-    let (control, source) = (machine.control()?, machine.credentials.clone().unwrap_or_default());
+    let source = machine.credentials.clone().unwrap_or_default();
     machine.member.iter().try_for_each(|member| member.save())?;
     let mut outdated = Vec::new();
     for (service, listen) in Service::all(machine).into_iter().filter_map(|it| Some((it, it.listen(machine)?))) {
         let of_api = machine.member.as_ref().filter(|_| service == Service::Control);
+        let acting =
+            of_api.filter(|member| member.scheduler().machine == member.cluster.id).and_then(|it| it.as_control_plane().ok());
+        let (machine, forwarding) = (acting.as_ref().unwrap_or(machine), of_api.filter(|_| acting.is_none()));
+        let control = machine.control()?;
         let settings = Settings {
-            upstream: of_api.map(|member| Upstream { relay: member.scheduler(), machine: member.cluster.id }),
-            cluster: (service == Service::Control && of_api.is_none() && !machine.is_new)
+            upstream: forwarding.map(|member| Upstream { relay: member.scheduler(), machine: member.cluster.id }),
+            cluster: (service == Service::Control && forwarding.is_none() && !machine.is_new)
                 .then(|| machine.main_tenant.to_string()),
             listen,
             user: service.user(machine)?.ids(),
@@ -114,6 +118,7 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
         if let Some((member, identity)) = of_api.and_then(|member| Some((member, member.cluster.api.as_ref()?))) {
             access.put(MACHINE_IDENTITY, &member.identity()?)?;
             access.put(IDENTITY, identity.0.as_bytes())?;
+            fill_for_deputy(machine, member, acting.is_some())?;
             continue;
         }
         match machine.member.as_ref().and_then(|member| member.cluster.proxy.as_ref()) {
@@ -141,6 +146,25 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
         outdated.extend(access.put(DATABASE_URL, &url)?.then_some(Service::Control));
     }
     Ok(outdated)
+}
+
+/// An API server has the rights of the control plane only while it is one. The other files are there before, to save time then.
+fn fill_for_deputy(machine: &Machine, member: &Member, is_acting: bool) -> Result<()> {
+    let (access, source) = (open(machine, Service::Control)?, member.credentials());
+    let remove = |name: &str| files::remove_if_there(&dir(machine, Service::Control).join(name));
+    let Some((deputy, storage)) = member.deputy().zip(member.cluster.storage.as_ref()) else { return remove(TOKEN) };
+    for name in failover::CONTROL_FILES.into_iter().chain([AUTHORITIES, TOKEN_KEYS, REMOVED_MACHINES]) {
+        deputy
+            .files
+            .get(name)
+            .or(storage.files.get(name))
+            .map_or_else(|| remove(name), |text| access.put(name, text.0.as_bytes()).map(drop))?;
+    }
+    if is_acting {
+        access.renew_token(&source, Scope::Admin, Some(member.cluster.id.0), access::Renew::IfDue)
+    } else {
+        remove(TOKEN)
+    }
 }
 
 /// The operator's certificate, or else one from the cluster's CA. If that is on another machine, this machine's will do.

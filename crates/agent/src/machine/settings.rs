@@ -8,7 +8,9 @@ use super::storage::Places;
 use super::units::{self, Unit};
 use crate::cgroups::Cgroup;
 use crate::record::{Record, Records};
+use ironpage_agent_wire::machines::MachineId;
 use ironpage_auth::credentials::IDENTITY;
+use ironpage_endpoint::files::Lasting;
 use ironpage_endpoint::names::MAIN;
 use ironpage_endpoint::paths::Paths;
 use ironpage_endpoint::user::Owner;
@@ -57,6 +59,8 @@ pub struct Machine {
     pub control: Option<ControlSettings>,
     /// `None` on the pageserver host.
     pub member: Option<Box<Member>>,
+    /// Set instead of that in the settings of a deputy's scheduler.
+    pub deputy: Option<Box<Member>>,
 }
 
 /// Where an installed pageserver listens.
@@ -80,7 +84,14 @@ impl Machine {
 
     /// The agent's records of its endpoints.
     pub fn records(&self) -> Records {
-        Records(self.dir.join("control").join("endpoints"))
+        Records(
+            self.dir.join("control").join("endpoints"),
+            if self.deputy.is_some() { Lasting::ThisBoot } else { Lasting::Durable },
+        )
+    }
+
+    pub fn id(&self) -> MachineId {
+        self.member.as_ref().or(self.deputy.as_ref()).map_or(MachineId::HOST, |member| member.cluster.id)
     }
 
     pub fn import_context(&self) -> Context {
@@ -197,7 +208,11 @@ impl Machine {
 
     /// The directory of the files that `access` writes.
     pub(crate) fn access_dir(&self, endpoint: &Endpoint) -> PathBuf {
-        self.compute_dir.join("access").join(&endpoint.name)
+        self.access_root().join(&endpoint.name)
+    }
+
+    pub(crate) fn access_root(&self) -> PathBuf {
+        self.compute_dir.join("access")
     }
 
     /// The settings for the endpoint's supervisor.

@@ -2,6 +2,7 @@
 
 use super::{Reply, Server};
 use crate::endpoint::{Answer as Answered, refusal};
+use crate::machine::settings::Machine;
 use crate::mutex::lock;
 use ironpage_agent_wire::machines::{MachineId, Role, Secret};
 use ironpage_agent_wire::{Answer, Code, Refusal};
@@ -51,16 +52,10 @@ impl Acceptor {
 }
 
 impl Server {
-    /// Starts the command line with a socket as its input. The certificate of a storage daemon has all rights anyway.
+    /// Starts the command line with a socket as its input.
     pub(super) fn administer(&self, (from, role): (MachineId, Role), token: Option<Secret>) -> Answered<Reply> {
         let machine = self.machine()?;
-        if !role.is_storage() {
-            let keyring =
-                Keyring::open(&machine.credentials.clone().unwrap_or_default()).map_err(|error| refusal(error.into()))?;
-            let rights =
-                keyring.current().rights_of(token.map(|it| it.0).unwrap_or_default().trim().as_bytes(), SystemTime::now());
-            rights.and_then(|rights| rights.check("administration", |_| false)).map_err(|why| Refusal::new(Code::Denied, why))?;
-        }
+        check_administrator(&machine, role, token)?;
         let (ours, theirs) = UnixStream::pair().map_err(unavailable)?;
         let mut command = Command::new(&self.context.provisioner.programs.ironpage);
         command.arg("--dir").arg(&machine.dir).args(["control", "serve", &from.0.to_string()]);
@@ -69,4 +64,15 @@ impl Server {
         Process::of(pid.cast_signed()).iter().for_each(|child| self.context.adopt(child));
         Ok((Answer::Connected, Some(ours)))
     }
+}
+
+/// The certificate of a storage daemon has all rights anyway.
+pub(super) fn check_administrator(machine: &Machine, role: Role, token: Option<Secret>) -> Answered<()> {
+    if role.is_storage() {
+        return Ok(());
+    }
+    let dir = machine.deputy.as_ref().map(|member| member.machine().places().credentials()).or(machine.credentials.clone());
+    let keyring = Keyring::open(&dir.unwrap_or_default()).map_err(|error| refusal(error.into()))?;
+    let rights = keyring.current().rights_of(token.map(|it| it.0).unwrap_or_default().trim().as_bytes(), SystemTime::now());
+    rights.and_then(|rights| rights.check("administration", |_| false)).map_err(|why| Refusal::new(Code::Denied, why))
 }

@@ -4,11 +4,14 @@ use super::{Reply, Role, Server};
 use crate::endpoint::{Answer as Answered, Endpoint, refusal};
 use crate::machine::deposed;
 use crate::machine::member::Member;
+use crate::machine::service::Service;
 use crate::machine::service_files;
+use crate::machine::settings::Machine;
 use crate::mutex::lock;
 use crate::{outages, runs, wakeup};
-use ironpage_agent_wire::machines::{self, Awake, Call, ClusterSettings, Ending, Message, Order, Progress, Survey};
-use ironpage_agent_wire::{Answer, Code, EndpointId, Refusal, Request, State, link};
+use ironpage_agent_wire::link::{self, Link};
+use ironpage_agent_wire::machines::{self, Awake, Call, ClusterSettings, Ending, MachineId, Message, Order, Progress, Survey};
+use ironpage_agent_wire::{Answer, Code, EndpointId, Refusal, Request, State};
 use ironpage_endpoint::log::{self, Level};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,13 +54,20 @@ impl Server {
             _ => {}
         }
         let caller = member.as_proxy().map_err(|error| Refusal::new(Code::CutOff, error))?;
-        let was_cut_off = !is_recent(lock(&self.contact).answered_at);
+        let watch = &self.context.fleet.watch;
+        let was_cut_off = !is_recent(lock(&self.contact).answered_at) && !watch.expects_scheduler();
+        let relay = watch.scheduler().map_or_else(|| member.scheduler(), |id| member.relay_of(id));
+        let has_changed = || {
+            watch.scheduler().is_some_and(|id| id != relay.machine) || watch.is_silent(relay.machine) && watch.vacancy() > SILENCE
+        };
         // The proxy's report of each second finds out when the scheduler is back.
         let called = match request {
             Request::Admit { .. } if was_cut_off => {
                 Err(Refusal::new(Code::NoAgent, "it has been silent for some seconds").into())
             }
-            request => link::call(&member.scheduler(), Some(&caller), Message::Forward(request.into()), FORWARD_PATIENCE),
+            request => {
+                Link::open(&relay, Some(&caller), Message::Forward(request.into()), FORWARD_PATIENCE, &has_changed).map(|it| it.0)
+            }
         };
         let why = match called {
             Err(link::Error::Silent { why, .. }) => why.to_string(),
@@ -66,7 +76,7 @@ impl Server {
             Ok(answer) => return self.note_answer(Ok(answer)),
         };
         let code = if was_cut_off { Code::CutOff } else { Code::Unavailable };
-        Err(Refusal::new(code, format!("the proxy on machine {} does not reach the pageserver host: {why}", member.own.name)))
+        Err(Refusal::new(code, format!("the proxy on machine {} does not reach {relay}: {why}", member.own.name)))
     }
 
     fn check_contact(&self, member: &Member) -> Answered<()> {
@@ -90,10 +100,19 @@ impl Server {
         let asleep = || Refusal::new(Code::Unavailable, "the endpoint does not answer");
         let answer = match message {
             Message::Attach(ticket) => return self.attach(&ticket, &self.member()?.cluster.machines),
-            Message::Join(_) | Message::Forward(_) | Message::Api { .. } | Message::Administer { .. } | Message::Report => {
+            Message::Forward(_) | Message::Api { .. } | Message::Report | Message::Deputy { .. } if caller.is_some() => {
+                return self.deputy()?.answer_machine(Call { caller, message });
+            }
+            Message::Join(_)
+            | Message::Forward(_)
+            | Message::Api { .. }
+            | Message::Administer { .. }
+            | Message::Report
+            | Message::Deputy { .. }
+            | Message::Heartbeats { .. } => {
                 return Err(Refusal::new(Code::Denied, "this is not the pageserver host"));
             }
-            _ if !matches!(caller, Some((_, machines::Role::Scheduler))) => {
+            _ if !caller.is_some_and(|caller| self.may_order(caller, &message)) => {
                 return Err(Refusal::new(Code::Denied, "only the scheduler may ask this"));
             }
             Message::Survey => Answer::Survey(self.survey()?.into()),
@@ -125,10 +144,21 @@ impl Server {
                 });
                 Answer::Outages(stalled.chain(outages::of_postgres(&machine, &endpoints)).collect())
             }
+            Message::Events(theirs) => {
+                let events = &self.context.fleet.watch.events;
+                events.merge(theirs);
+                Answer::Events(events.all())
+            }
             Message::Runs => Answer::Runs(runs::list(&runs).map_err(refusal)?),
             Message::ForgetRuns { ids } => runs::forget(&runs, &ids).map(done).map_err(refusal)?,
         };
         Ok((answer, None))
+    }
+
+    /// A deputy may do all that the host does, except with the settings.
+    fn may_order(&self, (from, role): (MachineId, machines::Role), message: &Message) -> bool {
+        let is_deputy = || role.is_storage() && self.context.fleet.watch.settings().group.candidates.contains(&from);
+        role == machines::Role::Scheduler || is_deputy() && !matches!(message, Message::Configure(_) | Message::Settings)
     }
 
     fn survey(&self) -> Answered<Survey> {
@@ -141,7 +171,11 @@ impl Server {
         };
         let survey = self.context.fleet.gauge.survey(&self.machine()?);
         lock(&self.contact).asked_at = Some(Instant::now());
-        Ok(Survey { awake: self.all().iter().filter_map(assigned).collect(), ..survey })
+        Ok(Survey {
+            awake: self.all().iter().filter_map(assigned).collect(),
+            events: Some(self.context.fleet.watch.events.hash()),
+            ..survey
+        })
     }
 
     /// The answer about an assignment after which this machine has had another. It counts as ended once that one has.
@@ -172,12 +206,17 @@ impl Server {
             cluster.roster = present.roster;
         }
         let machine = Member { cluster, ..self.member()? }.machine();
-        for service in service_files::replace_settings(&machine).map_err(refusal)? {
+        let outdated = service_files::replace_settings(&machine).map_err(refusal)?;
+        self.context.fleet.watch.refresh(&machine);
+        outdated.into_iter().try_for_each(|service| self.restart(&machine, service)).map_err(refusal)
+    }
+
+    /// A service that is down stays so.
+    pub(super) fn restart(&self, machine: &Machine, service: Service) -> ironpage_endpoint::Result<()> {
+        if service.listen(machine).is_some() && service.process(machine)?.is_some() {
             log::write(Level::Info, &format!("the {} restarts, because its settings have changed", service.name()));
-            if service.process(&machine).map_err(refusal)?.is_some() {
-                service.stop(&machine).map_err(refusal)?;
-                self.context.adopt(&service.spawn(&machine, &self.context.provisioner.programs).map_err(refusal)?);
-            }
+            service.stop(machine)?;
+            self.context.adopt(&service.spawn(machine, &self.context.provisioner.programs)?);
         }
         Ok(())
     }
@@ -244,7 +283,11 @@ impl Server {
 
 fn awake(endpoint: &Endpoint) -> Option<Awake> {
     let life = Some(endpoint.life()).filter(|life| life.has_worker())?;
-    Some(Awake { id: life.record.id().clone(), assignment: life.record.assignment.clone()?, placement: life.record.placement })
+    Some(Awake {
+        definition: life.record.definition.clone(),
+        assignment: life.record.assignment.clone()?,
+        placement: life.record.placement,
+    })
 }
 
 /// Returns whether the endpoint has this assignment.

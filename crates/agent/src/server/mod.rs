@@ -2,6 +2,8 @@
 
 mod access;
 mod adoption;
+mod failover;
+mod following;
 mod member;
 mod numbers;
 mod scheduling;
@@ -9,27 +11,32 @@ mod storage;
 
 use crate::cgroups::Cgroup;
 use crate::endpoint::{Answer as Answered, Context, Endpoint, refusal};
+use crate::fleet::Fleet;
 use crate::machine::settings::Machine;
 use crate::mutex::lock;
+use crate::office::{self, Office};
 use crate::provisioner::Provisioner;
 use crate::record::{NUMBERS, Record};
+use crate::watch::Watch;
 use crate::{quota, runs, ticket, wakeup};
 use ironpage_agent_wire::link::LINE_BYTES_MAX;
-use ironpage_agent_wire::machines::{self, Freshness, MachineId, Message, Ticket};
+use ironpage_agent_wire::machines::{self, Call, Freshness, MachineId, Message, Ticket};
 use ironpage_agent_wire::{
     Admission, Answer, Code, Counts, Definition, EndpointId, Gate, Keeps, ProxyCounts, Range, Refusal, Request, Size, State,
     Target,
 };
 use ironpage_endpoint::log::{self, Level};
+use ironpage_endpoint::process;
 use ironpage_layout::Major;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustix::process::Pid;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, IoSlice, Read, Write};
 use std::mem::MaybeUninit;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Requests that one service may have under way. Clients that wait for a start have one each.
@@ -52,6 +59,8 @@ pub enum Role {
     Proxy,
     Control,
     Relay,
+    /// The API server of a deputy, which is the control plane while that machine is the scheduler.
+    Deputy,
 }
 
 /// An answer, and the socket that goes with it.
@@ -69,12 +78,23 @@ pub struct Server {
     configuring: Mutex<()>,
     numbers: numbers::Numbers,
     acceptor: access::Acceptor,
+    /// The scheduler of a joined machine, once that has been elected.
+    deputy: OnceLock<Arc<Server>>,
 }
 
 /// Finds the endpoints of earlier agents, and looks after them in other threads until this process ends.
-pub fn begin(provisioner: Provisioner, machine: &Machine, groups: Option<Cgroup>) -> ironpage_endpoint::Result<Arc<Server>> {
-    let ((children, counts, fleet), is_member) = (Default::default(), machine.member.is_some());
-    let context = Arc::new(Context { provisioner, records: machine.records(), groups, children, counts, is_member, fleet });
+pub fn begin(
+    provisioner: Provisioner,
+    machine: &Machine,
+    groups: Option<Cgroup>,
+    watch: Arc<Watch>,
+) -> ironpage_endpoint::Result<Arc<Server>> {
+    // An agent keeps its children when it restarts in place.
+    let children = Mutex::new(process::children().filter(|_| machine.deputy.is_none()).filter_map(Pid::from_raw).collect());
+    let (counts, is_member, office, fleet) =
+        (Mutex::default(), machine.member.is_some(), Office::new(watch.clone()), Fleet::new(watch));
+    let context =
+        Arc::new(Context { provisioner, records: machine.records(), groups, children, counts, is_member, fleet, office });
     if !is_member {
         context.fleet.reload(machine);
     }
@@ -87,7 +107,6 @@ pub fn begin(provisioner: Provisioner, machine: &Machine, groups: Option<Cgroup>
             }
         }
     }
-    adoption::adopt_all(&context, &endpoints);
     let (endpoints, next_number) = (Mutex::new(endpoints), Mutex::new(next_number));
     let (creating_tenant, proxy_counts, contact, configuring, numbers, acceptor) = Default::default();
     let server = Arc::new(Server {
@@ -100,8 +119,22 @@ pub fn begin(provisioner: Provisioner, machine: &Machine, groups: Option<Cgroup>
         configuring,
         numbers,
         acceptor,
+        deputy: OnceLock::new(),
     });
-    for task in [keep_awake, watch_machines, Server::keep_snapshots, Server::keep_daemons, Server::keep_plan] {
+    let mut tasks: Vec<fn(&Server)> =
+        vec![keep_awake, watch_machines, Server::keep_snapshots, Server::keep_daemons, Server::keep_plan];
+    if is_member {
+        server.adopt_all(&BTreeMap::new(), None);
+        tasks.push(Server::keep_route);
+    } else if machine.manages_storage() || machine.deputy.is_some() {
+        tasks.extend([Server::take_office, Server::keep_tenants, Server::keep_events]);
+    } else {
+        server.take_office();
+    }
+    if is_member || machine.manages_storage() {
+        tasks.extend([Server::keep_watch, Server::keep_detours]);
+    }
+    for task in tasks {
         let server = server.clone();
         std::thread::spawn(move || task(&server));
     }
@@ -133,17 +166,19 @@ fn watch_machines(server: &Server) {
 /// Starts the endpoints that have work of their own: at once, and again some time after each failure.
 fn keep_awake(server: &Server) {
     loop {
+        let (is_held, was_confirmed) = (server.context.office.is_held(), server.context.office.is_confirmed());
         for endpoint in server.all() {
             let mut life = endpoint.life();
             let is_due = life.ended_at.is_none_or(|at| at.elapsed() >= WAKE_AGAIN_AFTER) && !life.has_worker();
             let is_open = life.record.definition.gate == Gate::Open && quota::check_open(&life.record.definition).is_ok();
-            if is_due && life.record.stays_awake && is_open && !life.is_removed && !server.context.is_member {
+            if is_due && life.record.stays_awake && is_open && !life.is_removed && life.is_confirmed && is_held {
                 // The next round tries again.
                 let _ = wakeup::begin(&endpoint, &mut life);
             }
         }
         server.context.reap();
-        std::thread::sleep(WAKE_AGAIN_AFTER / 6);
+        let is_settled = server.context.is_member || is_held && was_confirmed;
+        std::thread::sleep(if is_settled { WAKE_AGAIN_AFTER / 6 } else { SURVEY_EVERY / 4 });
     }
 }
 
@@ -173,18 +208,33 @@ impl Server {
         BufReader::new((&stream).take(bytes_max)).read_until(b'\n', &mut line)?;
         let unknown =
             |error| Refusal::new(Code::Failed, format!("the agent does not know this request ({error}): run `ironpage restart`"));
-        let (call, request) =
-            (|| serde_json::from_slice(&line).map_err(unknown), || serde_json::from_slice(&line).map_err(unknown));
-        let answered = match (role, self.context.is_member) {
-            (Role::Relay, true) => call().and_then(|call| self.answer_scheduler(call)),
-            (Role::Relay, false) => call().and_then(|call| self.answer_machine(call)),
-            (_, true) => request().and_then(|request| self.answer_locally(role, request)).map(|answer| (answer, None)),
-            (_, false) => request().and_then(|request| self.answer(role, MachineId::HOST, request)),
+        let answered = match role {
+            Role::Relay => serde_json::from_slice(&line).map_err(unknown).and_then(|call| self.answer_call(call)),
+            _ => serde_json::from_slice(&line).map_err(unknown).and_then(|request| self.answer_service(role, request)),
         };
         let (answer, socket) = answered.unwrap_or_else(|refusal| (Answer::Refused(refusal), None));
         let line = serde_json::to_string(&answer)? + "\n";
         let sent = socket.map_or(Ok(0), |socket| send_socket(&stream, line.as_bytes(), &socket))?;
         stream.write_all(&line.as_bytes()[sent..])
+    }
+
+    fn answer_call(&self, call: Call) -> Answered<Reply> {
+        match (call.caller, &call.message) {
+            (Some((from, _)), Message::Heartbeats { host_since }) => {
+                Ok((Answer::Connected, Some(self.context.fleet.watch.accept(from, *host_since)?)))
+            }
+            _ if self.context.is_member => self.answer_scheduler(call),
+            _ => self.answer_machine(call),
+        }
+    }
+
+    fn answer_service(&self, role: Role, request: Request) -> Answered<Reply> {
+        match (role, &request) {
+            (Role::Deputy, _) => self.deputy()?.answer(Role::Control, self.context.fleet.watch.own, request),
+            (Role::Control, Request::Announce(_)) => self.answer(role, self.context.fleet.watch.own, request),
+            _ if self.context.is_member => self.answer_locally(role, request).map(|answer| (answer, None)),
+            _ => self.answer(role, MachineId::HOST, request),
+        }
     }
 
     /// `from` is the machine of the service.
@@ -200,8 +250,20 @@ impl Server {
             _ if role == Role::Proxy && self.context.fleet.view().is_deposed => {
                 return Err(Refusal::new(Code::CutOff, machines::REMOVED));
             }
+            _ if needs_office(&request)
+                && let Err(refusal) = self.context.office.enter() =>
+            {
+                return Err(refusal);
+            }
+            Request::Admit { .. } | Request::Connect { .. } | Request::Proxies(_)
+                if self.context.fleet.watch.has_failed(from) =>
+            {
+                return Err(Refusal::new(Code::CutOff, "the machine of this proxy is out of service after a failure"));
+            }
             Request::Admit { id, role: name, client } => {
-                let endpoint = self.find_unless_busy(role, &id)?;
+                let endpoint = Some(self.find_unless_busy(role, &id)?)
+                    .filter(|it| it.life().is_confirmed)
+                    .ok_or_else(office::unconfirmed)?;
                 let definition = endpoint.record().definition;
                 check_address(&definition, client)?;
                 gate(&definition)?;
@@ -233,7 +295,7 @@ impl Server {
                 Answer::PoolLimits(life.pool_limits(from))
             }
             Request::ProxyCounts(counts) => {
-                if from == MachineId::HOST {
+                if from == self.context.fleet.watch.own {
                     *lock(&self.proxy_counts) = Some((counts, Instant::now()));
                 }
                 Answer::Done
@@ -245,6 +307,13 @@ impl Server {
             Request::Define(definition) => self.define(definition).map(done)?,
             Request::Number => Answer::Number(self.numbers.next()),
             Request::DefineNumbered(number, it) => self.numbers.apply(&it.id.clone(), number, || self.define(it)).map(done)?,
+            Request::Reconciled(number) if self.numbers.is_ours(number) => self.confirm_records().map(done)?,
+            Request::Reconciled(_) => return Err(Refusal::new(Code::Unavailable, "the agent has restarted meanwhile")),
+            Request::Announce(absence) => {
+                self.context.fleet.watch.announce(absence);
+                Answer::Done
+            }
+            Request::Events => Answer::Events(self.context.fleet.watch.events.all()),
             Request::AcceptClient => return Ok(self.acceptor.accept()),
             Request::Remove { id } => {
                 self.numbers.apply(&id, self.numbers.next(), || Ok(())).and_then(|()| self.remove(&id)).map(done)?
@@ -252,7 +321,10 @@ impl Server {
             Request::Wake { id } => wakeup::wake(&self.find(role, &id)?, &gate).map(done)?,
             Request::Suspend { id } => self.find(role, &id)?.suspend().map(done)?,
             Request::Report { id: Some(id) } => Answer::Reports(vec![self.find(role, &id)?.report()]),
-            Request::Report { id: None } => Answer::Reports(self.all().iter().map(|endpoint| endpoint.report()).collect()),
+            // The control plane sends the definitions that it does not find here.
+            Request::Report { id: None } => {
+                Answer::Reports(self.all().iter().filter(|it| it.life().is_confirmed).map(|endpoint| endpoint.report()).collect())
+            }
             Request::Catalog { id } => Answer::Catalog(self.find(role, &id)?.catalog()?),
             Request::Counts => {
                 let proxy = lock(&self.proxy_counts).filter(|(_, came)| came.elapsed() < 3 * ProxyCounts::EVERY);
@@ -265,7 +337,10 @@ impl Server {
                     self.context.fleet.gauge.sample(&machine);
                 }
                 self.context.fleet.survey(&machine);
-                Answer::Machines(self.context.fleet.reports(&machine))
+                self.context.fleet.survey_pageservers(&machine);
+                let mut reports = self.context.fleet.reports(&machine);
+                reports[0].problems.splice(..0, self.context.office.obstacle().filter(|_| machine.deputy.is_none()));
+                Answer::Machines(reports)
             }
             Request::Outages { tenants } => Answer::Outages(self.outages_of_all(tenants)?),
             Request::Following { tenant } => Answer::Following((self.context.provisioner.followers)(&tenant).map_err(refusal)?),
@@ -326,6 +401,7 @@ impl Server {
             true => {
                 Refusal::new(Code::Unavailable, format!("endpoint {id} has a damaged record, which the control plane repairs"))
             }
+            false if !self.context.office.is_confirmed() => office::unconfirmed(),
             false if role == Role::Proxy && self.awaits_definitions() => {
                 Refusal::new(Code::CutOff, format!("there is no endpoint {id} yet; a new pageserver host needs `ironpage up`"))
             }
@@ -358,7 +434,9 @@ impl Server {
         let taken: BTreeSet<_> = self.all().iter().map(|endpoint| endpoint.life().record.number).collect();
         let number = (*next_number..NUMBERS).chain(0..*next_number).find(|number| !taken.contains(number));
         let number = number.ok_or_else(|| Refusal::new(Code::Failed, format!("a machine has {NUMBERS} endpoints at most")))?;
-        let (definition_id, record) = (definition.id.clone(), Record::new(definition, number));
+        let (definition_id, mut record) = (definition.id.clone(), Record::new(definition, number));
+        let deputy = self.context.fleet.watch.settings().deputy.filter(|_| !self.context.is_member);
+        record.stays_awake = deputy.is_some_and(|deputy| deputy.stays_awake.contains(&definition_id));
         // An endpoint whose record was lost has left files, which belong to another user.
         self.context.provisioner.remove_files(&record).map_err(refusal)?;
         *next_number = (number + 1) % NUMBERS;
@@ -377,6 +455,18 @@ impl Server {
         endpoint.remove()?;
         lock(&self.endpoints).remove(id);
         Ok(())
+    }
+}
+
+/// `ironpage up` and `status` must also work on a host that is not the scheduler yet.
+fn needs_office(request: &Request) -> bool {
+    match request {
+        Request::Define(definition) => definition.id != EndpointId::of_metadata(),
+        Request::Report { id: None } | Request::Machines(_) | Request::Counts | Request::Events | Request::ProxyCounts(_) => {
+            false
+        }
+        Request::Announce(_) | Request::CreateTenant { .. } | Request::AcceptClient => false,
+        _ => true,
     }
 }
 

@@ -39,10 +39,14 @@ impl Numbers {
         Number { series: self.series, value: *last }
     }
 
+    pub fn is_ours(&self, number: Number) -> bool {
+        number.series == self.series
+    }
+
     /// Does nothing if a change with a later number has been made, because that one has all that this one has.
     pub fn apply(&self, id: &EndpointId, number: Number, change: impl FnOnce() -> Answered<()>) -> Answered<()> {
         let (mut all, oldest) = (lock(&self.applied), self.next().value.saturating_sub(LIFE_NS));
-        if number.series != self.series || number.value < oldest {
+        if !self.is_ours(number) || number.value < oldest {
             return Err(Refusal::new(Code::Unavailable, "the definition is too old, or from before the agent's start"));
         }
         if all.len().is_power_of_two() {

@@ -5,8 +5,9 @@ use crate::endpoint::{Answer as Answered, Endpoint, refusal};
 use crate::fleet::joining;
 use crate::machine::registry::Registry;
 use crate::machine::settings::Machine;
+use crate::mutex::lock;
 use crate::{drain, outages, runs, ticket, wakeup};
-use ironpage_agent_wire::machines::{self, Call, MachineId, Message, Resources, Ticket};
+use ironpage_agent_wire::machines::{self, Assignment, Call, MachineId, Message, Resources, Ticket};
 use ironpage_agent_wire::{Answer, Code, EndpointId, Gate, Refusal, Runs, Target};
 use ironpage_endpoint::log::{self, Level};
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use std::time::Duration;
 const SNAPSHOTS_EVERY: Duration = Duration::from_secs(60);
 
 impl Server {
-    /// Answers a call that the pageserver host's relay has passed on.
+    /// Answers a call that the scheduler's relay has passed on.
     pub(super) fn answer_machine(&self, Call { caller, message }: Call) -> Answered<Reply> {
         let fleet = &self.context.fleet;
         match (caller, message) {
@@ -39,7 +40,12 @@ impl Server {
                 };
                 Err(Refusal::new(Code::CutOff, why))
             }
-            (Some((from, machines::Role::Proxy)), Message::Forward(request)) => self.answer(Role::Proxy, from, *request),
+            (Some((from, machines::Role::Proxy)), Message::Forward(request)) => {
+                // The caller knows better whether another scheduler is to be expected.
+                self.context.office.enter().map_err(|refusal| Refusal { code: Code::NoAgent, ..refusal })?;
+                self.answer(Role::Proxy, from, *request)
+            }
+            (Some(caller), Message::Deputy { question, token }) => self.answer_as_deputy(caller, question, token),
             (Some((_, machines::Role::Api)), Message::Api { client }) => self.acceptor.connect(client),
             (Some(caller), Message::Administer { token }) => self.administer(caller, token),
             (Some((from, _)), Message::Report) => {
@@ -68,6 +74,9 @@ impl Server {
 
     pub(super) fn runs_of_all(&self) -> Answered<Runs> {
         let mut all = runs::list(&self.context.records.runs()).map_err(refusal)?;
+        if self.context.fleet.watch.own != MachineId::HOST {
+            all.failure = Some("the pageserver host is away".into());
+        }
         for (name, answer) in self.context.fleet.call_all(&Message::Runs) {
             let Some(Answer::Runs(Runs { runs, has_more, failure })) = answer else {
                 all.failure = Some(format!("machine {name} does not answer"));
@@ -99,8 +108,16 @@ impl Server {
     /// One round of the scheduler. `kept` has the endpoints of the last round, and is `None` for a sweep.
     pub(super) fn tend_machines(&self, machine: &Machine, kept: &mut Option<BTreeSet<EndpointId>>) {
         let fleet = &self.context.fleet;
-        fleet.survey(machine);
         let (endpoints, mut ids) = (self.all(), BTreeSet::new());
+        let lasting = endpoints
+            .iter()
+            .filter_map(|it| Some(it.life()).filter(|life| life.record.stays_awake).map(|life| life.record.id().clone()));
+        *lock(&fleet.stays_awake) = lasting.collect();
+        fleet.survey(machine);
+        if !self.context.office.is_held() || !self.context.office.is_confirmed() {
+            return;
+        }
+        let endpoints = self.all();
         for endpoint in &endpoints {
             let life = endpoint.life();
             let (id, need) = (life.record.id().clone(), Resources::minimum_of(life.record.definition.size));
@@ -127,7 +144,9 @@ impl Server {
         } else {
             Registry::path(&machine).exists()
         };
-        if may_run && definition.gate == Gate::Open && definition.id != EndpointId::of_metadata() {
+        let office = &self.context.office;
+        let is_fenced_later = !office.is_confirmed() || office.must_fence(&endpoint.record());
+        if may_run && !is_fenced_later && definition.gate == Gate::Open && definition.id != EndpointId::of_metadata() {
             endpoint.assign(MachineId::UNKNOWN).map_err(refusal)?;
             let mut life = endpoint.life();
             wakeup::begin(endpoint, &mut life)?;
@@ -145,7 +164,10 @@ impl Server {
                 let is_due =
                     life.record.definition.at.is_some() && life.record.placement > 0 && !life.has_worker() && !life.is_removed;
                 drop(life);
-                if is_due && let Ok(specification) = endpoint.specification() {
+                if is_due
+                    && self.context.office.is_held()
+                    && let Ok(specification) = endpoint.specification()
+                {
                     endpoint.keep_snapshot(&specification);
                 }
             }
@@ -171,6 +193,7 @@ impl Server {
 
     pub(super) fn is_assigned(&self, id: &EndpointId, serial: u64) -> bool {
         let found = self.find(Role::Control, id);
-        found.is_ok_and(|endpoint| endpoint.life().record.assignment.as_ref().is_some_and(|it| it.serial == serial))
+        let lasts = |it: &Assignment| it.serial == serial && !self.context.fleet.watch.has_failed(it.machine);
+        found.is_ok_and(|endpoint| endpoint.life().record.assignment.as_ref().is_some_and(lasts))
     }
 }

@@ -1,6 +1,7 @@
 //! The agent's periodic work for storage daemons: for those of its own machine, and on the pageserver host for the plan of all.
 
 use super::Server;
+use crate::fleet::Absences;
 use crate::machine::settings::Machine;
 use crate::machine::storage::Kind;
 use crate::machine::storage::daemons::{self, Daemons};
@@ -16,8 +17,12 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 impl Server {
     pub(super) fn keep_plan(&self) {
+        let mut absences = Absences::default();
         loop {
-            self.machine().iter().filter(|machine| machine.manages_storage()).for_each(|it| self.context.fleet.tend_storage(it));
+            self.machine()
+                .iter()
+                .filter(|machine| machine.manages_storage())
+                .for_each(|it| self.context.fleet.tend_storage(it, &mut absences));
             std::thread::sleep(LOOK_EVERY);
         }
     }

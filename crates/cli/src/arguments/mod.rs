@@ -14,6 +14,7 @@ mod cores;
 pub mod endpoint;
 mod endpoint_settings;
 pub mod explain;
+pub mod failover;
 pub mod import;
 pub mod machine;
 pub mod pageserver;
@@ -173,6 +174,10 @@ pub enum Command {
     },
     /// Make this machine part of a cluster, with a token from `ironpage machine invite`
     Join(machine::JoinRequest),
+    /// Show which losses of a machine the cluster would survive, or pause its automatic failover
+    Failover(failover::Request),
+    /// Show which machines have failed or come back, and what has moved because of that
+    Events(failover::EventsRequest),
     /// Start, stop, delete and list endpoints: Postgres servers that run on a branch
     Endpoint {
         #[command(subcommand)]
@@ -352,6 +357,7 @@ impl Command {
                 !matches!(subcommand, control::Command::Agent { .. } | control::Command::Relay | control::Command::Serve { .. })
             }
             Self::Machine { subcommand } => !matches!(subcommand, machine::Command::List { .. }),
+            Self::Failover(request) => request.subcommand.is_some(),
             Self::Tokens { subcommand } => matches!(subcommand, tokens::Command::Renew),
             Self::Project { subcommand } => {
                 !matches!(subcommand, project::Command::List { .. } | project::Command::Members { .. })
@@ -368,7 +374,7 @@ impl Command {
             Self::Metering(Quota(request)) => request.subcommand.is_some(),
             Self::Metering(Prices(request)) => request.subcommand.is_some(),
             // These write only to places that their arguments or their output name.
-            Self::Init(_) | Self::Join(_) => false,
+            Self::Init(_) | Self::Join(_) | Self::Events(_) => false,
             Self::Login { .. } | Self::Logout | Self::Link(_) | Self::Certs(_) | Self::Export { .. } | Self::S3 { .. } => false,
             Self::Accounts(Audit(_)) | Self::Metering(Usage(_) | Statement(_)) => false,
             Self::Status { .. } | Self::Doctor | Self::Config { .. } | Self::Layers { .. } | Self::Explain { .. } => false,

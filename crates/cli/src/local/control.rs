@@ -3,7 +3,8 @@
 use crate::arguments::control::Command;
 use crate::error::{Error, Result};
 use crate::output;
-use ironpage_agent::machine::{hosted, scheduler, service_files};
+use ironpage_agent::machine::service::Service;
+use ironpage_agent::machine::{failover, hosted, scheduler, service_files};
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::control::agent;
 use ironpage_endpoint::commands::Stop;
@@ -20,7 +21,10 @@ pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
         Command::NewLink => output::line(&service_files::new_link(&open()?.machine())?),
         Command::Suspend => {
             let machine = open()?.machine();
-            Ok(hosted::stop_all(&machine, Stop::Fast).and(scheduler::stop_all(&machine))?)
+            // At a shutdown the agent has ended, and a deputy is taking over the endpoints of the other machines.
+            let has_deputy = failover::of(&machine).is_some_and(|it| it.group.candidates.len() > 1 && !it.group.is_paused);
+            let is_taken_over = has_deputy && Service::Agent.process(&machine)?.is_none();
+            Ok(hosted::stop_all(&machine, Stop::Fast).and(if is_taken_over { Ok(()) } else { scheduler::stop_all(&machine) })?)
         }
         Command::Agent { postgres_bindir } => Ok(agent::run_agent(&open()?, postgres_bindir.as_deref())?),
         Command::Serve { machine } => super::forwarding::serve(&open()?, *machine),

@@ -23,7 +23,7 @@ pub fn is_forwarded(command: &Command) -> bool {
         Command::Machine { subcommand: machine::Command::Invite { listen, authority, .. } } => {
             listen.is_none() && authority.is_none()
         }
-        Command::Machine { .. } => true,
+        Command::Machine { .. } | Command::Failover(_) => true,
         Command::Pageserver { subcommand } => !matches!(subcommand, pageserver::Command::Add { data_dir: Some(_), .. }),
         Command::Safekeeper { subcommand } => match subcommand {
             safekeeper::Command::Add { disks, .. }

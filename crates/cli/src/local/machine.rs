@@ -90,7 +90,7 @@ pub fn join(dir: &Path, request: &JoinRequest) -> Result<()> {
     output::line(&format!("machine {} has joined as {}", member.own.name, Role::list(&member.own.roles)))
 }
 
-fn in_words(all: &[MachineReport]) -> String {
+pub(super) fn in_words(all: &[MachineReport]) -> String {
     let head = ["NAME", "STATE", "ZONE", "RUNS", "ENDPOINTS", "CPUS PROMISED", "MEMORY PROMISED", "IDLE", "POSTGRES", "PROXY"];
     let mut lines = vec![text::table(head, all.iter().map(cells))];
     for MachineReport { name, endpoints, .. } in all.iter().filter(|it| !it.endpoints.is_empty()) {
@@ -106,7 +106,7 @@ fn cells(report: &MachineReport) -> [String; 10] {
     let of_load = |cell: &dyn Fn(&MachineLoad) -> String| report.load.as_ref().map_or("-".into(), cell);
     [
         report.name.clone(),
-        report.state().into(),
+        report.failover.verdict.as_deref().unwrap_or(report.state()).replace('_', " "),
         report.zone.map_or("-".into(), |zone| zone.to_string()),
         Vec::from_iter(
             report

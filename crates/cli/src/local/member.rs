@@ -1,7 +1,7 @@
 //! The commands on a machine that has joined a cluster. Some concern its own processes, and the pageserver host runs most others.
 
 use super::forwarding;
-use crate::arguments::{Arguments, Command, control, endpoint};
+use crate::arguments::{Arguments, Command, control, endpoint, machine};
 use crate::error::{Error, Result};
 use crate::output::{self, Format, text};
 use crate::postgres_client;
@@ -12,7 +12,7 @@ use ironpage_cluster::control::options::ControlOptions;
 use ironpage_cluster::machines::Role;
 use ironpage_cluster::machines::member::{self, Status};
 use ironpage_cluster::machines::session::{self, Session};
-use ironpage_cluster::status::Problem;
+use ironpage_cluster::status::{Problem, outlook};
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::names::MAIN;
 use ironpage_endpoint::supervisor::Begin;
@@ -37,11 +37,14 @@ pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
         Command::Destroy { yes } => member::destroy(&open()?, *yes)?,
         Command::Status { check, local, json } => {
             let member = open()?;
-            let failure = match (!local && session::may_administer(&member)).then(|| Session::open(&member)) {
+            let is_whole = !local && session::may_administer(&member);
+            let machines = is_whole.then(|| session::machines_of_deputy(&member).ok()?).flatten();
+            let failure = match (is_whole && machines.is_none()).then(|| Session::open(&member)) {
                 Some(Ok(session)) => return forwarding::forward(session).map(Some),
                 other => other.and_then(|opened| opened.err()),
             };
-            let mut status = member::status(&member, &HttpsClient)?;
+            let mut status = Status { machines: machines.unwrap_or_default(), ..member::status(&member, &HttpsClient)? };
+            status.problems.extend(status.machines.iter().filter(|it| it.name != member.own.name).flat_map(outlook::problems));
             status
                 .problems
                 .extend(failure.map(|error| Problem::new("the cluster", error.to_string(), "Only this machine is shown")));
@@ -72,6 +75,11 @@ pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
                     .into(),
             ));
         }
+        Command::Machine { subcommand: machine::Command::List { json } }
+            if let Some(all) = session::machines_of_deputy(&open()?)? =>
+        {
+            output::answer(Format::of(*json), &all, || super::machine::in_words(&all))?
+        }
         command if forwarding::is_forwarded(command) => return forwarding::forward(Session::open(&open()?)?).map(Some),
         Command::Tokens { .. } => return Err(ironpage_cluster::error::Error::Joined.into()),
         _ => return Ok(None),
@@ -79,7 +87,7 @@ pub fn run(arguments: &Arguments) -> Result<Option<ExitCode>> {
     Ok(Some(ExitCode::SUCCESS))
 }
 
-fn in_words(Status { machine, roles, scheduler, processes, problems }: &Status) -> String {
+fn in_words(Status { machine, roles, scheduler, processes, problems, machines }: &Status) -> String {
     let rows = processes.iter().map(|it| {
         [
             it.name.clone(),
@@ -91,6 +99,7 @@ fn in_words(Status { machine, roles, scheduler, processes, problems }: &Status) 
     });
     let mut lines = vec![format!("machine {machine} ({}) of the pageserver host {}", Role::list(roles), scheduler.ip())];
     lines.push(text::table(["NAME", "STATE", "PID", "LISTENS ON", "LOG"], rows));
+    lines.extend(outlook::notes(machines).iter().map(|note| format!("note: {note}")));
     lines.extend(problems.iter().map(|it| format!("! {}: {}. {}", it.subject, it.what, it.way_out)));
     lines.join("\n")
 }

@@ -8,6 +8,7 @@ mod destroy;
 mod doctor;
 mod endpoint;
 mod explain;
+mod failover;
 mod forwarding;
 mod history;
 mod layers;
@@ -111,6 +112,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Safekeeper { subcommand } => safekeeper::run(dir, subcommand)?,
         Command::Pageserver { subcommand } => pageserver::run(dir, subcommand)?,
         Command::Machine { subcommand } => machine::run(dir, subcommand)?,
+        Command::Failover(request) => failover::run(dir, request)?,
+        Command::Events(request) => failover::events(dir, request)?,
         Command::Init(request) => machine::init(dir, request)?,
         Command::Join(request) => machine::join(dir, request)?,
         Command::Import { into, .. } | Command::Follow { into, .. } if *into != Default::default() => {

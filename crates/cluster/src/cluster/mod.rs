@@ -497,6 +497,7 @@ impl Cluster {
             collector: self.settings.telemetry.otlp_endpoint.clone(),
             control: self.settings.control.clone(),
             member: None,
+            deputy: None,
         }
     }
 }

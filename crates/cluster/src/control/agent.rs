@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::follow::follower::Follower;
 use ironpage_agent::daemon;
 use ironpage_agent::machine::settings::Machine;
+use ironpage_agent_wire::failover::Absence;
 use ironpage_agent_wire::machines::{Freshness, MachineReport};
 use ironpage_agent_wire::{Agent, Following, Report, State};
 use ironpage_endpoint::names::check_name;
@@ -42,6 +43,15 @@ pub(crate) fn machines(machine: &Machine) -> Result<Vec<MachineReport>> {
     ask(machine, async |agent| {
         tokio::time::timeout(10 * REPORT_PATIENCE, agent.machines(Freshness::Now)).await.map_err(std::io::Error::from)?
     })
+}
+
+/// Keeps the other machines from taking the coming silence for a failure. An agent that does not answer has failed anyway.
+pub(crate) fn announce(machine: &Machine, absence: Absence) {
+    if machine.member.is_some() || machine.manages_storage() {
+        let _ = ask(machine, async |agent| {
+            tokio::time::timeout(2 * REPORT_PATIENCE, agent.announce(absence)).await.map_err(std::io::Error::from)?
+        });
+    }
 }
 
 /// The lines for `ironpage status` about endpoints that need no attention.

@@ -25,6 +25,7 @@ use ironpage_agent::machine::storage::daemons::{self, Daemons};
 use ironpage_agent::machine::storage::plan::{self, Site, Stage};
 use ironpage_agent::machine::storage::{Kind, Places, etcd, orders};
 use ironpage_agent::machine::{deposed, host, invitation, service_files};
+use ironpage_agent_wire::failover::Absence;
 use ironpage_agent_wire::machines::{MachineId, Role};
 use ironpage_agent_wire::storage::{StorageApplication, Value};
 use ironpage_auth::issuance::CA_DAYS;
@@ -350,6 +351,7 @@ fn finish(cluster: &mut Cluster) -> Result<()> {
     cluster.save()?;
     cluster.make_directories()?;
     service_files::create_private_dirs(&machine)?;
+    control::agent::announce(&machine, Absence::Restart);
     // The agent opens the relay's socket at its start. Its endpoints run on.
     Service::Agent.stop(&machine)?;
     Daemons::of(&machine)?.iter().try_for_each(Daemons::configure)?;

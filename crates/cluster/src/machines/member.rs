@@ -14,7 +14,8 @@ use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::daemons::{self, Daemons};
 use ironpage_agent::machine::{disk, gauge, hosted, probe, service_files};
-use ironpage_agent_wire::machines::{Message, REMOVED, Role};
+use ironpage_agent_wire::failover::Absence;
+use ironpage_agent_wire::machines::{MachineReport, Message, REMOVED, Role};
 use ironpage_agent_wire::service::SOCKET;
 use ironpage_agent_wire::{Answer, link};
 use ironpage_endpoint::commands::Stop;
@@ -35,7 +36,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// All that a joined machine makes in its directory, except logs. The settings come last, so that an interrupted `destroy` can be repeated.
-const FILES: [&str; 7] = ["endpoints", "access", "servers", "services", "run", "control", OWN_FILE];
+const FILES: [&str; 8] = ["deputy", "endpoints", "access", "servers", "services", "run", "control", OWN_FILE];
 const CONTACT_PATIENCE: Duration = Duration::from_secs(15);
 /// The scheduler asks for each endpoint once a second.
 const NOTICE_TIME: Duration = Duration::from_secs(3);
@@ -48,6 +49,9 @@ pub struct Status {
     pub scheduler: std::net::SocketAddr,
     pub processes: Vec<ProcessStatus>,
     pub problems: Vec<Problem>,
+    /// Only while a deputy is the scheduler.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<MachineReport>,
 }
 
 /// This has the fields of a cluster's status that apply here.
@@ -65,14 +69,19 @@ pub struct ProcessStatus {
 pub fn up(member: &Member, client: &dyn ControlClient) -> Result<()> {
     let _lock = Cluster::lock(&member.dir)?;
     start(member, client)?;
-    // Machines may start in any order.
-    wait_for_contact(member, CONTACT_PATIENCE).unwrap_or_else(|error| progress::line(&format!("warning: {error}")));
+    let Err(error) = wait_for_contact(member, CONTACT_PATIENCE) else { return Ok(()) };
+    if report(member).is_err_and(|why| why.to_string().ends_with(REMOVED)) {
+        progress::line(&format!("warning: {REMOVED}. Run `ironpage destroy` here, or let it join again"));
+    } else {
+        // Machines may start in any order.
+        progress::line(&format!("warning: {error}"));
+    }
     Ok(())
 }
 
 pub fn down(member: &Member) -> Result<()> {
     let _lock = Cluster::lock(&member.dir)?;
-    stop(member, Stop::Fast)
+    stop(member, None)
 }
 
 /// Refuses to stop a safekeeper that the majority may need. Fails unless the machine works again, so a script stops before the next one.
@@ -90,7 +99,7 @@ pub fn restart(member: &Member, client: &dyn ControlClient) -> Result<()> {
             )));
         }
     }
-    stop(member, Stop::Fast)?;
+    stop(member, Some(Absence::Restart))?;
     let member = &Member::open(&member.dir)?;
     start(member, client)?;
     wait_for_contact(member, managed::PATIENCE)
@@ -193,15 +202,16 @@ pub(super) fn start(member: &Member, client: &dyn ControlClient) -> Result<()> {
     Ok(())
 }
 
-/// Endpoints stop while the agent still answers, so that the scheduler can wake them elsewhere.
-fn stop(member: &Member, how: Stop) -> Result<()> {
-    let machine = member.machine();
+/// Endpoints stop while the agent still answers, so that the scheduler can wake them elsewhere. Without an `absence`, its tenants fail over.
+fn stop(member: &Member, absence: Option<Absence>) -> Result<()> {
+    let (machine, how) = (member.machine(), Stop::Fast);
     // A full disk keeps new endpoints away too.
     let _ = files::replace(&member.closing_file(), &[], 0o644, Lasting::ThisBoot);
     if hosted::all(&machine).iter().any(|endpoint| machine.runs(endpoint)) {
         hosted::stop_all(&machine, how)?;
         std::thread::sleep(NOTICE_TIME);
     }
+    absence.into_iter().for_each(|absence| agent::announce(&machine, absence));
     for service in Service::all(&machine).into_iter().rev() {
         service.stop(&machine)?;
         progress::line(&format!("{} stopped", service.name()));
@@ -225,7 +235,7 @@ pub(super) fn wait_for_contact(member: &Member, patience: Duration) -> Result<()
 fn problems_of_contact(member: &Member) -> Vec<Problem> {
     // The scheduler may have sent other addresses meanwhile.
     let machine = Member::open(&member.dir).as_ref().unwrap_or(member).machine();
-    let way_out = "Check the firewall, and that `ironpage machine list` on the pageserver host has this machine";
+    let way_out = "Check the firewall, that the pageserver host is up, and that `ironpage machine list` there has this machine";
     let mut sockets = Service::all(&machine)
         .into_iter()
         .filter(|it| matches!(it, Service::Relay | Service::Proxy))
@@ -308,6 +318,7 @@ pub fn status(member: &Member, client: &dyn ControlClient) -> Result<Status> {
         scheduler: member.cluster.scheduler,
         processes,
         problems,
+        machines: Vec::new(),
     })
 }
 

@@ -3,6 +3,7 @@
 //! `init` sets up the host. `join` and `member` have the commands for the other machines, and a `session` brings their other commands here.
 
 mod checks;
+pub mod failover;
 pub mod init;
 pub mod join;
 pub mod member;
@@ -24,6 +25,7 @@ use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::orders;
 use ironpage_agent::machine::{deposed, host, hosted, service_files};
 use ironpage_agent_wire::EndpointId;
+use ironpage_agent_wire::failover::Absence;
 pub use ironpage_agent_wire::machines::{MachineLoad, MachineReport, Resources, Role};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::escape::printable;
@@ -64,6 +66,7 @@ pub fn invite(dir: &Path, request: &Invite<'_>, client: &dyn ControlClient) -> R
         Registry::create(&machine)?;
     }
     if has_changed {
+        agent::announce(&machine, Absence::Restart);
         // The agent opens the relay's socket at its start. Its endpoints run on.
         [Service::Relay, Service::Agent].iter().try_for_each(|service| service.stop(&machine))?;
         cluster.save()?;

@@ -8,8 +8,8 @@ use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::registry::Registry;
 use ironpage_agent::machine::service_files::{self, LocalLogin};
 use ironpage_agent::machine::settings::Machine;
-use ironpage_agent_wire::machines::{MachineId, Message, Secret};
-use ironpage_agent_wire::{link, tunnel};
+use ironpage_agent_wire::machines::{MachineId, MachineReport, Message, Question, Secret};
+use ironpage_agent_wire::{Answer, Code, link, tunnel};
 use ironpage_auth::credentials::{AUTHORITIES, TOKEN};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::interrupts;
@@ -31,6 +31,7 @@ use tempfile::TempDir;
 
 /// Has an administrator's token, on a machine whose own certificate gives no such rights.
 pub const TOKEN_VARIABLE: &str = "IRONPAGE_TOKEN";
+const DEPUTY_PATIENCE: Duration = Duration::from_secs(15);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -85,7 +86,7 @@ fn send(mut socket: &UnixStream, value: &impl Serialize) -> Result<()> {
 impl Session {
     pub fn open(member: &Member) -> Result<Session> {
         check_rights(member)?;
-        let (relay, caller, (sender, opened)) = (member.scheduler(), member.as_caller()?, mpsc::sync_channel(1));
+        let (relay, caller, (sender, opened)) = (member.relay_of(MachineId::HOST), member.as_caller()?, mpsc::sync_channel(1));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(broken)?;
         let (ours, theirs) = UnixStream::pair().map_err(broken)?;
         let far = runtime
@@ -104,6 +105,10 @@ impl Session {
         });
         match opened.recv() {
             Ok(link::Error::Refused(refusal)) => Err(Error::Refused(format!("the pageserver host refuses: {refusal}"))),
+            Ok(silent) if member.scheduler().machine != MachineId::HOST => Err(Error::Refused(format!(
+                "{silent}, and this command needs it. Machine {} has taken over SQL, the API and the commands for projects",
+                member.scheduler().name
+            ))),
             Ok(silent) => Err(Error::Refused(format!("{silent}. Run `ironpage status` there"))),
             Err(_) => Ok(Session(BufReader::new(ours))),
         }
@@ -148,8 +153,33 @@ fn strange() -> Error {
     Error::Refused("the two machines do not understand each other: install the same release on both".into())
 }
 
+/// `None` unless a deputy is the scheduler.
+fn ask_deputy(member: &Member, question: Question) -> Result<Option<Answer>> {
+    let (relay, message) = (member.scheduler(), Message::Deputy { question, token: token().map(Secret) });
+    if relay.machine == MachineId::HOST {
+        return Ok(None);
+    }
+    check_rights(member)?;
+    match link::call(&relay, Some(&member.as_caller()?), message, DEPUTY_PATIENCE) {
+        Err(link::Error::Refused(refusal)) if refusal.code == Code::Denied => {
+            Err(Error::Refused(format!("{relay} refuses: {refusal}")))
+        }
+        // The host may be back.
+        answer => Ok(answer.ok()),
+    }
+}
+
+/// The machines as a deputy sees them, while that is the scheduler.
+pub fn machines_of_deputy(member: &Member) -> Result<Option<Vec<MachineReport>>> {
+    Ok(if let Some(Answer::Machines(all)) = ask_deputy(member, Question::Machines)? { Some(all) } else { None })
+}
+
 pub fn login(member: &Member) -> Result<LocalLogin> {
-    let Reply::Login(login) = Session::open(member)?.ask(&Request::Login)? else { return Err(strange()) };
+    let reply = match ask_deputy(member, Question::Login)? {
+        Some(Answer::Login(login)) => Reply::Login(serde_json::from_value(login).map_err(|_| strange())?),
+        _ => Session::open(member)?.ask(&Request::Login)?,
+    };
+    let Reply::Login(login) = reply else { return Err(strange()) };
     Ok(LocalLogin { authority: login.authority.and(service_files::client_ca(&member.machine())), ..login })
 }
 

@@ -5,6 +5,7 @@ mod frozen;
 mod idle_copies;
 mod logins;
 pub mod model;
+pub mod outlook;
 mod pageservers;
 mod problems;
 mod projects;
@@ -161,7 +162,8 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         // Its branches are only where an earlier list wants them.
         false => Some(format!("a pageserver does not use safekeeper list {} yet, so remove no safekeeper", set.serial)),
     }));
-    report.notices.extend(services::collect(cluster, client, &mut processes, &mut problems)?);
+    let mut machines = Vec::new();
+    report.notices.extend(services::collect(cluster, client, &mut processes, &mut problems, &mut machines)?);
     let losses = api.as_ref().and(shortfall.as_ref()).and_then(|shortfall| losses::ask(cluster, &shortfall.lost).ok());
     let bucket = api.and_then(|api| api.bucket().ok()?).map(|status| BucketStatus::new(cluster, status, &known));
     problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
@@ -171,7 +173,7 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         problems = vec![cause];
     }
     let mut status =
-        Status { processes, branches, followers, problems, losses: losses.unwrap_or_default(), bucket, report, remark };
+        Status { processes, branches, followers, problems, machines, losses: losses.unwrap_or_default(), bucket, report, remark };
     projects::add_names(cluster, client, &mut status);
     Ok(status)
 }

@@ -18,6 +18,9 @@ pub struct Status {
     pub branches: Vec<BranchStatus>,
     pub followers: Vec<FollowerStatus>,
     pub problems: Vec<Problem>,
+    /// Left out in a cluster that has invited no machine.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<ironpage_agent_wire::machines::MachineReport>,
     /// What would remain of each branch whose majority of safekeepers is lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<BranchLoss>,
@@ -153,6 +156,7 @@ mod tests {
             followers: Vec::new(),
             problems: Vec::new(),
             losses: Vec::new(),
+            machines: Vec::new(),
             bucket: None,
             report: Report::default(),
             remark: "not shown".into(),

@@ -10,6 +10,7 @@ use crate::{managed, processes};
 use ironpage_agent::machine::hosted;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
+use ironpage_agent_wire::machines::MachineReport;
 use ironpage_agent_wire::service::SOCKET;
 use ironpage_agent_wire::{Report, State};
 use ironpage_layout::members::{Roster, Zone};
@@ -21,6 +22,7 @@ pub fn collect(
     client: &dyn ControlClient,
     processes: &mut Vec<ProcessStatus>,
     problems: &mut Vec<Problem>,
+    machines: &mut Vec<MachineReport>,
 ) -> Result<Vec<String>> {
     let machine = cluster.machine();
     let (mut notes, mut has_agent) = (Vec::new(), false);
@@ -48,7 +50,11 @@ pub fn collect(
             }));
             notes = agent::notes(&reports);
             if machine.relay().is_some() {
-                notes.extend(of_machines(&machine, &reports, problems));
+                *machines = agent::machines(&machine).unwrap_or_else(|error| {
+                    problems.push(Problem::new("machines", format!("cannot be listed: {error}"), "Run `ironpage restart`"));
+                    Vec::new()
+                });
+                notes.extend(of_machines(&machine, machines, &reports, problems));
             }
         }
         if matches!(service, Service::Proxy | Service::Relay) && has_agent {
@@ -81,12 +87,8 @@ pub fn collect(
 }
 
 /// Adds the problems of the other machines, and of the endpoints there. Returns notes.
-fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Problem>) -> Vec<String> {
-    let (mut notes, way_out) = (Vec::new(), "`ironpage machine list` shows more");
-    let all = agent::machines(machine).unwrap_or_else(|error| {
-        problems.push(Problem::new("machines", format!("cannot be listed: {error}"), "Run `ironpage restart`"));
-        Vec::new()
-    });
+fn of_machines(machine: &Machine, all: &[MachineReport], endpoints: &[Report], problems: &mut Vec<Problem>) -> Vec<String> {
+    let mut notes = super::outlook::notes(all);
     notes.extend(crowded_zone(&machine.roster).map(|zone| format!("zone {zone} has so many safekeepers that its loss would stop commits or starts. Give the cluster three zones of about the same size")));
     notes.extend(
         managed::lost_safekeepers(machine)
@@ -96,8 +98,7 @@ fn of_machines(machine: &Machine, endpoints: &[Report], problems: &mut Vec<Probl
     let outages = (!tenants.is_empty()).then(|| agent::ask(machine, async |agent| agent.outages(tenants).await).ok()).flatten();
     for (index, report) in all.iter().enumerate() {
         let subject = format!("machine {}", report.name);
-        let texts = report.problems.iter().map(|text| text.split_once(". ").unwrap_or((text, way_out)));
-        problems.extend(texts.map(|(what, way_out)| Problem::new(&subject, what, way_out)));
+        problems.extend(super::outlook::problems(report));
         notes.extend(report.is_draining.then(|| format!("{subject} gets no endpoints until its drain is cancelled")));
         if index == 0 {
             continue;

@@ -56,9 +56,13 @@ pub fn need(action: &str) -> Option<Need> {
         "list_project_members" | "set_project_role" | "remove_project_role" => Need::Members,
         "rename_organisation" | "delete_organisation" => Need::Role(Owner),
 
-        "check" | "list_machines" | "create_organisation" | "list_server_audit" | "get_settings" | "update_settings" => {
-            Need::Administrator
-        }
+        "check"
+        | "list_machines"
+        | "list_events"
+        | "create_organisation"
+        | "list_server_audit"
+        | "get_settings"
+        | "update_settings" => Need::Administrator,
         "list_users" | "update_user" | "delete_user" | "create_password_link" | "create_import" => Need::Administrator,
 
         "get_prices" => Need::Caller,

@@ -31,13 +31,20 @@ pub async fn get_connection(call: Call) -> Result<Json<Connection>> {
     Ok(Json(connection))
 }
 
-/// Puts the proxies of joined machines before that of the pageserver host.
+/// Puts the proxies of the other machines before that of the scheduler's.
 async fn add_proxies(call: &Call, connection: &mut Connection) -> Result<()> {
     if call.app.settings.has_domain {
         return Err(Error::conflict("this server has a domain, so DNS lists its proxies: give the domain the address of each"));
     }
     let reports = machines::reports(&call.app, Freshness::LastKnown).await?;
-    let others: String = reports.iter().skip(1).filter_map(|report| report.proxy).map(|address| format!("{address},")).collect();
+    let own = reports.iter().position(|report| report.failover.is_scheduler).unwrap_or(0);
+    let others: String = reports
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| *index != own)
+        .filter_map(|(_, report)| report.proxy)
+        .map(|address| format!("{address},"))
+        .collect();
     for uri in [&mut connection.uri, &mut connection.pooled_uri] {
         // Role and password are escaped. Without a timeout, a dead machine would hold the client for minutes.
         *uri = uri.replacen('@', &format!("@{others}"), 1) + "&connect_timeout=5";

@@ -5,8 +5,9 @@ use crate::app::App;
 use crate::error::{Error, Result};
 use crate::store::rows;
 use axum::Json;
+use ironpage_agent_wire::failover::Event;
 use ironpage_agent_wire::machines::{Freshness, MachineReport, Resources};
-use ironpage_control_api::{Machine, MachineResources, Machines, PlacedEndpoint};
+use ironpage_control_api::{ClusterEvent, ClusterEvents, Machine, MachineResources, Machines, PlacedEndpoint};
 use ironpage_telemetry::metrics::{Metric, Page};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,13 +49,32 @@ pub async fn list_machines(Call { app, .. }: Call) -> Result<Json<Machines>> {
         idle: report.load.map(|load| shown(load.idle)),
         endpoints: report.endpoints.iter().filter_map(|id| endpoints.remove(id.as_str())).collect(),
         problems: report.problems,
+        failover_obstacles: report.failover.obstacles,
     };
     Ok(Json(Machines { machines: reports.into_iter().map(machine).collect() }))
 }
 
+/// List the events of the cluster
+///
+/// Shows which machines have failed or come back, and what the scheduler has done about it. The last 1,000 are kept.
+#[utoipa::path(get, path = "/v1/events", tag = "server", responses((status = 200, description = "The events.", body = ClusterEvents)))]
+pub async fn list_events(Call { app, .. }: Call) -> Result<Json<ClusterEvents>> {
+    let shown = |Event { time_us, kind, machine, message }| ClusterEvent {
+        at: jiff::Timestamp::from_microsecond(time_us).unwrap_or_default().to_string(),
+        kind,
+        machine,
+        message,
+    };
+    let events = tokio::time::timeout(SURVEY_TIME, app.agent.events()).await.map_err(silent)??;
+    Ok(Json(ClusterEvents { events: events.into_iter().rev().map(shown).collect() }))
+}
+
+fn silent(_: tokio::time::error::Elapsed) -> Error {
+    Error::unavailable("the agent does not answer; `ironpage status` on the server shows why")
+}
+
 pub async fn reports(app: &App, freshness: Freshness) -> Result<Vec<MachineReport>> {
     let patience = if freshness == Freshness::Now { SURVEY_TIME } else { super::endpoints::REPORT_TIME };
-    let silent = |_| Error::unavailable("the agent does not answer; `ironpage status` on the server shows why");
     Ok(tokio::time::timeout(patience, app.agent.machines(freshness)).await.map_err(silent)??)
 }
 

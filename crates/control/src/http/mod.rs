@@ -59,6 +59,7 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(server::get_server))
         .routes(routes!(server::find_outages))
         .routes(routes!(machines::list_machines))
+        .routes(routes!(machines::list_events))
         .routes(routes!(server::check))
         .routes(routes!(server::get_metrics))
         .routes(routes!(projects::list_projects))

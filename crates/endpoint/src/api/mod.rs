@@ -148,6 +148,15 @@ impl Api {
         self.tell(Method::Delete, &format!("/v1/pageservers/{pageserver}/drain"), None)
     }
 
+    /// Returns once its tenants have other owners.
+    pub fn fail_over(&self, pageserver: u64) -> Result<Ordered> {
+        self.ask(Method::Put, &format!("/v1/pageservers/{pageserver}/failure"), None)
+    }
+
+    pub fn end_failure(&self, pageserver: u64) -> Result<()> {
+        self.tell(Method::Delete, &format!("/v1/pageservers/{pageserver}/failure"), None)
+    }
+
     pub fn remove_pageserver(&self, pageserver: u64) -> Result<()> {
         self.tell(Method::Delete, &format!("/v1/pageservers/{pageserver}"), None)
     }

@@ -41,7 +41,7 @@ const MOVE_PAUSE: Duration = Duration::from_millis(200);
 pub struct Run<'a> {
     pub data_dir: &'a DataDir,
     pub paths: &'a Paths,
-    pub pageserver: &'a Peer,
+    pub pageserver: Peer,
     pub identity: Identity,
     pub term: Term,
     pub signals: &'a Signals,

@@ -31,7 +31,7 @@ pub struct Remote<'a> {
 
 impl<'a> Remote<'a> {
     pub fn connect(run: &Run, give_up: GiveUp<'a>) -> io::Result<Remote<'a>> {
-        let client = Client::connect(run.pageserver, Role::Admin, run.identity, HELLO_WAIT).map_err(to_io)?;
+        let client = Client::connect(&run.pageserver, Role::Admin, run.identity, HELLO_WAIT).map_err(to_io)?;
         client.set_timeouts(ANSWER_WAIT).map_err(to_io)?;
         Ok(Remote { client, term: run.term, give_up, offset: 0 })
     }

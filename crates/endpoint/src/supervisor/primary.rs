@@ -9,7 +9,6 @@ use crate::error::{Error, Result};
 use crate::launcher::{self, Rule, Won};
 use crate::paths::DataDir;
 use crate::place::Place;
-use crate::specification::Specification;
 use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket, marker_text};
 use crate::wal::FirstSegment;
 use crate::{basebackup, clean_stop, control, creation, library, log, postgres, settings};
@@ -205,7 +204,7 @@ impl Supervisor {
         let (lsn, system_id, identity) = (won.start_lsn, place.branch.system_id, place.identity());
         data_dir.create()?;
         basebackup::create_tree(data_dir, self.programs.major)?;
-        let fetch = || basebackup::fetch(&self.endpoint.pageserver, identity, won.term, lsn, data_dir);
+        let fetch = || basebackup::fetch(&self.endpoint.present_pageserver(), identity, won.term, lsn, data_dir);
         let mut segment = FirstSegment::create(data_dir, lsn, Vec::new())?;
         let mut read = |members: &Contacts| {
             // A safekeeper that took no part in the election may be silent.
@@ -265,7 +264,7 @@ impl Supervisor {
     }
 
     pub(super) fn clean_stop<'a>(&'a self, data_dir: &'a DataDir, identity: Identity) -> clean_stop::Run<'a> {
-        let Specification { paths, pageserver, .. } = &self.endpoint;
+        let (paths, pageserver) = (&self.endpoint.paths, self.endpoint.present_pageserver());
         clean_stop::Run { data_dir, paths, pageserver, identity, term: Term(self.state.term), signals: &self.signals }
     }
 

@@ -47,6 +47,7 @@ pub async fn follow_map(shared: &Rc<Shared>, site: &Rc<Site>, seat: &Rc<Seat>) -
         address: seat.address.socket,
         http: seat.address.socket,
         is_draining: false,
+        has_failed: false,
         zone: None,
     };
     let store = Box::new(Connection { shared: shared.clone(), site: site.clone(), seat: seat.clone() });

@@ -187,16 +187,20 @@ impl<'m> Daemons<'m> {
             let repair = match kind {
                 Kind::Safekeeper => format!(" If its data is lost, run `ironpage safekeeper replace {}`", self.daemon(kind)?.id),
                 Kind::Etcd => " If its data is lost, run `ironpage pageserver rebuild-map --new-etcd`".into(),
-                Kind::Pageserver => String::new(),
+                Kind::Pageserver => " If it ends at each start, the last line there has the cause and the repair".into(),
             };
-            Some(format!(
-                "has a problem with its {}: {why}. `ironpage up` there starts it, or `ironpage restart` if it hangs. Its log is {}.{repair}",
-                kind.name(),
-                log.display()
+            Some((
+                kind.name().to_string(),
+                format!(
+                    "has a problem with its {}: {why}. `ironpage up` there starts it, or `ironpage restart` if it hangs. Its log is {}.{repair}",
+                    kind.name(),
+                    log.display()
+                ),
             ))
         };
         let safekeeper = Config::read(&self.places, Kind::Safekeeper).ok().filter(Config::has_known_disk).and_then(|it| it.id());
-        StorageState { safekeeper, problems: self.wanted().into_iter().filter_map(problem).collect() }
+        let (down, problems) = self.wanted().into_iter().filter_map(problem).unzip();
+        StorageState { safekeeper, problems, down }
     }
 
     /// Stops the daemons for good, and deletes their keys. Returns the directories with their data.

@@ -34,6 +34,8 @@ fn variables(places: &Places, settings: &EtcdSettings) -> Vec<(String, String)> 
         ("INITIAL_ADVERTISE_PEER_URLS", url(&settings.peer)),
         // A machine with several addresses may connect from one that the certificate lacks.
         ("EXPERIMENTAL_PEER_SKIP_CLIENT_SAN_VERIFICATION", "true".into()),
+        // A member that was cut off must not force an election when it is back. 3.5 made this the default.
+        ("PRE_VOTE", "true".into()),
         ("AUTO_COMPACTION_RETENTION", "1h".into()),
         ("LOGGER", "zap".into()),
         ("LOG_LEVEL", "warn".into()),

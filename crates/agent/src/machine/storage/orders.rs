@@ -51,7 +51,7 @@ pub fn of(machine: &Machine, registry: &Registry, id: MachineId) -> Result<Optio
         files.extend(more);
         values.insert("advertise".into(), Some(Value::Text(duty.address.ip().to_string())));
         values.insert("zone".into(), registry.zones().get(&id).map(|zone| Value::Text(zone.to_string())));
-        values.extend(plan.etcd.iter().flat_map(|etcd| etcd_values(plan, etcd)));
+        values.extend(plan.etcd.iter().flat_map(|etcd| etcd_values(plan, etcd, id)));
         Some(daemon(duty, values))
     });
     let is_member = |etcd: &&Etcd| etcd.members.contains(&id);
@@ -70,9 +70,10 @@ fn credentials(machine: &Machine, registry: &Registry, site: &Site) -> Result<Fi
     let path = machine.ca_dir.join(TOKEN_KEYS);
     let keys = read(&path)?.0;
     Verifier::parse(&keys).ok_or_else(|| Error::Refused(format!("{} has no keys: put it back from a copy", path.display())))?;
+    let of_deputies = registry.machines.iter().filter_map(|entry| entry.readiness.as_ref()?.token_key.as_deref());
     let mut files = vec![
         (AUTHORITIES, ca_dir::authority(&machine.ca_dir)?),
-        (TOKEN_KEYS, keys),
+        (TOKEN_KEYS, keys.split_whitespace().chain(of_deputies).map(|key| format!("{}\n", key.trim())).collect()),
         (REMOVED_MACHINES, registry.removed_in_lines()),
     ];
     if site.machine == MachineId::HOST {
@@ -104,8 +105,11 @@ fn members<'p>(plan: &'p Plan, etcd: &Etcd) -> impl Iterator<Item = &'p Site> {
     plan.sites.iter().filter(|site| etcd.members.contains(&site.machine))
 }
 
-fn etcd_values(plan: &Plan, etcd: &Etcd) -> Values {
-    let urls = Value::List(members(plan, etcd).map(|site| format!("https://{}", site.etcd_addresses()[0])).collect());
+/// A pageserver asks the first member until that fails. Its own machine's does not make it wait during a failover.
+fn etcd_values(plan: &Plan, etcd: &Etcd, own: MachineId) -> Values {
+    let mut members = Vec::from_iter(members(plan, etcd));
+    members.sort_by_key(|site| (site.machine != own, site.machine == MachineId::HOST));
+    let urls = Value::List(members.iter().map(|site| format!("https://{}", site.etcd_addresses()[0])).collect());
     let values =
         [("etcd", urls), ("etcd_ca", Value::File(etcd::AUTHORITY.into())), ("etcd_cert", Value::File(etcd::IDENTITY.into()))];
     values.map(|(name, value)| (name.into(), Some(value))).into_iter().chain([("etcd_key".into(), None)]).collect()

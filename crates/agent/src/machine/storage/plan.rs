@@ -185,6 +185,41 @@ impl Plan {
         Some(site)
     }
 
+    /// Lets the safekeeper of a dead machine leave, if all others are `fine` and no other change is under way. Returns its id, and the
+    /// machine that gets a new one unless the list has enough without it.
+    pub fn replace_absent(
+        &mut self,
+        dead: MachineId,
+        roster: &Roster,
+        fine: &BTreeSet<MachineId>,
+        zones: &Zones,
+    ) -> Option<(u64, Option<MachineId>)> {
+        let old = roster.get(NodeId(self.site(dead)?.safekeeper?.id))?.id.0;
+        let is_fine = |id| id == old || self.site_of(Role::Safekeeper, id).is_some_and(|site| fine.contains(&site.machine));
+        let is_changing =
+            !self.lost.is_empty() || self.sites.iter().filter_map(|site| site.safekeeper).any(|duty| duty.is_starting());
+        if is_changing || !roster.safekeepers.iter().all(|line| !line.is_leaving && is_fine(line.id.0)) {
+            return None;
+        }
+        if roster.safekeepers.len() > roster.copies {
+            self.lost.insert(old);
+            return Some((old, None));
+        }
+        let neighbours = |id| {
+            roster
+                .safekeepers
+                .iter()
+                .filter(|it| it.id.0 != old && it.zone.is_some() && it.zone.as_ref() == zones.get(&id))
+                .count()
+        };
+        let spares =
+            self.sites.iter().filter(|site| fine.contains(&site.machine) && site.safekeeper.is_none_or(|duty| !duty.is_active()));
+        let spare = spares.map(|site| site.machine).min_by_key(|id| neighbours(*id))?;
+        self.assign(spare, Role::Safekeeper, None, &addresses(Some(roster))).ok()?.stage =
+            Stage::Starting { replaces: Some(old) };
+        Some((old, Some(spare)))
+    }
+
     /// Takes all steps that are due, and returns the list after them. `ready` are new safekeepers that answer, and `unneeded` those that
     /// no branch depends on. Store the list first: after a crash, the plan follows it.
     pub fn advance(&mut self, present: Option<&Roster>, ready: &[u64], unneeded: &[u64], zones: &Zones) -> Option<Roster> {
@@ -304,6 +339,23 @@ mod tests {
         assert!(world.join(4, Some(2)).unwrap_err().contains("--listen 10.0.0.2"));
         assert_eq!((world.join(2, Some(2)), world.join(4, Some(7))), (Ok(2), Ok(8)));
         assert_eq!(world.step(&[8], &[]), "1 2 3 8");
+    }
+
+    #[test]
+    fn an_absent_safekeeper_is_replaced_once_and_only_with_a_spare_while_the_others_work() {
+        let replace = |world: &mut World, dead, fine: &[u64]| {
+            let fine = fine.iter().copied().map(MachineId).collect();
+            world.plan.replace_absent(MachineId(dead), world.roster.as_ref().unwrap(), &fine, &Zones::new())
+        };
+        let mut world = World::of_three();
+        assert_eq!(replace(&mut world, 2, &[0, 3]), None);
+        world.plan.sites.push(Site::new(MachineId(4), ([10, 0, 0, 4], 1).into(), Vec::new()));
+        assert_eq!(replace(&mut world, 2, &[0, 4]), None);
+        assert_eq!([(); 2].map(|()| replace(&mut world, 2, &[0, 3, 4])), [Some((2, Some(MachineId(4)))), None]);
+        assert_eq!(world.step(&[4], &[]), "1 2 leaving 3 4 seat 2");
+        assert_eq!((world.join(5, None), world.step(&[5], &[2])), (Ok(5), "1 3 4 seat 2 5".into()));
+        assert_eq!([(); 2].map(|()| replace(&mut world, 3, &[0, 4, 5])), [Some((3, None)), None]);
+        assert_eq!(world.step(&[], &[]), "1 3 leaving 4 seat 2 5");
     }
 
     #[test]

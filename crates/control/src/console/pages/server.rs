@@ -8,7 +8,8 @@ use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
 use ironpage_control_api::{
-    Join, Machine, Machines, MemberRole, Organisation, PasswordLink, PriceList, PriceLists, Provider, ServerSettings, User,
+    ClusterEvent, ClusterEvents, Join, Machine, Machines, MemberRole, Organisation, PasswordLink, PriceList, PriceLists,
+    Provider, ServerSettings, User,
 };
 use serde_json::{Value, json};
 
@@ -50,6 +51,7 @@ pub async fn machines(visit: Visit) -> Page {
     struct Shown<'a> {
         f: &'a Frame,
         machines: Vec<Machine>,
+        events: Vec<ClusterEvent>,
     }
     impl Shown<'_> {
         fn load(machine: &Machine) -> Option<String> {
@@ -62,7 +64,8 @@ pub async fn machines(visit: Visit) -> Page {
         }
     }
     let f = places::server(&visit).await?;
-    f.show(Shown { f: &f, machines: visit.api.get::<Machines>("/machines").await?.machines })
+    let events = visit.api.get::<ClusterEvents>("/events").await?.events;
+    f.show(Shown { f: &f, events, machines: visit.api.get::<Machines>("/machines").await?.machines })
 }
 
 pub async fn prices(visit: Visit) -> Page {

@@ -102,6 +102,7 @@ fn routes() -> Vec<(&'static str, Level, Value, u16)> {
         ("GET /metrics", Administrator, NONE, 200),
         ("GET /v1/check", Administrator, NONE, 200),
         ("GET /v1/machines", Administrator, NONE, 200),
+        ("GET /v1/events", Administrator, NONE, 200),
         ("GET /v1/audit", Administrator, NONE, 200),
         ("GET /v1/settings", Administrator, NONE, 200),
         ("PATCH /v1/settings", Administrator, json!({}), 200),

@@ -2,6 +2,7 @@
 
 mod commands;
 mod drains;
+mod failover;
 mod failures;
 mod joining;
 mod placement;
@@ -93,6 +94,9 @@ impl Drop for Joined {
                 eprintln!("{}", self.cluster.log_ends());
             }
             servers::power_off(&self.cluster);
+            if std::thread::panicking() && std::env::var_os("IRONPAGE_KEEP").is_some() {
+                return;
+            }
             self.cluster.ironpage(&["down"]);
             let _ = std::fs::remove_dir_all(&self.cluster.dir);
         } else if self.cluster.dir.join("machine.json").exists() {

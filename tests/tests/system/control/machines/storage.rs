@@ -41,7 +41,11 @@ fn a_machine_with_all_roles_is_replaced_under_load_and_is_refused_afterwards() {
     assert_says(&refusal(&c.cluster, "branch list"), "has been removed");
     run(&c.cluster, "destroy");
     assert!(c.cluster.dir.join("storage/safekeeper/3/identity").exists() && !has_text(&c.cluster, "PRIVATE KEY"));
-    assert!(has_text(&b.cluster, "aws_secret") && !has_text(&d.cluster, "aws_secret") && !has_text(&b.cluster, "k4.secret"));
+    assert!(has_text(&b.cluster, "aws_secret") && !has_text(&d.cluster, "aws_secret") && !has_text(&d.cluster, "k4.secret"));
+    let [signer, keys] = ["authority/token.key", "credentials/token-keys.pub"]
+        .map(|name| fs::read_to_string(cluster.dir.join("storage").join(name)).unwrap());
+    assert!(!has_text(&b.cluster, signer.trim()), "a deputy has a key of its own");
+    assert_eq!(keys.lines().count(), 2, "only the host and the remaining deputy sign tokens");
     platform.project("later");
     wait_healthy(cluster);
 }
@@ -242,6 +246,7 @@ fn two_lost_disks_are_abandoned_with_all_commits_of_the_survivor() {
 fn the_api_needs_no_tenant_but_its_own_and_an_empty_host_takes_none_at_a_rebuild() {
     let Servers { platform, b, c, .. } = &Servers::up("s-others");
     let cluster = &platform.cluster;
+    run(cluster, "failover pause");
     [("main", 3), ("control", 2)].into_iter().for_each(|(tenant, to)| move_to(cluster, tenant, to));
     let pageserver = c.pid("pageserver").unwrap();
     signal(pageserver, libc::SIGSTOP);

@@ -1,0 +1,149 @@
+//! One machine's part in failover.
+
+use crate::election::Election;
+use crate::hearing::Hearing;
+use crate::verdicts::Judge;
+use crate::{Absence, Ballot, Beat, FRESH, Group, MISSED_AFTER, MachineId, Reply, Term, Time, Verdict};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A command stops the agent within this time of its announcement, or has failed.
+const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(30);
+/// A deputy keeps the lease at least this long, so a host that cannot win does not stop the logins for good.
+const TENURE_MIN: Duration = Duration::from_secs(5);
+
+pub struct Node {
+    own: MachineId,
+    group: Group,
+    hearing: Hearing,
+    election: Election,
+    judge: Judge,
+    /// The last other machine that has said that it has the lease, with its term and the time.
+    scheduler: Option<(MachineId, Term, Time)>,
+    tenure_since: Option<Time>,
+    absence: Option<(Absence, Time)>,
+    /// Whether this machine's pageserver and API run, and its disk takes a ballot.
+    pub is_able: bool,
+}
+
+impl Node {
+    pub fn new(own: MachineId, group: Group, saved: Ballot, now: Time) -> Node {
+        let (hearing, election, judge) = (Hearing::new(own, &group, now), Election::new(own, saved, now), Judge::default());
+        Node { own, group, hearing, election, judge, scheduler: None, tenure_since: None, absence: None, is_able: false }
+    }
+
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    pub fn regroup(&mut self, group: Group, now: Time) {
+        self.hearing.regroup(&group, now);
+        self.judge.findings.verdicts.retain(|id, _| group.machines.contains(id) && group.machines.len() > 1);
+        self.scheduler.take_if(|(id, ..)| !group.candidates.contains(id));
+        self.group = group;
+        self.tick(now);
+    }
+
+    /// Call this several times a second.
+    pub fn tick(&mut self, now: Time) {
+        self.advance(now);
+        self.tenure_since = self.tenure().map(|_| self.tenure_since.unwrap_or(now));
+        if !self.has_lease(now) {
+            return;
+        }
+        let (own, others) = (self.hearing.testimony(now), self.hearing.replies(&self.group, now));
+        let witnesses = Vec::from_iter([(self.own, &own)].into_iter().chain(others.map(|(id, reply)| (id, &reply.testimony))));
+        self.judge.decide(self.own, &self.group, &witnesses, now);
+        self.scheduler = None;
+        let is_host_back = self.hearing.is_able(MachineId::HOST, now) && !self.verdicts().contains_key(&MachineId::HOST);
+        if is_host_back && self.tenure_since.is_some_and(|since| now >= since + TENURE_MIN) {
+            self.election.resign();
+        }
+    }
+
+    fn advance(&mut self, now: Time) {
+        self.hearing.look(&self.group, now);
+        self.election.advance(&self.group, &self.hearing, self.is_able, now);
+    }
+
+    /// The same beat goes to all peers.
+    pub fn beat(&self, now: Time) -> Beat {
+        let (claim, released) = self.election.stand();
+        Beat {
+            claim,
+            released,
+            absence: self.absence.filter(|(_, at)| now < *at + ANNOUNCEMENT_TIME).map(|(absence, _)| absence),
+            is_able: self.is_able,
+            findings: self.has_lease(now).then(|| self.judge.findings.clone()),
+        }
+    }
+
+    pub fn answer(&mut self, from: MachineId, beat: Beat, now: Time) -> Reply {
+        self.hearing.look(&self.group, now);
+        self.hearing.note_beat(from, &beat, now);
+        let lease = self.election.vote(&self.group, from, &beat, self.hearing.heard_at(from), now);
+        if let Some((term, findings)) = beat.claim.zip(beat.findings)
+            && self.group.candidates.contains(&from)
+            && !self.has_lease(now)
+            && self.scheduler.is_none_or(|(_, known, at)| term >= known || now >= at + MISSED_AFTER)
+        {
+            (self.scheduler, self.judge) = (Some((from, term, now)), Judge::following(findings));
+        }
+        Reply {
+            vote: self.election.ballot.vote(),
+            lease_ms: lease.as_millis() as u64,
+            is_free: self.election.is_free(&self.hearing, now),
+            testimony: self.hearing.testimony(now),
+        }
+    }
+
+    /// `sent_at` is the time for which the beat was made.
+    pub fn note_reply(&mut self, from: MachineId, reply: Reply, sent_at: Time, now: Time) {
+        self.advance(now);
+        self.election.note_reply(from, &reply, sent_at);
+        self.hearing.note_reply(from, reply, now);
+        self.advance(now);
+    }
+
+    /// The caller writes this to the disk, and then calls [`Node::note_saved`].
+    pub fn unsaved(&self) -> Option<Ballot> {
+        Some(self.election.ballot).filter(|ballot| *ballot != self.election.saved)
+    }
+
+    pub fn note_saved(&mut self, ballot: Ballot) {
+        self.election.saved = ballot;
+    }
+
+    pub fn announce(&mut self, absence: Absence, now: Time) {
+        self.absence = Some((absence, now));
+    }
+
+    /// As long as this stays the same, no other machine has been the scheduler between two of our leases.
+    pub fn tenure(&self) -> Option<Term> {
+        self.election.tenure()
+    }
+
+    pub fn has_lease(&self, now: Time) -> bool {
+        self.election.has_lease(&self.group, now)
+    }
+
+    /// The holder of the lease, if this machine hears from it.
+    pub fn scheduler(&self, now: Time) -> Option<MachineId> {
+        let other = self.scheduler.filter(|(.., at)| now < *at + FRESH).map(|(id, ..)| id);
+        self.has_lease(now).then_some(self.own).or(other)
+    }
+
+    /// False for a machine that is no peer.
+    pub fn is_silent(&self, machine: MachineId, now: Time) -> bool {
+        !self.hearing.hears(machine, now) && self.group.peers_of(self.own).any(|peer| peer == machine)
+    }
+
+    /// The other machines that could be the scheduler now.
+    pub fn able_candidates(&self, now: Time) -> impl Iterator<Item = MachineId> {
+        self.group.candidates.iter().copied().filter(move |id| self.hearing.is_able(*id, now))
+    }
+
+    pub fn verdicts(&self) -> &BTreeMap<MachineId, Verdict> {
+        &self.judge.findings.verdicts
+    }
+}

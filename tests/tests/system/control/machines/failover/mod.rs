@@ -1,0 +1,203 @@
+//! Automatic failover (docs/operations/failover.md), with the default timers.
+
+mod history;
+mod rack;
+
+use super::servers::{Servers, daemons, join, power_off, run};
+use super::{MINUTE, host, machine_of};
+use crate::bucket::{assert_says, items};
+use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
+use history::History;
+use ironpage_tests::{Outcome, eventually, skip_without_root, wait_until};
+use rack::{Database, Fault, Rack, address};
+use std::time::{Duration, Instant};
+
+fn with_table(rack: &Rack, name: &str) -> Database {
+    let database = rack.database(name);
+    rack.session(0, &database).must("create table t (id bigint primary key)");
+    database
+}
+
+/// The victim has the endpoint and the tenant. Returns the time until clients commit again through both other proxies.
+fn fail_over(
+    rack: &Rack,
+    history: &History,
+    shop: &Database,
+    (victim, fault): (usize, Fault),
+    meanwhile: impl FnOnce(),
+) -> Duration {
+    rack.place(shop, victim, victim);
+    let (began, survivors) = (Instant::now(), [(victim + 1) % 3, (victim + 2) % 3]);
+    let first_commit = |proxy, since| eventually("a client commits", MINUTE, || history.first_commit(proxy, since));
+    history.record(rack, shop, || {
+        (0..3).for_each(|proxy| _ = first_commit(proxy, began));
+        let striking_at = Instant::now();
+        rack.strike(victim, fault);
+        let struck_at = Instant::now();
+        let outage = survivors.map(|proxy| first_commit(proxy, struck_at)).into_iter().max().unwrap() + (struck_at - striking_at);
+        println!("failover: {fault:?} of machine {}: {:.1} s", victim + 1, outage.as_secs_f32());
+        meanwhile();
+        std::thread::sleep(Duration::from_secs(20).saturating_sub(struck_at.elapsed()));
+
+        let healed_at = Instant::now();
+        rack.heal(victim, fault);
+        rack.wait_until_safe();
+        (0..3).for_each(|proxy| _ = first_commit(proxy, Instant::now()));
+        let failures = survivors.map(|proxy| history.failures(proxy, healed_at)).concat();
+        assert!(failures.is_empty(), "the machine's return has disturbed clients: {failures:?}");
+        assert_eq!(rack.json(0, "pageserver list")["pageservers"][victim]["tenants"], 0, "a tenant has moved back");
+        outage
+    })
+}
+
+#[test]
+fn sql_and_the_api_come_back_after_the_host_loses_power() {
+    if skip_without_root() {
+        return;
+    }
+    let (rack, history) = (&Rack::up("f-host"), History::default());
+    let [shop, blog] = ["shop", "blog"].map(|name| with_table(rack, name));
+    rack.session(0, &blog).must("insert into t select generate_series(1, 20000); create unlogged table u as select 7");
+    rack.run(0, "branch create old --project blog");
+    rack.run(0, "tenant move control --to 1");
+    rack.place(&blog, 2, 0);
+    let [mut bystander, mut holder] = [1, 0].map(|proxy| rack.session(proxy, &blog));
+    bystander.must("select");
+    holder.must("begin; lock table t");
+    fail_over(rack, &history, &shop, (0, Fault::PowerOff), || {
+        // This needs the lock of the dead proxy's client, and a catalog that no cache has.
+        let count = bystander.run("select count(*), exists (table pg_ts_config_map) from t", MINUTE / 6);
+        assert_eq!(count, Outcome::Success("20000|t".into()));
+        [1, 2]
+            .into_iter()
+            .for_each(|machine| wait_until("the API answers", MINUTE, || !rack.api(machine, "/v1/projects").is_null()));
+        assert_says(&rack.api(2, "/v1/events").to_string(), "have missed its heartbeats for 3 s");
+        let status = rack.run(2, "status");
+        ["is dead", "is the scheduler while", "would not survive the loss"].iter().for_each(|text| assert_says(&status, text));
+        for line in [
+            "project create later",
+            "psql --project later -- -c select",
+            "branch delete old --project blog",
+            "endpoint stop main --project later",
+        ] {
+            rack.run(2, line);
+        }
+    });
+    history.check(rack, &shop);
+    bystander.must("insert into u values (8)");
+    rack.run(0, "endpoint stop main --project blog");
+    assert_eq!(rack.session(0, &blog).must("table u"), "7\n8");
+    rack.run(0, "psql --project later -- -c select");
+    assert_eq!(rack.api(0, "/v1/check")["differences"], serde_json::json!([]));
+    let kinds = rack.kinds_of_events(0).join(" ");
+    ["machine_dead", "tenants_moved", "scheduler_changed", "machine_back"].iter().for_each(|kind| assert_says(&kinds, kind));
+    println!("{}", rack.run(0, "events"));
+}
+
+#[test]
+fn each_machine_in_turn_loses_power_is_cut_off_and_freezes() {
+    if skip_without_root() {
+        return;
+    }
+    let (rack, history) = (&Rack::up("f-each"), History::default());
+    let shop = with_table(rack, "shop");
+    let faults =
+        [Fault::PowerOff, Fault::Cut, Fault::Freeze].into_iter().flat_map(|fault| [1, 0, 2].map(|victim| (victim, fault)));
+    let mut outages = Vec::from_iter(faults.map(|fault| {
+        rack.run(0, &format!("tenant move control --to {}", fault.0 + 1));
+        fail_over(rack, &history, &shop, fault, || {}).as_secs_f32()
+    }));
+    history.check(rack, &shop);
+    outages.sort_by(f32::total_cmp);
+    println!("failover: {:.1} s in the median, and {:.1} s at most", outages[4], outages[8]);
+    println!("{}", rack.run(0, "events"));
+}
+
+#[test]
+fn one_end_of_a_broken_link_goes_out_of_service() {
+    if skip_without_root() {
+        return;
+    }
+    let (rack, history) = (&Rack::up("f-link"), History::default());
+    let shop = with_table(rack, "shop");
+    rack.place(&shop, 2, 1);
+    history.record(rack, &shop, || {
+        rack.networks[2].drop_packets(&format!("ip daddr {}", address(1)));
+        let broken_at = Instant::now();
+        let outage = eventually("a client commits", MINUTE, || history.first_commit(1, broken_at));
+        println!("failover: a broken link: {:.1} s", outage.as_secs_f32());
+        assert_says(&rack.run(0, "status"), "machine c: is out of service: the link between it and machine b is broken");
+        rack.networks[2].pass_packets();
+        rack.wait_until_safe();
+    });
+    history.check(rack, &shop);
+    assert!(!rack.kinds_of_events(0).contains(&"machine_dead".into()));
+}
+
+#[test]
+fn five_minutes_of_saturated_cpus_cause_no_failover() {
+    if skip_without_root() {
+        return;
+    }
+    let (rack, history) = (&Rack::up("f-busy"), History::default());
+    let (shop, began) = (with_table(rack, "shop"), Instant::now());
+    history.record(rack, &shop, || {
+        std::thread::scope(|scope| {
+            for _ in 0..4 * std::thread::available_parallelism().unwrap().get() {
+                scope.spawn(|| while began.elapsed() < 5 * MINUTE {});
+            }
+        })
+    });
+    history.check(rack, &shop);
+    assert_eq!(
+        [0, 1, 2].map(|it| [rack.kinds_of_events(it), history.failures(it, began)].concat()).concat(),
+        Vec::<String>::new()
+    );
+}
+
+#[test]
+fn a_pause_holds_failover_back_and_a_spare_replaces_a_safekeeper_that_stays_away() {
+    let Servers { platform, b, c, .. } = &Servers::up("f-spare");
+    let (cluster, _d) = (&platform.cluster, join(&platform.cluster, "d", "pageserver"));
+    [host(platform).as_str(), "b"].iter().for_each(|name| drop(run(cluster, &format!("machine set {name} --cpus 0"))));
+    let project = platform.project("shop");
+    platform.sql(&project.uri, "create table t as select 1");
+    assert_says(&run(cluster, "status"), "the other machines have no room for its endpoints");
+    run(cluster, "machine set b --cpus auto");
+    run(cluster, "failover set --replace-after 5s");
+    assert_says(&run(&b.cluster, "failover pause"), "would not survive");
+    power_off(&c.cluster);
+    wait_for_problem(cluster, "Nothing moves, because failover is paused");
+    assert_eq!(machine_of(platform, &project), "c");
+
+    run(cluster, "failover resume");
+    assert_eq!([platform.sql(&project.uri, "table t"), machine_of(platform, &project)], ["1", "b"]);
+    wait_until("the spare has taken its place", MINUTE, || {
+        daemons(platform)[2..] == ["pageserver-3 etcd", "safekeeper-4 pageserver-4"]
+    });
+    let listing = cluster.json(&["pageserver", "list"]);
+    let sum = |field| {
+        items(&listing["pageservers"]).iter().filter(|row| row["id"] != 3).map(|row| row[field].as_u64().unwrap()).sum::<u64>()
+    };
+    assert_eq!(["tenants", "secondaries"].map(sum), [3, 3], "{listing}");
+    wait_until("all machines have the events", MINUTE, || run(&b.cluster, "events").contains("safekeeper_replaced"));
+}
+
+#[test]
+fn the_tenants_of_a_pageserver_that_does_not_start_move_while_its_machine_works_on() {
+    let Servers { platform, c, .. } = &Servers::up("f-daemon");
+    let (cluster, file) = (&platform.cluster, c.cluster.dir.join("storage/pageserver.toml"));
+    let settings = std::fs::read_to_string(&file).unwrap();
+    move_to(cluster, "control", 3);
+    std::fs::write(&file, format!("{settings}unknown = 1\n")).unwrap();
+    c.kill("pageserver");
+    wait_for_problem(cluster, "the last line there has the cause");
+    wait_until("its tenants move", MINUTE, || run(cluster, "events").contains("because its pageserver does not start"));
+    platform.project("shop");
+    std::fs::write(&file, settings).unwrap();
+    wait_healthy(cluster);
+    wait_until("it takes tenants again", MINUTE, || {
+        cluster.ironpage(&["tenant", "move", "control", "--to", "3"]).status.success()
+    });
+    assert!(!run(cluster, "events").contains("machine_"));
+}
