@@ -64,6 +64,10 @@ impl Node {
     fn advance(&mut self, now: Time) {
         self.hearing.look(&self.group, now);
         self.election.advance(&self.group, &self.hearing, self.is_able, now);
+        // Its predecessor's last findings may still be against it.
+        if self.has_lease(now) {
+            self.judge.findings.verdicts.remove(&self.own);
+        }
     }
 
     /// The same beat goes to all peers.

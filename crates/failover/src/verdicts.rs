@@ -52,7 +52,7 @@ impl Judge {
 
     /// `witnesses` include the scheduler `own`, which never finds against itself.
     pub fn decide(&mut self, own: MachineId, group: &Group, witnesses: &[(MachineId, &Testimony)], now: Time) {
-        self.findings.verdicts.retain(|id, _| *id != own && group.machines.contains(id));
+        self.findings.verdicts.retain(|id, _| group.machines.contains(id));
         self.findings.recent_failures.retain(|id, _| group.machines.contains(id));
         for id in group.machines.iter().copied().filter(|id| *id != own) {
             let accusers = Vec::from_iter(witnesses.iter().filter(|(_, it)| it.missed.contains(&id)).map(|(voter, _)| *voter));

@@ -17,7 +17,6 @@ pub fn start(rack: &mut Rack, options: &Options, patroni: &Path) -> anyhow::Resu
              --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer}"
         );
         rack.serve(rack.command(machine, "etcd").args(flags.split(' ')))?;
-        let user = json!({ "username": "postgres" });
         // JSON is YAML too.
         let settings = json!({
             "scope": "bench", "name": format!("m{machine}"),
@@ -27,7 +26,7 @@ pub fn start(rack: &mut Rack, options: &Options, patroni: &Path) -> anyhow::Resu
             "watchdog": { "mode": "off" },
             "postgresql": {
                 "listen": sql, "connect_address": sql, "bin_dir": options.postgres_bindir, "data_dir": rack.dir.join(machine.to_string()),
-                "authentication": { "superuser": user, "replication": user },
+                "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "standby" } },
                 "parameters": { "unix_socket_directories": "", "dynamic_shared_memory_type": "mmap" },
                 "pg_hba": ["host all,replication all all trust"],
             },
@@ -47,5 +46,7 @@ pub fn start(rack: &mut Rack, options: &Options, patroni: &Path) -> anyhow::Resu
         let sql = "select count(*) = 2 and bool_or(sync_state = 'sync') from pg_stat_replication";
         it.sql(rack, options, &[it.machine], sql).is_ok_and(|answer| answer.trim() == "t")
     };
-    eventually("Patroni", || (0..MACHINES).map(at).find(is_ready).context("no primary has a synchronous standby"))
+    eventually("Patroni", || {
+        (0..MACHINES).map(at).find(is_ready).with_context(|| format!("no primary has a synchronous standby\n{}", rack.log_end()))
+    })
 }

@@ -92,6 +92,13 @@ impl Rack {
         Ok(())
     }
 
+    /// The end of the last server's log.
+    pub fn log_end(&self) -> String {
+        let log =
+            fs::read_to_string(self.dir.join(format!("server-{}.log", self.servers.len().saturating_sub(1)))).unwrap_or_default();
+        Vec::from_iter(log.lines().skip(log.lines().count().saturating_sub(20))).join("\n")
+    }
+
     /// The cable goes first, so that the machine closes no connection.
     pub fn power_off(&self, machine: usize) -> anyhow::Result<()> {
         self.ip(SWITCH, &format!("link set port{machine} nomaster")).map(|()| self.kill_all(machine))

@@ -170,6 +170,8 @@ impl World {
         }
         let holders = Vec::from_iter(self.holders());
         self.violations.extend((holders.len() > 1).then_some("two schedulers"));
+        let has_failed = |index: &usize| self.machines[*index].node.verdicts().contains_key(&id(*index));
+        self.violations.extend(holders.iter().any(has_failed).then_some("a scheduler takes itself for dead"));
         let tenure = holders.first().map(|index| (*index, self.machines[*index].node.tenure().unwrap()));
         if let Some(tenure) = tenure.filter(|tenure| self.tenures.last() != Some(tenure)) {
             let is_old = self.tenures.last().is_some_and(|last| last.1 >= tenure.1);
