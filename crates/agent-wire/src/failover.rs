@@ -3,7 +3,7 @@
 use crate::machines::{MachineId, Secret};
 use crate::{Definition, EndpointId};
 pub use ironpage_failover::Absence;
-use ironpage_failover::Group;
+use ironpage_failover::{Group, Term};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -38,11 +38,16 @@ pub struct Contact {
 pub struct DeputySettings {
     /// The endpoint with the control plane's tables, which have all other definitions.
     pub metadata: Definition,
-    /// The endpoints that start without waiting for a client.
-    pub stays_awake: BTreeSet<EndpointId>,
     pub domain: Option<String>,
     /// Files for the control plane's directory, by name.
     pub files: BTreeMap<String, Secret>,
+}
+
+/// The endpoints that start without waiting for a client, as the scheduler of this tenure has last known them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AlwaysOn {
+    pub tenure: Term,
+    pub ids: BTreeSet<EndpointId>,
 }
 
 /// The field `failover` of a machine's report. Scripts rely on it.

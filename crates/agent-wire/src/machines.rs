@@ -5,7 +5,7 @@
 //!
 //! Machines are upgraded one at a time, so a new field needs a default.
 
-use crate::failover::{Event, FailoverSettings, Outlook, Readiness};
+use crate::failover::{AlwaysOn, Event, FailoverSettings, Outlook, Readiness};
 use crate::storage::{StorageApplication, StorageSettings, StorageState};
 use crate::{Definition, EndpointId, Report, Request, Size};
 use ipnet::IpNet;
@@ -22,6 +22,8 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The scheduler's answer to each call of such a machine.
 pub const REMOVED: &str = "this machine has been removed from the cluster";
+/// Its answer to the proxy of a failed machine.
+pub const OUT_OF_SERVICE: &str = "the machine of this proxy is out of service after a failure";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -112,7 +114,7 @@ pub enum Message {
     Configure(Box<ClusterSettings>),
     /// Asks for the settings that the machine has.
     Settings,
-    /// Asks for the assignments that the machine runs.
+    /// Asks for the assignments that the machine runs, and for its list of always-on endpoints.
     Awake,
     /// Starts an assignment once. A repetition updates it.
     Run(Box<Order>),
@@ -139,6 +141,8 @@ pub enum Message {
     },
     /// Gives the scheduler's events, and asks for the machine's.
     Events(Vec<Event>),
+    /// Gives a voter the list to keep.
+    AlwaysOn(AlwaysOn),
     Runs,
     ForgetRuns {
         ids: Vec<String>,
@@ -311,7 +315,8 @@ pub struct Survey {
     pub api_problem: Option<String>,
     /// `None` from a release without failover.
     pub readiness: Option<Readiness>,
-    /// A hash of its events.
+    /// Hashes of its list of always-on endpoints, and of its events.
+    pub always_on: Option<String>,
     pub events: Option<String>,
 }
 

@@ -1,6 +1,6 @@
 //! Requests to the agent, and its answers. Every request can be repeated without harm.
 
-use crate::failover::{Absence, Event};
+use crate::failover::{Absence, AlwaysOn, Event};
 use crate::machines::{Awake, ClusterSettings, Freshness, MachineReport, Progress, Relay, Survey, Ticket};
 use crate::{Definition, EndpointId, Pool};
 use ironpage_storage_api::catalog::{Catalog, Role};
@@ -144,7 +144,7 @@ pub enum Answer {
 
     Joined(Box<ClusterSettings>),
     Survey(Box<Survey>),
-    Awake(Vec<Awake>),
+    Awake(Vec<Awake>, Option<AlwaysOn>),
     /// `None` if the machine does not have that assignment.
     Progress(Option<Box<Progress>>),
     Role(Option<Role>),

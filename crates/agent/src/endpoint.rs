@@ -247,7 +247,8 @@ impl Endpoint {
         if has_new_ownership {
             self.context.provisioner.write_allowed_extensions(&self.record()).map_err(refusal)?;
         }
-        self.life().is_confirmed = true;
+        // An always-on endpoint that has only waited for this need not pause as after a failure.
+        self.change(|life| (life.ended_at, life.is_confirmed) = (life.ended_at.filter(|_| life.is_confirmed), true));
         self.change(Life::suspend_if_outdated);
         self.context.fleet.view().resize(&old.id, need);
         Ok(())

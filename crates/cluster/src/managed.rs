@@ -11,7 +11,8 @@ use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::Kind;
 use ironpage_agent::machine::storage::daemons::{self, Daemons};
 use ironpage_agent::machine::storage::plan::Plan;
-use ironpage_agent::machine::{deposed, service_files};
+use ironpage_agent::machine::{deposed, failover, service_files};
+use ironpage_endpoint::api::ApiCode;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::sys::{Signals, Woken};
 use ironpage_endpoint::{Error as EndpointError, progress};
@@ -124,6 +125,28 @@ pub(crate) fn start_host(cluster: &Cluster, programs: &Programs, signals: &Signa
     service_files::create_private_dirs(&machine)?;
     start(&machine, programs, signals)?;
     if machine.is_new { control::start_relay(&machine, programs, signals, client) } else { Ok(()) }
+}
+
+/// These tenants may be on a machine that has not come back. Their failover may need the vote of this machine's agent.
+pub(crate) fn wait_for_failover(
+    cluster: &Cluster,
+    tenants: &[&str],
+    programs: &Programs,
+    signals: &Signals,
+    client: &dyn ControlClient,
+) -> Result<()> {
+    let machine = cluster.machine();
+    let is_away =
+        |tenant: &&str| matches!(cluster.api().tenant(tenant), Err(EndpointError::Api { code: ApiCode::Unavailable, .. }));
+    if failover::of(&machine).is_some_and(|it| it.group.voters.len() > 1 && !it.group.is_paused) && tenants.iter().any(is_away) {
+        progress::line("waiting for tenants whose pageserver does not answer; they fail over if its machine is dead");
+        if Service::Proxy.process(&machine)?.is_none() {
+            control::start_relay(&machine, programs, signals, client)?;
+        }
+        // The next request reports a tenant that is still away.
+        wait(Some(signals), || Ok(!tenants.iter().any(is_away)))?;
+    }
+    Ok(())
 }
 
 /// Refuses a new cluster that has too few machines for its first start.

@@ -290,6 +290,7 @@ fn start(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Signals
         pageserver::share_roster_or_warn(&cluster);
         pageserver::wait_until_listed(&cluster, signals)?.inspect(|why| progress::line(&format!("WARNING: {why}")));
         pageserver::succeed_earlier_hosts(&cluster, signals)?;
+        managed::wait_for_failover(&cluster, &[MAIN, METADATA], programs, signals, hooks.control)?;
         [MAIN, METADATA].into_iter().try_for_each(|tenant| pageserver::wait_until_attached(&cluster, tenant, signals))?;
     }
     finish::if_moved(&mut cluster, programs)?;

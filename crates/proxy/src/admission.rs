@@ -95,7 +95,7 @@ async fn look_up(
             _ => error.into(),
         })
     };
-    let admission = persist(id, attempt).await?;
+    let admission = persist(&proxy.peers, id, attempt).await?;
     let stored = admission.role.as_ref().and_then(|role| role.verifier.as_ref()).map(|verifier| &verifier.0[..]);
     if stored.is_some_and(|verifier| verifier.starts_with("md5")) {
         let fix = "set the password again: through the API, or with SET password_encryption = 'scram-sha-256'; ALTER ROLE ... PASSWORD '...'";

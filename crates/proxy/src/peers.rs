@@ -1,22 +1,30 @@
 //! Learns from the agent where the other proxies are, and how many connections they have.
 
 use crate::{Proxy, lock};
-use ironpage_agent_wire::{Code, Proxies};
+use ironpage_agent_wire::{Code, Error, Proxies};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 const AGENT_TIME: Duration = Duration::from_secs(3);
+/// An agent that restarts is back within this time.
+const RESTART_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
 pub struct Peers {
     addresses: Mutex<Vec<SocketAddr>>,
+    agent_down_since: Mutex<Option<Instant>>,
     /// When the agent was last asked, and whether this proxy could take logins then.
     last: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 impl Peers {
+    /// Whether clients should try another proxy instead of waiting for this machine's agent.
+    pub fn is_stranded(&self) -> bool {
+        lock(&self.agent_down_since).is_some_and(|since| since.elapsed() >= RESTART_TIME) && !lock(&self.addresses).is_empty()
+    }
+
     pub fn addresses(&self) -> Vec<SocketAddr> {
         lock(&self.addresses).clone()
     }
@@ -35,7 +43,11 @@ pub async fn takes_logins(proxy: &Proxy) -> bool {
     if let Some((_, takes_logins)) = last.filter(|(at, _)| at.elapsed() < Proxies::EVERY / 2) {
         return takes_logins;
     }
-    let takes_logins = match timeout(AGENT_TIME, proxy.agent.proxies(proxy.connections.own())).await {
+    let answer = timeout(AGENT_TIME, proxy.agent.proxies(proxy.connections.own())).await;
+    let mut since = lock(&proxy.peers.agent_down_since);
+    *since = matches!(answer, Ok(Err(Error::Unreachable(_)))).then(|| since.unwrap_or_else(Instant::now));
+    drop(since);
+    let takes_logins = match answer {
         Ok(Ok(Proxies { addresses, connections, is_draining })) => {
             *lock(&proxy.peers.addresses) = addresses;
             proxy.connections.set_others(connections);

@@ -18,10 +18,10 @@ use crate::machine::gauge::Gauge;
 use crate::machine::registry::{Drain, Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{deposed, host, member, probe, service_files};
+use crate::machine::{always_on, deposed, host, member, probe, service_files};
 use crate::mutex::lock;
 use crate::watch::{TICK, Watch};
-use ironpage_agent_wire::failover::Contact;
+use ironpage_agent_wire::failover::{AlwaysOn, Contact};
 use ironpage_agent_wire::link;
 use ironpage_agent_wire::machines::{Awake, MachineId, MachineReport, Message, Relay, Survey};
 use ironpage_agent_wire::{Answer, Connections, EndpointId, Proxies};
@@ -29,7 +29,7 @@ use ironpage_endpoint::api::Api;
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::{Error, Result};
 pub use repair::Absences;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -42,8 +42,8 @@ const CERTIFICATE_AGE: Duration = Duration::from_secs(3600);
 
 pub struct Fleet {
     pub watch: Arc<Watch>,
-    /// The endpoints that a deputy would have to start without a client.
-    pub stays_awake: Mutex<BTreeSet<EndpointId>>,
+    /// The list for the voters. Until the control plane has confirmed all records, it is that of the last scheduler.
+    pub always_on: Mutex<Option<AlwaysOn>>,
     view: Mutex<View>,
     scheduler: Mutex<Option<Arc<Scheduler>>>,
     /// Why the registry or the CA cannot be used.
@@ -59,8 +59,8 @@ pub struct Fleet {
 impl Fleet {
     pub fn new(watch: Arc<Watch>) -> Fleet {
         let view = Mutex::new(View { deputy: Some(watch.own).filter(|own| *own != MachineId::HOST), ..View::default() });
-        let (stays_awake, scheduler, failure, storage_failure, holdups, proxies, gauge) = Default::default();
-        Fleet { watch, stays_awake, view, scheduler, failure, storage_failure, holdups, proxies, gauge }
+        let (always_on, scheduler, failure, storage_failure, holdups, proxies, gauge) = Default::default();
+        Fleet { watch, always_on, view, scheduler, failure, storage_failure, holdups, proxies, gauge }
     }
 
     pub fn view(&self) -> MutexGuard<'_, View> {
@@ -120,25 +120,33 @@ impl Fleet {
     /// For the outlook.
     pub fn survey_pageservers(&self, machine: &Machine) {
         if self.watch.settings().group.voters.len() > 1 {
-            let listing = Api::with_patience(machine.pageserver_http.clone(), SURVEY_PATIENCE).pageservers();
-            self.view().pageservers = listing.ok().flatten().unwrap_or_default().pageservers;
+            let api = Api::with_patience(machine.pageserver_http.clone(), SURVEY_PATIENCE);
+            let rows = api.pageservers().ok().flatten().unwrap_or_default().pageservers;
+            let answers = !rows.is_empty() && rows.iter().all(|row| row.load.is_some() || row.tenants == 0);
+            self.view().lacks_copies = answers && api.moves().ok().flatten().is_some_and(|moves| !moves.branches.is_empty());
+            self.view().pageservers = rows;
         }
     }
 
-    /// The assignments that run on the joined machines that answer.
-    pub fn awake(&self) -> Vec<Awake> {
-        let (Some(registry), Some(scheduler)) = ({ self.view().registry.clone() }, self.scheduler()) else { return Vec::new() };
+    /// The assignments that run on the joined machines that answer, and their latest list of always-on endpoints.
+    pub fn awake(&self) -> (Vec<Awake>, Option<AlwaysOn>) {
+        let (Some(registry), Some(scheduler)) = ({ self.view().registry.clone() }, self.scheduler()) else {
+            return Default::default();
+        };
         let (began, watched) = (Instant::now(), self.watch.settings().group.machines);
         let ask = |entry: &Entry| loop {
             let is_gone = || self.watch.is_gone(entry.id);
             match scheduler.call_unless(entry, Message::Awake, SURVEY_PATIENCE, &is_gone) {
-                Ok(Answer::Awake(all)) => break Vec::from_iter(all.into_iter().filter(|it| it.assignment.machine == entry.id)),
+                Ok(Answer::Awake(all, list)) => {
+                    break Some((Vec::from_iter(all.into_iter().filter(|it| it.assignment.machine == entry.id)), list));
+                }
                 // The agent of the last scheduler restarts at this moment.
                 _ if watched.contains(&entry.id) && !is_gone() && began.elapsed() < SURVEY_PATIENCE => std::thread::sleep(TICK),
-                _ => break Vec::new(),
+                _ => break None,
             }
         };
-        probe::each(&registry.machines, ask)
+        let (awake, lists): (Vec<_>, Vec<_>) = probe::each(&registry.machines, ask).into_iter().unzip();
+        (awake.concat(), always_on::latest(lists.into_iter().flatten().collect()))
     }
 
     pub fn tend_storage(&self, machine: &Machine, absences: &mut Absences) {

@@ -53,7 +53,10 @@ impl Situation<'_> {
         let Some(plan) = view.plan().filter(|_| group.voters.len() > 1) else {
             return vec!["failover needs three storage machines of this release, in a cluster from `ironpage init`"];
         };
-        let works = |id: MachineId| id != lost && view.survey(id).is_some() && !view.verdicts.contains_key(&id);
+        // A machine with a full disk cannot store a vote.
+        let works = |id: MachineId| {
+            id != lost && view.survey(id).is_some_and(|it| it.problem.is_none()) && !view.verdicts.contains_key(&id)
+        };
         let runs = |id, kind: Kind| {
             works(id) && view.survey(id).and_then(|it| it.storage.as_ref()).is_some_and(|it| !it.down.contains(kind.name()))
         };
@@ -78,6 +81,10 @@ impl Situation<'_> {
             ),
             (2 * group.machines.iter().filter(|id| works(**id)).count() < group.machines.len(), "most machines would be away"),
             (2 * safekeepers_away >= self.roster.copies, "too few safekeepers would be left"),
+            (
+                view.lacks_copies && plan.site(lost).and_then(|site| site.safekeeper).is_some_and(|duty| duty.is_active()),
+                "some branches are not yet on all their safekeepers",
+            ),
             (has_tenants && lacks_etcd, "etcd would lack a majority"),
             (
                 has_tenants && !view.pageservers.iter().any(is_successor),

@@ -4,7 +4,7 @@ use super::{Fleet, SURVEY_PATIENCE, problem, settings};
 use crate::machine::registry::{Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{deposed, failover, launch, member};
+use crate::machine::{always_on, deposed, failover, launch, member};
 use crate::mutex::lock;
 use ironpage_agent_wire::Answer;
 use ironpage_agent_wire::failover::Readiness;
@@ -34,12 +34,17 @@ impl Fleet {
         {
             events.merge(theirs);
         }
+        let list = lock(&self.always_on).clone().filter(|_| self.watch.settings().group.voters.contains(&entry.id));
+        if let Some(list) = list.filter(|list| self.watch.lease().is_some() && survey.always_on != Some(always_on::hash(list))) {
+            // The machine reports a full disk itself, and the next survey tries again.
+            let _ = call(Message::AlwaysOn(list), SURVEY_PATIENCE);
+        }
         if machine.deputy.is_some() {
             return Ok(*survey);
         }
         let outdated = |error| format!("gets no settings: {error}");
         note_readiness(machine, entry, survey.readiness.clone()).map_err(outdated)?;
-        let failover = failover::for_machine(machine, registry, entry.id, &lock(&self.stays_awake));
+        let failover = failover::for_machine(machine, registry, entry.id);
         let settings = ClusterSettings { failover, ..settings::of(machine, registry, entry).map_err(outdated)? };
         if survey.settings != member::hash_of(&settings) {
             launch::refuse_if_replaced(machine).map_err(outdated)?;

@@ -26,6 +26,8 @@ pub struct View {
     pub verdicts: BTreeMap<MachineId, Verdict>,
     /// As they were at the last report that was asked for.
     pub pageservers: Vec<Pageserver>,
+    /// Whether a branch was not yet on all its safekeepers then.
+    pub lacks_copies: bool,
     /// The last answer of each machine, or its problem.
     pub surveys: BTreeMap<MachineId, Result<Survey, String>>,
     /// For each endpoint that is awake, its machine and its minimum size.

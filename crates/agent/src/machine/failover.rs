@@ -10,7 +10,6 @@ use ironpage_agent_wire::failover::{Contact, DeputySettings, FailoverSettings};
 use ironpage_agent_wire::machines::{MachineId, Secret};
 use ironpage_agent_wire::service::{CLIENT_AUTHORITY, KEY_HASH, LINK_HASH};
 use ironpage_failover::Group;
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// An even number of voters would survive no more failures than one less.
@@ -28,18 +27,12 @@ pub fn of(machine: &Machine) -> Option<FailoverSettings> {
 }
 
 /// `None` if the joined machine `id` takes no part.
-pub(crate) fn for_machine(
-    host: &Machine,
-    registry: &Registry,
-    id: MachineId,
-    stays_awake: &BTreeSet<EndpointId>,
-) -> Option<FailoverSettings> {
+pub(crate) fn for_machine(host: &Machine, registry: &Registry, id: MachineId) -> Option<FailoverSettings> {
     let settings = common(host, registry).filter(|settings| settings.group.machines.contains(&id))?;
     let read = |name: &str| Some((name.into(), Secret(std::fs::read_to_string(Service::Control.dir(host).join(name)).ok()?)));
     let deputy = || {
         Some(DeputySettings {
             metadata: host.records().read(&EndpointId::of_metadata()).ok()??.definition,
-            stays_awake: stays_awake.clone(),
             domain: host.control.as_ref()?.domain.clone(),
             files: CONTROL_FILES.into_iter().filter_map(read).collect(),
         })
@@ -81,13 +74,14 @@ fn common(host: &Machine, registry: &Registry) -> Option<FailoverSettings> {
 mod tests {
     use super::*;
     use crate::record::Record;
-    use ironpage_agent_wire::failover::Event;
+    use ironpage_agent_wire::failover::{AlwaysOn, Event};
     use ironpage_failover::{Ballot, Term};
 
     /// The files of a deputy just after the death of the host, without their secrets.
     #[derive(serde::Deserialize)]
     struct Files {
         ballot: Ballot,
+        always_on: AlwaysOn,
         events: Vec<Event>,
         settings: FailoverSettings,
         registry: Registry,
@@ -97,6 +91,7 @@ mod tests {
     #[test]
     fn reads_the_first_files_of_failover() {
         let files: Files = serde_json::from_str(include_str!("../../../../tests/released/failover-2027-01-02.json")).unwrap();
+        assert!(files.always_on.ids.contains(files.record.id()));
         assert_ne!(files.ballot, Ballot::default());
         assert_eq!((&*files.events[0].kind, files.record.fenced_in), ("machine_dead", Term(1)));
         assert!(files.settings.deputy.is_some() && files.registry.machines.iter().all(|entry| entry.readiness.is_some()));

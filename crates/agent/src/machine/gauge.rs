@@ -1,7 +1,7 @@
 //! Measures this machine for the scheduler.
 
 use super::settings::Machine;
-use super::{control, disk, member, probe, software};
+use super::{always_on, control, disk, member, probe, software};
 use crate::mutex::lock;
 use ironpage_agent_wire::machines::{Resources, Role, Software, Survey};
 use ironpage_agent_wire::storage::StorageState;
@@ -78,6 +78,7 @@ impl Gauge {
             api_problem: lock(&self.api_problem).clone(),
             awake: BTreeMap::new(),
             events: None,
+            always_on: always_on::read(machine).as_ref().map(always_on::hash),
             readiness: machine.member.as_ref().map(|member| member.readiness()),
             runs: machine.records().runs().ids().map_or(0, |ids| ids.len()),
         }

@@ -3,6 +3,7 @@
 //! Everything follows from its `settings`. The agent uses this for `hosted` endpoints, and the cluster manager for those with ports.
 
 pub mod access;
+pub(crate) mod always_on;
 pub mod ca_dir;
 pub mod control;
 pub mod deposed;

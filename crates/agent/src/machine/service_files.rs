@@ -292,13 +292,17 @@ pub fn login_for(machine: &Machine, holder: Option<&Entry>) -> Result<Option<Loc
             "the control plane listens only on loopback: run `ironpage up --control-listen IP` on the pageserver host".into(),
         ));
     }
-    // The file also has the key.
     let pem = String::from_utf8_lossy(&fs::read(&identity).at("read", &identity)?).into_owned();
-    let certificate = pem.find(PEM[0]).zip(pem.find(PEM[1])).and_then(|(begin, end)| pem.get(begin..end)).unwrap_or_default();
     Ok(Some(LocalLogin {
         url: format!("https://{address}"),
         authority: client_ca(machine),
-        identity: format!("{certificate}{}\n", PEM[1]).into(),
+        identity: certificate_in(&pem),
         token: Signer::read(&source.join(SIGNING_KEY))?.sign(&claims)?,
     }))
+}
+
+/// The first certificate of a file that also has its key.
+pub fn certificate_in(pem: &str) -> Vec<u8> {
+    let certificate = pem.find(PEM[0]).zip(pem.find(PEM[1])).and_then(|(begin, end)| pem.get(begin..end)).unwrap_or_default();
+    format!("{certificate}{}\n", PEM[1]).into()
 }

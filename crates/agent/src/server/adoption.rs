@@ -7,6 +7,7 @@ use super::Server;
 use crate::endpoint::{Answer, Endpoint, refusal};
 use crate::machine::service_files;
 use crate::machine::settings::Machine;
+use crate::mutex::lock;
 use crate::record::Record;
 use crate::{pgbouncer, quota, wakeup};
 use ironpage_agent_wire::EndpointId;
@@ -24,10 +25,13 @@ const CONFIRMED_FILE: &str = "confirmed.json";
 impl Server {
     pub(super) fn open_office(&self, machine: &Machine, tenure: Term) {
         let (fleet, office) = (&self.context.fleet, &self.context.office);
-        let confirmed = files::read_json(&service_files::private(machine, CONFIRMED_FILE)).ok().flatten();
+        let confirmed: Option<Term> = files::read_json(&service_files::private(machine, CONFIRMED_FILE)).ok().flatten();
         let new = Some(tenure).filter(|_| tenure != Term::default() && confirmed != Some(tenure));
         office.set_confirmed(new.is_none());
-        let mut awake = fleet.awake();
+        let (mut awake, list) = fleet.awake();
+        // The host's own records are newer than the copies of its last tenure.
+        *lock(&fleet.always_on) =
+            list.filter(|list| new.is_some() && (machine.deputy.is_some() || list.tenure > confirmed.unwrap_or_default()));
         awake.sort_by_key(|it| (it.placement, it.assignment.serial));
         let latest = BTreeMap::from_iter(awake.iter().map(|it| (&it.definition.id, it)));
         if new.is_some() {
@@ -46,10 +50,20 @@ impl Server {
             let id = endpoint.record().id().clone();
             let is_metadata = id == EndpointId::of_metadata();
             endpoint.life().is_confirmed = new.is_none() || is_metadata;
-            adopt(&endpoint, latest.get(&id).copied(), new).unwrap_or_else(|error| complain(&id, &error));
+            let saved =
+                self.was_always_on(&id).map_or(Ok(()), |was| endpoint.save(|record| record.stays_awake = was).map_err(refusal));
+            adopt(&endpoint, latest.get(&id).copied(), new).and(saved).unwrap_or_else(|error| complain(&id, &error));
             // This ends the lock of the last control plane.
             endpoint.change(|life| life.must_suspend |= new.is_some() && is_metadata && life.has_worker());
         }
+    }
+
+    /// `None` unless this scheduler is taking the endpoints over from another.
+    pub(super) fn was_always_on(&self, id: &EndpointId) -> Option<bool> {
+        lock(&self.context.fleet.always_on)
+            .as_ref()
+            .filter(|_| !self.context.office.is_confirmed())
+            .map(|list| list.ids.contains(id))
     }
 
     /// The endpoints that the control plane has not confirmed by now were deleted under another scheduler.

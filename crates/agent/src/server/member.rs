@@ -2,11 +2,11 @@
 
 use super::{Reply, Role, Server};
 use crate::endpoint::{Answer as Answered, Endpoint, refusal};
-use crate::machine::deposed;
 use crate::machine::member::Member;
 use crate::machine::service::Service;
 use crate::machine::service_files;
 use crate::machine::settings::Machine;
+use crate::machine::{always_on, deposed};
 use crate::mutex::lock;
 use crate::{outages, runs, wakeup};
 use ironpage_agent_wire::link::{self, Link};
@@ -115,10 +115,18 @@ impl Server {
             _ if !caller.is_some_and(|caller| self.may_order(caller, &message)) => {
                 return Err(Refusal::new(Code::Denied, "only the scheduler may ask this"));
             }
+            // `ironpage down` on the host follows its records, and has no lease.
+            Message::Stop { .. } if caller.is_some_and(|(from, _)| self.context.fleet.watch.has_scheduler_besides(from)) => {
+                return Err(Refusal::new(Code::Unavailable, "another machine is the scheduler at present"));
+            }
             Message::Survey => Answer::Survey(self.survey()?.into()),
             Message::Configure(settings) => self.configure(*settings).map(done)?,
             Message::Settings => Answer::Joined(self.member()?.cluster.into()),
-            Message::Awake => Answer::Awake(self.all().iter().filter_map(|endpoint| awake(endpoint)).collect()),
+            Message::Awake => Answer::Awake(
+                self.all().iter().filter_map(|endpoint| awake(endpoint)).collect(),
+                always_on::read(&self.machine()?),
+            ),
+            Message::AlwaysOn(list) => always_on::write(&self.machine()?, &list).map(done).map_err(refusal)?,
             Message::Run(order) if let Some(ended) = self.overtaken(&order.definition.id, order.assignment.serial)? => ended,
             Message::Stop { id, serial } if let Some(ended) = self.overtaken(&id, serial)? => ended,
             Message::Run(order) => Answer::Progress(Some(progress(&*self.run(*order)?)?.into())),

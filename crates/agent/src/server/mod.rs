@@ -258,7 +258,7 @@ impl Server {
             Request::Admit { .. } | Request::Connect { .. } | Request::Proxies(_)
                 if self.context.fleet.watch.has_failed(from) =>
             {
-                return Err(Refusal::new(Code::CutOff, "the machine of this proxy is out of service after a failure"));
+                return Err(Refusal::new(Code::CutOff, machines::OUT_OF_SERVICE));
             }
             Request::Admit { id, role: name, client } => {
                 let endpoint = Some(self.find_unless_busy(role, &id)?)
@@ -435,8 +435,7 @@ impl Server {
         let number = (*next_number..NUMBERS).chain(0..*next_number).find(|number| !taken.contains(number));
         let number = number.ok_or_else(|| Refusal::new(Code::Failed, format!("a machine has {NUMBERS} endpoints at most")))?;
         let (definition_id, mut record) = (definition.id.clone(), Record::new(definition, number));
-        let deputy = self.context.fleet.watch.settings().deputy.filter(|_| !self.context.is_member);
-        record.stays_awake = deputy.is_some_and(|deputy| deputy.stays_awake.contains(&definition_id));
+        record.stays_awake = self.was_always_on(&definition_id) == Some(true);
         // An endpoint whose record was lost has left files, which belong to another user.
         self.context.provisioner.remove_files(&record).map_err(refusal)?;
         *next_number = (number + 1) % NUMBERS;

@@ -7,6 +7,7 @@ use crate::machine::registry::Registry;
 use crate::machine::settings::Machine;
 use crate::mutex::lock;
 use crate::{drain, outages, runs, ticket, wakeup};
+use ironpage_agent_wire::failover::AlwaysOn;
 use ironpage_agent_wire::machines::{self, Assignment, Call, MachineId, Message, Resources, Ticket};
 use ironpage_agent_wire::{Answer, Code, EndpointId, Gate, Refusal, Runs, Target};
 use ironpage_endpoint::log::{self, Level};
@@ -108,16 +109,17 @@ impl Server {
     /// One round of the scheduler. `kept` has the endpoints of the last round, and is `None` for a sweep.
     pub(super) fn tend_machines(&self, machine: &Machine, kept: &mut Option<BTreeSet<EndpointId>>) {
         let fleet = &self.context.fleet;
-        let (endpoints, mut ids) = (self.all(), BTreeSet::new());
-        let lasting = endpoints
-            .iter()
-            .filter_map(|it| Some(it.life()).filter(|life| life.record.stays_awake).map(|life| life.record.id().clone()));
-        *lock(&fleet.stays_awake) = lasting.collect();
+        let office = &self.context.office;
+        if office.is_held() && office.is_confirmed() {
+            let id =
+                |it: &Arc<Endpoint>| Some(it.life()).filter(|life| life.record.stays_awake).map(|life| life.record.id().clone());
+            *lock(&fleet.always_on) = Some(AlwaysOn { tenure: office.tenure(), ids: self.all().iter().filter_map(id).collect() });
+        }
         fleet.survey(machine);
-        if !self.context.office.is_held() || !self.context.office.is_confirmed() {
+        if !office.is_held() || !office.is_confirmed() {
             return;
         }
-        let endpoints = self.all();
+        let (endpoints, mut ids) = (self.all(), BTreeSet::new());
         for endpoint in &endpoints {
             let life = endpoint.life();
             let (id, need) = (life.record.id().clone(), Resources::minimum_of(life.record.definition.size));

@@ -50,8 +50,8 @@ struct State {
 impl Watch {
     pub fn new(machine: &Machine) -> Arc<Watch> {
         let (own, ballot_file) = (machine.id(), service_files::private(machine, BALLOT_FILE));
-        let ballot = files::read_json(&ballot_file).unwrap_or_else(|error| {
-            log::write(Level::Warn, &format!("the last vote for a scheduler is lost: {error}"));
+        let ballot = files::read_json(&ballot_file).unwrap_or_else(|_| {
+            log::write(Level::Warn, &format!("cannot read {}; the next vote replaces it", ballot_file.display()));
             None
         });
         // A host that does not know its voters must not count on its own vote alone.
@@ -141,6 +141,11 @@ impl Watch {
     /// The last scheduler that this process has heard from.
     pub fn scheduler(&self) -> Option<MachineId> {
         self.state().0.scheduler.0
+    }
+
+    pub fn has_scheduler_besides(&self, machine: MachineId) -> bool {
+        let (state, now) = self.state();
+        state.node.scheduler(now).is_some_and(|scheduler| scheduler != machine)
     }
 
     /// For how long it has heard from no scheduler.

@@ -30,7 +30,11 @@ pub enum Command {
 pub struct Delay(pub Option<u64>);
 
 fn parse_delay(text: &str) -> Result<Delay, String> {
-    (text != "never").then(|| time::parse_ttl(text)).transpose().map(Delay)
+    (text != "never")
+        .then(|| time::parse_ttl(text))
+        .transpose()
+        .map(Delay)
+        .map_err(|_| "give a duration of a second or more, like 15m, or `never`".into())
 }
 
 #[derive(clap::Args)]

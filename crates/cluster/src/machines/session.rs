@@ -8,6 +8,7 @@ use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::registry::Registry;
 use ironpage_agent::machine::service_files::{self, LocalLogin};
 use ironpage_agent::machine::settings::Machine;
+use ironpage_agent::machine::{control, probe};
 use ironpage_agent_wire::machines::{MachineId, MachineReport, Message, Question, Secret};
 use ironpage_agent_wire::{Answer, Code, link, tunnel};
 use ironpage_auth::credentials::{AUTHORITIES, TOKEN};
@@ -26,11 +27,12 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Mutex, PoisonError, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Has an administrator's token, on a machine whose own certificate gives no such rights.
 pub const TOKEN_VARIABLE: &str = "IRONPAGE_TOKEN";
+const TAKEOVER_TIME: Duration = Duration::from_secs(8);
 const DEPUTY_PATIENCE: Duration = Duration::from_secs(15);
 
 #[derive(Serialize, Deserialize)]
@@ -85,6 +87,11 @@ fn send(mut socket: &UnixStream, value: &impl Serialize) -> Result<()> {
 
 impl Session {
     pub fn open(member: &Member) -> Result<Session> {
+        Session::try_open(member)?
+    }
+
+    /// The inner error says that the host is silent.
+    fn try_open(member: &Member) -> Result<Result<Session>> {
         check_rights(member)?;
         let (relay, caller, (sender, opened)) = (member.relay_of(MachineId::HOST), member.as_caller()?, mpsc::sync_channel(1));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(broken)?;
@@ -104,13 +111,18 @@ impl Session {
             });
         });
         match opened.recv() {
-            Ok(link::Error::Refused(refusal)) => Err(Error::Refused(format!("the pageserver host refuses: {refusal}"))),
-            Ok(silent) if member.scheduler().machine != MachineId::HOST => Err(Error::Refused(format!(
-                "{silent}, and this command needs it. Machine {} has taken over SQL, the API and the commands for projects",
-                member.scheduler().name
-            ))),
-            Ok(silent) => Err(Error::Refused(format!("{silent}. Run `ironpage status` there"))),
-            Err(_) => Ok(Session(BufReader::new(ours))),
+            Ok(link::Error::Refused(refusal)) if refusal.code != Code::NoAgent => {
+                Err(Error::Refused(format!("the pageserver host refuses: {refusal}")))
+            }
+            Ok(link::Error::Refused(refusal)) => Ok(Err(Error::Refused(format!("the pageserver host refuses: {refusal}")))),
+            Ok(silent) => Ok(Err(Error::Refused(match member.scheduler() {
+                host if host.machine == MachineId::HOST => format!("{silent}. Run `ironpage status` there"),
+                deputy => format!(
+                    "{silent}, and this command needs it. Machine {} has taken over SQL, the API and the commands for projects",
+                    deputy.name
+                ),
+            }))),
+            Err(_) => Ok(Ok(Session(BufReader::new(ours)))),
         }
     }
 
@@ -174,12 +186,30 @@ pub fn machines_of_deputy(member: &Member) -> Result<Option<Vec<MachineReport>>>
     Ok(if let Some(Answer::Machines(all)) = ask_deputy(member, Question::Machines)? { Some(all) } else { None })
 }
 
+/// Waits for a deputy if the host has just failed.
 pub fn login(member: &Member) -> Result<LocalLogin> {
-    let reply = match ask_deputy(member, Question::Login)? {
-        Some(Answer::Login(login)) => Reply::Login(serde_json::from_value(login).map_err(|_| strange())?),
-        _ => Session::open(member)?.ask(&Request::Login)?,
+    check_rights(member)?;
+    let (began, has_deputy) = (Instant::now(), member.cluster.failover.as_ref().is_some_and(|it| it.group.candidates.len() > 1));
+    let reply = loop {
+        if let Some(Answer::Login(login)) = ask_deputy(member, Question::Login)? {
+            break Reply::Login(serde_json::from_value(login).map_err(|_| strange())?);
+        }
+        match Session::try_open(member)? {
+            Ok(mut session) => break session.ask(&Request::Login)?,
+            Err(silence) if !has_deputy || began.elapsed() > TAKEOVER_TIME => return Err(silence),
+            Err(_) => std::thread::sleep(TAKEOVER_TIME / 40),
+        }
     };
-    let Reply::Login(login) = reply else { return Err(strange()) };
+    let Reply::Login(mut login) = reply else { return Err(strange()) };
+    // This machine's API server follows the scheduler, so the command outlasts a failover.
+    let own = member
+        .own
+        .api
+        .map(control::reachable)
+        .filter(|api| has_deputy && probe::tcp(*api, crate::daemons::ANSWER_TIMEOUT).is_ok());
+    if let Some((address, identity)) = own.zip(member.cluster.api.as_ref()) {
+        (login.url, login.identity) = (format!("https://{address}"), service_files::certificate_in(&identity.0));
+    }
     Ok(LocalLogin { authority: login.authority.and(service_files::client_ca(&member.machine())), ..login })
 }
 

@@ -84,7 +84,7 @@ impl Connect for Opener {
             }
             Ok(Connection { socket: backend.socket.into_inner(), key: backend.key })
         };
-        persist(&guest.id, attempt).await
+        persist(&guest.proxy.peers, &guest.id, attempt).await
     }
 }
 
@@ -113,7 +113,7 @@ impl Guest {
             Failure::new(state::TOO_MANY_CONNECTIONS, text)
         })?;
         let packet = self.startup.packet();
-        let mut backend = persist(&self.id, || self.log_in_once(&packet)).await?;
+        let mut backend = persist(&self.proxy.peers, &self.id, || self.log_in_once(&packet)).await?;
         let [a, b, c, d, ..] = backend.key;
         let cancel = self.proxy.cancels.register(&self.id, [a, b, c, d], Destination::Backend(backend.key));
         let welcome = self.welcome(std::mem::take(&mut backend.welcome), &cancel);

@@ -2,6 +2,7 @@
 
 use crate::failure::{Failure, state};
 use crate::limits::PATIENCE;
+use crate::peers::Peers;
 use ironpage_agent_wire::{Code, EndpointId, machines};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -14,7 +15,7 @@ pub enum Setback {
     Lasting(Failure),
 }
 
-pub async fn persist<T, F>(id: &EndpointId, attempt: impl Fn() -> F) -> Result<T, Failure>
+pub async fn persist<T, F>(peers: &Peers, id: &EndpointId, attempt: impl Fn() -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Setback>>,
 {
@@ -25,6 +26,7 @@ where
             match attempt().await {
                 Ok(done) => return Ok(done),
                 Err(Setback::Lasting(failure)) => return Err(failure),
+                Err(Setback::Passing(text)) if peers.is_stranded() => return Err(Failure::new(state::CANNOT_CONNECT_NOW, text)),
                 Err(Setback::Passing(text)) => reason = text,
             }
             sleep(pause).await;
@@ -42,7 +44,9 @@ where
 impl From<ironpage_agent_wire::Error> for Setback {
     fn from(error: ironpage_agent_wire::Error) -> Setback {
         let state = match error.code() {
-            Code::CutOff if error.to_string().ends_with(machines::REMOVED) => state::CANNOT_CONNECT_NOW,
+            Code::CutOff if [machines::REMOVED, machines::OUT_OF_SERVICE].iter().any(|end| error.to_string().ends_with(end)) => {
+                state::CANNOT_CONNECT_NOW
+            }
             Code::Unavailable | Code::NoAgent | Code::CutOff => return Setback::Passing(error.to_string()),
             Code::NoEndpoint => state::REJECTED,
             Code::Denied => state::NOT_AUTHORIZED,

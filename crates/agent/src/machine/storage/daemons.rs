@@ -15,7 +15,9 @@ use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::process::Process;
 use ironpage_endpoint::programs::Programs;
-use ironpage_endpoint::{Error, Result};
+use ironpage_endpoint::{Error, Result, sys};
+use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -199,7 +201,10 @@ impl<'m> Daemons<'m> {
             ))
         };
         let safekeeper = Config::read(&self.places, Kind::Safekeeper).ok().filter(Config::has_known_disk).and_then(|it| it.id());
-        let (down, problems) = self.wanted().into_iter().filter_map(problem).unzip();
+        let (mut down, problems): (BTreeSet<_>, _) = self.wanted().into_iter().filter_map(problem).unzip();
+        // The safekeeper reports a full disk itself.
+        let space = Config::read(&self.places, Kind::Safekeeper).ok().and_then(|it| sys::free_space(&it.path("dir")?).ok());
+        down.extend(space.filter(|free| *free < WAL_SEGMENT_SIZE).map(|_| Kind::Safekeeper.name().into()));
         StorageState { safekeeper, problems, down }
     }
 

@@ -4,12 +4,14 @@ mod history;
 mod rack;
 
 use super::servers::{Servers, daemons, join, power_off, run};
-use super::{MINUTE, host, machine_of};
+use super::{MINUTE, host, list, machine_of};
 use crate::bucket::{assert_says, items};
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
 use history::History;
+use ironpage_tests::stock::must;
 use ironpage_tests::{Outcome, eventually, skip_without_root, wait_until};
 use rack::{Database, Fault, Rack, address};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 fn with_table(rack: &Rack, name: &str) -> Database {
@@ -200,4 +202,74 @@ fn the_tenants_of_a_pageserver_that_does_not_start_move_while_its_machine_works_
         cluster.ironpage(&["tenant", "move", "control", "--to", "3"]).status.success()
     });
     assert!(!run(cluster, "events").contains("machine_"));
+}
+
+#[test]
+fn the_changes_under_a_deputy_outlast_a_power_loss_of_all_machines() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-dark");
+    let [jobs, idle] = ["jobs", "idle"].map(|name| with_table(rack, name));
+    let runs =
+        |machine, project| rack.json(machine, &format!("endpoint list --project {project}")).to_string().contains(r#""running""#);
+    let wait_for_list = |count| {
+        let file = rack.machines[2].cluster.dir.join("control/always-on.json");
+        wait_until("the voters have the list", MINUTE, || {
+            std::fs::read_to_string(&file).is_ok_and(|it| it.matches("ep-").count() == count)
+        });
+    };
+    rack.run(0, "endpoint set main --project idle --suspend-after never");
+    rack.run(0, "tenant move main --to 2");
+    rack.place(&idle, 0, 0);
+    rack.place(&jobs, 1, 2);
+    wait_for_list(1);
+    rack.strike(0, Fault::PowerOff);
+    rack.run(2, "endpoint set main --project jobs --suspend-after never");
+    wait_until("the deputy starts it without a client", MINUTE, || runs(2, "idle"));
+    let mut session = rack.session(1, &jobs);
+    session.must("select");
+    // The host's records still have this endpoint, but it is the deputy's now.
+    rack.heal(0, Fault::Cut);
+    rack.run(0, "down");
+    session.must("select");
+    wait_for_list(2);
+    rack.run(2, "endpoint stop main --project idle");
+    wait_for_list(1);
+
+    [1, 2].into_iter().for_each(|machine| rack.strike(machine, Fault::PowerOff));
+    [2, 0].into_iter().for_each(|machine| rack.heal(machine, Fault::PowerOff));
+    wait_until("the host starts it without a client", MINUTE, || runs(0, "jobs"));
+    assert!(!runs(0, "idle"));
+}
+
+#[test]
+fn a_proxy_without_its_agent_sends_its_clients_to_the_others() {
+    let Servers { platform, c, .. } = &Servers::up("f-agent");
+    let project = platform.project("shop");
+    let mut pooled = platform.session(&c.through(platform, &project.pooled_uri));
+    pooled.must("select");
+    c.kill("agent");
+    assert!(matches!(platform.session(&c.through(platform, &project.uri)).run("select", MINUTE / 4), Outcome::Failed(_)));
+    platform.suspend(&project);
+    assert!(matches!(pooled.run("select", MINUTE / 4), Outcome::Failed(_)));
+}
+
+#[test]
+fn status_does_not_count_on_a_machine_with_a_full_disk() {
+    if skip_without_root() {
+        return;
+    }
+    let Servers { platform, c, .. } = &Servers::up("f-full");
+    let survives = || Vec::from_iter(list(platform).iter().map(|it| it["failover"]["survives_loss"] == true));
+    wait_until("any loss would be survived", MINUTE, || survives() == [true; 3]);
+    let dir = c.cluster.dir.join("storage/safekeeper/3");
+    must(Command::new("mount").args(["-t", "tmpfs", "-o", "size=64k", "full"]).arg(&dir));
+    // With this file, the directory does not count as lost.
+    std::fs::write(dir.join("identity"), "").unwrap();
+    let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        wait_until("status says so", MINUTE, || survives()[..2] == [false; 2])
+    }));
+    must(Command::new("umount").arg("-l").arg(&dir));
+    seen.unwrap();
 }
