@@ -51,6 +51,6 @@ pub struct Reply {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Testimony {
     pub unheard: BTreeSet<MachineId>,
-    /// Those of them whose silence has lasted long enough, and has no excuse.
+    /// The unheard machines that have been silent for `MISSED_AFTER` without announcing an absence.
     pub missed: BTreeSet<MachineId>,
 }
