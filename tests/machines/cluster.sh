@@ -10,6 +10,7 @@ expect() { [ "$("${@:2}")" = "$1" ] || fail "${*:2} does not give $1"; }
 is_healthy() { on db2 ironpage status --check >"$machines/status" 2>&1; }
 wait_until_healthy() { (eventually 90 is_healthy) || { cat "$machines/status" >&2; exit 1; }; }
 runs_on() { [[ $(on db1 ironpage machine list) = *"awake on $1: ep-"* ]]; }
+would_survive() { [[ $(on db2 ironpage status) = *"would survive the loss of machine db1 or db2 or db3"* ]]; }
 install_on() { on "$1" sh -c 'apt-get install -y ./ironpage*.deb ./postgresql-15-ironpage_*.deb'; }
 is_uploaded() {
     on db2 ironpage status --json | grep -Eo '"committed_lsn":"[^"]*","uploaded_lsn":[^,}]*' >"$machines/lsns" &&
@@ -60,6 +61,25 @@ compute_machine() {
     lose db4
 }
 
+fail_over() {
+    local stop
+    sql "create table outages (how text)"
+    for stop in power_off shut_down; do
+        say "a deputy takes over after $stop of the host"
+        eventually 90 would_survive
+        $stop db1
+        eventually 60 on db3 ironpage psql --project shop -- -qc "insert into outages values ('$stop')"
+        on db3 ironpage branch create $stop --project shop
+        on db2 ironpage psql $stop --project shop -- -qc "table outages"
+        boot db1
+        wait_until_healthy
+        on db1 ironpage branch delete $stop --project shop
+    done
+    expect 2 sql "select count(distinct how) from outages"
+    on db1 ironpage events
+    wait_for_commits
+}
+
 lose_storage() {
     say "everything starts after a power cut"
     for name in db1 db2 db3; do power_off $name; done
@@ -108,6 +128,7 @@ sql "create table t as select 1; create unlogged table u as select 2"
 follow "Certificates and tokens"
 follow Upgrade
 wait_for_commits
+fail_over
 compute_machine
 lose_storage
 lose_host
