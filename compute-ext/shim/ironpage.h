@@ -202,6 +202,7 @@ typedef struct IronpageShared
 	pg_atomic_uint64 quorum_contact_us; /* ironpage_now_us() when a quorum was last heard from */
 	ConditionVariable commit_moved; /* broadcast when commit_lsn grows */
 	pg_atomic_uint64 lease_until_us;	/* no other primary commits before this time */
+	pg_atomic_uint64 leased_us; /* all the time that leases have covered, up to lease_until_us */
 	ConditionVariable lease_renewed;
 	LWLock	   *lags_lock;
 	IronpageLags lags;			/* only for statistics */

@@ -89,6 +89,10 @@ ironpage_lease_renew(uint64 until_ms)
 
 	if (until_ms * 1000 > known_us)
 	{
+		uint64		now_us = ironpage_now_us();
+		uint64		from_us = Max(known_us, now_us);
+
+		pg_atomic_fetch_add_u64(&ironpage_shared->leased_us, Max(until_ms * 1000, from_us) - from_us);
 		ironpage_raise(&ironpage_shared->lease_until_us, until_ms * 1000);
 		ConditionVariableBroadcast(&ironpage_shared->lease_renewed);
 	}

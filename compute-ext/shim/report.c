@@ -103,6 +103,7 @@ ironpage_report_numbers(void)
 	add(&message, "cache_bytes", ironpage_rs_map_count(ironpage_map) * BLCKSZ);
 	add(&message, "cache_limit_bytes", ironpage_cache_target() * BLCKSZ);
 	add(&message, "wal_bytes", ironpage_wal_written());
+	add(&message, "leased_us", pg_atomic_read_u64(&ironpage_shared->leased_us));
 	add(&message, "pageserver_silence_ms", silence_ms(&ironpage_shared->ingest_heard_us));
 	add_histogram(&message, "reads", &ironpage_shared->read_times);
 	add_histogram(&message, "commits", &ironpage_shared->commit_times);

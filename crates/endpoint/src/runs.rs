@@ -6,6 +6,7 @@
 use crate::error::{AtPath, Error, Result};
 use crate::files::{self, Lasting};
 use crate::log::{self, Level};
+use crate::monitor::Monitor;
 use crate::process::Process;
 use crate::specification::Specification;
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,7 @@ pub struct Run {
     pub branch: String,
     /// The second in which Postgres became ready, since 1970 UTC.
     pub started_at: i64,
-    /// How many seconds have ended since. They are measured with the monotonic clock.
+    /// How many seconds have ended since, except those without a read lease. They are measured with the monotonic clock.
     pub seconds: u64,
     is_closed: bool,
     supervisor: Process,
@@ -100,7 +101,7 @@ pub(crate) struct Stopwatch {
 
 impl Stopwatch {
     /// `None` if the endpoint is not metered. Does not wait for the disk, because a client is waiting.
-    pub fn start(endpoint: &Specification, supervisor: &Process) -> Option<Stopwatch> {
+    pub fn start(endpoint: &Specification, supervisor: &Process, monitor: Monitor) -> Option<Stopwatch> {
         let runs = endpoint.confinement.as_ref()?.runs.as_ref()?;
         let (since_1970, began) = (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(), Instant::now());
         let path = runs.0.join(format!("{}-{}-{}.json", endpoint.name, since_1970.as_micros(), supervisor.pid));
@@ -126,9 +127,11 @@ impl Stopwatch {
                 if run.is_closed {
                     return;
                 }
-                let pause = Duration::from_secs(run.seconds + 1).saturating_sub(elapsed());
+                let pause = Duration::from_secs(1) - Duration::from_nanos(elapsed().subsec_nanos().into());
                 run.is_closed = stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout);
-                run.seconds = elapsed().as_secs();
+                // A primary without its lease answers nobody, and its successor may be counting.
+                let served = elapsed().min(monitor.leased().unwrap_or(Duration::MAX));
+                run.seconds = run.seconds.max(served.as_secs());
             }
         };
         let thread = std::thread::Builder::new().spawn(count);

@@ -20,7 +20,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// What a scrape shows.
 struct Observed {
@@ -61,6 +61,12 @@ impl Monitor {
         let observed = self.observed();
         let safekeepers = observed.numbers.iter().flat_map(|(numbers, _)| &numbers.safekeepers);
         safekeepers.filter(|(_, it)| !it.is_connected).filter_map(|(address, _)| address.parse().ok()).collect()
+    }
+
+    /// The time that read leases of the present Postgres have covered, with the rest of the last one. `None` if it has had none.
+    pub fn leased(&self) -> Option<Duration> {
+        let micros = *self.observed().numbers.as_ref()?.0.values.get("leased_us")?;
+        (micros > 0).then(|| Duration::from_micros(micros))
     }
 
     /// Prepares for the reports of the Postgres that is about to start on `timeline`.

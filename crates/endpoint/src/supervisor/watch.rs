@@ -88,7 +88,7 @@ impl Supervisor {
                     if !stopping && postgres::is_ready(&data_dir.path, pid) {
                         let now = Instant::now();
                         ready_since = Some(now);
-                        stopwatch = Stopwatch::start(&self.endpoint, &self.state.supervisor);
+                        stopwatch = Stopwatch::start(&self.endpoint, &self.state.supervisor, self.monitor.clone());
                         bar_further_starts(data_dir);
                         let (programs, paths) = (self.programs.clone(), self.endpoint.paths.clone());
                         std::thread::spawn(move || server::save(&programs, &paths));
