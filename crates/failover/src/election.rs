@@ -143,7 +143,8 @@ impl Election {
         match tenure {
             _ if !group.candidates.contains(&self.own) => self.resign(),
             // After a gap, a term that is won only later would not show whether a rival has had the lease.
-            Some(_) if !has_lease && (is_behind || !has_won) => self.resign(),
+            // A voter with a rival's ballot grants nothing, even if the term is the same.
+            Some(_) if !has_lease && (rival.is_some() || !has_won) => self.resign(),
             _ if !has_won && self.saved == self.ballot && self.is_granted(group, self.ballot.term, now) => {
                 self.ballot.tenure = tenure.or(Some(self.ballot.term));
                 self.claim.iter_mut().for_each(|claim| claim.tenure = self.ballot.tenure);

@@ -11,6 +11,8 @@ use std::time::Duration;
 const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(30);
 /// A deputy keeps the lease at least this long, so a host that cannot win does not stop the logins for good.
 const TENURE_MIN: Duration = Duration::from_secs(5);
+/// A deputy whose pageserver, API or disk has not worked for this long makes way for another.
+const UNABLE_MAX: Duration = Duration::from_secs(15);
 
 pub struct Node {
     own: MachineId,
@@ -21,6 +23,7 @@ pub struct Node {
     /// The last other machine that has said that it has the lease, with its term and the time.
     scheduler: Option<(MachineId, Term, Time)>,
     tenure_since: Option<Time>,
+    able_at: Time,
     absence: Option<(Absence, Time)>,
     /// Whether this machine's pageserver and API run, and its disk takes a ballot.
     pub is_able: bool,
@@ -29,7 +32,18 @@ pub struct Node {
 impl Node {
     pub fn new(own: MachineId, group: Group, saved: Ballot, now: Time) -> Node {
         let (hearing, election, judge) = (Hearing::new(own, &group, now), Election::new(own, saved, now), Judge::default());
-        Node { own, group, hearing, election, judge, scheduler: None, tenure_since: None, absence: None, is_able: false }
+        Node {
+            own,
+            group,
+            hearing,
+            election,
+            judge,
+            scheduler: None,
+            tenure_since: None,
+            able_at: now,
+            absence: None,
+            is_able: false,
+        }
     }
 
     pub fn group(&self) -> &Group {
@@ -48,6 +62,9 @@ impl Node {
     pub fn tick(&mut self, now: Time) {
         self.advance(now);
         self.tenure_since = self.tenure().map(|_| self.tenure_since.unwrap_or(now));
+        if self.is_able {
+            self.able_at = now;
+        }
         if !self.has_lease(now) {
             return;
         }
@@ -56,7 +73,9 @@ impl Node {
         self.judge.decide(self.own, &self.group, &witnesses, now);
         self.scheduler = None;
         let is_host_back = self.hearing.is_able(MachineId::HOST, now) && !self.verdicts().contains_key(&MachineId::HOST);
-        if is_host_back && self.tenure_since.is_some_and(|since| now >= since + TENURE_MIN) {
+        let is_unfit = self.own != MachineId::HOST && now >= self.able_at + UNABLE_MAX && !self.group.is_paused;
+        let has_better = is_host_back || is_unfit && self.able_candidates(now).any(|id| !self.verdicts().contains_key(&id));
+        if has_better && self.tenure_since.is_some_and(|since| now >= since + TENURE_MIN) {
             self.election.resign();
         }
     }

@@ -95,6 +95,34 @@ fn no_storm_makes_two_schedulers_and_the_host_has_the_lease_afterwards() {
 }
 
 #[test]
+fn the_loser_of_a_split_vote_makes_a_majority_with_the_winner() {
+    let mut world = settled(1, 3, 3);
+    for (index, tenure) in [(0, Some(7)), (1, None)] {
+        let ballot = serde_json::json!({ "term": 7, "machine": id(index), "tenure": tenure });
+        world.machines[index].disk = serde_json::from_value(ballot).unwrap();
+        world.heal(Fault::Death(index));
+    }
+    world.faults.push(Fault::Death(2));
+    world.run(10_000);
+    assert_eq!((world.violations.first(), world.scheduler()), (None, Some(0)));
+}
+
+#[test]
+fn a_deputy_that_cannot_work_makes_way_for_one_that_can() {
+    let mut world = settled(1, 3, 3);
+    world.faults.push(Fault::Death(0));
+    world.run(10_000);
+    world.machines[0].is_able = false;
+    world.heal(Fault::Death(0));
+    for unable in [1, 2] {
+        assert_eq!(world.scheduler(), Some(unable));
+        world.machines[unable].is_able = false;
+        world.run(25_000);
+    }
+    assert_eq!((world.violations.first(), world.scheduler(), world.tenures.len()), (None, Some(2), 3));
+}
+
+#[test]
 fn finds_the_planted_bugs() {
     for planted in [Planted::LeaseFromReceipt, Planted::ForgottenVote] {
         assert!((0..2000).any(|seed| !storm(seed, Some(planted)).violations.is_empty()), "{planted:?}");

@@ -54,10 +54,11 @@ struct Letter {
 
 pub struct Machine {
     pub node: Node,
+    pub is_able: bool,
     boots: u64,
     /// Microseconds of its clock in a true millisecond.
     rate: u64,
-    disk: Ballot,
+    pub disk: Ballot,
     saving: Option<(u64, Ballot)>,
     beat_at: Time,
     /// The tenure in which its agent has begun to schedule. The agent restarts when that ends.
@@ -89,6 +90,7 @@ impl World {
         let group = Group { machines: ids(count), voters: ids(voters), candidates: ids(voters), is_paused: false };
         let machine = |index| Machine {
             node: Node::new(id(index), group.clone(), Ballot::default(), Time::ZERO),
+            is_able: true,
             boots: 0,
             rate: 950 + 50 * random.below(3),
             disk: Ballot::default(),
@@ -182,7 +184,7 @@ impl World {
 
     fn work(&mut self, index: usize) {
         let (now, machine) = (self.clock(index), &mut self.machines[index]);
-        machine.node.is_able = true;
+        machine.node.is_able = machine.is_able;
         machine.node.tick(now);
         if let Some((_, ballot)) = machine.saving.take_if(|(at, _)| *at <= self.now) {
             machine.disk = ballot;
