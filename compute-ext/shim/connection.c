@@ -57,6 +57,7 @@ static struct
 	char		trouble[640];	/* why the last exchange failed */
 	char		moved_to[IRONPAGE_ADDRESS_SIZE];	/* the address in use; empty for ironpage.pageserver */
 	bool		asks_anew;		/* the last hello failed, and was not for ironpage.pageserver */
+	TimestampTz trusted_until;	/* set if it has welcomed this connection although it counts as failed */
 } server = {.fd = -1};
 
 static void
@@ -72,6 +73,7 @@ disconnect(void)
 	server.tunnel = NULL;
 	server.fd = -1;
 	server.welcome = false;
+	server.trusted_until = 0;
 	server.busy = false;
 	server.length = 0;
 	server.taken = 0;
@@ -155,7 +157,8 @@ static bool
 wait_for_server(int events, TimestampTz deadline)
 {
 	return wait_for(events, Min(remaining_ms(deadline), DETOUR_AFTER_MS)) ||
-		(remaining_ms(deadline) > 0 && !ironpage_detour_has_failed(ironpage_connection_address()));
+		(remaining_ms(deadline) > 0 &&
+		 (remaining_ms(server.trusted_until) > 0 || !ironpage_detour_has_failed(ironpage_connection_address())));
 }
 
 static bool
@@ -413,6 +416,9 @@ say_hello(bool *is_redirected)
 	}
 	server.number++;
 	server.welcome = true;
+	/* A pageserver without a successor keeps its tenants, and its slow reads must end too. */
+	if (ironpage_detour_has_failed(ironpage_connection_address()))
+		server.trusted_until = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), ANSWER_TIMEOUT_MS);
 	server.busy = false;
 	return true;
 }
