@@ -1,6 +1,6 @@
 //! The settings, reports and events of automatic failover (docs/internals/failover-design.md).
 
-use crate::machines::{MachineId, Secret};
+use crate::machines::{MachineId, Secret, Software};
 use crate::{Definition, EndpointId};
 pub use ironpage_failover::Absence;
 use ironpage_failover::{Group, Term};
@@ -41,6 +41,16 @@ pub struct DeputySettings {
     pub domain: Option<String>,
     /// Files for the control plane's directory, by name.
     pub files: BTreeMap<String, Secret>,
+    /// `None` from a host of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Baseline>,
+}
+
+/// The properties of the pageserver host that every compute machine must share.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Baseline {
+    pub software: Software,
+    pub is_isolated: bool,
 }
 
 /// The endpoints that start without waiting for a client, as the scheduler of this tenure has last known them.

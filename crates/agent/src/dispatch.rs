@@ -20,7 +20,7 @@ const ROOM_PAUSE: Duration = Duration::from_millis(100);
 pub fn run(endpoint: &Endpoint) {
     let (id, context) = (endpoint.record().id().clone(), &endpoint.context);
     let ending = if context.is_member { Worker::run(endpoint) } else { place_and_run(endpoint).unwrap_or_else(worker::failed) };
-    context.fleet.view().promises.remove(&id);
+    let was_elsewhere = context.fleet.view().promises.remove(&id).is_some_and(|(machine, _)| machine != MachineId::HOST);
     lock(&context.counts).failures += u64::from(ending.failure.is_some());
     match &ending.failure {
         Some(why) => log::write(Level::Error, &format!("endpoint {id}: {why}")),
@@ -40,7 +40,9 @@ pub fn run(endpoint: &Endpoint) {
         if ending.failure.is_none() && !context.is_member {
             life.stop_warning = ending.warning.as_ref().map(|warning| format!("at its last suspension, {warning}"));
         }
-        (life.ended_at, life.ending) = (Some(Instant::now()), ending);
+        // If its machine has stopped it, an always-on endpoint need not pause as after a failure.
+        let must_pause = !was_elsewhere || life.must_suspend || ending.failure.is_some();
+        (life.ended_at, life.ending) = (must_pause.then(Instant::now), ending);
     });
 }
 

@@ -202,7 +202,13 @@ impl Endpoint {
     /// Stores a new assignment. Its machine hears of it only afterwards, so the next agent knows where the endpoint may run.
     pub fn assign(&self, machine: MachineId) -> ironpage_endpoint::Result<()> {
         let assignment = new_assignment(machine)?;
-        self.save(|record| record.assignment = Some(assignment))
+        self.save(|record| {
+            record.assignment = Some(assignment);
+            // No fence raises the number of a read-only endpoint, and the next scheduler must find this assignment later than its own.
+            if record.definition.at.is_some() {
+                record.placement = record.placement.max(self.context.office.tenure().first_placement());
+            }
+        })
     }
 
     /// An endpoint that runs on the pageserver host without an assignment gets one.
@@ -327,7 +333,7 @@ impl Endpoint {
         drop(counts);
         let Some((from, at)) = self.life().evicted.take() else { return };
         let (id, to, seconds) = (self.record().definition.id, self.context.fleet.name(machine), at.elapsed().as_secs_f32());
-        let message = format!("endpoint {id} runs on machine {to}, {seconds:.1} s after the verdict on machine {from}");
+        let message = format!("endpoint {id} runs on machine {to}, {seconds:.1} s after its failover from machine {from} began");
         self.context.fleet.watch.events.record("endpoint_moved", &from, message);
     }
 

@@ -68,6 +68,10 @@ impl Provisioner {
         })
     }
 
+    pub fn remove_token(&self, record: &Record) -> Result<()> {
+        self.with(record, |machine, endpoint| files::remove_if_there(&machine.access_dir(endpoint).join(TOKEN)))
+    }
+
     pub fn refuse_if_replaced(&self) -> Result<()> {
         launch::refuse_if_replaced(&(self.source)()?)
     }

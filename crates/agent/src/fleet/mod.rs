@@ -79,6 +79,7 @@ impl Fleet {
         let (mut failure, is_host) = (lock(&self.failure), machine.deputy.is_none());
         self.view().host_name = self.host().map_or_else(host::host_name, |host| host.name);
         self.view().is_deposed = deposed::check(machine).is_err();
+        self.view().baseline = machine.deputy.as_ref().and_then(|member| member.deputy()?.baseline.clone());
         let load = || {
             let mut renewed = if is_host { settings::renew_certificates(machine) } else { Ok(()) };
             let registry = Registry::read(machine)?;

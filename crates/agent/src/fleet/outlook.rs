@@ -98,6 +98,10 @@ impl Situation<'_> {
                 self.scheduler == Some(lost) && !self.able.iter().any(|id| works(*id)),
                 "no deputy is ready, which needs a voter with a working pageserver and API server, and no --control-database",
             ),
+            (
+                self.scheduler == Some(lost) && view.ids().iter().any(|id| !group.machines.contains(id)),
+                "a machine would not follow a deputy, because it runs an earlier release",
+            ),
             (!self.has_room(lost), "the other machines have no room for its endpoints"),
             (!self.proxies.iter().any(|id| works(*id)), "no other machine has a working proxy"),
         ];

@@ -4,11 +4,11 @@ use super::{Fleet, SURVEY_PATIENCE, problem, settings};
 use crate::machine::registry::{Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{always_on, deposed, failover, launch, member};
+use crate::machine::{always_on, deposed, failover, launch, member, software};
 use crate::mutex::lock;
 use ironpage_agent_wire::Answer;
 use ironpage_agent_wire::failover::Readiness;
-use ironpage_agent_wire::machines::{ClusterSettings, Message, Role, Survey};
+use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Message, Role, Survey};
 use ironpage_auth::token::Verifier;
 
 impl Fleet {
@@ -44,7 +44,8 @@ impl Fleet {
         }
         let outdated = |error| format!("gets no settings: {error}");
         note_readiness(machine, entry, survey.readiness.clone()).map_err(outdated)?;
-        let failover = failover::for_machine(machine, registry, entry.id);
+        let baseline = self.view().survey(MachineId::HOST).map(software::baseline);
+        let failover = failover::for_machine(machine, registry, entry.id, baseline);
         let settings = ClusterSettings { failover, ..settings::of(machine, registry, entry).map_err(outdated)? };
         if survey.settings != member::hash_of(&settings) {
             launch::refuse_if_replaced(machine).map_err(outdated)?;

@@ -6,6 +6,7 @@ use crate::machine::settings::Machine;
 use crate::machine::software;
 use crate::machine::storage::plan::{Plan, Stage};
 use ironpage_agent_wire::EndpointId;
+use ironpage_agent_wire::failover::Baseline;
 use ironpage_agent_wire::machines::{MachineId, MachineLoad, MachineReport, Resources, Role, Survey};
 use ironpage_failover::{Cause, Verdict};
 use ironpage_layout::NodeId;
@@ -23,6 +24,8 @@ pub struct View {
     pub is_deposed: bool,
     /// This machine, unless it is the pageserver host. A deputy cannot run endpoints on the host.
     pub deputy: Option<MachineId>,
+    /// Only on a deputy, whose own software may be the one that differs.
+    pub baseline: Option<Baseline>,
     pub verdicts: BTreeMap<MachineId, Verdict>,
     /// As they were at the last report that was asked for.
     pub pageservers: Vec<Pageserver>,
@@ -131,15 +134,18 @@ impl View {
             Some(Err(why)) => return Some(why.clone()),
             None => return Some("has not answered yet".into()),
         };
-        let Some(host) =
-            self.survey(self.deputy.filter(|own| self.computes(*own)).unwrap_or(MachineId::HOST)).filter(|_| self.computes(id))
-        else {
+        let own = || {
+            self.survey(self.deputy.filter(|own| self.computes(*own)).unwrap_or(MachineId::HOST))
+                .map(|it| (&it.software, it.is_isolated))
+        };
+        let baseline = self.baseline.as_ref().map(|it| (&it.software, it.is_isolated)).or_else(own);
+        let Some((software, is_isolated)) = baseline.filter(|_| self.computes(id)) else {
             return survey.problem.clone().filter(|_| self.computes(id));
         };
-        if host.is_isolated && !survey.is_isolated {
+        if is_isolated && !survey.is_isolated {
             return Some("cannot keep endpoints apart, because its agent is not root. Let it join as root".into());
         }
-        software::conflict(&survey.software, &host.software).or(survey.problem.clone())
+        software::conflict(&survey.software, software).or(survey.problem.clone())
     }
 
     pub fn can_run(&self, id: MachineId) -> bool {

@@ -6,7 +6,7 @@ use super::settings::Machine;
 use super::storage::plan::{Site, Stage};
 use super::{host, service_files};
 use ironpage_agent_wire::EndpointId;
-use ironpage_agent_wire::failover::{Contact, DeputySettings, FailoverSettings};
+use ironpage_agent_wire::failover::{Baseline, Contact, DeputySettings, FailoverSettings};
 use ironpage_agent_wire::machines::{MachineId, Secret};
 use ironpage_agent_wire::service::{CLIENT_AUTHORITY, KEY_HASH, LINK_HASH};
 use ironpage_failover::Group;
@@ -27,7 +27,12 @@ pub fn of(machine: &Machine) -> Option<FailoverSettings> {
 }
 
 /// `None` if the joined machine `id` takes no part.
-pub(crate) fn for_machine(host: &Machine, registry: &Registry, id: MachineId) -> Option<FailoverSettings> {
+pub(crate) fn for_machine(
+    host: &Machine,
+    registry: &Registry,
+    id: MachineId,
+    baseline: Option<Baseline>,
+) -> Option<FailoverSettings> {
     let settings = common(host, registry).filter(|settings| settings.group.machines.contains(&id))?;
     let read = |name: &str| Some((name.into(), Secret(std::fs::read_to_string(Service::Control.dir(host).join(name)).ok()?)));
     let deputy = || {
@@ -35,6 +40,7 @@ pub(crate) fn for_machine(host: &Machine, registry: &Registry, id: MachineId) ->
             metadata: host.records().read(&EndpointId::of_metadata()).ok()??.definition,
             domain: host.control.as_ref()?.domain.clone(),
             files: CONTROL_FILES.into_iter().filter_map(read).collect(),
+            baseline,
         })
     };
     Some(FailoverSettings { deputy: settings.group.candidates.contains(&id).then(deputy).flatten(), ..settings })

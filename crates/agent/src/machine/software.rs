@@ -1,6 +1,7 @@
 //! Finds this machine's versions of Postgres and its libraries, and compares them with another machine's.
 
-use ironpage_agent_wire::machines::{Postgres, Role, Software};
+use ironpage_agent_wire::failover::Baseline;
+use ironpage_agent_wire::machines::{Postgres, Role, Software, Survey};
 use ironpage_endpoint::installed::{self, Server};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::sys;
@@ -53,6 +54,13 @@ pub fn needed(host: &Software, theirs: &Software, roles: &BTreeSet<Role>) -> Sof
         host.postgres.keys().for_each(|major| _ = needed.postgres.entry(*major).or_default());
     }
     needed
+}
+
+/// Leaves out the long lists, which [`conflict`] does not compare.
+pub fn baseline(host: &Survey) -> Baseline {
+    let mut software = Software { locales: BTreeSet::new(), ..host.software.clone() };
+    software.postgres.values_mut().for_each(|postgres| postgres.libraries.clear());
+    Baseline { software, is_isolated: host.is_isolated }
 }
 
 /// A difference with which text may sort in another order. An index would then miss rows, and take duplicates.

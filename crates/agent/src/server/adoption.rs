@@ -96,6 +96,10 @@ fn adopt(endpoint: &Arc<Endpoint>, found: Option<&Awake>, new: Option<Term>) -> 
         endpoint.save(|record| correct(record, found, runs_here, new)).map_err(refusal)?;
     }
     let record = endpoint.record();
+    // After a reset under a deputy, the host's token names the old timeline, and would be renewed while the pageserver is away.
+    if new.is_some() && !runs_here && context.fleet.watch.own == MachineId::HOST {
+        context.provisioner.remove_token(&record).map_err(refusal)?;
+    }
     let elsewhere = record.elsewhere().filter(|_| !context.is_member).map(|assignment| assignment.machine);
     if let Some(machine) = elsewhere.or(runs_here.then_some(MachineId::HOST)) {
         context.fleet.view().promises.insert(record.id().clone(), (machine, Resources::minimum_of(record.definition.size)));

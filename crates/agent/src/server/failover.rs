@@ -66,8 +66,10 @@ impl Server {
     /// Leaves out the pageservers that are in doubt. An agent that has just started has no verdict on a silent machine yet.
     fn states(&self, down_since: &mut BTreeMap<MachineId, Instant>) -> Vec<State> {
         let (watch, view) = (&self.context.fleet.watch, self.context.fleet.view());
-        let is_down = |id: &MachineId| {
-            view.survey(*id).and_then(|it| it.storage.as_ref()).is_some_and(|it| it.down.contains(Kind::Pageserver.name()))
+        let is_down = |id: &MachineId| match *id {
+            // A deputy gets no survey of the host.
+            MachineId::HOST if view.deputy.is_some() => !watch.able_candidates().contains(id),
+            _ => view.survey(*id).and_then(|it| it.storage.as_ref()).is_some_and(|it| it.down.contains(Kind::Pageserver.name())),
         };
         let group = watch.settings().group;
         *down_since = group

@@ -41,8 +41,10 @@ impl Server {
         let wanted = || {
             let contacts = watch.settings().contacts;
             let failed = Vec::from_iter(contacts.keys().copied().filter(|id| watch.has_failed(*id)));
-            let (works, pageserver) =
-                (|id: &MachineId| !failed.contains(id) && !watch.is_silent(*id), |id| contacts.get(&id)?.pageserver);
+            // A host that is back takes the scheduler only once its pageserver runs.
+            let is_awaited = |id| id == MachineId::HOST && watch.scheduler().is_some_and(|scheduler| scheduler != id);
+            let works = |id: &MachineId| !failed.contains(id) && !watch.is_silent(*id) && !is_awaited(*id);
+            let pageserver = |id| contacts.get(&id)?.pageserver;
             let substitute = || [watch.own].into_iter().chain(contacts.keys().copied()).filter(works).find_map(pageserver);
             let ask = (self.context.is_member && !works(&MachineId::HOST)).then(substitute).flatten();
             (Detour { ask, failed: failed.iter().copied().filter_map(pageserver).collect() }, failed)

@@ -450,8 +450,10 @@ impl Server {
     }
 
     fn remove(&self, id: &EndpointId) -> Answered<()> {
-        let Ok(endpoint) = self.find(Role::Control, id) else { return Ok(()) };
-        endpoint.remove()?;
+        match self.find(Role::Control, id) {
+            Err(refusal) if refusal.code == Code::NoEndpoint => return Ok(()),
+            found => found?.remove()?,
+        }
         lock(&self.endpoints).remove(id);
         Ok(())
     }

@@ -45,6 +45,12 @@ pub(crate) fn machines(machine: &Machine) -> Result<Vec<MachineReport>> {
     })
 }
 
+/// Fails unless the agent is the scheduler, because only that one knows where the endpoints run.
+pub(crate) fn check_scheduler(machine: &Machine) -> Result<()> {
+    ask(machine, async |agent| tokio::time::timeout(5 * REPORT_PATIENCE, agent.number()).await.map_err(std::io::Error::from)?)
+        .map(drop)
+}
+
 /// Keeps the other machines from taking the coming silence for a failure. An agent that does not answer has failed anyway.
 pub(crate) fn announce(machine: &Machine, absence: Absence) {
     if machine.member.is_some() || machine.manages_storage() {

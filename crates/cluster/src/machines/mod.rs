@@ -156,11 +156,22 @@ pub fn cancel_drain(cluster: &Cluster, name: &str) -> Result<MachineReport> {
 
 pub fn wait_for_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineReport> {
     storage::site(cluster, name)?.iter().try_for_each(|site| storage::drain(cluster, site, how, Wait::UntilDone))?;
-    let (mut said, mut seen, mut woken) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut said, mut seen, mut woken) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut say_once = |line: String| {
+        if said.insert(line.clone()) {
+            progress::line(&printable(&line));
+        }
+    };
     loop {
+        let doubt = (how == Drain::Planned).then(|| agent::check_scheduler(&cluster.machine()).err()).flatten();
         let report = find(cluster, name).inspect_err(|_| progress::line("the drain goes on without this command"))?;
         if !report.is_draining {
             return Err(Error::Refused(format!("another command has cancelled the drain of machine {name}")));
+        }
+        if let Some(why) = doubt {
+            say_once(format!("waiting for the pageserver host, which says: {why}"));
+            std::thread::sleep(LOOK_EVERY);
+            continue;
         }
         seen.extend(report.endpoints.iter().cloned());
         let reports = agent::reports(&cluster.machine()).unwrap_or_default();
@@ -182,10 +193,7 @@ pub fn wait_for_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<Machi
         lines.extend(report.problems.iter().filter(|_| report.load.is_some()).map(|why| format!("machine {name} {why}")));
         let mut there = reports.iter().filter(|it| it.machine.as_deref() == Some(name));
         lines.extend(there.find_map(|it| Some(format!("endpoint {}: {}", it.definition.id, it.message.as_ref()?))));
-        for line in lines.into_iter().filter(|line| !said.contains(line)).collect::<Vec<_>>() {
-            progress::line(&printable(&line));
-            said.push(line);
-        }
+        lines.into_iter().for_each(&mut say_once);
         std::thread::sleep(LOOK_EVERY);
     }
 }

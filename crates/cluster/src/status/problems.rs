@@ -165,7 +165,13 @@ pub fn sole_cause(cluster: &Cluster, others: &[Problem]) -> Option<Problem> {
         return Some(Problem::new("this machine", deposed::WHAT, deposed::WAY_OUT));
     }
     let file = cluster.roster_file().display().to_string();
-    managed::has_old_roster(cluster).then(|| Problem::new(file, managed::OLD_ROSTER, managed::GET_ROSTER))
+    if managed::has_old_roster(cluster) {
+        return Some(Problem::new(file, managed::OLD_ROSTER, managed::GET_ROSTER));
+    }
+    (machine.manages_storage() && matches!(processes::first_running(cluster), Ok(None))).then(|| {
+        let way_out = "`ironpage up` starts it. `ironpage status` on another machine shows whether a deputy has taken over";
+        Problem::new("this machine", "is stopped", way_out)
+    })
 }
 
 /// Further advice for a safekeeper.

@@ -17,6 +17,8 @@ const SURVEY_TIME: Duration = Duration::from_secs(15);
 
 const UP: Metric = Metric("machine_up", "1 if the machine answers the scheduler.");
 const PROBLEMS: Metric = Metric("machine_problems", "The problems that `ironpage machine list` shows for the machine.");
+const SURVIVES_LOSS: Metric = Metric("machine_survives_loss", "1 if the cluster would survive the loss of the machine now.");
+const FAILED: Metric = Metric("machine_failed", "1 if the voters find the machine dead or cut off.");
 const ENDPOINTS: Metric = Metric("machine_endpoints", "Endpoints that are awake on the machine.");
 const FREE_CPUS: Metric = Metric("machine_unpromised_cpus", "CPUs that the machine can still promise to endpoints.");
 const FREE_BYTES: Metric = Metric("machine_unpromised_bytes", "Memory that the machine can still promise to endpoints.");
@@ -88,6 +90,8 @@ pub fn add_metrics(page: &mut Page, reports: &[MachineReport]) {
         let labels = [("machine", report.name.as_str())];
         page.set(UP, &labels, report.load.is_some().into());
         page.set(PROBLEMS, &labels, report.problems.len() as f64);
+        page.set(SURVIVES_LOSS, &labels, report.failover.survives_loss.into());
+        page.set(FAILED, &labels, report.failover.verdict.is_some().into());
         page.set(ENDPOINTS, &labels, report.endpoints.len() as f64);
         let free = report.load.as_ref().filter(|_| !report.is_draining).map(|load| load.capacity.minus(report.promised));
         page.set(FREE_CPUS, &labels, shown(free.unwrap_or_default()).cpu);

@@ -1,5 +1,6 @@
 //! Automatic failover (docs/operations/failover.md), with the default timers.
 
+mod deputies;
 mod history;
 mod rack;
 
@@ -8,6 +9,7 @@ use super::{MINUTE, host, list, machine_of};
 use crate::bucket::{assert_says, items};
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
 use history::History;
+use ironpage_tests::platform::text;
 use ironpage_tests::stock::must;
 use ironpage_tests::{Outcome, eventually, skip_without_root, wait_until};
 use rack::{Database, Fault, Rack, address};
@@ -171,6 +173,9 @@ fn a_pause_holds_failover_back_and_a_spare_replaces_a_safekeeper_that_stays_away
     power_off(&c.cluster);
     wait_for_problem(cluster, "Nothing moves, because failover is paused");
     assert_eq!(machine_of(platform, &project), "c");
+    for line in [r#"ironpage_machine_failed{machine="c"} 1"#, r#"ironpage_machine_survives_loss{machine="b"} 0"#] {
+        assert_says(text(&platform.get("/metrics")), line);
+    }
 
     run(cluster, "failover resume");
     assert_eq!([platform.sql(&project.uri, "table t"), machine_of(platform, &project)], ["1", "b"]);
@@ -205,54 +210,56 @@ fn the_tenants_of_a_pageserver_that_does_not_start_move_while_its_machine_works_
 }
 
 #[test]
-fn the_changes_under_a_deputy_outlast_a_power_loss_of_all_machines() {
-    if skip_without_root() {
-        return;
+fn a_proxy_without_its_agent_or_its_relay_sends_its_clients_to_the_others() {
+    let Servers { platform, c, .. } = &Servers::up("f-agent");
+    let project = platform.project("shop");
+    for process in ["agent", "relay"] {
+        let mut pooled = platform.session(&c.through(platform, &project.pooled_uri));
+        pooled.must("select");
+        c.kill(process);
+        wait_for_problem(&platform.cluster, "machine c: is dead");
+        assert!(matches!(platform.session(&c.through(platform, &project.uri)).run("select", MINUTE / 4), Outcome::Failed(_)));
+        platform.suspend(&project);
+        assert!(matches!(pooled.run("select", MINUTE / 4), Outcome::Failed(_)));
+        run(&c.cluster, "up");
+        wait_healthy(&platform.cluster);
     }
-    let rack = &Rack::up("f-dark");
-    let [jobs, idle] = ["jobs", "idle"].map(|name| with_table(rack, name));
-    let runs =
-        |machine, project| rack.json(machine, &format!("endpoint list --project {project}")).to_string().contains(r#""running""#);
-    let wait_for_list = |count| {
-        let file = rack.machines[2].cluster.dir.join("control/always-on.json");
-        wait_until("the voters have the list", MINUTE, || {
-            std::fs::read_to_string(&file).is_ok_and(|it| it.matches("ep-").count() == count)
-        });
-    };
-    rack.run(0, "endpoint set main --project idle --suspend-after never");
-    rack.run(0, "tenant move main --to 2");
-    rack.place(&idle, 0, 0);
-    rack.place(&jobs, 1, 2);
-    wait_for_list(1);
-    rack.strike(0, Fault::PowerOff);
-    rack.run(2, "endpoint set main --project jobs --suspend-after never");
-    wait_until("the deputy starts it without a client", MINUTE, || runs(2, "idle"));
-    let mut session = rack.session(1, &jobs);
-    session.must("select");
-    // The host's records still have this endpoint, but it is the deputy's now.
-    rack.heal(0, Fault::Cut);
-    rack.run(0, "down");
-    session.must("select");
-    wait_for_list(2);
-    rack.run(2, "endpoint stop main --project idle");
-    wait_for_list(1);
-
-    [1, 2].into_iter().for_each(|machine| rack.strike(machine, Fault::PowerOff));
-    [2, 0].into_iter().for_each(|machine| rack.heal(machine, Fault::PowerOff));
-    wait_until("the host starts it without a client", MINUTE, || runs(0, "jobs"));
-    assert!(!runs(0, "idle"));
 }
 
 #[test]
-fn a_proxy_without_its_agent_sends_its_clients_to_the_others() {
-    let Servers { platform, c, .. } = &Servers::up("f-agent");
+fn an_always_on_endpoint_starts_elsewhere_soon_after_its_machine_stops() {
+    let Servers { platform, c, .. } = &Servers::up("f-down");
+    let cluster = &platform.cluster;
+    [host(platform).as_str(), "b"].iter().for_each(|name| drop(run(cluster, &format!("machine set {name} --cpus 0"))));
     let project = platform.project("shop");
-    let mut pooled = platform.session(&c.through(platform, &project.pooled_uri));
-    pooled.must("select");
-    c.kill("agent");
-    assert!(matches!(platform.session(&c.through(platform, &project.uri)).run("select", MINUTE / 4), Outcome::Failed(_)));
-    platform.suspend(&project);
-    assert!(matches!(pooled.run("select", MINUTE / 4), Outcome::Failed(_)));
+    run(cluster, "endpoint set main --project shop --suspend-after never");
+    platform.sql(&project.uri, "create unlogged table u as select 1");
+    run(cluster, "machine set b --cpus auto");
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(&c.cluster, "down"));
+        wait_until("it starts without a client", Duration::from_secs(25), || {
+            run(cluster, "machine list").contains("awake on b: ep-")
+        });
+    });
+    assert_eq!(platform.sql(&project.uri, "table u"), "1");
+}
+
+#[test]
+fn compute_time_counts_once_while_an_old_primary_is_cut_off_or_frozen() {
+    if skip_without_root() {
+        return;
+    }
+    let (rack, history) = (&Rack::up("f-usage"), History::default());
+    let (began, shop) = (Instant::now(), with_table(rack, "shop"));
+    let counted = || {
+        let report = rack.api(0, "/v1/organisations/default/usage?step=month&from=2020-01-01T00:00:00Z");
+        items(&report["usage"]).iter().map(|it| it["compute_seconds"].as_u64().unwrap()).sum::<u64>()
+    };
+    for fault in [(1, Fault::Cut), (2, Fault::Freeze)] {
+        fail_over(rack, &history, &shop, fault, || std::thread::sleep(MINUTE / 2));
+        let (counted, passed) = (counted(), began.elapsed().as_secs());
+        assert!((passed / 2..=passed + 3).contains(&counted), "{counted} s are counted in {passed} s");
+    }
 }
 
 #[test]

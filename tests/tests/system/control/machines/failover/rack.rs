@@ -73,6 +73,15 @@ impl Rack {
         serde_json::from_str(&self.run(machine, &format!("{line} --json"))).unwrap()
     }
 
+    pub fn pid(&self, machine: usize, kind: &str) -> i32 {
+        let status = self.json(machine, "status --local");
+        items(&status["processes"])
+            .iter()
+            .filter(|it| it["kind"] == kind)
+            .find_map(|it| it["pid"].as_i64()?.try_into().ok())
+            .unwrap()
+    }
+
     /// Until the cluster is healthy, and would survive any loss.
     pub fn wait_until_safe(&self) {
         wait_until("the cluster would survive any loss", 2 * MINUTE, || {

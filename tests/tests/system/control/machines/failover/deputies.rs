@@ -1,0 +1,142 @@
+//! A deputy in difficulty, and the return of the pageserver host.
+
+use super::super::MINUTE;
+use super::super::servers::{Servers, power_off, run};
+use super::rack::{Fault, Rack};
+use super::with_table;
+use crate::bucket::{assert_says, items};
+use crate::pageservers::wait_for_problem;
+use ironpage_tests::stock::must;
+use ironpage_tests::{eventually, signal, skip_without_root, wait_until};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+#[test]
+fn a_deputy_with_another_glibc_gives_itself_no_endpoint() {
+    let Servers { platform, b, c, .. } = &Servers::up("f-glibc");
+    platform.project("shop");
+    let getconf = b.cluster.dir.join("run/getconf");
+    fs::write(&getconf, "#!/bin/sh\necho glibc 9.9\n").unwrap();
+    fs::set_permissions(&getconf, fs::Permissions::from_mode(0o755)).unwrap();
+    b.kill("agent");
+    must(b.cluster.command(&["up"]).env("PATH", format!("{}/run:{}", b.cluster.dir.display(), std::env::var("PATH").unwrap())));
+    wait_for_problem(&platform.cluster, "machine b: has glibc 9.9");
+    power_off(&platform.cluster);
+    run(&c.cluster, "psql --project shop -- -c select");
+    let status = run(&c.cluster, "status");
+    ["machine b is the scheduler", "machine b: has glibc 9.9"].iter().for_each(|text| assert_says(&status, text));
+    assert!(!run(&c.cluster, "machine list").contains("awake on b"));
+}
+
+#[test]
+fn a_host_that_returns_without_its_pageserver_disturbs_nothing() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-lame");
+    let (shop, pageserver) = (with_table(rack, "shop"), rack.pid(0, "pageserver"));
+    let has_deputy = |name| rack.run(2, "status").contains(&format!("machine {name} is the scheduler"));
+    rack.strike(0, Fault::Cut);
+    wait_until("a deputy takes over", MINUTE, || has_deputy("b"));
+    let file = rack.machines[0].cluster.dir.join("storage/pageserver.toml");
+    let settings = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("{settings}unknown = 1\n")).unwrap();
+    signal(pageserver, libc::SIGKILL);
+    rack.heal(0, Fault::Cut);
+    wait_until("the host is back", MINUTE, || rack.kinds_of_events(2).contains(&"machine_back".into()));
+    rack.run(2, "endpoint stop main --project shop");
+    let mut session = rack.session(2, &shop);
+    session.must("insert into t values (1)");
+
+    signal(rack.pid(1, "control"), libc::SIGKILL);
+    wait_until("the other deputy takes over", MINUTE, || has_deputy("c"));
+    rack.run(2, "branch create dev --project shop");
+    fs::write(&file, settings).unwrap();
+    [0, 1].into_iter().for_each(|machine| drop(rack.run(machine, "up")));
+    rack.wait_until_safe();
+    assert_eq!(session.must("table t"), "1");
+}
+
+#[test]
+fn a_drain_right_after_the_return_of_the_host_waits_for_its_endpoints() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-drain");
+    let shop = with_table(rack, "shop");
+    rack.place(&shop, 2, 1);
+    rack.run(0, "pageserver drain 3");
+    let mut session = rack.session(1, &shop);
+    session.must("create unlogged table u as select 7");
+    rack.strike(0, Fault::Cut);
+    wait_until("a deputy takes over", MINUTE, || rack.kinds_of_events(2).contains(&"scheduler_changed".into()));
+    rack.heal(0, Fault::Cut);
+    wait_until("the host knows of the deputy", MINUTE, || {
+        rack.kinds_of_events(0).len() > 1 || rack.run(0, "machine list").contains("has taken over")
+    });
+    rack.run(0, "machine drain c");
+    let processes = rack.json(2, "status --local")["processes"].clone();
+    assert!(items(&processes).iter().all(|it| it["kind"] != "postgres"), "{processes}");
+    assert_eq!(rack.session(1, &shop).must("table u"), "7");
+}
+
+#[test]
+fn a_command_ends_although_the_host_freezes_during_it() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-flight");
+    with_table(rack, "shop");
+    // The request waits at the host's control plane until the rest of the host freezes.
+    signal(rack.pid(0, "control"), libc::SIGSTOP);
+    let mut command = rack.machines[2].cluster.command(&["branch", "create", "dev", "--project", "shop"]);
+    let mut child = rack.networks[2].run(|| command.spawn().unwrap());
+    std::thread::sleep(Duration::from_secs(1));
+    rack.strike(0, Fault::Freeze);
+    assert!(eventually("the command ends", MINUTE, || child.try_wait().unwrap()).success());
+    rack.heal(0, Fault::Freeze);
+    rack.wait_until_safe();
+    rack.run(0, "psql dev --project shop -- -c select");
+    assert_eq!(rack.api(0, "/v1/check")["differences"], serde_json::json!([]));
+}
+
+#[test]
+fn the_changes_under_a_deputy_outlast_a_power_loss_of_all_machines() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-dark");
+    let [jobs, idle] = ["jobs", "idle"].map(|name| with_table(rack, name));
+    let runs =
+        |machine, project| rack.json(machine, &format!("endpoint list --project {project}")).to_string().contains(r#""running""#);
+    let wait_for_list = |count| {
+        let file = rack.machines[2].cluster.dir.join("control/always-on.json");
+        wait_until("the voters have the list", MINUTE, || {
+            std::fs::read_to_string(&file).is_ok_and(|it| it.matches("ep-").count() == count)
+        });
+    };
+    rack.run(0, "endpoint set main --project idle --suspend-after never");
+    rack.run(0, "tenant move main --to 2");
+    rack.place(&idle, 0, 0);
+    rack.place(&jobs, 1, 2);
+    wait_for_list(1);
+    rack.strike(0, Fault::PowerOff);
+    rack.run(2, "endpoint set main --project jobs --suspend-after never");
+    wait_until("the deputy starts it without a client", MINUTE, || runs(2, "idle"));
+    let mut session = rack.session(1, &jobs);
+    session.must("select");
+    // The host's records still have this endpoint, but it is the deputy's now.
+    rack.heal(0, Fault::Cut);
+    rack.run(0, "down");
+    assert_says(&rack.run(0, "status"), "this machine: is stopped");
+    session.must("select");
+    wait_for_list(2);
+    rack.run(2, "endpoint stop main --project idle");
+    wait_for_list(1);
+
+    [1, 2].into_iter().for_each(|machine| rack.strike(machine, Fault::PowerOff));
+    [2, 0].into_iter().for_each(|machine| rack.heal(machine, Fault::PowerOff));
+    wait_until("the host starts it without a client", MINUTE, || runs(0, "jobs"));
+    assert!(!runs(0, "idle"));
+}
