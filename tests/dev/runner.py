@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from libtest import Program, Result, programs
-from suites import FILE, Suites
+from suites import FILE, Suites, Weight
 
 SYSTEM = "system"
 CPUS = len(os.sched_getaffinity(0))
@@ -34,8 +34,8 @@ class Run:
     def on_version(self, version: str, is_wanted: Callable[[str], bool]) -> None:
         major, pg_config = version.split("=", 1)
 
-        def run(program: Program, threads: int, *, alone: bool) -> None:
-            tests = [test for test in self.tests[program] if is_wanted(test) and test.startswith(self.suites.alone) == alone]
+        def run(program: Program, threads: int, weight: Weight) -> None:
+            tests = [test for test in self.tests[program] if is_wanted(test) and self.suites.weight(test) == weight]
             for result in program.run(tests, self.flags(threads), pg_config) if tests else ():
                 self.results.append((major, result))
                 line = f"{result.outcome:7} {result.seconds:6.1f} s  [{major}] {result.test}\n{result.detail}"
@@ -43,11 +43,12 @@ class Run:
 
         # Two programs at a time, because the last test of a program often runs long.
         with ThreadPoolExecutor(2) as pool:
-            list(pool.map(lambda program: run(program, CPUS, alone=False), [it for it in self.tests if it.name != SYSTEM]))
+            list(pool.map(lambda program: run(program, CPUS, "light"), [it for it in self.tests if it.name != SYSTEM]))
         for program in self.tests:
             if program.name == SYSTEM:
-                run(program, SYSTEM_THREADS, alone=False)
-            run(program, 1, alone=True)
+                run(program, SYSTEM_THREADS, "light")
+            run(program, max(SYSTEM_THREADS // 2, 1), "heavy")
+            run(program, 1, "alone")
 
     def flags(self, threads: int) -> list[str]:
         parser = argparse.ArgumentParser(allow_abbrev=False)

@@ -4,8 +4,10 @@ import tomllib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 FILE = Path(__file__).resolve().parent.parent / "suites.toml"
+Weight = Literal["light", "heavy", "alone"]
 
 
 @dataclass(frozen=True)
@@ -17,6 +19,7 @@ class Suites:
     long: tuple[str, ...]
     versions: tuple[str, ...]
     alone: tuple[str, ...]
+    heavy: tuple[str, ...]
 
     @staticmethod
     def read() -> "Suites":
@@ -29,8 +32,11 @@ class Suites:
             return not test.startswith(self.slow + self.long)
         return test.startswith(self.versions) or not test.startswith(self.long)
 
+    def weight(self, test: str) -> Weight:
+        return "alone" if test.startswith(self.alone) else "heavy" if test.startswith(self.heavy) else "light"
+
     def stale_entries(self, tests: Iterable[str]) -> list[str]:
         """The entries that match no test. A renamed test would otherwise leave its suite unnoticed."""
         names = list(tests)
-        entries = self.check + self.slow + self.long + self.versions + self.alone
+        entries = self.check + self.slow + self.long + self.versions + self.alone + self.heavy
         return [entry for entry in entries if not any(name.startswith(entry) for name in names)]
