@@ -133,7 +133,7 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
     if machine.manages_storage() {
         let stopped = managed::stop(&machine);
         progress::line(
-            "the other machines keep running, but none takes over from a host that was stopped: `ironpage down` there stops one",
+            "the other machines keep running, and `ironpage down` there stops one. None takes over from a stopped host, unless it has already",
         );
         return failure.map_or(stopped.map(|()| uploads), Err);
     }

@@ -27,7 +27,7 @@ pub struct View {
     /// Only on a deputy, whose own software may be the one that differs.
     pub baseline: Option<Baseline>,
     pub verdicts: BTreeMap<MachineId, Verdict>,
-    /// As they were at the last report that was asked for.
+    /// As they were at their last survey, which is less frequent than that of the machines.
     pub pageservers: Vec<Pageserver>,
     /// Whether a branch was not yet on all its safekeepers then.
     pub lacks_copies: bool,

@@ -22,6 +22,7 @@ const LEISURE: u32 = 8;
 const DOWN_TIME: Duration = Duration::from_secs(15);
 /// Events follow within this time of their cause.
 const EVENTS_EVERY: Duration = Duration::from_millis(200);
+const OUTLOOK_EVERY: Duration = Duration::from_secs(30);
 /// Number of tenants that an event names.
 const NAMED_MAX: usize = 5;
 
@@ -114,6 +115,14 @@ impl Server {
             _ => {}
         }
         ordered.is_ok()
+    }
+
+    /// The metrics show the outlook too, and a scrape cannot wait for the pageservers.
+    pub(super) fn keep_outlook(&self) {
+        loop {
+            self.machine().iter().for_each(|machine| self.context.fleet.survey_pageservers(machine));
+            std::thread::sleep(OUTLOOK_EVERY);
+        }
     }
 
     pub(super) fn keep_events(&self) {

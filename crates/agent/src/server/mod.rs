@@ -127,7 +127,7 @@ pub fn begin(
         server.adopt_all(&BTreeMap::new(), None);
         tasks.push(Server::keep_route);
     } else if machine.manages_storage() || machine.deputy.is_some() {
-        tasks.extend([Server::take_office, Server::keep_tenants, Server::keep_events]);
+        tasks.extend([Server::take_office, Server::keep_tenants, Server::keep_events, Server::keep_outlook]);
     } else {
         server.take_office();
     }
@@ -229,12 +229,26 @@ impl Server {
     }
 
     fn answer_service(&self, role: Role, request: Request) -> Answered<Reply> {
-        match (role, &request) {
+        let answered = match (role, &request) {
             (Role::Deputy, _) => self.deputy()?.answer(Role::Control, self.context.fleet.watch.own, request),
             (Role::Control, Request::Announce(_)) => self.answer(role, self.context.fleet.watch.own, request),
+            // This ends the proxy's tunnels, in which a statement would wait until TCP gives up.
+            (Role::Proxy, Request::IsAssigned { .. }) if self.context.fleet.watch.is_in_minority() => {
+                Ok((Answer::IsAssigned(false), None))
+            }
             _ if self.context.is_member => self.answer_locally(role, request).map(|answer| (answer, None)),
             _ => self.answer(role, MachineId::HOST, request),
-        }
+        };
+        answered.map_err(|refusal| match (role, refusal.code) {
+            // A pooled client would wait for minutes, although another proxy could serve it.
+            (Role::Proxy, Code::CutOff)
+                if self.context.fleet.watch.is_in_minority()
+                    && ![machines::REMOVED, machines::OUT_OF_SERVICE].contains(&&*refusal.message) =>
+            {
+                Refusal::new(Code::CutOff, format!("{}; {}", refusal.message, machines::OUT_OF_SERVICE))
+            }
+            _ => refusal,
+        })
     }
 
     /// `from` is the machine of the service.
@@ -301,7 +315,9 @@ impl Server {
                 Answer::Done
             }
             Request::Proxies(own) => Answer::Proxies(self.context.fleet.other_proxies(&self.machine()?, from, own)),
-            Request::IsAssigned { id, serial } => Answer::IsAssigned(self.is_assigned(&id, serial)),
+            Request::IsAssigned { id, serial } => {
+                Answer::IsAssigned(!self.context.fleet.watch.has_failed(from) && self.is_assigned(&id, serial))
+            }
             _ if role == Role::Proxy => return Err(Refusal::new(Code::Denied, "only the control plane may ask this")),
             Request::AsProxy(request) => return self.answer(Role::Proxy, from, *request),
             Request::Define(definition) => self.define(definition).map(done)?,

@@ -22,6 +22,8 @@ pub const TICK: Duration = Duration::from_millis(50);
 const BALLOT_FILE: &str = "ballot.json";
 /// An election ends within this time of the last scheduler's silence.
 const VACANCY: Duration = Duration::from_secs(10);
+/// A relay that restarts is back within this time.
+const MINORITY_AFTER: Duration = Duration::from_secs(5);
 const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_secs(2);
 /// The certificate for heartbeats is read or made anew after this time.
 const CALLER_AGE: Duration = Duration::from_secs(600);
@@ -44,7 +46,16 @@ struct State {
     tenure: Option<Term>,
     /// The last scheduler that it has heard from, and when.
     scheduler: (Option<MachineId>, Time),
+    /// When it has last heard a majority of the voters.
+    majority_at: Time,
     cannot_save: bool,
+}
+
+impl State {
+    fn hears_majority(&self, now: Time) -> bool {
+        let group = self.node.group();
+        group.voters.iter().filter(|id| !self.node.is_silent(**id, now)).count() >= group.majority()
+    }
 }
 
 impl Watch {
@@ -63,8 +74,9 @@ impl Watch {
             ballot.filter(|_| machine.member.is_some() || machine.manages_storage()).unwrap_or_default(),
             Time::ZERO,
         );
-        let (peers, scheduler) = Default::default();
-        let state = Mutex::new(State { node, settings, caller: None, peers, tenure: None, scheduler, cannot_save: false });
+        let (peers, scheduler, majority_at) = Default::default();
+        let state =
+            Mutex::new(State { node, settings, caller: None, peers, tenure: None, scheduler, majority_at, cannot_save: false });
         Arc::new(Watch { own, events: Events::open(machine), began: Instant::now(), ballot_file, state })
     }
 
@@ -81,6 +93,9 @@ impl Watch {
             let (mut state, now) = self.state();
             state.node.tick(now);
             state.scheduler = state.node.scheduler(now).map_or(state.scheduler, |id| (Some(id), now));
+            if state.hears_majority(now) {
+                state.majority_at = now;
+            }
             if state.tenure.is_some() && state.tenure != state.node.tenure() {
                 return;
             }
@@ -157,9 +172,14 @@ impl Watch {
     /// Whether this machine is among a majority that has a scheduler, or is about to elect one.
     pub fn expects_scheduler(&self) -> bool {
         let (state, now) = self.state();
+        state.node.group().candidates.len() > 1 && state.hears_majority(now) && now < state.scheduler.1 + VACANCY
+    }
+
+    /// Whether the other machines take this one for dead by now, if they run.
+    pub fn is_in_minority(&self) -> bool {
+        let (state, now) = self.state();
         let group = state.node.group();
-        let heard = group.voters.iter().filter(|id| !state.node.is_silent(**id, now)).count();
-        group.candidates.len() > 1 && heard >= group.majority() && now < state.scheduler.1 + VACANCY
+        group.voters.len() > 1 && !group.is_paused && now >= state.majority_at + MINORITY_AFTER
     }
 
     pub fn able_candidates(&self) -> BTreeSet<MachineId> {

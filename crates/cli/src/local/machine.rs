@@ -93,6 +93,7 @@ pub fn join(dir: &Path, request: &JoinRequest) -> Result<()> {
 pub(super) fn in_words(all: &[MachineReport]) -> String {
     let head = ["NAME", "STATE", "ZONE", "RUNS", "ENDPOINTS", "CPUS PROMISED", "MEMORY PROMISED", "IDLE", "POSTGRES", "PROXY"];
     let mut lines = vec![text::table(head, all.iter().map(cells))];
+    lines.extend(ironpage_cluster::status::outlook::deputy(all));
     for MachineReport { name, endpoints, .. } in all.iter().filter(|it| !it.endpoints.is_empty()) {
         let named = Vec::from_iter(endpoints.iter().take(NAMED_MAX).map(|id| id.as_str())).join(", ");
         lines.push(format!("awake on {name}: {named}{}", if endpoints.len() > NAMED_MAX { ", ..." } else { "" }));

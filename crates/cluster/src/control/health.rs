@@ -35,7 +35,9 @@ pub(crate) fn wait_ready(
     signals: &Signals,
     client: &dyn ControlClient,
 ) -> Result<()> {
-    let began = Instant::now();
+    // A host that has failed several times gets the scheduler back only after 40 s.
+    let may_have_deputy = service == Service::Control && machine.manages_storage();
+    let (began, patience) = (Instant::now(), if may_have_deputy { 2 * READY_PATIENCE } else { READY_PATIENCE });
     loop {
         // If another program has its port, that one answers.
         if let Woken::Signal(_) = signals.wait(process.hold().as_ref(), Duration::from_millis(25)) {
@@ -48,9 +50,9 @@ pub(crate) fn wait_ready(
                 return Err(EndpointError::DiedAtStart { name, status: "before it was ready".into(), tail: tail(), log }.into());
             }
             Ok(()) => return Ok(()),
-            Err(why) if began.elapsed() > READY_PATIENCE => {
+            Err(why) if began.elapsed() > patience => {
                 let name = format!("{name} ({why})");
-                return Err(Error::NotReady { name, seconds: READY_PATIENCE.as_secs(), tail: tail(), log });
+                return Err(Error::NotReady { name, seconds: patience.as_secs(), tail: tail(), log });
             }
             Err(_) => {}
         }

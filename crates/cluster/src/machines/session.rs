@@ -194,9 +194,16 @@ pub fn login(member: &Member) -> Result<LocalLogin> {
         if let Some(Answer::Login(login)) = ask_deputy(member, Question::Login)? {
             break Reply::Login(serde_json::from_value(login).map_err(|_| strange())?);
         }
-        match Session::try_open(member)? {
-            Ok(mut session) => break session.ask(&Request::Login)?,
-            Err(silence) if !has_deputy || began.elapsed() > TAKEOVER_TIME => return Err(silence),
+        let is_last = !has_deputy || began.elapsed() > TAKEOVER_TIME;
+        // The host may die after it has opened the session.
+        let ask = |mut session: Session| {
+            session.0.get_ref().set_read_timeout((!is_last).then_some(TAKEOVER_TIME / 2)).map_err(broken)?;
+            send(session.0.get_ref(), &Request::Login).and_then(|()| session.receive())
+        };
+        match Session::try_open(member)?.and_then(ask) {
+            Ok(Reply::Refused(why)) => return Err(Error::Refused(why)),
+            Ok(reply) => break reply,
+            Err(silence) if is_last => return Err(silence),
             Err(_) => std::thread::sleep(TAKEOVER_TIME / 40),
         }
     };

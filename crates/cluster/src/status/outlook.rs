@@ -10,16 +10,16 @@ pub fn notes(reports: &[MachineReport]) -> Vec<String> {
     for report in reports.iter().filter(|report| report.failover.verdict.is_none() && reports.len() > 1) {
         alike.entry((report.failover.survives_loss, &report.failover.obstacles)).or_default().push(&report.name);
     }
-    let deputy = reports.iter().skip(1).find(|report| report.failover.is_scheduler);
     let lines = alike.into_iter().map(|((survives, obstacles), names)| match survives {
         true => format!("the cluster would survive the loss of machine {}", names.join(" or ")),
         false => format!("the cluster would not survive the loss of machine {}: {}", names.join(" or "), obstacles.join("; ")),
     });
-    deputy
-        .map(|it| format!("machine {} is the scheduler while the pageserver host is away", it.name))
-        .into_iter()
-        .chain(lines)
-        .collect()
+    deputy(reports).into_iter().chain(lines).collect()
+}
+
+pub fn deputy(reports: &[MachineReport]) -> Option<String> {
+    let deputy = reports.iter().skip(1).find(|report| report.failover.is_scheduler)?;
+    Some(format!("machine {} is the scheduler while the pageserver host is away", deputy.name))
 }
 
 pub fn problems(report: &MachineReport) -> impl Iterator<Item = Problem> {

@@ -207,6 +207,12 @@ fn the_tenants_of_a_pageserver_that_does_not_start_move_while_its_machine_works_
         cluster.ironpage(&["tenant", "move", "control", "--to", "3"]).status.success()
     });
     assert!(!run(cluster, "events").contains("machine_"));
+    for id in [1, 2] {
+        run(cluster, &format!("pageserver drain {id}"));
+    }
+    wait_until("the metrics show that without a call of status", MINUTE, || {
+        text(&platform.get("/metrics")).contains(r#"ironpage_machine_survives_loss{machine="c"} 0"#)
+    });
 }
 
 #[test]
@@ -223,6 +229,27 @@ fn a_proxy_without_its_agent_or_its_relay_sends_its_clients_to_the_others() {
         assert!(matches!(pooled.run("select", MINUTE / 4), Outcome::Failed(_)));
         run(&c.cluster, "up");
         wait_healthy(&platform.cluster);
+    }
+}
+
+#[test]
+fn a_proxy_that_is_cut_off_ends_the_sessions_of_its_clients() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-stranded");
+    let shop = with_table(rack, "shop");
+    let pooled = shop.pooled(rack);
+    rack.place(&shop, 1, 1);
+    for victim in [2, 0] {
+        let mut sessions = [&shop, &pooled].map(|database| rack.session(victim, database));
+        sessions.iter_mut().for_each(|session| drop(session.must("select")));
+        rack.strike(victim, Fault::Cut);
+        for session in &mut sessions {
+            assert!(matches!(session.run("select", MINUTE / 3), Outcome::Failed(_)), "machine {victim}");
+        }
+        rack.heal(victim, Fault::Cut);
+        rack.wait_until_safe();
     }
 }
 

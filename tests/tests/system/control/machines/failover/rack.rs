@@ -31,6 +31,13 @@ pub struct Database {
     uri: String,
 }
 
+impl Database {
+    pub fn pooled(&self, rack: &Rack) -> Database {
+        let uri = rack.run(0, &format!("connstr --pooled --project {}", self.name)).trim().into();
+        Database { name: self.name.clone(), tenant: self.tenant.clone(), uri }
+    }
+}
+
 pub fn address(machine: usize) -> String {
     format!("192.0.2.{}", machine + 1)
 }
