@@ -9,7 +9,7 @@ use crate::machine::settings::Machine;
 use crate::machine::{member, probe};
 use ironpage_agent_wire::machines::MachineId;
 use ironpage_agent_wire::storage::{DaemonSettings, StorageApplication, StorageSettings, StorageState};
-use ironpage_auth::credentials::{IDENTITY, POSTGRES_IDENTITY, SIGNING_KEY};
+use ironpage_auth::credentials::{IDENTITY, POSTGRES_IDENTITY, REMOVED_MACHINES, SIGNING_KEY};
 use ironpage_auth::{ca, certificate};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
@@ -87,6 +87,8 @@ impl<'m> Daemons<'m> {
     pub fn configure(&self) -> Result<()> {
         let _lock = self.places.lock()?;
         let steps = [
+            // The stop of an etcd with a frozen peer takes long, and that peer may be the machine to refuse.
+            self.write_file(REMOVED_MACHINES),
             self.configure_etcd(),
             self.write_credentials(),
             self.configure_daemon(Kind::Safekeeper),
@@ -96,16 +98,17 @@ impl<'m> Daemons<'m> {
     }
 
     fn write_credentials(&self) -> Result<()> {
-        let access = |name: &str| {
-            Access::in_place(
-                self.places.credentials(),
-                if [SIGNING_KEY, POSTGRES_IDENTITY].contains(&name) { 0o600 } else { 0o640 },
-            )
-        };
-        for (name, text) in self.settings.files.iter().filter(|(name, _)| !name.contains('/')) {
-            access(name).put(name, text.0.as_bytes())?;
-        }
-        access(IDENTITY).put(IDENTITY, &identity(&self.places, &self.settings)?).map(drop)
+        self.settings.files.keys().filter(|name| !name.contains('/')).try_for_each(|name| self.write_file(name))?;
+        self.put(IDENTITY, &identity(&self.places, &self.settings)?)
+    }
+
+    fn write_file(&self, name: &str) -> Result<()> {
+        self.settings.files.get(name).map_or(Ok(()), |text| self.put(name, text.0.as_bytes()))
+    }
+
+    fn put(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let mode = if [SIGNING_KEY, POSTGRES_IDENTITY].contains(&name) { 0o600 } else { 0o640 };
+        Access::in_place(self.places.credentials(), mode).put(name, bytes).map(drop)
     }
 
     fn configure_etcd(&self) -> Result<()> {
