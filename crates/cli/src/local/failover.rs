@@ -3,6 +3,7 @@
 use crate::arguments::failover::{Command, EventsRequest, Request};
 use crate::error::Result;
 use crate::output::{self, Format, text};
+use ironpage_agent::machine::registry::FailoverPolicy;
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::machines::failover;
 use ironpage_cluster::status::outlook;
@@ -11,12 +12,14 @@ use ironpage_endpoint::escape::printable;
 use std::path::Path;
 
 pub fn run(dir: &Path, request: &Request) -> Result<()> {
-    let (policy, machines) = failover::change(&Cluster::open(dir)?, |policy| match request.subcommand {
-        Some(Command::Pause) => policy.is_paused = true,
-        Some(Command::Resume) => policy.is_paused = false,
-        Some(Command::Set { replace_after }) => policy.replace_after_seconds = replace_after.0,
-        None => {}
-    })?;
+    let change = request.subcommand.as_ref().map(|command| {
+        move |policy: &mut FailoverPolicy| match command {
+            Command::Pause => policy.is_paused = true,
+            Command::Resume => policy.is_paused = false,
+            Command::Set { replace_after } => policy.replace_after_seconds = replace_after.0,
+        }
+    });
+    let (policy, machines) = failover::change(&Cluster::open(dir)?, change)?;
     output::answer(Format::of(request.json), &text::with_fields(&policy, serde_json::json!({ "machines": machines })), || {
         let state = if policy.is_paused { "paused until `ironpage failover resume`" } else { "not paused" };
         let repair = policy

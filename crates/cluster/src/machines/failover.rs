@@ -11,15 +11,18 @@ use ironpage_agent_wire::machines::MachineReport;
 use ironpage_endpoint::{Error as EndpointError, progress};
 use std::path::Path;
 
-/// Returns once the machines that answer have the change.
-pub fn change(cluster: &Cluster, change: impl FnOnce(&mut FailoverPolicy)) -> Result<(FailoverPolicy, Vec<MachineReport>)> {
-    let machine = cluster.machine();
+/// Returns once the machines that answer have the change, and fails if those are too few. Without a change, it only reads.
+pub fn change(
+    cluster: &Cluster,
+    change: Option<impl FnOnce(&mut FailoverPolicy)>,
+) -> Result<(FailoverPolicy, Vec<MachineReport>)> {
+    let (machine, is_order) = (cluster.machine(), change.is_some());
     if !machine.manages_storage() {
         return Err(Error::Refused("failover needs a cluster from `ironpage init`: see docs/operations/failover.md".into()));
     }
     let (before, after) = Registry::change(&machine, |registry| {
         let before = registry.failover;
-        change(&mut registry.failover);
+        change.into_iter().for_each(|change| change(&mut registry.failover));
         Ok((before, registry.failover))
     })?;
     let reports = agent::machines(&machine).inspect_err(|_| {
@@ -27,6 +30,15 @@ pub fn change(cluster: &Cluster, change: impl FnOnce(&mut FailoverPolicy)) -> Re
             progress::line("the change is saved, but takes effect only when the agent runs");
         }
     })?;
+    let storage = Vec::from_iter(reports.iter().filter(|it| it.roles.iter().any(|role| role.is_storage())));
+    let silent = Vec::from_iter(storage.iter().filter(|it| it.load.is_none()).map(|it| it.name.as_str()));
+    if 2 * silent.len() > storage.len() && is_order {
+        let (state, silent) = (if after.is_paused { "paused" } else { "not paused" }, silent.join(", "));
+        return Err(Error::Refused(format!(
+            "failover is {state} in this machine's settings, but most storage machines do not answer ({silent}), and follow their last \
+             settings until they do. Check the network, and `ironpage status` there"
+        )));
+    }
     Ok((after, reports))
 }
 

@@ -4,7 +4,7 @@ mod deputies;
 mod history;
 mod rack;
 
-use super::servers::{Servers, daemons, join, power_off, run};
+use super::servers::{Servers, daemons, join, power_off, refusal, run};
 use super::{MINUTE, host, list, machine_of};
 use crate::bucket::{assert_says, items};
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
@@ -188,6 +188,13 @@ fn a_pause_holds_failover_back_and_a_spare_replaces_a_safekeeper_that_stays_away
     };
     assert_eq!(["tenants", "secondaries"].map(sum), [3, 3], "{listing}");
     wait_until("all machines have the events", MINUTE, || run(&b.cluster, "events").contains("safekeeper_replaced"));
+}
+
+#[test]
+fn a_pause_that_reaches_no_majority_is_no_success() {
+    let Servers { platform, b, c, .. } = &Servers::up("f-unheard");
+    [b, c].into_iter().for_each(|machine| machine.kill("relay"));
+    (0..2).for_each(|_| assert_says(&refusal(&platform.cluster, "failover pause"), "do not answer (b, c)"));
 }
 
 #[test]
