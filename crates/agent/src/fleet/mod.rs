@@ -106,8 +106,7 @@ impl Fleet {
 
     /// Asks all machines for their state. Each answer counts as soon as it is there.
     pub fn survey(&self, machine: &Machine) {
-        let absent =
-            "has not taken the scheduler back. That needs its pageserver and its control plane: run `ironpage status` there";
+        let absent = "has not taken the scheduler back. That needs its pageserver, its control plane and its disk: run `ironpage status` there";
         let of_host = if machine.deputy.is_none() { Ok(self.gauge.survey(machine)) } else { Err(absent.into()) };
         self.view().surveys.insert(MachineId::HOST, of_host);
         self.reload(machine);

@@ -64,8 +64,8 @@ impl Gauge {
         };
         let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
         let closing = machine.member.as_ref().filter(|member| member.closing_file().exists());
-        let full = || disk::find_full(machine, &[]).map(|dir| format!("has no free space in {}. Free some", dir.display()));
-        let problem = closing.map(|_| "is stopping. `ironpage up` there starts it again".to_string()).or_else(full);
+        let problem =
+            closing.map(|_| "is stopping. `ironpage up` there starts it again".to_string()).or_else(|| disk::problem(machine));
         Survey {
             settings: machine.member.as_ref().map(|member| member::hash_of(&member.cluster)).unwrap_or_default(),
             software: lock(&self.software).get_or_insert_with(|| (Instant::now(), software::find())).1.clone(),

@@ -150,5 +150,5 @@ fn is_able(machine: &Machine) -> bool {
         None => Some(machine.pageserver_http.address),
     };
     let listens = |address: Option<_>| address.is_some_and(|it| probe::tcp(control::reachable(it), probe::PATIENCE).is_ok());
-    listens(pageserver) && listens(Service::Control.listen(machine)) && disk::find_full(machine, &[]).is_none()
+    listens(pageserver) && listens(Service::Control.listen(machine)) && disk::problem(machine).is_none()
 }

@@ -10,6 +10,8 @@ use ironpage_tests::stock::must;
 use ironpage_tests::{eventually, signal, skip_without_root, wait_until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 #[test]
@@ -27,6 +29,46 @@ fn a_deputy_with_another_glibc_gives_itself_no_endpoint() {
     let status = run(&c.cluster, "status");
     ["machine b is the scheduler", "machine b: has glibc 9.9"].iter().for_each(|text| assert_says(&status, text));
     assert!(!run(&c.cluster, "machine list").contains("awake on b"));
+}
+
+/// Keeps a directory read-only until it is dropped.
+struct ReadOnly(PathBuf);
+
+impl ReadOnly {
+    fn mount(dir: PathBuf) -> ReadOnly {
+        fs::create_dir_all(&dir).unwrap();
+        must(Command::new("mount").args(["-o", "bind,ro"]).args([&dir, &dir]));
+        ReadOnly(dir)
+    }
+}
+
+impl Drop for ReadOnly {
+    fn drop(&mut self) {
+        must(Command::new("umount").arg("-l").arg(&self.0));
+    }
+}
+
+#[test]
+fn a_machine_with_a_read_only_disk_gets_no_endpoint_and_does_not_become_the_scheduler() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-read-only");
+    let shop = with_table(rack, "shop");
+    rack.place(&shop, 0, 0);
+    let break_disk = |machine: usize| ReadOnly::mount(rack.machines[machine].cluster.dir.join("endpoints"));
+    let of_deputy = break_disk(1);
+    wait_until("status names the disk", MINUTE, || rack.run(0, "status").contains("machine b: cannot write in"));
+    rack.strike(0, Fault::Cut);
+    rack.run(2, "psql --project shop -- -c select");
+    let of_host = break_disk(0);
+    rack.heal(0, Fault::Cut);
+    wait_until("the host is back", MINUTE, || rack.kinds_of_events(2).contains(&"machine_back".into()));
+    rack.run(2, "endpoint stop main --project shop");
+    rack.session(1, &shop).must("insert into t values (1)");
+    assert_says(&rack.run(2, "machine list"), "machine c is the scheduler");
+    drop((of_deputy, of_host));
+    rack.wait_until_safe();
 }
 
 #[test]
