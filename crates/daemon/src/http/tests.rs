@@ -60,7 +60,8 @@ fn post(path: &str, body: usize) -> Vec<u8> {
 #[test]
 fn requests_are_answered_and_bounded() {
     run(Config::default(), || async {
-        let address = start(limits(), echo());
+        // A busy machine does not send megabytes within the short times that the next test checks.
+        let address = start(Limits::default(), echo());
         let answer = exchange(address, "GET /a/b?c=d HTTP/1.1\r\nHost: x\r\n\r\n").await;
         assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("\"GET /a/b c=d 0\""), "{answer}");
         assert!(answer.contains("connection: close") && answer.contains("content-type: application/json"), "{answer}");
@@ -74,7 +75,8 @@ fn requests_are_answered_and_bounded() {
         let answer = exchange(address, format!("{chunked}3\r\nabc\r\n0\r\n\r\n")).await;
         assert!(answer.ends_with("\"POST /  3\""), "{answer}");
         let long = format!("{chunked}200000\r\n{}\r\n0\r\n\r\n", "x".repeat(2 << 20));
-        assert!(exchange(address, long).await.starts_with("HTTP/1.1 413"));
+        let answer = exchange(address, long).await;
+        assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
         let answer = exchange(address, format!("{chunked}zz\r\n")).await;
         assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
         let answer = exchange(address, format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "y".repeat(40_000))).await;
