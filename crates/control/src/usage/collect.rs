@@ -2,7 +2,7 @@
 //! source deletes facts only afterwards. So a crash at any point neither loses nor repeats any.
 
 use super::calendar::now;
-use super::tally::{Counted, Origin, Tally, storage_name};
+use super::tally::{Counted, Handovers, Origin, Tally, storage_name};
 use crate::app::App;
 use crate::error::{Error, Result};
 use crate::storage;
@@ -13,10 +13,12 @@ use serde::Deserialize;
 use serde_json::{json, to_value};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// After so many pages, the quotas get their turn.
 const PAGES_MAX: usize = 200;
+/// A busy pageserver always has another page.
+const HANDOVER_PAUSE: Duration = Duration::from_millis(50);
 const AGENT_PATIENCE: Duration = Duration::from_secs(20);
 /// For so long, a run or a timeline that has ended is not counted again if its source shows it again.
 const REMEMBERED_SECONDS: i64 = 35 * 86_400;
@@ -33,11 +35,15 @@ struct Progress {
 struct Owners(BTreeMap<(String, String), String>);
 
 pub async fn readings(app: &App) -> Result<()> {
+    let mut handovers = Handovers::default();
     for _ in 0..PAGES_MAX {
         let query = "SELECT cursor FROM usage_progress WHERE cursor IS NOT NULL";
         let after = app.store.session().await?.column::<String>(query, &[]).await?.pop();
         let cursor = after.clone();
-        let page = storage::ask_cluster(app, move |api| api.take_readings(cursor.as_deref())).await?;
+        let mut page = storage::ask_cluster(app, move |api| api.take_readings(cursor.as_deref())).await?;
+        if handovers.may_be_open_after(&page) && !std::mem::replace(&mut page.has_more, true) {
+            sleep(HANDOVER_PAUSE).await;
+        }
         if page.cursor.is_some() && page.cursor != after {
             add_readings(app.store.session().await?.begin().await?, after, &page).await?;
         }

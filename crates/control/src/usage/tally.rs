@@ -5,7 +5,7 @@
 
 use super::calendar::HOUR;
 use ironpage_agent_wire::Run;
-use ironpage_storage_api::usage::Reading;
+use ironpage_storage_api::usage::{Reading, Readings};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -67,6 +67,22 @@ impl<'a> Origin<'a> {
     /// Whether a census in this segment says that a timeline is gone. It says nothing of those on other pageservers.
     pub fn misses(self, counted: Origin<'_>) -> bool {
         self.segment != counted.segment && (self.pageserver.is_none() || self.pageserver == counted.pageserver)
+    }
+}
+
+/// A timeline that ends on one pageserver may have moved, and has the size 0 until the reading of its new owner is counted. That
+/// reading is taken before the end, and the oldest pages come first. So a collection goes on until its pages are newer than every end.
+#[derive(Default)]
+pub struct Handovers {
+    last_end: Option<i64>,
+}
+
+impl Handovers {
+    pub fn may_be_open_after(&mut self, page: &Readings) -> bool {
+        let ends = page.readings.iter().filter(|it| page.pageserver.is_some() && (it.data_bytes, it.history_bytes) == (0, 0));
+        self.last_end = self.last_end.max(ends.map(|it| it.time).max());
+        // The clocks of two pageservers may show different seconds.
+        page.readings.first().zip(self.last_end).is_some_and(|(first, end)| first.time <= end.saturating_add(1))
     }
 }
 
@@ -185,6 +201,18 @@ mod tests {
             tally.add_run(&run(HOUR - 10, seconds), counted, "b");
         }
         assert_eq!(figures(&tally), [(0, [10, 9, 300, 100 * 10 + 200 * 20]), (1, [5, 0, 0, 0])]);
+    }
+
+    #[test]
+    fn a_collection_does_not_end_between_the_readings_of_an_old_and_a_new_owner() {
+        let mut handovers = Handovers::default();
+        let pages = [(1, 9, 100), (1, 10, 0), (3, 10, 5), (2, 11, 100), (2, 12, 100)].map(|(pageserver, time, bytes)| Readings {
+            pageserver: Some(pageserver),
+            readings: vec![reading(time, bytes, 0)],
+            ..Readings::default()
+        });
+        assert_eq!(pages.map(|page| handovers.may_be_open_after(&page)), [false, true, true, true, false]);
+        assert!(!handovers.may_be_open_after(&Readings::default()));
     }
 
     #[test]

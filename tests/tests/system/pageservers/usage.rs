@@ -30,6 +30,7 @@ fn usage_is_counted_once_through_moves_takeovers_and_restarts() {
     for to in [2, 1, 2] {
         platform.sql(&shop.uri, WRITE);
         move_to(cluster, tenant, to);
+        (0..4).for_each(|_| assert!(figure(platform, "stored_bytes")["main"] > 0, "a move has hidden the stored bytes"));
     }
     check();
     // A start begins with a census, which lacks the other pageserver's tenants.
