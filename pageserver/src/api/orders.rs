@@ -269,17 +269,20 @@ impl Call<'_> {
             let works = survey.report(id).is_some_and(|report| report.cut_off.is_none() && !report.is_bucket_failing);
             works && !survey.is_full(id) && survey.map.pageserver(id).is_some_and(Pageserver::takes_tenants)
         };
-        let (mut plan, mut leaving, mut staying) = (survey.plan_of(is_fit), BTreeMap::new(), BTreeMap::new());
+        let (mut plan, mut leaving, mut arriving) = (survey.plan_of(is_fit), BTreeMap::new(), BTreeMap::new());
         for (id, row) in survey.map.tenants().filter(is_concerned).map(|tenant| (tenant.id, tenant.placement())) {
             if row.owner != node {
-                staying.insert(id, row.owner);
+                // The owner's drain goes on, if another pageserver can take the tenant.
+                let is_draining = survey.map.pageserver(row.owner).is_some_and(|owner| owner.is_draining);
+                let other = is_draining.then(|| plan.place(survey.demand(id), Some(node))).flatten();
+                arriving.insert(id, other.unwrap_or(row.owner));
                 continue;
             }
             let warm = [row.former, row.secondary].into_iter().flatten().find(|other| is_fit(*other));
             leaving.insert(id, warm.or_else(|| plan.place(survey.demand(id), Some(node))).ok_or_else(|| survey.nowhere())?);
         }
         let moves = order(peers, leaving, Manner::Forced).await?;
-        order(peers, staying, Manner::Planned).await.map(|_| answer(202, moves))
+        order(peers, arriving, Manner::Planned).await.map(|_| answer(202, moves))
     }
 
     /// No tenant moves back.

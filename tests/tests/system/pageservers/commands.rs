@@ -151,6 +151,22 @@ fn a_drain_redirects_the_moves_of_another_drain_and_names_those_that_it_calls_of
 }
 
 #[test]
+fn a_drain_goes_on_when_its_destination_fails() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("pageservers-drain-failure"));
+    up(&cluster, 3, &on_store(&store));
+    // No move ends while this commit is being uploaded.
+    store.inject(Fault::Slow(Duration::from_secs(5)).rule().keys_containing("tenants/"));
+    cluster.sql("create table t as select 1 g");
+    for line in ["pageserver drain 1 --no-wait", "tenant move main --to 2 --no-wait"] {
+        cluster.must(&words(line));
+    }
+    cluster.kill(&cluster.nth("pageserver", 1));
+    assert_eq!(cluster.http("PUT", "/v1/pageservers/2/failure", "").status, 202);
+    store.heal();
+    ironpage_tests::wait_until("the drain has ended", super::MINUTE, || column(&cluster, "/tenants") == [0, 0, 1]);
+}
+
+#[test]
 fn no_pageserver_is_added_without_a_majority_of_the_safekeepers() {
     let cluster = Cluster::up("pageservers-minority");
     (0..2).for_each(|number| cluster.kill(&cluster.nth("safekeeper", number)));
