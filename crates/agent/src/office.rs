@@ -63,7 +63,7 @@ impl Office {
         self.watch.lease().is_none().then(|| match self.other_scheduler() {
             Some(name) => format!(
                 "is not the scheduler at present, because machine {name} has taken over. That ends within a minute once this one reaches \
-                 all machines, and its pageserver and control plane run"
+                 all machines, its pageserver and control plane run, and its disk is writable"
             ),
             None => "cannot be the scheduler, because it reaches no majority of the storage machines. Check the network, and run `ironpage up` on them".into(),
         })

@@ -10,6 +10,7 @@ use crate::stream::{self, Client};
 use crate::{Proxy, admission, balancer, cancel, http, relay};
 use rustix::net::sockopt;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -133,15 +134,16 @@ async fn serve(client: &mut Client, guest: &Arc<Guest>, kind: Kind) -> Result<()
     let LoggedIn { server, welcome, cancel, slot } = stream::while_present(client, Box::pin(guest.log_in(kind))).await?;
     stream::send(client, &welcome).await?;
     drop(welcome);
+    let peers = &guest.proxy.peers;
     match server {
         Server::Direct(backend) => {
-            let last_use = relay::run(client, backend).await;
+            let Some(last_use) = peers.while_in_service(pin!(relay::run(client, backend))).await else { return Ok(()) };
             drop((slot, cancel));
             // Postgres cannot tell the agent about the last query of a session that is gone. An agent that is down counts anew.
             let _ = tokio::join!(Box::pin(guest.proxy.agent.used(&guest.id, last_use.elapsed())), stream::close(client));
         }
         Server::Pooled(session) => {
-            session.serve(client).await?;
+            peers.while_in_service(pin!(session.serve(client))).await.transpose()?;
             drop((slot, cancel));
             stream::close(client).await;
         }

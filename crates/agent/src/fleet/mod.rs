@@ -23,9 +23,8 @@ use crate::mutex::lock;
 use crate::watch::{TICK, Watch};
 use ironpage_agent_wire::failover::{AlwaysOn, Contact};
 use ironpage_agent_wire::link;
-use ironpage_agent_wire::machines::{Awake, MachineId, MachineReport, Message, Relay, Survey};
+use ironpage_agent_wire::machines::{Awake, MachineId, MachineReport, Message, Relay, Role, Survey};
 use ironpage_agent_wire::{Answer, Connections, EndpointId, Proxies};
-use ironpage_endpoint::api::Api;
 use ironpage_endpoint::log::{self, Level};
 use ironpage_endpoint::{Error, Result};
 pub use repair::Absences;
@@ -66,6 +65,7 @@ impl Fleet {
     pub fn view(&self) -> MutexGuard<'_, View> {
         let mut view = lock(&self.view);
         view.verdicts = self.watch.verdicts();
+        view.returning = view.verdicts.keys().copied().filter(|id| !self.watch.is_silent(*id)).collect();
         view
     }
 
@@ -115,17 +115,6 @@ impl Fleet {
             self.note(entry, self.survey_of(machine, &registry, &scheduler, entry));
             None::<()>
         });
-    }
-
-    /// For the outlook.
-    pub fn survey_pageservers(&self, machine: &Machine) {
-        if self.watch.settings().group.voters.len() > 1 {
-            let api = Api::with_patience(machine.pageserver_http.clone(), SURVEY_PATIENCE);
-            let rows = api.pageservers().ok().flatten().unwrap_or_default().pageservers;
-            let answers = !rows.is_empty() && rows.iter().all(|row| row.load.is_some() || row.tenants == 0);
-            self.view().lacks_copies = answers && api.moves().ok().flatten().is_some_and(|moves| !moves.branches.is_empty());
-            self.view().pageservers = rows;
-        }
     }
 
     /// The assignments that run on the joined machines that answer, and their latest list of always-on endpoints.
@@ -232,13 +221,18 @@ impl Fleet {
     pub fn reports(&self, machine: &Machine) -> Vec<MachineReport> {
         let (failure, holdups) = (lock(&self.failure).clone(), lock(&self.holdups).clone());
         let (view, proxies) = (self.view(), lock(&self.proxies));
+        // Proxies report only to the scheduler.
+        let has_proxy = |id: &MachineId| match self.watch.has_scheduler_besides(self.watch.own) {
+            true => view.report(*id).roles.contains(&Role::Proxy),
+            false => proxies.is_heard(*id),
+        };
         let situation = outlook::Situation {
             view: &view,
             group: &self.watch.settings().group,
             roster: &machine.roster,
             scheduler: self.watch.lease().map(|_| self.watch.own).or(self.watch.scheduler().filter(|id| *id != self.watch.own)),
             able: self.watch.able_candidates(),
-            proxies: view.ids().into_iter().filter(|id| proxies.is_heard(*id)).collect(),
+            proxies: view.ids().into_iter().filter(has_proxy).collect(),
         };
         let report = |id| {
             let mut report = MachineReport { failover: situation.outlook(id), ..view.report(id) };

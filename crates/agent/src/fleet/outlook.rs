@@ -6,6 +6,7 @@ use ironpage_agent_wire::EndpointId;
 use ironpage_agent_wire::failover::Outlook;
 use ironpage_agent_wire::machines::{MachineId, Role};
 use ironpage_failover::{Cause, Group, MISSED_AFTER, Verdict};
+use ironpage_layout::NodeId;
 use ironpage_layout::members::Roster;
 use ironpage_storage_api::pageservers::Pageserver;
 use std::collections::BTreeSet;
@@ -53,16 +54,17 @@ impl Situation<'_> {
         let Some(plan) = view.plan().filter(|_| group.voters.len() > 1) else {
             return vec!["failover needs three storage machines of this release, in a cluster from `ironpage init`"];
         };
+        let is_left = |id: MachineId| id != lost && view.survey(id).is_some() && !view.verdicts.contains_key(&id);
         // A machine with a full disk cannot store a vote.
-        let works = |id: MachineId| {
-            id != lost && view.survey(id).is_some_and(|it| it.problem.is_none()) && !view.verdicts.contains_key(&id)
-        };
+        let works = |id| is_left(id) && view.survey(id).is_some_and(|it| it.problem.is_none());
         let runs = |id, kind: Kind| {
             works(id) && view.survey(id).and_then(|it| it.storage.as_ref()).is_some_and(|it| !it.down.contains(kind.name()))
         };
         let is_kept = |role, kind, id| plan.site_of(role, id).is_some_and(|site| runs(site.machine, kind));
         let staying = self.roster.safekeepers.iter().filter(|line| !line.is_leaving);
-        let safekeepers_away = staying.filter(|line| !is_kept(Role::Safekeeper, Kind::Safekeeper, line.id.0)).count();
+        let (left, away): (Vec<NodeId>, _) =
+            staying.map(|line| line.id).partition(|id| is_kept(Role::Safekeeper, Kind::Safekeeper, id.0));
+        let damaged = left.iter().filter(|id| view.damaged.contains(id)).count();
         let lacks_etcd = plan
             .etcd
             .as_ref()
@@ -80,7 +82,11 @@ impl Situation<'_> {
                 "too few storage machines would be left to elect a scheduler",
             ),
             (2 * group.machines.iter().filter(|id| works(**id)).count() < group.machines.len(), "most machines would be away"),
-            (2 * safekeepers_away >= self.roster.copies, "too few safekeepers would be left"),
+            (2 * away.len() >= self.roster.copies, "too few safekeepers would be left"),
+            (
+                damaged > 0 && !away.is_empty() && 2 * (away.len() + damaged) >= self.roster.copies,
+                "another safekeeper takes no WAL of some branch",
+            ),
             (
                 view.lacks_copies && plan.site(lost).and_then(|site| site.safekeeper).is_some_and(|duty| duty.is_active()),
                 "some branches are not yet on all their safekeepers",
@@ -103,7 +109,7 @@ impl Situation<'_> {
                 "a machine would not follow a deputy, because it runs an earlier release",
             ),
             (!self.has_room(lost), "the other machines have no room for its endpoints"),
-            (!self.proxies.iter().any(|id| works(*id)), "no other machine has a working proxy"),
+            (!self.proxies.iter().any(|id| is_left(*id)), "no other machine has a working proxy"),
         ];
         all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
     }

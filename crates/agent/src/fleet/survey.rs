@@ -1,17 +1,44 @@
-//! Asks one machine for its state, and brings its settings and its events up to date.
+//! Asks one machine for its state, and brings its settings and its events up to date. Asks the storage daemons for the outlook.
 
 use super::{Fleet, SURVEY_PATIENCE, problem, settings};
 use crate::machine::registry::{Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{always_on, deposed, failover, launch, member, software};
+use crate::machine::{always_on, deposed, failover, launch, member, probe, software};
 use crate::mutex::lock;
 use ironpage_agent_wire::Answer;
 use ironpage_agent_wire::failover::Readiness;
 use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Message, Role, Survey};
 use ironpage_auth::token::Verifier;
+use ironpage_endpoint::api::Api;
+use ironpage_layout::NodeId;
+use ironpage_storage_client::{self as client, Peer};
 
 impl Fleet {
+    pub fn survey_storage(&self, machine: &Machine) {
+        if self.watch.settings().group.voters.len() <= 1 {
+            return;
+        }
+        let api = Api::with_patience(machine.pageserver_http.clone(), SURVEY_PATIENCE);
+        let rows = api.pageservers().ok().flatten().unwrap_or_default().pageservers;
+        let answers = !rows.is_empty() && rows.iter().all(|row| row.load.is_some() || row.tenants == 0);
+        let lacks_copies = answers && api.moves().ok().flatten().is_some_and(|moves| !moves.branches.is_empty());
+        let damaged = self.damaged_safekeepers(machine);
+        let mut view = self.view();
+        (view.pageservers, view.lacks_copies, view.damaged) = (rows, lacks_copies, damaged.into_iter().collect());
+    }
+
+    /// A silent machine is not asked, because it counts as away anyway.
+    fn damaged_safekeepers(&self, machine: &Machine) -> Vec<NodeId> {
+        probe::each(&machine.roster.safekeepers, |line| {
+            let view = self.view();
+            view.survey(view.plan()?.site_of(Role::Safekeeper, line.id.0)?.machine)?;
+            drop(view);
+            let reply = client::status(&Peer::safekeeper(line.id, line.address), probe::PATIENCE).ok()?;
+            reply.timelines.iter().any(|timeline| !timeline.stopped.is_empty()).then_some(line.id)
+        })
+    }
+
     pub(super) fn survey_of(
         &self,
         machine: &Machine,

@@ -11,7 +11,7 @@ use ironpage_agent_wire::machines::{MachineId, MachineLoad, MachineReport, Resou
 use ironpage_failover::{Cause, Verdict};
 use ironpage_layout::NodeId;
 use ironpage_storage_api::pageservers::Pageserver;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The rest is for the system and the storage daemons, as in ironpage-postgres.slice.
 const MEMORY_PERCENT: u64 = 70;
@@ -27,10 +27,14 @@ pub struct View {
     /// Only on a deputy, whose own software may be the one that differs.
     pub baseline: Option<Baseline>,
     pub verdicts: BTreeMap<MachineId, Verdict>,
+    /// The machines with a verdict whose heartbeats arrive again.
+    pub returning: BTreeSet<MachineId>,
     /// As they were at their last survey, which is less frequent than that of the machines.
     pub pageservers: Vec<Pageserver>,
     /// Whether a branch was not yet on all its safekeepers then.
     pub lacks_copies: bool,
+    /// The safekeepers that took no WAL of some branch then.
+    pub damaged: BTreeSet<NodeId>,
     /// The last answer of each machine, or its problem.
     pub surveys: BTreeMap<MachineId, Result<Survey, String>>,
     /// For each endpoint that is awake, its machine and its minimum size.
@@ -116,9 +120,9 @@ impl View {
     fn obstacle(&self, id: MachineId) -> Option<String> {
         if let Some(verdict) = self.verdicts.get(&id) {
             let (what, name) = (super::outlook::in_words(self, verdict), self.name(id).unwrap_or_default());
-            return Some(match (&verdict.cause, self.survey(id)) {
+            return Some(match (&verdict.cause, self.survey(id).is_some() || self.returning.contains(&id)) {
                 (Cause::CutOffFrom(_), _) => format!("{what}. Check the network and the firewalls of both"),
-                (Cause::Dead(_), Some(_)) => {
+                (Cause::Dead(_), true) => {
                     "answers again after a failure. It gets work once its heartbeats have been steady for 5 to 40 s".into()
                 }
                 _ if id == MachineId::HOST => format!(

@@ -60,6 +60,11 @@ impl Member {
         self.dir.join("run").join("scheduler.json")
     }
 
+    /// Exists while the agent restarts the API server for another scheduler, so that the next agent can complete that.
+    pub fn switching_file(&self) -> PathBuf {
+        self.dir.join("run").join("switching")
+    }
+
     /// The last scheduler that this machine's agent has heard from.
     pub fn scheduler(&self) -> Relay {
         self.relay_of(files::read_json_of_this_boot(&self.scheduler_file()).ok().flatten().unwrap_or(MachineId::HOST))
@@ -70,6 +75,12 @@ impl Member {
             MachineId::HOST => files::remove_if_there(&self.scheduler_file()),
             _ => files::write_json(&self.scheduler_file(), &id, Lasting::ThisBoot),
         }
+    }
+
+    /// Adds to a complaint about a silent scheduler that no deputy is to be expected.
+    pub fn with_pause(&self, complaint: String) -> String {
+        let is_paused = self.cluster.failover.as_ref().is_some_and(|it| it.group.is_paused);
+        if is_paused { format!("{complaint}; no other machine takes over, because failover is paused") } else { complaint }
     }
 
     /// The host's relay, unless `id` is another machine that takes part in failover.

@@ -120,7 +120,7 @@ impl Server {
     /// The metrics show the outlook too, and a scrape cannot wait for the pageservers.
     pub(super) fn keep_outlook(&self) {
         loop {
-            self.machine().iter().for_each(|machine| self.context.fleet.survey_pageservers(machine));
+            self.machine().iter().for_each(|machine| self.context.fleet.survey_storage(machine));
             std::thread::sleep(OUTLOOK_EVERY);
         }
     }

@@ -75,13 +75,19 @@ impl Server {
                 // The tenure of an earlier agent has ended with it.
                 let last = member.scheduler().machine;
                 let next = scheduler.unwrap_or(if last == watch.own { MachineId::HOST } else { last });
-                if next == last {
+                if next == last && !member.switching_file().exists() {
                     return Ok(());
                 }
                 let _one_at_a_time = lock(&self.configuring);
+                if Service::Control.process(machine)?.is_some() {
+                    files::replace(&member.switching_file(), b"", 0o600, Lasting::ThisBoot)?;
+                }
                 member.note_scheduler(next)?;
-                let restarted = service_files::refresh(machine).and_then(|_| self.restart(machine, Service::Control));
-                restarted.or_else(|error| member.note_scheduler(last).and(Err(error)))
+                service_files::refresh(machine)?;
+                if member.switching_file().exists() {
+                    self.restart(machine, Service::Control)?;
+                }
+                files::remove_if_there(&member.switching_file())
             },
         );
     }

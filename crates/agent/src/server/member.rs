@@ -76,7 +76,10 @@ impl Server {
             Ok(answer) => return self.note_answer(Ok(answer)),
         };
         let code = if was_cut_off { Code::CutOff } else { Code::Unavailable };
-        Err(Refusal::new(code, format!("the proxy on machine {} does not reach {relay}: {why}", member.own.name)))
+        Err(Refusal::new(
+            code,
+            member.with_pause(format!("the proxy on machine {} does not reach {relay}: {why}", member.own.name)),
+        ))
     }
 
     fn check_contact(&self, member: &Member) -> Answered<()> {
@@ -86,7 +89,7 @@ impl Server {
             (_, false) => format!("its proxy does not reach the pageserver host at {host}"),
             (true, true) => return Ok(()),
         };
-        Err(Refusal::new(Code::CutOff, why))
+        Err(Refusal::new(Code::CutOff, member.with_pause(why)))
     }
 
     fn note_answer(&self, answer: Answered<Answer>) -> Answered<Answer> {
@@ -216,12 +219,13 @@ impl Server {
         let machine = Member { cluster, ..self.member()? }.machine();
         let outdated = service_files::replace_settings(&machine).map_err(refusal)?;
         self.context.fleet.watch.refresh(&machine);
-        outdated.into_iter().try_for_each(|service| self.restart(&machine, service)).map_err(refusal)
+        // A service that is down stays so.
+        let restart = |service: Service| service.process(&machine)?.map_or(Ok(()), |_| self.restart(&machine, service));
+        outdated.into_iter().try_for_each(restart).map_err(refusal)
     }
 
-    /// A service that is down stays so.
     pub(super) fn restart(&self, machine: &Machine, service: Service) -> ironpage_endpoint::Result<()> {
-        if service.listen(machine).is_some() && service.process(machine)?.is_some() {
+        if service.listen(machine).is_some() {
             log::write(Level::Info, &format!("the {} restarts, because its settings have changed", service.name()));
             service.stop(machine)?;
             self.context.adopt(&service.spawn(machine, &self.context.provisioner.programs)?);

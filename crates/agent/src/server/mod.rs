@@ -353,7 +353,7 @@ impl Server {
                     self.context.fleet.gauge.sample(&machine);
                 }
                 self.context.fleet.survey(&machine);
-                self.context.fleet.survey_pageservers(&machine);
+                self.context.fleet.survey_storage(&machine);
                 let mut reports = self.context.fleet.reports(&machine);
                 reports[0].problems.splice(..0, self.context.office.obstacle().filter(|_| machine.deputy.is_none()));
                 Answer::Machines(reports)

@@ -10,11 +10,14 @@ use ironpage_agent::machine::settings::Machine;
 use ironpage_endpoint::Error as EndpointError;
 use ironpage_endpoint::error::log_tail;
 use ironpage_endpoint::process::Process;
+use ironpage_endpoint::progress;
 use ironpage_endpoint::sys::{Signals, Woken};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const READY_PATIENCE: Duration = Duration::from_secs(60);
+/// A longer wait gets a line with its reason.
+const QUIET_TIME: Duration = Duration::from_secs(8);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Returns why the service cannot work, if it cannot.
@@ -38,6 +41,7 @@ pub(crate) fn wait_ready(
     // A host that has failed several times gets the scheduler back only after 40 s.
     let may_have_deputy = service == Service::Control && machine.manages_storage();
     let (began, patience) = (Instant::now(), if may_have_deputy { 2 * READY_PATIENCE } else { READY_PATIENCE });
+    let mut has_told = false;
     loop {
         // If another program has its port, that one answers.
         if let Woken::Signal(_) = signals.wait(process.hold().as_ref(), Duration::from_millis(25)) {
@@ -53,6 +57,9 @@ pub(crate) fn wait_ready(
             Err(why) if began.elapsed() > patience => {
                 let name = format!("{name} ({why})");
                 return Err(Error::NotReady { name, seconds: patience.as_secs(), tail: tail(), log });
+            }
+            Err(why) if began.elapsed() > QUIET_TIME && !std::mem::replace(&mut has_told, true) => {
+                progress::line(&format!("waiting for {name}: {why}"));
             }
             Err(_) => {}
         }

@@ -40,6 +40,8 @@ const FILES: [&str; 8] = ["deputy", "endpoints", "access", "servers", "services"
 const CONTACT_PATIENCE: Duration = Duration::from_secs(15);
 /// The scheduler asks for each endpoint once a second.
 const NOTICE_TIME: Duration = Duration::from_secs(3);
+/// An agent restarts its API server within this time.
+const SWITCH_TIME: Duration = Duration::from_secs(15);
 
 /// The output of `status --local --json` on a joined machine. Scripts rely on it.
 #[derive(Serialize)]
@@ -187,6 +189,10 @@ pub(super) fn start(member: &Member, client: &dyn ControlClient) -> Result<()> {
     managed::start(&machine, &programs, &signals)?;
     service_files::refresh(&machine)?;
     for service in Service::all(&machine) {
+        let began = Instant::now();
+        while service == Service::Control && member.switching_file().exists() && began.elapsed() < SWITCH_TIME {
+            std::thread::sleep(Duration::from_millis(50));
+        }
         let (process, what) = match service.process(&machine)? {
             Some(process) => (process, "runs"),
             None => (service.spawn(&machine, &programs)?, "started"),

@@ -116,7 +116,7 @@ impl Session {
             }
             Ok(link::Error::Refused(refusal)) => Ok(Err(Error::Refused(format!("the pageserver host refuses: {refusal}")))),
             Ok(silent) => Ok(Err(Error::Refused(match member.scheduler() {
-                host if host.machine == MachineId::HOST => format!("{silent}. Run `ironpage status` there"),
+                host if host.machine == MachineId::HOST => member.with_pause(format!("{silent}. Run `ironpage status` there")),
                 deputy => format!(
                     "{silent}, and this command needs it. Machine {} has taken over SQL, the API and the commands for projects",
                     deputy.name

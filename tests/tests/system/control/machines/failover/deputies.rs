@@ -12,7 +12,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 #[test]
 fn a_deputy_with_another_glibc_gives_itself_no_endpoint() {
@@ -29,6 +28,17 @@ fn a_deputy_with_another_glibc_gives_itself_no_endpoint() {
     let status = run(&c.cluster, "status");
     ["machine b is the scheduler", "machine b: has glibc 9.9"].iter().for_each(|text| assert_says(&status, text));
     assert!(!run(&c.cluster, "machine list").contains("awake on b"));
+}
+
+#[test]
+fn an_agent_completes_the_switch_of_its_api_server_after_a_crash() {
+    let Servers { b, .. } = &Servers::up("f-switch");
+    let (before, mark) = (b.pid("control").unwrap(), b.cluster.dir.join("run/switching"));
+    b.kill("agent");
+    fs::write(&mark, "").unwrap();
+    run(&b.cluster, "up");
+    wait_until("the API server has restarted", MINUTE, || !mark.exists() && b.pid("control").is_some_and(|pid| pid != before));
+    run(&b.cluster, "project list");
 }
 
 /// Keeps a directory read-only until it is dropped.
@@ -67,6 +77,7 @@ fn a_machine_with_a_read_only_disk_gets_no_endpoint_and_does_not_become_the_sche
     rack.run(2, "endpoint stop main --project shop");
     rack.session(1, &shop).must("insert into t values (1)");
     assert_says(&rack.run(2, "machine list"), "machine c is the scheduler");
+    assert!(!rack.run(0, "status").contains("working proxy"));
     drop((of_deputy, of_host));
     rack.wait_until_safe();
 }
@@ -134,7 +145,10 @@ fn a_command_ends_although_the_host_freezes_during_it() {
     signal(rack.pid(0, "control"), libc::SIGSTOP);
     let mut command = rack.machines[2].cluster.command(&["branch", "create", "dev", "--project", "shop"]);
     let mut child = rack.networks[2].run(|| command.spawn().unwrap());
-    std::thread::sleep(Duration::from_secs(1));
+    wait_until("the command has connected to the API", MINUTE, || {
+        let sockets = rack.networks[2].run(|| Command::new("ss").args(["-Htnp", "dport = :25440"]).output().unwrap());
+        String::from_utf8_lossy(&sockets.stdout).contains(&format!("pid={},", child.id()))
+    });
     rack.strike(0, Fault::Freeze);
     assert!(eventually("the command ends", MINUTE, || child.try_wait().unwrap()).success());
     rack.heal(0, Fault::Freeze);

@@ -11,7 +11,7 @@ use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
 use history::History;
 use ironpage_tests::platform::text;
 use ironpage_tests::stock::must;
-use ironpage_tests::{Outcome, eventually, skip_without_root, wait_until};
+use ironpage_tests::{Outcome, eventually, signal, skip_without_root, wait_until};
 use rack::{Database, Fault, Rack, address};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -198,6 +198,15 @@ fn a_pause_that_reaches_no_majority_is_no_success() {
 }
 
 #[test]
+fn a_pause_is_named_as_the_reason_why_nobody_replaces_the_host() {
+    let Servers { platform, b, .. } = &Servers::up("f-paused");
+    run(&platform.cluster, "failover pause");
+    power_off(&platform.cluster);
+    wait_for_problem(&b.cluster, "because failover is paused");
+    assert_says(&refusal(&b.cluster, "failover resume"), "because failover is paused");
+}
+
+#[test]
 fn the_tenants_of_a_pageserver_that_does_not_start_move_while_its_machine_works_on() {
     let Servers { platform, c, .. } = &Servers::up("f-daemon");
     let (cluster, file) = (&platform.cluster, c.cluster.dir.join("storage/pageserver.toml"));
@@ -247,13 +256,14 @@ fn a_proxy_that_is_cut_off_ends_the_sessions_of_its_clients() {
     let rack = &Rack::up("f-stranded");
     let shop = with_table(rack, "shop");
     let pooled = shop.pooled(rack);
-    rack.place(&shop, 1, 1);
-    for victim in [2, 0] {
+    for (victim, endpoint) in [(2, 1), (0, 0)] {
+        rack.place(&shop, endpoint, 1);
         let mut sessions = [&shop, &pooled].map(|database| rack.session(victim, database));
         sessions.iter_mut().for_each(|session| drop(session.must("select")));
         rack.strike(victim, Fault::Cut);
+        sessions.iter_mut().for_each(|session| assert!(session.send("insert into t values (txid_current())")));
         for session in &mut sessions {
-            assert!(matches!(session.run("select", MINUTE / 3), Outcome::Failed(_)), "machine {victim}");
+            assert!(matches!(session.answer(MINUTE / 3), Outcome::Failed(_)), "machine {victim}");
         }
         rack.heal(victim, Fault::Cut);
         rack.wait_until_safe();
@@ -313,4 +323,17 @@ fn status_does_not_count_on_a_machine_with_a_full_disk() {
     }));
     must(Command::new("umount").arg("-l").arg(&dir));
     seen.unwrap();
+}
+
+#[test]
+fn status_does_not_count_on_a_damaged_copy_of_a_branch() {
+    let Servers { platform, c, .. } = &Servers::up("f-damaged");
+    let survives = || Vec::from_iter(list(platform).iter().map(|it| it["failover"]["survives_loss"] == true));
+    wait_until("any loss would be survived", MINUTE, || survives() == [true; 3]);
+    let (safekeeper, dir) = (c.pid("safekeeper").unwrap(), c.cluster.dir.join("storage/safekeeper/3"));
+    signal(safekeeper, libc::SIGSTOP);
+    must(Command::new("find").arg(dir).args(["-name", "control", "-exec", "shred", "-x", "{}", "+"]));
+    signal(safekeeper, libc::SIGKILL);
+    wait_for_problem(&platform.cluster, "another safekeeper takes no WAL of some branch");
+    assert_eq!(survives()[..2], [false; 2]);
 }
