@@ -10,8 +10,9 @@ use crate::pageserver::share_roster_or_warn;
 use crate::settings::bucket::BucketSettings;
 use crate::{bucket, control, endpoint, installed, managed, process_monitor, up};
 use ironpage_agent::machine::service::Service;
+use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::daemons::Daemons;
-use ironpage_agent::machine::{hosted, shutdown};
+use ironpage_agent::machine::{copies, hosted, shutdown};
 use ironpage_agent_wire::failover::Absence;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::programs::Programs;
@@ -20,7 +21,7 @@ use ironpage_endpoint::sys::{Signals, Woken};
 use ironpage_endpoint::{Error as EndpointError, progress};
 use ironpage_layout::bucket::Epoch;
 use ironpage_layout::wire::admin::TimelineStatus;
-use ironpage_layout::{Major, TimelineId};
+use ironpage_layout::{Major, NodeId, TimelineId};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -57,6 +58,9 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
         }
     }
     check_versions(&cluster)?;
+    if let Some(own) = managed::plan(&cluster.machine()).ok().flatten().and_then(|plan| plan.sites.first()?.safekeeper) {
+        check_copies(&cluster.machine(), NodeId(own.id))?;
+    }
     Daemons::of(&cluster.machine())?;
     bucket::refuse_if_left(&cluster)?;
     // The process monitor may be of an earlier release, and would start its own programs.
@@ -68,6 +72,17 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
         process_monitor::spawn(&cluster, &programs)?;
     }
     restart_all(&mut cluster, &programs, &signals, client)
+}
+
+/// Refuses to stop safekeeper `own` while another lacks a branch. A restart may be what a faulty one needs, so that is allowed.
+pub(crate) fn check_copies(machine: &Machine, own: NodeId) -> Result<()> {
+    let faulty = copies::faulty_safekeepers(machine, &machine.roster.safekeepers);
+    match faulty.first().filter(|_| !faulty.contains(&own) && machine.roster.get(own).is_some()) {
+        Some(id) => Err(Error::Refused(format!(
+            "safekeeper-{id} takes no WAL of some branch, so a restart could stop its commits: repair that first; `ironpage status` says how"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses to stop endpoints whose version of Postgres could not be found for their start. A pageserver that does not answer is no

@@ -46,6 +46,9 @@ pub struct Reply {
     /// Whether it would vote for a new scheduler.
     pub(crate) is_free: bool,
     pub(crate) testimony: Testimony,
+    /// Whether its scheduler has taken the caller out of service. The caller may not hear that scheduler.
+    #[serde(default)]
+    pub(crate) is_caller_out: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -117,6 +117,7 @@ impl Node {
             lease_ms: lease.as_millis() as u64,
             is_free: self.election.is_free(&self.hearing, now),
             testimony: self.hearing.testimony(now),
+            is_caller_out: self.scheduler(now).is_some() && self.verdicts().get(&from).is_some_and(|it| it.is_enforced),
         }
     }
 
@@ -154,6 +155,12 @@ impl Node {
     pub fn scheduler(&self, now: Time) -> Option<MachineId> {
         let other = self.scheduler.filter(|(.., at)| now < *at + FRESH).map(|(id, ..)| id);
         self.has_lease(now).then_some(self.own).or(other)
+    }
+
+    /// Whether a scheduler that this machine does not reach has taken it out of service.
+    pub fn is_out_of_service(&self, now: Time) -> bool {
+        self.scheduler(now).is_none_or(|id| self.is_silent(id, now))
+            && self.hearing.replies(&self.group, now).any(|(_, reply)| reply.is_caller_out)
     }
 
     /// False for a machine that is no peer.

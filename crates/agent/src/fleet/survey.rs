@@ -4,7 +4,7 @@ use super::{Fleet, SURVEY_PATIENCE, problem, settings};
 use crate::machine::registry::{Entry, Registry};
 use crate::machine::scheduler::{PATIENCE, Scheduler};
 use crate::machine::settings::Machine;
-use crate::machine::{always_on, deposed, failover, launch, member, probe, software};
+use crate::machine::{always_on, copies, deposed, failover, launch, member, software};
 use crate::mutex::lock;
 use ironpage_agent_wire::Answer;
 use ironpage_agent_wire::failover::Readiness;
@@ -12,7 +12,7 @@ use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Message, Role, S
 use ironpage_auth::token::Verifier;
 use ironpage_endpoint::api::Api;
 use ironpage_layout::NodeId;
-use ironpage_storage_client::{self as client, Peer};
+use std::collections::BTreeSet;
 
 impl Fleet {
     pub fn survey_storage(&self, machine: &Machine) {
@@ -25,18 +25,17 @@ impl Fleet {
         let lacks_copies = answers && api.moves().ok().flatten().is_some_and(|moves| !moves.branches.is_empty());
         let damaged = self.damaged_safekeepers(machine);
         let mut view = self.view();
-        (view.pageservers, view.lacks_copies, view.damaged) = (rows, lacks_copies, damaged.into_iter().collect());
+        (view.pageservers, view.lacks_copies, view.damaged) = (rows, lacks_copies, damaged);
     }
 
     /// A silent machine is not asked, because it counts as away anyway.
-    fn damaged_safekeepers(&self, machine: &Machine) -> Vec<NodeId> {
-        probe::each(&machine.roster.safekeepers, |line| {
-            let view = self.view();
-            view.survey(view.plan()?.site_of(Role::Safekeeper, line.id.0)?.machine)?;
-            drop(view);
-            let reply = client::status(&Peer::safekeeper(line.id, line.address), probe::PATIENCE).ok()?;
-            reply.timelines.iter().any(|timeline| !timeline.stopped.is_empty()).then_some(line.id)
-        })
+    fn damaged_safekeepers(&self, machine: &Machine) -> BTreeSet<NodeId> {
+        let (view, mut asked) = (self.view(), machine.roster.safekeepers.clone());
+        asked.retain(|line| {
+            view.plan().and_then(|plan| view.survey(plan.site_of(Role::Safekeeper, line.id.0)?.machine)).is_some()
+        });
+        drop(view);
+        copies::faulty_safekeepers(machine, &asked)
     }
 
     pub(super) fn survey_of(

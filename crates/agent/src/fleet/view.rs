@@ -186,6 +186,8 @@ impl View {
             match duty.stage {
                 Stage::Starting { .. } if is_due && problems.is_empty() => problems.push(format!("has a {name} that is not part of the cluster yet. If this lasts, read its log, and check the firewall for {address}")),
                 Stage::Listed if role == Role::Safekeeper && host.roster.get(NodeId(id)).is_none() => problems.push(format!("runs safekeeper {id}, which the safekeeper list lacks. Put its line back, or run `ironpage safekeeper remove {id}`")),
+                // On the host, `status` names the branches itself.
+                _ if role == Role::Safekeeper && self.deputy.is_some() && self.damaged.contains(&NodeId(id)) => problems.push(format!("has a safekeeper that takes no WAL of some branch, whose commits may have stopped. Bring the pageserver host back, and `ironpage status` says how to repair safekeeper {id}")),
                 _ => {}
             }
         }

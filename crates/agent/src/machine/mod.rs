@@ -6,6 +6,7 @@ pub mod access;
 pub(crate) mod always_on;
 pub mod ca_dir;
 pub mod control;
+pub mod copies;
 pub mod deposed;
 pub(crate) mod deputy;
 pub mod disk;

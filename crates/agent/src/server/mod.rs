@@ -233,8 +233,16 @@ impl Server {
             (Role::Deputy, _) => self.deputy()?.answer(Role::Control, self.context.fleet.watch.own, request),
             (Role::Control, Request::Announce(_)) => self.answer(role, self.context.fleet.watch.own, request),
             // This ends the proxy's tunnels, in which a statement would wait until TCP gives up.
-            (Role::Proxy, Request::IsAssigned { .. }) if self.context.fleet.watch.is_in_minority() => {
+            (Role::Proxy, Request::IsAssigned { .. })
+                if self.context.fleet.watch.is_in_minority() || self.context.fleet.watch.is_out_of_service() =>
+            {
                 Ok((Answer::IsAssigned(false), None))
+            }
+            // The scheduler would say the same, but this machine does not reach it.
+            (Role::Proxy, Request::Admit { .. } | Request::Connect { .. } | Request::Proxies(_))
+                if self.context.fleet.watch.is_out_of_service() =>
+            {
+                Err(Refusal::new(Code::CutOff, machines::OUT_OF_SERVICE))
             }
             _ if self.context.is_member => self.answer_locally(role, request).map(|answer| (answer, None)),
             _ => self.answer(role, MachineId::HOST, request),

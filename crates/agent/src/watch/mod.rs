@@ -182,6 +182,11 @@ impl Watch {
         group.voters.len() > 1 && !group.is_paused && now >= state.majority_at + MINORITY_AFTER
     }
 
+    pub fn is_out_of_service(&self) -> bool {
+        let (state, now) = self.state();
+        state.node.is_out_of_service(now)
+    }
+
     pub fn able_candidates(&self) -> BTreeSet<MachineId> {
         let (state, now) = self.state();
         state.node.able_candidates(now).collect()

@@ -100,6 +100,9 @@ pub fn restart(member: &Member, client: &dyn ControlClient) -> Result<()> {
                 "{why}, so a restart could stop all commits: repair that first; `ironpage status` says how"
             )));
         }
+        if silent.is_empty() {
+            crate::restart::check_copies(&member.machine(), own)?;
+        }
     }
     stop(member, Some(Absence::Restart))?;
     let member = &Member::open(&member.dir)?;

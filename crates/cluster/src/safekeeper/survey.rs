@@ -4,6 +4,7 @@ use crate::catalogue;
 use crate::cluster::Cluster;
 use crate::daemons::{self, Daemon, State};
 use crate::error::Result;
+use ironpage_agent::machine::copies::LISTED_TIMELINES_MAX;
 use ironpage_agent::machine::quorum;
 use ironpage_endpoint::api::{Branch, Kind, Member};
 use ironpage_layout::TimelineId;
@@ -11,8 +12,6 @@ use ironpage_layout::wire::admin::{StatusReply, TimelineStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A daemon's status has room for this many timelines.
-const LISTED_TIMELINES_MAX: usize = 4096;
 /// How long a busy safekeeper may take to answer before a change counts it as down.
 const PATIENCE: Duration = Duration::from_secs(5);
 

@@ -271,6 +271,23 @@ fn a_proxy_that_is_cut_off_ends_the_sessions_of_its_clients() {
 }
 
 #[test]
+fn a_proxy_that_reaches_a_majority_but_not_the_scheduler_ends_its_sessions() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-deaf");
+    let shop = with_table(rack, "shop");
+    rack.place(&shop, 0, 0);
+    let mut session = rack.session(2, &shop.pooled(rack));
+    session.must("select");
+    rack.networks[2].drop_packets(&format!("ip daddr {}", address(0)));
+    assert!(matches!(session.run("select", MINUTE / 4), Outcome::Failed(_)));
+    rack.networks[2].pass_packets();
+    rack.wait_until_safe();
+    rack.session(2, &shop).must("select");
+}
+
+#[test]
 fn an_always_on_endpoint_starts_elsewhere_soon_after_its_machine_stops() {
     let Servers { platform, c, .. } = &Servers::up("f-down");
     let cluster = &platform.cluster;
@@ -327,13 +344,29 @@ fn status_does_not_count_on_a_machine_with_a_full_disk() {
 
 #[test]
 fn status_does_not_count_on_a_damaged_copy_of_a_branch() {
-    let Servers { platform, c, .. } = &Servers::up("f-damaged");
+    spoil_copies("f-damaged", r#"shred -x "$0""#);
+}
+
+#[test]
+fn status_does_not_count_on_a_lost_copy_of_a_branch() {
+    spoil_copies("f-lost", r#"rm -r "${0%/control}""#);
+}
+
+/// `script` gets the control file of each branch on one safekeeper.
+fn spoil_copies(name: &str, script: &str) {
+    let Servers { platform, b, c, .. } = &Servers::up(name);
     let survives = || Vec::from_iter(list(platform).iter().map(|it| it["failover"]["survives_loss"] == true));
     wait_until("any loss would be survived", MINUTE, || survives() == [true; 3]);
     let (safekeeper, dir) = (c.pid("safekeeper").unwrap(), c.cluster.dir.join("storage/safekeeper/3"));
     signal(safekeeper, libc::SIGSTOP);
-    must(Command::new("find").arg(dir).args(["-name", "control", "-exec", "shred", "-x", "{}", "+"]));
+    let found = Command::new("find").arg(dir).args(["-name", "control"]).output().unwrap();
+    for file in String::from_utf8(found.stdout).unwrap().lines() {
+        must(Command::new("sh").args(["-c", script, file]));
+    }
     signal(safekeeper, libc::SIGKILL);
     wait_for_problem(&platform.cluster, "another safekeeper takes no WAL of some branch");
     assert_eq!(survives()[..2], [false; 2]);
+    [&platform.cluster, &b.cluster].iter().for_each(|it| assert_says(&refusal(it, "restart"), "safekeeper-3 takes no WAL"));
+    power_off(&platform.cluster);
+    wait_for_problem(&b.cluster, "whose commits may have stopped");
 }
