@@ -4,6 +4,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::follow::follower::Follower;
 use ironpage_agent::daemon;
+use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent_wire::failover::Absence;
 use ironpage_agent_wire::machines::{Freshness, MachineReport};
@@ -11,19 +12,36 @@ use ironpage_agent_wire::{Agent, Following, Report, State};
 use ironpage_endpoint::names::check_name;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long the agent may take to say what it has.
 const REPORT_PATIENCE: Duration = Duration::from_secs(2);
+/// An agent restarts in place within this time when its machine is no longer the scheduler.
+const RESTART_TIME: Duration = Duration::from_secs(4);
 
-/// Asks the agent as the control plane does.
+/// Asks the agent as the control plane does. The request is repeated if the agent restarts.
 pub(crate) fn ask<T>(
     machine: &Machine,
-    request: impl AsyncFnOnce(&Agent) -> std::result::Result<T, ironpage_agent_wire::Error>,
+    request: impl AsyncFnOnce(&Agent) -> std::result::Result<T, ironpage_agent_wire::Error> + Clone,
 ) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::Refused(format!("cannot ask the agent: {error}")))?;
-    runtime.block_on(request(&Agent::new(&daemon::dir_for_commands(machine)))).map_err(|error| match error {
+    let (agent, mut silent_since) = (Agent::new(&daemon::dir_for_commands(machine)), None);
+    let may_restart =
+        || (machine.member.is_some() || machine.manages_storage()) && matches!(Service::Agent.process(machine), Ok(Some(_)));
+    let answer = loop {
+        match runtime.block_on(request.clone()(&agent)) {
+            Err(ironpage_agent_wire::Error::Unreachable(why))
+                if why.kind() != std::io::ErrorKind::TimedOut
+                    && silent_since.get_or_insert_with(Instant::now).elapsed() < RESTART_TIME
+                    && may_restart() =>
+            {
+                std::thread::sleep(Duration::from_millis(25));
+            }
+            answer => break answer,
+        }
+    };
+    answer.map_err(|error| match error {
         // The usual advice is to run `ironpage status`, which may be the caller.
         ironpage_agent_wire::Error::Unreachable(why) => Error::Refused(format!("the agent does not answer ({why})")),
         error => Error::Refused(error.to_string()),

@@ -41,6 +41,19 @@ fn an_agent_completes_the_switch_of_its_api_server_after_a_crash() {
     run(&b.cluster, "project list");
 }
 
+#[test]
+fn a_command_waits_for_an_agent_that_restarts_in_place() {
+    let Servers { platform, .. } = &Servers::up("f-in-place");
+    let socket = platform.cluster.dir.join("services/control/agent.sock");
+    let aside = socket.with_extension("aside");
+    fs::rename(&socket, &aside).unwrap();
+    let mut command = platform.cluster.command(&["machine", "list"]).spawn().unwrap();
+    // A restart takes about this long.
+    std::thread::sleep(MINUTE / 60);
+    fs::rename(&aside, &socket).unwrap();
+    assert!(command.wait().unwrap().success());
+}
+
 /// Keeps a directory read-only until it is dropped.
 struct ReadOnly(PathBuf);
 
