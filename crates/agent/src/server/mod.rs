@@ -420,17 +420,24 @@ impl Server {
     }
 
     fn find(&self, role: Role, id: &EndpointId) -> Answered<Arc<Endpoint>> {
-        let found = lock(&self.endpoints).get(id).cloned().filter(|_| role == Role::Control || *id != EndpointId::of_metadata());
-        found.ok_or_else(|| match role == Role::Proxy && self.context.records.read(id).is_err() {
-            true => {
-                Refusal::new(Code::Unavailable, format!("endpoint {id} has a damaged record, which the control plane repairs"))
-            }
-            false if !self.context.office.is_confirmed() => office::unconfirmed(),
-            false if role == Role::Proxy && self.awaits_definitions() => {
+        let is_visible = role == Role::Control || *id != EndpointId::of_metadata();
+        let look = || lock(&self.endpoints).get(id).cloned().filter(|_| is_visible);
+        if let Some(endpoint) = look() {
+            return Ok(endpoint);
+        }
+        let unavailable = |why| Refusal::new(Code::Unavailable, format!("endpoint {id} {why}"));
+        let refusal = match (role == Role::Proxy && is_visible).then(|| self.context.records.read(id)) {
+            Some(Err(_)) => unavailable("has a damaged record, which the control plane repairs"),
+            // `define` writes the record before it adds the endpoint.
+            Some(Ok(Some(_))) => unavailable("waits for its definition from the control plane"),
+            _ if !self.context.office.is_confirmed() => office::unconfirmed(),
+            Some(_) if self.awaits_definitions() => {
                 Refusal::new(Code::CutOff, format!("there is no endpoint {id} yet; a new pageserver host needs `ironpage up`"))
             }
-            false => Refusal::new(Code::NoEndpoint, format!("there is no endpoint {id}")),
-        })
+            _ => Refusal::new(Code::NoEndpoint, format!("there is no endpoint {id}")),
+        };
+        // A definition that has arrived meanwhile has also ended the reasons to wait.
+        look().ok_or(refusal)
     }
 
     /// Whether this may be a new host whose control plane has not defined the endpoints yet.

@@ -148,6 +148,19 @@ fn a_client_waits_until_the_damaged_record_of_its_endpoint_is_repaired() {
 }
 
 #[test]
+fn a_client_waits_while_the_agent_has_a_repaired_record_but_not_yet_its_endpoint() {
+    let platform = Platform::up("early-record", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("repaired"));
+    let record = |id: &str| cluster.dir.join(format!("control/endpoints/{id}.json"));
+    let copy = fs::read_to_string(record(&project.endpoint)).unwrap().replace(&project.endpoint, "ep-early");
+    fs::write(record("ep-early"), copy).unwrap();
+    let mut session = platform.session(&project.uri.replace(&project.endpoint, "ep-early"));
+    assert_eq!(session.run("select", MINUTE / 20), Outcome::Waiting);
+    fs::remove_file(record("ep-early")).unwrap();
+    assert!(matches!(session.answer(MINUTE), Outcome::Failed(why) if why.contains("there is no endpoint")));
+}
+
+#[test]
 fn a_suspension_that_loses_unlogged_tables_says_so() {
     let platform = Platform::up("unclean-suspension", &[]);
     let (cluster, project) = (&platform.cluster, platform.project("shop"));
