@@ -76,7 +76,7 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
 
 /// Refuses to stop safekeeper `own` while another lacks a branch. A restart may be what a faulty one needs, so that is allowed.
 pub(crate) fn check_copies(machine: &Machine, own: NodeId) -> Result<()> {
-    let faulty = copies::faulty_safekeepers(machine, &machine.roster.safekeepers);
+    let faulty = copies::faulty_safekeepers(machine, &machine.roster.safekeepers).damaged;
     match faulty.first().filter(|_| !faulty.contains(&own) && machine.roster.get(own).is_some()) {
         Some(id) => Err(Error::Refused(format!(
             "safekeeper-{id} takes no WAL of some branch, so a restart could stop its commits: repair that first; `ironpage status` says how"

@@ -62,9 +62,10 @@ impl Situation<'_> {
         };
         let is_kept = |role, kind, id| plan.site_of(role, id).is_some_and(|site| runs(site.machine, kind));
         let staying = self.roster.safekeepers.iter().filter(|line| !line.is_leaving);
-        let (left, away): (Vec<NodeId>, _) =
-            staying.map(|line| line.id).partition(|id| is_kept(Role::Safekeeper, Kind::Safekeeper, id.0));
-        let damaged = left.iter().filter(|id| view.damaged.contains(id)).count();
+        let (left, away): (Vec<NodeId>, _) = staying
+            .map(|line| line.id)
+            .partition(|id| is_kept(Role::Safekeeper, Kind::Safekeeper, id.0) && !view.faults.silent.contains(id));
+        let damaged = left.iter().filter(|id| view.faults.damaged.contains(id)).count();
         let lacks_etcd = plan
             .etcd
             .as_ref()
@@ -74,6 +75,9 @@ impl Situation<'_> {
         let has_tenants = own.is_some() && row.is_none_or(|row| row.tenants > 0);
         let is_successor =
             |it: &Pageserver| is_kept(Role::Pageserver, Kind::Pageserver, it.id) && !it.is_draining && it.problems.is_empty();
+        let blocks_starts = |it: &Pageserver| it.load.is_none() && it.tenants > 0 && own.is_none_or(|duty| duty.id != it.id);
+        // The rows come from the scheduler's pageserver.
+        let lacks_rows = plan.has_map && view.pageservers.is_empty() && self.scheduler != Some(lost);
         let all = [
             (group.is_paused, "failover is paused"),
             (!group.machines.contains(&lost), "it sends no heartbeats, because it runs an earlier release"),
@@ -91,6 +95,7 @@ impl Situation<'_> {
                 view.lacks_copies && plan.site(lost).and_then(|site| site.safekeeper).is_some_and(|duty| duty.is_active()),
                 "some branches are not yet on all their safekeepers",
             ),
+            (lacks_rows || view.pageservers.iter().any(blocks_starts), "another pageserver does not answer"),
             (has_tenants && lacks_etcd, "etcd would lack a majority"),
             (
                 has_tenants && !view.pageservers.iter().any(is_successor),

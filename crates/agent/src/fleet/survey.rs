@@ -11,8 +11,6 @@ use ironpage_agent_wire::failover::Readiness;
 use ironpage_agent_wire::machines::{ClusterSettings, MachineId, Message, Role, Survey};
 use ironpage_auth::token::Verifier;
 use ironpage_endpoint::api::Api;
-use ironpage_layout::NodeId;
-use std::collections::BTreeSet;
 
 impl Fleet {
     pub fn survey_storage(&self, machine: &Machine) {
@@ -23,13 +21,13 @@ impl Fleet {
         let rows = api.pageservers().ok().flatten().unwrap_or_default().pageservers;
         let answers = !rows.is_empty() && rows.iter().all(|row| row.load.is_some() || row.tenants == 0);
         let lacks_copies = answers && api.moves().ok().flatten().is_some_and(|moves| !moves.branches.is_empty());
-        let damaged = self.damaged_safekeepers(machine);
+        let faults = self.faulty_safekeepers(machine);
         let mut view = self.view();
-        (view.pageservers, view.lacks_copies, view.damaged) = (rows, lacks_copies, damaged);
+        (view.pageservers, view.lacks_copies, view.faults) = (rows, lacks_copies, faults);
     }
 
     /// A silent machine is not asked, because it counts as away anyway.
-    fn damaged_safekeepers(&self, machine: &Machine) -> BTreeSet<NodeId> {
+    fn faulty_safekeepers(&self, machine: &Machine) -> copies::Faults {
         let (view, mut asked) = (self.view(), machine.roster.safekeepers.clone());
         asked.retain(|line| {
             view.plan().and_then(|plan| view.survey(plan.site_of(Role::Safekeeper, line.id.0)?.machine)).is_some()

@@ -1,6 +1,7 @@
 //! The scheduler's knowledge of the machines, and its promises to endpoints. This does no I/O.
 
 use super::choice::{self, Candidate};
+use crate::machine::copies::Faults;
 use crate::machine::registry::{Drain, Registry};
 use crate::machine::settings::Machine;
 use crate::machine::software;
@@ -34,7 +35,7 @@ pub struct View {
     /// Whether a branch was not yet on all its safekeepers then.
     pub lacks_copies: bool,
     /// The safekeepers that took no WAL of some branch then.
-    pub damaged: BTreeSet<NodeId>,
+    pub faults: Faults,
     /// The last answer of each machine, or its problem.
     pub surveys: BTreeMap<MachineId, Result<Survey, String>>,
     /// For each endpoint that is awake, its machine and its minimum size.
@@ -121,7 +122,9 @@ impl View {
         if let Some(verdict) = self.verdicts.get(&id) {
             let (what, name) = (super::outlook::in_words(self, verdict), self.name(id).unwrap_or_default());
             return Some(match (&verdict.cause, self.survey(id).is_some() || self.returning.contains(&id)) {
-                (Cause::CutOffFrom(_), _) => format!("{what}. Check the network and the firewalls of both"),
+                (Cause::CutOffFrom(_), _) => format!(
+                    "{what}. Check the network and the firewalls of both. This message stays until the link has worked for 5 to 40 s"
+                ),
                 (Cause::Dead(_), true) => {
                     "answers again after a failure. It gets work once its heartbeats have been steady for 5 to 40 s".into()
                 }
@@ -187,7 +190,7 @@ impl View {
                 Stage::Starting { .. } if is_due && problems.is_empty() => problems.push(format!("has a {name} that is not part of the cluster yet. If this lasts, read its log, and check the firewall for {address}")),
                 Stage::Listed if role == Role::Safekeeper && host.roster.get(NodeId(id)).is_none() => problems.push(format!("runs safekeeper {id}, which the safekeeper list lacks. Put its line back, or run `ironpage safekeeper remove {id}`")),
                 // On the host, `status` names the branches itself.
-                _ if role == Role::Safekeeper && self.deputy.is_some() && self.damaged.contains(&NodeId(id)) => problems.push(format!("has a safekeeper that takes no WAL of some branch, whose commits may have stopped. Bring the pageserver host back, and `ironpage status` says how to repair safekeeper {id}")),
+                _ if role == Role::Safekeeper && self.deputy.is_some() && self.faults.damaged.contains(&NodeId(id)) => problems.push(format!("has a safekeeper that takes no WAL of some branch, whose commits may have stopped. Bring the pageserver host back, and `ironpage status` says how to repair safekeeper {id}")),
                 _ => {}
             }
         }

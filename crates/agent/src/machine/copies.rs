@@ -17,15 +17,23 @@ type Name = (TenantId, TimelineId);
 /// For each safekeeper that answers: its timelines, and whether each takes WAL.
 type Listings = BTreeMap<NodeId, BTreeMap<Name, bool>>;
 
-/// The safekeepers among `asked` with a copy that is stopped or lost.
-pub fn faulty_safekeepers(machine: &Machine, asked: &[Safekeeper]) -> BTreeSet<NodeId> {
+#[derive(Clone, Default)]
+pub struct Faults {
+    /// The safekeepers with a copy that is stopped or lost.
+    pub damaged: BTreeSet<NodeId>,
+    /// Those that do not answer. One that hangs still accepts connections, so its own machine does not report it.
+    pub silent: BTreeSet<NodeId>,
+}
+
+pub fn faulty_safekeepers(machine: &Machine, asked: &[Safekeeper]) -> Faults {
     let first = list(asked);
     let stopped = first.iter().flat_map(|(id, all)| all.iter().filter(|(_, works)| !**works).map(|(name, _)| (*id, *name)));
     let faults = Vec::from_iter(stopped.chain(lost(machine, &first)));
     // A branch that is being created, moved or deleted looks the same for a moment.
     let second = if faults.is_empty() { Listings::new() } else { list(asked) };
     let lasts = |(id, name): &(NodeId, Name)| second.get(id).is_none_or(|all| all.get(name) == first[id].get(name));
-    faults.into_iter().filter(lasts).map(|(id, _)| id).collect()
+    let silent = asked.iter().map(|line| line.id).filter(|id| !first.contains_key(id)).collect();
+    Faults { damaged: faults.into_iter().filter(lasts).map(|(id, _)| id).collect(), silent }
 }
 
 fn list(asked: &[Safekeeper]) -> Listings {

@@ -68,6 +68,8 @@ impl Server {
     fn states(&self, down_since: &mut BTreeMap<MachineId, Instant>) -> Vec<State> {
         let (watch, view) = (&self.context.fleet.watch, self.context.fleet.view());
         let is_down = |id: &MachineId| match *id {
+            // Its verdict decides about a dead machine, because nothing may move while most seem dead.
+            _ if view.verdicts.get(id).is_some_and(|it| !it.is_enforced) && watch.is_silent(*id) => false,
             // A deputy gets no survey of the host.
             MachineId::HOST if view.deputy.is_some() => !watch.able_candidates().contains(id),
             _ => view.survey(*id).and_then(|it| it.storage.as_ref()).is_some_and(|it| it.down.contains(Kind::Pageserver.name())),

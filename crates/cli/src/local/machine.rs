@@ -92,8 +92,10 @@ pub fn join(dir: &Path, request: &JoinRequest) -> Result<()> {
 
 pub(super) fn in_words(all: &[MachineReport]) -> String {
     let head = ["NAME", "STATE", "ZONE", "RUNS", "ENDPOINTS", "CPUS PROMISED", "MEMORY PROMISED", "IDLE", "POSTGRES", "PROXY"];
-    let mut lines = vec![text::table(head, all.iter().map(cells))];
-    lines.extend(ironpage_cluster::status::outlook::deputy(all));
+    let deputy = ironpage_cluster::status::outlook::deputy(all);
+    let has_deputy = deputy.is_some();
+    let mut lines = vec![text::table(head, all.iter().map(|report| cells(report, has_deputy)))];
+    lines.extend(deputy);
     for MachineReport { name, endpoints, .. } in all.iter().filter(|it| !it.endpoints.is_empty()) {
         let named = Vec::from_iter(endpoints.iter().take(NAMED_MAX).map(|id| id.as_str())).join(", ");
         lines.push(format!("awake on {name}: {named}{}", if endpoints.len() > NAMED_MAX { ", ..." } else { "" }));
@@ -102,7 +104,12 @@ pub(super) fn in_words(all: &[MachineReport]) -> String {
     lines.join("\n")
 }
 
-fn cells(report: &MachineReport) -> [String; 10] {
+fn cells(report: &MachineReport, has_deputy: bool) -> [String; 10] {
+    let mut roles = report.roles.clone();
+    if has_deputy {
+        roles.remove(&Role::Scheduler);
+        roles.extend(report.failover.is_scheduler.then_some(Role::Scheduler));
+    }
     let (cpus, memory) = (|millicpus: u64| millicpus as f64 / 1000.0, |mib: u64| bytes(mib << 20));
     let of_load = |cell: &dyn Fn(&MachineLoad) -> String| report.load.as_ref().map_or("-".into(), cell);
     [
@@ -110,12 +117,7 @@ fn cells(report: &MachineReport) -> [String; 10] {
         report.failover.verdict.as_deref().unwrap_or(report.state()).replace('_', " "),
         report.zone.map_or("-".into(), |zone| zone.to_string()),
         Vec::from_iter(
-            report
-                .roles
-                .iter()
-                .filter(|it| !it.is_storage())
-                .map(|it| it.name())
-                .chain(report.daemons.iter().map(String::as_str)),
+            roles.iter().filter(|it| !it.is_storage()).map(|it| it.name()).chain(report.daemons.iter().map(String::as_str)),
         )
         .join(","),
         report.endpoints.len().to_string(),

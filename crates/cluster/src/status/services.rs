@@ -31,7 +31,10 @@ pub fn collect(
         let (state, phase) = match process.as_ref().map(|process| (process.pid, health::check(service, &machine, client))) {
             Some((_, Ok(()))) => ("running", "running"),
             Some((pid, Err(why))) => {
-                let way_out = format!("Its log is {}. If a signal has stopped it, run `kill -CONT {pid}`", log.display());
+                let way_out = match ironpage_endpoint::process::all_frozen().iter().any(|it| it.pid == pid) {
+                    true => format!("A signal has stopped it: run `kill -CONT {pid}`"),
+                    false => format!("Its log is {}", log.display()),
+                };
                 problems.push(Problem::new(name, format!("is not ready: {why}"), way_out));
                 ("starting", "starting")
             }

@@ -191,7 +191,7 @@ impl<'m> Daemons<'m> {
             let (why, log) = (self.check(kind, address)?, runner(self.machine, kind).log);
             let repair = match kind {
                 Kind::Safekeeper => format!(" If its data is lost, run `ironpage safekeeper replace {}`", self.daemon(kind)?.id),
-                Kind::Etcd => " If its data is lost, run `ironpage pageserver rebuild-map --new-etcd`".into(),
+                Kind::Etcd => " It also needs free disk space, and the links to the other storage machines. If its data is lost, run `ironpage pageserver rebuild-map --new-etcd`".into(),
                 Kind::Pageserver => " If it ends at each start, the last line there has the cause and the repair".into(),
             };
             Some((

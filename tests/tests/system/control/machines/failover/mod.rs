@@ -343,6 +343,23 @@ fn status_does_not_count_on_a_machine_with_a_full_disk() {
 }
 
 #[test]
+fn status_does_not_count_on_a_daemon_that_hangs() {
+    let Servers { platform, c, .. } = &Servers::up("f-hang");
+    let outlooks = || Vec::from_iter(list(platform).iter().map(|it| it["failover"].clone()));
+    move_to(&platform.cluster, "control", 3);
+    let cases = [("pageserver", "another pageserver does not answer"), ("safekeeper", "too few safekeepers"), ("etcd", "")];
+    for (daemon, obstacle) in cases {
+        wait_until("any loss would be survived", MINUTE, || outlooks().iter().all(|it| it["survives_loss"] == true));
+        let pid = c.pid(daemon).unwrap();
+        signal(pid, libc::SIGSTOP);
+        wait_until(&format!("the outlook knows of the {daemon}"), MINUTE, || {
+            outlooks().first().is_some_and(|it| it["survives_loss"] == false && it["obstacles"].to_string().contains(obstacle))
+        });
+        signal(pid, libc::SIGCONT);
+    }
+}
+
+#[test]
 fn status_does_not_count_on_a_damaged_copy_of_a_branch() {
     spoil_copies("f-damaged", r#"shred -x "$0""#);
 }
