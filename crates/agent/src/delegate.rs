@@ -158,16 +158,15 @@ impl Delegate<'_> {
         if let Some(began) = self.waking.take_if(|_| report.state == State::Running) {
             self.endpoint.note_wake(began, self.machine);
         }
-        let must_suspend = self.endpoint.change(|life| {
+        self.endpoint.change(|life| {
             let of_quotas = quota::warnings(&report.definition);
             life.warnings = report.warnings.into_iter().filter(|warning| !of_quotas.contains(warning)).collect();
             (life.state, life.message) = (report.state, report.message);
             life.share = report.millicpus.zip(report.memory_mib).map(|(millicpus, memory_mib)| Share { millicpus, memory_mib });
             // This does not go back into the order, where each round would add its delay.
             life.last_used_elsewhere = idle_ms.and_then(|idle| Instant::now().checked_sub(Duration::from_millis(idle)));
-            life.must_suspend
         });
-        if !must_suspend && let Err(error) = self.endpoint.save(|record| record.stays_awake = stays_awake) {
+        if let Err(error) = self.endpoint.note_lasting_work(Some(stays_awake)) {
             self.endpoint.life().warnings.push(error.to_string());
         }
     }

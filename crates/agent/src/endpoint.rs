@@ -249,7 +249,7 @@ impl Endpoint {
             return Err(Refusal::new(Code::Failed, format!("endpoint {} exists, and stays on its branch", old.id)));
         }
         let (has_new_ownership, need) = (old.ownership != new.ownership, Resources::minimum_of(new.size));
-        self.save(|record| record.definition = new).map_err(refusal)?;
+        self.save(|record| record.definition = new).and_then(|()| self.note_lasting_work(None)).map_err(refusal)?;
         if has_new_ownership {
             self.context.provisioner.write_allowed_extensions(&self.record()).map_err(refusal)?;
         }
@@ -258,6 +258,15 @@ impl Endpoint {
         self.change(Life::suspend_if_outdated);
         self.context.fleet.view().resize(&old.id, need);
         Ok(())
+    }
+
+    /// Records whether the endpoint must start again by itself. `has_work` is `None` if its sessions were not looked at.
+    pub fn note_lasting_work(&self, has_work: Option<bool>) -> ironpage_endpoint::Result<()> {
+        let mut life = self.life();
+        let (was, never_sleeps) = (life.record.stays_awake, life.record.definition.suspend_after_seconds.is_none());
+        let stays_awake = has_work.unwrap_or(was) || never_sleeps && (was || life.state == State::Running);
+        // This must not undo a suspension.
+        if life.must_suspend { Ok(()) } else { self.save_in(&mut life, |record| record.stays_awake = stays_awake) }
     }
 
     pub fn report(&self) -> Report {
@@ -292,8 +301,11 @@ impl Endpoint {
 
     /// Returns when the processes that ran at the call are gone.
     pub fn suspend(&self) -> Answer<()> {
+        let mut life = self.life();
         // A restore holds the gate. Its endpoint starts again afterwards, because scheduled jobs must not wait for a client.
-        self.save(|record| record.stays_awake &= record.definition.gate == Gate::Held).map_err(refusal)?;
+        self.save_in(&mut life, |record| record.stays_awake &= record.definition.gate == Gate::Held).map_err(refusal)?;
+        life.must_suspend |= life.has_worker();
+        drop(life);
         self.stop()?;
         self.fence_predecessors().map_err(|error| Refusal::new(Code::Unavailable, error))
     }

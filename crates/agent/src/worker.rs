@@ -197,6 +197,9 @@ impl Worker<'_> {
             life.suspend_if_outdated();
             was != State::Running
         });
+        if has_started && let Err(error) = self.endpoint.note_lasting_work(None) {
+            self.say(Level::Warn, &error.to_string());
+        }
         // The first client should have the new Postgres to itself.
         if has_started || self.looked.elapsed() < LOOK_EVERY / 2 {
             return;
@@ -211,9 +214,7 @@ impl Worker<'_> {
         let (holds, workers) = match asked {
             Ok(activity) => {
                 activity.idle.into_iter().for_each(|idle| self.endpoint.life().note_use(idle));
-                let saved = self.endpoint.save(|record| {
-                    record.stays_awake = activity.has_lasting_work() || record.definition.suspend_after_seconds.is_none();
-                });
+                let saved = self.endpoint.note_lasting_work(Some(activity.has_lasting_work()));
                 warnings.extend(saved.err().map(|error| error.to_string()).into_iter().chain(activity.warning()));
                 (activity.holds(), activity.vacuum_workers)
             }

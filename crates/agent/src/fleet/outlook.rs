@@ -76,8 +76,8 @@ impl Situation<'_> {
         let is_successor =
             |it: &Pageserver| is_kept(Role::Pageserver, Kind::Pageserver, it.id) && !it.is_draining && it.problems.is_empty();
         let blocks_starts = |it: &Pageserver| it.load.is_none() && it.tenants > 0 && own.is_none_or(|duty| duty.id != it.id);
-        // The rows come from the scheduler's pageserver.
-        let lacks_rows = plan.has_map && view.pageservers.is_empty() && self.scheduler != Some(lost);
+        // The rows come from this machine's pageserver.
+        let lacks_rows = plan.has_map && view.pageservers.is_empty() && lost != view.deputy.unwrap_or(MachineId::HOST);
         let all = [
             (group.is_paused, "failover is paused"),
             (!group.machines.contains(&lost), "it sends no heartbeats, because it runs an earlier release"),

@@ -30,7 +30,7 @@ pub fn faulty_safekeepers(machine: &Machine, asked: &[Safekeeper]) -> Faults {
     let stopped = first.iter().flat_map(|(id, all)| all.iter().filter(|(_, works)| !**works).map(|(name, _)| (*id, *name)));
     let faults = Vec::from_iter(stopped.chain(lost(machine, &first)));
     // A branch that is being created, moved or deleted looks the same for a moment.
-    let second = if faults.is_empty() { Listings::new() } else { list(asked) };
+    let second = list(&Vec::from_iter(asked.iter().filter(|line| faults.iter().any(|(id, _)| *id == line.id)).cloned()));
     let lasts = |(id, name): &(NodeId, Name)| second.get(id).is_none_or(|all| all.get(name) == first[id].get(name));
     let silent = asked.iter().map(|line| line.id).filter(|id| !first.contains_key(id)).collect();
     Faults { damaged: faults.into_iter().filter(lasts).map(|(id, _)| id).collect(), silent }

@@ -123,7 +123,9 @@ impl Server {
     pub(super) fn keep_outlook(&self) {
         loop {
             self.machine().iter().for_each(|machine| self.context.fleet.survey_storage(machine));
-            std::thread::sleep(OUTLOOK_EVERY);
+            // The pageserver may only be starting.
+            let lacks_rows = self.context.fleet.view().pageservers.is_empty();
+            std::thread::sleep(OUTLOOK_EVERY / if lacks_rows { 6 } else { 1 });
         }
     }
 

@@ -83,7 +83,8 @@ impl Server {
                     files::replace(&member.switching_file(), b"", 0o600, Lasting::ThisBoot)?;
                 }
                 member.note_scheduler(next)?;
-                service_files::refresh(machine)?;
+                // The next attempt must see the change again.
+                service_files::refresh(machine).inspect_err(|_| drop(member.note_scheduler(last)))?;
                 if member.switching_file().exists() {
                     self.restart(machine, Service::Control)?;
                 }

@@ -346,8 +346,13 @@ fn status_does_not_count_on_a_machine_with_a_full_disk() {
 fn status_does_not_count_on_a_daemon_that_hangs() {
     let Servers { platform, c, .. } = &Servers::up("f-hang");
     let outlooks = || Vec::from_iter(list(platform).iter().map(|it| it["failover"].clone()));
+    move_to(&platform.cluster, platform.project("shop").path.rsplit('/').next().unwrap(), 1);
     move_to(&platform.cluster, "control", 3);
-    let cases = [("pageserver", "another pageserver does not answer"), ("safekeeper", "too few safekeepers"), ("etcd", "")];
+    let cases = [
+        ("pageserver", "another pageserver does not answer"),
+        ("safekeeper", "too few safekeepers"),
+        ("etcd", "etcd would lack"),
+    ];
     for (daemon, obstacle) in cases {
         wait_until("any loss would be survived", MINUTE, || outlooks().iter().all(|it| it["survives_loss"] == true));
         let pid = c.pid(daemon).unwrap();
