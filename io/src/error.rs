@@ -153,6 +153,12 @@ impl IoError {
         self.errno() == Some(Errno(libc::ENOENT))
     }
 
+    /// The device or the file system could not deliver the data. These are the codes of a failed transfer, a bad sector and a bad
+    /// protection tag in the block layer, and of a wrong checksum or structure in a file system.
+    pub fn is_damage(&self) -> bool {
+        matches!(self.errno(), Some(Errno(libc::EIO | libc::ENODATA | libc::EILSEQ | libc::EBADMSG | libc::EUCLEAN)))
+    }
+
     /// The file exists already (`create_new`).
     pub fn is_already_exists(&self) -> bool {
         self.errno() == Some(Errno(libc::EEXIST))

@@ -11,6 +11,7 @@ pub mod lock;
 pub mod log;
 pub mod metrics;
 pub mod problems;
+pub mod scrub;
 pub mod settings;
 pub mod transport;
 pub mod unauthenticated;

@@ -11,6 +11,7 @@ mod failure;
 mod history;
 pub mod moves;
 pub mod pageservers;
+pub mod scrub;
 mod status;
 pub mod storage;
 mod tenant;

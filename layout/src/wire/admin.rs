@@ -212,6 +212,8 @@ impl Trouble {
     pub const WRITES_LIMITED: &str = "slows writers down, because a disk is filling with data that waits for the bucket";
     /// The pageserver has no file of a layer, and the bucket no intact object.
     pub const LOST_LAYER: &str = "a layer is missing or damaged in the bucket";
+    /// The scrub has found a damaged file, and no good copy so far.
+    pub const UNREPAIRED: &str = "has damaged data that the scrub could not repair";
     /// Collection or compaction needs a layer that only the bucket has, and the bucket fails.
     pub const WAITS_FOR_BUCKET: &str = "compaction waits for the bucket";
 }
