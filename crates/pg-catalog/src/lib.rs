@@ -2,6 +2,7 @@
 //! reads a data directory, and the pageserver a branch. A superuser can write any bytes to these pages, so nothing here trusts them.
 
 mod heap;
+pub mod relation;
 mod row;
 pub mod shared;
 mod visibility;

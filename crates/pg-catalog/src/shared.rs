@@ -47,6 +47,8 @@ pub struct Database {
     pub name: String,
     pub owner: Oid,
     pub is_template: bool,
+    /// The default tablespace, which has the catalogs.
+    pub tablespace: Oid,
 }
 
 impl Database {
@@ -58,6 +60,7 @@ impl Database {
             name: row.utf8(&all, 1)?.to_string(),
             owner: row.number(&all, 2)?,
             is_template: row.flag(&all, 5)?,
+            tablespace: row.number(&all, connection_limit + 3)?,
         };
         (row.number(&all, connection_limit)? as i32 != INVALID_DATABASE).then_some(database)
     }

@@ -20,7 +20,7 @@ pub fn check(file: &[u8]) -> Result<Header, LayerError> {
 pub struct Check<'a> {
     file: &'a [u8],
     header: Header,
-    fences: Fences<'a>,
+    pub(super) fences: Fences<'a>,
     filter: Filter<'a>,
     blocks: std::ops::Range<u32>,
     seen: Seen,
@@ -37,14 +37,7 @@ impl Check<'_> {
         let fences = Fences::decode(fences_bytes, header.fences, header.fences_crc)?;
         let filter_bytes = part(file, "filter", header.filter, header.filter_length())?;
         let filter = Filter::decode(filter_bytes, header.filter, header.filter_crc)?;
-        Ok(Check {
-            file,
-            blocks: 0..header.index_blocks,
-            header,
-            fences,
-            filter,
-            seen: Seen { keys: 0, versions: 0, last: None },
-        })
+        Ok(Check { file, blocks: 0..header.index_blocks, header, fences, filter, seen: Seen::default() })
     }
 
     /// Checks the keys of one index block. Returns the header once the whole file is checked.
@@ -71,13 +64,14 @@ impl Check<'_> {
 }
 
 /// Running totals over the index entries checked so far.
-struct Seen {
+#[derive(Default)]
+pub(super) struct Seen {
     keys: u64,
     versions: u64,
     last: Option<crate::Key>,
 }
 
-fn check_entry(file: &[u8], header: &Header, entry: &Entry, seen: &mut Seen) -> Result<(), LayerError> {
+pub(super) fn check_entry(file: &[u8], header: &Header, entry: &Entry, seen: &mut Seen) -> Result<(), LayerError> {
     let wrong = |why| Err(malformed("index entry", entry.run, why));
     if entry.key < header.key_min || seen.last.is_some_and(|last| last >= entry.key) {
         return wrong("its key is out of order");
@@ -125,7 +119,7 @@ fn malformed(what: &'static str, offset: u64, why: &'static str) -> LayerError {
     LayerError::Malformed { what, offset, why }
 }
 
-fn part<'a>(file: &'a [u8], what: &'static str, offset: u64, length: u64) -> Result<&'a [u8], LayerError> {
+pub(super) fn part<'a>(file: &'a [u8], what: &'static str, offset: u64, length: u64) -> Result<&'a [u8], LayerError> {
     let found = (file.len() as u64).saturating_sub(offset);
     let cut = LayerError::Truncated { what, offset, needed: length, found };
     let start = usize::try_from(offset).map_err(|_| cut.clone())?;

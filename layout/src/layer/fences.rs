@@ -2,7 +2,7 @@
 
 use super::LayerError;
 use crate::crc::crc32c;
-use crate::key::{KEY_SIZE, rank};
+use crate::key::{KEY_SIZE, Key, rank};
 
 /// Tells which index block would hold a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +39,11 @@ impl<'a> Fences<'a> {
     pub fn blocks_of(&self, first: &[u8; KEY_SIZE], last: &[u8; KEY_SIZE]) -> std::ops::Range<u32> {
         let start = self.block_of(first).unwrap_or(0);
         start..self.block_of(last).map_or(start, |block| block + 1)
+    }
+
+    /// The first key of an index block.
+    pub(super) fn key(&self, block: u32) -> Option<Key> {
+        Key::decode(self.keys.get(block as usize)?)
     }
 
     pub fn len(&self) -> usize {

@@ -46,6 +46,7 @@
 //! versions in the run refer to older images. `p` is always 0, and the header has no slot bits.
 
 mod check;
+mod damage;
 mod encoder;
 mod fences;
 pub mod filter;
@@ -58,6 +59,7 @@ pub mod run;
 mod slot;
 
 pub use check::{Check, check};
+pub use damage::LostKeys;
 pub use encoder::Encoder;
 pub use fences::Fences;
 pub use header::Header;

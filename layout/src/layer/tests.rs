@@ -320,3 +320,31 @@ fn write_golden_files() {
     std::fs::write(format!("{directory}/layer-v2.bin"), file).unwrap();
     std::fs::write(format!("{directory}/manifest-v2.bin"), manifest(&header).encode()).unwrap();
 }
+
+#[test]
+fn damage_is_narrowed_down_to_the_lost_keys() {
+    let (header, file) = build(&content());
+    let key = |block| Key { block, ..Key::MIN };
+    let lost = |file: &[u8], from| {
+        let record = LayerRecord { key_from: key(from), ..LayerRecord::of(&header, ROLE) };
+        LostKeys::new(&timeline(), &record, file).flatten().collect::<Vec<_>>()
+    };
+    let flipped = |offset: u64| {
+        let mut file = file.clone();
+        file[offset as usize + 1] ^= 1;
+        file
+    };
+    assert_eq!(lost(&file, 1), []);
+    assert_eq!(lost(&flipped(BLOCK_SIZE as u64), 1), [key(4)..=key(4)]);
+    assert_eq!(lost(&flipped(header.runs), 1), [key(1)..=key(1)]);
+    assert_eq!(lost(&flipped(header.runs), 2), []);
+    assert_eq!(lost(&flipped(header.index), 3), [key(3)..=key(158)]);
+    assert_eq!(lost(&flipped(header.index_block(1)), 1), [key(159)..=Key::control()]);
+    for file in [&flipped(0)[..], &file[..header.index as usize], &[]] {
+        assert_eq!(lost(file, 2), [key(2)..=Key::control()]);
+    }
+    let each: Vec<_> = content().into_iter().map(|(key, _)| key..=key).collect();
+    for file in [&flipped(header.fences)[..], &flipped(header.filter), &file[..header.fences as usize]] {
+        assert_eq!(lost(file, 1), each);
+    }
+}
