@@ -2,6 +2,7 @@
 
 mod branch;
 mod branch_point;
+pub(crate) mod catalog;
 mod copying;
 mod error;
 mod format;
