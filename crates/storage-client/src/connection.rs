@@ -3,8 +3,10 @@
 use crate::error::{Error, Result};
 use crate::transport::{self, Stream};
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
+use ironpage_layout::wire::scrub::ScrubRequest;
 use ironpage_layout::wire::{HEADER_SIZE, Header, Kind, RemoteError, WireError, admin, encode_frame};
 use ironpage_layout::{NodeId, TenantId, Term, TimelineId};
+use ironpage_storage_api::scrub::Report;
 use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -168,6 +170,14 @@ pub fn status(peer: &Peer, timeout: Duration) -> Result<admin::StatusReply> {
     client.send(Kind::Status, 1, Term(0), |out| admin::Status::ALL.encode(out))?;
     let (_, payload) = client.expect(Kind::StatusReply, "StatusReply")?;
     admin::StatusReply::decode(&payload).map_err(|error| peer.wire(error))
+}
+
+/// Asks a safekeeper what its scrub has found. This needs an administrator's rights.
+pub fn scrub(peer: &Peer, request: ScrubRequest, patience: Duration) -> Result<Report> {
+    let mut client = Client::connect(peer, Role::Admin, Identity::default(), patience)?;
+    client.send(Kind::ScrubRequest, 1, Term(0), |out| request.encode(out))?;
+    let (_, payload) = client.expect(Kind::ScrubReply, "ScrubReply")?;
+    serde_json::from_slice(&payload).map_err(|_| peer.wire(WireError::BadPayload { what: "ScrubReply", why: "it is no report" }))
 }
 
 #[cfg(test)]

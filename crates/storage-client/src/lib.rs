@@ -21,6 +21,7 @@ pub mod timeline;
 pub mod transport;
 pub mod wal;
 
-pub use connection::{Client, Identity, Peer, status};
+pub use connection::{Client, Identity, Peer, scrub, status};
 pub use contacts::Contacts;
 pub use error::{Error, Result};
+pub use ironpage_layout::wire::scrub::ScrubRequest;

@@ -21,6 +21,7 @@ pub mod hello;
 pub mod member;
 pub mod pages;
 pub mod register;
+pub mod scrub;
 pub mod statement;
 pub mod walstream;
 pub mod witness;
@@ -105,12 +106,15 @@ pub enum Kind {
     // the identity of disks, between safekeepers
     WitnessRequest = 0x90,
     WitnessReply = 0x91,
+    // the scrub, at a safekeeper
+    ScrubRequest = 0xa0,
+    ScrubReply = 0xa1,
 }
 
 impl Kind {
     pub fn from_number(number: u16) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 47] = [
+        const ALL: [Kind; 49] = [
             Hello,
             HelloReply,
             Error,
@@ -158,6 +162,8 @@ impl Kind {
             Description,
             WitnessRequest,
             WitnessReply,
+            ScrubRequest,
+            ScrubReply,
         ];
         ALL.into_iter().find(|kind| *kind as u16 == number)
     }

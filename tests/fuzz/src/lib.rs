@@ -210,6 +210,9 @@ fn message(kind: Kind, payload: &[u8]) {
         Kind::Describe => {}
         Kind::Description => drop(wire::description::Description::decode(payload)),
         Kind::WitnessRequest => drop(wire::witness::WitnessRequest::decode(payload)),
+        Kind::ScrubRequest => drop(wire::scrub::ScrubRequest::decode(payload)),
+        // JSON, which serde decodes.
+        Kind::ScrubReply => {}
         Kind::WitnessReply => drop(wire::witness::Mark::decode(payload)),
         Kind::WalStart => drop(walstream::WalStart::decode(payload)),
         Kind::WalData => drop(walstream::WalData::decode_prefix(payload)),

@@ -39,7 +39,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("pageserver/redo", &["layout"]),
     ("compute-ext", &["layout", "consensus", "branch-files", "auth"]),
     ("crates/branch-files", &["layout"]),
-    ("crates/storage-client", &["layout", "consensus", "auth"]),
+    ("crates/storage-client", &["layout", "consensus", "auth", "storage-api"]),
     ("crates/endpoint", &["layout", "storage-api", "consensus", "storage-client", "branch-files", "telemetry", "auth"]),
     ("crates/import", &["endpoint", "layout", "pg-catalog", "storage-api", "storage-client"]),
     (
