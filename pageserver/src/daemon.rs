@@ -20,6 +20,7 @@ use ironpage_layout::NodeId;
 use ironpage_layout::metadata::JOURNAL_FILE;
 use ironpage_telemetry::notice::{self, Notice};
 use std::collections::BTreeSet;
+use ironpage_daemon::scrub::Pace;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub struct Config {
     pub layer_bytes_max: Option<u64>,
     /// File that describes the disk's performance. If it is missing, a built-in model is used.
     pub device_model: Option<PathBuf>,
+    pub scrub: Pace,
+    pub bucket_scrub: Pace,
 }
 
 #[derive(Clone, Debug)]
@@ -145,6 +148,8 @@ async fn serve(config: Config, lock: &DirLock, worker: WorkerConfig, version: St
         free_bytes_min: config.free_bytes_min,
         layer_bytes_max: config.layer_bytes_max,
         bucket: config.bucket.map(|options| options.open(&config.dir, placements)).transpose()?,
+        scrub: config.scrub,
+        bucket_scrub: config.bucket_scrub,
         ..StoreConfig::default()
     };
     let timelines = TimelinesConfig { dir: config.dir.clone(), store };

@@ -5,6 +5,7 @@
 //! line. `reconstruct` builds pages from their versions in the store, natively or with the redo `worker`, a stock Postgres in a
 //! sandbox. `mirror` keeps a copy of everything in the bucket, from which `recovery` fills an empty directory. `room`
 //! evicts layers and limits writes, so that no disk fills up. `meter` records what each timeline stores and writes.
+//! `scrub` reads the layers and the bucket's objects, and repairs damage.
 //! `placement` says which tenants belong here and moves them, if a cluster has several pageservers.
 //!
 //! The first core runs all of this. Other cores decode WAL, hold pages in memory, answer reads, flush and compact: see
@@ -30,6 +31,7 @@ pub mod reconstruct;
 pub mod recovery;
 pub mod room;
 mod scope;
+pub mod scrub;
 pub mod service;
 pub mod store;
 pub mod timeline;

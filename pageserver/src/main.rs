@@ -15,6 +15,7 @@ use ironpage_pageserver::daemon::{Config, Safekeepers, run};
 use ironpage_pageserver::mirror::BucketOptions;
 use ironpage_pageserver::placement::{MapOptions, StoreOptions};
 use ironpage_pageserver::worker::Places;
+use ironpage_daemon::scrub::{Pace, ScrubSettings};
 use ironpage_s3::{Addressing, Location};
 use ironpage_telemetry::traces::{self, Collector};
 use std::net::{IpAddr, SocketAddr};
@@ -128,6 +129,11 @@ struct Arguments {
     /// With more layer files than this, the least recently used ones stay only in the bucket. They also do if the disk runs low.
     #[arg(long, value_name = "MIB", requires = "bucket")]
     max_layer_mib: Option<u32>,
+    #[command(flatten)]
+    scrub: ScrubSettings,
+    /// Like --scrub-days, for the objects in the bucket. Each pass downloads all of them.
+    #[arg(long, value_name = "DAYS", default_value_t = 30)]
+    bucket_scrub_days: u16,
     /// What the disk of --dir can do, as `ironpage-bench hw` writes it.
     #[arg(long, value_name = "FILE")]
     device_model: Option<PathBuf>,
@@ -272,6 +278,8 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         map,
         layer_bytes_max: arguments.max_layer_mib.map(|mib| u64::from(mib) << 20),
         device_model: arguments.device_model,
+        scrub: arguments.scrub.pace(),
+        bucket_scrub: Pace::of_days(arguments.bucket_scrub_days, arguments.scrub.scrub_mib_per_second),
     })
     .map_err(|error| anyhow::Error::msg(exit::chain(&error)))
 }

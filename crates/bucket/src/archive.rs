@@ -111,6 +111,13 @@ impl Archive {
         self.objects.insert(piece, (object, Some(crc)));
     }
 
+    /// Like [`Archive::stored`], for a piece that may have been confirmed before.
+    pub fn replaced(&mut self, piece: WalPiece, crc: u32, now: Instant) {
+        self.stored(piece, crc, now);
+        self.done = self.start;
+        self.advance();
+    }
+
     /// Takes the result of a read, with the times when it was sent and answered. Returns whether the piece is lost.
     pub fn read_back(&mut self, piece: WalPiece, finding: Finding, times: (Instant, Instant)) -> bool {
         let is_lost = self.objects.get_mut(&piece).is_some_and(|(object, _)| object.read_back(finding, times, self.grace));
@@ -178,6 +185,14 @@ impl Archive {
             }
             !self.needs.has(piece.begin) || cover != *piece && cover.begin <= piece.begin && piece.end <= cover.end
         })
+    }
+
+    /// The objects that should be intact in the bucket, without those that wait for their upload.
+    pub fn needed(&self) -> BTreeSet<WalPiece> {
+        let there = self.objects.iter().filter(|(_, (object, _))| object.trust > Trust::Missing).map(|(piece, _)| *piece);
+        let mut needed = BTreeSet::from_iter(there.chain(self.gone.iter().copied().map(WalPiece::segment_of)));
+        self.garbage().for_each(|piece| _ = needed.remove(&piece));
+        needed
     }
 
     pub fn deleted(&mut self, piece: WalPiece) {

@@ -150,6 +150,15 @@ impl<T> UploadTracker<T> {
         self.open().filter(|(_, entry)| entry.is_current()).map(|(item, _)| item)
     }
 
+    /// The objects that the newest inventory needs, with their lengths.
+    pub fn current(&self) -> impl Iterator<Item = (Item, u64)> {
+        self.entries.iter().filter(|(_, entry)| entry.is_current()).map(|(item, entry)| (*item, entry.object.length))
+    }
+
+    pub fn is_current(&self, item: Item) -> bool {
+        self.entries.get(&item).is_some_and(Entry::is_current)
+    }
+
     pub fn is_there(&self, item: Item) -> bool {
         self.entries.get(&item).is_some_and(|entry| entry.object.is_there())
     }

@@ -29,7 +29,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Account commands", &["organisation", "member", "key", "user", "audit"]),
     ("Billing commands", &["usage", "quota", "prices", "statement"]),
     ("Security commands", &["certs", "tokens"]),
-    ("Diagnostic commands", &["doctor", "config", "s3", "layers", "explain"]),
+    ("Diagnostic commands", &["doctor", "config", "s3", "scrub", "layers", "explain"]),
     ("Other commands", &["completions", "help"]),
 ];
 

@@ -77,8 +77,8 @@ impl Report {
         match self.copies {
             // A recovery of the whole directory would also depend on the bucket's other objects, which were not checked.
             Copies::Intact => {
-                "The bucket has an intact copy of each, so nothing is lost: run `ironpage down`, overwrite each file \
-                 with the object that is named above, and run `ironpage up`"
+                "The bucket has an intact copy of each, so nothing is lost: `ironpage scrub` repairs them while the cluster runs. \
+                 Or run `ironpage down`, overwrite each file with the object that is named above, and run `ironpage up`"
                     .into()
             }
             Copies::NotIntact => format!(

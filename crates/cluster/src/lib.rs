@@ -40,6 +40,7 @@ pub mod relation;
 pub mod restart;
 pub mod restore;
 pub mod safekeeper;
+pub mod scrub;
 pub mod settings;
 pub mod status;
 pub mod tenant;

@@ -73,6 +73,7 @@ impl Call<'_> {
         self.add_branches(&mut page);
         self.add_placements(&mut page);
         let branches = self.service.branches();
+        branches.scrubs().all().for_each(|scrub| scrub.add_metrics(&mut page));
         page.set(MOVING, &[], branches.moves().branches.len() as f64);
         page.set(SPANS, &[], ironpage_telemetry::traces::dropped() as f64);
         if let Some(bucket) = branches.mirrors().status(branches).await {

@@ -19,6 +19,7 @@ mod pageservers;
 mod peers;
 mod route;
 mod safekeepers;
+mod scrub;
 mod shown;
 mod status;
 mod tenants;
@@ -111,6 +112,7 @@ impl Call<'_> {
             Endpoint::Status => self.status().await,
             Endpoint::Metrics => Ok(Exporter::answer(self.request, self.metrics()).await),
             Endpoint::Bucket => self.bucket().await,
+            Endpoint::Scrub => self.scrub().await,
             Endpoint::Moves => self.moves().await,
             Endpoint::Losses => self.losses().await,
             Endpoint::BecomeSource => self.become_source().await,

@@ -4,6 +4,7 @@
 //! only a hint, because a start checks each file anew.
 
 use super::Branches;
+use crate::layers::Condition;
 use crate::timeline::Timeline;
 use ironpage_daemon::{debug, warn};
 use ironpage_io::fs;
@@ -25,18 +26,21 @@ impl Branches {
                 let Some(offset) = list.lines().find_map(|line| line.strip_prefix(&name)) else { continue };
                 if !timeline.store().is_local(layer) {
                     timeline.store().recall_loss(*layer, offset.trim().parse().ok());
-                } else if let Err(error) = timeline.store().check_file(layer).await {
-                    warn!("timeline {}: {error}", timeline.id());
+                } else if let Ok(Some(Condition::Damaged { why, .. })) = timeline.store().examine_file(layer).await {
+                    warn!("timeline {}: {}: {why}", timeline.id(), timeline.store().layer_context().path(layer).display());
                 }
             }
         }
         self.shared.listed_damage.replace(Some(list));
     }
 
-    /// Brings the list up to date. After a failure, the next call tries again.
+    /// Has damaged files repaired, and brings the list up to date. After a failure, the next call tries again.
     pub(super) async fn list_damage(&self) {
         let has_any = self.troubles().has(Trouble::DAMAGED_LAYER) || self.troubles().has(Trouble::LOST_LAYER);
         let timelines = if has_any { self.timelines().all() } else { Vec::new() };
+        for timeline in &timelines {
+            timeline.store().damaged_layers().iter().for_each(|layer| self.scrubs().suspect(timeline, layer));
+        }
         let lines = timelines.iter().flat_map(|timeline| {
             let local = timeline.store().damaged_layers().into_iter().map(|layer| (layer, None));
             local.chain(timeline.store().lost_layers()).map(|(layer, offset)| match offset {

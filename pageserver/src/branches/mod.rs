@@ -57,6 +57,7 @@ use crate::recovery::{recover, replace_manifests};
 use crate::room::{Room, keep_room, refill};
 use crate::store::MANIFEST_NAME;
 use crate::timeline::{Keepers, Known, Timeline, Timelines, TimelinesConfig};
+use crate::scrub::Scrubs;
 use crate::worker::Worker;
 use expiry::Dates;
 use ironpage_daemon::problems::Problems;
@@ -96,6 +97,7 @@ struct Shared {
     timelines: Timelines,
     mirrors: Mirrors,
     room: Room,
+    scrubs: Scrubs,
     unrecovered: Waiting,
     tenures: Tenures,
     placing: Placing,
@@ -156,6 +158,7 @@ impl Branches {
             waits_for_clock: Cell::new(false),
             mirrors: Mirrors::new(timelines.store_config().bucket.clone(), &dir, &pool),
             room: Room::default(),
+            scrubs: Scrubs::new(timelines.store_config(), &dir),
             unrecovered,
             tenures: Tenures::default(),
             placing: Placing::default(),
@@ -239,6 +242,7 @@ impl Branches {
         drop(ironpage_io::spawn(receiver::watch_parked(self.clone())));
         drop(ironpage_io::spawn(keep_room(self.clone())));
         drop(ironpage_io::spawn(refill(self.clone())));
+        Scrubs::start(self);
     }
 
     fn start_receiver(&self, timeline: Rc<Timeline>) {
@@ -270,6 +274,10 @@ impl Branches {
 
     pub fn mirrors(&self) -> &Mirrors {
         &self.shared.mirrors
+    }
+
+    pub fn scrubs(&self) -> &Scrubs {
+        &self.shared.scrubs
     }
 
     pub fn room(&self) -> &Room {

@@ -11,6 +11,7 @@ use crate::store::{StoreConfig, StoreId};
 use ironpage_bucket::{Bucket, Bytes};
 use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_io::IoBuf;
+use ironpage_io::cores::{self, CoreId};
 use ironpage_io::sched::Class;
 use ironpage_io::sync::Notify;
 use ironpage_layout::layer::LayerRecord;
@@ -103,7 +104,7 @@ impl Access {
 impl LayerCaches {
     /// Each core begins with an equal share of the limits.
     pub fn new(config: &StoreConfig) -> Rc<LayerCaches> {
-        let [blocks, residents, files] = config.cache_limits().map(|limit| limit / ironpage_io::cores::count());
+        let [blocks, residents, files] = config.cache_limits().map(|limit| limit / cores::count());
         Rc::new(LayerCaches {
             blocks: RefCell::new(Cache::new(blocks)),
             residents: RefCell::new(Cache::new(residents)),
@@ -177,14 +178,32 @@ impl LayerContext {
         (self.store, record.sequence, record.slot.0)
     }
 
-    /// Shows in the daemon's status that a file is damaged, until the file is removed. `branches::damage` carries this over a restart.
+    /// Shows in the daemon's status that a file is damaged, until it is repaired or removed. `branches::damage` carries this over a restart.
     pub fn note_damage(&self, record: &LayerRecord) {
+        if let Some(main) = self.main {
+            let record = *record;
+            let note = move || main.here().iter().for_each(|store| store.note_damage(&record));
+            return cores::post(CoreId::FIRST, 0, note);
+        }
         if self.is_local(record) {
             self.damaged
                 .borrow_mut()
                 .entry(self.key(record))
                 .or_insert_with(|| self.caches.troubles.begin(Trouble::DAMAGED_LAYER));
         }
+    }
+
+    pub fn is_damaged(&self, record: &LayerRecord) -> bool {
+        self.damaged.borrow().contains_key(&self.key(record))
+    }
+
+    /// Notes that the file is intact.
+    pub fn end_damage(&self, record: &LayerRecord) {
+        self.damaged.borrow_mut().remove(&self.key(record));
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.get()
     }
 
     pub fn damaged_among<'a>(&self, layers: impl Iterator<Item = &'a LayerRecord>) -> Vec<LayerRecord> {

@@ -147,7 +147,8 @@ impl Section {
         (offset, length): (u64, u64),
         check: impl Fn(&[u8]) -> Result<(), LayerError>,
     ) -> Result<&[u8], StoreError> {
-        if length > 0 && self.span.get(offset, length).is_none_or(|bytes| self.span.is_fetched && check(bytes).is_err()) {
+        let is_in_doubt = self.span.is_fetched || layer.context.is_damaged(layer.record);
+        if length > 0 && self.span.get(offset, length).is_none_or(|bytes| is_in_doubt && check(bytes).is_err()) {
             let ahead = self.end.saturating_sub(offset).min(if self.span.is_fetched { REMOTE_AHEAD_BYTES } else { AHEAD_BYTES });
             let check = |bytes: &[u8]| check(bytes.get(..length as usize).unwrap_or_default());
             self.span = layer.read(self.what, (offset, ahead.max(length)), &check).await?;

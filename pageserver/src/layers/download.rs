@@ -3,16 +3,18 @@
 use super::residence::Remote;
 use super::writer::Sink;
 use super::{LayerContext, count, verify};
+use crate::store::StoreError;
 use ironpage_bucket::{Bucket, Bytes};
 use ironpage_daemon::debug;
 use ironpage_io::cores::{self, CoreId};
 use ironpage_io::sched::Class;
 use ironpage_io::time::sleep;
-use ironpage_io::{fs, spawn};
+use ironpage_io::{IoError, fs, spawn};
 use ironpage_layout::bucket::LayerName;
 use ironpage_layout::layer::LayerRecord;
 use std::cell::Cell;
 use std::error::Error;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -128,18 +130,8 @@ impl LayerContext {
             bucket.get_checked(&self.object(record), record.file_length, check).await?.ok_or("its object is missing")??;
         let Some(_change) = self.begin_change() else { return Ok(()) };
         let path = self.path(record);
-        let temporary = path.with_extension("tmp");
         // The name need not be durable: without it, the layer is remote again.
-        let write = async {
-            let mut sink = Sink::create(&temporary, 0, Class::Flush).await?;
-            sink.write(&bytes).await?;
-            sink.file.sync_data().await?;
-            fs::rename(&temporary, &path).await
-        };
-        if let Err(error) = write.await {
-            let _ = fs::remove_file(&temporary).await;
-            return Err(error.into());
-        }
+        put_in_place(&path.with_extension("tmp"), &path, &bytes).await?;
         if self.note_presence(record) {
             count(&self.counters.downloads, 1);
         } else {
@@ -147,4 +139,29 @@ impl LayerContext {
         }
         Ok(())
     }
+
+    /// Durably replaces a damaged file with these verified bytes. The caller must hold a set that has the layer.
+    pub async fn replace_file(&self, record: &LayerRecord, bytes: &[u8]) -> Result<(), StoreError> {
+        let (_change, path) = (self.begin_change().ok_or(StoreError::Closed)?, self.path(record));
+        put_in_place(&path.with_extension("repair"), &path, bytes).await?;
+        // A read may have missed the file meanwhile.
+        if matches!(self.residence.borrow().remote.get(&self.key(record)), Some(Remote::Settled { .. })) {
+            self.note_presence(record);
+        }
+        Ok(fs::sync_dir(path.parent().unwrap_or(&path)).await?)
+    }
+}
+
+async fn put_in_place(temporary: &Path, path: &Path, bytes: &[u8]) -> Result<(), IoError> {
+    let write = async {
+        let mut sink = Sink::create(temporary, 0, Class::Flush).await?;
+        sink.write(bytes).await?;
+        sink.file.sync_data().await?;
+        fs::rename(temporary, path).await
+    };
+    let written = write.await;
+    if written.is_err() {
+        let _ = fs::remove_file(temporary).await;
+    }
+    written
 }

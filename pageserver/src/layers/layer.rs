@@ -85,6 +85,18 @@ impl Layer<'_> {
 
     /// The versions of an entry within `lsns`, newest first, up to and including the newest state.
     pub async fn versions(self, entry: Entry, lsns: RangeInclusive<Lsn>) -> Result<Vec<Piece>, StoreError> {
+        match self.versions_once(entry, lsns.clone()).await {
+            Err(error) if self.may_repeat(&error) => Box::pin(self.versions_once(entry, lsns)).await,
+            read => read,
+        }
+    }
+
+    /// A read that finds damage marks the file. Its second attempt then takes the damaged part from the bucket.
+    fn may_repeat(&self, error: &StoreError) -> bool {
+        matches!(error, StoreError::Layer { .. }) && self.context.caches.bucket.is_some()
+    }
+
+    async fn versions_once(self, entry: Entry, lsns: RangeInclusive<Lsn>) -> Result<Vec<Piece>, StoreError> {
         match entry.image.filter(|_| lsns.contains(&entry.state_lsn) && needed_length(&entry, *lsns.end()) == 0) {
             Some(image) => Ok(vec![self.piece(entry.state_lsn, Content::Page(self.image(image).await?))]),
             // Every read of a page moves its whole future several times, so the larger steps are boxed.
@@ -124,6 +136,13 @@ impl Layer<'_> {
     /// The newest version up to `lsn` of each key in the range that has one, in key order. Images are not read: a `ZeroPage`
     /// stands for each.
     pub async fn scan(self, keys: &RangeInclusive<Key>, lsn: Lsn) -> Result<Vec<(Key, Piece)>, StoreError> {
+        match self.scan_once(keys, lsn).await {
+            Err(error) if self.may_repeat(&error) => self.scan_once(keys, lsn).await,
+            read => read,
+        }
+    }
+
+    async fn scan_once(self, keys: &RangeInclusive<Key>, lsn: Lsn) -> Result<Vec<(Key, Piece)>, StoreError> {
         let resident = self.resident().await?;
         let mut entries = Vec::new();
         for number in resident.fences().blocks_of(&keys.start().encode(), &keys.end().encode()) {
@@ -221,8 +240,59 @@ impl Layer<'_> {
     }
 
     /// Reads bytes of the layer, in whole blocks. If the file ends too early, the error says that it was cut short. Bytes from the
-    /// bucket may be damaged on their way, so they are fetched until `check` accepts them. Those of a file are not checked here.
+    /// bucket may be damaged on their way, so they are fetched until `check` accepts them. Those of a file are checked here only if
+    /// it is known to be damaged, because the caller checks them anyway.
     pub(super) async fn read(
+        &self,
+        what: &'static str,
+        place: (u64, u64),
+        check: &dyn Fn(&[u8]) -> Result<(), LayerError>,
+    ) -> Result<Span, StoreError> {
+        match self.read_first_copy(what, place, check).await {
+            Ok(span) if !self.context.is_damaged(self.record) => Ok(span),
+            read => Box::pin(self.check_or_fetch(read, place, check)).await,
+        }
+    }
+
+    /// Like [`Layer::read`], but always checks.
+    async fn read_checked(
+        &self,
+        what: &'static str,
+        place: (u64, u64),
+        check: &dyn Fn(&[u8]) -> Result<(), LayerError>,
+    ) -> Result<Span, StoreError> {
+        Box::pin(self.check_or_fetch(self.read_first_copy(what, place, check).await, place, check)).await
+    }
+
+    /// Takes from the bucket what the file has not given intact.
+    async fn check_or_fetch(
+        &self,
+        read: Result<Span, StoreError>,
+        (offset, length): (u64, u64),
+        check: &dyn Fn(&[u8]) -> Result<(), LayerError>,
+    ) -> Result<Span, StoreError> {
+        let check = |span: &Span| check(span.get(offset, length).unwrap_or_default());
+        let damage = match read {
+            Ok(span) if span.is_fetched => return Ok(span),
+            Ok(span) => match check(&span) {
+                Ok(()) => return Ok(span),
+                Err(error) => self.damaged(error),
+            },
+            Err(StoreError::Io(error)) if error.is_damage() => {
+                self.context.note_damage(self.record);
+                StoreError::Io(error)
+            }
+            Err(cut @ StoreError::Layer { .. }) => cut,
+            Err(other) => return Err(other),
+        };
+        let blocks = offset - offset % BLOCK_SIZE as u64..block_align_up(offset + length);
+        if self.context.caches.bucket.is_none() || blocks.end > self.record.file_length {
+            return Err(damage);
+        }
+        self.fetch(blocks, &check).await.map_err(|error| if let StoreError::LostLayer { .. } = error { damage } else { error })
+    }
+
+    async fn read_first_copy(
         &self,
         what: &'static str,
         (offset, length): (u64, u64),
@@ -303,14 +373,14 @@ impl Layer<'_> {
         // Nobody may wait for a read in the background, which can take long. Reads of the bucket share their requests anyway, and
         // must not fail one after the other.
         let mut loading = (!self.access.class.is_background()).then(|| Loading::begin(*self));
-        if self.file().await?.is_none() {
+        if !matches!(self.file().await, Ok(Some(_))) || self.context.is_damaged(self.record) {
             loading.take();
         }
         let decode = |block: &[u8]| self.record.decode_header(&self.context.timeline, block);
-        let block = self.read("layer header", (0, BLOCK_SIZE as u64), &|block| decode(block).map(drop)).await?;
+        let block = self.read_checked("layer header", (0, BLOCK_SIZE as u64), &|block| decode(block).map(drop)).await?;
         let header = decode(&block.buf).map_err(|error| self.damaged(error))?;
         let place = (header.fences, header.filter + header.filter_length() - header.fences);
-        let rest = self.read("fences and filter", place, &|bytes| Resident::decode(header, bytes).map(drop)).await?;
+        let rest = self.read_checked("fences and filter", place, &|bytes| Resident::decode(header, bytes).map(drop)).await?;
         self.make_resident(header, &rest.buf)
     }
 
@@ -329,8 +399,7 @@ impl Layer<'_> {
         count(&context.counters.index_reads, 1);
         let offset = header.index_block(number);
         let check = |block: &[u8]| IndexBlock::decode(header.salt(), offset, block).map(drop);
-        let block = self.read("index block", (offset, BLOCK_SIZE as u64), &check).await?.buf;
-        check(&block).map_err(|error| self.damaged(error))?;
+        let block = self.read_checked("index block", (offset, BLOCK_SIZE as u64), &check).await?.buf;
         let block = Rc::new(block);
         context.caches.blocks.borrow_mut().insert(key, block.clone(), BLOCK_SIZE);
         Ok(block)

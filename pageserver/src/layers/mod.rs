@@ -3,6 +3,7 @@
 //! `residence` knows which layers only the bucket has. `remote` reads parts of these, and `download` brings them back.
 
 mod cache;
+mod condition;
 mod context;
 mod cursor;
 mod download;
@@ -17,6 +18,7 @@ mod set;
 mod verify;
 mod writer;
 
+pub use condition::{Condition, examine, examine_file, examine_object};
 pub use context::{Access, CacheSizes, LayerCaches, LayerContext};
 pub use cursor::Cursor;
 pub use download::Downloads;

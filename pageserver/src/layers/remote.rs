@@ -168,7 +168,7 @@ impl Layer<'_> {
         if is_settled() && fs::exists(context.path(self.record)).await.unwrap_or(false) && is_settled() {
             context.note_presence(self.record);
         }
-        if context.is_local(self.record) {
+        if context.is_local(self.record) && !context.is_damaged(self.record) {
             return self.unreachable(bucket, "the object is missing, but the file is back".into());
         }
         context.note_loss(bucket, self.record, None)
@@ -208,7 +208,10 @@ impl LayerContext {
     /// Shows in the daemon's status that an object has `damage` at an offset, or else that it is missing.
     fn note_loss(&self, bucket: &Bucket, record: &LayerRecord, damage: Option<(u64, LayerError)>) -> StoreError {
         let (offset, error) = damage.unzip();
-        self.lost.borrow_mut().insert(self.key(record), (offset, self.caches.troubles.begin(Trouble::LOST_LAYER)));
+        // For a layer with a file, the scrub reports on both copies.
+        if !self.is_local(record) {
+            self.lost.borrow_mut().insert(self.key(record), (offset, self.caches.troubles.begin(Trouble::LOST_LAYER)));
+        }
         let state = error.map_or("missing".into(), |error| format!("damaged ({error})"));
         let url = bucket.error("read", &self.object(record), Failure::NotFound).url;
         StoreError::LostLayer { path: self.path(record), url, state }
@@ -233,6 +236,11 @@ impl LayerContext {
                 Err(error) => warn!("{object} was missing or damaged, and cannot be checked again: {error}"),
             }
         }));
+    }
+
+    /// Notes that the whole object is intact.
+    pub fn end_loss(&self, record: &LayerRecord) {
+        self.lost.borrow_mut().remove(&self.key(record));
     }
 
     /// Ends the trouble of an object that was missing, or damaged within `range`.

@@ -56,6 +56,7 @@ impl LayerContext {
     /// Notes that the directory lacks the file.
     pub fn note_absence(&self, record: &LayerRecord) {
         self.residence.borrow_mut().remote.entry(self.key(record)).or_insert(Remote::Settled { reads: 0 });
+        self.end_damage(record);
     }
 
     /// Notes that the directory has the file again. Returns false if the store has removed the layer meanwhile.

@@ -135,12 +135,7 @@ impl Mirror {
 
     async fn read_back(&self, item: Item, length: u64) -> Result<(), MirrorError> {
         let _permit = if let Item::Layer(..) = item { Some(self.shared.layers.take().await) } else { None };
-        let is_intact = async |bytes: Bytes| match item {
-            Item::Layer(_, name) => verify(&bytes, name).await.is_ok(),
-            Item::Manifest(id, _) => Manifest::decode(&bytes).is_ok_and(|manifest| manifest.timeline.timeline == id),
-            _ => Inventory::decode(&bytes).is_ok_and(|inventory| Some(inventory.version) == item.version()),
-        };
-        let (sent, finding) = (now(), self.examine(item, length, is_intact).await?);
+        let (sent, finding) = (now(), self.examine(item, length, async |bytes| is_intact(item, &bytes).await).await?);
         if self.tracker.borrow_mut().read_back(item, finding, (sent, now())) {
             self.report(item, finding).await;
         }
@@ -171,8 +166,17 @@ impl Mirror {
         self.note_loss(1);
     }
 
-    fn note_loss(&self, objects: usize) {
+    pub fn note_loss(&self, objects: usize) {
         self.shared.lost.update(|lost| lost + objects as u64);
         self.wake.notify_all();
+    }
+}
+
+/// For the objects of the upload tracker.
+pub(super) async fn is_intact(item: Item, bytes: &Bytes) -> bool {
+    match item {
+        Item::Layer(_, name) => verify(bytes, name).await.is_ok(),
+        Item::Manifest(id, _) => Manifest::decode(bytes).is_ok_and(|manifest| manifest.timeline.timeline == id),
+        _ => Inventory::decode(bytes).is_ok_and(|inventory| Some(inventory.version) == item.version()),
     }
 }

@@ -1,13 +1,13 @@
 //! Keeps the bundles of a tenant's clean stops in the bucket, so that they move with the tenant.
 //!
-//! A bundle is not read back, and nothing waits for its confirmation: an endpoint verifies it, and has a copy of its own.
+//! Only the scrub reads a bundle back, and nothing waits for its confirmation: an endpoint verifies it, and has a copy of its own.
 
 use super::MirrorError;
 use super::problems::Task;
 use super::tenant::Mirror;
 use crate::branches::Branches;
 use crate::metadata::BranchState;
-use ironpage_bucket::bundle::Part;
+use ironpage_bucket::bundle::{Bundle, Part};
 use ironpage_bucket::{Bytes, Put};
 use ironpage_io::sync::Notify;
 use std::cell::{Cell, RefCell};
@@ -36,6 +36,10 @@ impl Bundles {
             self.lengths.replace(lengths.clone());
             self.note_change();
         }
+    }
+
+    pub fn newest(&self) -> Vec<Bundle> {
+        Bundle::newest(&self.lengths.borrow())
     }
 
     pub fn is_empty(&self) -> bool {

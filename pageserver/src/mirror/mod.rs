@@ -4,7 +4,7 @@
 //! metadata. `publish` uploads layers, manifests and inventories, and `wal` the WAL. `audit` finds out what the bucket really has,
 //! `deletion` removes what nobody needs there, and `trim` does so at the safekeepers. One `heartbeat` for all tenants checks that
 //! the cluster still owns the bucket. `bundles` uploads what clean stops have kept, and `handover` ends the mirror of a tenant
-//! that moves. docs/internals/bucket-design.md explains the whole.
+//! that moves. `scrub` reads confirmed objects again. docs/internals/bucket-design.md explains the whole.
 
 pub(crate) mod attachment;
 mod audit;
@@ -19,6 +19,7 @@ mod heartbeat;
 mod problems;
 mod publish;
 pub(crate) mod registers;
+mod scrub;
 mod status;
 mod tenant;
 mod trim;

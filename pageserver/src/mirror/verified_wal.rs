@@ -2,6 +2,7 @@
 
 use crate::receiver::{Origin, WalSource};
 use crate::timeline::{Timeline, TimelineError};
+use ironpage_bucket::Bytes;
 use ironpage_daemon::cli::Address;
 use ironpage_io::{cores, yield_now};
 use ironpage_layout::Lsn;
@@ -30,6 +31,21 @@ pub async fn read(
     let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
     let read = async move || Ok(read_here(origin.into(), &safekeepers, piece, head).await?.map(|bytes| (crc32c(&bytes), bytes)));
     cores::on_helper(read).await
+}
+
+/// What is wrong with the bytes of an archived piece. A record whose other part nobody has any more cannot be checked.
+pub async fn damage_of(timeline: &Timeline, safekeepers: Vec<Address>, piece: WalPiece, bytes: Bytes) -> Result<Option<String>, TimelineError> {
+    let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
+    let piece = WalPiece { end: piece.end.min(head), ..piece };
+    let examine = async move || {
+        let origin = Rc::new(origin);
+        match check(&origin, piece, &bytes[..piece.length() as usize], || WalSource::of(origin.clone(), &safekeepers, head)).await {
+            Ok(()) | Err(Refusal::Unread(TimelineError::WalGone { .. })) => Ok(None),
+            Err(Refusal::Unread(error)) => Err(error),
+            Err(Refusal::Damaged(why)) => Ok(Some(why)),
+        }
+    };
+    cores::on_helper(examine).await
 }
 
 /// `head` is the end of committed WAL.
@@ -97,7 +113,7 @@ async fn lead_in(mut wal: WalSource<'_>, start: Lsn, segment: Lsn) -> Result<Opt
     loop {
         let from = Lsn(segment.0.saturating_sub(length)).max(start);
         let mut bytes = match wal.read_range(from..segment).await {
-            Err(_) if wal.is_trimmed() => return Ok(None),
+            Err(error) if wal.is_trimmed() || matches!(error, TimelineError::WalGone { .. }) => return Ok(None),
             read => read.map_err(Refusal::Unread)?,
         };
         if let Some(end) = if from == start { Some(start) } else { first_record_end(from, &bytes)? } {

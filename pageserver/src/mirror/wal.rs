@@ -95,6 +95,11 @@ impl Wal {
         self.timelines.borrow_mut().get_mut(&id).map(|archived| look(&mut archived.archive))
     }
 
+    /// See [`Archive::needed`].
+    pub fn needed(&self) -> Vec<(TimelineId, WalPiece)> {
+        self.timelines.borrow().iter().flat_map(|(id, it)| it.archive.needed().into_iter().map(|piece| (*id, piece))).collect()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.timelines.borrow().is_empty()
     }
@@ -160,7 +165,7 @@ impl Mirror {
     }
 
     /// The timeline, if the safekeepers have WAL of it that may be needed. Heirs need that of a deleted one until an inventory has them.
-    fn written(&self, branches: &Branches, id: TimelineId) -> Option<Rc<Timeline>> {
+    pub fn written(&self, branches: &Branches, id: TimelineId) -> Option<Rc<Timeline>> {
         let (state, archives) = (branches.state(), self.wal.timelines.borrow());
         let (branch, archived) = (state.branch(self.tenant, id)?, archives.get(&id)?);
         let is_needed =
@@ -325,7 +330,7 @@ impl Mirror {
     }
 
     /// An object with other content is put aside first, for an operator to look at.
-    async fn upload_wal(&self, item: Item, bytes: Bytes, how: Put) -> Result<(), MirrorError> {
+    pub async fn upload_wal(&self, item: Item, bytes: Bytes, how: Put) -> Result<(), MirrorError> {
         let key = item.key(self.tenant);
         if how == Put::Replace {
             self.may_delete().await?;

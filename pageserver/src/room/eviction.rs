@@ -28,8 +28,6 @@ pub struct Census {
 /// Files are evicted in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Candidate {
-    /// The bucket's copy replaces a damaged file at once.
-    is_intact: bool,
     last_used: u64,
     /// Of the files that nobody has used since the start, history goes first.
     is_current: bool,
@@ -51,17 +49,15 @@ impl Census {
         let (mut census, mut seen) = (Census::default(), 0);
         for timeline in branches.timelines().all() {
             let (store, set) = (timeline.store(), timeline.store().layers());
-            let damaged = store.damaged_layers();
             for layer in set.all() {
                 if store.is_local(layer) {
                     census.local_bytes += layer.file_length;
                     let candidate = Candidate {
-                        is_intact: !damaged.contains(layer),
                         last_used: store.last_used(layer),
                         is_current: layer.tier().is_some(),
                         bytes: layer.file_length,
                     };
-                    let is_confirmed = branches.mirrors().is_confirmed(&timeline, layer);
+                    let is_confirmed = may_go(branches, &timeline, layer);
                     census.confirmed.extend(is_confirmed.then_some((candidate, census.sets.len(), *layer)));
                 }
                 seen += 1;
@@ -80,14 +76,15 @@ impl Census {
 
     /// Returns the bytes that it has freed.
     pub async fn evict(mut self, branches: &Branches, demand: Demand) -> u64 {
-        let is_needless = demand.spare_bytes >= demand.download_bytes as i64;
-        self.confirmed.retain(|(candidate, ..)| !is_needless || !candidate.is_intact);
+        if demand.spare_bytes >= demand.download_bytes as i64 {
+            return 0;
+        }
         self.confirmed.sort_unstable_by_key(|(candidate, ..)| *candidate);
         let (count, mut freed) = (victims(self.confirmed.iter().map(|(candidate, ..)| *candidate), demand), 0);
         for (candidate, set, layer) in &self.confirmed[..count] {
             let timeline = &self.sets[*set].0;
             // The store may have lost the object since the census.
-            if branches.mirrors().is_confirmed(timeline, layer) {
+            if may_go(branches, timeline, layer) {
                 match timeline.store().evict(layer).await {
                     Ok(()) => freed += candidate.bytes,
                     Err(error) => debug!("timeline {}: a layer is not evicted: {error}", timeline.id()),
@@ -99,12 +96,17 @@ impl Census {
     }
 }
 
+/// A damaged file stays for the scrub, because its object may have other damage by now.
+fn may_go(branches: &Branches, timeline: &Timeline, layer: &LayerRecord) -> bool {
+    branches.mirrors().is_confirmed(timeline, layer) && !timeline.store().layer_context().is_damaged(layer)
+}
+
 /// How many of the first files go.
 fn victims(sorted: impl Iterator<Item = Candidate>, demand: Demand) -> usize {
     let (mut spare_bytes, mut needed) = (demand.spare_bytes, 0);
     for (count, file) in (1..).zip(sorted) {
         let is_cold = file.last_used == 0 || file.last_used + COLD_ROUNDS <= demand.round;
-        if spare_bytes < 0 || !file.is_intact {
+        if spare_bytes < 0 {
             needed = count;
         } else if spare_bytes >= demand.download_bytes as i64 || !is_cold {
             break;
@@ -121,24 +123,19 @@ fn victims(sorted: impl Iterator<Item = Candidate>, demand: Demand) -> usize {
 mod tests {
     use super::*;
 
-    fn evicted(spare_bytes: i64, download_bytes: u64, is_intact: bool) -> usize {
-        let file = |last_used| Candidate { is_intact: is_intact || last_used > 0, last_used, is_current: true, bytes: 10 };
+    fn evicted(spare_bytes: i64, download_bytes: u64) -> usize {
+        let file = |last_used| Candidate { last_used, is_current: true, bytes: 10 };
         victims([0, 20, 90, 99].map(file).into_iter(), Demand { spare_bytes, download_bytes, round: 100 })
     }
 
     #[test]
     fn evicts_just_enough_to_get_below_the_watermark() {
-        assert_eq!([0, -1, -10, -21, -500].map(|spare_bytes| evicted(spare_bytes, 0, true)), [0, 1, 1, 3, 4]);
+        assert_eq!([0, -1, -10, -21, -500].map(|spare_bytes| evicted(spare_bytes, 0)), [0, 1, 1, 3, 4]);
     }
 
     #[test]
     fn a_download_displaces_only_cold_files_and_only_if_that_makes_enough_room() {
-        assert_eq!([5, 15, 25, 26].map(|download_bytes| evicted(5, download_bytes, true)), [0, 1, 2, 0]);
-        assert_eq!(evicted(-5, 30, true), 1);
-    }
-
-    #[test]
-    fn a_damaged_file_goes_although_there_is_room() {
-        assert_eq!(evicted(500, 0, false), 1);
+        assert_eq!([5, 15, 25, 26].map(|download_bytes| evicted(5, download_bytes)), [0, 1, 2, 0]);
+        assert_eq!(evicted(-5, 30), 1);
     }
 }

@@ -122,7 +122,7 @@ impl Watch<'_> {
         let (bytes_max, download_bytes) = (branches.timelines().store_config().layer_bytes_max, downloads.refused_bytes());
         let is_tight = bytes_max.is_some() || spare_bytes < download_bytes as i64 || branches.room().limit.borrow().is_some();
         let mut freed = 0;
-        if is_tight || self.rounds.is_multiple_of(CENSUS_ROUNDS) || branches.troubles().has(Trouble::DAMAGED_LAYER) {
+        if is_tight || self.rounds.is_multiple_of(CENSUS_ROUNDS) {
             let census = Census::take(branches).await;
             spare_bytes = bytes_max.map_or(spare_bytes, |max| spare_bytes.min(max as i64 - census.local_bytes as i64));
             let evictable_bytes = census.evictable_bytes();

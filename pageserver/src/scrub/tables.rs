@@ -4,7 +4,6 @@ mod catalogs;
 mod list;
 mod lost;
 
-use crate::branches::Branches;
 use crate::timeline::Timeline;
 use catalogs::{Catalogs, Relations};
 use ironpage_bucket::Bytes;
@@ -24,8 +23,7 @@ const RELATIONS_PER_TURN: usize = 256;
 /// Returns at most 20 entries like `table public.orders of database shop`, with the newest names on the timeline. `bytes` is the
 /// damaged file, if any of it can be read. Without its index, every relation in the range of keys is named. The list is empty if
 /// all keys that still count are intact.
-pub(super) async fn concerned(
-    _branches: &Branches,
+pub async fn concerned(
     timeline: &Rc<Timeline>,
     record: &LayerRecord,
     bytes: Option<&Bytes>,

@@ -4,6 +4,7 @@ use crate::layers::CacheSizes;
 use crate::meter::Meter;
 use crate::mirror::BucketConfig;
 use ironpage_daemon::problems::Problems;
+use ironpage_daemon::scrub::Pace;
 use std::time::Duration;
 
 /// Limits of one store, or of all that share them. They apply to all cores together.
@@ -37,6 +38,9 @@ pub struct StoreConfig {
     pub bucket: Option<BucketConfig>,
     /// The sequence of the first layer of a new store.
     pub first_sequence: u64,
+    /// For the scrubs of the disk and of the bucket.
+    pub scrub: Pace,
+    pub bucket_scrub: Pace,
 }
 
 /// What a store's parts on other cores need of its configuration.
@@ -87,6 +91,8 @@ impl Default for StoreConfig {
             meter: Meter::default(),
             bucket: None,
             first_sequence: 1,
+            scrub: Pace::default(),
+            bucket_scrub: Pace::default(),
         }
     }
 }

@@ -1,9 +1,8 @@
 //! Which of a store's layers are on the disk, and which only in the bucket.
 
 use super::{Store, StoreError};
-use crate::layers::{LayerContext, bytes_of, verify};
-use ironpage_io::fs;
-use ironpage_layout::bucket::LayerName;
+use crate::layers::{Condition, LayerContext, bytes_of, examine_file, is_same_file};
+use ironpage_io::IoError;
 use ironpage_layout::layer::LayerRecord;
 use std::rc::Rc;
 
@@ -55,24 +54,59 @@ impl Store {
         self.inner.context().fetch_back(layer).await
     }
 
-    /// Verifies a layer's whole local file, if there is one. Damage counts as if a read had found it.
-    pub async fn check_file(&self, layer: &LayerRecord) -> Result<(), StoreError> {
-        let (context, path) = (self.inner.context(), self.inner.context().path(layer));
-        if !context.is_local(layer) {
-            return Ok(());
+    /// False once the timeline is being deleted, or leaves this pageserver.
+    pub fn is_open(&self) -> bool {
+        !self.inner.context().is_closed()
+    }
+
+    /// Takes the report of a read on another core.
+    pub(crate) fn note_damage(&self, layer: &LayerRecord) {
+        if self.layers().all().any(|other| is_same_file(other, layer)) {
+            self.inner.context().note_damage(layer);
         }
-        let checked = verify(&fs::read(&path).await?.into(), LayerName::of(layer)).await;
-        checked.inspect_err(|_| context.note_damage(layer)).map_err(|source| StoreError::Layer { path, source })
+    }
+
+    /// Verifies a layer's whole file. Damage counts as if a read had found it. `None` if the disk need not have the file. The caller
+    /// must hold a set that has the layer.
+    pub async fn examine_file(&self, layer: &LayerRecord) -> Result<Option<Condition>, IoError> {
+        let context = self.inner.context();
+        let condition = examine_file(&context.path(layer), layer).await;
+        if !context.is_local(layer) || !self.is_open() {
+            return Ok(None);
+        }
+        match condition {
+            // An operator may have put another file in its place.
+            Ok(Condition::Intact(_)) if context.is_damaged(layer) => self.end_damage(layer).await,
+            Ok(Condition::Intact(_)) | Err(_) => {}
+            Ok(_) => context.note_damage(layer),
+        }
+        condition.map(Some)
+    }
+
+    /// See [`LayerContext::replace_file`].
+    pub async fn replace_file(&self, layer: &LayerRecord, bytes: &[u8]) -> Result<(), StoreError> {
+        self.inner.context().replace_file(layer, bytes).await?;
+        self.end_damage(layer).await;
+        Ok(())
+    }
+
+    async fn end_damage(&self, layer: &LayerRecord) {
+        self.close_file(*layer).await;
+        self.inner.context().end_damage(layer);
+    }
+
+    /// A removed file keeps its space, and its damage, for as long as any core has it open.
+    async fn close_file(&self, layer: LayerRecord) {
+        self.inner.context().close_file(&layer);
+        self.tell_parts(move |part| part.inner.context().close_file(&layer));
+        self.wait_for_parts().await;
     }
 
     /// Removes the file of a layer whose object is confirmed. The caller must hold a set that has the layer.
     pub async fn evict(&self, layer: &LayerRecord) -> Result<(), StoreError> {
         assert!(self.inner.config.bucket.is_some(), "without a bucket, the file is the only copy");
         self.inner.context().evict(layer).await?;
-        // The file keeps its space for as long as any core has it open.
-        let layer = *layer;
-        self.tell_parts(move |part| part.inner.context().close_file(&layer));
-        self.wait_for_parts().await;
+        self.close_file(*layer).await;
         Ok(())
     }
 }

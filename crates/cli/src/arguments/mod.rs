@@ -23,6 +23,7 @@ pub mod project;
 pub mod restore;
 pub mod s3;
 pub mod safekeeper;
+pub mod scrub;
 mod size;
 pub mod tenant;
 pub mod time;
@@ -238,6 +239,8 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Check all layers, objects in the bucket and WAL now, and repair damage from good copies; exit with 1 if some remains
+    Scrub(scrub::Request),
     /// Show how the pageserver answers a read
     Explain {
         #[command(subcommand)]
@@ -379,7 +382,7 @@ impl Command {
             Self::Accounts(Audit(_)) | Self::Metering(Usage(_) | Statement(_)) => false,
             Self::Status { .. } | Self::Doctor | Self::Config { .. } | Self::Layers { .. } | Self::Explain { .. } => false,
             Self::Lsn { .. } | Self::Timestamp { .. } | Self::Verify { .. } | Self::Psql { .. } | Self::Connstr { .. } => false,
-            Self::Completions { .. } | Self::Keep { .. } => false,
+            Self::Completions { .. } | Self::Keep { .. } | Self::Scrub(_) => false,
         }
     }
 

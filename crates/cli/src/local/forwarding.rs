@@ -12,6 +12,7 @@ pub fn is_forwarded(command: &Command) -> bool {
     match command {
         Command::Status { .. } | Command::Branch { .. } | Command::Tenant { .. } | Command::Connstr { .. } => true,
         Command::Layers { .. }
+        | Command::Scrub(_)
         | Command::Explain { .. }
         | Command::Lsn { .. }
         | Command::Timestamp { .. }

@@ -20,6 +20,7 @@ mod remains;
 mod restore;
 mod s3;
 mod safekeeper;
+mod scrub;
 mod status;
 mod tenant;
 mod tokens;
@@ -107,6 +108,10 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::from(1));
             }
         }
+        Command::Scrub(_) if arguments.tenant.is_some() => {
+            return Err(error::Error::Usage("a scrub checks all tenants: leave out --tenant".into()).into());
+        }
+        Command::Scrub(request) => scrub::run(&Cluster::open(dir)?, request)?,
         Command::Doctor => return Ok(doctor::doctor(dir)?),
         Command::S3 { subcommand } => s3::run(subcommand)?,
         Command::Safekeeper { subcommand } => safekeeper::run(dir, subcommand)?,

@@ -73,7 +73,17 @@ pub fn restore(dir: &Path, request: &Request, show: impl FnOnce(&Report) -> Resu
     // A copy of a running cluster is always some seconds behind, and nothing is lost.
     let is_drill =
         request.to.is_some() && !request.allow_lag && report.lags() && bucket::run_until(&signals, still_runs(request))?;
-    started.and_then(|()| report.verdict(if is_drill { Lag::Allowed } else { request.lag() }))
+    let verified = if request.to.is_some() { verify(&cluster, &signals) } else { Ok(()) };
+    started.and_then(|()| report.verdict(if is_drill { Lag::Allowed } else { request.lag() })).and(verified)
+}
+
+/// A restore reads only what its start needs, so it would miss damage in all other objects.
+fn verify(cluster: &Cluster, signals: &Signals) -> Result<()> {
+    progress::line("the cluster runs; checking all objects of the copy");
+    let all = crate::scrub::run(cluster, || Ok(signals.check()?))?;
+    crate::scrub::in_words(&all).iter().for_each(|line| progress::line(line));
+    let advice = "If the old cluster still runs, `ironpage scrub` there may repair the original";
+    crate::scrub::verdict(&all).map_err(|error| Error::Refused(format!("in the restored cluster, {error}. {advice}")))
 }
 
 async fn still_runs(request: &Request) -> Result<bool> {

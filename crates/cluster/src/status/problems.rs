@@ -269,16 +269,11 @@ fn of_reported(daemon: &Daemon, trouble: &Trouble) -> Problem {
              find the branches that need it with `pg_dumpall`, and delete only those on which that fails, after saving what can be read"
         ),
         Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
-        Trouble::DAMAGED_LAYER if daemon.is_elsewhere() => {
-            "Reads, ingest and compactions that need the damaged part fail, and its log names the file. The bucket replaces it within \
-             seconds, if it has confirmed its copy. If this problem stays, run `ironpage tenant move TENANT`. In any case, check its disk"
-                .into()
-        }
         Trouble::DAMAGED_LAYER => format!(
-            "Reads, ingest and compactions that need the damaged part fail: `ironpage layers BRANCH --check --tenant TENANT` and \
-             {log} name the file. A bucket on other disks replaces it within seconds, if it has confirmed its copy. If this problem \
-             stays, that command says what to do. Do not just remove the file. In any case, check the disk of {dir}"
+            "Reads use the bucket's copy, which replaces the file within seconds if it is intact. Otherwise they fail, and \
+             `ironpage scrub --status` names the file and the tables. Do not just remove the file. In any case, check the disk of {dir}"
         ),
+        Trouble::UNREPAIRED => "`ironpage scrub --status` names the files, and says what to do".into(),
         what if what.starts_with("disk fails") => format!("Check the disk of {dir}; the log is {log}{}", if_broken(daemon)),
         _ => format!("Its log is {log}"),
     };

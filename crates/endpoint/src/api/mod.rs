@@ -11,9 +11,11 @@ pub use ironpage_storage_api::{
 
 use crate::error::{Error, Result};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, TenantId, TimelineId};
+use ironpage_storage_client::ScrubRequest;
 use ironpage_storage_api::catalog::Catalog;
 use ironpage_storage_api::moves::{Losses, Moves};
 use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, Pageservers, Rebalance, Rebuilt};
+use ironpage_storage_api::scrub::Reports;
 use ironpage_storage_api::usage::Readings;
 use ironpage_storage_api::{
     AddSafekeepers, Branches, Failure, NewTenant, PatchBranch, PatchTenant, PointInTime, Reset, ResetBranch, Tenants, bucket,
@@ -113,6 +115,11 @@ impl Api {
     /// How much the bucket has. `None` if the pageserver has no bucket.
     pub fn bucket(&self) -> Result<Option<bucket::Status>> {
         found(self.ask(Method::Get, "/v1/bucket", None))
+    }
+
+    /// The scrubs of all pageservers.
+    pub fn scrub(&self, request: ScrubRequest) -> Result<Reports> {
+        self.ask(if request == ScrubRequest::Begin { Method::Post } else { Method::Get }, "/v1/scrub", None)
     }
 
     /// What has yet to move to other safekeepers. `None` from an earlier release.

@@ -1,0 +1,119 @@
+//! Reads the objects of all tenants again, and replaces a damaged one from the disk, from memory or from the safekeepers.
+//!
+//! An object without a good copy keeps its confirmation. Otherwise its tenant would get no further confirmed inventory, and the
+//! safekeepers could never trim again.
+
+mod bundles;
+mod tracked;
+mod wal;
+
+use super::tenant::Mirror;
+use super::{MirrorError, Mirrors};
+use crate::branches::Branches;
+use crate::layers::Condition;
+use ironpage_bucket::bundle::Bundle;
+use ironpage_daemon::scrub::{Outcome, Walk};
+use ironpage_io::time::timeout;
+use ironpage_layout::bucket::{Item, Name};
+use std::time::Duration;
+
+/// A new mirror gets this long to claim its tenant and to list the objects.
+const START_WAIT: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy)]
+enum Subject {
+    Item(Item),
+    Bundle(Bundle),
+}
+
+impl Mirrors {
+    pub async fn offer_objects(&self, branches: &Branches, walk: &Walk<'_>) {
+        walk.expect(async { self.all().iter().map(|it| it.tracker.borrow().bytes() + it.wal.bytes()).sum() }).await;
+        let unrecovered = branches.unrecovered();
+        for tenant in unrecovered {
+            walk.skip(Name::prefix_of(tenant.id), format!("tenant '{}' is not checked, because it is not recovered", tenant.name));
+        }
+        let mut tenants = Vec::from_iter(branches.state().tenants().map(|tenant| tenant.id));
+        tenants.sort();
+        for tenant in tenants.into_iter().filter(|tenant| walk.wants(&Name::prefix_of(*tenant))) {
+            let Some(mirror) = self.started(branches, tenant).filter(|mirror| mirror.is_here(branches)) else { continue };
+            if let Err(why) = mirror.offer_objects(branches, walk).await
+                && mirror.is_here(branches)
+            {
+                walk.skip(Name::prefix_of(tenant), format!("the objects of {} cannot be checked: {why}", mirror.problems.subject));
+            }
+        }
+    }
+}
+
+impl Mirror {
+    fn is_here(&self, branches: &Branches) -> bool {
+        branches.state().tenant(self.tenant).is_some() && !branches.is_elsewhere(self.tenant)
+    }
+
+    /// Ends at the first failure of the store, because each takes long.
+    async fn offer_objects(&self, branches: &Branches, walk: &Walk<'_>) -> Result<(), String> {
+        let is_ready = || self.tracker.borrow().current().next().is_some();
+        let _ = timeout(START_WAIT.saturating_sub(self.started.elapsed()), self.wait_until(is_ready)).await;
+        if !is_ready() {
+            return Err(branches.mirrors().holdup(self.tenant).unwrap_or("its first upload has not begun".into()));
+        }
+        for (key, subject, length) in self.subjects() {
+            let mut failure = None;
+            let check = async {
+                self.scrub(branches, subject, length).await.unwrap_or_else(|error| {
+                    let message = format!("{}: {key} cannot be checked: {error}", self.problems.subject);
+                    failure = (!matches!(error, MirrorError::Wal(_) | MirrorError::Io(_))).then(|| error.to_string());
+                    if self.is_here(branches) { Outcome::Unchecked(message) } else { Outcome::NotNeeded }
+                })
+            };
+            walk.check(key.clone(), length, check).await;
+            failure.map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    /// With their keys and lengths, in the order of the keys.
+    fn subjects(&self) -> Vec<(String, Subject, u64)> {
+        let (tracker, wal) = (self.tracker.borrow(), self.wal.needed());
+        let items = tracker.current().chain(wal.into_iter().map(|(id, piece)| (Item::Wal(id, piece), piece.length())));
+        let bundle = |it: Bundle| Some((it.parts().next()?.key(self.tenant), Subject::Bundle(it), it.length));
+        let mut all = Vec::from_iter(items.map(|(item, length)| (item.key(self.tenant), Subject::Item(item), length)));
+        all.extend(self.bundles.newest().into_iter().filter_map(bundle));
+        all.sort_by(|one, other| one.0.cmp(&other.0));
+        all
+    }
+
+    async fn scrub(&self, branches: &Branches, subject: Subject, length: u64) -> Result<Outcome, MirrorError> {
+        self.may_write()?;
+        let outcome = match subject {
+            Subject::Item(Item::Wal(id, piece)) => Box::pin(self.scrub_wal(branches, id, piece)).await?,
+            Subject::Item(Item::Layer(id, name)) => Box::pin(self.scrub_layer(branches, id, name)).await?,
+            Subject::Item(item) => Box::pin(self.scrub_manifest(item, length)).await?,
+            Subject::Bundle(bundle) => Box::pin(self.scrub_bundle(branches, bundle)).await?,
+        };
+        // The tenant's next owner may have deleted the object.
+        if matches!(outcome, Outcome::Damaged { .. }) && matches!(self.confirm_generation().await, Err(MirrorError::Superseded)) {
+            return Err(MirrorError::Superseded);
+        }
+        Ok(outcome)
+    }
+
+    fn url_of(&self, key: &str) -> String {
+        format!("{}/{key}", self.bucket().url().trim_end_matches('/'))
+    }
+}
+
+/// `None` for an intact object.
+fn fault_of(condition: &Condition) -> Option<String> {
+    match condition {
+        Condition::Intact(_) => None,
+        Condition::Damaged { why, .. } => Some(format!("damaged ({why})")),
+        Condition::Missing => Some("missing".into()),
+    }
+}
+
+/// Damage that costs no table its pages.
+fn damaged(message: String) -> Outcome {
+    Outcome::Damaged { message, tables: Vec::new() }
+}

@@ -1,0 +1,75 @@
+//! Scrubs archived WAL. It is compared with the safekeepers' WAL while they have that, and later checked by its records' CRCs.
+
+use super::{damaged, fault_of};
+use crate::branches::Branches;
+use crate::layers::{Condition, examine};
+use crate::metadata::BranchKind;
+use crate::mirror::tenant::Mirror;
+use crate::mirror::{MirrorError, verified_wal};
+use crate::scrub::branch_in_words;
+use ironpage_bucket::{Bytes, Put};
+use ironpage_daemon::scrub::Outcome;
+use ironpage_io::time::now;
+use ironpage_layout::TimelineId;
+use ironpage_layout::bucket::{Item, WalPiece};
+use std::cell::Cell;
+
+impl Mirror {
+    pub(super) async fn scrub_wal(&self, branches: &Branches, id: TimelineId, piece: WalPiece) -> Result<Outcome, MirrorError> {
+        let (timeline, branch) = (branches.timelines().get(self.tenant, id), branches.state().branch(self.tenant, id).cloned());
+        let Some((timeline, branch)) = timeline.zip(branch) else { return Ok(Outcome::NotNeeded) };
+        let (item, start, head) = (Item::Wal(id, piece), timeline.record().start_lsn, timeline.committed_lsn());
+        let (key, is_written) = (item.key(self.tenant), self.written(branches, id).is_some());
+        let subject = format!("{}: {}", branch_in_words(branches, &timeline), self.url_of(&key));
+        if piece.end > head && is_written {
+            return Ok(Outcome::Unchecked(format!("{subject} cannot be checked before a safekeeper has told the end of the WAL")));
+        }
+        // A restore ends at the first gap.
+        if piece.begin.max(start) >= head {
+            return Ok(Outcome::NotNeeded);
+        }
+        let members = if branch.kind == BranchKind::Archive { Vec::new() } else { self.shared.pool.of(&branch) };
+        let copy = if is_written { verified_wal::read(&timeline, members.clone(), piece).await } else { Ok(None) };
+        // Safekeepers may differ in the bytes before a timeline's start.
+        let (own, failure) = (start.since(piece.begin) as usize.., Cell::new(None));
+        let check = async |bytes: Bytes| match &copy {
+            Ok(Some((_, good))) if bytes.get(own.clone()) == good.get(own.clone()) => Ok(()),
+            Ok(Some(_)) => Err("it differs from the safekeepers' WAL".into()),
+            _ => {
+                let damage = verified_wal::damage_of(&timeline, members.clone(), piece, bytes).await;
+                damage.map_err(|error| failure.set(Some(error))).ok().flatten().map_or(Ok(()), Err)
+            }
+        };
+        let object = examine(self.bucket(), &key, piece.length(), check).await?;
+        failure.take().map_or(Ok(()), Err)?;
+        let Some(fault) = fault_of(&object) else { return Ok(Outcome::Intact) };
+        if self.wal.with(id, |archive| archive.needed().contains(&piece)) != Some(true) {
+            return Ok(Outcome::NotNeeded);
+        }
+        let obstacle = match copy {
+            Ok(Some((crc, good))) => match self.replace_wal(item, good.into(), &object).await {
+                Ok(()) => {
+                    self.wal.with(id, |archive| archive.replaced(piece, crc, now()));
+                    self.note_loss(1);
+                    return Ok(Outcome::Repaired(format!("{subject} was {fault}, and is replaced with the safekeepers' WAL")));
+                }
+                Err(error) => format!("The safekeepers have this WAL, but its upload fails: {error}"),
+            },
+            Ok(None) => format!(
+                "The safekeepers no longer have this WAL. All tables are complete, but new branches and point-in-time restores \
+                 may fail between {} and a little after {}. Put the object back from a copy, or wait until it leaves the retention period",
+                piece.begin, piece.end
+            ),
+            Err(error) => format!("The safekeepers give no good copy: {error}"),
+        };
+        Ok(damaged(format!("{subject} is {fault}. {obstacle}")))
+    }
+
+    async fn replace_wal(&self, item: Item, good: Bytes, old: &Condition) -> Result<(), MirrorError> {
+        if let Condition::Damaged { bytes: Some(_), .. } = old {
+            return self.upload_wal(item, good, Put::Replace).await;
+        }
+        self.may_delete().await?;
+        Ok(self.bucket().put(&item.key(self.tenant), good, Put::Replace).await?)
+    }
+}
