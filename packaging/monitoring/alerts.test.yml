@@ -269,6 +269,43 @@ tests:
         exp_samples: []
       - {expr: *IronpageBucketBehind, eval_time: 11m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
 
+  - name: IronpageDataDamaged
+    interval: 1m
+    input_series:
+      - {series: 'ironpage_scrub_damaged_files{instance="bad"}', values: 1x90}
+      - {series: 'ironpage_scrub_damaged_files{instance="good"}', values: 1 1 0x90}
+    promql_expr_test:
+      - expr: &IronpageDataDamaged 'count by (instance) (ALERTS{alertname="IronpageDataDamaged", alertstate="firing"})'
+        eval_time: 4m
+        exp_samples: []
+      - {expr: *IronpageDataDamaged, eval_time: 6m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
+
+  - name: IronpageDataRepaired
+    interval: 1m
+    input_series:
+      - {series: 'ironpage_scrub_repairs_total{instance="bad"}', values: 0 0 1x90}
+      - {series: 'ironpage_scrub_repairs_total{instance="good"}', values: 5x90}
+    promql_expr_test:
+      - expr: &IronpageDataRepaired 'count by (instance) (ALERTS{alertname="IronpageDataRepaired", alertstate="firing"})'
+        eval_time: 1m
+        exp_samples: []
+      - {expr: *IronpageDataRepaired, eval_time: 4m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
+
+  - name: IronpageScrubOverdue
+    interval: 1m
+    input_series:
+      - {series: 'ironpage_scrub_age_seconds{instance="bad"}', values: 300x90}
+      - {series: 'ironpage_scrub_period_seconds{instance="bad"}', values: 100x90}
+      - {series: 'ironpage_scrub_age_seconds{instance="good"}', values: 150x90}
+      - {series: 'ironpage_scrub_period_seconds{instance="good"}', values: 100x90}
+      - {series: 'ironpage_scrub_age_seconds{instance="off"}', values: 300x90}
+      - {series: 'ironpage_scrub_period_seconds{instance="off"}', values: 0x90}
+    promql_expr_test:
+      - expr: &IronpageScrubOverdue 'count by (instance) (ALERTS{alertname="IronpageScrubOverdue", alertstate="firing"})'
+        eval_time: 59m
+        exp_samples: []
+      - {expr: *IronpageScrubOverdue, eval_time: 61m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
+
   - name: IronpageBucketLosesObjects
     interval: 1m
     input_series:

@@ -189,6 +189,29 @@ groups:
           summary: "The bucket of {{ $labels.instance }} lost objects that it had acknowledged."
           action: "Keep the disks of all daemons. Find what deletes objects, such as a lifecycle rule, or move to another store."
 
+      - alert: IronpageDataDamaged
+        expr: ironpage_scrub_damaged_files > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The scrub of {{ $labels.instance }} has found damage ({{ $labels.area }}) that it cannot repair."
+          action: "Delete nothing. `ironpage scrub --status` names the files and the tables, and says what to do."
+
+      - alert: IronpageDataRepaired
+        expr: increase(ironpage_scrub_repairs_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The scrub of {{ $labels.instance }} has repaired damage ({{ $labels.area }})."
+          action: "Nothing is lost. Check that disk or store, and run `ironpage scrub` to find more."
+
+      - alert: IronpageScrubOverdue
+        expr: ironpage_scrub_age_seconds > 2 * (ironpage_scrub_period_seconds > 0) or ironpage_scrub_unchecked > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The scrub of {{ $labels.instance }} has not checked all data ({{ $labels.area }}) in time."
+          action: "`ironpage scrub --status` shows what it waits for. If a pass is only slow, raise scrub_mib_per_second."
+
       - alert: IronpageCertificateExpires
         expr: ironpage_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

@@ -11,6 +11,7 @@ use crate::timeline::TimelinesConfig;
 use crate::worker::{Places, Programs, Worker, WorkerConfig, WorkerError};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::{DirLock, LockError};
+use ironpage_daemon::scrub::Pace;
 use ironpage_daemon::{error, http, info, watchdog};
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::Listener;
@@ -20,7 +21,6 @@ use ironpage_layout::NodeId;
 use ironpage_layout::metadata::JOURNAL_FILE;
 use ironpage_telemetry::notice::{self, Notice};
 use std::collections::BTreeSet;
-use ironpage_daemon::scrub::Pace;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

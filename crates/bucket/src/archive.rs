@@ -111,9 +111,9 @@ impl Archive {
         self.objects.insert(piece, (object, Some(crc)));
     }
 
-    /// Like [`Archive::stored`], for a piece that may have been confirmed before.
-    pub fn replaced(&mut self, piece: WalPiece, crc: u32, now: Instant) {
-        self.stored(piece, crc, now);
+    /// Takes back the confirmation of a damaged piece, so that the safekeepers keep its WAL.
+    pub fn distrust(&mut self, piece: WalPiece, now: Instant) {
+        self.objects.entry(piece).and_modify(|(object, _)| object.set(Trust::Damaged, now));
         self.done = self.start;
         self.advance();
     }
@@ -193,6 +193,13 @@ impl Archive {
         let mut needed = BTreeSet::from_iter(there.chain(self.gone.iter().copied().map(WalPiece::segment_of)));
         self.garbage().for_each(|piece| _ = needed.remove(&piece));
         needed
+    }
+
+    /// The needed segments without any object, although a later one has some. For a timeline that has no uploads any more.
+    pub fn gaps(&self) -> impl Iterator<Item = WalPiece> {
+        let last = self.objects.keys().next_back().map_or(Lsn::INVALID, |piece| piece.begin.segment_start());
+        let before = self.open_segments().take_while(move |segment| *segment < last);
+        before.filter(|segment| self.of_segment(*segment).next().is_none()).map(WalPiece::segment_of)
     }
 
     pub fn deleted(&mut self, piece: WalPiece) {

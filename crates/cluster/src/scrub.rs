@@ -25,7 +25,8 @@ pub fn reports(cluster: &Cluster) -> Result<Reports> {
 pub fn run(cluster: &Cluster, check_signals: impl Fn() -> Result<()>) -> Result<Reports> {
     refuse_if_stopped(cluster)?;
     let (began, first) = (Instant::now(), ask(cluster, ScrubRequest::Begin));
-    let (mut open, mut done) = (Vec::from_iter(first.scrubs.into_iter().map(|it| (it, began))), Reports { scrubs: Vec::new(), ..first });
+    let (mut open, mut done) =
+        (Vec::from_iter(first.scrubs.into_iter().map(|it| (it, began))), Reports { scrubs: Vec::new(), ..first });
     let mut told = began;
     while !open.is_empty() {
         std::thread::sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX));
@@ -47,7 +48,9 @@ pub fn run(cluster: &Cluster, check_signals: impl Fn() -> Result<()>) -> Result<
             false
         });
         if told.elapsed() >= PROGRESS_EVERY && !open.is_empty() {
-            let part = |(it, _): &(Report, Instant)| Some(format!("{} {} {}", daemon_of(it), it.area.name(), so_far(it.running.as_ref()?)));
+            let part = |(it, _): &(Report, Instant)| {
+                Some(format!("{} {} {}", daemon_of(it), it.area.name(), so_far(it.running.as_ref()?)))
+            };
             progress::line(&format!("checking: {}", Vec::from_iter(open.iter().filter_map(part)).join(", ")));
             told = Instant::now();
         }
@@ -96,7 +99,9 @@ pub fn verdict(all: &Reports) -> Result<()> {
 fn refuse_if_stopped(cluster: &Cluster) -> Result<()> {
     match daemons::any_runs(cluster) {
         true => Ok(()),
-        false => Err(Error::Refused("the cluster is not running: `ironpage up` starts it, and `ironpage layers --check` works without".into())),
+        false => Err(Error::Refused(
+            "the cluster is not running: `ironpage up` starts it, and `ironpage layers --check` works without".into(),
+        )),
     }
 }
 

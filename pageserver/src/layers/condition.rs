@@ -14,7 +14,10 @@ const READ_BYTES: u64 = 1 << 20;
 pub enum Condition {
     Intact(Bytes),
     /// It has no bytes if it cannot be read.
-    Damaged { why: String, bytes: Option<Bytes> },
+    Damaged {
+        why: String,
+        bytes: Option<Bytes>,
+    },
     Missing,
 }
 
@@ -52,7 +55,12 @@ async fn read_up_to(path: &Path, length: u64) -> Result<Vec<u8>, IoError> {
     Ok(bytes)
 }
 
-pub async fn examine_object(bucket: &Bucket, key: &str, name: LayerName, length: u64) -> Result<Condition, ironpage_bucket::Error> {
+pub async fn examine_object(
+    bucket: &Bucket,
+    key: &str,
+    name: LayerName,
+    length: u64,
+) -> Result<Condition, ironpage_bucket::Error> {
     examine(bucket, key, length, async |bytes| check_layer(&bytes, name, length).await).await
 }
 
@@ -63,7 +71,12 @@ pub async fn examine(
     length: u64,
     check: impl AsyncFn(Bytes) -> Result<(), String>,
 ) -> Result<Condition, ironpage_bucket::Error> {
-    let check = async |bytes: Bytes| match async { check_length(&bytes, length)?; check(bytes.clone()).await }.await {
+    let check = async |bytes: Bytes| match async {
+        check_length(&bytes, length)?;
+        check(bytes.clone()).await
+    }
+    .await
+    {
         Ok(()) => Ok(Condition::Intact(bytes)),
         Err(why) => Err(Condition::Damaged { why, bytes: Some(bytes) }),
     };

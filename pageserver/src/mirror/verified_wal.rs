@@ -34,12 +34,18 @@ pub async fn read(
 }
 
 /// What is wrong with the bytes of an archived piece. A record whose other part nobody has any more cannot be checked.
-pub async fn damage_of(timeline: &Timeline, safekeepers: Vec<Address>, piece: WalPiece, bytes: Bytes) -> Result<Option<String>, TimelineError> {
+pub async fn damage_of(
+    timeline: &Timeline,
+    safekeepers: Vec<Address>,
+    piece: WalPiece,
+    bytes: Bytes,
+) -> Result<Option<String>, TimelineError> {
     let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
     let piece = WalPiece { end: piece.end.min(head), ..piece };
     let examine = async move || {
         let origin = Rc::new(origin);
-        match check(&origin, piece, &bytes[..piece.length() as usize], || WalSource::of(origin.clone(), &safekeepers, head)).await {
+        match check(&origin, piece, &bytes[..piece.length() as usize], || WalSource::of(origin.clone(), &safekeepers, head)).await
+        {
             Ok(()) | Err(Refusal::Unread(TimelineError::WalGone { .. })) => Ok(None),
             Err(Refusal::Unread(error)) => Err(error),
             Err(Refusal::Damaged(why)) => Ok(Some(why)),

@@ -95,11 +95,6 @@ impl Wal {
         self.timelines.borrow_mut().get_mut(&id).map(|archived| look(&mut archived.archive))
     }
 
-    /// See [`Archive::needed`].
-    pub fn needed(&self) -> Vec<(TimelineId, WalPiece)> {
-        self.timelines.borrow().iter().flat_map(|(id, it)| it.archive.needed().into_iter().map(|piece| (*id, piece))).collect()
-    }
-
     pub fn is_empty(&self) -> bool {
         self.timelines.borrow().is_empty()
     }

@@ -96,9 +96,8 @@ impl Census {
     }
 }
 
-/// A damaged file stays for the scrub, because its object may have other damage by now.
 fn may_go(branches: &Branches, timeline: &Timeline, layer: &LayerRecord) -> bool {
-    branches.mirrors().is_confirmed(timeline, layer) && !timeline.store().layer_context().is_damaged(layer)
+    branches.mirrors().is_confirmed(timeline, layer) && !branches.scrubs().doubts(timeline, layer)
 }
 
 /// How many of the first files go.

@@ -55,6 +55,7 @@ async fn check(branches: &Branches, timeline: &Rc<Timeline>, layer: &LayerRecord
         None => None,
     };
     let is_final = !matches!(copy, Some((Ok(Condition::Intact(_)) | Err(_), _)));
+    branches.scrubs().bucket.iter().filter(|_| is_final).for_each(|scrub| scrub.suspect(key.clone()));
     let obstacle = match copy {
         Some((Ok(Condition::Intact(good)), _)) => match store.replace_file(layer, &good).await {
             Ok(()) => return Some(Outcome::Repaired(format!("{file} was {why}, and is replaced with the bucket's copy"))),

@@ -8,6 +8,7 @@ use crate::store::StoreConfig;
 use crate::timeline::Timeline;
 use ironpage_daemon::scrub::Scrub;
 use ironpage_io::spawn;
+use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_storage_api::scrub::Area;
 use std::path::Path;
@@ -38,6 +39,12 @@ impl Scrubs {
 
     pub fn all(&self) -> impl Iterator<Item = &Scrub> {
         std::iter::once(&self.layers).chain(&self.bucket)
+    }
+
+    /// Whether a copy of the layer is damaged, or may be. The other one must stay then.
+    pub fn doubts(&self, timeline: &Timeline, layer: &LayerRecord) -> bool {
+        let key = || Item::layer(timeline.id(), layer).key(timeline.tenant());
+        timeline.store().layer_context().is_damaged(layer) || self.bucket.as_ref().is_some_and(|scrub| scrub.doubts(key))
     }
 
     /// Has a file repaired in which a read has found damage.

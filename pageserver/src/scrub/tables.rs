@@ -23,11 +23,7 @@ const RELATIONS_PER_TURN: usize = 256;
 /// Returns at most 20 entries like `table public.orders of database shop`, with the newest names on the timeline. `bytes` is the
 /// damaged file, if any of it can be read. Without its index, every relation in the range of keys is named. The list is empty if
 /// all keys that still count are intact.
-pub async fn concerned(
-    timeline: &Rc<Timeline>,
-    record: &LayerRecord,
-    bytes: Option<&Bytes>,
-) -> Vec<String> {
+pub async fn concerned(timeline: &Rc<Timeline>, record: &LayerRecord, bytes: Option<&Bytes>) -> Vec<String> {
     let (owner, record, bytes) = (timeline.record().clone(), *record, bytes.cloned().unwrap_or_default());
     let lost = cores::on_helper(async move || {
         let mut lost = Lost::default();

@@ -24,9 +24,11 @@ impl Store {
         bytes_of(self.layers().all().filter(|layer| !self.is_local(layer)))
     }
 
-    /// Whether this store or one of its bases has layers that only the bucket has.
+    /// Whether this store or one of its bases has layers that only the bucket has intact.
     pub fn may_need_bucket(&self) -> bool {
-        self.with_bases().any(|store| store.inner.context().has_remote_layers())
+        self.with_bases().any(|store| {
+            store.inner.context().has_remote_layers() || store.bucket_config().is_some() && !store.damaged_layers().is_empty()
+        })
     }
 
     /// The round of eviction in which the layer's file was last used. 0 if that was before the start.

@@ -109,7 +109,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             }
         }
         Command::Scrub(_) if arguments.tenant.is_some() => {
-            return Err(error::Error::Usage("a scrub checks all tenants: leave out --tenant".into()).into());
+            return Err(error::Error::Refused("a scrub checks all tenants: leave out --tenant".into()).into());
         }
         Command::Scrub(request) => scrub::run(&Cluster::open(dir)?, request)?,
         Command::Doctor => return Ok(doctor::doctor(dir)?),

@@ -80,7 +80,8 @@ pub fn restore(dir: &Path, request: &Request, show: impl FnOnce(&Report) -> Resu
 /// A restore reads only what its start needs, so it would miss damage in all other objects.
 fn verify(cluster: &Cluster, signals: &Signals) -> Result<()> {
     progress::line("the cluster runs; checking all objects of the copy");
-    let all = crate::scrub::run(cluster, || Ok(signals.check()?))?;
+    let all =
+        crate::scrub::run(cluster, || signals.take().map_or(Ok(()), |_| Err(ironpage_endpoint::Error::Interrupted.into())))?;
     crate::scrub::in_words(&all).iter().for_each(|line| progress::line(line));
     let advice = "If the old cluster still runs, `ironpage scrub` there may repair the original";
     crate::scrub::verdict(&all).map_err(|error| Error::Refused(format!("in the restored cluster, {error}. {advice}")))

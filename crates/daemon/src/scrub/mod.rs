@@ -108,6 +108,7 @@ pub struct Scrub {
     suspected: Notify,
     /// One file is checked at a time.
     turn: Permits,
+    checking: RefCell<Option<String>>,
     problems: Problems,
     problem: RefCell<Option<Ongoing>>,
     bytes: Cell<u64>,
@@ -130,6 +131,7 @@ impl Scrub {
             suspects: RefCell::default(),
             suspected: Notify::new(),
             turn: Permits::new(1),
+            checking: RefCell::default(),
             problems,
             problem: RefCell::default(),
             bytes: Cell::new(0),
@@ -158,6 +160,16 @@ impl Scrub {
         if !self.saved.borrow().findings.contains_key(&name) && suspects.len() < FINDINGS_MAX && suspects.insert(name) {
             self.suspected.notify_all();
         }
+    }
+
+    /// Whether the file is damaged, or may turn out to be in a moment. Its other copies must stay then.
+    pub fn doubts(&self, name: impl FnOnce() -> String) -> bool {
+        let (saved, suspects, checking) = (self.saved.borrow(), self.suspects.borrow(), self.checking.borrow());
+        if saved.findings.is_empty() && suspects.is_empty() && checking.is_none() {
+            return !self.is_loaded.get();
+        }
+        let name = name();
+        saved.findings.contains_key(&name) || suspects.contains(&name) || *checking == Some(name)
     }
 
     pub async fn report(&self, node: NodeId) -> Report {

@@ -74,7 +74,9 @@ impl<'a> Walk<'a> {
             return;
         }
         let (scrub, turn) = (self.scrub, self.scrub.turn.take().await);
+        scrub.checking.replace(Some(name.clone()));
         let (begun, outcome) = (now(), Box::pin(check).await);
+        scrub.checking.take();
         let is_counted = !matches!(outcome, Outcome::NotNeeded | Outcome::Unchecked(_));
         let bytes = if is_counted { bytes } else { 0 };
         scrub.bytes.update(|sum| sum + bytes);

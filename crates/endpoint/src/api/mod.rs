@@ -11,7 +11,6 @@ pub use ironpage_storage_api::{
 
 use crate::error::{Error, Result};
 use ironpage_layout::{BlockNumber, Fork, Lsn, RelTag, TenantId, TimelineId};
-use ironpage_storage_client::ScrubRequest;
 use ironpage_storage_api::catalog::Catalog;
 use ironpage_storage_api::moves::{Losses, Moves};
 use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, Pageservers, Rebalance, Rebuilt};
@@ -21,6 +20,7 @@ use ironpage_storage_api::{
     AddSafekeepers, Branches, Failure, NewTenant, PatchBranch, PatchTenant, PointInTime, Reset, ResetBranch, Tenants, bucket,
 };
 use ironpage_storage_client::Peer;
+use ironpage_storage_client::ScrubRequest;
 use ironpage_storage_client::http::Http;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

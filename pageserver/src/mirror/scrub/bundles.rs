@@ -14,7 +14,8 @@ use ironpage_layout::crc::{crc32c, crc32c_append};
 
 impl Mirror {
     pub(super) async fn scrub_bundle(&self, branches: &Branches, bundle: Bundle) -> Result<Outcome, MirrorError> {
-        let object = async |part: Part| Ok(examine(self.bucket(), &part.key(self.tenant), part.length(), async |_| Ok(())).await?);
+        let object =
+            async |part: Part| Ok(examine(self.bucket(), &part.key(self.tenant), part.length(), async |_| Ok(())).await?);
         // The first bytes may have been damaged on their way.
         if fault(bundle, object).await?.is_none() {
             return Ok(Outcome::Intact);
@@ -48,7 +49,10 @@ async fn read(stored: &Stored, part: Part) -> Result<Bytes, MirrorError> {
     Ok(stored.read(part.range()).await?.to_vec().into())
 }
 
-async fn fault(bundle: Bundle, read: impl AsyncFn(Part) -> Result<Condition, MirrorError>) -> Result<Option<String>, MirrorError> {
+async fn fault(
+    bundle: Bundle,
+    read: impl AsyncFn(Part) -> Result<Condition, MirrorError>,
+) -> Result<Option<String>, MirrorError> {
     let mut crc = crc32c(&[]);
     for part in bundle.parts() {
         match read(part).await? {

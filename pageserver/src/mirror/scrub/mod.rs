@@ -12,6 +12,7 @@ use super::{MirrorError, Mirrors};
 use crate::branches::Branches;
 use crate::layers::Condition;
 use ironpage_bucket::bundle::Bundle;
+use ironpage_bucket::{Error, Failure};
 use ironpage_daemon::scrub::{Outcome, Walk};
 use ironpage_io::time::timeout;
 use ironpage_layout::bucket::{Item, Name};
@@ -31,7 +32,10 @@ impl Mirrors {
         walk.expect(async { self.all().iter().map(|it| it.tracker.borrow().bytes() + it.wal.bytes()).sum() }).await;
         let unrecovered = branches.unrecovered();
         for tenant in unrecovered {
-            walk.skip(Name::prefix_of(tenant.id), format!("tenant '{}' is not checked, because it is not recovered", tenant.name));
+            walk.skip(
+                Name::prefix_of(tenant.id),
+                format!("tenant '{}' is not checked, because it is not recovered", tenant.name),
+            );
         }
         let mut tenants = Vec::from_iter(branches.state().tenants().map(|tenant| tenant.id));
         tenants.sort();
@@ -40,7 +44,10 @@ impl Mirrors {
             if let Err(why) = mirror.offer_objects(branches, walk).await
                 && mirror.is_here(branches)
             {
-                walk.skip(Name::prefix_of(tenant), format!("the objects of {} cannot be checked: {why}", mirror.problems.subject));
+                walk.skip(
+                    Name::prefix_of(tenant),
+                    format!("the objects of {} cannot be checked: {why}", mirror.problems.subject),
+                );
             }
         }
     }
@@ -58,25 +65,36 @@ impl Mirror {
         if !is_ready() {
             return Err(branches.mirrors().holdup(self.tenant).unwrap_or("its first upload has not begun".into()));
         }
-        for (key, subject, length) in self.subjects() {
+        for (key, subject, length) in self.subjects(branches) {
             let mut failure = None;
             let check = async {
                 self.scrub(branches, subject, length).await.unwrap_or_else(|error| {
                     let message = format!("{}: {key} cannot be checked: {error}", self.problems.subject);
-                    failure = (!matches!(error, MirrorError::Wal(_) | MirrorError::Io(_))).then(|| error.to_string());
+                    failure = Some(error);
                     if self.is_here(branches) { Outcome::Unchecked(message) } else { Outcome::NotNeeded }
                 })
             };
             walk.check(key.clone(), length, check).await;
-            failure.map_or(Ok(()), Err)?;
+            match failure {
+                None | Some(MirrorError::Wal(_) | MirrorError::Io(_)) => {}
+                // The store may refuse single objects, such as those in an archive storage class.
+                Some(MirrorError::Bucket(Error { failure: Failure::Refused(_), .. }))
+                    if self.bucket().list(&key).await.is_ok() => {}
+                Some(error) => return Err(error.to_string()),
+            }
         }
+        // Objects that wait for an upload have no findings of their own. This name comes after all keys.
+        let holdup = async { branches.mirrors().holdup(self.tenant).filter(|_| self.is_failing() && self.is_here(branches)) };
+        let incomplete = |why| Outcome::Unchecked(format!("the bucket may lack objects, because uploads fail: {why}"));
+        walk.check(Name::prefix_of(self.tenant) + "~", 0, async { holdup.await.map_or(Outcome::NotNeeded, incomplete) }).await;
         Ok(())
     }
 
     /// With their keys and lengths, in the order of the keys.
-    fn subjects(&self) -> Vec<(String, Subject, u64)> {
-        let (tracker, wal) = (self.tracker.borrow(), self.wal.needed());
-        let items = tracker.current().chain(wal.into_iter().map(|(id, piece)| (Item::Wal(id, piece), piece.length())));
+    fn subjects(&self, branches: &Branches) -> Vec<(String, Subject, u64)> {
+        let (tracker, state) = (self.tracker.borrow(), branches.state());
+        let wal = state.branches_of(self.tenant).flat_map(|it| self.needed_wal(it).into_iter().map(|piece| (it.timeline, piece)));
+        let items = tracker.current().chain(wal.map(|(id, piece)| (Item::Wal(id, piece), piece.length())));
         let bundle = |it: Bundle| Some((it.parts().next()?.key(self.tenant), Subject::Bundle(it), it.length));
         let mut all = Vec::from_iter(items.map(|(item, length)| (item.key(self.tenant), Subject::Item(item), length)));
         all.extend(self.bundles.newest().into_iter().filter_map(bundle));

@@ -39,6 +39,8 @@ impl Mirror {
             _ if !is_needed() => return Ok(Outcome::NotNeeded),
             // It waits for its upload, which the status follows.
             Some(Condition::Intact(_)) if !was_there && matches!(object, Condition::Missing) => return Ok(Outcome::NotNeeded),
+            // It was uploaded and evicted meanwhile.
+            None if !was_there && self.tracker.borrow().is_there(item) => return Ok(Outcome::NotNeeded),
             Some(Condition::Intact(_)) if store.is_local(layer) => {
                 let uploaded = self.upload_again(item, sent, || self.tracker.borrow().is_there(item) || !is_needed()).await;
                 let again = examine_object(self.bucket(), &key, name, layer.file_length).await;
@@ -46,7 +48,9 @@ impl Mirror {
                 return Ok(match obstacle {
                     None => Outcome::Repaired(format!("{subject} was {fault}, and is replaced with the pageserver's file")),
                     Some(_) if !is_needed() => Outcome::NotNeeded,
-                    Some(why) => damaged(format!("{subject} is {fault}. The pageserver's file is intact, but its upload fails: {why}")),
+                    Some(why) => {
+                        damaged(format!("{subject} is {fault}. The pageserver's file is intact, but its upload fails: {why}"))
+                    }
                 });
             }
             Some(Condition::Damaged { .. }) => "The pageserver's file is damaged too",

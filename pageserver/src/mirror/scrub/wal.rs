@@ -3,18 +3,27 @@
 use super::{damaged, fault_of};
 use crate::branches::Branches;
 use crate::layers::{Condition, examine};
-use crate::metadata::BranchKind;
+use crate::metadata::{BranchKind, BranchRecord};
 use crate::mirror::tenant::Mirror;
 use crate::mirror::{MirrorError, verified_wal};
 use crate::scrub::branch_in_words;
+use ironpage_bucket::archive::Archive;
 use ironpage_bucket::{Bytes, Put};
 use ironpage_daemon::scrub::Outcome;
 use ironpage_io::time::now;
 use ironpage_layout::TimelineId;
 use ironpage_layout::bucket::{Item, WalPiece};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 impl Mirror {
+    pub(super) fn needed_wal(&self, branch: &BranchRecord) -> BTreeSet<WalPiece> {
+        let needed = |archive: &mut Archive| {
+            archive.needed().into_iter().chain(archive.gaps().take_while(|_| branch.kind == BranchKind::Archive)).collect()
+        };
+        self.wal.with(branch.timeline, needed).unwrap_or_default()
+    }
+
     pub(super) async fn scrub_wal(&self, branches: &Branches, id: TimelineId, piece: WalPiece) -> Result<Outcome, MirrorError> {
         let (timeline, branch) = (branches.timelines().get(self.tenant, id), branches.state().branch(self.tenant, id).cloned());
         let Some((timeline, branch)) = timeline.zip(branch) else { return Ok(Outcome::NotNeeded) };
@@ -22,7 +31,9 @@ impl Mirror {
         let (key, is_written) = (item.key(self.tenant), self.written(branches, id).is_some());
         let subject = format!("{}: {}", branch_in_words(branches, &timeline), self.url_of(&key));
         if piece.end > head && is_written {
-            return Ok(Outcome::Unchecked(format!("{subject} cannot be checked before a safekeeper has told the end of the WAL")));
+            return Ok(Outcome::Unchecked(format!(
+                "{subject} cannot be checked before a safekeeper has told the end of the WAL"
+            )));
         }
         // A restore ends at the first gap.
         if piece.begin.max(start) >= head {
@@ -43,13 +54,16 @@ impl Mirror {
         let object = examine(self.bucket(), &key, piece.length(), check).await?;
         failure.take().map_or(Ok(()), Err)?;
         let Some(fault) = fault_of(&object) else { return Ok(Outcome::Intact) };
-        if self.wal.with(id, |archive| archive.needed().contains(&piece)) != Some(true) {
+        if !self.needed_wal(&branch).contains(&piece) {
             return Ok(Outcome::NotNeeded);
+        }
+        if let Ok(Some(_)) = copy {
+            self.wal.with(id, |archive| archive.distrust(piece, now()));
         }
         let obstacle = match copy {
             Ok(Some((crc, good))) => match self.replace_wal(item, good.into(), &object).await {
                 Ok(()) => {
-                    self.wal.with(id, |archive| archive.replaced(piece, crc, now()));
+                    self.wal.with(id, |archive| archive.stored(piece, crc, now()));
                     self.note_loss(1);
                     return Ok(Outcome::Repaired(format!("{subject} was {fault}, and is replaced with the safekeepers' WAL")));
                 }

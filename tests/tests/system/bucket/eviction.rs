@@ -7,7 +7,6 @@ use ironpage_tests::s3::{Fault, Server, Verb};
 use ironpage_tests::{Cluster, Outcome, skip, wait_until};
 use serde_json::Value;
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -104,25 +103,6 @@ fn a_small_disk_holds_more_data_than_its_size_and_keeps_all_history() {
     assert!(!ask(&cluster, "/v1/status")["notices"].to_string().contains("given up early"));
     drop(pageserver);
     cluster.must(&["down"]);
-}
-
-#[test]
-fn a_damaged_layer_file_is_replaced_from_the_bucket() {
-    let server = Server::start();
-    let cluster = up_on(&server, "damaged-layer", Duration::ZERO);
-    let (query, files) = ("select count(*), sum(hashtext(prosrc)) from pg_proc", layer_files(&cluster));
-    let expected = cluster.sql(query);
-    cluster.must(&["endpoint", "stop", "main"]);
-    for file in files.iter().filter_map(|file| fs::OpenOptions::new().write(true).open(file).ok()) {
-        file.write_all_at(&vec![0xA5; file.metadata().unwrap().len() as usize - 4096], 4096).unwrap();
-    }
-    // Each attempt may find another damaged file.
-    wait_until("the endpoint starts", LONG, || cluster.ironpage(&["endpoint", "start", "main"]).status.success());
-    wait_until("the query works", LONG, || cluster.try_sql(query).is_ok_and(|rows| rows == expected));
-    wait_until("the files are back", LONG, || {
-        cluster.sql(query) == expected && cluster.pageserver_counter("store_downloads") > 0
-    });
-    wait_until("no problem is left", LONG, || cluster.ironpage(&["status", "--check"]).status.success());
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod local_loss;
 mod recovery;
 mod restore;
 mod room;
+mod scrub;
 mod setup;
 mod stop_warnings;
 mod stores;
