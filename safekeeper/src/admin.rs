@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::registers::Registers;
 use crate::registry::Registry;
-use crate::{copy, home, orders, prefix, status};
+use crate::{copy, home, orders, prefix, scrub, status};
 use ironpage_auth::{Denied, Rights, Scope};
 use ironpage_daemon::frames::{Accepted, FrameError, FrameWriter};
 use ironpage_layout::wire::Kind;
@@ -14,6 +14,7 @@ use ironpage_layout::wire::admin::{
 };
 use ironpage_layout::wire::member::{MemberRequest, Order};
 use ironpage_layout::wire::register::{Operation, RegisterRequest};
+use ironpage_layout::wire::scrub::ScrubRequest;
 use ironpage_layout::wire::witness::WitnessRequest;
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
 use std::convert::Infallible;
@@ -96,6 +97,7 @@ pub async fn serve(
                 let status = status::collect(registry, Status::decode(frame.payload)?).await?;
                 writer.send(Kind::StatusReply, id, Term(0), |out| status.encode(out)).await?;
             }
+            Kind::ScrubRequest => report_scrub(registry, ScrubRequest::decode(frame.payload)?, &writer, id).await?,
             other => return Err(Error::NotAllowed { what: format!("a frame of kind {other:?}") }),
         }
     }
@@ -109,7 +111,7 @@ fn check(rights: &Rights, kind: Kind, payload: &[u8]) -> std::result::Result<(),
     };
     match kind {
         Kind::TimelineCreate => rights.check("creating this timeline", is_own),
-        Kind::TimelineDelete | Kind::Status => rights.check("administration", |_| false),
+        Kind::TimelineDelete | Kind::Status | Kind::ScrubRequest => rights.check("administration", |_| false),
         _ => rights.check_daemon("the requests of daemons"),
     }
 }
@@ -168,4 +170,14 @@ async fn trim(registry: &Rc<Registry>, request: TimelineTrim, writer: &FrameWrit
             Ok(writer.send_error(id, Term(0), &remote).await?)
         }
     }
+}
+
+async fn report_scrub(registry: &Registry, request: ScrubRequest, writer: &FrameWriter, id: u64) -> Result<()> {
+    let scrub = scrub::schedule();
+    if request == ScrubRequest::Begin {
+        scrub.order().await;
+    }
+    let report = scrub.report(registry.context.node).await;
+    let json = serde_json::json!(report).to_string();
+    Ok(writer.send(Kind::ScrubReply, id, Term(0), |out| out.extend_from_slice(json.as_bytes())).await?)
 }

@@ -126,6 +126,17 @@ impl Error {
         matches!(self, Error::NotFound { .. } | Error::Deleted { .. } | Error::NotCopied { .. })
     }
 
+    /// Whether a file that should be here is wrong, unreadable, too short or missing.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Error::DamagedControl { .. } | Error::DamagedWal { .. } => true,
+            Error::Io(error) | Error::Stopped { error, .. } => {
+                error.is_damage() || error.is_not_found() || matches!(error, IoError::UnexpectedEof { .. })
+            }
+            _ => false,
+        }
+    }
+
     /// The `Error` frame for the client, or `None` if the connection itself has failed.
     pub fn to_remote(&self) -> Option<RemoteError> {
         let code = match self {

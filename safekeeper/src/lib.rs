@@ -6,7 +6,7 @@
 //! finds out with the peers what is committed when there is no leader. `registers` say which pageserver owns a tenant. Each
 //! timeline lives on one core, its `home`, so nothing is locked. `status` and `metrics` add up what the cores report. `orders` move a timeline
 //! to other members: a newcomer makes a `copy`, and a former member keeps only a `tombstone`. `peers` has their addresses.
-//! `identity` finds out with the peers whether the disk is an outdated copy.
+//! `identity` finds out with the peers whether the disk is an outdated copy. `scrub` finds damaged WAL, and repairs it.
 
 pub mod admin;
 pub mod agreement;
@@ -30,6 +30,7 @@ pub mod readers;
 pub mod recovery;
 pub mod registers;
 pub mod registry;
+pub mod scrub;
 pub mod server;
 pub mod status;
 pub mod timeline;
@@ -44,6 +45,7 @@ use crate::peers::Peers;
 use crate::registry::{Id, Registry};
 use ironpage_daemon::cli::Address;
 use ironpage_daemon::lock::DirLock;
+use ironpage_daemon::scrub::Pace;
 use ironpage_daemon::{http, info, warn, watchdog};
 use ironpage_io::fs::{self, Durability};
 use ironpage_io::futures::{First, race};
@@ -71,6 +73,7 @@ pub struct Config {
     pub device_model: Option<PathBuf>,
     /// Number of cores, 1 or more. Nothing on disk depends on it.
     pub cores: usize,
+    pub scrub: Pace,
 }
 
 /// Serves until SIGTERM or SIGINT.
@@ -108,6 +111,7 @@ pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result
     fs::create_durable_dir(&config.dir).await?;
     let registry = start_cores(&config, durability(&config.dir).await).await?;
     let identity = Identity::begin(&config.dir, registry.context.clone()).await?;
+    scrub::prepare(&registry, config.scrub);
     let finished = home::visit_all(async |registry| registry.finish_deletions().await).await;
     finished.into_iter().collect::<Result<()>>()?;
     let timelines: Arc<[Id]> = registry.list().await?.into();
@@ -122,12 +126,14 @@ pub async fn serve<T>(config: Config, shutdown: impl Future<Output = std::result
     }
     info!("safekeeper {} with {} timelines in {}, cores: {}", config.node, timelines.len(), config.dir.display(), config.cores);
     info!("listening on {}", listener.name());
+    let scrubbing = spawn(scrub::run(registry.clone()));
     let server = spawn(server::run(listener, registry, identity.clone()));
     spawn(home::visit_all(async |registry| registry.upkeep().await));
     spawn(home::visit_all(async move |registry| registry.inspect(&timelines).await));
     let feeding = notice::is_wanted().then(|| spawn(report_to_systemd(identity.clone())));
     let end = race(identity.watch(), shutdown).await;
     server.abort();
+    scrubbing.abort();
     feeding.inspect(|task| task.abort());
     notice::send(Notice::Stopping, "stopping");
     match end {

@@ -24,6 +24,8 @@ pub const REPLIES_MAX: usize = 16;
 pub const WAL_DATA_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes that are read from the disk, or overwritten with zeros, at once.
 pub const DISK_CHUNK_BYTES: usize = 1 << 20;
+/// Maximum bytes that the scrub reads and decodes at once. Commits on the same core wait for that.
+pub const SCRUB_CHUNK_BYTES: u64 = 256 << 10;
 /// A timeline that has written this many bytes since it was loaded is a busy one. Once it has filled this much of a segment, the
 /// whole next segment is prepared.
 pub const PREPARE_AHEAD_BYTES: u64 = 4 << 20;

@@ -2,6 +2,7 @@
 
 use clap::Parser;
 use ironpage_daemon::cli::{Address, parse_cores, parse_node_id};
+use ironpage_daemon::scrub::ScrubSettings;
 use ironpage_daemon::settings::{self, Common, Settings};
 use ironpage_daemon::transport::check_listener;
 use ironpage_layout::NodeId;
@@ -37,6 +38,8 @@ struct Arguments {
     #[arg(long, value_name = "FILE")]
     device_model: Option<PathBuf>,
     #[command(flatten)]
+    scrub: ScrubSettings,
+    #[command(flatten)]
     common: Common,
 }
 
@@ -64,7 +67,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
     if arguments.known_disk {
         ironpage_safekeeper::identity::check_known_disk(&arguments.dir, arguments.id)?;
     }
-    let Arguments { id, listen, http_listen, dir, device_model, cores, .. } = arguments;
+    let Arguments { id, listen, http_listen, dir, device_model, cores, scrub, .. } = arguments;
     Ok(ironpage_safekeeper::run(ironpage_safekeeper::Config {
         node: id,
         listen,
@@ -74,5 +77,6 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         addresses,
         device_model,
         cores,
+        scrub: scrub.pace(),
     })?)
 }

@@ -1,7 +1,7 @@
 //! Serves `/metrics`. A scrape only looks at timelines that are in memory.
 
 use crate::registry::Registry;
-use crate::{home, status};
+use crate::{home, scrub, status};
 use ironpage_daemon::http::{Handler, Method, Request, Response};
 use ironpage_daemon::metrics::{Exporter, Shown};
 use ironpage_layout::wire::admin::{Status, TimelineStatus};
@@ -44,5 +44,6 @@ async fn page(registry: &Registry, exporter: &Exporter) -> Page {
     status.timelines = loaded.await.concat();
     let mut page = exporter.page(&status, COUNTERS).await;
     page.set(LOADED, &[], status.timelines.len() as f64);
+    scrub::schedule().add_metrics(&mut page);
     page
 }

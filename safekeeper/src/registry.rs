@@ -2,6 +2,7 @@
 //! An unloaded timeline is just a directory.
 
 mod removal;
+mod repair;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -12,6 +13,7 @@ use crate::error::{Error, Result};
 use crate::home;
 use crate::limits::{TICK, UNLOAD_TICKS};
 use crate::proposer_service::can_be_record_end;
+use crate::scrub;
 use crate::timeline::Timeline;
 use crate::tombstone;
 use crate::wal::{last_segment, trim};
@@ -92,7 +94,11 @@ impl Registry {
                     Error::Io(error) => Some(self.context.troubles.begin_with_disk(error)),
                     _ => None,
                 };
-                self.failed.borrow_mut().insert(id, (error.clone(), trouble));
+                let before = self.failed.borrow_mut().insert(id, (error.clone(), trouble));
+                // The scrub tries to load the timeline too, and must not wake itself with that.
+                if error.is_damage() && before.is_none() {
+                    scrub::suspect(id, "");
+                }
             }
         }
         drop(claim);

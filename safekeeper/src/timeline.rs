@@ -5,6 +5,7 @@
 //! Committed WAL can still be read. If the disk only has no `room`, the work waits for it.
 
 mod membership;
+mod repair;
 mod room;
 #[cfg(test)]
 mod tests;
@@ -65,8 +66,11 @@ pub struct Timeline {
     copying: Cell<bool>,
     pub agreement: Agreement,
     pub readers: Readers,
-    /// One permit, which a trim holds.
+    /// One permit, which a trim or a repair holds.
     trimming: Permits,
+    /// One permit, which a flush, a cut or a repair of the open segment holds.
+    writing: Permits,
+    replacements: Cell<u64>,
     /// Number of storage operations in progress.
     working: Cell<usize>,
     /// Ticks in a row without a write.
@@ -159,6 +163,8 @@ impl Timeline {
             agreement: Agreement::begin(),
             readers: Readers::default(),
             trimming: Permits::new(1),
+            writing: Permits::new(1),
+            replacements: Cell::new(0),
             working: Cell::new(0),
             quiet_ticks: Cell::new(0),
             idle_ticks: Cell::new(0),
@@ -464,6 +470,9 @@ impl Timeline {
             return;
         }
         error!("{error}");
+        if let Error::DamagedWal { .. } = error {
+            self.suspect(control::FILE_NAME);
+        }
         *self.trouble.borrow_mut() = match &error {
             Error::Stopped { error, .. } => Some(self.context.troubles.begin_with_disk(error)),
             Error::DamagedWal { .. } => Some(self.context.troubles.begin("disk has lost WAL")),
@@ -545,6 +554,7 @@ impl Timeline {
                 }
                 let flushed = timeline.with_room(&timeline.wal_room, async || {
                     timeline.control.wake().await?;
+                    let _turn = timeline.writing.take().await;
                     timeline.wal.flush().await
                 });
                 let (flush_lsn, record_end) = flushed.await?;
@@ -555,6 +565,7 @@ impl Timeline {
             Action::Truncate { to } => self.start(move |timeline| async move {
                 let cut = timeline.with_room(&timeline.wal_room, async || {
                     timeline.control.wake().await?;
+                    let _turn = timeline.writing.take().await;
                     timeline.wal.truncate(to).await
                 });
                 cut.await?;

@@ -54,7 +54,10 @@ pub async fn serve(timeline: Rc<Timeline>, pass: &Pass, reader: &mut FrameReader
     let orders = Rc::new(Orders::default());
     let streaming = {
         let (orders, writer) = (orders.clone(), writer.clone());
-        spawn(Stream { reader: timeline.wal_reader(), timeline: timeline.clone(), writer, orders, checked: false }.run())
+        spawn(
+            Stream { reader: timeline.wal_reader(), timeline: timeline.clone(), writer, orders, checked: false, replacements: 0 }
+                .run(),
+        )
     };
     let Err(error) = take_orders(&timeline, pass, reader, &writer, &orders).await;
     orders.ended.set(true);
@@ -117,6 +120,8 @@ struct Stream {
     orders: Rc<Orders>,
     /// Whether uncommitted WAL was already read again and verified for this request.
     checked: bool,
+    /// [`Timeline::replacements`] before the last read.
+    replacements: u64,
 }
 
 impl Stream {
@@ -228,9 +233,16 @@ impl Stream {
                     self.timeline.check_uncommitted().await?;
                     self.checked = true;
                 }
+                if self.replacements != self.timeline.replacements() {
+                    self.replacements = self.timeline.replacements();
+                    self.reader.close();
+                }
                 let read = self.reader.read(at, max).await;
                 // A trim during the read may have made it fail, or return zeros.
                 self.timeline.check_kept(at)?;
+                if read.as_ref().is_err_and(Error::is_damage) {
+                    self.timeline.suspect(&at.segment_file_name());
+                }
                 from_disk = read?;
                 &from_disk
             }

@@ -121,6 +121,24 @@ impl ControlFile {
         self.write(&state, Use::Written).await
     }
 
+    /// Reads the file, and writes it again if it is damaged. Returns whether it was. A missing file is an error, because the
+    /// directory may not be this timeline's any more.
+    pub async fn repair(&self) -> Result<bool> {
+        // Only a second failure counts, and votes need not wait for the first read.
+        if super::read(&self.dir).await.is_ok() {
+            return Ok(false);
+        }
+        let _turn = self.turn().await;
+        match super::read(&self.dir).await {
+            Err(Error::Io(error)) if error.is_not_found() => Err(error.into()),
+            Err(error) if error.is_damage() => {
+                let state = self.state.borrow().clone();
+                self.write(&state, if self.says_rest() { Use::AtRest } else { Use::Written }).await.map(|()| true)
+            }
+            read => read.map(|_| false),
+        }
+    }
+
     async fn write(&self, state: &PersistentState, in_use: Use) -> Result<()> {
         // The acceptor's states come in order, and all other writers read the state after they got their turn.
         assert!(state.membership.revision >= self.state.borrow().membership.revision, "a membership is never taken back");

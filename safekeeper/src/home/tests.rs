@@ -54,6 +54,7 @@ fn config(cores: usize) -> Config {
         peers: Vec::new(),
         addresses: Default::default(),
         device_model: None,
+        scrub: Default::default(),
         cores,
     }
 }

@@ -58,9 +58,10 @@ pub struct Identity {
 // No core runs yet, so there is no ring that could do this.
 #[allow(clippy::disallowed_methods)]
 pub fn check_known_disk(dir: &Path, node: NodeId) -> Result<()> {
-    // A new file system has `lost+found`. A witness may have written after its directory was emptied.
-    let says_nothing =
-        |entry: std::fs::DirEntry| ["lock", "lost+found", witness::DIR_NAME].iter().any(|it| entry.file_name() == *it);
+    // A new file system has `lost+found`. A witness or the scrub may have written after its directory was emptied.
+    let says_nothing = |entry: std::fs::DirEntry| {
+        ["lock", "lost+found", witness::DIR_NAME].iter().chain(&crate::scrub::FILE_NAMES).any(|it| entry.file_name() == *it)
+    };
     let is_empty = match std::fs::read_dir(dir) {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(says_nothing)),
         // Taking the lock reports any other error.

@@ -60,6 +60,7 @@ impl World {
             peers,
             addresses,
             device_model: None,
+            scrub: Default::default(),
             cores: 1 + index,
         };
         self.seen[index] = Rc::default();

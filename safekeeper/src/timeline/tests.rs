@@ -214,6 +214,7 @@ fn work_of_a_start(timelines: u8) -> Work {
         peers: Vec::new(),
         addresses: Default::default(),
         device_model: None,
+        scrub: Default::default(),
         cores: 3,
     };
     let never = std::future::pending::<std::result::Result<(), IoError>>();

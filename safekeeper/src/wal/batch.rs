@@ -53,6 +53,11 @@ impl Batch {
         self.buffer.extend_from_slice(wal);
     }
 
+    /// Replaces the bytes before `start` in its block.
+    pub fn set_tail(&mut self, tail: &[u8]) {
+        self.buffer[..(self.start.0 % BLOCK_SIZE) as usize].copy_from_slice(tail);
+    }
+
     /// Splits the batch at `at`, which lies within it or is its end. Returns the part after that.
     pub fn split_off(&mut self, at: Lsn) -> Batch {
         let first = block_start(self.start.0);

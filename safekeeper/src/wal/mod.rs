@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/<tenant>/<timeline>/000000010000000000000001    WAL, zeros behind its end
 //!                         000000010000000000000002    prepared ahead: all zeros
-//!                         000000010000000000000003.new    being made; removed at load
+//!                         000000010000000000000003.new    being made or repaired; removed at load
 //!                         clearing    WAL is being cut: what reads as zeros behind its end may not be durable
 //!                         lost-wal    the last segment was lost, so the timeline is refused
 //! ```
@@ -22,6 +22,7 @@ mod batch;
 mod damage;
 pub mod last_segment;
 pub mod reader;
+pub mod repair;
 pub mod scan;
 pub mod segment;
 pub mod trim;

@@ -5,6 +5,7 @@ use super::{block_end, block_start};
 use crate::error::Result;
 use ironpage_io::IoBuf;
 use ironpage_io::fs::File;
+use ironpage_io::sched::Class;
 use ironpage_layout::Lsn;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use std::ops::Deref;
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 /// One reader of a timeline's segments; keeps the segment it reads open.
 pub struct Reader {
     dir: PathBuf,
+    class: Class,
     open: Option<(u64, File)>,
 }
 
@@ -33,7 +35,12 @@ impl Deref for Chunk {
 
 impl Reader {
     pub fn new(dir: &Path) -> Reader {
-        Reader { dir: dir.to_path_buf(), open: None }
+        Reader { dir: dir.to_path_buf(), class: Class::default(), open: None }
+    }
+
+    /// A reader with another class of I/O.
+    pub fn with_class(self, class: Class) -> Reader {
+        Reader { class, open: None, ..self }
     }
 
     /// Reads WAL from `from` on: `max` bytes, or fewer at the end of a segment. The caller must know that this WAL is flushed.
@@ -67,7 +74,7 @@ impl Reader {
 
     async fn segment(&mut self, number: u64) -> Result<&File> {
         if self.open.as_ref().is_none_or(|(open, _)| *open != number) {
-            self.open = Some((number, segment::open_to_read(&self.dir, number).await?));
+            self.open = Some((number, segment::open_to_read(&self.dir, number).await?.with_class(self.class)));
         }
         match &self.open {
             Some((_, file)) => Ok(file),

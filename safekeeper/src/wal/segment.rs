@@ -15,6 +15,11 @@ pub fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(segment_file_name(number))
 }
 
+/// Where a segment is written before it gets its name.
+pub fn new_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(segment_file_name(number) + NEW_SUFFIX)
+}
+
 /// Number of the segment with this file name, or `None` if it is not a segment's name.
 pub fn number(name: &str) -> Option<u64> {
     let per_id = (1u64 << 32) / WAL_SEGMENT_SIZE;
@@ -54,7 +59,7 @@ pub async fn open_to_write(dir: &Path, number: u64, durability: Durability) -> R
 /// this runs.
 pub async fn create(dir: &Path, number: u64, filled: u64, class: &SharedClass, durability: Durability) -> Result<File> {
     let path = path(dir, number);
-    let new = dir.join(segment_file_name(number) + NEW_SUFFIX);
+    let new = new_path(dir, number);
     let options = Options { write: true, direct: true, create: true, truncate: true, ..Options::default() };
     let made = async {
         let file = File::open(&new, options).await?.with_shared_class(class);

@@ -8,6 +8,7 @@ use super::{BLOCK_SIZE, segment};
 use crate::context::Counters;
 use crate::control::ControlFile;
 use crate::error::Result;
+use ironpage_consensus::PersistentState;
 use ironpage_io::fs::{self, Durability};
 use ironpage_io::yield_now;
 use ironpage_layout::Lsn;
@@ -56,6 +57,19 @@ pub async fn find_begin(dir: &Path, control: &ControlFile) -> Result<Lsn> {
     let (mut begin, last) = (control.wal_begin(), control.begin_after_trim(Lsn::MAX));
     while begin < last && segment::open_to_read(dir, begin.segment()).await?.size().await? == STUB_BYTES {
         begin = begin + WAL_SEGMENT_SIZE;
+    }
+    Ok(begin)
+}
+
+/// Like [`find_begin`], for WAL that may be damaged: a missing segment is no error, and no stub.
+pub async fn skip_stubs(dir: &Path, state: &PersistentState) -> Result<Lsn> {
+    let (mut begin, last) = (state.wal_begin, state.begin_after_trim(Lsn::MAX, WAL_SEGMENT_SIZE));
+    while begin < last {
+        match fs::stat(segment::path(dir, begin.segment())).await {
+            Ok(stat) if stat.length == STUB_BYTES => begin = begin + WAL_SEGMENT_SIZE,
+            Err(error) if !error.is_not_found() => return Err(error.into()),
+            _ => break,
+        }
     }
     Ok(begin)
 }

@@ -430,6 +430,13 @@ impl Wal {
         Ok(())
     }
 
+    /// Replaces the durable bytes that the next flush writes again. No flush or cut may be in progress.
+    pub fn set_tail(&self, tail: &[u8]) {
+        let mut state = self.state.borrow_mut();
+        assert_eq!(state.pending.start(), state.durable, "no flush is in progress");
+        state.pending.set_tail(tail);
+    }
+
     /// Durable WAL from `from` on, if it is still in memory. Returns at most `max` bytes, and perhaps fewer than there are.
     pub fn recent(&self, from: Lsn, max: usize) -> Option<Vec<u8>> {
         self.state.borrow().recent.read(from, max)

@@ -141,6 +141,9 @@ fn a_known_disk_must_not_be_missing_or_empty() {
     assert_eq!(refuses(), Some(0));
     fs::write(disk.join("lock"), "").unwrap();
     assert_eq!(refuses(), Some(1));
+    fs::write(disk.join("scrub-wal.json"), "").unwrap();
+    fs::write(disk.join("scrub-wal.json.tmp"), "").unwrap();
+    assert_eq!(refuses(), Some(3));
 }
 
 #[test]

@@ -39,6 +39,7 @@ async fn serve(node: NodeId, listen: Address, peers: Vec<Address>, addresses: Ad
         peers,
         addresses,
         device_model: None,
+        scrub: Default::default(),
         cores,
     };
     let never = std::future::pending::<Result<(), ironpage_io::IoError>>();

@@ -1,0 +1,78 @@
+//! The scrub's access to timelines. One that is not loaded stays so: a claim keeps loads, trims and deletions away.
+
+use super::{Id, Registry};
+use crate::control::{self, Control, Use};
+use crate::error::{Error, Result};
+use crate::scrub::Extent;
+use crate::wal::reader::Reader;
+use crate::wal::repair::{Repair, Repaired};
+use crate::wal::{BLOCK_SIZE, last_segment, trim};
+use ironpage_layout::Lsn;
+use std::path::{Path, PathBuf};
+
+impl Registry {
+    /// The timeline's committed WAL. This does not count as a use of the timeline.
+    pub async fn extent(&self, id: Id) -> Result<Extent> {
+        match self.claim(id).await {
+            Ok(_claim) => self.extent_on_disk(id, &self.own_control(id).await?).await,
+            Err(loaded) => loaded.extent(),
+        }
+    }
+
+    /// Writes a verified copy of committed WAL, unless that WAL was trimmed or deleted meanwhile.
+    pub async fn repair(&self, repair: &Repair) -> Result<Repaired> {
+        if !self.context.admitted.get() {
+            return Err(Error::NotAdmitted { node: self.context.node });
+        }
+        let id = (repair.properties.tenant, repair.properties.timeline);
+        let _claim = match self.claim(id).await {
+            Ok(claim) => claim,
+            Err(loaded) => return loaded.repair(repair).await,
+        };
+        let control = self.own_control(id).await?;
+        let extent = self.extent_on_disk(id, &control).await?;
+        if !extent.needs(repair) {
+            return Ok(Repaired::NotNeeded);
+        }
+        check_last_segment(&extent).await?;
+        if extent.is_closed(repair.number) && repair.is_whole() {
+            return repair.replace(&extent.dir).await.map(|()| Repaired::Wholly);
+        }
+        repair.overwrite(&extent.dir, wal_end(&extent.dir, &control).await).await
+    }
+
+    /// Fails if the timeline is stopped, or cannot be loaded. Returns the path of its control file if that had to be repaired.
+    pub async fn check_usable(&self, id: Id) -> Result<Option<PathBuf>> {
+        if self.failed.borrow().contains_key(&id) {
+            // A repair may have removed the reason.
+            self.get(id.0, id.1).await?;
+        }
+        match self.claim(id).await {
+            Ok(_claim) => check_last_segment(&self.extent_on_disk(id, &self.own_control(id).await?).await?).await.map(|()| None),
+            Err(loaded) => Ok(loaded.check_usable().await?.then(|| self.timeline_dir(id).join(control::FILE_NAME))),
+        }
+    }
+
+    async fn extent_on_disk(&self, id: Id, Control { properties, state, .. }: &Control) -> Result<Extent> {
+        let dir = self.timeline_dir(id);
+        let begin = trim::skip_stubs(&dir, state).await?;
+        Ok(Extent { dir, properties: properties.clone(), membership: state.membership, begin, commit_lsn: state.commit_lsn })
+    }
+}
+
+/// Fails as a load would if the last segment is lost. No copy can repair that.
+async fn check_last_segment(Extent { dir, properties, begin, commit_lsn, .. }: &Extent) -> Result<()> {
+    last_segment::check_unmarked(properties.timeline, dir).await?;
+    let Some(last) = last_segment::number(*begin, *commit_lsn) else { return Ok(()) };
+    last_segment::check(properties.timeline, dir, last, None).await.map(drop)
+}
+
+/// The end of the WAL of an idle timeline. Like a load, this does not believe the control file if data follows that end.
+async fn wal_end(dir: &Path, control: &Control) -> Option<Lsn> {
+    let end = control.state.commit_lsn;
+    let is_end = match Reader::new(dir).read(end, (BLOCK_SIZE - end.0 % BLOCK_SIZE) as usize).await {
+        Ok(behind) => behind.iter().all(|byte| *byte == 0),
+        Err(error) => error.is_damage(),
+    };
+    (is_end && control.in_use == Use::AtRest).then_some(end)
+}

@@ -1,0 +1,43 @@
+//! The committed WAL that a timeline had on this disk at one moment.
+
+use crate::control::Properties;
+use crate::wal::last_segment;
+use crate::wal::repair::Repair;
+use ironpage_layout::Lsn;
+use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
+use ironpage_layout::members::Membership;
+use std::ops::Range;
+use std::path::PathBuf;
+
+/// A trim, a jump or a deletion may remove this WAL, but nothing changes its bytes.
+#[derive(Clone, Debug)]
+pub struct Extent {
+    pub dir: PathBuf,
+    pub properties: Properties,
+    pub membership: Membership,
+    /// Start of the first segment.
+    pub begin: Lsn,
+    pub commit_lsn: Lsn,
+}
+
+impl Extent {
+    pub fn segments(&self) -> Range<u64> {
+        last_segment::number(self.begin, self.commit_lsn).map_or(0..0, |last| self.begin.segment()..last + 1)
+    }
+
+    /// The committed part of one of the segments.
+    pub fn part(&self, number: u64) -> Range<Lsn> {
+        let start = Lsn(number * WAL_SEGMENT_SIZE);
+        start..self.commit_lsn.min(start + WAL_SEGMENT_SIZE)
+    }
+
+    /// Whether all WAL of the repair is still part of this timeline's committed WAL.
+    pub fn needs(&self, repair: &Repair) -> bool {
+        self.properties == repair.properties && self.segments().contains(&repair.number) && repair.end() <= self.commit_lsn
+    }
+
+    /// Whether a later segment has committed WAL, so that the writer never returns to this one.
+    pub fn is_closed(&self, number: u64) -> bool {
+        number + 1 < self.segments().end
+    }
+}
