@@ -3,6 +3,7 @@
 mod world;
 
 use crate::control;
+use crate::wal::reader::Reader;
 use ironpage_io::driver::simulator::Faults;
 use ironpage_io::fs;
 use ironpage_layout::Lsn;
@@ -106,16 +107,19 @@ fn the_writer_does_not_bring_back_damage_that_it_has_loaded() {
 #[test]
 fn a_repair_of_the_last_block_loses_no_commit_that_comes_meanwhile() {
     let mut world = World::new(5);
-    for round in 0..40 {
+    for round in 0..400 {
         world.overwrite(0, near_the_end(&world), b"x");
         let pass = world.begin(2, world::pass(world.address(0)));
-        world.cluster.run_for(SECOND / 5000 * round);
+        world.cluster.run_for(Duration::from_micros(round % 100 * 60));
+        let from = world.wal.position();
         world.commit(|wal| add(wal, &[100]));
         world.end(&pass);
+        let on_disk = world.on(0, async move { Reader::new(&dir()).read(from, 100).await.unwrap().to_vec() });
+        assert!(world.wal.bytes()[from.since(START) as usize..].starts_with(&on_disk), "round {round}");
         // Without the closed segment, a pass comes to the open one at once.
         world.trim(0, BORDER);
     }
-    assert!(world.is_intact(2));
+    assert!(world.pass().findings.is_empty() && world.is_intact(2));
 }
 
 #[test]
@@ -268,7 +272,7 @@ fn a_power_loss_during_a_repair_loses_nothing() {
         world.overwrite(0, at, b"x");
         let damaged = world.segment(0, at.segment());
         interrupt_pass(&mut world, 0, written_bytes);
-        world.cluster.run_for(Duration::from_micros(seed.pow(3)));
+        world.cluster.run_for(Duration::from_micros(seed.pow(5)));
         world.lose_power(seed);
         assert!(world.segment(0, at.segment()) == damaged || world.is_intact(at.segment()), "seed {seed}");
         world.start(0);
