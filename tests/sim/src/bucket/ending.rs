@@ -18,6 +18,9 @@ impl World {
         self.heal();
         self.expect("the tenant does not get where the map says", |world| world.is_placed());
         self.expect("no pageserver gets a generation", |world| world.follow_advice());
+        if self.shared.plan.scenario == Scenario::Scrub {
+            self.expect("no branch is started, whose WAL could be damaged", |world| !world.site().started().is_empty());
+        }
         self.site().is_quiet.set(true);
         if self.site().roster.borrow().is_some() {
             // No more starts are under way, and one that has failed leaves nothing to move.
@@ -39,6 +42,12 @@ impl World {
                 shared.events.note(Event::RegisterReplaced);
             });
         }
+        if self.shared.plan.scrub_period_ms.is_some() {
+            self.expect_no_false_alarm();
+        }
+        if self.shared.plan.scenario == Scenario::Scrub {
+            self.decay();
+        }
         self.restore_everything();
     }
 
@@ -56,7 +65,7 @@ impl World {
         }
     }
 
-    fn seat(&self) -> Rc<Seat> {
+    pub fn seat(&self) -> Rc<Seat> {
         self.site().seats.borrow()[self.owning_seat()].clone().expect("a cluster has a pageserver")
     }
 
@@ -78,7 +87,7 @@ impl World {
     }
 
     /// Whether the status says that the bucket has all commits and layers.
-    fn is_confirmed(&self) -> bool {
+    pub fn is_confirmed(&self) -> bool {
         let seat = self.seat();
         let status = seat.status.borrow();
         let shown = || status.iter().flat_map(|status| &status.tenants).flat_map(|tenant| &tenant.branches);
@@ -113,5 +122,8 @@ impl World {
         site.is_quiet.set(true);
         self.expect("the last restore does not end", |_| site.serving().is_some());
         self.finish(CLIENT, "not all restored pages can be read", reads::read_all);
+        if self.shared.plan.scrub_period_ms.is_some() && !site.accepts_rot.get() {
+            self.expect_no_false_alarm();
+        }
     }
 }

@@ -15,8 +15,10 @@
 //! - Commits go on while the store is down. Once it works, uploads and safekeepers catch up, and lost registers come back.
 //! - After changes of the `roster`, the register and all branches are where it wants them, and each member has all WAL.
 //! - After `moves` of the tenant, only the pageserver that the map names has it, and none has claimed it without the map.
+//! - A `scrub` raises no false alarm. After `decay`, it repairs everything that has a good copy, and only reports the rest.
 
 mod computes;
+mod decay;
 mod durable;
 mod ending;
 mod executor;
@@ -32,6 +34,7 @@ pub mod plan;
 mod reads;
 mod repair;
 mod roster;
+mod scrub;
 mod succession;
 mod world;
 
@@ -63,6 +66,10 @@ events! {
     RotOvercome "recoveries_that_did_without_harmed_objects",
     RotRepaired "tenants_recovered_after_a_repair",
     LossAccepted "losses_accepted",
+    BackgroundPass "scrub_passes_in_the_background",
+    BackgroundRepair "repairs_by_scrubs_in_the_background",
+    CopyRepaired "copies_repaired_by_an_ordered_pass",
+    BothCopiesPutBack "layers_put_back_after_both_copies_were_damaged",
     LateWrite "writes_after_their_timeout",
     LateDeletion "deletions_after_their_timeout",
     ConditionIgnored "conditions_ignored",

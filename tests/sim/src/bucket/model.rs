@@ -15,6 +15,7 @@ use ironpage_map::{Holding, Map};
 use ironpage_pageserver::metadata::{BranchState, Record};
 use ironpage_storage_api::bucket::Status;
 use ironpage_storage_api::moves::Moves;
+use ironpage_storage_api::scrub::Report;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -127,6 +128,9 @@ pub struct Seat {
     pub map_is_late_until: Cell<Option<Instant>>,
     /// Its last report of the tenant.
     pub holding: Cell<Holding>,
+    /// Set until its scrubs have got the order for a pass.
+    pub wants_pass: Cell<bool>,
+    pub scrubs: RefCell<Vec<Report>>,
 }
 
 impl Seat {
@@ -149,6 +153,8 @@ impl Seat {
             map,
             map_is_late_until,
             holding: Cell::new(Holding::Nothing),
+            wants_pass: Cell::new(false),
+            scrubs: RefCell::default(),
         }
     }
 

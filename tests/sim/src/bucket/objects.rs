@@ -166,15 +166,13 @@ impl Objects {
                 return;
             }
             let key = random.pick(&keys).clone();
-            let copy = self.durable[&key].clone();
+            let copy = &self.durable[&key];
             let bytes = match harm {
                 Harm::Flipped => Some(flipped(&copy.bytes, random.next(), random)),
                 Harm::Cut => Some(copy.bytes.slice(..random.below(copy.bytes.len() as u64) as usize)),
                 Harm::Removed => None,
             };
-            self.set(&key, bytes.map(|bytes| Object { bytes, is_damaged: true }));
-            self.copies.insert(key, copy);
-            self.has_lost = true;
+            self.harm(&key, bytes);
             self.events.note(match kind {
                 Kind::Inventory => Event::InventoryRotted,
                 Kind::Manifest => Event::ManifestRotted,
@@ -184,6 +182,13 @@ impl Objects {
                 Kind::Owner => Event::OwnerRotted,
             });
         }
+    }
+
+    /// Gives a durable object wrong bytes, or removes it. The operator keeps a copy.
+    pub fn harm(&mut self, key: &str, bytes: Option<Bytes>) {
+        self.copies.insert(key.into(), self.durable[key].clone());
+        self.set(key, bytes.map(|bytes| Object { bytes, is_damaged: true }));
+        self.has_lost = true;
     }
 
     /// Puts the operator's copies back.

@@ -8,6 +8,7 @@ use crate::pageserver::{TENANT_NAME, import, open, start_cores, store_config};
 use crate::random::on_this_core;
 use ironpage_bucket::Bucket;
 use ironpage_bucket::owner::Verdict;
+use ironpage_daemon::scrub::Pace;
 use ironpage_daemon::warn;
 use ironpage_io::net::Listener;
 use ironpage_io::spawn;
@@ -54,6 +55,9 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     }
     // Otherwise the pageserver asks them for their free space in every round of upkeep, which makes a run more expensive.
     let safekeepers_share_disk = random.chance(900);
+    // At the slow pace, compaction and deletions overtake a pass.
+    let pace = |ms| Pace { period: Duration::from_millis(ms), bytes_per_second: random.pick(&[2 << 20, 64 << 20]) };
+    let scrub = plan.scrub_period_ms.map(pace).unwrap_or_default();
     let store = StoreConfig {
         bucket: Some(BucketConfig {
             bucket,
@@ -64,6 +68,8 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
             placements: if site.has_map { Some(follow_map(&shared, &site, &seat).await) } else { None },
         }),
         bytes_per_core,
+        scrub,
+        bucket_scrub: scrub,
         layer_bytes_max: plan.layer_bytes_max,
         memory_bytes_max: random.between(20_000, 200_000) as usize,
         memory_age_max: plan.pause(500, 6000, &mut random),
@@ -107,6 +113,9 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     if process.site.has_map {
         spawn(process.clone().report_holding());
         spawn(process.clone().rebuild_lost_map());
+    }
+    if plan.scrub_period_ms.is_some() {
+        spawn(process.clone().watch_scrubs());
     }
     if plan.scenario == Scenario::Journal {
         spawn(process.clone().watch_metadata());

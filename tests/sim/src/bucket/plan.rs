@@ -40,6 +40,8 @@ pub enum Scenario {
     Journal,
     /// A cluster map moves the tenant between three pageservers.
     Moves,
+    /// After the last fault, layer files and confirmed objects get damaged, and the operator orders scrubs.
+    Scrub,
 }
 
 impl fmt::Display for Scenario {
@@ -229,6 +231,8 @@ pub struct Plan {
     pub switches_segment: bool,
     /// Otherwise the cluster is like one of an earlier release, until its roster first changes.
     pub begins_with_roster: bool,
+    /// The time between two passes of the scrubs. With 0 they only run on order, and with `None` they keep their defaults.
+    pub scrub_period_ms: Option<u64>,
     pub duration_ms: u64,
     /// The faults and their times, in order.
     pub faults: Vec<(u64, Fault)>,
@@ -238,7 +242,8 @@ impl Plan {
     /// The seed chooses the scenario. Expensive ones are rare.
     pub fn new(seed: u64) -> Plan {
         let scenario = match Random(seed ^ 0x5ce).below(100) {
-            0..12 => Scenario::Store,
+            0..10 => Scenario::Store,
+            10..12 => Scenario::Scrub,
             12..14 => Scenario::Minutes,
             14..26 => Scenario::Wipe,
             26..30 => Scenario::Journal,
@@ -274,6 +279,7 @@ impl Plan {
                 || matches!(scenario, Scenario::Restore | Scenario::Members | Scenario::Rot) && random.chance(250),
             switches_segment: scenario == Scenario::Trim && random.chance(250),
             begins_with_roster: scenario == Scenario::Members && random.chance(600),
+            scrub_period_ms: None,
             duration_ms,
             faults: Vec::new(),
         };
@@ -286,6 +292,11 @@ impl Plan {
             plan.faults.push((0, Fault::Store { trouble: Trouble::DeletesLate, only: None, ms: duration_ms }));
         }
         plan.faults.sort_by_key(|(at, _)| *at);
+        if scenario == Scenario::Scrub {
+            // Each layer needs two copies.
+            return Plan { scrub_period_ms: Some(0), layer_bytes_max: None, ..plan };
+        }
+        plan.scrub_period_ms = random.chance(300).then(|| plan.pause(300, 4000, &mut random).as_millis() as u64);
         plan
     }
 
@@ -331,7 +342,7 @@ impl Plan {
     fn add_scenario(&mut self, loses: bool, random: &mut Random) {
         let (end, faults) = (self.duration_ms, &mut self.faults);
         match self.scenario {
-            Scenario::Store => {}
+            Scenario::Store | Scenario::Scrub => {}
             Scenario::Minutes => faults.extend([end / 2, end - 1].map(|at| (at, power_cut(random)))),
             Scenario::Wipe => (0..random.between(1, 3)).for_each(|_| add_wipe(faults, random.between(2000, end), random)),
             Scenario::Rot => {

@@ -15,7 +15,7 @@ use ironpage_io::time::Instant;
 use ironpage_layout::bucket::{Epoch, Owner};
 use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE};
 use ironpage_layout::{ClusterId, Lsn};
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -181,21 +181,21 @@ impl World {
     }
 
     /// Runs a program on a machine of the newest cluster. Panics with `failure` unless it ends in time.
-    pub fn finish<F: Future<Output = ()> + 'static>(
+    pub fn finish<F: Future + 'static>(
         &mut self,
         index: usize,
         failure: &str,
-        program: fn(Rc<Shared>, Rc<Site>) -> F,
-    ) {
-        let (is_done, shared, site, machine) =
-            (Rc::new(Cell::new(false)), self.shared.clone(), self.site(), self.node(index).machine);
-        let done = is_done.clone();
+        program: impl FnOnce(Rc<Shared>, Rc<Site>) -> F + 'static,
+    ) -> F::Output {
+        let (result, shared, site, machine) =
+            (Rc::new(RefCell::new(None)), self.shared.clone(), self.site(), self.node(index).machine);
+        let output = result.clone();
         let program = async move || {
-            program(shared, site).await;
-            done.set(true);
+            output.replace(Some(program(shared, site).await));
         };
         self.cluster.start(machine, program).unwrap_or_else(|error| panic!("{error}"));
-        self.expect(failure, |_| is_done.get());
+        self.expect(failure, |_| result.borrow().is_some());
+        result.take().expect("the program has ended")
     }
 
     fn supervise(&mut self) {
