@@ -28,6 +28,11 @@ impl Api {
         Api::new(address, name).send("POST", "/v1/tenants", Some(body)).map(drop)
     }
 
+    /// Begins a pass over the layers and one over the bucket, unless they run.
+    pub fn begin_scrub(&self) -> anyhow::Result<()> {
+        self.send("POST", "/v1/scrub", None).map(drop)
+    }
+
     pub fn tenant(&self) -> anyhow::Result<Tenant> {
         self.ask("GET", self.branches.trim_end_matches("/branches"), None)
     }

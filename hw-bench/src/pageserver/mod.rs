@@ -83,7 +83,8 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     }
     let slice = slice(report.left_of(arguments.time), Duration::ZERO, loops).min(Duration::from_secs(options.seconds));
     report.set("slice", format!("{:.2} s", slice.as_secs_f64()));
-    let bench = Bench { address: cluster.address("pageserver")?, pid, raw, clients, slice, load: split.map(|split| split.load) };
+    let (address, api) = (cluster.address("pageserver")?, cluster.api_address());
+    let bench = Bench { address, api, pid, raw, clients, slice, load: split.map(|split| split.load) };
     bench.measure(&data, &arguments.rate, report)?;
     drop(cluster);
     Ok(())

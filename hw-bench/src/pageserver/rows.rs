@@ -1,6 +1,7 @@
 //! The measurements, which run in turn, and the tables with their results.
 
 use super::data::Data;
+use crate::api::Api;
 use crate::bare;
 use crate::device::{Pattern, Target as RawTarget};
 use crate::getpage::{self, Target};
@@ -11,14 +12,17 @@ use crate::report::{Better, Cell, Line, Plot, Report, Scale, Section, median};
 use crate::targets::Targets;
 use crate::{cpu, echo, interrupt, progress};
 use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 pub const ROUNDS: usize = 5;
 /// Fixed rates, as fractions of the highest rate that clients reach in a closed loop.
 const RATES: [f64; 2] = [0.5, 0.8];
+const SCRUB_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 pub struct Bench {
     pub address: String,
+    pub api: String,
     pub pid: u32,
     pub raw: PathBuf,
     pub clients: Vec<usize>,
@@ -50,7 +54,7 @@ enum What {
 
 /// Number of timed slices in all rounds.
 pub fn slices(clients: usize) -> usize {
-    ROUNDS * (clients * 4 + 1 + 3 + RATES.len())
+    ROUNDS * (clients * 4 + 1 + 3 + RATES.len() + 1)
 }
 
 impl Bench {
@@ -71,10 +75,37 @@ impl Bench {
         };
         let mut open: Vec<Results> = rates.into_iter().map(Results::of).collect();
         self.rounds(data, &mut open)?;
-        results.extend(open);
-        report.sections.push(self.table(&results));
+        // This comes last and not in turn, because a pass cannot be stopped.
+        let mut scrubbed =
+            Results { name: format!("{}, beside a scrub at full speed", open[0].name), ..Results::of(open[0].what.clone()) };
+        self.beside_scrub(|| self.rounds(data, std::slice::from_mut(&mut scrubbed)))?;
+        let p99 = |row: &Results| median_of(std::slice::from_ref(row), &row.what, |one| one.quantiles().p99);
+        let columns = [("alone", Better::Lower), ("beside it", Better::Lower), ("added", Better::Neither)];
+        let mut cost = Section::new(
+            "What a scrub adds to the p99",
+            "µs; `ironpage scrub` runs without pause; passes in the background are paced",
+            &columns,
+        );
+        cost.row(open[0].name.clone(), [p99(&open[0]), p99(&scrubbed), p99(&scrubbed) - p99(&open[0])].map(Cell::one).into());
+        results.extend(open.into_iter().chain([scrubbed]));
+        report.sections.extend([self.table(&results), cost]);
         report.sections.push(self.targets(&results));
         Ok(())
+    }
+
+    fn beside_scrub(&self, measure: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let (measuring, ended) = mpsc::channel::<()>();
+        let keep_scrubbing = move || loop {
+            Api::new(&self.api, "main").begin_scrub()?;
+            if ended.recv_timeout(SCRUB_AGAIN_AFTER) != Err(RecvTimeoutError::Timeout) {
+                return Ok(());
+            }
+        };
+        std::thread::scope(|scope| {
+            let (scrubbing, measured) = (scope.spawn(keep_scrubbing), measure());
+            drop(measuring);
+            measured.and(scrubbing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
     }
 
     fn most(&self) -> usize {

@@ -131,7 +131,7 @@ async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
                 let (id, safekeeper) = (receiver.timeline.id(), &receiver.safekeepers[receiver.chosen]);
                 warn!(
                     "timeline {id}: safekeeper {safekeeper}: {error}. If ingest continues from another safekeeper, this one has \
-                     damaged WAL: check its disk, and replace it"
+                     damaged WAL: check its disk, and run `ironpage scrub`"
                 );
                 receiver.stream.rewind();
             }

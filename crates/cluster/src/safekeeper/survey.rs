@@ -8,7 +8,7 @@ use ironpage_agent::machine::copies::LISTED_TIMELINES_MAX;
 use ironpage_agent::machine::quorum;
 use ironpage_endpoint::api::{Branch, Kind, Member};
 use ironpage_layout::TimelineId;
-use ironpage_layout::wire::admin::{StatusReply, TimelineStatus};
+use ironpage_layout::wire::admin::{StatusReply, TimelineStatus, Trouble};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ pub struct Survey {
 
 /// The timelines that a safekeeper cannot use because of their files. If its whole disk is full or fails, that says more.
 pub fn damaged_copies(reply: &StatusReply) -> impl Iterator<Item = &TimelineStatus> {
-    let disk_works = reply.troubles.iter().all(|trouble| trouble.what == "disk has lost WAL");
+    let disk_works =
+        reply.troubles.iter().all(|trouble| ["disk has lost WAL", Trouble::UNREPAIRED].contains(&trouble.what.as_str()));
     reply.timelines.iter().filter(move |timeline| disk_works && !timeline.stopped.is_empty())
 }
 

@@ -93,8 +93,9 @@ impl World {
         self.shared.store.borrow_mut().objects.harm(&layer.key, bad.clone());
         self.expect_report(&layer, &bad);
         self.finish(CLIENT, "nothing is committed while a layer has no good copy", computes::commit_on_all);
+        // A listing shows a cut object, so no inventory is complete, and uploads wait until the object is put back below.
         // Compaction may replace the layer if it does not need the damaged part, or has that in a cache.
-        if self.calm_down().layers.contains(&layer) {
+        if matches!(harm, Harm::Flipped) && self.calm_down().layers.contains(&layer) {
             self.expect_report(&layer, &bad);
             self.set_file(&layer, Some(good));
             self.shared.events.note(Event::BothCopiesPutBack);
