@@ -44,7 +44,7 @@ pub async fn collect(registry: &Registry, request: Status) -> Result<StatusReply
     Ok(StatusReply { node: registry.context.node, timelines, counters, troubles })
 }
 
-fn loaded_ids(registry: &Registry) -> Vec<Id> {
+pub fn loaded_ids(registry: &Registry) -> Vec<Id> {
     registry.loaded().iter().map(|timeline| (timeline.properties.tenant, timeline.properties.timeline)).collect()
 }
 

@@ -71,6 +71,8 @@ pub struct Timeline {
     /// One permit, which a flush, a cut or a repair of the open segment holds.
     writing: Permits,
     replacements: Cell<u64>,
+    /// Whether the load found the end of the WAL by a scan.
+    was_scanned: bool,
     /// Number of storage operations in progress.
     working: Cell<usize>,
     /// Ticks in a row without a write.
@@ -120,6 +122,7 @@ impl Timeline {
             Use::AtRest => Wal::load_at_rest(dir, &properties, state.wal_begin..state.commit_lsn, context.durability).await?,
             Use::Written => None,
         };
+        let was_scanned = rested.is_none();
         let wal = match rested {
             Some(wal) => wal,
             None => {
@@ -165,6 +168,7 @@ impl Timeline {
             trimming: Permits::new(1),
             writing: Permits::new(1),
             replacements: Cell::new(0),
+            was_scanned,
             working: Cell::new(0),
             quiet_ticks: Cell::new(0),
             idle_ticks: Cell::new(0),

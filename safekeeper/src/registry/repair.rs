@@ -5,9 +5,8 @@ use crate::control::{self, Control, Use};
 use crate::error::{Error, Result};
 use crate::scrub::Extent;
 use crate::wal::reader::Reader;
-use crate::wal::repair::{Repair, Repaired};
+use crate::wal::repair::{Repair, Repaired, WalEnd};
 use crate::wal::{BLOCK_SIZE, last_segment, trim};
-use ironpage_layout::Lsn;
 use std::path::{Path, PathBuf};
 
 impl Registry {
@@ -38,7 +37,10 @@ impl Registry {
         if extent.is_closed(repair.number) && repair.is_whole() {
             return repair.replace(&extent.dir).await.map(|()| Repaired::Wholly);
         }
-        repair.overwrite(&extent.dir, wal_end(&extent.dir, &control).await).await
+        if extent.is_closed(repair.number) {
+            return Ok(Repaired::ClosedMeanwhile);
+        }
+        repair.overwrite(&repair.open(&extent.dir).await?, wal_end(&extent.dir, &control, repair).await?).await
     }
 
     /// Fails if the timeline is stopped, or cannot be loaded. Returns the path of its control file if that had to be repaired.
@@ -56,7 +58,14 @@ impl Registry {
     async fn extent_on_disk(&self, id: Id, Control { properties, state, .. }: &Control) -> Result<Extent> {
         let dir = self.timeline_dir(id);
         let begin = trim::skip_stubs(&dir, state).await?;
-        Ok(Extent { dir, properties: properties.clone(), membership: state.membership, begin, commit_lsn: state.commit_lsn })
+        Ok(Extent {
+            dir,
+            properties: properties.clone(),
+            membership: state.membership,
+            history: state.history.clone(),
+            begin,
+            commit_lsn: state.commit_lsn,
+        })
     }
 }
 
@@ -68,11 +77,16 @@ async fn check_last_segment(Extent { dir, properties, begin, commit_lsn, .. }: &
 }
 
 /// The end of the WAL of an idle timeline. Like a load, this does not believe the control file if data follows that end.
-async fn wal_end(dir: &Path, control: &Control) -> Option<Lsn> {
+async fn wal_end(dir: &Path, control: &Control, repair: &Repair) -> Result<WalEnd> {
     let end = control.state.commit_lsn;
-    let is_end = match Reader::new(dir).read(end, (BLOCK_SIZE - end.0 % BLOCK_SIZE) as usize).await {
-        Ok(behind) => behind.iter().all(|byte| *byte == 0),
-        Err(error) => error.is_damage(),
+    if end != repair.end() {
+        return Ok(WalEnd::Later);
+    }
+    // If `end` is the end of a segment, the next one may not exist.
+    let is_end = match Reader::new(dir).read_if_there(end, (BLOCK_SIZE - end.0 % BLOCK_SIZE) as usize).await {
+        Ok(behind) => behind.is_none_or(|behind| behind.iter().all(|byte| *byte == 0)),
+        Err(error) if error.is_damage() => false,
+        Err(error) => return Err(error),
     };
-    (is_end && control.in_use == Use::AtRest).then_some(end)
+    Ok(if is_end && control.in_use == Use::AtRest && !repair.is_end_zeroed { WalEnd::Same } else { WalEnd::Unproven })
 }

@@ -3,9 +3,11 @@
 use crate::control::Properties;
 use crate::wal::last_segment;
 use crate::wal::repair::Repair;
+use ironpage_consensus::history::{common_point, is_outrun};
 use ironpage_layout::Lsn;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::members::Membership;
+use ironpage_layout::wire::append::TermHistory;
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -15,6 +17,7 @@ pub struct Extent {
     pub dir: PathBuf,
     pub properties: Properties,
     pub membership: Membership,
+    pub history: TermHistory,
     /// Start of the first segment.
     pub begin: Lsn,
     pub commit_lsn: Lsn,
@@ -34,6 +37,12 @@ impl Extent {
     /// Whether all WAL of the repair is still part of this timeline's committed WAL.
     pub fn needs(&self, repair: &Repair) -> bool {
         self.properties == repair.properties && self.segments().contains(&repair.number) && repair.end() <= self.commit_lsn
+    }
+
+    /// Whether a log with the history `theirs` is known to equal this one up to `end`.
+    pub fn agrees_with(&self, theirs: &TermHistory, end: Lsn) -> bool {
+        let (ours, start) = (&self.history, self.properties.start_lsn);
+        !is_outrun(ours, theirs, start) && !is_outrun(theirs, ours, start) && common_point(ours, end, theirs) == end
     }
 
     /// Whether a later segment has committed WAL, so that the writer never returns to this one.

@@ -16,10 +16,11 @@ pub use extent::Extent;
 
 use crate::error::Error;
 use crate::registry::{Id, Registry};
-use crate::{control, home};
+use crate::{control, home, status};
 use ironpage_daemon::scrub::{Outcome, Pace, Scrub, Walk};
 use ironpage_io::cores::{self, CoreId};
 use ironpage_io::spawn;
+use ironpage_layout::Lsn;
 use ironpage_layout::lsn::segment_file_name;
 use ironpage_storage_api::scrub::Area;
 use std::rc::Rc;
@@ -59,10 +60,14 @@ fn name((tenant, timeline): Id, file: &str) -> String {
 }
 
 async fn offer_files(registry: &Rc<Registry>, walk: &Walk<'_>) {
-    let ids = match registry.list().await {
+    let mut ids = match registry.list().await {
         Ok(ids) => ids,
         Err(error) => return walk.skip(String::new(), format!("the timelines cannot be listed: {error}")),
     };
+    // The list lacks a loaded timeline whose control file is missing.
+    ids.extend(home::visit_all(async |home| status::loaded_ids(&home)).await.concat());
+    ids.sort_unstable();
+    ids.dedup();
     let extent_of = |id| home::visit(registry, id, async move |home| home.extent(id).await);
     let all_bytes = async {
         let mut bytes = 0;
@@ -75,8 +80,14 @@ async fn offer_files(registry: &Rc<Registry>, walk: &Walk<'_>) {
     for id in ids.into_iter().filter(|id| walk.wants(&name(*id, ""))) {
         match extent_of(id).await {
             Ok(extent) => {
+                let mut covered = Lsn::INVALID;
                 for number in extent.segments() {
-                    let check = at_home(registry, id, async move |home| segment::check(&home, id, number).await);
+                    let check = async {
+                        let checked = at_home(registry, id, async move |home| segment::check(&home, id, number, covered).await);
+                        let Some((outcome, end)) = checked.await else { return outcome_of(id, &Error::Stopping) };
+                        covered = end;
+                        outcome
+                    };
                     let part = extent.part(number);
                     walk.check(name(id, &segment_file_name(number)), part.end.since(part.start), check).await;
                 }
@@ -86,16 +97,18 @@ async fn offer_files(registry: &Rc<Registry>, walk: &Walk<'_>) {
         }
         // This name comes last, so a timeline whose segments were just repaired is usable again by now.
         let check = at_home(registry, id, async move |home| check_timeline(&home, id).await);
+        let check = async { check.await.unwrap_or_else(|| outcome_of(id, &Error::Stopping)) };
         walk.check(name(id, control::FILE_NAME), 0, check).await;
     }
 }
 
 /// A check has a task of its own, because a repair that was dropped would release its locks while its write is in flight.
-async fn at_home<F>(registry: &Rc<Registry>, id: Id, check: impl FnOnce(Rc<Registry>) -> F + Send + 'static) -> Outcome
+/// `None` if the daemon is stopping.
+async fn at_home<F>(registry: &Rc<Registry>, id: Id, check: impl FnOnce(Rc<Registry>) -> F + Send + 'static) -> Option<F::Output>
 where
-    F: Future<Output = Outcome> + 'static,
+    F: Future<Output: Send> + 'static,
 {
-    let detached = async move |home| spawn(check(home)).await.unwrap_or_else(|_| outcome_of(id, &Error::Stopping));
+    let detached = async move |home| spawn(check(home)).await.ok();
     home::visit(registry, id, detached).await
 }
 

@@ -8,9 +8,10 @@ use super::source::Source;
 use crate::error::Error;
 use crate::limits::SCRUB_CHUNK_BYTES;
 use ironpage_layout::Lsn;
-use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE};
+use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE, segment_file_name};
 use ironpage_layout::postgres::wal::page_header::{FIRST_IS_CONTRECORD, PageHeader};
 use ironpage_layout::postgres::wal::{Next, RECORD_HEADER_SIZE, Verify, WalStream};
+use std::ops::Range;
 
 /// Why a check has failed.
 #[derive(Debug, thiserror::Error)]
@@ -18,6 +19,10 @@ use ironpage_layout::postgres::wal::{Next, RECORD_HEADER_SIZE, Verify, WalStream
 pub struct Fault {
     /// The beginning of the record, page or read that has failed. It may lie in another segment.
     pub at: Lsn,
+    /// The damage lies between `at` and the end of this segment.
+    last_segment: u64,
+    /// The records that passed the check before the fault.
+    pub valid: Range<Lsn>,
     why: String,
     /// False if a read has failed for a reason that says nothing about the file.
     pub is_damage: bool,
@@ -25,11 +30,27 @@ pub struct Fault {
 
 impl Fault {
     fn damage(at: Lsn, why: impl ToString) -> Fault {
-        Fault { at, why: why.to_string(), is_damage: true }
+        Fault { at, last_segment: at.segment(), valid: at..at, why: why.to_string(), is_damage: true }
+    }
+
+    /// Damage in the record at `at`, which was found in the WAL before `read_until`.
+    fn in_record(at: Lsn, read_until: Lsn, why: impl ToString) -> Fault {
+        let mut fault = Fault::damage(at, why);
+        if read_until > at.segment_start() + WAL_SEGMENT_SIZE {
+            fault.last_segment = Lsn(read_until.0 - 1).segment();
+            let (first, last) = (at.segment_file_name(), segment_file_name(fault.last_segment));
+            fault.why += &format!(" (the record spans segments {first} to {last}, and the damage may be in any of them)");
+        }
+        fault
+    }
+
+    pub fn may_be_in(&self, number: u64) -> bool {
+        (self.at.segment()..=self.last_segment).contains(&number)
     }
 }
 
-pub async fn check(source: &mut impl Source, extent: &Extent, number: u64) -> Result<(), Fault> {
+/// Returns the WAL whose CRCs were checked. It may begin and end in other segments.
+pub async fn check(source: &mut impl Source, extent: &Extent, number: u64) -> Result<Range<Lsn>, Fault> {
     let (part, properties) = (extent.part(number), &extent.properties);
     let first = match record_end_before(source, extent, part.start).await? {
         Some(end) => end,
@@ -42,16 +63,30 @@ pub async fn check(source: &mut impl Source, extent: &Extent, number: u64) -> Re
     let mut stream = WalStream::new(first, Verify::Crc).with_system_id(properties.system_id);
     while stream.record_end() < part.end.to_record_end() {
         let (record, at) = (stream.record_end(), stream.position());
-        match stream.next_record().map_err(|error| Fault::damage(record, error))? {
+        let with_valid = |fault| Fault { valid: first..record, ..fault };
+        let damage = |why: &str| with_valid(Fault::in_record(record, at, why));
+        match stream.next_record().map_err(|error| damage(&error.to_string()))? {
             Next::Record(_) => {}
-            Next::EndOfWal => return Err(Fault::damage(record, "there are zeros in the place of committed WAL")),
-            Next::NeedBytes if at >= extent.commit_lsn => return Err(Fault::damage(record, "no record ends at commit_lsn")),
+            Next::EndOfWal => return Err(damage("there are zeros in the place of committed WAL")),
+            Next::NeedBytes if at >= extent.commit_lsn => return Err(damage("no record ends at commit_lsn")),
             Next::NeedBytes => {
                 // Little is read of the next segment, so that a bad sector there does not count here.
                 let until = if at < part.end { part.end } else { at + at.since(part.end).max(WAL_PAGE_SIZE) };
-                let bytes = read(source, at, until.min(extent.commit_lsn)).await?;
-                stream.feed_owned(at, bytes).map_err(|error| Fault::damage(record, error))?;
+                let bytes = read(source, at, until.min(extent.commit_lsn)).await.map_err(with_valid)?;
+                stream.feed_owned(at, bytes).map_err(|error| damage(&error.to_string()))?;
             }
+        }
+    }
+    Ok(first..stream.record_end())
+}
+
+/// Checks only the page headers of a segment.
+pub async fn check_headers(source: &mut impl Source, extent: &Extent, number: u64) -> Result<(), Fault> {
+    let Range { start: mut at, end } = extent.part(number);
+    while at < end {
+        for page in read(source, at, end).await?.chunks(WAL_PAGE_SIZE as usize) {
+            PageHeader::read(at, page, Some(extent.properties.system_id)).map_err(|error| Fault::damage(at, error))?;
+            at = at + WAL_PAGE_SIZE;
         }
     }
     Ok(())
@@ -104,5 +139,5 @@ async fn first_record_end(source: &mut impl Source, extent: &Extent, page: Lsn) 
 /// Reads the next chunk of the WAL from `at` to `until`.
 async fn read(source: &mut impl Source, at: Lsn, until: Lsn) -> Result<Vec<u8>, Fault> {
     let until = until.min(at + SCRUB_CHUNK_BYTES).min(at.segment_start() + WAL_SEGMENT_SIZE);
-    source.bytes(at..until).await.map_err(|error: Error| Fault { at, why: error.to_string(), is_damage: error.is_damage() })
+    source.bytes(at..until).await.map_err(|error: Error| Fault { is_damage: error.is_damage(), ..Fault::damage(at, &error) })
 }

@@ -3,7 +3,7 @@
 use super::records::{self, Fault};
 use super::source::{Candidate, Peer, Source};
 use super::{Extent, outcome_of};
-use crate::error::{Result, replaced};
+use crate::error::{Error, Result, replaced};
 use crate::limits::{ADMISSION_WAIT, SCRUB_CHUNK_BYTES};
 use crate::registry::{Id, Registry};
 use crate::wal::reader::Reader;
@@ -14,17 +14,26 @@ use ironpage_daemon::scrub::Outcome;
 use ironpage_io::sched::Class;
 use ironpage_io::time::timeout;
 use ironpage_layout::Lsn;
+use std::ops::Range;
 
-pub async fn check(registry: &Registry, id: Id, number: u64) -> Outcome {
-    try_check(registry, id, number).await.unwrap_or_else(|error| outcome_of(id, &error))
+/// The checks of the previous segments have just covered the records up to `covered`. Returns that LSN for the next segment.
+pub async fn check(registry: &Registry, id: Id, number: u64, mut covered: Lsn) -> (Outcome, Lsn) {
+    let outcome = try_check(registry, id, number, &mut covered).await.unwrap_or_else(|error| outcome_of(id, &error));
+    (outcome, covered)
 }
 
-async fn try_check(registry: &Registry, id: Id, number: u64) -> Result<Outcome> {
+async fn try_check(registry: &Registry, id: Id, number: u64, covered: &mut Lsn) -> Result<Outcome> {
     let (mut extent, mut has_failed) = (registry.extent(id).await?, false);
     while extent.segments().contains(&number) {
-        let Err(fault) = records::check(&mut reader(&extent), &extent, number).await else { return Ok(Outcome::Intact) };
+        // Otherwise a huge record would be buffered again for each of its segments.
+        if number < covered.segment() && records::check_headers(&mut reader(&extent), &extent, number).await.is_ok() {
+            return Ok(Outcome::Intact);
+        }
+        let checked = records::check(&mut reader(&extent), &extent, number).await;
+        *covered = checked.as_ref().map_or(Lsn::INVALID, |records| records.end);
+        let Err(fault) = checked else { return Ok(Outcome::Intact) };
         // A single read may have gone wrong, so only a second fault counts.
-        let outcome = if has_failed { Some(repair(registry, &extent, number, &fault).await) } else { None };
+        let outcome = if has_failed { repair(registry, &extent, number, &fault).await } else { None };
         if let Some(good @ (Outcome::Intact | Outcome::Repaired(_))) = outcome {
             return Ok(good);
         }
@@ -38,90 +47,154 @@ async fn try_check(registry: &Registry, id: Id, number: u64) -> Result<Outcome> 
     Ok(Outcome::NotNeeded)
 }
 
-async fn repair(registry: &Registry, extent: &Extent, number: u64, fault: &Fault) -> Outcome {
+/// `None` if the segment was closed meanwhile, and must be fetched again. That can happen only once.
+async fn repair(registry: &Registry, extent: &Extent, number: u64, fault: &Fault) -> Option<Outcome> {
     let file = segment::path(&extent.dir, number).display().to_string();
     if !fault.is_damage {
-        return Outcome::Unchecked(format!("{file} cannot be checked {fault}"));
+        return Some(Outcome::Unchecked(format!("{file} cannot be checked {fault}")));
     }
     let damaged = |why| Outcome::Damaged { message: format!("{file} is damaged {fault}. {why}"), tables: Vec::new() };
-    let (peer, wal) = match good_copy(registry, extent, number).await {
+    let replace = replaced(Some(registry.context.node));
+    if !extent.is_closed(number)
+        && let Some(timeline) = registry.loaded_one(extent.properties.tenant, extent.properties.timeline)
+        && timeline.record_end() > timeline.position().commit_lsn
+    {
+        // This comes first, because a stopped timeline would not record the loss of the whole segment.
+        timeline.check_last_segment().await;
+        if let Err(error) = timeline.check_uncommitted().await {
+            return Some(damaged(format!("The uncommitted WAL after it fails its check too: {error}")));
+        }
+    }
+    let (peer, repair) = match good_copy(registry, extent, number, fault).await {
         Ok(found) => found,
-        Err(_) if fault.at.segment() != number => {
+        Err(_) if !fault.may_be_in(number) => {
             let other = fault.at.segment_file_name();
-            return Outcome::Unchecked(format!("{file} cannot be checked, because segment {other} is damaged {fault}"));
+            return Some(Outcome::Unchecked(format!("{file} cannot be checked, because segment {other} is damaged {fault}")));
         }
         Err(reasons) => {
-            return damaged(format!(
+            return Some(damaged(format!(
                 "No other safekeeper has given a good copy ({reasons}). Keep the file, and start all safekeepers: the scrub tries \
-                 again. If the bucket has this WAL, nothing is lost, and a later trim removes the file"
-            ));
+                 again. If the bucket has this WAL, nothing is lost, and a later trim removes the file. If this finding \
+                 stays, save the timeline's directory, and {replace}"
+            )));
         }
     };
-    let repair = compare(extent, number, wal).await;
     if repair.blocks.is_empty() {
         // The damage is in a segment that shares a record with this one, and has its own check.
-        return Outcome::Intact;
+        return Some(Outcome::Intact);
     }
     // The load of a timeline may find damage just after the start, before a peer has confirmed the disk.
     let _ = timeout(ADMISSION_WAIT, registry.context.admitted.wait_for(|is_admitted| *is_admitted)).await;
-    match registry.repair(&repair).await {
+    Some(match registry.repair(&repair).await {
+        Ok(Repaired::ClosedMeanwhile) => return None,
         Ok(Repaired::Wholly) => Outcome::Repaired(format!("{file} was damaged {fault}. It was repaired from safekeeper {peer}")),
         Ok(Repaired::NotNeeded) => Outcome::NotNeeded,
         Ok(Repaired::ExceptLastBlock) => damaged(format!(
             "The block in which committed WAL ends is not repaired, because it may have uncommitted WAL too. The scrub tries again. \
-             If this finding stays after the next commit, {}",
-            replaced(Some(registry.context.node))
+             If this finding stays after the next commit, {replace}"
+        )),
+        Ok(Repaired::ExceptUnprovenEnd) => damaged(format!(
+            "The block in which the WAL ends is not repaired, because acknowledged WAL after it may be lost. Start all other \
+             safekeepers, and {replace}"
         )),
         Err(error) => damaged(format!("Safekeeper {peer} has a good copy, but the repair has failed: {error}")),
-    }
+    })
 }
 
-/// The committed part of the segment from the first peer that has it intact, or the reasons of all peers.
-async fn good_copy(registry: &Registry, extent: &Extent, number: u64) -> std::result::Result<(Address, Vec<u8>), String> {
+/// Why a peer's copy is not used.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("cannot be fetched: {0}")]
+    Unavailable(#[from] Error),
+    #[error("fails its check {0}")]
+    Damaged(#[from] Fault),
+    #[error("has a term history that does not agree with this safekeeper's")]
+    OtherHistory,
+    #[error("differs from records that are valid here, in the block at {0}")]
+    OtherRecords(Lsn),
+}
+
+/// A repair from the first peer that has the committed part of the segment intact, or the reasons of all peers.
+async fn good_copy(
+    registry: &Registry,
+    extent: &Extent,
+    number: u64,
+    fault: &Fault,
+) -> std::result::Result<(Address, Repair), String> {
     let mut reasons = Vec::new();
     for address in registry.context.peers.of(&extent.membership, registry.context.node) {
-        match fetch(&address, extent, number).await {
-            Ok(Ok(wal)) => return Ok((address, wal)),
-            Ok(Err(fault)) => reasons.push(format!("the copy of {address} fails its check {fault}")),
-            Err(error) => reasons.push(error.to_string()),
+        match repair_from(&address, extent, number, fault).await {
+            Ok(repair) => return Ok((address, repair)),
+            Err(refusal) => reasons.push(format!("the copy of {address} {refusal}")),
         }
     }
     Err(if reasons.is_empty() { "there are no --peers".into() } else { reasons.join("; ") })
 }
 
-async fn fetch(address: &Address, extent: &Extent, number: u64) -> Result<std::result::Result<Vec<u8>, Fault>> {
-    let mut peer = Peer::connect(address, &extent.properties).await?;
-    let wal = peer.bytes(extent.part(number)).await?;
-    // The segments around this one may be damaged on either side, or trimmed at the peer.
-    let mut checked = records::check(&mut Candidate { number, wal: &wal, others: &mut reader(extent) }, extent, number).await;
-    if checked.is_err() {
-        checked = records::check(&mut Candidate { number, wal: &wal, others: &mut peer }, extent, number).await;
+async fn repair_from(address: &Address, extent: &Extent, number: u64, fault: &Fault) -> std::result::Result<Repair, Refusal> {
+    let (mut peer, part) = (Peer::connect(address, &extent.properties).await?, extent.part(number));
+    let wal = peer.bytes(part.clone()).await?;
+    // If the branch has lost commits (`CutBelowCommit`), the peer has other committed WAL at the same LSNs.
+    if !extent.agrees_with(&peer.history().await?, part.end) {
+        return Err(Refusal::OtherHistory);
     }
-    Ok(checked.map(|()| wal))
+    // No CRC says which copy is right before `first`, so the local bytes stay there.
+    let first = check_copy(&mut peer, extent, number, &wal).await?;
+    let repair = merge(extent, number, wal, first, &fault.valid).await?;
+    if first <= part.start || check_copy(&mut peer, extent, number, &repair.wal).await.is_ok_and(|merged| merged == first) {
+        return Ok(repair);
+    }
+    // The rest of a trimmed record has a damaged page header here. The bytes before the timeline's start cannot fail a check.
+    drop(repair);
+    let repair = merge(extent, number, peer.bytes(part).await?, extent.properties.start_lsn, &fault.valid).await?;
+    check_copy(&mut peer, extent, number, &repair.wal).await?;
+    Ok(repair)
 }
 
-/// Finds the blocks on this disk that cannot be read, or differ from `wal`.
-async fn compare(extent: &Extent, number: u64, mut wal: Vec<u8>) -> Repair {
+/// Returns the LSN from which CRCs were checked.
+async fn check_copy(peer: &mut Peer, extent: &Extent, number: u64, wal: &[u8]) -> std::result::Result<Lsn, Fault> {
+    // The segments around this one may be damaged on either side, or trimmed at the peer.
+    match records::check(&mut Candidate { number, wal, others: &mut reader(extent) }, extent, number).await {
+        Err(_) => records::check(&mut Candidate { number, wal, others: peer }, extent, number).await,
+        checked => checked,
+    }
+    .map(|records| records.start)
+}
+
+/// Copies the readable local bytes before `keep_until` into `wal`, and finds the blocks on this disk that cannot be read, or still
+/// differ. No byte may differ within `valid`.
+async fn merge(
+    extent: &Extent,
+    number: u64,
+    mut wal: Vec<u8>,
+    keep_until: Lsn,
+    valid: &Range<Lsn>,
+) -> std::result::Result<Repair, Refusal> {
     let (mut reader, mut blocks, mut at) = (reader(extent), Vec::new(), extent.part(number).start);
+    let mut is_end_zeroed = false;
     for chunk in wal.chunks_mut(SCRUB_CHUNK_BYTES as usize) {
         let read = reader.read(at, chunk.len()).await;
         let mut own_blocks = read.as_deref().unwrap_or_default().chunks(BLOCK_SIZE as usize);
         for theirs in chunk.chunks_mut(BLOCK_SIZE as usize) {
             let alone = if read.is_err() { reader.read(at, theirs.len()).await.ok() } else { None };
-            match own_blocks.next().or(alone.as_deref()) {
-                Some(ours) if ours == theirs => {}
-                Some(ours) if is_kept(extent, at, ours) => theirs.copy_from_slice(ours),
-                _ => blocks.push(at.segment_offset()),
+            let ours = own_blocks.next().or(alone.as_deref());
+            if let Some(ours) = ours {
+                let [kept, from, to] = [keep_until, valid.start, valid.end].map(|lsn| ours.len().min(lsn.since(at) as usize));
+                theirs[..kept].copy_from_slice(&ours[..kept]);
+                if ours[from..to] != theirs[from..to] {
+                    return Err(Refusal::OtherRecords(at));
+                }
+            }
+            if ours != Some(&*theirs) {
+                blocks.push(at.segment_offset());
             }
             at = at + BLOCK_SIZE;
+            if at >= extent.commit_lsn {
+                is_end_zeroed = ours.zip(theirs.iter().rposition(|byte| *byte != 0)).is_some_and(|(ours, last)| ours[last] == 0);
+            }
         }
     }
-    Repair { properties: extent.properties.clone(), number, wal, blocks }
-}
-
-/// No CRC says which copy of a page before the timeline's start is right. So a peer's copy only replaces a block that is lost.
-fn is_kept(extent: &Extent, at: Lsn, block: &[u8]) -> bool {
-    at < extent.properties.start_lsn.page_start() && block.iter().any(|byte| *byte != 0)
+    Ok(Repair { properties: extent.properties.clone(), number, wal, blocks, is_end_zeroed })
 }
 
 fn reader(extent: &Extent) -> Reader {

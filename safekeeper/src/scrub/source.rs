@@ -8,6 +8,8 @@ use ironpage_daemon::cli::Address;
 use ironpage_daemon::frames::{self, FrameError, FrameReader, FrameWriter};
 use ironpage_io::time::timeout;
 use ironpage_io::yield_now;
+use ironpage_layout::wire::append::TermHistory;
+use ironpage_layout::wire::description::Description;
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::wire::walstream::{WalData, WalStart};
 use ironpage_layout::wire::{Kind, WireError};
@@ -26,7 +28,7 @@ impl Source for Reader {
     }
 }
 
-/// Another safekeeper. It sends only WAL that it knows to be committed, so its term does not matter.
+/// Another safekeeper. It sends only WAL that it knows to be committed.
 pub struct Peer {
     reader: FrameReader,
     writer: FrameWriter,
@@ -37,6 +39,22 @@ impl Peer {
         let hello = Hello { role: Role::WalReader, tenant, timeline, system_id, postgres_version: 0, token: Vec::new() };
         let (reader, writer, _) = frames::connect(address, &hello).await?;
         Ok(Peer { reader, writer })
+    }
+
+    /// The peer's term history, which covers all WAL that it has sent so far.
+    pub async fn history(&mut self) -> Result<TermHistory> {
+        let (peer, seconds) = (self.reader.peer().to_string(), RECOVERY_SILENCE.as_secs());
+        let ask = async {
+            self.writer.send(Kind::Describe, 2, Term(0), |_| ()).await?;
+            loop {
+                // A stream of WAL ends with a keepalive.
+                let frame = self.reader.expect(&[Kind::Description, Kind::WalKeepalive], "Description").await?;
+                if frame.header.kind == Kind::Description {
+                    return Ok(Description::decode(frame.payload)?.history);
+                }
+            }
+        };
+        timeout(RECOVERY_SILENCE, ask).await.map_err(|_| FrameError::Timeout { peer, what: "a description", seconds })?
     }
 
     /// Adds the next frame of WAL to `bytes`. Keepalives come first if the peer has yet to learn that this WAL is committed.

@@ -4,7 +4,7 @@ use super::Timeline;
 use crate::error::{Error, Result};
 use crate::scrub::{self, Extent};
 use crate::wal::last_segment;
-use crate::wal::repair::{Repair, Repaired};
+use crate::wal::repair::{Repair, Repaired, WalEnd};
 
 impl Timeline {
     pub fn extent(&self) -> Result<Extent> {
@@ -13,6 +13,7 @@ impl Timeline {
             dir: self.dir.clone(),
             properties: self.properties.clone(),
             membership: self.membership(),
+            history: self.acceptor.borrow().history().clone(),
             begin: self.wal_begin(),
             commit_lsn: self.position().commit_lsn.min(self.record_end()),
         })
@@ -43,22 +44,35 @@ impl Timeline {
         }
         let _no_write = self.writing.take().await;
         self.check_running()?;
-        self.overwrite(repair).await.inspect_err(|error| match error {
+        if self.extent()?.is_closed(repair.number) {
+            return Ok(Repaired::ClosedMeanwhile);
+        }
+        // A write must not hide that the segment was cut.
+        last_segment::check(self.properties.timeline, &self.dir, repair.number, None).await.inspect_err(|error| {
+            if let Error::DamagedWal { .. } = error {
+                self.stop(error.clone());
+            }
+        })?;
+        let (file, wal_end) = (repair.open(&self.dir).await?, self.wal_end(repair));
+        if wal_end == WalEnd::Same {
+            // The load may have read the damage, and the next flush would write it again.
+            self.wal.set_tail(repair.tail());
+        }
+        repair.overwrite(&file, wal_end).await.inspect_err(|error| match error {
             Error::Io(error) if error.is_refused_for_space() => {}
             // The writer shares this file, so the rule for its own failures applies.
             error => self.stop(error.clone()),
         })
     }
 
-    async fn overwrite(&self, repair: &Repair) -> Result<Repaired> {
-        // A write must not hide that the segment was cut.
-        last_segment::check(self.properties.timeline, &self.dir, repair.number, None).await?;
-        let wal_end = self.wal.durable();
-        if wal_end == repair.end() {
-            // The load may have read the damage, and the next flush would write it again.
-            self.wal.set_tail(repair.tail());
+    fn wal_end(&self, repair: &Repair) -> WalEnd {
+        if self.wal.durable() != repair.end() {
+            WalEnd::Later
+        } else if !self.wal.has_flushed() && (self.was_scanned || repair.is_end_zeroed) {
+            WalEnd::Unproven
+        } else {
+            WalEnd::Same
         }
-        repair.overwrite(&self.dir, Some(wal_end)).await
     }
 
     /// Fails if the timeline is stopped. Returns whether its control file was damaged, and is repaired now.

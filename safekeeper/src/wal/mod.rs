@@ -32,7 +32,7 @@ pub mod writer;
 pub const BLOCK_SIZE: u64 = 4096;
 
 /// `offset` rounded down to a block.
-fn block_start(offset: u64) -> u64 {
+pub fn block_start(offset: u64) -> u64 {
     offset & !(BLOCK_SIZE - 1)
 }
 

@@ -21,6 +21,18 @@ pub struct Repair {
     pub wal: Vec<u8>,
     /// The offsets of the damaged blocks, in ascending order.
     pub blocks: Vec<u64>,
+    /// Whether the last committed bytes read as zeros on this disk. A load after a crash takes such zeros for the end of the WAL,
+    /// and the timeline then becomes idle. So in this case, the control file of an idle timeline does not prove the end.
+    pub is_end_zeroed: bool,
+}
+
+/// Where the acknowledged WAL ends, compared with [`Repair::end`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WalEnd {
+    Same,
+    Later,
+    /// Damage in the last block may be the only evidence that later WAL is lost.
+    Unproven,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +40,10 @@ pub enum Repaired {
     Wholly,
     /// The block in which the copy ends is damaged, but may have later WAL too.
     ExceptLastBlock,
+    /// The last block is damaged, and the end is [`WalEnd::Unproven`].
+    ExceptUnprovenEnd,
+    /// Nothing was written, because the segment is closed now, and must be replaced as a whole.
+    ClosedMeanwhile,
     /// The segment is not part of the timeline any more.
     NotNeeded,
 }
@@ -68,13 +84,20 @@ impl Repair {
         Ok(fs::sync_dir(dir).await?)
     }
 
-    /// Durably overwrites the damaged blocks. `wal_end` is the end of all WAL on disk, if that is known. Nobody else may write to
-    /// the segment meanwhile.
-    pub async fn overwrite(&self, dir: &Path, wal_end: Option<Lsn>) -> Result<Repaired> {
+    /// Opens the segment for [`Repair::overwrite`]. This changes nothing on disk.
+    pub async fn open(&self, dir: &Path) -> Result<File> {
+        segment::open_to_write(dir, self.number, Durability::Linked).await
+    }
+
+    /// Durably overwrites the damaged blocks. Nobody else may write to the segment meanwhile.
+    pub async fn overwrite(&self, file: &File, wal_end: WalEnd) -> Result<Repaired> {
         let length = self.wal.len() as u64;
-        let limit = if wal_end == Some(self.end()) { block_end(length) } else { block_start(length) };
+        let (limit, partly) = match wal_end {
+            WalEnd::Same => (block_end(length), Repaired::ExceptLastBlock),
+            WalEnd::Later => (block_start(length), Repaired::ExceptLastBlock),
+            WalEnd::Unproven => (block_start(length - 1), Repaired::ExceptUnprovenEnd),
+        };
         let (blocks, left) = self.blocks.split_at(self.blocks.partition_point(|offset| *offset < limit));
-        let file = segment::open_to_write(dir, self.number, Durability::Linked).await?;
         let runs = blocks.chunk_by(|one, next| one + BLOCK_SIZE == *next);
         for run in runs.flat_map(|run| run.chunks(DISK_CHUNK_BYTES / BLOCK_SIZE as usize)) {
             let (offset, bytes) = (run[0] as usize, run.len() * BLOCK_SIZE as usize);
@@ -83,6 +106,6 @@ impl Repair {
             file.write_all_at(buffer, run[0]).await.0?;
         }
         file.sync_data().await?;
-        Ok(if left.is_empty() { Repaired::Wholly } else { Repaired::ExceptLastBlock })
+        Ok(if left.is_empty() { Repaired::Wholly } else { partly })
     }
 }

@@ -186,6 +186,11 @@ impl Wal {
         self.state.borrow().durable
     }
 
+    /// Whether any WAL was flushed since the load.
+    pub fn has_flushed(&self) -> bool {
+        self.state.borrow().written > 0
+    }
+
     /// End of the last complete record that was added.
     pub fn record_end(&self) -> Lsn {
         self.state.borrow().scanner.record_end()

@@ -1,5 +1,6 @@
 //! The scrub of the first of three safekeepers, on simulated disks.
 
+mod caution;
 mod world;
 
 use crate::control;
@@ -226,6 +227,19 @@ fn finds_nothing_beside_writes_cuts_switches_trims_a_jump_and_a_deletion() {
     world.delete();
     is_done.set(true);
     world.end(&passes);
+}
+
+#[test]
+fn a_huge_record_is_not_read_again_for_each_of_its_segments() {
+    let mut world = World::new(14);
+    world.commit(|wal| add(wal, &[65 << 20, 100]));
+    let before = world.cluster.work(world.machines[0]);
+    assert_repaired(&world.pass(), 0);
+    let read_bytes = world.cluster.work(world.machines[0]).since(before).read_bytes;
+    assert!(read_bytes < 4 * (65 << 20), "{read_bytes}");
+    world.overwrite(0, Lsn(4 * WAL_SEGMENT_SIZE + 500), b"x");
+    assert_repaired(&world.pass(), 1);
+    assert!(world.is_intact(4));
 }
 
 /// Orders a pass, and returns once the safekeeper has read and written so many bytes.

@@ -31,8 +31,8 @@ pub const SECOND: Duration = Duration::from_secs(1);
 pub const BORDER: Lsn = Lsn(2 * WAL_SEGMENT_SIZE);
 pub const START: Lsn = Lsn(BORDER.0 - 100_000);
 /// The home of this timeline is not the first core.
-const TENANT: TenantId = TenantId([7; 16]);
-const TIMELINE: TimelineId = TimelineId([9; 16]);
+pub const TENANT: TenantId = TenantId([7; 16]);
+pub const TIMELINE: TimelineId = TimelineId([9; 16]);
 
 pub fn dir() -> PathBuf {
     format!("/safekeeper/{TENANT}/{TIMELINE}").into()
@@ -184,10 +184,11 @@ impl World {
         self.segment(0, number) == Some(expected)
     }
 
-    pub fn overwrite(&mut self, index: usize, at: Lsn, bytes: &'static [u8]) {
+    pub fn overwrite(&mut self, index: usize, at: Lsn, bytes: &[u8]) {
+        let bytes = bytes.to_vec();
         self.on(index, async move {
             let file = File::open(path(at.segment()), Options { write: true, ..Options::default() }).await.unwrap();
-            file.write_durable_at(IoBuf::copy_of(bytes), at.segment_offset()).await.0.unwrap();
+            file.write_durable_at(IoBuf::copy_of(&bytes), at.segment_offset()).await.0.unwrap();
         });
     }
 
