@@ -76,8 +76,7 @@ impl Situation<'_> {
         let is_successor =
             |it: &Pageserver| is_kept(Role::Pageserver, Kind::Pageserver, it.id) && !it.is_draining && it.problems.is_empty();
         let blocks_starts = |it: &Pageserver| it.load.is_none() && it.tenants > 0 && own.is_none_or(|duty| duty.id != it.id);
-        // The rows come from this machine's pageserver.
-        let lacks_rows = plan.has_map && view.pageservers.is_empty() && lost != view.deputy.unwrap_or(MachineId::HOST);
+        let lacks_rows = plan.has_map && view.pageservers.is_empty();
         let all = [
             (group.is_paused, "failover is paused"),
             (!group.machines.contains(&lost), "it sends no heartbeats, because it runs an earlier release"),
@@ -85,7 +84,10 @@ impl Situation<'_> {
                 group.voters.iter().filter(|id| works(**id)).count() < group.majority(),
                 "too few storage machines would be left to elect a scheduler",
             ),
-            (2 * group.machines.iter().filter(|id| works(**id)).count() < group.machines.len(), "most machines would be away"),
+            (
+                2 * group.machines.iter().filter(|id| works(**id)).count() < group.machines.len(),
+                "most machines would be away or have a faulty disk",
+            ),
             (2 * away.len() >= self.roster.copies, "too few safekeepers would be left"),
             (
                 damaged > 0 && !away.is_empty() && 2 * (away.len() + damaged) >= self.roster.copies,
@@ -95,10 +97,11 @@ impl Situation<'_> {
                 view.lacks_copies && plan.site(lost).and_then(|site| site.safekeeper).is_some_and(|duty| duty.is_active()),
                 "some branches are not yet on all their safekeepers",
             ),
-            (lacks_rows || view.pageservers.iter().any(blocks_starts), "another pageserver does not answer"),
+            (lacks_rows, "the scheduler's pageserver does not answer, so the state of the others is unknown"),
+            (view.pageservers.iter().any(blocks_starts), "another pageserver does not answer"),
             (has_tenants && lacks_etcd, "etcd would lack a majority"),
             (
-                has_tenants && !view.pageservers.iter().any(is_successor),
+                has_tenants && !lacks_rows && !view.pageservers.iter().any(is_successor),
                 "no other pageserver can take its tenants (see `ironpage pageserver list`)",
             ),
             (

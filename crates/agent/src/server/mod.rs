@@ -343,7 +343,7 @@ impl Server {
                 self.numbers.apply(&id, self.numbers.next(), || Ok(())).and_then(|()| self.remove(&id)).map(done)?
             }
             Request::Wake { id } => wakeup::wake(&self.find(role, &id)?, &gate).map(done)?,
-            Request::Suspend { id } => self.find(role, &id)?.suspend().map(done)?,
+            Request::Suspend { id } => self.suspend(&*self.find(role, &id)?).map(done)?,
             Request::Report { id: Some(id) } => Answer::Reports(vec![self.find(role, &id)?.report()]),
             // The control plane sends the definitions that it does not find here.
             Request::Report { id: None } => {
@@ -405,6 +405,16 @@ impl Server {
         }
         drop(life);
         Ok((Answer::Connected, Some(wakeup::connect(&endpoint)?)))
+    }
+
+    fn suspend(&self, endpoint: &Endpoint) -> Answered<()> {
+        let was_always_on = endpoint.record().stays_awake;
+        endpoint.suspend()?;
+        // Otherwise a deputy would start it again if this machine failed now.
+        if was_always_on && !self.context.is_member && self.context.fleet.watch.settings().group.voters.len() > 1 {
+            self.share_always_on(&self.machine()?);
+        }
+        Ok(())
     }
 
     fn machine(&self) -> Answered<Machine> {

@@ -106,8 +106,8 @@ impl Server {
         Ok(all)
     }
 
-    /// One round of the scheduler. `kept` has the endpoints of the last round, and is `None` for a sweep.
-    pub(super) fn tend_machines(&self, machine: &Machine, kept: &mut Option<BTreeSet<EndpointId>>) {
+    /// Surveys the machines, which gives the voters the present list of always-on endpoints.
+    pub(super) fn share_always_on(&self, machine: &Machine) {
         let fleet = &self.context.fleet;
         let office = &self.context.office;
         if office.is_held() && office.is_confirmed() {
@@ -116,6 +116,12 @@ impl Server {
             *lock(&fleet.always_on) = Some(AlwaysOn { tenure: office.tenure(), ids: self.all().iter().filter_map(id).collect() });
         }
         fleet.survey(machine);
+    }
+
+    /// One round of the scheduler. `kept` has the endpoints of the last round, and is `None` for a sweep.
+    pub(super) fn tend_machines(&self, machine: &Machine, kept: &mut Option<BTreeSet<EndpointId>>) {
+        let (fleet, office) = (&self.context.fleet, &self.context.office);
+        self.share_always_on(machine);
         if !office.is_held() || !office.is_confirmed() {
             return;
         }

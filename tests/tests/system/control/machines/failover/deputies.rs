@@ -202,7 +202,6 @@ fn the_changes_under_a_deputy_outlast_a_power_loss_of_all_machines() {
     session.must("select");
     wait_for_list(2);
     rack.run(2, "endpoint stop main --project idle");
-    wait_for_list(1);
 
     [1, 2].into_iter().for_each(|machine| rack.strike(machine, Fault::PowerOff));
     [2, 0].into_iter().for_each(|machine| rack.heal(machine, Fault::PowerOff));
