@@ -12,7 +12,7 @@ pub enum Command {
     NewKey,
     /// Print a one-time link at which you become an administrator of the console, or choose a new password
     NewLink,
-    /// Suspend all endpoints of the control plane; each wakes at its next connection
+    /// Suspend all endpoints of the control plane; each wakes at its next connection, or soon if it must stay awake
     Suspend,
     /// Run the endpoints of the control plane, with scale to zero and autoscaling
     #[command(hide = true)]
