@@ -25,6 +25,8 @@
 #include "utils/inval.h"
 #include "utils/snapmgr.h"
 
+#define SETUP_LOCK_TIMEOUT "2s"
+
 /* Each query returns the statements to run. Not every version has all these roles and settings. */
 static const char role_statements[] =
 	"SELECT 'CREATE ROLE " IRONPAGE_OWNER_ROLE " NOLOGIN' WHERE to_regrole('" IRONPAGE_OWNER_ROLE "') IS NULL "
@@ -142,7 +144,7 @@ ironpage_connect_for_setup(Oid database)
 	ironpage_shield_session();
 	SetConfigOption("synchronous_commit", "off", PGC_SUSET, PGC_S_OVERRIDE);
 	SetConfigOption("default_transaction_isolation", "read committed", PGC_SUSET, PGC_S_OVERRIDE);
-	SetConfigOption("lock_timeout", "2s", PGC_SUSET, PGC_S_OVERRIDE);
+	SetConfigOption("lock_timeout", SETUP_LOCK_TIMEOUT, PGC_SUSET, PGC_S_OVERRIDE);
 	SetConfigOption("role", "none", PGC_SUSET, PGC_S_OVERRIDE);
 	/* Postgres 15 and 16 have no other way to skip event triggers, and the library of one may be missing. */
 	SetConfigOption("session_replication_role", "replica", PGC_SUSET, PGC_S_OVERRIDE);
@@ -154,8 +156,11 @@ ironpage_owner_setup_main(Datum database)
 	ironpage_connect_for_setup(DatumGetObjectId(database));
 	StartTransactionCommand();
 	XactReadOnly = false;
-	/* Several logins may have come at once. */
+	/* Several logins may have come at once. None may go on without the role only because the first one's work is slow. */
+	if (!OidIsValid(get_role_oid(IRONPAGE_OWNER_ROLE, true)))
+		SetConfigOption("lock_timeout", "1min", PGC_SUSET, PGC_S_OVERRIDE);
 	LockSharedObject(AuthIdRelationId, InvalidOid, 0, AccessExclusiveLock);
+	SetConfigOption("lock_timeout", SETUP_LOCK_TIMEOUT, PGC_SUSET, PGC_S_OVERRIDE);
 	PushActiveSnapshot(GetTransactionSnapshot());
 	if (!OidIsValid(get_role_oid(IRONPAGE_OWNER_ROLE, true)))
 		ironpage_set_up_owner_role();
