@@ -5,8 +5,10 @@ use crate::daemons;
 use crate::error::{Error, Result};
 use ironpage_agent::machine::probe;
 use ironpage_endpoint::progress::{self, bytes};
+use ironpage_map::{Map, Placement};
 use ironpage_storage_api::scrub::{Area, Pass, Report, Reports};
 use ironpage_storage_client::{self as client, ScrubRequest};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -24,6 +26,7 @@ pub fn reports(cluster: &Cluster) -> Result<Reports> {
 /// Runs a pass of each scrub, or waits for one that another command has begun. `check_signals` may end the wait.
 pub fn run(cluster: &Cluster, check_signals: impl Fn() -> Result<()>) -> Result<Reports> {
     refuse_if_stopped(cluster)?;
+    let map = cluster.map();
     let (began, first) = (Instant::now(), ask(cluster, ScrubRequest::Begin));
     let (mut open, mut done) =
         (Vec::from_iter(first.scrubs.into_iter().map(|it| (it, began))), Reports { scrubs: Vec::new(), ..first });
@@ -57,7 +60,16 @@ pub fn run(cluster: &Cluster, check_signals: impl Fn() -> Result<()>) -> Result<
     }
     done.scrubs.sort_by_key(|it| (it.area, it.node));
     done.silent.dedup();
+    done.silent.extend(map.zip(cluster.map()).iter().flat_map(|(before, after)| moved(before, after)));
     Ok(done)
+}
+
+/// The old owner of a tenant stops checking it, and the pass of the new one may have ended by then.
+fn moved(before: &Map, after: &Map) -> Vec<String> {
+    let old = BTreeMap::from_iter(before.tenants().map(|it| (it.id, it.placement())));
+    let has_stayed = |old: &Placement, new: Placement| old.is_settled() && new.is_settled() && old.number == new.number;
+    let moved = after.tenants().filter(|it| old.get(&it.id).is_some_and(|old| !has_stayed(old, it.placement())));
+    moved.map(|it| format!("tenant '{}' was moving to another pageserver during the pass", it.name)).collect()
 }
 
 pub fn daemon_of(report: &Report) -> String {

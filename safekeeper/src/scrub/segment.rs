@@ -74,8 +74,9 @@ async fn repair(registry: &Registry, extent: &Extent, number: u64, fault: &Fault
         Err(reasons) => {
             return Some(damaged(format!(
                 "No other safekeeper has given a good copy ({reasons}). Keep the file, and start all safekeepers: the scrub tries \
-                 again. If the bucket has this WAL, nothing is lost, and a later trim removes the file. If this finding \
-                 stays, save the timeline's directory, and {replace}"
+                 again. If the bucket has this WAL, nothing is lost, and a later trim removes the file. A new safekeeper could \
+                 not copy damaged WAL either. Only if the scrub finds the other copies intact, save the timeline's directory, \
+                 and {replace}"
             )));
         }
     };

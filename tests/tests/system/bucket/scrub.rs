@@ -4,7 +4,7 @@ use super::{MINUTE, Outside, assert_says, exits, items, starting, switch_wal, up
 use crate::collection::{NOISE, files_in, flush_early};
 use crate::pageservers::move_to;
 use ironpage_tests::s3::{Fault, Server, Verb};
-use ironpage_tests::{Cluster, wait_until};
+use ironpage_tests::{Cluster, signal, wait_until};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -243,4 +243,23 @@ fn it_reaches_other_pageservers_and_the_objects_of_clean_stops() {
     let repaired =
         Vec::from_iter(items(&all["scrubs"]).iter().filter(|it| it["last"]["repaired"] == 1).map(|it| it["node"].clone()));
     assert!(repaired == [2] && store.get(&key) == Some(good), "{all}");
+}
+
+#[test]
+fn a_tenant_that_moves_during_the_pass_does_not_count_as_checked() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-move", Duration::ZERO);
+    cluster.must(&["pageserver", "add"]);
+    let frozen = cluster.nth("safekeeper", 2).pid.unwrap();
+    // The command waits for this safekeeper while the tenant moves.
+    signal(frozen, libc::SIGSTOP);
+    let said = std::thread::scope(|scope| {
+        let command = scope.spawn(|| scrub(&cluster, 1));
+        wait_until("the pass begins", MINUTE, || cluster.http("GET", "/v1/scrub", "").body.contains("began_ms"));
+        move_to(&cluster, "main", 2);
+        signal(frozen, libc::SIGCONT);
+        command.join().unwrap()
+    });
+    assert_says(&said, "! not checked: tenant 'main' was moving");
+    assert_clean(&cluster);
 }
