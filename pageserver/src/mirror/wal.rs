@@ -103,6 +103,16 @@ impl Wal {
         self.timelines.borrow().values().map(|archived| archived.archive.bytes()).sum()
     }
 
+    /// Returns a condition that holds once the bucket has all WAL that is due now.
+    pub fn caught_up(&self) -> impl Fn() -> bool {
+        let heads = Vec::from_iter(self.timelines.borrow().iter().filter_map(|(id, archived)| Some((*id, archived.head?))));
+        move || {
+            heads
+                .iter()
+                .all(|(id, head)| self.timelines.borrow().get(id).and_then(Archived::first_gap).is_none_or(|gap| gap >= *head))
+        }
+    }
+
     /// The age of the oldest commit that the bucket lacks, for each timeline that has one.
     pub fn lags(&self) -> BTreeMap<TimelineId, Duration> {
         let lag = |archived: &Archived| {

@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// A new mirror gets this long to claim its tenant and to list the objects.
 const START_WAIT: Duration = Duration::from_secs(20);
+/// A slower upload goes on, and a recheck finds its result.
+const UPLOAD_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 enum Subject {
@@ -65,10 +67,13 @@ impl Mirror {
         if !is_ready() {
             return Err(branches.mirrors().holdup(self.tenant).unwrap_or("its first upload has not begun".into()));
         }
+        let mut has_damage = false;
         for (key, subject, length) in self.subjects(branches) {
             let mut failure = None;
             let check = async {
-                self.scrub(branches, subject, length).await.unwrap_or_else(|error| {
+                let outcome = self.scrub(branches, subject, length).await;
+                has_damage |= matches!(outcome, Ok(Outcome::Damaged { .. }));
+                outcome.unwrap_or_else(|error| {
                     let message = format!("{}: {key} cannot be checked: {error}", self.problems.subject);
                     failure = Some(error);
                     if self.is_here(branches) { Outcome::Unchecked(message) } else { Outcome::NotNeeded }
@@ -84,10 +89,30 @@ impl Mirror {
             }
         }
         // Objects that wait for an upload have no findings of their own. This name comes after all keys.
-        let holdup = async { branches.mirrors().holdup(self.tenant).filter(|_| self.is_failing() && self.is_here(branches)) };
-        let incomplete = |why| Outcome::Unchecked(format!("the bucket may lack objects, because uploads fail: {why}"));
-        walk.check(Name::prefix_of(self.tenant) + "~", 0, async { holdup.await.map_or(Outcome::NotNeeded, incomplete) }).await;
+        let uploads = async {
+            // Damage is reported already, and may keep uploads from ending.
+            let is_complete = has_damage || self.shared.lost.get() == 0 || self.wait_for_uploads(branches).await;
+            match branches.mirrors().holdup(self.tenant).filter(|_| self.is_failing()) {
+                _ if !self.is_here(branches) => Outcome::NotNeeded,
+                Some(why) => Outcome::Unchecked(format!("the bucket may lack objects, because uploads fail: {why}")),
+                None if is_complete => Outcome::NotNeeded,
+                None => {
+                    Outcome::Unchecked(format!("the bucket may lack objects of {}, whose uploads lag", self.problems.subject))
+                }
+            }
+        };
+        walk.check(Name::prefix_of(self.tenant) + "~", 0, uploads).await;
         Ok(())
+    }
+
+    /// A listing may find a loss before the pass does, and the object then looks like a new one. Returns whether all are uploaded.
+    async fn wait_for_uploads(&self, branches: &Branches) -> bool {
+        let is_due = |item: &Item| self.tracker.borrow().is_current(*item) && !self.tracker.borrow().is_there(*item);
+        let due = Vec::from_iter(self.tracker.borrow().current().map(|(item, _)| item).filter(is_due));
+        let has_wal = self.wal.caught_up();
+        let is_done = || has_wal() && !due.iter().any(is_due) && self.tracker.borrow().complete().is_some();
+        let _ = timeout(UPLOAD_WAIT, self.wait_until(|| is_done() || self.is_failing() || !self.is_here(branches))).await;
+        is_done()
     }
 
     /// With their keys and lengths, in the order of the keys.

@@ -1,6 +1,6 @@
 //! Scrubs layers, manifests and inventories. The upload tracker hears of a bad object, and `publish` replaces it.
 
-use super::{damaged, fault_of};
+use super::{UPLOAD_WAIT, damaged, fault_of};
 use crate::branches::Branches;
 use crate::layers::{Condition, examine, examine_object};
 use crate::mirror::MirrorError;
@@ -13,10 +13,6 @@ use ironpage_daemon::scrub::Outcome;
 use ironpage_io::time::{Instant, now, timeout};
 use ironpage_layout::TimelineId;
 use ironpage_layout::bucket::{Item, LayerName};
-use std::time::Duration;
-
-/// A slower upload goes on, and a recheck finds its result.
-const UPLOAD_WAIT: Duration = Duration::from_secs(60);
 
 impl Mirror {
     pub(super) async fn scrub_layer(&self, branches: &Branches, id: TimelineId, name: LayerName) -> Result<Outcome, MirrorError> {

@@ -50,6 +50,11 @@ fn a_scrub_repairs_what_has_a_good_copy_and_only_reports_the_rest() {
 }
 
 #[test]
+fn a_scrub_waits_for_the_upload_of_an_object_whose_loss_a_listing_has_found() {
+    outcome(Scenario::Scrub, 1798951648590898);
+}
+
+#[test]
 fn scrubs_in_the_background_break_nothing_and_raise_no_false_alarm() {
     use Scenario::*;
     for scenario in [Store, Wipe, Restore, Rivals, Rot, Moves] {
