@@ -4,7 +4,7 @@ use super::moves::{self, Progress};
 use super::survey::is_written;
 use crate::cluster::Cluster;
 use crate::daemons::Daemon;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::settings::installation::Installation;
 use crate::settings::safekeepers::{Entry, Role};
 use crate::{catalogue, pageserver};
@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const SAY_EVERY: Duration = Duration::from_secs(5);
+/// The pageserver's answer waits for the other pageservers and for the cluster map, so single answers may be late.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// What `--json` prints. Scripts rely on it.
 #[derive(Serialize)]
@@ -46,13 +48,17 @@ pub struct Row {
 
 /// Waits until the pageserver has carried out the present roster. Says now and then what it waits for.
 pub fn wait(dir: &Path) -> Result<()> {
-    let mut said_at = Instant::now();
+    let (mut said_at, mut answered_at) = (Instant::now(), Instant::now());
     loop {
         // This also gives the pageserver time to read a roster that was just edited.
         std::thread::sleep(LOOK_EVERY);
         let cluster = Cluster::open(dir)?;
         cluster.installed().map(Installation::read_roster).transpose()?;
-        let moves = moves::ask(&cluster)?.filter(|moves| moves.serial == Some(cluster.settings.safekeepers.serial));
+        let moves = match moves::ask(&cluster) {
+            Err(Error::Endpoint(error)) if error.may_pass() && answered_at.elapsed() < SILENCE_MAX => continue,
+            asked => asked?.filter(|moves| moves.serial == Some(cluster.settings.safekeepers.serial)),
+        };
+        answered_at = Instant::now();
         // Without a list in the map, each pageserver reads its own copy of the file.
         if cluster.map().is_some_and(|map| map.safekeepers().is_some()) {
             pageserver::share_roster(&cluster)?;

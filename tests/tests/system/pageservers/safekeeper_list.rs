@@ -5,7 +5,7 @@ use super::{MINUTE, column, move_to, wait_for_problem, wait_healthy};
 use crate::bucket::assert_says;
 use crate::bucket::writer::Writer;
 use crate::collection::Load;
-use ironpage_tests::{Cluster, wait_until};
+use ironpage_tests::{Cluster, signal, wait_until};
 use std::fs;
 
 /// Starts pageserver 2 with this line for its safekeepers.
@@ -54,6 +54,22 @@ fn a_pageserver_with_a_wrong_safekeeper_list_uses_that_of_the_cluster() {
     assert_eq!(records(), before, "the other cluster's safekeepers got a generation record");
     written.check(cluster);
     cluster.must(&["down"]);
+}
+
+#[test]
+fn the_wait_for_a_safekeeper_list_outlasts_a_late_answer() {
+    let site = Site::new("list-late");
+    site.up(&site.with_map);
+    let slow = second(&site, "");
+    wait_for_both(&site.cluster);
+    move_to(&site.cluster, "main", 2);
+    signal(slow.0.id().cast_signed(), libc::SIGSTOP);
+    let mut command = site.cluster.command(&["safekeeper", "list", "--wait"]).spawn().unwrap();
+    // The command waits 2 s for one answer.
+    std::thread::sleep(MINUTE / 15);
+    signal(slow.0.id().cast_signed(), libc::SIGCONT);
+    assert!(command.wait().unwrap().success());
+    site.cluster.must(&["down"]);
 }
 
 #[test]
