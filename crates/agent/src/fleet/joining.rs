@@ -26,6 +26,11 @@ pub fn admit(machine: &Machine, application: &Application) -> Result<ClusterSett
             (&it.invitation, &it.name, &it.roles, it.relay, it.proxy, it.api) == (&receipt, &name, &roles, relay, proxy, api)
         };
         if let Some(earlier) = registry.machines.iter().find(is_repeated) {
+            if let Some(zone) = application.zone.filter(|zone| Some(*zone) != earlier.policy.zone) {
+                return Err(Error::Refused(format!(
+                    "machine {name} has joined already, but not in that zone: run `ironpage machine set {name} --zone {zone}`"
+                )));
+            }
             return settings::of(machine, registry, earlier);
         }
         if registry.invitations.remove(&invitation).is_none_or(|expiry| expiry < invitation::now()) {

@@ -79,7 +79,7 @@ impl Situation<'_> {
         let lacks_rows = plan.has_map && view.pageservers.is_empty();
         let all = [
             (group.is_paused, "failover is paused"),
-            (!group.machines.contains(&lost), "it sends no heartbeats, because it runs an earlier release"),
+            (!group.machines.contains(&lost), "it sends no heartbeats, because it has never answered or runs an earlier release"),
             (
                 group.voters.iter().filter(|id| works(**id)).count() < group.majority(),
                 "too few storage machines would be left to elect a scheduler",
@@ -114,7 +114,7 @@ impl Situation<'_> {
             ),
             (
                 self.scheduler == Some(lost) && view.ids().iter().any(|id| !group.machines.contains(id)),
-                "a machine would not follow a deputy, because it runs an earlier release",
+                "a machine would not follow a deputy, because it has never answered or runs an earlier release",
             ),
             (!self.has_room(lost), "the other machines have no room for its endpoints"),
             (!self.proxies.iter().any(|id| is_left(*id)), "no other machine has a working proxy"),

@@ -66,7 +66,8 @@ pub fn of(machine: &Machine, registry: &Registry, entry: &Entry) -> Result<Clust
 pub fn renew_certificates(machine: &Machine) -> Result<()> {
     let is_due = |entry: &Entry| !ca_dir::lasts(entry.certificate.as_bytes());
     if !Registry::read(machine)?.machines.iter().any(is_due) {
-        return Ok(());
+        // `status` must name a damaged key before a renewal or a restart needs it.
+        return CaDir::read_key(&machine.ca_dir).map(drop);
     }
     Registry::change(machine, |registry| {
         for entry in registry.machines.iter_mut().filter(|entry| is_due(entry)) {

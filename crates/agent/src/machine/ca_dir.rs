@@ -103,13 +103,17 @@ pub struct CaDir {
 
 impl CaDir {
     pub fn open(dir: &Path) -> Result<CaDir> {
+        Ok(CaDir { dir: dir.into(), ca: CaDir::read_key(dir)?, _lock: lock(dir)? })
+    }
+
+    pub(crate) fn read_key(dir: &Path) -> Result<Ca> {
         let path = dir.join(CA_KEY);
         let key = fs::read_to_string(&path).at("read", &path).map_err(|error| match error.is_not_found() {
             true => Error::Refused(format!("there is no CA in {}: `ironpage certs init` creates one", dir.display())),
             false => error,
         })?;
         let damaged = || Error::Refused(format!("{} has no key: put it back from a copy", path.display()));
-        Ok(CaDir { dir: dir.into(), ca: Ca::with_key(&key).ok_or_else(damaged)?, _lock: lock(dir)? })
+        Ca::with_key(&key).ok_or_else(damaged)
     }
 
     /// A certificate that names a machine and its roles, other than those of storage.

@@ -95,7 +95,7 @@ pub fn join(dir: &Path, request: &Request<'_>, client: &dyn ControlClient) -> Re
     if own.roles.iter().any(|role| role.is_storage()) {
         checks::same_authority(&places, &invitation.authority)?;
         held = checks::storage_ports(&places, base, &own.roles)?;
-    } else if places.key().exists() && is_again {
+    } else if places.key().exists() && is_again && !Member::open(dir).is_ok_and(|earlier| earlier.cluster.storage.is_none()) {
         return Err(Error::Refused("this machine has storage daemons: keep their roles, or run `ironpage destroy` first".into()));
     }
     if !is_again {

@@ -141,8 +141,15 @@ pub fn begin_drain(cluster: &Cluster, name: &str, how: Drain) -> Result<MachineR
             "no endpoint could wake without machine {name}. Let another compute machine join, or cancel the drain of one"
         )));
     }
-    storage::site(cluster, name)?.iter().try_for_each(|site| storage::drain(cluster, site, how, Wait::No))?;
-    let begun = change_policy(cluster, name, |policy| policy.drain = Some(how))?;
+    let site = storage::site(cluster, name)?;
+    site.iter().try_for_each(|site| storage::drain(cluster, site, how, Wait::No))?;
+    let begun = change_policy(cluster, name, |policy| policy.drain = Some(how)).inspect_err(|_| {
+        if site.is_some_and(|site| site.pageserver.is_some()) {
+            progress::line(&format!(
+                "its pageserver may be drained all the same; `ironpage machine drain {name} --cancel` ends that"
+            ));
+        }
+    })?;
     if how == Drain::Forced && begun.load.is_none() && report.movable() > 0 {
         progress::line(&format!("warning: the endpoints that were awake on machine {name} lose their unlogged tables"));
     }

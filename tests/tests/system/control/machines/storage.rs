@@ -266,3 +266,26 @@ fn the_api_needs_no_tenant_but_its_own_and_an_empty_host_takes_none_at_a_rebuild
     let listing = cluster.json(&["pageserver", "list"]);
     assert_eq!(Vec::from_iter(items(&listing["pageservers"]).iter().map(|row| &row["tenants"])), [0, 1, 1], "{listing}");
 }
+
+#[test]
+fn a_repeated_join_succeeds_unless_it_names_another_zone() {
+    let Servers { platform, .. } = &Servers::up("s-again");
+    let d = join(&platform.cluster, "d", "pageserver");
+    wait_healthy(&platform.cluster);
+    run(&platform.cluster, "machine remove d");
+    run(&d.cluster, "destroy --yes");
+    let line = join_line(&platform.cluster, &d, "compute");
+    (0..2).for_each(|_| drop(run(&d.cluster, &line)));
+    assert_says(&refusal(&d.cluster, &line.replace("--zone d", "--zone e")), "machine set d --zone e");
+}
+
+#[test]
+fn status_names_a_damaged_key_of_the_ca() {
+    let Servers { platform, .. } = &Servers::up("s-ca-key");
+    let file = platform.cluster.dir.join("storage/authority/ca.key");
+    let key = fs::read(&file).unwrap();
+    fs::write(&file, "").unwrap();
+    wait_for_problem(&platform.cluster, "ca.key has no key");
+    fs::write(&file, key).unwrap();
+    wait_healthy(&platform.cluster);
+}
