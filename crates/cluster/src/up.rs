@@ -97,6 +97,8 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
     let outcome = start(dir, options, &programs, &signals, hooks);
     // An installed cluster outlives the terminal.
     let mode = if Cluster::open(dir).is_ok_and(|cluster| cluster.installed().is_some()) { Mode::Detach } else { mode };
+    // The other machines run on without their host, and a stop would end their endpoints too.
+    let is_in_use = ran_before || Cluster::open(dir).is_ok_and(|cluster| cluster.machine().manages_storage());
     match (mode, outcome) {
         (Mode::Foreground, Ok(cluster)) => {
             let monitor = match on_death {
@@ -108,8 +110,8 @@ pub fn up(dir: &Path, options: &UpOptions, mode: Mode, on_death: OnDeath, hooks:
         }
         (Mode::Detach, Ok(cluster)) if on_death == OnDeath::Restart => process_monitor::spawn(&cluster, &programs),
         (_, Ok(cluster)) => process_monitor::dismiss(&cluster),
-        // With `--detach`, leave a cluster alone that ran before. In the foreground, Ctrl-C always stops everything.
-        (_, Err(Error::Endpoint(EndpointError::Interrupted))) if mode == Mode::Foreground || !ran_before => {
+        // With `--detach`, leave a cluster alone that is in use. In the foreground, Ctrl-C always stops everything.
+        (_, Err(Error::Endpoint(EndpointError::Interrupted))) if mode == Mode::Foreground || !is_in_use => {
             progress::line("interrupted: stopping the cluster");
             if let Ok(cluster) = Cluster::open(dir) {
                 undo(&cluster)?;
