@@ -49,6 +49,9 @@ pub struct Reply {
     /// Whether its scheduler has taken the caller out of service. The caller may not hear that scheduler.
     #[serde(default)]
     pub(crate) is_caller_out: bool,
+    /// See [`crate::Node::edition`].
+    #[serde(default)]
+    pub(crate) edition: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -27,6 +27,9 @@ pub struct Node {
     absence: Option<(Absence, Time)>,
     /// Whether this machine's pageserver and API run, and its disk takes a ballot.
     pub is_able: bool,
+    /// Numbers the settings that the host has sent to this machine. A deputy with older ones than another voter does not take over,
+    /// because it would undo a pause, a drain or a removal. Zero on the host.
+    pub edition: u64,
 }
 
 impl Node {
@@ -43,6 +46,7 @@ impl Node {
             able_at: now,
             absence: None,
             is_able: false,
+            edition: 0,
         }
     }
 
@@ -74,7 +78,9 @@ impl Node {
         self.scheduler = None;
         let is_host_back = self.hearing.is_able(MachineId::HOST, now) && !self.verdicts().contains_key(&MachineId::HOST);
         let is_unfit = self.own != MachineId::HOST && now >= self.able_at + UNABLE_MAX && !self.group.is_paused;
-        let has_better = is_host_back || is_unfit && self.able_candidates(now).any(|id| !self.verdicts().contains_key(&id));
+        let is_behind = |id| self.hearing.replies(&self.group, now).any(|(it, reply)| it == id && reply.edition < self.edition);
+        let is_successor = |id| !self.verdicts().contains_key(&id) && !is_behind(id);
+        let has_better = is_host_back || is_unfit && self.able_candidates(now).any(is_successor);
         if has_better && self.tenure_since.is_some_and(|since| now >= since + TENURE_MIN) {
             self.election.resign();
         }
@@ -82,7 +88,9 @@ impl Node {
 
     fn advance(&mut self, now: Time) {
         self.hearing.look(&self.group, now);
-        self.election.advance(&self.group, &self.hearing, self.is_able, now);
+        let is_current =
+            self.own == MachineId::HOST || self.hearing.replies(&self.group, now).all(|(_, reply)| reply.edition <= self.edition);
+        self.election.advance(&self.group, &self.hearing, self.is_able && is_current, now);
         // Its predecessor's last findings may still be against it.
         if self.has_lease(now) {
             self.judge.findings.verdicts.remove(&self.own);
@@ -118,6 +126,7 @@ impl Node {
             is_free: self.election.is_free(&self.hearing, now),
             testimony: self.hearing.testimony(now),
             is_caller_out: self.scheduler(now).is_some() && self.verdicts().get(&from).is_some_and(|it| it.is_enforced),
+            edition: self.edition,
         }
     }
 

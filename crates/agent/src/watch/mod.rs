@@ -68,12 +68,13 @@ impl Watch {
         // A host that does not know its voters must not count on its own vote alone.
         let group = Group { voters: vec![MachineId::HOST, MachineId::UNKNOWN], ..Group::default() };
         let settings = failover::of(machine).unwrap_or(FailoverSettings { group, ..Default::default() });
-        let node = Node::new(
+        let mut node = Node::new(
             own,
             settings.group.clone(),
             ballot.filter(|_| machine.member.is_some() || machine.manages_storage()).unwrap_or_default(),
             Time::ZERO,
         );
+        node.edition = edition_of(machine);
         let (peers, scheduler, majority_at) = Default::default();
         let state =
             Mutex::new(State { node, settings, caller: None, peers, tenure: None, scheduler, majority_at, cannot_save: false });
@@ -126,6 +127,12 @@ impl Watch {
         let caller = (is_due && !settings.contacts.is_empty()).then(|| Scheduler::of(machine).ok()).flatten();
         let (mut state, now) = self.state();
         state.caller = caller.map(Arc::new).or(state.caller.take());
+        // Another thread may have read later settings meanwhile.
+        let has_same_host = !settings.contacts.is_empty() && settings.host_since == state.settings.host_since;
+        if has_same_host && edition_of(machine) < state.node.edition {
+            return;
+        }
+        state.node.edition = edition_of(machine);
         state.node.regroup(settings.group.clone(), now);
         state.scheduler.0.take_if(|id| !settings.group.candidates.contains(id));
         for peer in settings.group.peers_of(self.own) {
@@ -226,4 +233,8 @@ impl Watch {
             std::thread::sleep(TICK);
         }
     }
+}
+
+fn edition_of(machine: &Machine) -> u64 {
+    machine.member.as_ref().and_then(|member| member.cluster.edition).map_or(0, |edition| edition.serial)
 }

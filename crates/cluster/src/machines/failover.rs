@@ -3,9 +3,9 @@
 use crate::cluster::Cluster;
 use crate::control::agent;
 use crate::error::{Error, Result};
-use ironpage_agent::machine::events;
 use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::registry::{FailoverPolicy, Registry};
+use ironpage_agent::machine::{events, failover};
 pub use ironpage_agent_wire::failover::Event;
 use ironpage_agent_wire::machines::MachineReport;
 use ironpage_endpoint::{Error as EndpointError, progress};
@@ -30,13 +30,16 @@ pub fn change(
             progress::line("the change is saved, but takes effect only when the agent runs");
         }
     })?;
-    let storage = Vec::from_iter(reports.iter().filter(|it| it.roles.iter().any(|role| role.is_storage())));
-    let silent = Vec::from_iter(storage.iter().filter(|it| it.load.is_none()).map(|it| it.name.as_str()));
-    if 2 * silent.len() > storage.len() && is_order {
-        let (state, silent) = (if after.is_paused { "paused" } else { "not paused" }, silent.join(", "));
+    let settings = failover::of(&machine).unwrap_or_default();
+    let is_voter =
+        |name: &str| settings.group.voters.iter().any(|id| settings.contacts.get(id).is_some_and(|it| it.name == name));
+    let unaware = Vec::from_iter(reports.iter().filter(|it| it.load.is_none() && is_voter(&it.name)));
+    if is_order && (unaware.len() >= settings.group.majority() || unaware.iter().any(|it| it.failover.is_scheduler)) {
+        let state = if after.is_paused { "paused" } else { "not paused" };
+        let names = Vec::from_iter(unaware.iter().map(|it| it.name.as_str())).join(", ");
         return Err(Error::Refused(format!(
-            "failover is {state} in this machine's settings, but most storage machines do not answer ({silent}), and follow their last \
-             settings until they do. Check the network, and `ironpage status` there"
+            "failover is {state} in this machine's settings, but the machines that decide cannot save that or do not answer ({names}). \
+             They follow their last settings meanwhile. `ironpage status` has the reason"
         )));
     }
     Ok((after, reports))

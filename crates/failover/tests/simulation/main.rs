@@ -3,7 +3,7 @@
 mod service;
 mod world;
 
-use ironpage_failover::{Absence, Cause};
+use ironpage_failover::{Absence, Cause, Group};
 use service::Service;
 use std::ops::Range;
 use world::{Fault, Planted, Random, STEP, World, id};
@@ -179,6 +179,24 @@ fn nothing_fails_over_while_failover_is_paused() {
             world.run(20_000);
             assert_eq!(world.failed(), failed);
         }
+    }
+}
+
+#[test]
+fn a_deputy_that_has_missed_a_change_of_the_settings_does_not_take_over() {
+    for (seed, is_paused) in (0..40).map(|seed| (seed, seed % 2 == 0)) {
+        let mut world = settled(seed, 3, 3);
+        world.faults.push(Fault::Cut(1));
+        world.run(seed * 250);
+        let (now, node) = (world.clock(2), &mut world.machines[2].node);
+        node.regroup(Group { is_paused, ..world.group.clone() }, now);
+        node.edition = 1;
+        world.faults = vec![Fault::Death(0)];
+        world.run(10_000);
+        // Nor does the other one make way for it.
+        world.machines[2].is_able = false;
+        world.run(30_000);
+        assert_eq!((world.scheduler(), world.tenures.len()), if is_paused { (None, 1) } else { (Some(2), 2) }, "seed {seed}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! A deputy in difficulty, and the return of the pageserver host.
 
-use super::super::MINUTE;
 use super::super::servers::{Servers, power_off, run};
+use super::super::{MINUTE, host};
 use super::rack::{Fault, Rack};
 use super::with_table;
 use crate::bucket::{assert_says, items};
@@ -207,4 +207,41 @@ fn the_changes_under_a_deputy_outlast_a_power_loss_of_all_machines() {
     [2, 0].into_iter().for_each(|machine| rack.heal(machine, Fault::PowerOff));
     wait_until("the host starts it without a client", MINUTE, || runs(0, "jobs"));
     assert!(!runs(0, "idle"));
+}
+
+#[test]
+fn a_deputy_that_has_missed_a_drain_leaves_the_takeover_to_another() {
+    if skip_without_root() {
+        return;
+    }
+    let rack = &Rack::up("f-stale");
+    with_table(rack, "shop");
+    rack.strike(1, Fault::Cut);
+    rack.run(0, "machine drain b --force");
+    rack.strike(0, Fault::PowerOff);
+    rack.heal(1, Fault::Cut);
+    wait_until("a deputy takes over", MINUTE, || rack.kinds_of_events(2).contains(&"scheduler_changed".into()));
+    assert_says(&rack.run(2, "events"), "machine c is the scheduler");
+    rack.run(2, "psql --project shop -- -c select");
+    assert!(!rack.run(2, "machine list").contains("awake on b"));
+}
+
+#[test]
+fn an_interrupted_start_of_the_host_stops_no_endpoint() {
+    let Servers { platform, c, .. } = &Servers::up("f-sigterm");
+    [host(platform).as_str(), "b"].iter().for_each(|name| drop(run(&platform.cluster, &format!("machine set {name} --cpus 0"))));
+    let mut session = platform.session(&c.through(platform, &platform.project("shop").uri));
+    session.must("select");
+    // No deputy then protects the endpoint from the host's orders.
+    run(&platform.cluster, "failover pause");
+    power_off(&platform.cluster);
+    wait_for_problem(&c.cluster, "because failover is paused");
+    let pid_file = platform.cluster.dir.join("run/pageserver-1.pid");
+    let before = fs::read(&pid_file).unwrap();
+    let mut up = platform.cluster.command(&["up", "--detach", "--no-restart"]).spawn().unwrap();
+    wait_until("the pageserver starts", MINUTE, || fs::read(&pid_file).is_ok_and(|now| now != before));
+    signal(up.id().cast_signed(), libc::SIGTERM);
+    assert!(!up.wait().unwrap().success());
+    run(&platform.cluster, "up --detach --no-restart");
+    session.must("select");
 }

@@ -193,6 +193,8 @@ fn a_pause_holds_failover_back_and_a_spare_replaces_a_safekeeper_that_stays_away
 #[test]
 fn a_pause_that_reaches_no_majority_is_no_success() {
     let Servers { platform, b, c, .. } = &Servers::up("f-unheard");
+    // This one has no vote.
+    let _d = join(&platform.cluster, "d", "pageserver");
     [b, c].into_iter().for_each(|machine| machine.kill("relay"));
     (0..2).for_each(|_| assert_says(&refusal(&platform.cluster, "failover pause"), "do not answer (b, c)"));
 }
