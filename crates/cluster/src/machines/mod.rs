@@ -247,9 +247,14 @@ pub fn remove(cluster: &Cluster, name: &str, how: Drain) -> Result<()> {
     }
     match (how, &site) {
         (Drain::Planned, _) => {
+            site.iter().try_for_each(|site| storage::check_successors(cluster, site))?;
             begin_drain(cluster, name, how)?;
             wait_until_counted(cluster, name)?;
-            site.iter().try_for_each(|site| storage::vacate(cluster, site))?;
+            site.iter().try_for_each(|site| storage::vacate(cluster, site)).inspect_err(|_| {
+                progress::line(&format!(
+                    "machine {name} stays drained, and its daemons may have left the cluster. Repeat the command later"
+                ));
+            })?;
         }
         (Drain::Forced, None) => begin_drain(cluster, name, how).and_then(|_| wait_for_drain(cluster, name, how)).map(drop)?,
         // Its endpoints may wait for its pageserver. The scheduler takes them away from a machine that has left.

@@ -61,6 +61,18 @@ pub fn check_majority(cluster: &Cluster, site: &Site) -> Result<()> {
     if survey.answers(duty.id) { on_machines::check_others(cluster, &survey, duty.id) } else { Ok(()) }
 }
 
+/// Refuses a planned removal before it changes anything, if the site's safekeeper could not leave.
+pub fn check_successors(cluster: &Cluster, site: &Site) -> Result<()> {
+    let Some(duty) = listed_safekeeper(cluster, site) else { return Ok(()) };
+    let (survey, staying) = (Survey::take(cluster)?, cluster.settings.safekeepers.staying());
+    match staying.iter().find(|id| survey.answers(duty.id) && !survey.answers(**id)) {
+        Some(id) => {
+            Err(Error::Refused(format!("safekeeper-{id} would stay, but does not answer: repair or remove that one first")))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Takes the daemons of a drained machine out of the cluster, while they still work.
 pub fn vacate(cluster: &Cluster, site: &Site) -> Result<()> {
     if let Some((row, _)) = pageserver_of(cluster, site)? {

@@ -289,3 +289,14 @@ fn status_names_a_damaged_key_of_the_ca() {
     fs::write(&file, key).unwrap();
     wait_healthy(&platform.cluster);
 }
+
+#[test]
+fn a_removal_changes_nothing_while_another_safekeeper_is_away() {
+    let Servers { platform, c, .. } = &Servers::up("s-early");
+    let _d = join(&platform.cluster, "d", "all");
+    wait_healthy(&platform.cluster);
+    let before = daemons(platform);
+    power_off(&c.cluster);
+    assert_says(&refusal(&platform.cluster, "machine remove d"), "safekeeper-3 would stay, but does not answer");
+    assert_eq!((daemons(platform), super::list(platform)[3]["is_draining"].as_bool()), (before, Some(false)));
+}
