@@ -73,7 +73,7 @@ impl Fleet {
         self.view().name(id).unwrap_or("(unknown)").into()
     }
 
-    /// Reads the registry. After a failure, the last one stays.
+    /// Reads the registry. After a failure, the last one stays, and an agent that has just started takes the spare copy.
     pub fn reload(&self, machine: &Machine) {
         // This lock also keeps an older registry from replacing a newer one.
         let (mut failure, is_host) = (lock(&self.failure), machine.deputy.is_none());
@@ -82,7 +82,12 @@ impl Fleet {
         self.view().baseline = machine.deputy.as_ref().and_then(|member| member.deputy()?.baseline.clone());
         let load = || {
             let mut renewed = if is_host { settings::renew_certificates(machine) } else { Ok(()) };
-            let registry = Registry::read(machine)?;
+            let registry = Registry::read(machine).or_else(|error| {
+                let last = self.view().registry.clone();
+                let Some(last) = last.or_else(|| Registry::spare(machine)) else { return Err(error) };
+                renewed = Err(error);
+                Ok(last)
+            })?;
             if is_host {
                 renewed = renewed.and(service_files::put_removed(machine, &registry.removed_in_lines()));
                 self.watch.refresh(machine);

@@ -3,6 +3,7 @@
 use super::{Reply, Role, Server};
 use crate::endpoint::{Answer as Answered, refusal};
 use crate::machine::member::Member;
+use crate::machine::registry::Registry;
 use crate::machine::service::Service;
 use crate::machine::settings::Machine;
 use crate::machine::{control, deputy, disk, probe, service_files};
@@ -154,7 +155,8 @@ impl Server {
 fn is_able(machine: &Machine) -> bool {
     let pageserver = match &machine.member {
         Some(member) => member.as_control_plane().ok().filter(|_| member.can_sign()).map(|it| it.pageserver_http.address),
-        None => Some(machine.pageserver_http.address),
+        // Without its registry, the host cannot start its storage daemons.
+        None => Registry::read(machine).ok().map(|_| machine.pageserver_http.address),
     };
     let listens = |address: Option<_>| address.is_some_and(|it| probe::tcp(control::reachable(it), probe::PATIENCE).is_ok());
     listens(pageserver) && listens(Service::Control.listen(machine)) && disk::problem(machine).is_none()

@@ -5,7 +5,7 @@ use super::super::{MINUTE, host};
 use super::rack::{Fault, Rack};
 use super::with_table;
 use crate::bucket::{assert_says, items};
-use crate::pageservers::wait_for_problem;
+use crate::pageservers::{wait_for_problem, wait_healthy};
 use ironpage_tests::stock::must;
 use ironpage_tests::{eventually, signal, skip_without_root, wait_until};
 use std::fs;
@@ -244,4 +244,32 @@ fn an_interrupted_start_of_the_host_stops_no_endpoint() {
     assert!(!up.wait().unwrap().success());
     run(&platform.cluster, "up --detach --no-restart");
     session.must("select");
+}
+
+#[test]
+fn a_host_that_starts_with_a_damaged_list_of_machines_disturbs_no_endpoint() {
+    let Servers { platform, c, .. } = &Servers::up("f-no-list");
+    let (cluster, start) = (&platform.cluster, ["up", "--detach", "--no-restart"]);
+    [host(platform).as_str(), "b"].iter().for_each(|name| drop(run(cluster, &format!("machine set {name} --cpus 0"))));
+    let uri = c.through(platform, &platform.project("shop").uri);
+    let mut session = platform.session(&uri);
+    session.must("create unlogged table u as select 7");
+    let file = cluster.dir.join("storage/authority/machines.json");
+    let list = fs::read(&file).unwrap();
+    fs::write(&file, &list[..100]).unwrap();
+    cluster.kill(&cluster.process("agent", "agent"));
+    cluster.ironpage(&start);
+    wait_for_problem(cluster, "machines.json");
+    assert_eq!(platform.sql(&uri, "table u"), "7");
+
+    power_off(cluster);
+    let has_deputy = || run(&c.cluster, "status").contains("is the scheduler while");
+    wait_until("a deputy takes over", MINUTE, has_deputy);
+    assert_says(&cluster.must_fail(1, &start), "machines.json");
+    wait_until("the host is back", MINUTE, || run(&c.cluster, "events").contains("machine_back"));
+    assert_eq!((platform.sql(&uri, "table u"), has_deputy()), ("7".into(), true));
+    fs::write(&file, list).unwrap();
+    cluster.must(&start);
+    wait_healthy(cluster);
+    assert_eq!(session.must("table u"), "7");
 }
