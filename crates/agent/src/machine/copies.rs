@@ -21,7 +21,7 @@ type Listings = BTreeMap<NodeId, BTreeMap<Name, bool>>;
 pub struct Faults {
     /// The safekeepers with a copy that is stopped or lost.
     pub damaged: BTreeSet<NodeId>,
-    /// Those that do not answer. One that hangs still accepts connections, so its own machine does not report it.
+    /// The safekeepers that do not answer. A hanging one still accepts connections, so its own machine does not report it.
     pub silent: BTreeSet<NodeId>,
 }
 

@@ -30,7 +30,7 @@ pub enum Outcome {
 pub struct Walk<'a> {
     scrub: &'a Scrub,
     scope: Scope,
-    /// The findings that this walk has not come across yet. Those that are left at its end belong to files that are gone.
+    /// The findings that this walk has not come across yet. A finding that is still here at the end belongs to a deleted file.
     unseen: RefCell<BTreeSet<String>>,
 }
 
