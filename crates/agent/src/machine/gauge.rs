@@ -45,8 +45,9 @@ impl Gauge {
         *lock(&self.unreached) = unreached;
         let failure =
             machine.member.as_ref().and_then(|member| probe::tcp(control::reachable(member.own.api?), CONNECT_TIME).err());
-        *lock(&self.api_problem) =
-            failure.map(|why| format!("has an API server that does not answer: {why}. Run `ironpage up` there"));
+        *lock(&self.api_problem) = failure.map(|why| {
+            format!("has an API server that does not answer: {why}. Run `ironpage up` there, or `ironpage restart` if it hangs")
+        });
         let computes = machine.member.as_ref().is_some_and(|member| member.own.roles.contains(&Role::Compute));
         if computes
             && lock(&self.storage).as_ref().is_none_or(|(at, problem, _)| problem.is_some() || at.elapsed() >= STORAGE_EVERY)

@@ -195,7 +195,7 @@ impl Daemon {
     fn elsewhere(self) -> Daemon {
         // These two only appear in messages.
         let ip = self.peer.address.ip();
-        let (dir, log) = (format!("its directory on {ip}"), format!("the journal on {ip}"));
+        let (dir, log) = (format!("its directory on {ip}"), format!("the journal or log file on {ip}"));
         Daemon { dir: dir.into(), log: log.into(), runner: Runner::Elsewhere, ..self }
     }
 

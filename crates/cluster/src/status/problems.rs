@@ -184,7 +184,8 @@ fn if_broken(daemon: &Daemon) -> String {
 
 /// Further advice for a pageserver whose tenants the others could take.
 fn if_gone(cluster: &Cluster, daemon: &Daemon) -> String {
-    match daemon.kind == Kind::Pageserver && daemon.id != daemons::pageserver(cluster).id {
+    let has_tenants = || cluster.map().is_none_or(|map| map.tenants().any(|it| it.placement().owner.0 == daemon.id));
+    match daemon.kind == Kind::Pageserver && daemon.id != daemons::pageserver(cluster).id && has_tenants() {
         true => format!(". If it stays away, `ironpage pageserver drain {} --force` gives its tenants to the others", daemon.id),
         false => String::new(),
     }

@@ -306,6 +306,7 @@ fn the_tenants_of_a_dead_or_frozen_pageserver_are_taken_away_without_a_loss() {
     assert_says(&cluster.must_fail(1, &["pageserver", "drain", "2"]), "add `--force`");
     cluster.must(&["tenant", "move", "main", "--to", "3", "--force"]);
     assert_eq!(reader.answer(MINUTE), Outcome::Success("500000".into()));
+    assert!(!cluster.must(&["status"]).contains("drain 2 --force"), "status advises to drain a pageserver without tenants");
 
     let frozen = cluster.nth("pageserver", 2).pid.unwrap();
     signal(frozen, libc::SIGSTOP);
