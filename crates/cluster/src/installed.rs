@@ -9,7 +9,8 @@ use crate::settings::installation::{INSTALLED_DIR, Installation};
 use crate::settings::safekeepers::Set;
 use crate::settings::telemetry::Telemetry;
 use crate::{daemon_config, recover};
-use ironpage_agent::machine::units;
+use ironpage_agent::machine::{deposed, units};
+use ironpage_auth::Denied;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::names::MAIN;
 use ironpage_endpoint::progress;
@@ -31,6 +32,10 @@ pub fn check_safekeepers(cluster: &Cluster) -> Result<()> {
     let (answering, all) = (states.iter().filter_map(State::reply).count(), states.len());
     if answering > all / 2 {
         return Ok(());
+    }
+    let is_refusal = |state: &State| matches!(state, State::Elsewhere(Err(why)) if why.ends_with(&Denied::Removed.to_string()));
+    if cluster.machine().manages_storage() && states.iter().any(is_refusal) {
+        return Err(Error::Refused(format!("this machine {}. {}", deposed::WHAT, deposed::WAY_OUT)));
     }
     let step =
         if cluster.machine().manages_storage() { "run `ironpage up`" } else { "check `systemctl status ironpage-safekeeper`" };

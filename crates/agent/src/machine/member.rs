@@ -98,6 +98,13 @@ impl Member {
         self.renew_signer()
     }
 
+    /// Writes only the CA's certificate, for a machine whose other files are gone.
+    pub fn put_authority(&self) -> Result<()> {
+        let credentials = self.credentials();
+        DirBuilder::new().recursive(true).mode(0o700).create(&credentials).at("create directory", &credentials)?;
+        files::replace(&credentials.join(AUTHORITIES), self.cluster.authority.as_bytes(), 0o600, Lasting::Durable)
+    }
+
     /// Its certificate and key.
     pub(crate) fn identity(&self) -> Result<Vec<u8>> {
         let path = self.dir.join(KEY_FILE);

@@ -250,7 +250,9 @@ fn prepare_files(
     let Some(member) = joined else { return Ok(()) };
     member::clear(member)?;
     daemons::stop(&member.machine(), Kind::Pageserver)?;
-    member::remove_files(member)
+    member::remove_files(member)?;
+    // The connection strings that this machine has printed name this file.
+    Ok(member.put_authority()?)
 }
 
 fn choose_bucket(request: &Request<'_>, places: &Places, config: &mut Config<'_>) -> Result<()> {

@@ -27,6 +27,8 @@ use std::time::Duration;
 /// The end of the reason why a safekeeper does not work.
 pub const LOST: &str = "is missing, empty or an outdated copy";
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
+/// As in ironpage-etcd.service. The clean stop of an etcd can hang while a peer is silent, and a kill loses nothing.
+const ETCD_STOP_PATIENCE: Duration = Duration::from_secs(10);
 
 pub struct Daemons<'m> {
     machine: &'m Machine,
@@ -249,7 +251,7 @@ pub fn stop(machine: &Machine, kind: Kind) -> Result<bool> {
     let runner = runner(machine, kind);
     let ran = runner.process()?.is_some();
     if ran || runner.unit.as_ref().is_none_or(|unit| unit.has_died()) {
-        runner.stop(STOP_PATIENCE)?;
+        runner.stop(if kind == Kind::Etcd { ETCD_STOP_PATIENCE } else { STOP_PATIENCE })?;
     }
     Ok(ran)
 }

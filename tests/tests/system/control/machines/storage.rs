@@ -136,12 +136,16 @@ fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturb
     must(Command::new("cp").arg("-a").arg(old.dir.join("storage/authority")).arg(new.dir.join("storage")));
     run(old, "safekeeper replace 2");
     assert_says(&refusal(new, "init"), "host answers at");
+    let authority = new.dir.join("control/credentials/ca.crt");
+    assert_says(&run(new, "connstr --project shop"), authority.to_str().unwrap());
     power_off(old);
     run(new, "init");
     run(new, "up");
+    assert_eq!(fs::read(authority).unwrap(), fs::read(new.dir.join("storage/credentials/ca.crt")).unwrap());
     let mut session = platform.session(&c.through(platform, &project.uri));
     session.must("insert into t values (2)");
-    assert_says(&refusal(old, "up"), "has been removed");
+    let refused = refusal(old, "up");
+    ["has been removed", "Empty a machine"].iter().for_each(|text| assert_says(&refused, text));
     wait_for_problem(old, "is no longer the pageserver host");
     assert_says(&refusal(old, "init"), "has taken this one's place");
     let _d = join(new, "d", "safekeeper");
