@@ -112,7 +112,8 @@ impl Server {
                 if events.last_kind(|it| it.machine == name && !it.kind.starts_with("endpoint_")).as_deref()
                     != Some("tenants_wait") =>
             {
-                events.record("tenants_wait", &name, format!("the tenants of machine {name} cannot move yet: {error}"));
+                let needs = "that needs the scheduler's pageserver and a majority of etcd";
+                events.record("tenants_wait", &name, format!("no tenant can leave machine {name} yet, because {needs}: {error}"));
             }
             _ => {}
         }

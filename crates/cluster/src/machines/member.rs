@@ -37,6 +37,7 @@ use std::time::{Duration, Instant};
 
 /// All that a joined machine makes in its directory, except logs. The settings come last, so that an interrupted `destroy` can be repeated.
 const FILES: [&str; 8] = ["deputy", "endpoints", "access", "servers", "services", "run", "control", OWN_FILE];
+const AFTER_REMOVAL: &str = "Run `ironpage destroy` here, or let it join again";
 const CONTACT_PATIENCE: Duration = Duration::from_secs(15);
 /// The scheduler asks for each endpoint once a second.
 const NOTICE_TIME: Duration = Duration::from_secs(3);
@@ -73,7 +74,7 @@ pub fn up(member: &Member, client: &dyn ControlClient) -> Result<()> {
     start(member, client)?;
     let Err(error) = wait_for_contact(member, CONTACT_PATIENCE) else { return Ok(()) };
     if report(member).is_err_and(|why| why.to_string().ends_with(REMOVED)) {
-        progress::line(&format!("warning: {REMOVED}. Run `ironpage destroy` here, or let it join again"));
+        progress::line(&format!("warning: {REMOVED}. {AFTER_REMOVAL}"));
     } else {
         // Machines may start in any order.
         progress::line(&format!("warning: {error}"));
@@ -244,14 +245,19 @@ pub(super) fn wait_for_contact(member: &Member, patience: Duration) -> Result<()
 fn problems_of_contact(member: &Member) -> Vec<Problem> {
     // The scheduler may have sent other addresses meanwhile.
     let machine = Member::open(&member.dir).as_ref().unwrap_or(member).machine();
-    let way_out = "Check the firewall, that the pageserver host is up, and that `ironpage machine list` there has this machine";
+    let no_contact = |error: Error| match error.to_string() {
+        why if why.ends_with(REMOVED) => format!("is refused: {REMOVED}. {AFTER_REMOVAL}"),
+        why => format!(
+            "has no contact with the scheduler: {why}. Run `ironpage status` on the pageserver host, and check the firewall"
+        ),
+    };
     let mut sockets = Service::all(&machine)
         .into_iter()
         .filter(|it| matches!(it, Service::Relay | Service::Proxy))
         .map(|service| service.dir(&machine).join(SOCKET));
     let of_scheduler = match sockets.find(|socket| !socket.exists()) {
         Some(socket) => Some(format!("has lost {}. `ironpage restart` makes the socket again", socket.display())),
-        None => agent::machines(&machine).err().map(|error| format!("is cut off: {error}. {way_out}")),
+        None => agent::machines(&machine).err().map(no_contact),
     };
     let of_storage = member.own.roles.contains(&Role::Compute).then(|| gauge::storage_problem(&machine)).flatten();
     let problem = |text: String| {
@@ -260,7 +266,7 @@ fn problems_of_contact(member: &Member) -> Vec<Problem> {
     };
     let mut texts = Vec::from_iter(of_scheduler.into_iter().chain(of_storage));
     if texts.is_empty() && (member.cluster.storage.is_some() || member.own.api.is_some()) {
-        texts = report(member).unwrap_or_else(|error| vec![format!("is cut off: {error}. {way_out}")]);
+        texts = report(member).unwrap_or_else(|error| vec![no_contact(error)]);
     }
     texts.into_iter().map(problem).collect()
 }
