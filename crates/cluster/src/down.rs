@@ -6,9 +6,9 @@ use crate::daemon_kind::Kind;
 use crate::daemons::{self, Daemon};
 use crate::error::{Error, Result};
 use crate::follow::follower;
-use crate::{managed, process_monitor};
+use crate::{installed, managed, process_monitor};
 use ironpage_agent::machine::service::Service;
-use ironpage_agent::machine::{deposed, hosted, pending_restart, scheduler, shutdown};
+use ironpage_agent::machine::{hosted, pending_restart, scheduler, shutdown};
 use ironpage_agent_wire::failover::Absence;
 use ironpage_bucket::marker_files::NOT_UPLOADED_FILE;
 use ironpage_endpoint::commands::Stop;
@@ -68,7 +68,7 @@ pub(crate) fn undo_start(cluster: &Cluster, before: Uploads) -> Result<()> {
 pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Result<Uploads> {
     let machine = cluster.machine();
     // The daemons refuse a deposed host, so a clean stop would only run out of time. The other machines' endpoints are not its own any more.
-    let is_deposed = deposed::check(&machine).is_err();
+    let is_deposed = installed::is_deposed(cluster);
     let how = if is_deposed { Stop::Immediate } else { how };
     process_monitor::dismiss(cluster)?;
     let mut failure = None;

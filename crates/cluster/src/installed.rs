@@ -33,8 +33,7 @@ pub fn check_safekeepers(cluster: &Cluster) -> Result<()> {
     if answering > all / 2 {
         return Ok(());
     }
-    let is_refusal = |state: &State| matches!(state, State::Elsewhere(Err(why)) if why.ends_with(&Denied::Removed.to_string()));
-    if cluster.machine().manages_storage() && states.iter().any(is_refusal) {
+    if cluster.machine().manages_storage() && states.iter().any(says_removed) {
         return Err(Error::Refused(format!("this machine {}. {}", deposed::WHAT, deposed::WAY_OUT)));
     }
     let step =
@@ -44,6 +43,17 @@ pub fn check_safekeepers(cluster: &Cluster) -> Result<()> {
          their machines",
         cluster.roster_file().display()
     )))
+}
+
+/// Whether another machine has become the pageserver host. Only a running agent notes that, so this also asks the safekeepers.
+pub(crate) fn is_deposed(cluster: &Cluster) -> bool {
+    let ask = || daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT).unwrap_or_default();
+    let machine = cluster.machine();
+    deposed::check(&machine).is_err() || machine.manages_storage() && ask().iter().any(says_removed)
+}
+
+fn says_removed(state: &State) -> bool {
+    matches!(state, State::Elsewhere(Err(why)) if why.ends_with(&Denied::Removed.to_string()))
 }
 
 /// The first `up` on this machine takes over the tenant main that the pageserver has recovered. If there is none although the

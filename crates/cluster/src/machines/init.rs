@@ -152,6 +152,8 @@ fn configure(dir: &Path, request: &Request<'_>, programs: &Programs) -> Result<(
         orders::complete(&machine, registry)
     })?;
     finish(&mut cluster)?;
+    // The connection strings that this machine has printed name this file. Before `cluster.json`, it would keep `init` from being repeated.
+    joined.iter().try_for_each(Member::put_authority)?;
     let next = match (machine.is_new, managed::check_machines(&machine).is_ok()) {
         (false, _) if was_managed && !needs_etcd => "Its lists of machines and safekeepers are up to date".into(),
         (false, _) => "Run `ironpage restart`".into(),
@@ -250,9 +252,7 @@ fn prepare_files(
     let Some(member) = joined else { return Ok(()) };
     member::clear(member)?;
     daemons::stop(&member.machine(), Kind::Pageserver)?;
-    member::remove_files(member)?;
-    // The connection strings that this machine has printed name this file.
-    Ok(member.put_authority()?)
+    member::remove_files(member)
 }
 
 fn choose_bucket(request: &Request<'_>, places: &Places, config: &mut Config<'_>) -> Result<()> {

@@ -132,6 +132,8 @@ fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturb
     let Servers { platform, b, c, .. } = &Servers::up("s-host");
     let (old, new, project) = (&platform.cluster, &b.cluster, platform.project("shop"));
     move_to(old, tenant(&project), 3);
+    run(old, &format!("machine set {} --cpus 0", host(platform)));
+    run(old, "endpoint stop main --project shop");
     platform.sql(&project.uri, "create table t as select 1");
     must(Command::new("cp").arg("-a").arg(old.dir.join("storage/authority")).arg(new.dir.join("storage")));
     run(old, "safekeeper replace 2");
@@ -150,8 +152,9 @@ fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturb
     assert_says(&refusal(old, "init"), "has taken this one's place");
     let _d = join(new, "d", "safekeeper");
     wait_healthy(new);
+    let stopped = old.ironpage(&["down"]);
+    assert!(stopped.status.success() && !String::from_utf8_lossy(&stopped.stderr).contains("may still run"), "{stopped:?}");
     assert_eq!(session.must("table t"), "1\n2");
-    power_off(old);
 }
 
 #[test]
