@@ -49,7 +49,7 @@ pub fn check_safekeepers(cluster: &Cluster) -> Result<()> {
 pub(crate) fn is_deposed(cluster: &Cluster) -> bool {
     let ask = || daemons::states(&daemons::safekeepers(cluster), ANSWER_TIMEOUT).unwrap_or_default();
     let machine = cluster.machine();
-    deposed::check(&machine).is_err() || machine.manages_storage() && ask().iter().any(says_removed)
+    deposed::check(&machine).is_err() || machine.manages_storage() && cluster.log_in().is_ok() && ask().iter().any(says_removed)
 }
 
 fn says_removed(state: &State) -> bool {

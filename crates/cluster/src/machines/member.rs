@@ -245,11 +245,11 @@ pub(super) fn wait_for_contact(member: &Member, patience: Duration) -> Result<()
 fn problems_of_contact(member: &Member) -> Vec<Problem> {
     // The scheduler may have sent other addresses meanwhile.
     let machine = Member::open(&member.dir).as_ref().unwrap_or(member).machine();
+    let way_out =
+        "Check the firewall, `ironpage status` on the pageserver host, and that `ironpage machine list` there has this machine";
     let no_contact = |error: Error| match error.to_string() {
         why if why.ends_with(REMOVED) => format!("is refused: {REMOVED}. {AFTER_REMOVAL}"),
-        why => format!(
-            "has no contact with the scheduler: {why}. Run `ironpage status` on the pageserver host, and check the firewall"
-        ),
+        why => format!("has no contact with the scheduler: {why}. {way_out}"),
     };
     let mut sockets = Service::all(&machine)
         .into_iter()

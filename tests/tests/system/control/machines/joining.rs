@@ -77,7 +77,9 @@ fn a_token_works_once_and_a_certificate_only_for_its_roles_until_its_machine_is_
     machine(&platform, "remove b");
     assert_says(&call(&platform, &b, host, &attach), "no longer valid");
     assert_says(&platform.try_sql(&b.through(&platform, &project.uri), "select").unwrap_err(), "has been removed");
-    assert_says(&b.cluster.must(&["status", "--local"]), "Run `ironpage destroy` here");
+    wait_until("its status points to the list", MINUTE, || {
+        b.cluster.must(&["status", "--local"]).contains("there has this machine")
+    });
     b.cluster.must(&["destroy"]);
     assert!(!b.cluster.dir.exists() && list(&platform).len() == 2);
     wait_healthy(cluster);
