@@ -27,6 +27,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 pub const CA_KEY: &str = "ca.key";
+/// The key's name until `init` has written the other files. It tells an interrupted `init` from a lost key.
+const UNFINISHED_KEY: &str = "ca.key.unfinished";
 /// The agent issues a new certificate this long before the old one ends.
 const RENEW_BEFORE: Duration = Duration::from_secs(30 * 86_400);
 
@@ -79,12 +81,29 @@ pub fn init(dir: &Path, days: u16) -> Result<()> {
             dir.display()
         )));
     }
+    refuse_lost_key(dir)?;
     let (certificate, key) = Ca::generate(issuance::validity(SystemTime::now(), days))?;
+    put(dir, UNFINISHED_KEY, key, 0o600)?;
     put(dir, AUTHORITIES, certificate, 0o644)?;
     add_signer(dir, "")?;
-    // The key comes last, because it marks the CA as complete.
-    put(dir, CA_KEY, key, 0o600)?;
+    // The key gets its name last, because that marks the CA as complete.
+    let key = dir.join(CA_KEY);
+    fs::rename(dir.join(UNFINISHED_KEY), &key).at("create", &key)?;
+    files::sync_parent(&key)?;
     files::sync_parent(&std::path::absolute(dir).at("find", dir)?)
+}
+
+/// For a directory without the CA's key: fails if it has other files of a CA, which machines may still trust.
+fn refuse_lost_key(dir: &Path) -> Result<()> {
+    let is_used = Registry::path_in(dir).exists() || dir.join("issued").exists();
+    let was_complete = dir.join(AUTHORITIES).exists() && !dir.join(UNFINISHED_KEY).exists();
+    if is_used || was_complete {
+        return Err(Error::Refused(format!(
+            "{} is missing: put it back from a copy, because a new CA would lock all machines of this one out",
+            dir.join(CA_KEY).display()
+        )));
+    }
+    Ok(())
 }
 
 /// Makes a new signing key. `earlier` has the public keys that stay valid.
@@ -108,10 +127,13 @@ impl CaDir {
 
     pub(crate) fn read_key(dir: &Path) -> Result<Ca> {
         let path = dir.join(CA_KEY);
-        let key = fs::read_to_string(&path).at("read", &path).map_err(|error| match error.is_not_found() {
-            true => Error::Refused(format!("there is no CA in {}: `ironpage certs init` creates one", dir.display())),
-            false => error,
-        })?;
+        let key = match fs::read_to_string(&path).at("read", &path) {
+            Err(error) if error.is_not_found() => {
+                refuse_lost_key(dir)?;
+                return Err(Error::Refused(format!("there is no CA in {}: `ironpage certs init` creates one", dir.display())));
+            }
+            read => read?,
+        };
         let damaged = || Error::Refused(format!("{} has no key: put it back from a copy", path.display()));
         Ca::with_key(&key).ok_or_else(damaged)
     }
@@ -188,5 +210,44 @@ impl CaDir {
             [POSTGRES_IDENTITY, SIGNING_KEY].iter().try_for_each(|name| files::remove_if_there(&out.join(name)))?;
         }
         Ok(out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_that_has_lost_its_key_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        init(dir, 1).unwrap();
+        let contents = || [AUTHORITIES, TOKEN_KEYS, SIGNING_KEY].map(|name| fs::read(dir.join(name)).unwrap());
+        let before = contents();
+        fs::remove_file(dir.join(CA_KEY)).unwrap();
+        for error in [init(dir, 1).unwrap_err(), CaDir::open(dir).map(drop).unwrap_err()] {
+            assert!(error.to_string().contains("ca.key is missing: put it back from a copy"), "{error}");
+        }
+        assert_eq!(contents(), before);
+
+        fs::remove_file(dir.join(AUTHORITIES)).unwrap();
+        fs::write(Registry::path_in(dir), "{}").unwrap();
+        init(dir, 1).unwrap_err();
+    }
+
+    #[test]
+    fn an_interrupted_init_can_be_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        // A directory in the place of the last file but one interrupts it.
+        fs::create_dir(dir.join(SIGNING_KEY)).unwrap();
+        init(dir, 1).unwrap_err();
+        assert!(dir.join(AUTHORITIES).exists());
+        assert!(CaDir::open(dir).map(drop).unwrap_err().to_string().contains("`ironpage certs init` creates one"));
+
+        fs::remove_dir(dir.join(SIGNING_KEY)).unwrap();
+        init(dir, 1).unwrap();
+        CaDir::open(dir).unwrap();
+        assert!(!dir.join(UNFINISHED_KEY).exists());
     }
 }

@@ -287,12 +287,15 @@ fn a_repeated_join_succeeds_unless_it_names_another_zone() {
 }
 
 #[test]
-fn status_names_a_damaged_key_of_the_ca() {
+fn status_names_a_damaged_or_missing_key_of_the_ca() {
     let Servers { platform, .. } = &Servers::up("s-ca-key");
     let file = platform.cluster.dir.join("storage/authority/ca.key");
     let key = fs::read(&file).unwrap();
     fs::write(&file, "").unwrap();
     wait_for_problem(&platform.cluster, "ca.key has no key");
+    fs::remove_file(&file).unwrap();
+    wait_for_problem(&platform.cluster, "ca.key is missing: put it back");
+    assert_says(&refusal(&platform.cluster, "certs init"), "ca.key is missing: put it back");
     fs::write(&file, key).unwrap();
     wait_healthy(&platform.cluster);
 }
