@@ -178,7 +178,9 @@ fn bucket_row((label, branch): (String, &Branch)) -> [String; 8] {
 
 fn bucket_lines(bucket: &BucketStatus) -> Vec<String> {
     let total = bytes(bucket.status.tenants.iter().map(|tenant| tenant.bytes).sum());
-    let mut lines = vec![String::new(), format!("bucket {} has {total}", bucket.status.url)];
+    let silent = Vec::from_iter(bucket::silent_pageservers(&bucket.status)).join(" and ");
+    let gap = if silent.is_empty() { silent } else { format!(", without the tenants of {silent}") };
+    let mut lines = vec![String::new(), format!("bucket {} has {total}{gap}", bucket.status.url)];
     let head = ["BRANCH", "UPLOADED", "CONFIRMED", "BEHIND", "LAYERS", "TO UPLOAD", "ONLY THERE", "WAL"];
     // Indented, because scripts take a line that begins with a branch's name for its row in the table above.
     lines.extend(output::table(head, bucket::branches(&bucket.status).map(bucket_row)).iter().map(|line| format!("  {line}")));

@@ -55,6 +55,11 @@ pub fn branches(status: &Status) -> impl Iterator<Item = (String, &Branch)> {
         .flat_map(|tenant| tenant.branches.iter().map(|branch| (branch_label(&tenant.name, &branch.name), branch)))
 }
 
+/// The pageservers whose tenants the status lacks.
+pub fn silent_pageservers(status: &Status) -> impl Iterator<Item = String> {
+    status.silent_pageservers.iter().map(|id| pageservers::name(*id))
+}
+
 /// What lies on each file system and in the store, and then what lies on this machine.
 fn disks(cluster: &Cluster) -> Vec<Vec<String>> {
     let mut disks = BTreeMap::<_, Vec<String>>::new();
@@ -78,9 +83,12 @@ fn is_quorum(lost: &[String], copies: usize) -> bool {
 fn cost(status: &Status, evicted_bytes: u64, copies: usize, lost: &[String]) -> String {
     let count = |kind: &str| lost.iter().filter(|name| name.starts_with(kind)).count();
     let pageserver = count(daemon_kind::Kind::Pageserver.name()) > 0;
+    let concerns_all_tenants = count(BUCKET) > 0 || is_quorum(lost, copies);
+    let silent = silent_pageservers(status).find(|name| concerns_all_tenants || lost.contains(name));
     match (count(BUCKET) > 0, pageserver, is_quorum(lost, copies)) {
         (true, true, _) => "all data. `ironpage up --bucket URL` moves the bucket of a stopped cluster elsewhere".into(),
         (true, false, true) => "all WAL, so no endpoint could write again; only the pageserver's layers would be left".into(),
+        _ if let Some(name) = silent => format!("an unknown amount, because {name} does not answer"),
         (true, ..) if evicted_bytes > 0 => {
             format!("{} of layers that only the bucket has, and branching in the past", bytes(evicted_bytes))
         }
@@ -144,5 +152,23 @@ mod tests {
         assert!(cost(&status, 0, 5, &["safekeeper-1".into(), "safekeeper-2".into()]).starts_with("nothing"));
         status.tenants[0].branches[0].has_base = false;
         assert!(cost(&status, 0, 3, &["pageserver-1".into()]).starts_with("all of dev"));
+    }
+
+    #[test]
+    fn does_not_call_a_loss_harmless_while_the_pageserver_of_its_tenants_is_silent() {
+        let json = r#"{"url":"b","place":"elsewhere","grace_seconds":0,"problems":[],"tenants":[],"silent_pageservers":[2]}"#;
+        let status: Status = serde_json::from_str(json).unwrap();
+        let unknown = "an unknown amount, because pageserver-2 does not answer";
+        for (lost, expected) in [
+            ("pageserver-2", unknown),
+            ("bucket", unknown),
+            ("safekeeper-1 safekeeper-2", unknown),
+            ("pageserver-1", "nothing"),
+            ("safekeeper-1", "nothing"),
+            ("pageserver-2 bucket", "all data"),
+        ] {
+            let said = cost(&status, 0, 3, &lost.split(' ').map(String::from).collect::<Vec<_>>());
+            assert!(said.starts_with(expected), "{lost}: {said}");
+        }
     }
 }
