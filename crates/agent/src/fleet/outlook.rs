@@ -24,7 +24,7 @@ pub fn in_words(view: &View, verdict: &Verdict) -> String {
         Cause::CutOffFrom(other) => format!("is out of service: the link between it and machine {} is broken", name(other)),
     };
     let effect = match (verdict.is_enforced, view.registry.as_ref().is_some_and(|registry| registry.failover.is_paused)) {
-        (true, _) => "Other machines take its tenants and its endpoints, which lose their unlogged tables",
+        (true, _) => "Other machines take its tenants and its endpoints; those that were awake lose their unlogged tables",
         (false, true) => "Nothing moves, because failover is paused",
         (false, false) => "Nothing moves, because most machines seem dead",
     };
