@@ -137,6 +137,8 @@ pub fn destroy(member: &Member, is_confirmed: bool) -> Result<()> {
             dir.display()
         ));
     }
+    // A refused join with storage roles leaves this key, and no daemons.
+    files::remove_if_there(&machine.places().key())?;
     files::remove_if_there(&member.dir.join(RELAY_LOG))?;
     remove_files(member)?;
     files::remove_if_there(&machine.dir.join(LOCK_FILE))?;

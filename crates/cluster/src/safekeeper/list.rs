@@ -18,6 +18,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const SAY_EVERY: Duration = Duration::from_secs(5);
 /// The pageserver's answer waits for the other pageservers and for the cluster map, so single answers may be late.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Once all branches are in place, the scheduler takes the safekeepers that leave off the list. It normally needs a few seconds.
+const SETTLE_MAX: Duration = Duration::from_secs(30);
 
 /// What `--json` prints. Scripts rely on it.
 #[derive(Serialize)]
@@ -48,7 +50,7 @@ pub struct Row {
 
 /// Waits until the pageserver has carried out the present roster. Says now and then what it waits for.
 pub fn wait(dir: &Path) -> Result<()> {
-    let (mut said_at, mut answered_at) = (Instant::now(), Instant::now());
+    let (mut said_at, mut answered_at, mut done_at) = (Instant::now(), Instant::now(), None);
     loop {
         // This also gives the pageserver time to read a roster that was just edited.
         std::thread::sleep(LOOK_EVERY);
@@ -64,7 +66,13 @@ pub fn wait(dir: &Path) -> Result<()> {
             pageserver::share_roster(&cluster)?;
         }
         let text = match moves.as_ref().map(Progress::of) {
-            Some(progress) if progress.is_done() => return Ok(()),
+            Some(progress) if progress.is_done() => {
+                let is_settling = cluster.machine().manages_storage() && !cluster.settings.safekeepers.is_settled();
+                if !is_settling || done_at.get_or_insert_with(Instant::now).elapsed() > SETTLE_MAX {
+                    return Ok(());
+                }
+                "all branches are in place; waiting for the scheduler to complete the change".into()
+            }
             Some(progress) => progress.in_words(),
             None if cluster.installed().is_some() && cluster.map().is_some() => {
                 let problem = pageserver::list(&cluster)?.pageservers.into_iter().flat_map(|row| row.problems).next();

@@ -83,6 +83,7 @@ fn no_commit_is_lost_with_a_disk_or_with_a_whole_machine() {
     wait_for_problem(cluster, "Let another machine join");
     assert_says(&cluster.json(&["status"]).to_string(), "safekeeper-3 is on a removed machine");
     let _d = join(cluster, "d", "all");
+    assert_eq!(cluster.json(&["safekeeper", "list", "--wait"])["changing"], false);
     wait_healthy(cluster);
     assert_eq!(daemons(platform)[1..], ["safekeeper-4 pageserver-2 etcd", "safekeeper-5 pageserver-4 etcd"]);
     run(&c.cluster, "up");
@@ -284,6 +285,19 @@ fn a_repeated_join_succeeds_unless_it_names_another_zone() {
     let line = join_line(&platform.cluster, &d, "compute");
     (0..2).for_each(|_| drop(run(&d.cluster, &line)));
     assert_says(&refusal(&d.cluster, &line.replace("--zone d", "--zone e")), "machine set d --zone e");
+}
+
+#[test]
+fn destroy_deletes_the_key_that_a_refused_join_has_left() {
+    let Servers { platform, .. } = &Servers::up("s-key-left");
+    let d = Joined::beside(&platform.cluster, "d");
+    let key = d.cluster.dir.join("storage/credentials/daemons.key");
+    refusal(&d.cluster, &join_line(&platform.cluster, &d, "all").replace("--name d", "--name b"));
+    run(&d.cluster, &join_line(&platform.cluster, &d, "compute"));
+    assert!(key.exists());
+    run(&platform.cluster, "machine remove d");
+    run(&d.cluster, "destroy --yes");
+    assert!(!key.exists());
 }
 
 #[test]
