@@ -61,6 +61,7 @@ impl Office {
     /// Why this machine lacks the lease.
     pub fn obstacle(&self) -> Option<String> {
         self.watch.lease().is_none().then(|| match self.other_scheduler() {
+            _ if let Some(why) = self.watch.key_problem() => format!("cannot be the scheduler. {why}"),
             Some(name) => format!(
                 "is not the scheduler at present, because machine {name} has taken over. That ends within a minute once this one reaches \
                  all machines, its pageserver and control plane run, and its disk is writable"

@@ -12,7 +12,7 @@ use crate::{bucket, control, endpoint, installed, managed, process_monitor, up};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::daemons::Daemons;
-use ironpage_agent::machine::{copies, hosted, shutdown};
+use ironpage_agent::machine::{copies, hosted, scheduler, shutdown};
 use ironpage_agent_wire::failover::Absence;
 use ironpage_endpoint::commands::Stop;
 use ironpage_endpoint::programs::Programs;
@@ -58,6 +58,7 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
         }
     }
     check_versions(&cluster)?;
+    check_keys(&cluster.machine())?;
     if let Some(own) = managed::plan(&cluster.machine()).ok().flatten().and_then(|plan| plan.sites.first()?.safekeeper) {
         check_copies(&cluster.machine(), NodeId(own.id))?;
     }
@@ -72,6 +73,11 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
         process_monitor::spawn(&cluster, &programs)?;
     }
     restart_all(&mut cluster, &programs, &signals, client)
+}
+
+/// Refuses to stop processes that would not work again.
+pub(crate) fn check_keys(machine: &Machine) -> Result<()> {
+    scheduler::check_keys(machine).map_err(|error| Error::Refused(format!("nothing was restarted: {error}")))
 }
 
 /// Refuses to stop safekeeper `own` while another lacks a branch. A restart may be what a faulty one needs, so that is allowed.

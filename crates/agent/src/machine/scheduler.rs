@@ -24,6 +24,15 @@ pub(crate) struct Scheduler {
     pub made_at: Instant,
 }
 
+/// Fails if a key is damaged with which this machine calls others. Running processes have it in memory, but new ones could not work.
+pub fn check_keys(machine: &Machine) -> Result<()> {
+    machine.member.iter().try_for_each(|member| member.identity().map(drop))?;
+    let has_peers = machine.member.is_some()
+        || machine.manages_storage()
+        || Registry::read(machine).is_ok_and(|registry| !registry.machines.is_empty());
+    if has_peers { Scheduler::of(machine).map(drop) } else { Ok(()) }
+}
+
 impl Scheduler {
     pub fn new(ca_dir: &Path) -> Result<Scheduler> {
         let identity = CaDir::open(ca_dir)?.identity_of_host(&[Role::Scheduler].into())?.into_bytes();

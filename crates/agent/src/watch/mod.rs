@@ -40,6 +40,8 @@ struct State {
     node: Node,
     settings: FailoverSettings,
     caller: Option<Arc<Scheduler>>,
+    /// Why the last attempt to make a `caller` has failed.
+    key_problem: Option<String>,
     /// The peers that have a thread, and when the last beat was made that each has answered.
     peers: BTreeMap<MachineId, Time>,
     /// The first tenure in which this process has had the lease. It schedules in no other.
@@ -75,9 +77,18 @@ impl Watch {
             Time::ZERO,
         );
         node.edition = edition_of(machine);
-        let (peers, scheduler, majority_at) = Default::default();
-        let state =
-            Mutex::new(State { node, settings, caller: None, peers, tenure: None, scheduler, majority_at, cannot_save: false });
+        let (caller, key_problem, peers, scheduler, majority_at) = Default::default();
+        let state = Mutex::new(State {
+            node,
+            settings,
+            caller,
+            key_problem,
+            peers,
+            tenure: None,
+            scheduler,
+            majority_at,
+            cannot_save: false,
+        });
         Arc::new(Watch { own, events: Events::open(machine), began: Instant::now(), ballot_file, state })
     }
 
@@ -123,10 +134,10 @@ impl Watch {
     pub fn refresh(self: &Arc<Watch>, machine: &Machine) {
         let Some(settings) = failover::of(machine) else { return };
         let is_due = self.state().0.caller.as_ref().is_none_or(|caller| caller.made_at.elapsed() >= CALLER_AGE);
-        // `status` reports a damaged key.
-        let caller = (is_due && !settings.contacts.is_empty()).then(|| Scheduler::of(machine).ok()).flatten();
+        let caller = (is_due && !settings.contacts.is_empty()).then(|| Scheduler::of(machine));
         let (mut state, now) = self.state();
-        state.caller = caller.map(Arc::new).or(state.caller.take());
+        state.key_problem = caller.as_ref().and_then(|made| made.as_ref().err()).map(ToString::to_string);
+        state.caller = caller.and_then(Result::ok).map(Arc::new).or(state.caller.take());
         // Another thread may have read later settings meanwhile.
         let has_same_host = !settings.contacts.is_empty() && settings.host_since == state.settings.host_since;
         if has_same_host && edition_of(machine) < state.node.edition {
@@ -142,6 +153,12 @@ impl Watch {
             }
         }
         state.settings = settings;
+    }
+
+    /// Why this process sends no heartbeats, if a damaged key is the reason.
+    pub fn key_problem(&self) -> Option<String> {
+        let (state, _) = self.state();
+        state.key_problem.clone().filter(|_| state.caller.is_none())
     }
 
     pub fn set_able(&self, is_able: bool) {

@@ -13,7 +13,7 @@ use ironpage_agent::machine::member::{Member, OWN_FILE};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::daemons::{self, Daemons};
-use ironpage_agent::machine::{disk, gauge, hosted, probe, service_files};
+use ironpage_agent::machine::{disk, gauge, hosted, probe, scheduler, service_files};
 use ironpage_agent_wire::failover::Absence;
 use ironpage_agent_wire::machines::{MachineReport, Message, REMOVED, Role};
 use ironpage_agent_wire::service::SOCKET;
@@ -91,6 +91,7 @@ pub fn down(member: &Member) -> Result<()> {
 pub fn restart(member: &Member, client: &dyn ControlClient) -> Result<()> {
     let (_lock, own) =
         (Cluster::lock(&member.dir)?, member.cluster.storage.as_ref().and_then(|it| Some(it.safekeeper.as_ref()?.id)));
+    crate::restart::check_keys(&member.machine())?;
     if let Some(own) = own.map(NodeId).filter(|own| !member.cluster.is_new && member.cluster.roster.get(*own).is_some()) {
         session::log_in(member)?;
         let ask =
@@ -262,19 +263,22 @@ fn problems_of_contact(member: &Member) -> Vec<Problem> {
         None => agent::machines(&machine).err().map(no_contact),
     };
     let of_storage = member.own.roles.contains(&Role::Compute).then(|| gauge::storage_problem(&machine)).flatten();
-    let problem = |text: String| {
-        let (what, way_out) = text.split_once(". ").unwrap_or((&text, "`ironpage machine list` shows more"));
-        Problem::new(format!("machine {}", member.own.name), what, way_out)
-    };
     let mut texts = Vec::from_iter(of_scheduler.into_iter().chain(of_storage));
     if texts.is_empty() && (member.cluster.storage.is_some() || member.own.api.is_some()) {
         texts = report(member).unwrap_or_else(|error| vec![no_contact(error)]);
     }
-    texts.into_iter().map(problem).collect()
+    texts.iter().map(|text| problem_of(member, text)).collect()
+}
+
+/// The text's first sentence says what is wrong, and the rest what to do.
+fn problem_of(member: &Member, text: &str) -> Problem {
+    let (what, way_out) = text.split_once(". ").unwrap_or((text, "`ironpage machine list` shows more"));
+    Problem::new(format!("machine {}", member.own.name), what, way_out)
 }
 
 pub fn status(member: &Member, client: &dyn ControlClient) -> Result<Status> {
     let (machine, mut processes, mut problems) = (member.machine(), Vec::new(), Vec::new());
+    problems.extend(scheduler::check_keys(&machine).err().map(|error| problem_of(member, &error.to_string())));
     for service in Service::all(&machine) {
         let (kind, pid, log) = (service.name(), service.process(&machine)?.map(|process| process.pid), service.log(&machine));
         let (state, problem) = match pid.map(|_| health::check(service, &machine, client)) {

@@ -310,6 +310,24 @@ fn status_names_a_damaged_or_missing_key_of_the_ca() {
     fs::remove_file(&file).unwrap();
     wait_for_problem(&platform.cluster, "ca.key is missing: put it back");
     assert_says(&refusal(&platform.cluster, "certs init"), "ca.key is missing: put it back");
+    assert_says(&refusal(&platform.cluster, "restart"), "nothing was restarted");
+    platform.cluster.kill(&platform.cluster.process("agent", "agent"));
+    let mut up = platform.cluster.command(&["up", "--detach", "--no-restart"]).spawn().unwrap();
+    wait_for_problem(&platform.cluster, &format!("cannot be the scheduler. {} is missing", file.display()));
+    fs::write(&file, key).unwrap();
+    up.wait().unwrap();
+    platform.start();
+    wait_healthy(&platform.cluster);
+}
+
+#[test]
+fn a_machine_with_a_damaged_key_names_it_and_refuses_to_restart() {
+    let Servers { platform, b, .. } = &Servers::up("s-own-key");
+    let file = b.cluster.dir.join("control/machine.key");
+    let key = fs::read(&file).unwrap();
+    fs::write(&file, "").unwrap();
+    assert_says(&run(&b.cluster, "status --local"), "machine.key: there is no key");
+    assert_says(&refusal(&b.cluster, "restart"), "nothing was restarted");
     fs::write(&file, key).unwrap();
     wait_healthy(&platform.cluster);
 }
