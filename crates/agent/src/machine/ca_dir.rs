@@ -9,13 +9,14 @@
 //! ```
 
 use super::registry::Registry;
+use super::storage::orders;
 use super::storage::plan::Site;
 use ironpage_agent_wire::machines::{MachineId, Role};
 use ironpage_auth::ca::{self, Ca, Holder};
 use ironpage_auth::certificate;
 use ironpage_auth::credentials::{AUTHORITIES, IDENTITY, POSTGRES_IDENTITY, SIGNING_KEY, TOKEN_KEYS};
 use ironpage_auth::issuance::{self, CERTIFICATE_DAYS, CertificateRequest};
-use ironpage_auth::token::{Signer, in_words};
+use ironpage_auth::token::{Signer, Verifier, in_words};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::{Error, Result, progress};
@@ -37,9 +38,32 @@ pub(crate) fn lasts(pem: &[u8]) -> bool {
     certificate::expiry(pem).is_some_and(|end| end > SystemTime::now() + RENEW_BEFORE)
 }
 
+/// The path of a file that only a backup can bring back.
+fn existing(dir: &Path, name: &str) -> Result<PathBuf> {
+    let path = dir.join(name);
+    match path.try_exists().at("find", &path)? {
+        true => Ok(path),
+        false => Err(Error::Refused(format!("{} is missing: put it back from a copy", path.display()))),
+    }
+}
+
+pub(crate) fn signer(dir: &Path) -> Result<Signer> {
+    let path = existing(dir, SIGNING_KEY)?;
+    Signer::read(&path).map_err(|error| Error::Refused(format!("{error}. Put it back from a copy")))
+}
+
+/// The public keys of the tokens.
+pub(crate) fn token_keys(dir: &Path) -> Result<String> {
+    let path = existing(dir, TOKEN_KEYS)?;
+    let keys = orders::read(&path).map(|text| text.0);
+    keys.ok()
+        .filter(|keys| Verifier::parse(keys).is_some())
+        .ok_or_else(|| Error::Refused(format!("{} has no keys: put it back from a copy", path.display())))
+}
+
 /// The CA's certificate, in PEM format.
 pub fn authority(dir: &Path) -> Result<String> {
-    let path = dir.join(AUTHORITIES);
+    let path = existing(dir, AUTHORITIES)?;
     let pem = fs::read_to_string(&path).at("read", &path)?;
     let damaged = || Error::Refused(format!("{} has no certificate: put it back from a copy", path.display()));
     certificate::expiry(pem.as_bytes()).ok_or_else(damaged).map(|_| pem)
@@ -183,7 +207,7 @@ impl CaDir {
 
     /// Replaces the key that signs tokens. Tokens of the present key stay valid.
     pub fn rotate_signing_key(&self) -> Result<()> {
-        let present = Signer::read(&self.dir.join(SIGNING_KEY))?;
+        let present = signer(&self.dir)?;
         add_signer(&self.dir, &present.public_line())
     }
 
@@ -233,6 +257,23 @@ mod tests {
         fs::remove_file(dir.join(AUTHORITIES)).unwrap();
         fs::write(Registry::path_in(dir), "{}").unwrap();
         init(dir, 1).unwrap_err();
+    }
+
+    #[test]
+    fn advises_the_backup_for_each_missing_or_damaged_file() {
+        for name in [AUTHORITIES, TOKEN_KEYS, SIGNING_KEY] {
+            let dir = tempfile::tempdir().unwrap();
+            let dir = dir.path();
+            init(dir, 1).unwrap();
+            let check = || {
+                let error = authority(dir).and(token_keys(dir)).and(signer(dir).map(drop)).unwrap_err().to_string();
+                assert!(error.contains(name) && error.ends_with("it back from a copy"), "{error}");
+            };
+            fs::write(dir.join(name), "").unwrap();
+            check();
+            fs::remove_file(dir.join(name)).unwrap();
+            check();
+        }
     }
 
     #[test]

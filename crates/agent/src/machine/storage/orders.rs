@@ -12,7 +12,6 @@ use ironpage_agent_wire::storage::{DaemonSettings, EtcdSettings, StorageSettings
 use ironpage_auth::ca::{Ca, Holder};
 use ironpage_auth::credentials::{AUTHORITIES, POSTGRES_IDENTITY, REMOVED_MACHINES, SIGNING_KEY, TOKEN_KEYS};
 use ironpage_auth::issuance::{CA_DAYS, validity};
-use ironpage_auth::token::{Signer, Verifier};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::{Error, Result};
@@ -67,9 +66,7 @@ pub fn of(machine: &Machine, registry: &Registry, id: MachineId) -> Result<Optio
 
 /// Checks each file, so that a damaged one is not copied over the good ones.
 fn credentials(machine: &Machine, registry: &Registry, site: &Site) -> Result<Files> {
-    let path = machine.ca_dir.join(TOKEN_KEYS);
-    let keys = read(&path)?.0;
-    Verifier::parse(&keys).ok_or_else(|| Error::Refused(format!("{} has no keys: put it back from a copy", path.display())))?;
+    let keys = ca_dir::token_keys(&machine.ca_dir)?;
     let of_deputies = registry.machines.iter().filter_map(|entry| entry.readiness.as_ref()?.token_key.as_deref());
     let mut files = vec![
         (AUTHORITIES, ca_dir::authority(&machine.ca_dir)?),
@@ -77,7 +74,7 @@ fn credentials(machine: &Machine, registry: &Registry, site: &Site) -> Result<Fi
         (REMOVED_MACHINES, registry.removed_in_lines()),
     ];
     if site.machine == MachineId::HOST {
-        files.push((SIGNING_KEY, Signer::read(&machine.ca_dir.join(SIGNING_KEY))?.secret_line()));
+        files.push((SIGNING_KEY, ca_dir::signer(&machine.ca_dir)?.secret_line()));
         files.push((POSTGRES_IDENTITY, service_files::identity_of_postgres(machine, site.base.ip())?));
     }
     Ok(files.into_iter().map(|(name, text)| (name.into(), Secret(text))).collect())
