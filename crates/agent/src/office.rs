@@ -42,7 +42,9 @@ impl Office {
     pub fn enter(&self) -> Result<(), Refusal> {
         let began = Instant::now();
         while !self.is_held() {
-            if let Some(why) = self.obstacle().filter(|_| self.other_scheduler().is_some() || self.watch.vacancy() >= PATIENCE) {
+            // A machine that cannot call the others is in a minority, but still gets the beats of their scheduler.
+            let is_hopeless = self.other_scheduler().is_some() || self.watch.vacancy() >= PATIENCE || self.watch.is_in_minority();
+            if let Some(why) = self.obstacle().filter(|_| is_hopeless) {
                 return Err(Refusal::new(Code::CutOff, format!("this machine {why}")));
             }
             if began.elapsed() >= PATIENCE {

@@ -251,6 +251,29 @@ fn a_proxy_without_its_agent_or_its_relay_sends_its_clients_to_the_others() {
 }
 
 #[test]
+fn a_proxy_on_a_host_that_hears_the_others_but_cannot_call_them_ends_its_sessions() {
+    let Servers { platform, .. } = &Servers::up("f-mute");
+    let cluster = &platform.cluster;
+    run(cluster, &format!("machine set {} --cpus 0", host(platform)));
+    let project = platform.project("shop");
+    let mut pooled = platform.session(&project.pooled_uri);
+    pooled.must("select");
+    // An agent that starts without this key has no certificate for its calls.
+    let file = cluster.dir.join("storage/authority/ca.key");
+    let key = std::fs::read(&file).unwrap();
+    std::fs::write(&file, "").unwrap();
+    cluster.kill(&cluster.process("agent", "agent"));
+    let mut up = cluster.command(&["up", "--detach", "--no-restart"]).spawn().unwrap();
+    wait_for_problem(cluster, "cannot be the scheduler");
+    wait_until("the session ends", MINUTE / 2, || match pooled.run("select", MINUTE / 2) {
+        Outcome::Waiting => panic!("the session hangs"),
+        outcome => matches!(outcome, Outcome::Failed(_)),
+    });
+    std::fs::write(&file, key).unwrap();
+    up.wait().unwrap();
+}
+
+#[test]
 fn a_proxy_that_is_cut_off_ends_the_sessions_of_its_clients() {
     if skip_without_root() {
         return;
