@@ -199,8 +199,8 @@ fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<T> {
 
 fn unusable(path: &Path, why: impl std::fmt::Display) -> Error {
     Error::Refused(format!(
-        "cannot use {}: {why}. No data is lost: run `ironpage machine remove NAME --force` on the pageserver host, \
-         and `ironpage join` here again",
+        "cannot use {}: {why}. Put it back from a copy, or run `ironpage machine remove NAME --force` on the pageserver host, \
+         and `ironpage join` here again. That loses no commit, but empties the unlogged tables of this machine's endpoints",
         path.display()
     ))
 }

@@ -326,7 +326,8 @@ fn a_machine_with_a_damaged_key_names_it_and_refuses_to_restart() {
     let file = b.cluster.dir.join("control/machine.key");
     let key = fs::read(&file).unwrap();
     fs::write(&file, "").unwrap();
-    assert_says(&run(&b.cluster, "status --local"), "machine.key: there is no key");
+    let status = run(&b.cluster, "status --local");
+    ["machine.key: there is no key", "empties the unlogged tables"].iter().for_each(|text| assert_says(&status, text));
     assert_says(&refusal(&b.cluster, "restart"), "nothing was restarted");
     fs::write(&file, key).unwrap();
     wait_healthy(&platform.cluster);
