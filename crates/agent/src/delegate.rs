@@ -166,7 +166,7 @@ impl Delegate<'_> {
             // This does not go back into the order, where each round would add its delay.
             life.last_used_elsewhere = idle_ms.and_then(|idle| Instant::now().checked_sub(Duration::from_millis(idle)));
         });
-        if let Err(error) = self.endpoint.note_lasting_work(Some(stays_awake)) {
+        if let Err(error) = self.endpoint.note_lasting_work(Some(stays_awake)).and(self.endpoint.forget_kept_files()) {
             self.endpoint.life().warnings.push(error.to_string());
         }
     }

@@ -338,6 +338,12 @@ impl Endpoint {
         self.save(|record| (record.placement, record.assignment, record.fenced_in) = (next.placement, None, office.tenure()))
     }
 
+    /// A Postgres that runs has used up the files of its last stop, so a failover has nothing to wait for.
+    pub fn forget_kept_files(&self) -> ironpage_endpoint::Result<()> {
+        let mut life = self.life();
+        if life.state == State::Running { self.save_in(&mut life, |record| record.kept_on = None) } else { Ok(()) }
+    }
+
     /// Counts a wake-up that has succeeded.
     pub fn note_wake(&self, began: Instant, machine: MachineId) {
         let mut counts = lock(&self.context.counts);

@@ -197,7 +197,7 @@ impl Worker<'_> {
             life.suspend_if_outdated();
             was != State::Running
         });
-        if has_started && let Err(error) = self.endpoint.note_lasting_work(None) {
+        if has_started && let Err(error) = self.endpoint.note_lasting_work(None).and(self.endpoint.forget_kept_files()) {
             self.say(Level::Warn, &error.to_string());
         }
         // The first client should have the new Postgres to itself.

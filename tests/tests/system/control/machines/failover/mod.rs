@@ -331,6 +331,32 @@ fn an_always_on_endpoint_starts_elsewhere_soon_after_its_machine_stops() {
 }
 
 #[test]
+fn a_failover_does_not_wait_for_the_files_of_a_stop_that_a_later_start_has_used() {
+    let Servers { platform, c, .. } = &Servers::up("f-kept");
+    let cluster = &platform.cluster;
+    [host(platform).as_str(), "b"].iter().for_each(|name| drop(run(cluster, &format!("machine set {name} --cpus 0"))));
+    let project = platform.project("shop");
+    platform.sql(&project.uri, "create unlogged table u as select 1; create table t as select 2");
+    move_to(cluster, project.path.rsplit('/').next().unwrap(), 1);
+    run(cluster, "failover pause");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    run(&c.cluster, "down");
+    let log = std::fs::read_to_string(c.cluster.dir.join(format!("logs/postgres-{}.log", project.endpoint))).unwrap();
+    assert_says(&log, "stay on this machine");
+    run(&c.cluster, "up");
+    platform.start();
+    assert_eq!(platform.sql(&project.uri, "table u"), "1");
+    run(cluster, "machine set b --cpus auto");
+    run(cluster, "failover resume");
+    wait_healthy(cluster);
+    power_off(&c.cluster);
+    let began = Instant::now();
+    wait_until("it runs elsewhere", MINUTE * 2, || run(cluster, "machine list").contains("awake on b: ep-"));
+    assert_eq!(platform.sql(&project.uri, "table t"), "2");
+    assert!(began.elapsed() < MINUTE * 3 / 4, "the wait for such files takes a minute");
+}
+
+#[test]
 fn compute_time_counts_once_while_an_old_primary_is_cut_off_or_frozen() {
     if skip_without_root() {
         return;
