@@ -100,6 +100,13 @@ fn objection(registry: &Registry, application: &Application) -> Option<String> {
     if name.eq_ignore_ascii_case(&host::host_name()) {
         return Some(format!("the pageserver host is called {name} too: give this machine another name with --name"));
     }
+    if let Some(own) = registry.machines.iter().find(|it| it.public_key == application.public_key) {
+        return Some(format!(
+            "this directory belongs to machine {0} already. To change its name, roles or addresses, run `ironpage machine remove {0}`, \
+             and join again",
+            own.name
+        ));
+    }
     if let Some(other) = registry.machines.iter().find(|it| it.name.eq_ignore_ascii_case(name) || it.relay == *relay) {
         return Some(format!(
             "the cluster has a machine {0} at {1} already. Give another --name and --listen, or if that one is gone, run `ironpage machine \

@@ -37,7 +37,7 @@ fn a_token_works_once_and_a_certificate_only_for_its_roles_until_its_machine_is_
     let platform = Platform::up("m-join", &[]);
     let (cluster, project) = (&platform.cluster, platform.project("shop"));
     let [expired, token] = ["1s", "1h"].map(|ttl| cluster.must(&["machine", "invite", "--ttl", ttl]));
-    let [a, mut b] = ["a", "b"].map(|name| Joined::prepare(&platform, name));
+    let [mut a, mut b] = ["a", "b"].map(|name| Joined::prepare(&platform, name));
     assert_says(&refusal(a.try_join(&platform, &token[..300], "compute")), "no complete token");
     assert!(a.try_join(&platform, &token, "compute").status.success());
     let agent = a.pid("agent");
@@ -57,6 +57,9 @@ fn a_token_works_once_and_a_certificate_only_for_its_roles_until_its_machine_is_
     b.name = "a".into();
     assert_says(&refusal(b.try_join(&platform, &token, "proxy")), "has a machine a");
     b.name = "b".into();
+    a.name = "renamed".into();
+    assert_says(&refusal(a.try_join(&platform, &token, "proxy")), "belongs to machine a already");
+    a.name = "a".into();
     assert!(b.try_join(&platform, &token, "proxy").status.success());
     assert_eq!(platform.sql(&b.through(&platform, &project.uri), "select 1"), "1");
 
