@@ -67,6 +67,12 @@ impl Source {
     }
 }
 
+/// Checks the text of a credentials file. One complete profile is enough, because each reader has its own `AWS_PROFILE`.
+pub fn check_credentials(text: &str) -> Result<(), String> {
+    let complete = profiles(text).into_keys().find(|profile| parse(text, Some(profile)).is_ok());
+    parse(text, complete).map(drop)
+}
+
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
@@ -165,6 +171,7 @@ mod tests {
     fn profiles_are_not_mixed_and_errors_repeat_no_value() {
         let two = "[a]\naccess_key=hush\n[profile b]\naccess_key=id\nsecret_key=hush\naws_session_token=t";
         assert_eq!(parse(two, Some("b")).unwrap().token.as_deref(), Some("t"));
+        assert_eq!([two, "access_key=id", "garbage{"].map(|text| check_credentials(text).is_ok()), [true, false, false]);
         for (text, profile, expected) in [
             (two, None, "no [default]"),
             (two, Some("a"), "AWS_SECRET_ACCESS_KEY is missing"),

@@ -21,6 +21,7 @@ mod tls;
 mod versions;
 
 pub use address::Addressing;
+pub use credentials::check_credentials;
 pub use error::Error;
 pub use features::Features;
 pub use location::Location;

@@ -124,11 +124,26 @@ pub fn shared(machine: &Machine, plan: &Plan) -> Result<(Values, Files)> {
     }
     let mut values = Values::from(SHARED.map(|name| (name.into(), config.get(name))));
     for (setting, name) in SHARED_FILES.into_iter().filter(|(setting, _)| plan.etcd.is_none() || !setting.starts_with("etcd")) {
-        let text = config.path(setting).map(|path| read(&path)).transpose()?;
+        let text = config.path(setting).map(|path| read_shared(setting, &path)).transpose()?;
         values.insert(setting.into(), text.as_ref().map(|_| Value::File(name.into())));
         files.extend(text.map(|text| (name.into(), text)));
     }
     Ok((values, files))
+}
+
+/// Checks the file of a setting, so that a damaged one is not copied over the good ones.
+fn read_shared(setting: &str, path: &Path) -> Result<Secret> {
+    let text = read(path)?;
+    // A block of PEM has its label at both ends.
+    let lacks = |label| (text.0.matches(&format!("{label}-----")).count() < 2).then(|| format!("it has no complete {label}"));
+    let fault = match setting {
+        "s3_credentials" => ironpage_s3::check_credentials(&text.0).err(),
+        "etcd_key" => lacks("PRIVATE KEY"),
+        _ => lacks("CERTIFICATE"),
+    };
+    let refusal =
+        |why| Error::Refused(format!("{} is damaged: {why}. Put it back from another machine or a backup", path.display()));
+    fault.map_or(Ok(text), |why| Err(refusal(why)))
 }
 
 /// Keys and certificates are ASCII. Dropping the other bytes also takes care of a byte-order mark, and of UTF-16.

@@ -334,6 +334,22 @@ fn a_machine_with_a_damaged_key_names_it_and_refuses_to_restart() {
 }
 
 #[test]
+fn damaged_keys_for_the_store_are_named_and_reach_no_other_machine() {
+    let Servers { platform, b, .. } = &Servers::up("s-store-key");
+    let [file, copy] = [&platform.cluster, &b.cluster].map(|it| it.dir.join("storage/credentials/s3"));
+    let keys = fs::read(&file).unwrap();
+    fs::write(&file, "garbage{").unwrap();
+    wait_for_problem(&platform.cluster, &format!("{} is damaged", file.display()));
+    assert_says(&refusal(&platform.cluster, "restart"), "AWS_ACCESS_KEY_ID is missing");
+    run(&b.cluster, "restart");
+    assert_eq!(fs::read(&copy).unwrap(), keys);
+    let edited = [&keys[..], b"# edited\n"].concat();
+    fs::write(&file, &edited).unwrap();
+    wait_until("a good file is copied", MINUTE, || fs::read(&copy).unwrap() == edited);
+    wait_healthy(&platform.cluster);
+}
+
+#[test]
 fn a_removal_changes_nothing_while_another_safekeeper_is_away() {
     let Servers { platform, c, .. } = &Servers::up("s-early");
     let _d = join(&platform.cluster, "d", "all");
