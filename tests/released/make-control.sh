@@ -40,6 +40,16 @@ shop project grant bob@example.com --role admin
 ironpage export main "$scratch/source" >/dev/null
 ironpage import "$scratch/source" --project shop --branch imported --role chief
 shop psql imported -- -qc "create table t as select 'imported' as branch"
+# The server stores a provider's client secret only if that provider shows its configuration.
+issuer=http://127.61.0.1:26020
+mkdir -p "$scratch/provider/.well-known"
+printf '{"issuer": "%s", "authorization_endpoint": "%s/a", "token_endpoint": "%s/t", "jwks_uri": "%s/k"}' \
+    $issuer $issuer $issuer $issuer >"$scratch/provider/.well-known/openid-configuration"
+timeout 60 python3 -m http.server --bind 127.61.0.1 --directory "$scratch/provider" 26020 >/dev/null 2>&1 &
+curl --silent --retry 10 --retry-connrefused --output /dev/null $issuer
+api /settings --output /dev/null -X PATCH \
+    --data "{\"provider\": {\"name\": \"Acme\", \"issuer\": \"$issuer\", \"client_id\": \"ironpage\", \"client_secret\": \"hush\"}}"
+kill $!
 now=$(date -u +%FT%TZ)
 seconds=$(api '/projects/shop/usage?branch=dev&step=month' | grep -o '"compute_seconds":[0-9]*' | cut -d: -f2)
 # Without the pageserver, this operation stays at its first step that needs the storage.
@@ -53,8 +63,9 @@ kill -CONT "$pageserver"
 sleep 3
 ironpage down
 
-# Certificates would expire, so they are left out with all keys: `up` makes new ones.
-tar -C "$scratch" --sparse --sort=name --exclude=cluster/{endpoints,access,logs,template,servers,services,authority,credentials} \
+# Certificates would expire, so they are left out with their keys: `up` makes new ones. The secret key stays.
+find "$scratch/cluster/authority" -mindepth 1 -maxdepth 1 ! -name secret-keys -exec rm -r {} +
+tar -C "$scratch" --sparse --sort=name --exclude=cluster/{endpoints,access,logs,template,servers,services,credentials} \
     --exclude=cluster/control/issued.pem --exclude=cluster/pageserver-1/redo-worker -cf - cluster |
     zstd -19 --long=27 -q -f -o "$out.tar.zst"
 echo "$("$program" --version), commit $(git -C "$(dirname "$0")" rev-parse --short "${3:-HEAD}")" >"$out.txt"

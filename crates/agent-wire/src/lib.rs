@@ -15,6 +15,7 @@ pub mod failover;
 pub mod link;
 pub mod machines;
 mod message;
+pub mod secret_keys;
 pub mod service;
 pub mod storage;
 pub mod tls;

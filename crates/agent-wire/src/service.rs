@@ -10,6 +10,7 @@
 //! name.key         the proxy only: random bytes, from which it makes the salts of roles that do not exist
 //! key.sha256       the control plane only: the SHA-256 of the administrator's key, in hexadecimal
 //! link.sha256      the control plane only: the same of the one-time link for an administrator, and when that expires
+//! secrets.key      the control plane only: a copy of its secret keys
 //! database.url     the control plane only: its database, unless that is an endpoint
 //! clients.crt      the control plane only: the authority that clients of the proxy need, unless it is a public one
 //! ca.crt, token-keys.pub, token     the control plane only: its credentials for the pageserver
@@ -36,6 +37,7 @@ pub const KEY_HASH: &str = "key.sha256";
 pub const LINK_HASH: &str = "link.sha256";
 /// A one-time link has this between the console's address and its secret.
 pub const LINK_PATH: &str = "/join/";
+pub const SECRET_KEYS: &str = "secrets.key";
 pub const DATABASE_URL: &str = "database.url";
 pub const CLIENT_AUTHORITY: &str = "clients.crt";
 

@@ -72,7 +72,7 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
         db.change("UPDATE branches SET protected = true, expires_at = NULL WHERE id = $1", &[&branch.id]).await?;
     }
     // The children of a followed branch get passwords for the roles that have one here.
-    let verifier = passwords::add(&db, &branch.id, &role, None).await?;
+    let verifier = passwords::add(app, &db, &branch.id, &role, None).await?;
     passwords::make_current(&db, &branch.id, &role, &verifier).await?;
     let mut plan = Plan::on_branch(OperationKind::CreateBranch, &branch, vec![Step::SetHistory]);
     if branch.origin == Some(Origin::Import) {

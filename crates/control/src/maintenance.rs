@@ -5,7 +5,7 @@ use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::operation::{Plan, worker};
 use crate::store::{Session, rows, schema};
-use crate::{check, definitions, fault, imports, storage, usage};
+use crate::{check, definitions, fault, imports, plain_text, storage, usage};
 use ironpage_control_api::{BranchState, OperationKind};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
@@ -63,6 +63,7 @@ async fn claim(app: &App, cluster: &mut Option<String>) -> Result<Session> {
         None => cluster.insert(storage::ask_cluster(app, |api| api.tenant(storage::MAIN)).await?.id.to_string()),
     };
     let lock = schema::claim(&app.store, cluster).await?;
+    plain_text::remove(app).await?;
     app.preferences.send_replace(Preferences::read(&lock).await?);
     Ok(lock)
 }

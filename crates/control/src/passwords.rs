@@ -6,7 +6,8 @@
 //! turn up.
 
 use crate::app::App;
-use crate::error::Result;
+use crate::error::{Result, quoted};
+use crate::sealing::{Keys, Purpose, Sealed};
 use crate::sql::Postgres;
 use crate::store::{Session, rows};
 use crate::{names, storage};
@@ -27,11 +28,43 @@ const TRIED_MAX: usize = 4;
 
 #[derive(Deserialize)]
 struct Row {
+    project_id: String,
     role: String,
     verifier: String,
     is_own: bool,
+    /// Only if the server has generated the password for this branch.
+    sealed_password: Option<Sealed>,
+    /// The same from an earlier release, until [`crate::plain_text`] has sealed it.
     password: Option<String>,
     is_set: bool,
+}
+
+impl Row {
+    fn open(&self, keys: &Keys) -> Found {
+        let purpose = Purpose::Password { project_id: &self.project_id, verifier: &self.verifier };
+        match self.sealed_password.as_ref().map(|sealed| keys.open(sealed, purpose)).or(self.password.clone().map(Ok)) {
+            Some(Ok(password)) => Found::Known(Known { password, verifier: self.verifier.clone() }),
+            Some(Err(why)) => Found::Unreadable(why.message(
+                &format!("the stored password of role {}", quoted(&self.role)),
+                "give the role a new password with `ironpage role reset-password`",
+            )),
+            None => Found::Unknown,
+        }
+    }
+}
+
+pub enum Found {
+    Known(Known),
+    /// The server has not generated the password.
+    Unknown,
+    /// It has, but cannot decrypt it. The message says what to do.
+    Unreadable(String),
+}
+
+pub struct Known {
+    pub password: String,
+    /// The one that was generated with it. All rows with this password have it.
+    verifier: String,
 }
 
 /// Which verifiers [`apply`] replaces by the current one.
@@ -47,11 +80,13 @@ pub enum Replace {
 }
 
 /// Remembers a password that is not set yet, and returns its verifier. Generates the password unless the user has chosen one.
-pub async fn add(db: &Session, branch_id: &str, role: &str, chosen: Option<&str>) -> Result<String> {
+pub async fn add(app: &App, db: &Session, branch_id: &str, role: &str, chosen: Option<&str>) -> Result<String> {
     let password = chosen.map_or_else(|| names::random_text(ALPHABET, LENGTH), |chosen| Ok(chosen.into()))?;
     let verifier = postgres_protocol::password::scram_sha_256(password.as_bytes());
-    let statement = "INSERT INTO passwords (branch_id, role, verifier, is_own, password) VALUES ($1, $2, $3, true, $4)";
-    db.change(statement, &[&branch_id, &role, &verifier, &chosen.is_none().then_some(password)]).await?;
+    let purpose = Purpose::Password { project_id: &db.branch_by_id(branch_id).await?.project_id, verifier: &verifier };
+    let sealed = chosen.is_none().then(|| Keys::read(&app.dir).seal(&password, purpose)).transpose()?;
+    let statement = "INSERT INTO passwords (branch_id, role, verifier, is_own, sealed_password) VALUES ($1, $2, $3, true, $4)";
+    db.change(statement, &[&branch_id, &role, &verifier, &sealed.map(|sealed| sealed.0)]).await?;
     Ok(verifier)
 }
 
@@ -71,8 +106,8 @@ pub async fn remember_present(app: &App, branch: &rows::Branch, role: &str) -> R
 
 /// Gives a branch all that another one remembers, because it has the same passwords.
 pub async fn copy(db: &Session, from_id: &str, to_id: &str) -> Result<()> {
-    let statement = "INSERT INTO passwords SELECT $2, role, verifier, is_own, password, set_at FROM passwords WHERE branch_id = $1 \
-        ON CONFLICT (branch_id, role, verifier) DO UPDATE SET set_at = excluded.set_at";
+    let statement = "INSERT INTO passwords SELECT $2, role, verifier, is_own, password, set_at, sealed_password \
+        FROM passwords WHERE branch_id = $1 ON CONFLICT (branch_id, role, verifier) DO UPDATE SET set_at = excluded.set_at";
     db.change(statement, &[&from_id, &to_id]).await.map(drop)
 }
 
@@ -81,7 +116,8 @@ pub async fn copy(db: &Session, from_id: &str, to_id: &str) -> Result<()> {
 pub async fn recognise(db: &Session, branch: &rows::Branch, roles: &[Role]) -> Result<()> {
     let with_password = roles.iter().filter_map(|role| Some((&role.name, &role.verifier.as_ref()?.0)));
     let (names, verifiers): (Vec<_>, Vec<_>) = with_password.unzip();
-    let statement = "INSERT INTO passwords SELECT $1, imported.role, verifier, true, max(password), clock_timestamp() \
+    let statement = "INSERT INTO passwords SELECT $1, imported.role, verifier, true, max(password), clock_timestamp(), \
+        max(sealed_password) \
         FROM passwords JOIN branches b ON b.id = branch_id JOIN unnest($3::text[], $4::text[]) imported (role, verifier) USING (verifier) \
         WHERE project_id = $2 AND is_own AND set_at IS NOT NULL GROUP BY imported.role, verifier ON CONFLICT DO NOTHING";
     db.change(statement, &[&branch.id, &branch.project_id, &names, &verifiers]).await.map(drop)
@@ -96,7 +132,7 @@ pub async fn name_of_first_role(db: &Session, import: &rows::Branch, earlier: &r
 }
 
 /// Gives the branch a current password for each managed role of its parent, unless it has one. `db` is in a transaction.
-pub async fn inherit(db: &Session, branch: &rows::Branch) -> Result<()> {
+pub async fn inherit(app: &App, db: &Session, branch: &rows::Branch) -> Result<()> {
     let Some(parent_id) = &branch.parent_id else { return Ok(()) };
     if branch.keeps_passwords && !branch.is_created {
         return copy(db, parent_id, &branch.id).await;
@@ -104,12 +140,13 @@ pub async fn inherit(db: &Session, branch: &rows::Branch) -> Result<()> {
     let (mine, parents) = (rows(db, &branch.id).await?, rows(db, parent_id).await?);
     for row in parents.iter().filter(|row| is_current(&parents, row) && current(&mine, &row.role).is_none()) {
         let verifier = if branch.keeps_passwords {
-            let statement = "INSERT INTO passwords VALUES ($1, $2, $3, true, $4) \
-                ON CONFLICT (branch_id, role, verifier) DO UPDATE SET is_own = true, password = $4";
-            db.change(statement, &[&branch.id, &row.role, &row.verifier, &row.password]).await?;
+            let statement = "INSERT INTO passwords VALUES ($1, $2, $3, true, $4, NULL, $5) \
+                ON CONFLICT (branch_id, role, verifier) DO UPDATE SET is_own = true, password = $4, sealed_password = $5";
+            let sealed = row.sealed_password.as_ref().map(|sealed| &sealed.0);
+            db.change(statement, &[&branch.id, &row.role, &row.verifier, &row.password, &sealed]).await?;
             row.verifier.clone()
         } else {
-            add(db, &branch.id, &row.role, None).await?
+            add(app, db, &branch.id, &row.role, None).await?
         };
         make_current(db, &branch.id, &row.role, &verifier).await?;
     }
@@ -152,15 +189,23 @@ pub async fn apply(app: &App, branch: &rows::Branch, replace: Replace) -> Result
 }
 
 /// The generated password that fits a verifier. Without a verifier, the role's current password.
-pub async fn find(db: &Session, branch_id: &str, role: &str, verifier: Option<&str>) -> Result<Option<String>> {
-    let mut known = rows(db, branch_id).await?;
+pub async fn find(app: &App, branch_id: &str, role: &str, verifier: Option<&str>) -> Result<Found> {
+    let (mut known, keys) = (rows(&app.db().await?, branch_id).await?, Keys::read(&app.dir));
     known.retain(|row| row.role == role && row.is_own);
-    let Some(verifier) = verifier else { return Ok(known.into_iter().next().and_then(|row| row.password)) };
+    let Some(verifier) = verifier else { return Ok(known.first().map_or(Found::Unknown, |row| row.open(&keys))) };
     if let Some(row) = known.iter().find(|row| row.verifier == verifier) {
-        return Ok(row.password.clone());
+        return Ok(row.open(&keys));
     }
     // SQL may have set the same password with another salt.
-    Ok(known.into_iter().filter_map(|row| row.password).take(TRIED_MAX).find(|password| fits(password, verifier) == Some(true)))
+    let mut outcome = Found::Unknown;
+    for found in known.iter().map(|row| row.open(&keys)).filter(|found| !matches!(found, Found::Unknown)).take(TRIED_MAX) {
+        match &found {
+            Found::Known(known) if fits(&known.password, verifier) == Some(true) => return Ok(found),
+            Found::Unreadable(_) => outcome = found,
+            _ => {}
+        }
+    }
+    Ok(outcome)
 }
 
 pub async fn current_verifier(db: &Session, branch_id: &str, role: &str) -> Result<Option<String>> {
@@ -168,15 +213,16 @@ pub async fn current_verifier(db: &Session, branch_id: &str, role: &str) -> Resu
 }
 
 /// Whether the password was generated for a protected branch. Its backups have it too, and children that keep passwords.
-pub async fn opens_protected(db: &Session, project_id: &str, password: &str) -> Result<bool> {
+pub async fn opens_protected(db: &Session, project_id: &str, known: &Known) -> Result<bool> {
     let query = "SELECT b.id FROM branches b JOIN passwords p ON p.branch_id = b.id \
-        WHERE b.project_id = $1 AND b.protected AND p.password = $2 LIMIT 1";
-    Ok(!db.column::<String>(query, &[&project_id, &password]).await?.is_empty())
+        WHERE b.project_id = $1 AND b.protected AND p.verifier = $2 AND coalesce(p.sealed_password, p.password) IS NOT NULL LIMIT 1";
+    Ok(!db.column::<String>(query, &[&project_id, &known.verifier]).await?.is_empty())
 }
 
 /// Newest first.
 async fn rows(db: &Session, branch_id: &str) -> Result<Vec<Row>> {
-    let query = "SELECT *, set_at IS NOT NULL AS is_set FROM passwords WHERE branch_id = $1 ORDER BY set_at DESC NULLS LAST";
+    let query = "SELECT p.*, b.project_id, set_at IS NOT NULL AS is_set FROM passwords p JOIN branches b ON b.id = branch_id \
+        WHERE branch_id = $1 ORDER BY set_at DESC NULLS LAST";
     db.all(query, &[&branch_id]).await
 }
 

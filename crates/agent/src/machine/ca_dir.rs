@@ -5,6 +5,7 @@
 //! token.key, token-keys.pub   the key that signs tokens; the public keys of that one and of the one before
 //! issued/NAME.json            what was asked for, so that a renewal can repeat it
 //! issued/NAME/                the credentials of one machine, to be copied there
+//! secret-keys/                the control plane's keys for stored passwords (`secret_keys`)
 //! machines.json               the machines that have joined (`registry`)
 //! ```
 

@@ -8,13 +8,13 @@ use super::{host, service_files};
 use ironpage_agent_wire::EndpointId;
 use ironpage_agent_wire::failover::{Baseline, Contact, DeputySettings, FailoverSettings};
 use ironpage_agent_wire::machines::{MachineId, Secret};
-use ironpage_agent_wire::service::{CLIENT_AUTHORITY, KEY_HASH, LINK_HASH};
+use ironpage_agent_wire::service::{CLIENT_AUTHORITY, KEY_HASH, LINK_HASH, SECRET_KEYS};
 use ironpage_failover::Group;
 use std::net::SocketAddr;
 
 /// An even number of voters would survive no more failures than one less.
 const VOTERS: [usize; 2] = [5, 3];
-/// A deputy's control plane gets these files of the host's.
+/// A deputy's control plane gets these files of the host's, and its secret keys.
 pub(super) const CONTROL_FILES: [&str; 3] = [KEY_HASH, LINK_HASH, CLIENT_AUTHORITY];
 
 /// This machine's own settings. `None` on a host that cannot read its registry.
@@ -39,7 +39,7 @@ pub(crate) fn for_machine(
         Some(DeputySettings {
             metadata: host.records().read(&EndpointId::of_metadata()).ok()??.definition,
             domain: host.control.as_ref()?.domain.clone(),
-            files: CONTROL_FILES.into_iter().filter_map(read).collect(),
+            files: CONTROL_FILES.into_iter().chain([SECRET_KEYS]).filter_map(read).collect(),
             baseline,
         })
     };

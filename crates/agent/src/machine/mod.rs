@@ -27,6 +27,7 @@ pub mod quorum;
 pub mod registry;
 pub mod runner;
 pub mod scheduler;
+pub mod secret_keys;
 pub(crate) mod secrets;
 pub mod service;
 pub mod service_files;

@@ -8,10 +8,10 @@ use super::registry::Entry;
 use super::secrets::{RANDOM_BYTES, hash, hex, random_bytes};
 use super::service::{Service, dir};
 use super::settings::Machine;
-use super::{ca_dir, control, failover, host};
+use super::{ca_dir, control, failover, host, secret_keys};
 use ironpage_agent_wire::service::{
-    AUTHORITY, CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, MACHINE_IDENTITY, NAME_KEY, SETTINGS,
-    Settings, Upstream,
+    AUTHORITY, CLIENT_AUTHORITY, DATABASE_URL, IDENTITY, KEY_HASH, LINK_HASH, LINK_PATH, MACHINE_IDENTITY, NAME_KEY, SECRET_KEYS,
+    SETTINGS, Settings, Upstream,
 };
 use ironpage_auth::credentials::{AUTHORITIES, POSTGRES_IDENTITY, REMOVED_MACHINES, SIGNING_KEY, TOKEN, TOKEN_KEYS};
 use ironpage_auth::token::Signer;
@@ -138,6 +138,7 @@ fn fill(machine: &Machine) -> Result<Vec<Service>> {
         access.put(public, &access::read(&source, public)?)?;
     }
     access.renew_token(&source, Scope::Admin, super::registry::id_of_host(machine), access::Renew::IfDue)?;
+    access.put(SECRET_KEYS, secret_keys::for_host(machine)?.as_bytes())?;
     match client_ca(machine) {
         Some(_) => _ = access.put(CLIENT_AUTHORITY, &access::read(&source, AUTHORITIES)?)?,
         None => files::remove_if_there(&dir(machine, Service::Control).join(CLIENT_AUTHORITY))?,
@@ -159,6 +160,9 @@ fn fill_for_deputy(machine: &Machine, member: &Member, is_acting: bool) -> Resul
             .get(name)
             .or(storage.files.get(name))
             .map_or_else(|| remove(name), |text| access.put(name, text.0.as_bytes()).map(drop))?;
+    }
+    if let Some(sent) = deputy.files.get(SECRET_KEYS) {
+        access.put(SECRET_KEYS, secret_keys::for_deputy(machine, &sent.0).as_bytes())?;
     }
     if is_acting {
         access.renew_token(&source, Scope::Admin, Some(member.cluster.id.0), access::Renew::IfDue)

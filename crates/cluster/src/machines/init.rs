@@ -24,7 +24,7 @@ use ironpage_agent::machine::storage::config::Config;
 use ironpage_agent::machine::storage::daemons::{self, Daemons};
 use ironpage_agent::machine::storage::plan::{self, Site, Stage};
 use ironpage_agent::machine::storage::{Kind, Places, etcd, orders};
-use ironpage_agent::machine::{deposed, host, invitation, service_files};
+use ironpage_agent::machine::{deposed, host, invitation, secret_keys, service_files};
 use ironpage_agent_wire::failover::Absence;
 use ironpage_agent_wire::machines::{MachineId, Role};
 use ironpage_agent_wire::storage::{StorageApplication, Value};
@@ -250,6 +250,7 @@ fn prepare_files(
     config.set_path("roster", &roster);
     config.save()?;
     let Some(member) = joined else { return Ok(()) };
+    secret_keys::take_over(&member.machine(), &authority)?;
     member::clear(member)?;
     daemons::stop(&member.machine(), Kind::Pageserver)?;
     member::remove_files(member)

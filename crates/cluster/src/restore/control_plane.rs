@@ -1,7 +1,7 @@
 //! Tells the user how to start the control plane after a restore, which brings back only its data.
 
-use crate::cluster::Cluster;
-use ironpage_agent_wire::METADATA;
+use crate::cluster::{CA_DIR, Cluster};
+use ironpage_agent_wire::{METADATA, secret_keys};
 use ironpage_endpoint::progress;
 use ironpage_storage_api::bucket::Recovery;
 
@@ -24,6 +24,12 @@ pub fn tell_next_step(cluster: &Cluster, recovery: &Recovery) {
     progress::line(&format!(
         "note: the old cluster had a control plane, and its projects cannot be reached before that runs again. Run {stop}`{ironpage} \
          up --control` with {flags}"
+    ));
+    let ca_dir = if has_to_stop { cluster.dir.join(CA_DIR) } else { cluster.ca_dir() };
+    progress::line(&format!(
+        "note: its secret keys are not in the bucket. Copy their files from your backup into {}. Without them all logins to Postgres \
+         work, but stored passwords cannot be shown, and single sign-on fails",
+        ca_dir.join(secret_keys::DIR).display()
     ));
 }
 

@@ -7,9 +7,9 @@ use crate::control::agent;
 use crate::control::health::{self, ControlClient};
 use crate::error::Result;
 use crate::{managed, processes};
-use ironpage_agent::machine::hosted;
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
+use ironpage_agent::machine::{hosted, secret_keys};
 use ironpage_agent_wire::machines::MachineReport;
 use ironpage_agent_wire::service::SOCKET;
 use ironpage_agent_wire::{Report, State};
@@ -66,6 +66,10 @@ pub fn collect(
                 let what = format!("cannot reach the agent at {} ({error}), so logins wait", socket.display());
                 Problem::new(name, what, "`ironpage restart` makes the socket again")
             }));
+        }
+        if service == Service::Control {
+            let faults = secret_keys::faults(&machine).into_iter();
+            problems.extend(faults.map(|(what, way_out)| Problem::new("secret key", what, way_out)));
         }
         let listen = service.listen(&machine);
         processes.push(ProcessStatus {

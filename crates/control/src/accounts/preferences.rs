@@ -2,6 +2,7 @@
 
 use crate::app::App;
 use crate::error::{Error, Result};
+use crate::sealing::{Keys, Purpose, Sealed};
 use crate::store::Session;
 use ironpage_control_api::Provider;
 use serde::{Deserialize, Serialize};
@@ -41,8 +42,10 @@ pub const REDIRECT_PATH: &str = "/sign-in/callback";
 pub struct Preferences {
     pub url: Option<String>,
     pub requests_per_minute: Option<u32>,
-    /// Its `join` names the organisation by id.
+    /// Its `join` names the organisation by id. Only an earlier release has stored its `client_secret`.
     pub provider: Option<Provider>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_client_secret: Option<Sealed>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_extensions: Option<Vec<String>>,
 }
@@ -51,6 +54,21 @@ impl Preferences {
     pub async fn read(db: &Session) -> Result<Preferences> {
         let found = db.column("SELECT value FROM preferences", &[]).await?.pop();
         found.ok_or_else(|| Error::internal("its table `preferences` is empty"))
+    }
+
+    pub async fn write(&self, db: &Session) -> Result<()> {
+        db.change("UPDATE preferences SET value = $1", &[&serde_json::to_value(self)?]).await.map(drop)
+    }
+
+    /// Takes the secret out of the provider, if that has one. It replaces the sealed one.
+    pub fn seal_client_secret(&mut self, keys: &Keys) -> Result<()> {
+        if let Some(provider) = &mut self.provider
+            && let Some(secret) = provider.client_secret.take()
+        {
+            self.sealed_client_secret =
+                (!secret.is_empty()).then(|| keys.seal(&secret, Purpose::ClientSecret(provider))).transpose()?;
+        }
+        Ok(())
     }
 
     pub fn requests_per_minute(&self) -> u32 {

@@ -5,6 +5,7 @@
 use super::{id_token, secrets};
 use crate::app::App;
 use crate::error::{Error, Result, quoted, with_causes};
+use crate::sealing::{self, Keys};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ironpage_control_api::{Attempt, AttemptResult, Code, Provider};
@@ -85,10 +86,18 @@ pub struct Configuration {
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
+/// The provider, with its secret.
 pub fn of(app: &App) -> Result<Provider> {
     let missing =
         || Error::conflict("this server has no provider of OpenID Connect. An administrator can add one in its settings");
-    app.preferences.borrow().provider.clone().ok_or_else(missing)
+    let preferences = app.preferences.borrow().clone();
+    let mut provider = preferences.provider.ok_or_else(missing)?;
+    if let Some(sealed) = &preferences.sealed_client_secret {
+        let reset = "let an administrator give the secret again in the server's settings";
+        let opened = Keys::read(&app.dir).open(sealed, sealing::Purpose::ClientSecret(&provider));
+        provider.client_secret = Some(opened.map_err(|why| Error::conflict(why.message("the provider's client secret", reset)))?);
+    }
+    Ok(provider)
 }
 
 pub async fn begin(app: &App, purpose: Purpose) -> Result<Attempt> {

@@ -110,7 +110,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     }
     let branch = db.branch_by_id(&id).await?;
     // The answer needs the passwords now. The step adds those of roles that earlier operations have yet to create.
-    passwords::inherit(&db, &branch).await?;
+    passwords::inherit(&call.app, &db, &branch).await?;
     let mut steps = vec![Step::Define, Step::CreateBranch { parent_id: parent.id, at }, Step::InheritPasswords];
     steps.extend(Step::adoption(&branch));
     steps.extend((!keeps_passwords).then_some(Step::ApplyPasswords { replace: Replace::All }));

@@ -3,8 +3,9 @@
 use super::call::Call;
 use super::{branches, databases, machines, roles};
 use crate::error::{Error, Result, quoted};
+use crate::passwords::{self, Found, Known};
 use crate::store::rows;
-use crate::{names, passwords, storage};
+use crate::{names, storage};
 use axum::Json;
 use ironpage_agent_wire::POOLED_SUFFIX;
 use ironpage_agent_wire::machines::Freshness;
@@ -77,9 +78,9 @@ pub async fn of(
     // Until its operation ends, the branch may lack its data, or have its parent's passwords. Clients wait until then.
     let will_get_passwords = matches!(branch.state, BranchState::Creating | BranchState::Resetting)
         || (!endpoint.is_created && endpoint.moment.is_none());
-    let password = if will_get_passwords {
+    let found = if will_get_passwords {
         (role, database) = (choice.role.clone().unwrap_or(role), choice.database.clone().unwrap_or(database));
-        passwords::find(&app.db().await?, &branch.id, &role, None).await?
+        passwords::find(app, &branch.id, &role, None).await?
     } else {
         let catalog = storage::catalog(app, branch, Some(endpoint)).await?;
         let logins = catalog.roles.iter().filter(|role| role.can_login && !names::is_reserved_role(&role.name));
@@ -88,26 +89,28 @@ pub async fn of(
         database = choice.database.clone().map_or_else(|| choose("database", database, all.collect()), Ok)?;
         databases::find(&catalog, branch, &database)?;
         match &roles::find(&catalog, branch, &role)?.verifier {
-            Some(verifier) => passwords::find(&app.db().await?, &branch.id, &role, Some(&verifier.0)).await?,
-            None => None,
+            Some(verifier) => passwords::find(app, &branch.id, &role, Some(&verifier.0)).await?,
+            None => Found::Unknown,
         }
     };
-    if is_withheld(call, &project.id, password.as_deref()).await? {
-        let note = format!(
-            "role {} has the password of a protected branch, which only admins get. Reset it on this branch",
-            quoted(&role)
-        );
-        return Ok(Connection { note: Some(note), ..connection(&app.settings, &endpoint.id, database, role, None) });
-    }
-    Ok(connection(&app.settings, &endpoint.id, database, role, password))
+    let name = quoted(&role);
+    let password = match found {
+        Found::Known(known) if is_withheld(call, &project.id, &known).await? => {
+            Err(format!("role {name} has the password of a protected branch, which only admins get. Reset it on this branch"))
+        }
+        Found::Known(known) => Ok(known.password),
+        Found::Unknown => Err(format!(
+            "the server does not know the password of role {name}, because it did not generate the present one. Add it to the URI, \
+            or change the role with reset_password"
+        )),
+        Found::Unreadable(message) => Err(message),
+    };
+    Ok(Connection { note: password.clone().err(), ..connection(&app.settings, &endpoint.id, database, role, password.ok()) })
 }
 
 /// Every answer with a password asks this first.
-pub async fn is_withheld(call: &Call, project_id: &str, password: Option<&str>) -> Result<bool> {
-    match password.filter(|_| call.scope.role < Some(MemberRole::Admin)) {
-        Some(password) => passwords::opens_protected(&call.app.db().await?, project_id, password).await,
-        None => Ok(false),
-    }
+pub async fn is_withheld(call: &Call, project_id: &str, known: &Known) -> Result<bool> {
+    Ok(call.scope.role < Some(MemberRole::Admin) && passwords::opens_protected(&call.app.db().await?, project_id, known).await?)
 }
 
 fn choose(what: &str, first: String, all: Vec<&String>) -> Result<String> {
@@ -135,15 +138,21 @@ fn connection(settings: &Settings, endpoint_id: &str, database: String, role: St
     };
     let (uri, host, options) = address(endpoint_id);
     let (pooled_uri, pooled_host, pooled_options) = address(&format!("{endpoint_id}{POOLED_SUFFIX}"));
-    let note = password.is_none().then(|| {
-        format!(
-            "the server does not know the password of role {}, because it did not generate the present one. Add it to the URI, \
-            or change the role with reset_password",
-            quoted(&role)
-        )
-    });
     let endpoint_id = endpoint_id.into();
-    Connection { uri, pooled_uri, endpoint_id, host, pooled_host, port, options, pooled_options, database, role, password, note }
+    Connection {
+        uri,
+        pooled_uri,
+        endpoint_id,
+        host,
+        pooled_host,
+        port,
+        options,
+        pooled_options,
+        database,
+        role,
+        password,
+        note: None,
+    }
 }
 
 /// Escapes all but the unreserved characters of RFC 3986.

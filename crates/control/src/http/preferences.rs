@@ -6,6 +6,7 @@ use crate::accounts::provider;
 use crate::app::App;
 use crate::definitions;
 use crate::error::{Error, Result, quoted};
+use crate::sealing::Keys;
 use crate::store::Session;
 use axum::Json;
 use ironpage_control_api::*;
@@ -39,22 +40,24 @@ pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
     let task = tokio::spawn(async move {
         let (_changing, db) = (CHANGING.lock().await, call.lock_accounts().await?);
         let old = Preferences::read(&db).await?;
-        let provider = match provider {
-            Some(Some(new)) => Some(complete(&db, new, old.provider).await?),
-            Some(None) => None,
-            None => old.provider,
+        let (provider, sealed_client_secret) = match provider {
+            Some(Some(new)) => (Some(complete(&db, new, &old).await?), old.sealed_client_secret),
+            Some(None) => (None, None),
+            None => (old.provider, old.sealed_client_secret),
         };
         let requests_per_minute = requests_per_minute.or(old.requests_per_minute);
         let is_list_edited = !allow_extensions.is_empty() || !deny_extensions.is_empty();
         let concerns_endpoints = allowed_extensions.is_some() || is_list_edited;
         let allowed_extensions = allowed_extensions.unwrap_or(old.allowed_extensions);
-        let mut new = Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider, allowed_extensions };
+        let mut new =
+            Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider, sealed_client_secret, allowed_extensions };
+        new.seal_client_secret(&Keys::read(&call.app.dir))?;
         if is_list_edited {
             let mut names = [new.allowed_extensions(), allow_extensions].concat();
             names.retain(|name| !deny_extensions.contains(name));
             new.allowed_extensions = Some(extension_names(names)?);
         }
-        db.change("UPDATE preferences SET value = $1", &[&serde_json::to_value(&new)?]).await?;
+        new.write(&db).await?;
         db.commit().await?;
         call.app.preferences.send_replace(new);
         if concerns_endpoints {
@@ -91,15 +94,15 @@ fn origin(text: &str) -> Result<String> {
     origin.ok_or_else(|| Error::invalid(format!("url is {}. Write it like https://db.example.com, without a path", quoted(text))))
 }
 
-async fn complete(db: &Session, mut new: Provider, old: Option<Provider>) -> Result<Provider> {
-    if let Some(old) = old.filter(|_| new.client_secret.is_none()) {
+async fn complete(db: &Session, mut new: Provider, before: &Preferences) -> Result<Provider> {
+    if let Some(old) = before.provider.as_ref().filter(|_| new.client_secret.is_none()) {
         // The old secret must not go to another issuer.
-        if old.client_secret.is_some()
+        if (before.sealed_client_secret.is_some() || old.client_secret.is_some())
             && (old.issuer.trim_end_matches('/'), &old.client_id) != (new.issuer.trim_end_matches('/'), &new.client_id)
         {
             return Err(Error::invalid("give the client's secret again, because the issuer or the client has changed"));
         }
-        new.client_secret = old.client_secret;
+        new.client_secret.clone_from(&old.client_secret);
     }
     if let Some(join) = &mut new.join {
         join.organisation = db.organisation(&join.organisation).await?.id;

@@ -73,7 +73,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     let ((id, branch_id), endpoint_id) = (insert(&db, &call.organisation()?.id, &new, &defaults).await?, names::new_id("ep")?);
     call.remarks().project = Some((id.clone(), new.name.clone()));
     db.insert_endpoint(&endpoint_id, &branch_id, None, &defaults).await?;
-    let verifier = passwords::add(&db, &branch_id, &role, None).await?;
+    let verifier = passwords::add(&call.app, &db, &branch_id, &role, None).await?;
     // A branch that is asked for before this project is ready needs to know the role.
     passwords::make_current(&db, &branch_id, &role, &verifier).await?;
     let member_of = if superuser { Vec::new() } else { vec![ironpage_agent_wire::OWNER_ROLE.into()] };

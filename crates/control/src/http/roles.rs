@@ -4,8 +4,9 @@ use super::Changed;
 use super::call::Call;
 use crate::error::{Error, Result, found, quoted};
 use crate::operation::{self, Plan, Step};
+use crate::passwords::{self, Found};
 use crate::store::rows;
-use crate::{names, passwords, storage};
+use crate::{names, storage};
 use axum::Json;
 use ironpage_control_api::*;
 use ironpage_storage_api::catalog::{self, Catalog};
@@ -50,7 +51,7 @@ pub async fn create_role(call: Call) -> Changed<RoleChanged> {
         branch.writer()?;
         let (name, member_of) = (name.clone(), member_of.clone());
         let steps = if can_login {
-            let verifier = passwords::add(&db, &branch.id, &name, password.as_deref()).await?;
+            let verifier = passwords::add(&call.app, &db, &branch.id, &name, password.as_deref()).await?;
             vec![Step::CreateRole { name, verifier, superuser, member_of }]
         } else {
             vec![Step::CheckNoRole { name: name.clone() }, Step::CreateRoleWithoutLogin { name, member_of }]
@@ -91,7 +92,10 @@ pub async fn update_role(call: Call) -> Changed<RoleChanged> {
         let step = if changes_memberships {
             Step::ChangeMemberships { name: name.into(), grant, revoke }
         } else {
-            Step::SetPassword { name: name.into(), verifier: passwords::add(&db, &branch.id, name, password.as_deref()).await? }
+            Step::SetPassword {
+                name: name.into(),
+                verifier: passwords::add(&call.app, &db, &branch.id, name, password.as_deref()).await?,
+            }
         };
         Ok((db, Plan::on_branch(OperationKind::UpdateRole, &branch, vec![step])))
     };
@@ -176,10 +180,15 @@ async fn changed(call: &Call, operation: &operation::Row, role: Role) -> Result<
     let Some(Step::CreateRole { verifier, .. } | Step::SetPassword { verifier, .. }) = operation.steps.first() else {
         return Ok(RoleChanged { role, password: None, operation: operation.shown() });
     };
-    let password = passwords::find(&call.app.db().await?, operation.branch_id()?, &role.name, Some(verifier)).await?;
-    let is_withheld = super::connection::is_withheld(call, &operation.project_id, password.as_deref()).await?;
+    let password = match passwords::find(&call.app, operation.branch_id()?, &role.name, Some(verifier)).await? {
+        Found::Known(known) if !super::connection::is_withheld(call, &operation.project_id, &known).await? => {
+            Some(known.password)
+        }
+        Found::Known(_) | Found::Unknown => None,
+        Found::Unreadable(message) => return Err(Error::conflict(message)),
+    };
     let role = Role { has_password: true, ..role };
-    Ok(RoleChanged { role, password: password.filter(|_| !is_withheld), operation: operation.shown() })
+    Ok(RoleChanged { role, password, operation: operation.shown() })
 }
 
 fn new_role(name: &str, superuser: bool) -> Role {

@@ -22,8 +22,10 @@ pub async fn run_sql(call: Call) -> Result<Json<ScriptResult>> {
     role.as_deref().map(crate::names::check_role).transpose()?;
     let known =
         connection::of(&call, &project, &branch, &endpoint, &ConnectionChoice { role, database, ..Default::default() }).await?;
-    let missing =
-        || Error::invalid(format!("the server has no password of role {} for you. Give it as `password`", quoted(&known.role)));
+    let missing = || {
+        let (role, why) = (quoted(&known.role), known.note.as_deref().unwrap_or_default());
+        Error::invalid(format!("the server has no password of role {role} for you. Give it as `password`. The reason: {why}"))
+    };
     let password = password.or(known.password.clone()).ok_or_else(missing)?;
     let endpoint = definitions::agent_id(&endpoint.id)?;
     let login = Login { endpoint, role: known.role, database: known.database, password, client: call.address };

@@ -167,7 +167,7 @@ impl Step {
             Step::AdoptBackup { backup_id } => rewind::adopt_backup(app, operation, backup_id).await?,
             Step::InheritPasswords => {
                 let db = app.db().await?.begin().await?;
-                passwords::inherit(&db, &db.branch_by_id(operation.branch_id()?).await?).await?;
+                passwords::inherit(app, &db, &db.branch_by_id(operation.branch_id()?).await?).await?;
                 db.commit().await?;
             }
             Step::Adopt => imports::adopt(app, &branch().await?).await?,

@@ -397,6 +397,7 @@ fn a_restore_says_how_to_start_the_control_plane_of_the_old_cluster() {
     serde_json::from_str::<serde_json::Value>(&report).unwrap();
     let ironpage = format!("ironpage --dir '{}'", new.dir.display());
     assert_says(&said, &format!("Run `{ironpage} down`, and then `{ironpage} up --control`"));
+    assert_says(&said, &format!("from your backup into {}/authority/secret-keys", new.dir.display()));
     new.must(&["down"]);
     let new = Platform::on(new, &[]);
     assert_says(&new.cluster.must(&["project", "list"]), "shop");

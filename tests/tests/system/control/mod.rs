@@ -11,6 +11,7 @@ pub mod machines;
 mod owner;
 mod proxy;
 mod resting;
+pub mod secrets;
 mod setup;
 mod size;
 mod sleep;

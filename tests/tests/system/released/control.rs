@@ -2,11 +2,16 @@
 
 use super::clusters::unpack;
 use super::read;
+use crate::control::secrets::{on_tables, password_in, sign_on};
 use ironpage_tests::people::PASSWORD;
 use ironpage_tests::platform::text;
-use ironpage_tests::{Cluster, Platform};
+use ironpage_tests::provider::Provider;
+use ironpage_tests::stock::must;
+use ironpage_tests::{Cluster, Platform, wait_until};
 use serde_json::json;
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 #[test]
 fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_operations() {
@@ -19,6 +24,7 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
         let platform = Platform::on(cluster, &[]);
         let uri = read(&note).lines().nth(1).unwrap().replace(":26009/", &format!(":{}/", platform.proxy_port()));
         assert_eq!(platform.sql(&uri, "table t"), "dev");
+        assert_eq!(platform.get("/v1/projects/shop/branches/dev/connection")["password"], password_in(&uri));
         // The first role of an existing project becomes its owner.
         platform.sql(&uri, "create role reader; grant select on t to reader; create extension pg_stat_statements");
         assert_eq!(platform.sql(&uri, "select pg_has_role('ironpage_owner', 'usage'), current_setting('is_superuser')"), "t|off");
@@ -46,6 +52,68 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
             assert!(usage["data_bytes"].as_u64() > Some(1 << 20) && usage["wal_bytes"].as_u64() < Some(1 << 20), "{usage}");
         }
     }
+}
+
+#[test]
+fn the_secrets_of_an_earlier_release_are_sealed_and_leave_no_trace_in_any_page_despite_crashes() {
+    let note = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/control-2026-12-31-imports.txt");
+    let (cluster, provider, lines) = (Cluster::prepare("released-secrets"), Provider::start(), read(&note));
+    unpack(&note.with_extension("tar.zst"), &cluster.dir);
+    let (platform, password, settings) =
+        (Platform::on(cluster, &[]), password_in(lines.lines().nth(1).unwrap()), provider.settings());
+    let sql = |statement: &str| {
+        on_tables(&platform, "psql", &["-XAtq", "-c", "set search_path = ironpage_control, public", "-c", statement])
+    };
+    // The tables whose pages have the text, also in dead rows.
+    let holders = |wanted: &str| {
+        sql(&format!(
+            "select relname from pg_class c, generate_series(0, pg_relation_size(c.oid) / 8192 - 1) page where relkind in ('r', 't') \
+            and position('{wanted}'::bytea in get_raw_page(c.oid::regclass::text, page::int)) > 0 group by 1 order by 1"
+        ))
+    };
+    let revealed = || platform.get("/v1/projects/shop/branches/dev/connection")["password"].clone();
+    sql("create extension pageinspect schema public");
+    assert_eq!((holders(password), revealed()), (String::new(), json!(password)));
+
+    // The fixture has no provider and no statistics, so the tables go back to the state just after the schema's migration.
+    let control = platform.cluster.process("control", "control");
+    let mut command = platform.cluster.command_of(&control);
+    platform.cluster.kill(&control);
+    sql(&format!(
+        "update passwords set password = '{password}', sealed_password = null \
+            where branch_id = (select id from branches where name = 'dev') and sealed_password is not null; \
+        insert into passwords select branch_id, 'other', verifier, true, password from passwords where password is not null; \
+        update preferences set value = '{}'; update about set has_plain_text = true; analyze passwords",
+        json!({ "provider": settings })
+    ));
+    assert_eq!([holders(password), holders(text(&settings["client_secret"]))], ["passwords\npg_statistic", "preferences"]);
+
+    // A deputy whose host has an earlier release has no key.
+    let keyless = control.data_dir.with_file_name("keyless");
+    must(Command::new("cp").arg("-al").args([&control.data_dir, &keyless]));
+    std::fs::remove_file(keyless.join("secrets.key")).unwrap();
+    let mut child = Command::new(command.get_program()).arg("--dir").arg(keyless).spawn().unwrap();
+    platform.wait_healthy();
+    assert_eq!(revealed(), password);
+    sign_on(&platform, &provider);
+    child.kill().unwrap();
+    child.wait().unwrap();
+
+    for point in 1..=3 {
+        let mut child = command.env("IRONPAGE_FAULT", point.to_string()).spawn().unwrap();
+        wait_until("it has crashed", Duration::from_secs(60), || child.try_wait().unwrap().is_some());
+        let plain = sql(
+            "select bool_or(password is not null), (select value -> 'provider' ? 'client_secret' from preferences) from passwords",
+        );
+        assert_eq!(plain, if point == 1 { "t|t" } else { "f|f" });
+    }
+    platform.start();
+    assert_eq!(
+        [holders(password), holders(text(&settings["client_secret"])), sql("select has_plain_text from about")],
+        ["", "", "f"]
+    );
+    assert_eq!(revealed(), password);
+    sign_on(&platform, &provider);
 }
 
 fn check_accounts_and_usage(platform: &Platform, key: &str, time: &str, collected_seconds: u64) {

@@ -4,6 +4,7 @@ use super::drains::under_load;
 use super::servers::{Servers, daemons, init_line, join, join_line, power_off, refusal, relay, run, signal_all};
 use super::{Joined, MINUTE, host, machine_of};
 use crate::bucket::{assert_says, items};
+use crate::control::secrets::password_in;
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
 use ironpage_tests::stock::must;
 use ironpage_tests::{Cluster, Platform, Project, signal, wait_until};
@@ -137,6 +138,8 @@ fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturb
     run(old, "endpoint stop main --project shop");
     platform.sql(&project.uri, "create table t as select 1");
     must(Command::new("cp").arg("-a").arg(old.dir.join("storage/authority")).arg(new.dir.join("storage")));
+    // The backup is older than the secret key, which the machine has as a deputy.
+    fs::remove_dir_all(new.dir.join("storage/authority/secret-keys")).unwrap();
     run(old, "safekeeper replace 2");
     assert_says(&refusal(new, "init"), "host answers at");
     let authority = new.dir.join("control/credentials/ca.crt");
@@ -145,6 +148,7 @@ fn a_joined_machine_becomes_the_host_from_an_old_backup_and_the_old_host_disturb
     run(new, "init");
     run(new, "up");
     assert_eq!(fs::read(authority).unwrap(), fs::read(new.dir.join("storage/credentials/ca.crt")).unwrap());
+    assert_says(&run(new, "connstr --project shop"), password_in(&project.uri));
     let mut session = platform.session(&c.through(platform, &project.uri));
     session.must("insert into t values (2)");
     let refused = refusal(old, "up");
