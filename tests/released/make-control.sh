@@ -46,10 +46,11 @@ mkdir -p "$scratch/provider/.well-known"
 printf '{"issuer": "%s", "authorization_endpoint": "%s/a", "token_endpoint": "%s/t", "jwks_uri": "%s/k"}' \
     $issuer $issuer $issuer $issuer >"$scratch/provider/.well-known/openid-configuration"
 timeout 60 python3 -m http.server --bind 127.61.0.1 --directory "$scratch/provider" 26020 >/dev/null 2>&1 &
+provider=$!
 curl --silent --retry 10 --retry-connrefused --output /dev/null $issuer
 api /settings --output /dev/null -X PATCH \
     --data "{\"provider\": {\"name\": \"Acme\", \"issuer\": \"$issuer\", \"client_id\": \"ironpage\", \"client_secret\": \"hush\"}}"
-kill $!
+kill $provider
 now=$(date -u +%FT%TZ)
 seconds=$(api '/projects/shop/usage?branch=dev&step=month' | grep -o '"compute_seconds":[0-9]*' | cut -d: -f2)
 # Without the pageserver, this operation stays at its first step that needs the storage.

@@ -7,11 +7,14 @@ use ironpage_tests::people::PASSWORD;
 use ironpage_tests::platform::text;
 use ironpage_tests::provider::Provider;
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, Platform, wait_until};
+use ironpage_tests::{Cluster, Platform, eventually, wait_until};
 use serde_json::json;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+
+const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_operations() {
@@ -45,6 +48,12 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
         if note.ends_with("control-2026-12-31-imports.txt") {
             let child = platform.must("POST", "/v1/projects/shop/branches", &json!({ "name": "child", "parent": "imported" }));
             assert_eq!(platform.sql(text(&child["connection"]["uri"]), "select current_user, * from t"), "chief|imported");
+        }
+        if note.ends_with("control-2027-01-04-secrets.txt") {
+            // The server calls the provider only once it has decrypted the client secret.
+            let provider = eventually("the provider's port is free", MINUTE, || TcpListener::bind("127.61.0.1:26020").ok());
+            std::thread::spawn(move || drop(provider.accept()));
+            platform.caller("").is_refused("POST", "/v1/sign-in/attempt", json!(null), (503, "provider's configuration"));
         }
         // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
         if note.ends_with("control-2026-12-26.txt") {
@@ -101,7 +110,7 @@ fn the_secrets_of_an_earlier_release_are_sealed_and_leave_no_trace_in_any_page_d
 
     for point in 1..=3 {
         let mut child = command.env("IRONPAGE_FAULT", point.to_string()).spawn().unwrap();
-        wait_until("it has crashed", Duration::from_secs(60), || child.try_wait().unwrap().is_some());
+        wait_until("it has crashed", MINUTE, || child.try_wait().unwrap().is_some());
         let plain = sql(
             "select bool_or(password is not null), (select value -> 'provider' ? 'client_secret' from preferences) from passwords",
         );
