@@ -86,6 +86,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "agent-wire",
             "auth",
+            "bucket",
             "endpoint",
             "failover",
             "import",

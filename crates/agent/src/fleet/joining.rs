@@ -70,7 +70,7 @@ fn add_site(machine: &Machine, registry: &mut Registry, entry: &Entry, found: &S
         plan.assign(entry.id, Role::Safekeeper, found.safekeeper, &listed).map_err(|why| refusal(&why))?;
     }
     if entry.roles.contains(&Role::Pageserver) {
-        orders::shared(machine, plan)?;
+        orders::check_shared(machine, plan)?;
         if !plan.has_map && !machine.is_new {
             return Err(refusal("the cluster has no map yet. Run `ironpage init` and `ironpage restart` on the pageserver host"));
         }

@@ -34,7 +34,7 @@ pub fn pageservers(machine: &Machine, plan: &Plan) -> Result<BTreeMap<u64, Socke
 pub fn step(machine: &Machine, prepared: &[u64]) -> Result<()> {
     let Some(plan) = Registry::read(machine)?.storage else { return Ok(()) };
     let has_others = plan.sites.iter().skip(1).any(|site| site.pageserver.is_some());
-    let shared = if has_others { orders::shared(machine, &plan).map(drop) } else { Ok(()) };
+    let shared = if has_others { orders::check_shared(machine, &plan) } else { Ok(()) };
     tend_safekeepers(machine, &plan, prepared).and(tend_map(machine, &plan)).and(shared)
 }
 

@@ -8,6 +8,7 @@ pub mod daemons;
 pub mod etcd;
 pub mod orders;
 pub mod plan;
+mod store_keys;
 
 use ironpage_endpoint::Result;
 use ironpage_endpoint::error::AtPath;

@@ -2,6 +2,7 @@
 
 use super::config::{Config, KNOWN_DISK};
 use super::plan::{self, Duty, Etcd, Plan, Site, Stage};
+use super::store_keys::StoreKeys;
 use super::{Kind, etcd};
 use crate::machine::ca_dir::{self, CaDir};
 use crate::machine::registry::Registry;
@@ -33,18 +34,18 @@ pub const SHARED_FILES: [(&str, &str); 5] = [
 ];
 
 type Values = BTreeMap<String, Option<Value>>;
-type Files = BTreeMap<String, Secret>;
+pub(super) type Files = BTreeMap<String, Secret>;
 
 /// `None` for a machine without storage.
 pub fn of(machine: &Machine, registry: &Registry, id: MachineId) -> Result<Option<StorageSettings>> {
     let Some((plan, site)) = registry.storage.as_ref().and_then(|plan| Some((plan, plan.site(id)?))) else { return Ok(None) };
     let mut files = credentials(machine, registry, site)?;
-    // The daemons keep their settings while a file of the host is damaged, which `status` reports.
+    // The daemons keep their settings while a file of the host is damaged or its keys have not passed their test, which `status` reports.
     let safekeeper = site.safekeeper.map(|duty| safekeeper(machine, plan, duty));
     let pageserver = site.pageserver.and_then(|duty| {
         let is_bare = id == MachineId::HOST || !duty.is_active();
         let (mut values, more) = match (!is_bare && plan.has_map).then(|| shared(machine, plan)) {
-            Some(Ok(shared)) => shared,
+            Some(Ok((values, files, keys))) if keys.have_passed(machine) => (values, files),
             _ => (is_bare || !duty.is_starting()).then(Default::default)?,
         };
         files.extend(more);
@@ -112,8 +113,14 @@ fn etcd_values(plan: &Plan, etcd: &Etcd, own: MachineId) -> Values {
     values.map(|(name, value)| (name.into(), Some(value))).into_iter().chain([("etcd_key".into(), None)]).collect()
 }
 
+/// Fails while joined pageservers cannot get the host's settings. New keys for the store go out only after this has tested them.
+pub fn check_shared(machine: &Machine, plan: &Plan) -> Result<()> {
+    let keys = || shared(machine, plan).map(|(.., keys)| keys);
+    keys()?.test(machine, keys)
+}
+
 /// The settings and files that a joined pageserver gets from the host's.
-pub fn shared(machine: &Machine, plan: &Plan) -> Result<(Values, Files)> {
+fn shared(machine: &Machine, plan: &Plan) -> Result<(Values, Files, StoreKeys)> {
     let places = machine.places();
     let (config, mut files) = (Config::read(&places, Kind::Pageserver)?, Files::new());
     if let Some(name) = ["bucket", "bucket_owner", "s3_credentials"].into_iter().find(|name| config.get(name).is_none()) {
@@ -128,12 +135,14 @@ pub fn shared(machine: &Machine, plan: &Plan) -> Result<(Values, Files)> {
         values.insert(setting.into(), text.as_ref().map(|_| Value::File(name.into())));
         files.extend(text.map(|text| (name.into(), text)));
     }
-    Ok((values, files))
+    let keys = StoreKeys::new(&config, &files);
+    Ok((values, files, keys))
 }
 
 /// Checks the file of a setting, so that a damaged one is not copied over the good ones.
 fn read_shared(setting: &str, path: &Path) -> Result<Secret> {
-    let text = read(path)?;
+    let refusal = |what: String| Error::Refused(format!("{what}. Put it back from another machine or a backup"));
+    let text = read(path).map_err(|error| refusal(error.to_string()))?;
     // A block of PEM has its label at both ends.
     let lacks = |label| (text.0.matches(&format!("{label}-----")).count() < 2).then(|| format!("it has no complete {label}"));
     let fault = match setting {
@@ -141,9 +150,7 @@ fn read_shared(setting: &str, path: &Path) -> Result<Secret> {
         "etcd_key" => lacks("PRIVATE KEY"),
         _ => lacks("CERTIFICATE"),
     };
-    let refusal =
-        |why| Error::Refused(format!("{} is damaged: {why}. Put it back from another machine or a backup", path.display()));
-    fault.map_or(Ok(text), |why| Err(refusal(why)))
+    fault.map_or(Ok(text), |why| Err(refusal(format!("{} is damaged: {why}", path.display()))))
 }
 
 /// Keys and certificates are ASCII. Dropping the other bytes also takes care of a byte-order mark, and of UTF-16.
@@ -196,4 +203,36 @@ pub fn new_etcd(registry: &mut Registry) -> Result<()> {
     let identity = Secret(Ca::with_key(&key).expect("the key was just made").issue(Holder::Daemon, "etcd", &addresses, valid)?);
     plan.etcd = Some(Etcd { name: secrets::hex(&secrets::random_bytes()?[..8]), members, authority, identity, is_filled: false });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_empty_or_cut_file_for_other_machines_is_named_with_the_fix() {
+        let dir = tempfile::tempdir().unwrap();
+        let (certificate, key) = Ca::generate(validity(SystemTime::now(), 1)).unwrap();
+        for (setting, name) in SHARED_FILES {
+            let (path, (good, other)) = (
+                dir.path().join(name),
+                match setting {
+                    "s3_credentials" => ("access_key=id\nsecret_key=secret", &*key),
+                    "etcd_key" => (&*key, &*certificate),
+                    _ => (&*certificate, &*key),
+                },
+            );
+            let check = || {
+                let error = read_shared(setting, &path).map(drop).unwrap_err().to_string();
+                assert!(error.contains(name) && error.ends_with("Put it back from another machine or a backup"), "{error}");
+            };
+            check();
+            for bad in ["", "\n", &good[..good.len() / 2], other] {
+                fs::write(&path, bad).unwrap();
+                check();
+            }
+            fs::write(&path, good).unwrap();
+            assert_eq!(read_shared(setting, &path).unwrap().0, good);
+        }
+    }
 }
