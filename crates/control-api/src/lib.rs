@@ -45,3 +45,6 @@ use serde::{Deserialize, Deserializer};
 fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<Option<T>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
+
+/// In the header `Prefer`, this ends the wait for an operation early if a step has failed and is being repeated.
+pub const PREFER_REASONS: &str = "reasons";

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::https::{Https, Unanswered, Url};
-use ironpage_control_api::{Code, Failure, Operation, OperationState, Problem};
+use ironpage_control_api::{Code, Failure, Operation, OperationState, PREFER_REASONS, Problem};
 use ironpage_endpoint::escape::{percent_encode, printable};
 use ironpage_endpoint::progress;
 use ironpage_endpoint::random::random;
@@ -16,6 +16,8 @@ use ureq::http::Method;
 const PATIENCE: Duration = Duration::from_secs(45);
 /// A shorter failure is not reported. It is usual just after `ironpage up`.
 const QUIET: Duration = Duration::from_millis(1500);
+/// How often an unchanged reason for a wait is printed.
+const REMIND_EVERY: Duration = Duration::from_secs(50);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A list may have this many pages of 1,000 items.
@@ -104,16 +106,24 @@ impl Client {
         let mut key = [0; 16];
         random(&mut key)?;
         let key = format!("{:032x}", u128::from_le_bytes(key));
-        let answer = self.request(method, &with_query(path, [("wait", Some("true"))]), Some(&key), body)?;
+        let send = || self.request(method, &with_query(path, [("wait", Some("true"))]), Some(&key), body);
+        let answer = send()?;
         let mut operation: Operation = self.read(answer["operation"].clone())?;
+        let mut told = None::<(String, Instant)>;
         while !operation.state.has_ended() {
             let step = operation.step.as_deref().unwrap_or("waiting for its turn");
             let why = operation.error.as_ref().map(|error| format!(" ({})", error.message)).unwrap_or_default();
-            progress::line(&printable(&format!("operation {}: {step}{why}. It goes on even after Ctrl-C", operation.id)));
+            let line = printable(&format!("operation {}: {step}{why}. It goes on even after Ctrl-C", operation.id));
+            if told.as_ref().is_none_or(|(last, at)| *last != line || at.elapsed() >= REMIND_EVERY) {
+                progress::line(&line);
+                told = Some((line, Instant::now()));
+            }
             std::thread::sleep(PAUSE_MIN);
             operation = self.get(&format!("/v1/operations/{}?wait=true", escape(&operation.id)))?;
         }
         match (operation.state, operation.error) {
+            // The first answer shows the objects as they were while the operation ran. The repetition changes nothing.
+            (OperationState::Succeeded, _) if told.is_some() => Ok(send().unwrap_or(answer)),
             (OperationState::Succeeded, _) => Ok(answer),
             (_, Some(problem)) => Err(self.refusal(problem)),
             (_, None) => Err(self.strange("its operation has failed without a reason")),
@@ -144,7 +154,8 @@ impl Client {
         idempotency_key: Option<&str>,
         body: &str,
     ) -> Result<String> {
-        let mut headers = vec![("authorization", self.authorization.as_str()), ("accept", "application/json")];
+        let mut headers =
+            vec![("authorization", self.authorization.as_str()), ("accept", "application/json"), ("prefer", PREFER_REASONS)];
         headers.extend(idempotency_key.map(|key| ("idempotency-key", key)));
         let (mut failed_at, mut pause, mut has_told) = (None, PAUSE_MIN, false);
         loop {

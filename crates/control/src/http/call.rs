@@ -15,7 +15,9 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ironpage_control_api::{Code, EndpointSettings, OperationKind, OperationState, Paging, SettingsChange, Waiting};
+use ironpage_control_api::{
+    Code, EndpointSettings, OperationKind, OperationState, PREFER_REASONS, Paging, SettingsChange, Waiting,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -27,6 +29,8 @@ use tokio::time::{Instant, timeout};
 const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIME: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// With [`PREFER_REASONS`], a wait ends after this if the operation has an error.
+const QUIET_TIME: Duration = Duration::from_secs(3);
 /// How long a request waits for the agent to hold the clients of its endpoints.
 const DEFINITION_TIME: Duration = Duration::from_secs(10);
 pub const KEY_BYTES_MAX: usize = 255;
@@ -56,6 +60,7 @@ pub struct Input {
     pub query: Value,
     pub body: Value,
     idempotency: Option<Idempotency>,
+    wants_reasons: bool,
 }
 
 impl Input {
@@ -84,7 +89,9 @@ impl Input {
                 Ok::<_, Error>(Idempotency { key, request_hash: secrets::sha256(request.to_string()) })
             });
         let idempotency = idempotency.transpose()?;
-        Ok(Input { path, query, body, idempotency })
+        let preferences = parts.headers.get_all("prefer").into_iter().flat_map(|value| value.to_str());
+        let wants_reasons = preferences.flat_map(|list| list.split(',')).any(|it| it.trim() == PREFER_REASONS);
+        Ok(Input { path, query, body, idempotency, wants_reasons })
     }
 
     /// The operation of the request that this one repeats.
@@ -228,12 +235,13 @@ impl Call {
         plan.submit(db, self.input.idempotency.as_ref()).await
     }
 
-    /// Returns the operation when it has ended, or after [`WAIT_MAX`].
+    /// Returns the operation when it has ended, or after [`WAIT_MAX`]. A client that asks for it also hears of retries.
     pub async fn wait_for(&self, id: &str) -> Result<operation::Row> {
-        let (mut ended, deadline) = (self.app.ended.subscribe(), Instant::now() + WAIT_MAX);
+        let (mut ended, began) = (self.app.ended.subscribe(), Instant::now());
         loop {
             let operation = self.app.db().await?.operation(id).await?;
-            if operation.state.has_ended() || Instant::now() >= deadline {
+            let has_reason = self.input.wants_reasons && operation.state == OperationState::Running && operation.error.is_some();
+            if operation.state.has_ended() || began.elapsed() >= if has_reason { QUIET_TIME } else { WAIT_MAX } {
                 return Ok(operation);
             }
             let _ = timeout(Duration::from_secs(1), async { while ended.recv().await.is_ok_and(|other| other != id) {} }).await;

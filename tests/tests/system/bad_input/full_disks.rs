@@ -184,6 +184,34 @@ fn a_stop_warns_if_a_full_disk_costs_the_unlogged_tables() {
 }
 
 #[test]
+fn branch_create_names_the_full_disk_of_a_pageserver_that_is_behind() {
+    let platform = Platform::up("full-branch", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    cluster.must(&["down"]);
+    let disk = Disk::under(&cluster.nth("pageserver", 0).data_dir, 400);
+    platform.start();
+    let pageserver = cluster.nth("pageserver", 0);
+    let small = Small::in_place_of(&pageserver, cluster);
+    let table = "create table bulk(pad text); alter table bulk alter pad set storage external";
+    platform.sql(&project.uri, table);
+    cluster.sql(table);
+    disk.fill(&[small.pid()]);
+    platform.sql(&project.uri, &bulk(40));
+    cluster.sql(&bulk(1));
+    wait_logged(&pageserver, &["free up space", disk.error()]);
+
+    let said = cluster.dir.join("run/said");
+    let mut create = cluster.command(&["branch", "create", "dev", "--project", "shop"]);
+    let mut create = create.stderr(std::fs::File::create(&said).unwrap()).spawn().unwrap();
+    let names_disk = |text: &str| text.contains(disk.error()) || text.contains(disk.trouble());
+    wait_until("the command names the disk", MINUTE * 2 / 3, || names_disk(&log_of(&said)));
+    let refused = cluster.must_fail(1, &["branch", "create", "dev"]);
+    assert!(names_disk(&refused), "{refused}");
+    disk.free(&[small.pid()]);
+    assert!(create.wait().unwrap().success(), "{}", log_of(&said));
+}
+
+#[test]
 fn the_agent_and_the_proxy_restart_without_room_for_their_pid_files() {
     let platform = Platform::up("full-run", &[]);
     let (cluster, project) = (&platform.cluster, platform.project("shop"));

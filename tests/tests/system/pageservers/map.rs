@@ -5,9 +5,10 @@ use crate::bucket::assert_says;
 use crate::bucket::writer::Writer;
 use ironpage_tests::etcd::Etcd;
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, signal};
+use ironpage_tests::{Cluster, Platform, signal, wait_until};
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 #[test]
 fn queries_starts_and_restarts_work_without_etcd_and_one_command_rebuilds_its_lost_map() {
@@ -145,6 +146,24 @@ fn a_removed_pageserver_stays_out_if_the_map_is_rebuilt_before_or_after_that() {
     stays_out();
     rebuild();
     stays_out();
+}
+
+#[test]
+fn project_create_says_that_it_waits_for_etcd_and_ends_when_that_is_back() {
+    let cluster = Cluster::prepare("map-etcd-project");
+    let mut etcd = Etcd::beside(&cluster);
+    let platform = Platform::on(cluster, &["--etcd", &etcd.url()]);
+    let (cluster, said) = (&platform.cluster, platform.cluster.dir.join("run/said"));
+    etcd.kill();
+    let mut create = cluster.command(&["project", "create", "shop", "--json"]);
+    let create = create.stdout(Stdio::piped()).stderr(fs::File::create(&said).unwrap()).spawn().unwrap();
+    let has_reason = || fs::read_to_string(&said).unwrap().contains("cannot be reached");
+    wait_until("the command names the map", Duration::from_secs(30), has_reason);
+    etcd.start();
+    let output = create.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", fs::read_to_string(&said).unwrap());
+    assert!(!String::from_utf8_lossy(&output.stdout).contains("creating"), "{output:?}");
+    assert_says(&cluster.must(&["psql", "--project", "shop", "--", "-Atc", "select 'works'"]), "works");
 }
 
 #[test]
