@@ -3,6 +3,7 @@
 use super::ca_dir::{self, CaDir};
 use super::registry::{Entry, Registry};
 use super::settings::Machine;
+use super::storage::daemons;
 use super::{hosted, probe};
 use crate::record::Record;
 use ironpage_agent_wire::link::{self, Caller, Link};
@@ -27,6 +28,7 @@ pub(crate) struct Scheduler {
 /// Fails if a key is damaged with which this machine calls others. Running processes have it in memory, but new ones could not work.
 pub fn check_keys(machine: &Machine) -> Result<()> {
     machine.member.iter().try_for_each(|member| member.identity().map(drop))?;
+    daemons::check_key(machine)?;
     let has_peers = machine.member.is_some()
         || machine.manages_storage()
         || Registry::read(machine).is_ok_and(|registry| !registry.machines.is_empty());

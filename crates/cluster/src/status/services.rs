@@ -9,6 +9,7 @@ use crate::error::Result;
 use crate::{managed, processes};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
+use ironpage_agent::machine::storage::daemons;
 use ironpage_agent::machine::{hosted, secret_keys};
 use ironpage_agent_wire::machines::MachineReport;
 use ironpage_agent_wire::service::SOCKET;
@@ -26,6 +27,8 @@ pub fn collect(
 ) -> Result<Vec<String>> {
     let machine = cluster.machine();
     let (mut notes, mut has_agent) = (Vec::new(), false);
+    let way_out = "`ironpage restart` refuses until then";
+    problems.extend(daemons::check_key(&machine).err().map(|error| Problem::new("daemons' key", error.to_string(), way_out)));
     for service in Service::all(&machine) {
         let (process, name, log) = (service.process(&machine)?, service.name(), service.log(&machine));
         let (state, phase) = match process.as_ref().map(|process| (process.pid, health::check(service, &machine, client))) {

@@ -20,7 +20,7 @@ use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -50,14 +50,44 @@ pub fn application(places: &Places) -> Result<StorageApplication> {
 
 /// The daemons' certificate and key. Their own file has a second copy of the key.
 pub(crate) fn identity(places: &Places, settings: &StorageSettings) -> Result<Vec<u8>> {
-    let copies = [places.key(), places.credentials().join(IDENTITY)].into_iter().flat_map(fs::read_to_string);
-    let mut pairs = copies.filter_map(|pem| Some(format!("{}{}", settings.certificate, &pem[pem.find("-----BEGIN PRIVATE")?..])));
-    pairs.find(|pair| certificate::check_pair(pair.as_bytes()).is_ok()).map(String::into_bytes).ok_or_else(|| {
-        Error::Refused(format!(
-            "{} is lost. Remove the machine with --force and let it join again, or on the pageserver host, run `ironpage init`",
-            places.key().display()
-        ))
-    })
+    let copies = [places.key(), places.credentials().join(IDENTITY)];
+    copies.iter().find_map(|path| pair(&settings.certificate, path)).map(String::into_bytes).ok_or_else(|| lost_key(places))
+}
+
+/// The certificate with the key from this file, if that is intact and belongs to it.
+fn pair(certificate: &str, path: &Path) -> Option<String> {
+    let pem = fs::read_to_string(path).ok()?;
+    let key = &pem[pem.find("-----BEGIN PRIVATE")?..];
+    // The check of the pair accepts a key that it cannot parse.
+    ca::public_key(key)?;
+    Some(format!("{certificate}{key}")).filter(|pair| certificate::check_pair(pair.as_bytes()).is_ok())
+}
+
+fn lost_key(places: &Places) -> Error {
+    Error::Refused(format!(
+        "{} is lost. Remove the machine with --force and let it join again, or on the pageserver host, run `ironpage init`",
+        places.key().display()
+    ))
+}
+
+/// Fails if the file with the daemons' key is damaged. They still work with their second copy, but that is the last one.
+pub fn check_key(machine: &Machine) -> Result<()> {
+    let of_host = || Some(Registry::read(machine).ok()?.storage?.site(MachineId::HOST)?.certificate.clone());
+    let certificate = match &machine.member {
+        Some(member) => member.cluster.storage.as_ref().map(|settings| settings.certificate.clone()),
+        None => machine.manages_storage().then(of_host).flatten(),
+    };
+    let (places, Some(certificate)) = (machine.places(), certificate.filter(|pem| !pem.is_empty())) else { return Ok(()) };
+    let (key, copy) = (places.key(), places.credentials().join(IDENTITY));
+    if pair(&certificate, &key).is_some() {
+        return Ok(());
+    }
+    pair(&certificate, &copy).ok_or_else(|| lost_key(&places))?;
+    let [to, from] = [&key, &copy].map(|path| path.to_string_lossy().replace('\'', r"'\''"));
+    Err(Error::Refused(format!(
+        "{} is damaged or missing. Get it back from its second copy with `(umask 077; sed -n '/BEGIN PRIVATE/,$p' '{from}' >'{to}')`",
+        key.display()
+    )))
 }
 
 impl<'m> Daemons<'m> {
