@@ -11,7 +11,7 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
+use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
 
 /// How long a connect and a handshake may each take.
 pub(crate) const CONNECT_TIME: Duration = Duration::from_secs(2);
@@ -126,7 +126,15 @@ impl Write for Socket<'_> {
 }
 
 pub(crate) fn silent(relay: &Relay, error: io::Error) -> Error {
+    // The text of rustls lists all names in the certificate.
+    let is_other_machine = matches!(
+        error.get_ref().and_then(|cause| cause.downcast_ref()),
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
+        ))
+    );
     let why = match error.kind() {
+        _ if is_other_machine => io::Error::other("it is another machine of the cluster"),
         io::ErrorKind::UnexpectedEof => io::Error::other("it has closed the connection"),
         _ => error,
     };

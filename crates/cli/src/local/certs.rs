@@ -26,6 +26,14 @@ pub fn run(cluster_dir: &Path, request: &Request) -> Result<()> {
             let orders = ca.orders(names)?;
             if *new_signing_key {
                 ca.rotate_signing_key()?;
+                progress::line(
+                    "the CA has a new key that signs tokens. `ironpage tokens renew` gives the endpoints tokens of it",
+                );
+            }
+            if orders.is_empty() {
+                progress::line(
+                    "no certificate was renewed: the agent renews the certificates of all machines 30 days before their end",
+                );
             }
             orders.iter().try_for_each(|(name, order)| output::line(&ca.issue(name, order)?.display().to_string()))
         }

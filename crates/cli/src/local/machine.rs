@@ -6,6 +6,7 @@ use crate::output::{self, Format, text};
 use crate::remote::health::HttpsClient;
 use ironpage_agent::machine::registry::Drain;
 use ironpage_cluster::cluster::Cluster;
+use ironpage_cluster::error::Error as ClusterError;
 use ironpage_cluster::machines::{self, Invite, MachineLoad, MachineReport, Role, init, join};
 use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress::{self, bytes};
@@ -17,7 +18,14 @@ use std::time::Duration;
 const NAMED_MAX: usize = 8;
 
 pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
-    let (cluster, how) = (Cluster::open(dir)?, |force: &bool| if *force { Drain::Forced } else { Drain::Planned });
+    let cluster = Cluster::open(dir).map_err(|error| match error {
+        ClusterError::NoCluster(dir) => ClusterError::Refused(format!(
+            "there is no cluster in {}: on the machine that is to be the pageserver host, run `ironpage init` first. `--dir DIR` names another place",
+            dir.display()
+        )),
+        other => other,
+    })?;
+    let how = |force: &bool| if *force { Drain::Forced } else { Drain::Planned };
     match subcommand {
         Command::Invite { ttl, roles, listen, authority } => {
             let request = Invite {

@@ -36,6 +36,7 @@ use ironpage_endpoint::{Error as EndpointError, interrupts, progress};
 use ironpage_layout::bucket::Epoch;
 use ironpage_layout::members::Zone;
 use ironpage_s3::Location;
+use std::fs;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
@@ -242,7 +243,7 @@ fn prepare_files(
         checks::free("--listen", SocketAddr::new(base.ip(), base.port() + RELAY_OFFSET))?;
     }
     if is_new {
-        choose_bucket(request, places, config)?;
+        without_traces(places, || choose_bucket(request, places, config))?;
     }
     if !authority.join(CA_KEY).exists() {
         ca_dir::init(&authority, CA_DAYS)?;
@@ -254,6 +255,26 @@ fn prepare_files(
     member::clear(member)?;
     daemons::stop(&member.machine(), Kind::Pageserver)?;
     member::remove_files(member)
+}
+
+/// If `attempt` fails, this takes the store's keys off the disk again, with the directories that were made for them.
+fn without_traces(places: &Places, attempt: impl FnOnce() -> Result<()>) -> Result<()> {
+    let paths = orders::SHARED_FILES.map(|(_, name)| places.credentials().join(name));
+    let before = paths.each_ref().map(fs::read);
+    let new_dirs = Vec::from_iter([places.credentials(), places.config.clone()].into_iter().filter(|dir| !dir.exists()));
+    attempt().inspect_err(|_| {
+        for (path, before) in paths.iter().zip(before) {
+            let undone = match before {
+                Ok(bytes) if fs::read(path).is_ok_and(|now| now != bytes) => {
+                    files::replace(path, &bytes, 0o640, Lasting::Durable)
+                }
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => files::remove_if_there(path),
+                _ => Ok(()),
+            };
+            undone.err().iter().for_each(|error| progress::line(&format!("warning: {error}")));
+        }
+        new_dirs.iter().for_each(|dir| _ = fs::remove_dir(dir));
+    })
 }
 
 fn choose_bucket(request: &Request<'_>, places: &Places, config: &mut Config<'_>) -> Result<()> {

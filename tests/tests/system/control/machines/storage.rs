@@ -6,6 +6,7 @@ use super::{Joined, MINUTE, host, machine_of};
 use crate::bucket::{assert_says, items};
 use crate::control::secrets::password_in;
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
+use ironpage_tests::s3::{Fault, SECRET_KEY, Server, credentials_file};
 use ironpage_tests::stock::must;
 use ironpage_tests::{Cluster, Platform, Project, signal, wait_until};
 use std::fs;
@@ -351,6 +352,73 @@ fn damaged_keys_for_the_store_are_named_and_reach_no_other_machine() {
     fs::write(&file, &edited).unwrap();
     wait_until("a good file is copied", MINUTE, || fs::read(&copy).unwrap() == edited);
     wait_healthy(&platform.cluster);
+}
+
+#[test]
+fn keys_reach_other_machines_only_once_the_store_has_accepted_them() {
+    let Servers { platform, b, store, .. } = &Servers::up("s-store-test");
+    let [file, copy] = [&platform.cluster, &b.cluster].map(|it| it.dir.join("storage/credentials/s3"));
+    let keys = fs::read(&copy).unwrap();
+    let is_held_back = |words: &str| {
+        wait_for_problem(&platform.cluster, &format!("the keys in {} {words}", file.display()));
+        // This sends all machines their settings.
+        run(&platform.cluster, "machine list");
+        assert_eq!(fs::read(&copy).unwrap(), keys);
+    };
+    fs::write(&file, credentials_file(&SECRET_KEY[..20])).unwrap();
+    is_held_back("do not work");
+
+    store.inject(Fault::Down);
+    store.change_secret("rotated");
+    fs::write(&file, credentials_file("rotated")).unwrap();
+    is_held_back("cannot be tested");
+    store.heal();
+    wait_until("the new keys are copied", MINUTE, || fs::read(&copy).unwrap() == fs::read(&file).unwrap());
+    wait_healthy(&platform.cluster);
+}
+
+#[test]
+fn a_damaged_key_of_the_daemons_is_named_and_keeps_its_machine_from_restarting() {
+    let Servers { platform, b, .. } = &Servers::up("s-daemons-key");
+    for (cluster, status) in [(&platform.cluster, "status"), (&b.cluster, "status --local")] {
+        let [file, identity] = ["daemons.key", "identity.pem"].map(|name| cluster.dir.join("storage/credentials").join(name));
+        let [key, in_use] = [&file, &identity].map(|path| fs::read(path).unwrap());
+        // This character is in the secret part, so the text still looks like a key.
+        let mut flipped = key.clone();
+        flipped[85] = if key[85] == b'A' { b'B' } else { b'A' };
+        for damaged in [Vec::new(), flipped] {
+            fs::write(&file, damaged).unwrap();
+            assert_says(&run(cluster, status), &format!("{} is damaged", file.display()));
+        }
+        let refused = refusal(cluster, "restart");
+        assert_says(&refused, "nothing was restarted");
+        cluster.ironpage(&["up", "--detach", "--no-restart"]);
+        assert_eq!(fs::read(&identity).unwrap(), in_use);
+        must(Command::new("sh").args(["-c", refused.split('`').nth(1).unwrap()]));
+        assert_eq!(fs::read(&file).unwrap(), key);
+    }
+    wait_healthy(&platform.cluster);
+}
+
+#[test]
+fn mistakes_during_an_installation_get_short_answers_and_leave_no_keys() {
+    let (host, store) = (Cluster::prepare("s-mistakes"), Server::start());
+    assert_says(&refusal(&host, "machine invite"), "run `ironpage init` first");
+    store.change_secret("other");
+    fs::write(store.credentials(), credentials_file(SECRET_KEY)).unwrap();
+    assert_says(&refusal(&host, &init_line(&host, &store)), "403");
+    assert!(!host.dir.exists());
+
+    store.change_secret(SECRET_KEY);
+    run(&host, &init_line(&host, &store));
+    let said = |line: &[&str]| String::from_utf8(host.ironpage(line).stderr).unwrap();
+    assert_says(&said(&["certs", "renew"]), "renews the certificates");
+    assert_says(&said(&["certs", "renew", "--new-signing-key"]), "`ironpage tokens renew`");
+
+    let (b, c) = (join(&host, "b", "proxy"), Joined::beside(&host, "c"));
+    let refused = refusal(&c.cluster, &join_line(&host, &c, "proxy").replacen(&relay(&host), &relay(&b.cluster), 1));
+    assert_says(&refused, "is another machine of the cluster");
+    assert!(!refused.contains("DnsName"), "{refused}");
 }
 
 #[test]
