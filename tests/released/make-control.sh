@@ -51,6 +51,13 @@ curl --silent --retry 10 --retry-connrefused --output /dev/null $issuer
 api /settings --output /dev/null -X PATCH \
     --data "{\"provider\": {\"name\": \"Acme\", \"issuer\": \"$issuer\", \"client_id\": \"ironpage\", \"client_secret\": \"hush\"}}"
 kill $provider
+ironpage project undelete-period 3650d
+shop branch create staging --from dev --protect
+shop branch set staging --unprotect
+shop branch delete staging
+ironpage project create blog --history 3650d
+ironpage --project blog psql -- -qc "create table t as select 'blog' as branch"
+ironpage project delete blog --recursive
 now=$(date -u +%FT%TZ)
 seconds=$(api '/projects/shop/usage?branch=dev&step=month' | grep -o '"compute_seconds":[0-9]*' | cut -d: -f2)
 # Without the pageserver, this operation stays at its first step that needs the storage.

@@ -6,6 +6,7 @@
 mod audit;
 mod branch;
 mod catalog;
+mod deleted;
 mod endpoint;
 mod failure;
 mod import;
@@ -24,6 +25,7 @@ mod user;
 pub use audit::*;
 pub use branch::*;
 pub use catalog::*;
+pub use deleted::*;
 pub use endpoint::*;
 pub use failure::*;
 pub use import::*;

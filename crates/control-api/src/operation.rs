@@ -70,6 +70,13 @@ impl OperationState {
 /// The answer to a deletion.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Deleted {
+    /// The ids of the project or the branches that can be undeleted. All else is deleted for good.
+    #[serde(default)]
+    pub kept_ids: Vec<String>,
+    /// Until when they can be undeleted. Null if there are none.
+    #[serde(default)]
+    #[schema(format = DateTime)]
+    pub purge_at: Option<String>,
     pub operation: Operation,
 }
 

@@ -27,6 +27,15 @@ pub struct BranchDeletion {
     pub recursive: Option<bool>,
     /// Keeps the branches that were made from it, without a parent. Without this or `recursive`, they prevent the deletion.
     pub keep_children: Option<bool>,
+    /// Deletes for good also what has been protected, and could otherwise be undeleted. That needs the role admin.
+    pub purge: Option<bool>,
+}
+
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ProjectDeletion {
+    /// Deletes it for good, so that it cannot be undeleted.
+    pub purge: Option<bool>,
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]

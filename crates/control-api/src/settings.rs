@@ -16,6 +16,9 @@ pub struct ServerSettings {
     /// The extensions that a project's owners may create although Postgres keeps them for superusers.
     #[serde(default)]
     pub allowed_extensions: Vec<String>,
+    /// For how long a deleted project, or a deleted branch that has been protected, can be undeleted.
+    #[serde(default)]
+    pub undelete_seconds: u32,
 }
 
 /// Fields that are left out keep their values.
@@ -45,6 +48,10 @@ pub struct ServerSettingsChange {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 500)]
     pub deny_extensions: Vec<String>,
+    /// Applies to later deletions. With 0, they are for good. Default: seven days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 315360000)]
+    pub undelete_seconds: Option<u32>,
 }
 
 /// A provider of OpenID Connect.

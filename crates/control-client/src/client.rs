@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::https::{Https, Unanswered, Url};
-use ironpage_control_api::{Code, Failure, Operation, OperationState, PREFER_REASONS, Problem};
+use ironpage_control_api::{Code, Deleted, Failure, Operation, OperationState, PREFER_REASONS, Problem};
 use ironpage_endpoint::escape::{percent_encode, printable};
 use ironpage_endpoint::progress;
 use ironpage_endpoint::random::random;
@@ -23,8 +23,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A list may have this many pages of 1,000 items.
 const PAGES_MAX: usize = 1000;
 /// The server's advice names the fields of its API. Users of the command line need the options.
-const OPTIONS: [(&str, &str); 7] = [
+const OPTIONS: [(&str, &str); 8] = [
     ("in \"confirm\"", "after --confirm"),
+    ("in \"name\"", "after --as"),
     ("recursive=true", "--recursive"),
     ("\"recursive\": true", "--recursive"),
     ("\"backdate\": true", "--backdate"),
@@ -90,8 +91,8 @@ impl Client {
         self.read(self.change(&Method::PATCH, path, &json(body)?)?)
     }
 
-    pub fn delete(&self, path: &str) -> Result<()> {
-        self.change(&Method::DELETE, path, "").map(drop)
+    pub fn delete(&self, path: &str) -> Result<Deleted> {
+        self.read(self.change(&Method::DELETE, path, "")?)
     }
 
     /// A change that has no operation. It is sent only once, because a repetition would make a second key or invitation.

@@ -28,7 +28,7 @@ pub async fn run(app: &App) -> Result<Check> {
     let recently: Vec<String> = db.column("SELECT now() - interval '5 min'", &[]).await?;
     let ended = "SELECT id FROM operations WHERE finished_at > $1::text::timestamptz";
     let ended: Vec<String> = db.column(ended, &[&recently.first()]).await?;
-    let projects: Vec<rows::Project> = db.all("SELECT * FROM project_states", &[]).await?;
+    let projects: Vec<rows::Project> = db.all("SELECT * FROM stored_projects", &[]).await?;
     let endpoints: Vec<rows::Endpoint> = db.all(rows::ENDPOINTS, &[]).await?;
     drop(db);
 
@@ -87,7 +87,7 @@ pub async fn run(app: &App) -> Result<Check> {
 
 async fn compare_branches(app: &App, project: &rows::Project, findings: &mut Findings) -> Result<()> {
     use DifferenceKind::*;
-    let rows = app.db().await?.branches(&project.id).await?;
+    let rows = app.db().await?.stored_branches(&project.id).await?;
     let mut stored = found(storage::branches(app, &project.id).await)?.unwrap_or_default();
     let endpoints = app.db().await?.endpoints_below(&project.id, std::slice::from_ref(&project.id)).await?;
     let is_held = |name: &str| endpoints.iter().any(|endpoint| name.strip_prefix(lease::PREFIX) == Some(&endpoint.id));
@@ -106,7 +106,8 @@ async fn compare_branches(app: &App, project: &rows::Project, findings: &mut Fin
         if !row.is_created {
             findings.add(project_id, Unfinished, id, format!("{name} is unfinished, but no operation works on it"));
         }
-        let parent = rows.iter().find(|parent| row.parent_id.as_ref() == Some(&parent.id)).map(|parent| &parent.storage_name);
+        let parent =
+            rows.iter().find(|parent| row.stored_parent_id.as_ref() == Some(&parent.id)).map(|parent| &parent.storage_name);
         match stored.iter().position(|branch| branch.name == row.storage_name).map(|index| stored.swap_remove(index)) {
             None => findings.add(project_id, Missing, id, format!("the storage does not have {name}")),
             Some(branch) if branch.parent.as_ref() != parent => {

@@ -7,9 +7,9 @@
 use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::store::rows;
-use crate::{fault, settings, storage};
+use crate::{deleted, fault, settings, storage};
 use ironpage_agent_wire::{self as wire, Adoption, Definition, EndpointId, Gate, Ownership, Pool, Range, Size};
-use ironpage_control_api::PoolMode;
+use ironpage_control_api::{Code, PoolMode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -31,6 +31,18 @@ pub async fn send_below(app: &Arc<App>, project_id: &str, ids: &[String]) -> Res
     let endpoints = app.db().await?.endpoints_below(project_id, ids).await?;
     for endpoint in endpoints {
         send(app, &endpoint.id).await?;
+    }
+    Ok(())
+}
+
+/// Like [`send_below`], for a deletion, which must end. If the agent refuses a definition, it loses that endpoint.
+pub async fn send_or_withdraw(app: &Arc<App>, project_id: &str, ids: &[String]) -> Result<()> {
+    let endpoints = app.db().await?.endpoints_below(project_id, ids).await?;
+    for endpoint in endpoints {
+        match send(app, &endpoint.id).await {
+            Err(error) if error.code != Code::Unavailable => app.agent.remove(&agent_id(&endpoint.id)?).await?,
+            result => result?,
+        }
     }
     Ok(())
 }
@@ -109,7 +121,7 @@ pub fn of(app: &App, row: &rows::Endpoint) -> Result<Definition> {
         tenant: row.project_id.clone(),
         branch: row.storage_name.clone(),
         at: row.moment,
-        gate: if row.is_held { Gate::Held } else { Gate::Open },
+        gate: if row.is_held && row.purge_at.is_none() { Gate::Held } else { Gate::Open },
         size: Size {
             millicpus: Range { min: settings::millicpus(wanted.min_cpu), max: settings::millicpus(wanted.max_cpu) },
             memory_mib: Range { min: wanted.min_memory_mib, max: wanted.max_memory_mib },
@@ -118,7 +130,7 @@ pub fn of(app: &App, row: &rows::Endpoint) -> Result<Definition> {
         allowed_networks: settings::networks(&wanted.allowed_ips)?,
         connections_max: wanted.max_connections,
         pool: Pool { mode, size: wanted.pool_size, clients_max: wanted.max_pooled_connections },
-        restrictions: row.restrictions.clone(),
+        restrictions: deleted::restriction(row).map_or_else(|| row.restrictions.clone(), |closed| vec![closed]),
         ownership: Some(Ownership { first_role: row.first_role.clone(), allowed_extensions, adoption }),
     })
 }

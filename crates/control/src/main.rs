@@ -10,9 +10,11 @@
 
 mod accounts;
 mod app;
+mod backups;
 mod check;
 mod console;
 mod definitions;
+mod deleted;
 mod error;
 mod fault;
 mod forwarding;

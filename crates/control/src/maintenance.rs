@@ -1,11 +1,11 @@
-//! The work that no request asks for: claiming the database, running the workers, imports, expiry, reconciliation and pruning.
+//! The work that no request asks for: claiming the database, running the workers, imports, expiry, purges, reconciliation and pruning.
 
 use crate::accounts::{self, preferences::Preferences};
 use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::operation::{Plan, worker};
 use crate::store::{Session, rows, schema};
-use crate::{check, definitions, fault, imports, plain_text, storage, usage};
+use crate::{backups, check, definitions, deleted, fault, imports, plain_text, storage, usage};
 use ironpage_control_api::{BranchState, OperationKind};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
@@ -40,7 +40,9 @@ pub async fn run(app: &Arc<App>) -> Infallible {
                     error = watch(&lock) => error,
                     never = worker::dispatch(app) => match never {},
                     never = imports::keep_completing(app) => match never {},
+                    never = backups::adopt_all(app) => match never {},
                     never = expire(app) => match never {},
+                    never = deleted::keep_purging(app) => match never {},
                     never = keep_reconciled(app, is_reconciled) => match never {},
                     never = fault::of_usage(usage::keep_collecting(app)) => match never {},
                     never = tidy(app) => match never {},
@@ -98,6 +100,7 @@ async fn delete_expired(app: &App, seen: &rows::Branch) -> Result<()> {
     let expired = db.first::<rows::Branch>(query, &[&seen.id]).await?;
     let Some(branch) = expired.filter(|branch| branch.state != BranchState::Deleting) else { return Ok(()) };
     let plan = Plan::deletion(OperationKind::DeleteBranch, &branch.project_id, vec![branch.id.clone()]);
+    let plan = plan.keeping(Vec::from_iter(branch.is_kept_when_deleted().then(|| branch.id.clone())), deleted::purge_time(app));
     let operation = Plan { branch_id: Some(branch.id.clone()), ..plan }.submit(db, None).await?;
     log::write(Level::Info, &format!("branch {} has expired, and operation {} deletes it", branch.id, operation.id));
     app.has_work.notify_one();

@@ -37,6 +37,9 @@ pub enum Command {
         /// Show each branch below the one it was made from, and which branch it reads from if that is another
         #[arg(long)]
         tree: bool,
+        /// List the deleted branches that can be undeleted instead; only for projects
+        #[arg(long, conflicts_with = "tree")]
+        deleted: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -62,7 +65,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a branch or a backup, and its history
+    /// Delete a branch or a backup, and its history; only a project's branch that has been protected can be undeleted
     Delete {
         /// Name or id of the branch
         name: String,
@@ -75,6 +78,28 @@ pub enum Command {
         /// Succeed if there is no such branch
         #[arg(long)]
         if_exists: bool,
+        /// Delete it for good, even if it has been protected
+        #[arg(long)]
+        purge: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Bring back a project's deleted branch that has been protected; it is protected again
+    Undelete {
+        /// Name or id of the deleted branch
+        name: String,
+        /// Name under which it comes back [default: its last one]
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove a project's deleted branch for good, before its time for an undelete ends
+    Purge {
+        /// Name or id of the deleted branch
+        name: String,
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -362,9 +362,12 @@ impl Command {
             Self::Machine { subcommand } => !matches!(subcommand, machine::Command::List { .. }),
             Self::Failover(request) => request.subcommand.is_some(),
             Self::Tokens { subcommand } => matches!(subcommand, tokens::Command::Renew),
-            Self::Project { subcommand } => {
-                !matches!(subcommand, project::Command::List { .. } | project::Command::Members { .. })
-            }
+            Self::Project { subcommand } => !matches!(
+                subcommand,
+                project::Command::List { .. }
+                    | project::Command::Members { .. }
+                    | project::Command::UndeletePeriod { period: None, .. }
+            ),
             Self::Checkout(request) => request.create,
             Self::Role(request) => !matches!(request.subcommand, RoleCommand::List),
             Self::Database(request) => !matches!(request.subcommand, DatabaseCommand::List),

@@ -12,6 +12,9 @@ pub enum Command {
     Create(Create),
     /// List all projects
     List {
+        /// List the deleted projects that can be undeleted instead
+        #[arg(long)]
+        deleted: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -43,13 +46,44 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a project
+    /// Delete a project; it can be undeleted for seven days, unless the server has another period
     Delete {
         /// Name or id of the project
         name: String,
         /// Confirm that all its branches are deleted too
         #[arg(long)]
         recursive: bool,
+        /// Delete it for good, so that it cannot be undeleted
+        #[arg(long)]
+        purge: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Bring a deleted project back, with its data, connection strings and keys
+    Undelete {
+        /// Name or id of the deleted project
+        name: String,
+        /// Name under which it comes back [default: its last one]
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove a deleted project for good, before its time for an undelete ends
+    Purge {
+        /// Name or id of the deleted project
+        name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show or set for how long the server keeps deleted projects and protected branches; only for its administrators
+    UndeletePeriod {
+        /// The period for later deletions, like 7d or 12h; with 0, they are for good
+        #[arg(value_name = "DURATION", value_parser = time::parse_duration, allow_hyphen_values = true)]
+        period: Option<u32>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -123,12 +157,12 @@ impl From<&tenant::Command> for Command {
             tenant::Command::Create { name, postgres, json } => {
                 Command::Create(Create { name: name.clone(), postgres: *postgres, json: *json, ..Create::default() })
             }
-            tenant::Command::List { json } => Command::List { json: *json },
+            tenant::Command::List { json } => Command::List { deleted: false, json: *json },
             tenant::Command::Set { name, history, json } => {
                 Command::Set(Set { name: Some(name.clone()), history: Some(*history), json: *json, ..Set::default() })
             }
             tenant::Command::Delete { name, recursive, json } => {
-                Command::Delete { name: name.clone(), recursive: *recursive, json: *json }
+                Command::Delete { name: name.clone(), recursive: *recursive, purge: false, json: *json }
             }
             tenant::Command::Recover { .. } | tenant::Command::Move { .. } => {
                 unreachable!("these are never sent to a control plane")

@@ -2,9 +2,9 @@
 
 use super::branch_list::{self, as_json};
 use super::connect::Connection;
-use super::diff;
 use super::history::PointInTime;
 use super::target::Scope;
+use super::{deleted, diff};
 use crate::arguments::branch::Command;
 use crate::error::{Error, Result, unless};
 use crate::output::branch::which_point;
@@ -12,7 +12,7 @@ use crate::output::text::{local_time, quoted, with_fields};
 use crate::output::tree::Shape;
 use crate::output::{self, Format};
 use ironpage_control_api::{
-    Branch, BranchChange, BranchChanged, BranchCreated, BranchRestored, BranchState, Code, NewBranch, Reset, Restore,
+    Branch, BranchChange, BranchChanged, BranchCreated, BranchRestored, BranchState, Code, Deleted, NewBranch, Reset, Restore,
 };
 use ironpage_control_client::with_query;
 use ironpage_endpoint::api::{At, Reach};
@@ -46,7 +46,8 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<ExitCode> {
                 false => create(scope, &new, *at, Format::of(*json))?,
             }
         }
-        Command::List { tree, json } => branch_list::list(scope, Shape::of(*tree), Format::of(*json))?,
+        Command::List { deleted: true, json, .. } => deleted::list_branches(scope, Format::of(*json))?,
+        Command::List { tree, json, .. } => branch_list::list(scope, Shape::of(*tree), Format::of(*json))?,
         Command::Set { name, ttl, no_ttl, protect, unprotect, json } => {
             let change = BranchChange {
                 protected: (*protect || *unprotect).then_some(*protect),
@@ -61,21 +62,31 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<ExitCode> {
                 format!("{} is {protected}, and {}", scope.in_words(&branch), end.as_deref().unwrap_or("does not expire"))
             })?;
         }
-        Command::Delete { name, recursive, keep_children, if_exists, json } => {
+        Command::Delete { name, recursive, keep_children, if_exists, purge, json } => {
+            if *purge
+                && unless(Code::NotFound, scope.branch(name))?.is_none()
+                && unless(Code::NotFound, deleted::purge_branch(scope, name, Format::of(*json)))?.is_some()
+            {
+                return Ok(ExitCode::SUCCESS);
+            }
             let reach = if *keep_children { Reach::KeepChildren } else { Reach::of(*recursive) };
-            let delete = || delete(scope, name, reach);
-            let names = match if_exists {
-                true => unless(Code::NotFound, after_deletion(scope, name, delete))?.unwrap_or_default(),
-                false => delete()?,
+            let delete = || delete(scope, name, reach, purge.then_some("true"));
+            let done = match if_exists {
+                true => unless(Code::NotFound, after_deletion(scope, name, delete))?,
+                false => Some(delete()?),
             };
-            output::deleted(Format::of(*json), &names, || {
+            let names = BTreeSet::from_iter(done.iter().flat_map(|(branches, _)| branches).map(|branch| &branch.name));
+            deleted::confirm(Format::of(*json), &names, done.as_ref().map(|(_, answer)| answer), || {
                 let (project, names) = (quoted(&scope.project.name), names.iter().map(|name| quoted(name)).collect::<Vec<_>>());
-                match names.is_empty() {
-                    true => format!("project {project} has no branch {}", quoted(name)),
-                    false => format!("deleted from project {project}, with all endpoints: {}", names.join(", ")),
-                }
+                let Some((branches, answer)) = &done else { return format!("project {project} has no branch {}", quoted(name)) };
+                let (undelete, until) = (scope.command("branch undelete"), local_time(answer.purge_at.as_deref()));
+                let kept = branches.iter().filter(|branch| answer.kept_ids.contains(&branch.id));
+                let kept = kept.map(|it| format!("\n`{undelete} {}` brings {} back until {until}", it.id, quoted(&it.name)));
+                format!("deleted from project {project}, with all endpoints: {}{}", names.join(", "), kept.collect::<String>())
             })?;
         }
+        Command::Undelete { name, new_name, json } => deleted::undelete_branch(scope, name, new_name.clone(), Format::of(*json))?,
+        Command::Purge { name, json } => deleted::purge_branch(scope, name, Format::of(*json))?,
         Command::Rename { old, new, json } => {
             let old = scope.branch(old)?;
             let branch = change_branch(scope, &old, &BranchChange { name: Some(new.clone()), ..BranchChange::default() })?;
@@ -159,11 +170,11 @@ fn change_branch(scope: &Scope<'_>, branch: &Branch, change: &BranchChange) -> R
     Ok(scope.client().patch::<BranchChanged>(&scope.branch_path(branch, ""), change)?.branch)
 }
 
-/// Returns the names of the deleted branches.
-fn delete(scope: &Scope<'_>, name: &str, reach: Reach) -> Result<BTreeSet<String>> {
+/// Returns the deleted branches, and the server's answer.
+fn delete(scope: &Scope<'_>, name: &str, reach: Reach, purge: Option<&str>) -> Result<(Vec<Branch>, Deleted)> {
     let mut doomed = vec![scope.branch(name)?];
     let flag = |wanted| (reach == wanted).then_some("true");
-    let parameters = [("recursive", flag(Reach::Recursive)), ("keep_children", flag(Reach::KeepChildren))];
+    let parameters = [("recursive", flag(Reach::Recursive)), ("keep_children", flag(Reach::KeepChildren)), ("purge", purge)];
     let path = with_query(&scope.branch_path(&doomed[0], ""), parameters);
     if reach == Reach::Recursive {
         // The list has the oldest first, so parents come before their children.
@@ -173,11 +184,11 @@ fn delete(scope: &Scope<'_>, name: &str, reach: Reach) -> Result<BTreeSet<String
             }
         }
     }
-    scope.client().delete(&path)?;
+    let answer = scope.client().delete(&path)?;
     if doomed.iter().any(|branch| scope.is_checked_out(branch)) {
         progress::line("the checked-out branch is gone, so .env is out of date: run `ironpage checkout BRANCH`");
     }
-    Ok(doomed.into_iter().map(|branch| branch.name).collect())
+    Ok((doomed, answer))
 }
 
 fn restore(scope: &Scope<'_>, name: &str, at: At, confirm: Option<String>, format: Format) -> Result<()> {

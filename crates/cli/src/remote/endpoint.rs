@@ -43,7 +43,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<()> {
             let Endpoint { id, branch, settings, .. } = &changed.endpoint;
             output::line(&format!("endpoint {id} of branch '{}':\n{}", printable(branch), settings::in_words(settings)))
         }
-        Command::Delete { name } => Ok(scope.client().delete(&path(scope, &find(scope, name)?, ""))?),
+        Command::Delete { name } => Ok(scope.client().delete(&path(scope, &find(scope, name)?, "")).map(drop)?),
         Command::List { json } => {
             let endpoints = all(scope)?;
             output::answer(Format::of(*json), &endpoints, || in_table(&endpoints))

@@ -9,6 +9,7 @@ mod branch_list;
 mod catalog;
 mod checkout;
 mod connect;
+mod deleted;
 mod diff;
 mod endpoint;
 mod endpoint_name;

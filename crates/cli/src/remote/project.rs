@@ -2,14 +2,15 @@
 
 use super::connect::Connection;
 use super::target::{Scope, Target};
-use super::{project_members, settings};
+use super::{deleted, project_members, settings};
 use crate::arguments::project::{Command, Create, Set};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless};
 use crate::output::text::{local_time, quoted, table, with_fields, word, yes_no};
 use crate::output::{self, Format};
 use ironpage_cluster::time;
-use ironpage_control_api::{NewProject, Project, ProjectChange, ProjectChanged, ProjectCreated, ProjectState};
+use ironpage_control_api::{Code, NewProject, Project, ProjectChange, ProjectChanged, ProjectCreated, ProjectState};
 use ironpage_control_client::login::variable;
+use ironpage_control_client::with_query;
 use ironpage_endpoint::escape::printable;
 use ironpage_layout::Major;
 use serde_json::{Value, json};
@@ -17,7 +18,8 @@ use serde_json::{Value, json};
 pub fn run(target: &Target, subcommand: &Command) -> Result<()> {
     match subcommand {
         Command::Create(request) => create(target, request),
-        Command::List { json } => {
+        Command::List { deleted: true, json } => deleted::list_projects(target, Format::of(*json)),
+        Command::List { json, .. } => {
             let projects = target.projects()?;
             output::answer(Format::of(*json), &projects.iter().map(as_json).collect::<Vec<_>>(), || in_table(&projects))
         }
@@ -25,7 +27,15 @@ pub fn run(target: &Target, subcommand: &Command) -> Result<()> {
         Command::Members { json } => project_members::list(&target.scope(None)?, Format::of(*json)),
         Command::Grant { email, role, json } => project_members::set(&target.scope(None)?, email, Some(*role), Format::of(*json)),
         Command::Revoke { email, json } => project_members::set(&target.scope(None)?, email, None, Format::of(*json)),
-        Command::Delete { name, recursive, json } => {
+        Command::Undelete { name, new_name, json } => {
+            deleted::undelete_project(target, name, new_name.clone(), Format::of(*json))
+        }
+        Command::Purge { name, json } => deleted::purge_project(target, name, Format::of(*json)),
+        Command::UndeletePeriod { period, json } => deleted::period(target, *period, Format::of(*json)),
+        Command::Delete { name, recursive, purge, json } => {
+            if *purge && unless(Code::NotFound, target.scope(Some(name)))?.is_none() {
+                return deleted::purge_project(target, name, Format::of(*json));
+            }
             let scope = target.scope(Some(name))?;
             let name = printable(&scope.project.name);
             if !recursive {
@@ -34,8 +44,17 @@ pub fn run(target: &Target, subcommand: &Command) -> Result<()> {
                 let way = "`--recursive` deletes them too, with all that is in them";
                 return Err(Error::Refused(format!("project '{name}' has branches: {names}. {way}")));
             }
-            target.client.delete(&path(&scope.project))?;
-            output::deleted(Format::of(*json), &scope.project.name, || format!("project '{name}' is gone, with all its branches"))
+            let answer = target.client.delete(&with_query(&path(&scope.project), [("purge", purge.then_some("true"))]))?;
+            deleted::confirm(Format::of(*json), &scope.project.name, Some(&answer), || match answer.purge_at.as_deref() {
+                None => format!("project '{name}' is gone, with all its branches"),
+                until => format!(
+                    "project '{name}' is deleted, with all its branches\n\
+                     `ironpage project undelete {id}` brings it back until {}\n\
+                     `ironpage project purge {id}` frees its storage now, and cannot be undone",
+                    local_time(until),
+                    id = scope.project.id
+                ),
+            })
         }
     }
 }

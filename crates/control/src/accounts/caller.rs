@@ -2,6 +2,7 @@
 
 use super::{DEFAULT_ORGANISATION, secrets, users};
 use crate::app::App;
+use crate::deleted;
 use crate::error::{Error, Result, quoted};
 use crate::store::{Session, rows};
 use ironpage_agent_wire::service::KEY_HASH;
@@ -114,9 +115,7 @@ impl Caller {
         let query = "SELECT * FROM project_states WHERE id = $1 OR name = $1 ORDER BY sequence";
         let mut seen: Vec<rows::Project> = db.all(query, &[&id_or_name]).await?;
         seen.retain(|project| self.role_at(&project.organisation_id, &project.id).is_some());
-        let is_meant =
-            |project: &rows::Project| project.id == id_or_name || self.memberships.contains_key(&project.organisation_id);
-        let (mut meant, others): (Vec<_>, Vec<_>) = seen.into_iter().partition(is_meant);
+        let (mut meant, others): (Vec<_>, Vec<_>) = seen.into_iter().partition(|project| self.means(project, id_or_name));
         let listed = |projects: &[rows::Project]| {
             let each = projects.iter().take(10).map(|project| format!("{} in {}", project.id, quoted(&project.organisation)));
             each.collect::<Vec<_>>().join(", ")
@@ -124,7 +123,10 @@ impl Caller {
         let name = quoted(id_or_name);
         match meant.len() {
             1 => Ok(meant.remove(0)),
-            0 if others.is_empty() => Err(Error::not_found(format!("there is no project {name}"))),
+            0 if others.is_empty() => {
+                let hint = deleted::hint(self.deleted_projects(db, id_or_name).await?.pop().and_then(|it| it.purge_at));
+                Err(Error::not_found(format!("there is no project {name}{hint}")))
+            }
             0 => Err(Error::not_found(format!(
                 "your organisation has no project {name}. For that of another, use its id: {}",
                 listed(&others)
@@ -134,6 +136,20 @@ impl Caller {
                 listed(&meant)
             ))),
         }
+    }
+
+    pub async fn deleted_project(&self, db: &Session, id_or_name: &str) -> Result<rows::Project> {
+        deleted::only(self.deleted_projects(db, id_or_name).await?, "project", id_or_name, |it| (&it.id, &it.deleted_at))
+    }
+
+    async fn deleted_projects(&self, db: &Session, id_or_name: &str) -> Result<Vec<rows::Project>> {
+        let mut all = db.deleted_projects(id_or_name).await?;
+        all.retain(|project| self.role_at(&project.organisation_id, &project.id).is_some() && self.means(project, id_or_name));
+        Ok(all)
+    }
+
+    fn means(&self, project: &rows::Project, id_or_name: &str) -> bool {
+        project.id == id_or_name || self.memberships.contains_key(&project.organisation_id)
     }
 }
 

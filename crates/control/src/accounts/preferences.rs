@@ -8,6 +8,7 @@ use ironpage_control_api::Provider;
 use serde::{Deserialize, Serialize};
 
 const REQUESTS_PER_MINUTE: u32 = 1200;
+const UNDELETE_SECONDS: u32 = 7 * 86_400;
 /// Postgres lets every owner of a database create the extensions that it marks as trusted, so they need no entry. These are left
 /// out: those that use files (adminpack, file_fdw, xml2, pg_prewarm, pg_walinspect, postgis_raster), those that read or change
 /// any page (pageinspect, pg_surgery, pg_visibility, amcheck), and those that build SQL from unquoted input (refint). auto_explain
@@ -48,6 +49,7 @@ pub struct Preferences {
     pub sealed_client_secret: Option<Sealed>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_extensions: Option<Vec<String>>,
+    pub undelete_seconds: Option<u32>,
 }
 
 impl Preferences {
@@ -73,6 +75,10 @@ impl Preferences {
 
     pub fn requests_per_minute(&self) -> u32 {
         self.requests_per_minute.unwrap_or(REQUESTS_PER_MINUTE)
+    }
+
+    pub fn undelete_seconds(&self) -> u32 {
+        self.undelete_seconds.unwrap_or(UNDELETE_SECONDS)
     }
 
     pub fn allowed_extensions(&self) -> Vec<String> {

@@ -5,12 +5,13 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Borrow;
 
 /// The API's advice names its fields, and a page has other controls.
-const ADVICE: [(&str, &str); 9] = [
+const ADVICE: [(&str, &str); 10] = [
     ("run `ironpage prices set FILE`", "add one under Server, Prices"),
     ("Set protected to false first", "An admin can turn the protection off in its settings"),
     ("Set protected to false, or expires_at to null", "Turn one of them off"),
     ("recursive=true deletes them too, and keep_children=true keeps them", "Choose what happens to them"),
     ("\"recursive\": true deletes them too", "Tick the box to delete them too"),
+    (" in \"name\"", ""),
     ("default_branch", "default branch"),
     ("change the role with reset_password", "reset it under Roles and databases"),
     ("with `ironpage role reset-password`", "under Roles and databases"),

@@ -36,12 +36,13 @@ pub fn need(action: &str) -> Option<Need> {
         "get_sign_in_ways" | "sign_in" | "inspect_link" | "sign_up" | "begin_attempt" | "sign_in_with_provider" => Need::Proof,
         "get_metrics" => Need::Monitor,
         "get_server" | "get_me" | "list_organisations" | "list_projects" | "list_operations" | "find_outages" => Need::Caller,
+        "list_deleted_projects" => Need::Caller,
         "update_me" | "sign_out" | "accept_invitation" | "connect_provider" => Need::Person,
 
         "get_organisation" | "list_members" | "get_operation" => Need::Role(Viewer),
         // Members manage their own keys, and can leave. The handlers ask for more where others are concerned.
         "list_keys" | "create_key" | "delete_key" | "remove_member" => Need::Role(Viewer),
-        "get_project" | "list_branches" | "get_branch" | "get_moment" => Need::Role(Viewer),
+        "get_project" | "list_branches" | "get_branch" | "get_moment" | "list_deleted_branches" => Need::Role(Viewer),
         "list_endpoints" | "list_branch_endpoints" | "get_endpoint" | "get_endpoint_metrics" => Need::Role(Viewer),
         "list_roles" | "get_role" | "list_databases" | "get_database" => Need::Role(Viewer),
 
@@ -52,6 +53,7 @@ pub fn need(action: &str) -> Option<Need> {
         "get_postgres_settings" | "update_postgres_settings" => Need::Branch,
 
         "update_project" | "delete_project" | "update_member" | "list_audit" => Need::Role(Admin),
+        "undelete_project" | "purge_project" | "undelete_branch" | "purge_branch" => Need::Role(Admin),
         "list_invitations" | "create_invitation" | "delete_invitation" => Need::Role(Admin),
         "list_project_members" | "set_project_role" | "remove_project_role" => Need::Members,
         "rename_organisation" | "delete_organisation" => Need::Role(Owner),
@@ -126,6 +128,9 @@ pub async fn check(
         (Some(earlier), ..) => of_operation(db, caller, earlier, scope).await?,
         (_, Some(id), _) => of_operation(db, caller, &db.operation(id).await?, scope).await?,
         (.., Some(project)) => of_project(db, caller, &caller.project(db, project).await?, input, scope).await?,
+        _ if let Some(project) = input.path.get("deleted_project") => {
+            of_project(db, caller, &caller.deleted_project(db, project).await?, input, scope).await?;
+        }
         _ => of_organisation(db, caller, input, scope).await?,
     }
     scope.require(role, "do this")?;
@@ -171,6 +176,7 @@ async fn of_project(db: &Session, caller: &Caller, project: &rows::Project, inpu
     scope.branch = match (input.path.get("branch"), input.path.get("endpoint")) {
         (Some(branch), _) => Some(db.branch(project, branch).await?),
         (_, Some(endpoint)) => Some(db.branch_by_id(&db.endpoint(project, endpoint).await?.branch_id).await?),
+        _ if let Some(branch) = input.path.get("deleted_branch") => Some(db.deleted_branch(&project.id, branch).await?),
         _ => None,
     };
     Ok(())

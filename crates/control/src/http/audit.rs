@@ -37,7 +37,8 @@ impl Entry {
         let (id, caller, scope) = (names::new_id("au")?, &call.caller, &call.scope);
         let (actor_id, actor) = (!caller.id.is_empty()).then_some((&caller.id, &caller.name)).unzip();
         let (project_id, project) = scope.project.clone().unzip();
-        let others = call.input.path.iter().filter(|(name, _)| !["organisation", "project", "branch"].contains(&name.as_str()));
+        let in_scope = ["organisation", "project", "branch", "deleted_project", "deleted_branch"];
+        let others = call.input.path.iter().filter(|(name, _)| !in_scope.contains(&name.as_str()));
         let branch = scope.branch.iter().map(|branch| format!("branch {}", branch.name));
         let target =
             branch.chain(others.map(|(kind, name)| format!("{kind} {}", shortened(name)))).collect::<Vec<_>>().join(", ");

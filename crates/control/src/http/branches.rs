@@ -8,7 +8,7 @@ use crate::operation::{Plan, Step};
 use crate::passwords::{self, Replace};
 use crate::store::{Session, rows};
 use crate::usage::quota;
-use crate::{imports, names, storage, values};
+use crate::{deleted, imports, names, storage, values};
 use axum::Json;
 use ironpage_control_api::*;
 use std::time::Duration;
@@ -155,8 +155,8 @@ pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
                 "branch {name} is the default, so it cannot expire. Choose another default first"
             )));
         }
-        let statement =
-            "UPDATE branches SET name = coalesce($2, name), protected = $3, expires_at = $4::text::timestamptz WHERE id = $1";
+        let statement = "UPDATE branches SET name = coalesce($2, name), protected = $3, expires_at = $4::text::timestamptz, \
+            unprotected_at = CASE WHEN protected AND NOT $3 THEN now() ELSE unprotected_at END WHERE id = $1";
         // The backups that expire together with the branch follow its change, and so do theirs.
         let of_backups = "WITH RECURSIVE together AS (SELECT id, expires_at FROM branches WHERE id = $1 UNION \
                 SELECT b.id, b.expires_at FROM branches b JOIN together t ON (b.backup_of, b.expires_at) = (t.id, t.expires_at)) \
@@ -173,11 +173,12 @@ pub async fn update_branch(call: Call) -> Changed<BranchChanged> {
 /// Delete a branch
 ///
 /// Deletes its endpoints too, and with `recursive` its children and backups. Refused for a protected branch and for the default branch.
+/// Branches that have ever been protected can be undeleted until `purge_at`. All others are deleted for good.
 #[utoipa::path(delete, path = "/v1/projects/{project}/branches/{branch}", tag = "branches", params(BranchDeletion),
     responses((status = 200, description = "The branch is deleted.", body = Deleted)))]
 pub async fn delete_branch(call: Call) -> Changed<Deleted> {
     let prepare = async {
-        let BranchDeletion { recursive, keep_children } = call.query()?;
+        let BranchDeletion { recursive, keep_children, purge } = call.query()?;
         if (recursive, keep_children) == (Some(true), Some(true)) {
             return Err(Error::invalid("give either recursive or keep_children, not both"));
         }
@@ -185,6 +186,7 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
         check_can_go(&branch)?;
         imports::check_not_following(&call.app, &branch).await?;
         let mut ids = vec![branch.id.clone()];
+        let mut kept = Vec::from_iter(branch.is_kept_when_deleted().then(|| branch.id.clone()));
         if keep_children != Some(true) {
             let all = db.branches(&project.id).await?;
             let below = descendants(&all, &ids, if recursive == Some(true) { Backups::Go } else { Backups::Stay });
@@ -197,11 +199,17 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
             }
             check_all_can_go(&call, &db, &below).await?;
             ids.extend(below.iter().map(|branch| branch.id.clone()));
+            kept.extend(below.iter().filter(|branch| branch.is_kept_when_deleted()).map(|branch| branch.id.clone()));
         }
-        Ok((db, Plan { branch_id: Some(branch.id), ..Plan::deletion(OperationKind::DeleteBranch, &project.id, ids) }))
+        let mut purge_at = deleted::purge_time(&call.app).filter(|_| !kept.is_empty());
+        if purge_at.take_if(|_| purge == Some(true)).is_some() {
+            call.scope.require(MemberRole::Admin, "purge a branch that has been protected")?;
+        }
+        let plan = Plan::deletion(OperationKind::DeleteBranch, &project.id, ids).keeping(kept, purge_at);
+        Ok((db, Plan { branch_id: Some(branch.id), ..plan }))
     };
     let (status, operation) = call.change(prepare).await?;
-    Ok((status, Json(Deleted { operation: operation.shown() })))
+    Ok((status, Json(operation.shown_as_deletion())))
 }
 
 /// Whether the backups of a branch count among its descendants.

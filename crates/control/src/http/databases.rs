@@ -104,7 +104,7 @@ pub async fn delete_database(call: Call) -> Changed<Deleted> {
         Ok((db, Plan::on_branch(OperationKind::DeleteDatabase, &branch, vec![Step::DropDatabase { name: name.into() }])))
     };
     let (status, operation) = call.change(prepare).await?;
-    Ok((status, Json(Deleted { operation: operation.shown() })))
+    Ok((status, Json(operation.shown_as_deletion())))
 }
 
 async fn check_free(call: &Call, name: &str) -> Result<()> {

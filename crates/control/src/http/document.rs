@@ -26,6 +26,8 @@ const PATH_PARAMETERS: &[(&str, &str, &str)] = &[
     ("key", "The id of a key.", "ky-h2n6p9d3rw"),
     ("project", "The id or name of a project.", "shop"),
     ("branch", "The id or name of a branch.", "main"),
+    ("deleted_project", "The id or last name of a deleted project.", "shop"),
+    ("deleted_branch", "The id or last name of a deleted branch.", "staging"),
     ("endpoint", "The id of an endpoint.", "ep-9d2hx7k4wn"),
     ("role", "The name of a role.", "app"),
     ("database", "The name of a database.", "app"),
@@ -51,7 +53,8 @@ pub fn route(path: &str, method: &Method) -> &'static Value {
 /// Whether the route is answered with an operation.
 pub fn has_operation(path: &str, method: &str) -> bool {
     let is_safe = ["get", "head"].iter().any(|safe| method.eq_ignore_ascii_case(safe));
-    !is_safe && path.starts_with("/v1/projects") && !["/sql", "/quotas", "/members/{user}"].iter().any(|end| path.ends_with(end))
+    let is_of_project = ["/v1/projects", "/v1/deleted-projects"].iter().any(|start| path.starts_with(start));
+    !is_safe && is_of_project && !["/sql", "/quotas", "/members/{user}"].iter().any(|end| path.ends_with(end))
 }
 
 fn build() -> Value {

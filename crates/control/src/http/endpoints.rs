@@ -37,7 +37,7 @@ pub async fn list_branch_endpoints(call: Call) -> Result<Json<Endpoints>> {
 
 async fn list(call: &Call, project_id: &str, branch_id: Option<&str>) -> Result<Json<Endpoints>> {
     let query = &format!(
-        "{} WHERE project_id = $1 AND ($2::text IS NULL OR branch_id = $2) AND sequence > $3 \
+        "{} WHERE project_id = $1 AND ($2::text IS NULL OR branch_id = $2) AND purge_at IS NULL AND sequence > $3 \
         ORDER BY sequence LIMIT $4",
         rows::ENDPOINTS
     );
@@ -165,7 +165,7 @@ pub async fn delete_endpoint(call: Call) -> Changed<Deleted> {
         Ok((db, Plan { branch_id: plan.branch_id, endpoint_id: plan.endpoint_id, ..deletion }))
     };
     let (status, operation) = call.change(prepare).await?;
-    Ok((status, Json(Deleted { operation: operation.shown() })))
+    Ok((status, Json(operation.shown_as_deletion())))
 }
 
 /// Start an endpoint

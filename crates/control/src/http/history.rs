@@ -7,7 +7,7 @@ use crate::error::{Error, Result, found, quoted};
 use crate::operation::{Plan, Step};
 use crate::passwords::Replace;
 use crate::store::{Session, rows};
-use crate::{imports, names, storage, values};
+use crate::{backups, imports, names, storage, values};
 use axum::Json;
 use ironpage_control_api::*;
 
@@ -90,7 +90,7 @@ async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
     }
     let (db, project, branch) = call.lock_branch().await?;
     check_confirmed(&branch, confirm.as_deref())?;
-    let backup_name = backup_name.unwrap_or(free_backup_name(&db.branches(&project.id).await?, &branch.name));
+    let backup_name = backup_name.unwrap_or(backups::free_name(&db.branches(&project.id).await?, &branch.name));
     branches::check_name(&db, &project, &backup_name).await?;
     let backup_id = names::new_id("br")?;
     db.change(
@@ -125,17 +125,6 @@ fn check_confirmed(branch: &rows::Branch, confirm: Option<&str>) -> Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// `NAME-before-20261122T110000`, with a number if that is taken.
-fn free_backup_name(all: &[rows::Branch], name: &str) -> String {
-    let time = ironpage_telemetry::log::utc_compact(std::time::SystemTime::now());
-    let numbers = std::iter::once(String::new()).chain((2..).map(|number| format!("-{number}")));
-    let mut candidates = numbers.map(|number| {
-        let tail = format!("-before-{time}{number}");
-        name.chars().take(names::NAME_CHARACTERS_MAX - tail.len()).collect::<String>() + &tail
-    });
-    candidates.find(|candidate| all.iter().all(|branch| branch.name != *candidate)).unwrap_or_default()
 }
 
 /// Find the LSN of a time, or the time of an LSN

@@ -79,7 +79,8 @@ pub async fn create_key(call: Call) -> Changed<KeyCreated> {
     if role == MemberRole::Owner {
         return Err(Error::invalid("no key can be an owner. Give it the role admin"));
     }
-    let query = "SELECT count(*) FROM keys WHERE organisation_id = $1 AND user_id IS NOT DISTINCT FROM $2";
+    let query = "SELECT count(*) FROM keys WHERE organisation_id = $1 AND user_id IS NOT DISTINCT FROM $2 \
+        AND NOT EXISTS (SELECT FROM projects p WHERE p.id = keys.project_id AND p.deleted_at IS NOT NULL)";
     if db.column::<i64>(query, &[&organisation_id, &user_id]).await?.pop() >= Some(KEYS_MAX) {
         return Err(Error::conflict(format!("there are {KEYS_MAX} such keys already. Delete some first")));
     }
@@ -127,7 +128,7 @@ async fn find(call: &Call, db: &Session, id: &str) -> Result<Row> {
 }
 
 async fn find_project(db: &Session, organisation_id: &str, named: &str) -> Result<rows::Project> {
-    let query = "SELECT id FROM projects WHERE organisation_id = $1 AND $2 IN (id, name) FOR KEY SHARE";
+    let query = "SELECT id FROM projects WHERE organisation_id = $1 AND $2 IN (id, name) AND deleted_at IS NULL FOR KEY SHARE";
     let id = db.column::<String>(query, &[&organisation_id, &named]).await?.pop();
     db.project(&id.ok_or_else(|| Error::not_found(format!("the organisation has no project {}", quoted(named))))?).await
 }

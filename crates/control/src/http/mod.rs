@@ -10,6 +10,7 @@ mod validation;
 mod branches;
 mod connection;
 mod databases;
+mod deleted;
 mod endpoints;
 mod history;
 mod imports;
@@ -73,6 +74,12 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(branches::get_branch))
         .routes(routes!(branches::update_branch))
         .routes(routes!(branches::delete_branch))
+        .routes(routes!(deleted::list_deleted_projects))
+        .routes(routes!(deleted::undelete_project))
+        .routes(routes!(deleted::purge_project))
+        .routes(routes!(deleted::list_deleted_branches))
+        .routes(routes!(deleted::undelete_branch))
+        .routes(routes!(deleted::purge_branch))
         .routes(routes!(history::reset_branch))
         .routes(routes!(history::restore_branch))
         .routes(routes!(history::get_moment))

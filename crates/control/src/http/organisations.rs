@@ -8,6 +8,11 @@ use crate::names;
 use crate::store::{Session, rows};
 use axum::Json;
 use ironpage_control_api::*;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a deletion waits for the purge of the organisation's deleted projects.
+const PURGE_TIME: Duration = Duration::from_secs(60);
 
 /// List organisations
 ///
@@ -63,7 +68,7 @@ pub async fn rename_organisation(call: Call) -> Result<Json<Organisation>> {
 /// Delete an organisation
 ///
 /// Its keys and invitations end, and its members keep their accounts. Refused while it has projects. If it ever had one, this needs
-/// an administrator, because its usage and statements go too.
+/// an administrator, because its usage and statements go too, and its deleted projects are purged.
 #[utoipa::path(delete, path = "/v1/organisations/{organisation}", tag = "organisations",
     responses((status = 200, description = "The organisation is deleted.", body = Done)))]
 pub async fn delete_organisation(call: Call) -> Result<Json<Done>> {
@@ -71,6 +76,28 @@ pub async fn delete_organisation(call: Call) -> Result<Json<Done>> {
     if id == DEFAULT_ORGANISATION {
         return Err(Error::conflict(format!("{name} is the server's default organisation, which cannot be deleted")));
     }
+    let mut db = lock_deletable(&call).await?;
+    let left = "SELECT id FROM projects WHERE organisation_id = $1 AND deleted_at IS NOT NULL";
+    if db.change(&format!("UPDATE projects SET purge_at = least(purge_at, now()) WHERE id IN ({left})"), &[&id]).await? > 0 {
+        db.commit().await?;
+        let deadline = Instant::now() + PURGE_TIME;
+        while Instant::now() < deadline && !call.app.db().await?.column::<String>(left, &[&id]).await?.is_empty() {
+            sleep(Duration::from_millis(250)).await;
+        }
+        db = lock_deletable(&call).await?;
+        if !db.column::<String>(left, &[&id]).await?.is_empty() {
+            return Err(Error::unavailable(format!("the deleted projects of {name} are still being purged. Try again")));
+        }
+    }
+    db.change("DELETE FROM organisations WHERE id = $1", &[&id]).await?;
+    db.commit().await?;
+    call.remarks().target = Some(format!("organisation {}", call.organisation()?.name));
+    Ok(Json(Done {}))
+}
+
+/// Begins the transaction of a deletion, or refuses that.
+async fn lock_deletable(call: &Call) -> Result<Session> {
+    let (id, name) = (call.named("organisation"), quoted(&call.organisation()?.name));
     let db = call.lock_accounts().await?;
     if call.app.preferences.borrow().provider.iter().flat_map(|provider| &provider.join).any(|join| join.organisation == id) {
         return Err(Error::conflict(format!(
@@ -79,7 +106,7 @@ pub async fn delete_organisation(call: Call) -> Result<Json<Done>> {
     }
     db.column::<String>("SELECT id FROM organisations WHERE id = $1 FOR UPDATE", &[&id]).await?;
     let projects: Vec<String> =
-        db.column("SELECT name FROM projects WHERE organisation_id = $1 ORDER BY sequence", &[&id]).await?;
+        db.column("SELECT name FROM project_states WHERE organisation_id = $1 ORDER BY sequence", &[&id]).await?;
     if !projects.is_empty() {
         return Err(Error::conflict(format!("{name} has projects: {}. Delete them first", branches::listed(projects.iter()))));
     }
@@ -90,10 +117,7 @@ pub async fn delete_organisation(call: Call) -> Result<Json<Done>> {
         );
         return Err(Error::new(Code::Forbidden, why));
     }
-    db.change("DELETE FROM organisations WHERE id = $1", &[&id]).await?;
-    db.commit().await?;
-    call.remarks().target = Some(format!("organisation {}", call.organisation()?.name));
-    Ok(Json(Done {}))
+    Ok(db)
 }
 
 async fn check_name(db: &Session, id: &str, name: &str) -> Result<()> {

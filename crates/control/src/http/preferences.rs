@@ -29,8 +29,15 @@ pub async fn get_settings(call: Call) -> Result<Json<ServerSettings>> {
 #[utoipa::path(patch, path = "/v1/settings", tag = "server", request_body = ServerSettingsChange,
     responses((status = 200, description = "The settings apply.", body = ServerSettings)))]
 pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
-    let ServerSettingsChange { url, requests_per_minute, provider, allowed_extensions, allow_extensions, deny_extensions } =
-        call.body()?;
+    let ServerSettingsChange {
+        url,
+        requests_per_minute,
+        provider,
+        allowed_extensions,
+        allow_extensions,
+        deny_extensions,
+        undelete_seconds,
+    } = call.body()?;
     let allowed_extensions = allowed_extensions.map(|names| names.map(extension_names).transpose()).transpose()?;
     let url = url.map(|url| url.as_deref().map(origin).transpose()).transpose()?;
     if let Some(Some(provider)) = &provider {
@@ -46,11 +53,18 @@ pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
             None => (old.provider, old.sealed_client_secret),
         };
         let requests_per_minute = requests_per_minute.or(old.requests_per_minute);
+        let undelete_seconds = undelete_seconds.or(old.undelete_seconds);
         let is_list_edited = !allow_extensions.is_empty() || !deny_extensions.is_empty();
         let concerns_endpoints = allowed_extensions.is_some() || is_list_edited;
         let allowed_extensions = allowed_extensions.unwrap_or(old.allowed_extensions);
-        let mut new =
-            Preferences { url: url.unwrap_or(old.url), requests_per_minute, provider, sealed_client_secret, allowed_extensions };
+        let mut new = Preferences {
+            url: url.unwrap_or(old.url),
+            requests_per_minute,
+            provider,
+            sealed_client_secret,
+            allowed_extensions,
+            undelete_seconds,
+        };
         new.seal_client_secret(&Keys::read(&call.app.dir))?;
         if is_list_edited {
             let mut names = [new.allowed_extensions(), allow_extensions].concat();
@@ -123,6 +137,7 @@ fn shown(app: &App) -> ServerSettings {
         redirect_uri: app.redirect_uri(),
         requests_per_minute: preferences.requests_per_minute(),
         allowed_extensions: preferences.allowed_extensions(),
+        undelete_seconds: preferences.undelete_seconds(),
         provider: preferences.provider.map(|provider| Provider { client_secret: None, ..provider }),
     }
 }

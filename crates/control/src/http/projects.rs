@@ -6,7 +6,7 @@ use crate::error::{Error, Result, quoted};
 use crate::operation::{Plan, Step};
 use crate::store::{Session, rows};
 use crate::usage::quota;
-use crate::{imports, names, passwords, settings, storage};
+use crate::{deleted, imports, names, passwords, settings, storage};
 use axum::Json;
 use ironpage_control_api::*;
 use ironpage_layout::Major;
@@ -20,18 +20,26 @@ const NAMES_LOCK: i64 = 0x6972_6f6e_6e61_6d65;
 #[utoipa::path(get, path = "/v1/projects", tag = "projects", params(ProjectFilter, Paging),
     responses((status = 200, description = "A page of projects.", body = Projects)))]
 pub async fn list_projects(call: Call) -> Result<Json<Projects>> {
+    let (rows, next_cursor) = page_of(&call, "SELECT * FROM project_states").await?;
+    Ok(Json(Projects { projects: rows.into_iter().map(|row| shown(&call, row)).collect(), next_cursor }))
+}
+
+/// The page that the request asks for, of those projects of the query `all` that the caller can see, and the next cursor.
+pub async fn page_of(call: &Call, all: &str) -> Result<(Vec<rows::Project>, Option<String>)> {
     let (page, db, caller) = (call.page()?, call.app.db().await?, &call.caller);
     let chosen = match call.query::<ProjectFilter>()?.organisation {
         Some(named) => Some(caller.organisation(&db, &named).await?.id),
         None => None,
     };
     let organisations = chosen.as_ref().map(|id| vec![id]).or(caller.organisation_ids());
-    let query = "SELECT * FROM project_states WHERE ($1::text[] IS NULL OR organisation_id = ANY ($1)) AND ($2::text IS NULL OR id = $2) \
-        AND sequence > $3 ORDER BY sequence LIMIT $4";
+    let query = &format!(
+        "SELECT * FROM ({all}) p WHERE ($1::text[] IS NULL OR organisation_id = ANY ($1)) AND ($2::text IS NULL OR id = $2) \
+        AND sequence > $3 ORDER BY sequence LIMIT $4"
+    );
     let mut rows: Vec<rows::Project> =
         db.all(query, &[&organisations, &caller.project_id, &page.after_number()?.unwrap_or(0), &page.rows()]).await?;
     let next_cursor = page.cut(&mut rows, |row| row.sequence);
-    Ok(Json(Projects { projects: rows.into_iter().map(|row| shown(&call, row)).collect(), next_cursor }))
+    Ok((rows, next_cursor))
 }
 
 /// Create a project
@@ -148,6 +156,7 @@ pub async fn update_project(call: Call) -> Changed<ProjectChanged> {
             serde_json::to_value(call.changed_settings(&project.endpoint_defaults, change.endpoint_defaults.as_ref())?)?;
         db.change(
             "UPDATE projects SET name = coalesce($2, name), protected = coalesce($3, protected), \
+            unprotected_at = CASE WHEN protected AND NOT $3 THEN now() ELSE unprotected_at END, \
             history_seconds = coalesce($4, history_seconds), default_branch_id = $5, endpoint_defaults = $6 WHERE id = $1",
             &[
                 &project.id,
@@ -169,8 +178,9 @@ pub async fn update_project(call: Call) -> Changed<ProjectChanged> {
 
 /// Delete a project
 ///
-/// Deletes all its branches and their history for good. Refused if the project or one of its branches is protected.
-#[utoipa::path(delete, path = "/v1/projects/{project}", tag = "projects",
+/// Its endpoints stop, and its name is free at once. It can be undeleted until `purge_at`. Refused if the project or one of its
+/// branches is protected.
+#[utoipa::path(delete, path = "/v1/projects/{project}", tag = "projects", params(ProjectDeletion),
     responses((status = 200, description = "The project is deleted.", body = Deleted)))]
 pub async fn delete_project(call: Call) -> Changed<Deleted> {
     let prepare = async {
@@ -184,13 +194,15 @@ pub async fn delete_project(call: Call) -> Changed<Deleted> {
             branch.check_unprotected("deleted with its project")?;
             imports::check_not_following(&call.app, &branch).await?;
         }
-        Ok((db, Plan::deletion(OperationKind::DeleteProject, &project.id, vec![project.id.clone()])))
+        let is_kept = call.query::<ProjectDeletion>()?.purge != Some(true) && project.state == ProjectState::Ready;
+        let plan = Plan::deletion(OperationKind::DeleteProject, &project.id, vec![project.id.clone()]);
+        Ok((db, plan.keeping(Vec::from_iter(is_kept.then_some(project.id)), deleted::purge_time(&call.app))))
     };
     let (status, operation) = call.change(prepare).await?;
-    Ok((status, Json(Deleted { operation: operation.shown() })))
+    Ok((status, Json(operation.shown_as_deletion())))
 }
 
-async fn claim_name(db: &Session, organisation_id: &str, name: &str) -> Result<()> {
+pub async fn claim_name(db: &Session, organisation_id: &str, name: &str) -> Result<()> {
     names::check_project(name)?;
     db.script(&format!("SELECT pg_advisory_xact_lock({NAMES_LOCK})")).await?;
     let query = "SELECT id FROM organisations WHERE id = $1 FOR KEY SHARE";

@@ -120,7 +120,7 @@ pub async fn delete_role(call: Call) -> Changed<Deleted> {
         Ok((db, Plan::on_branch(OperationKind::DeleteRole, &branch, vec![Step::DropRole { name: name.into() }])))
     };
     let (status, operation) = call.change(prepare).await?;
-    Ok((status, Json(Deleted { operation: operation.shown() })))
+    Ok((status, Json(operation.shown_as_deletion())))
 }
 
 /// Refuses to delete a role or a database where that is not possible.

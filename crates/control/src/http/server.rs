@@ -41,9 +41,12 @@ const POOL_PINNED: Metric = Metric("pool_pinned_sessions", "Sessions that keep t
 const POOL_PINS: Metric =
     Metric("pool_pinned_sessions_by_reason", "Pinned sessions that have this reason, perhaps among others.");
 const GAUGES: [(Metric, &str); 5] = [
-    (Metric("control_projects", "Projects."), "SELECT count(*) FROM projects"),
-    (Metric("control_branches", "Branches of all projects."), "SELECT count(*) FROM branches"),
-    (Metric("control_endpoints", "Endpoints of all projects."), "SELECT count(*) FROM endpoints"),
+    (Metric("control_projects", "Projects."), "SELECT count(*) FROM project_states"),
+    (Metric("control_branches", "Branches of all projects."), "SELECT count(*) FROM branch_states"),
+    (
+        Metric("control_endpoints", "Endpoints of all projects."),
+        "SELECT count(*) FROM endpoints WHERE branch_id IN (SELECT id FROM branch_states)",
+    ),
     (Metric("control_unfinished_operations", "Operations that wait or run."), "SELECT count(*) FROM unfinished"),
     (
         Metric("control_oldest_operation_seconds", "The age of the oldest unfinished operation."),
@@ -91,8 +94,7 @@ pub async fn get_server(Call { app, .. }: Call) -> Json<Server> {
     responses((status = 200, description = "The result.", body = Outages)))]
 pub async fn find_outages(call: Call) -> Result<Json<Outages>> {
     let (db, caller) = (call.app.db().await?, &call.caller);
-    let visible =
-        "SELECT id FROM projects WHERE ($1::text[] IS NULL OR organisation_id = ANY ($1)) AND ($2::text IS NULL OR id = $2)";
+    let visible = "SELECT id FROM project_states WHERE ($1::text[] IS NULL OR organisation_id = ANY ($1)) AND ($2::text IS NULL OR id = $2)";
     let ids = match call.query::<OutageFilter>()?.project {
         Some(project) => vec![caller.project(&db, &project).await?.id],
         None => db.column(visible, &[&caller.organisation_ids(), &caller.project_id]).await?,

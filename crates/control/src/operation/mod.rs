@@ -11,7 +11,7 @@ use crate::error::{Error, Result, quoted};
 use crate::names;
 use crate::store::Session;
 use crate::values::Time;
-use ironpage_control_api::{Code, Operation, OperationKind, OperationState, Problem};
+use ironpage_control_api::{Code, Deleted, Operation, OperationKind, OperationState, Problem};
 use serde::Deserialize;
 
 /// Per project. Requests beyond this are refused.
@@ -49,7 +49,7 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// Marked as created by [`Step::Open`], and erased if the operation fails before that.
     pub creates: Vec<String>,
-    /// Shown as being deleted, and erased by [`Step::Erase`].
+    /// Shown as being deleted, and erased by [`Step::Erase`], unless a [`Step::Keep`] has them.
     pub deletes: Vec<String>,
     /// The proxy's clients wait at these endpoints until [`Step::Open`].
     pub holds: Vec<String>,
@@ -75,6 +75,15 @@ impl Plan {
 
     pub fn deletion(kind: OperationKind, project_id: &str, ids: Vec<String>) -> Plan {
         Plan { holds: ids.clone(), deletes: ids, ..Plan::new(kind, project_id, vec![Step::Define, Step::Erase]) }
+    }
+
+    /// Makes a deletion keep these of its objects for an undelete, if there is a time for that.
+    pub fn keeping(mut self, ids: Vec<String>, purge_at: Option<String>) -> Plan {
+        if let Some(purge_at) = purge_at.filter(|_| !ids.is_empty()) {
+            self.steps.retain(|step| !matches!(step, Step::Erase) || ids != self.deletes);
+            self.steps.push(Step::Keep { ids, purge_at });
+        }
+        self
     }
 
     /// Writes the operation and commits the transaction, which has locked the project.
@@ -128,6 +137,19 @@ impl Row {
 
     pub fn endpoint_id(&self) -> Result<&str> {
         self.endpoint_id.as_deref().ok_or_else(|| Error::internal(format!("operation {} names no endpoint", self.id)))
+    }
+
+    /// The objects that a deletion keeps for an undelete, and until when.
+    pub fn kept(&self) -> (&[String], Option<&String>) {
+        match self.steps.last() {
+            Some(Step::Keep { ids, purge_at }) => (ids, Some(purge_at)),
+            _ => (&[], None),
+        }
+    }
+
+    pub fn shown_as_deletion(&self) -> Deleted {
+        let (ids, purge_at) = self.kept();
+        Deleted { kept_ids: ids.into(), purge_at: purge_at.cloned(), operation: self.shown() }
     }
 
     /// The steps that remain.

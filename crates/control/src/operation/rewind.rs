@@ -12,6 +12,10 @@ use ironpage_endpoint::api::Reach;
 
 /// Refuses what would fail, before any endpoint is stopped. Returns the present timeline. `at` is `None` for a reset.
 pub async fn prepare(app: &App, operation: &Row, branch: &rows::Branch, at: Option<PointInTime>) -> Result<String> {
+    // The storage still has a parent that is only deleted.
+    if at.is_none() && branch.parent_id.is_none() {
+        return Err(Error::conflict(format!("the parent of branch {} was deleted meanwhile", quoted(&branch.name))));
+    }
     let old = storage::branch(app, branch).await?;
     match at {
         Some(at) => drop(storage::point(app, branch, at).await?),
@@ -78,12 +82,14 @@ async fn check_losses(app: &App, operation: &Row, old: &ironpage_storage_api::Br
     let Some(other) = storage::lost_by_reset(old, &all).into_iter().find(|lost| !operation.deletes.contains(&lost.name)) else {
         return Ok(());
     };
-    let rows = app.db().await?.branches(&operation.project_id).await?;
-    let name = rows.iter().find(|row| row.storage_name == other.name).map_or(&other.name, |row| &row.name);
-    Err(Error::new(
-        Code::HasChildren,
-        format!("branch {} needs the data that the reset would delete. Delete it first", quoted(name)),
-    ))
+    let rows = app.db().await?.stored_branches(&operation.project_id).await?;
+    let row = rows.iter().find(|row| row.storage_name == other.name);
+    let name = quoted(row.map_or(&other.name, |row| &row.name));
+    let message = match row.filter(|row| row.deleted_at.is_some()) {
+        Some(row) => format!("the deleted branch {name} ({}) needs the data that the reset would delete. Purge it first", row.id),
+        None => format!("branch {name} needs the data that the reset would delete. Delete it first"),
+    };
+    Err(Error::new(Code::HasChildren, message))
 }
 
 fn noted(operation: &Row) -> Result<String> {

@@ -32,6 +32,11 @@ pub enum Step {
     OpenImport,
     Erase,
     EraseUnfinished,
+    /// Marks a project or branches as deleted, and closes their endpoints. Always the last step.
+    Keep {
+        ids: Vec<String>,
+        purge_at: String,
+    },
     Wake,
     /// Suspends the held endpoints, or else the operation's endpoint.
     Suspend,
@@ -128,7 +133,7 @@ impl Step {
         match self {
             Step::Redefine => definitions::send(app, operation.endpoint_id()?).await?,
             // A deletion never gives up, and removes its endpoints whether their gates are held or not.
-            Step::Define if matches!(operation.steps.last(), Some(Step::Erase)) => {
+            Step::Define if matches!(operation.steps.last(), Some(Step::Erase | Step::Keep { .. })) => {
                 let _ = definitions::send_below(app, project_id, &operation.holds).await;
             }
             Step::Define => definitions::send_below(app, project_id, &operation.holds).await?,
@@ -137,7 +142,11 @@ impl Step {
                 let waiting = [project_id.clone(), operation.branch_id()?.into()];
                 open(app, operation, &[&operation.creates, &waiting[..]].concat()).await?;
             }
-            Step::Erase => erase::objects(app, project_id, &operation.deletes).await?,
+            Step::Erase => {
+                let ids = operation.deletes.iter().filter(|id| !operation.kept().0.contains(id));
+                erase::objects(app, project_id, &ids.cloned().collect::<Vec<_>>()).await?;
+            }
+            Step::Keep { ids, purge_at } => keep(app, operation, ids, purge_at).await?,
             Step::EraseUnfinished => erase::unfinished(app, operation).await?,
             Step::Wake => {
                 let endpoint = app.db().await?.endpoint_by_id(operation.endpoint_id()?).await?;
@@ -221,6 +230,7 @@ impl Step {
                 | Step::OpenImport
                 | Step::Erase
                 | Step::EraseUnfinished
+                | Step::Keep { .. }
                 | Step::SetHistory
                 | Step::Redefine
                 | Step::AdoptBackup { .. }
@@ -231,7 +241,7 @@ impl Step {
         match self {
             Step::Define | Step::Redefine => "defining endpoints",
             Step::Open | Step::OpenImport => "letting clients in",
-            Step::Erase => "deleting",
+            Step::Erase | Step::Keep { .. } => "deleting",
             Step::EraseUnfinished => "deleting what was created",
             Step::Wake => "starting the endpoint",
             Step::Suspend => "stopping endpoints",
@@ -269,12 +279,27 @@ async fn open(app: &Arc<App>, operation: &Row, created: &[String]) -> Result<()>
     definitions::send_below(app, &operation.project_id, &operation.holds).await
 }
 
+/// The endpoints stop behind held gates, so they get no new clients, and their scheduled jobs go on after an undelete.
+async fn keep(app: &Arc<App>, operation: &Row, ids: &[String], purge_at: &str) -> Result<()> {
+    definitions::send_or_withdraw(app, &operation.project_id, ids).await?;
+    suspend(app, operation).await?;
+    let db = app.db().await?.begin().await?;
+    db.lock_stored_project(&operation.project_id).await?;
+    for table in ["projects", "branches"] {
+        let change = "SET deleted_at = now(), purge_at = $2::text::timestamptz WHERE id = ANY ($1) AND deleted_at IS NULL";
+        db.change(&format!("UPDATE {table} {change}"), &[&ids, &purge_at]).await?;
+    }
+    db.commit().await?;
+    definitions::send_or_withdraw(app, &operation.project_id, ids).await
+}
+
 async fn suspend(app: &App, operation: &Row) -> Result<()> {
     let endpoints = match operation.holds.is_empty() {
         true => vec![app.db().await?.endpoint_by_id(operation.endpoint_id()?).await?],
         false => app.db().await?.endpoints_below(&operation.project_id, &operation.holds).await?,
     };
-    for endpoint in endpoints {
+    // A deleted endpoint is stopped already. Another stop would make the agent forget its scheduled jobs.
+    for endpoint in endpoints.iter().filter(|endpoint| endpoint.purge_at.is_none()) {
         match fault::around("a stop", app.agent.suspend(&definitions::agent_id(&endpoint.id)?)).await {
             // A later operation is creating it.
             Err(error) if error.code() == ironpage_agent_wire::Code::NoEndpoint => {}

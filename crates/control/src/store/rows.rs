@@ -1,6 +1,7 @@
 //! Organisations, projects, branches and endpoints as the tables have them.
 
 use super::Session;
+use crate::deleted;
 use crate::error::{Error, Result, quoted};
 use crate::usage::largest::LargestSize;
 use crate::values::Time;
@@ -31,6 +32,9 @@ pub struct Project {
     pub default_branch_id: String,
     pub endpoint_defaults: EndpointSettings,
     pub created_at: Time,
+    /// These two are only set in a row of `stored_projects` that is deleted.
+    pub deleted_at: Option<Time>,
+    pub purge_at: Option<Time>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -43,6 +47,8 @@ pub struct Branch {
     pub state: BranchState,
     pub is_created: bool,
     pub parent_id: Option<String>,
+    /// Unlike `parent_id`, this may be a deleted branch.
+    pub stored_parent_id: Option<String>,
     pub parent: Option<String>,
     pub backup_of: Option<String>,
     pub is_default: bool,
@@ -62,6 +68,11 @@ pub struct Branch {
     pub endpoint_id: Option<String>,
     pub expires_at: Option<Time>,
     pub created_at: Time,
+    /// When it last lost its protection.
+    pub unprotected_at: Option<Time>,
+    /// These two are only set in a row of `stored_branches` that is deleted, and not merely with its project.
+    pub deleted_at: Option<Time>,
+    pub purge_at: Option<Time>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -87,12 +98,16 @@ pub struct Endpoint {
     pub first_role_is_new: bool,
     pub first_database_is_new: bool,
     pub created_at: Time,
+    /// Set while its project or its branch is deleted.
+    pub purge_at: Option<Time>,
+    pub is_project_deleted: bool,
 }
 
-/// Selects every [`Endpoint`]. A WHERE clause may follow.
+/// Selects every [`Endpoint`], also those of deleted projects and branches. A WHERE clause may follow.
 pub const ENDPOINTS: &str = "SELECT * FROM endpoint_states JOIN ( \
     SELECT b.id AS branch_id, b.source_id, b.first_role, b.first_database, b.first_role_is_new, b.first_database_is_new, \
-    max_cpu, max_memory_mib FROM branch_states b JOIN projects p ON p.id = b.project_id \
+    coalesce(p.purge_at, b.purge_at) AS purge_at, p.deleted_at IS NOT NULL AS is_project_deleted, \
+    max_cpu, max_memory_mib FROM stored_branches b JOIN projects p ON p.id = b.project_id \
     JOIN organisations o ON o.id = p.organisation_id) above USING (branch_id)";
 
 impl Session {
@@ -109,14 +124,22 @@ impl Session {
 
     /// Every transaction that changes a project's objects begins with this, so its checks still hold at its commit.
     pub async fn lock_project(&self, id: &str) -> Result<Project> {
-        self.column::<String>("SELECT id FROM projects WHERE id = $1 FOR UPDATE", &[&id]).await?;
+        self.lock_stored_project(id).await?;
         self.project(id).await
+    }
+
+    /// The same for a project that may be deleted or gone.
+    pub async fn lock_stored_project(&self, id: &str) -> Result<()> {
+        self.column::<String>("SELECT id FROM projects WHERE id = $1 FOR UPDATE", &[&id]).await.map(drop)
     }
 
     pub async fn branch(&self, project: &Project, id_or_name: &str) -> Result<Branch> {
         let query = "SELECT * FROM branch_states WHERE project_id = $1 AND (id = $2 OR name = $2)";
-        let missing = || Error::not_found(format!("project {} has no branch {}", quoted(&project.name), quoted(id_or_name)));
-        self.first(query, &[&project.id, &id_or_name]).await?.ok_or_else(missing)
+        if let Some(branch) = self.first(query, &[&project.id, &id_or_name]).await? {
+            return Ok(branch);
+        }
+        let hint = deleted::hint(self.deleted_branches(&project.id, id_or_name).await?.pop().and_then(|it| it.purge_at));
+        Err(Error::not_found(format!("project {} has no branch {}{hint}", quoted(&project.name), quoted(id_or_name))))
     }
 
     pub async fn branch_by_id(&self, id: &str) -> Result<Branch> {
@@ -129,8 +152,14 @@ impl Session {
         self.all("SELECT * FROM branch_states WHERE project_id = $1 ORDER BY sequence", &[&project_id]).await
     }
 
+    /// Like [`Session::branches`], with the deleted ones.
+    pub async fn stored_branches(&self, project_id: &str) -> Result<Vec<Branch>> {
+        self.all("SELECT * FROM stored_branches WHERE project_id = $1 ORDER BY sequence", &[&project_id]).await
+    }
+
     pub async fn endpoint(&self, project: &Project, id: &str) -> Result<Endpoint> {
-        let found = self.first(&format!("{ENDPOINTS} WHERE project_id = $1 AND id = $2"), &[&project.id, &id]).await?;
+        let query = format!("{ENDPOINTS} WHERE project_id = $1 AND id = $2 AND purge_at IS NULL");
+        let found = self.first(&query, &[&project.id, &id]).await?;
         found.ok_or_else(|| Error::not_found(format!("project {} has no endpoint {}", quoted(&project.name), quoted(id))))
     }
 
@@ -181,6 +210,11 @@ impl Branch {
     pub fn check_unprotected(&self, what: &str) -> Result<()> {
         let message = format!("branch {} is protected, so it cannot be {what}. Set protected to false first", quoted(&self.name));
         if self.protected { Err(Error::new(Code::Protected, message)) } else { Ok(()) }
+    }
+
+    /// A protected branch is unprotected before its deletion, so that it has once been protected must be enough.
+    pub fn is_kept_when_deleted(&self) -> bool {
+        self.unprotected_at.is_some() && self.is_created
     }
 
     /// Refuses a branch that the storage does not have yet.

@@ -120,6 +120,25 @@ pub async fn check_creation(db: &Session, owner: Owner<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Refuses to undelete a project, or a branch of the owner's project. Call this in the transaction, after the change.
+pub async fn check_undeletion(db: &Session, owner: Owner<'_>) -> Result<()> {
+    for row in lock(db, &[owner.organisation_id, owner.id()]).await? {
+        let counts = |quota: &Quota| match quota.kind {
+            QuotaKind::Projects => owner.project_id.is_none(),
+            kind => matches!(kind, QuotaKind::Branches | QuotaKind::StoredBytes),
+        };
+        for Quota { kind, limit, used, .. } in row.quotas(&Used::of(db, &row.owner_id).await?).into_iter().filter(counts) {
+            if let Some(limit) = limit.filter(|limit| used > *limit) {
+                let (owner, unit) = (row.owner(), to_value(kind)?.as_str().unwrap_or_default().replace('_', " "));
+                let help = "Delete something else, or ask an administrator to raise the quota";
+                let message = format!("{owner} would then have {used} {unit}, and its quota is {limit}. {help}");
+                return Err(Error::new(Code::OverQuota, message));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to start an endpoint that would accept no client.
 pub fn check_start(endpoint: &rows::Endpoint) -> Result<()> {
     let closing = endpoint.restrictions.iter().find(|restriction| restriction.access == Access::Closed);
@@ -201,13 +220,18 @@ impl Row {
 }
 
 impl Used {
+    /// What is deleted counts for no quota, although it is stored until its purge.
     async fn of(db: &Session, owner_id: &str) -> Result<Used> {
         let query = "WITH scope AS (SELECT id FROM usage_branches WHERE organisation_id = $1 OR project_id = $1), \
-                owned AS (SELECT id FROM projects WHERE organisation_id = $1 OR id = $1) \
+                owned AS (SELECT id FROM projects WHERE (organisation_id = $1 AND deleted_at IS NULL) OR id = $1), \
+                live AS (SELECT id FROM branches WHERE project_id IN (TABLE owned) AND deleted_at IS NULL), \
+                kept AS (SELECT b.id FROM branches b JOIN projects p ON p.id = b.project_id WHERE p.organisation_id = $1 OR p.id = $1 \
+                    EXCEPT TABLE live) \
             SELECT coalesce(sum(compute_seconds), 0) AS compute_seconds, coalesce(sum(wal_bytes), 0) AS wal_bytes, \
-                (SELECT coalesce(sum(data_bytes + history_bytes), 0) FROM usage_timelines WHERE branch_id IN (TABLE scope)) AS stored_bytes, \
+                (SELECT coalesce(sum(data_bytes + history_bytes), 0) FROM usage_timelines \
+                    WHERE branch_id IN (TABLE scope) AND branch_id NOT IN (TABLE kept)) AS stored_bytes, \
                 (SELECT count(*) FROM owned) AS projects, \
-                (SELECT count(*) FROM branches WHERE project_id IN (TABLE owned)) AS branches \
+                (SELECT count(*) FROM live) AS branches \
             FROM usage_hours WHERE branch_id IN (TABLE scope) AND hour >= $2";
         let now = now();
         Ok(Used { amounts: db.first(query, &[&owner_id, &Month::of(now).start()]).await?.unwrap_or_default(), now })

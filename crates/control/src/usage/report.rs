@@ -83,12 +83,12 @@ pub async fn answer(db: &Session, mut question: Question<'_>) -> Result<Vec<Item
         UsageGroup::Branch => (
             "project_id || '/' || id",
             "min(project_id) AS project_id, min(project) AS project, min(id) AS branch_id, min(name) AS branch, \
-            NOT bool_or(EXISTS (SELECT FROM branches WHERE branches.id = scope.id)) AS deleted",
+            NOT bool_or(EXISTS (SELECT FROM branch_states b WHERE b.id = scope.id)) AS deleted",
         ),
         UsageGroup::Project => (
             "project_id",
             "min(project_id) AS project_id, min(project) AS project, \
-            NOT bool_or(EXISTS (SELECT FROM projects WHERE projects.id = scope.project_id)) AS deleted",
+            NOT bool_or(EXISTS (SELECT FROM project_states p WHERE p.id = scope.project_id)) AS deleted",
         ),
         UsageGroup::Total => ("''::text COLLATE \"C\"", "false AS deleted"),
     };

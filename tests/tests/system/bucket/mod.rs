@@ -13,6 +13,7 @@ mod recovery;
 mod restore;
 mod room;
 mod scrub;
+mod second_copy;
 mod setup;
 mod stop_warnings;
 mod stores;

@@ -170,14 +170,14 @@ fn timed(work: impl FnOnce()) -> Duration {
 }
 
 /// A store that tests/stores.sh runs.
-struct RealStore {
+pub struct RealStore {
     script: Child,
     /// Only reserves a directory and ports.
-    place: Cluster,
+    pub place: Cluster,
 }
 
 impl RealStore {
-    fn start(name: &str) -> RealStore {
+    pub fn start(name: &str) -> RealStore {
         // Two tests may run the same kind of store.
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let place = Cluster::prepare(&format!("{name}-{}", STARTED.fetch_add(1, Ordering::Relaxed)));
@@ -194,7 +194,7 @@ impl RealStore {
         store
     }
 
-    fn credentials(&self) -> PathBuf {
+    pub fn credentials(&self) -> PathBuf {
         self.place.dir.join("credentials")
     }
 }

@@ -1,6 +1,7 @@
 //! The command line against a control plane (docs/guides/remote-cli.md).
 
 mod checkout;
+mod deleted;
 mod protected;
 mod recipe;
 mod settings;

@@ -24,7 +24,7 @@ fn case<'a>(method: &'static str, path: &str, body: Value, has_happened: impl Fn
 
 /// The short form's points: after the role is created, in the middle of an undo, and after the storage has switched.
 const SHORT: [(&str, u64); 4] = [("create_project", 18), ("failing_branch", 20), ("reset_branch", 22), ("restore_branch", 16)];
-const KINDS: [&str; 20] = [
+const KINDS: [&str; 24] = [
     "create_project",
     "create_branch",
     "failing_branch",
@@ -33,6 +33,10 @@ const KINDS: [&str; 20] = [
     "delete_branch",
     "update_project",
     "delete_project",
+    "undelete_project",
+    "purge_project",
+    "delete_protected_branch",
+    "undelete_branch",
     "update_branch",
     "create_endpoint",
     "update_endpoint",
@@ -95,7 +99,7 @@ fn try_point(plane: &mut Plane<'_>, main: &Project, kind: &str, point: u64) -> b
         assert_eq!(after["state"], if fails { "failed" } else { "succeeded" }, "{name}: {after}");
     }
     assert_eq!((case.has_happened)(), was_accepted && !fails, "{name}: {after}");
-    compare(platform, &name);
+    compare(platform, main, &name);
 
     // The client repeats its request.
     let (before, (_, answer)) = (newest(), send());
@@ -104,6 +108,7 @@ fn try_point(plane: &mut Plane<'_>, main: &Project, kind: &str, point: u64) -> b
     assert!(fails || !was_accepted || answer["operation"] == after, "{name}: {answer}");
     assert_eq!((case.has_happened)(), !fails, "{name}: {answer}");
     clean_up(platform, main);
+    compare(platform, main, &name);
     was_killed
 }
 
@@ -121,6 +126,11 @@ fn prepare<'a>(platform: &'a Platform, main: &'a Project, kind: &str, name: &'a 
     let [roles, databases] = ["roles", "databases"].map(|list| format!("{}/{list}", main.branch_path));
     let (role, database, named) = (format!("{roles}/{name}"), format!("{databases}/{name}"), json!({ "name": name }));
     let quick_branch = || platform.branch(main, &json!({ "name": name, "keep_passwords": true }));
+    let is_deleted = move |it: &Project, above: &str, list: &str| {
+        let is_listed = platform.get(&format!("{above}/deleted-{list}"))[list][0]["name"] == name;
+        assert_eq!([exists(&it.branch_path), platform.try_sql(&it.uri, "select").is_ok()], [!is_listed; 2]);
+        is_listed
+    };
     let state = move || platform.get(&main.endpoint_path())["state"].clone();
     match kind {
         "create_project" => case("POST", "/v1/projects", named, move || {
@@ -135,7 +145,30 @@ fn prepare<'a>(platform: &'a Platform, main: &'a Project, kind: &str, name: &'a 
         "delete_project" => {
             let doomed = platform.project(name);
             platform.branch(&doomed, &json!({ "name": "child", "keep_passwords": true }));
-            case("DELETE", &project.clone(), NONE, move || !exists(&project) || platform.sql(&doomed.uri, "select 1") != "1")
+            case("DELETE", &project.clone(), NONE, move || is_deleted(&doomed, "/v1", "projects"))
+        }
+        "undelete_project" | "purge_project" => {
+            let doomed = platform.project(name);
+            platform.must("DELETE", &project, &NONE);
+            let path = format!("/v1/deleted-projects/{name}");
+            match kind {
+                "undelete_project" => case("POST", &(path + "/undelete"), NONE, move || !is_deleted(&doomed, "/v1", "projects")),
+                _ => case("DELETE", &path, NONE, move || platform.get("/v1/deleted-projects")["projects"] == json!([])),
+            }
+        }
+        "delete_protected_branch" | "undelete_branch" => {
+            let own = platform.branch(main, &json!({ "name": name, "keep_passwords": true, "protected": true }));
+            platform.must("PATCH", &branch, &json!({ "protected": false }));
+            if kind == "undelete_branch" {
+                platform.must("DELETE", &branch, &NONE);
+                let path = format!("{}/deleted-branches/{name}/undelete", main.path);
+                return case("POST", &path, NONE, move || !is_deleted(&own, &main.path, "branches"));
+            }
+            let child = platform.branch(main, &json!({ "name": "child", "parent": name, "keep_passwords": true }));
+            case("DELETE", &format!("{branch}?recursive=true"), NONE, move || {
+                assert_eq!(exists(&child.branch_path), exists(&branch));
+                is_deleted(&own, &main.path, "branches")
+            })
         }
         "create_branch" => case("POST", &branches, named, move || exists(&branch) && query(&branch, "", "table t") == "parent"),
         "failing_branch" => {
@@ -243,8 +276,12 @@ fn prepare<'a>(platform: &'a Platform, main: &'a Project, kind: &str, name: &'a 
 }
 
 /// Asks the checker, and compares the API's objects with the storage and the agent's files independently of it.
-fn compare(platform: &Platform, name: &str) {
+fn compare(platform: &Platform, main: &Project, name: &str) {
     assert_eq!(platform.get("/v1/check"), json!({ "differences": [], "skipped_projects": [] }), "{name}");
+    // The lists below would lack what is kept for an undelete. The caller's next request may still need it, so it is not purged.
+    if !deleted_paths(platform, main).is_empty() {
+        return;
+    }
     let cluster = &platform.cluster;
     let set = |list: &Value, field: &str| -> BTreeSet<String> {
         let present = list.as_array().unwrap().iter().filter(|item| item["state"] != "deleting" || field == "id");
@@ -273,11 +310,24 @@ fn clean_up(platform: &Platform, main: &Project) {
     let lists = [("/v1", "projects", "base"), (&main.path, "branches", "main"), (&main.branch_path, "databases", "app")];
     for (path, list, kept) in lists {
         for item in platform.get(&format!("{path}/{list}"))[list].as_array().unwrap().iter().rev() {
+            let path = format!("{path}/{list}/{}", text(&item["name"]));
+            if item["protected"] == true {
+                platform.must("PATCH", &path, &json!({ "protected": false }));
+            }
             if item["name"] != kept {
-                platform.must("DELETE", &format!("{path}/{list}/{}", text(&item["name"])), &NONE);
+                platform.must("DELETE", &path, &NONE);
             }
         }
     }
+    deleted_paths(platform, main).iter().for_each(|path| drop(platform.must("DELETE", path, &NONE)));
+}
+
+fn deleted_paths(platform: &Platform, main: &Project) -> Vec<String> {
+    let paths = |(above, list): (&str, &str)| {
+        let path = format!("{above}/deleted-{list}");
+        Vec::from_iter(platform.get(&path)[list].as_array().unwrap().iter().map(|item| format!("{path}/{}", text(&item["id"]))))
+    };
+    [("/v1", "projects"), (&main.path, "branches")].into_iter().flat_map(paths).collect()
 }
 
 /// The control plane's process, which is killed when this is dropped.

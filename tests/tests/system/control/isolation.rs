@@ -107,7 +107,7 @@ fn traps_in_its_directory_keep_no_endpoint_from_being_suspended_and_deleted() {
     platform.suspend(&project);
     assert!(began.elapsed() < MINUTE && !process.data_dir.join("base").exists());
     assert_eq!(platform.sql(&project.uri, "table t"), "1");
-    platform.must("DELETE", &project.path, &serde_json::Value::Null);
+    platform.must("DELETE", &format!("{}?purge=true", project.path), &serde_json::Value::Null);
     assert!(!process.data_dir.parent().unwrap().exists());
 }
 

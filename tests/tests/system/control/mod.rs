@@ -6,6 +6,7 @@ mod cli;
 mod clients;
 mod console;
 mod crashes;
+mod deleted;
 mod isolation;
 pub mod machines;
 mod owner;

@@ -55,6 +55,16 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
             std::thread::spawn(move || drop(provider.accept()));
             platform.caller("").is_refused("POST", "/v1/sign-in/attempt", json!(null), (503, "provider's configuration"));
         }
+        if note.ends_with("control-2027-01-04-undelete.txt") {
+            platform.must("POST", "/v1/projects/shop/deleted-branches/staging/undelete", &json!({}));
+            platform.must("POST", "/v1/deleted-projects/blog/undelete", &json!({}));
+            for (branch, value) in [("shop/branches/staging", "dev"), ("blog/branches/main", "blog")] {
+                assert_eq!(
+                    platform.sql(text(&platform.get(&format!("/v1/projects/{branch}/connection"))["uri"]), "table t"),
+                    value
+                );
+            }
+        }
         // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
         if note.ends_with("control-2026-12-26.txt") {
             let usage = &platform.get("/v1/projects/shop/usage?branch=main&step=month")["usage"][0];

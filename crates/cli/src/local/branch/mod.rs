@@ -41,8 +41,11 @@ pub fn run(dir: &Path, tenant: &str, subcommand: &Command) -> Result<ExitCode> {
                 created => created?,
             }
         }
-        Command::List { tree, json } => list::list(&Cluster::open(dir)?, tenant, Shape::of(*tree), Format::of(*json))?,
-        Command::Delete { name, recursive, keep_children, if_exists, json } => {
+        Command::List { deleted: true, .. } | Command::Undelete { .. } | Command::Purge { .. } => {
+            return Err(needs_project("deleted branches that can be undeleted"));
+        }
+        Command::List { tree, json, .. } => list::list(&Cluster::open(dir)?, tenant, Shape::of(*tree), Format::of(*json))?,
+        Command::Delete { name, recursive, keep_children, if_exists, json, .. } => {
             let (mut cluster, _lock) = Cluster::locked(dir)?;
             let reach = if *keep_children { Reach::KeepChildren } else { Reach::of(*recursive) };
             match delete::run(&mut cluster, tenant, name, reach, Format::of(*json)) {

@@ -134,8 +134,8 @@ pub async fn settings(visit: Visit) -> Page {
                 form.confirms(&branch.name)?;
                 let reach =
                     ["recursive", "keep_children"].map(|name| format!("{name}={}", form.text("children") == name)).join("&");
-                api.operate(Method::DELETE, &format!("{path}?{reach}"), Value::Null).await?;
-                return Ok(Done::saying(format!("{} is deleted.", branch.name)).at(format!("/projects/{}", branch.project_id)));
+                let answer = api.operate(Method::DELETE, &format!("{path}?{reach}"), Value::Null).await?;
+                return Ok(super::deleted::notice(&branch.name, &answer).at(format!("/projects/{}", branch.project_id)));
             }
             _ => return unknown_form(),
         };

@@ -4,6 +4,7 @@ pub mod account;
 pub mod audit;
 pub mod branch;
 pub mod catalog;
+mod deleted;
 pub mod editor;
 pub mod keys;
 pub mod members;

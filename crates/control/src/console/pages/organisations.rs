@@ -7,7 +7,7 @@ use crate::console::visit::redirect;
 use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Organisation, Project};
+use ironpage_control_api::{DeletedProject, Organisation, Project};
 use ironpage_layout::Major;
 use serde_json::{Value, json};
 
@@ -41,10 +41,14 @@ pub async fn projects(visit: Visit) -> Page {
     struct Shown<'a> {
         f: &'a Frame,
         projects: Vec<Project>,
+        deleted: Vec<DeletedProject>,
         versions: Vec<u32>,
     }
     let ((mut f, organisation, path), form) = (places::organisation(&visit).await?, &visit.form);
     let create = async {
+        if let Some(done) = super::deleted::act(&visit, "/deleted-projects").await {
+            return done;
+        }
         let new = json!({ "name": form.text("name"), "organisation": organisation.id, "postgres_version": form.number::<u32>("version")? });
         let made = visit.api.operate(Method::POST, "/projects", new).await?;
         Ok(Done::saying("The project is ready.").at(format!("/projects/{}", made["project"]["id"].as_str().unwrap_or_default())))
@@ -52,7 +56,8 @@ pub async fn projects(visit: Visit) -> Page {
     visit.act(&mut f, create).await?;
     places::warn_of_quotas(&visit, &mut f, &path).await;
     let projects = visit.api.list(&format!("/projects?organisation={}", organisation.id), "projects").await?;
-    f.show(Shown { f: &f, projects, versions: Major::ALL.iter().map(|major| major.number()).collect() })
+    let deleted = visit.api.list(&format!("/deleted-projects?organisation={}", organisation.id), "projects").await?;
+    f.show(Shown { f: &f, projects, deleted, versions: Major::ALL.iter().map(|major| major.number()).collect() })
 }
 
 pub async fn settings(visit: Visit) -> Page {

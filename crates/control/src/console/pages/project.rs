@@ -7,7 +7,7 @@ use crate::console::text;
 use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Branch, BranchState, Endpoint, Origin, Project};
+use ironpage_control_api::{Branch, BranchState, DeletedBranch, Endpoint, Origin, Project};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +25,16 @@ pub async fn branches(visit: Visit) -> Page {
         f: &'a Frame,
         project: &'a Project,
         nodes: Vec<Node>,
+        deleted: Vec<DeletedBranch>,
         parents: Vec<(String, String)>,
         parent: &'a str,
     }
     let ((mut f, project, path), api, form) = (places::project(&visit).await?, &visit.api, &visit.form);
-    let branches = format!("{path}/branches");
+    let (branches, deleted) = (format!("{path}/branches"), format!("{path}/deleted-branches"));
     let create = async {
+        if let Some(done) = super::deleted::act(&visit, &deleted).await {
+            return done;
+        }
         let (at_time, ttl) = (super::branch::time(form)?, form.number::<u32>("life")?);
         let new = json!({ "name": form.text("name"), "parent": form.given("parent"), "at_time": at_time, "ttl_seconds": ttl });
         let made = api.operate(Method::POST, &branches, new).await?;
@@ -53,11 +57,13 @@ pub async fn branches(visit: Visit) -> Page {
         Node { branch, state, place }
     };
     let links: Vec<_> = all.iter().map(|branch| (branch.id.as_str(), branch.parent_id.as_deref())).collect();
+    let deleted = api.list(&deleted, "branches").await?;
     let (nodes, parent) = (tree::arrange(&links).into_iter().map(node).collect(), visit.query.given("parent"));
     f.show(Shown {
         f: &f,
         project: &project,
         nodes,
+        deleted,
         parents: choices(&all),
         parent: parent.unwrap_or(&project.default_branch_id),
     })
@@ -88,9 +94,8 @@ pub async fn settings(visit: Visit) -> Page {
             }
             "delete" => {
                 form.confirms(&project.name)?;
-                api.operate(Method::DELETE, &path, Value::Null).await?;
-                Ok(Done::saying(format!("{} is deleted.", project.name))
-                    .at(format!("/organisations/{}", project.organisation_id)))
+                let answer = api.operate(Method::DELETE, &path, Value::Null).await?;
+                Ok(super::deleted::notice(&project.name, &answer).at(format!("/organisations/{}", project.organisation_id)))
             }
             _ => unknown_form(),
         }

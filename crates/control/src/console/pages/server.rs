@@ -97,7 +97,8 @@ pub async fn settings(visit: Visit) -> Page {
     let work = async {
         let change = match visit.action() {
             "general" => form.only_changed(
-                json!({ "url": form.given("url"), "requests_per_minute": form.number::<u32>("requests_per_minute")? }),
+                json!({ "url": form.given("url"), "requests_per_minute": form.number::<u32>("requests_per_minute")?,
+                    "undelete_seconds": form.number::<u32>("undelete_seconds")? }),
             ),
             "provider" => json!({ "provider": provider(form) }),
             "remove-provider" => json!({ "provider": null }),

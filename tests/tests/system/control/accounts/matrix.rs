@@ -56,6 +56,12 @@ fn routes() -> Vec<(&'static str, Level, Value, u16)> {
         ("GET /v1/projects/{project}", Viewer, NONE, 200),
         ("PATCH /v1/projects/{project}", Admin, json!({}), 200),
         ("DELETE /v1/projects/{project}", Admin, NONE, 409),
+        ("GET /v1/deleted-projects", Anybody, NONE, 200),
+        ("POST /v1/deleted-projects/{deleted_project}/undelete", Admin, name("shop"), 409),
+        ("DELETE /v1/deleted-projects/{deleted_project}", Admin, NONE, 200),
+        ("GET /v1/projects/{project}/deleted-branches", Viewer, NONE, 200),
+        ("POST /v1/projects/{project}/deleted-branches/{deleted_branch}/undelete", Admin, name("main"), 409),
+        ("DELETE /v1/projects/{project}/deleted-branches/{deleted_branch}", Admin, NONE, 200),
         ("GET /v1/projects/{project}/members", Admin, NONE, 200),
         ("PUT /v1/projects/{project}/members/{user}", Admin, json!({ "role": "owner" }), 422),
         ("DELETE /v1/projects/{project}/members/{user}", Admin, NONE, 200),
@@ -133,6 +139,7 @@ impl Who<'_> {
             Admin if self.name == "key of the project" && route.contains("{project}/members") => &[403],
             _ if needed == Stranger => &[],
             Stranger => &[401],
+            _ if route.contains("{deleted_project}") && self.name.starts_with("key of") => &[404],
             _ if needed == Administrator && self.level < Administrator => &[403],
             _ if is_own && route != "GET /v1/me" && !self.is_person => &[403],
             _ if needed == Anybody => &[],
@@ -156,6 +163,7 @@ struct Objects<'p> {
     operation: String,
     key: String,
     invitation: String,
+    deleted_project: String,
 }
 
 impl Objects<'_> {
@@ -170,10 +178,12 @@ impl Objects<'_> {
             .replace("{branch}", "main")
             .replace("{role}", "app")
             .replace("{database}", "app")
+            .replace("{deleted_project}", &self.deleted_project)
+            .replace("{deleted_branch}", "old")
             .replace("{month}", "2026-01")
             .replace("{invitation}", &self.invitation);
         let has_no_operation = ["/sql", "/quotas", "{user}"].iter().any(|end| route.ends_with(end));
-        let waits = method != "GET" && path.starts_with("/v1/projects") && !has_no_operation;
+        let waits = method != "GET" && path.contains("projects") && !has_no_operation;
         (method.into(), path + if waits { "?wait=true" } else { "" })
     }
 
@@ -184,6 +194,17 @@ impl Objects<'_> {
             json!({ "name": "spare" }),
         );
         self.key = text(&made["key"]["id"]).into();
+    }
+
+    fn delete_a_project(&mut self) {
+        let path = project_in(self.platform, &self.organisation, "old").path;
+        self.deleted_project = text(&self.platform.must("DELETE", &path, &NONE)["kept_ids"][0]).into();
+    }
+
+    fn delete_a_branch(&self) {
+        let old = self.platform.branch(&self.project, &json!({ "name": "old", "protected": true, "keep_passwords": true }));
+        self.platform.must("PATCH", &old.branch_path, &json!({ "protected": false }));
+        self.platform.must("DELETE", &old.branch_path, &NONE);
     }
 
     fn invite(&mut self) {
@@ -198,6 +219,8 @@ impl Objects<'_> {
         match route.strip_prefix("DELETE ").and_then(|path| path.rsplit('/').next()) {
             Some("{key}") => self.make_key(),
             Some("{invitation}") => self.invite(),
+            Some("{deleted_project}") => self.delete_a_project(),
+            Some("{deleted_branch}") => self.delete_a_branch(),
             Some("{database}") => {
                 drop(platform.must("POST", &format!("{}/databases", self.project.branch_path), &json!({ "name": "app" })))
             }
@@ -262,7 +285,10 @@ fn every_route_serves_exactly_the_roles_that_may_call_it() {
     let operation = text(&platform.must("PATCH", &project.path, &json!({ "protected": true }))["operation"]["id"]).into();
     let callers = callers(platform, &organisation);
     platform.person(&organisation, "spare@matrix.test", "viewer");
-    let mut objects = Objects { platform, organisation, project, operation, key: String::new(), invitation: String::new() };
+    let (key, invitation, deleted_project) = Default::default();
+    let mut objects = Objects { platform, organisation, project, operation, key, invitation, deleted_project };
+    objects.delete_a_project();
+    objects.delete_a_branch();
     objects.invite();
     objects.make_key();
 

@@ -6,7 +6,7 @@ use ironpage_tests::postgres;
 use std::path::Path;
 
 #[test]
-fn a_project_serves_its_first_connection_at_once_and_leaves_nothing_when_deleted() {
+fn a_project_serves_its_first_connection_at_once_and_leaves_nothing_when_purged() {
     let platform = Platform::shared();
     let request = json!({ "name": "api-life", "branch": "trunk", "role": "owner", "database": "shop", "history_seconds": 3600 });
     let (status, made) = platform.call("POST", "/v1/projects", &request);
@@ -43,7 +43,7 @@ fn a_project_serves_its_first_connection_at_once_and_leaves_nothing_when_deleted
     platform.must("PATCH", &format!("{path}/branches/child"), &json!({ "protected": true }));
     assert!(refused(platform, ("DELETE", &path), &NONE, (409, "protected")).contains("'child'"));
     platform.must("PATCH", &format!("{path}/branches/child"), &json!({ "protected": false }));
-    platform.must("DELETE", &path, &NONE);
+    platform.must("DELETE", &format!("{path}?purge=true"), &NONE);
     refused(platform, ("GET", &path), &NONE, (404, "not_found"));
     assert!(tenants().iter().all(|tenant| tenant["name"] != id || tenant["state"] == "deleting"));
     assert!(platform.try_sql(text(&made["connection"]["uri"]), "select").is_err());

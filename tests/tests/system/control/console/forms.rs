@@ -91,5 +91,10 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
         browser.go("Delete the project");
         browser.shows(said);
     }
+    browser.press("Undelete or purge shop");
+    browser.fill("Comes back as", "store");
+    browser.go("Undelete it");
+    browser.go("store");
+    browser.shows("Branches");
     check_stayed_at(&browser, &[&origin(platform)]);
 }

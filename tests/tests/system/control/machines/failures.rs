@@ -174,7 +174,7 @@ fn an_old_copy_of_a_record_ends_no_session_and_blocks_no_login() {
     platform.suspend(&project);
     put_back(&awake);
     assert_eq!(platform.sql(&project.uri, "table u"), "1");
-    cluster.must(&["project", "delete", "shop", "--recursive"]);
+    cluster.must(&["project", "delete", "shop", "--recursive", "--purge"]);
     put_back(&awake);
     wait_until("the deleted endpoint is gone again", MINUTE, || !record.exists());
     wait_healthy(cluster);

@@ -96,7 +96,7 @@ fn a_scripted_day_is_exact_although_the_control_plane_is_killed_around_its_commi
     let branches =
         ["main".to_string(), text(&made(NAMES[1])["branch"]["id"]).into(), text(&made(NAMES[2])["branch"]["id"]).into()];
     platform.must("PATCH", &project.path, &json!({ "name": "@shop" }));
-    platform.must("DELETE", &project.path, &Value::Null);
+    platform.must("DELETE", &format!("{}?purge=true", project.path), &Value::Null);
     let is_gone = || usage(platform, ORGANISATION, "by=total&step=month").last().unwrap()["data_bytes"] == 0;
     wait_until("the project's files are gone", MINUTE, is_gone);
 

@@ -1,0 +1,49 @@
+//! Tests the commands that delete, undelete and purge.
+
+use super::*;
+use ironpage_tests::platform::text;
+use serde_json::json;
+
+/// Runs the command that a message suggests.
+fn follow(user: &User, said: &str, verb: &str) -> Ran {
+    user.shell(said.split('`').find(|part| part.starts_with("ironpage") && part.contains(verb)).expect(said))
+}
+
+#[test]
+fn a_deletion_says_how_to_undo_it_and_a_purge_cannot_be_undone() {
+    let platform = Platform::shared();
+    let (organisation, user) = (platform.organisation("regretful"), User::new("regretful"));
+    let key =
+        platform.caller(&platform.key).must("POST", &format!("{organisation}/keys"), json!({ "name": "a", "role": "admin" }));
+    user.login(&url(platform), platform, text(&key["secret"])).success();
+    user.must(&["project", "create", "my shop"]);
+    user.sql(&[], "create table t as select 1");
+    user.must(&["branch", "create", "staging", "--protect"]);
+    user.must(&["branch", "set", "staging", "--unprotect"]);
+
+    let said = user.must(&["branch", "delete", "staging"]);
+    assert!(said.contains("brings staging back until 20"), "{said}");
+    assert!(user.must(&["branch", "list", "--deleted"]).contains("staging"));
+    user.must(&["branch", "create", "staging"]);
+    follow(&user, &said, "undelete").refusal("Give another name after --as");
+    assert_eq!(user.json(&["branch", "delete", "staging"]), json!({ "deleted": ["staging"] }));
+    assert!(follow(&user, &said, "undelete").success().contains("is back and protected"));
+    user.must(&["branch", "set", "staging", "--unprotect"]);
+    assert!(user.json(&["branch", "delete", "staging"])["purge_at"].is_string());
+    user.must(&["branch", "delete", "staging", "--purge", "--if-exists"]);
+    user.is_refused(&["branch", "undelete", "staging"], "it was purged");
+
+    let said = user.must(&["project", "delete", "my shop", "--recursive"]);
+    user.is_refused(&["branch", "list", "--project", "my shop"], "an admin can undelete it until");
+    assert_eq!(names(&user.json(&["project", "list", "--deleted"])), ["my shop"]);
+    follow(&user, &said, "undelete").success();
+    user.must(&["project", "delete", "my shop", "--recursive"]);
+    user.must(&["project", "undelete", "my shop", "--as", "store"]);
+    assert_eq!(user.sql(&[], "table t"), "1");
+    let said = user.must(&["project", "delete", "store", "--recursive"]);
+    assert!(follow(&user, &said, "purge").success().contains("gone for good"));
+    user.must(&["project", "create", "short"]);
+    assert_eq!(user.json(&["project", "delete", "short", "--recursive", "--purge"]), json!({ "deleted": "short" }));
+    assert_eq!(user.json(&["project", "list", "--deleted"]), json!([]));
+    user.is_refused(&["project", "undelete-period", "0"], "only an administrator");
+}
