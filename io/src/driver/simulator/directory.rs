@@ -69,7 +69,8 @@ impl Node {
     }
 
     pub(super) fn read(&self, offset: u64, len: usize, to: impl FnMut(usize, &[u8])) -> Result<usize, Errno> {
-        Ok(self.file()?.borrow().current.read(usize::try_from(offset).unwrap_or(usize::MAX), len, to))
+        let (inode, offset) = (self.file()?.borrow(), usize::try_from(offset).unwrap_or(usize::MAX));
+        if inode.has_bad_sector(offset, len) { Err(Errno(libc::EIO)) } else { Ok(inode.current.read(offset, len, to)) }
     }
 
     /// Whether a power loss could lose anything here.

@@ -173,6 +173,16 @@ impl Disk {
         Some(path)
     }
 
+    /// Lets every read of the sector at `offset` fail with EIO, until a write covers it. Returns false if there is no such file.
+    pub fn break_sector(&self, path: &Path, offset: usize) -> bool {
+        self.find(path).is_ok_and(|node| {
+            node.file().is_ok_and(|inode| {
+                inode.borrow_mut().break_sector(offset);
+                true
+            })
+        })
+    }
+
     // Names.
 
     fn root(&self) -> Node {

@@ -28,6 +28,8 @@ pub(super) struct Inode {
     flushed_space: usize,
     /// Each with its number on the disk.
     changes: Vec<(u64, Change)>,
+    /// The numbers of the sectors that cannot be read until they are written again.
+    bad_sectors: BTreeSet<usize>,
 }
 
 impl Change {
@@ -85,6 +87,7 @@ impl Inode {
 
     pub(super) fn write(&mut self, number: u64, offset: usize, bytes: &[u8]) {
         self.space = self.space.max(offset + bytes.len());
+        self.bad_sectors.retain(|sector| sector * SECTOR < offset || (sector + 1) * SECTOR > offset + bytes.len());
         self.change(
             number,
             if is_zeros(bytes) {
@@ -223,6 +226,15 @@ impl Inode {
         }
         self.current = self.durable.clone();
         self.space = self.space.min(self.current.len());
+    }
+
+    pub(super) fn break_sector(&mut self, offset: usize) {
+        self.bad_sectors.insert(offset / SECTOR);
+    }
+
+    pub(super) fn has_bad_sector(&self, offset: usize, len: usize) -> bool {
+        let end = offset.saturating_add(len).min(self.current.len());
+        self.bad_sectors.range(offset / SECTOR..).next().is_some_and(|sector| sector * SECTOR < end)
     }
 
     /// The medium decays: one bit at this offset flips.
