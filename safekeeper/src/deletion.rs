@@ -8,6 +8,7 @@
 use crate::control;
 use crate::error::Result;
 use crate::home;
+use crate::wal::segment;
 use ironpage_io::{fs, yield_now};
 use std::path::Path;
 
@@ -49,6 +50,12 @@ pub async fn take_back(dir: &Path) -> Result<()> {
     // This is needed even if an earlier attempt removed the control file, because its flush may have failed.
     fs::sync_dir(dir).await?;
     Ok(fs::remove_dir_all(dir).await?)
+}
+
+/// Whether a directory without a control file has segments, although no deletion is under way. The caller must hold the claim.
+pub async fn has_orphaned_wal(dir: &Path) -> Result<bool> {
+    let names = if fs::exists(dir).await? { fs::read_dir(dir).await? } else { Vec::new() };
+    Ok(names.iter().any(|name| segment::number(name).is_some()) && !names.iter().any(|name| name == MARKER))
 }
 
 /// Whether there is such a directory without any files. A process that is killed between the removal of the last file and that

@@ -247,14 +247,21 @@ impl Registry {
     /// Ids of all timelines on disk, loaded or not, and of any core.
     pub async fn list(&self) -> Result<Vec<Id>> {
         let mut ids = Vec::new();
+        for id in self.list_directories().await? {
+            if fs::exists(self.timeline_dir(id).join(control::FILE_NAME)).await? {
+                ids.push(id);
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Like [`Registry::list`], with the directories that have no control file.
+    pub async fn list_directories(&self) -> Result<Vec<Id>> {
+        let mut ids = Vec::new();
         for tenant in fs::read_dir(&self.dir).await? {
             let Ok(tenant_id) = tenant.parse() else { continue };
-            for timeline in fs::read_dir(self.dir.join(&tenant)).await? {
-                let Ok(timeline_id) = timeline.parse() else { continue };
-                if fs::exists(self.dir.join(&tenant).join(&timeline).join(control::FILE_NAME)).await? {
-                    ids.push((tenant_id, timeline_id));
-                }
-            }
+            let names = fs::read_dir(self.dir.join(&tenant)).await?;
+            ids.extend(names.iter().filter_map(|name| Some((tenant_id, name.parse().ok()?))));
         }
         Ok(ids)
     }

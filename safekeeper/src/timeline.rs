@@ -20,6 +20,7 @@ use crate::limits::{COMMIT_PERSIST_BYTES, REST_TICKS};
 use crate::proposer_service::Replies;
 use crate::readers::Readers;
 use crate::recovery;
+use crate::scrub;
 use crate::wal::reader::Reader;
 use crate::wal::scan::{self, Scanner};
 use crate::wal::writer::Wal;
@@ -130,6 +131,7 @@ impl Timeline {
                 // vote that is read here must survive a power loss.
                 fs::sync_dir_anew(dir).await?;
                 home::sync_parents(dir).await?;
+                scrub::check_end(dir, &control).await?;
                 Wal::load(dir, &properties, state.wal_begin..state.commit_lsn, context.durability).await?
             }
         };
@@ -352,6 +354,12 @@ impl Timeline {
         );
         let error = Error::DamagedWal { timeline: self.properties.timeline, dir: self.dir.clone(), why };
         self.stop(error.clone());
+        if !end.is_damaged {
+            // A restart would take this damage for a torn write, and vote without the WAL.
+            let _no_deletion = self.trimming.take().await;
+            self.check_there()?;
+            last_segment::record_loss(self.properties.timeline, &self.dir).await;
+        }
         Err(error)
     }
 

@@ -2,18 +2,19 @@
 
 use super::{Id, Registry};
 use crate::control::{self, Control, Use};
+use crate::deletion;
 use crate::error::{Error, Result};
 use crate::scrub::Extent;
 use crate::wal::reader::Reader;
 use crate::wal::repair::{Repair, Repaired, WalEnd};
-use crate::wal::{BLOCK_SIZE, last_segment, trim};
+use crate::wal::{BLOCK_SIZE, last_segment};
 use std::path::{Path, PathBuf};
 
 impl Registry {
     /// The timeline's committed WAL. This does not count as a use of the timeline.
     pub async fn extent(&self, id: Id) -> Result<Extent> {
         match self.claim(id).await {
-            Ok(_claim) => self.extent_on_disk(id, &self.own_control(id).await?).await,
+            Ok(_claim) => Extent::on_disk(&self.timeline_dir(id), &self.own_control(id).await?).await,
             Err(loaded) => loaded.extent(),
         }
     }
@@ -29,7 +30,7 @@ impl Registry {
             Err(loaded) => return loaded.repair(repair).await,
         };
         let control = self.own_control(id).await?;
-        let extent = self.extent_on_disk(id, &control).await?;
+        let extent = Extent::on_disk(&self.timeline_dir(id), &control).await?;
         if !extent.needs(repair) {
             return Ok(Repaired::NotNeeded);
         }
@@ -47,25 +48,27 @@ impl Registry {
     pub async fn check_usable(&self, id: Id) -> Result<Option<PathBuf>> {
         if self.failed.borrow().contains_key(&id) {
             // A repair may have removed the reason.
-            self.get(id.0, id.1).await?;
+            self.get(id.0, id.1).await.map(drop).or_else(|error| if error.is_absence() { Ok(()) } else { Err(error) })?;
         }
         match self.claim(id).await {
-            Ok(_claim) => check_last_segment(&self.extent_on_disk(id, &self.own_control(id).await?).await?).await.map(|()| None),
+            Ok(_claim) => self.check_unloaded(id).await.map(|()| None),
             Err(loaded) => Ok(loaded.check_usable().await?.then(|| self.timeline_dir(id).join(control::FILE_NAME))),
         }
     }
 
-    async fn extent_on_disk(&self, id: Id, Control { properties, state, .. }: &Control) -> Result<Extent> {
+    /// The caller must hold the claim.
+    async fn check_unloaded(&self, id: Id) -> Result<()> {
         let dir = self.timeline_dir(id);
-        let begin = trim::skip_stubs(&dir, state).await?;
-        Ok(Extent {
-            dir,
-            properties: properties.clone(),
-            membership: state.membership,
-            history: state.history.clone(),
-            begin,
-            commit_lsn: state.commit_lsn,
-        })
+        match self.own_control(id).await {
+            Err(Error::NotFound { .. }) if deletion::has_orphaned_wal(&dir).await? => Err(Error::DamagedControl {
+                path: dir.join(control::FILE_NAME),
+                why:
+                    "it is missing, although the directory has WAL. If `ironpage status` misses no branch on this safekeeper, a \
+                      crash has interrupted the timeline's creation: remove the directory. Otherwise its votes are lost"
+                        .into(),
+            }),
+            control => check_last_segment(&Extent::on_disk(&dir, &control?).await?).await,
+        }
     }
 }
 
@@ -88,5 +91,5 @@ async fn wal_end(dir: &Path, control: &Control, repair: &Repair) -> Result<WalEn
         Err(error) if error.is_damage() => false,
         Err(error) => return Err(error),
     };
-    Ok(if is_end && control.in_use == Use::AtRest && !repair.is_end_zeroed { WalEnd::Same } else { WalEnd::Unproven })
+    Ok(if is_end && control.in_use == Use::AtRest { WalEnd::Same } else { WalEnd::Unproven })
 }

@@ -1,15 +1,16 @@
 //! The committed WAL that a timeline had on this disk at one moment.
 
-use crate::control::Properties;
-use crate::wal::last_segment;
+use crate::control::{Control, Properties};
+use crate::error::Result;
 use crate::wal::repair::Repair;
+use crate::wal::{last_segment, trim};
 use ironpage_consensus::history::{common_point, is_outrun};
 use ironpage_layout::Lsn;
 use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::members::Membership;
 use ironpage_layout::wire::append::TermHistory;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// A trim, a jump or a deletion may remove this WAL, but nothing changes its bytes.
 #[derive(Clone, Debug)]
@@ -24,6 +25,18 @@ pub struct Extent {
 }
 
 impl Extent {
+    /// For a timeline that is not loaded.
+    pub async fn on_disk(dir: &Path, Control { properties, state, .. }: &Control) -> Result<Extent> {
+        Ok(Extent {
+            dir: dir.to_path_buf(),
+            properties: properties.clone(),
+            membership: state.membership,
+            history: state.history.clone(),
+            begin: trim::skip_stubs(dir, state).await?,
+            commit_lsn: state.commit_lsn,
+        })
+    }
+
     pub fn segments(&self) -> Range<u64> {
         last_segment::number(self.begin, self.commit_lsn).map_or(0..0, |last| self.begin.segment()..last + 1)
     }

@@ -3,8 +3,10 @@
 //! The schedule ([`Scrub`]) runs on the first core, and each file is checked on the home of its timeline. A check takes no lock and
 //! loads no timeline: it notes the `extent` of the committed WAL, whose bytes never change, and decodes the `records` of one
 //! `segment`. If they are damaged, it fetches the segment from another `source`, and decodes that too. Only the last step,
-//! [`Registry::repair`], excludes trims, deletions and the writer.
+//! [`Registry::repair`], excludes trims, deletions and the writer. A load after a crash uses the same check for the `end` of the
+//! committed WAL.
 
+mod end;
 mod extent;
 mod records;
 mod segment;
@@ -12,6 +14,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
+pub use end::check_end;
 pub use extent::Extent;
 
 use crate::error::Error;
@@ -60,11 +63,11 @@ fn name((tenant, timeline): Id, file: &str) -> String {
 }
 
 async fn offer_files(registry: &Rc<Registry>, walk: &Walk<'_>) {
-    let mut ids = match registry.list().await {
+    let mut ids = match registry.list_directories().await {
         Ok(ids) => ids,
         Err(error) => return walk.skip(String::new(), format!("the timelines cannot be listed: {error}")),
     };
-    // The list lacks a loaded timeline whose control file is missing.
+    // The list lacks a loaded timeline whose directory is missing.
     ids.extend(home::visit_all(async |home| status::loaded_ids(&home)).await.concat());
     ids.sort_unstable();
     ids.dedup();
@@ -92,7 +95,8 @@ async fn offer_files(registry: &Rc<Registry>, walk: &Walk<'_>) {
                     walk.check(name(id, &segment_file_name(number)), part.end.since(part.start), check).await;
                 }
             }
-            Err(error) if error.is_absence() => continue,
+            // The last check reports a missing control file.
+            Err(error) if error.is_absence() => {}
             Err(error) => walk.skip(name(id, ""), format!("the WAL of timeline {} cannot be checked: {error}", id.1)),
         }
         // This name comes last, so a timeline whose segments were just repaired is usable again by now.

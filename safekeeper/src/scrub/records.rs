@@ -51,7 +51,12 @@ impl Fault {
 
 /// Returns the WAL whose CRCs were checked. It may begin and end in other segments.
 pub async fn check(source: &mut impl Source, extent: &Extent, number: u64) -> Result<Range<Lsn>, Fault> {
-    let (part, properties) = (extent.part(number), &extent.properties);
+    check_part(source, extent, extent.part(number)).await
+}
+
+/// The same for committed WAL that begins with a page, and lies within one segment.
+pub async fn check_part(source: &mut impl Source, extent: &Extent, part: Range<Lsn>) -> Result<Range<Lsn>, Fault> {
+    let properties = &extent.properties;
     let first = match record_end_before(source, extent, part.start).await? {
         Some(end) => end,
         None => end_of_trimmed_record(source, extent).await?,

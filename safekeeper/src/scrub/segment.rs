@@ -19,6 +19,15 @@ use std::ops::Range;
 /// The checks of the previous segments have just covered the records up to `covered`. Returns that LSN for the next segment.
 pub async fn check(registry: &Registry, id: Id, number: u64, mut covered: Lsn) -> (Outcome, Lsn) {
     let outcome = try_check(registry, id, number, &mut covered).await.unwrap_or_else(|error| outcome_of(id, &error));
+    let is_last = async || registry.extent(id).await.is_ok_and(|extent| !extent.is_closed(number));
+    if matches!(outcome, Outcome::Damaged { .. })
+        && is_last().await
+        && let Err(Error::DamagedWal { .. }) = registry.check_usable(id).await
+    {
+        // The check of the whole timeline reports this damage, which must not count twice.
+        super::suspect(id, crate::control::FILE_NAME);
+        return (Outcome::NotNeeded, covered);
+    }
     (outcome, covered)
 }
 
@@ -172,7 +181,6 @@ async fn merge(
     valid: &Range<Lsn>,
 ) -> std::result::Result<Repair, Refusal> {
     let (mut reader, mut blocks, mut at) = (reader(extent), Vec::new(), extent.part(number).start);
-    let mut is_end_zeroed = false;
     for chunk in wal.chunks_mut(SCRUB_CHUNK_BYTES as usize) {
         let read = reader.read(at, chunk.len()).await;
         let mut own_blocks = read.as_deref().unwrap_or_default().chunks(BLOCK_SIZE as usize);
@@ -190,12 +198,9 @@ async fn merge(
                 blocks.push(at.segment_offset());
             }
             at = at + BLOCK_SIZE;
-            if at >= extent.commit_lsn {
-                is_end_zeroed = ours.zip(theirs.iter().rposition(|byte| *byte != 0)).is_some_and(|(ours, last)| ours[last] == 0);
-            }
         }
     }
-    Ok(Repair { properties: extent.properties.clone(), number, wal, blocks, is_end_zeroed })
+    Ok(Repair { properties: extent.properties.clone(), number, wal, blocks })
 }
 
 fn reader(extent: &Extent) -> Reader {

@@ -68,7 +68,7 @@ impl Timeline {
     fn wal_end(&self, repair: &Repair) -> WalEnd {
         if self.wal.durable() != repair.end() {
             WalEnd::Later
-        } else if !self.wal.has_flushed() && (self.was_scanned || repair.is_end_zeroed) {
+        } else if !self.wal.has_flushed() && self.was_scanned {
             WalEnd::Unproven
         } else {
             WalEnd::Same

@@ -29,16 +29,21 @@ pub async fn check(timeline: TimelineId, dir: &Path, number: u64, open: Option<S
         Err(error) if error.is_not_found() => "is missing",
         Err(error) => return Err(error.into()),
     };
-    if let Err(error) = mark(dir).await {
-        warn!("timeline {timeline}: the loss of its last segment cannot be recorded: {error}");
-    }
+    record_loss(timeline, dir).await;
     Err(lost(timeline, dir, &format!("its last segment {} {what}", segment_file_name(number))))
 }
 
-/// Fails if [`check`] has recorded a loss.
+/// Keeps the timeline from being loaded again.
+pub async fn record_loss(timeline: TimelineId, dir: &Path) {
+    if let Err(error) = mark(dir).await {
+        warn!("timeline {timeline}: the loss of its last WAL cannot be recorded: {error}");
+    }
+}
+
+/// Fails if a loss was recorded.
 pub async fn check_unmarked(timeline: TimelineId, dir: &Path) -> Result<()> {
     match fs::exists(dir.join(MARKER)).await? {
-        true => Err(lost(timeline, dir, "its last segment was missing, cut short or replaced earlier")),
+        true => Err(lost(timeline, dir, "its last segment was missing, cut short, replaced or damaged earlier")),
         false => Ok(()),
     }
 }

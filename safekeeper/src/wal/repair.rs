@@ -21,9 +21,6 @@ pub struct Repair {
     pub wal: Vec<u8>,
     /// The offsets of the damaged blocks, in ascending order.
     pub blocks: Vec<u64>,
-    /// Whether the last committed bytes read as zeros on this disk. A load after a crash takes such zeros for the end of the WAL,
-    /// and the timeline then becomes idle. So in this case, the control file of an idle timeline does not prove the end.
-    pub is_end_zeroed: bool,
 }
 
 /// Where the acknowledged WAL ends, compared with [`Repair::end`].

@@ -471,8 +471,8 @@ async fn segments_with(committed: Range<Lsn>, dir: &Path, properties: &Propertie
     if let Some(gap) = (committed.start.segment()..last).find(|number| segments.binary_search(number).is_err()) {
         let name = ironpage_layout::lsn::segment_file_name(gap);
         let why = format!(
-            "segment {name} is missing, WAL is committed up to {end} or later; copy only this segment from a safekeeper that has \
-             all of it or from the bucket, or {}",
+            "segment {name} is missing, WAL is committed up to {end} or later; `ironpage scrub` repairs it if a peer has it. \
+             Otherwise copy only this segment from a safekeeper that has all of it or from the bucket, or {}",
             crate::error::replaced(None)
         );
         return Err(Error::DamagedWal { timeline, dir: dir.to_path_buf(), why });

@@ -69,17 +69,67 @@ fn the_rest_of_a_trimmed_record_is_kept_unless_it_fails_the_check() {
 }
 
 #[test]
-fn zeros_that_may_hide_acknowledged_wal_stay_even_after_the_timeline_is_idle() {
-    let mut world = World::new(24);
-    world.append_uncommitted();
+fn a_copy_whose_zeros_may_hide_acknowledged_wal_does_not_vote() {
+    // The zeros begin with the block, with the sector, or where an older version of the sector ended.
+    for unit in [BLOCK_SIZE, 512, 8] {
+        let mut world = World::new(24);
+        world.append_uncommitted();
+        world.lose_power(1);
+        let end = world.wal.position().0;
+        world.overwrite(0, Lsn((end - 1) / unit * unit), &[0; BLOCK_SIZE as usize]);
+        let before = world.segment(0, 2);
+        for _ in 0..2 {
+            world.start(0);
+            world.cluster.run_for(SECOND);
+            assert!(world.vote().unwrap_err().to_string().contains("takes part in no election"), "{unit}");
+            world.cluster.run_for(200 * SECOND);
+            let report = world.pass();
+            assert_damaged(&report, "acknowledged WAL after it may be lost");
+            assert!(report.damaged == 1 && before == world.segment(0, 2) && world.vote().is_err(), "{report:#?}");
+            world.lose_power(2);
+        }
+    }
+}
+
+#[test]
+fn a_last_record_that_ends_with_zeros_is_no_damage() {
+    let mut world = World::new(32);
+    world.commit(|wal| _ = wal.append(0, 0x20, 0, &main_data_payload(&[0; 20_000])));
+    world.commit(|_| ());
     world.lose_power(1);
-    world.overwrite(0, Lsn(block_start(world.wal.position().0)), &[0; 4 * BLOCK_SIZE as usize]);
+    let control = world.on(0, async { control::read(&dir()).await }).unwrap();
+    assert_eq!((control.state.commit_lsn, control.in_use), (world.wal.position(), control::Use::Written));
     world.start(0);
     world.cluster.run_for(SECOND);
-    assert_refused(&mut world, "acknowledged WAL after it may be lost");
-    world.cluster.run_for(200 * SECOND);
-    assert!(!world.is_loaded());
-    assert_refused(&mut world, "acknowledged WAL after it may be lost");
+    world.vote().unwrap();
+    assert_repaired(&world.pass(), 0);
+}
+
+#[test]
+fn a_zeroed_last_block_is_repaired_if_the_control_file_proves_the_end() {
+    let mut world = World::new(33);
+    for is_loaded in [false, true] {
+        world.unload();
+        world.overwrite(0, Lsn(block_start(world.wal.position().0)), &[0; BLOCK_SIZE as usize]);
+        if is_loaded {
+            world.commit(|_| ());
+        }
+        assert_repaired(&world.pass(), 1);
+        assert!(world.is_intact(2));
+    }
+}
+
+#[test]
+fn a_restart_does_not_forget_that_flushed_wal_has_become_zeros() {
+    let mut world = World::new(34);
+    world.append_uncommitted();
+    world.overwrite(0, IN_OPEN, b"x");
+    world.overwrite(0, world.wal.position(), &[0; 10_000]);
+    assert_refused(&mut world, "is not there any more");
+    world.lose_power(1);
+    world.start(0);
+    world.cluster.run_for(SECOND);
+    assert!(world.vote().unwrap_err().to_string().contains("lost-wal"));
 }
 
 #[test]
@@ -114,6 +164,16 @@ fn a_missing_control_file_of_a_loaded_timeline_is_reported() {
 }
 
 #[test]
+fn a_missing_control_file_of_a_sleeping_timeline_is_reported_until_its_deletion() {
+    let mut world = World::new(35);
+    world.unload();
+    world.on(0, fs::remove_file(dir().join(control::FILE_NAME))).unwrap();
+    assert_refused(&mut world, "it is missing, although the directory has WAL");
+    world.delete();
+    assert_repaired(&world.pass(), 0);
+}
+
+#[test]
 fn damage_in_a_record_of_two_segments_names_both() {
     let mut world = World::new(28);
     world.unload();
@@ -129,7 +189,7 @@ fn stop_with_repair(world: &mut World, end: Lsn) -> Repair {
     world.lose_power(1);
     let properties = world.on(0, async { control::read(&dir()).await }).unwrap().properties;
     let wal = world.segment(0, end.segment()).unwrap()[..end.segment_offset() as usize].to_vec();
-    Repair { properties, number: end.segment(), wal, blocks: vec![block_start(end.segment_offset() - 1)], is_end_zeroed: false }
+    Repair { properties, number: end.segment(), wal, blocks: vec![block_start(end.segment_offset() - 1)] }
 }
 
 fn registry() -> Registry {

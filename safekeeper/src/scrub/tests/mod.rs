@@ -147,6 +147,32 @@ fn a_lost_last_segment_is_reported_and_never_copied() {
 }
 
 #[test]
+fn a_cut_last_segment_counts_once() {
+    for prepare in [|_: &mut World| (), World::unload] {
+        let mut world = World::new(15);
+        prepare(&mut world);
+        world.cut(path(2), 8192);
+        let report = world.pass();
+        assert_damaged(&report, "do not use a copy of it");
+        assert_eq!(report.damaged, 1, "{report:#?}");
+    }
+}
+
+#[test]
+fn a_sector_that_fails_every_read_is_repaired() {
+    let mut world = World::new(16);
+    for _ in 0..2 {
+        for at in [IN_CLOSED, IN_OPEN] {
+            assert!(world.disk.break_sector(&path(at.segment()), at.segment_offset() as usize));
+            assert!(world.segment(0, at.segment()).is_none());
+            assert_repaired(&world.pass(), 1);
+            assert!(world.is_intact(at.segment()));
+        }
+        world.unload();
+    }
+}
+
+#[test]
 fn a_damaged_control_file_is_written_again_only_while_the_timeline_is_loaded() {
     let mut world = World::new(8);
     world.cut(dir().join(control::FILE_NAME), 110);

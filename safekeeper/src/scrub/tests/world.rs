@@ -53,6 +53,7 @@ pub fn add(wal: &mut WalWriter, lengths: &[usize]) {
 pub struct World {
     pub cluster: Cluster,
     pub machines: [Machine; 3],
+    pub disk: Disk,
     pub wal: WalWriter,
     pub history: TermHistory,
 }
@@ -61,9 +62,10 @@ impl World {
     /// All safekeepers have committed WAL in segments 1 and 2. One record is in both.
     pub fn new(seed: u64) -> World {
         let mut cluster = Cluster::new(seed);
-        let machines = [(); 3].map(|()| cluster.add_machine(Disk::new()));
+        let disk = Disk::new();
+        let machines = [disk.clone(), Disk::new(), Disk::new()].map(|disk| cluster.add_machine(disk));
         let wal = WalWriter::new(Major::OLDEST, START, creation().prev_record_lsn, creation().system_id);
-        let mut world = World { cluster, machines, wal, history: TermHistory(Vec::new()) };
+        let mut world = World { cluster, machines, disk, wal, history: TermHistory(Vec::new()) };
         (0..3).for_each(|index| world.start(index));
         world.cluster.run_for(SECOND);
         for index in 0..3 {
@@ -138,6 +140,17 @@ impl World {
         let mut wal = self.wal.clone();
         add(&mut wal, &[9000]);
         self.on(2, lead(vec![self.address(0)], self.history.clone(), wal, self.wal.position()));
+    }
+
+    /// Asks for a vote in a new term.
+    pub fn vote(&mut self) -> Result<(), FrameError> {
+        let (address, term) = (self.address(0), Term(self.history.0.len() as u64 + 1));
+        self.on(2, async move {
+            let (mut reader, writer) = connect(&address, Role::Proposer).await?;
+            reader.expect(&[Kind::Greeting], "Greeting").await?;
+            writer.send(Kind::VoteRequest, 1, term, |out| VoteRequest { flags: 0.into() }.encode(out)).await?;
+            reader.expect(&[Kind::VoteReply], "VoteReply").await.map(drop)
+        })
     }
 
     pub fn unload(&mut self) {
