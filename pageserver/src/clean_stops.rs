@@ -6,8 +6,9 @@
 use crate::timeline::{Timeline, Timelines};
 use ironpage_bucket::bundle::Bundle;
 use ironpage_daemon::warn;
-use ironpage_io::fs::{self, File, Options};
+use ironpage_io::fs::{self, File, Options, Stat};
 use ironpage_io::sched::Class;
+use ironpage_io::sync::Permits;
 use ironpage_io::{IoBuf, IoError};
 use ironpage_layout::bundle::BundleHead;
 use ironpage_layout::{TenantId, Term, TimelineId};
@@ -18,6 +19,8 @@ use std::path::{Path, PathBuf};
 /// The directory of the bundles. It is created with the first one.
 pub struct CleanStops {
     dir: PathBuf,
+    /// One permit, which each rename and removal holds, so that a repair does not undo them.
+    changing: Permits,
 }
 
 /// A bundle that is being written under a temporary name.
@@ -45,10 +48,10 @@ async fn read_range(file: &File, range: Range<u64>) -> Result<IoBuf, IoError> {
 
 impl CleanStops {
     pub fn below(data_dir: &Path) -> CleanStops {
-        CleanStops { dir: data_dir.join("clean-stops") }
+        CleanStops { dir: data_dir.join("clean-stops"), changing: Permits::new(1) }
     }
 
-    fn path(&self, tenant: TenantId, timeline: TimelineId) -> PathBuf {
+    pub fn path(&self, tenant: TenantId, timeline: TimelineId) -> PathBuf {
         self.dir.join(format!("{tenant}-{timeline}"))
     }
 
@@ -61,10 +64,24 @@ impl CleanStops {
 
     /// Durably replaces the timeline's bundle with an upload that has been flushed.
     pub async fn put_in_place(&self, upload: &Upload, tenant: TenantId, timeline: TimelineId) -> Result<(), IoError> {
+        let turn = self.changing.take().await;
         fs::rename(upload.file.path(), self.path(tenant, timeline)).await?;
+        drop(turn);
         fs::sync_dir(&self.dir).await?;
         // The directory itself may be new.
         fs::sync_dir(self.dir.parent().unwrap_or(&self.dir)).await
+    }
+
+    /// Like [`CleanStops::put_in_place`], unless the bundle is no longer the file `damaged`. Returns whether it was replaced.
+    pub async fn repair(&self, upload: &Upload, timeline: &Timeline, damaged: Stat) -> Result<bool, IoError> {
+        let (turn, path) = (self.changing.take().await, self.path(timeline.tenant(), timeline.id()));
+        match fs::stat(&path).await {
+            Ok(stat) if stat == damaged => fs::rename(upload.file.path(), path).await?,
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => return Ok(false),
+        }
+        drop(turn);
+        fs::sync_dir(&self.dir).await.map(|()| true)
     }
 
     /// Reads a part of a bundle. Returns fewer bytes at its end, and none if the timeline has no bundle.
@@ -110,7 +127,9 @@ impl CleanStops {
     pub async fn remove(&self, tenant: TenantId, timeline: TimelineId) -> Result<(), IoError> {
         let path = self.path(tenant, timeline);
         if fs::exists(&path).await? {
+            let turn = self.changing.take().await;
             fs::remove_file(&path).await?;
+            drop(turn);
             fs::sync_dir(&self.dir).await?;
         }
         Ok(())

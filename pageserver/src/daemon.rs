@@ -175,6 +175,7 @@ async fn serve(config: Config, lock: &DirLock, worker: WorkerConfig, version: St
     branches.clean_stops().remove_leftovers(branches.timelines()).await;
     branches.mirrors().mark_not_uploaded().await;
     branches.start();
+    drop(ironpage_io::spawn(api::hand_over_findings(branches.clone())));
     check_other_versions(&branches, &worker);
     let service = Service::new(config.node, branches.clone());
     let port = listener.local_addr().map(|address| address.port());

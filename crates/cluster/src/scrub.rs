@@ -1,7 +1,7 @@
 //! `ironpage scrub`: has all daemons check their data now, and waits for the results.
 
 use crate::cluster::Cluster;
-use crate::daemons;
+use crate::daemons::{self, Daemon};
 use crate::error::{Error, Result};
 use ironpage_agent::machine::probe;
 use ironpage_endpoint::progress::{self, bytes};
@@ -21,6 +21,13 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// What the scrubs have found so far.
 pub fn reports(cluster: &Cluster) -> Result<Reports> {
     refuse_if_stopped(cluster).map(|()| ask(cluster, ScrubRequest::Report))
+}
+
+/// The same for the safekeepers that answer soon.
+pub(crate) fn reports_of_safekeepers(cluster: &Cluster) -> Vec<Report> {
+    let ask = |daemon: &Daemon| [client::scrub(&daemon.peer, ScrubRequest::Report, PATIENCE / 2)];
+    let present = Vec::from_iter(daemons::safekeepers(cluster).into_iter().filter(|daemon| daemon.fault().is_none()));
+    probe::each(&present, ask).into_iter().flatten().collect()
 }
 
 /// Runs a pass of each scrub, or waits for one that another command has begun. `check_signals` may end the wait.
@@ -86,7 +93,7 @@ pub fn in_words(all: &Reports) -> Vec<String> {
     for report in &all.scrubs {
         let daemon = daemon_of(report);
         let repairs = report.running.as_ref().or(report.last.as_ref()).into_iter().flat_map(|pass| &pass.repairs);
-        lines.extend(repairs.map(|repair| format!("repaired: {daemon}: {repair}")));
+        lines.extend(repairs.chain(&report.later_repairs).map(|repair| format!("repaired: {daemon}: {repair}")));
         for finding in &report.findings {
             lines.push(format!("! {daemon}: {}", finding.message));
             lines.extend((!finding.tables.is_empty()).then(|| format!("  This concerns: {}", finding.tables.join(", "))));

@@ -17,6 +17,7 @@ use crate::safekeeper::finish;
 use crate::safekeeper::shortfall::{self, Shortfall};
 use crate::settings::cores::CoreOptions;
 use crate::settings::safekeepers;
+use crate::settings::scrub::Schedule;
 use crate::{catalogue, certs, connstr, control, copied, down, endpoint, follow, installed, managed, pageserver, recover};
 use ironpage_agent::machine::units::LOGS;
 use ironpage_agent_wire::METADATA;
@@ -69,6 +70,7 @@ pub struct UpOptions {
     pub log_format: Option<Format>,
     pub otlp_endpoint: Option<Traces>,
     pub cores: CoreOptions,
+    pub scrub: Schedule,
     pub bucket: BucketOptions,
     pub control: ControlOptions,
 }
@@ -190,7 +192,7 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
     }
     if let Some(file) = options.config.clone().or_else(|| Some(cluster.installed()?.config.clone())) {
         let has_own = options.tls || options.log_format.is_some() || options.otlp_endpoint.is_some() || options.cores.are_given();
-        if has_own || options.etcd.is_some() || options.bucket != BucketOptions::default() {
+        if has_own || !options.scrub.is_default() || options.etcd.is_some() || options.bucket != BucketOptions::default() {
             return Err(Error::Refused(format!("an installed cluster takes such settings from {}: edit that", file.display())));
         }
         installed::read_installation(&mut cluster, &file)?;
@@ -225,6 +227,7 @@ fn configure(dir: &Path, options: &UpOptions, programs: &Programs, signals: &Sig
     }
     let settings = &mut cluster.settings;
     settings.cores.apply(options.cores);
+    settings.scrub = options.scrub.or(settings.scrub);
     settings.tls |= wants_tls;
     settings.telemetry.log_format = options.log_format.or(settings.telemetry.log_format);
     options.otlp_endpoint.iter().for_each(|Traces(collector)| settings.telemetry.otlp_endpoint.clone_from(collector));
@@ -473,11 +476,11 @@ pub(crate) fn start_daemons(cluster: &mut Cluster, programs: &Programs, signals:
         report(daemon.name(), "started", process.pid, &daemon.peer.address.to_string());
     }
     for daemon in daemons::all(cluster).iter().filter(|_| cluster.installed().is_none()) {
-        if let Some(process) = daemon.process()?
-            && let Some(note) = cluster.settings.cores.restart_note(daemon.name(), daemon.kind, &process)
-        {
-            progress::line(&note);
-        }
+        let Some(process) = daemon.process()? else { continue };
+        let (settings, name) = (&cluster.settings, daemon.name());
+        let notes =
+            [settings.cores.restart_note(name, daemon.kind, &process), settings.scrub.restart_note(name, daemon.kind, &process)];
+        notes.iter().flatten().for_each(|note| progress::line(note));
     }
     Ok(())
 }

@@ -129,7 +129,10 @@ fn check_last_page(peer: &Peer, end: Lsn, bytes: &[u8]) -> Result<()> {
     if page < end
         && let Err(error) = PageHeader::read(page, bytes, None)
     {
-        let why = format!("{} has a damaged WAL page at {page} ({error}): `ironpage safekeeper replace` replaces it", peer.name);
+        let why = format!(
+            "{} has a damaged WAL page at {page} ({error}): run `ironpage scrub`, which repairs it from the others",
+            peer.name
+        );
         log::write(log::Level::Warn, &why);
         return Err(Error::Endpoint(why));
     }

@@ -44,6 +44,9 @@ pub struct Report {
     pub unchecked: u64,
     /// The first of both kinds. Damage comes first.
     pub findings: Vec<Finding>,
+    /// A sentence for each of the first repairs that this process has made since the last pass.
+    #[serde(default)]
+    pub later_repairs: Vec<String>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,10 +68,21 @@ pub struct Pass {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {
+    /// Identifies the file within its area: the key of an object, or else `TENANT/TIMELINE/NAME`. For a group of files, it is the
+    /// beginning of their names.
+    #[serde(default)]
+    pub file: String,
     /// False if the check was not possible.
     pub is_damage: bool,
     /// Names the file, what is wrong, and what to do.
     pub message: String,
     /// The tables and indexes with pages in the damaged part, if no other copy has them.
     pub tables: Vec<String>,
+}
+
+/// The damaged objects of a tenant, which its last owner passes on to the next.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Findings {
+    pub findings: Vec<Finding>,
 }

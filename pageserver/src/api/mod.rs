@@ -9,6 +9,7 @@ mod bucket;
 mod catalog;
 mod error;
 mod explain;
+mod findings;
 mod forward;
 mod history;
 mod input;
@@ -27,6 +28,7 @@ mod tenants;
 mod tests;
 mod usage;
 
+pub(crate) use findings::hand_over_findings;
 pub use route::{ROUTES, Route};
 
 use crate::branches::Deletion;
@@ -113,6 +115,7 @@ impl Call<'_> {
             Endpoint::Metrics => Ok(Exporter::answer(self.request, self.metrics()).await),
             Endpoint::Bucket => self.bucket().await,
             Endpoint::Scrub => self.scrub().await,
+            Endpoint::AdoptFindings => self.adopt_findings().await,
             Endpoint::Moves => self.moves().await,
             Endpoint::Losses => self.losses().await,
             Endpoint::BecomeSource => self.become_source().await,

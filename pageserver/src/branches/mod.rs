@@ -276,6 +276,11 @@ impl Branches {
         &self.shared.mirrors
     }
 
+    /// Only for the scrub. All changes go through this type's own methods.
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.shared.journal
+    }
+
     pub fn scrubs(&self) -> &Scrubs {
         &self.shared.scrubs
     }

@@ -152,7 +152,8 @@ impl LayerContext {
     }
 }
 
-async fn put_in_place(temporary: &Path, path: &Path, bytes: &[u8]) -> Result<(), IoError> {
+/// Writes and flushes `temporary`, and renames it. The new name is not durable yet.
+pub async fn put_in_place(temporary: &Path, path: &Path, bytes: &[u8]) -> Result<(), IoError> {
     let write = async {
         let mut sink = Sink::create(temporary, 0, Class::Flush).await?;
         sink.write(bytes).await?;

@@ -21,7 +21,7 @@ mod writer;
 pub use condition::{Condition, examine, examine_file, examine_object};
 pub use context::{Access, CacheSizes, LayerCaches, LayerContext};
 pub use cursor::Cursor;
-pub use download::Downloads;
+pub use download::{Downloads, put_in_place};
 pub use layer::{Layer, Wanted};
 pub use piece::{Content, Piece, settle};
 pub use set::{Edit, LayerSet, SlotFiles, SlotId, bytes_of, is_same_file};

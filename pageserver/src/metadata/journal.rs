@@ -6,6 +6,7 @@
 
 use super::{BranchRecord, MetadataError, Record, State, TenantRecord, Witness};
 use crate::fault;
+use crate::scrub::disk::{self, Fault};
 use ironpage_daemon::problems::{Ongoing, Problems};
 use ironpage_daemon::{error, info, warn};
 use ironpage_io::backoff::Backoff;
@@ -211,6 +212,50 @@ impl Journal {
     pub async fn settle(&self) -> Result<(), MetadataError> {
         let _turn = self.turn().await;
         if self.is_stale() { self.renew().await } else { Ok(()) }
+    }
+
+    /// Reads the file, and says what is wrong with it.
+    pub async fn examine(&self) -> Result<Fault, MetadataError> {
+        // Changes need not wait for the first read, which may meet one of them.
+        if matches!(self.examine_once(Class::Scrub).await, Ok(None)) {
+            return Ok(None);
+        }
+        let _turn = self.turn().await;
+        // After a failure, the file may differ until `recover` has replaced it.
+        self.failure().map_or(Ok(()), Err)?;
+        // The daemon is about to end, because its directory may be gone.
+        if !fs::exists(&self.path).await? {
+            return Ok(None);
+        }
+        Ok(self.examine_once(Class::Wal).await?)
+    }
+
+    async fn examine_once(&self, class: Class) -> Result<Fault, IoError> {
+        let check = |bytes: &[u8]| {
+            let (mut batches, mut state) = (Batches::new(bytes).map_err(|error| error.to_string())?, State::default());
+            while let Some(batch) = batches.next_batch().map_err(|error| error.to_string())? {
+                state.apply(&batch.records).map_err(|error| error.to_string())?;
+            }
+            let is_whole = (batches.end(), batches.next_sequence()) == (self.end.get(), self.next_sequence.get());
+            is_whole.then_some(()).ok_or_else(|| format!("its changes end at offset {}, not {}", batches.end(), self.end.get()))
+        };
+        disk::examine(&self.path, class, check).await
+    }
+
+    /// Replaces a damaged file by one with the present state.
+    pub async fn repair(&self) -> Result<(), MetadataError> {
+        let _turn = self.turn().await;
+        let state = self.state();
+        let rewritten = async {
+            // A start would not reach changes that are appended after the damage.
+            self.rewrite(&state).await.map_err(|(Unwritten::Unchanged(cause) | Unwritten::Unknown(cause))| Unmade {
+                is_stale: true,
+                ..Unmade::refused(cause)
+            })
+        };
+        self.unless_cut_off(rewritten).await?;
+        self.is_well();
+        Ok(())
     }
 
     /// Returns once the change that is being written, if any, is in the state or has failed.

@@ -12,6 +12,7 @@ use ironpage_daemon::warn;
 use ironpage_io::time::{Instant, now};
 use ironpage_layout::bucket::{Attachment, Inventory, Item};
 use ironpage_layout::layer::manifest::Manifest;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -59,6 +60,7 @@ impl Mirror {
         let mut empty_since = None;
         loop {
             self.pause(PERIOD).await;
+            self.report_listed_repairs(branches);
             self.shared.ownership.wait().await;
             // The store may also forget deletions.
             empty_since = self.is_purged(branches).then(|| empty_since.unwrap_or_else(now));
@@ -123,7 +125,10 @@ impl Mirror {
     fn compare(&self, branches: &Branches, contents: &Contents<'_>, begun: Instant) {
         self.bundles.listed(&contents.bundles);
         let lost_wal = self.compare_wal(branches, contents, begun);
+        let lacking = || BTreeSet::from_iter(self.tracker.borrow().uploads().map(|(item, _)| item));
+        let before = lacking();
         let lost = lost_wal + self.tracker.borrow_mut().listed(&contents.lengths, (begun, now()));
+        self.note_listed_losses(lacking().difference(&before).copied());
         if lost > 0 {
             warn!(
                 "tenant {}: the store has lost or cut {lost} objects that it had acknowledged; they are uploaded again",

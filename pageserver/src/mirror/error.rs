@@ -3,7 +3,6 @@
 use crate::timeline::TimelineError;
 use ironpage_bucket::generation::Refusal;
 use ironpage_layout::bucket::{InventoryError, Owner};
-use ironpage_layout::layer::LayerError;
 use ironpage_map::PlacementNumber;
 use std::path::PathBuf;
 
@@ -55,10 +54,11 @@ pub enum MirrorError {
         "{key} is damaged in the bucket. Put it back from a copy, like the file {} below the directory of the tenant's pageserver", path.display()
     )]
     DamagedObject { path: PathBuf, key: String },
-    #[error("{} is neither on the disk nor intact in the bucket ({key}). Put one of them back from a copy, or delete the branch", path.display())]
-    LostLayer { path: PathBuf, key: String },
-    #[error("{} cannot be uploaded, because it is damaged: {error}", path.display())]
-    DamagedLayer { path: PathBuf, error: LayerError },
+    /// Skipping the layer would let the safekeepers trim the WAL from which a recovery may still rebuild it.
+    #[error(
+        "{} is {state}, and the bucket has no intact copy ({key}). So the tenant's layers are not uploaded, and the safekeepers keep all its new WAL until their disks are full. Put the file or the object back from a copy, and run `ironpage scrub`, which also names the tables concerned. Without a copy, save what can be read, and delete the branch with its children", path.display()
+    )]
+    LostLayer { path: PathBuf, key: String, state: String },
 }
 
 impl From<Refusal> for MirrorError {

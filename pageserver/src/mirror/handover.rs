@@ -7,6 +7,7 @@ use super::{MirrorError, Mirrors};
 use crate::branches::Branches;
 use crate::placement::step::Claim;
 use crate::timeline::Timeline;
+use ironpage_bucket::bundle::Bundle;
 use ironpage_layout::{Lsn, TenantId};
 use ironpage_map::PlacementNumber;
 use std::rc::Rc;
@@ -86,6 +87,12 @@ impl Mirrors {
     /// Call this while no move of the tenant is planned.
     pub(crate) fn take_back(&self, tenant: TenantId) {
         self.get(tenant).inspect(|mirror| mirror.is_handed_over.set(false));
+    }
+
+    /// The timeline's bundle in the bucket. `None` also while that may be an older one than the disk's.
+    pub(crate) fn uploaded_bundle(&self, timeline: &Timeline) -> Option<Bundle> {
+        let mirror = self.get(timeline.tenant()).filter(|mirror| mirror.bundles.are_uploaded())?;
+        mirror.bundles.newest().into_iter().find(|bundle| bundle.timeline == timeline.id())
     }
 
     /// Call this after one of the tenant's bundles was written or removed.

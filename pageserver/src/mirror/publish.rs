@@ -13,6 +13,7 @@ use crate::store::{Ancestor, KeptFile};
 use crate::timeline::Timeline;
 use ironpage_bucket::archive::Needs;
 use ironpage_bucket::{Bytes, Put};
+use ironpage_io::IoError;
 use ironpage_io::futures::race;
 use ironpage_io::time::{now, sleep_until};
 use ironpage_layout::bucket::{Entry, Inventory, Item, LayerName, Version};
@@ -135,13 +136,17 @@ impl Mirror {
             tracker.trust(item);
             return Ok(());
         }
+        let lost = |state| MirrorError::LostLayer { path: file.path.clone(), key: key.clone(), state };
         let bytes = match file.read().await {
-            Err(error) if error.is_not_found() => return Err(MirrorError::LostLayer { path: file.path.clone(), key }),
+            Err(error) if error.is_not_found() => return Err(lost("not on the disk".into())),
+            Err(error) if error.is_damage() || matches!(error, IoError::UnexpectedEof { .. }) => {
+                return Err(lost(format!("damaged ({error})")));
+            }
             read => Bytes::from(read?),
         };
         // The object was damaged, perhaps because this file is.
         if let (Put::Replace, Item::Layer(_, name)) = (how, item) {
-            verify(&bytes, name).await.map_err(|error| MirrorError::DamagedLayer { path: file.path.clone(), error })?;
+            verify(&bytes, name).await.map_err(|error| lost(format!("damaged ({error})")))?;
         }
         self.put(item, bytes, how).await
     }

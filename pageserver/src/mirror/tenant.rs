@@ -5,6 +5,7 @@ use super::error::SAFEKEEPERS_HAVE;
 use super::problems::{Problems, Task};
 use super::publish::Facts;
 use super::registers::Registers;
+use super::scrub::Losses;
 use super::wal::Wal;
 use super::{MirrorError, PERIOD, Shared};
 use crate::branches::Branches;
@@ -59,6 +60,7 @@ pub(super) struct Mirror {
     /// Notified after each step of a task.
     pub moved: Notify,
     pub bundles: Bundles,
+    pub losses: Losses,
     /// Why this mirror has ended: mostly because another pageserver has claimed the tenant.
     pub end: Watch<Option<step::Claim>>,
     pub is_running: Watch<bool>,
@@ -130,6 +132,7 @@ impl Mirror {
             wake: Notify::new(),
             moved: Notify::new(),
             bundles: Bundles::default(),
+            losses: Losses::default(),
             end: Watch::new(None),
             is_running: Watch::new(true),
             is_contested: Cell::new(false),

@@ -261,7 +261,16 @@ impl Mirror {
                 archives.entry(*id).or_insert_with(|| Archived::new(Archive::new(Lsn::INVALID, Needs::NOTHING, Duration::ZERO)));
             }
         }
-        archives.iter_mut().map(|(id, archived)| archived.archive.listed(&contents.wal_of(*id), (begun, now()))).sum()
+        let compare = |(id, Archived { archive, .. }): (&TimelineId, &mut Archived)| {
+            let listing = contents.wal_of(*id);
+            let is_stored = |archive: &Archive, piece: &WalPiece| archive.stored_from(piece.begin) >= piece.end;
+            let mut suspects = archive.needed();
+            suspects.retain(|piece| listing.get(piece) != Some(&piece.length()) && is_stored(archive, piece));
+            let lost = archive.listed(&listing, (begun, now()));
+            self.note_listed_losses(suspects.into_iter().filter(|it| !is_stored(archive, it)).map(|it| Item::Wal(*id, it)));
+            lost
+        };
+        archives.iter_mut().map(compare).sum()
     }
 
     /// The WAL that neither this inventory nor a later one needs.

@@ -60,6 +60,8 @@ struct Cached {
     heard: Cell<Heard>,
     is_urgent: Cell<bool>,
     bytes: Cell<u64>,
+    /// The layers of the last inventory that was read. Some may have no file.
+    layers: RefCell<Vec<(TimelineId, LayerRecord)>>,
     obstacle: RefCell<Option<String>>,
     news: Notify,
 }
@@ -82,6 +84,15 @@ impl Secondaries {
 
     pub fn bytes(&self) -> u64 {
         self.copies.borrow().values().map(|copy| copy.bytes.get()).sum()
+    }
+
+    pub fn tenants(&self) -> Vec<TenantId> {
+        self.copies.borrow().keys().copied().collect()
+    }
+
+    /// The layers of which this disk may have a copy.
+    pub fn layers(&self, tenant: TenantId) -> Vec<(TimelineId, LayerRecord)> {
+        self.copies.borrow().get(&tenant).map(|copy| copy.layers.borrow().clone()).unwrap_or_default()
     }
 
     /// Why downloads fail.
@@ -244,6 +255,7 @@ impl Keeper {
         let Some(newest) = contents.inventories().next() else { return Ok(()) };
         // If the inventory is gone or damaged, a later heartbeat names a better one.
         let Some(loaded) = contents.load(newest).await? else { return Ok(()) };
+        copy.layers.replace(loaded.layers().map(|(entry, layer)| (entry.timeline, *layer)).collect());
         self.prune(tenant, &loaded).await?;
         let (mut missing, mut bytes) = (Vec::new(), 0);
         for (entry, layer) in loaded.layers() {

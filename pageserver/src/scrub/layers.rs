@@ -17,19 +17,18 @@ pub fn prefix(tenant: TenantId, timeline: TimelineId) -> String {
     format!("{tenant}/{timeline}/")
 }
 
-pub async fn offer(branches: &Branches, walk: &Walk<'_>) {
+pub fn bytes(branches: &Branches) -> u64 {
+    branches.timelines().all().iter().flat_map(|it| files(it)).map(|layer| layer.file_length).sum()
+}
+
+pub async fn offer(branches: &Branches, walk: &Walk<'_>, tenant: TenantId, id: TimelineId) {
     let timelines = branches.timelines();
-    walk.expect(async { timelines.all().iter().flat_map(|it| files(it)).map(|layer| layer.file_length).sum() }).await;
-    let ids = Vec::from_iter(timelines.all().iter().map(|timeline| (timeline.tenant(), timeline.id())));
-    for (tenant, id) in ids.into_iter().filter(|(tenant, id)| walk.wants(&prefix(*tenant, *id))) {
-        let mut layers = timelines.get(tenant, id).map(|timeline| files(&timeline)).unwrap_or_default();
-        layers.sort_by_cached_key(LayerRecord::file_name);
-        for layer in layers {
-            let check = async { check(branches, &timelines.get(tenant, id)?, &layer).await };
-            let name = prefix(tenant, id) + &layer.file_name();
-            walk.check(name, layer.file_length, async { check.await.unwrap_or(Outcome::NotNeeded) }).await;
-        }
-        ironpage_io::yield_now().await;
+    let mut layers = timelines.get(tenant, id).map(|timeline| files(&timeline)).unwrap_or_default();
+    layers.sort_by_cached_key(LayerRecord::file_name);
+    for layer in layers {
+        let check = async { check(branches, &timelines.get(tenant, id)?, &layer).await };
+        let name = prefix(tenant, id) + &layer.file_name();
+        walk.check(name, layer.file_length, async { check.await.unwrap_or(Outcome::NotNeeded) }).await;
     }
 }
 

@@ -1,15 +1,23 @@
-//! The pageserver's two scrubs: one of the `layers` on its disk, and one of its tenants' objects, which `mirror::scrub` checks.
+//! The pageserver's two scrubs: one of the files on its disk, and one of its tenants' objects, which `mirror::scrub` checks.
+//!
+//! The files are `layers`, manifests and the journal (`metadata`), `clean_stops`, and the copies of a `secondary`.
 
+mod clean_stops;
+pub(crate) mod disk;
 mod layers;
+mod metadata;
+mod secondary;
 pub(crate) mod tables;
 
 use crate::branches::Branches;
 use crate::store::StoreConfig;
 use crate::timeline::Timeline;
-use ironpage_daemon::scrub::Scrub;
+use ironpage_daemon::scrub::{Outcome, Scrub, Walk};
 use ironpage_io::spawn;
-use ironpage_layout::bucket::Item;
+use ironpage_layout::TenantId;
+use ironpage_layout::bucket::{Item, Name};
 use ironpage_layout::layer::LayerRecord;
+use ironpage_layout::metadata::JOURNAL_FILE;
 use ironpage_storage_api::scrub::Area;
 use std::path::Path;
 
@@ -29,7 +37,7 @@ impl Scrubs {
 
     pub fn start(branches: &Branches) {
         let (own, branches) = (branches.clone(), branches.clone());
-        drop(spawn(async move { own.scrubs().layers.run(async |walk| layers::offer(&own, walk).await).await }));
+        drop(spawn(async move { own.scrubs().layers.run(async |walk| offer_files(&own, walk).await).await }));
         drop(spawn(async move {
             if let Some(scrub) = &branches.scrubs().bucket {
                 scrub.run(async |walk| branches.mirrors().offer_objects(&branches, walk).await).await;
@@ -39,6 +47,11 @@ impl Scrubs {
 
     pub fn all(&self) -> impl Iterator<Item = &Scrub> {
         std::iter::once(&self.layers).chain(&self.bucket)
+    }
+
+    /// `None` without a bucket.
+    pub fn of_bucket(&self) -> Option<&Scrub> {
+        self.bucket.as_ref()
     }
 
     /// Whether a copy of the layer is damaged, or may be. The other one must stay then.
@@ -51,6 +64,34 @@ impl Scrubs {
     pub fn suspect(&self, timeline: &Timeline, layer: &LayerRecord) {
         self.layers.suspect(layers::prefix(timeline.tenant(), timeline.id()) + &layer.file_name());
     }
+}
+
+/// In the order of the names: `TENANT/TIMELINE/...`, the journal, and `secondary/...`.
+async fn offer_files(branches: &Branches, walk: &Walk<'_>) {
+    let timelines = branches.timelines();
+    walk.expect(async { layers::bytes(branches) + branches.placements().map_or(0, |it| it.secondaries().bytes()) }).await;
+    let ids = Vec::from_iter(timelines.all().iter().map(|timeline| (timeline.tenant(), timeline.id())));
+    for (tenant, id) in ids.into_iter().filter(|(tenant, id)| walk.wants(&layers::prefix(*tenant, *id))) {
+        layers::offer(branches, walk, tenant, id).await;
+        let (name, timeline) = (|file| format!("{}~{file}", layers::prefix(tenant, id)), || timelines.get(tenant, id));
+        let check = async { clean_stops::check(branches, &*timeline()?).await };
+        walk.check(name("clean-stop"), 0, async { check.await.unwrap_or(Outcome::NotNeeded) }).await;
+        let check = async { metadata::check_manifest(branches, &*timeline()?).await };
+        walk.check(name("manifest"), 0, async { check.await.unwrap_or(Outcome::NotNeeded) }).await;
+        ironpage_io::yield_now().await;
+    }
+    walk.check(JOURNAL_FILE.into(), 0, metadata::check_journal(branches)).await;
+    secondary::offer(branches, walk).await;
+}
+
+/// The tenant of an object's key, or of the name of a timeline's file.
+pub(crate) fn tenant_of(name: &str) -> Option<TenantId> {
+    name.strip_prefix(Name::PREFIX).unwrap_or(name).split_once('/')?.0.parse().ok()
+}
+
+/// Damage that costs no table its pages.
+pub(crate) fn damaged(message: String) -> Outcome {
+    Outcome::Damaged { message, tables: Vec::new() }
 }
 
 /// Names the branch that a timeline's files belong to.

@@ -22,7 +22,7 @@ pub enum StoreError {
     MissingLayer { path: PathBuf },
     #[error("the data is only in the bucket, which fails at the moment; `ironpage status` says more: {0}")]
     Unreachable(Arc<ironpage_bucket::Error>),
-    #[error("layer {} is not on the disk, and its object {url} is {state}. Put the object back from a copy, or delete the branch", path.display())]
+    #[error("layer {} is not on the disk, and its object {url} is {state}. Put the object back from a copy, or delete the branch; `ironpage scrub` names the tables concerned", path.display())]
     LostLayer { path: PathBuf, url: String, state: String },
     #[error("{}: {source}", path.display())]
     Layer { path: PathBuf, source: LayerError },

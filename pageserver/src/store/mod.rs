@@ -375,7 +375,7 @@ impl Store {
         self.inner.state.borrow().layers.clone()
     }
 
-    fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.inner.manifest_path.parent().expect("the manifest is in the timeline's directory")
     }
 

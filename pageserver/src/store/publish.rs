@@ -7,13 +7,16 @@ use super::{Delay, Retained, Store, StoreError};
 use crate::layers::{Edit, LayerSet};
 use crate::meter::Sizes;
 use crate::planted::planted;
+use crate::scrub::disk::{self, Fault};
 use ironpage_daemon::error;
 use ironpage_io::fs::{self, File, Options};
 use ironpage_io::sched::Class;
 use ironpage_io::{IoBuf, IoError, yield_now};
 use ironpage_layout::Lsn;
+use ironpage_layout::bucket::LayerName;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::layer::manifest::{Manifest, TimelineRecord};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
@@ -110,6 +113,33 @@ impl Store {
         drop(guard);
         self.send_files_and_base();
         Ok(())
+    }
+
+    /// Reads the manifest on disk, and says what is wrong with it.
+    pub async fn examine_manifest(&self) -> Result<Fault, StoreError> {
+        let check = |bytes: &[u8]| {
+            let (found, set) = (Manifest::decode(bytes).map_err(|error| error.to_string())?, self.layers());
+            let is_present = found.timeline.timeline == self.timeline().timeline
+                && found.disk_consistent_lsn == self.inner.state.borrow().disk_consistent_lsn
+                && BTreeSet::from_iter(found.layers.iter().map(LayerName::of)) == set.all().map(LayerName::of).collect();
+            is_present.then_some(()).ok_or_else(|| "it is not the present version".to_string())
+        };
+        // Flushes need not wait for the first read, which may meet one of them.
+        if matches!(disk::examine(&self.inner.manifest_path, Class::Scrub, check).await, Ok(None)) {
+            return Ok(None);
+        }
+        let _turn = self.inner.publisher.take().await;
+        // A poisoned store may have either of two manifests.
+        self.check_open()?;
+        if !self.inner.state.borrow().published {
+            return Ok(None);
+        }
+        Ok(disk::examine(&self.inner.manifest_path, Class::Flush, check).await?)
+    }
+
+    /// Writes the manifest again. The future must not be dropped while the store is in use.
+    pub async fn repair_manifest(&self) -> Result<(), StoreError> {
+        self.publish(NewFiles::new(self, Class::Flush), Change::default()).await
     }
 
     pub(super) fn manifest(&self, layers: &LayerSet, change: &Change) -> Manifest {

@@ -118,7 +118,7 @@ pub enum TimelineError {
     OutOfRange { timeline: TimelineId, wanted: String, range: String },
     #[error("timeline {timeline} has children, which read it: {}", list(children))]
     HasChildren { timeline: TimelineId, children: Vec<TimelineId> },
-    #[error("timeline {timeline} at {lsn}: {why}: its store is damaged")]
+    #[error("timeline {timeline} at {lsn}: {why}: its store is damaged; `ironpage scrub` checks and repairs its files")]
     Damaged { timeline: TimelineId, lsn: Lsn, why: &'static str },
     /// Nothing can be promised at present.
     #[error("timeline {timeline}: {why}; try again")]

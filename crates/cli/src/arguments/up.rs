@@ -3,6 +3,7 @@
 use super::bucket::BucketArgs;
 use super::control::ControlArgs;
 use super::cores::CoreArgs;
+use super::scrub::ScheduleArgs;
 use ironpage_cluster::up::{Etcd, Traces, UpOptions};
 use ironpage_layout::Major;
 use ironpage_telemetry::log::Format;
@@ -37,6 +38,8 @@ pub struct UpArgs {
     #[command(flatten)]
     pub cores: CoreArgs,
     #[command(flatten)]
+    pub scrub: ScheduleArgs,
+    #[command(flatten)]
     pub bucket: BucketArgs,
     #[command(flatten)]
     pub control: ControlArgs,
@@ -53,6 +56,7 @@ impl From<&UpArgs> for UpOptions {
             log_format: args.log_format,
             otlp_endpoint: args.otlp_endpoint.clone(),
             cores: (&args.cores).into(),
+            scrub: (&args.scrub).into(),
             bucket: (&args.bucket).into(),
             control: (&args.control).into(),
         }

@@ -13,7 +13,7 @@ use crate::settings::installation::{CONFIG_DIR, Installation};
 use crate::settings::pageservers::{self, Pageservers};
 use crate::settings::safekeepers::Set;
 use crate::settings::telemetry::Telemetry;
-use crate::settings::{cores, restore};
+use crate::settings::{cores, restore, scrub};
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::ports::{ENDPOINTS_MAX, ENDPOINTS_OFFSET, PAGESERVER_HTTP_OFFSET, PAGESERVER_OFFSET};
@@ -137,6 +137,7 @@ impl Cluster {
             safekeepers: Set::founding(),
             pageservers: None,
             cores: cores::Choice::default(),
+            scrub: scrub::Schedule::default(),
             bucket: None,
             restore: None,
             restored_to_us: None,

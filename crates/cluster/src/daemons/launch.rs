@@ -122,6 +122,7 @@ fn prepare(daemon: &Daemon, cluster: &Cluster, programs: &Programs) -> Result<Co
             command.args(cluster.settings.bucket.iter().flat_map(|bucket| bucket_arguments(bucket, cluster, daemon)));
         }
     }
+    command.args(cluster.settings.scrub.arguments(daemon.kind));
     command.args(cluster.settings.cores.arguments(daemon.kind)).args(cluster.common_arguments());
     Ok(command)
 }

@@ -5,11 +5,12 @@
 //! process monitor and `up` call it too, so a command may be killed at any moment.
 //!
 //! `disk` makes and removes a safekeeper's directory, and `survey` tells which safekeepers work. `shortfall` finds the branches
-//! whose majority is lost, and `losses` says what remains of them.
+//! whose majority is lost, and `losses` says what remains of them. `damage` protects the last good copy of a WAL segment.
 
 pub mod abandon;
 pub mod change;
 mod completion;
+mod damage;
 pub(crate) mod disk;
 pub(crate) mod finish;
 pub mod list;

@@ -2,6 +2,7 @@
 //! safekeeper list, and the agents do the rest.
 
 use super::change::{Change, Changed, Outcome, Wait};
+use super::damage::check_copies;
 use super::moves;
 use super::replace::check_majorities;
 use super::shortfall::some_branches;
@@ -120,7 +121,7 @@ pub(crate) fn check_others(cluster: &Cluster, with_it: &Survey, id: Member) -> R
             "{} would stop at once, and {short} would then lack a majority: repair the other safekeepers first",
             name(id)
         ))),
-        None => Ok(()),
+        None => check_copies(cluster, with_it, id),
     }
 }
 

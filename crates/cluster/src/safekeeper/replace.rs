@@ -1,6 +1,7 @@
 //! `ironpage safekeeper replace`: a new safekeeper takes the seat of another, and so gets exactly its branches.
 
 use super::change::{Change, Changed, Outcome, Wait};
+use super::damage::check_copies;
 use super::shortfall::{Shortfall, damaged_majority, some_branches};
 use crate::error::{Error, Result};
 use crate::settings::safekeepers::{Entry, Role, name, names};
@@ -33,7 +34,7 @@ pub fn replace(dir: &Path, id: Member, disks: &[PathBuf], wait: Wait) -> Result<
     change.conclude(Outcome { added, removed: vec![id], ..Outcome::default() }, wait)
 }
 
-/// A branch or register can only move off `leaver` while a majority of its present members works.
+/// A branch or register can only move off `leaver` while a majority of its present members works, and another one has its WAL.
 pub(crate) fn check_majorities(change: &Change, leaver: &Entry) -> Result<()> {
     let Change { cluster, survey, .. } = change;
     let refused = |why: String| Err(Error::Refused(format!("cannot move the branches off {}: {why}", name(leaver.id))));
@@ -50,7 +51,7 @@ pub(crate) fn check_majorities(change: &Change, leaver: &Entry) -> Result<()> {
     let short = some_branches(own.filter(|branch| spare(&branch.safekeepers, |id| survey.has(id, branch)) < 0));
     let registers =
         (spare(&change.set().staying(), |id| survey.answers(id)) < 0).then(|| "the tenants' generation records".to_string());
-    let Some(short) = short.or(registers) else { return Ok(()) };
+    let Some(short) = short.or(registers) else { return check_copies(cluster, survey, leaver.id) };
     let down = change.set().in_roster().filter(|entry| !survey.answers(entry.id) && !change.is_lost(entry));
     let down = names(down.map(|entry| &entry.id));
     let otherwise =

@@ -95,6 +95,11 @@ impl Survey {
         self.answers.get(&id).and_then(|timelines| self.state(timelines, branch)).is_some()
     }
 
+    /// The same, unless the safekeeper refuses its copy because of damage.
+    pub fn has_usable(&self, id: Member, branch: &Branch) -> bool {
+        self.has(id, branch) && !self.damaged.contains(&(id, branch.id))
+    }
+
     /// The branches of which a running safekeeper is a member, and that it does not have.
     pub fn missing_at(&self, id: Member) -> impl Iterator<Item = &Branch> {
         self.branches.iter().filter(move |branch| self.answers(id) && branch.safekeepers.contains(&id) && !self.has(id, branch))

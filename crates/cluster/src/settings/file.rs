@@ -5,7 +5,7 @@ use super::installation::Installation;
 use super::pageservers::Pageservers;
 use super::safekeepers::Set;
 use super::telemetry::Telemetry;
-use super::{cores, restore};
+use super::{cores, restore, scrub};
 use crate::error::Result;
 use ironpage_agent::machine::control::ControlSettings;
 use ironpage_agent::machine::endpoint::Endpoint;
@@ -55,6 +55,9 @@ pub struct Settings {
     /// Earlier releases ignore this, and run on one core.
     #[serde(default, skip_serializing_if = "cores::Choice::is_automatic")]
     pub cores: cores::Choice,
+    /// Earlier releases ignore this too.
+    #[serde(default, skip_serializing_if = "scrub::Schedule::is_default")]
+    pub scrub: scrub::Schedule,
     /// `None` until a cluster of an earlier release is started again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketSettings>,

@@ -7,4 +7,5 @@ pub mod installation;
 pub mod pageservers;
 pub(crate) mod restore;
 pub mod safekeepers;
+pub mod scrub;
 pub(crate) mod telemetry;

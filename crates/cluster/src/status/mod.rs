@@ -178,12 +178,12 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     Ok(status)
 }
 
-/// The pageserver repairs the objects that it finds damaged, but it does not read confirmed objects again.
+/// The pageserver repairs the objects that it finds damaged, but only the scrub reads confirmed objects again.
 fn lost_objects_notice(pageserver: &StatusReply) -> Option<String> {
     let (_, count) = pageserver.counters.iter().find(|(name, count)| name == "bucket_lost_objects" && *count > 0)?;
     Some(format!(
         "the store has lost or damaged {count} of the bucket's objects since the pageserver started. The pageserver uploads those \
-         again that it still has, but older objects may be damaged too: check the store, and try `ironpage restore` with `--to`"
+         again that it still has, but older objects may be damaged too: check the store, and run `ironpage scrub`"
     ))
 }
 

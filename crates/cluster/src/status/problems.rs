@@ -266,8 +266,8 @@ fn of_reported(daemon: &Daemon, trouble: &Trouble) -> Problem {
              writers then speed up by themselves"
             .into(),
         Trouble::LOST_LAYER => format!(
-            "Reads and compactions that need the layer fail. {log} names the object. Put it back from a copy. Without one, \
-             find the branches that need it with `pg_dumpall`, and delete only those on which that fails, after saving what can be read"
+            "Reads and compactions that need the layer fail. {log} names the object, and `ironpage scrub` also the tables. Put it \
+             back from a copy. Without one, find the branches that need it with `pg_dumpall`, and delete only those on which that fails, after saving what can be read"
         ),
         Trouble::WAITS_FOR_BUCKET => format!("It continues by itself once the store answers; the log is {log}"),
         Trouble::DAMAGED_LAYER => format!(

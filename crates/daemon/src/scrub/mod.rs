@@ -113,6 +113,7 @@ pub struct Scrub {
     problem: RefCell<Option<Ongoing>>,
     bytes: Cell<u64>,
     repairs: Cell<u64>,
+    later_repairs: RefCell<Vec<String>>,
 }
 
 impl Scrub {
@@ -136,6 +137,7 @@ impl Scrub {
             problem: RefCell::default(),
             bytes: Cell::new(0),
             repairs: Cell::new(0),
+            later_repairs: RefCell::default(),
         }
     }
 
@@ -172,6 +174,44 @@ impl Scrub {
         saved.findings.contains_key(&name) || suspects.contains(&name) || *checking == Some(name)
     }
 
+    /// Counts a repair. A check need not call this, because it returns [`Outcome::Repaired`].
+    pub fn note_repair(&self, message: String) {
+        warn!("scrub: {message}");
+        self.repairs.update(|count| count + 1);
+        let (mut saved, mut later) = (self.saved.borrow_mut(), self.later_repairs.borrow_mut());
+        let shown = match &mut saved.running {
+            Some(pass) => {
+                pass.repaired = pass.repaired.saturating_add(1);
+                &mut pass.repairs
+            }
+            None => &mut *later,
+        };
+        shown.extend((shown.len() < SHOWN_MAX).then_some(message));
+    }
+
+    pub fn findings(&self) -> Vec<Finding> {
+        self.saved.borrow().findings.values().cloned().collect()
+    }
+
+    /// Takes over the findings of another daemon, and checks their files again. Returns false if there is no room for all.
+    pub async fn adopt(&self, findings: Vec<Finding>) -> bool {
+        self.is_loaded.wait_for(|it| *it).await;
+        if self.saved.borrow().findings.len() + findings.len() > FINDINGS_MAX {
+            return false;
+        }
+        self.saved.borrow_mut().findings.extend(findings.into_iter().map(|finding| (finding.file.clone(), finding)));
+        self.show_findings();
+        self.save().await;
+        true
+    }
+
+    /// Drops findings that are no longer this daemon's concern.
+    pub async fn forget(&self, findings: &[Finding]) {
+        findings.iter().for_each(|finding| drop(self.saved.borrow_mut().findings.remove(&finding.file)));
+        self.show_findings();
+        self.save().await;
+    }
+
     pub async fn report(&self, node: NodeId) -> Report {
         self.is_loaded.wait_for(|it| *it).await;
         let saved = self.saved.borrow();
@@ -184,6 +224,7 @@ impl Scrub {
             damaged: damaged.len() as u64,
             unchecked: unchecked.len() as u64,
             findings: damaged.into_iter().chain(unchecked).take(SHOWN_MAX).cloned().collect(),
+            later_repairs: self.later_repairs.borrow().clone(),
         }
     }
 
@@ -229,6 +270,7 @@ impl Scrub {
     }
 
     fn begin(&self, pass: Pass) {
+        self.later_repairs.take();
         let mut saved = self.saved.borrow_mut();
         (saved.running, saved.position) = (Some(Pass { began_ms: unix_ms(), ..pass }), String::new());
     }
@@ -286,6 +328,8 @@ impl Scrub {
                 self.begin(Pass::default());
             }
         }
+        // Earlier releases have saved the name only as the key.
+        self.saved.borrow_mut().findings.iter_mut().for_each(|(name, finding)| finding.file.clone_from(name));
         self.saved.borrow_mut().running.take_if(|pass| !pass.is_ordered && self.pace.period.is_zero());
         self.show_findings();
         self.is_loaded.set(true);

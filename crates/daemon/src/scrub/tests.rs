@@ -127,3 +127,18 @@ fn a_suspect_is_checked_at_once_and_lasting_damage_ever_less_often() {
         assert!((5..12).contains(&daemon.checked.take().len()));
     });
 }
+
+#[test]
+fn a_repair_between_two_passes_is_reported_until_the_next_one() {
+    live(&Disk::new(), async |daemon| {
+        sleep(MINUTE).await;
+        daemon.files.borrow_mut().insert("c", Outcome::Repaired("c".into()));
+        daemon.scrub.suspect("t/c".into());
+        sleep(MINUTE).await;
+        assert_eq!(daemon.scrub.report(NodeId(1)).await.later_repairs, ["c"]);
+        daemon.scrub.order().await;
+        sleep(MINUTE).await;
+        let report = daemon.scrub.report(NodeId(1)).await;
+        assert_eq!((report.later_repairs.len(), report.last.unwrap().repaired), (0, 1));
+    });
+}

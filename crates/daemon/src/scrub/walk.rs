@@ -1,7 +1,7 @@
 //! One walk over a daemon's files: which of them it checks, and what becomes of the results.
 
-use super::{FINDINGS_MAX, SHOWN_MAX, Scrub};
-use crate::{error, warn};
+use super::{FINDINGS_MAX, Scrub};
+use crate::error;
 use ironpage_io::time::{now, timeout};
 use ironpage_io::yield_now;
 use ironpage_storage_api::scrub::{Finding, Pass};
@@ -19,6 +19,8 @@ pub enum Outcome {
     Intact,
     /// The file was trimmed, replaced or deleted meanwhile.
     NotNeeded,
+    /// Another daemon is in charge of the file now. Damage that was found earlier stays until that one has heard of it.
+    Moved,
     Repaired(String),
     Damaged {
         message: String,
@@ -77,7 +79,7 @@ impl<'a> Walk<'a> {
         scrub.checking.replace(Some(name.clone()));
         let (begun, outcome) = (now(), Box::pin(check).await);
         scrub.checking.take();
-        let is_counted = !matches!(outcome, Outcome::NotNeeded | Outcome::Unchecked(_));
+        let is_counted = !matches!(outcome, Outcome::NotNeeded | Outcome::Moved | Outcome::Unchecked(_));
         let bytes = if is_counted { bytes } else { 0 };
         scrub.bytes.update(|sum| sum + bytes);
         let is_ordered = self.with_pass(|pass, position| {
@@ -111,26 +113,29 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Like [`Outcome::Moved`], for the files that the walk was not offered, and whose names `has_moved` accepts.
+    pub fn leave_out(&self, has_moved: impl Fn(&str) -> bool) {
+        let saved = self.scrub.saved.borrow();
+        self.unseen.borrow_mut().retain(|name| !has_moved(name) || !saved.findings.get(name).is_some_and(|it| it.is_damage));
+    }
+
     /// Returns whether damage is new.
     fn note(&self, name: String, outcome: Outcome) -> bool {
+        if let Outcome::Repaired(message) = &outcome {
+            self.scrub.note_repair(message.clone());
+        }
         let mut saved = self.scrub.saved.borrow_mut();
         self.unseen.borrow_mut().remove(&name);
         let old = saved.findings.remove(&name);
         let (had_finding, old_damage) = (old.is_some(), old.filter(|old| old.is_damage));
         let is_news = old_damage.is_none() && matches!(outcome, Outcome::Damaged { .. });
         let new = match outcome {
-            Outcome::Intact | Outcome::NotNeeded => None,
-            Outcome::Repaired(message) => {
-                warn!("scrub: {message}");
-                self.scrub.repairs.update(|count| count + 1);
-                if let Some(pass) = &mut saved.running {
-                    pass.repaired = pass.repaired.saturating_add(1);
-                    pass.repairs.extend((pass.repairs.len() < SHOWN_MAX).then_some(message));
-                }
-                None
+            Outcome::Intact | Outcome::NotNeeded | Outcome::Repaired(_) => None,
+            Outcome::Moved => old_damage,
+            Outcome::Damaged { message, tables } => Some(Finding { file: name.clone(), is_damage: true, message, tables }),
+            Outcome::Unchecked(message) => {
+                old_damage.or(Some(Finding { file: name.clone(), is_damage: false, message, tables: Vec::new() }))
             }
-            Outcome::Damaged { message, tables } => Some(Finding { is_damage: true, message, tables }),
-            Outcome::Unchecked(message) => old_damage.or(Some(Finding { is_damage: false, message, tables: Vec::new() })),
         };
         if let Some(new) = new.as_ref().filter(|_| is_news) {
             error!("scrub: {}", new.message);
@@ -143,7 +148,7 @@ impl<'a> Walk<'a> {
                 let is_first = self.unseen.borrow_mut().remove("");
                 let is_damage = is_damage || !is_first && saved.findings.get("").is_some_and(|rest| rest.is_damage);
                 let message = format!("there are more than {FINDINGS_MAX} findings; the log names each damaged file");
-                saved.findings.insert(String::new(), Finding { is_damage, message, tables: Vec::new() });
+                saved.findings.insert(String::new(), Finding { file: String::new(), is_damage, message, tables: Vec::new() });
             }
             None if had_finding => {}
             None => return false,

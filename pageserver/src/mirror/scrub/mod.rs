@@ -4,13 +4,17 @@
 //! safekeepers could never trim again.
 
 mod bundles;
+mod listed;
 mod tracked;
 mod wal;
+
+pub(super) use listed::Losses;
 
 use super::tenant::Mirror;
 use super::{MirrorError, Mirrors};
 use crate::branches::Branches;
 use crate::layers::Condition;
+use crate::scrub::{damaged, tenant_of};
 use ironpage_bucket::bundle::Bundle;
 use ironpage_bucket::{Error, Failure};
 use ironpage_daemon::scrub::{Outcome, Walk};
@@ -52,6 +56,7 @@ impl Mirrors {
                 );
             }
         }
+        walk.leave_out(|key| tenant_of(key).is_some_and(|tenant| branches.is_elsewhere(tenant)));
     }
 }
 
@@ -73,11 +78,12 @@ impl Mirror {
             let check = async {
                 let outcome = self.scrub(branches, subject, length).await;
                 has_damage |= matches!(outcome, Ok(Outcome::Damaged { .. }));
-                outcome.unwrap_or_else(|error| {
+                let outcome = outcome.unwrap_or_else(|error| {
                     let message = format!("{}: {key} cannot be checked: {error}", self.problems.subject);
                     failure = Some(error);
                     if self.is_here(branches) { Outcome::Unchecked(message) } else { Outcome::NotNeeded }
-                })
+                });
+                if outcome == Outcome::NotNeeded && branches.is_elsewhere(self.tenant) { Outcome::Moved } else { outcome }
             };
             walk.check(key.clone(), length, check).await;
             match failure {
@@ -92,6 +98,7 @@ impl Mirror {
         let uploads = async {
             // Damage is reported already, and may keep uploads from ending.
             let is_complete = has_damage || self.shared.lost.get() == 0 || self.wait_for_uploads(branches).await;
+            self.report_listed_repairs(branches);
             match branches.mirrors().holdup(self.tenant).filter(|_| self.is_failing()) {
                 _ if !self.is_here(branches) => Outcome::NotNeeded,
                 Some(why) => Outcome::Unchecked(format!("the bucket may lack objects, because uploads fail: {why}")),
@@ -154,9 +161,4 @@ fn fault_of(condition: &Condition) -> Option<String> {
         Condition::Damaged { why, .. } => Some(format!("damaged ({why})")),
         Condition::Missing => Some("missing".into()),
     }
-}
-
-/// Damage that costs no table its pages.
-fn damaged(message: String) -> Outcome {
-    Outcome::Damaged { message, tables: Vec::new() }
 }

@@ -80,6 +80,7 @@ impl Mirror {
 
     /// `sent` is the time of the read that has found the damage. From this call on, a layer's file is not evicted.
     async fn upload_again(&self, item: Item, sent: Instant, is_done: impl Fn() -> bool) -> Result<(), String> {
+        self.losses.forget(item);
         // Also for a missing object, because only then is the file verified at its upload.
         if self.tracker.borrow_mut().read_back(item, Finding::Damaged, (sent, now())) {
             self.note_loss(1);

@@ -58,6 +58,7 @@ impl Mirror {
             return Ok(Outcome::NotNeeded);
         }
         if let Ok(Some(_)) = copy {
+            self.losses.forget(item);
             self.wal.with(id, |archive| archive.distrust(piece, now()));
         }
         let obstacle = match copy {

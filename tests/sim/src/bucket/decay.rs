@@ -11,6 +11,7 @@ use ironpage_io::fs::{self, File, Options};
 use ironpage_io::{IoBuf, IoError};
 use ironpage_layout::bucket::{Inventory, Item, WalPiece};
 use ironpage_layout::layer::{self, manifest::Manifest};
+use ironpage_layout::metadata::JOURNAL_FILE;
 use ironpage_storage_api::scrub::Finding;
 use std::time::Duration;
 
@@ -48,7 +49,53 @@ impl World {
         self.damage_one_copy(&[all[self.shared.plan.seed as usize % all.len()]]);
         self.damage_both_copies();
         self.read_damaged_files();
+        self.break_sectors();
+        self.damage_metadata();
         self.calm_down();
+    }
+
+    /// A sector that fails every read must cost no page, and a pass must replace its file.
+    fn break_sectors(&mut self) {
+        for is_read_first in [false, true] {
+            let mut layers = self.calm_down().layers;
+            layers.retain(|layer| self.file(layer).is_some());
+            for layer in &layers {
+                let length = self.file(layer).expect("it was just read").len();
+                self.break_sector(&layer.path, length);
+            }
+            if is_read_first {
+                self.finish(CLIENT, "not all pages can be read while sectors are bad", reads::read_all);
+            }
+            assert_eq!(self.scrub(), [], "a pass does not repair bad sectors");
+            for layer in self.calm_down().layers.iter().filter(|layer| layers.contains(layer)) {
+                assert!(is_intact(self.file(layer)), "{} stays damaged", layer.path);
+            }
+        }
+    }
+
+    fn break_sector(&mut self, path: &str, length: usize) {
+        let offset = self.random.below(length as u64) as usize;
+        assert!(self.rooms[0].nodes[FIRST_PAGESERVER].disk.break_sector(path.as_ref(), offset), "{path} is missing");
+    }
+
+    /// Only a start reads the journal and the manifests.
+    fn damage_metadata(&mut self) {
+        let layer = self.calm_down().layers.swap_remove(0).path;
+        let dir = layer.split_once("/layers/").expect("a layer is in this directory").0;
+        for path in [format!("{DIR}/{JOURNAL_FILE}"), format!("{dir}/{}", layer::MANIFEST_NAME)] {
+            let good = self.file_at(&path).expect("a quiet pageserver has it");
+            match self.random.pick(&[None, Some(Harm::Flipped), Some(Harm::Cut)]) {
+                None => self.break_sector(&path, good.len()),
+                Some(harm) => {
+                    let bad = self.harmed(&good, harm, |_| true);
+                    self.set_file_at(&path, bad);
+                }
+            }
+        }
+        assert_eq!(self.scrub(), [], "a pass does not repair the journal and a manifest");
+        assert_eq!(self.seat().scrubs.borrow()[0].last.as_ref().map(|pass| pass.repaired), Some(2));
+        self.kill(FIRST_PAGESERVER, self.cluster.now());
+        self.finish(CLIENT, "not all pages can be read after the repair of the metadata", reads::read_all);
     }
 
     /// One pass must repair all victims, although no client reads.
@@ -211,7 +258,11 @@ impl World {
     }
 
     fn file(&mut self, layer: &Layer) -> Option<Bytes> {
-        let path = layer.path.clone();
+        self.file_at(&layer.path)
+    }
+
+    fn file_at(&mut self, path: &str) -> Option<Bytes> {
+        let path = path.to_string();
         match self.finish(FIRST_PAGESERVER, "a file cannot be read", |_, _| fs::read(path)) {
             Err(error) if error.is_not_found() => None,
             read => Some(read.unwrap_or_else(|error| panic!("{error}")).into()),
@@ -219,7 +270,11 @@ impl World {
     }
 
     fn set_file(&mut self, layer: &Layer, bytes: Option<Bytes>) {
-        let path = layer.path.clone();
+        self.set_file_at(&layer.path, bytes);
+    }
+
+    fn set_file_at(&mut self, path: &str, bytes: Option<Bytes>) {
+        let path = path.to_string();
         let written = self.finish(FIRST_PAGESERVER, "a file cannot be changed", |_, _| overwrite(path, bytes));
         written.unwrap_or_else(|error| panic!("{error}"));
     }

@@ -14,6 +14,7 @@ const TIMELINE_TRIM: u16 = 0x59;
 const CLEAN_STOP_REMOVE: u16 = 0x62;
 const REGISTER_REQUEST: u16 = 0x70;
 const MEMBER_REQUEST: u16 = 0x80;
+const SCRUB_REQUEST: u16 = 0xa0;
 
 /// Somebody who has taken over an endpoint, and so has its token.
 struct Holder {
@@ -178,4 +179,24 @@ fn only_looks_up(cluster: &Cluster, api: &Listener, holder: &Holder, own: &str) 
         format!("PUT /v1/tenants/main/branches/{own}/safekeepers"),
     ];
     assert_eq!(allowed, expected.into());
+}
+
+#[test]
+fn only_an_administrator_begins_a_scrub_or_reads_its_findings() {
+    let cluster = super::up("scrub-tokens");
+    let (api, main) = (listeners::first(&cluster, "pageserver", Protocol::Http), identity(&cluster, "main"));
+    let holder = Holder { client: client(&cluster), token: token_of_endpoint(&cluster, "main") };
+    let [metrics, admin] = ["--metrics", "--admin"].map(|scope| token(&cluster, &[scope]));
+    for (request, body) in
+        [("GET /v1/scrub", ""), ("POST /v1/scrub", ""), ("POST /v1/tenants/main/findings", r#"{"findings":[]}"#)]
+    {
+        let statuses = ["", &holder.token, &metrics].map(|token| api.http(&holder.client, request, token, body).0);
+        assert_eq!(statuses, [401, 403, 403], "{request}");
+    }
+    let safekeeper = listeners::first(&cluster, "safekeeper", Protocol::Frames);
+    for request in [1, 2] {
+        holder.may_not_send(&safekeeper, main, ADMIN, &frame(SCRUB_REQUEST, 0, &[request]));
+    }
+    assert_eq!(cluster.must(&["scrub", "--status"]).matches("none yet").count(), 5);
+    assert!(api.http(&holder.client, "POST /v1/scrub", &admin, "").1.contains("began_ms"));
 }

@@ -1,6 +1,9 @@
 //! `ironpage scrub` finds damage that no client has read, and repairs it from other copies.
 
-use super::{MINUTE, Outside, assert_says, exits, items, starting, switch_wal, up_on, wait_confirmed};
+mod lasting;
+mod pageservers;
+
+use super::{MINUTE, Outside, assert_says, exits, items, starting, switch_wal, up, up_on, wait_confirmed};
 use crate::collection::{NOISE, files_in, flush_early};
 use crate::pageservers::move_to;
 use ironpage_tests::s3::{Fault, Server, Verb};
@@ -84,8 +87,12 @@ fn one_pass_repairs_a_damaged_copy_of_each_kind_without_a_read() {
     let objects = [layers[1].1.clone(), archived].map(|key| (invert_object(&store, &key, 4096), key));
     let manifests = [newest(&store, "/manifests/"), newest(&store, "/inventories/")];
     manifests.iter().for_each(|key| store.damage(key));
+    let metadata = ["metadata.journal".into(), format!("{main}/manifest")]
+        .map(|name| files_in(&cluster.nth("pageserver", 0).data_dir).into_iter().find(|file| file.ends_with(&name)).unwrap());
+    metadata.iter().for_each(|file| invert(file, 40));
 
     let said = scrub(&cluster, 0);
+    metadata.iter().for_each(|file| assert_says(&said, &format!("{} was damaged", file.display())));
     for (good, file) in &files {
         assert!(fs::read(file).unwrap() == *good && said.contains(file.to_str().unwrap()), "{}: {said}", file.display());
     }
@@ -262,4 +269,41 @@ fn a_tenant_that_moves_during_the_pass_does_not_count_as_checked() {
     });
     assert_says(&said, "! not checked: tenant 'main' was moving");
     assert_clean(&cluster);
+}
+
+#[test]
+fn a_repair_after_a_listing_is_in_the_report() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-listed", Duration::ZERO);
+    let closed = switch_wal(&cluster);
+    wait_confirmed(&cluster);
+    let segment = store.objects().into_keys().find(|key| key.ends_with(&format!("/wal/{closed}"))).unwrap();
+    let keys = [newest(&store, ".layer"), segment];
+    keys.iter().for_each(|key| store.delete(key));
+    // A failed request makes a listing due.
+    store.inject(Fault::Busy.rule().times(2));
+    wait_until("both repairs are reported", 2 * MINUTE, || {
+        let said = cluster.must(&["scrub", "--status"]);
+        keys.iter().all(|key| said.lines().any(|line| line.starts_with("repaired: ") && line.contains(key)))
+    });
+    assert!(keys.iter().all(|key| store.get(key).is_some()));
+    assert_says(&cluster.http("GET", "/metrics", "").body, "ironpage_scrub_repairs_total{area=\"bucket\"} 2");
+    assert_clean(&cluster);
+}
+
+#[test]
+fn up_sets_the_schedule_and_remembers_it() {
+    let cluster = Cluster::prepare("scrub-flags");
+    let period = |area, days: u32| format!("ironpage_scrub_period_seconds{{area=\"{area}\"}} {}\n", days * 86_400);
+    assert_says(&exits(2, cluster.command(&["up", "--scrub-mib-per-second", "0"])).concat(), "--scrub-mib-per-second");
+    up(&cluster, &["--scrub-days", "2", "--scrub-mib-per-second", "99"]);
+    assert_says(&cluster.http("GET", "/metrics", "").body, &period("bucket", 30));
+    let said = up(&cluster, &["--bucket-scrub-days", "0"]);
+    assert!(said.contains("pageserver-1 gets --bucket-scrub-days=0 when") && !said.contains("safekeeper-1 gets"), "{said}");
+    cluster.must(&["down"]);
+    cluster.start();
+    let metrics = cluster.http("GET", "/metrics", "").body;
+    [period("layers", 2), period("bucket", 0)].iter().for_each(|line| assert_says(&metrics, line));
+    let line = fs::read_to_string(format!("/proc/{}/cmdline", cluster.nth("safekeeper", 0).pid.unwrap())).unwrap();
+    assert_says(&line, "--scrub-days=2\0--scrub-mib-per-second=99");
 }

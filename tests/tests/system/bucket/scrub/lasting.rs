@@ -1,0 +1,86 @@
+//! What the cluster does while damage cannot be repaired yet.
+
+use super::*;
+use crate::bucket::wait_for_problem;
+
+#[test]
+fn a_safekeeper_does_not_leave_unless_another_one_has_each_segment_intact() {
+    let cluster = Cluster::prepare("scrub-replace");
+    up(&cluster, &["--bucket-grace", "0"]);
+    let (expected, closed) = (load(&cluster, 500), switch_wal(&cluster));
+    cluster.wait_safekeepers_level(MINUTE);
+    wait_confirmed(&cluster);
+    let segment = |number| files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|file| file.ends_with(&closed));
+    let copies = [0, 1, 2].map(|number| segment(number).unwrap());
+    let good = fs::read(&copies[0]).unwrap();
+    let offset = good.iter().rposition(|byte| *byte != 0).unwrap() as u64 - 1000;
+    copies.iter().for_each(|file| invert(file, offset));
+    let refusal = || exits(1, cluster.command(&["safekeeper", "replace", "1"])).concat();
+    scrub(&cluster, 1);
+    assert_says(&refusal(), &format!("no running safekeeper has a good copy of WAL segment {closed} of branch 'main'"));
+
+    // The others cannot write their repairs.
+    let obstacles = [1, 2].map(|number| copies[number].with_extension("new"));
+    obstacles.iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    invert(&copies[0], offset);
+    scrub(&cluster, 1);
+    assert_says(&refusal(), &format!("it has the only good copy of WAL segment {closed}"));
+    assert!(!cluster.must(&["safekeeper", "list"]).contains("safekeeper-4"));
+
+    fs::remove_dir(&obstacles[0]).unwrap();
+    assert_says(&scrub(&cluster, 1), "1 file remains damaged");
+    cluster.must(&["safekeeper", "replace", "3"]);
+    assert_clean(&cluster);
+    assert!(fs::read(&copies[1]).unwrap() == good);
+    assert_eq!(cluster.sql(ALL_ROWS), expected);
+}
+
+#[test]
+fn status_says_that_a_lost_layer_holds_up_uploads_and_trimming() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-held-up", Duration::ZERO);
+    cluster.must(&["tenant", "create", "other"]);
+    wait_confirmed(&cluster);
+    let main = cluster.branch("main").id;
+    let (file, key) = layers(&cluster, &store).into_iter().find(|(_, key)| !key.contains(&*main)).unwrap();
+    let good = store.get(&key).unwrap();
+    for length in [Some(4096), None] {
+        store.delete(&key);
+        length.map_or_else(|| fs::remove_file(&file), |length| fs::write(&file, &good[..length])).unwrap();
+        // A failed request makes a listing due.
+        store.inject(Fault::Busy.rule().times(2));
+        wait_for_problem(&cluster, "the safekeepers keep all its new WAL");
+        let said = cluster.must(&["status"]);
+        [&key, "tenant 'other'", "back from a copy, and run `ironpage scrub`"].iter().for_each(|it| assert_says(&said, it));
+        store.put(&key, good.clone());
+        cluster.ironpage(&["scrub"]);
+        wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+    }
+}
+
+#[test]
+fn a_file_is_not_evicted_while_its_object_waits_for_a_repair() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-evicted", Duration::ZERO);
+    let query = "select count(*), sum(hashtext(prosrc)) from pg_proc";
+    let expected = cluster.sql(query);
+    cluster.must(&["tenant", "create", "other"]);
+    wait_confirmed(&cluster);
+    let main = cluster.branch("main").id;
+    let (own, others): (Vec<_>, Vec<_>) = layers(&cluster, &store).into_iter().partition(|(_, key)| key.contains(&*main));
+    let (file, key) = own.iter().max_by_key(|(file, _)| file.metadata().unwrap().len()).unwrap();
+    let good = invert_object(&store, key, 4096);
+    store.inject(Fault::WebPage(403).rule().on(Verb::Put).keys_containing(key));
+    assert_says(&scrub(&cluster, 1), "The pageserver's file is intact, but its upload fails");
+    cluster.must(&["down"]);
+
+    up(&cluster, &["--max-layer-size", "1MiB"]);
+    wait_until("the other tenant's files are evicted", MINUTE, || others.iter().any(|(file, _)| !file.exists()));
+    scrub(&cluster, 1);
+    assert!(good.len() > 1 << 20 && fs::read(file).unwrap() == good);
+    store.heal();
+    wait_until("the object is repaired, and its file evicted", 2 * MINUTE, || !file.exists());
+    assert!(store.get(key) == Some(good));
+    cluster.set_and_restart(&[]);
+    assert_eq!(cluster.sql(query), expected);
+}
